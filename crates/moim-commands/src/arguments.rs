@@ -1,6 +1,7 @@
 //! The arguments of a command: places in the buffer they arrived in, or bytes of their own when they outlive it.
 
 use bytes::Bytes;
+use moim_core::codec::{DecodeError, Put as _, Reader};
 
 use crate::{Reply, double, not_a_float, not_an_integer, number};
 
@@ -90,6 +91,19 @@ pub struct OwnedArguments {
 }
 
 impl OwnedArguments {
+    /// Appends the bytes that [`Self::decode`] reads.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.put_varint(self.borrow().len() as u64);
+        self.borrow().skip(0).for_each(|argument| out.put_length_prefixed(argument));
+    }
+
+    /// Reads a command that another node has sent.
+    pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let count = reader.count("number of arguments", reader.remaining())?;
+        let arguments: Result<Vec<_>, _> = (0..count).map(|_| reader.slice("argument")).collect();
+        Ok(Self::of(&arguments?))
+    }
+
     /// Copies them.
     pub fn copy(arguments: Arguments<'_>) -> Self {
         Self::gather(arguments.skip(0))

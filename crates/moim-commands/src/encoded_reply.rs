@@ -7,6 +7,9 @@ use bytes::Bytes;
 
 use crate::{Protocol, Reply, number};
 
+/// The deepest nesting that [`EncodedReply::decode`] accepts.
+const DEPTH_MAX: u32 = 32;
+
 /// The bytes of a reply, in the protocol of its client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EncodedReply(Bytes);
@@ -90,6 +93,12 @@ impl EncodedReply {
         Some(split_array(&self.0)?.into_iter().map(Self).collect())
     }
 
+    /// Parses the reply. Returns `None` if it is malformed.
+    pub fn decode(&self) -> Option<Reply> {
+        let mut at = 0;
+        decode_at(&self.0, &mut at, 0).filter(|_| at == self.0.len())
+    }
+
     fn line(&self, kind: u8) -> Option<&[u8]> {
         self.0.strip_prefix(&[kind])?.strip_suffix(b"\r\n")
     }
@@ -118,6 +127,39 @@ fn header(bytes: &[u8], at: usize) -> Option<(u8, Option<i64>, usize)> {
     Some((kind, number::integer(line), at + line.len() + 3))
 }
 
+/// Parses the reply at `at`, and moves `at` past it.
+fn decode_at(bytes: &Bytes, at: &mut usize, depth: u32) -> Option<Reply> {
+    let (kind, number, next) = header(bytes, *at).filter(|_| depth < DEPTH_MAX)?;
+    let (line, length) =
+        (bytes.slice(*at + 1..next - 2), number.and_then(|it| usize::try_from(it).ok()));
+    *at = next;
+    let mut item = || decode_at(bytes, at, depth + 1);
+    Some(match (kind, length) {
+        (b'+', _) => Reply::Simple(line),
+        (b'-', _) => Reply::Error(line),
+        (b':', _) => Reply::Integer(number?),
+        (b',', _) => Reply::Double(std::str::from_utf8(&line).ok()?.parse().ok()?),
+        (b'#', _) => Reply::Boolean(line == "t"),
+        (b'_' | b'$' | b'*', None) => Reply::Null,
+        (b'*', Some(count)) => Reply::Array((0..count).map(|_| item()).collect::<Option<_>>()?),
+        (b'~', Some(count)) => Reply::Set((0..count).map(|_| item()).collect::<Option<_>>()?),
+        (b'%', Some(count)) => {
+            Reply::Map((0..count).map(|_| Some((item()?, item()?))).collect::<Option<_>>()?)
+        }
+        (b'$' | b'=', Some(length)) => {
+            let text = bytes.get(next..)?.get(..length)?;
+            *at += length + 2;
+            match kind {
+                b'$' => Reply::Bulk(bytes.slice_ref(text)),
+                _ => Reply::Verbatim(
+                    String::from_utf8_lossy(text.strip_prefix(b"txt:")?).into_owned(),
+                ),
+            }
+        }
+        _ => return None,
+    })
+}
+
 fn end_of_reply(bytes: &[u8], mut at: usize) -> Option<usize> {
     let mut replies: usize = 1;
     while replies > 0 {
@@ -136,6 +178,18 @@ fn end_of_reply(bytes: &[u8], mut at: usize) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_reply_is_decoded_unless_it_is_truncated_or_too_deep() {
+        let map = Reply::map([("a", Reply::Set(vec![Reply::word(""), Reply::Double(1.5)]))]);
+        let (text, error) = (Reply::Verbatim("a\r\nb".to_owned()), Reply::error("ERR no"));
+        let reply =
+            Reply::Array(vec![Reply::OK, Reply::Integer(-1), Reply::Null, map, text, error]);
+        let EncodedReply(bytes) = EncodedReply::of(&reply, Protocol::Resp3);
+        assert!((0..bytes.len()).all(|end| EncodedReply(bytes.slice(..end)).decode().is_none()));
+        assert_eq!(EncodedReply(bytes).decode(), Some(reply));
+        assert_eq!(EncodedReply::from("*1\r\n".repeat(100) + ":1\r\n").decode(), None);
+    }
 
     #[test]
     fn an_encoded_array_is_split_into_its_elements() {

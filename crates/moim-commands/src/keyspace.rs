@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::glob::{Glob, PATTERN_BYTES_MAX};
-use crate::program::Need;
+use crate::program::{Answers, Need};
 use crate::table::{Command, Function};
 use crate::{Arguments, KeyType, Keys, Refusal, Reply, syntax_error, wrong_arity};
 
@@ -33,6 +33,8 @@ pub struct Listings {
     pub count: Option<u64>,
     /// Queries, each with the keys that match it.
     pub patterns: Vec<(KeyQuery, Arc<[Bytes]>)>,
+    /// The answers for scripts, or `None` if the cluster's feature level has none.
+    pub answers: Option<Arc<Answers>>,
 }
 
 /// The keys that a listing contains.
@@ -45,7 +47,7 @@ pub struct KeyQuery {
 }
 
 impl Listings {
-    /// Whether nothing was supplied.
+    /// Whether no keys were listed or counted.
     pub fn is_empty(&self) -> bool {
         self.count.is_none() && self.patterns.is_empty()
     }

@@ -7,8 +7,9 @@
 use bytes::{BufMut as _, Bytes};
 use moim_core::codec::{DecodeError, Put as _, Reader};
 
+use crate::program::{Channel, Need};
 use crate::table::{Command, Function};
-use crate::{Arguments, Keys, Reply};
+use crate::{Arguments, Keys, Refusal, Reply};
 
 /// The longest name of a channel, in bytes. Matching a pattern takes time in proportion to it.
 pub const CHANNEL_BYTES_MAX: usize = 4_096;
@@ -84,6 +85,7 @@ pub fn check_name(name: &[u8]) -> Result<(), Reply> {
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     is_allowed: bool,
+    counts_subscribers: bool,
     pub(crate) publications: Vec<Publication>,
     bytes: usize,
 }
@@ -101,9 +103,14 @@ impl Keys {
     pub fn allow_publishing(&mut self, is_allowed: bool) {
         self.outbox.is_allowed = is_allowed;
     }
+
+    /// Says whether the script that is about to run may use the reply of `PUBLISH`. Otherwise that reply is 0.
+    pub fn count_subscribers(&mut self, is_needed: bool) {
+        self.outbox.counts_subscribers = is_needed;
+    }
 }
 
-/// The reply is 0, because the message has not been delivered yet.
+/// The reply counts the subscribers that the client's node found just before the script ran.
 fn publish(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
     if !keys.outbox.is_allowed {
         return Err(keys.refuse_with(
@@ -119,8 +126,16 @@ fn publish(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
              messages with PUBLISH commands of their own"
         )));
     }
+    let channel = Channel { is_sharded: publication.is_sharded, name: publication.channel.clone() };
     keys.outbox.publications.push(publication);
-    Ok(Reply::Integer(0))
+    let Some(answers) = keys.answers().filter(|_| keys.outbox.counts_subscribers) else {
+        return Ok(Reply::Integer(0));
+    };
+    let pattern_bytes: usize =
+        answers.subscribers.patterns.iter().map(|(it, _)| it.len() + 64).sum();
+    keys.spend((pattern_bytes * (2 + channel.name.len() / 32)) as u64)?;
+    let count = answers.subscribers.deliveries(&channel).map(Reply::count);
+    count.ok_or_else(|| keys.refuse(Refusal::Needs(Need::Subscribers(channel))))
 }
 
 #[cfg(test)]

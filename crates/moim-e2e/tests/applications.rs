@@ -71,6 +71,38 @@ fn rq_runs_jobs_dependencies_and_retries() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn asynq_runs_schedules_retries_and_cancels_tasks() -> Result<()> {
+    let source = ("main.go", include_str!("../clients/applications/with_asynq.go"));
+    let download = "go mod init tasks && go get github.com/hibiken/asynq@v0.26.0";
+    let directory = needs::install("asynq", &[source], download)?;
+    needs::build(&directory, "go build -o tasks main.go")?;
+    run_with_each_server_killed(|cluster| {
+        let mut command = cluster.command(directory.join("tasks"));
+        command
+            .args(cluster.running().into_iter().map(|it| cluster.addresses(it).redis.to_string()));
+        command
+    })
+}
+
+#[test]
+#[ignore = "long"]
+fn redisson_announces_every_expired_entry() -> Result<()> {
+    needs::program("javac")?;
+    let pom = ("pom.xml", include_str!("../clients/consistent/pom.xml"));
+    let download = "mvn --batch-mode --quiet dependency:copy-dependencies -DoutputDirectory=jars";
+    let libraries = needs::install("redisson", &[pom], download)?;
+    run_with_each_server_killed(|cluster| {
+        let url = |server| format!("redis://{}", cluster.addresses(server).redis);
+        let mut command = cluster.command("java");
+        command.args(["-XX:TieredStopAtLevel=1", "-cp"]).arg(libraries.join("jars/*"));
+        command.arg(needs::client_file("redisson/Expiries.java"));
+        command.args(cluster.running().into_iter().map(url));
+        command
+    })
+}
+
+#[test]
+#[ignore = "long"]
 fn bullmq_runs_jobs_and_flows_and_reports_their_events() -> Result<()> {
     let modules = needs::node_modules(&["bullmq", "ioredis"])?;
     run_with_each_server_killed(|cluster| {

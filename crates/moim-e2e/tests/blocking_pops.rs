@@ -36,7 +36,7 @@ fn each_element_goes_to_one_of_the_clients_of_all_servers() -> Result<()> {
     let mut clients = (0..150)
         .map(|number| block(&cluster, number % 3 + 1, "jobs"))
         .collect::<Result<Vec<_>>>()?;
-    (1..=3).try_for_each(|server| await_blocked(&cluster, server, 50))?;
+    (1..=3).try_for_each(|server| await_blocked(&cluster, server, 150))?;
     let jobs: BTreeSet<String> = (0..150).map(|number| number.to_string()).collect();
     let push: Vec<&str> =
         ["RPUSH", "jobs"].into_iter().chain(jobs.iter().map(|it| &**it)).collect();

@@ -35,7 +35,7 @@ fn pipelined_transactions_on_different_slots_take_effect_in_order() -> Result<()
             writer.send(&bytes)?;
             for _ in 0..60 {
                 let reply = writer.receive()?;
-                ensure!(reply.error().is_none(), "{reply}");
+                ensure!(!reply.to_string().contains("(error)"), "{reply}");
             }
         }
         Ok(())

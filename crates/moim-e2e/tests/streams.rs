@@ -104,7 +104,7 @@ fn waiting_readers_of_all_servers_get_new_entries_also_after_a_server_is_killed(
     for server in [1, 3] {
         wait_until("the readers are blocked", || {
             let info = cluster.call(server, &["INFO", "clients"])?.text().unwrap_or_default();
-            Ok(info.contains(&format!("blocked_clients:{STREAMS}\r")))
+            Ok(info.contains(&format!("blocked_clients:{}\r", readers.len())))
         })?;
     }
     cluster.kill(&[2])?;

@@ -77,6 +77,37 @@ fn release_3_can_return_until_the_upgrade_is_finished() -> Result<()> {
     })
 }
 
+#[test]
+#[ignore = "long"]
+fn the_commands_and_the_version_of_redis_8_wait_for_the_end_of_the_upgrade() -> Result<()> {
+    let (old, new) = (needs::release(3)?, moim_binary()?);
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.program.clone_from(&old);
+    })?;
+    let reports = |version| -> Result<bool> {
+        let info = cluster.call(1, &["INFO", "server"])?.text().unwrap_or_default();
+        Ok(info.contains(&format!("redis_version:{version}")))
+    };
+    let commands = [&["SET", "k", "v", "IFNE", "v"][..], &["DELIFEQ", "k", "v"]];
+    for server in ALL {
+        cluster.stop(server)?;
+        cluster.configure(server, |it| it.program.clone_from(&new));
+        cluster.restart(&[server])?;
+        cluster.await_all_up(&ALL)?;
+        ensure!(reports("7.0.15")?, "libraries would choose commands that are rejected");
+        for command in commands {
+            let reply = cluster.redis(1)?.call(command)?;
+            ensure!(reply.error().is_some_and(|it| it.contains("moim upgrade finish")), "{reply}");
+        }
+    }
+    cluster.moim(&["upgrade", "finish"])?.successful()?;
+    wait_until("the version has risen", || reports("8.4.0"))?;
+    ensure!(cluster.call(1, commands[0])?.is_ok(), "a rejected SET has taken effect");
+    ensure!(cluster.call(1, commands[1])? == Reply::Integer(1), "the key was not deleted");
+    Ok(())
+}
+
 /// Restarts a server with another program, and waits until the clients have used it.
 fn replace(cluster: &Cluster, load: &Load, server: u16, program: &Path) -> Result<()> {
     cluster.stop(server)?;
@@ -252,7 +283,7 @@ impl<'a> Client<'a> {
         let mut last = None;
         for words in commands {
             let Ok(reply) = connection.call(words) else { return Ok(None) };
-            ensure!(reply.error().is_none(), "{words:?} failed: {reply}");
+            ensure!(!reply.to_string().contains("(error)"), "{words:?} failed: {reply}");
             last = Some(reply);
         }
         self.connection = Some(connection);

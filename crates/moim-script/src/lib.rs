@@ -18,6 +18,7 @@
 //! | `host` | the state of the running script outside Lua |
 //! | `library.lua`, `library` | the libraries of `FUNCTION LOAD` |
 //! | `shebang` | the first line of a script |
+//! | `publish_count` | whether a script uses the reply of `PUBLISH` |
 //! | `compiler` | texts become functions |
 //! | `given`, `errors` | arguments, results and errors of library functions |
 //! | `text`, `pattern`, `lists`, `random`, `bits`, `json`, `layout`, `message_pack` | Lua's libraries |
@@ -38,6 +39,7 @@ mod lists;
 mod message_pack;
 mod meter;
 mod pattern;
+mod publish_count;
 mod random;
 mod replies;
 mod shebang;
@@ -104,6 +106,7 @@ impl ScriptEngine for &ScriptRunner {
             }
             Some(Ok(script)) => {
                 let host = &engine.host;
+                keys.count_subscribers(script.may_use_publish_count);
                 host.begin(keys, call.read_only || script.writes == Writes::Forbidden, seed);
                 let reply = engine.run(&script, call);
                 host.end(keys);
@@ -201,6 +204,7 @@ struct Compiled {
     sha: String,
     writes: Writes,
     is_library: bool,
+    may_use_publish_count: bool,
 }
 
 impl Engine {
@@ -364,7 +368,13 @@ impl Engine {
             }
         };
         self.compiled_bytes += text.len() + self.lua.used_memory().saturating_sub(heap_before);
-        let script = Compiled { function, sha: sha1_hex(text), writes: shebang.writes, is_library };
+        let script = Compiled {
+            function,
+            sha: sha1_hex(text),
+            writes: shebang.writes,
+            is_library,
+            may_use_publish_count: publish_count::may_be_used(text),
+        };
         let script = Rc::new(script);
         self.by_sha.insert(script.sha.clone().into_bytes(), Rc::clone(&script));
         self.compiled.insert(Bytes::copy_from_slice(text), Rc::clone(&script));

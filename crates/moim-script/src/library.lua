@@ -97,9 +97,9 @@ end
 local strict = getmetatable(globals)
 loading = protect(setmetatable(loading, strict))
 
--- While a library registers its functions, `redis` is its only global. Without `math.random` or a
+-- While a library registers its functions, `redis` and `server` are its only globals. Without `math.random` or a
 -- clock, it registers the same functions each time.
-local while_loading = setmetatable({ redis = loading }, strict)
+local while_loading = setmetatable({ redis = loading, server = loading }, strict)
 local while_calling = setmetatable({}, strict)
 for name, value in next, globals do while_calling[name] = value end
 

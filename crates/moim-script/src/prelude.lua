@@ -358,6 +358,8 @@ function redis.breakpoint() return false end
 function redis.debug() end
 
 globals.redis = protect(redis)
+-- Valkey's name for the same table.
+globals.server = globals.redis
 globals.string = protect(text)
 globals.table = protect(lists)
 globals.coroutine = protect(threads)

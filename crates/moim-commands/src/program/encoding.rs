@@ -1,14 +1,15 @@
 //! The bytes of a program between nodes.
 //!
 //! Release 2 reads and writes the same layout. It ignores the mark for listings, and listings are only sent after a
-//! newer node has asked for them. Permissions are sent only at the feature level that has users, and a caller only at level 3.
+//! newer node has asked for them. Permissions are sent only at the feature level that has users. Answers and callers
+//! are sent only from level 3.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_core::codec::{DecodeError, Put, Reader};
 
-use super::Code;
+use super::{Answers, Channel, Code};
 use crate::acl::Permissions;
 use crate::trace::Caller;
 use crate::{KeyQuery, KeyType, Listings, OwnedArguments, Protocol, TtlPolicy};
@@ -21,16 +22,19 @@ const MAY_LIST: u8 = 4;
 const WAKE_UP: u8 = 8;
 const RESTRICTED: u8 = 16;
 const TRACED: u8 = 128;
+const HAS_ANSWERS: u8 = 32;
 
 impl Code {
     /// Appends the bytes that [`Self::decode`] reads.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mark = |mark: u8, is_set: bool| if is_set { mark } else { 0 };
+        let answers = self.listings.as_ref().and_then(|listings| listings.answers.as_ref());
         let marks = mark(RESP3, self.protocol == Protocol::Resp3)
             | mark(TRANSACTION, self.is_transaction)
             | mark(MAY_LIST, self.listings.is_some())
             | mark(WAKE_UP, self.wants_wake_up)
             | mark(TRACED, self.caller.is_some())
+            | mark(HAS_ANSWERS, answers.is_some())
             | mark(RESTRICTED, self.permissions.is_some());
         out.extend([LAYOUT, marks]);
         out.put_varint(self.ttl.default_ms);
@@ -45,7 +49,10 @@ impl Code {
         }
         out.put_varint(self.commands.len() as u64);
         for command in &self.commands {
-            put_list(out, command.borrow().skip(0));
+            command.encode(out);
+        }
+        if let Some(answers) = answers {
+            put_answers(out, answers);
         }
         if let Some(listings) = self.listings.as_ref().filter(|listings| !listings.is_empty()) {
             out.put_varint(listings.count.map_or(0, |count| count + 1));
@@ -74,10 +81,14 @@ impl Code {
             (marks & RESTRICTED != 0).then(|| permissions(&mut reader)).transpose()?;
         let mut commands = Vec::new();
         for _ in 0..reader.count("commands", reader.remaining())? {
-            let arguments = list(&mut reader)?;
-            commands.push(OwnedArguments::gather(arguments.iter().map(|argument| &**argument)));
+            commands.push(OwnedArguments::decode(&mut reader)?);
         }
-        let listings = if marks & MAY_LIST == 0 { None } else { Some(listings(&mut reader)?) };
+        let answers = (marks & HAS_ANSWERS != 0).then(|| answers(&mut reader)).transpose()?;
+        let listings = if marks & MAY_LIST == 0 {
+            None
+        } else {
+            Some(Listings { answers, ..listings(&mut reader)? })
+        };
         reader.finish()?;
         let (is_transaction, wants_wake_up) = (marks & TRANSACTION != 0, marks & WAKE_UP != 0);
         Ok(Self {
@@ -98,6 +109,44 @@ impl Code {
 fn permissions(reader: &mut Reader) -> Result<Arc<Permissions>, DecodeError> {
     let rules = reader.slice("permissions")?;
     Permissions::parse(&rules).map(Arc::new).or(Err(DecodeError::Invalid("permissions")))
+}
+
+fn put_answers(out: &mut Vec<u8>, Answers { replies, subscribers }: &Answers) {
+    out.put_varint(replies.len() as u64);
+    for (command, reply) in replies {
+        command.encode(out);
+        out.put_length_prefixed(reply.as_bytes());
+    }
+    out.put_varint(subscribers.channels.len() as u64);
+    for (channel, count) in &subscribers.channels {
+        out.push(channel.is_sharded.into());
+        out.put_length_prefixed(&channel.name);
+        out.put_varint(*count);
+    }
+    out.put_varint(subscribers.patterns.len() as u64);
+    for (pattern, count) in &subscribers.patterns {
+        out.put_length_prefixed(pattern);
+        out.put_varint(*count);
+    }
+    out.push(subscribers.is_complete.into());
+}
+
+fn answers(reader: &mut Reader) -> Result<Arc<Answers>, DecodeError> {
+    let Answers { mut replies, mut subscribers } = Answers::default();
+    for _ in 0..reader.count("replies", reader.remaining())? {
+        replies.push((OwnedArguments::decode(reader)?, reader.slice("reply")?.into()));
+    }
+    for _ in 0..reader.count("channels", reader.remaining())? {
+        let channel =
+            Channel { is_sharded: reader.u8("is sharded")? == 1, name: reader.slice("channel")? };
+        subscribers.channels.insert(channel, reader.varint("subscribers")?);
+    }
+    for _ in 0..reader.count("patterns", reader.remaining())? {
+        let length = reader.count("pattern length", crate::glob::PATTERN_BYTES_MAX)?;
+        subscribers.patterns.push((reader.take("pattern", length)?, reader.varint("subscribers")?));
+    }
+    subscribers.is_complete = reader.u8("is complete")? == 1;
+    Ok(Arc::new(Answers { replies, subscribers }))
 }
 
 fn put_list<'a>(out: &mut Vec<u8>, items: impl ExactSizeIterator<Item = &'a [u8]>) {

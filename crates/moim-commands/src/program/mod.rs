@@ -4,6 +4,7 @@
 //! were not read yet. As in Redis, an error of one command does not undo the commands before it. A [`Refusal`] undoes
 //! the whole program.
 
+mod answers;
 mod encoding;
 mod result;
 
@@ -11,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub use self::answers::{Answers, Channel, SubscriberCounts};
 pub use self::result::ProgramResult;
 use crate::acl::{Guard, Permissions};
 use crate::{
@@ -75,6 +77,10 @@ pub enum Need {
     Count,
     /// The text of a script that was sent by its SHA-1.
     ScriptText,
+    /// The reply to a command about the server.
+    Reply(OwnedArguments),
+    /// The number of a channel's subscribers.
+    Subscribers(Channel),
 }
 
 /// Runs scripts for programs. Lua lives in the server, which lends this to the node for each turn.

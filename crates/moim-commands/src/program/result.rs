@@ -6,16 +6,18 @@
 use bytes::Bytes;
 use moim_core::codec::{Put as _, Reader};
 
-use super::Need;
+use super::{Channel, Need};
 use crate::acl::{Denial, Reason};
 use crate::publish::Publication;
-use crate::{EncodedReply, KeyQuery};
+use crate::{EncodedReply, KeyQuery, OwnedArguments};
 
 mod tag {
     pub(super) const KEY: u8 = 0;
     pub(super) const LISTING: u8 = 1;
     pub(super) const COUNT: u8 = 2;
     pub(super) const SCRIPT_TEXT: u8 = 3;
+    pub(super) const REPLY: u8 = 4;
+    pub(super) const SUBSCRIBERS: u8 = 5;
     pub(super) const PUBLISHED: u8 = 8;
     pub(super) const DENIED: u8 = 16;
 }
@@ -76,6 +78,14 @@ impl ProgramResult {
             Self::Needs(Need::Listing(query)) => (vec![tag::LISTING], query.encode().into()),
             Self::Needs(Need::Count) => (vec![tag::COUNT], Bytes::new()),
             Self::Needs(Need::ScriptText) => (vec![tag::SCRIPT_TEXT], Bytes::new()),
+            Self::Needs(Need::Reply(command)) => {
+                let mut out = vec![tag::REPLY];
+                command.encode(&mut out);
+                (out, Bytes::new())
+            }
+            Self::Needs(Need::Subscribers(Channel { is_sharded, name })) => {
+                (vec![tag::SUBSCRIBERS, u8::from(*is_sharded)], name.clone())
+            }
             Self::Done { reply, published, denied } => {
                 (encode_prefix(published, denied.as_deref()), reply.as_bytes().clone())
             }
@@ -95,6 +105,13 @@ impl ProgramResult {
             Some(&tag::LISTING) => Need::Listing(KeyQuery::decode(&bytes.slice(1..))?),
             Some(&tag::COUNT) => Need::Count,
             Some(&tag::SCRIPT_TEXT) => Need::ScriptText,
+            Some(&tag::REPLY) => {
+                Need::Reply(OwnedArguments::decode(&mut Reader::new(bytes.slice(1..))).ok()?)
+            }
+            Some(&tag::SUBSCRIBERS) => Need::Subscribers(Channel {
+                is_sharded: *bytes.get(1)? == 1,
+                name: bytes.slice(2..),
+            }),
             _ => return Self::decode_done(bytes),
         }))
     }

@@ -117,9 +117,9 @@ fn listings_show_the_writes_of_their_program() {
     let query = KeyQuery { pattern: "*".into(), only: None };
     assert_eq!(run(&code, &mut keys), needs(Need::Listing(query.clone())));
     let patterns = vec![(query, ["a".into(), "c".into()].into())];
-    code.listings = Some(Listings { count: None, patterns: patterns.clone() });
+    code.listings = Some(Listings { count: None, patterns: patterns.clone(), answers: None });
     assert_eq!(run(&code, &mut keys), needs(Need::Count));
-    code.listings = Some(Listings { count: Some(2), patterns });
+    code.listings = Some(Listings { count: Some(2), patterns, answers: None });
     assert_eq!(run(&code, &mut keys).unwrap(), "*4 :1 +OK *2 $1 b $1 c :2 ");
     let mut bytes = Vec::new();
     code.encode(&mut bytes);

@@ -74,7 +74,8 @@ func classify(err error) string {
 	var reply redis.Error
 	var network *net.OpError
 	if errors.As(err, &reply) {
-		code, _, _ := strings.Cut(reply.Error(), " ")
+		cause := strings.TrimPrefix(reply.Error(), "EXECABORT Transaction discarded because of: ")
+		code, _, _ := strings.Cut(cause, " ")
 		return code
 	}
 	if errors.As(err, &network) && network.Op == "dial" {

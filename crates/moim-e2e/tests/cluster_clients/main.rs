@@ -115,7 +115,8 @@ fn change_nodes(cluster: &Cluster, outages: &mut Vec<Outage>) -> Result<()> {
 fn await_traffic(cluster: &Cluster, node: u16, timeout: Duration) -> Result<()> {
     let mut missing: BTreeSet<&str> = LIBRARIES.iter().map(|library| library.name).collect();
     let found = wait_until_within(timeout, &format!("node {node} has traffic"), || {
-        let list = cluster.call(node, &["CLIENT", "LIST"])?;
+        let list =
+            Connection::open(cluster.addresses(node).cluster)?.expect(&["CLIENT", "LIST"])?;
         let list = String::from_utf8_lossy(list.bytes().unwrap_or_default());
         for line in list.lines().filter(|line| line.contains(" cmd=incr ")) {
             missing.retain(|name| !line.contains(&format!(" name={name} ")));

@@ -157,10 +157,10 @@ impl Client<'_> {
         let mut reply = Reply::Nil;
         for words in commands {
             reply = connection.call(words)?;
-            if let Some(error) =
-                items(&reply).iter().chain([&reply]).find(|it| it.error().is_some())
-            {
-                return Ok(error.clone());
+            if let Some(error) = items(&reply).iter().chain([&reply]).find_map(Reply::error) {
+                let cause =
+                    error.trim_start_matches("EXECABORT Transaction discarded because of: ");
+                return Ok(Reply::Error(cause.to_owned()));
             }
         }
         self.connection = Some(connection);

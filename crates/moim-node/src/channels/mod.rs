@@ -60,6 +60,7 @@ impl Channels {
                     self.sender.publish(id, publication, turn);
                 }
             }
+            ChannelRequest::Relay { to, bytes } => send(to, ChannelMessage::Relayed(bytes), turn),
             ChannelRequest::Survey { id, survey, is_local } => {
                 if self.admit(id, turn) {
                     self.surveys.begin(id, &survey, is_local, turn);
@@ -97,6 +98,7 @@ impl Channels {
                     sender.on_delivered(from, first, &counts, turn);
                 }
             }
+            ChannelMessage::Relayed(bytes) => emit(ChannelEvent::Relayed(from, bytes), turn),
             ChannelMessage::WakeUp(keys) => emit(ChannelEvent::WakeUp(keys), turn),
             ChannelMessage::Survey { id, survey } => receiver.on_survey(from, id, survey, turn),
             ChannelMessage::Surveyed { id, result } => surveys.on_result(from, id, result, turn),

@@ -1,12 +1,12 @@
 //! The interface of pub/sub: a node's subscriptions, the requests that the server makes, the events
 //! that it gets back, and the messages between nodes. The part `channels` implements it.
-//! The wake-ups for blocked clients travel the same way.
+//! The wake-ups for blocked clients travel the same way, and so do the calls between Redis servers.
 
 mod subscriptions;
 
 use bytes::Bytes;
 pub use moim_commands::publish::Publication;
-use moim_core::NamespaceId;
+use moim_core::{NamespaceId, NodeId};
 
 pub use subscriptions::{Limit, PATTERN_UNITS_MAX, Subscriptions};
 
@@ -92,6 +92,13 @@ pub enum ChannelRequest {
         /// Whether to ask only this node.
         is_local: bool,
     },
+    /// Sends bytes to the server of a peer, at most once. Requires feature level 3.
+    Relay {
+        /// The peer.
+        to: NodeId,
+        /// The bytes, which no node reads.
+        bytes: Bytes,
+    },
 }
 
 /// Something that the server has to tell its clients.
@@ -108,6 +115,8 @@ pub enum ChannelEvent {
     Surveyed(RequestId, SurveyResult),
     /// A request was rejected, and nothing was published.
     Rejected(RequestId, Failure),
+    /// The server of this peer has sent these bytes.
+    Relayed(NodeId, Bytes),
     /// An event of client-side caching.
     Tracking(crate::tracking::TrackingEvent),
     /// These keys have received something, so the clients that wait for them should try again.
@@ -167,6 +176,8 @@ pub enum ChannelMessage {
         /// The receiver's subscriptions.
         result: SurveyResult,
     },
+    /// Bytes for the receiver's server.
+    Relayed(Bytes),
     /// Answers earlier programs that wanted a wake-up: these keys have received something.
     WakeUp(Vec<WaitedKeyHash>),
 }

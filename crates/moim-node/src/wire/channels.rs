@@ -27,6 +27,10 @@ pub(super) fn put(out: &mut Vec<u8>, message: &ChannelMessage) {
             head(3, &[*id]);
             put_survey(out, survey);
         }
+        ChannelMessage::Relayed(bytes) => {
+            head(16, &[]);
+            out.put_length_prefixed(bytes);
+        }
         ChannelMessage::WakeUp(keys) => {
             head(6, &[]);
             put_list(out, keys, |out, key| out.put_u64(key.0));
@@ -67,6 +71,7 @@ pub(super) fn take(reader: &mut Reader) -> Result<Option<ChannelMessage>, Decode
             result: Some(list(reader, |it| Ok((it.slice("name")?, it.varint("count")?)))?),
         },
         6 => ChannelMessage::WakeUp(list(reader, |it| it.u64("key").map(WaitedKeyHash))?),
+        16 => ChannelMessage::Relayed(reader.slice("relayed bytes")?),
         _ => return Ok(None),
     }))
 }
@@ -136,6 +141,7 @@ mod tests {
             survey(Kind::Pattern, Selection::All),
             survey(Kind::Channel, Selection::Matching("a*".into())),
             survey(Kind::Shard, Selection::Named(vec!["a".into(), "".into()])),
+            ChannelMessage::Relayed("call".into()),
             ChannelMessage::WakeUp(vec![WaitedKeyHash(7)]),
             ChannelMessage::Surveyed { id: 9, result: None },
             ChannelMessage::Surveyed { id: 9, result: Some(vec![("a".into(), 2)]) },

@@ -297,6 +297,10 @@ pub(super) const KEYS: &[Key<Config>] = &[
         "The limit on HTTP connections. Further connections receive status 503. It is lowered if the limit on open files (ulimit -n) is too small."
     ),
     key!(
+        node.sentinel_names,
+        "The service names that SENTINEL MASTERS lists. Some Sentinel clients, such as redis-py, look for their name in that list. The other SENTINEL commands accept any name."
+    ),
+    key!(
         node.pipeline_order,
         "Which commands of one connection take effect in order. 'slot': commands within a slot, and commands that take or release a lock; all others run in parallel. 'transaction': those commands, and transactions. 'full': every command waits for the one before it, unless both use the same slot."
     ),

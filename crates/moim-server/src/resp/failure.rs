@@ -115,3 +115,22 @@ pub(crate) fn done_in_part(cause: &Reply) -> Reply {
          part failed with: {cause}"
     ))
 }
+
+/// Gives the reply to `EXEC` one of the shapes that Redis has, if the whole transaction has failed.
+///
+/// `-EXECABORT` says that the server could not start the transaction. Any other failure becomes one error for each
+/// command, because some clients read that many replies in any case.
+pub(crate) fn shaped_for_exec(reply: Reply, queued: u32) -> Reply {
+    let Some(error) = reply.error_text().filter(|_| !reply.has_code(&["EXECABORT"])) else {
+        return reply;
+    };
+    if queued == 0 || reply.has_code(&["LOADING", "NOQUORUM", "NOTREADY", "OVERLOADED", "TRYAGAIN"])
+    {
+        return Reply::error([b"EXECABORT Transaction discarded because of: ", error].concat());
+    }
+    let code = error.split(|byte| *byte == b' ').next().unwrap_or_default();
+    let later = Reply::error([code, b" see the transaction's first error"].concat());
+    let mut errors = vec![later; queued as usize];
+    errors[0] = reply;
+    Reply::Array(errors)
+}

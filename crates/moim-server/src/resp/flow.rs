@@ -30,6 +30,8 @@ pub(crate) struct Slot {
     pub(crate) started: Instant,
     /// Whether its reply is to be swallowed.
     pub(crate) muted: bool,
+    /// The number of queued commands, if it is `EXEC` on the plain port.
+    pub(crate) queued: Option<u32>,
     /// The fields that its reply repeats, in Memcached's binary protocol.
     pub(crate) frame: Frame,
     /// Its reply, once there is one.
@@ -104,6 +106,7 @@ impl Flow {
             command,
             started,
             muted: false,
+            queued: None,
             frame: Frame::default(),
             reply: None,
             load,
@@ -141,6 +144,13 @@ impl Flow {
     pub(crate) fn mute(&mut self, number: CommandNumber) {
         if let Some(slot) = self.slot(number) {
             slot.muted = true;
+        }
+    }
+
+    /// Notes that a command is the `EXEC` of this many commands.
+    pub(crate) fn set_queued(&mut self, number: CommandNumber, queued: usize) {
+        if let Some(slot) = self.slot(number) {
+            slot.queued = u32::try_from(queued).ok();
         }
     }
 

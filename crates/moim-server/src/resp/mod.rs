@@ -28,14 +28,16 @@
 //! | `command` | the commands |
 //! | `memcached` | the Memcached port, which is another syntax on the same connections |
 //! | `answer`, `failure` | turning the node's outcomes into replies |
+//! | `peer_calls` | calls to the other nodes, for commands that cover the cluster |
 //! | `store` | the interface to the node |
-//! | `stats`, `rate`, `slow_log` | counters, their rates, and `SLOWLOG` |
+//! | `stats`, `rate`, `command_log` | counters, their rates, and the logs of slow or large commands |
 //! | `settings` | limits and policies |
 
 mod answer;
 mod blocking;
 mod client_ids;
 mod command;
+mod command_log;
 mod connection;
 mod dispatch;
 mod encode;
@@ -45,6 +47,7 @@ mod keyspace_lines;
 mod memcached;
 mod order;
 mod parse;
+mod peer_calls;
 mod pubsub;
 mod rate;
 mod redirect;
@@ -53,7 +56,6 @@ mod reply_sizes;
 mod service;
 mod session;
 mod settings;
-mod slow_log;
 mod stats;
 mod store;
 #[cfg(test)]

@@ -13,15 +13,17 @@ use tokio::net::TcpStream;
 
 use super::blocking::Waits;
 use super::client_ids::ClientIds;
-use super::command::{self, Configuration, Scripts};
+use super::command::{self, CommandFeed, Configuration, Scripts, Sentinel};
+use super::command_log::CommandLogs;
 use super::connection::{Closing, Connection};
+use super::encode::Reply;
 use super::failure;
 use super::keyspace_lines::KeyspaceLines;
 use super::memcached;
+use super::peer_calls::PeerCalls;
 use super::pubsub::PubSub;
 use super::rate::Rate;
 use super::settings::{Port, RespSettings};
-use super::slow_log::SlowLog;
 use super::stats::{CommandStats, RespStats};
 use super::store::Store;
 use super::throttle::Throttle;
@@ -86,8 +88,8 @@ pub struct RedisServer {
     pub(crate) tracking: Tracking,
     pub(crate) waits: Waits,
     pub(crate) keyspace_lines: KeyspaceLines,
-    pub(crate) hot_keys: tokio::sync::Mutex<super::command::HotKeys>,
-    pub(crate) occupied_partitions: super::command::OccupiedPartitions,
+    pub(crate) hot_keys: tokio::sync::Mutex<command::HotKeys>,
+    pub(crate) occupied_partitions: command::OccupiedPartitions,
     /// The time that programs have run on connections since the node's loop last had a turn, in nanoseconds.
     pub(crate) local_work_ns: tokio::sync::Mutex<u64>,
     has_logged_watch: Cell<bool>,
@@ -111,7 +113,10 @@ pub struct RedisServer {
     pool: RefCell<Vec<Vec<u8>>>,
     chance: Cell<u64>,
     pub(crate) rates: Rates,
-    pub(crate) slow_log: SlowLog,
+    pub(crate) logs: CommandLogs,
+    pub(crate) command_feed: CommandFeed,
+    pub(crate) peer_calls: PeerCalls,
+    pub(crate) sentinel: Sentinel,
     /// When buffers were last reclaimed, and whether that gave any.
     reclaimed: Cell<Option<(Instant, bool)>>,
 }
@@ -120,7 +125,6 @@ impl RedisServer {
     /// The Redis ports of the node behind `handle`.
     pub fn new(handle: NodeHandle, settings: RespSettings) -> Rc<Self> {
         let server = Self::over(Store::Node(handle), settings);
-        server.client_ids.start(server.store.own().member.node, server.draw());
         let listener = Rc::downgrade(&server);
         server.store.handle().shared().record_listener.set(move |()| {
             if let Some(server) = listener.upgrade() {
@@ -145,7 +149,7 @@ impl RedisServer {
             waits: Waits::default(),
             keyspace_lines: KeyspaceLines::default(),
             hot_keys: tokio::sync::Mutex::default(),
-            occupied_partitions: super::command::OccupiedPartitions::default(),
+            occupied_partitions: command::OccupiedPartitions::default(),
             configuration: RefCell::new(Configuration::new(&settings)),
             throttle: Throttle::new(settings.in_progress_bytes_max),
             local_work_ns: tokio::sync::Mutex::default(),
@@ -169,7 +173,10 @@ impl RedisServer {
                 input_bytes: Rate::new(),
                 output_bytes: Rate::new(),
             },
-            slow_log: SlowLog::default(),
+            logs: CommandLogs::default(),
+            command_feed: CommandFeed::default(),
+            peer_calls: PeerCalls::default(),
+            sentinel: Sentinel::default(),
             reclaimed: Cell::default(),
         });
         let listener = Rc::downgrade(&server);
@@ -179,6 +186,11 @@ impl RedisServer {
             }
         });
         server
+    }
+
+    /// Makes the ids of later connections unique in the cluster. Without this call they count from 1.
+    pub(crate) fn use_unique_client_ids(&self) {
+        self.client_ids.start(self.store.own().member.node, self.draw());
     }
 
     /// Serves a connection until it ends. Dropping the future ends it too.
@@ -232,9 +244,10 @@ impl RedisServer {
         self.each(|connection| connection.wake());
     }
 
-    /// Looks whether cluster clients should read the slot table anew; to be called now and then.
+    /// Updates the slot table, and tells Sentinel clients about new masters. It must be called regularly.
     pub fn look_at_peers(&self) {
         self.slot_table();
+        self.announce_new_masters();
     }
 
     /// The slot table as it is now; `None` before there is a ring.
@@ -298,19 +311,21 @@ impl RedisServer {
         self.stats.borrow()
     }
 
-    /// A command of this connection has ended, perhaps with an error.
+    /// A command of this connection has ended.
     pub(crate) fn ended(
         &self,
         connection: &Connection,
         command: usize,
         took: Duration,
-        error: Option<&[u8]>,
+        reply: &Reply,
     ) {
+        let error = reply.error_text();
         if connection.port == Port::Memcached {
             return self
                 .count(|stats| stats.memcached.count_command(command, took, error.is_some()));
         }
-        self.slow_log.ended(connection, command::at(command), took);
+        self.logs.slow.note(connection, command, took.as_micros());
+        self.logs.large_replies.note(connection, command, reply.weight());
         let mut stats = self.stats.borrow_mut();
         if let Some(error) = error {
             stats.count_error(error);

@@ -8,6 +8,7 @@ use moim_core::quorum::Level;
 use moim_node::program;
 
 use super::arguments::{Arguments, OwnedArguments};
+use super::command::{Monitor, WrittenKeys};
 use super::encode::Protocol;
 use super::tokens::Tokens;
 use crate::identity::User;
@@ -44,13 +45,18 @@ pub(crate) struct Session {
     pub(crate) watched: Vec<Watched>,
     /// What it set by `CLIENT NO-EVICT` and `NO-TOUCH`: remembered and shown, as Moim never evicts anyway.
     pub(crate) marks: Marks,
+    /// The keys whose copies `WAIT` counts.
+    pub(crate) written: WrittenKeys,
+    /// Set after `MONITOR`.
+    pub(crate) monitor: Option<Rc<Monitor>>,
 }
 
-/// Settings without effect that `CLIENT LIST` shows.
+/// Settings without effect that `CLIENT LIST` shows or filters by.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Marks {
     pub(crate) no_evict: bool,
     pub(crate) no_touch: bool,
+    pub(crate) accepts_redirects: bool,
 }
 
 /// Whether a connection wants replies (`CLIENT REPLY`).
@@ -134,6 +140,8 @@ impl Session {
             transaction: None,
             watched: Vec::new(),
             marks: Marks::default(),
+            written: WrittenKeys::default(),
+            monitor: None,
         }
     }
 

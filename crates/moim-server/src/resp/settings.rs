@@ -83,6 +83,8 @@ pub struct RespSettings {
     pub memcached_namespace: String,
     /// The user that Memcached clients count as without logging in. Default: none, which is the empty name.
     pub memcached_user: String,
+    /// The names that `SENTINEL MASTERS` lists. Default `mymaster`.
+    pub sentinel_names: Vec<String>,
 }
 
 impl Default for RespSettings {
@@ -113,6 +115,7 @@ impl Default for RespSettings {
             login_delay_ms: 100,
             memcached_namespace: "0".to_owned(),
             memcached_user: String::new(),
+            sentinel_names: vec!["mymaster".to_owned()],
             appendfsync: "always",
         }
     }
@@ -131,6 +134,7 @@ impl From<&Config> for RespSettings {
             pipeline_order: node.pipeline_order,
             memcached_namespace: node.memcached_namespace.clone(),
             memcached_user: node.memcached_user.clone(),
+            sentinel_names: node.sentinel_names.clone(),
             protected: !node.allow_insecure,
             clients_max: node.redis_connections_max as usize,
             buffers_bytes_max: size(memory.clients_bytes),

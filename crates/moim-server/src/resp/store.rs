@@ -384,6 +384,30 @@ impl Store {
         }
     }
 
+    /// The connected peers, if the feature level lets this node call their Redis servers.
+    pub(crate) fn callable_peers(&self) -> Vec<NodeId> {
+        if !matches!(self, Self::Node(_)) || self.feature_level() < FeatureLevel::LEVEL_3 {
+            return Vec::new();
+        }
+        let connected =
+            self.peers().into_iter().filter(|peer| peer.state != PeerState::Unreachable);
+        connected.map(|peer| peer.info.member.node).collect()
+    }
+
+    /// Whether a node is up, as seen from here. A peer may be silent for one request timeout and still count.
+    pub(crate) fn is_up(&self, node: NodeId) -> bool {
+        match self {
+            Self::Node(handle) => handle.view(|own| own.is_up(node)),
+            #[cfg(test)]
+            Self::Fake(_) => self.reachable().contains(&node),
+        }
+    }
+
+    /// When the last successful backup began, in Unix seconds, or 0 if there was none.
+    pub(crate) fn last_backup_s(&self) -> u64 {
+        self.record(|record| record.map_or(0, |record| record.backups.last_ms / 1_000))
+    }
+
     /// Counters and levels.
     pub(crate) fn stats(&self) -> NodeStats {
         match self {

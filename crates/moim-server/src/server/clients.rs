@@ -89,6 +89,7 @@ impl Clients {
             &session.engine,
             Rc::clone(&session.links),
         );
+        server.use_unique_client_ids();
         server.memory.set(ledger.clone()).expect("it is said once");
         server.shard.set(session.shard.clone()).expect("it is said once");
         let limit = ConnectionLimit::new(session.config.node.redis_connections_max as usize, 0);

@@ -107,7 +107,9 @@ pub(super) fn note_action(call: &Call<'_>) {
         }
         "acl|log" if call.is(2, "RESET") => "runs ACL LOG RESET".to_owned(),
         "flushall" | "script|flush" | "config|set" | "config|resetstat" | "client|kill"
-        | "client|unblock" | "slowlog|reset" => format!("runs {}", spelled(name)),
+        | "client|unblock" | "slowlog|reset" | "commandlog|reset" | "monitor" => {
+            format!("runs {}", spelled(name))
+        }
         _ => return,
     };
     call.server().audit().action(call.connection.actor(&session.user, "toplevel"), &action);

@@ -1,22 +1,23 @@
-//! `CLIENT`: the connections of this node.
+//! `CLIENT`: inspects and controls connections. On the plain port it covers those of all nodes.
 
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::net::SocketAddr;
-use std::rc::Rc;
 use std::time::Instant;
 
 use moim_core::NamespaceId;
 
+use super::super::arguments::Arguments;
 use super::super::blocking::Blocked;
+use super::super::client_ids::is_of_node;
 use super::super::connection::{Closing, Connection};
 use super::super::encode::Reply;
 use super::super::failure::namespace_name;
-use super::super::number;
+use super::super::redis_server::RedisServer;
 use super::super::session::Replies;
 use super::super::store::Store;
+use super::client_filter::Filter;
 use super::conversation::client_name;
-use super::{Call, Decided, Step, syntax_error};
+use super::everywhere::Broadcast;
+use super::{Call, Decided, Step, reply_too_large, syntax_error};
 use crate::resp::command::tracking;
 
 pub(super) fn id(call: &Call<'_>) -> Decided {
@@ -87,21 +88,37 @@ pub(super) fn reply(call: &Call<'_>) -> Decided {
     Ok(Step::Done(Reply::Silence))
 }
 
+/// `CLIENT CAPA`. As in Valkey, unknown capabilities are ignored.
+pub(super) fn capa(call: &Call<'_>) -> Decided {
+    call.connection.session.borrow_mut().marks.accepts_redirects |=
+        (2..call.len()).any(|at| call.is(at, "REDIRECT"));
+    Ok(Step::Done(Reply::OK))
+}
+
 pub(super) fn unblock(call: &Call<'_>) -> Decided {
-    let how = match call.len() {
+    let own = unblock_here(call.server(), call.arguments)?;
+    let (id, mut broadcast) = (u64::try_from(call.integer(2)?).unwrap_or(0), Broadcast::of(call));
+    broadcast.peers.retain(|peer| is_of_node(id, *peer));
+    Ok(broadcast.into_step(own, |gathered| {
+        let count = Reply::Integer(gathered.sum());
+        gathered.confirmed().and(Ok(count))
+    }))
+}
+
+pub(super) fn unblock_here(server: &RedisServer, arguments: Arguments<'_>) -> Result<Reply, Reply> {
+    let how = match arguments.len() {
         3 => Blocked::UnblockedByTimeout,
-        4 if call.is(3, "TIMEOUT") => Blocked::UnblockedByTimeout,
-        4 if call.is(3, "ERROR") => Blocked::UnblockedByError,
+        4 if arguments.is(3, "TIMEOUT") => Blocked::UnblockedByTimeout,
+        4 if arguments.is(3, "ERROR") => Blocked::UnblockedByError,
         _ => return Err(Reply::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
     };
-    let connection =
-        u64::try_from(call.integer(2)?).ok().and_then(|id| call.server().connection(id));
+    let connection = u64::try_from(arguments.integer(2)?).ok().and_then(|id| server.connection(id));
     let blocked = connection.filter(|connection| connection.blocked.get() == Blocked::Yes);
     if let Some(connection) = &blocked {
         connection.blocked.set(how);
         connection.wake();
     }
-    Ok(Step::Done(Reply::count(blocked.is_some())))
+    Ok(Reply::count(blocked.is_some()))
 }
 
 pub(super) fn info(call: &Call<'_>) -> Decided {
@@ -110,63 +127,47 @@ pub(super) fn info(call: &Call<'_>) -> Decided {
     Ok(Step::Done(Reply::Verbatim(text)))
 }
 
-pub(super) fn list(call: &Call<'_>) -> Decided {
-    let mut wanted: Option<BTreeSet<u64>> = None;
-    let mut kind = None;
-    match call.len() {
-        2 => {}
-        4 if call.is(2, "TYPE") => kind = Some(ClientType::parse(call, 3)?),
-        4.. if call.is(2, "ID") => {
-            let ids = call.arguments.skip(3).map(|id| number::integer(id).filter(|id| *id > 0));
-            let ids = ids.map(|id| id.and_then(|id| u64::try_from(id).ok()));
-            let ids = ids.collect::<Option<BTreeSet<u64>>>();
-            wanted = Some(ids.ok_or_else(|| Reply::error("ERR Invalid client ID"))?);
-        }
-        _ => return Err(syntax_error()),
+/// Checks a command's filter, and finds the peers whose connections it can select.
+fn filter_and_peers(call: &Call<'_>) -> Result<(Filter, Broadcast), Reply> {
+    let filter = Filter::parse(call.arguments)?;
+    if let Some(name) = filter.users().find(|name| call.server().user(name.as_bytes()).is_none()) {
+        return Err(Reply::error(format!("ERR No such user '{name}'")));
     }
-    let now = Instant::now();
-    let mut text = String::new();
-    call.server().each(|connection| {
-        if kind.is_none_or(|kind| kind.has(connection))
-            && wanted.as_ref().is_none_or(|ids| ids.contains(&connection.id))
-        {
+    let mut broadcast = Broadcast::of(call);
+    broadcast.peers.retain(|peer| filter.concerns(*peer));
+    Ok((filter, broadcast))
+}
+
+pub(super) fn list(call: &Call<'_>) -> Decided {
+    let (_, broadcast) = filter_and_peers(call)?;
+    let own = list_here(call.server(), call.arguments, Some(call.connection.id))?;
+    let bytes_max = call.server().settings.output_bytes_max;
+    Ok(broadcast.into_step(own, move |gathered| {
+        if gathered.replies.iter().map(Reply::weight).sum::<usize>() > bytes_max {
+            return Err(reply_too_large(bytes_max));
+        }
+        let text = |reply| if let Reply::Verbatim(text) = reply { Some(text) } else { None };
+        Ok(Reply::Verbatim(gathered.replies.into_iter().filter_map(text).collect()))
+    }))
+}
+
+pub(super) fn list_here(
+    server: &RedisServer,
+    arguments: Arguments<'_>,
+    caller: Option<u64>,
+) -> Result<Reply, Reply> {
+    let (filter, now, mut text) = (Filter::parse(arguments)?, Instant::now(), String::new());
+    server.each(|connection| {
+        if filter.selects(connection, caller) {
             describe(connection, now, &mut text);
         }
     });
-    Ok(Step::Done(Reply::Verbatim(text)))
-}
-
-/// The `TYPE` of `CLIENT LIST` and `CLIENT KILL`.
-#[derive(Clone, Copy)]
-enum ClientType {
-    Normal,
-    Subscriber,
-    /// A primary or a replica, which Moim does not have.
-    Replication,
-}
-
-impl ClientType {
-    fn parse(call: &Call<'_>, index: usize) -> Result<Self, Reply> {
-        match call.get(index).to_ascii_lowercase().as_slice() {
-            b"normal" => Ok(Self::Normal),
-            b"pubsub" => Ok(Self::Subscriber),
-            b"master" | b"replica" | b"slave" => Ok(Self::Replication),
-            _ => Err(Reply::error(format!("ERR Unknown client type '{}'", call.text(index)))),
-        }
-    }
-
-    fn has(self, connection: &Connection) -> bool {
-        match self {
-            Self::Normal => !connection.is_subscriber(),
-            Self::Subscriber => connection.is_subscriber(),
-            Self::Replication => false,
-        }
-    }
+    Ok(Reply::Verbatim(text))
 }
 
 /// Clients parse `db=` as an integer, some as a signed one of 32 bits. A namespace with a name gets a number from its id,
 /// above those of the numbered databases.
-fn database_number(namespace: NamespaceId, store: &Store) -> u32 {
+pub(super) fn database_number(namespace: NamespaceId, store: &Store) -> u32 {
     let number = namespace_name(namespace, store).parse().ok();
     let number = number.filter(|number| *number < NamespaceId::NUMBERED);
     number.unwrap_or_else(|| (namespace.0 >> 1).max(NamespaceId::NUMBERED))
@@ -198,6 +199,7 @@ fn describe(connection: &Connection, now: Instant, text: &mut String) {
     };
     let mut flags = String::new();
     for (flag, set) in [
+        ('O', session.monitor.is_some()),
         ('P', connection.is_subscriber()),
         ('x', multi >= 0),
         ('b', connection.is_blocked()),
@@ -229,83 +231,38 @@ fn describe(connection: &Connection, now: Instant, text: &mut String) {
     .expect("writing to a string does not fail");
 }
 
-/// Which connections `CLIENT KILL` is for.
-#[derive(Default)]
-struct Filter {
-    user: Option<String>,
-    id: Option<u64>,
-    peer: Option<String>,
-    local: Option<String>,
-    kind: Option<ClientType>,
-    skip_own: bool,
-}
-
-impl Filter {
-    fn parse(call: &Call<'_>) -> Result<Self, Reply> {
-        let mut filter = Self { skip_own: true, ..Self::default() };
-        if !call.len().is_multiple_of(2) {
-            return Err(syntax_error());
-        }
-        for at in (2..call.len()).step_by(2) {
-            match call.get(at).to_ascii_uppercase().as_slice() {
-                b"ID" => {
-                    let id =
-                        number::integer(call.get(at + 1)).and_then(|id| u64::try_from(id).ok());
-                    let id = id.filter(|id| *id > 0);
-                    let text = "ERR client-id should be greater than 0";
-                    filter.id = Some(id.ok_or_else(|| Reply::error(text))?);
-                }
-                b"TYPE" => filter.kind = Some(ClientType::parse(call, at + 1)?),
-                b"ADDR" => filter.peer = Some(call.text(at + 1)),
-                b"LADDR" => filter.local = Some(call.text(at + 1)),
-                b"USER" if call.server().user(call.get(at + 1)).is_some() => {
-                    filter.user = Some(call.text(at + 1));
-                }
-                b"USER" => {
-                    return Err(Reply::error(format!("ERR No such user '{}'", call.text(at + 1))));
-                }
-                b"SKIPME" if call.is(at + 1, "YES") => filter.skip_own = true,
-                b"SKIPME" if call.is(at + 1, "NO") => filter.skip_own = false,
-                _ => return Err(syntax_error()),
-            }
-        }
-        Ok(filter)
-    }
-
-    fn selects(&self, connection: &Connection) -> bool {
-        let is = |wanted: &Option<String>, address: SocketAddr| {
-            wanted.as_ref().is_none_or(|wanted| *wanted == address.to_string())
-        };
-        self.kind.is_none_or(|kind| kind.has(connection))
-            && self.user.as_ref().is_none_or(|name| *name == connection.session.borrow().user.name)
-            && self.id.is_none_or(|id| id == connection.id)
-            && is(&self.peer, connection.peer)
-            && is(&self.local, connection.local)
-    }
-}
-
 pub(super) fn kill(call: &Call<'_>) -> Decided {
-    if call.len() == 3 {
-        let peer = Some(call.text(2));
-        let filter = Filter { peer, ..Filter::default() };
-        return match kill_all(call, &filter) {
-            0 => Err(Reply::error("ERR No such client")),
-            _ => Ok(Step::Done(Reply::OK)),
-        };
+    let (filter, mut broadcast) = filter_and_peers(call)?;
+    let own = kill_here(call.server(), call.arguments, Some(call.connection.id))?;
+    if filter.has_address() && own != Reply::Integer(0) {
+        broadcast.peers.clear();
     }
-    let filter = Filter::parse(call)?;
-    Ok(Step::Done(Reply::Integer(kill_all(call, &filter))))
+    let is_old_form = call.len() == 3;
+    Ok(broadcast.into_step(own, move |gathered| {
+        let killed = gathered.sum();
+        if killed == 0 || !filter.has_address() {
+            gathered.confirmed()?;
+        }
+        match killed {
+            0 if is_old_form => Err(Reply::error("ERR No such client")),
+            _ if is_old_form => Ok(Reply::OK),
+            _ => Ok(Reply::Integer(killed)),
+        }
+    }))
 }
 
-fn kill_all(call: &Call<'_>, filter: &Filter) -> i64 {
-    let mut killed = 0;
-    call.server().each(|connection| {
-        let own = Rc::ptr_eq(connection, call.connection);
-        if own && filter.skip_own || !filter.selects(connection) {
-            return;
+pub(super) fn kill_here(
+    server: &RedisServer,
+    arguments: Arguments<'_>,
+    caller: Option<u64>,
+) -> Result<Reply, Reply> {
+    let (filter, mut killed) = (Filter::parse(arguments)?, 0);
+    server.each(|connection| {
+        if filter.selects(connection, caller) {
+            killed += 1;
+            let is_caller = caller == Some(connection.id);
+            connection.close(if is_caller { Closing::AfterReplies } else { Closing::Now });
         }
-        killed += 1;
-        connection.close(if own { Closing::AfterReplies } else { Closing::Now });
     });
-    killed
+    Ok(Reply::Integer(killed))
 }

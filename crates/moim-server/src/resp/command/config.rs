@@ -9,13 +9,15 @@ use std::rc::Rc;
 use moim_commands::encoding::Thresholds;
 use moim_commands::events::Classes;
 
+use super::super::arguments::Arguments;
+use super::super::command_log::{CommandLogs, ENTRIES_MAX};
 use super::super::encode::Reply;
 use super::super::glob::Glob;
 use super::super::number;
 use super::super::pubsub::BACKLOG_BYTES_MAX;
 use super::super::redis_server::RedisServer;
 use super::super::settings::RespSettings;
-use super::super::slow_log::{ENTRIES_MAX, SlowLog};
+use super::everywhere::{Broadcast, Gathered};
 use super::{Call, Decided, Step, syntax_error, wrong_arity};
 
 /// How a setting may be changed.
@@ -33,7 +35,7 @@ enum Kind {
     Fixed(&'static str),
 }
 
-/// The one setting that belongs to the cluster and not to this node.
+/// The one setting that is stored in the cluster record.
 const EVENTS: &str = "notify-keyspace-events";
 
 const KEPT: &str = "every write is stored before it is acknowledged, as set by node.durability; Moim has no snapshots and no \
@@ -64,6 +66,12 @@ const SETTINGS: &[(&str, Kind, &str)] = &[
     ("bind", Kind::Fixed(OF_CONFIGURATION), ""),
     ("client-output-buffer-limit", Kind::Always(BUFFERS), ""),
     ("client-query-buffer-limit", Kind::Fixed(OF_PROGRAM), ""),
+    ("commandlog-execution-slower-than", Kind::Integer(-1, i64::MAX), ""),
+    ("commandlog-large-reply-max-len", Kind::Integer(0, ENTRIES_MAX), ""),
+    ("commandlog-large-request-max-len", Kind::Integer(0, ENTRIES_MAX), ""),
+    ("commandlog-reply-larger-than", Kind::Integer(-1, i64::MAX), ""),
+    ("commandlog-request-larger-than", Kind::Integer(-1, i64::MAX), ""),
+    ("commandlog-slow-execution-max-len", Kind::Integer(0, ENTRIES_MAX), ""),
     ("databases", Kind::Fixed(OF_PROGRAM), "16"),
     ("hash-max-listpack-entries", THRESHOLD, "512"),
     ("hash-max-listpack-value", THRESHOLD, "64"),
@@ -145,9 +153,9 @@ impl Configuration {
         values.insert("client-query-buffer-limit", settings.query_bytes_max.to_string());
         values.insert("maxclients", settings.clients_max.to_string());
         values.insert("proto-max-bulk-len", settings.bulk_bytes_max.to_string());
-        let slow_log = SlowLog::default();
-        values.insert("slowlog-log-slower-than", slow_log.slower_than_micros().to_string());
-        values.insert("slowlog-max-len", slow_log.entries_max().to_string());
+        values.extend(
+            CommandLogs::default().settings().map(|(name, it)| (name, it.get().to_string())),
+        );
         values.insert("appendfsync", settings.appendfsync.to_owned());
         values.insert("tcp-keepalive", (settings.keepalive_ms / 1_000).to_string());
         values.insert("timeout", settings.idle_timeout_ms.div_ceil(1_000).to_string());
@@ -174,17 +182,14 @@ impl Configuration {
         }
     }
 
-    fn set(&mut self, name: &str, value: &str, slow_log: &SlowLog) {
+    fn set(&mut self, name: &str, value: &str, logs: &CommandLogs) {
         let number = value.parse::<i64>().unwrap_or(0);
         let count = || u64::try_from(number).unwrap_or(0);
         match name {
             "timeout" => self.idle_timeout_ms = count().saturating_mul(1_000),
-            "slowlog-log-slower-than" => slow_log.set_slower_than(number),
-            "slowlog-max-len" => {
-                slow_log.set_entries_max(usize::try_from(number).unwrap_or(0));
-            }
-            _ => {}
+            _ => logs.configure(name, number),
         }
+        self.values.extend(logs.settings().map(|(name, it)| (name, it.get().to_string())));
         // Redis 7 has renamed the ziplist settings, and keeps their old names as aliases.
         let canonical = |name: &str| name.replace("ziplist", "listpack");
         for (_, held) in
@@ -233,37 +238,59 @@ fn lower(text: &[u8]) -> String {
 }
 
 pub(super) fn set(call: &Call<'_>) -> Decided {
-    if !call.len().is_multiple_of(2) {
-        return Err(syntax_error());
-    }
-    let mut changes: Vec<(&'static str, String)> = Vec::new();
-    for at in (2..call.len()).step_by(2) {
-        let configuration = call.server().configuration.borrow();
-        let (name, value) = configuration.change(&lower(call.get(at)), &call.text(at + 1))?;
-        if changes.iter().any(|(known, _)| *known == name) {
-            return Err(failed(name, "duplicate parameter"));
-        }
-        changes.push((name, value));
+    let changes = parse_changes(call.server(), call.arguments)?;
+    let mut broadcast = Broadcast::of(call);
+    if changes.iter().all(|(name, _)| *name == EVENTS) {
+        broadcast.peers.clear();
     }
     let (server, namespace) =
         (Rc::clone(call.server()), call.connection.session.borrow().namespace);
     let events = changes.iter().find(|(name, _)| *name == EVENTS);
     let classes = events.and_then(|(_, letters)| Classes::parse(letters));
     let Some(classes) = classes.filter(|it| *it != server.store.events_of(namespace)) else {
-        return Ok(Step::Done(apply(&server, changes)));
+        return Ok(broadcast.into_step(apply(&server, changes), Gathered::confirmed));
     };
     Ok(Step::Task(Box::pin(async move {
-        match server.store.set_events(namespace, classes).await {
-            Ok(()) => apply(&server, changes),
-            Err(why) => failed(EVENTS, &why),
+        if let Err(why) = server.store.set_events(namespace, classes).await {
+            return failed(EVENTS, &why);
         }
+        apply(&server, changes);
+        broadcast.confirm().await
     })))
+}
+
+pub(super) fn set_here(server: &RedisServer, arguments: Arguments<'_>) -> Result<Reply, Reply> {
+    parse_changes(server, arguments).map(|changes| apply(server, changes))
+}
+
+fn parse_changes(
+    server: &RedisServer,
+    arguments: Arguments<'_>,
+) -> Result<Vec<(&'static str, String)>, Reply> {
+    if !arguments.len().is_multiple_of(2) {
+        return Err(syntax_error());
+    }
+    let (configuration, mut changes) = (server.configuration.borrow(), Vec::new());
+    for at in (2..arguments.len()).step_by(2) {
+        let value = String::from_utf8_lossy(arguments.get(at + 1));
+        // Tools write back the value that they have read.
+        let budget_bytes = server.memory.get().map_or(0, |ledger| ledger.budget.total_bytes);
+        if arguments.is(at, "maxmemory") && value == budget_bytes.to_string() {
+            continue;
+        }
+        let (name, value) = configuration.change(&lower(arguments.get(at)), &value)?;
+        if changes.iter().any(|(known, _)| *known == name) {
+            return Err(failed(name, "duplicate parameter"));
+        }
+        changes.push((name, value));
+    }
+    Ok(changes)
 }
 
 /// Changes the settings of this node.
 fn apply(server: &RedisServer, changes: Vec<(&'static str, String)>) -> Reply {
     for (name, value) in changes {
-        server.configuration.borrow_mut().set(name, &value, &server.slow_log);
+        server.configuration.borrow_mut().set(name, &value, &server.logs);
     }
     // A connection that rests has set its alarm by the old timeout.
     server.each(|connection| connection.wake());
@@ -315,8 +342,12 @@ impl Configuration {
 }
 
 pub(super) fn resetstat(call: &Call<'_>) -> Decided {
-    call.server().reset_stats();
-    Ok(Step::Done(Reply::OK))
+    Ok(Broadcast::of(call).into_step(resetstat_here(call.server()), Gathered::confirmed))
+}
+
+pub(super) fn resetstat_here(server: &RedisServer) -> Reply {
+    server.reset_stats();
+    Reply::OK
 }
 
 pub(super) fn rewrite(call: &Call<'_>) -> Decided {

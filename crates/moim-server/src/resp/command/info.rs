@@ -1,8 +1,9 @@
-//! `INFO`: the fields that Redis clients, exporters and dashboards read, with this node's values. Fields that have no
-//! meaning in Moim are left out.
+//! `INFO`: the fields that Redis clients, exporters and dashboards read. Fields that have no meaning in Moim are left
+//! out. On the plain port, the counts of keys, clients and subscriptions cover the cluster. The rest describes this node.
 
 use std::fmt::Write as _;
-use std::time::Instant;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
 
 use moim_node::api::DiskRoom;
 use moim_node::pubsub::{Kind, Subscriptions};
@@ -12,9 +13,10 @@ use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
 use super::super::settings::Port;
 use super::counts::{Counts, Population, databases};
+use super::everywhere::Broadcast;
 use super::memory::{human, mebibytes};
 use super::walk::Walk;
-use super::{Call, Decided, Step, memory};
+use super::{Call, Decided, Step, finish, memory};
 
 /// A section: its name and what writes it.
 type Section = (&'static str, fn(&RedisServer, Port, &mut Lines));
@@ -39,6 +41,23 @@ const KEYSPACE: &str = "Keyspace";
 
 const MORE: &[Section] = &[("Commandstats", commandstats), ("Latencystats", latencystats)];
 
+/// The fields that the plain port sums over all nodes. Counters are not among them, because their sum would fall when a
+/// node stops.
+const SUMMED: [&str; 9] = [
+    "connected_clients",
+    "maxclients",
+    "blocked_clients",
+    "total_blocking_keys",
+    "tracking_clients",
+    "pubsub_clients",
+    "pubsub_channels",
+    "pubsub_patterns",
+    "pubsubshard_channels",
+];
+
+/// How long `INFO` waits for a busy peer. Some clients send it whenever they connect.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The text of a section.
 pub(super) struct Lines(String);
 
@@ -55,6 +74,50 @@ impl Lines {
 }
 
 pub(super) fn info(call: &Call<'_>) -> Decided {
+    let (own, mut broadcast) = (own_info(call)?, Broadcast::of(call));
+    let has_sums =
+        |at| ["clients", "stats", "default", "all", "everything"].iter().any(|it| call.is(at, it));
+    if broadcast.peers.is_empty() || call.len() > 1 && !(1..call.len()).any(has_sums) {
+        return Ok(own);
+    }
+    broadcast.timeout = PEER_TIMEOUT;
+    let connection = Rc::clone(call.connection);
+    Ok(Step::Task(Box::pin(async move {
+        match tokio::join!(finish(&connection, own), broadcast.run()) {
+            (Reply::Verbatim(text), Ok(peers)) => Reply::Verbatim(add_up(&text, &peers.replies)),
+            (own, _) => own,
+        }
+    })))
+}
+
+/// This node's lines for the sums of a peer's `INFO`.
+pub(super) fn summed_fields(server: &RedisServer) -> Reply {
+    let mut lines = Lines(String::new());
+    clients(server, Port::Plain, &mut lines);
+    subscriptions(server, &mut lines);
+    Reply::Verbatim(lines.0)
+}
+
+/// Adds the peers' values to the summed fields of a text.
+fn add_up(text: &str, peers: &[Reply]) -> String {
+    let mut lines = Lines(String::new());
+    for line in text.split_inclusive('\n') {
+        let Some((name, _)) = line.split_once(':').filter(|(name, _)| SUMMED.contains(name)) else {
+            lines.0.push_str(line);
+            continue;
+        };
+        let texts = peers.iter().filter_map(|peer| match peer {
+            Reply::Verbatim(text) => Some(text.as_str()),
+            _ => None,
+        });
+        let value = |line: &str| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok();
+        let values = texts.chain([line]).flat_map(str::lines).filter_map(value);
+        lines.put(name, values.fold(0, u64::saturating_add));
+    }
+    lines.0
+}
+
+fn own_info(call: &Call<'_>) -> Decided {
     let asked: Vec<String> = (1..call.len()).map(|at| call.text(at).to_ascii_lowercase()).collect();
     let asks = |word: &str| asked.iter().any(|asked| asked == word);
     let default = asked.is_empty() || asks("default");
@@ -177,8 +240,9 @@ fn persistence(server: &RedisServer, _port: Port, lines: &mut Lines) {
     lines.put("async_loading", 0);
     lines.put("rdb_changes_since_last_save", 0);
     lines.put("rdb_bgsave_in_progress", 0);
-    lines.put("rdb_last_save_time", server.store.now().wall_ms / 1_000);
-    lines.put("rdb_last_bgsave_status", "ok");
+    let last_backup_s = server.store.last_backup_s();
+    lines.put("rdb_last_save_time", last_backup_s);
+    lines.put("rdb_last_bgsave_status", if last_backup_s == 0 { "err" } else { "ok" });
     lines.put("aof_enabled", 1);
     lines.put("aof_rewrite_in_progress", 0);
     let room = server.store.disk_room();
@@ -212,11 +276,7 @@ fn stats(server: &RedisServer, _port: Port, lines: &mut Lines) {
     lines.put("keyspace_misses", counted.misses);
     // The first version had this in place of the databases.
     lines.put("moim_keys", "see DBSIZE");
-    server.store.subscriptions(|subscriptions| {
-        lines.put("pubsub_channels", subscriptions.names(Kind::Channel));
-        lines.put("pubsub_patterns", subscriptions.names(Kind::Pattern));
-        lines.put("pubsubshard_channels", subscriptions.names(Kind::Shard));
-    });
+    subscriptions(server, lines);
     lines.put("client_output_buffer_limit_disconnections", counted.subscribers_too_slow);
     lines.put("total_error_replies", counted.errors);
     lines.put("acl_access_denied_auth", counted.login_failures);
@@ -246,6 +306,14 @@ fn stats(server: &RedisServer, _port: Port, lines: &mut Lines) {
     lines.put("moim_hints_bytes", stats.hints_bytes);
     lines.put("moim_sloppy_writes", stats.sloppy_writes);
     lines.put("moim_sloppy_reads", stats.sloppy_reads);
+}
+
+fn subscriptions(server: &RedisServer, lines: &mut Lines) {
+    server.store.subscriptions(|subscriptions| {
+        lines.put("pubsub_channels", subscriptions.names(Kind::Channel));
+        lines.put("pubsub_patterns", subscriptions.names(Kind::Pattern));
+        lines.put("pubsubshard_channels", subscriptions.names(Kind::Shard));
+    });
 }
 
 fn errorstats(server: &RedisServer, _port: Port, lines: &mut Lines) {

@@ -13,7 +13,9 @@ mod across;
 mod always_off;
 mod blocking;
 mod client;
+mod client_filter;
 mod cluster;
+mod command_log;
 mod config;
 mod consistent;
 mod conversation;
@@ -21,6 +23,7 @@ pub(super) mod counts;
 mod data;
 mod elements;
 mod events;
+mod everywhere;
 mod extensions;
 mod first_release;
 mod flush;
@@ -31,6 +34,7 @@ mod introspect;
 mod many;
 mod memory;
 mod moim;
+mod monitor;
 mod moves;
 mod object;
 mod program;
@@ -40,12 +44,15 @@ mod reference;
 mod refused;
 mod rule_names;
 mod script;
+mod script_needs;
+mod sentinel;
 mod server;
 mod stream_read;
 mod table;
 mod tracking;
 mod transaction;
 mod version;
+mod wait;
 mod walk;
 mod well_known;
 
@@ -72,15 +79,19 @@ use super::settings::Port;
 pub(crate) use access::{check_for_memcached, run_for_memcached};
 pub(crate) use config::Configuration;
 pub(crate) use data::{is_deletion, reports_misses};
+pub(crate) use everywhere::run_for_peer;
 pub(crate) use frequency::HotKeys;
 pub(crate) use function::CachedCatalog;
 pub(crate) use many::{Together, in_windows, job_for_each};
+pub(crate) use monitor::{CommandFeed, Monitor};
 pub(crate) use program::{Plan, code_of};
 pub(crate) use random_key::OccupiedPartitions;
 pub use reference::CommandReference;
 pub(crate) use rule_names::command_kind;
 pub(crate) use script::{Scripts, script_runner};
+pub(crate) use sentinel::Sentinel;
 pub(crate) use table::{Command, UNKNOWN, all, at, named as command_named};
+pub(crate) use wait::WrittenKeys;
 
 /// What a handler has decided.
 pub(crate) type Decided = Result<Step, Reply>;
@@ -190,6 +201,9 @@ pub(crate) fn execute(
             redirect::check(connection, found.command, arguments).map_or(allowed, Verdict::Refuse)
         }
     };
+    if matches!(verdict, Verdict::Run | Verdict::Queue) {
+        note_accepted(&Call { command: found.command, arguments, connection }, number);
+    }
     if matches!(verdict, Verdict::Run) {
         connection.track_reads(found.command, arguments);
     }
@@ -214,6 +228,23 @@ pub(crate) fn execute(
         connection.flow.borrow_mut().mute(number);
     }
     step
+}
+
+/// Records a command that is about to run or to be queued: for `MONITOR`, for `WAIT`, and for the reply to `EXEC`.
+fn note_accepted(call: &Call<'_>, number: CommandNumber) {
+    let Call { command, arguments, connection } = *call;
+    connection.server.command_feed.record(connection, command, arguments);
+    let mut session = connection.session.borrow_mut();
+    // After a queued `SELECT`, only `EXEC` knows the namespace.
+    let is_known = session.transaction.as_ref().is_none_or(|it| !it.selects);
+    let namespace = is_known.then_some(session.namespace);
+    session.written.note(namespace, command, arguments);
+    if let Some(transaction) = &session.transaction
+        && command.name == "exec"
+        && connection.port == Port::Plain
+    {
+        connection.flow.borrow_mut().set_queued(number, transaction.len());
+    }
 }
 
 /// Answers a command of which nothing was kept.

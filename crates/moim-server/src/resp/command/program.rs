@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use moim_commands::program::{Code, Need, ProgramResult, ScriptCall, Unfinished, is_cross_slot};
+use moim_commands::program::{
+    Answers, Code, Need, ProgramResult, ScriptCall, Unfinished, is_cross_slot,
+};
 use moim_commands::{EncodedReply, KEYS_MAX, Keys, Listings, OwnedArguments, Refusal, Rules};
 use moim_core::NamespaceId;
 use moim_node::api::Action;
@@ -22,7 +24,7 @@ use super::super::order::Role;
 use super::super::redis_server::RedisServer;
 use super::super::store::Store;
 use super::walk::Walk;
-use super::{across, consistent, script};
+use super::{across, consistent, script, script_needs};
 
 /// How often a program is sent again because it needs something more.
 const ROUNDS_MAX: usize = 100;
@@ -46,8 +48,9 @@ pub(crate) fn code_of(
     is_transaction: bool,
 ) -> Code {
     let (server, session) = (&connection.server, connection.session.borrow());
-    let needs_checks = session.user.is_restricted
-        && commands.iter().any(|command| ScriptCall::is_script(command.borrow()));
+    let has_script = commands.iter().any(|command| ScriptCall::is_script(command.borrow()));
+    let needs_checks = has_script && session.user.is_restricted;
+    let has_answers = has_script && server.store.feature_level() >= FeatureLevel::LEVEL_3;
     Code {
         caller: connection.caller(&commands, false),
         permissions: needs_checks.then(|| Arc::clone(&session.user.permissions)),
@@ -60,7 +63,7 @@ pub(crate) fn code_of(
             .namespaces(|all| all.get(namespace).map(Namespace::ttl))
             .unwrap_or_default(),
         seed: server.draw(),
-        listings: Some(Listings::default()),
+        listings: Some(Listings { answers: has_answers.then(Arc::default), ..Listings::default() }),
         wants_wake_up: false,
     }
 }
@@ -229,6 +232,19 @@ impl Plan {
         match need.clone() {
             Need::Key(key) => self.program.keys.push(key),
             Need::ScriptText => self.spell_out(false, &connection.server)?,
+            Need::Reply(command) => {
+                script_needs::add_reply(
+                    connection,
+                    self.template.namespace,
+                    command,
+                    self.answers(),
+                )
+                .await?;
+            }
+            Need::Subscribers(channel) => {
+                let counts = &mut self.answers().subscribers;
+                script_needs::add_subscribers(&connection.server, channel, counts).await?;
+            }
             // Keys could change between the listing and the program.
             Need::Count | Need::Listing(_)
                 if connection.server.store.is_consistent(self.template.namespace) =>
@@ -258,6 +274,12 @@ impl Plan {
             }
         }
         Ok(true)
+    }
+
+    fn answers(&mut self) -> &mut Answers {
+        Arc::make_mut(
+            self.program.code.listings.get_or_insert_default().answers.get_or_insert_default(),
+        )
     }
 
     /// Puts the texts of scripts in place of their SHA-1: in every call, or only in the first call of each script.
@@ -299,8 +321,8 @@ impl Plan {
 
 fn too_many_rounds() -> Reply {
     Reply::error(format!(
-        "ERR the script needed more than {ROUNDS_MAX} listings or keys that it does not declare; nothing was changed. \
-         Name its keys as KEYS"
+        "ERR the script needed more than {ROUNDS_MAX} listings, undeclared keys or commands about the server; nothing \
+         was changed. Name its keys as KEYS, and pass other results in ARGV"
     ))
 }
 

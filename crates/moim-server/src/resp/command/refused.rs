@@ -13,11 +13,8 @@ use super::{Call, Decided};
 /// Characters of a client's words that are repeated in an error.
 const QUOTED_MAX: usize = 128;
 
-const DURABLE: &str = "a write is as durable as node.durability says before it is acknowledged";
 pub(super) const REPLICATION: &str =
     "all nodes of Moim are equal, so there is no primary to follow and no replication stream";
-const WATCHING: &str =
-    "a node sees only its own clients' commands; use SLOWLOG or `moim status --hot`";
 const RING: &str = "operators add and remove nodes with the moim command; see `moim node --help`";
 const STOPPING: &str =
     "clients cannot stop a node; send it SIGTERM, or remove it with `moim node leave`";
@@ -32,7 +29,6 @@ const ATOMIC: &str =
 
 /// Redis's commands that cannot be kept without a leader, and why.
 pub(super) const NEVER: &[(&[&str], &str)] = &[
-    (&["waitaof"], DURABLE),
     (
         &["psync", "sync", "replconf", "failover", "cluster|replicate", "cluster|failover"],
         REPLICATION,
@@ -54,12 +50,21 @@ pub(super) const NEVER: &[(&[&str], &str)] = &[
         ],
         RING,
     ),
-    (&["monitor"], WATCHING),
     (&["shutdown"], STOPPING),
     (&["client|pause"], HOLDING),
     (&["bgrewriteaof"], COMPACTION),
     (&["migrate"], COPYING),
-    (&["debug", "module"], INSIDE),
+    (&["debug", "module|load", "module|loadex", "module|unload"], INSIDE),
+    (
+        &[
+            "sentinel|failover",
+            "sentinel|monitor",
+            "sentinel|remove",
+            "sentinel|reset",
+            "sentinel|set",
+        ],
+        REPLICATION,
+    ),
     (&["hotkeys"], HOT_KEYS),
     (&["swapdb"], ATOMIC),
 ];

@@ -11,18 +11,17 @@ use super::{Flag, extensions, refused, table};
 const OTHER_COMMANDS: &[&str] = &[
     "arcount", "ardel", "ardelrange", "arget", "argetrange", "argrep", "arinfo", "arinsert", "arlastitems", "arlen",
     "armget", "armset", "arnext", "arop", "arring", "arscan", "arseek", "arset",
-    "client|capa", "client|import-source", "clusterscan", "cluster|cancelslotmigrations", "cluster|count-failure-reports",
-    "cluster|flushslot", "cluster|getslotmigrations", "cluster|migrateslots", "cluster|migration", "cluster|myshardid",
+    "client|import-source", "clusterscan", "cluster|cancelslotmigrations", "cluster|count-failure-reports",
+    "cluster|flushslot", "cluster|getslotmigrations", "cluster|migrateslots", "cluster|migration",
     "cluster|slaves", "cluster|slot-stats", "cluster|syncslots",
-    "commandlog", "commandlog|get", "commandlog|help", "commandlog|len", "commandlog|reset",
     "hotkeys|get", "hotkeys|help", "hotkeys|reset", "hotkeys|start", "hotkeys|stop",
-    "increx", "latency|graph", "module|help", "module|list", "module|load", "module|loadex", "module|unload",
-    "pfdebug", "pfselftest", "restore-asking", "script|debug", "script|show", "trimslots",
+    "increx", "latency|graph",
+    "pfdebug", "pfselftest", "restore-asking", "script|debug", "trimslots",
     "xcfgset", "xidmprecord", "xnack",
 ];
 
 /// The commands among those that have subcommands.
-const OTHER_CONTAINERS: [&str; 3] = ["commandlog", "hotkeys", "module"];
+const OTHER_CONTAINERS: [&str; 1] = ["hotkeys"];
 
 /// Looks up a name that a rule uses.
 pub(crate) fn command_kind(name: &str) -> Option<CommandKind> {

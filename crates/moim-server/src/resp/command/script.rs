@@ -23,10 +23,11 @@ use super::super::encode::Reply;
 use super::super::failure;
 use super::super::order::Role;
 use super::super::redis_server::RedisServer;
+use super::everywhere::Broadcast;
 use super::program::{Plan, keys_max};
 use super::walk::Walk;
 use super::well_known::WELL_KNOWN;
-use super::{Call, Decided, Flag, Step, refused, table};
+use super::{Call, Decided, Flag, Step, refused, script_needs, table};
 use crate::buffer_pool;
 
 /// Texts that a node remembers; beyond it the oldest are forgotten, and sent again.
@@ -293,11 +294,8 @@ fn call_from_script(keys: &mut Keys, arguments: Arguments<'_>, read_only: bool) 
     }
     match moim_commands::table::find(arguments) {
         Some(command) => command.call(keys, arguments),
-        None => keys.refuse_with(format!(
-            "ERR This Redis command is not allowed from script: {} needs more than the keys of one slot; nothing was \
-             changed. Send it as a command of its own, and pass its result to the script in ARGV",
-            command.name.to_ascii_uppercase().replace('|', " ")
-        )),
+        None if script_needs::is_answerable(command) => keys.ask_client_node(arguments),
+        None => keys.refuse_with(script_needs::not_in_step(command)),
     }
 }
 
@@ -321,6 +319,14 @@ pub(super) fn exists(call: &Call<'_>) -> Decided {
     })))
 }
 
+pub(super) fn show(call: &Call<'_>) -> Decided {
+    let (sha, server) = (call.arguments.bytes(2), Rc::clone(call.server()));
+    Ok(Step::Task(Box::pin(async move {
+        fetch(&server, &sha).await;
+        server.scripts.borrow().get(&sha).map_or_else(no_script, Reply::Bulk)
+    })))
+}
+
 /// A script ends before anybody could be heard who wants to kill it.
 pub(super) fn kill(_call: &Call<'_>) -> Decided {
     Err(Reply::error("NOTBUSY No scripts in execution right now."))
@@ -340,15 +346,23 @@ pub(super) fn check_flush(call: &Call<'_>) -> Result<(), Reply> {
     }
 }
 
-/// Deletes all stored scripts and empties this node's cache. Other nodes keep the scripts that they have cached.
+/// Deletes all stored scripts and empties the nodes' caches.
 pub(super) fn flush(call: &Call<'_>) -> Decided {
     check_flush(call)?;
+    let broadcast = Broadcast::of(call);
     let mut walk = Walk::everywhere(call.server(), shared("", Action::Get))?;
     Ok(Step::Task(Box::pin(async move {
         walk.pass_over_empty().await;
         let deleted = walk.delete_all().await;
         // This comes last, because another client may fetch a stored script until it is deleted.
-        walk.server.scripts.replace(Scripts { is_flushed: true, ..Scripts::default() });
-        deleted.map_or_else(|error| error, |()| Reply::OK)
+        flush_here(&walk.server);
+        let confirmation = broadcast.confirm().await;
+        deleted.err().unwrap_or(confirmation)
     })))
+}
+
+/// Empties this node's cache.
+pub(super) fn flush_here(server: &RedisServer) -> Reply {
+    server.scripts.replace(Scripts { is_flushed: true, ..Scripts::default() });
+    Reply::OK
 }

@@ -10,9 +10,10 @@ use moim_commands::table::with_full_name;
 use super::super::arguments::Arguments;
 use super::super::encode::Reply;
 use super::{
-    Call, Decided, Flag, acl, always_off, blocking, client, cluster, config, consistent,
-    conversation, data, flush, function, info, introspect, memory, moim, moves, object, pubsub,
-    refused, script, server, stream_read, tracking, transaction, walk,
+    Call, Decided, Flag, acl, always_off, blocking, client, cluster, command_log, config,
+    consistent, conversation, data, flush, frequency, function, info, introspect, memory, moim,
+    monitor, moves, object, pubsub, random_key, refused, script, sentinel, server, stream_read,
+    tracking, transaction, wait, walk,
 };
 
 /// The function that decides what a connection does for a command.
@@ -29,11 +30,10 @@ fn handler_of(name: &str, flags: Flag) -> Handler {
         "setex" | "psetex" => data::set_with_ttl,
         "copy" => moves::copy,
         "object|encoding" => object::encoding,
-        "object|freq" => super::frequency::freq,
         "keys" => walk::keys,
         "scan" => walk::scan,
         "dbsize" => walk::dbsize,
-        "randomkey" => super::random_key::randomkey,
+        "randomkey" => random_key::randomkey,
         "flushdb" => flush::flushdb,
         "publish" | "spublish" => pubsub::publish,
         "ping" => conversation::ping,
@@ -65,6 +65,7 @@ const OWN: &[Command] = commands! {
     "move" 3 [WRITE FAST] (1 1 1 [RW access update]) Generic "1.0.0" moves::move_away, "Moves a key to another namespace, unless it already exists there.";
     "flushall" -1 [WRITE DANGEROUS ON_KEYSPACE] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Server "1.0.0" flush::flushall, "Deletes all keys of all namespaces, one by one.";
     "object" -2 [CONTAINER] (0 0 0) Generic "2.2.3" refused::subcommand, "Subcommands that inspect a value.";
+    "object|freq" 3 [READONLY] (2 2 1 [RO]) {VARIES} Generic "4.0.0" frequency::freq, "Returns a measure from 0 to 255 of the recent requests for a key.";
     "object|idletime" 3 [READONLY] (2 2 1 [RO]) {VARIES} Generic "2.2.3" object::idletime, "Returns the seconds since the key was last read or written.";
     "object|help" 2 [LOADING STALE] (0 0 0) Generic "6.2.0" introspect::help, "Lists the subcommands.";
     "memory" -2 [CONTAINER] (0 0 0) Server "4.0.0" refused::subcommand, "Subcommands that report memory use.";
@@ -91,13 +92,14 @@ const OWN: &[Command] = commands! {
     "client|getname" 2 [NOSCRIPT LOADING STALE] (0 0 0) Connection "2.6.9" client::getname, "Returns the name of this connection.";
     "client|setname" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "2.6.9" client::setname, "Sets the name of this connection.";
     "client|setinfo" 4 [NOSCRIPT LOADING STALE] (0 0 0) Connection "7.2.0" client::setinfo, "Sets the name or version of the client library.";
+    "client|capa" -3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "8.0.0" client::capa, "Declares capabilities of the client, which have no effect.";
     "client|info" 2 [NOSCRIPT LOADING STALE] (0 0 0) {VARIES} Connection "6.2.0" client::info, "Describes this connection.";
-    "client|list" -2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) {VARIES} Connection "2.4.0" client::list, "Describes the connections of this node.";
-    "client|kill" -3 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Connection "2.4.0" client::kill, "Closes connections of this node.";
+    "client|list" -2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) {VARIES} Connection "2.4.0" client::list, "Describes the connections that match the filters.";
+    "client|kill" -3 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Connection "2.4.0" client::kill, "Closes the connections that match the filters.";
     "client|no-evict" 3 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Connection "7.0.0" client::no_evict, "Sets a flag that has no effect: Moim does not evict clients.";
     "client|no-touch" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "7.2.0" client::no_touch, "Sets a flag that is shown by CLIENT INFO and has no other effect.";
     "client|reply" 3 [NOSCRIPT LOADING STALE NO_MULTI ALONE] (0 0 0) Connection "3.2.0" client::reply, "Turns replies on or off, or skips the next one.";
-    "client|unblock" -3 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Connection "5.0.0" client::unblock, "Ends the wait of a blocked connection of this node.";
+    "client|unblock" -3 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Connection "5.0.0" client::unblock, "Ends the wait of a blocked connection.";
     "client|unpause" 2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Connection "6.2.0" server::ok, "Does nothing: clients are never paused.";
     "client|tracking" -3 [NOSCRIPT LOADING STALE ALONE] (0 0 0) Connection "6.0.0" tracking::tracking, "Turns invalidations for client-side caching on or off.";
     "client|caching" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "6.0.0" tracking::caching, "Decides whether the keys of the next command are tracked.";
@@ -114,21 +116,22 @@ const OWN: &[Command] = commands! {
     "command|getkeys" -3 [LOADING STALE ON_CONNECTION] (0 0 0) Server "2.8.13" introspect::getkeys, "Returns the keys among a command's arguments.";
     "command|getkeysandflags" -3 [LOADING STALE ON_CONNECTION] (0 0 0) Server "7.0.0" introspect::getkeysandflags, "Returns the keys among a command's arguments, and how it uses each.";
     "command|help" 2 [LOADING STALE ON_CONNECTION] (0 0 0) Server "5.0.0" introspect::help, "Lists the subcommands.";
-    "info" -1 [LOADING STALE DANGEROUS] (0 0 0) {VARIES ALL_SHARDS SPECIAL_RESPONSE} Server "1.0.0" info::info, "Returns information and statistics about this node.";
-    "config" -2 [CONTAINER] (0 0 0) Server "2.0.0" refused::subcommand, "Subcommands that read and change settings of this node.";
+    "info" -1 [LOADING STALE DANGEROUS] (0 0 0) {VARIES ALL_SHARDS SPECIAL_RESPONSE} Server "1.0.0" info::info, "Returns information and statistics.";
+    "config" -2 [CONTAINER] (0 0 0) Server "2.0.0" refused::subcommand, "Subcommands that read and change settings.";
     "config|get" -3 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Server "2.0.0" config::get, "Returns the values of settings.";
-    "config|set" -4 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) {ALL_NODES ALL_SUCCEEDED} Server "2.0.0" config::set, "Changes settings until the node restarts, or notify-keyspace-events for the cluster.";
-    "config|resetstat" 2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Server "2.0.0" config::resetstat, "Resets the statistics of this node.";
+    "config|set" -4 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) {ALL_NODES ALL_SUCCEEDED} Server "2.0.0" config::set, "Changes settings until a node restarts; notify-keyspace-events is permanent.";
+    "config|resetstat" 2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Server "2.0.0" config::resetstat, "Resets the statistics.";
     "config|rewrite" 2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Server "2.8.0" config::rewrite, "Returns an error: Moim never writes its configuration file.";
     "config|help" 2 [LOADING STALE] (0 0 0) Server "5.0.0" introspect::help, "Lists the subcommands.";
     "role" 1 [NOSCRIPT LOADING STALE FAST DANGEROUS ON_ADMIN] (0 0 0) Server "2.8.12" server::role, "Returns master: all nodes are equal.";
     "replicaof" 3 [ADMIN NOSCRIPT STALE NO_ASYNC_LOADING] (0 0 0) Server "5.0.0" always_off::replicaof, "Accepts only NO ONE: all nodes are equal.";
     "slaveof" 3 [ADMIN NOSCRIPT STALE NO_ASYNC_LOADING] (0 0 0) Server "1.0.0" always_off::replicaof, "The old name of REPLICAOF.";
     "lolwut" -1 [READONLY FAST] (0 0 0) Server "5.0.0" server::lolwut, "Returns the name and version of the server.";
-    "wait" 3 [NOSCRIPT ALONE ON_CONNECTION] (0 0 0) {ALL_SHARDS AGG_MIN} Generic "3.0.0" server::wait, "Returns the number of other replicas that acknowledge each write.";
+    "wait" 3 [ALONE ON_CONNECTION] (0 0 0) {ALL_SHARDS AGG_MIN} Generic "3.0.0" wait::wait, "Waits until replicas have this connection's writes, and returns their number.";
+    "waitaof" 4 [ALONE ON_CONNECTION] (0 0 0) {ALL_SHARDS AGG_MIN} Generic "7.2.0" wait::waitaof, "Waits until replicas have synced this connection's writes to disk.";
     "save" 1 [ADMIN NOSCRIPT NO_MULTI NO_ASYNC_LOADING] (0 0 0) Server "1.0.0" server::save, "Does nothing: writes are stored before they are acknowledged.";
-    "bgsave" -1 [ADMIN NOSCRIPT NO_ASYNC_LOADING] (0 0 0) Server "1.0.0" server::bgsave, "Does nothing: writes are stored before they are acknowledged.";
-    "lastsave" 1 [LOADING STALE FAST DANGEROUS ON_ADMIN] (0 0 0) {VARIES} Server "1.0.0" server::lastsave, "Returns the current time: writes are stored before they are acknowledged.";
+    "bgsave" -1 [ADMIN NOSCRIPT NO_ASYNC_LOADING] (0 0 0) Server "1.0.0" server::bgsave, "Returns an error: use moim backup.";
+    "lastsave" 1 [LOADING STALE FAST DANGEROUS ON_ADMIN] (0 0 0) {VARIES} Server "1.0.0" server::lastsave, "Returns the time of the last backup, or 0.";
     "latency" -2 [CONTAINER] (0 0 0) Server "2.8.13" refused::subcommand, "Subcommands that report latency.";
     "latency|latest" 2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) {VARIES ALL_NODES SPECIAL_RESPONSE} Server "2.8.13" server::nothing, "Returns an empty list: latency is reported in the metrics.";
     "latency|history" 3 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) {VARIES ALL_NODES SPECIAL_RESPONSE} Server "2.8.13" server::nothing, "Returns an empty list: latency is reported in the metrics.";
@@ -136,11 +139,20 @@ const OWN: &[Command] = commands! {
     "latency|doctor" 2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) {VARIES ALL_NODES SPECIAL_RESPONSE} Server "2.8.13" server::doctor, "Explains where to find latency figures.";
     "latency|histogram" -2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) {VARIES ALL_NODES SPECIAL_RESPONSE} Server "7.0.0" server::histogram, "Returns the latency distribution of commands.";
     "latency|help" 2 [LOADING STALE] (0 0 0) Server "2.8.13" introspect::help, "Lists the subcommands.";
-    "slowlog" -2 [CONTAINER] (0 0 0) Server "2.2.12" refused::subcommand, "Subcommands for the log of slow commands on this node.";
-    "slowlog|get" -2 [ADMIN LOADING STALE] (0 0 0) {ALL_NODES VARIES} Server "2.2.12" server::slowlog_get, "Returns the latest slow commands, without their arguments.";
-    "slowlog|len" 2 [ADMIN LOADING STALE] (0 0 0) {ALL_NODES AGG_SUM VARIES} Server "2.2.12" server::slowlog_len, "Returns the number of entries in the slow log.";
-    "slowlog|reset" 2 [ADMIN LOADING STALE] (0 0 0) {ALL_NODES ALL_SUCCEEDED} Server "2.2.12" server::slowlog_reset, "Clears the slow log.";
+    "slowlog" -2 [CONTAINER] (0 0 0) Server "2.2.12" refused::subcommand, "Subcommands for the log of slow commands.";
+    "slowlog|get" -2 [ADMIN LOADING STALE] (0 0 0) {ALL_NODES VARIES} Server "2.2.12" command_log::run, "Returns the latest slow commands, without their arguments.";
+    "slowlog|len" 2 [ADMIN LOADING STALE] (0 0 0) {ALL_NODES AGG_SUM VARIES} Server "2.2.12" command_log::run, "Returns the number of entries in the slow log.";
+    "slowlog|reset" 2 [ADMIN LOADING STALE] (0 0 0) {ALL_NODES ALL_SUCCEEDED} Server "2.2.12" command_log::run, "Clears the slow log.";
     "slowlog|help" 2 [LOADING STALE] (0 0 0) Server "6.2.0" introspect::help, "Lists the subcommands.";
+    "commandlog" -2 [CONTAINER] (0 0 0) Server "8.1.0" refused::subcommand, "Subcommands for the logs of slow commands, large requests and large replies.";
+    "commandlog|get" 4 [ADMIN LOADING STALE] (0 0 0) {ALL_NODES VARIES} Server "8.1.0" command_log::run, "Returns the latest commands of a log, without their arguments.";
+    "commandlog|len" 3 [ADMIN LOADING STALE] (0 0 0) {ALL_NODES AGG_SUM VARIES} Server "8.1.0" command_log::run, "Returns the number of entries in a log.";
+    "commandlog|reset" 3 [ADMIN LOADING STALE] (0 0 0) {ALL_NODES ALL_SUCCEEDED} Server "8.1.0" command_log::run, "Clears a log.";
+    "commandlog|help" 2 [LOADING STALE] (0 0 0) Server "8.1.0" introspect::help, "Lists the subcommands.";
+    "monitor" 1 [ADMIN NOSCRIPT LOADING STALE NO_MULTI ALONE] (0 0 0) Server "1.0.0" monitor::monitor, "Streams the commands that clients send.";
+    "module" -2 [CONTAINER] (0 0 0) Server "4.0.0" refused::subcommand, "Subcommands about modules.";
+    "module|list" 2 [ADMIN NOSCRIPT] (0 0 0) {ANY_ORDER} Server "4.0.0" server::nothing, "Returns an empty list: Moim has no modules.";
+    "module|help" 2 [LOADING STALE] (0 0 0) Server "5.0.0" introspect::help, "Lists the subcommands.";
     "acl" -2 [CONTAINER] (0 0 0) Server "6.0.0" refused::subcommand, "Subcommands that manage users.";
     "acl|whoami" 2 [NOSCRIPT LOADING STALE] (0 0 0) Server "6.0.0" acl::whoami, "Returns the user of this connection.";
     "acl|cat" -2 [NOSCRIPT LOADING STALE] (0 0 0) Server "6.0.0" acl::cat, "Lists categories, or the commands of one.";
@@ -172,6 +184,7 @@ const OWN: &[Command] = commands! {
     "script|load" 3 [NOSCRIPT STALE] (0 0 0) {ALL_NODES ALL_SUCCEEDED} Scripting "2.6.0" script::load, "Stores a script for EVALSHA.";
     "script|exists" -3 [NOSCRIPT] (0 0 0) {ALL_SHARDS AGG_LOGICAL_AND} Scripting "2.6.0" script::exists, "Checks whether scripts are stored.";
     "script|flush" -2 [NOSCRIPT] (0 0 0) {ALL_NODES ALL_SUCCEEDED} Scripting "2.6.0" script::flush, "Deletes the stored scripts.";
+    "script|show" 3 [NOSCRIPT] (0 0 0) Scripting "8.0.0" script::show, "Returns the text of a stored script.";
     "script|kill" 2 [NOSCRIPT ALLOW_BUSY] (0 0 0) {ALL_SHARDS ONE_SUCCEEDED} Scripting "2.6.0" script::kill, "Returns an error: scripts always end within their limits.";
     "script|help" 2 [LOADING STALE] (0 0 0) Scripting "5.0.0" introspect::help, "Lists the subcommands.";
     "function" -2 [CONTAINER] (0 0 0) Scripting "7.0.0" refused::subcommand, "Subcommands that manage libraries of Lua functions.";
@@ -207,6 +220,7 @@ const OWN: &[Command] = commands! {
     "cluster|nodes" 2 [STALE] (0 0 0) {VARIES} Cluster "3.0.0" cluster::nodes, "Returns the nodes and the slots that each leads, as text.";
     "cluster|info" 2 [STALE] (0 0 0) {VARIES} Cluster "3.0.0" cluster::info, "Returns the state of the cluster.";
     "cluster|myid" 2 [STALE] (0 0 0) Cluster "3.0.0" cluster::myid, "Returns the id of this node.";
+    "cluster|myshardid" 2 [STALE] (0 0 0) {VARIES} Cluster "7.2.0" cluster::myid, "Returns the id of this node, which is a shard of its own.";
     "cluster|links" 2 [STALE] (0 0 0) {VARIES} Cluster "7.0.0" server::nothing, "Returns an empty list; use MOIM.NODES.";
     "cluster|replicas" 3 [ADMIN STALE] (0 0 0) {VARIES} Cluster "5.0.0" server::nothing, "Returns an empty list: every node is a master.";
     "cluster|keyslot" 3 [STALE] (0 0 0) Cluster "3.0.0" cluster::keyslot, "Returns the slot of a key.";
@@ -216,6 +230,19 @@ const OWN: &[Command] = commands! {
     "readonly" 1 [LOADING STALE FAST] (0 0 0) Connection "3.0.0" server::ok, "Does nothing: every node serves reads.";
     "readwrite" 1 [LOADING STALE FAST] (0 0 0) Connection "3.0.0" server::ok, "Does nothing: every node serves writes.";
     "asking" 1 [FAST] (0 0 0) Connection "3.0.0" server::ok, "Does nothing: no node redirects with -ASK.";
+
+    // Sentinel.
+    "sentinel" -2 [CONTAINER] (0 0 0) Connection "2.8.4" refused::subcommand, "Subcommands with which Sentinel clients find a healthy server.";
+    "sentinel|get-master-addr-by-name" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "2.8.4" sentinel::master_address, "Returns the address of a healthy server for this client.";
+    "sentinel|get-primary-addr-by-name" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "8.0.0" sentinel::master_address, "Valkey's name for GET-MASTER-ADDR-BY-NAME.";
+    "sentinel|master" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "2.8.4" sentinel::master, "Describes a healthy server for this client.";
+    "sentinel|masters" 2 [NOSCRIPT LOADING STALE] (0 0 0) Connection "2.8.4" sentinel::masters, "Describes that server under each name in node.sentinel_names.";
+    "sentinel|replicas" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "5.0.0" server::nothing, "Returns an empty list: every server is a master.";
+    "sentinel|slaves" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "2.8.0" server::nothing, "The old name of SENTINEL REPLICAS.";
+    "sentinel|sentinels" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "2.8.4" sentinel::sentinels, "Lists the other servers of this data centre.";
+    "sentinel|ckquorum" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "2.8.4" sentinel::ckquorum, "Checks whether this node reaches enough servers.";
+    "sentinel|myid" 2 [NOSCRIPT LOADING STALE] (0 0 0) Connection "6.2.0" sentinel::myid, "Returns this server's id as a Sentinel.";
+    "sentinel|help" 2 [NOSCRIPT LOADING STALE] (0 0 0) Connection "6.2.0" introspect::help, "Lists the subcommands.";
 
     // Moim.
     "moim.get" -2 [READONLY] (1 1 1 [RO access]) Moim "0.1.0" moim::get, "Returns the context and all siblings of a key.";

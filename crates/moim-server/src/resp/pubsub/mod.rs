@@ -116,6 +116,7 @@ impl RedisServer {
                     self.deliver(&publication, audiences);
                 }
                 ChannelEvent::WakeUp(keys) => keys.into_iter().for_each(|key| self.waits.wake(key)),
+                ChannelEvent::Relayed(peer, bytes) => self.on_relayed(peer, bytes),
                 ChannelEvent::Tracking(event) => self.on_tracking_event(event),
                 ChannelEvent::Lost(subscribers) => self.close_after_gap(&subscribers),
                 ChannelEvent::Published(id, count) => {
@@ -145,7 +146,8 @@ impl RedisServer {
         self.pubsub.requests.borrow_mut().remove(&id)
     }
 
-    fn deliver(&self, publication: &Publication, audiences: Vec<Audience>) {
+    /// Queues a message for subscribers on this node.
+    pub(crate) fn deliver(&self, publication: &Publication, audiences: Vec<Audience>) {
         let letter = Letter::new(publication, &self.pubsub.message_bytes);
         for Audience { pattern, subscribers } in audiences {
             for connection in subscribers.into_iter().filter_map(|id| self.connection(id.0)) {

@@ -196,6 +196,7 @@ impl FakeNode {
                     .chain([ChannelEvent::Deliver(publication, audiences)])
                     .collect()
             }
+            ChannelRequest::Relay { .. } => panic!("calls to peers need real nodes"),
             ChannelRequest::Survey { id, survey, .. } => {
                 vec![ChannelEvent::Surveyed(id, subscriptions.survey(&survey, &mut 0))]
             }

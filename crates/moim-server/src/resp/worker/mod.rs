@@ -211,7 +211,10 @@ impl Worker {
             {
                 *text = [word.as_bytes(), b" ", text].concat().into();
             }
-            connection.server.ended(&connection, slot.command, took, reply.error_text());
+            connection.server.ended(&connection, slot.command, took, &reply);
+            if let Some(queued) = slot.queued {
+                reply = failure::shaped_for_exec(reply, queued);
+            }
             if slot.muted {
                 continue;
             }
@@ -231,6 +234,7 @@ impl Worker {
             }
             syntax.send(&reply, &mut self.output);
         }
+        self.collect_monitor_lines();
         connection.release_invalidations();
         // A transaction may subscribe, and its confirmation must come before the first message.
         if !connection.is_executing_transaction()
@@ -242,6 +246,17 @@ impl Worker {
             self.backlog.push_messages(messages);
         }
         connection.seen.output.set(self.waiting_bytes());
+    }
+
+    fn collect_monitor_lines(&mut self) {
+        let session = self.connection.session.borrow();
+        if let Some(lines) = session.monitor.as_ref().and_then(|monitor| monitor.take_output()) {
+            self.backlog.push_reply(
+                &lines,
+                Syntax::Resp(session.protocol),
+                &self.connection.server,
+            );
+        }
     }
 
     /// Bytes of replies that the client has not taken, about.
@@ -297,6 +312,8 @@ impl Worker {
         }
         let Some(load) = self.admit(demand) else { return false };
         let number = self.open_command(found.index, found.command.name);
+        let large_requests = &self.connection.server.logs.large_requests;
+        large_requests.note(&self.connection, found.index, self.parser.command_bytes());
         let arguments = self.parser.arguments(&self.input[self.begin..]);
         let step = command::execute(&self.connection, number, found, arguments);
         self.finish_command(number, load, step)

@@ -77,7 +77,8 @@ impl Worker {
         }
         let seen = &self.connection.seen;
         let idle_ms = self.connection.server.configuration.borrow().idle_timeout_ms();
-        let idle_ms = if self.connection.is_subscriber() { 0 } else { idle_ms };
+        let is_monitor = self.connection.session.borrow().monitor.is_some();
+        let idle_ms = if self.connection.is_subscriber() || is_monitor { 0 } else { idle_ms };
         let idle = after(seen.active.get(), idle_ms, Awaited::Command);
         let is_stranger = !self.connection.session.borrow().admitted;
         let since = self.connection.stranger_since.get();

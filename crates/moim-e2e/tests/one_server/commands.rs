@@ -1,0 +1,141 @@
+//! Commands about clients, logs and scripts on a healthy cluster.
+
+use anyhow::{Result, ensure};
+use moim_e2e::redis::command;
+use moim_e2e::{Cluster, Connection, Reply, Server, eventually};
+
+use crate::{check, count_probes, probe, run};
+
+#[test]
+fn commands_about_the_server_cover_all_nodes() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    clients(&cluster, 2)?;
+    logs(&cluster)?;
+    stored_scripts(&cluster)?;
+    commands_in_scripts(&cluster)?;
+    monitor(&cluster)?;
+    copies_and_backups(&cluster)
+}
+
+#[test]
+#[ignore = "long"]
+fn commands_about_clients_cover_all_shards_of_a_server() -> Result<()> {
+    let cluster = Cluster::with_shards(1, 2)?;
+    cluster.configure_all(Server::long_timeouts);
+    cluster.start_founders()?;
+    clients(&cluster, 1)
+}
+
+fn clients(cluster: &Cluster, other: u16) -> Result<()> {
+    let ((mut near, near_id), (mut far, far_id)) = (probe(cluster, 1)?, probe(cluster, other)?);
+    ensure!(near_id != far_id && count_probes(&mut near)? == 2);
+    ensure!(count_probes(&mut Connection::open(cluster.addresses(1).cluster)?)? == 1);
+    check(&mut near, &format!("CLIENT LIST ID {far_id}"), &format!("id={far_id} "))?;
+    far.send(&command(&["BLPOP", "nothing", "0"]))?;
+    eventually("the client is blocked", || check(&mut near, "INFO", "blocked_clients:1\\r"))?;
+    check(&mut near, &format!("CLIENT UNBLOCK {far_id} ERROR"), "(integer) 1")?;
+    ensure!(far.receive()?.error_code() == Some("UNBLOCKED"));
+    check(&mut near, "CLIENT KILL NAME probe MAXAGE 86400", "(integer) 0")?;
+    eventually("it is a second old", || {
+        check(&mut near, "CLIENT KILL NAME probe MAXAGE 1", "(integer) 1")
+    })?;
+    ensure!(far.receive().is_err(), "the connection is still open");
+    Ok(())
+}
+
+fn logs(cluster: &Cluster) -> Result<()> {
+    let (mut near, mut far) = (cluster.redis(1)?, cluster.redis(2)?);
+    check(&mut near, "CONFIG SET slowlog-log-slower-than 0", "OK")?;
+    check(&mut far, "ECHO slow", "slow")?;
+    check(&mut near, "CONFIG SET slowlog-log-slower-than -1", "OK")?;
+    check(&mut near, "SLOWLOG GET 1", "\"echo\"")?;
+    check(&mut near, "SLOWLOG RESET", "OK")?;
+    check(&mut far, "COMMANDLOG LEN slow", "(integer) 0")
+}
+
+fn stored_scripts(cluster: &Cluster) -> Result<()> {
+    let (mut near, mut far) = (cluster.redis(1)?, cluster.redis(2)?);
+    let sha = run(&mut near, "SCRIPT LOAD return(7)")?.text().unwrap_or_default();
+    check(&mut far, &format!("SCRIPT SHOW {sha}"), "return(7)")?;
+    check(&mut near, "SCRIPT FLUSH", "OK")?;
+    check(&mut far, &format!("EVALSHA {sha} 0"), "NOSCRIPT")
+}
+
+fn commands_in_scripts(cluster: &Cluster) -> Result<()> {
+    let (mut direct, mut by_pattern) = (cluster.redis(2)?, cluster.redis(3)?);
+    check(&mut direct, "SUBSCRIBE c", "subscribe")?;
+    check(&mut by_pattern, "PSUBSCRIBE c*", "psubscribe")?;
+    cluster.moim(&["namespace", "create", "16", "mode=consistent"])?.successful()?;
+    // At least one of the two servers does not own the key.
+    for (server, database) in [(1, "0"), (2, "0"), (1, "16")] {
+        let mut client = cluster.redis(server)?;
+        eventually("the database exists", || client.expect(&["SELECT", database]))?;
+        client.expect(&["DEL", "n"])?;
+        for (script, expected) in [
+            (
+                "local n = redis.call('incr', 'n') return {n, redis.call('publish', 'c', n)}",
+                "[(integer) 1, (integer) 2]",
+            ),
+            (
+                "local n = 0 for i = 1, 150 do n = n + redis.call('publish', 'c' .. i, '') end return n",
+                "(integer) 150",
+            ),
+            ("return redis.call('publish', 'c' .. redis.call('time')[2], '')", "(integer) 1"),
+            ("return server.call('info', 'server'):match('redis_mode:(%a+)')", "\"standalone\""),
+            ("return redis.call('pubsub', 'numsub', 'c')", "[\"c\", (integer) 1]"),
+            ("return redis.call('cluster', 'keyslot', 'foo')", "(integer) 12182"),
+            ("return redis.call('select', ARGV[1])", "OK"),
+            ("return redis.call('wait', 5, 0)", "(integer) 1"),
+            ("return redis.pcall('slowlog', 'get', 'x').err:sub(1, 9)", "\"ERR count\""),
+        ] {
+            let reply = client.expect(&["EVAL", script, "1", "n", database])?;
+            ensure!(reply.to_string() == expected, "{script} returned {reply}");
+        }
+        check(
+            &mut client,
+            "EVAL redis.call('incr','n')redis.call('select',1) 0",
+            "nothing was changed",
+        )?;
+        check(
+            &mut client,
+            "EVAL return(redis.call('publish','c',redis.call('incr','n'))) 0",
+            "(integer) 2",
+        )?;
+        for number in [1, 2] {
+            ensure!(direct.receive()?.to_string() == format!("[\"message\", \"c\", \"{number}\"]"));
+        }
+    }
+    Ok(())
+}
+
+fn monitor(cluster: &Cluster) -> Result<()> {
+    let (mut monitor, mut far) = (cluster.redis(1)?, cluster.redis(2)?);
+    check(&mut monitor, "MONITOR", "OK")?;
+    check(&mut far, "ACL SETUSER app on >secret +@all ~k", "OK")?;
+    check(&mut far, "AUTH app secret", "OK")?;
+    check(&mut far, "MONITOR", "NOPERM")?;
+    check(&mut far, "SET k a\"\n", "OK")?;
+    for expected in [r#"] "AUTH" "(redacted)" "(redacted)""#, r#"] "SET" "k" "a\"\n""#] {
+        let line = monitor.receive()?.to_string();
+        ensure!(line.contains(" [0 127.0.0.1:") && line.ends_with(expected), "{line}");
+    }
+    check(&mut monitor, "RESET", "RESET")?;
+    check(&mut monitor, "CLIENT INFO", "flags=N")
+}
+
+fn copies_and_backups(cluster: &Cluster) -> Result<()> {
+    let mut client = cluster.redis(1)?;
+    for line in ["SET a 1", "INCR a", "RPUSH b 1", "EXPIRE b 999", "DEL a", "SELECT 16", "SET a 1"]
+    {
+        ensure!(run(&mut client, line)?.error().is_none(), "{line} failed");
+        check(&mut client, "WAIT 2 0", "(integer) 2")?;
+    }
+    check(&mut client, "WAITAOF 1 2 0", "[(integer) 1, (integer) 2]")?;
+    check(&mut client, "LASTSAVE", "(integer) 0")?;
+    cluster.moim(&["backup", "create", "--to", "backups"])?.successful()?;
+    eventually("the backup is recorded", || {
+        check(&mut client, "INFO persistence", "bgsave_status:ok")
+    })?;
+    ensure!(matches!(run(&mut client, "LASTSAVE")?, Reply::Integer(1..)));
+    Ok(())
+}

@@ -1,0 +1,111 @@
+//! Sentinel clients find a healthy server, and move to another when it fails.
+
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use moim_e2e::process::Background;
+use moim_e2e::{Cluster, Reply, Server, eventually, needs, wait_until};
+
+use crate::check;
+
+fn port(cluster: &Cluster, server: u16) -> String {
+    cluster.addresses(server).redis.port().to_string()
+}
+
+/// The server that these servers name as the master, once they agree.
+fn master(cluster: &Cluster, sentinels: &[u16]) -> Result<u16> {
+    eventually("the servers name the same master", || {
+        let ask =
+            |server: &u16| cluster.call(*server, &["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "shop"]);
+        let replies = sentinels.iter().map(ask).collect::<Result<Vec<_>>>()?;
+        let address =
+            |server| Reply::Array(vec!["127.0.0.1".into(), port(cluster, server).as_str().into()]);
+        let named = (1..=3).find(|server| replies.iter().all(|reply| *reply == address(*server)));
+        named.with_context(|| format!("{replies:?}"))
+    })
+}
+
+#[test]
+#[ignore = "long"]
+fn a_paused_or_isolated_master_is_replaced_and_subscribers_are_told() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    let first = master(&cluster, &[1, 2, 3])?;
+    let others: Vec<u16> = (1..=3).filter(|server| *server != first).collect();
+    let mut subscriber = cluster.redis(others[0])?;
+    check(&mut subscriber, "SUBSCRIBE +switch-master", "subscribe")?;
+    cluster.pause(first)?;
+    wait_until("the master changes", || Ok(master(&cluster, &others)? != first))?;
+    let switch = format!("\"shop 127.0.0.1 {} 127.0.0.1 ", port(&cluster, first));
+    while !subscriber.receive()?.to_string().contains(&switch) {}
+    cluster.resume(first)?;
+    wait_until("the master returns", || Ok(master(&cluster, &[1, 2, 3])? == first))?;
+    cluster.cut(first)?;
+    wait_until("the isolated server names another", || Ok(master(&cluster, &[1, 2, 3])? != first))?;
+    check(&mut cluster.redis(first)?, "SENTINEL MASTERS", "master,s_down")
+}
+
+/// Runs a program of `clients/sentinel`, and kills the server that is both its master and its first Sentinel.
+///
+/// The program gets the Sentinels' ports. It keeps incrementing `count`, and prints each result with its server's port.
+fn survives_the_loss_of_its_master(program: impl FnOnce(&Cluster) -> Command) -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let first = master(&cluster, &[1, 2, 3])?;
+    let servers = [first, first % 3 + 1, (first + 1) % 3 + 1];
+    let mut client =
+        Background::start(program(&cluster).args(servers.map(|it| port(&cluster, it))))?;
+    let mut await_writes = |server| {
+        let line_end = format!(" {}\n", port(&cluster, server));
+        wait_until(&format!("the client writes through server {server}"), || {
+            client.ensure_running()?;
+            Ok(client.stdout()?.matches(&line_end).count() >= 5)
+        })
+    };
+    await_writes(first)?;
+    cluster.kill(&[first])?;
+    cluster.await_connected(&servers[1..], 2)?;
+    await_writes(master(&cluster, &servers[1..])?)?;
+    let output = client.stdout()?;
+    let counts = output.lines().filter_map(|line| line.split_once(' ')?.0.parse::<u64>().ok());
+    ensure!(
+        counts.is_sorted_by(|earlier, later| earlier < later),
+        "an increment was lost: {output}"
+    );
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn redis_py_survives_the_loss_of_its_master() -> Result<()> {
+    let python = needs::python(&["redis"])?;
+    survives_the_loss_of_its_master(|cluster| {
+        let mut command = cluster.command(python);
+        command.arg(needs::client_file("sentinel/counter.py"));
+        command
+    })
+}
+
+#[test]
+#[ignore = "long"]
+fn ioredis_survives_the_loss_of_its_master() -> Result<()> {
+    let modules = needs::node_modules(&["ioredis"])?;
+    survives_the_loss_of_its_master(|cluster| {
+        let mut command = cluster.command("node");
+        command.env("NODE_PATH", modules).arg(needs::client_file("sentinel/counter.js"));
+        command
+    })
+}
+
+#[test]
+#[ignore = "long"]
+fn lettuce_survives_the_loss_of_its_master() -> Result<()> {
+    needs::program("javac")?;
+    let pom = ("pom.xml", include_str!("../../clients/pipelines/pom.xml"));
+    let download = "mvn --batch-mode --quiet dependency:copy-dependencies -DoutputDirectory=jars";
+    let library = needs::install("lettuce", &[pom], download)?;
+    survives_the_loss_of_its_master(|cluster| {
+        let mut command = cluster.command("java");
+        command.args(["-XX:TieredStopAtLevel=1", "-cp"]).arg(library.join("jars/*"));
+        command.arg(needs::client_file("sentinel/Counter.java"));
+        command
+    })
+}

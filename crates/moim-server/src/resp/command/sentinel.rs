@@ -1,0 +1,238 @@
+//! `SENTINEL`: every node answers as a Redis Sentinel, and names the plain port of a healthy server as the master.
+//!
+//! The master depends on the client's IP address, by rendezvous hashing. That spreads the clients over the servers. It
+//! also gives a client the same answer from every node, which matters because libraries reconnect when the answer changes.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
+
+use moim_node::availability::Outage;
+use moim_node::membership::MemberInfo;
+use moim_node::pubsub::{Audience, Publication};
+use moim_node::status::MemberState;
+
+use super::super::encode::Reply;
+use super::super::redis_server::RedisServer;
+use super::super::topology::host_and_port;
+use super::{Call, Decided, Step, cluster};
+
+/// The channel on which a Sentinel announces a new master.
+const SWITCH_CHANNEL: &str = "+switch-master";
+
+/// A node announces switches for this many names that clients have asked about, besides the configured ones.
+const NAMES_MAX: usize = 64;
+
+/// The longest name of a master, in bytes.
+const NAME_BYTES_MAX: usize = 256;
+
+/// The state that a node needs to announce switches.
+#[derive(Debug, Default)]
+pub(crate) struct Sentinel {
+    /// The names that clients have asked about, the latest last.
+    asked_names: RefCell<VecDeque<String>>,
+    /// The candidates at the last check.
+    announced: RefCell<Candidates>,
+}
+
+/// The servers that may be named as a master, by the addresses of their plain ports.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Candidates {
+    addresses: BTreeSet<String>,
+    /// Whether this node is cut off. It then names the servers that it cannot reach, which are probably the majority.
+    is_guess: bool,
+}
+
+impl Candidates {
+    fn of(server: &RedisServer) -> Self {
+        let (store, own) = (&server.store, server.store.own());
+        let outage = store.outage();
+        let is_healthy = |info: &MemberInfo| match info.member.node {
+            node if node == own.member.node => {
+                let is_stopping = server.ends_after_replies() || server.is_draining();
+                outage.is_none() && store.admission().is_ok() && !is_stopping
+            }
+            node => store.is_up(node) && store.agreed(node) != MemberState::Stopping,
+        };
+        let is_guess = matches!(outage, Some(Outage::TooFewMembers { .. }));
+        let mut members = members(server);
+        members.retain(|it| if is_guess { !store.is_up(it.member.node) } else { is_healthy(it) });
+        if members.iter().any(|info| info.member.dc == own.member.dc) {
+            members.retain(|info| info.member.dc == own.member.dc);
+        }
+        Self { addresses: members.into_iter().map(|info| info.redis_address).collect(), is_guess }
+    }
+
+    fn master_for(&self, client: IpAddr) -> Option<&str> {
+        let client = client.to_canonical();
+        let score =
+            |address: &&str| moim_core::fingerprint(format!("{client} {address}").as_bytes());
+        self.addresses.iter().map(String::as_str).max_by_key(score)
+    }
+}
+
+/// The members of the cluster, with their latest addresses.
+fn members(server: &RedisServer) -> Vec<MemberInfo> {
+    let store = &server.store;
+    let known = store.peers().into_iter().map(|peer| peer.info).chain([store.own()]);
+    store.record(|record| {
+        known
+            .filter(|info| record.is_some_and(|it| it.member(info.member.node).is_some()))
+            .collect()
+    })
+}
+
+/// One member of each other server, by its address. Clients stay in this node's data centre.
+fn other_sentinels(server: &RedisServer) -> BTreeMap<String, MemberInfo> {
+    let own = server.store.own();
+    let mut members = members(server);
+    members.retain(|it| it.redis_address != own.redis_address && it.member.dc == own.member.dc);
+    members.into_iter().map(|info| (info.redis_address.clone(), info)).collect()
+}
+
+/// The name in a command. Every name means this cluster.
+fn master_name(call: &Call<'_>) -> Result<String, Reply> {
+    if call.get(2).len() > NAME_BYTES_MAX || !call.get(2).iter().all(u8::is_ascii_graphic) {
+        return Err(Reply::error(format!(
+            "ERR No such master with that name; use up to {NAME_BYTES_MAX} printable characters without spaces"
+        )));
+    }
+    let (name, mut names) = (call.text(2), call.server().sentinel.asked_names.borrow_mut());
+    names.retain(|known| *known != name);
+    names.push_back(name.clone());
+    if names.len() > NAMES_MAX {
+        names.pop_front();
+    }
+    Ok(name)
+}
+
+pub(super) fn master_address(call: &Call<'_>) -> Decided {
+    master_name(call)?;
+    let candidates = Candidates::of(call.server());
+    let address = candidates.master_for(call.connection.peer.ip()).map(host_and_port);
+    Ok(Step::Done(address.map_or(Reply::NullArray, |(host, port)| {
+        Reply::Array(vec![Reply::text(host), Reply::text(port.to_string())])
+    })))
+}
+
+pub(super) fn master(call: &Call<'_>) -> Decided {
+    let description = describe_master(call, &master_name(call)?);
+    description.map(Step::Done).ok_or_else(|| cluster::not_ready(&call.server().store))
+}
+
+pub(super) fn masters(call: &Call<'_>) -> Decided {
+    let names = call.server().settings.sentinel_names.iter();
+    Ok(Step::Done(Reply::Array(names.filter_map(|name| describe_master(call, name)).collect())))
+}
+
+fn describe_master(call: &Call<'_>, name: &str) -> Option<Reply> {
+    let candidates = Candidates::of(call.server());
+    let address = candidates.master_for(call.connection.peer.ip())?;
+    let others = other_sentinels(call.server()).len().to_string();
+    // A client that reads the flags asks the next Sentinel instead of using a guess.
+    let flags = if candidates.is_guess { "master,s_down" } else { "master" };
+    let details = [
+        ("flags", flags),
+        ("role-reported", "master"),
+        ("config-epoch", "0"),
+        ("num-slaves", "0"),
+        ("num-other-sentinels", &others),
+        ("quorum", "1"),
+    ];
+    Some(describe(name, address, &details))
+}
+
+pub(super) fn sentinels(call: &Call<'_>) -> Decided {
+    master_name(call)?;
+    let sentinel = |(address, info): (String, MemberInfo)| {
+        let is_up = call.server().store.is_up(info.member.node);
+        let flags = if is_up { "sentinel" } else { "s_down,sentinel,disconnected" };
+        describe(&id_of(&address), &address, &[("flags", flags)])
+    };
+    Ok(Step::Done(Reply::Array(other_sentinels(call.server()).into_iter().map(sentinel).collect())))
+}
+
+/// Describes a server. A Sentinel sends every value as a string.
+fn describe(name: &str, address: &str, details: &[(&'static str, &str)]) -> Reply {
+    let (host, port) = host_and_port(address);
+    let common =
+        [("name", name), ("ip", host), ("port", &port.to_string()), ("runid", &id_of(address))];
+    let fields = common.iter().chain(details);
+    Reply::Map(fields.map(|(field, value)| (Reply::word(field), Reply::text(*value))).collect())
+}
+
+/// All nodes of a server share its plain port, and therefore its id.
+fn id_of(address: &str) -> String {
+    format!("{:040x}", moim_core::fingerprint(address.as_bytes()))
+}
+
+pub(super) fn myid(call: &Call<'_>) -> Decided {
+    Ok(Step::Done(Reply::text(id_of(&call.server().store.own().redis_address))))
+}
+
+pub(super) fn ckquorum(call: &Call<'_>) -> Decided {
+    let Candidates { addresses, is_guess } = Candidates::of(call.server());
+    if is_guess || addresses.is_empty() {
+        return Err(Reply::error("NOQUORUM this node reaches too few servers; see `moim status`"));
+    }
+    Ok(Step::Done(Reply::Simple(format!("OK {} usable Sentinels", addresses.len()).into())))
+}
+
+impl RedisServer {
+    /// Tells each subscriber of [`SWITCH_CHANNEL`] on this node if its master has changed since the last call.
+    pub(crate) fn announce_new_masters(&self) {
+        let new = Candidates::of(self);
+        let mut old = self.sentinel.announced.borrow_mut();
+        if new == *old || new.addresses.is_empty() {
+            return;
+        }
+        let asked = self.sentinel.asked_names.borrow();
+        let names: BTreeSet<&String> = asked.iter().chain(&self.settings.sentinel_names).collect();
+        let mut message =
+            Publication { is_sharded: false, channel: SWITCH_CHANNEL.into(), payload: "".into() };
+        let mut audiences = self.store.subscriptions_mut(|all| all.audiences(&message, &mut 0));
+        // Without Sentinel clients, a subscriber of `*` expects only its application's messages.
+        audiences.retain(|audience| audience.pattern.is_none() || !asked.is_empty());
+        for Audience { pattern, subscribers } in audiences {
+            for id in subscribers {
+                let Some(client) = self.connection(id.0).map(|it| it.peer.ip()) else { continue };
+                let Some((from, to)) = old.master_for(client).zip(new.master_for(client)) else {
+                    continue;
+                };
+                if from == to {
+                    continue;
+                }
+                let [from, to] = [from, to].map(host_and_port);
+                for name in &names {
+                    message.payload =
+                        format!("{name} {} {} {} {}", from.0, from.1, to.0, to.1).into();
+                    self.deliver(
+                        &message,
+                        vec![Audience { pattern: pattern.clone(), subscribers: vec![id] }],
+                    );
+                }
+            }
+        }
+        *old = new;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_spread_over_the_servers_and_only_those_of_a_lost_server_move() {
+        let servers = |count| Candidates {
+            addresses: (1..=count).map(|number| format!("10.0.0.{number}:6379")).collect(),
+            is_guess: false,
+        };
+        let (before, after, mut clients) = (servers(3), servers(2), BTreeMap::new());
+        for client in (0..=255).map(|number| IpAddr::from([10, 1, 0, number])) {
+            let master = before.master_for(client).unwrap();
+            assert!(master == "10.0.0.3:6379" || after.master_for(client) == Some(master));
+            *clients.entry(master).or_insert(0) += 1;
+        }
+        assert!(clients.len() == 3 && clients.values().all(|count| *count > 60), "{clients:?}");
+    }
+}
