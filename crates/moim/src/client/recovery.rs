@@ -148,7 +148,9 @@ fn await_data(node: &Node, recovery: &Recovery) -> Result<(), Trouble> {
         {
             moved_at = Instant::now();
         } else if moved_at.elapsed() >= STALLED_AFTER {
-            return Err(node.as_asked(Trouble::failed(format!("the recovery is decided, but makes no progress: {text}. The servers keep trying. Run `moim doctor`"))));
+            return Err(node.as_asked(Trouble::failed(format!(
+                "the recovery makes no progress: {text}. The servers keep trying. Run `moim doctor`"
+            ))));
         }
         shown.say(&text);
         last = text;
