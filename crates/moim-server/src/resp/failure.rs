@@ -131,6 +131,8 @@ pub(crate) fn shaped_for_exec(reply: Reply, queued: u32) -> Reply {
     let code = error.split(|byte| *byte == b' ').next().unwrap_or_default();
     let later = Reply::error([code, b" see the transaction's first error"].concat());
     let mut errors = vec![later; queued as usize];
+    // Some clients report the first error, and others the last.
+    errors[queued as usize - 1] = reply.clone();
     errors[0] = reply;
     Reply::Array(errors)
 }
