@@ -41,7 +41,7 @@ fn the_last_matching_rule_decides_about_a_command() {
         ("~* +@all -set", "SETEX k 1 v", "ok"),
         ("~* +object", "OBJECT ENCODING k", "ok"),
         ("~* +object -object|encoding", "OBJECT ENCODING k", "Command object|encoding"),
-        ("~* +object|freq -object", "OBJECT FREQ k", "Command object|freq"),
+        ("~* +object|refcount -object", "OBJECT REFCOUNT k", "Command object|refcount"),
         ("+echo|Hi", "ECHO hI", "ok"),
         ("+echo|hi", "ECHO ho", "Command echo"),
         ("+echo|hi -@fast", "ECHO hi", "Command echo"),
@@ -117,7 +117,7 @@ fn rules_are_shown_in_their_shortest_form() {
         ("%R~a %w~a %W~b &c &c", "~a %W~b resetchannels &c -@all"),
         ("~a %R~* %W~*", "~* resetchannels -@all"),
         ("+GET +set +get", "resetchannels -@all +get +set"),
-        ("+object|freq +get -object -get", "resetchannels -@all -object -get"),
+        ("+object|refcount +get -object -get", "resetchannels -@all -object -get"),
         ("db=1 db=carts,10,2,2 +get +@all", "resetchannels db=2,10,carts +@all"),
     ] {
         assert_eq!(permissions(rules).rules(), shown.as_bytes(), "{rules}");

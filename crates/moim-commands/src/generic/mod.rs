@@ -19,7 +19,6 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
     "dump" 2 [READONLY] (1 1 1 [RO access]) {VARIES} Generic "2.6.0" dump, "Returns a value in the format that RESTORE takes.";
     "restore" -4 [WRITE DENYOOM DANGEROUS] (1 1 1 [OW update]) Generic "2.6.0" restore, "Sets a value from the output of DUMP.";
     "object|encoding" 3 [READONLY] (2 2 1 [RO]) {VARIES} Generic "2.2.3" encoding, "Returns the encoding that Redis would use for the value.";
-    "object|freq" 3 [READONLY] (2 2 1 [RO]) {VARIES} Generic "4.0.0" freq, "Returns a measure from 0 to 255 of the recent requests for a key.";
     "object|refcount" 3 [READONLY] (2 2 1 [RO]) {VARIES} Generic "2.2.3" refcount, "Returns 1: values are not shared.";
     "memory|usage" -3 [READONLY] (2 2 1 [RO]) Server "4.0.0" memory_usage, "Estimates the bytes that one replica stores for a key.";
 };
@@ -170,16 +169,6 @@ fn encoding(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 
 fn refcount(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     Ok(if keys.exists(arguments.get(2))? { Reply::Integer(1) } else { Reply::Null })
-}
-
-/// Only the client's node can ask the cluster for its hot keys, so a program cannot answer this.
-fn freq(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
-    if !keys.exists(arguments.get(2))? {
-        return Ok(Reply::Null);
-    }
-    Err(Reply::error(
-        "ERR access frequency is not available in a script or transaction; send OBJECT FREQ as a command of its own",
-    ))
 }
 
 fn memory_usage(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {

@@ -27,6 +27,7 @@ pub(super) fn create(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
         return Err(Reply::error("BUSYGROUP Consumer Group name already exists"));
     }
     charge_records(keys, 2, group.len())?;
+    let entries_read = entries_read.map(|count| count.min(stream.counters().entries_added));
     stream.start_group(group, Cursor { last_delivered_id, entries_read });
     keys.save(key, stream)?;
     Ok(Reply::OK)
@@ -42,6 +43,7 @@ pub(super) fn setid(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
         id => ids::or_extreme(id, 0)?,
     };
     charge_records(keys, 2, arguments.get(3).len())?;
+    let entries_read = entries_read.map(|count| count.min(stream.counters().entries_added));
     stream.start_group(arguments.get(3), Cursor { last_delivered_id, entries_read });
     keys.save(arguments.get(2), stream)?;
     Ok(Reply::OK)

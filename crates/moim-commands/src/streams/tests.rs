@@ -339,7 +339,7 @@ fn entries_that_were_removed_before_a_group_read_them_do_not_count_as_lag() {
     let (mut keys, read) =
         (Keys::new(Rules::default()), "XREADGROUP GROUP g c COUNT 1 STREAMS s >");
     run_all(&mut keys, &["XADD s 1-* f v"; 9]);
-    assert_eq!(progress(&mut keys, &["XGROUP CREATE s g 0 ENTRIESREAD 20"]), "20, lag=9");
+    assert_eq!(progress(&mut keys, &["XGROUP CREATE s g 0 ENTRIESREAD 20"]), "9, lag=9");
     assert_eq!(progress(&mut keys, &[read]), "1, lag=8");
     assert_eq!(progress(&mut keys, &["XTRIM s MAXLEN 5"]), "1, lag=5");
     assert_eq!(progress(&mut keys, &[read]), "5, lag=4");

@@ -5,6 +5,7 @@ mod atomicity;
 mod blocking;
 mod consistent;
 mod conversation;
+mod current_redis;
 pub(super) mod fake;
 mod harness;
 mod order;

@@ -81,3 +81,16 @@ fn a_wait_ends_by_its_timeout_and_never_begins_in_a_transaction_or_script() {
         "0: → nil*",
     ]);
 }
+
+#[test]
+fn a_waiting_consumer_claims_an_entry_although_others_wait_before_it() {
+    check(&[
+        r#"3: XADD s 1 a 1 ;; XGROUP CREATE s g $ → "1-0" ;; +OK"#,
+        "0: XREADGROUP GROUP g plain BLOCK 0 STREAMS s > → <blocked>",
+        "1: XREADGROUP GROUP g claiming BLOCK 0 CLAIM 50 STREAMS s > → <blocked>",
+        r#"3: XCLAIM s g dead 0 1 FORCE JUSTID → ["1-0"]"#,
+        r#"1: → [["s" [["1-0" ["a" "1"] :…"#,
+        "3: XGROUP DESTROY s g → :1",
+        "0: → -NOGROUP…",
+    ]);
+}
