@@ -21,6 +21,8 @@ CASES ?= 20000
 SWEEP = sweep --seeds $(SEEDS) --operations $(OPERATIONS)
 CHANGED_FILES = $(shell git diff --name-only $$(git merge-base HEAD main 2>/dev/null || echo HEAD); git ls-files --others --exclude-standard)
 CRATES ?= $(foreach crate,$(wildcard crates/*),$(if $(filter $(crate)/%,$(CHANGED_FILES)),$(notdir $(crate))))
+# Current servers that `make test` also compares Moim with, if they are installed. See docs/differential-testing.md.
+REFERENCES ?= $(wildcard $(BINARIES)/redis/bin/redis-server $(BINARIES)/valkey/bin/valkey-server)
 RELEASE_MOIM = $(or $(MOIM),$(BINARIES)/release/moim)
 
 .PHONY: help dev check test e2e lint reference sim differential soak bench measure bootstrap static-checks
@@ -63,6 +65,9 @@ test: static-checks
 	$(CARGO) test --workspace
 # `cargo test` has built the programs below. On a slow machine the differential test runs fewer seeds instead of taking longer.
 	"$(BINARIES)/debug/moim-differential" --moim "$(BINARIES)/debug/moim" --seeds 300 --duration 25s
+	for server in $(REFERENCES); do \
+	  "$(BINARIES)/debug/moim-differential" replies --moim "$(BINARIES)/debug/moim" --redis-server "$$server" --seeds 300 --duration 15s || exit; \
+	done
 # The debug build of the simulator has its assertions on.
 	$(or $(SIMULATION),"$(BINARIES)/debug/moim-sim" $(SWEEP))
 

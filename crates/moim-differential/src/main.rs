@@ -8,6 +8,7 @@
 //! - `linearizability` runs concurrent clients and checks their history against a model.
 //! - `pubsub` compares the replies and messages that several clients of pub/sub get.
 //! - `events` compares the keyspace notifications that a sequence causes.
+//! - `reference` identifies the server that Moim is compared with.
 //! - `servers` starts and stops the processes, `resp` is the client, and `run` loops over seeds.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "this is a command-line tool")]
@@ -16,6 +17,7 @@ mod events;
 mod generate;
 mod linearizability;
 mod pubsub;
+mod reference;
 mod replies;
 mod resp;
 mod run;
@@ -30,9 +32,9 @@ use std::time::Duration;
 use clap::builder::PossibleValuesParser;
 use clap::{ArgGroup, Parser, ValueEnum, value_parser};
 
-/// Compares a Moim cluster with Redis 7.0, and checks concurrent histories for linearizability.
+/// Compares a Moim cluster with Redis, and checks concurrent histories for linearizability.
 ///
-/// With Redis 8.8 or later as the reference, it compares only hashes and the expiry of their fields.
+/// The reference is Redis 7.0, Redis 8.8 or later, or Valkey 9 or later. Each judges the commands that it has.
 ///
 /// Exit codes: 0 nothing found, 1 a difference or a violation found, 2 the test could not run.
 #[derive(Parser)]

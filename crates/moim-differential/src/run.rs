@@ -10,13 +10,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use crate::generate::{self, Features};
+use crate::reference::Reference;
 use crate::replies::{self, Pair};
 use crate::servers::{self, Servers};
 use crate::{Mode, Options, events, linearizability, pubsub};
 
 const SEEDS_DEFAULT: u64 = 100;
-/// The first version of Redis that parses the commands for the expiry of fields as Moim does.
-const FIELD_EXPIRY_SINCE: [u32; 2] = [8, 8];
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs the test and returns the number of distinct findings.
@@ -51,20 +50,13 @@ fn start_reference(
         Some(address) => servers::require_empty(address)?,
         None => servers.start_redis(&options.redis_server, &[])?,
     };
-    let version = servers::info_field(address, "redis_version")?;
-    let numbers: Vec<u32> = version.split('.').map_while(|number| number.parse().ok()).collect();
-    if numbers[..] >= FIELD_EXPIRY_SINCE[..] {
-        features.keep_only_field_expiry();
+    let fallback = options.against_redis.then_some(Reference::Redis7);
+    if let Some(reference) = Reference::at(address)?.or(fallback) {
+        features.restrict_to(reference);
         return Ok(Some(address));
     }
-    features.remove(generate::FIELD_EXPIRY);
-    if version.starts_with("7.0.") || options.against_redis {
-        return Ok(Some(address));
-    }
-    let problem = format!(
-        "the reference is Redis {version}, but Moim follows the replies of Redis 7.0; \
-         set REDIS_SERVER to the path of a redis-server 7.0, or of 8.8 for the expiry of fields"
-    );
+    let problem = "the test does not know the replies of this version of the reference; set REDIS_SERVER to the path \
+        of Redis 7.0, Redis 8.8 or later, or Valkey 9 or later";
     ensure!(options.mode == Mode::Both, problem);
     eprintln!("warning: replies are NOT compared, only linearizability is checked: {problem}");
     Ok(None)
@@ -128,8 +120,8 @@ impl Run<'_> {
         self.totals.seeds += 1;
         let mode = self.options.mode;
         if let Some(reference) = self.reference {
-            let is_for_fields = self.features.has(generate::FIELD_EXPIRY);
-            if mode == Mode::Pubsub || (mode == Mode::Both && !is_for_fields) {
+            let is_redis = self.features.reference != Reference::Valkey;
+            if mode == Mode::Pubsub || (mode == Mode::Both && is_redis) {
                 let round = pubsub::run_round(reference, &self.nodes, seed)?;
                 self.report_round(round, "pubsub", seed);
             }
@@ -142,7 +134,7 @@ impl Run<'_> {
             return Ok(());
         }
         if let Some(reference) = self.reference {
-            let pair = Pair { reference, nodes: &self.nodes };
+            let pair = Pair { reference, kind: self.features.reference, nodes: &self.nodes };
             let case = generate::case(seed, &self.features);
             let outcome = replies::execute(&pair, &case)?;
             self.totals.replies += outcome.replies;

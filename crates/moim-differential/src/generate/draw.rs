@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use fastrand::Rng;
 
 use super::{FAMILIES, Family, Features, ONE_SLOT, SCRIPTS, TRANSACTIONS, template};
+use crate::reference::Reference;
 use crate::replies::Command;
 use crate::resp::Bytes;
 
@@ -159,8 +160,17 @@ impl Draw {
         if command.is("PFCOUNT") && command.arguments.len() == 2 {
             command.arguments.truncate(1);
         }
+        // Only Valkey takes a start without an end.
+        if self.features.reference != Reference::Valkey
+            && command.is("BITCOUNT")
+            && command.arguments.len() == 3
+        {
+            command.arguments.truncate(2);
+        }
         // These commands take a third argument only since Redis 7.2.
-        if command.is("ZRANK") || command.is("ZREVRANK") {
+        if self.features.reference == Reference::Redis7
+            && (command.is("ZRANK") || command.is("ZREVRANK"))
+        {
             command.arguments.truncate(3);
         }
         command

@@ -14,7 +14,8 @@ pub(super) const FAMILY: Family = Family {
         "RENAME <key> <key>",
         "RENAMENX <key> <key>",
         "COPY <key> <key> ( REPLACE )*",
-        "OBJECT ( ENCODING | REFCOUNT | FREQ | NOTHING ) <key>",
+        // `OBJECT FREQ` is left out, because Redis answers either it or `OBJECT IDLETIME`, and Moim answers both.
+        "OBJECT ( ENCODING | REFCOUNT | NOTHING ) <key>",
     ],
     outside_scripts: &["OBJECT IDLETIME <key>"],
     sequences: &["OBJECT HELP"],

@@ -21,6 +21,7 @@ mod keys;
 mod large;
 mod lcs;
 mod lists;
+mod redis8;
 mod script_calls;
 mod scripts;
 mod sets;
@@ -30,9 +31,11 @@ mod streams;
 mod strings;
 mod template;
 mod transactions;
+mod valkey;
 
 use self::draw::Draw;
 pub(crate) use self::expiry::ABSOLUTE_SECONDS;
+use crate::reference::Reference;
 use crate::replies::{Case, Check, Command, Step};
 use crate::resp::{Bytes, Reply};
 
@@ -57,6 +60,8 @@ const FAMILIES: &[Family] = &[
     large::FAMILY,
     connection::FAMILY,
     scripts::FAMILY,
+    redis8::FAMILY,
+    valkey::FAMILY,
 ];
 
 pub(crate) const SCRIPTS: &str = scripts::FAMILY.name;
@@ -118,23 +123,26 @@ pub(crate) fn optional_features() -> Vec<&'static str> {
 #[derive(Clone, Default)]
 pub(crate) struct Features {
     without: Vec<String>,
+    pub(crate) reference: Reference,
 }
 
 impl Features {
     pub(crate) fn without(names: &[String]) -> Self {
-        Self { without: names.to_vec() }
+        Self { without: names.to_vec(), ..Self::default() }
     }
 
-    pub(crate) fn remove(&mut self, name: &str) {
-        self.without.push(name.to_owned());
-    }
-
-    /// Removes all families but those of hashes, because Redis 8 answers other commands differently than Redis 7.0.
-    pub(crate) fn keep_only_field_expiry(&mut self) {
-        let is_kept = |name: &str| name == FIELD_EXPIRY || name == hashes::FAMILY.name;
-        let others = FAMILIES.iter().map(|family| family.name).filter(|name| !is_kept(name));
-        self.without.extend(others.map(str::to_owned));
-        self.remove(TRANSACTIONS);
+    /// Removes the features that this reference cannot judge.
+    pub(crate) fn restrict_to(&mut self, reference: Reference) {
+        let is_judged = |name: &str| match reference {
+            Reference::Redis7 => {
+                ![FIELD_EXPIRY, redis8::FAMILY.name, valkey::FAMILY.name].contains(&name)
+            }
+            Reference::Redis8 => name != valkey::FAMILY.name,
+            Reference::Valkey => name == valkey::FAMILY.name,
+        };
+        let names = FAMILIES.iter().map(|family| family.name).chain([TRANSACTIONS]);
+        self.without.extend(names.filter(|name| !is_judged(name)).map(str::to_owned));
+        self.reference = reference;
     }
 
     pub(crate) fn has(&self, name: &str) -> bool {

@@ -36,6 +36,11 @@ impl Command {
         self.arguments[0].to_ascii_uppercase().escape_ascii().to_string()
     }
 
+    /// Whether one of the arguments is this word, in any letter case.
+    pub(crate) fn has_word(&self, word: &str) -> bool {
+        self.arguments.iter().any(|argument| argument.eq_ignore_ascii_case(word.as_bytes()))
+    }
+
     /// Whether the command starts with these words, in any letter case.
     pub(crate) fn is(&self, prefix: &str) -> bool {
         let mut arguments = self.arguments.iter();

@@ -7,8 +7,9 @@ use std::fmt;
 use std::time::Duration;
 
 use super::elements::{self, scan_entries, scan_page, sorted};
-use super::{Command, intended, streams};
+use super::{Command, intended, streams, versions};
 use crate::generate;
+use crate::reference::Reference;
 use crate::resp::{self, Reply};
 
 /// Covers rounding to seconds, and the precision of Lua's numbers for very late deadlines.
@@ -47,6 +48,7 @@ pub(super) struct Comparison {
     /// Whether Redis has run no command since its `errno` was cleared.
     pub(super) is_errno_clear: bool,
     watches: intended::Watches,
+    reference: Reference,
 }
 
 #[derive(Clone, Debug)]
@@ -60,6 +62,10 @@ pub(crate) struct Difference {
 }
 
 impl Comparison {
+    pub(super) fn with(reference: Reference) -> Self {
+        Self { reference, ..Self::default() }
+    }
+
     /// Compares two replies. `parts` are the commands whose replies an array reply consists of.
     pub(super) fn compare(
         &mut self,
@@ -107,6 +113,11 @@ impl Comparison {
         }
         if let Some(name) = intended::other_reply(command, reference, subject) {
             self.intended.push(name);
+            return None;
+        }
+        if let Some(change) = versions::find(self.reference, command, reference, subject) {
+            self.intended.push(change.name);
+            self.has_diverged |= change.changes_data || !command.calls.is_empty();
             return None;
         }
         let (command, reference, subject) = (command.clone(), reference.clone(), subject.clone());

@@ -21,7 +21,8 @@ pub(super) fn scan_page(reply: &Reply) -> Option<(&[u8], &[Reply])> {
 
 /// The entries on a page of this scan command. Each is a name, or a name and a value.
 pub(super) fn scan_entries(command: &Command, page: &[Reply]) -> BTreeSet<Reply> {
-    let width = if command.is("HSCAN") || command.is("ZSCAN") { 2 } else { 1 };
+    let has_only_names = command.has_word("NOVALUES") || command.has_word("NOSCORES");
+    let width = if (command.is("HSCAN") || command.is("ZSCAN")) && !has_only_names { 2 } else { 1 };
     page.chunks(width).map(|entry| Reply::Aggregate(b'*', entry.to_vec())).collect()
 }
 
@@ -41,6 +42,10 @@ pub(super) fn correspond(
             | (Reply::Line(b',', a), Reply::Line(b',', b)) => a == b || agree(a, b),
             _ => reference == subject,
         }
+}
+
+pub(super) fn float(text: &[u8]) -> Option<f64> {
+    str::from_utf8(text).ok()?.parse().ok()
 }
 
 /// The strings and doubles of a reply, in order.
@@ -83,20 +88,26 @@ pub(super) fn is_valid_choice(
     } else {
         call("SMEMBERS", &[])
     };
-    is_choice_from(command, &chosen, leaves(&all))
+    is_choice_from(command, &chosen, &leaves(&all))
 }
 
 /// Whether `chosen` is a possible reply to the command. `all` has the names, each followed by its value if it has one.
-fn is_choice_from(command: &Command, chosen: &[&[u8]], all: Vec<&[u8]>) -> bool {
-    // Redis keeps the sign of a zero score only in large sorted sets, and Moim never does.
-    let unsigned = |(at, text)| {
-        if command.is("ZRANDMEMBER") && at % 2 == 1 && text == b"-0" { &b"0"[..] } else { text }
+fn is_choice_from(command: &Command, chosen: &[&[u8]], all: &[&[u8]]) -> bool {
+    // The texts of equal scores may differ. Adding zero removes the sign of -0.
+    let normalized = |entry: &[&[u8]]| match entry {
+        [name, score]
+            if command.is("ZRANDMEMBER")
+                && let Some(score) = float(score) =>
+        {
+            vec![name.to_vec(), (score + 0.0).to_be_bytes().to_vec()]
+        }
+        _ => entry.iter().map(|part| part.to_vec()).collect(),
     };
-    let all: Vec<_> = all.into_iter().enumerate().map(unsigned).collect();
     let stored_width = if command.is("SRANDMEMBER") { 1 } else { 2 };
     let width = if command.arguments.len() > 3 { 2 } else { 1 };
-    let stored: BTreeSet<_> = all.chunks(stored_width).map(|entry| &entry[..width]).collect();
-    let distinct: BTreeSet<_> = chosen.chunks(width).collect();
+    let stored: BTreeSet<_> =
+        all.chunks(stored_width).map(|entry| normalized(&entry[..width])).collect();
+    let distinct: BTreeSet<_> = chosen.chunks(width).map(normalized).collect();
     let may_repeat = command.arguments.get(2).is_some_and(|count| count.starts_with(b"-"));
     distinct.is_subset(&stored) && (may_repeat || distinct.len() * width == chosen.len())
 }
@@ -118,7 +129,7 @@ mod tests {
             ("ZRANDMEMBER k 2 WITHSCORES", "b 2 a 1", true),
             ("ZRANDMEMBER k 2 WITHSCORES", "b 1 a 2", false),
         ] {
-            let found = is_choice_from(&Command::parse(command), &split(chosen), split("a 1 b 2"));
+            let found = is_choice_from(&Command::parse(command), &split(chosen), &split("a 1 b 2"));
             assert_eq!(found, is_valid, "{command}: {chosen}");
         }
     }

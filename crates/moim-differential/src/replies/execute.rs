@@ -11,6 +11,7 @@ use super::compare::{Comparison, Difference};
 use super::elements::{self, scan_entries, scan_page};
 use super::{Case, Check, Command, intended};
 use crate::generate;
+use crate::reference::Reference;
 use crate::resp::{Bytes, Connection, Reply};
 
 /// The databases that cases may write to.
@@ -28,6 +29,7 @@ const READER: usize = 2;
 /// The two systems that are compared.
 pub(crate) struct Pair<'a> {
     pub(crate) reference: SocketAddr,
+    pub(crate) kind: Reference,
     pub(crate) nodes: &'a [SocketAddr],
 }
 
@@ -54,7 +56,7 @@ pub(crate) fn execute(pair: &Pair<'_>, case: &Case) -> Result<Outcome> {
         reference: Side::open(&[pair.reference], case)?,
         subject: Side::open(pair.nodes, case)?,
         queued: Default::default(),
-        comparison: Comparison::default(),
+        comparison: Comparison::with(pair.kind),
         started: Instant::now(),
         replies: 0,
         difference: None,

@@ -175,10 +175,14 @@ const INTENDED: &[Intended] = &[
         rule: Rule::Rejection(|command, error| command.is("SWAPDB") && error.starts_with("ERR")),
     },
     Intended {
-        name: "the text of a score does not depend on the size of its sorted set",
+        name: "a score or coordinate always has its shortest text",
         section: ("redis-compatibility.md", "Differences in results"),
         rule: Rule::OtherReply(|command, reference, subject| {
-            (command.name().starts_with('Z') || command.name().starts_with("BZ"))
+            (["Z", "BZ", "GEO"].iter().any(|prefix| command.name().starts_with(prefix))
+                || command
+                    .arguments
+                    .get(1)
+                    .is_some_and(|script| script.starts_with(b"return {double=")))
                 && elements::correspond(reference, subject, &|a, b| scores_agree(command, a, b))
         }),
     },
@@ -256,14 +260,28 @@ fn before_nul(text: &[u8]) -> Option<&[u8]> {
     text.split(|byte| *byte == 0).next()
 }
 
-/// Whether two texts of a score differ only as the two encodings of Redis's sorted sets make them differ.
+/// Whether Moim's text is the shortest form of the number that Redis has printed in a longer form.
 fn scores_agree(command: &Command, reference: &[u8], subject: &[u8]) -> bool {
-    let whole = str::from_utf8(reference).ok().filter(|text| text.parse::<i64>().is_ok());
-    let bits = |text: &str| text.parse().map(f64::to_bits).ok();
+    let digits = |text: &[u8]| {
+        let mantissa =
+            text.iter().take_while(|byte| **byte != b'e').filter(|it| it.is_ascii_digit());
+        mantissa.map(|byte| char::from(*byte)).collect::<String>().trim_matches('0').len()
+    };
+    let (Some(expected), Some(found)) = (elements::float(reference), elements::float(subject))
+    else {
+        return false;
+    };
+    // Redis 7.0 rounds coordinates to 17 digits after the point.
+    let tolerance = if command.name().starts_with("GEO") { 2e-17 } else { 0.0 };
+    // Members such as `1` and `01` must not count as equal.
+    let is_long = digits(reference) > 15
+        || tolerance > 0.0
+        || reference.contains(&b'e')
+        || subject.contains(&b'e');
+    let is_shortest = digits(subject) == digits(format!("{found:e}").as_bytes())
+        || subject == format!("{found:.0}").as_bytes();
     matches!((reference, subject), (b"-0", b"0") | (b"0", b"-0"))
-        || (command.is("ZSCAN")
-            && whole
-                .is_some_and(|whole| bits(whole) == str::from_utf8(subject).ok().and_then(bits)))
+        || ((expected - found).abs() <= tolerance && is_long && is_shortest)
 }
 
 fn reports_corruption(reply: &Reply) -> bool {
@@ -319,7 +337,9 @@ pub(super) fn other_reply(
 
 /// Returns the name of the entry that allows Moim to reject a whole transaction.
 pub(super) fn discard(queued: &[Command], subject: &Reply) -> Option<&'static str> {
-    let error = subject.as_error()?;
+    // A rejected transaction has an error for each command, and the first has the whole message.
+    let errors = subject.as_items().filter(|all| all.iter().all(|it| it.as_error().is_some()))?;
+    let error = errors.first()?.as_error()?;
     let applies =
         |entry: &&Intended| matches!(entry.rule, Rule::Discard(rule) if rule(queued, &error));
     INTENDED.iter().find(applies).map(|entry| entry.name)

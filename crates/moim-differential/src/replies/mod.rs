@@ -7,6 +7,7 @@ mod execute;
 mod intended;
 mod shrink;
 mod streams;
+mod versions;
 
 pub(crate) use self::case::{Case, Command, Step};
 pub(crate) use self::compare::Check;

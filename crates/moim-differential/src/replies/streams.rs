@@ -1,4 +1,4 @@
-//! Removes the parts of `XINFO` and `XPENDING` that depend on the clock or on how Redis stores a stream.
+//! Removes the parts of `XINFO`, `XPENDING` and `XREADGROUP` that depend on the clock or on how Redis stores a stream.
 
 use super::Command;
 use crate::resp::Reply;
@@ -7,9 +7,21 @@ use crate::resp::Reply;
 const UNCOMPARED: &[&str] =
     &["radix-tree-keys", "radix-tree-nodes", "idle", "seen-time", "inactive", "active-time"];
 
+/// Fields that describe features of Redis 8.6 and later, which Moim lacks.
+const LATER: &[&str] = &[
+    "idmp-duration",
+    "idmp-maxsize",
+    "pids-tracked",
+    "iids-tracked",
+    "iids-added",
+    "iids-duplicates",
+    "nacked-count",
+];
+
 /// Returns the reply without those parts.
 pub(super) fn comparable(command: &Command, reply: &Reply) -> Reply {
     match reply {
+        _ if command.is("XREADGROUP") => with_idle_hours(reply),
         _ if command.is("XPENDING") && command.arguments.len() == 3 => reply.clone(),
         _ if command.is("XPENDING") => without_times(reply),
         Reply::Aggregate(marker, rows) if !command.is("XINFO STREAM") => {
@@ -44,7 +56,7 @@ fn description(reply: &Reply) -> Reply {
     for pair in items.chunks(2) {
         let name = str::from_utf8(pair[0].as_blob().unwrap_or_default()).unwrap_or_default();
         match (name, pair) {
-            _ if UNCOMPARED.contains(&name) => {}
+            _ if UNCOMPARED.contains(&name) || LATER.contains(&name) => {}
             ("pending", [name, rows]) => kept.extend([name.clone(), without_times(rows)]),
             ("groups" | "consumers", [name, Reply::Aggregate(marker, rows)]) => {
                 kept.extend([
@@ -71,4 +83,16 @@ fn without_times(reply: &Reply) -> Reply {
         }
     }
     reply
+}
+
+/// Replaces the idle time of each claimed entry by whether it is at least an hour.
+fn with_idle_hours(reply: &Reply) -> Reply {
+    let Reply::Aggregate(marker, items) = reply else { return reply.clone() };
+    let mut items: Vec<_> = items.iter().map(with_idle_hours).collect();
+    if let [_, _, idle, _] = &mut items[..]
+        && let Some(idle_ms) = idle.as_integer()
+    {
+        *idle = Reply::integer(u8::from(idle_ms >= 3_600_000));
+    }
+    Reply::Aggregate(*marker, items)
 }
