@@ -1,1 +1,1 @@
-"""Shared parts of `redis-suite` and `redis-py-suite`."""
+"""Shared parts of the scripts that run the tests of Redis and of its clients."""

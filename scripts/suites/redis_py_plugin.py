@@ -4,15 +4,10 @@ import socket
 from typing import Any
 from urllib.parse import urlparse
 
-import pytest  # type: ignore[import-not-found]
 import redis  # type: ignore[import-not-found]
 
 # The ports on which redis-py's developers run a Redis server and a Redis Cluster.
 DEFAULT_PORT, DEFAULT_CLUSTER_PORT = 6379, 16379
-
-
-def pytest_addoption(parser: Any) -> None:
-    parser.addoption("--as-version", help="run the tests that a Redis of this version would run")
 
 
 def pytest_configure(config: Any) -> None:
@@ -33,9 +28,3 @@ def pytest_configure(config: Any) -> None:
         return resolve(node.hostname, targets[port], *arguments, **options)
 
     socket.getaddrinfo = resolve_to_node  # type: ignore[assignment]
-
-
-@pytest.hookimpl(trylast=True)
-def pytest_sessionstart(session: Any) -> None:
-    """Moim has commands that are newer than the version in its `INFO`, by which redis-py would skip their tests."""
-    session.config.REDIS_INFO["version"] = session.config.getoption("--as-version")

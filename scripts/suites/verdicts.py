@@ -1,5 +1,6 @@
 """Compares the results of a public test suite with the list of expected failures, and writes them into the manual."""
 
+import argparse
 import fnmatch
 import os
 import tomllib
@@ -15,6 +16,18 @@ def work_directory(suite: str) -> Path:
     directory = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target").resolve() / suite
     directory.mkdir(parents=True, exist_ok=True)
     return directory
+
+
+def parse_arguments(description: str, units: list[str]) -> tuple[int, list[str]]:
+    """Returns the port and the units that the command line names."""
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("port", type=int, help="the Redis port of a node; its cluster loses its data")
+    parser.add_argument("--units", type=lambda text: [name for name in text.split(",") if name], default=units,
+                        metavar="NAME,…", help="run only these")
+    arguments = parser.parse_args()
+    if unknown := [name for name in arguments.units if name not in units]:
+        parser.error(f"there is no unit {unknown[0]}; the units are {', '.join(units)}")
+    return arguments.port, arguments.units
 
 
 @dataclass
