@@ -18,6 +18,8 @@ pub(super) enum Pattern {
     Recreates(&'static str),
     /// `set`, and `expire` if the command names an expiry.
     Sets { expires: bool },
+    /// `expire`, and then `set`.
+    ExpiresAndSets,
     /// `del` for each key that had a value.
     Deletes,
     /// `rename_from` and `rename_to`.
@@ -44,10 +46,12 @@ pub(super) fn pattern_of(name: &'static str, arguments: Arguments<'_>) -> Option
         keys.unwrap_or(0).saturating_add(count_at + 1)
     };
     Some(match name {
-        "set" => sets(Options::of_set(arguments), arguments),
-        "msetex" => sets(Options::of_msetex(arguments), arguments),
+        "set" => Pattern::Sets { expires: names_expiry(Options::of_set(arguments), arguments) },
+        "msetex" if names_expiry(Options::of_msetex(arguments), arguments) => {
+            Pattern::ExpiresAndSets
+        }
         "setex" | "psetex" | "moim.lock" => Pattern::Sets { expires: true },
-        "setnx" | "getset" | "mset" | "msetnx" => Pattern::Sets { expires: false },
+        "setnx" | "getset" | "mset" | "msetnx" | "msetex" => Pattern::Sets { expires: false },
         "del" | "unlink" | "getdel" | "delex" | "delifeq" | "moim.unlock" => Pattern::Deletes,
         "expire" | "pexpire" | "expireat" | "pexpireat" => Stores(Class::Generic, "expire"),
         "persist" => Stores(Class::Generic, name),
@@ -95,9 +99,9 @@ pub(super) fn pattern_of(name: &'static str, arguments: Arguments<'_>) -> Option
     })
 }
 
-fn sets(options: Result<Options, Reply>, arguments: Arguments<'_>) -> Pattern {
+fn names_expiry(options: Result<Options, Reply>, arguments: Arguments<'_>) -> bool {
     let expiry = options.and_then(|options| options.expiry(arguments, 0));
-    Pattern::Sets { expires: matches!(expiry, Ok(Some(Expiry::At(_)))) }
+    matches!(expiry, Ok(Some(Expiry::At(_))))
 }
 
 fn class_of(group: Group) -> Class {
@@ -197,6 +201,14 @@ impl Keys {
             }
             Pattern::Sets { expires } => {
                 for (class, event) in events_of_set(existed, expires, exists) {
+                    self.announce(class, event, key);
+                }
+            }
+            Pattern::ExpiresAndSets => {
+                for (class, event) in events_of_set(existed, false, exists) {
+                    if event == "set" {
+                        self.announce(Class::Generic, "expire", key);
+                    }
                     self.announce(class, event, key);
                 }
             }

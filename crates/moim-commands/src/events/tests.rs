@@ -156,3 +156,18 @@ fn expired_fields_are_removed_in_batches_and_announced() {
     assert_eq!(remove_at(NOW_MS + 10), (Some(NOW_MS + 10), "hexpired:a".to_owned()));
     assert_eq!(remove_at(NOW_MS + 10), (None, "hexpired:a del:a".to_owned()));
 }
+
+#[test]
+fn conditional_writes_have_events_only_if_they_take_effect() {
+    check(&[
+        ("MSETEX 2 a 1 b 2 EX 9", "new:a expire:a set:a new:b expire:b set:b"),
+        ("MSETEX 1 a 1 NX", ""),
+        ("SET a 3 IFEQ 2", ""),
+        ("SET a 3 IFEQ 1", "set:a"),
+        ("DELEX a IFNE 3", ""),
+        ("DELIFEQ a 3", "del:a"),
+        ("XADD c 1 f v", "new:c xadd:c"),
+        ("XDELEX c IDS 1 2", ""),
+        ("XDELEX c IDS 1 1", "xdel:c"),
+    ]);
+}
