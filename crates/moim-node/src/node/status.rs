@@ -215,7 +215,7 @@ impl Node {
             shed_per_mille: u64::from(self.coordinator.shed_per_mille()),
             unsynced_bytes: store.unsynced_bytes(),
             operations: self.operations() as u64,
-            settled_lag_ms: self.stability_view().lag_ms,
+            settled_lag_ms: self.stability.lag_ms(&self.turn),
             tree_cells: store.trees().cells() as u64,
             tree_bytes: store.trees().bytes() as u64,
             unfilled_partitions: refill.map_or(0, |view| view.partitions - view.filled),

@@ -105,6 +105,8 @@ pub(crate) struct Stability {
     own_complete: Hlc,
     /// The batch that writes the completeness to disk.
     kept_batch: BatchId,
+    /// The time up to which all partitions are stable.
+    stable: Hlc,
     sweep: Sweep,
 }
 
@@ -149,6 +151,7 @@ impl Stability {
             progress.begin_again();
             !gained.contains(&partition) && placement.is_in_force_in_any(partition)
         });
+        self.stable = least_stable(turn);
         self.write_completeness(turn);
     }
 
@@ -162,6 +165,7 @@ impl Stability {
         debug_assert!(low_watermark <= pending, "this node may still send something older");
         self.low_watermarks.grow(turn.clock.last(), low_watermark);
         self.advance_partitions(low_watermark, turn);
+        self.stable = least_stable(turn);
         self.tell_completeness(turn);
         self.sweep.go_on(turn);
     }
@@ -260,12 +264,16 @@ impl Stability {
 
     /// Reports up to what time deletions, expired values and old version vector pairs can be forgotten.
     pub(crate) fn view(&self, turn: &Turn) -> StabilityView {
-        let stable = turn.copies.progress.values().map(|progress| progress.stable);
-        let until_ms = stable.min().map(Hlc::millis).filter(|&ms| ms > 0);
-        let since_ms = until_ms.unwrap_or(self.started_ms);
-        let started = self.started_ms > 0;
-        let lag_ms = if started { turn.now.wall_ms.saturating_sub(since_ms) } else { 0 };
-        StabilityView { until_ms, lag_ms, held_back_by: self.held_back_by(turn) }
+        let until_ms = Some(self.stable.millis()).filter(|&ms| ms > 0);
+        StabilityView { until_ms, lag_ms: self.lag_ms(turn), held_back_by: self.held_back_by(turn) }
+    }
+
+    /// How far the stable time is behind the clock, in milliseconds.
+    pub(crate) fn lag_ms(&self, turn: &Turn) -> u64 {
+        match (self.started_ms, self.stable.millis()) {
+            (0, _) => 0,
+            (since_ms, 0) | (_, since_ms) => turn.now.wall_ms.saturating_sub(since_ms),
+        }
     }
 
     /// Returns the member that is holding back stability: the one with the oldest low watermark if that is too old, and
@@ -286,6 +294,10 @@ impl Stability {
         };
         behind.map(|(_, node)| node).or_else(completing)
     }
+}
+
+fn least_stable(turn: &Turn) -> Hlc {
+    turn.copies.progress.values().map(|progress| progress.stable).min().unwrap_or(Hlc::ZERO)
 }
 
 /// Returns the lowest low watermark of the ring's members, less a safety margin. Dead members count until they are

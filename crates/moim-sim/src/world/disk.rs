@@ -169,7 +169,8 @@ fn apply(state: &mut State, batch: &Batch) {
                 state.remove(&(*family, key.clone()));
             }
             Write::DeleteRange { family, from, to } => {
-                state.retain(|(held, key), _| held != family || key < from || key >= to);
+                let range = (*family, from.clone())..(*family, to.max(from).clone());
+                state.extract_if(range, |_, _| true).for_each(drop);
             }
         }
     }

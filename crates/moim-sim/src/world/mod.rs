@@ -486,7 +486,7 @@ impl World {
 
     /// Copies that nodes still owe to owners, or keep for them.
     pub(crate) fn owed(&self) -> u64 {
-        self.nodes().map(|node| node.stats().tasks + node.stats().hints).sum()
+        self.nodes().map(moim_node::Node::stats).map(|stats| stats.tasks + stats.hints).sum()
     }
 
     /// Objects that nodes keep for owners that were away.

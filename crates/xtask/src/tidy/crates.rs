@@ -20,7 +20,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("moim-storage", &[]),
     ("moim-commands", &["moim-core"]),
     ("moim-node", &["moim-core", "moim-commands", "moim-storage"]),
-    ("moim-sim", &["moim-core", "moim-commands", "moim-storage", "moim-node"]),
+    ("moim-sim", &["moim-alloc", "moim-core", "moim-commands", "moim-storage", "moim-node"]),
     ("moim-tls", &[]),
     ("moim-api", &["moim-core", "moim-tls"]),
     ("moim-script", &["moim-commands"]),

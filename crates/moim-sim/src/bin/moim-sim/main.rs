@@ -10,10 +10,15 @@ mod commands;
 mod sweep;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use arguments::{Arguments, Command, HELP};
 
+/// How long the allocator keeps freed memory. The next seed needs it again.
+const FREED_KEPT: Duration = Duration::from_secs(10);
+
 fn main() -> ExitCode {
+    moim_alloc::keep_freed_for(FREED_KEPT);
     let arguments = match Arguments::parse(std::env::args().skip(1)) {
         Ok(arguments) => arguments,
         Err(why) => {
