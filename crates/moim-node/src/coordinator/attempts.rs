@@ -42,6 +42,8 @@ pub(crate) struct AttemptOp {
     doubted: Option<Sent>,
     /// The owners that have declined since the last pause.
     declined: Owners,
+    /// The owners that have declined for lack of a majority, and had no unfinished entry.
+    settled: Owners,
     /// The relays that could not deliver an attempt, each with the owner.
     dead_ends: Vec<(NodeId, NodeId)>,
     /// The most informative failure of the owners that have declined.
@@ -123,9 +125,17 @@ impl AttemptOp {
         let has_fallback = || Coordinator::next_fallback(admitted, |_| false, turn).is_some();
         let has_company = || turn.peers.iter().any(|(peer, _)| is_witness(peer, turn));
         level.resolve(copies) < majority(copies)
-            // A takeover needs disk space, and reads must go on without any.
-            || (is_read && turn.is_any_full())
+            || (is_read && turn.is_any_full() && self.may_read_without_vote())
             || (has_fallback() && has_company())
+    }
+
+    /// A takeover needs disk space, and reads must go on without any. In a strict namespace, a read of several keys must
+    /// not miss an entry that a later takeover could finish.
+    fn may_read_without_vote(&self) -> bool {
+        let AdmittedRequest { sloppy, owners, .. } = &self.job.admitted;
+        *sloppy
+            || self.request.action.programs().iter().all(|program| program.keys.len() <= 1)
+            || owners.iter().all(|owner| self.settled.contains(owner))
     }
 
     /// The outcome of a request that no owner has accepted.
@@ -163,6 +173,7 @@ impl Coordinator {
             sent: None,
             doubted: None,
             declined: Owners::new(),
+            settled: Owners::new(),
             dead_ends: Vec::new(),
             failure: None,
             has_able_owner: false,
@@ -239,19 +250,25 @@ impl Coordinator {
     pub(crate) fn on_attempt_answer(&mut self, id: OpId, answer: Answer, turn: &mut Turn) {
         let Some(mut op) = self.take_attempt(id) else { return };
         op.has_able_owner |= matches!(answer, Answer::Declined(_));
+        if matches!(answer, Answer::NoMajority(_)) {
+            let owner = op.sent.map(|sent| sent.owner).filter(|it| !op.settled.contains(it));
+            op.settled.extend(owner);
+        }
         match answer {
             Answer::Done(outcome) => return self.finish(op.job.origin, outcome, turn),
             Answer::Failed(failure) => {
                 return self.fail_attempts(*op, Outcome::Failed(failure), turn);
             }
             // Only this node still has the deadline row, so no other leader could announce the expiry.
-            Answer::Declined(_) | Answer::NoMajority(_)
+            Answer::Declined(_) | Answer::NoMajority(_) | Answer::Unsettled(_)
                 if op.job.origin.is_deadline()
                     && op.sent.is_some_and(|it| it.owner == turn.own()) =>
             {
                 return self.examine_here(op.job, op.request.action, turn);
             }
-            Answer::Declined(failure) | Answer::NoMajority(failure) => {
+            Answer::Declined(failure)
+            | Answer::NoMajority(failure)
+            | Answer::Unsettled(failure) => {
                 op.declined.extend(op.sent.take().map(|sent| sent.owner));
                 if op.failure.is_none() || !matches!(failure, Failure::NotReady(_)) {
                     op.failure = Some(failure);

@@ -75,14 +75,14 @@ impl Fence {
 
     /// Answers a request that has left its step.
     pub(crate) fn on_ended(&mut self, ticket: Ticket, outcome: Outcome, turn: &mut Turn) {
-        let lead = self.groups.get_mut(&ticket.place).and_then(|group| group.lead.as_mut());
-        let lead = lead.filter(|lead| lead.ballot() == ticket.ballot);
+        let Some(group) = self.groups.get_mut(&ticket.place) else { return };
+        let lead = group.lead.as_mut().filter(|lead| lead.ballot() == ticket.ballot);
         let Some(pending) = lead.and_then(|lead| lead.pending.remove(&ticket.id)) else { return };
         let answer = match outcome {
             Outcome::Failed(failure) if !ticket.has_run && pending.is_proposed => {
                 Answer::Failed(failure)
             }
-            Outcome::Failed(failure) if !ticket.has_run => rejection(failure),
+            Outcome::Failed(failure) if !ticket.has_run => rejection(group, failure),
             // A retry has joined the first attempt, whose reply no entry has. Another attempt could still run.
             _ if pending.is_retry && !ticket.is_retry && !pending.is_proposed => Answer::Again,
             outcome => Answer::Done(outcome),
@@ -92,19 +92,19 @@ impl Fence {
 }
 
 /// The answer to a request that has failed without any effect.
-fn rejection(failure: Failure) -> Answer {
+fn rejection(group: &Group, failure: Failure) -> Answer {
     let is_away = |(_, why): &(NodeId, ReplicaError)| {
         use ReplicaError::{Disk, NoAnswer, NotReady, Unreachable};
         matches!(why, Unreachable | NoAnswer(_) | NotReady | Disk)
     };
     match &failure {
         Failure::NotReady(NotReady::Stopping) | Failure::DiskFull { .. } => {
-            Answer::NoMajority(failure)
+            group.no_majority(failure)
         }
         Failure::Unavailable { intent: Intent::Read, missing, .. }
             if missing.len() > 1 && missing.iter().all(is_away) =>
         {
-            Answer::NoMajority(failure)
+            group.no_majority(failure)
         }
         Failure::Overloaded { queue: Queue::SyncDelay, .. } => Answer::Declined(failure),
         _ => Answer::Failed(failure),
@@ -112,6 +112,11 @@ fn rejection(failure: Failure) -> Answer {
 }
 
 impl Group {
+    /// The answer of an owner that cannot get the votes of a majority.
+    pub(super) fn no_majority(&self, failure: Failure) -> Answer {
+        if self.vote.is_some() { Answer::Unsettled(failure) } else { Answer::NoMajority(failure) }
+    }
+
     /// The failure for a request, if this owner cannot lead.
     pub(super) fn lack_of_majority(&self, cx: &mut Context<'_>) -> Option<Failure> {
         if cx.turn.disk_room == DiskRoom::Exhausted {
@@ -137,7 +142,7 @@ impl Group {
             return;
         }
         if let Some(failure) = self.lack_of_majority(cx) {
-            return caller.answer(Answer::NoMajority(failure), cx.turn);
+            return caller.answer(self.no_majority(failure), cx.turn);
         }
         // The owners would reject this node's timestamps.
         if cx.turn.is_ahead() && !attempt.insists {

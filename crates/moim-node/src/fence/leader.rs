@@ -450,7 +450,7 @@ impl Group {
         for pending in lead.pending.values() {
             let answer = match failure {
                 _ if pending.is_proposed => Answer::Unknown,
-                Some(failure) => Answer::NoMajority(failure.clone()),
+                Some(failure) => self.no_majority(failure.clone()),
                 None => Answer::Again,
             };
             pending.caller.answer(answer, cx.turn);

@@ -116,6 +116,8 @@ pub enum Answer {
     Declined(Failure),
     /// This attempt has done nothing, because the owner cannot get the votes of a majority.
     NoMajority(Failure),
+    /// Like [`Self::NoMajority`], and the owner has voted for an entry that may be unfinished.
+    Unsettled(Failure),
 }
 
 /// Identifies a round of a leader. Later rounds compare as greater.

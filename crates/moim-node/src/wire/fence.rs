@@ -149,6 +149,7 @@ fn put_answer(out: &mut Vec<u8>, answer: &Answer) {
         Answer::Unknown => return out.put_u8(3),
         Answer::Declined(failure) => (4, failure),
         Answer::NoMajority(failure) => (5, failure),
+        Answer::Unsettled(failure) => (6, failure),
     };
     out.put_u8(tag);
     outcome::put_failure(out, failure);
@@ -162,6 +163,7 @@ fn answer(reader: &mut Reader) -> Result<Answer, DecodeError> {
         3 => Answer::Unknown,
         4 => Answer::Declined(outcome::failure(reader)?),
         5 => Answer::NoMajority(outcome::failure(reader)?),
+        6 => Answer::Unsettled(outcome::failure(reader)?),
         _ => return Err(DecodeError::Invalid("answer")),
     })
 }

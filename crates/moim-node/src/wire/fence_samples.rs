@@ -56,7 +56,8 @@ fn call_bodies(place: Place) -> impl Iterator<Item = CallBody> {
         Answer::Again,
         Answer::Unknown,
         Answer::Declined(failure.clone()),
-        Answer::NoMajority(failure),
+        Answer::NoMajority(failure.clone()),
+        Answer::Unsettled(failure),
     ];
     let others =
         [CallBody::Attempt(Box::new(attempt)), CallBody::Poll(place, ID), CallBody::Undeliverable];
