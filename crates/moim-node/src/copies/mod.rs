@@ -61,6 +61,8 @@ pub(crate) struct Copies {
     received: BTreeSet<Partition>,
     /// Whether `received` has changed, or cursors were dropped, since the bookmarks were written.
     is_transfer_changed: bool,
+    /// Whether this run has begun a refill of all partitions. That refill covers every batch that the disk has lost.
+    pub(crate) has_begun_refill: bool,
     /// The peers that have yet to confirm that this node's disk is current, or `None` once the check is over.
     pub(crate) rejoin_check: Option<RejoinCheck>,
 }
@@ -229,6 +231,7 @@ impl Copies {
     pub(crate) fn begin_refill(&mut self, is_disk_lost: bool, placement: &Placement) -> bool {
         let mut terms = self.refill.as_ref().map(|refill| refill.terms).unwrap_or_default();
         terms.is_disk_lost |= is_disk_lost;
+        self.has_begun_refill = true;
         self.refill = Refill::new(terms.partitions(placement));
         if let Some(refill) = &mut self.refill {
             refill.terms = terms;

@@ -19,6 +19,7 @@ use std::ops::{Bound, RangeInclusive};
 
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_core::merkle::Place;
 use moim_core::quorum::Level;
 use moim_core::ring::Partition;
 
@@ -35,9 +36,6 @@ pub(crate) struct Refill {
     /// For each unfinished partition, the peers compared with so far, and whether each had all its data.
     pending: BTreeMap<Partition, BTreeMap<NodeId, bool>>,
     partitions: u64,
-    /// Whether the refill was loaded from disk. If the disk is an old copy, the partitions that it does not list were
-    /// filled before the copy was made, and lack the writes since then.
-    is_stored: bool,
     /// The approximate bytes of new work in finished exchanges.
     bytes: u64,
     changed: bool,
@@ -63,7 +61,7 @@ impl Refill {
         let refill = Self {
             pending,
             partitions,
-            is_stored: false,
+
             bytes: 0,
             changed: true,
             paused: BTreeMap::new(),
@@ -115,7 +113,7 @@ impl Refill {
     /// Restores a refill from its persisted form.
     pub(crate) fn stored(bits: Option<&Bytes>) -> Option<Self> {
         let refill = Self::new(keyspace::decode_partitions(bits?))?;
-        Some(Self { is_stored: true, terms: keyspace::decode_refill_terms(bits?), ..refill })
+        Some(Self { terms: keyspace::decode_refill_terms(bits?), ..refill })
     }
 
     /// Drops the partitions that this node no longer owns.
@@ -125,11 +123,6 @@ impl Refill {
         let others = (before - self.pending.len()) as u64;
         self.partitions -= others;
         self.changed |= others > 0;
-    }
-
-    /// Whether an earlier run of this node started the refill.
-    pub(crate) fn is_stored(&self) -> bool {
-        self.is_stored
     }
 
     /// Whether acknowledged writes of a partition may be missing.
@@ -312,9 +305,15 @@ fn is_enough(
     namespaces.every().filter_map(|id| Some((id, namespaces.get(id)?))).all(|(id, policy)| {
         // Clients load a missing script again, and a consistent group does not depend on a refill.
         let accepts_loss = accepts_loss || id == SCRIPTS || policy.is_consistent();
+        let others = placement.other_owners(partition, policy);
+        // The losses of other owners do not matter if this node has no copy, or if W spans the data centres and the
+        // remaining owners have every write.
+        let accepts_loss = accepts_loss
+            || !placement.owns_place(Place { partition, namespace: id })
+            || (matches!(policy.w, Level::Count(_) | Level::Quorum | Level::All)
+                && is_enough_of(policy, (&others, compared), (true, 1, false)));
         let counts =
             |peer: &NodeId| compared.get(peer).is_some_and(|&had_all| had_all || accepts_loss);
-        let others = placement.other_owners(partition, policy);
         let is_in_force = placement.is_in_force(partition, policy);
         let centres = placement.centres(&others, policy);
         let groups = if centres.is_empty() { &[u32::MAX][..] } else { &centres[..] };

@@ -43,11 +43,16 @@ impl std::fmt::Display for Duplicate {
 }
 
 impl Gossip {
-    /// Handles gossip about this node's own id, published either by this process or by another one.
-    pub(super) fn hear_of_self(&mut self, entry: &GossipEntry, news: &mut News) {
-        if entry.durable > self.durable {
+    /// Notes the last durable batch that a peer remembers of this node, if the entry is about this node.
+    pub(crate) fn hear_own_durable(&mut self, entry: &GossipEntry) {
+        if entry.member == self.info.member.node && entry.durable > self.durable {
             self.heard_durable = self.heard_durable.max(Some(entry.durable));
         }
+    }
+
+    /// Handles gossip about this node's own id, published either by this process or by another one.
+    pub(super) fn hear_of_self(&mut self, entry: &GossipEntry, news: &mut News) {
+        self.hear_own_durable(entry);
         let theirs = entry.published.heartbeat.generation;
         if entry.published.run == self.published.run || theirs < self.published.heartbeat.generation
         {

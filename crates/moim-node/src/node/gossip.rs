@@ -53,6 +53,12 @@ impl Node {
 
     /// Handles a gossip list from a peer.
     pub(crate) fn on_gossip(&mut self, from: NodeId, mut entries: Vec<GossipEntry>) {
+        if self.record().is_none() {
+            // A node with an empty disk skips its lost batch numbers now. After a restart they would start a second refill.
+            for entry in &entries {
+                self.turn.gossip.hear_own_durable(entry);
+            }
+        }
         let known = self.record().is_some_and(|record| record.member(from).is_some());
         if !known {
             return;
@@ -122,6 +128,7 @@ impl Node {
     pub(crate) fn paused(&mut self, gap_ms: u64) {
         self.turn.stats.pauses += 1;
         self.turn.peers.pause(gap_ms);
+        self.turn.store.pause(gap_ms);
         self.turn.gossip.pause(gap_ms, self.turn.now.mono_ms);
     }
 

@@ -290,8 +290,7 @@ impl Node {
         debug_assert!(self.turn.store.last_batch() >= heard, "the batch number was not advanced");
         // Without a record, the node is still joining, and will be refilled if it turns out to be a
         // member.
-        let is_filling = self.turn.copies.refill.as_ref().is_some_and(|refill| !refill.is_stored());
-        if self.turn.placement.record().is_none() || is_filling {
+        if self.turn.placement.record().is_none() || self.turn.copies.has_begun_refill {
             return;
         }
         self.stability = Stability::default();

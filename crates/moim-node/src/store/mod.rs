@@ -557,6 +557,13 @@ impl Store {
         self.unsynced.front().map_or(0, |oldest| mono_ms.saturating_sub(oldest.since_mono_ms))
     }
 
+    /// Does not count a pause of the node against the disk. The batch of a long turn reaches the disk only when the turn ends.
+    pub(crate) fn pause(&mut self, gap_ms: u64) {
+        for batch in &mut self.unsynced {
+            batch.since_mono_ms += gap_ms;
+        }
+    }
+
     pub(crate) fn bytes(&self) -> u64 {
         self.cache.bytes() + self.indexed.bytes() + self.large.bytes() + self.log_bytes
     }
