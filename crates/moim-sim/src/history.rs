@@ -320,6 +320,8 @@ pub struct Operation {
     pub old_copies: u8,
     /// Whether others than owners may have counted towards its level, as in sloppy namespaces.
     pub by_fallbacks: bool,
+    /// Whether the key's namespace had one slot when the request ended.
+    pub has_one_slot: bool,
 }
 
 impl Operation {

@@ -375,7 +375,8 @@ impl Stage {
             self.world.run_until(ASKED_US, |_| false);
             self.world.restore_namespaces();
         }
-        let is_restored = |world: &World| world.is_ready() && world.has_namespaces();
+        let is_restored =
+            |world: &World| world.is_ready() && world.has_namespaces() && !world.has_long_turn();
         let ready = self.world.run_until(SETTLING_US_MAX, is_restored);
         if !ready && self.world.broken.is_none() {
             let what = format!(

@@ -398,3 +398,31 @@ fn a_member_that_skips_records_does_not_repeat_a_cancelled_join() {
     let report = run(Settings { workload: Some(Workload::Collections), ..Settings::of_seed(152) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
+
+/// Seeds of long sweeps, with the profile and the workload that the sweep chose for them.
+const SWEPT: &[(u64, Option<Profile>, Option<Workload>, &str)] = &[
+    (
+        900_048,
+        None,
+        Some(Workload::Collections),
+        "a lost disk was refilled twice, and the second refill was blocked",
+    ),
+    (900_157, None, None, "the checker expected deletions to outlive a switch to one slot"),
+    (900_190, None, Some(Workload::Fenced), "a read without a vote missed an unfinished step"),
+    (910_264, None, Some(Workload::Collections), "a former owner was asked as a fallback too"),
+    (
+        910_312,
+        Some(Profile::SlowLoads),
+        Some(Workload::Collections),
+        "a long turn looked like a stalled disk",
+    ),
+    (910_498, None, None, "two refills blocked each other although a third owner had every write"),
+];
+
+#[test]
+fn the_seeds_that_failed_in_long_sweeps_pass() {
+    for &(seed, profile, workload, bug) in SWEPT {
+        let report = run(Settings { profile, workload, ..Settings::of_seed(seed) });
+        assert_eq!(report.violations, [], "{bug}: {}", report.reproduce());
+    }
+}

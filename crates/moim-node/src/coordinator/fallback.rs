@@ -89,7 +89,9 @@ impl Coordinator {
             return None;
         }
         let mut fallbacks = turn.placement.fallbacks_of(&admitted.target);
-        fallbacks.find(|&node| turn.can_ask(node) && !asked(node))
+        // A request that began under an earlier ring may count one of today's fallbacks as an owner.
+        fallbacks
+            .find(|&node| turn.can_ask(node) && !admitted.owners.contains(&node) && !asked(node))
     }
 
     /// Sets the timer after which a request treats silent owners as late.

@@ -214,15 +214,49 @@ fn check_context(
         let showed_nothing =
             matches!(&earlier.answer, Answer::Read { seen, .. } if seen.is_empty());
         let all_old = || context.entries().iter().all(|&(actor, counter)| is_old(actor, counter));
-        if levels.may_forget(read, earlier) || (levels.forgets && showed_nothing && all_old()) {
+        // A namespace switches to one slot only while it has no values, and then drops its deletions.
+        let has_switched = read.has_one_slot && !earlier.has_one_slot;
+        if has_switched
+            || levels.may_forget(read, earlier)
+            || (levels.forgets && showed_nothing && all_old())
+        {
             // What is deleted is forgotten with its clock.
-            known.retain(|actor| later.get(actor) > 0);
+            known.retain(|actor| {
+                let pair = (actor, later.get(actor));
+                pair.1 > 0
+                    && (pair.1 >= context.get(actor)
+                        || !is_brought_back(operations, pair, earlier, read))
+            });
         }
         if !later.descends(&known) {
             let what = "a read's context does not cover an earlier request".to_owned();
             return findings.add(promised, property, what, &[earlier, read]);
         }
     }
+}
+
+/// Whether a client that had received exactly this pair has sent a context between `earlier` and `read`. If the key's clock
+/// was forgotten meanwhile, that context is the start of its new clock.
+fn is_brought_back(
+    operations: &[&Operation],
+    (actor, counter): (Actor, u64),
+    earlier: &Operation,
+    read: &Operation,
+) -> bool {
+    let has_pair = |it: &Operation| match &it.answer {
+        Answer::Read { context, .. } | Answer::Written { context, .. } => {
+            context.get(actor) == counter
+        }
+        _ => false,
+    };
+    operations.iter().any(|write| {
+        matches!(write.call, Call::Put { covers: Some(_), .. } | Call::Delete { covers: Some(_) })
+            && earlier.before(write)
+            && !read.before(write)
+            && operations
+                .iter()
+                .any(|it| it.client == write.client && it.before(write) && has_pair(it))
+    })
 }
 
 /// What of `known` must be in the clock `held`: all but pairs that may have been pruned from it.

@@ -393,6 +393,7 @@ pub(crate) mod tests {
                 due_us: None,
                 old_copies: 0,
                 by_fallbacks: false,
+                has_one_slot: false,
             });
             self.operations.last_mut().unwrap()
         }

@@ -140,6 +140,7 @@ impl World {
             due_us: None,
             old_copies: 0,
             by_fallbacks: false,
+            has_one_slot: false,
         });
         let at_us = self.now_us + self.chance.clients.delay(100, 2_000);
         self.queue.plan(at_us, Event::Ask { operation: id, request: Box::new(request) });
@@ -246,8 +247,10 @@ impl World {
         };
         let (client, clocks) = (entry.client, self.clocks_during(entry));
         let (old_copies, by_fallbacks) = (self.old_copies(entry), self.may_count_fallbacks(entry));
+        let has_one_slot = self.has_one_slot(&entry.key);
         let at = usize::try_from(operation).unwrap_or(usize::MAX);
         let entry = &mut self.history[at];
+        entry.has_one_slot = has_one_slot;
         (entry.clocks, entry.old_copies, entry.by_fallbacks) = (clocks, old_copies, by_fallbacks);
         entry.end = (!matches!(answer, Answer::Unknown(_))).then_some(moment);
         entry.answer = answer;

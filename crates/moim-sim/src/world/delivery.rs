@@ -72,6 +72,11 @@ impl World {
         self.end_turn(node, old_batch, effects);
     }
 
+    /// Whether a node is in a long turn. Healing does not cut such a turn short.
+    pub(crate) fn has_long_turn(&self) -> bool {
+        self.servers.iter().any(|server| server.is_up() && server.long_turn == LongTurn::Running)
+    }
+
     pub(super) fn end_long_turn(&mut self, node: usize, start: u32, effects: Vec<Effect>) {
         if self.is_run(node, start) {
             (self.servers[node].long_turn, self.stirred_us) = (LongTurn::None, self.now_us);

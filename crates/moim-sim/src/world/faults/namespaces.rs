@@ -111,6 +111,11 @@ impl World {
         copies.map(Copies::total).min().unwrap_or(self.plan.shape.n)
     }
 
+    /// Whether a key's namespace has one slot.
+    pub(crate) fn has_one_slot(&self, key: &Key) -> bool {
+        self.policy_now(namespace_name(key)).is_some_and(|policy| policy.slots == Slots::One)
+    }
+
     /// A key as it is in the namespace that has that name now.
     pub(crate) fn key_now(&self, key: &Key) -> Key {
         let made = self.policy_now(namespace_name(key)).map_or(key.made, |policy| policy.made);
