@@ -337,11 +337,10 @@ pub(super) fn other_reply(
 
 /// Returns the name of the entry that allows Moim to reject a whole transaction.
 pub(super) fn discard(queued: &[Command], subject: &Reply) -> Option<&'static str> {
-    // A rejected transaction has an error for each command, and the first has the whole message.
-    let errors = subject.as_items().filter(|all| all.iter().all(|it| it.as_error().is_some()))?;
-    let error = errors.first()?.as_error()?;
+    let error = subject.as_error()?;
+    let cause = error.trim_start_matches("EXECABORT Transaction discarded because of: ");
     let applies =
-        |entry: &&Intended| matches!(entry.rule, Rule::Discard(rule) if rule(queued, &error));
+        |entry: &&Intended| matches!(entry.rule, Rule::Discard(rule) if rule(queued, cause));
     INTENDED.iter().find(applies).map(|entry| entry.name)
 }
 

@@ -116,23 +116,24 @@ pub(crate) fn done_in_part(cause: &Reply) -> Reply {
     ))
 }
 
-/// Gives the reply to `EXEC` one of the shapes that Redis has, if the whole transaction has failed.
+/// The error for a script that declares keys of several slots.
+pub(crate) const SCRIPT_ACROSS_SLOTS: &[u8] =
+    b"CROSSSLOT Keys in request don't hash to the same slot: a script runs at one node; nothing was changed";
+
+/// The error codes which prove that a transaction has not run. `TOOLARGE` does not, because it can refer to the reply.
+const NOT_EXECUTED: [&str; 6] =
+    ["CROSSSLOT", "LOADING", "NOQUORUM", "NOTREADY", "OVERLOADED", "TRYAGAIN"];
+
+/// Turns the failure of a whole transaction into `-EXECABORT`, if the transaction has certainly not run.
 ///
-/// `-EXECABORT` says that the server could not start the transaction. Any other failure becomes one error for each
-/// command, because some clients read that many replies in any case.
+/// Other failures keep their codes. After `-EXECABORT` a client could repeat a transaction that has run, and many clients
+/// treat any array as a commit. Only a rejected script that is the sole command gets an array, like any failed script.
 pub(crate) fn shaped_for_exec(reply: Reply, queued: u32) -> Reply {
-    let Some(error) = reply.error_text().filter(|_| !reply.has_code(&["EXECABORT"])) else {
+    let Some(error) = reply.error_text().filter(|_| reply.has_code(&NOT_EXECUTED)) else {
         return reply;
     };
-    if queued == 0 || reply.has_code(&["LOADING", "NOQUORUM", "NOTREADY", "OVERLOADED", "TRYAGAIN"])
-    {
-        return Reply::error([b"EXECABORT Transaction discarded because of: ", error].concat());
+    if queued == 1 && error.starts_with(SCRIPT_ACROSS_SLOTS) {
+        return Reply::Array(vec![reply]);
     }
-    let code = error.split(|byte| *byte == b' ').next().unwrap_or_default();
-    let later = Reply::error([code, b" see the transaction's first error"].concat());
-    let mut errors = vec![later; queued as usize];
-    // Some clients report the first error, and others the last.
-    errors[queued as usize - 1] = reply.clone();
-    errors[0] = reply;
-    Reply::Array(errors)
+    Reply::error([b"EXECABORT Transaction discarded because of: ", error].concat())
 }

@@ -249,8 +249,7 @@ fn plan(
 
 /// The error for a script that names keys of several slots.
 pub(super) fn cross_slot(connection: &Connection, namespace: NamespaceId) -> Reply {
-    let error = b"CROSSSLOT Keys in request don't hash to the same slot: a script runs at one node; nothing was changed";
-    failure::with_slot_remedy(error, namespace, &connection.server.store)
+    failure::with_slot_remedy(failure::SCRIPT_ACROSS_SLOTS, namespace, &connection.server.store)
 }
 
 /// Whether a script's user may run a command, if there is such a command.

@@ -31,8 +31,8 @@ pub(super) fn is_answerable(command: &Command) -> bool {
 /// The error for a command that cannot be part of a script's step.
 pub(super) fn not_in_step(command: &Command) -> String {
     format!(
-        "ERR This Redis command is not allowed from script: {} needs more than one step in one database; nothing was \
-         changed. Send it as a command of its own",
+        "ERR This Redis command is not allowed from script: {} cannot be part of a script, which runs as one step in \
+         one database; nothing was changed. Send it as a command of its own",
         command.name.to_ascii_uppercase().replace('|', " ")
     )
 }
