@@ -17,6 +17,9 @@ use super::{Call, Decided, Step};
 /// The names that rueidis and valkey-go give in `CLIENT SETINFO`. These libraries ask every server for its slot table,
 /// and become cluster clients if they get one. Other libraries send the same commands because they are configured as
 /// cluster clients, so only the name tells the two kinds apart.
+///
+/// They count as probing only with their cache, which is on by default. Programs for release 3 had to turn the cache off,
+/// and may depend on being cluster clients: with several addresses, they cannot connect otherwise.
 const PROBING_LIBRARIES: [&str; 2] = ["rueidis", "valkey"];
 
 /// A run of slots that one node leads.
@@ -70,7 +73,8 @@ fn table(call: &Call<'_>) -> Result<Rc<SlotTable>, Reply> {
     let session = call.connection.session.borrow();
     // A framework may append its own name in parentheses.
     let library = session.library.0.split('(').next().unwrap_or_default();
-    if !call.on_cluster_port() && PROBING_LIBRARIES.contains(&library) {
+    let has_cache = call.connection.tracker.borrow().is_some();
+    if !call.on_cluster_port() && has_cache && PROBING_LIBRARIES.contains(&library) {
         return Err(Reply::error(format!(
             "ERR This instance has cluster support disabled on this port; give the client only one address, or use \
              the cluster port at {}",

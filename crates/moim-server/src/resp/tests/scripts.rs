@@ -152,6 +152,7 @@ fn set(settings: &mut RespSettings, setting: &str) {
         "output_bytes_soft" => settings.output_bytes_soft = number(),
         "transaction_bytes_max" => settings.transaction_bytes_max = number(),
         "unfinished_timeout_ms" => settings.unfinished_timeout_ms = value.parse().unwrap(),
+        "long_timeout_ms" => settings.long_timeout_ms = value.parse().unwrap(),
         "login_timeout_ms" => settings.login_timeout_ms = value.parse().unwrap(),
         _ => panic!("no such setting: {name}"),
     }
