@@ -37,6 +37,8 @@ pub(crate) struct WrittenKeys {
     encoded: Vec<u8>,
     /// Whether the connection has also written keys that are not listed.
     is_incomplete: bool,
+    /// Whether a wait has failed for that reason. The next write then starts a new list.
+    has_failed_wait: bool,
 }
 
 impl WrittenKeys {
@@ -51,9 +53,10 @@ impl WrittenKeys {
             command.has(Flag::WRITE)
                 || command.has(Flag::NO_MANDATORY_KEYS) && !command.has(Flag::READONLY)
         };
-        if self.is_incomplete || !may_write() {
+        if (self.is_incomplete && !self.has_failed_wait) || !may_write() {
             return;
         }
+        (self.is_incomplete, self.has_failed_wait) = (false, false);
         let namespace = namespace.filter(|_| !matches!(command.name, "move" | "copy"));
         let mut is_listed = false;
         for key in command.key_places(arguments).map(|at| arguments.get(at)) {
@@ -63,8 +66,14 @@ impl WrittenKeys {
             self.encoded.put_length_prefixed(key);
         }
         if !is_listed {
-            *self = Self { encoded: Vec::new(), is_incomplete: true };
+            *self = Self { is_incomplete: true, ..Self::default() };
         }
+    }
+
+    /// Returns whether a wait can count the copies, because all keys are listed.
+    fn begin_wait(&mut self) -> bool {
+        self.has_failed_wait = self.is_incomplete;
+        !self.is_incomplete
     }
 
     fn distinct(&self) -> BTreeSet<(NamespaceId, Bytes)> {
@@ -131,7 +140,7 @@ fn certain_and_all_copies(call: &Call<'_>) -> (usize, usize) {
 
 /// The fewest current copies of any key that the connection has written, or 0 if those keys are not all known.
 async fn count_copies(connection: &Connection, certain: usize, wanted: usize) -> usize {
-    if std::mem::take(&mut connection.session.borrow_mut().written.is_incomplete) {
+    if !connection.session.borrow_mut().written.begin_wait() {
         return 0;
     }
     let template = connection.request(&[], Action::Inspect);
@@ -207,9 +216,27 @@ fn covers(copy: &ReplicaCopy, other: &ReplicaCopy) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use moim_commands::OwnedArguments;
     use moim_core::clock::Hlc;
 
+    use super::super::table;
     use super::*;
+
+    #[test]
+    fn a_repeated_wait_does_not_confirm_unlisted_writes() {
+        let write = |written: &mut WrittenKeys, key: &str| {
+            let words = OwnedArguments::of(&["incr", key]);
+            let (_, command) = table::find(words.borrow()).unwrap();
+            written.note(Some(NamespaceId(0)), command, words.borrow());
+        };
+        let mut written = WrittenKeys::default();
+        write(&mut written, &"k".repeat(WRITTEN_BYTES_MAX));
+        write(&mut written, "a");
+        assert_eq!([written.begin_wait(), written.begin_wait()], [false, false]);
+        write(&mut written, "b");
+        assert!(written.begin_wait());
+        assert_eq!(written.distinct(), BTreeSet::from([(NamespaceId(0), Bytes::from("b"))]));
+    }
 
     #[test]
     fn an_older_or_missing_copy_does_not_count() {
