@@ -10,7 +10,7 @@ use moim_e2e::process::Background;
 use moim_e2e::{Cluster, Server, eventually, needs, step, wait_until};
 
 const FILES: [(&str, &str); 4] = [
-    ("client.py", include_str!("../../clients/caching/client.py")),
+    ("client.py", include_str!("../../clients/caching/caching_client.py")),
     ("client.go", include_str!("../../clients/caching/client.go")),
     ("Client.java", include_str!("../../clients/caching/Client.java")),
     ("pom.xml", include_str!("../../clients/pipelines/pom.xml")),
