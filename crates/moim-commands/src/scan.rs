@@ -18,7 +18,7 @@ const WHOLE_ELEMENTS_MAX: usize = 128;
 const DEFAULT_COUNT: usize = 10;
 
 /// A page has at least this fraction of the elements. That bounds the cost of a whole scan even if the collection is loaded
-/// and indexed again for each page.
+/// and indexed again for each page. A paged collection stores its index, and returns exactly the count.
 const PAGES_MAX: usize = 256;
 
 /// The work of hashing and sorting one name, apart from its bytes, in nanoseconds.
@@ -96,7 +96,8 @@ impl Scan {
                 keys.spend(contents.len() as u64 * NAME_NS)?;
                 charge_bytes(keys, contents.bytes())?;
             }
-            contents.scan(self.cursor, self.count.max(contents.len() / PAGES_MAX))
+            let count_min = if contents.is_paged() { 0 } else { contents.len() / PAGES_MAX };
+            contents.scan(self.cursor, self.count.max(count_min))
         };
         Work::Lookup.charge(keys, page.len())?;
         page.retain(|field| !(1..=keys.now_ms()).contains(&field.expires_ms()));

@@ -41,7 +41,8 @@ fn keys_with(held: &Held) -> Keys {
 }
 
 fn list_stub(length: Option<usize>) -> Held {
-    let collection = stored(Kind::List, 3).to_stub(Location { node: NodeId(1), rows: 1 });
+    let collection =
+        stored(Kind::List, 3).to_stub(Location { node: NodeId(1), rows: 1, is_paged: false });
     Held::Stub { collection, length }
 }
 

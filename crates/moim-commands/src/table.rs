@@ -197,9 +197,12 @@ impl Command<Function> {
         if !self.takes(arguments.len()) {
             return wrong_arity(self.name);
         }
-        let result = keys.spend(COMMAND_NS).and_then(|()| (self.run)(keys, arguments));
-        keys.end_command(self, arguments, &result);
-        result.unwrap_or_else(|error| error)
+        let run = |keys: &mut Keys| {
+            let result = keys.spend(COMMAND_NS).and_then(|()| (self.run)(keys, arguments));
+            keys.end_command(self, arguments, &result);
+            result.unwrap_or_else(|error| error)
+        };
+        keys.attempt(run).unwrap_or_else(|refused| refused)
     }
 }
 

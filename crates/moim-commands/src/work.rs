@@ -5,6 +5,9 @@ use crate::{Keys, Reply};
 /// The work of removing one element, in nanoseconds.
 const REMOVAL_NS: u64 = 800;
 
+/// A removal visits at most about this many elements. A longer one drops whole pages.
+const VISITED_MAX: u64 = 1 << 21;
+
 /// One operation on one element of a collection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Work {
@@ -30,7 +33,7 @@ impl Work {
 
 /// Charges for removing so many elements. Unlike other work, this never refuses the program.
 pub(crate) fn charge_removal(keys: &mut Keys, elements: usize) {
-    keys.spend_on_removal((elements as u64).saturating_mul(REMOVAL_NS));
+    keys.spend_on_removal((elements as u64).min(VISITED_MAX) * REMOVAL_NS);
 }
 
 /// Charges for comparing or copying so many bytes.

@@ -1,6 +1,9 @@
 //! The inputs with which a node starts: its identity, random numbers, settings and persisted state.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use moim_core::object::paged::{PageSource, VolumeRows};
 use moim_core::ring::PartitionCount;
 
 use crate::api::BatchId;
@@ -43,6 +46,8 @@ pub struct Boot {
     pub stored_former_record: Option<Bytes>,
     /// The entries in [`crate::keyspace::META_FENCES`] on disk.
     pub stored_fences: Vec<(Bytes, Bytes)>,
+    /// Reads the rows of [`moim_storage::Family::Data`] in which collections are paged. It must see every durable batch.
+    pub pages: Arc<dyn PageSource>,
     /// Without a stored record, the number of founders including this node, or 0 to join an
     /// existing cluster.
     pub founding_members: usize,
@@ -61,7 +66,7 @@ pub struct BootError(pub String);
 
 impl Boot {
     /// The inputs for a new node that founds a cluster alone. The caller should replace `run` and
-    /// `seed`, which are 1, with random numbers.
+    /// `seed`, which are 1, with random numbers. It must replace `pages` if a collection can become paged.
     pub fn on_empty_disk(info: MemberInfo) -> Self {
         Self {
             info,
@@ -78,6 +83,7 @@ impl Boot {
             stored_leftovers: None,
             stored_bookmarks: None,
             stored_fences: Vec::new(),
+            pages: Arc::new(VolumeRows::default()),
             stored_former_record: None,
             founding_members: 1,
             partitions: PartitionCount::DEFAULT,

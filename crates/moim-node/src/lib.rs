@@ -72,6 +72,7 @@ pub mod objects;
 pub mod options;
 mod overload;
 mod owners;
+mod pages;
 mod peers;
 mod placement;
 pub mod program;

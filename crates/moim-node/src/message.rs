@@ -123,6 +123,8 @@ pub struct PageRequest {
     pub known: Option<Bytes>,
     /// The rank of the page's first element.
     pub from: u64,
+    /// The parts to compare by their sums, from feature level 3 on. `from` then only tells whether the state must be exact.
+    pub spans: Option<Bytes>,
 }
 
 /// One page of a large collection.

@@ -68,7 +68,9 @@ pub struct Options {
     /// A collection whose elements take more than this many bytes is *large*. It is stored as one
     /// row for each element, and its writes travel as deltas.
     pub large_collection_bytes: u64,
-    /// The most memory that the decoded elements of one collection may take, in bytes. Must not
+    /// The sizes of pages, and of the collections that are stored in them from feature level 3 on.
+    pub pages: moim_core::object::paged::Shape,
+    /// The most memory that the decoded elements of one collection may take unless it is paged, in bytes. Must not
     /// exceed [`Self::large_cache_bytes`].
     pub collection_bytes_max: u64,
     /// The most memory that the large collections of one program may take, in bytes. The same limit holds for all running
@@ -199,6 +201,16 @@ impl Options {
         self.step_bytes_max.min(crate::program::KEPT_BYTES_MAX)
     }
 
+    /// The memory of the pages that a replica loads for one write in one turn. It stores a larger write in steps.
+    pub(crate) fn pages_of_turn_bytes(&self) -> u64 {
+        8 * self.pages.turn_bytes
+    }
+
+    /// The memory of the pages that one program may load.
+    pub(crate) fn program_page_bytes(&self) -> u64 {
+        self.step_bytes_max / 4 * 3
+    }
+
     /// The part of a cache of this size that large collections may take.
     pub const fn large_cache_bytes(cache_bytes: u64) -> u64 {
         cache_bytes / 8 * 7
@@ -230,6 +242,7 @@ impl Options {
         cache_bytes: 256 << 20,
         cached_value_large_bytes: 768,
         large_collection_bytes: 16 << 10,
+        pages: moim_core::object::paged::Shape::DEFAULT,
         collection_bytes_max: Self::large_cache_bytes(256 << 20),
         step_bytes_max: 2 * Self::large_cache_bytes(256 << 20),
         catch_up_page_bytes: 256 << 10,
@@ -417,6 +430,14 @@ pub enum Mutation {
     PagesUnaccounted,
     /// The rows of removed elements stay on disk.
     RowsLeftBehind,
+    /// A node writes a paged state although it has stored a later version than the state was made from.
+    PagesAfterAnyVersion,
+    /// A node leaves the staged versions of a volume on disk when it abandons them.
+    StagedPagesKept,
+    /// A node deletes the pages that a staged version has dropped, although the stored version needs them.
+    StagedGarbageCollected,
+    /// A node does not delete the pages that its versions have dropped.
+    GarbageKept,
     /// An element is ordered by its own time instead of its base, so it outlives a `DEL` that it has not seen.
     ElementsRankedByTime,
     /// A new collection replaces one that another node has started concurrently.
@@ -470,7 +491,7 @@ impl Mutation {
 }
 
 /// The mutations that affect available namespaces.
-pub const MUTATIONS: [Mutation; 62] = [
+pub const MUTATIONS: [Mutation; 66] = [
     Mutation::AckBeforeSync,
     Mutation::ReuseEpoch,
     Mutation::WriteQuorumShort,
@@ -514,6 +535,10 @@ pub const MUTATIONS: [Mutation; 62] = [
     Mutation::DeltaOnAnyState,
     Mutation::PagesUnaccounted,
     Mutation::RowsLeftBehind,
+    Mutation::PagesAfterAnyVersion,
+    Mutation::StagedPagesKept,
+    Mutation::StagedGarbageCollected,
+    Mutation::GarbageKept,
     Mutation::ElementsRankedByTime,
     Mutation::CollectionsOutrank,
     Mutation::EmptiedIsDeleted,

@@ -61,6 +61,12 @@ impl Rows {
         Self { last: u128::from(run) << u64::BITS, staged: BTreeMap::new(), mutation }
     }
 
+    /// Issues an id for a volume of pages.
+    pub(crate) fn next_id(&mut self) -> u128 {
+        self.last += 1;
+        self.last
+    }
+
     /// Adds the writes that replace the `old` rows of a key with those of `new`. Returns the id of the new rows.
     pub(crate) fn replace(
         &mut self,
@@ -139,8 +145,7 @@ impl Rows {
     ) {
         self.discard(|staged_key, _| staged_key == key, writes);
         self.last += 1;
-        let marker = keyspace::staged_key(&keyspace::rows_prefix(key, self.last));
-        writes.push(Write::Put { family: Family::Meta, key: marker, value: Bytes::new() });
+        writes.push(put_marker(&keyspace::rows_prefix(key, self.last)));
         let staged = Staged { id: self.last, state, written: 0, until_mono_ms: u64::MAX };
         self.staged.insert(Bytes::copy_from_slice(key), staged);
     }
@@ -200,11 +205,15 @@ fn delete_all(prefix: &[u8]) -> Write {
     Write::DeleteRange { family: Family::Data, from, to }
 }
 
-fn delete_marker(prefix: &[u8]) -> Write {
+pub(crate) fn put_marker(prefix: &[u8]) -> Write {
+    Write::Put { family: Family::Meta, key: keyspace::staged_key(prefix), value: Bytes::new() }
+}
+
+pub(crate) fn delete_marker(prefix: &[u8]) -> Write {
     Write::Delete { family: Family::Meta, key: keyspace::staged_key(prefix) }
 }
 
-fn unstage(prefix: &[u8]) -> [Write; 2] {
+pub(crate) fn unstage(prefix: &[u8]) -> [Write; 2] {
     [delete_all(prefix), delete_marker(prefix)]
 }
 

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use moim_commands::{Keys, Refusal, Reply, Want};
+use moim_core::object::paged::Allowance;
 
 /// When a step loads a collection, it also loads its other stubs that take up to this much memory, in bytes. That saves a
 /// round of reads for each of them.
@@ -18,19 +19,48 @@ pub(crate) const PREFETCHED_BYTES_MAX: u64 = 1 << 20;
 
 /// The stubs of which one program has needed more, in all its runs.
 #[derive(Debug, Default)]
-pub(crate) struct Wanted(BTreeMap<Bytes, Want>);
+pub(crate) struct Wanted {
+    stubs: BTreeMap<Bytes, Want>,
+    /// The memory of the pages that those runs have loaded.
+    pub(crate) page_bytes: u64,
+    /// How many of them had to wait for a page.
+    pub(crate) deferrals: u32,
+}
 
 impl Wanted {
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.stubs.is_empty()
+    }
+
+    /// Returns the limit for the pages of the program's next run. The pages that running programs hold beyond the cache count
+    /// against it, but a program can always load as much as a replica does in one turn.
+    pub(crate) fn allowance(&self, may_defer: bool, turn: &crate::turn::Turn) -> Allowance {
+        let held_bytes = turn
+            .store
+            .pages
+            .pager
+            .loaded_bytes()
+            .saturating_sub(turn.options.cache_bytes + self.page_bytes);
+        let bytes_max = turn
+            .options
+            .program_page_bytes()
+            .saturating_sub(held_bytes)
+            .max(turn.options.pages_of_turn_bytes());
+        let mut allowance = if may_defer {
+            Allowance::deferring(bytes_max)
+        } else {
+            Allowance::blocking(bytes_max)
+        };
+        allowance.loaded_bytes = self.page_bytes;
+        allowance
     }
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.0.keys()
+        self.stubs.keys()
     }
 
     pub(crate) fn add(&mut self, key: &Bytes, want: Want) {
-        let noted = self.0.entry(key.clone()).or_insert(want);
+        let noted = self.stubs.entry(key.clone()).or_insert(want);
         *noted = want.max(*noted);
     }
 
@@ -50,7 +80,7 @@ impl Wanted {
         room_bytes: u64,
         bytes_of: impl Fn(&[u8]) -> u64,
     ) -> Option<Vec<Bytes>> {
-        let with = |want| self.0.iter().filter(move |(_, it)| **it == want).map(|(key, _)| key);
+        let with = |want| self.stubs.iter().filter(move |(_, it)| **it == want).map(|(key, _)| key);
         let fitting = |candidates: Vec<&Bytes>, room_bytes: u64| {
             let mut bytes = 0_u64;
             let fits = |(at, key): &(usize, &Bytes)| {

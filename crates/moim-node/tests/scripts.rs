@@ -226,6 +226,7 @@ impl World {
             stored_batch: stored(moim_node::keyspace::META_BATCH),
             stored_votes: stored(moim_node::keyspace::META_VOTES),
             stored_bookmarks: stored(moim_node::keyspace::META_BOOKMARKS),
+            pages: std::sync::Arc::new(moim_core::object::paged::VolumeRows::default()),
             stored_fences: fences.expect("memory does not fail").entries,
             stored_leftovers: stored(moim_node::keyspace::META_LEFTOVERS),
             stored_former_record: stored(moim_node::keyspace::META_FORMER_RECORD),

@@ -9,6 +9,7 @@ use crate::history::{CENTRES, Needed};
 use crate::nemesis::{Fault, Nemesis};
 use crate::profile::{Profile, Shape};
 use crate::random::Random;
+use moim_core::object::paged::Shape as PageShape;
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;
 use moim_node::options::{Mutation, Options};
@@ -156,6 +157,8 @@ pub struct Settings {
     pub recovery: Option<bool>,
     /// Whether the nodes fence steps. Otherwise all steps merge, as they do below feature level 3.
     pub fences: bool,
+    /// Whether collections of a few elements are stored in tiny pages.
+    pub pages: bool,
     /// A rule of the node that is switched off.
     pub mutation: Option<Mutation>,
     /// Whether to keep the trace.
@@ -186,6 +189,7 @@ impl Settings {
             ring_changes: None,
             recovery: None,
             fences: true,
+            pages: false,
             mutation: None,
             trace: false,
         }
@@ -251,6 +255,8 @@ pub struct Plan {
     pub upgrades: bool,
     /// Whether the nodes fence steps.
     pub fences: bool,
+    /// The sizes of pages, if they are so small that the clients reach them.
+    pub pages: Option<PageShape>,
     /// Whether limits of nodes are so tight that requests meet them.
     pub tight: bool,
     /// Copies in each of two data centres, if they are counted there.
@@ -334,6 +340,17 @@ fn draw_threshold(profile: Profile, workload: Workload, random: &Random) -> Opti
         matches!(workload, Workload::Collections | Workload::Consistent | Workload::Fenced);
     (has_collections && (random.chance(500) || profile == Profile::SlowLoads))
         .then(|| *random.pick(&[0, 30, 60]))
+}
+
+/// Draws pages of one to four elements, and transfers that take many turns.
+fn draw_pages(random: &Random) -> PageShape {
+    let mut random = random.fork("pages");
+    PageShape {
+        paged_bytes: *random.pick(&[0, 600, 1_500]),
+        page_bytes: *random.pick(&[12, 300]),
+        width: *random.pick(&[3, 4]),
+        turn_bytes: *random.pick(&[200, 1_000, 50_000]),
+    }
 }
 
 /// Whether a profile is about ring changes, so that every run of it has some.
@@ -441,13 +458,15 @@ impl Plan {
             ]),
             sync_us: *random.pick(&[(150, 2_000), (500, 10_000), (5_000, 100_000)]),
             cache_bytes: *random.pick(&[1_000, 4_000, 256 << 20]),
-            large_collection_bytes: draw_threshold(profile, workload, random),
+            large_collection_bytes: draw_threshold(profile, workload, random)
+                .or(settings.pages.then_some(0)),
             clock_pairs_max: *random.fork("clocks").pick(&[4, 8, 32, 32]),
             logged: random.fork("logged").chance(LOGGED),
             upgrades,
             tight: profile != Profile::Calm && random.chance(150),
             by_centre: draw_centres(&shape, random),
             fences: settings.fences,
+            pages: settings.pages.then(|| draw_pages(random)),
             groups: None,
             shape,
             nemesis,
@@ -550,6 +569,7 @@ impl Plan {
         if let Some(bytes) = self.large_collection_bytes {
             (options.large_collection_bytes, options.catch_up_page_bytes) = (bytes, PAGE_BYTES);
         }
+        options.pages = self.pages.unwrap_or(options.pages);
         if let Some(groups) = self.groups {
             groups.limit(&mut options);
         }

@@ -81,11 +81,12 @@ impl Report {
             None => "",
         };
         let recovery = if self.settings.recovery == Some(true) { " --recovery" } else { "" };
+        let paged = if self.settings.pages { " --paged" } else { "" };
         let unfenced = if self.settings.fences { "" } else { " --unfenced" };
         let mutation = mutation.map(|mutation| format!(" --mutation {}", mutation_name(mutation)));
         let mutation = mutation.unwrap_or_default();
         format!(
-            "moim-sim --seed {seed} --operations {operations}{profile}{workload}{ring}{recovery}{unfenced}{mutation}"
+            "moim-sim --seed {seed} --operations {operations}{profile}{workload}{ring}{recovery}{unfenced}{paged}{mutation}"
         )
     }
 }
@@ -137,6 +138,10 @@ pub fn mutation_name(mutation: moim_node::options::Mutation) -> &'static str {
         Mutation::DeltaOnAnyState => "delta-on-any-state",
         Mutation::PagesUnaccounted => "pages-unaccounted",
         Mutation::RowsLeftBehind => "rows-left-behind",
+        Mutation::PagesAfterAnyVersion => "pages-after-any-version",
+        Mutation::StagedPagesKept => "staged-pages-kept",
+        Mutation::StagedGarbageCollected => "staged-garbage-collected",
+        Mutation::GarbageKept => "garbage-kept",
         Mutation::ElementsRankedByTime => "elements-ranked-by-time",
         Mutation::CollectionsOutrank => "collections-outrank",
         Mutation::EmptiedIsDeleted => "emptied-is-deleted",

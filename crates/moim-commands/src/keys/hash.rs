@@ -161,6 +161,10 @@ impl Keys {
     /// Removes the earliest expired fields of a loaded hash, between [`Keys::begin`] and [`Keys::end`]. Returns the
     /// earliest deadline of the remaining fields, which has passed if expired fields are left.
     pub fn remove_expired_fields(&mut self, key: &[u8]) -> Option<u64> {
+        self.attempt(|keys| keys.remove_earliest_fields(key)).ok()?
+    }
+
+    fn remove_earliest_fields(&mut self, key: &[u8]) -> Option<u64> {
         let (now_ms, number) = (self.now_ms(), self.run.number);
         let entry = self.entries.get_mut(key)?;
         let Held::Collection(contents) = &entry.held else { return None };

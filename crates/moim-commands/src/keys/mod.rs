@@ -108,6 +108,8 @@ struct Run {
     unread: BTreeMap<Bytes, usize>,
     /// The stubs of which the run needed more.
     wanted: BTreeMap<Bytes, Want>,
+    /// Why the run could not get a page.
+    miss: Option<moim_core::object::paged::Miss>,
     refusal: Option<Refusal>,
     listings: Option<Listings>,
     /// The state of [`Keys::draw`].

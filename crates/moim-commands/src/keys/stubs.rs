@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use moim_core::object::paged::{Miss, attempt};
 
 use super::{Held, Keys, Refusal};
 use crate::{Kind, Reply};
@@ -35,6 +36,21 @@ impl Keys {
         }
         let contents = self.contents(key, kind)?;
         Ok(contents.len() - contents.expired_fields(now_ms))
+    }
+
+    /// Runs work that may read the pages of collections. If it misses one, the program is refused with [`Refusal::Omitted`].
+    pub fn attempt<R>(&mut self, work: impl FnOnce(&mut Self) -> R) -> Result<R, Reply> {
+        attempt(|| work(self)).map_err(|miss| {
+            if !self.is_refused() {
+                self.run.miss = Some(miss);
+            }
+            self.refuse(Refusal::Omitted)
+        })
+    }
+
+    /// Why the last run could not get a page, if it was refused for that.
+    pub fn miss(&self) -> Option<Miss> {
+        self.run.miss
     }
 
     /// Refuses the program until the caller has supplied more of a stub.

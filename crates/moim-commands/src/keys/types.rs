@@ -107,9 +107,7 @@ impl Held {
             Self::Missing => false,
             _ if self.unfinished().is_some_and(|mark| !mark.replaces_value) => false,
             Self::Stub { collection, .. } => collection.is_live(now_ms),
-            Self::Collection(contents) if contents.expired_fields(now_ms) == contents.len() => {
-                false
-            }
+            Self::Collection(contents) if !contents.has_live_elements(now_ms) => false,
             _ => !(1..=now_ms).contains(&self.expires_ms()),
         }
     }
@@ -202,7 +200,7 @@ pub struct Rules {
     pub ttl: TtlPolicy,
     /// The most bytes of a key together with its string, or with one element of its collection.
     pub pair_bytes_max: u64,
-    /// The most memory that the decoded elements of one collection may take, in bytes.
+    /// The most memory that the decoded elements of one collection may take, in bytes. A paged collection has no such limit.
     pub collection_bytes_max: u64,
     /// The slot that all keys must hash to; `None` allows any key.
     pub slot: Option<Slot>,

@@ -33,6 +33,7 @@ mod laws;
 #[cfg(test)]
 mod pruning;
 
+pub use collection::paged;
 pub use collection::{
     AddedRow, Assembly, DamagedCopies, Location, PageResult, Row, RowChanges, RowName, Size,
     WeakCollection,
@@ -84,7 +85,8 @@ pub enum JoinResult {
 pub enum JoinError {
     /// Only one of them is [`Siblings`]. One of them must belong to another namespace, which is a peer's mistake.
     KindMismatch,
-    /// They must be merged, and one of them is a large collection whose elements are not in memory.
+    /// They must be merged, and one of them is a large collection whose elements are not in memory. For a paged
+    /// collection, the merge may also be too long for one turn, or have failed to read a page.
     NeedsElements,
 }
 
@@ -122,7 +124,16 @@ impl<V> Object<V> {
 
     /// Whether everything in `other` is in `self`.
     pub fn covers<W>(&self, other: &Object<W>) -> bool {
-        matches!(self.join(other), Ok(JoinResult::Unchanged))
+        // A join of concurrent states would read pages.
+        match (self, other) {
+            (Self::Collection(held), _) if held.is_paged() => {
+                Header::Collection(held.without_elements()).covers(other)
+            }
+            (_, Object::Collection(new)) if new.is_paged() => {
+                self.covers(&Header::Collection(new.without_elements()))
+            }
+            _ => matches!(self.join(other), Ok(JoinResult::Unchanged)),
+        }
     }
 
     /// Returns the base for a revision of this object. Siblings have no revisions.

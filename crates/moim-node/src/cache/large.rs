@@ -3,11 +3,15 @@
 //! Equal digests mean equal elements, so a state is looked up by its digest, and nothing needs to be invalidated. For
 //! each recently used key, the cache keeps the state of this node's copy, and the last state that has not been stored.
 //! It also finds every other state for as long as an operation of this node uses it.
+//!
+//! A paged collection stays open while its pages are evicted one by one.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_core::object::paged::{Allowance, Miss, PagedVersion, Pager, attempt};
 use moim_core::object::{Assembly, Collection, Header, Object, WeakCollection};
 
 use super::lengths::Lengths;
@@ -19,6 +23,15 @@ const CLEANED_ENTRIES_MIN: usize = 64;
 
 /// A delta may add as many bytes as this many pages. The replicas fetch a larger write in pages.
 const DELTA_PAGES_MAX: u64 = 64;
+
+/// An eviction frees this part of the memory for pages, in addition to the excess.
+const EVICTED_PART: u64 = 32;
+
+/// Evicted pages are freed only when running work lets go of them. So the next eviction waits this many milliseconds.
+const EVICTION_MS: u64 = 10;
+
+/// An unstored state is dropped when this many later versions are stored, because it keeps their garbage on disk.
+const UNSTORED_VERSIONS_MAX: u64 = 8;
 
 /// The large collections in memory, of which the least recently used is evicted first.
 #[derive(Debug)]
@@ -36,6 +49,8 @@ pub(crate) struct LargeCollections {
     threshold_bytes: u64,
     delta_bytes_max: u64,
     pub(crate) node: NodeId,
+    pub(crate) pager: Arc<Pager>,
+    eviction_mono_ms: u64,
     mutation: Option<Mutation>,
 }
 
@@ -43,6 +58,8 @@ pub(crate) struct LargeCollections {
 struct Entry {
     stored: Option<Collection>,
     unstored: Option<Collection>,
+    /// Whether an eviction of pages has passed that state.
+    is_unstored_old: bool,
     used: u64,
     /// Whether the other owners have loaded the collection for a step of this node, since this node loaded it.
     is_shared: bool,
@@ -52,12 +69,12 @@ impl Entry {
     /// The two states share most of their memory.
     fn bytes(&self) -> u64 {
         let states = self.stored.iter().chain(&self.unstored);
-        states.map(|state| state.size().memory_bytes()).max().unwrap_or(0)
+        states.map(|state| state.memory_bytes()).max().unwrap_or(0)
     }
 }
 
 impl LargeCollections {
-    pub(crate) fn new(options: &Options, bytes_max: u64) -> Self {
+    pub(crate) fn new(options: &Options, bytes_max: u64, pager: Arc<Pager>) -> Self {
         Self {
             entries: BTreeMap::new(),
             by_use: BTreeMap::new(),
@@ -71,18 +88,58 @@ impl LargeCollections {
             threshold_bytes: options.large_collection_bytes,
             delta_bytes_max: options.catch_up_page_bytes.saturating_mul(DELTA_PAGES_MAX),
             node: NodeId(0),
+            pager,
+            eviction_mono_ms: 0,
             mutation: options.mutation,
         }
     }
 
     /// The approximate memory that the collections take.
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes + self.reserved_bytes
+        self.bytes + self.reserved_bytes + self.pager.loaded_bytes()
+    }
+
+    /// Pages get the memory that other collections leave, and at least half.
+    fn page_bytes_max(&self) -> u64 {
+        self.bytes_max.saturating_sub(self.bytes + self.reserved_bytes).max(self.bytes_max / 2)
+    }
+
+    /// Whether a transfer may keep its pages in memory without displacing those that clients use.
+    pub(crate) fn has_room_for_pages(&self) -> bool {
+        self.pager.loaded_bytes() < self.page_bytes_max() / 4 * 3
+    }
+
+    /// Evicts pages if they take too much memory. It starts with the collection that was used least recently.
+    pub(crate) fn evict_pages(&mut self, mono_ms: u64) {
+        let excess_bytes = self.pager.loaded_bytes().saturating_sub(self.page_bytes_max());
+        if excess_bytes == 0 || mono_ms < self.eviction_mono_ms {
+            return;
+        }
+        self.eviction_mono_ms = mono_ms + EVICTION_MS;
+        let mut bytes = excess_bytes + self.page_bytes_max() / EVICTED_PART;
+        let round = (moim_core::fingerprint(&(mono_ms ^ self.uses).to_be_bytes()) >> 48) as u16;
+        // The first pass spares the pages that were used since the last eviction.
+        for key in self.by_use.values().chain(self.by_use.values()) {
+            let Some(entry) = self.entries.get_mut(key).filter(|_| bytes > 0) else { break };
+            self.bytes -= entry.bytes();
+            entry.unstored.take_if(|it| it.is_paged() && entry.is_unstored_old);
+            entry.is_unstored_old = true;
+            self.bytes += entry.bytes();
+            if let Some(smaller) =
+                entry.stored.as_ref().and_then(|it| it.evicting(&mut bytes, round))
+            {
+                self.by_digest.insert(smaller.digest(), smaller.downgrade());
+                entry.stored = Some(smaller);
+            }
+        }
     }
 
     /// Returns the state with this digest, with its elements.
     pub(crate) fn find(&self, digest: u128) -> Option<Collection> {
-        self.by_digest.get(&digest)?.upgrade()
+        self.by_digest
+            .get(&digest)?
+            .upgrade()
+            .filter(|it| !it.base_version().is_some_and(PagedVersion::is_revoked))
     }
 
     /// Returns the length of a stub's collection, if this node has counted it.
@@ -103,16 +160,20 @@ impl LargeCollections {
     }
 
     /// Returns a stub's collection if it is in memory, or if its delta applies to a state in memory.
-    pub(crate) fn complete(&mut self, key: &Bytes, stub: &Collection) -> Option<Collection> {
+    pub(crate) fn complete(
+        &mut self,
+        key: &Bytes,
+        stub: &Collection,
+    ) -> Result<Option<Collection>, Miss> {
         if let Some(whole) = self.find(stub.digest()) {
-            return Some(whole);
+            return Ok(Some(whole));
         }
         let is_careless = self.mutation == Some(Mutation::DeltaOnAnyState);
         let before =
             |digest| self.find(digest).or_else(|| self.latest(key).filter(|_| is_careless));
-        let whole = self.finish(stub.apply_delta(before)?)?;
-        self.keep_unstored(key, &whole);
-        Some(whole)
+        let whole =
+            Allowance::deferring(u64::MAX).attempt(|| self.finish(stub.apply_delta(before)?))?;
+        Ok(whole.inspect(|whole| self.keep_unstored(key, whole)))
     }
 
     /// Returns the assembled collection, unless its elements do not match its stub.
@@ -132,7 +193,9 @@ impl LargeCollections {
             Object::Collection(it) if it.can_be_large() => Some(it.to_large(self.node)),
             _ => None,
         };
-        let Some(whole) = large.filter(|it| it.size().bytes > self.threshold_bytes) else {
+        let Some(whole) =
+            large.filter(|it| it.is_paged() || it.size().bytes > self.threshold_bytes)
+        else {
             return StoredObject::readable(merged);
         };
         self.keep_unstored(key, &whole);
@@ -160,7 +223,14 @@ impl LargeCollections {
     }
 
     /// Returns an equal collection that is indexed, and keeps that form from now on.
-    pub(crate) fn indexed(&mut self, key: &Bytes, whole: &Collection) -> Collection {
+    pub(crate) fn indexed(&mut self, key: &Bytes, whole: &Collection) -> Result<Collection, Miss> {
+        // A paged state keeps its contents by itself. It must not replace a form with fewer pages in memory.
+        if whole.is_paged() || self.find(whole.digest()).is_some_and(|it| it.is_paged()) {
+            if self.entries.contains_key(key) {
+                self.change(key, |_| {});
+            }
+            return attempt(|| whole.indexed());
+        }
         let indexed = if whole.is_indexed() { whole.clone() } else { whole.indexed() };
         if !whole.is_indexed() {
             self.lengths.note(&indexed);
@@ -171,22 +241,32 @@ impl LargeCollections {
             *(if is_stored { &mut entry.stored } else { &mut entry.unstored }) =
                 Some(indexed.clone());
         });
-        indexed
+        Ok(indexed)
     }
 
     /// Keeps the state of this node's copy.
     pub(crate) fn keep_stored(&mut self, key: &Bytes, whole: &Collection) {
+        // The write may have started from a form that still had the evicted pages.
+        self.eviction_mono_ms = 0;
         self.note(whole);
         self.change(key, |entry| {
-            entry.unstored.take_if(|unstored| whole.has_seen(unstored));
+            entry
+                .unstored
+                .take_if(|unstored| whole.has_seen(unstored) || is_far_behind(unstored, whole));
             entry.stored = Some(whole.clone());
         });
     }
 
     /// Keeps a state that this node has made or fetched. The next delta probably applies to it.
     pub(crate) fn keep_unstored(&mut self, key: &Bytes, whole: &Collection) {
+        let stored = self.entries.get(key).and_then(|entry| entry.stored.as_ref());
+        if stored.is_some_and(|it| it.is_paged() && it.digest() == whole.digest()) {
+            return;
+        }
         self.note(whole);
-        self.change(key, |entry| entry.unstored = Some(whole.clone()));
+        self.change(key, |entry| {
+            (entry.unstored, entry.is_unstored_old) = (Some(whole.clone()), false)
+        });
     }
 
     /// Whether the other owners probably have the collection of a key in memory.
@@ -247,7 +327,8 @@ impl LargeCollections {
     }
 
     fn evict(&mut self, spared: &Bytes) {
-        while self.bytes() > self.bytes_max
+        while self.bytes + self.reserved_bytes + self.pager.loaded_bytes().min(self.bytes_max / 2)
+            > self.bytes_max
             && let Some(oldest) = self.by_use.values().find(|key| *key != spared).cloned()
         {
             if let Some(Entry { stored, unstored, .. }) = self.entries.get(&oldest) {
@@ -256,4 +337,15 @@ impl LargeCollections {
             self.forget(&oldest);
         }
     }
+}
+
+/// Whether an unstored state uses a version that the stored one has left far behind.
+fn is_far_behind(unstored: &Collection, stored: &Collection) -> bool {
+    let is_near = |old: &PagedVersion, new: &PagedVersion| {
+        Arc::ptr_eq(old.volume(), new.volume())
+            && new.position().number < old.position().number + UNSTORED_VERSIONS_MAX
+    };
+    unstored
+        .base_version()
+        .is_some_and(|old| !stored.base_version().is_some_and(|new| is_near(old, new)))
 }

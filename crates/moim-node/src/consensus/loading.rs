@@ -156,7 +156,7 @@ impl Group {
         match whole {
             Ok(mut whole) => {
                 if self.lead.is_some() {
-                    whole = cx.turn.store.large.indexed(&target.data_key, &whole);
+                    whole = cx.turn.store.large.indexed(&target.data_key, &whole).unwrap_or(whole);
                 }
                 load.kept.insert(target.shared_key(), whole);
             }

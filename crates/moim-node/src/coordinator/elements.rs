@@ -7,6 +7,7 @@
 //! elements, the read starts again.
 
 use moim_core::NodeId;
+use moim_core::object::paged::attempt;
 use moim_core::object::{Collection, Header, JoinError, JoinResult, Object};
 
 use super::holders::{DigestedObject, HolderReply, ReadOp};
@@ -47,6 +48,27 @@ impl ReadOp {
         true
     }
 
+    /// Reads the pages that the answer needs. If that fails, or a merge is too long for one turn, one holder counts as
+    /// failed. Repair then merges the copies. Returns whether a holder was left out.
+    pub(super) fn leave_out_unreadable(&mut self) -> bool {
+        let is_paged = |reply: &HolderReply| matches!(reply, HolderReply::Object(Some(it)) if it.stored.header.large().is_some_and(Collection::is_paged));
+        if !self.holders.iter().any(|holder| is_paged(&holder.reply)) {
+            return false;
+        }
+        let is_copied =
+            self.admitted().wants_elements && !matches!(self.job.origin, Origin::Step(_));
+        let mut joined = None;
+        for holder in &mut self.holders {
+            let HolderReply::Object(Some(held)) = &mut holder.reply else { continue };
+            joined = join_paged(joined, &mut held.stored.header, is_copied);
+            if joined.is_none() {
+                holder.reply = HolderReply::Failed(ReplicaError::CatchUp);
+                return true;
+            }
+        }
+        false
+    }
+
     fn needed_stub(&self) -> Option<(NodeId, &Collection)> {
         let objects = self.holders.iter().filter_map(|holder| match &holder.reply {
             HolderReply::Object(Some(held)) => Some((holder.node, &held.stored.header)),
@@ -67,6 +89,20 @@ impl ReadOp {
             matches!(self.job.origin, Origin::Step(_)) || stub.size().bytes <= COPIED_BYTES_MAX;
         let is_needed = self.admitted().wants_elements && is_allowed;
         is_needed.then_some((newest.0, stub))
+    }
+}
+
+/// Joins the next copy, or returns `None` if that fails. A collection that `is_copied` to a client first gets all its elements.
+fn join_paged(joined: Option<Header>, next: &mut Header, is_copied: bool) -> Option<Header> {
+    if let Some(large) = next.large().filter(|it| is_copied && it.size().bytes <= COPIED_BYTES_MAX)
+    {
+        *next = Header::Collection(attempt(|| large.resident()).ok()?);
+    }
+    match joined.as_ref().map_or(Ok(JoinResult::Incoming), |it| it.join(next)) {
+        Ok(JoinResult::Incoming) => Some(next.clone()),
+        Ok(JoinResult::Merged(Object::Collection(both))) => Some(Header::Collection(both)),
+        Err(JoinError::NeedsElements) => None,
+        _ => joined,
     }
 }
 

@@ -59,7 +59,10 @@ impl LoadOp {
             CatchUpMessage::Load(id, LoadRequest { namespace, key, wanted, budget_ms })
         } else {
             let known = Some(wanted.clone());
-            CatchUpMessage::Request(id, PageRequest { namespace, key, wanted, known, from: 0 })
+            CatchUpMessage::Request(
+                id,
+                PageRequest { namespace, key, wanted, known, from: 0, spans: None },
+            )
         };
         turn.send_plain(node, Message::CatchUp(Box::new(message)));
     }

@@ -304,6 +304,7 @@ impl Coordinator {
                 }
                 ReadStep::Done if read.leave_out_early(turn) => {}
                 ReadStep::Done if read.fetch_elements(id, turn) => return,
+                ReadStep::Done if read.leave_out_unreadable() => {}
                 ReadStep::Done => return self.read_done(id, turn),
                 ReadStep::Impossible => return self.read_failed(id, turn),
             }

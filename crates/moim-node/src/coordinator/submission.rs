@@ -345,7 +345,9 @@ impl Coordinator {
         turn: &mut Turn,
     ) {
         let Some(mut op) = self.take_submission(id) else { return };
-        let (Ok(whole), State::Fetching(time, now_ms)) = (whole, &op.state) else {
+        let whole =
+            whole.ok().and_then(|it| moim_core::object::paged::attempt(|| it.resident()).ok());
+        let (Some(whole), State::Fetching(time, now_ms)) = (whole, &op.state) else {
             op.purpose = Purpose::Elements;
             return self.attempt(op, turn);
         };

@@ -201,6 +201,13 @@ pub(crate) fn split_row(persisted: &[u8]) -> Option<(&[u8], u128)> {
     Some((prefix, u128::from_be_bytes(*prefix.last_chunk()?)))
 }
 
+/// Whether a key of the data family may be a row of a paged collection.
+pub fn is_row_of_volume(persisted: &[u8]) -> bool {
+    let name_bytes = moim_core::object::paged::NAME_BYTES;
+    persisted.starts_with(ROWS)
+        && persisted.len() == ROWS.len() + PLACE_BYTES + size_of::<u128>() + name_bytes
+}
+
 /// Returns the tree that a row belongs to, or `None` if the key is not that of a row.
 pub fn place_of_row(persisted: &[u8]) -> Option<Place> {
     place_of(persisted.strip_prefix(ROWS)?).map(|(place, ..)| place)

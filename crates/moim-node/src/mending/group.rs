@@ -311,8 +311,9 @@ impl GroupJob {
         let large = new.as_ref().and_then(|it| it.header.large());
         let rows =
             turn.store.write_rows(|rows, writes| rows.replace(key, (old_rows, large), writes));
-        let stub =
-            large.zip(rows).map(|(it, rows)| it.to_stub(Location { node: turn.own(), rows }));
+        let stub = large
+            .zip(rows)
+            .map(|(it, rows)| it.to_stub(Location { node: turn.own(), rows, is_paged: false }));
         if let Some(stub) = &stub {
             // A job that starts again must not bring back the elements that this merge has dropped.
             store_summary(&LostWrites::none(), &lost_writes::scope_of(key, stub).start, turn);

@@ -153,8 +153,7 @@ impl Found {
     /// Whether the key holds a large collection whose elements only an [`Action::Fetch`](crate::api::Action::Fetch)
     /// would bring.
     pub fn lacks_elements(&self) -> bool {
-        self.collection.as_ref().is_some_and(|it| !it.has_elements())
-            && !self.is_too_large_to_copy()
+        self.collection.as_ref().is_some_and(|it| !it.is_resident()) && !self.is_too_large_to_copy()
     }
 
     /// Whether the key holds a collection with more than [`COPIED_BYTES_MAX`].

@@ -6,10 +6,13 @@
 use bytes::Bytes;
 use moim_commands::program::{ScriptEngine, Unfinished};
 use moim_commands::{Edit, Keys, NewValue, Refusal, Reply};
+use moim_core::object::paged::{Allowance, Miss};
 
 use super::{Program, outcome_of};
-use crate::api::Outcome;
+use crate::api::{Intent, Outcome, ReplicaError};
+use crate::turn::Turn;
 use crate::update::Update;
+use crate::wanted::Wanted;
 
 /// How often one program may run again because it used keys that it did not declare.
 const ROUNDS_MAX: u32 = 100;
@@ -41,6 +44,8 @@ pub(crate) enum Run {
     Load(Vec<Bytes>),
     /// The work needs values that were omitted to save memory. [`Keys::wanted`] names the large collections among them.
     Omitted,
+    /// A page is not available yet. The caller must run the work again in a later turn.
+    Deferred,
 }
 
 /// The conditions of one run.
@@ -51,6 +56,7 @@ pub(crate) struct Runner {
     /// How often this work has already ended with [`Run::Load`].
     pub(crate) rounds: u32,
     pub(crate) edits: Edits,
+    pub(crate) pages: Allowance,
 }
 
 impl Runner {
@@ -59,9 +65,10 @@ impl Runner {
         work: Work<'_>,
         keys: &mut Keys,
         scripts: &mut dyn ScriptEngine,
+        (wanted, turn): (&mut Wanted, &Turn),
     ) -> Run {
         keys.begin(self.now_ms);
-        let outcome = match work {
+        let run = |keys: &mut Keys| match work {
             Work::Update(update, key) => update.apply(keys, key),
             Work::Program(program) => {
                 if self.edits == Edits::Joined {
@@ -70,14 +77,24 @@ impl Runner {
                 Outcome::Ran(program.code.run(keys, scripts))
             }
         };
+        let mut pages = self.pages;
+        let outcome = pages.attempt(|| keys.attempt(run).ok()).ok().flatten();
+        wanted.page_bytes = pages.loaded_bytes;
         let unread = match keys.end() {
             Ok(()) if self.edits == Edits::Replacing => keys.unloaded(),
             Ok(()) => Vec::new(),
             Err(Unfinished::Unread(unread)) => unread,
-            Err(Unfinished::Refused(Refusal::Omitted)) => return Run::Omitted,
+            Err(Unfinished::Refused(Refusal::Omitted)) => {
+                wanted.deferrals += u32::from(keys.miss() == Some(Miss::Later));
+                return match keys.miss() {
+                    None => Run::Omitted,
+                    Some(Miss::Later) => Run::Deferred,
+                    Some(miss) => Run::Rejected(outcome_of_miss(miss, turn)),
+                };
+            }
             Err(Unfinished::Refused(refusal)) => return Run::Rejected(outcome_of(refusal)),
         };
-        if unread.is_empty() {
+        if let Some(outcome) = outcome.filter(|_| unread.is_empty()) {
             Run::Done(outcome)
         } else if self.rounds < ROUNDS_MAX {
             Run::Load(unread)
@@ -85,6 +102,25 @@ impl Runner {
             Run::Rejected(too_many_rounds())
         }
     }
+}
+
+/// The outcome of a request that has changed nothing, because it could not get its pages.
+pub(crate) fn outcome_of_miss(miss: Miss, turn: &Turn) -> Outcome {
+    if miss != Miss::TooLarge {
+        let missing = std::iter::once((turn.own(), ReplicaError::Disk));
+        return crate::admitted::unavailable(
+            Intent::Read,
+            moim_core::quorum::Level::Count(1),
+            (1, 0),
+            missing,
+        );
+    }
+    outcome_of(Refusal::Other(Reply::error(format!(
+        "TOOLARGE the elements that running commands, scripts and transactions visit may take {} bytes of memory \
+         together, and this one needs more; nothing was changed. Work on a smaller range, or raise node.memory_bytes on \
+         all servers",
+        turn.options.program_page_bytes()
+    ))))
 }
 
 fn too_many_rounds() -> Outcome {

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use moim_core::NodeId;
-use moim_core::object::{Header, JoinError, JoinResult, Version};
+use moim_core::object::{Header, JoinError, JoinResult, Object, Version};
 
 use super::Replica;
 use super::refusal::Admission;
@@ -27,6 +27,9 @@ impl Replica {
         turn: &mut Turn,
     ) -> (WriteResult, BatchId) {
         turn.clock.observe(incoming.header.written());
+        let Ok(paged) = turn.join_paged(&target.data_key, held, &incoming.header) else {
+            return (WriteResult::Refused(ReplicaError::CatchUp), NOTHING);
+        };
         let filled = held.and_then(|held| turn.store.large.filled(held));
         let held = filled.as_ref().or(held);
         match Self::admit_incoming(&target, held, &mut incoming, turn) {
@@ -34,7 +37,20 @@ impl Replica {
             Admission::Known => return (WriteResult::Stored, batch),
             Admission::Refuse(why) => return (WriteResult::Refused(why), batch),
         }
-        let (mut stored, result) = match Self::joined(held, &incoming.header, turn) {
+        let joined = match paged {
+            None => Self::joined(held, &incoming.header, turn),
+            Some(both) if held.is_some_and(|held| held.digest() == both.digest()) => {
+                Ok(JoinResult::Unchanged)
+            }
+            Some(both)
+                if incoming.header.large().is_some_and(|it| it.digest() == both.digest()) =>
+            {
+                incoming.header = Header::Collection(both.to_large(turn.own()));
+                Ok(JoinResult::Incoming)
+            }
+            Some(both) => Ok(JoinResult::Merged(Object::Collection(both))),
+        };
+        let (mut stored, result) = match joined {
             Ok(JoinResult::Incoming) => (incoming, WriteResult::Stored),
             // A version that merges has removed only some elements of a collection, so the others
             // supersede it.

@@ -13,14 +13,17 @@
 
 mod logged;
 mod observed;
+mod paged;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_commands::Held;
 use moim_core::NodeId;
 use moim_core::merkle::{Place, Slice, Trees};
+use moim_core::object::paged::{PageSource, VolumeRows};
 use moim_core::object::{Collection, Header, Location, Object};
 use moim_storage::{Batch, Family, Write};
 
@@ -30,6 +33,7 @@ use crate::cache::{
 };
 use crate::keyspace::{self, META_BATCH};
 use crate::options::Options;
+use crate::pages::{self, Pages};
 use crate::rows::{Rows, StoredRows};
 use crate::status::NodeStats;
 use crate::stored::StoredObject;
@@ -81,6 +85,8 @@ pub(crate) struct Store {
     pub(crate) indexed: IndexedCollections,
     pub(crate) large: LargeCollections,
     rows: Rows,
+    pub(crate) pages: Pages,
+    joined: BTreeMap<Bytes, paged::Joined>,
     bytes_max: u64,
     next_read: u64,
     written: u64,
@@ -116,10 +122,13 @@ impl Store {
     /// Creates an empty store. Batch numbers continue after `stored`, the last batch on disk.
     pub(crate) fn new(seed: u64, options: &Options, stored: BatchId) -> Self {
         let large_bytes = Options::large_cache_bytes(options.cache_bytes);
+        let pages = Pages::new(Arc::new(VolumeRows::default()), options);
         Self {
             cache: Cache::new(seed, options.cached_value_large_bytes),
             indexed: IndexedCollections::new(options.cache_bytes - large_bytes),
-            large: LargeCollections::new(options, large_bytes),
+            large: LargeCollections::new(options, large_bytes, Arc::clone(&pages.pager)),
+            pages,
+            joined: BTreeMap::new(),
             rows: Rows::default(),
             bytes_max: options.cache_bytes,
             next_read: 1,
@@ -150,8 +159,10 @@ impl Store {
             |key: &Bytes| keyspace::place_of(key).is_some_and(|(it, ..)| places.contains(&it));
         self.large.forget_all(is_dropped);
         self.logged.outdate(is_dropped);
-        self.logged
-            .drop_rows(|row| keyspace::place_of_row(row).is_some_and(|it| places.contains(&it)));
+        let is_dropped_row =
+            |row: &[u8]| keyspace::place_of_row(row).is_some_and(|it| places.contains(&it));
+        self.logged.drop_rows(is_dropped_row);
+        self.write_pages(|pages, writes| pages.forget(is_dropped_row, writes));
         self.write_rows(|rows, writes| rows.discard(|key, _| is_dropped(key), writes));
         for (from, to) in keyspace::data_ranges(places.iter().copied()) {
             let (family, rows) = (Family::Data, keyspace::rows_of_trees(&from, &to));
@@ -379,6 +390,7 @@ impl Store {
         {
             stored = self.replace_rows(key, held.as_ref(), stored);
         }
+        self.joined.remove(key);
         let record = stored.as_ref().map(|stored| stored.encoded.clone());
         let (is_used, object, batch) =
             (stored.is_some(), CachedObject::of(stored), self.next_batch);
@@ -402,17 +414,25 @@ impl Store {
         held: Option<&Header>,
         stored: Option<StoredObject>,
     ) -> Option<StoredObject> {
-        let old = held.and_then(Header::large).and_then(|old| {
-            Some(StoredRows { id: old.location()?.rows, state: self.large.find(old.digest()) })
+        let (old, new) = (
+            held.and_then(Header::large),
+            stored.as_ref().and_then(|stored| stored.header.large()),
+        );
+        let paged = self.write_pages(|pages, writes| pages.replace(key, old, new, writes));
+        let old = old.and_then(|old| {
+            let state = self.large.find(old.digest()).filter(Collection::is_resident);
+            Some(StoredRows { id: old.location().filter(|it| !it.is_paged)?.rows, state })
         });
-        let new = stored.as_ref().and_then(|stored| stored.header.large());
-        let rows = self.write_rows(|rows, writes| rows.replace(key, (old, new), writes));
-        let Some((new, rows)) = new.zip(rows) else {
+        let rows = self.write_rows(|rows, writes| {
+            rows.replace(key, (old, new.filter(|it| !it.is_paged())), writes)
+        });
+        let rows = rows.or_else(|| paged.as_ref()?.base_version().map(pages::id_of));
+        let Some((new, rows)) = paged.as_ref().or(new).zip(rows) else {
             self.large.forget(key);
             return stored;
         };
         self.large.keep_stored(key, new);
-        let stub = new.to_stub(Location { node: self.large.node, rows });
+        let stub = new.to_stub(Location { node: self.large.node, rows, is_paged: new.is_paged() });
         let encoded = Object::Collection(stub.clone()).encode();
         Some(StoredObject { header: Header::Collection(stub), encoded })
     }
@@ -452,6 +472,7 @@ impl Store {
     ) {
         self.purge();
         self.logged.end_delay();
+        self.tidy_pages(mono_ms);
         self.write_rows(|rows, writes| rows.discard(|_, until_ms| until_ms <= mono_ms, writes));
         if let Some(passed_ms) = self.trees.take_passed() {
             for write in keyspace::passed_writes(passed_ms) {
@@ -489,9 +510,16 @@ impl Store {
         Self { trees, ..self }
     }
 
-    /// Sets the node and the run that the stubs of large collections name.
-    pub(crate) fn with_origin(mut self, node: NodeId, run: u64, options: &Options) -> Self {
-        self.large.node = node;
+    /// Sets the node and the run that the stubs of large collections name, and the disk that has their pages.
+    pub(crate) fn with_origin(
+        mut self,
+        node: NodeId,
+        run: u64,
+        disk: Arc<dyn PageSource>,
+        options: &Options,
+    ) -> Self {
+        self.pages = Pages::new(disk, options);
+        (self.large.node, self.large.pager) = (node, Arc::clone(&self.pages.pager));
         Self { rows: Rows::new(run, options.mutation), ..self }
     }
 
@@ -537,6 +565,7 @@ impl Store {
                 self.meta_batches.1 = oldest.id;
             }
         }
+        self.pages.note_durable(batch);
         let is_counted = !self.unsynced.is_empty() || self.unsynced_bytes == 0;
         debug_assert!(is_counted, "unsynced bytes remain without an unsynced batch");
         self.evict();

@@ -154,6 +154,14 @@ impl Turn {
         Err(ReplicaError::DiskFull)
     }
 
+    /// Checks that this replica has room for staged pages of `bytes`.
+    pub(crate) fn check_room_for_pages(&mut self, bytes: u64) -> Result<(), ReplicaError> {
+        let fits = self.disk_room == DiskRoom::Enough
+            || (self.disk_room == DiskRoom::Low && self.spend_margin(bytes, Purpose::WriteBack));
+        self.stats.disk_full_refused += u64::from(!fits);
+        fits.then_some(()).ok_or(ReplicaError::DiskFull)
+    }
+
     /// Charges an object to the margin. Returns false if its purpose does not allow that, or too little is left.
     fn spend_margin(&mut self, bytes: u64, purpose: Purpose) -> bool {
         let Usage { disk_available_bytes, disk_size_bytes, .. } = self.heat.usage;

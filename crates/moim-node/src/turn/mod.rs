@@ -26,6 +26,7 @@ mod disk_room;
 #[cfg(test)]
 mod fixture;
 mod gate;
+mod paging;
 mod peer_clocks;
 mod prefetch;
 mod pulses;
@@ -182,7 +183,7 @@ impl Turn {
             clock_bounds: vec![ClockBound::stored(bound_ms)],
             deadlines: Deadlines::new(&boot.stored_trees, &boot.options),
             store: Store::new(boot.seed, &boot.options, stored_batch)
-                .with_origin(own, boot.run, &boot.options)
+                .with_origin(own, boot.run, std::sync::Arc::clone(&boot.pages), &boot.options)
                 .with_trees(boot.stored_trees.into_trees()),
             gate: Gate::new(speaks_early(&boot.options), stored_batch),
             epochs: Epochs::new(boot.run),

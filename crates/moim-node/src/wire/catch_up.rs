@@ -11,6 +11,7 @@ const PAGE: u8 = 1;
 const NO_PAGE: u8 = 2;
 const LOAD: u8 = 3;
 const RELEASE: u8 = 4;
+const SPANS: u8 = 5;
 
 pub(super) fn put(out: &mut Vec<u8>, message: &CatchUpMessage) {
     out.put_u8(super::kind::CATCH_UP);
@@ -21,12 +22,15 @@ pub(super) fn put(out: &mut Vec<u8>, message: &CatchUpMessage) {
     out.put_u64(op.0);
     match message {
         CatchUpMessage::Request(_, request) => {
-            out.put_u8(REQUEST);
+            out.put_u8(if request.spans.is_some() { SPANS } else { REQUEST });
             out.put_u32(request.namespace.0);
             out.put_length_prefixed(&request.key);
             out.put_length_prefixed(&request.wanted);
             out.put_length_prefixed(request.known.as_deref().unwrap_or_default());
             out.put_varint(request.from);
+            if let Some(spans) = &request.spans {
+                out.put_length_prefixed(spans);
+            }
         }
         CatchUpMessage::Page(_, Some(page)) => {
             out.put_u8(PAGE);
@@ -52,13 +56,14 @@ pub(super) fn put(out: &mut Vec<u8>, message: &CatchUpMessage) {
 pub(super) fn take(reader: &mut Reader) -> Result<CatchUpMessage, DecodeError> {
     let op = OpId(reader.u64("operation")?);
     Ok(match reader.u8("step of a catch-up")? {
-        REQUEST => {
+        step @ (REQUEST | SPANS) => {
             let request = PageRequest {
                 namespace: NamespaceId(reader.u32("namespace")?),
                 key: reader.slice("key")?,
                 wanted: reader.slice("wanted state")?,
                 known: Some(reader.slice("known state")?).filter(|known| !known.is_empty()),
                 from: reader.varint("rank")?,
+                spans: (step == SPANS).then(|| reader.slice("spans")).transpose()?,
             };
             CatchUpMessage::Request(op, request)
         }

@@ -832,11 +832,16 @@ fn requests_and_pages_of_a_catch_up_round_trip() {
         wanted: "wanted".into(),
         known,
         from: 300,
+        spans: None,
     };
     let page = ElementPage { stub: "stub".into(), elements: "elements".into() };
     for step in [
         CatchUpMessage::Request(OpId(1), request(None)),
         CatchUpMessage::Request(OpId(2), request(Some("known".into()))),
+        CatchUpMessage::Request(
+            OpId(2),
+            PageRequest { spans: Some("spans".into()), ..request(None) },
+        ),
         CatchUpMessage::Page(OpId(3), Some(page)),
         CatchUpMessage::Page(OpId(4), None),
         CatchUpMessage::Load(

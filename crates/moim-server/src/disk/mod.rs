@@ -21,6 +21,7 @@ mod faults;
 mod group;
 mod group_commit;
 mod injected_latency;
+mod pages;
 mod readers;
 mod reads;
 mod room;

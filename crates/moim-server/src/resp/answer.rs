@@ -4,6 +4,7 @@ use bytes::Bytes;
 use moim_commands::program::{ProgramResult, Unfinished, is_cross_slot, reply_too_large};
 use moim_commands::{Keys, OwnedArguments, Refusal, wrong_type};
 use moim_core::object::Version;
+use moim_core::object::paged::Allowance;
 use moim_core::{NamespaceId, clock::Hlc};
 use moim_node::Outcome;
 use moim_node::api::{Failure, Found};
@@ -90,6 +91,9 @@ impl Shape {
     }
 }
 
+/// A read that loads more bytes of pages runs in a step, which shares its limit with other steps.
+const PAGE_BYTES_MAX: u64 = 1 << 20;
+
 /// Runs a command that reads one key on what a quorum read has found. Returns `None` if it needs the elements of a large
 /// collection, so that the slot's owner must run it.
 pub(crate) fn read(
@@ -104,7 +108,8 @@ pub(crate) fn read(
     keys.begin(server.store.now().wall_ms);
     keys.seed(server.draw());
     let bytes_max = server.settings.output_bytes_max;
-    let reply = row.call(&mut keys, arguments);
+    let reply =
+        Allowance::deferring(PAGE_BYTES_MAX).attempt(|| row.call(&mut keys, arguments)).ok()?;
     Some(match keys.end() {
         Err(Unfinished::Refused(Refusal::Omitted)) => return None,
         Ok(()) if reply.weight() > bytes_max => Ok(reply_too_large(bytes_max)),

@@ -200,23 +200,26 @@ impl NodeSession {
         transport: Rc<Transport>,
     ) -> Result<(Self, JoinHandle<()>), ServerError> {
         let clock = Clock::start();
-        let node = Node::new(clock.now(), boot)?;
-        check_level(&node)?;
         let inbox = Rc::<Inbox>::default();
+        let disk = match config.node.engine {
+            EngineKind::Memory => Disk::inline(Arc::clone(&engine), Rc::clone(&inbox)),
+            EngineKind::Lsm => {
+                Disk::threaded(Arc::clone(&engine), Rc::clone(&inbox), syncing(&config)).map_err(
+                    |error| ServerError::System { what: "start the disk's threads", error },
+                )?
+            }
+        };
+        let node = Node::new(clock.now(), Boot { pages: disk.pages(), ..boot })?;
+        check_level(&node)?;
         let limits = moim_script::Limits::with_steps(config.node.script_steps_max.into());
         let scripts = crate::resp::script_runner(limits);
-        let handle = NodeHandle::new(node, clock, Rc::clone(&inbox), scripts);
+        let handle = NodeHandle::new(node, clock, inbox, scripts);
         let trust = trust(&config.node)?.over(Rc::clone(&transport));
         let links = handle.links(trust.encrypting(config.node.encrypt_peer_links));
         if config.node.experiments {
             links.delay_far(Duration::from_millis(config.node.far_delay_ms.into()));
         }
         links.share(shard.clone());
-        let disk = match config.node.engine {
-            EngineKind::Memory => Disk::inline(Arc::clone(&engine), inbox),
-            EngineKind::Lsm => Disk::threaded(Arc::clone(&engine), inbox, syncing(&config))
-                .map_err(|error| ServerError::System { what: "start the disk's threads", error })?,
-        };
         let (stats, room, faults) = (disk.stats(), disk.room(), disk.faults());
         let (injected_latency, compaction) = (disk.injected_latency(), disk.compaction());
         disk.throttle_compactions();

@@ -163,6 +163,7 @@ impl Cluster {
             stored_generation: meta(META_GENERATION),
             stored_batch: meta(META_BATCH),
             stored_votes: meta(META_VOTES),
+            pages: std::sync::Arc::new(moim_core::object::paged::VolumeRows::default()),
             stored_fences: machine.disk.fences(),
             stored_bookmarks: meta(META_BOOKMARKS),
             stored_leftovers: meta(META_LEFTOVERS),

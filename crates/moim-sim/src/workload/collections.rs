@@ -31,13 +31,20 @@ pub(super) struct Collector {
     keys: Vec<(Key, bool)>,
     /// Requests until all go on to the next key.
     per_key: usize,
+    /// Whether it adds more than it removes, so that a collection fills several levels of pages.
+    grows: bool,
     /// The key of its last reply, and the elements in that reply.
     known: (String, Vec<u64>),
 }
 
 impl Collector {
     pub(super) fn new(plan: &Plan) -> Self {
-        Self { keys: shared_keys(plan), per_key: plan.requests_per_text, known: Default::default() }
+        Self {
+            keys: shared_keys(plan),
+            per_key: plan.requests_per_text,
+            grows: plan.pages.is_some(),
+            known: Default::default(),
+        }
     }
 
     pub(super) fn next(&mut self, view: &View, random: &mut Random) -> Intention {
@@ -52,6 +59,7 @@ impl Collector {
         let call = match random.between(0, 99) {
             0..3 if is_deleted => Call::Delete { covers: None },
             3..5 if is_deleted => Call::Change(Change::Replace(new)),
+            75..95 if self.grows => Call::Change(Change::Add(new)),
             0..35 => Call::Change(Change::Add(new)),
             35..60 if layout.is_sums() => Call::Change(Change::Add(new)),
             60..70 if layout.is_sums() && !known.is_empty() => {

@@ -46,6 +46,7 @@ impl World {
             return;
         }
         self.turns += 1;
+        self.set_page_errors(node);
         let old_batch = self.batch_of_old_disk(node);
         let server = &mut self.servers[node];
         server.turn_planned = false;
@@ -123,7 +124,9 @@ impl World {
             Effect::Commit(id, batch) => {
                 self.note_dropped_keys(node, &batch);
                 self.check_written_bytes(node, &batch);
+                let paged = self.plan.pages.map(|_| batch.clone());
                 self.servers[node].disk.commit(id, batch);
+                self.check_pages(node, &paged.unwrap_or_default());
             }
             Effect::Load(id, family, key) => self.load(node, id, (family, key)),
             Effect::List { id, family, from, to, limit } => {

@@ -3,6 +3,7 @@
 //! written back.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_node::api::{BatchId, ListedPage};
@@ -10,6 +11,7 @@ use moim_node::keyspace;
 use moim_storage::{Batch, Family, Reclaim, Write};
 
 use super::logged::Logged;
+use super::pages::DiskPages;
 use crate::random::Random;
 
 pub(super) type State = BTreeMap<(Family, Bytes), Bytes>;
@@ -26,6 +28,8 @@ pub(crate) struct Disk {
     syncing: usize,
     /// The engine that must recover the same, where a run has one.
     logged: Option<Logged>,
+    /// The source from which the running node reads pages.
+    pub(super) pages: Option<Arc<DiskPages>>,
 }
 
 impl Disk {
@@ -47,6 +51,12 @@ impl Disk {
         self.unsynced.push_back((id, batch));
     }
 
+    /// Returns the source of pages for a node that starts.
+    pub(super) fn serve_pages(&mut self, random: Random) -> Arc<DiskPages> {
+        let pages = DiskPages::new(self, random);
+        Arc::clone(self.pages.insert(pages))
+    }
+
     /// Whether something waits for a sync.
     pub(crate) fn has_unsynced(&self) -> bool {
         !self.unsynced.is_empty()
@@ -65,6 +75,7 @@ impl Disk {
     pub(crate) fn end_sync(&mut self) -> Option<BatchId> {
         let done: Vec<_> = self.unsynced.drain(..std::mem::take(&mut self.syncing)).collect();
         for (_, batch) in &done {
+            self.pages.iter().for_each(|pages| pages.apply(batch));
             apply(&mut self.synced, batch);
         }
         if let Some(logged) = &mut self.logged {

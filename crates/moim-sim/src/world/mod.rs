@@ -53,6 +53,7 @@ mod kinds;
 mod logged;
 mod network;
 mod old_disks;
+mod pages;
 mod pubsub;
 mod queue;
 mod queues;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_core::object::paged::VolumeRows;
 use moim_core::object::{Assembly, Collection, Object};
 use moim_node::keyspace;
 use moim_storage::{Family, Write};
@@ -19,10 +20,34 @@ impl Disk {
     pub(crate) fn object(&self, data_key: &[u8]) -> Option<Object> {
         let object = Object::decode(self.get(Family::Data, data_key)?).ok()?;
         let Some(stub) = object.stub() else { return Some(object) };
+        if stub.location().is_some_and(|it| it.is_paged) {
+            return Some(
+                self.pages_of(data_key, stub).audit(stub, false).map_or(object, Object::Collection),
+            );
+        }
         let mut assembly = Assembly::new(stub, None);
         let rows = self.rows(data_key, stub).into_iter().map(|(_, row)| row);
         let whole = assembly.add_rows(rows).and_then(|()| assembly.finish(NodeId(0)));
         Some(whole.map_or(object, Object::Collection))
+    }
+
+    pub(super) fn pages_of(&self, data_key: &[u8], stub: &Collection) -> VolumeRows {
+        let mut rows = VolumeRows::default();
+        rows.add(self.rows(data_key, stub));
+        rows
+    }
+
+    /// Returns the key and the stub that name the rows with this prefix.
+    pub(super) fn stub_of_rows(&self, prefix: &[u8]) -> Option<(Bytes, Collection)> {
+        let place = prefix.get(2..8)?;
+        let (from, to) = (Bytes::copy_from_slice(place), [place, &[0xff; 5]].concat().into());
+        self.list(Family::Data, (&from, &to), usize::MAX).entries.into_iter().find_map(
+            |(key, _)| {
+                let stub = self.stub(&key)?;
+                (keyspace::rows_prefix(&key, stub.location()?.rows) == prefix)
+                    .then_some((key, stub))
+            },
+        )
     }
 
     fn stub(&self, data_key: &[u8]) -> Option<Collection> {
@@ -71,7 +96,9 @@ impl World {
             let what = if new.is_large() {
                 self.count("stubs written");
                 // After a fault, a node may have to replace a collection by one that it has fetched.
-                let is_plain = records.len() == 1 && self.faults.is_empty();
+                let is_plain = records.len() == 1
+                    && !new.location().is_some_and(|it| it.is_paged)
+                    && self.faults.is_empty();
                 let disk = &self.servers[node].disk;
                 let old = disk.stub(key).filter(|_| is_plain).map(|old| disk.rows(key, &old));
                 let old = old.unwrap_or_default();

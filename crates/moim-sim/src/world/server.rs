@@ -309,6 +309,7 @@ impl Server {
             stored_batch: self.disk.get(Family::Meta, META_BATCH),
             stored_votes: self.disk.get(Family::Meta, META_VOTES),
             stored_bookmarks: self.disk.get(Family::Meta, META_BOOKMARKS),
+            pages: self.disk.serve_pages(self.random.fork("pages")),
             stored_fences: self.disk.fences(),
             stored_leftovers: self.disk.get(Family::Meta, META_LEFTOVERS),
             stored_former_record: self.disk.get(Family::Meta, META_FORMER_RECORD),

@@ -254,6 +254,48 @@ impl Element {
         }
     }
 
+    /// Whether scans return the element.
+    pub(super) fn is_scanned(&self) -> bool {
+        matches!(self.kind(), Some(Kind::Hash | Kind::Set | Kind::SortedSet))
+    }
+
+    /// Returns a small element that has the same place in every order, and follows all elements with its key. It shares no
+    /// memory with this one.
+    pub(super) fn separator(&self) -> Self {
+        let name = Bytes::copy_from_slice(self.name());
+        let body = match self.body {
+            Body::Field { expires_ms, .. } => {
+                Body::Field { name, value: Bytes::new(), ordinal: 0, expires_ms }
+            }
+            Body::Member { .. } => Body::Member { name },
+            Body::Scored { score, .. } => Body::Scored { name, score },
+            Body::Item { ref place, .. } => {
+                Body::Item { place: place.clone(), value: Bytes::new() }
+            }
+            Body::Record { .. } => {
+                Body::Record { name, value: super::stream::separator_value(self) }
+            }
+            Body::Counter { merge, .. } => {
+                Body::Counter { value: Bytes::new(), created_ms: 0, expires_ms: 0, merge }
+            }
+            Body::Receipt { kind, .. } => Body::Receipt { kind, name },
+            Body::Restart { .. } | Body::Deadline { .. } => self.body.clone(),
+        };
+        let needs_sum = matches!(body, Body::Counter { .. } | Body::Receipt { .. });
+        Self { sum: self.sum.as_ref().filter(|_| needs_sum).cloned(), ..Self::pending(body) }
+    }
+
+    /// Returns the separator without a score or a deadline.
+    pub(super) fn name_only(&self) -> Self {
+        let mut element = self.separator();
+        match &mut element.body {
+            Body::Field { expires_ms, .. } => *expires_ms = 0,
+            Body::Scored { score, .. } => *score = Float(0.0),
+            _ => {}
+        }
+        element
+    }
+
     /// The order of a sorted set. As in Redis, the scores 0 and -0 are equal. The pending entries of a stream are ordered
     /// by their consumers instead, and the fields of a hash by their deadlines.
     pub(super) fn score_order(&self, other: &Self) -> Ordering {

@@ -67,7 +67,7 @@ impl Collection {
         bytes.put_u64(self.expires_ms());
         bytes.put_u64(self.written().as_u64());
         match &self.0.storage {
-            Storage::Decoded(_) | Storage::Indexed(_) => {
+            Storage::Decoded(_) | Storage::Indexed(_) | Storage::Paged(_) => {
                 put_head(&mut bytes, head);
                 self.elements().iter().for_each(|element| put_element(&mut bytes, head, element));
             }

@@ -72,6 +72,13 @@ impl Contents {
         self.partition_by_score(|field| field.expires_ms() <= wall_ms)
     }
 
+    /// Whether an element is left at `wall_ms`. This reads no page.
+    pub fn has_live_elements(&self, wall_ms: u64) -> bool {
+        self.expiring < self.len()
+            || (self.expiring > 0
+                && self.score_index().bound().is_some_and(|last| last.expires_ms() > wall_ms))
+    }
+
     /// Removes at most `count_max` expired fields, earliest first, and returns their number.
     pub fn remove_expired_fields(&mut self, wall_ms: u64, count_max: usize) -> usize {
         let count = self.expired_fields(wall_ms).min(count_max);

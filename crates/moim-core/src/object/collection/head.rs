@@ -1,8 +1,11 @@
 //! The head of a collection: a summary of all writes that the collection has seen.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::element::WriteId;
+use super::tree::{Tree, writer_hash};
 use crate::clock::{Actor, Hlc};
 use crate::object::{Stamp, Version};
 
@@ -119,6 +122,18 @@ impl Head {
         if let Ok(at) = self.position(actor) {
             self.writers[at].elements -= 1;
         }
+    }
+
+    /// Records that the elements with these ranks are removed.
+    pub(super) fn uncount_range(&mut self, elements: &Tree, ranks: Range<usize>) {
+        if ranks.is_empty() {
+            return;
+        }
+        let mut counts: BTreeMap<_, _> =
+            self.writers.iter_mut().map(|it| (writer_hash(it.actor), &mut it.elements)).collect();
+        elements.count_writers(ranks, |writer, removed| {
+            counts.entry(writer).and_modify(|count| **count -= removed);
+        });
     }
 
     pub(super) fn clear_counts(&mut self) {

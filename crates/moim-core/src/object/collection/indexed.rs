@@ -17,27 +17,36 @@ impl Collection {
     /// each changed element.
     #[must_use]
     pub fn indexed_after(&self, written: Contents) -> Self {
+        if self.is_paged() {
+            return self.clone();
+        }
+        if written.is_paged() {
+            return self.indexed();
+        }
         written.once_stored(self.elements()).map_or_else(|| self.indexed(), |it| self.keeping(it))
     }
 
     /// Whether it keeps its contents.
     pub fn is_indexed(&self) -> bool {
+        if let Some(paged) = self.paged() {
+            return paged.has_contents();
+        }
         self.has_elements() && matches!(self.whole().0.storage, Storage::Indexed(_))
     }
 
     /// Returns the number of fields, members, items or entries that readers see, if that takes no look at the elements.
     /// Fields that have expired are included.
     pub fn known_length(&self) -> Option<usize> {
-        let contents = self.is_indexed().then(|| self.contents())?;
+        let contents = (self.is_indexed() && !self.is_paged()).then(|| self.contents())?;
         Some(Stream::of(contents.clone()).map_or(contents.len(), |it| it.len()))
     }
 
     fn keeping(&self, contents: Contents) -> Self {
-        if let Some(large) = self.large() {
-            return self.with_whole(large, self.whole().keeping(contents));
-        }
-        if self.kind().is_none() {
+        if self.kind().is_none() || self.is_paged() {
             return self.clone();
+        }
+        if self.is_large() {
+            return self.with_form(self.whole().keeping(contents));
         }
         let State { ref head, rank, digest, outline, .. } = *self.0;
         let storage = Storage::Indexed(Box::new(contents));

@@ -23,12 +23,17 @@ impl Collection {
         match (ours.covers(theirs), theirs.covers(ours)) {
             (true, false) => return Ok(JoinResult::Unchanged),
             (false, true) => return Ok(JoinResult::Incoming),
-            _ if self.has_elements() && incoming.has_elements() => {}
+            _ if self.is_resident() && incoming.is_resident() => {}
             (false, false) if theirs.replaces(ours) => return Ok(JoinResult::Incoming),
             (false, false) if ours.replaces(theirs) => return Ok(JoinResult::Unchanged),
+            _ if self.has_elements() && incoming.has_elements() => {}
             _ => return Err(JoinError::NeedsElements),
         }
-        let merged = self.merge(incoming);
+        let merged = match (self.is_paged(), incoming.is_paged()) {
+            (true, _) => self.merge_paged(&Object::Collection(incoming.clone()))?,
+            (false, true) => incoming.merge_paged(&Object::Collection(self.clone()))?,
+            (false, false) => self.merge(incoming),
+        };
         Ok(match merged.digest() {
             digest if digest == self.digest() => JoinResult::Unchanged,
             digest if digest == incoming.digest() => JoinResult::Incoming,
@@ -51,6 +56,10 @@ impl Collection {
             JoinResult::Incoming
         } else if !self.has_elements() {
             return Err(JoinError::NeedsElements);
+        } else if self.is_paged() {
+            JoinResult::Merged(Object::Collection(
+                self.merge_paged(&Object::Lww(version.header()))?,
+            ))
         } else {
             let head = Head { mark: Some(mark), writers: writers.clone() };
             let marked = Self::normalized(head, self.elements().iter().cloned().collect());
@@ -82,7 +91,7 @@ impl Collection {
             |it: &Writer| theirs.writer(it.actor).is_none_or(|their| their.base == it.base);
         (ours.mark == theirs.mark && ours.writers.iter().all(has_same_base)).then_some(())?;
         let (old, new) = (self.elements(), other.elements());
-        let Changes { removed, mut added } = old.changes_to(&new, Element::storage_order);
+        let Changes { removed, mut added } = old.changes_to(&new);
         let (we_saw, they_saw) = (ours.seen(), theirs.seen());
         added.retain(|element| !we_saw(element.id));
         if is_many(added.len(), old.len()) {
@@ -92,8 +101,8 @@ impl Collection {
         for writer in &mut head.writers {
             writer.elements = ours.writer(writer.actor).map_or(0, |own| own.elements);
         }
-        let removed = removed.iter().filter(|(_, element)| they_saw(element.id));
-        let ranks: Vec<usize> = removed.map(|&(rank, _)| rank).collect();
+        let removed = old.ranked(&removed).filter(|(_, element)| they_saw(element.id));
+        let ranks: Vec<usize> = removed.map(|(rank, _)| rank).collect();
         elements.remove_ranks(&ranks, |element| head.uncount(element.id.actor));
         for element in added {
             let at = head.position(element.id.actor).ok()?;

@@ -29,6 +29,7 @@
 //! | `revise` | turning changed contents into the next collection |
 //! | `encoding` | the binary format |
 //! | `large` | storing and sending the elements apart from the head |
+//! | `paged` | keeping the elements on disk |
 
 mod contents;
 mod counter;
@@ -39,6 +40,7 @@ mod head;
 mod indexed;
 mod join;
 mod large;
+pub mod paged;
 mod place;
 mod receipt;
 mod restart;
@@ -105,6 +107,8 @@ enum Storage {
     Indexed(Box<Contents>),
     /// The elements are stored and sent apart from the head.
     Large(Box<large::Large>),
+    /// The elements are read from disk on demand.
+    Paged(Box<paged::Paged>),
     /// The elements were reclaimed.
     Remnant,
 }
@@ -239,26 +243,27 @@ impl Collection {
             return Contents::clone(contents);
         }
         let Some(kind) = self.kind() else { return Contents::new(Kind::Hash) };
+        if let Some(paged) = self.paged() {
+            return paged.contents(kind, self.expires_ms()).clone();
+        }
         let stored = self.elements();
         let current = restart::current(&stored);
         let start = current.partition_point(|it| it.kind().is_some_and(|other| other < kind));
         let end = current.partition_point(|it| it.kind().is_some_and(|other| other <= kind));
-        let of_kind = || current.range(start..end).cloned().collect::<Vec<_>>();
-        if kind == Kind::Stream {
-            return stream::read(&of_kind(), self.expires_ms(), stored);
-        }
-        let is_same_key = |a: &Arc<Element>, b: &Arc<Element>| a.key() == b.key();
-        let mut neighbours = current.range(start..end).zip(current.range(start + 1..end));
+        let of_kind = current.slice(start..end);
         // Unless concurrent writes have left several elements with one key, readers share the stored tree.
-        let mut visible: Elements = if neighbours.any(|(a, b)| a.id != b.id && is_same_key(a, b)) {
-            of_kind().chunk_by(is_same_key).map(sum::resolve).collect::<Vec<_>>().into()
-        } else {
-            let mut visible = current.clone();
-            visible.remove_ranks(&(0..start).chain(end..current.len()).collect::<Vec<_>>(), |_| {});
-            visible
-        };
-        receipt::apply(&current, &mut visible);
-        Contents::read(kind, visible, self.expires_ms(), stored)
+        let mut visible = of_kind.clone();
+        if of_kind.iter().zip(of_kind.iter().skip(1)).any(|(a, b)| tree::is_same_key(a, b)) {
+            let all: Vec<_> = of_kind.iter().cloned().collect();
+            visible = all.chunk_by(tree::is_same_key).map(sum::resolve).collect::<Vec<_>>().into();
+        }
+        for element in receipt::corrections(&current) {
+            if let (rank, Some(_)) = contents::find(&visible, element.key()) {
+                visible.replace(rank, element);
+            }
+        }
+        let contents = Contents::read(kind, visible, self.expires_ms(), stored);
+        if kind == Kind::Stream { stream::reconcile(contents, &of_kind) } else { contents }
     }
 
     fn elements(&self) -> Elements {
@@ -267,6 +272,7 @@ impl Collection {
             Storage::Encoded(bytes) => encoding::decode_elements(&self.0.head, bytes.clone()),
             Storage::Indexed(contents) => contents.stored(),
             Storage::Large(_) => self.whole().elements(),
+            Storage::Paged(paged) => paged.elements.clone(),
             Storage::Remnant => Elements::default(),
         }
     }
@@ -275,7 +281,7 @@ impl Collection {
 impl PartialEq for Collection {
     fn eq(&self, other: &Self) -> bool {
         let identity = |it: &Self| (it.digest(), it.is_remnant(), it.expires_ms());
-        let have_elements = self.has_elements() && other.has_elements();
+        let have_elements = self.is_resident() && other.is_resident();
         identity(self) == identity(other) && (!have_elements || self.elements() == other.elements())
     }
 }

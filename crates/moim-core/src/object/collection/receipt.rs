@@ -196,15 +196,11 @@ pub(super) fn obsolete(
     obsolete
 }
 
-/// Takes the removed increments out of the `visible` elements, which were resolved from the `current` ones.
-pub(super) fn apply(current: &Elements, visible: &mut Elements) {
-    for receipt in current.range(ranks(current)) {
-        if let Some(element) = corrected(receipt, current, &Restarts::default())
-            && let (rank, Some(_)) = find(visible, element.key())
-        {
-            visible.replace(rank, element);
-        }
-    }
+/// Returns the elements that readers see in place of `current` ones whose increments were removed.
+pub(super) fn corrections(current: &Elements) -> impl Iterator<Item = Arc<Element>> {
+    let has_any = current.bound().is_some_and(|last| last.kind().is_none());
+    let receipts = current.range(if has_any { ranks(current) } else { 0..0 });
+    receipts.filter_map(|receipt| corrected(receipt, current, &Restarts::default()))
 }
 
 /// Returns the element that readers see for a receipt's key, if the receipts change it.

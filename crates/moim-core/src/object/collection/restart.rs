@@ -6,6 +6,8 @@
 //!
 //! Joins treat a restart like any other element. A later write removes it with the hidden elements once it is stable.
 
+use std::sync::Arc;
+
 use super::contents::{Elements, find};
 use super::element::{Body, Element, Key};
 use crate::clock::Hlc;
@@ -50,6 +52,14 @@ impl Restarts {
         restarts
     }
 
+    /// Returns the ranks of the elements that it hides.
+    pub(super) fn hidden(&self, elements: &Elements) -> Vec<usize> {
+        let mut ranks = Vec::new();
+        let note = |rank, element: &Arc<Element>| ranks.extend(self.hides(element).then_some(rank));
+        elements.search(0..elements.len(), |it| Some(it.oldest) > self.expired_until, note);
+        ranks
+    }
+
     /// Whether the element belongs to an expired life of the key.
     pub(super) fn hides(&self, element: &Element) -> bool {
         Some(element.id.time) <= self.expired_until
@@ -59,10 +69,11 @@ impl Restarts {
 /// Returns the elements that no restart hides.
 pub(super) fn current(elements: &Elements) -> Elements {
     let restarts = Restarts::of(elements);
-    if restarts.latest.is_none() {
-        return elements.clone();
+    let mut current = elements.clone();
+    if restarts.latest.is_some() {
+        current.remove_ranks(&restarts.hidden(elements), |_| {});
     }
-    elements.iter().filter(|it| !restarts.hides(it)).cloned().collect::<Vec<_>>().into()
+    current
 }
 
 /// Returns the last deadline that was set before `time`: when it was set, and its value in Unix milliseconds.

@@ -8,13 +8,17 @@ use std::sync::Arc;
 use super::contents::{Delta, Elements, find, ranks_with};
 use super::element::{Body, Key, WriteId};
 use super::head::{Head, Rank, Writer};
+use super::paged::Paged;
 use super::receipt::{self, Receipts};
 use super::restart::{KEPT_BYTES_MAX, Restarts};
 use super::sum::{self, MISSING, moment};
 use super::tree::is_many;
-use super::{Collection, Contents, Element, Kind, Outline, Storage};
+use super::{Collection, Contents, Element, Kind, Outline};
 use crate::clock::{Actor, Dot, Hlc};
 use crate::object::{Object, Stamp};
+
+/// A write that replaces a paged collection reads the old elements for its receipts, if they take at most this much memory.
+const REPLACED_BYTES_MAX: u64 = 16 << 20;
 
 /// The node that writes a collection, and what it knows about the key's history.
 #[derive(Clone, Copy, Debug)]
@@ -57,17 +61,24 @@ impl Collection {
     ) -> Self {
         let newest = held.map_or(Hlc::ZERO, Object::written).max(author.complete);
         let author = Author { time: author.time.max(newest.next()), ..*author };
+        let mut lineage = contents.lineage.as_deref().cloned();
         let (mut revision, delta) = match (held, &contents.delta) {
             (Some(Object::Collection(held)), Some(delta)) if !held.is_remnant() => {
                 let start = (held.0.head.clone(), held.base());
                 (Revision::new(start, delta.stored.clone(), &author, stable), Some(delta))
             }
             _ => {
-                let revision =
-                    Revision::replacing(held, contents, &author, stable).unwrap_or_else(|| {
-                        let start = restart(held, contents.kind(), &author);
-                        Revision::new(start, Elements::default(), &author, stable)
-                    });
+                let revision = Revision::replacing(held, contents, &author, stable);
+                lineage = match held {
+                    Some(Object::Collection(held)) if revision.is_some() => {
+                        held.paged().map(Paged::lineage)
+                    }
+                    _ => None,
+                };
+                let revision = revision.unwrap_or_else(|| {
+                    let start = restart(held, contents.kind(), &author);
+                    Revision::new(start, Elements::default(), &author, stable)
+                });
                 (revision, None)
             }
         };
@@ -91,7 +102,13 @@ impl Collection {
         head.prune();
         let kind = (!contents.is_empty()).then_some((id, contents.kind()));
         let fields = contents.field_deadlines();
-        Self::new(head, Outline { kind, expires_ms, fields }, Storage::Decoded(elements))
+        Self::derived(
+            head,
+            Outline { kind, expires_ms, fields },
+            elements,
+            lineage,
+            delta.is_some(),
+        )
     }
 }
 
@@ -189,6 +206,9 @@ impl Revision {
         if stable.is_none() || author.independent || held.is_remnant() || !held.has_elements() {
             return None;
         }
+        if held.is_paged() && held.size().memory_bytes() > REPLACED_BYTES_MAX {
+            return None;
+        }
         let has_expired = held.has_expired(author.wall_ms);
         if has_expired && held.size().bytes > KEPT_BYTES_MAX {
             return None;
@@ -219,12 +239,10 @@ impl Revision {
             self.restarts = restarts;
             return;
         }
-        let ended = self
-            .elements
-            .iter()
-            .enumerate()
-            .filter(|(_, it)| restarts.hides(it) || it.key() == Key::Restart);
-        let ranks: Vec<usize> = ended.map(|(rank, _)| rank).collect();
+        let mut ranks = restarts.hidden(&self.elements);
+        ranks.extend(ranks_with(&self.elements, Key::Restart));
+        ranks.sort_unstable();
+        ranks.dedup();
         self.remove_ranks(&ranks);
     }
 
@@ -281,10 +299,17 @@ impl Revision {
         let rank_of = |is_before: &dyn Fn(Kind) -> bool| {
             self.elements.partition_point(|element| element.kind().is_some_and(is_before))
         };
-        let (start, end) = (rank_of(&|other| other < kind), rank_of(&|other| other <= kind));
-        self.remove(end..rank_of(&|_| true));
-        self.remove(0..start);
-        let removed = self.remove_ranks(&self.ranks_of(&delta.touched));
+        if !contents.is_paged() || self.elements.summary().has_several_kinds() {
+            let (start, end) = (rank_of(&|other| other < kind), rank_of(&|other| other <= kind));
+            self.cut(end..rank_of(&|_| true));
+            self.cut(0..start);
+        }
+        for (first, last) in
+            delta.cuts.iter().flat_map(|cuts| cuts.iter().zip(cuts.iter().skip(1)).step_by(2))
+        {
+            self.cut(find(&self.elements, first.key()).0..self.elements.rank_after(last.key()));
+        }
+        let removed = self.remove_ranks(&self.ranks_of(&delta.touched, contents.is_paged()));
         self.add_receipts(&removed, contents);
         for touched in delta.touched.iter().filter(|touched| touched.is_pending()) {
             if let (_, Some(element)) = find(&contents.elements, touched.key()) {
@@ -294,8 +319,8 @@ impl Revision {
     }
 
     /// Returns the ranks of all elements that have the key of one of these.
-    fn ranks_of(&self, touched: &Elements) -> Vec<usize> {
-        if !is_many(touched.len(), self.elements.len()) {
+    fn ranks_of(&self, touched: &Elements, is_paged: bool) -> Vec<usize> {
+        if is_paged || !is_many(touched.len(), self.elements.len()) {
             return touched.iter().flat_map(|it| ranks_with(&self.elements, it.key())).collect();
         }
         let (mut touched, mut ranks) = (touched.iter().peekable(), Vec::new());
@@ -314,6 +339,23 @@ impl Revision {
             }
         }
         ranks
+    }
+
+    /// Like [`Self::remove`], but need not read the elements.
+    fn cut(&mut self, ranks: Range<usize>) {
+        if ranks.is_empty() {
+            return;
+        }
+        let hidden =
+            self.restarts.latest.map(|_| self.restarts.hidden(&self.elements)).unwrap_or_default();
+        let starts =
+            hidden.into_iter().rev().filter(|rank| ranks.contains(rank)).map(|rank| rank + 1);
+        let mut end = ranks.end;
+        for start in starts.chain([ranks.start]) {
+            self.head.uncount_range(&self.elements, start..end);
+            self.elements.cut(start..end);
+            end = start.saturating_sub(1);
+        }
     }
 
     fn remove(&mut self, ranks: Range<usize>) -> Vec<Arc<Element>> {

@@ -48,7 +48,12 @@ impl Batch {
         let (mut room_bytes, mut memory_bytes) = (VALUES_BYTES_MAX, cx.turn.options.step_bytes_max);
         let mut included = Vec::new();
         for key in &keys {
-            let large_bytes = self.keys.get(key).map_or(0, Key::large_bytes);
+            let large_bytes = self
+                .keys
+                .get(key)
+                .and_then(Key::header)
+                .and_then(Header::large)
+                .map_or(0, |it| it.size().memory_bytes());
             let bytes = self.value_bytes(key).filter(|bytes| *bytes <= room_bytes);
             if let Some(bytes) = bytes.filter(|_| large_bytes <= memory_bytes) {
                 (room_bytes, memory_bytes) = (room_bytes - bytes, memory_bytes - large_bytes);
@@ -110,7 +115,11 @@ impl Batch {
         };
         KeyState::Object(match &current.header {
             Header::Collection(it) if it.is_large() || current.encoded.is_empty() => {
-                Object::Collection(it.whole().clone()).encode()
+                let encode = || Object::Collection(it.unloaded().whole().clone()).encode();
+                let Ok(encoded) = moim_core::object::paged::attempt(encode) else {
+                    return KeyState::Omitted;
+                };
+                encoded
             }
             _ => current.encoded.clone(),
         })

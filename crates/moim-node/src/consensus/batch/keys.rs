@@ -4,7 +4,10 @@ use bytes::Bytes;
 use moim_commands::{Edit, Held, NewValue, Value};
 use moim_core::NodeId;
 use moim_core::clock::{Actor, Dot, Epoch, Hlc};
-use moim_core::object::{Author, Collection, Content, Contents, Header, Object, Stamp, Version};
+use moim_core::object::paged::{Miss, attempt};
+use moim_core::object::{
+    Author, Collection, Content, Contents, Header, Object, Size, Stamp, Version,
+};
 use moim_storage::Family;
 
 use super::Batch;
@@ -22,6 +25,9 @@ use crate::turn::Turn;
 
 /// The approximate bytes that a change takes in an entry besides its key and value.
 const CHANGE_BYTES: u64 = 64;
+
+/// The rows of a collection up to this size become pages. All those pages must fit into one entry.
+const CONVERTED_MAX: Size = Size { elements: 1 << 17, bytes: 12 << 20 };
 
 /// One key of a batch.
 #[derive(Debug)]
@@ -49,12 +55,30 @@ impl Key {
     }
 
     /// Gives the stored large collection its elements.
-    fn fill(&mut self, whole: Collection) {
+    fn fill(&mut self, whole: &Collection, turn: &mut Turn) -> Result<(), Miss> {
+        let whole = turn.store.large.indexed(&self.target.data_key, whole)?;
         debug_assert!(!self.is_changed, "a changed collection has its elements");
         if let Some(current) = &mut self.current {
             current.header = Header::Collection(whole.clone());
         }
         self.elements = Some(whole);
+        Ok(())
+    }
+
+    /// Returns a large collection in the form in which the entry writes it, and with its contents.
+    fn writable(&self, new: Collection, turn: &mut Turn) -> Result<Collection, Miss> {
+        let fits = new.size().elements <= CONVERTED_MAX.elements
+            && new.size().bytes <= CONVERTED_MAX.bytes;
+        if !(new.is_paged() || (fits && turn.may_convert() && turn.belongs_in_pages(&new))) {
+            return Ok(new);
+        }
+        let paged = turn.store.writable(
+            &self.target.data_key,
+            self.stored.as_ref().and_then(Header::large),
+            &new,
+            u64::MAX,
+        )?;
+        attempt(|| paged.to_large(turn.own()).indexed())
     }
 }
 
@@ -121,7 +145,7 @@ impl Batch {
         let Some(slot) = self.keys.get_mut(key) else { return false };
         let Some(stub) = slot.header().and_then(Header::stub) else { return false };
         if let Some(whole) = turn.store.large.find(stub.digest()) {
-            slot.fill(turn.store.large.indexed(&slot.target.data_key, &whole));
+            self.has_failed |= slot.fill(&whole, turn).is_err();
             return false;
         }
         self.lack.stubs.insert(slot.target.shared_key(), (slot.target.clone(), stub.clone()));
@@ -134,6 +158,19 @@ impl Batch {
             let large = slot.header().and_then(Header::large);
             let whole = large.and_then(|it| turn.store.large.find(it.digest()));
             self.lack.kept.extend(whole.map(|whole| (slot.target.shared_key(), whole)));
+        }
+    }
+
+    /// Lets the current request wait outside the batch, because a page of one of these keys is being read.
+    pub(super) fn await_pages(&mut self, keys: &[Bytes]) {
+        for slot in keys.iter().filter_map(|key| self.keys.get(key)) {
+            if let Some(stub) =
+                slot.stored.as_ref().and_then(Header::large).filter(|_| slot.elements.is_some())
+            {
+                self.lack
+                    .stubs
+                    .insert(slot.target.shared_key(), (slot.target.clone(), stub.clone()));
+            }
         }
     }
 
@@ -157,10 +194,10 @@ impl Batch {
             let whole = if large.has_elements() {
                 Some(large.clone())
             } else {
-                turn.store.large.find(large.digest()).filter(Collection::is_indexed)
+                turn.store.large.find(large.digest()).filter(|it| it.is_indexed() || it.is_paged())
             };
             if let Some(whole) = whole {
-                slot.fill(turn.store.large.indexed(&slot.target.data_key, &whole));
+                self.has_failed |= slot.fill(&whole, turn).is_err();
             }
         }
         match slot.header() {
@@ -221,7 +258,7 @@ impl Batch {
     }
 
     /// Stores a collection as the work of one writer, which is named after the key and the stamp that created it.
-    fn set_collection(&mut self, key: &[u8], stamp: Hlc, contents: Contents, turn: &Turn) {
+    fn set_collection(&mut self, key: &[u8], stamp: Hlc, contents: Contents, turn: &mut Turn) {
         let Some(slot) = self.keys.get(key) else { return };
         let held = slot.header().filter(|_| !contents.is_new());
         let kept = match held {
@@ -240,10 +277,20 @@ impl Batch {
         let is_large = turn.store.large.is_large(contents.bytes(), held);
         self.bytes += contents.written().memory_bytes() + contents.changes() * CHANGE_BYTES;
         self.bytes += if is_large || slot.is_changed { 0 } else { contents.bytes() };
-        let mut revised = Collection::revise(held, &contents, &author).indexed_after(contents);
-        if is_large && revised.can_be_large() {
-            revised = revised.large_after(held.and_then(Header::large), turn.own(), 0).0;
+        if contents.is_paged() && contents.kind() < moim_core::object::Kind::List {
+            self.bytes += contents.changes() * turn.options.pages.page_bytes;
         }
+        let revise = || {
+            let revised = Collection::revise(held, &contents, &author).indexed_after(contents);
+            if !(revised.can_be_large() && (is_large || revised.is_paged())) {
+                return Ok(revised);
+            }
+            slot.writable(revised.large_after(held.and_then(Header::large), turn.own(), 0).0, turn)
+        };
+        let Ok(Ok(revised)) = attempt(revise) else {
+            self.has_failed = true;
+            return;
+        };
         let stored = StoredObject { header: Header::Collection(revised), encoded: Bytes::new() };
         self.change(key, stamp, Some(stored), LoggedKind::Collection);
     }

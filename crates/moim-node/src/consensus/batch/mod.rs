@@ -189,6 +189,9 @@ impl Batch {
                 return Progress::Waits;
             }
             self.sweep_keys(cx);
+            if self.has_failed {
+                continue;
+            }
             if self.results.is_empty() && self.is_full(cx) {
                 return Progress::Ended;
             }

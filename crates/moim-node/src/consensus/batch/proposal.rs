@@ -14,6 +14,7 @@ use crate::consensus::requests::Waiter;
 use crate::consensus::shared::{Context, answer_after};
 use crate::group::{Answer, Contents, Entry, LoggedKind, Reply, RowWrite, State};
 use crate::keyspace;
+use crate::pages;
 use crate::pubsub::Publication;
 use crate::turn::{Task, Turn};
 use crate::wire::FRAME_BYTES_MAX;
@@ -103,10 +104,16 @@ impl Batch {
                 contents.rows.extend(old.map(|old| RowWrite::Delete(name(old))));
                 contents.rows.extend(new.map(|new| RowWrite::Put(name(new), Bytes::new())));
             }
-            let rows = replace_rows(slot, &mut contents.rows, turn);
+            let paged = write_pages(slot, &mut contents.rows);
+            let volume = paged.as_ref().and_then(Collection::base_version).map(pages::id_of);
+            let rows = replace_rows(slot, volume, &mut contents.rows, turn).or(volume);
             let Some(Header::Collection(collection)) = slot.header() else { continue };
-            let stored = rows.map(|rows| collection.to_stub(Location { node: turn.own(), rows }));
-            large.extend(rows.map(|_| (slot.target.data_key.clone(), collection.clone())));
+            let stored = rows.map(|rows| {
+                collection.to_stub(Location { node: turn.own(), rows, is_paged: paged.is_some() })
+            });
+            large.extend(rows.map(|_| {
+                (slot.target.data_key.clone(), paged.unwrap_or_else(|| collection.clone()))
+            }));
             let stored = Object::Collection(stored.unwrap_or_else(|| collection.clone()));
             contents.collections.push((key.clone(), stored.encode()));
         }
@@ -121,14 +128,40 @@ impl Batch {
     }
 }
 
+/// Adds the new pages of a key, if it is paged, and deletes some of its garbage. Returns the collection as pages.
+fn write_pages(slot: &Key, writes: &mut Vec<RowWrite>) -> Option<Collection> {
+    let (new, mut rows) = (slot.header()?.large()?, Vec::new());
+    let (volume, base) = new.base_version().map(|it| (it.volume(), it.position()))?;
+    let until = volume.oldest_in_use().unwrap_or(0).min(base.number);
+    let collected = volume.collect(base.collected, until, 8 * pages::COLLECTED_ROWS, &mut rows);
+    let paged = new.write_pages(collected, &mut rows);
+    let name = |key: Bytes| key.slice(volume.prefix().len() - size_of::<u128>()..);
+    writes.extend(rows.into_iter().map(|(key, row)| match row {
+        Some(row) => RowWrite::Put(name(key), row),
+        None => RowWrite::Delete(name(key)),
+    }));
+    Some(paged)
+}
+
 /// Adds the writes that turn the rows of a key's stored object into those of its current one. Returns the id of the rows if
-/// the key now holds a large collection.
-fn replace_rows(slot: &Key, writes: &mut Vec<RowWrite>, turn: &Turn) -> Option<u128> {
+/// the key now holds a large collection that is not paged. Otherwise `volume` is the id of its pages.
+fn replace_rows(
+    slot: &Key,
+    volume: Option<u128>,
+    writes: &mut Vec<RowWrite>,
+    turn: &Turn,
+) -> Option<u128> {
     let name = |id: u128, name: &[u8]| Bytes::from([&id.to_be_bytes(), name].concat());
     let old = slot.stored.as_ref().and_then(Header::large);
-    let old_id = old.and_then(Collection::location).map(|location| location.rows);
+    let old_id = old
+        .and_then(Collection::location)
+        .map(|location| location.rows)
+        .filter(|&id| Some(id) != volume);
     let elements = slot.elements.clone().or_else(|| turn.store.large.find(old?.digest()));
-    let new = slot.header().and_then(Header::large);
+    let elements = elements.filter(|it| {
+        it.is_resident() && old.and_then(Collection::location).is_some_and(|it| !it.is_paged)
+    });
+    let new = slot.header().and_then(Header::large).filter(|it| !it.is_paged());
     if let (Some(id), Some(old), Some(new)) = (old_id, &elements, new)
         && let Some(changes) = new.rows_after(old, usize::MAX)
     {

@@ -34,6 +34,9 @@ use crate::wire::submission::{decode_outcome, encode_outcome};
 /// elements. If a request without a logged outcome is repeated, the client learns only that the outcome is unknown.
 const LOGGED_OUTCOME_BYTES_MAX: usize = 1 << 20;
 
+/// A program leaves its batch at most this often to wait for a page. Its further reads block.
+const DEFERRALS_MAX: u32 = 4;
+
 /// The surroundings in which a request runs.
 struct Scope<'a> {
     waiter: &'a Waiter,
@@ -59,7 +62,7 @@ impl Batch {
         if let Some(watch) = request.action.watch() {
             return self.run_watch(waiter, (&request.key, watch), log, cx.turn);
         }
-        if !waiter.wanted.is_empty() {
+        if !waiter.wanted.is_empty() || waiter.wanted.deferrals > 0 {
             self.wanted = std::mem::take(&mut waiter.wanted);
         }
         if self.results.is_empty() {
@@ -398,8 +401,13 @@ impl Batch {
             }
             keys.set_fencing_number(fencing_number(self.next_stamp(cx.turn)));
             let rounds = self.rounds.max(round);
-            let runner = Runner { now_ms: self.now_ms(), rounds, edits: Edits::Replacing };
-            match runner.run(work, &mut keys, scripts) {
+            let pages = self.wanted.allowance(self.wanted.deferrals < DEFERRALS_MAX, cx.turn);
+            let runner = Runner { now_ms: self.now_ms(), rounds, edits: Edits::Replacing, pages };
+            match runner.run(work, &mut keys, scripts, (&mut self.wanted, cx.turn)) {
+                Run::Deferred => {
+                    self.await_pages(&used);
+                    return None;
+                }
                 Run::Done(outcome) => {
                     cx.shared.spend(keys.spent_ns());
                     cx.turn.store.observed.note_script_reads(&mut keys);

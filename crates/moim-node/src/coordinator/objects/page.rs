@@ -29,6 +29,9 @@ enum Round {
     Differences,
 }
 
+/// A stub whose elements a join needs, with its holder. `None` means that repair must first merge paged copies.
+type Needed = Option<Box<(NodeId, Collection)>>;
+
 /// One state of a key.
 #[derive(Debug)]
 struct KeyCopy {
@@ -161,6 +164,15 @@ impl PageRead {
             _ => answered.map(|(_, complete)| *complete).max(),
         };
         if let Some((key, copy)) = self.join_keys(complete.unwrap_or(Hlc::ZERO), turn.now.wall_ms) {
+            let Some(copy) = copy else {
+                let missing = std::iter::once((turn.own(), ReplicaError::CatchUp));
+                return Step::Finish(crate::admitted::unavailable(
+                    crate::api::Intent::Read,
+                    admitted.w,
+                    (1, 0),
+                    missing,
+                ));
+            };
             let target = Target::new(admitted.target.namespace, &key, admitted.target.partition);
             return Step::Fetch(copy.0, Box::new((target, copy.1)));
         }
@@ -217,13 +229,13 @@ impl PageRead {
     }
 
     /// Joins the keys in order. Returns the key, the holder and the stub if it needs the elements of a large collection.
-    fn join_keys(&mut self, complete: Hlc, wall_ms: u64) -> Option<(Bytes, (NodeId, Collection))> {
+    fn join_keys(&mut self, complete: Hlc, wall_ms: u64) -> Option<(Bytes, Needed)> {
         while let Some(first) = self.copies.first_entry()
             && self.end.is_none_or(|end| first.key().0 < end)
         {
             let joined = match join(first.get(), complete, wall_ms) {
                 Ok(joined) => joined,
-                Err(copy) => return Some((first.key().1.clone(), *copy)),
+                Err(copy) => return Some((first.key().1.clone(), copy)),
             };
             let ((hash, key), _) = first.remove_entry();
             let Some(object) = joined else { continue };
@@ -239,11 +251,7 @@ impl PageRead {
 
 /// Joins the copies of a key, and returns the result if it is live. The error is a stub whose elements are needed, with
 /// its holder.
-fn join(
-    copies: &[KeyCopy],
-    complete: Hlc,
-    wall_ms: u64,
-) -> Result<Option<Object>, Box<(NodeId, Collection)>> {
+fn join(copies: &[KeyCopy], complete: Hlc, wall_ms: u64) -> Result<Option<Object>, Needed> {
     let (mut joined, mut owned): (Option<Object>, Option<Object>) = (None, None);
     let stub_of = |copy: &KeyCopy| Some(Box::new((copy.holder, copy.object.stub()?.clone())));
     let (of_owners, hinted) =
@@ -260,7 +268,7 @@ fn join(
             Ok(JoinResult::Merged(both)) => joined = Some(both),
             Ok(JoinResult::Unchanged) | Err(JoinError::KindMismatch) => {}
             Err(JoinError::NeedsElements) => {
-                return Err(copies.iter().find_map(stub_of).expect("only a stub lacks elements"));
+                return Err(copies.iter().find_map(stub_of));
             }
         }
         if copy.is_owned && copies.len() > 1 {
@@ -271,7 +279,7 @@ fn join(
     let Some(stub) = joined.as_ref().and_then(Object::stub) else { return Ok(joined) };
     let mut same = copies.iter().filter(|copy| copy.digest == stub.digest());
     let needed = same.find_map(stub_of).or_else(|| copies.iter().find_map(stub_of));
-    Err(needed.expect("the joined stub comes from a copy"))
+    Err(needed)
 }
 
 /// Removes from a hinted object what the owners would reject as forgotten (`replica/refusal`). A fallback that starts

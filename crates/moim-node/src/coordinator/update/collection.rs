@@ -77,7 +77,9 @@ pub(super) fn revised(
     // Hidden elements count too. Their size takes O(n), so it is computed only if the visible elements are few.
     let is_large = |bytes| turn.store.large.is_large(bytes, held);
     if collection.can_be_large()
-        && (is_large(contents.bytes()) || is_large(collection.size().bytes))
+        && (collection.is_paged()
+            || is_large(contents.bytes())
+            || is_large(collection.size().bytes))
     {
         let before = held.and_then(Header::large).filter(|_| !contents.is_new());
         return turn.store.large.encode_write(

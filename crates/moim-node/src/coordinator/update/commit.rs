@@ -9,6 +9,7 @@
 use bytes::Bytes;
 use moim_commands::{Edit, NewValue};
 use moim_core::clock::{Dot, Hlc};
+use moim_core::object::paged::attempt;
 use moim_core::object::{Header, Object, Stamp, Version};
 use moim_core::ring::Partition;
 
@@ -21,7 +22,7 @@ use crate::coordinator::{Coordinator, Job, Origin};
 use crate::membership::{FeatureLevel, REVISIONS_SINCE};
 use crate::namespace::Conflict;
 use crate::options::Mutation;
-use crate::program::runner::adds_data;
+use crate::program::runner::{adds_data, outcome_of_miss};
 use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::{Task, Turn};
@@ -95,6 +96,27 @@ impl Step {
         edit
     }
 
+    /// Makes the next states of the paged collections. Returns the failure if a page cannot be read.
+    fn revise_paged(&mut self, edits: &[Edit], turn: &mut Turn) -> Option<Outcome> {
+        for edit in edits {
+            let NewValue::Collection(contents) = &edit.value else { continue };
+            let part = &mut self.parts[self.positions[&edit.key]];
+            if contents.is_paged()
+                || part
+                    .held
+                    .as_ref()
+                    .and_then(Header::large)
+                    .is_some_and(moim_core::object::Collection::is_paged)
+            {
+                match attempt(|| collection::revised(part, contents, edit.independent, turn)) {
+                    Ok(revised) => part.revised = Some(revised),
+                    Err(miss) => return Some(outcome_of_miss(miss, turn)),
+                }
+            }
+        }
+        None
+    }
+
     /// The time up to which the step has seen every write of a key.
     fn complete(&self, key: &[u8]) -> Hlc {
         self.part(key).map_or(Hlc::ZERO, |part| part.complete)
@@ -140,7 +162,8 @@ impl Coordinator {
         let edits = std::mem::take(&mut step.keys).into_edits().filter(is_stored);
         let edits: Vec<Edit> = edits.map(|edit| step.as_counter(edit, turn)).collect();
         step.is_writing = true;
-        step.failed = Self::rejection(step, &edits, turn);
+        step.failed =
+            Self::rejection(step, &edits, turn).or_else(|| step.revise_paged(&edits, turn));
         if step.failed.is_none() {
             let filled = edits.iter().filter(|edit| edit.value != NewValue::Deleted);
             self.updates.wake_ups.wake(step.queue.0, filled.map(|edit| &edit.key), turn);
@@ -215,7 +238,10 @@ impl Coordinator {
             && !(contents.is_empty() && turn.options.mutation == Some(Mutation::EmptiedIsDeleted))
         {
             let part = step.part(&edit.key).expect("a collection is read before it is written");
-            return collection::revised(part, contents, edit.independent, turn);
+            return part
+                .revised
+                .clone()
+                .unwrap_or_else(|| collection::revised(part, contents, edit.independent, turn));
         }
         let complete = step.complete(&edit.key);
         turn.clock.observe(complete);

@@ -111,7 +111,7 @@ impl Step {
             return;
         }
         self.loads.large.insert(at);
-        if !was_indexed && it.size().elements >= SLOW_ELEMENTS {
+        if !was_indexed && !it.is_paged() && it.size().elements >= SLOW_ELEMENTS {
             self.loads.stale_mono_ms = Some(turn.now.mono_ms);
         }
     }
@@ -164,7 +164,11 @@ impl Coordinator {
         let Some(own) = held.as_ref().and_then(Header::large) else { return };
         // An exclusive step keeps only the collections that it has reserved.
         let is_in_use = !step.memory.is_exclusive
-            && turn.store.large.find(own.digest()).is_some_and(|it| it.is_indexed());
+            && turn
+                .store
+                .large
+                .find(own.digest())
+                .is_some_and(|it| it.is_indexed() || it.is_paged());
         if (step.parts[at].is_reserved || is_in_use) && turn.placement.owns(&target) {
             self.load_at_owners(step, at, own, turn);
         }

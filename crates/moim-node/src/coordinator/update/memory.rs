@@ -15,6 +15,7 @@ use moim_core::object::{Collection, Header};
 
 use super::Budget;
 use super::step::{Part, Step, Stop, Waiter};
+use crate::program::runner::outcome_of_miss;
 use crate::stored::StoredObject;
 use crate::turn::{Turn, field_deadline_ms};
 use crate::wanted::PREFETCHED_BYTES_MAX;
@@ -82,7 +83,7 @@ pub(super) enum Loading {
 
 impl Part {
     fn large_bytes(&self) -> u64 {
-        self.held.as_ref().and_then(Header::large).map_or(0, |it| it.size().memory_bytes())
+        self.held.as_ref().and_then(Header::large).map_or(0, |it| it.memory_bytes())
     }
 }
 
@@ -100,14 +101,18 @@ impl Step {
             return;
         };
         let part = &mut self.parts[at];
-        if !part.is_reserved && collection.is_indexed() && !self.memory.is_exclusive {
-            part.is_reserved = self.memory.reserve(collection.size().memory_bytes(), budget, turn);
+        if !part.is_reserved
+            && (collection.is_indexed() || collection.is_paged())
+            && !self.memory.is_exclusive
+        {
+            part.is_reserved = self.memory.reserve(collection.memory_bytes(), budget, turn);
         }
-        *collection = if part.is_reserved {
-            turn.store.large.indexed(&part.target.data_key, collection)
-        } else {
-            collection.to_stub(location)
-        };
+        let indexed =
+            part.is_reserved.then(|| turn.store.large.indexed(&part.target.data_key, collection));
+        if let Some(Err(miss)) = indexed {
+            self.failed.get_or_insert_with(|| outcome_of_miss(miss, turn));
+        }
+        *collection = indexed.and_then(Result::ok).unwrap_or_else(|| collection.to_stub(location));
     }
 
     /// Starts to load the collections that the waiter's next program lacks.

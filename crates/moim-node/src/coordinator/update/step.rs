@@ -151,6 +151,8 @@ pub(super) struct Part {
     pub(super) complete: Hlc,
     /// Whether the step has reserved memory for the elements of the key's large collection.
     pub(super) is_reserved: bool,
+    /// The next state of a paged collection. It is made before the step's first write, because that can fail.
+    pub(super) revised: Option<StoredObject>,
 }
 
 /// Why [`Coordinator::advance_step`] returned.
@@ -333,6 +335,7 @@ impl Step {
                 held: None,
                 complete: Hlc::ZERO,
                 is_reserved: false,
+                revised: None,
             });
         }
     }
@@ -433,20 +436,25 @@ impl Step {
     /// Runs the next program of a request, or its update.
     fn run_one(
         &mut self,
-        waiter: &Waiter,
+        waiter: &mut Waiter,
         scripts: &mut dyn ScriptEngine,
         spent_ns: &mut u64,
         turn: &Turn,
     ) -> Run {
-        let work = match (&waiter.task, waiter.next_program()) {
+        let work = match (&waiter.task, waiter.task.programs().get(waiter.results.len())) {
             (Task::Update(update), _) => Work::Update(update, waiter.admitted.target.key()),
             (_, Some(program)) if self.is_as_watched(program, turn) => Work::Program(program),
             _ => return Run::Rejected(Outcome::Ran(ProgramResult::WatchedKeyChanged)),
         };
         self.keys.limit_pairs(waiter.admitted.pair_bytes_max);
         self.keys.allow_publishing(turn.feature_level() >= crate::membership::FeatureLevel::STEPS);
-        let runner = Runner { now_ms: turn.now.wall_ms, rounds: self.rounds, edits: Edits::Joined };
-        let run = runner.run(work, &mut self.keys, scripts);
+        let runner = Runner {
+            now_ms: turn.now.wall_ms,
+            rounds: self.rounds,
+            edits: Edits::Joined,
+            pages: waiter.wanted.allowance(true, turn),
+        };
+        let run = runner.run(work, &mut self.keys, scripts, (&mut waiter.wanted, turn));
         *spent_ns += self.keys.spent_ns();
         // The server pings the peers while a script runs.
         if let Some(fencing) = &mut self.fencing
@@ -512,7 +520,8 @@ impl Step {
                     return Some(Stop::Read);
                 }
                 Run::Omitted if waiter.wanted.add_run(&self.keys) => {}
-                Run::Omitted => return Some(Stop::Full),
+                Run::Deferred if !self.has_results => return Some(Stop::Pause),
+                Run::Omitted | Run::Deferred => return Some(Stop::Full),
             }
         }
         None
@@ -523,7 +532,7 @@ impl Step {
 pub(super) enum Stop {
     /// It must read more keys first.
     Read,
-    /// The turn's budget is spent or other steps hold the memory, and the step has run nothing yet.
+    /// The turn's budget is spent, other steps hold the memory or a page is being read, and the step has run nothing yet.
     Pause,
     /// It writes what it has, and leaves the other requests to the next step.
     Full,

@@ -152,6 +152,10 @@ impl<'a> Pass<'a> {
         if !self.lacking.contains(&place.partition) {
             return Ok(true);
         }
+
+        if location.is_paged {
+            return self.has_pages(&rows.0, stub);
+        }
         let (mut assembly, mut is_valid) = (Assembly::new(stub, None), true);
         scan(self.engine, Family::Data, rows, |page| {
             is_valid &= assembly.add_rows(page.into_iter().map(|(_, row)| row)).is_ok();
@@ -159,6 +163,13 @@ impl<'a> Pass<'a> {
         })?;
         let whole = assembly.finish(location.node).ok().filter(|_| is_valid);
         Ok(whole.is_some_and(|whole| whole.size().elements == stub.size().elements))
+    }
+
+    /// Whether all pages of a paged stub match their checksums.
+    fn has_pages(&self, prefix: &Bytes, stub: &Collection) -> Result<bool, StorageError> {
+        moim_core::object::paged::is_intact(stub, |name| {
+            self.engine.get(Family::Data, &keyspace::row_key(prefix, name))
+        })
     }
 
     /// Replaces a large collection with the elements that are left of it, and returns the new stub.
@@ -178,7 +189,8 @@ impl<'a> Pass<'a> {
             return Ok(None);
         };
         self.apply(vec![Write::DeleteRange { family, from: from.clone(), to }])?;
-        let (stub, mut written) = (whole.to_stub(location), 0);
+        let (stub, mut written) =
+            (whole.to_stub(moim_core::object::Location { is_paged: false, ..location }), 0);
         while (written as u64) < stub.size().elements {
             let rows = whole.rows(written, PAGE.bytes_max as u64);
             written += rows.len();

@@ -45,10 +45,37 @@ pub(super) struct Fetch {
     rewound_rank: usize,
     /// Whether the current page is requested with all its elements.
     wants_all: bool,
-    op: OpId,
-    /// When the current page was first requested, and when last.
+    request: Request,
+}
+
+/// The current request of a fetch.
+#[derive(Debug)]
+pub(super) struct Request {
+    pub(super) op: OpId,
+    /// When it was first sent, and when last.
     first_mono_ms: u64,
     last_mono_ms: u64,
+}
+
+impl Request {
+    pub(super) fn new(turn: &mut Turn) -> Self {
+        Self { op: turn.next_op(), first_mono_ms: turn.now.mono_ms, last_mono_ms: turn.now.mono_ms }
+    }
+
+    /// Returns whether the caller must send it again now. Fails if the source has been silent for too long.
+    pub(super) fn is_due(&mut self, source: NodeId, turn: &Turn) -> Result<bool, ReplicaError> {
+        let now_ms = turn.now.mono_ms;
+        if now_ms
+            >= self.first_mono_ms + if turn.can_supply(source) { PAGE_MS } else { UNREACHABLE_MS }
+        {
+            return Err(ReplicaError::CatchUp);
+        }
+        let is_due = now_ms >= self.last_mono_ms + REPEAT_MS;
+        if is_due {
+            self.last_mono_ms = now_ms;
+        }
+        Ok(is_due)
+    }
 }
 
 /// The fetches that have failed, each with the time at which it is dropped.
@@ -91,9 +118,7 @@ impl Fetch {
             earlier: None,
             rewound_rank: 0,
             wants_all: false,
-            op: OpId(0),
-            first_mono_ms: 0,
-            last_mono_ms: 0,
+            request: Request { op: OpId(0), first_mono_ms: 0, last_mono_ms: 0 },
         }
     }
 
@@ -118,12 +143,11 @@ impl Fetch {
     }
 
     fn ask_next(&mut self, target: &Target, turn: &mut Turn) {
-        (self.op, self.first_mono_ms) = (turn.next_op(), turn.now.mono_ms);
+        self.request = Request::new(turn);
         self.ask(target, turn);
     }
 
-    fn ask(&mut self, target: &Target, turn: &mut Turn) {
-        self.last_mono_ms = turn.now.mono_ms;
+    fn ask(&self, target: &Target, turn: &mut Turn) {
         let known = self.earlier.as_ref().or(self.start.as_ref());
         let request = PageRequest {
             namespace: target.namespace,
@@ -131,8 +155,9 @@ impl Fetch {
             wanted: encode(self.assembly.stub()),
             known: known.filter(|_| !self.wants_all).map(encode),
             from: self.assembly.next_rank() as u64,
+            spans: None,
         };
-        let message = CatchUpMessage::Request(self.op, request);
+        let message = CatchUpMessage::Request(self.request.op, request);
         turn.send_plain(self.source, Message::CatchUp(Box::new(message)));
     }
 
@@ -168,7 +193,7 @@ impl Replica {
         (source, stub): (NodeId, &Collection),
         turn: &mut Turn,
     ) {
-        let start = turn.store.large.latest(key);
+        let start = turn.store.large.latest(key).filter(Collection::is_resident);
         let shared_bytes = start.as_ref().map_or(0, |start| start.size().memory_bytes());
         let memory = Reservation::for_fetch(
             stub.size().memory_bytes().saturating_sub(shared_bytes),
@@ -202,12 +227,10 @@ impl Replica {
     /// Repeats a request that may have been lost, or gives up.
     pub(super) fn watch_fetch(&mut self, key: &Bytes, turn: &mut Turn) {
         let Some((fetch, target)) = self.fetch_of(key) else { return };
-        let now_ms = turn.now.mono_ms;
-        let patience_ms = if turn.can_supply(fetch.source) { PAGE_MS } else { UNREACHABLE_MS };
-        if now_ms >= fetch.first_mono_ms + patience_ms {
-            self.interrupt_fetch(key, turn);
-        } else if now_ms >= fetch.last_mono_ms + REPEAT_MS {
-            fetch.ask(target, turn);
+        match fetch.request.is_due(fetch.source, turn) {
+            Ok(true) => fetch.ask(target, turn),
+            Ok(false) => {}
+            Err(_) => self.interrupt_fetch(key, turn),
         }
     }
 
@@ -219,13 +242,13 @@ impl Replica {
             self.catch_ups.interrupted.keep(key, fetch, turn);
             self.catch_ups.make_room(key, turn);
         }
-        self.fail_fetch(key, turn);
+        self.fail_transfer(key, ReplicaError::CatchUp, turn);
     }
 
-    fn fail_fetch(&mut self, key: &Bytes, turn: &mut Turn) {
+    pub(super) fn fail_transfer(&mut self, key: &Bytes, why: ReplicaError, turn: &mut Turn) {
         self.catch_ups.end(key, turn);
         self.catch_ups.progress.fail(key, Source::Peer, turn.now.mono_ms);
-        self.end_job(key, Err(ReplicaError::CatchUp), turn);
+        self.end_job(key, Err(why), turn);
         self.continue_catch_up(key, turn);
     }
 
@@ -238,9 +261,11 @@ impl Replica {
         turn: &mut Turn,
     ) {
         let asked = self.catch_ups.keys.iter().find(|(_, it)| {
-            matches!(&it.transfer, Some((Transfer::Fetch(it), _)) if (it.source, it.op) == (from, op))
+            matches!(&it.transfer, Some((Transfer::Fetch(it), _)) if (it.source, it.request.op) == (from, op))
         });
-        let Some(key) = &asked.map(|(key, _)| key.clone()) else { return };
+        let Some(key) = &asked.map(|(key, _)| key.clone()) else {
+            return self.on_spans(from, op, page, turn);
+        };
         let Some((fetch, target)) = self.fetch_of(key) else { return };
         let Some(page) = page else {
             if fetch.follow_source() {
@@ -250,7 +275,7 @@ impl Replica {
         };
         let stops_early = turn.options.mutation == Some(Mutation::PagesUnaccounted);
         match fetch.add(page) {
-            None => return self.fail_fetch(key, turn),
+            None => return self.fail_transfer(key, ReplicaError::CatchUp, turn),
             Some(PageResult::More) if stops_early => {}
             Some(PageResult::More | PageResult::Unaccounted) => {
                 fetch.ask_next(target, turn);
@@ -262,7 +287,7 @@ impl Replica {
         let Some(Transfer::Fetch(fetch)) = self.catch_ups.end(key, turn) else { return };
         let added_bytes = fetch.assembly.added_bytes();
         let Some(whole) = turn.store.large.finish(fetch.assembly) else {
-            return self.fail_fetch(key, turn);
+            return self.fail_transfer(key, ReplicaError::CatchUp, turn);
         };
         turn.stats.collections_fetched += 1;
         self.catch_ups.progress.succeed(key, Source::Peer);

@@ -61,19 +61,19 @@ impl Holds {
 
     fn insert(&mut self, key: &Bytes, hold: Hold) {
         self.remove(key);
-        self.bytes += hold.wanted.size().memory_bytes();
+        self.bytes += hold.wanted.memory_bytes();
         self.by_key.insert(key.clone(), hold);
     }
 
     fn remove(&mut self, key: &Bytes) {
         if let Some(hold) = self.by_key.remove(key) {
-            self.bytes -= hold.wanted.size().memory_bytes();
+            self.bytes -= hold.wanted.memory_bytes();
         }
     }
 
     pub(super) fn release_expired(&mut self, now_ms: u64) {
         for (_, hold) in self.by_key.extract_if(.., |_, hold| hold.until_mono_ms <= now_ms) {
-            self.bytes -= hold.wanted.size().memory_bytes();
+            self.bytes -= hold.wanted.memory_bytes();
         }
     }
 }
@@ -87,7 +87,10 @@ impl Replica {
         };
         let key = &target.data_key;
         let held = self.unless_left_over(turn.store.peek_header(key), key, turn);
-        let own = held.as_ref().and_then(Header::large);
+        let own = held
+            .as_ref()
+            .and_then(Header::large)
+            .filter(|own| !turn.needs_conversion(own) && !turn.store.pages.locked.contains(key));
         if own
             .is_some_and(|it| it.has_seen(&wanted) && turn.store.large.find(it.digest()).is_some())
         {
@@ -105,6 +108,7 @@ impl Replica {
         let target = Self::hinted_target(request.namespace, &request.key, turn)?;
         let wanted = stub_of(request.wanted.clone()).ok_or(ReplicaError::Unsupported)?;
         Self::check_kind(request.namespace, &Header::Collection(wanted.clone()), turn)?;
+        Self::check_hinted_size(&target, &wanted, turn)?;
         if turn.disk_room == DiskRoom::Exhausted {
             return Err(ReplicaError::DiskFull);
         }

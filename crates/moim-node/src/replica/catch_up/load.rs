@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use moim_core::object::paged::Miss;
 use moim_core::object::{AddedRow, Assembly, Collection, Header, RowName};
 use moim_storage::Family;
 
@@ -143,6 +144,22 @@ impl Load {
 }
 
 impl Replica {
+    /// Opens this node's copy if it is paged. That needs no load.
+    pub(super) fn open_own(
+        &mut self,
+        key: &Bytes,
+        held: Option<&Header>,
+        turn: &mut Turn,
+    ) -> Result<(), Miss> {
+        let Some(stub) =
+            held.and_then(Header::stub).filter(|it| it.location().is_some_and(|it| it.is_paged))
+        else {
+            return Ok(());
+        };
+        self.look_for_left_over_rows(turn);
+        turn.store.open(key, stub).map(drop).inspect_err(|_| turn.stats.disk_reads_failed += 1)
+    }
+
     /// Starts to read the rows of `stub`, which is this node's copy, if there is memory for them.
     pub(super) fn begin_row_load(&mut self, key: &Bytes, stub: &Collection, turn: &mut Turn) {
         let memory = Reservation::for_load(stub.size().memory_bytes(), turn.options.cache_bytes);

@@ -14,13 +14,16 @@
 //! | `load` | reading this node's rows |
 //! | `fetch`, `supply` | asking another node for pages, and answering such requests |
 //! | `stage` | writing the rows of a fetched collection |
+//! | `build`, `mirror` | fetching, merging and converting paged collections in bounded memory |
 //! | `holds` | getting a collection into memory before a step writes it |
 //! | `room` | the memory for transfers, and the order in which they start |
 //! | `progress` | noticing transfers that get no further |
 
+mod build;
 mod fetch;
 mod holds;
 mod load;
+mod mirror;
 mod needs;
 mod progress;
 mod room;
@@ -32,6 +35,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::object::paged::Miss;
 use moim_core::object::{Collection, Header, Object};
 
 use super::{Replica, Work};
@@ -82,6 +86,8 @@ struct CatchUp {
     is_advancing: bool,
     /// Whether the rows of this node's copy could not be read.
     is_unreadable: bool,
+    /// Whether a write has outdated a build, so that the next one must hold up the writes from its start.
+    was_outdated: bool,
 }
 
 #[derive(Debug)]
@@ -89,6 +95,7 @@ enum Transfer {
     Load(Box<Load>),
     Fetch(Box<Fetch>),
     Staging(Collection),
+    Build(Box<build::Build>),
 }
 
 #[derive(Debug)]
@@ -150,11 +157,26 @@ impl CatchUps {
     fn end(&mut self, key: &Bytes, turn: &mut Turn) -> Option<Transfer> {
         let (transfer, memory) = self.keys.get_mut(key)?.transfer.take()?;
         self.room.release(memory);
+        turn.store.pages.locked.remove(key);
         self.make_room(key, turn);
         // Another key may wait for the memory.
         self.tick_within(1, turn);
         Some(transfer)
     }
+}
+
+impl Job {
+    fn precedes_write(&self) -> bool {
+        matches!(self.waiter, Waiter::Load(_)) || matches!(self.need, Need::Join(_))
+    }
+}
+
+/// Whether a state is fetched as pages. A node that only reads a collection fetches it into memory if it fits.
+fn is_mirrored(target: &Target, stub: &Collection, is_read: bool, turn: &Turn) -> bool {
+    let fits = stub.size().memory_bytes() <= turn.options.cache_bytes / 4;
+    turn.belongs_in_pages(stub)
+        && !turn.placement.is_consistent(target.namespace)
+        && (!is_read || !fits || turn.placement.owns(target))
 }
 
 fn encode(large: &Collection) -> Bytes {
@@ -212,6 +234,7 @@ impl Replica {
                 transfer: None,
                 is_advancing: false,
                 is_unreadable: false,
+                was_outdated: false,
             }
         });
         catch_up.jobs.push_back(job);
@@ -257,6 +280,7 @@ impl Replica {
         held: Option<&Header>,
         turn: &mut Turn,
     ) -> Option<JobResult> {
+        let opened = self.open_own(key, held, turn);
         let catch_up = self.catch_ups.keys.get(key)?;
         let job = catch_up.jobs.front()?;
         let (is_read, own) = (matches!(job.waiter, Waiter::Read(..)), turn.own());
@@ -270,11 +294,29 @@ impl Replica {
         let own_stub = held.and_then(Header::stub);
         let loaded = own_stub.and_then(|it| turn.store.large.find(it.digest()));
         let unloaded = own_stub.filter(|_| loaded.is_none());
+        let is_unreadable = catch_up.is_unreadable || opened.is_err();
+        // Comparing sums later takes less memory than keeping the pages of many late deltas.
+        if is_expired
+            && wanted.as_ref().and_then(Collection::location).is_some_and(|it| it.is_paged)
+        {
+            return Some(Ok(None));
+        }
+        if let Some(whole) = &loaded
+            && job.precedes_write()
+            && own_stub.is_some_and(|it| turn.needs_conversion(it))
+        {
+            return self.begin_conversion(key, whole, turn);
+        }
         // A later write needs this node's elements, even if the wanted state does not.
         let needs_own = matches!(job.waiter, Waiter::Load(_)) && unloaded.is_some();
         if let Some(stub) = wanted.as_ref().filter(|_| !needs_own) {
-            if let Some(whole) = turn.store.large.complete(key, stub) {
-                return Some(Ok(Some(whole)));
+            match turn.store.large.complete(key, stub) {
+                Ok(Some(whole)) => return Some(Ok(Some(whole))),
+                Err(Miss::Later) => {
+                    self.catch_ups.tick_within(1, turn);
+                    return None;
+                }
+                Err(_) | Ok(None) => {}
             }
             if !is_read && held.is_some_and(|it| it.covers(&Header::Collection(stub.clone()))) {
                 return Some(Ok(None));
@@ -286,12 +328,18 @@ impl Replica {
         }
         match (unloaded, wanted) {
             (Some(_), _) if is_expired => return Some(Ok(None)),
-            (Some(stub), _) if !catch_up.is_unreadable => self.begin_row_load(key, stub, turn),
+            (Some(stub), _) if !is_unreadable => self.begin_row_load(key, stub, turn),
             (Some(_), _) if !is_read || source == own => return Some(Err(ReplicaError::Disk)),
+            (_, None) if !is_expired && let Need::Join(incoming) = &job.need => {
+                return self.begin_join(key, held, &incoming.clone(), turn);
+            }
             (_, None) => return Some(Ok(None)),
             (_, Some(_)) if is_expired => return Some(Ok(None)),
             (_, Some(_)) if source == own || !turn.can_supply(source) => {
                 return Some(Err(ReplicaError::CatchUp));
+            }
+            (_, Some(stub)) if is_mirrored(&catch_up.target, &stub, is_read, turn) => {
+                return self.begin_mirror(key, held, (source, &stub), turn);
             }
             (_, Some(stub)) => self.begin_fetch(key, (source, &stub), turn),
         }
@@ -341,6 +389,7 @@ impl Replica {
             match self.catch_ups.transfer(&key) {
                 Some(Transfer::Fetch(_)) => self.watch_fetch(&key, turn),
                 Some(Transfer::Staging(_)) => self.stage(&key, turn),
+                Some(Transfer::Build(_)) => self.advance_build(&key, turn),
                 None if !self.loads.has(&key) => self.continue_catch_up(&key, turn),
                 Some(Transfer::Load(_)) | None => {}
             }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_core::object::paged::PagedVersion;
 use moim_core::object::{Collection, Header, JoinError, JoinResult};
 
 use super::{Job, JobResult, Waiter};
@@ -12,6 +13,10 @@ use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::{Task, Turn};
 
+/// A repair of a paged collection goes on for this many milliseconds after its exchange has stopped waiting. The next exchange
+/// would not wait long enough either.
+const REPAIR_MS: u64 = 24 * 3_600_000;
+
 /// The elements that must be in memory.
 #[derive(Debug)]
 pub(in crate::replica) enum Need {
@@ -19,6 +24,8 @@ pub(in crate::replica) enum Need {
     Own,
     /// Those of this stub.
     Incoming(Collection),
+    /// Those of the join of this object with this node's copy, which is too much work for one turn.
+    Join(Header),
 }
 
 impl Need {
@@ -29,24 +36,34 @@ impl Need {
         incoming: &mut StoredObject,
         turn: &mut Turn,
     ) -> Option<Self> {
+        if incoming
+            .header
+            .large()
+            .and_then(Collection::base_version)
+            .is_some_and(PagedVersion::is_revoked)
+            && let Ok(stub) = StoredObject::decode(incoming.encoded.clone())
+        {
+            *incoming = stub;
+        }
         if let Some(stub) = incoming.header.stub() {
             if held.is_some_and(|held| held.covers(&incoming.header)) {
                 return None;
             }
-            let Some(whole) = turn.store.large.complete(key, stub) else {
+            let Ok(Some(whole)) = turn.store.large.complete(key, stub) else {
                 return Some(Self::Incoming(stub.clone()));
             };
             incoming.header = Header::Collection(whole);
         }
-        let held = held.filter(|held| held.stub().is_some())?;
-        if turn.store.large.filled(held).is_some() {
-            return None;
-        }
-        match held.join(&incoming.header) {
-            Err(JoinError::NeedsElements) => Some(Self::Own),
+        let unloaded =
+            held.filter(|held| held.stub().is_some() && turn.store.large.filled(held).is_none());
+        match unloaded.map(|held| held.join(&incoming.header)) {
+            Some(Err(JoinError::NeedsElements)) => Some(Self::Own),
             // With the old elements in memory, only the rows that differ are written.
-            Ok(JoinResult::Incoming) if incoming.header.large().is_some() => Some(Self::Own),
-            _ => None,
+            Some(Ok(JoinResult::Incoming)) if incoming.header.large().is_some() => Some(Self::Own),
+            _ => turn
+                .join_paged(key, held, &incoming.header)
+                .is_err()
+                .then(|| Self::Join(incoming.header.clone())),
         }
     }
 }
@@ -59,6 +76,7 @@ impl Replica {
         held: Option<&Header>,
         turn: &mut Turn,
     ) -> Option<Work> {
+        let is_repair = matches!(work, Work::Merge { .. });
         let (Work::Join { asker, target, incoming, .. } | Work::Merge { asker, target, incoming }) =
             &mut work
         else {
@@ -67,6 +85,15 @@ impl Replica {
         let Some(need) = Need::of_join(&target.data_key, held, incoming, turn) else {
             return Some(work);
         };
+        if is_repair
+            && held
+                .into_iter()
+                .chain([&incoming.header])
+                .filter_map(Header::large)
+                .any(|it| turn.belongs_in_pages(it))
+        {
+            asker.until_mono_ms = turn.now.mono_ms + REPAIR_MS;
+        }
         let (target, limits) = (target.apart(), (asker.until_mono_ms, incoming.encoded.len()));
         self.await_elements(&target, (need, Waiter::Work(Box::new(work))), limits, turn);
         None
@@ -110,7 +137,9 @@ impl Replica {
                 (Ok(whole), Need::Incoming(stub)) => {
                     self.hold(asker, &target.data_key, whole.unwrap_or(stub), turn);
                 }
-                (Ok(_), Need::Own) => unreachable!("a request to load names a state"),
+                (Ok(_), Need::Own | Need::Join(_)) => {
+                    unreachable!("a request to load names a state")
+                }
                 (Err(why), _) => Self::refuse_write(asker, why, turn),
             },
             Waiter::Group(number, at) => match checked(result, turn) {

@@ -31,6 +31,12 @@ pub(super) enum LeftOverRows {
     Deleted,
 }
 
+/// Whether a transfer should pause until more of its writes are synced. On a full disk it goes on, and fails if it must write.
+pub(super) fn is_disk_behind(turn: &Turn) -> bool {
+    turn.disk_room != DiskRoom::Exhausted
+        && turn.store.unsynced_bytes() > turn.options.unsynced_bytes_max / UNSYNCED_PART
+}
+
 impl Replica {
     pub(super) fn look_for_left_over_rows(&mut self, turn: &mut Turn) {
         if self.catch_ups.left_over == LeftOverRows::Unknown {
@@ -89,12 +95,11 @@ impl Replica {
     /// Stages the next page of rows, if the disk keeps up.
     pub(super) fn stage(&mut self, key: &Bytes, turn: &mut Turn) {
         let is_full = turn.disk_room == DiskRoom::Exhausted;
-        let is_behind =
-            turn.store.unsynced_bytes() > turn.options.unsynced_bytes_max / UNSYNCED_PART;
+
         let limits = (turn.options.catch_up_page_bytes, turn.now.mono_ms);
         if is_full {
             turn.store.write_rows(|rows, writes| rows.discard(|staged, _| staged == key, writes));
-        } else if is_behind {
+        } else if is_disk_behind(turn) {
             return self.catch_ups.tick_within(1, turn);
         } else if !turn.store.write_rows(|rows, writes| rows.stage(key, limits, writes)) {
             // Staging never repeats a page, so the time can stand for its position.

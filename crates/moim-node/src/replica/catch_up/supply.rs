@@ -3,6 +3,7 @@
 //! The source supplies exactly the stub's state if that is still in its memory. Otherwise it supplies its own copy,
 //! provided that the copy includes that state. All pages then come from one snapshot.
 
+use moim_core::object::paged::attempt;
 use moim_core::object::{Collection, Header};
 
 use super::{Need, TICK_MS, Waiter, encode, stub_of};
@@ -56,7 +57,19 @@ impl Replica {
         let to_usize = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
         let (known, bytes) =
             (request.known.clone().and_then(stub_of), turn.options.catch_up_page_bytes);
-        let elements = state.page(to_usize(request.from), known.as_ref(), to_usize(bytes));
+        // The pages that a transfer reads must not fill the cache.
+        let state = state.unloaded();
+        let elements = match request.spans.clone() {
+            Some(spans) => state.answer_spans(spans, bytes),
+            None => attempt(|| {
+                state.unloaded().page(to_usize(request.from), known.as_ref(), to_usize(bytes))
+            })
+            .ok(),
+        };
+        let Some(elements) = elements else {
+            self.catch_ups.lent.remove(&state.digest());
+            return Self::send_page(asker, None, NOTHING, turn);
+        };
         Self::send_page(asker, Some(ElementPage { stub: encode(&state), elements }), reveals, turn);
         let until_mono_ms = turn.now.mono_ms + u64::from(turn.options.exchange_answer_ms);
         self.catch_ups.lent.insert(state.digest(), (state, until_mono_ms));

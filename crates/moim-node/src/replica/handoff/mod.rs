@@ -317,12 +317,30 @@ impl Replica {
         let incoming =
             Self::admit_object(until_mono_ms, namespace, object, Purpose::Ordinary, turn)
                 .map_err(WriteResult::Refused)?;
+        if let Some(stub) = incoming.header.large() {
+            Self::check_hinted_size(&target, stub, turn).map_err(WriteResult::Refused)?;
+        }
         if turn.placement.version() > 1 && turn.placement.owns(&target) {
             // The coordinator knows a later ring. This node would drop the copy as soon as it hears
             // of that ring.
             return Err(WriteResult::Refused(ReplicaError::NotReady));
         }
         Self::too_late(&target, &incoming.header, turn).map_or(Ok((target, incoming)), Err)
+    }
+
+    /// Rejects a hint for a paged collection that is too large to copy within a request. Its writes need W real owners.
+    pub(super) fn check_hinted_size(
+        target: &Target,
+        stub: &moim_core::object::Collection,
+        turn: &Turn,
+    ) -> Result<(), ReplicaError> {
+        let is_too_large =
+            stub.size().bytes > crate::program::COPIED_BYTES_MAX && turn.belongs_in_pages(stub);
+        if is_too_large && !turn.placement.owns(target) {
+            Err(ReplicaError::HintsFull(crate::program::COPIED_BYTES_MAX))
+        } else {
+            Ok(())
+        }
     }
 
     /// The batch that must be durable before a fallback's rejection is sent. *Superseded* carries a

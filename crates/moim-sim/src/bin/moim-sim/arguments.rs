@@ -38,6 +38,8 @@ Options:
   --ring KIND       Whether nodes join and leave: changes or fixed [default: chosen by the seed].
   --recovery        End every run with a lost majority and a forced recovery [default: one in eight].
   --unfenced        Let all steps merge, as below feature level 3 [default: every fifth seed of a sweep].
+  --paged           Store collections of a few elements in tiny pages [default: in a sweep, every third seed of
+                    the workloads that have collections].
   --mutation NAME   A deliberate bug to enable in the nodes.
   --keep-going      Continue a sweep after a failure.
   --jobs COUNT      The number of seeds to run in parallel [default: one per core].
@@ -81,6 +83,7 @@ pub(crate) struct Arguments {
     pub(crate) ring_changes: Option<bool>,
     pub(crate) recovery: Option<bool>,
     pub(crate) fences: bool,
+    pub(crate) pages: bool,
     pub(crate) mutation: Option<Mutation>,
     pub(crate) keep_going: bool,
     pub(crate) jobs: usize,
@@ -103,6 +106,7 @@ impl Arguments {
             ring_changes: None,
             recovery: None,
             fences: true,
+            pages: false,
             mutation: None,
             keep_going: false,
             jobs: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
@@ -142,6 +146,7 @@ impl Arguments {
             "--workload" => self.workload = Some(value()?.parse()?),
             "--recovery" => self.recovery = Some(true),
             "--unfenced" => self.fences = false,
+            "--paged" => self.pages = true,
             "--ring" => self.ring_changes = Some(ring(&value()?)?),
             "--mutation" => self.mutation = Some(mutation(&value()?)?),
             "--jobs" => self.jobs = number::<usize>(word, &value()?)?.max(1),
@@ -166,6 +171,7 @@ impl Arguments {
             ring_changes,
             recovery,
             fences,
+            pages: self.pages,
             mutation,
             trace,
         }
@@ -186,6 +192,7 @@ impl Arguments {
         Settings {
             workload: self.workload.or(workload),
             profile: self.profile.or(profile),
+            pages: self.pages || (workload.is_some() && seed.is_multiple_of(3)),
             fences: self.fences
                 && (self.workload.or(workload) == Some(Workload::Fenced)
                     || !seed.is_multiple_of(5)),

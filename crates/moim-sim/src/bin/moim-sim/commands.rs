@@ -110,6 +110,15 @@ fn is_caught(arguments: &Arguments, mutation: Mutation) -> bool {
         let settings = Settings { mutation: Some(mutation), ..arguments.settings_in_sweep(seed) };
         match mutation {
             Mutation::Without(_) => Settings { workload: Some(Workload::Consistent), ..settings },
+            Mutation::PagesAfterAnyVersion
+            | Mutation::StagedPagesKept
+            | Mutation::StagedGarbageCollected
+            | Mutation::GarbageKept => Settings {
+                workload: Some(Workload::Collections),
+                pages: true,
+                fences: false,
+                ..settings
+            },
             Mutation::Unfenced(_) => {
                 Settings { workload: Some(Workload::Fenced), fences: true, ..settings }
             }

@@ -6,14 +6,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::super::stream::owner_key;
-use super::super::tree::Tree;
+
 use super::{Contents, Element, Elements, Kind};
 
 /// The bits of a scan's cursor. Some clients parse a cursor as a double, which holds 53 bits.
 const CURSOR_BITS: u32 = 52;
-
-/// An element, after its position in a scan.
-pub(super) type Scanned = (u64, Arc<Element>);
 
 impl Contents {
     /// Iterates over the members of a sorted set that have these ranks in the order of scores.
@@ -34,7 +31,7 @@ impl Contents {
         self.get(name).map(|member| score_rank(self.score_index(), member))
     }
 
-    pub(super) fn score_index(&self) -> &Elements {
+    pub(crate) fn score_index(&self) -> &Elements {
         self.by_score.get_or_init(|| {
             let indexed = self.elements.iter().filter(|element| element.is_indexed());
             if self.kind == Kind::Stream {
@@ -64,15 +61,18 @@ impl Contents {
     /// same page.
     pub fn scan(&self, cursor: u64, count: usize) -> (u64, Vec<&Element>) {
         let index = self.by_hash.get_or_init(|| {
-            let mut all: Vec<_> = self.elements.iter().map(scanned).collect();
-            all.sort_by_key(|(hash, _)| *hash);
+            let mut all: Vec<_> = self.elements.iter().cloned().collect();
+            all.sort_by_cached_key(|element| scan_hash(element));
             all.into()
         });
-        let start = index.partition_point(|(hash, _)| *hash < cursor);
-        let last = index.get(start.saturating_add(count.saturating_sub(1)));
-        let end = index.partition_point(|(hash, _)| last.is_none_or(|(last, _)| hash <= last));
-        let page = index.range(start..end).map(|(_, element)| element.as_ref());
-        (index.get(end).map_or(0, |(hash, _)| *hash), page.collect())
+        let start = index.partition_point(|it| scan_hash(it) < cursor);
+        let last = index.get(start.saturating_add(count.saturating_sub(1))).map(|it| scan_hash(it));
+        let end =
+            last.map_or(index.len(), |last| index.partition_point(|it| scan_hash(it) <= last));
+        let page = index
+            .range(start..end)
+            .filter_map(|it| if self.is_paged() { self.get(it.name()) } else { Some(it.as_ref()) });
+        (index.get(end).map_or(0, |it| scan_hash(it)), page.collect())
     }
 
     /// Updates the index of scans after one element has changed.
@@ -81,12 +81,16 @@ impl Contents {
         old: Option<&Arc<Element>>,
         new: Option<&Arc<Element>>,
     ) {
+        // The index of a paged collection has only names.
+        if self.is_paged() && !old.xor(new).is_some_and(|it| it.is_scanned()) {
+            return;
+        }
         let Some(index) = Arc::make_mut(&mut self.by_hash).get_mut() else { return };
         if let Some(old) = old {
             index.remove(scan_rank(index, old));
         }
         if let Some(new) = new {
-            index.insert(scan_rank(index, new), scanned(new));
+            index.insert(scan_rank(index, new), Arc::clone(new));
         }
     }
 }
@@ -96,7 +100,7 @@ pub(super) fn score_rank(index: &Elements, member: &Element) -> usize {
 }
 
 /// Returns a number that sorts like the score of a member, or like the deadline of a field.
-fn sort_key(element: &Element) -> u64 {
+pub(crate) fn sort_key(element: &Element) -> u64 {
     if element.kind() == Some(Kind::Hash) {
         return element.expires_ms();
     }
@@ -105,15 +109,11 @@ fn sort_key(element: &Element) -> u64 {
     if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }
 }
 
-fn scan_hash(element: &Element) -> u64 {
+pub(crate) fn scan_hash(element: &Element) -> u64 {
     crate::fingerprint(element.name()) >> (u64::BITS - CURSOR_BITS)
 }
 
-fn scanned(element: &Arc<Element>) -> Scanned {
-    (scan_hash(element), Arc::clone(element))
-}
-
-fn scan_rank(index: &Tree<Scanned>, element: &Element) -> usize {
+fn scan_rank(index: &Elements, element: &Element) -> usize {
     let own = (scan_hash(element), element.name());
-    index.partition_point(|(hash, other)| *hash < own.0 || (*hash == own.0 && other.name() < own.1))
+    index.partition_point(|other| (scan_hash(other), other.name()) < own)
 }

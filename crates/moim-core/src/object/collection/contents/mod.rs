@@ -10,14 +10,16 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use self::indexes::{Scanned, score_rank};
+use self::indexes::score_rank;
+pub(super) use self::indexes::{scan_hash, sort_key};
 use super::Size;
 use super::element::{Body, Element, Float, Key, Kind};
+use super::paged::{Lineage, Trees};
 use super::place::Place;
 use super::sum::{Amount, Sum};
 use super::tree::Tree;
 
-pub(super) type Elements = Tree<Arc<Element>>;
+pub(super) type Elements = Tree;
 
 /// The visible elements of a collection: they are of one kind, and each name or place occurs once.
 ///
@@ -31,7 +33,7 @@ pub struct Contents {
     /// hash by deadline. The index is built at its first use, and clones share it.
     by_score: Arc<OnceLock<Elements>>,
     /// The elements in the order of a scan. This index is also built at its first use.
-    by_hash: Arc<OnceLock<Tree<Scanned>>>,
+    by_hash: Arc<OnceLock<Elements>>,
     bytes: u64,
     /// The highest ordinal of a field.
     ordinal: u64,
@@ -40,6 +42,8 @@ pub struct Contents {
     expires_ms: u64,
     /// The changes since the collection was read. It is `None` if the contents started empty, and so replace the key.
     pub(super) delta: Option<Delta>,
+    /// Set if the contents were read from a paged collection. Both indexes then exist, and may hold separators.
+    pub(super) lineage: Option<Arc<Lineage>>,
     changes: u64,
     written: Written,
 }
@@ -59,13 +63,21 @@ pub(super) struct Delta {
     /// One element for each key that was added, replaced or removed. It is [pending](Element::is_pending) if the key was
     /// ever added or replaced.
     pub(super) touched: Elements,
+    /// The first and the last element of each range that was removed without reading it.
+    pub(super) cuts: Option<Elements>,
     adds_elements: bool,
     pub(super) sets_deadline: bool,
 }
 
 impl Delta {
     fn of(stored: Elements) -> Self {
-        Self { stored, touched: Elements::default(), adds_elements: false, sets_deadline: false }
+        Self {
+            stored,
+            touched: Elements::default(),
+            cuts: None,
+            adds_elements: false,
+            sets_deadline: false,
+        }
     }
 }
 
@@ -92,6 +104,7 @@ impl Contents {
             ordinal,
             expires_ms,
             delta: None,
+            lineage: None,
             changes: 0,
             written: Written::default(),
         }
@@ -100,6 +113,43 @@ impl Contents {
     /// Returns the contents of a collection whose elements are `stored`.
     pub(super) fn read(kind: Kind, visible: Elements, expires_ms: u64, stored: Elements) -> Self {
         Self { delta: Some(Delta::of(stored)), ..Self::of(kind, visible, expires_ms) }
+    }
+
+    /// Returns the contents of a paged collection. Each correction replaces the visible element with its key.
+    pub(super) fn read_paged(
+        kind: Kind,
+        visible: Trees,
+        corrections: impl Iterator<Item = Arc<Element>>,
+        expires_ms: u64,
+        (stored, lineage): (Elements, Arc<Lineage>),
+    ) -> Self {
+        let summary = *visible.elements.summary();
+        let mut contents = Self {
+            kind,
+            expiring: if kind == Kind::Hash { visible.by_score.len() } else { 0 },
+            elements: visible.elements,
+            by_score: Arc::new(visible.by_score.into()),
+            by_hash: Arc::new(visible.by_hash.into()),
+            bytes: summary.bytes,
+            ordinal: summary.ordinal,
+            expires_ms,
+            delta: None,
+            lineage: Some(lineage),
+            changes: 0,
+            written: Written::default(),
+        };
+        for new in corrections {
+            if let (rank, Some(_)) = find(&contents.elements, new.key()) {
+                let old = contents.elements.replace(rank, Arc::clone(&new));
+                contents.record(Some(&old), Some(&new));
+            }
+        }
+        Self { delta: Some(Delta::of(stored)), changes: 0, written: Written::default(), ..contents }
+    }
+
+    /// Whether the elements are read from disk on demand. Their number is then not limited by memory.
+    pub fn is_paged(&self) -> bool {
+        self.lineage.is_some()
     }
 
     /// Returns the elements of the collection that the contents were read from.
@@ -119,11 +169,8 @@ impl Contents {
         let put = delta.touched.iter().filter(|element| element.is_pending());
         let ranks: Vec<usize> = put.filter_map(rank_of).collect();
         // The write has added one element for each of these ranks, and perhaps a deadline after them.
-        let added = if ranks.is_empty() {
-            Vec::new()
-        } else {
-            delta.stored.changes_to(&stored, Element::storage_order).added
-        };
+        let added =
+            if ranks.is_empty() { Vec::new() } else { delta.stored.changes_to(&stored).added };
         for (rank, written) in ranks.into_iter().zip(added) {
             let pending = self.elements.replace(rank, Arc::clone(written));
             self.record(Some(&pending), Some(written));
@@ -347,7 +394,7 @@ impl Contents {
     /// Updates the size, the delta and the index after one element has changed.
     fn record(&mut self, old: Option<&Arc<Element>>, new: Option<&Arc<Element>>) {
         let bytes = |element: Option<&Arc<Element>>| element.map_or(0, |element| element.bytes());
-        self.bytes = self.bytes + bytes(new) - bytes(old);
+        self.bytes = (self.bytes + bytes(new)).saturating_sub(bytes(old));
         self.changes += 1;
         self.written.size.elements += u64::from(new.is_some());
         self.written.size.bytes += bytes(new);
@@ -392,13 +439,17 @@ pub(super) fn find<'tree>(
     elements: &'tree Elements,
     key: Key<'_>,
 ) -> (usize, Option<&'tree Arc<Element>>) {
+    if elements.bound().is_none_or(|last| last.key() < key) {
+        return (elements.len(), None);
+    }
     let rank = elements.partition_point(|element| element.key() < key);
     (rank, elements.get(rank).filter(|element| element.key() == key))
 }
 
 /// Returns the ranks of the elements with this key.
 pub(super) fn ranks_with(elements: &Elements, key: Key<'_>) -> Range<usize> {
-    find(elements, key).0..elements.partition_point(|element| element.key() <= key)
+    let (start, first) = find(elements, key);
+    start..first.map_or(start, |_| elements.rank_after(key))
 }
 
 /// Contents are equal if readers cannot tell them apart.

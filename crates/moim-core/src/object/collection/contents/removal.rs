@@ -1,6 +1,7 @@
 //! Removes many elements at once.
 //!
-//! Removing one element searches several trees. A removal of many elements makes one pass over each tree instead.
+//! Removing one element searches several trees. A removal of many elements makes one pass over each tree instead. A range
+//! of a paged list or stream is not even read.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,7 +16,24 @@ const REMOVED_SINGLY_MAX: usize = 16;
 impl Contents {
     /// Removes the elements with these ranks. Ranks beyond the end are ignored.
     pub fn remove_range(&mut self, ranks: Range<usize>) {
-        self.remove_ranks(&(ranks.start..ranks.end.min(self.len())).collect::<Vec<_>>());
+        let ranks = ranks.start..ranks.end.min(self.len());
+        if self.is_paged()
+            && ranks.len() > 2
+            && let removed = self.elements.summary_of(ranks.clone())
+            && !removed.has_indexed()
+            && let Some(delta) = &mut self.delta
+        {
+            let cuts = delta.cuts.get_or_insert_default();
+            for end in
+                [ranks.start, ranks.end - 1].into_iter().filter_map(|rank| self.elements.get(rank))
+            {
+                cuts.insert(cuts.len(), Arc::clone(end));
+            }
+            self.bytes = self.bytes.saturating_sub(removed.bytes);
+            self.changes += 1;
+            return self.elements.cut(ranks);
+        }
+        self.remove_ranks(&ranks.collect::<Vec<_>>());
     }
 
     /// Removes the elements with these ranks, which must ascend and exist.
@@ -29,7 +47,7 @@ impl Contents {
         let removed = self.take(ranks);
         if let Some(index) = Arc::make_mut(&mut self.by_score).get_mut() {
             let indexed: Vec<_> = removed.iter().filter(|it| it.is_indexed()).collect();
-            if is_many(indexed.len(), index.len()) {
+            if self.lineage.is_none() && is_many(indexed.len(), index.len()) {
                 self.by_score = Arc::default();
             } else {
                 let mut ranks: Vec<_> = indexed.iter().map(|it| score_rank(index, it)).collect();
@@ -45,7 +63,8 @@ impl Contents {
         let index = self.score_index();
         let score_ranks = score_ranks.start..score_ranks.end.min(index.len());
         let chosen = index.range(score_ranks.clone());
-        let ranks = if is_many(score_ranks.len(), self.len())
+        let ranks = if !self.is_paged()
+            && is_many(score_ranks.len(), self.len())
             && let (Some(first), Some(last)) = (chosen.clone().next(), chosen.clone().next_back())
         {
             let is_chosen = |it: &Element| {
@@ -63,7 +82,7 @@ impl Contents {
         }
         let removed = self.take(&ranks);
         if let Some(index) = Arc::make_mut(&mut self.by_score).get_mut() {
-            index.remove_ranks(&score_ranks.collect::<Vec<_>>(), |_| {});
+            index.cut(score_ranks);
         }
         self.note_removed(removed);
     }
@@ -72,7 +91,7 @@ impl Contents {
     fn take(&mut self, ranks: &[usize]) -> Vec<Arc<Element>> {
         let mut removed = Vec::with_capacity(ranks.len());
         self.elements.remove_ranks(ranks, |element| {
-            self.bytes -= element.bytes();
+            self.bytes = self.bytes.saturating_sub(element.bytes());
             self.expiring -= usize::from(self.kind == Kind::Hash && element.is_indexed());
             removed.push(Arc::clone(element));
         });
@@ -82,7 +101,7 @@ impl Contents {
 
     /// Updates the index of scans and the delta.
     fn note_removed(&mut self, removed: Vec<Arc<Element>>) {
-        if is_many(removed.len(), self.len()) || !self.has_scan_index() {
+        if (!self.is_paged() && is_many(removed.len(), self.len())) || !self.has_scan_index() {
             self.by_hash = Arc::default();
         } else {
             for element in &removed {

@@ -1,12 +1,14 @@
 //! Restores the elements of a stub. The input comes from peers and disks, so every element is validated (INV-9).
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::super::contents::Elements;
 use super::super::head::Head;
-use super::super::{Collection, Element, Storage, encoding};
+use super::super::paged::{Lineage, Paged};
+use super::super::{Collection, Element, encoding};
 use super::Size;
 use crate::NodeId;
 use crate::codec::{DecodeError, Put, Reader};
@@ -24,6 +26,7 @@ pub struct Assembly {
     is_compatible: bool,
     /// The number of leading elements that pages have confirmed.
     pub(super) confirmed: usize,
+    lineage: Option<Lineage>,
 }
 
 impl Assembly {
@@ -39,6 +42,7 @@ impl Assembly {
             added_bytes: 0,
             is_compatible,
             confirmed: 0,
+            lineage: start.and_then(Collection::paged).map(Paged::lineage),
         }
     }
 
@@ -73,7 +77,7 @@ impl Assembly {
 
     /// Returns the collection, whose elements `node` then supplies. The caller must compare its size with the stub's.
     pub fn finish(self, node: NodeId) -> Result<Collection, DecodeError> {
-        let Self { stub, head, elements, bytes, .. } = self;
+        let Self { stub, head, elements, bytes, lineage, .. } = self;
         let counted: usize = head.writers.iter().map(|writer| writer.elements).sum();
         let is_allowed = self.is_compatible || elements.iter().all(|it| allows(&head, it));
         let kind = stub.kind();
@@ -83,7 +87,8 @@ impl Assembly {
             return Err(DecodeError::Invalid("elements of a large collection"));
         }
         let size = Size { elements: elements.len() as u64, bytes };
-        Ok(Collection::new(head, stub.0.outline, Storage::Decoded(elements)).with_size(size, node))
+        Ok(Collection::derived(head, stub.0.outline, elements, lineage, false)
+            .with_size(size, node))
     }
 
     pub(super) fn insert(&mut self, element: impl Into<Arc<Element>>) -> Result<(), DecodeError> {
@@ -99,6 +104,23 @@ impl Assembly {
         self.added_bytes += element.bytes();
         self.elements.insert(rank, element);
         Ok(())
+    }
+
+    /// Removes the elements in these ascending ranges. The pages within a long range are not read.
+    pub(super) fn remove_ranges(&mut self, ranges: Vec<Range<usize>>) {
+        let (mut singles, mut cut) = (Vec::new(), 0);
+        for range in ranges {
+            let ranks = range.start - cut..range.end - cut;
+            if self.lineage.is_none() || ranks.len() <= 2 {
+                singles.extend(ranks);
+                continue;
+            }
+            cut += ranks.len();
+            self.bytes -= self.elements.summary_of(ranks.clone()).bytes;
+            self.head.uncount_range(&self.elements, ranks.clone());
+            self.elements.cut(ranks);
+        }
+        self.remove(&singles);
     }
 
     /// Removes the elements with these ascending ranks.
@@ -124,7 +146,7 @@ fn head_after(stub: &Collection, earlier: Option<&Head>) -> (Head, bool) {
     (head, is_compatible)
 }
 
-pub(super) fn allows(head: &Head, element: &Element) -> bool {
+pub(in crate::object::collection) fn allows(head: &Head, element: &Element) -> bool {
     head.writer(element.id.actor).is_some_and(|it| it.could_add(element.id.time, head.mark))
 }
 

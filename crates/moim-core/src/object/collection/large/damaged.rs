@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::super::paged::{Gap, VolumeRows};
 use super::super::{Author, Collection, Element};
 use super::RowName;
 use super::assembly::allows;
@@ -23,11 +24,17 @@ type Found = (Arc<Element>, u128);
 pub struct DamagedCopies {
     copies: Vec<Collection>,
     found: BTreeMap<RowName, Found>,
+    /// The rows of the last copy, if it is paged.
+    pages: Option<VolumeRows>,
+    /// The keys that each paged copy may have lost. The checksums of its pages show them exactly.
+    gaps: BTreeMap<usize, Vec<Gap>>,
 }
 
 impl DamagedCopies {
     /// Adds a copy, which must not be a remnant. If it is a stub, [`Self::add_rows`] must follow.
     pub fn add_copy(&mut self, copy: &Collection) {
+        self.read_pages();
+        self.pages = copy.location().filter(|it| it.is_paged).map(|_| VolumeRows::default());
         self.copies.push(copy.clone());
         if copy.has_elements() {
             let mut codec = RowCodec::new();
@@ -40,6 +47,9 @@ impl DamagedCopies {
     /// Adds rows of the last copy. Each key must end with the name of its row. A row that does not match the hash in
     /// its name is ignored.
     pub fn add_rows(&mut self, rows: impl IntoIterator<Item = (Bytes, Bytes)>) {
+        if let Some(pages) = &mut self.pages {
+            return pages.add(rows);
+        }
         let mut codec = RowCodec::new();
         for (key, row) in rows {
             let Ok(element) = codec.decode(row) else { continue };
@@ -47,6 +57,16 @@ impl DamagedCopies {
             if key.ends_with(&name) {
                 self.add(name, Arc::new(element));
             }
+        }
+    }
+
+    fn read_pages(&mut self) {
+        let Some((pages, stub)) = self.pages.take().zip(self.copies.last()) else { return };
+        let mut codec = RowCodec::new();
+        let (elements, gaps) = pages.remaining_elements(stub);
+        self.gaps.insert(self.copies.len() - 1, gaps);
+        for element in elements {
+            self.add(codec.name(&element), element);
         }
     }
 
@@ -62,6 +82,7 @@ impl DamagedCopies {
         mut self,
         may_have_lost: impl Fn(usize, &[u8], Hlc) -> bool,
     ) -> Option<Collection> {
+        self.read_pages();
         let mut found: Vec<Found> = std::mem::take(&mut self.found).into_values().collect();
         let copies = || self.copies.iter();
         let newest = copies().max_by_key(|copy| (copy.written(), copy.digest()))?;
@@ -100,7 +121,10 @@ impl DamagedCopies {
             || lacking.any(|(at, copy)| {
                 later.iter().any(|(_, holders)| holders >> at & 1 == 1)
                     || !allows(&copy.0.head, element)
-                    || !may_have_lost(at, &RowCodec::new().name(element), element.id.time)
+                    || !match self.gaps.get(&at) {
+                        Some(gaps) => gaps.iter().any(|gap| gap.contains(element)),
+                        None => may_have_lost(at, &RowCodec::new().name(element), element.id.time),
+                    }
             })
     }
 }

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use bytes::{BufMut, Bytes};
 
-use super::super::{Collection, Element};
+use super::super::Collection;
 use super::assembly::{decode_list, put_list};
 use super::{Assembly, Size};
 use crate::NodeId;
@@ -25,10 +25,14 @@ impl Collection {
         bytes_max: u64,
     ) -> (Self, Bytes) {
         let (old, new) = (before.map(Self::elements).unwrap_or_default(), self.elements());
-        let changes = old.changes_to(&new, Element::storage_order);
+        let changes = old.changes_to(&new);
         let added_bytes: u64 = changes.added.iter().map(|it| it.bytes()).sum();
-        let removed_bytes: u64 = changes.removed.iter().map(|(_, it)| Element::bytes(it)).sum();
-        let bytes = before.map_or(0, |before| before.size().bytes) + added_bytes - removed_bytes;
+        let bytes = if self.is_paged() || before.is_some_and(Self::is_paged) {
+            self.size().bytes
+        } else {
+            let removed_bytes: u64 = old.ranked(&changes.removed).map(|(_, it)| it.bytes()).sum();
+            before.map_or(0, |before| before.size().bytes) + added_bytes - removed_bytes
+        };
         let large = self.with_size(Size { elements: new.len() as u64, bytes }, node);
         let stub = large.encode();
         if added_bytes > bytes_max {
@@ -40,7 +44,7 @@ impl Collection {
         if let Some(before) = before {
             encoded.put_u128(before.digest());
         }
-        put_ranks(&mut encoded, changes.removed.iter().map(|&(rank, _)| rank));
+        put_ranks(&mut encoded, changes.removed);
         put_list(&mut encoded, &self.0.head, changes.added);
         (large, encoded.into())
     }
@@ -64,22 +68,15 @@ impl Assembly {
         for _ in 0..reader.varint("number of removed ranges")? {
             let start = end + reader.count("kept elements", self.elements.len() - end)?;
             end = start + reader.count("removed elements", self.elements.len() - start)?;
-            ranks.extend(start..end);
+            ranks.push(start..end);
         }
-        self.remove(&ranks);
+        self.remove_ranges(ranks);
         decode_list(reader, &self.head)?.into_iter().try_for_each(|element| self.insert(element))
     }
 }
 
-/// Writes ascending ranks as ranges: for each, the distance from the previous range and its length.
-fn put_ranks(bytes: &mut Vec<u8>, ranks: impl Iterator<Item = usize>) {
-    let mut ranges: Vec<Range<usize>> = Vec::new();
-    for rank in ranks {
-        match ranges.last_mut() {
-            Some(last) if last.end == rank => last.end += 1,
-            _ => ranges.push(rank..rank + 1),
-        }
-    }
+/// Writes ascending ranges of ranks: for each, the distance from the previous range and its length.
+fn put_ranks(bytes: &mut Vec<u8>, ranges: Vec<Range<usize>>) {
     bytes.put_varint(ranges.len() as u64);
     let mut end = 0;
     for range in ranges {

@@ -21,9 +21,11 @@ mod rows;
 mod tests;
 
 pub use assembly::Assembly;
+pub(super) use assembly::allows;
 pub use damaged::DamagedCopies;
 pub use page::PageResult;
 pub use rows::{AddedRow, Row, RowChanges, RowName};
+pub(super) use rows::{ROW_FORMAT, RowCodec};
 
 use std::sync::{Arc, Weak};
 
@@ -38,6 +40,9 @@ use crate::codec::{DecodeError, Put, Reader};
 
 /// The types that can be large. A stub names its type by the position in this list.
 const KINDS: [Kind; 5] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream];
+
+/// A stub adds this to its type if the rows are pages. It is written from feature level 3 on.
+const PAGED: usize = 8;
 
 /// The approximate memory that a decoded element takes in addition to its bytes.
 const DECODED_ELEMENT_BYTES: u64 = 200;
@@ -65,6 +70,8 @@ pub struct Location {
     pub node: NodeId,
     /// Identifies their rows on that node's disk. It is 0 if the stub does not come from a disk.
     pub rows: u128,
+    /// Whether that node keeps them in pages.
+    pub is_paged: bool,
 }
 
 #[derive(Debug)]
@@ -103,7 +110,7 @@ impl Collection {
         self.kind().is_some_and(|kind| KINDS.contains(&kind))
     }
 
-    /// Whether its elements are in memory. Only a large collection can lack them.
+    /// Whether its elements are in memory or [paged](Self::is_paged). Only a large collection can lack them.
     pub fn has_elements(&self) -> bool {
         self.large().is_none_or(|large| large.whole.is_some())
     }
@@ -114,6 +121,9 @@ impl Collection {
             return large.size;
         }
         let elements = self.elements();
+        if self.is_paged() {
+            return Size { elements: elements.len() as u64, bytes: elements.summary().bytes };
+        }
         Size { elements: elements.len() as u64, bytes: elements.iter().map(|it| it.bytes()).sum() }
     }
 
@@ -145,13 +155,22 @@ impl Collection {
     }
 
     fn with_size(&self, size: Size, node: NodeId) -> Self {
-        let (location, whole) = (Location { node, rows: 0 }, Some(self.whole().clone()));
+        let (location, whole) =
+            (Location { node, rows: 0, is_paged: self.is_paged() }, Some(self.whole().clone()));
         self.wrapping(Large { size, location, whole, delta: Bytes::new() })
     }
 
-    /// Returns the same large collection with another form of its elements.
-    pub(super) fn with_whole(&self, large: &Large, whole: Self) -> Self {
-        self.wrapping(Large { whole: Some(whole), delta: Bytes::new(), ..*large })
+    /// Returns the same collection with another form of its elements.
+    pub(super) fn with_form(&self, whole: Self) -> Self {
+        match self.large() {
+            Some(large) => whole.with_size(large.size, large.location.node),
+            None => whole,
+        }
+    }
+
+    /// Returns a stub that serves only for comparisons.
+    pub(crate) fn without_elements(&self) -> Self {
+        self.to_stub(Location { node: NodeId(0), rows: 0, is_paged: false })
     }
 
     fn wrapping(&self, large: Large) -> Self {
@@ -170,7 +189,8 @@ impl Collection {
     /// Writes the fields of a stub that follow its head.
     pub(super) fn put_stub(&self, bytes: &mut Vec<u8>, large: &Large) {
         let kind = KINDS.iter().position(|&kind| Some(kind) == self.kind());
-        bytes.put_varint(kind.expect("only these types are large") as u64);
+        let form = if large.location.is_paged { PAGED } else { 0 };
+        bytes.put_varint((kind.expect("only these types are large") + form) as u64);
         bytes.put_varint(large.size.elements);
         bytes.put_varint(large.size.bytes);
         bytes.put_u64(large.location.node.0);
@@ -186,14 +206,17 @@ impl Collection {
         head: Head,
         expires_ms: u64,
     ) -> Result<Self, DecodeError> {
-        let kind = KINDS[reader.count("type of a large collection", KINDS.len() - 1)?];
+        let tag = reader.count("type of a large collection", 2 * PAGED - 1)?;
+        let kind =
+            *KINDS.get(tag % PAGED).ok_or(DecodeError::Invalid("type of a large collection"))?;
         let (elements, bytes) = (reader.varint("element count")?, reader.varint("element bytes")?);
         let (node, rows) = (NodeId(reader.u64("source node")?), reader.u128("id of the rows")?);
         let fields = match kind {
             Kind::Hash => FieldDeadlines::decode(&mut reader)?,
             _ => FieldDeadlines::default(),
         };
-        let (size, location) = (Size { elements, bytes }, Location { node, rows });
+        let (size, location) =
+            (Size { elements, bytes }, Location { node, rows, is_paged: tag >= PAGED });
         let large = Large { size, location, whole: None, delta: reader.rest() };
         let newest = head.rank().own;
         let id = WriteId { time: newest.written, actor: newest.dot.actor };

@@ -19,7 +19,7 @@ use crate::object::Stamp;
 use crate::object::encoding::{FORMAT, actor, put_actor};
 
 /// The first byte of a row.
-const ROW_FORMAT: u8 = 0;
+pub(crate) const ROW_FORMAT: u8 = 0;
 
 const _: () = assert!(ROW_FORMAT != FORMAT, "compaction must not take a row for an object");
 
@@ -48,14 +48,47 @@ pub struct RowChanges {
 }
 
 /// Encodes elements as members of a collection whose only write is the element's own.
-pub(super) struct RowCodec {
+pub(crate) struct RowCodec {
     head: Head,
     row: Vec<u8>,
 }
 
 impl RowCodec {
-    pub(super) fn new() -> Self {
-        Self { head: Head::default(), row: Vec::new() }
+    pub(crate) fn new() -> Self {
+        let mut codec = Self { head: Head::default(), row: Vec::new() };
+        codec.restart();
+        codec
+    }
+
+    /// Starts a new sequence of elements.
+    pub(crate) fn restart(&mut self) {
+        self.set_write(WriteId::pending());
+    }
+
+    /// Writes the next element of a sequence. Its time and actor are left out if the previous element has the same.
+    pub(crate) fn put_next(&mut self, out: &mut Vec<u8>, element: &Element) {
+        let (WriteId { time, actor }, previous) = (element.id, &mut self.head.writers[0]);
+        out.push(u8::from(time != previous.newest) | u8::from(actor != previous.actor) << 1);
+        if std::mem::replace(&mut previous.newest, time) != time {
+            out.put_u64(time.as_u64());
+        }
+        if std::mem::replace(&mut previous.actor, actor) != actor {
+            put_actor(out, actor);
+        }
+        encoding::put_element(out, &self.head, element);
+    }
+
+    /// Reads the output of [`Self::put_next`].
+    pub(crate) fn take_next(&mut self, reader: &mut Reader) -> Result<Element, DecodeError> {
+        let (flags, previous) =
+            (reader.count("flags of an element", 3)?, &mut self.head.writers[0]);
+        if flags & 1 != 0 {
+            previous.newest = Hlc::from_u64(reader.u64("element time")?);
+        }
+        if flags & 2 != 0 {
+            previous.actor = actor(reader)?;
+        }
+        encoding::element(reader, &self.head).map(|(_, element)| element)
     }
 
     fn set_write(&mut self, WriteId { time, actor }: WriteId) {
@@ -125,8 +158,9 @@ impl Collection {
     /// At least `range_rows_min` removed rows with adjacent names become a range.
     pub fn rows_after(&self, before: &Self, range_rows_min: usize) -> Option<RowChanges> {
         let (old, new, mut codec) = (before.elements(), self.elements(), RowCodec::new());
-        let changes = old.changes_to(&new, Element::storage_order);
-        let mut removed: Vec<&Element> = changes.removed.iter().map(|(_, it)| &***it).collect();
+        let changes = old.changes_to(&new);
+        let mut removed: Vec<&Element> =
+            old.ranked(&changes.removed).map(|(_, it)| &**it).collect();
         let removed_ranges = take_ranges(&mut removed, &new, range_rows_min);
         let added_bytes: u64 = changes.added.iter().map(|element| element.bytes()).sum();
         let kept = (new.len() - changes.added.len()) as u64;

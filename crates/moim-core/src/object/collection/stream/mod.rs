@@ -21,8 +21,8 @@ mod tests;
 
 pub use groups::{Consumer, Cursor, Pending};
 pub use id::{IdLane, StreamId};
-pub(super) use reconcile::read;
-pub(super) use record::{is_pending, is_valid, owner_key, owner_order};
+pub(super) use reconcile::reconcile;
+pub(super) use record::{is_pending, is_valid, owner_key, owner_order, separator_value};
 
 use std::ops::{Range, RangeInclusive};
 

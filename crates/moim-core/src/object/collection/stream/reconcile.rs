@@ -20,24 +20,21 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::record::{self, CONSUMER, CURSOR, GROUP, PENDING, STATE};
+use super::record::{self, CONSUMER, CURSOR, ENTRY, GROUP, STATE};
 use super::{Consumer, Counters, Cursor, Pending, State, Stream, StreamId};
 use crate::object::collection::contents::Elements;
-use crate::object::{Contents, Element, Kind};
+use crate::object::{Contents, Element};
 
 type Records = [Arc<Element>];
 
-/// Returns the contents of a stream. `records` are in storage order, so the later of two is last.
-pub(in crate::object::collection) fn read(
-    records: &Records,
-    expires_ms: u64,
-    stored: Elements,
-) -> Contents {
-    let latest: Vec<_> =
-        records.chunk_by(|a, b| a.name() == b.name()).filter_map(<[_]>::last).cloned().collect();
-    let mut stream = Stream(Contents::read(Kind::Stream, latest.into(), expires_ms, stored));
+/// Returns the contents of a stream. `latest` has the latest record of each name, and `all` has the concurrent ones too.
+pub(in crate::object::collection) fn reconcile(latest: Contents, all: &Elements) -> Contents {
+    let start_of = |kind| all.partition_point(|record| record.name()[0] < kind);
+    let records =
+        all.range(0..start_of(ENTRY)).chain(all.range(start_of(GROUP)..start_of(CONSUMER)));
+    let (records, mut stream) = (&records.cloned().collect::<Vec<_>>(), Stream(latest));
     stream.remove_orphans(records);
-    stream.restore_consumers(records);
+    stream.restore_consumers();
     let states: Vec<_> = named(records, &[STATE]).iter().map(|it| State::of(it)).collect();
     let histories: BTreeSet<u64> = states.iter().map(|state| state.history).collect();
     let counters = states.iter().map(|state| state.counters).fold(Counters::default(), highest);
@@ -88,25 +85,31 @@ fn group_of(record: &Element) -> &[u8] {
 impl Stream {
     /// Removes the records of groups that were destroyed.
     fn remove_orphans(&mut self, records: &Records) {
-        for kind in [CURSOR, CONSUMER, PENDING] {
-            for members in of_type(records, kind).chunk_by(|a, b| group_of(a) == group_of(b)) {
-                let group = group_of(&members[0]);
-                if named(records, &record::name(GROUP, group)).is_empty() {
-                    self.remove_group(group);
-                }
+        let before = self.clone();
+        let mut rank = before.0.rank_from(&[CURSOR]);
+        while let Some(first) = before.0.at(rank) {
+            let group = group_of(first);
+            if named(records, &record::name(GROUP, group)).is_empty() {
+                self.remove_group(group);
             }
+            rank = match first.name()[0] {
+                CURSOR => rank + 1,
+                kind => before.ranks_with_prefix(&record::name_in_group(kind, group, &[])).end,
+            };
         }
     }
 
     /// Creates the consumers that own pending entries and do not exist.
-    fn restore_consumers(&mut self, records: &Records) {
-        if of_type(records, PENDING).is_empty() {
+    fn restore_consumers(&mut self) {
+        if !self.0.elements.bound().is_some_and(|last| record::is_pending(last)) {
             return;
         }
-        let (before, mut known) = (self.clone(), BTreeSet::new());
-        for pending in before.0.range(before.ranks_with_prefix(&[PENDING])) {
+        let (before, mut rank) = (self.0.clone(), 0);
+        while let Some(pending) = before.range_by_score(rank..rank + 1).next() {
             let (group, name, _) = record::owner_key(pending);
-            if known.insert((group, name)) && self.consumer(group, name).is_none() {
+            rank = before
+                .partition_by_score(|it| record::owner_key(it) <= (group, name, StreamId::MAX));
+            if self.consumer(group, name).is_none() {
                 let seen_ms = Pending::of(pending).delivered_ms;
                 self.put_consumer(group, name, Consumer { seen_ms, active_ms: Some(seen_ms) });
             }

@@ -104,3 +104,12 @@ pub(in crate::object::collection) fn owner_key(pending: &Element) -> (&[u8], &[u
     let name = pending.name();
     (&name[GROUP_OFFSET..name.len() - ID_BYTES], &pending.value()[OWNER_OFFSET..], id_of(pending))
 }
+
+/// Returns a valid value for the separator of a record. That of an entry is one empty field.
+pub(in crate::object::collection) fn separator_value(record: &Element) -> Bytes {
+    if record.name()[0] == ENTRY {
+        Bytes::from_static(&[0, 0])
+    } else {
+        Bytes::copy_from_slice(record.value())
+    }
+}

@@ -1,0 +1,77 @@
+//! Deletes the pages that no version needs any more.
+//!
+//! Each version has a row that lists the pages which it has dropped. They are deleted when that version is stored, and no
+//! earlier one is in use. The list is on disk, so a crash leaks nothing.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::super::large::ROW_FORMAT;
+use super::super::tree::{Node, Tree, decode_page};
+use super::{Name, PageWrites, Volume, attempt};
+use crate::codec::{Put, Reader};
+
+/// A page that a version has dropped.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Garbage {
+    pub(crate) id: u64,
+    /// Whether all pages below it were dropped too, and are not listed.
+    pub(crate) has_children: bool,
+}
+
+pub(super) fn encode(list: &[Garbage]) -> Bytes {
+    let mut out = vec![ROW_FORMAT];
+    for page in list {
+        out.put_varint(page.id << 1 | u64::from(page.has_children));
+    }
+    out.into()
+}
+
+impl Volume {
+    /// Deletes about `rows_max` rows of the garbage of the versions after `collected`, up to the version `until`. Returns
+    /// the last version whose garbage is gone. It stops early if a read fails.
+    pub fn collect(
+        self: &Arc<Self>,
+        mut collected: u64,
+        until: u64,
+        rows_max: usize,
+        writes: &mut PageWrites,
+    ) -> u64 {
+        let end = writes.len().saturating_add(rows_max);
+        while collected < until && writes.len() < end {
+            let name = Name::Garbage(collected + 1);
+            let Ok(mut list) = attempt(|| self.read_garbage(name)) else { break };
+            while writes.len() < end
+                && let Some(&page) = list.last()
+                && let Ok(children) = attempt(|| self.children_of(page))
+            {
+                list.pop();
+                list.extend(children);
+                writes.push((self.key(Name::Page(page.id)), None));
+            }
+            writes.push((self.key(name), (!list.is_empty()).then(|| encode(&list))));
+            if !list.is_empty() {
+                break;
+            }
+            collected += 1;
+        }
+        collected
+    }
+
+    /// A list that is missing was collected before a restart.
+    pub(super) fn read_garbage(&self, name: Name) -> Vec<Garbage> {
+        let mut reader = Reader::new(self.read(name).unwrap_or_default());
+        let numbers = std::iter::from_fn(|| reader.varint("dropped page").ok()).skip(1);
+        numbers.map(|it| Garbage { id: it >> 1, has_children: it & 1 == 1 }).collect()
+    }
+
+    pub(super) fn children_of(self: &Arc<Self>, page: Garbage) -> Vec<Garbage> {
+        let encoded = page.has_children.then(|| self.read(Name::Page(page.id))).flatten();
+        let Some(Ok((_, Node::Branch(children)))) = encoded.map(|it| decode_page(it, self)) else {
+            return Vec::new();
+        };
+        let ids = children.iter().filter_map(Tree::page_id).filter(|&(id, _)| id < page.id);
+        ids.map(|(id, has_children)| Garbage { id, has_children }).collect()
+    }
+}

@@ -1,0 +1,232 @@
+//! Paged collections, which live on disk and need memory only for the parts in use.
+//!
+//! The nodes of the collection's trees are *pages*: rows that never change. A write stores new pages for the nodes that it
+//! has changed, which makes the next *version* of the collection's volume. A state in memory is a version and the changes
+//! since then, so it stays readable while later versions are written.
+//!
+//! Paging is local to a node. Heads, digests, deltas and the order of elements are those of any other collection.
+//!
+//! **Code that looks at the elements of a paged collection must run in an [`attempt`].**
+//!
+//! | file | contents |
+//! |---|---|
+//! | `miss` | attempts, and their limits |
+//! | `volume`, `version`, `garbage` | the rows on disk, and their life cycle |
+//! | `trees` | keeping the indexes up to date |
+//! | `read` | the contents that commands see |
+//! | `rebuild` | merging and copying in bounded steps |
+//! | `mirror` | fetching another node's state by comparing sums |
+//! | `inspect` | checking a volume, and reading a damaged one |
+
+mod garbage;
+mod inspect;
+mod mirror;
+mod miss;
+mod read;
+mod rebuild;
+#[cfg(test)]
+mod tests;
+mod trees;
+mod version;
+mod volume;
+
+use std::sync::{Arc, OnceLock};
+
+pub(super) use self::garbage::Garbage;
+pub(super) use self::inspect::Gap;
+pub use self::inspect::{VolumeRows, is_intact};
+pub use self::mirror::Mirror;
+pub(super) use self::miss::count_loaded;
+pub use self::miss::{Allowance, Miss, attempt};
+pub use self::rebuild::{PagedDraft, Rebuild};
+pub(super) use self::trees::Trees;
+pub use self::version::PagedVersion;
+pub(super) use self::volume::Name;
+pub use self::volume::{NAME_BYTES, PageSource, PageWrites, Pager, Position, Shape, Volume};
+use super::head::Head;
+use super::tree::Tree;
+use super::{Collection, Contents, Outline, State, Storage};
+
+/// The memory that a paged collection takes apart from its pages, in bytes.
+const OPEN_BYTES: u64 = 8 << 10;
+
+/// The origin of a paged state's elements.
+#[derive(Clone, Debug)]
+pub(super) struct Lineage {
+    base: PagedVersion,
+    /// The trees of the latest ancestor whose indexes are known.
+    known: Arc<Trees>,
+    /// Whether the elements were made by changing the very cells of `base`. Only then can a write tell which pages they drop.
+    is_direct: bool,
+}
+
+/// The elements of a paged state.
+#[derive(Debug)]
+pub(super) struct Paged {
+    pub(super) elements: Tree,
+    lineage: Lineage,
+    trees: OnceLock<Arc<Trees>>,
+    contents: OnceLock<Contents>,
+    /// Whether the state results from a write, which leaves no contradicting records in a stream.
+    is_reconciled: bool,
+}
+
+impl Paged {
+    fn new(elements: Tree, lineage: Lineage) -> Self {
+        let is_known = elements.is_same(&lineage.known.elements);
+        let trees = if is_known { Arc::clone(&lineage.known).into() } else { OnceLock::new() };
+        Self { elements, lineage, trees, contents: OnceLock::new(), is_reconciled: false }
+    }
+
+    fn of(base: PagedVersion) -> Self {
+        Self::new(
+            base.trees.elements.clone(),
+            Lineage { known: Arc::clone(&base.trees), base, is_direct: true },
+        )
+    }
+
+    fn trees(&self) -> &Arc<Trees> {
+        self.trees.get_or_init(|| Arc::new(self.lineage.known.with_elements(&self.elements)))
+    }
+
+    /// Returns the lineage of a state that is made from this one.
+    pub(super) fn lineage(&self) -> Lineage {
+        Lineage {
+            known: Arc::clone(self.trees.get().unwrap_or(&self.lineage.known)),
+            ..self.lineage.clone()
+        }
+    }
+
+    pub(super) fn has_contents(&self) -> bool {
+        self.contents.get().is_some()
+    }
+
+    fn is_unchanged(&self) -> bool {
+        self.elements.is_same(&self.lineage.base.trees.elements)
+    }
+}
+
+impl Collection {
+    /// Returns the collection with these elements. It is paged if they come from a paged state, and are still many.
+    pub(super) fn derived(
+        head: Head,
+        outline: Outline,
+        elements: Tree,
+        lineage: Option<Lineage>,
+        is_reconciled: bool,
+    ) -> Self {
+        let Some(lineage) = lineage else {
+            return Self::new(head, outline, Storage::Decoded(elements));
+        };
+        let shape = lineage.base.shape();
+        let paged = Paged { is_reconciled, ..Paged::new(elements, lineage) };
+        let paged = Self::new(head, outline, Storage::Paged(Box::new(paged)));
+        if paged.can_be_large() && shape.is_paged(paged.size(), true) {
+            paged
+        } else {
+            paged.resident()
+        }
+    }
+
+    pub(super) fn paged(&self) -> Option<&Paged> {
+        match &self.0.storage {
+            Storage::Paged(paged) => Some(paged),
+            Storage::Large(large) => large.whole.as_ref()?.paged(),
+            _ => None,
+        }
+    }
+
+    /// Whether its elements are read from this node's disk on demand.
+    pub fn is_paged(&self) -> bool {
+        self.paged().is_some()
+    }
+
+    /// Whether all its elements are in memory, so that they can be used outside an [`attempt`].
+    pub fn is_resident(&self) -> bool {
+        self.has_elements() && !self.is_paged()
+    }
+
+    /// Returns the memory that it takes with its elements. The [`Pager`] counts pages, so they are not included.
+    pub fn memory_bytes(&self) -> u64 {
+        let is_paged = self.base_version().map_or_else(
+            || self.location().is_some_and(|it| it.is_paged),
+            |it| it.position().number > 0,
+        );
+        self.size().memory_bytes().min(if is_paged { OPEN_BYTES } else { u64::MAX })
+    }
+
+    /// Returns the version whose pages it uses.
+    pub fn base_version(&self) -> Option<&PagedVersion> {
+        self.paged().map(|paged| &paged.lineage.base)
+    }
+
+    /// Returns the version after which it can be written without reading a page. See [`Self::update_indexes`].
+    pub fn writable_base(&self) -> Option<&PagedVersion> {
+        self.paged()
+            .filter(|it| it.lineage.is_direct && it.trees.get().is_some())
+            .map(|it| &it.lineage.base)
+    }
+
+    /// Applies its changes to the indexes of its version. This must run in an attempt.
+    pub fn update_indexes(&self) {
+        if let Some(paged) = self.paged() {
+            paged.trees();
+        }
+    }
+
+    /// Whether the two may have an element in common.
+    pub fn shares_writer_with(&self, other: &Self) -> bool {
+        self.writers().any(|(actor, _)| other.0.head.writer(actor).is_some())
+    }
+
+    /// Returns an equal collection with all elements in memory. This must run in an attempt.
+    #[must_use]
+    pub fn resident(&self) -> Self {
+        let Some(paged) = self.paged() else { return self.clone() };
+        self.with_storage(Storage::Decoded(
+            paged.elements.iter().cloned().collect::<Vec<_>>().into(),
+        ))
+    }
+
+    /// Returns an equal collection that shares no loaded page with this one. The pages that it reads are freed with it.
+    #[must_use]
+    pub fn unloaded(&self) -> Self {
+        let Some(paged) = self.paged() else { return self.clone() };
+        let Lineage { base, known, .. } = paged.lineage();
+        if paged.is_unchanged() {
+            return self.with_paged(Paged::of(base.unloaded()));
+        }
+        let lineage = Lineage {
+            base: base.unloaded(),
+            known: Arc::new(known.map(Tree::unloaded)),
+            is_direct: false,
+        };
+        self.with_paged(Paged::new(paged.elements.unloaded(), lineage))
+    }
+
+    /// Returns an equal collection without some pages that were not used recently, and subtracts their memory from `bytes`.
+    /// `round` should differ in each call. Returns `None` if no page was evicted.
+    pub fn evicting(&self, bytes: &mut u64, round: u16) -> Option<Self> {
+        let (base, before) = (&self.paged().filter(|it| it.is_unchanged())?.lineage.base, *bytes);
+        let mut trees_left = base.trees.all().iter().filter(|tree| tree.len() > 0).count() as u64;
+        let base = base.map(|tree| {
+            let (mut tree, mut share) = (tree.clone(), bytes.div_ceil(trees_left.max(1)));
+            trees_left -= u64::from(tree.len() > 0);
+            *bytes -= share;
+            tree.evict(&mut share, round.into());
+            *bytes += share;
+            tree
+        });
+        (*bytes < before).then(|| self.with_paged(Paged::of(base)))
+    }
+
+    fn with_paged(&self, paged: Paged) -> Self {
+        let is_reconciled = self.paged().is_some_and(|it| it.is_reconciled);
+        self.with_storage(Storage::Paged(Box::new(Paged { is_reconciled, ..paged })))
+    }
+
+    fn with_storage(&self, storage: Storage) -> Self {
+        let State { ref head, rank, digest, outline, .. } = *self.whole().0;
+        self.with_form(Self(Arc::new(State { head: head.clone(), rank, digest, outline, storage })))
+    }
+}

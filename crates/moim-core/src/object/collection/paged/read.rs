@@ -1,0 +1,65 @@
+//! Derives the contents and the outline of a paged state, without visiting all its elements.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::super::tree::Tree;
+use super::super::{Contents, Kind, Outline, receipt, restart, stream};
+use super::{Paged, Trees};
+
+fn ranks_of(kind: Kind, tree: &Tree) -> Range<usize> {
+    let start = tree.partition_point(|it| it.kind().is_some_and(|other| other < kind));
+    start..tree.partition_point(|it| it.kind().is_some_and(|other| other <= kind))
+}
+
+impl Paged {
+    /// Returns the elements that readers see. The result is kept.
+    pub(crate) fn contents(&self, kind: Kind, expires_ms: u64) -> &Contents {
+        self.contents.get_or_init(|| {
+            let current = restart::current(&self.elements);
+            let mut trees = self.trees().with_elements(&current);
+            if current.summary().has_several_kinds() {
+                trees = trees.map(|tree| tree.slice(ranks_of(kind, tree)));
+            } else if current.bound().is_some_and(|last| last.kind().is_none()) {
+                trees
+                    .elements
+                    .cut(current.partition_point(|it| it.kind().is_some())..current.len());
+            }
+            let visible = Trees { elements: trees.elements.resolved(), ..trees };
+            let origin = (self.elements.clone(), Arc::new(self.lineage()));
+            let contents = Contents::read_paged(
+                kind,
+                visible,
+                receipt::corrections(&current),
+                expires_ms,
+                origin,
+            );
+            if kind == Kind::Stream && !self.is_reconciled {
+                stream::reconcile(contents, &trees.elements)
+            } else {
+                contents
+            }
+        })
+    }
+
+    pub(super) fn outline(&self) -> Outline {
+        let (mut outline, current) = (Outline::default(), restart::current(&self.elements));
+        let mut start = 0;
+        while let Some(first) = current.get(start)
+            && let Some(kind) = first.kind().filter(|&kind| kind != Kind::Counter)
+        {
+            let ranks = ranks_of(kind, &current);
+            start = ranks.end;
+            outline.note(first);
+            if current.summary().has_several_kinds() {
+                let newest = current.summary_of(ranks.clone()).newest;
+                current.search(ranks, |it| it.newest < newest, |_, element| outline.note(element));
+            }
+        }
+        current.range(start..current.len()).for_each(|element| outline.note(element));
+        if let Some((_, Kind::Hash)) = outline.kind {
+            outline.fields = self.contents(Kind::Hash, outline.expires_ms).field_deadlines();
+        }
+        outline
+    }
+}

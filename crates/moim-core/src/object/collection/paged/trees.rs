@@ -1,0 +1,133 @@
+//! The elements of a paged collection, with the indexes and counts that follow from them.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::super::contents::{ranks_with, scan_hash, sort_key};
+use super::super::head::Head;
+use super::super::tree::{Tree, writer_hash};
+use super::super::{Element, sum};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Trees {
+    pub(crate) elements: Tree,
+    /// The indexes have one separator for each key, after concurrent elements are resolved. They are ordered by kind first.
+    pub(crate) by_score: Tree,
+    pub(crate) by_hash: Tree,
+    /// The number of elements by [`writer_hash`].
+    pub(super) writers: BTreeMap<u64, usize>,
+}
+
+impl Trees {
+    /// Returns the trees for other elements. This takes O(log n) for each element that differs.
+    pub(super) fn with_elements(&self, new: &Tree) -> Self {
+        let (old, mut next) = (&self.elements, Self { elements: new.clone(), ..self.clone() });
+        let (changes, mut removed) = (old.changes_to(new), Vec::new());
+        for ranks in changes.removed {
+            old.count_writers(ranks.clone(), |writer, count| {
+                next.writers.entry(writer).and_modify(|left| *left = left.saturating_sub(count));
+            });
+            old.search(ranks, |it| !it.has_indexed(), |_, element| removed.push(element));
+        }
+        for run in changes.added.chunk_by(|a, b| a.id.actor == b.id.actor) {
+            *next.writers.entry(writer_hash(run[0].id.actor)).or_default() += run.len();
+        }
+        next.writers.retain(|_, count| *count > 0);
+        let (mut by_score, mut by_hash) = (IndexChanges::default(), IndexChanges::default());
+        for (before, after) in changed_keys((old, removed), (new, changes.added)) {
+            if before.is_some() != after.is_some() {
+                by_hash.removed.extend(before.clone().filter(|it| it.is_scanned()));
+                by_hash.added.extend(
+                    after.iter().filter(|it| it.is_scanned()).map(|it| Arc::new(it.name_only())),
+                );
+            }
+            by_score.removed.extend(before.filter(|it| it.is_indexed()));
+            by_score
+                .added
+                .extend(after.filter(|it| it.is_indexed()).map(|it| Arc::new(it.separator())));
+        }
+        by_score.apply(&mut next.by_score, sort_key, Element::score_order);
+        by_hash.apply(&mut next.by_hash, scan_hash, |a, b| a.name().cmp(b.name()));
+        next
+    }
+
+    /// Sets the number of elements of each writer. Returns whether the head lists the writers of all elements.
+    pub(super) fn count_into(&self, head: &mut Head) -> bool {
+        for writer in &mut head.writers {
+            writer.elements = self.writers.get(&writer_hash(writer.actor)).copied().unwrap_or(0);
+        }
+        head.writers.iter().map(|writer| writer.elements).sum::<usize>() == self.elements.len()
+    }
+
+    pub(super) fn all(&self) -> [&Tree; 3] {
+        [&self.elements, &self.by_score, &self.by_hash]
+    }
+
+    pub(super) fn map(&self, change: impl FnMut(&Tree) -> Tree) -> Self {
+        let [elements, by_score, by_hash] = self.all().map(change);
+        Self { elements, by_score, by_hash, writers: self.writers.clone() }
+    }
+}
+
+/// A tree, and its elements that the other tree lacks.
+type Side<'a> = (&'a Tree, Vec<&'a Arc<Element>>);
+
+/// Iterates over the changed keys that may be in an index. Yields the resolved element before and after the change.
+fn changed_keys<'a>(
+    old: Side<'a>,
+    new: Side<'a>,
+) -> impl Iterator<Item = (Option<Arc<Element>>, Option<Arc<Element>>)> {
+    let mut sides = [old, new].map(|(tree, changed)| {
+        (tree, changed.into_iter().filter(|it| it.is_indexed() || it.is_scanned()).peekable())
+    });
+    std::iter::from_fn(move || {
+        let key = sides
+            .iter_mut()
+            .filter_map(|(_, changed)| changed.peek().copied())
+            .map(|it| it.key())
+            .min()?;
+        let has_concurrent = sides.iter().any(|(tree, _)| tree.summary().keys < tree.len());
+        let resolved = sides.each_mut().map(|(tree, changed)| {
+            let last = std::iter::from_fn(|| changed.next_if(|it| it.key() == key)).last();
+            if !has_concurrent {
+                return last.cloned();
+            }
+            let all: Vec<_> = tree.range(ranks_with(tree, key)).cloned().collect();
+            (!all.is_empty()).then(|| sum::resolve(&all))
+        });
+        Some(resolved.into())
+    })
+}
+
+#[derive(Default)]
+struct IndexChanges {
+    removed: Vec<Arc<Element>>,
+    added: Vec<Arc<Element>>,
+}
+
+impl IndexChanges {
+    /// The index is ordered by kind, then by `number`, then by `order`.
+    fn apply(
+        mut self,
+        index: &mut Tree,
+        number: impl Fn(&Element) -> u64,
+        order: impl Fn(&Element, &Element) -> Ordering,
+    ) {
+        let rank_in = |index: &Tree, element: &Element| {
+            let own = (element.kind(), number(element));
+            index.partition_point(|it| {
+                (it.kind(), number(it)).cmp(&own).then_with(|| order(it, element)).is_lt()
+            })
+        };
+        // Searches in ascending order find their nodes in the processor's cache.
+        self.removed.sort_by_cached_key(|it| number(it));
+        self.added.sort_by_cached_key(|it| number(it));
+        let mut ranks: Vec<_> = self.removed.iter().map(|it| rank_in(index, it)).collect();
+        ranks.sort_unstable();
+        index.remove_ranks(&ranks, |_| {});
+        for element in self.added {
+            index.insert(rank_in(index, &element), element);
+        }
+    }
+}

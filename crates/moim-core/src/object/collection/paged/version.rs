@@ -1,0 +1,181 @@
+//! The versions of a volume: writing the next one, and opening the one that a stub names.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::{BufMut, Bytes};
+
+use super::super::large::ROW_FORMAT;
+use super::super::tree::{PageWriter, Role, Tree};
+use super::super::{Collection, Storage};
+use super::volume::Pin;
+use super::{Miss, Name, PageWrites, Paged, Position, Shape, Trees, Volume, garbage};
+use crate::codec::{DecodeError, Put, Reader};
+
+/// Trees that consist only of pages. Those pages stay on disk while this value exists.
+#[derive(Clone, Debug)]
+pub struct PagedVersion {
+    volume: Arc<Volume>,
+    pub(super) trees: Arc<Trees>,
+    pin: Arc<Pin>,
+    /// The digest of the stub that was written with it. A staged version has none.
+    digest: Option<u128>,
+}
+
+impl PagedVersion {
+    /// Returns the version of a volume that has no rows yet.
+    pub fn empty(volume: Arc<Volume>) -> Self {
+        Self { pin: volume.pin(Position::default()), volume, trees: Arc::default(), digest: None }
+    }
+
+    /// Returns its volume.
+    pub fn volume(&self) -> &Arc<Volume> {
+        &self.volume
+    }
+
+    /// Returns its place in the history of its volume.
+    pub fn position(&self) -> Position {
+        self.pin.position
+    }
+
+    /// Whether it was stored as this state of the collection.
+    pub fn is_stored_as(&self, stub: &Collection) -> bool {
+        self.digest == Some(stub.digest()) && !self.is_revoked()
+    }
+
+    /// Whether both result from the same write.
+    pub fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.pin, &other.pin)
+    }
+
+    /// Whether its pages have been deleted.
+    pub fn is_revoked(&self) -> bool {
+        self.pin.is_revoked.load(Relaxed)
+    }
+
+    /// Returns the same version with no page in memory.
+    #[must_use]
+    pub fn unloaded(&self) -> Self {
+        self.map(Tree::unloaded)
+    }
+
+    pub(super) fn map(&self, change: impl FnMut(&Tree) -> Tree) -> Self {
+        Self { trees: Arc::new(self.trees.map(change)), ..self.clone() }
+    }
+
+    pub(super) fn shape(&self) -> Shape {
+        self.volume.pager.shape
+    }
+
+    /// Writes trees that were made from this version's as the next version. No other state may use the pages from the id
+    /// `private_id` on, so those are deleted at once if they are dropped.
+    pub(super) fn write_next(
+        &self,
+        new: &Trees,
+        collected: u64,
+        private_id: u64,
+        writes: &mut PageWrites,
+    ) -> Self {
+        let (old, volume) = (&self.trees, Arc::clone(&self.volume));
+        let mut writer = PageWriter::new(&volume, self.position().next_id, writes);
+        let trees = Trees {
+            elements: writer.write(&old.elements, &new.elements, Role::Elements),
+            by_score: writer.write(&old.by_score, &new.by_score, Role::Index),
+            by_hash: writer.write(&old.by_hash, &new.by_hash, Role::Index),
+            writers: new.writers.clone(),
+        };
+        let PageWriter { next_id, garbage: mut dropped, .. } = writer;
+        let private = dropped.extract_if(.., |page| page.id >= private_id && !page.has_children);
+        writes.extend(private.map(|page| (volume.key(Name::Page(page.id)), None)));
+        let position = Position { number: self.position().number + 1, next_id, collected };
+        writes.push((volume.key(Name::Garbage(position.number)), Some(garbage::encode(&dropped))));
+        Self { pin: volume.pin(position), volume, trees: Arc::new(trees), digest: None }
+    }
+
+    fn encode_root(&self, digest: u128) -> Bytes {
+        let (Position { number, next_id, collected }, mut out) =
+            (self.position(), Vec::with_capacity(256));
+        out.push(ROW_FORMAT);
+        out.put_u128(digest);
+        for count in [number, next_id, collected, self.trees.writers.len() as u64] {
+            out.put_varint(count);
+        }
+        for (&writer, &elements) in &self.trees.writers {
+            out.put_u64(writer);
+            out.put_varint(elements as u64);
+        }
+        for tree in self.trees.all() {
+            tree.put_root(&mut out);
+        }
+        out.put_u64(crate::fingerprint(&out));
+        out.into()
+    }
+
+    fn decode_root(encoded: &Bytes, volume: &Arc<Volume>) -> Result<Self, DecodeError> {
+        let checked = encoded
+            .split_last_chunk()
+            .filter(|(front, sum)| crate::fingerprint(front).to_be_bytes() == **sum);
+        let mut reader = Reader::new(
+            encoded.slice_ref(checked.ok_or(DecodeError::Invalid("checksum of a root"))?.0),
+        );
+        reader.count("root format", ROW_FORMAT.into())?;
+        let digest = Some(reader.u128("digest of a root")?);
+        let position = Position {
+            number: reader.varint("version of a root")?,
+            next_id: reader.varint("next page")?,
+            collected: reader.varint("collected version")?,
+        };
+        let mut writers = BTreeMap::new();
+        for _ in 0..reader.varint("writers of a root")? {
+            writers.insert(
+                reader.u64("writer")?,
+                reader.count("elements of a writer", usize::MAX >> 20)?,
+            );
+        }
+        let trees = Arc::new(Trees {
+            elements: Tree::take_root(&mut reader, Role::Elements, volume)?,
+            by_score: Tree::take_root(&mut reader, Role::Index, volume)?,
+            by_hash: Tree::take_root(&mut reader, Role::Index, volume)?,
+            writers,
+        });
+        reader.finish().map(|()| Self {
+            pin: volume.pin(position),
+            volume: Arc::clone(volume),
+            trees,
+            digest,
+        })
+    }
+}
+
+impl Volume {
+    /// Returns the collection of the stub that names this volume. This reads one row, and must run in an attempt.
+    pub fn open(self: &Arc<Self>, stub: &Collection) -> Collection {
+        let version =
+            self.read(Name::Root).and_then(|root| PagedVersion::decode_root(&root, self).ok());
+        let mut head = stub.0.head.clone();
+        let Some(version) =
+            version.filter(|it| it.is_stored_as(stub) && it.trees.count_into(&mut head))
+        else {
+            Miss::Unreadable.raise()
+        };
+        stub.with_form(Collection::new(
+            head,
+            stub.0.outline,
+            Storage::Paged(Box::new(Paged::of(version))),
+        ))
+    }
+}
+
+impl Collection {
+    /// Writes the changes since [`Self::writable_base`] as the next version of that volume. Returns an equal collection that
+    /// consists of pages. The caller must store its stub in the same batch.
+    #[must_use]
+    pub fn write_pages(&self, collected: u64, writes: &mut PageWrites) -> Self {
+        let (paged, base) =
+            self.paged().zip(self.writable_base()).expect("the caller has prepared the collection");
+        let next = base.write_next(paged.trees(), collected, u64::MAX, writes);
+        writes.push((next.volume.key(Name::Root), Some(next.encode_root(self.digest()))));
+        self.with_paged(Paged::of(PagedVersion { digest: Some(self.digest()), ..next }))
+    }
+}

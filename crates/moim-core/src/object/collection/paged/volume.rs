@@ -1,0 +1,183 @@
+//! A *volume* is the set of rows in which one node stores one paged collection.
+
+use std::fmt::Debug;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use bytes::Bytes;
+
+use super::super::Size;
+use super::miss::{Miss, admit_read};
+
+/// The length of a row's name within its volume.
+pub const NAME_BYTES: usize = 9;
+
+/// Rows to put, or to delete if they have no value, by persisted key.
+pub type PageWrites = Vec<(Bytes, Option<Bytes>)>;
+
+/// Reads the rows of volumes.
+pub trait PageSource: Debug + Send + Sync {
+    /// Returns the row with this persisted key. The error may be [`Miss::Later`] only if `may_defer` is set.
+    fn read(&self, key: &Bytes, may_defer: bool) -> Result<Option<Bytes>, Miss>;
+}
+
+/// The sizes that decide how collections are paged. Nodes need not agree on them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shape {
+    /// A large collection is paged once it would take more memory than this, in bytes. It stays paged down to half of it.
+    pub paged_bytes: u64,
+    /// The size at which a page is full, in bytes.
+    pub page_bytes: u64,
+    /// The most elements or children of a page. Must be at least 3.
+    pub width: u16,
+    /// The memory of the elements that a merge or a transfer may handle in one turn, in bytes.
+    pub turn_bytes: u64,
+}
+
+impl Shape {
+    /// The sizes for a server.
+    pub const DEFAULT: Self =
+        Self { paged_bytes: 1 << 20, page_bytes: 8 << 10, width: 32, turn_bytes: 2 << 20 };
+
+    /// Sizes with which tests reach deep trees and long transfers with a few elements.
+    pub const TINY: Self = Self { paged_bytes: 600, page_bytes: 300, width: 3, turn_bytes: 3_000 };
+
+    /// Whether a collection of this size belongs in pages.
+    pub fn is_paged(self, size: Size, was_paged: bool) -> bool {
+        size.memory_bytes() > self.paged_bytes / if was_paged { 2 } else { 1 }
+    }
+
+    /// The part of a page that even the smallest element takes.
+    pub(crate) fn slot_bytes(self) -> u64 {
+        self.page_bytes / u64::from(self.width)
+    }
+}
+
+/// The state that all volumes of a node share.
+#[derive(Debug)]
+pub struct Pager {
+    source: Arc<dyn PageSource>,
+    pub(crate) shape: Shape,
+    pub(crate) loaded_bytes: AtomicU64,
+}
+
+impl Pager {
+    /// Returns a pager without any page in memory.
+    pub fn new(source: Arc<dyn PageSource>, shape: Shape) -> Arc<Self> {
+        Arc::new(Self { source, shape, loaded_bytes: 0.into() })
+    }
+
+    /// Returns the approximate memory of the pages in all states of all collections.
+    pub fn loaded_bytes(&self) -> u64 {
+        self.loaded_bytes.load(Relaxed)
+    }
+}
+
+/// The name of a row within its volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Name {
+    Root,
+    /// The pages that the version with this number has dropped.
+    Garbage(u64),
+    Page(u64),
+}
+
+impl Name {
+    pub(super) fn of_key(key: &[u8]) -> Option<Self> {
+        match *key.last_chunk::<NAME_BYTES>()? {
+            [0, ..] => Some(Self::Root),
+            [1, number @ ..] => Some(Self::Garbage(u64::from_be_bytes(number))),
+            [2, id @ ..] => Some(Self::Page(u64::from_be_bytes(id))),
+            _ => None,
+        }
+    }
+}
+
+/// The place of a version in the history of its volume.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Position {
+    /// The number of the version. The empty volume has the number 0.
+    pub number: u64,
+    /// The pages of this and all earlier versions have lower ids.
+    pub(super) next_id: u64,
+    /// The garbage of the versions up to this number was deleted before this one was written.
+    pub collected: u64,
+}
+
+/// Keeps the pages of a version on disk.
+#[derive(Debug)]
+pub(super) struct Pin {
+    pub(super) position: Position,
+    /// Whether its pages were deleted nevertheless.
+    pub(super) is_revoked: AtomicBool,
+}
+
+/// See the module's documentation.
+#[derive(Debug)]
+pub struct Volume {
+    pub(crate) pager: Arc<Pager>,
+    prefix: Bytes,
+    pins: Mutex<Vec<Weak<Pin>>>,
+}
+
+impl Volume {
+    /// Returns the volume whose persisted keys start with `prefix`. Only its own versions keep its garbage on disk, so a node
+    /// must not have two values for one prefix.
+    pub fn new(pager: &Arc<Pager>, prefix: Bytes) -> Arc<Self> {
+        Arc::new(Self { pager: Arc::clone(pager), prefix, pins: Mutex::default() })
+    }
+
+    /// Returns the start of its persisted keys.
+    pub fn prefix(&self) -> &Bytes {
+        &self.prefix
+    }
+
+    pub(crate) fn key(&self, name: Name) -> Bytes {
+        let (tag, number) = match name {
+            Name::Root => (0, 0),
+            Name::Garbage(number) => (1, number),
+            Name::Page(id) => (2, id),
+        };
+        [&self.prefix[..], &[tag], &number.to_be_bytes()].concat().into()
+    }
+
+    /// Reads a row, or raises a [`Miss`]. Only pages are deferred, because the other rows can change meanwhile.
+    pub(crate) fn read(&self, name: Name) -> Option<Bytes> {
+        let may_defer = admit_read() && matches!(name, Name::Page(_));
+        self.pager.source.read(&self.key(name), may_defer).unwrap_or_else(|miss| miss.raise())
+    }
+
+    fn live_pins(&self) -> MutexGuard<'_, Vec<Weak<Pin>>> {
+        let mut pins = self.pins.lock().unwrap_or_else(PoisonError::into_inner);
+        pins.retain(|pin| pin.strong_count() > 0);
+        pins
+    }
+
+    pub(super) fn pin(&self, position: Position) -> Arc<Pin> {
+        let pin = Arc::new(Pin { position, is_revoked: false.into() });
+        self.live_pins().push(Arc::downgrade(&pin));
+        pin
+    }
+
+    /// Returns the number of the oldest version that is still in use.
+    pub fn oldest_in_use(&self) -> Option<u64> {
+        self.live_pins().iter().filter_map(|pin| Some(pin.upgrade()?.position.number)).min()
+    }
+
+    /// Whether the disk has a version after this one. This must run in an attempt.
+    pub fn has_version_after(&self, position: Position) -> bool {
+        self.read(Name::Garbage(position.number + 1)).is_some()
+    }
+
+    /// Revokes all versions after this one. Returns the ranges of their rows, which the caller must delete.
+    pub fn roll_back(&self, position: Position) -> [Range<Bytes>; 2] {
+        for pin in self.live_pins().iter().filter_map(Weak::upgrade) {
+            pin.is_revoked.fetch_or(pin.position.number > position.number, Relaxed);
+        }
+        [
+            self.key(Name::Garbage(position.number + 1))..self.key(Name::Garbage(u64::MAX)),
+            self.key(Name::Page(position.next_id))..self.key(Name::Page(u64::MAX)),
+        ]
+    }
+}

@@ -1,0 +1,352 @@
+//! A sequence of elements with O(log n) access by rank, stored as a copy-on-write B-tree.
+//!
+//! A clone shares all nodes with the original, and a change copies only the nodes on one path. So a snapshot of a
+//! collection costs the same at any size. Callers keep the elements sorted, and search with [`Tree::partition_point`].
+//! Adjacent elements with the same key are always in one leaf.
+//!
+//! A node may be a page on disk, which is read at its first use. The module `paged` explains what happens if that fails.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `edit` | inserting and removing |
+//! | `diff` | comparing two trees |
+//! | `summary` | facts about a subtree that are known without reading it |
+//! | `page` | reading and evicting pages |
+//! | `write` | turning changed nodes into pages |
+
+mod diff;
+mod edit;
+mod page;
+mod summary;
+#[cfg(test)]
+mod tests;
+mod write;
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
+
+pub(super) use self::diff::{Changes, Diff, Difference};
+use self::page::Page;
+pub(super) use self::page::{Role, decode_page};
+pub(super) use self::summary::{Summary, writer_hash};
+pub(super) use self::write::PageWriter;
+use super::Element;
+use super::element::Key;
+
+/// The most elements of a leaf, and the most children of a branch.
+const WIDTH_MAX: usize = 32;
+
+#[derive(Clone)]
+pub(crate) struct Tree {
+    len: usize,
+    cell: Arc<Cell>,
+}
+
+struct Cell {
+    /// The distance from the leaves.
+    height: u8,
+    node: OnceLock<Node>,
+    summary: OnceLock<Summary>,
+    origin: Origin,
+}
+
+/// The source of a cell's node.
+enum Origin {
+    /// The node exists only in memory.
+    Memory,
+    Page(Box<Page>),
+    /// The node is that of this tree, with one element in place of all that have the same key.
+    Resolved(Tree),
+}
+
+/// All leaves are at the same depth, and only the root may be empty.
+#[derive(Clone)]
+pub(crate) enum Node {
+    Leaf(Vec<Arc<Element>>),
+    Branch(Vec<Tree>),
+}
+
+impl Node {
+    fn len(&self) -> usize {
+        match self {
+            Self::Leaf(items) => items.len(),
+            Self::Branch(children) => children.iter().map(Tree::len).sum(),
+        }
+    }
+
+    fn height(&self) -> u8 {
+        match self {
+            Self::Leaf(_) => 0,
+            Self::Branch(children) => children[0].cell.height + 1,
+        }
+    }
+
+    fn width(&self) -> usize {
+        match self {
+            Self::Leaf(items) => items.len(),
+            Self::Branch(children) => children.len(),
+        }
+    }
+}
+
+impl Tree {
+    fn of(node: Node) -> Self {
+        let (len, height) = (node.len(), node.height());
+        let cell =
+            Cell { height, node: node.into(), summary: OnceLock::new(), origin: Origin::Memory };
+        Self { len, cell: Arc::new(cell) }
+    }
+
+    /// Returns the root node, and reads it first if necessary.
+    pub(super) fn node(&self) -> &Node {
+        let Cell { node, origin, .. } = &*self.cell;
+        match origin {
+            Origin::Memory => node.get().expect("the cell was made with its node"),
+            Origin::Page(page) => {
+                page.note_use();
+                node.get_or_init(|| page.read(self))
+            }
+            Origin::Resolved(tree) => node.get_or_init(|| match tree.node() {
+                Node::Leaf(items) => {
+                    Node::Leaf(items.chunk_by(is_same_key).map(super::sum::resolve).collect())
+                }
+                Node::Branch(children) => {
+                    Node::Branch(children.iter().map(Self::resolved).collect())
+                }
+            }),
+        }
+    }
+
+    /// Returns the tree with one element for each key. Concurrent elements are resolved when their leaf is first used.
+    pub(super) fn resolved(&self) -> Self {
+        let summary = *self.summary();
+        if summary.keys == self.len {
+            return self.clone();
+        }
+        let (height, origin) = (self.cell.height, Origin::Resolved(self.clone()));
+        let cell = Cell { height, node: OnceLock::new(), summary: summary.into(), origin };
+        Self { len: summary.keys, cell: Arc::new(cell) }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(super) fn get(&self, rank: usize) -> Option<&Arc<Element>> {
+        (rank < self.len).then(|| {
+            let (leaf, at) = self.leaf_of(rank);
+            &leaf[at]
+        })
+    }
+
+    /// Returns the last element or its [separator](Element::separator). This reads no page.
+    pub(super) fn bound(&self) -> Option<&Arc<Element>> {
+        match &self.cell.origin {
+            Origin::Page(page) => Some(&page.bound),
+            Origin::Resolved(tree) => tree.bound(),
+            Origin::Memory => match self.node() {
+                Node::Leaf(items) => items.last(),
+                Node::Branch(children) => children.last()?.bound(),
+            },
+        }
+    }
+
+    /// Returns the number of leading elements for which `is_before` holds. It must hold for no later element, and may be
+    /// called with separators.
+    pub(super) fn partition_point(
+        &self,
+        mut is_before: impl FnMut(&Arc<Element>) -> bool,
+    ) -> usize {
+        let (mut tree, mut rank) = (self, 0);
+        loop {
+            match tree.node() {
+                Node::Leaf(items) => return rank + items.partition_point(is_before),
+                Node::Branch(children) => {
+                    let at = children[..children.len() - 1]
+                        .partition_point(|child| child.bound().is_some_and(&mut is_before));
+                    rank += children[..at].iter().map(Self::len).sum::<usize>();
+                    tree = &children[at];
+                }
+            }
+        }
+    }
+
+    /// Returns the number of elements whose key is at most `key`. It reads no page that ends with this key.
+    pub(super) fn rank_after(&self, key: Key<'_>) -> usize {
+        if self.bound().is_none_or(|last| last.key() <= key) {
+            return self.len;
+        }
+        match self.node() {
+            Node::Leaf(items) => items.partition_point(|it| it.key() <= key),
+            Node::Branch(children) => {
+                let at =
+                    children.partition_point(|it| it.bound().is_some_and(|last| last.key() < key));
+                children[..at].iter().map(Self::len).sum::<usize>() + children[at].rank_after(key)
+            }
+        }
+    }
+
+    pub(super) fn iter(&self) -> Iter<'_> {
+        self.range(0..self.len)
+    }
+
+    /// Iterates over the elements with these ranks. Ranks beyond the end are ignored.
+    pub(super) fn range(&self, ranks: Range<usize>) -> Iter<'_> {
+        Iter { tree: self, ranks: ranks.start..ranks.end.min(self.len), front: &[], back: &[] }
+    }
+
+    /// Returns the lowest subtree that has exactly these ranks.
+    pub(super) fn subtree(&self, ranks: Range<usize>) -> Option<&Self> {
+        if let Node::Branch(children) = self.node() {
+            let (at, start) = child_of(children, ranks.start);
+            if start + ranks.len() <= children[at].len {
+                return children[at].subtree(start..start + ranks.len());
+            }
+        }
+        (ranks == (0..self.len)).then_some(self)
+    }
+
+    /// Returns the leaf that holds a rank, and the position in that leaf.
+    fn leaf_of(&self, rank: usize) -> (&[Arc<Element>], usize) {
+        match self.node() {
+            Node::Leaf(items) => (items, rank),
+            Node::Branch(children) => {
+                let (at, rank) = child_of(children, rank);
+                children[at].leaf_of(rank)
+            }
+        }
+    }
+
+    /// Whether both are the same node or the same page.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.cell, &other.cell)
+            || self.page().zip(other.page()).is_some_and(|(a, b)| a.is_same(b))
+    }
+
+    fn page(&self) -> Option<&Page> {
+        if let Origin::Page(page) = &self.cell.origin { Some(page) } else { None }
+    }
+}
+
+/// Whether one pass over `len` elements is faster than `count` searches among them.
+pub(super) fn is_many(count: usize, len: usize) -> bool {
+    count > WIDTH_MAX && count > len / 16
+}
+
+pub(super) fn is_same_key(a: &Arc<Element>, b: &Arc<Element>) -> bool {
+    a.id != b.id && a.key() == b.key()
+}
+
+/// Returns the child that holds a rank, and the rank within that child. The rank after the end belongs to the last child.
+fn child_of(children: &[Tree], mut rank: usize) -> (usize, usize) {
+    let mut at = 0;
+    while at + 1 < children.len() && rank >= children[at].len {
+        rank -= children[at].len;
+        at += 1;
+    }
+    (at, rank)
+}
+
+impl Default for Tree {
+    fn default() -> Self {
+        Self::of(Node::Leaf(Vec::new()))
+    }
+}
+
+impl From<Vec<Arc<Element>>> for Tree {
+    fn from(items: Vec<Arc<Element>>) -> Self {
+        if items.len() <= WIDTH_MAX {
+            return Self::of(Node::Leaf(items));
+        }
+        let leaves = pack(items, WIDTH_MAX as u64, |_| 1, is_same_key);
+        let mut level: Vec<_> = leaves.map(Node::Leaf).map(Self::of).collect();
+        while level.len() > 1 {
+            level = pack(level, WIDTH_MAX as u64, |_| 1, |_, _| false)
+                .map(Node::Branch)
+                .map(Self::of)
+                .collect();
+        }
+        level.pop().unwrap_or_default()
+    }
+}
+
+/// Distributes parts evenly over as few groups of about `capacity` as possible. Inseparable neighbours stay in one group.
+fn pack<P>(
+    parts: Vec<P>,
+    capacity: u64,
+    weight: impl Fn(&P) -> u64,
+    is_inseparable: impl Fn(&P, &P) -> bool,
+) -> impl Iterator<Item = Vec<P>> {
+    let mut left: u64 = parts.iter().map(&weight).sum();
+    let mut parts = parts.into_iter();
+    std::iter::from_fn(move || {
+        let (rest, mut count) = (parts.as_slice(), 0);
+        let left_after = left - left.checked_div(left.div_ceil(capacity))?;
+        while count < rest.len()
+            && (left > left_after || is_inseparable(&rest[count - 1], &rest[count]))
+        {
+            left -= weight(&rest[count]);
+            count += 1;
+        }
+        Some(parts.by_ref().take(count).collect())
+    })
+}
+
+impl PartialEq for Tree {
+    fn eq(&self, other: &Self) -> bool {
+        self.is_same(other) || (self.len == other.len && self.iter().eq(other.iter()))
+    }
+}
+
+impl Eq for Tree {}
+
+impl fmt::Debug for Tree {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.cell.node.get() {
+            Some(Node::Leaf(items)) => items.fmt(f),
+            Some(Node::Branch(children)) => children.fmt(f),
+            None => write!(f, "{} unread elements", self.len),
+        }
+    }
+}
+
+/// An iterator over a range of ranks. It descends from the root once for each leaf.
+#[derive(Clone)]
+pub(super) struct Iter<'tree> {
+    tree: &'tree Tree,
+    ranks: Range<usize>,
+    /// The rest of the current leaf at each end.
+    front: &'tree [Arc<Element>],
+    back: &'tree [Arc<Element>],
+}
+
+impl<'tree> Iterator for Iter<'tree> {
+    type Item = &'tree Arc<Element>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let rank = self.ranks.next()?;
+        if self.front.is_empty() {
+            let (leaf, at) = self.tree.leaf_of(rank);
+            self.front = &leaf[at..];
+        }
+        self.front.split_off_first()
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.ranks.size_hint()
+    }
+}
+
+impl DoubleEndedIterator for Iter<'_> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        let rank = self.ranks.next_back()?;
+        if self.back.is_empty() {
+            let (leaf, at) = self.tree.leaf_of(rank);
+            self.back = &leaf[..=at];
+        }
+        self.back.split_off_last()
+    }
+}
+
+impl ExactSizeIterator for Iter<'_> {}

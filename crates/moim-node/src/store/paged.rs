@@ -1,0 +1,151 @@
+//! Prepares the writes of paged collections. Reading a page can fail, so all reads happen before a write begins.
+
+use bytes::Bytes;
+use moim_core::object::paged::{Miss, PagedVersion, Rebuild, attempt};
+use moim_core::object::{Collection, Header, JoinError, JoinResult, Object};
+use moim_storage::Batch;
+
+use super::Store;
+use crate::pages::{self, Pages};
+
+/// How long the result of a join waits for its write, in milliseconds.
+const JOINED_MS: u64 = 5_000;
+
+/// The result of a join that involves pages.
+#[derive(Debug)]
+pub(super) struct Joined {
+    /// The digests of this node's copy and of the incoming object.
+    inputs: (Option<u128>, u128),
+    result: Collection,
+    /// When it is dropped. The time is set at the end of the turn.
+    until_mono_ms: Option<u64>,
+}
+
+impl Store {
+    /// Adds the writes that `change` makes to this turn's batch.
+    pub(crate) fn write_pages<R>(&mut self, change: impl FnOnce(&mut Pages, &mut Batch) -> R) -> R {
+        let start = self.batch.len();
+        let result = change(&mut self.pages, &mut self.batch);
+        for write in &self.batch[start..] {
+            self.batch_bytes += write.bytes() as u64;
+            self.pages.note_write(self.next_batch, write);
+        }
+        result
+    }
+
+    /// Deletes garbage and evicts pages, at the end of a batch.
+    pub(super) fn tidy_pages(&mut self, mono_ms: u64) {
+        self.joined.retain(|_, it| *it.until_mono_ms.get_or_insert(mono_ms + JOINED_MS) > mono_ms);
+        for key in self.write_pages(|pages, writes| pages.tidy(mono_ms, writes)) {
+            self.large.forget(&key);
+        }
+        self.large.evict_pages(mono_ms);
+    }
+
+    /// Returns the collection of this node's paged stub, and caches it.
+    pub(crate) fn open(&mut self, key: &Bytes, stub: &Collection) -> Result<Collection, Miss> {
+        let is_stored =
+            |it: &Collection| it.base_version().is_some_and(|it| pages::is_stored(it, stub));
+        if let Some(whole) = self.large.find(stub.digest()).filter(is_stored) {
+            return Ok(whole);
+        }
+        let whole = self.write_pages(|pages, writes| pages.open(key, stub, writes))?;
+        self.large.keep_stored(key, &whole);
+        Ok(whole)
+    }
+
+    /// Returns the version from which to build `wanted`: that of this node's stub, or an empty one if they share nothing.
+    pub(crate) fn start_for(
+        &mut self,
+        key: &Bytes,
+        own: Option<&Collection>,
+        wanted: &Collection,
+    ) -> Result<PagedVersion, Miss> {
+        match own
+            .filter(|own| pages::prefix_of(key, own).is_some() && own.shares_writer_with(wanted))
+        {
+            Some(own) => self.open(key, own)?.base_version().cloned().ok_or(Miss::Unreadable),
+            None => Ok(self.pages.create(key, self.rows.next_id())),
+        }
+    }
+
+    /// Returns an equal collection that can be written as pages in place of the stub `own`, without a further read.
+    /// `bytes_max` limits the work of copying it.
+    pub(crate) fn writable(
+        &mut self,
+        key: &Bytes,
+        own: Option<&Collection>,
+        new: &Collection,
+        bytes_max: u64,
+    ) -> Result<Collection, Miss> {
+        if new.base_version().is_some_and(|base| self.pages.can_follow(key, own, base)) {
+            attempt(|| new.update_indexes())?;
+            if new.writable_base().is_some() {
+                return Ok(new.clone());
+            }
+        }
+        let start = self.start_for(key, own, new)?;
+        attempt(|| Rebuild::copy(start, new).finish_within(bytes_max))
+    }
+
+    /// Joins `incoming` into this node's copy `held`, if that involves pages and gives a collection to write. Both must have
+    /// their elements at hand. A collection becomes paged only if `may_convert` is set. After a miss, the caller must
+    /// compute the result in steps, and pass it to [`Self::keep_joined`].
+    pub(crate) fn join_paged(
+        &mut self,
+        key: &Bytes,
+        held: Option<&Header>,
+        incoming: &Header,
+        may_convert: bool,
+    ) -> Result<Option<Collection>, Miss> {
+        let (own, shape) = (held.and_then(Header::large), self.pages.shape);
+
+        let needs_pages = |it: &Collection| {
+            it.is_paged() || (may_convert && it.can_be_large() && shape.is_paged(it.size(), false))
+        };
+        let filled = held.and_then(|held| self.large.filled(held));
+        let held = filled.as_ref().or(held);
+        if !own.and_then(Collection::location).is_some_and(|it| it.is_paged)
+            && !held.into_iter().chain([incoming]).filter_map(Header::large).any(needs_pages)
+        {
+            return Ok(None);
+        }
+        let inputs = (held.map(Header::digest), incoming.digest());
+        let is_valid = |it: &&Joined| {
+            it.inputs == inputs && !it.result.base_version().is_some_and(PagedVersion::is_revoked)
+        };
+        let is_remnant = |it: &Header| matches!(it, Header::Collection(it) if it.is_remnant());
+        // A remnant has the digest of its collection.
+        let known = self.joined.get(key).filter(is_valid).filter(|_| !is_remnant(incoming));
+        let mut result = match known {
+            Some(known) => known.result.clone(),
+            None => match (
+                held.map_or(Ok(JoinResult::Incoming), |it| it.join(incoming)),
+                incoming.large(),
+            ) {
+                (Ok(JoinResult::Incoming), Some(new)) => new.clone(),
+                (Ok(JoinResult::Merged(Object::Collection(both))), _) => both,
+                (Err(JoinError::NeedsElements), _) => return Err(Miss::TooLarge),
+                _ => return Ok(None),
+            },
+        };
+        if self.pages.locked.contains(key) {
+            return Err(Miss::Later);
+        }
+        if needs_pages(&result) {
+            result = self.writable(key, own, &result, shape.turn_bytes)?;
+        }
+        self.keep_joined(key, inputs, result.clone());
+        Ok(Some(result))
+    }
+
+    /// Keeps the result of joining the objects with these digests, until the key is written.
+    pub(crate) fn keep_joined(
+        &mut self,
+        key: &Bytes,
+        inputs: (Option<u128>, u128),
+        result: Collection,
+    ) {
+        self.joined.insert(key.clone(), Joined { inputs, result, until_mono_ms: None });
+    }
+}

@@ -1,0 +1,44 @@
+//! Decides when this node stores a collection in pages.
+
+use bytes::Bytes;
+use moim_core::object::paged::{Allowance, Miss};
+use moim_core::object::{Collection, Header};
+
+use super::Turn;
+use crate::api::DiskRoom;
+use crate::membership::FeatureLevel;
+
+impl Turn {
+    /// Whether the feature level allows pages, and the collection is large enough for them.
+    pub(crate) fn belongs_in_pages(&self, collection: &Collection) -> bool {
+        self.feature_level() >= FeatureLevel::LEVEL_3
+            && self.options.pages.is_paged(collection.size(), false)
+    }
+
+    /// Whether rows may become pages. That takes room for both, so it must not hold up the removals that free a full disk.
+    pub(crate) fn may_convert(&self) -> bool {
+        self.feature_level() >= FeatureLevel::LEVEL_3 && self.disk_room == DiskRoom::Enough
+    }
+
+    /// Whether the rows of this node's stub should become pages before its next write.
+    pub(crate) fn needs_conversion(&self, own: &Collection) -> bool {
+        self.may_convert()
+            && self.belongs_in_pages(own)
+            && own.location().is_some_and(|it| !it.is_paged)
+    }
+
+    /// See [`Store::join_paged`](crate::store::Store::join_paged). Reads that would wait long for the disk are deferred.
+    pub(crate) fn join_paged(
+        &mut self,
+        key: &Bytes,
+        held: Option<&Header>,
+        incoming: &Header,
+    ) -> Result<Option<Collection>, Miss> {
+        if held.and_then(Header::large).or_else(|| incoming.large()).is_none() {
+            return Ok(None);
+        }
+        let (mut allowance, may_convert) =
+            (Allowance::deferring(self.options.pages_of_turn_bytes()), self.may_convert());
+        allowance.attempt(|| self.store.join_paged(key, held, incoming, may_convert))?
+    }
+}

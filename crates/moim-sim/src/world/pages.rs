@@ -1,0 +1,108 @@
+//! The source from which a simulated node reads the pages of collections, and the checks of those pages.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+use moim_core::object::paged::{Miss, NAME_BYTES, PageSource};
+use moim_node::keyspace;
+use moim_storage::{Family, Write};
+
+use super::World;
+use super::disk::Disk;
+use crate::random::Random;
+
+/// Reads of a thousand that are deferred, if the node allows it.
+const DEFERRED: u32 = 100;
+
+/// The pages on one disk. Like a real engine, it shows a write only once that is synced.
+#[derive(Debug)]
+pub(crate) struct DiskPages(Mutex<State>);
+
+#[derive(Debug)]
+struct State {
+    rows: BTreeMap<Bytes, Bytes>,
+    random: Random,
+    /// Reads of a thousand that fail.
+    errors: u32,
+}
+
+impl DiskPages {
+    pub(super) fn new(disk: &Disk, random: Random) -> Arc<Self> {
+        let rows =
+            disk.all(Family::Data).filter(|(key, _)| keyspace::is_row_of_volume(key)).collect();
+        Arc::new(Self(Mutex::new(State { rows, random, errors: 0 })))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("a run has one thread")
+    }
+
+    pub(super) fn apply(&self, batch: &[Write]) {
+        let rows = &mut self.state().rows;
+        for write in batch {
+            match write {
+                Write::Put { family: Family::Data, key, value }
+                    if keyspace::is_row_of_volume(key) =>
+                {
+                    rows.insert(key.clone(), value.clone());
+                }
+                Write::Delete { family: Family::Data, key } => drop(rows.remove(key)),
+                Write::DeleteRange { family: Family::Data, from, to } => {
+                    rows.retain(|key, _| key < from || key >= to)
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+impl PageSource for DiskPages {
+    fn read(&self, key: &Bytes, may_defer: bool) -> Result<Option<Bytes>, Miss> {
+        let State { rows, random, errors } = &mut *self.state();
+        if may_defer && random.chance(DEFERRED) {
+            return Err(Miss::Later);
+        }
+        if random.chance(*errors) { Err(Miss::Unreadable) } else { Ok(rows.get(key).cloned()) }
+    }
+}
+
+impl World {
+    /// Lets the reads of pages in a node's next turn fail as often as its other reads.
+    pub(super) fn set_page_errors(&self, node: usize) {
+        let server = &self.servers[node];
+        if let Some(pages) = &server.disk.pages {
+            pages.state().errors = self.plan.shape.read_errors.max(server.read_errors);
+        }
+    }
+
+    /// Audits the paged collections whose rows a committed batch has changed.
+    pub(super) fn check_pages(&mut self, node: usize, batch: &[Write]) {
+        let mut volumes = BTreeMap::new();
+        for write in batch {
+            if let Write::Put { family: Family::Data, key, .. }
+            | Write::Delete { family: Family::Data, key } = write
+                && keyspace::is_row_of_volume(key)
+            {
+                // A stored version ends with its root, whose name is all zeros. A staged version has none.
+                let is_new = volumes.entry(&key[..key.len() - NAME_BYTES]).or_insert(false);
+                if let Write::Put { .. } = write {
+                    *is_new = key.ends_with(&[0; NAME_BYTES]);
+                }
+            }
+        }
+        for (prefix, is_new) in volumes {
+            let disk = &self.servers[node].disk;
+            let Some((key, stub)) = disk.stub_of_rows(prefix) else { continue };
+            // The copy of a group is incomplete until its last entry. The final audit compares those rows.
+            if self.plan.groups.is_some() && !self.faults.is_empty() {
+                continue;
+            }
+            if let Err(what) = disk.pages_of(&key, &stub).audit(&stub, is_new) {
+                self.broken
+                    .get_or_insert_with(|| format!("in the pages of {key:?} on n{node}, {what}"));
+            }
+            self.count("volumes of pages audited");
+        }
+    }
+}
