@@ -68,6 +68,8 @@ test: static-checks
 	for server in $(REFERENCES); do \
 	  "$(BINARIES)/debug/moim-differential" replies --moim "$(BINARIES)/debug/moim" --redis-server "$$server" --seeds 300 --duration 15s || exit; \
 	done
+	"$(BINARIES)/debug/moim-differential" replies --moim "$(BINARIES)/debug/moim" --seeds 150 --duration 15s -- \
+		--set=node.experiments=true --set=node.tiny_pages=true --set=node.cache_bytes=1048576
 # The debug build of the simulator has its assertions on.
 	$(or $(SIMULATION),"$(BINARIES)/debug/moim-sim" $(SWEEP))
 

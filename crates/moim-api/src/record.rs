@@ -5,7 +5,8 @@
 //!
 //! | field | encoding |
 //! |---|---|
-//! | type | 1 byte: 0 string, 1 list, 2 set, 3 sorted set, 4 hash, 5 stream |
+//! | type | 1 byte: 0 string, 1 list, 2 set, 3 sorted set, 4 hash, 5 stream; plus 128 for a [`Part`] |
+//! | for a part: token, index, whether it is the last | three numbers |
 //! | key | length and bytes |
 //! | number of versions | number; 0 deletes the key |
 //! | for each version: write time, deadline, flags | three numbers |
@@ -31,7 +32,7 @@ pub const SCRIPTS: &str = "@scripts";
 /// The size of a batch at which a writer should send it.
 pub const BATCH_BYTES: usize = 1 << 20;
 
-/// The largest batch that a server accepts. A record cannot be split, so this also limits the size of one key.
+/// The largest batch that a server accepts. This also limits the size of a key that is not in parts.
 pub const BATCH_BYTES_MAX: usize = 512 << 20;
 
 /// The most records in one batch.
@@ -48,6 +49,12 @@ pub const REPLACING_HEADER: &str = "x-moim-replacing";
 
 /// The header of a page that is `true` if too few nodes answered for the requested write level.
 pub const INCOMPLETE_HEADER: &str = "x-moim-incomplete";
+
+/// The header with which the client of a page accepts the first [`Part`] of a key in place of its whole value.
+pub const PARTS_HEADER: &str = "x-moim-parts";
+
+/// The type byte of a part has this bit.
+const PART: u8 = 0x80;
 
 /// The header of a restore's request that holds the position which the namespace's mark must have.
 pub const RESTORE_HEADER: &str = "x-moim-restore";
@@ -115,6 +122,36 @@ pub struct Version {
     pub flags: u32,
 }
 
+/// The place of a record among the records of one very large collection.
+///
+/// The value of such a record is a sequence of elements. Each is a zero byte, a name and a value with their lengths, and a
+/// number: the deadline of a field, the bits of a score, or the rank of an item. The parts must be written in order, and each
+/// in a batch of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Part {
+    /// Identifies the state of the collection.
+    pub token: u64,
+    /// The number of earlier parts.
+    pub index: u64,
+    /// Whether it completes the collection.
+    pub is_last: bool,
+}
+
+impl Part {
+    /// The token and the index of the next part, if there is one.
+    pub fn next(self) -> Option<(u64, u64)> {
+        (!self.is_last).then_some((self.token, self.index.saturating_add(1)))
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Self {
+            token: reader.varint("token")?,
+            index: reader.varint("index of a part")?,
+            is_last: reader.count("end of the parts", 1)? == 1,
+        })
+    }
+}
+
 /// A key with its live values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
@@ -124,6 +161,8 @@ pub struct Record {
     pub value_type: ValueType,
     /// One value, or the siblings of a string. A record without a value deletes the key; pages have no such records.
     pub versions: Vec<Version>,
+    /// Set if the record has only a part of the value.
+    pub part: Option<Part>,
 }
 
 impl Record {
@@ -133,12 +172,18 @@ impl Record {
             key,
             value_type,
             versions: vec![Version { value, expires_ms, ..Version::default() }],
+            part: None,
         }
     }
 
     /// A record that deletes a key.
     pub fn deletion(key: Bytes) -> Self {
         Self { key, ..Self::default() }
+    }
+
+    /// Whether it is the first or only record of its key.
+    pub fn starts_key(&self) -> bool {
+        self.part.is_none_or(|part| part.index == 0)
     }
 
     /// The bytes of the key and of all values. The encoding adds about 20 bytes for each value.
@@ -148,7 +193,12 @@ impl Record {
 
     /// Appends the record's encoding.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.push(self.value_type as u8);
+        out.push(self.value_type as u8 | self.part.map_or(0, |_| PART));
+        if let Some(Part { token, index, is_last }) = self.part {
+            for number in [token, index, is_last.into()] {
+                out.put_varint(number);
+            }
+        }
         out.put_length_prefixed(&self.key);
         out.put_varint(self.versions.len() as u64);
         for version in &self.versions {
@@ -180,8 +230,10 @@ impl Record {
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let value_type = ValueType::ALL.get(usize::from(reader.u8("type")?));
+        let tag = reader.u8("type")?;
+        let value_type = ValueType::ALL.get(usize::from(tag & !PART)).filter(|_| tag != PART);
         let value_type = *value_type.ok_or(DecodeError::Invalid("type"))?;
+        let part = (tag & PART != 0).then(|| Part::decode(reader)).transpose()?;
         let key = reader.slice("key")?;
         // A read can return the siblings of several replicas that no single replica can store together.
         let versions_max = if value_type == ValueType::String { 16 * SIBLINGS_MAX } else { 1 };
@@ -192,7 +244,7 @@ impl Record {
                 reader.varint("flags")?.try_into().or(Err(DecodeError::Invalid("flags")))?;
             versions.push(Version { value: reader.slice("value")?, written_ms, expires_ms, flags });
         }
-        Ok(Self { key, value_type, versions })
+        Ok(Self { key, value_type, versions, part })
     }
 }
 
@@ -242,7 +294,12 @@ mod tests {
     fn the_encoding_that_backups_contain_does_not_change() {
         let version = Version { value: "v".into(), written_ms: 300, expires_ms: 2, flags: 3 };
         let records = [
-            Record { key: "k".into(), value_type: ValueType::Hash, versions: vec![version] },
+            Record {
+                key: "k".into(),
+                value_type: ValueType::Hash,
+                versions: vec![version],
+                part: None,
+            },
             Record::deletion("gone".into()),
         ];
         let bytes = b"\x04\x01k\x01\xac\x02\x02\x03\x01v\x00\x04gone\x00";
@@ -270,7 +327,7 @@ mod tests {
                 Version { value: value.into(), written_ms, expires_ms, flags }
             };
             let versions = versions.into_iter().map(version).collect();
-            let records = [Record { key: key.into(), value_type: ValueType::String, versions }];
+            let records = [Record { key: key.into(), value_type: ValueType::String, versions, part: None }];
             prop_assert_eq!(decoded(&Record::encode_all(&records)), Ok(records.to_vec()));
         }
 

@@ -93,10 +93,14 @@ impl Expected {
     }
 }
 
-fn start(count: usize) -> Result<(Cluster, Expected)> {
+/// Paging is off, as it is below feature level 3, unless the collections are `paged`.
+fn start(count: usize, paged: bool) -> Result<(Cluster, Expected)> {
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();
         server.set("node.memory_bytes", 2_u64 << 30);
+        if !paged {
+            server.set("node.paged_collection_bytes", 1_u64 << 40);
+        }
     })?;
     let mut expected = Expected(0..0);
     expected.add(&mut cluster.redis_at(1, "ALL")?, count)?;
@@ -106,7 +110,7 @@ fn start(count: usize) -> Result<(Cluster, Expected)> {
 #[test]
 #[ignore = "long"]
 fn a_queue_and_a_leaderboard_survive_a_restart_a_lost_disk_and_a_ring_change() -> Result<()> {
-    let (cluster, mut expected) = start(elements()?)?;
+    let (cluster, mut expected) = start(elements()?, false)?;
     step!("a write stores only its own element");
     let logged = || cluster.metric(2, "moim_storage_log_bytes_total");
     let before = logged()?;
@@ -148,7 +152,7 @@ fn a_queue_and_a_leaderboard_survive_a_restart_a_lost_disk_and_a_ring_change() -
 #[test]
 #[ignore = "long"]
 fn commands_on_whole_keys_work_on_large_collections() -> Result<()> {
-    let (cluster, expected) = start(5_000)?;
+    let (cluster, expected) = start(5_000, true)?;
     for server in ALL {
         let mut client = cluster.redis_at(server, "ALL")?;
         let dump = client.expect(&["DUMP", QUEUE])?;

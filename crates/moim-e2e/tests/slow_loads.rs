@@ -11,6 +11,12 @@ const ALL: [u16; 3] = [1, 2, 3];
 const AVAILABLE: &str = "1";
 const CONSISTENT: &str = "9";
 
+/// Paging is off, as it is below feature level 3, so a list is loaded whole.
+fn unpaged(server: &mut Server) {
+    with_namespaces(server);
+    server.set("node.paged_collection_bytes", 1_u64 << 40);
+}
+
 fn with_namespaces(server: &mut Server) {
     server.flag("--namespace", format!("{AVAILABLE}:slots=one"));
     server.flag("--namespace", format!("{CONSISTENT}:mode=consistent,slots=one"));
@@ -93,7 +99,10 @@ fn with_small_cache(server: &mut Server) {
 #[test]
 #[ignore = "long"]
 fn every_job_that_leaves_a_backlog_reaches_its_consumer() -> Result<()> {
-    let cluster = Cluster::start_with(3, with_small_cache)?;
+    let cluster = Cluster::start_with(3, |server| {
+        with_small_cache(server);
+        server.set("node.paged_collection_bytes", 1_u64 << 40);
+    })?;
     ["0", AVAILABLE, CONSISTENT]
         .into_iter()
         .try_for_each(|namespace| consume_two_backlogs(&cluster, namespace, ["one", "two"]))
@@ -130,7 +139,7 @@ fn ensure_serves_other_keys(cluster: &Cluster, namespace: &str, server: u16) -> 
 #[test]
 #[ignore = "long"]
 fn a_slot_serves_its_other_keys_while_a_list_loads() -> Result<()> {
-    let cluster = Cluster::start_with(3, with_namespaces)?;
+    let cluster = Cluster::start_with(3, unpaged)?;
     let jobs = fill(&mut connect(&cluster, 1, AVAILABLE)?, "jobs", 40_000, 10)?;
     cluster.kill(&ALL)?;
     cluster.restart(&ALL)?;
@@ -146,7 +155,7 @@ fn a_slot_serves_its_other_keys_while_a_list_loads() -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn a_new_leader_keeps_its_ballot_and_serves_other_keys_while_it_loads() -> Result<()> {
-    let cluster = Cluster::start_with(3, with_namespaces)?;
+    let cluster = Cluster::start_with(3, unpaged)?;
     let jobs = fill(&mut connect(&cluster, 1, CONSISTENT)?, "jobs", 40_000, 10)?;
     let leads =
         |&server: &u16| cluster.metric(server, "moim_groups_led").is_ok_and(|led| led > 0.0);
@@ -201,7 +210,7 @@ fn an_upgraded_owner_loses_no_job_beside_release_3() -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn a_consistent_pop_that_waits_for_slow_reads_loses_no_job() -> Result<()> {
-    let cluster = Cluster::start_with(3, with_namespaces)?;
+    let cluster = Cluster::start_with(3, unpaged)?;
     let lists = ["a", "b", "c", "d"];
     let mut client = connect(&cluster, 1, CONSISTENT)?;
     let before = lists.iter().map(|key| fill(&mut client, key, 4_000, 200)).sum::<Result<i64>>()?;

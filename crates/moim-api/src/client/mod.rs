@@ -73,6 +73,8 @@ pub struct Call<'a> {
     pub restore_position: Option<u64>,
     /// Whether to send the header [`DEADLINE_HEADER`](crate::record::DEADLINE_HEADER).
     pub has_deadline: bool,
+    /// Whether to send the header [`PARTS_HEADER`](crate::record::PARTS_HEADER).
+    pub accepts_parts: bool,
     /// The body.
     pub body: Vec<u8>,
 }
@@ -176,6 +178,9 @@ impl Client {
         }
         let extra = EXTRA_PER_MIB * u32::try_from(call.body.len() >> 20).unwrap_or(u32::MAX);
         let timeout = self.agent.config().timeouts().global.map(|it| it.saturating_add(extra));
+        if call.accepts_parts {
+            request = request.header(crate::record::PARTS_HEADER, "true");
+        }
         if let Some(timeout) = timeout.filter(|_| call.has_deadline) {
             let node_ms = now_ms().saturating_add(self.clock_offset_ms.load(Ordering::Relaxed));
             let deadline_ms = node_ms.saturating_add(millis(timeout)).max(0);

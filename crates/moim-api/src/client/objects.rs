@@ -80,6 +80,8 @@ pub struct PageRequest<'a> {
     pub allow_incomplete: bool,
     /// Whether a key that an import is replacing counts as missing. Otherwise it makes the page incomplete.
     pub skips_replacing: bool,
+    /// Whether the page may have only the first part of a very large collection. [`Client::read_part`] returns the others.
+    pub accepts_parts: bool,
 }
 
 /// A page of records. For each key, it has the last write that was acknowledged before the request, or a later one.
@@ -128,7 +130,12 @@ impl Client {
         if !request.prefix.is_empty() {
             path = format!("{path}&prefix={}", percent::encode(request.prefix));
         }
-        let reply = self.send(Method::GET, path, Vec::new())?;
+        let reply = self.send_call(Call {
+            method: Method::GET,
+            path,
+            accepts_parts: request.accepts_parts,
+            ..Call::default()
+        })?;
         let next = reply.header(NEXT_HEADER).map(str::parse).transpose().map_err(malformed)?;
         let complete_for = reply.header(COMPLETE_FOR_HEADER).unwrap_or_default();
         let complete_for_w = complete_for.parse().map_err(malformed)?;
@@ -139,6 +146,25 @@ impl Client {
         let is_incomplete = reply.header(INCOMPLETE_HEADER) == Some("true") || replacing.is_some();
         let records = Record::decode_all(reply.body.into()).collect::<Result<_, _>>();
         Ok(Page { records: records.map_err(malformed)?, next, complete_for_w, is_incomplete })
+    }
+
+    /// Reads the part with this token and index, from the node that has returned the previous one.
+    pub fn read_part(
+        &self,
+        namespace: &str,
+        (token, index): (u64, u64),
+    ) -> Result<Record, RequestError> {
+        let path = path(
+            &[b"objects", namespace.as_bytes()],
+            &[("part", Some(&format!("{token}.{index}")))],
+        );
+        let record = Record::decode_all(self.send(Method::GET, path, Vec::new())?.body.into())
+            .next()
+            .transpose()
+            .map_err(malformed)?;
+        let is_wanted =
+            |it: &Record| it.part.is_some_and(|part| (part.token, part.index) == (token, index));
+        record.filter(is_wanted).ok_or_else(|| malformed("it is not the requested part"))
     }
 
     /// Summarises a range of partitions, or all of them. `w` is as in [`PageRequest`].

@@ -200,8 +200,10 @@ pub struct Rules {
     pub ttl: TtlPolicy,
     /// The most bytes of a key together with its string, or with one element of its collection.
     pub pair_bytes_max: u64,
-    /// The most memory that the decoded elements of one collection may take, in bytes. A paged collection has no such limit.
+    /// The most memory that the decoded elements of one collection may take, in bytes.
     pub collection_bytes_max: u64,
+    /// Whether that limit also holds for a paged collection, because a backup of the namespace must hold it in memory.
+    pub limits_paged: bool,
     /// The slot that all keys must hash to; `None` allows any key.
     pub slot: Option<Slot>,
     /// Whether a key must be read even if it is only overwritten, as in a `siblings` namespace.
@@ -217,6 +219,7 @@ impl Default for Rules {
             ttl,
             pair_bytes_max: 1 << 20,
             collection_bytes_max: u64::MAX,
+            limits_paged: false,
             slot: None,
             reads_before_writes: false,
             collections: Collections::Allowed,

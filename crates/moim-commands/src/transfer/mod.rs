@@ -13,9 +13,11 @@
 //! |---|---|
 //! | `elements` | a value as a list of elements, and its parts |
 //! | `changes` | the difference between two values |
+//! | `stored` | the parts of a value that does not fit into memory |
 
 mod changes;
 mod elements;
+mod stored;
 #[cfg(test)]
 mod tests;
 
@@ -23,6 +25,7 @@ use bytes::Bytes;
 use moim_core::codec::{DecodeError, Put as _, Reader};
 
 pub use self::elements::{Elements, Parts};
+pub use self::stored::{SavedPart, encode_part};
 pub use crate::keys::Unfinished;
 use crate::work::Work;
 use crate::{Arguments, Contents, Expiry, Keys, Kind, OwnedArguments, Reply};
@@ -83,8 +86,23 @@ fn malformed(keys: &mut Keys) -> Reply {
     keys.refuse_with("ERR a node sent a malformed part of a collection; nothing was changed")
 }
 
+impl Edit {
+    fn put(&self, out: &mut Vec<u8>) {
+        let (Self::Put(element) | Self::Remove(element)) = self;
+        out.push(matches!(self, Self::Remove(_)).into());
+        out.put_length_prefixed(&element.name);
+        out.put_length_prefixed(&element.value);
+        out.put_varint(element.number);
+    }
+}
+
 impl Operation {
     fn command(&self, key: &[u8]) -> OwnedArguments {
+        self.command_with(key, &[])
+    }
+
+    /// Returns the command with further edits after its own.
+    fn command_with(&self, key: &[u8], encoded_edits: &[u8]) -> OwnedArguments {
         let mut out = Vec::new();
         let kind = KINDS.iter().position(|kind| *kind == self.kind);
         out.put_varint(kind.expect("a counter is sent as a string") as u64);
@@ -97,13 +115,8 @@ impl Operation {
             }
         }
         out.put_varint(self.expires_ms);
-        for edit in &self.edits {
-            let (Edit::Put(element) | Edit::Remove(element)) = edit;
-            out.push(matches!(edit, Edit::Remove(_)).into());
-            out.put_length_prefixed(&element.name);
-            out.put_length_prefixed(&element.value);
-            out.put_varint(element.number);
-        }
+        self.edits.iter().for_each(|edit| edit.put(&mut out));
+        out.extend_from_slice(encoded_edits);
         OwnedArguments::of(&[NAME.as_bytes(), key, &out])
     }
 

@@ -106,7 +106,7 @@ fn readers_always_see_a_whole_sorted_set_while_its_source_changes() -> Result<()
     import(&cluster, &source.url(), "--verify")?.successful().map(drop)
 }
 
-/// Fills a stream until it is rejected, and then makes as many entries pending as the server allows.
+/// Fills a stream until it is rejected, and then makes as many entries pending as the server allows. Paging must be off.
 fn fill_stream(connection: &mut Connection) -> Result<()> {
     connection.expect(&["XGROUP", "CREATE", "events", "group", "0", "MKSTREAM"])?;
     let add = "for _ = 1, tonumber(ARGV[2]) do redis.call('XADD', KEYS[1], '*', 'f', ARGV[1]) end";
@@ -147,6 +147,7 @@ fn describe_stream(connection: &mut Connection) -> Result<[Reply; 3]> {
 fn a_stream_above_the_memory_limit_is_restored() -> Result<()> {
     let cluster = Cluster::start_with(1, |server| {
         server.long_timeouts();
+        server.set("node.paged_collection_bytes", 1_u64 << 40);
         server.set("node.memory_bytes", 64 << 20);
     })?;
     let mut connection = cluster.redis(1)?;
@@ -171,6 +172,7 @@ fn a_million_items_and_a_full_stream_are_restored_across_a_delay_with_two_kills(
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();
         server.set("node.memory_bytes", 800 << 20);
+        server.set("node.paged_collection_bytes", 1_u64 << 40);
         server.set("node.dc", format!("dc-{}", server.number));
         server.set("node.far_delay_ms", 75);
         server.flag("--namespace", "1:mode=consistent,slots=one");

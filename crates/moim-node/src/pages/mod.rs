@@ -123,6 +123,17 @@ impl Pages {
         }
     }
 
+    /// Like [`Self::note_write`], for a write of a consistent group.
+    pub(crate) fn note_logged_write(&self, batch: BatchId, write: &Write) {
+        self.note_write(batch, write);
+        if let Write::Put { key, .. } | Write::Delete { key, .. } = write
+            && let Some((volume, _)) =
+                keyspace::split_row(key).and_then(|(prefix, _)| self.volumes.get(prefix))
+        {
+            volume.before_write(key, matches!(write, Write::Delete { .. }));
+        }
+    }
+
     pub(crate) fn note_durable(&self, batch: BatchId) {
         self.unsynced.forget_up_to(batch);
     }

@@ -177,6 +177,7 @@ fn check_experiments(node: &NodeConfig) -> Result<(), ConfigError> {
         ("node.far_delay_ms", node.far_delay_ms > 0),
         ("node.id_prefix", has_prefix),
         ("node.manual_repair", node.manual_repair),
+        ("node.tiny_pages", node.tiny_pages),
     ];
     if let Some((key, _)) = settings.iter().find(|(_, is_set)| *is_set && !node.experiments) {
         return fail(key, "is only for experiments: set node.experiments = true too");

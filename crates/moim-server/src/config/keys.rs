@@ -245,6 +245,10 @@ pub(super) const KEYS: &[Key<Config>] = &[
         "Memory for the cache of recently used objects. A cache hit does not reach the storage engine. 0 means 5/16 of memory_bytes."
     ),
     key!(
+        node.paged_collection_bytes,
+        "A collection that would take more memory than this is stored in pages, and loaded only where it is used. A smaller one is loaded whole, and its writes cost less. A value above 7/8 of cache_bytes turns paging off."
+    ),
+    key!(
         node.block_cache_bytes,
         "Memory for the storage engine's block cache, filters and memory tables. 0 means 3/8 of memory_bytes."
     ),
@@ -338,6 +342,10 @@ pub(super) const KEYS: &[Key<Config>] = &[
     key!(
         node.manual_repair,
         "Drops write retries and postpones scheduled anti-entropy by weeks, so that a stale replica stays stale until a read or `moim repair` finds it. Hints are still delivered. Do not use it in production."
+    ),
+    key!(
+        node.tiny_pages,
+        "Stores collections of three or more elements in pages of three, so that tests reach deep trees. Do not use it in production."
     ),
     key!(
         node.experiments,

@@ -139,6 +139,7 @@ pub struct NodeConfig {
     pub force_join: bool,
     pub memory_bytes: u64,
     pub cache_bytes: u64,
+    pub paged_collection_bytes: u64,
     pub block_cache_bytes: u64,
     pub memtable_bytes: u64,
     pub disk_used_percent_max: u8,
@@ -164,6 +165,7 @@ pub struct NodeConfig {
     pub far_delay_ms: u32,
     pub id_prefix: String,
     pub manual_repair: bool,
+    pub tiny_pages: bool,
     pub experiments: bool,
 }
 
@@ -225,6 +227,7 @@ impl Default for NodeConfig {
             force_join: false,
             memory_bytes: memory::MEMORY_BYTES_DEFAULT,
             cache_bytes: 0,
+            paged_collection_bytes: moim_core::object::paged::Shape::DEFAULT.paged_bytes,
             block_cache_bytes: 0,
             memtable_bytes: 0,
             disk_used_percent_max: options.disk_used_percent_max,
@@ -250,6 +253,7 @@ impl Default for NodeConfig {
             far_delay_ms: 0,
             id_prefix: String::new(),
             manual_repair: false,
+            tiny_pages: false,
             experiments: false,
         }
     }

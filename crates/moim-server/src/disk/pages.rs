@@ -13,7 +13,7 @@ use moim_core::object::paged::{Miss, PageSource};
 use moim_storage::{Cached, Engine, Family};
 use parking_lot::Mutex;
 
-use super::{Disk, Faults};
+use super::{Disk, Faults, InjectedLatency};
 
 /// After a read that took longer, the disk counts as slow until a read is faster.
 const FAST_READ: Duration = Duration::from_millis(2);
@@ -34,6 +34,7 @@ struct DiskPages {
     /// A collection that outlives its node must not keep the engine open.
     engine: Weak<dyn Engine>,
     faults: Arc<Faults>,
+    injected_latency: Arc<InjectedLatency>,
     state: Arc<Mutex<State>>,
 }
 
@@ -53,6 +54,7 @@ impl Disk {
         Arc::new(DiskPages {
             engine: Arc::downgrade(&self.engine),
             faults: self.faults(),
+            injected_latency: self.injected_latency(),
             state: Arc::new(Mutex::new(state)),
         })
     }
@@ -61,6 +63,7 @@ impl Disk {
 impl DiskPages {
     fn read_from_disk(&self, key: &Bytes) -> PageRead {
         let began = Instant::now();
+        self.injected_latency.before_read();
         let read = self.engine.upgrade().ok_or(Miss::Unreadable)?.get(Family::Data, key);
         self.state.lock().is_slow = began.elapsed() > FAST_READ;
         read.inspect_err(|error| self.faults.read(error)).or(Err(Miss::Unreadable))

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use moim_core::object::paged::Shape;
 use moim_core::ring::Member;
 use moim_core::{MachineId, NodeId};
 use moim_node::keyspace::StoredTrees;
@@ -222,6 +223,16 @@ fn options(config: &Config) -> Options {
         ping_interval_ms: node.ping_interval_ms,
         silence_ms: node.silence_ms,
         cache_bytes: memory.objects_bytes,
+        large_collection_bytes: if node.tiny_pages {
+            0
+        } else {
+            Options::default().large_collection_bytes
+        },
+        pages: if node.tiny_pages {
+            Shape { turn_bytes: Shape::DEFAULT.turn_bytes, ..Shape::TINY }
+        } else {
+            Shape { paged_bytes: node.paged_collection_bytes, ..Shape::DEFAULT }
+        },
         collection_bytes_max,
         step_bytes_max: (2 * collection_bytes_max).max(memory.total_bytes / 2),
         catch_up_waiting_bytes_max: memory.unsynced_bytes / 2,

@@ -62,7 +62,7 @@ impl Reader<'_> {
         for block in data_file::blocks(&bytes) {
             records.extend(block?);
         }
-        if records.len() as u64 != file.keys {
+        if records.iter().filter(|it| it.starts_key()).count() as u64 != file.keys {
             return Err("its number of keys differs from the manifest");
         }
         Ok(records)
@@ -133,7 +133,7 @@ pub fn keys(
         let contents = Contents::open(reader, &files)?;
         for (index, file) in files.iter().enumerate() {
             let mut records = contents.records(index)??;
-            records.retain(|record| record.key.starts_with(&options.prefix));
+            records.retain(|record| record.starts_key() && record.key.starts_with(&options.prefix));
             each(&saved.policy.name, &records)?;
             job.throttle(file.bytes)?;
         }

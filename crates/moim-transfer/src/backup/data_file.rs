@@ -70,7 +70,7 @@ impl Builder {
     pub(super) fn add(&mut self, record: &Record) {
         let before = self.block.len();
         record.encode(&mut self.block);
-        self.keys += 1;
+        self.keys += u64::from(record.starts_key());
         self.record_bytes += self.block.len() - before;
         if self.block.len() >= BLOCK_BYTES {
             self.end_block();

@@ -23,6 +23,8 @@ pub trait Database {
     fn define_namespace(&self, policy: &Namespace) -> Result<()>;
     /// Reads a page of records.
     fn read_page(&self, namespace: &str, request: &PageRequest<'_>) -> Result<Page>;
+    /// Reads the part of a very large key that has this token and index.
+    fn read_part(&self, namespace: &str, part: (u64, u64)) -> Result<Record>;
     /// Summarises a range of partitions, or all of them.
     fn fingerprint(&self, namespace: &str, partitions: Option<Range<u16>>) -> Result<Fingerprint>;
     /// Reads the changes of the first few of these consistent groups. Returns `None` if the cluster
@@ -83,6 +85,10 @@ impl Database for Cluster {
 
     fn read_page(&self, namespace: &str, request: &PageRequest<'_>) -> Result<Page> {
         self.retry(|client| client.read_page(namespace, request))
+    }
+
+    fn read_part(&self, namespace: &str, part: (u64, u64)) -> Result<Record> {
+        self.retry(|client| client.read_part(namespace, part))
     }
 
     fn fingerprint(&self, namespace: &str, partitions: Option<Range<u16>>) -> Result<Fingerprint> {

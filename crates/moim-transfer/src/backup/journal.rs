@@ -65,12 +65,26 @@ pub(super) struct Entry {
     /// A stored entry omits the files of earlier steps. This is the last file that it omits.
     #[serde(default)]
     pub(super) after_file: Option<String>,
+    /// Whether the last file ends among the parts of a key. A later run cannot continue there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_within_key: bool,
+    /// The number of such files since the last step at which a run can continue.
+    #[serde(skip)]
+    pub(super) open_files: usize,
 }
 
 impl Entry {
     pub(super) fn finished(namespace: &str, segment: Segment) -> Self {
         let namespace = namespace.to_owned();
-        Self { namespace, segment, next: None, observation: None, after_file: None }
+        Self {
+            namespace,
+            segment,
+            next: None,
+            observation: None,
+            after_file: None,
+            is_within_key: false,
+            open_files: 0,
+        }
     }
 }
 
@@ -217,6 +231,9 @@ impl Steps {
         let mut segments = BTreeMap::<(String, u16), Entry>::new();
         for mut entry in self.entries {
             let key = (entry.namespace.clone(), entry.segment.from);
+            if entry.is_within_key {
+                continue;
+            }
             if let Some(last) = entry.after_file.take() {
                 let earlier = segments.get(&key).map_or(&[][..], |it| &it.segment.files);
                 if earlier.last().is_none_or(|file| file.sha256 != last) {

@@ -366,6 +366,7 @@ impl Batch {
         let collection_bytes_max = turn.options.collection_bytes_max;
         let rules = Rules {
             collection_bytes_max,
+            limits_paged: true,
             pair_bytes_max: pair_bytes_max.min(PAIR_BYTES_MAX),
             ..rules
         };

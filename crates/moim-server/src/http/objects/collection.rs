@@ -33,7 +33,7 @@ const INLINE_BYTES_MAX: usize = 32 << 10;
 const SMALL: Size = Size { elements: if cfg!(test) { 64 } else { 4_096 }, bytes: 1 << 20 };
 
 /// The size at which a part is full.
-const PART: Size = Size { elements: if cfg!(test) { 128 } else { 16_384 }, bytes: 2 << 20 };
+const PART: Size = Size { elements: if cfg!(test) { 128 } else { 4_096 }, bytes: 2 << 20 };
 
 /// The most that one write replaces or changes.
 pub(super) const ONE_WRITE: Size =
@@ -118,7 +118,11 @@ impl KeyWriter<'_> {
         if let Some(old) = self.with_elements(old, &elements).await {
             let key = key.clone();
             let compare = move || {
-                let changes = elements.changes(&key, &old.contents(), ONE_WRITE, expires_ms);
+                let changes = moim_core::object::paged::attempt(|| {
+                    elements.changes(&key, &old.unloaded().contents(), ONE_WRITE, expires_ms)
+                })
+                .ok()
+                .flatten();
                 (elements, changes)
             };
             let changes;
@@ -145,7 +149,9 @@ impl KeyWriter<'_> {
     /// Reads the elements of the key's collection, if few changes may turn it into `new`.
     async fn with_elements(&self, old: Option<Collection>, new: &Elements) -> Option<Collection> {
         let old = old.filter(|old| old.kind() == Some(new.kind()))?;
-        if old.size().elements.abs_diff(new.size().elements) > ONE_WRITE.elements {
+        if old.size().elements.abs_diff(new.size().elements) > ONE_WRITE.elements
+            || old.size().bytes > 2 * (new.size().bytes + ONE_WRITE.bytes)
+        {
             return None;
         }
         if old.has_elements() {

@@ -197,7 +197,7 @@ fn encode(keys: Vec<(Bytes, KeyState, Option<Found>)>, wall_ms: u64) -> Result<S
                 "an import is replacing the key '{shown}'; let it finish, or delete the key"
             )));
         }
-        let record = found.and_then(|found| record_of((key.clone(), found), wall_ms));
+        let record = found.map_or(Ok(None), |found| record_of((key.clone(), found), wall_ms))?;
         record.unwrap_or_else(|| Record::deletion(key)).encode(&mut out);
     }
     Ok(STANDARD.encode(out))

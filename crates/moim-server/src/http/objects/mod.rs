@@ -8,6 +8,7 @@
 //! | `write` | `POST /v1/objects/{namespace}` |
 //! | `replace` | replacing one key with a record |
 //! | `collection` | writing a collection, so that readers never see a part of it |
+//! | `parts` | reading and writing a very large collection as several records |
 //! | `takeover` | completing a half-replaced collection whose client has gone |
 //! | `level_2` | writing a large collection with ordinary commands, until `moim upgrade finish` |
 //! | `backup` | the mark of a restore, the users with their hashes, and the last backup |
@@ -17,6 +18,7 @@ mod collection;
 mod deltas;
 mod level_2;
 mod pages;
+mod parts;
 mod read;
 mod replace;
 mod takeover;
@@ -62,6 +64,7 @@ pub(super) struct Transfers {
     /// When a page last saw clients at work.
     clients_seen: Cell<Option<Instant>>,
     takeovers: takeover::Takeovers,
+    readings: parts::Readings,
 }
 
 /// The namespace that a request names.

@@ -148,7 +148,8 @@ impl<'a> Pages<'a> {
             let Objects::Page(page) = reply.await? else { return Err(unexpected()) };
             self.coverage = self.coverage.and(page.coverage);
             self.read.0 += page.entries.len() as u64;
-            self.read.1 += page.entries.iter().map(bytes_of).sum::<u64>();
+            self.read.1 +=
+                page.entries.iter().map(|it| bytes_of(it).min(IDLE_STEP_BYTES)).sum::<u64>();
             entries.extend(page.entries);
             if let Some((summary, hash)) = self.ahead.front().zip(page.next_hash) {
                 self.cursor = Cursor { partition: summary.partition.get(), hash };

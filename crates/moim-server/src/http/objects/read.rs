@@ -8,12 +8,14 @@ use hyper::http::request::Parts;
 use moim_api::record::{self, Cursor, Record, ValueType, Version};
 use moim_commands::acl::{Permissions, Rights};
 use moim_commands::{Content, payload};
+use moim_core::object::paged::{Miss, attempt};
 use moim_node::api::Found;
 use moim_node::namespace::SCRIPTS;
 use sha2::{Digest as _, Sha256};
 
 use super::Scope;
 use super::pages::{Pages, SURVEY_PARTITIONS, Selection, bytes_of, survey};
+use super::parts;
 use crate::http::access::{Caller, check_command};
 use crate::http::document::Fingerprint;
 use crate::http::operation::unexpected;
@@ -35,6 +37,9 @@ pub(super) const SHOWN_KEY_BYTES: usize = 100;
 /// A larger collection is encoded on another thread.
 const INLINE_BYTES_MAX: u64 = 128 << 10;
 
+/// A whole record may take this many times the memory limit of a collection that is not paged.
+const WHOLE_LIMITS_MAX: u64 = 2;
+
 /// Answers `GET /v1/objects/{namespace}`.
 pub(super) async fn page(
     site: &Site,
@@ -43,8 +48,11 @@ pub(super) async fn page(
     request: &Parts,
 ) -> HttpResult {
     caller.check(site, "a page of records", |it| check_command(it, "scan"))?;
-    let known = ["from", "to", "prefix", "bytes", "w", "allow_incomplete"];
+    let known = ["from", "to", "prefix", "bytes", "w", "allow_incomplete", "part"];
     let query = Query::parse(request.uri.query(), &known)?;
+    if let Some(part) = query.text("part")? {
+        return parts::answer(site, caller, scope, part).await;
+    }
     let page_bytes = query.whole("bytes")?.unwrap_or(PAGE_BYTES).min(PAGE_BYTES_MAX) as usize;
     let selection = Selection {
         prefix: Bytes::copy_from_slice(query.bytes("prefix").unwrap_or_default()),
@@ -69,14 +77,7 @@ pub(super) async fn page(
                 let shown = &entry.0[..entry.0.len().min(SHOWN_KEY_BYTES)];
                 replacing = Some(moim_api::percent::encode(shown));
             }
-            let wall_ms = site.context.handle.now().wall_ms;
-            let record = if entry.1.collection.is_some() && bytes_of(&entry) > INLINE_BYTES_MAX {
-                let encoding = tokio::task::spawn_blocking(move || record_of(entry, wall_ms));
-                encoding.await.or(Err(unexpected()))?
-            } else {
-                record_of(entry, wall_ms)
-            };
-            if let Some(record) = record {
+            if let Some(record) = first_record(site, (scope, request), entry).await? {
                 record.encode(&mut out);
             }
         }
@@ -94,6 +95,42 @@ pub(super) async fn page(
         }
     }
     Ok(reply)
+}
+
+/// Returns the record of a key, or its first part if the client accepts parts.
+async fn first_record(
+    site: &Site,
+    (scope, request): (&Scope, &Parts),
+    entry: (Bytes, Found),
+) -> Result<Option<Record>, Refusal> {
+    let (key, found) = &entry;
+    if let Some(large) = found
+        .collection
+        .as_ref()
+        .filter(|it| found.unfinished().is_none() && parts::is_divided(it, scope))
+    {
+        if request.headers.contains_key(record::PARTS_HEADER) {
+            return site.transfers.readings.begin(scope, key, large).await.map(Some);
+        }
+        let limit_bytes =
+            WHOLE_LIMITS_MAX * site.context.handle.view(|node| node.options().collection_bytes_max);
+        if large.size().memory_bytes() > limit_bytes {
+            let shown = moim_api::percent::encode(&key[..key.len().min(SHOWN_KEY_BYTES)]);
+            return Err(Kind::TooLarge.because(format!(
+                "the key '{shown}' would take more than {limit_bytes} bytes of memory as one record. `moim backup create` \
+                 reads it in parts. Otherwise choose a prefix without it, or raise node.memory_bytes on this server"
+)));
+        }
+    }
+    let wall_ms = site.context.handle.now().wall_ms;
+    if found.collection.is_none() || bytes_of(&entry) <= INLINE_BYTES_MAX {
+        return record_of(entry, wall_ms);
+    }
+    tokio::task::spawn_blocking(move || record_of(entry, wall_ms)).await.or(Err(unexpected()))?
+}
+
+pub(super) fn unreadable(_miss: Miss) -> Refusal {
+    Kind::Unfinished.because("a large key could not be read from disk, or was deleted while it was read; retry the request")
 }
 
 fn with_prefix_remedy(mut refusal: Refusal) -> Refusal {
@@ -145,7 +182,11 @@ fn range(query: &Query, scope: &Scope) -> Result<(Cursor, u16), Refusal> {
 }
 
 /// The record of a key, unless all its fields have expired or an import has not finished writing it.
-pub(super) fn record_of((key, found): (Bytes, Found), wall_ms: u64) -> Option<Record> {
+pub(super) fn record_of(entry: (Bytes, Found), wall_ms: u64) -> Result<Option<Record>, Refusal> {
+    attempt(|| whole_record(entry, wall_ms)).map_err(unreadable)
+}
+
+fn whole_record((key, found): (Bytes, Found), wall_ms: u64) -> Option<Record> {
     if found.unfinished().is_some() {
         return None;
     }
@@ -157,9 +198,9 @@ pub(super) fn record_of((key, found): (Bytes, Found), wall_ms: u64) -> Option<Re
     };
     let mut versions: Vec<_> = found.versions.iter().map(version).collect();
     let Some(collection) = found.collection else {
-        return Some(Record { key, value_type: ValueType::String, versions });
+        return Some(Record { key, value_type: ValueType::String, versions, part: None });
     };
-    let mut contents = collection.contents();
+    let mut contents = collection.unloaded().resident().contents();
     contents.remove_expired_fields(wall_ms, usize::MAX);
     let content = (!contents.is_empty()).then(|| Content::of(&contents))?;
     let value_type = match content {
@@ -171,5 +212,5 @@ pub(super) fn record_of((key, found): (Bytes, Found), wall_ms: u64) -> Option<Re
         Content::String(_) => unreachable!("a page returns a counter as a string"),
     };
     versions.first_mut()?.value = payload::encode_exactly(&content);
-    Some(Record { key, value_type, versions })
+    Some(Record { key, value_type, versions, part: None })
 }

@@ -70,6 +70,9 @@ impl KeyWriter<'_> {
         match (self.scope.conflict, value_type, &versions[..]) {
             (_, _, []) => self.send(Action::Delete { context: None }).await.map(drop),
             (Conflict::Lww, ValueType::String, [version]) => self.put(version, None).await,
+            (Conflict::Lww, _, [version]) if let Some(part) = self.record.part => {
+                Box::pin(self.put_part(part, version)).await
+            }
             (Conflict::Lww, _, [version]) => Box::pin(self.put_collection(version)).await,
             (Conflict::Siblings, ValueType::String, _) => Box::pin(self.put_siblings()).await,
             (Conflict::Lww, _, _) => Err(NotWritten::Rejected(

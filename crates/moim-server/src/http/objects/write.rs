@@ -160,6 +160,10 @@ fn decode(body: Bytes) -> Result<Vec<Record>, Refusal> {
                 .because(format!("record {index} is malformed: {error}; nothing was written"))
         })?);
     }
+    if records.len() > 1 && records.iter().any(|record| record.part.is_some()) {
+        return Err(Kind::BadRequest
+            .because("a part of a key needs a batch of its own; nothing was written"));
+    }
     Ok(records)
 }
 

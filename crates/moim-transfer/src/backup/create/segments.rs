@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use moim_api::client::{Page, PageRequest};
 use moim_api::document::Fingerprint;
-use moim_api::record::{Cursor, Record, SCRIPTS};
+use moim_api::record::{Cursor, Part, Record, SCRIPTS};
 
 use super::CreateOptions;
 use super::snapshot::Snapshot;
@@ -258,6 +258,7 @@ impl<'a> Copier<'a> {
         let mut builder = Builder::default();
         while let Some(from) = &entry.next
             && builder.record_bytes < self.options.file_bytes
+            && entry.open_files == 0
         {
             let from: Option<Cursor> = from.parse().ok();
             let from = from.ok_or_else(|| Error::failed("the journal has an invalid cursor"))?;
@@ -266,23 +267,44 @@ impl<'a> Copier<'a> {
                 from,
                 to_partition: Some(entry.segment.to),
                 allow_incomplete: self.options.allow_incomplete,
+                accepts_parts: true,
                 ..PageRequest::default()
             };
             let page = self.database.read_page(&entry.namespace, &request)?;
             entry.segment.complete_for_w = entry.segment.complete_for_w.max(page.complete_for_w);
             entry.segment.incomplete |= page.is_incomplete;
-            entry.next = page.next.map(|cursor| cursor.to_string());
+
             for record in &page.records {
                 builder.add(record);
+                self.read_parts(entry, &mut builder, record)?;
                 if let Some(observation) = &mut entry.observation {
                     observation.add(record);
                 }
             }
+            entry.next = page.next.map(|cursor| cursor.to_string());
             let bytes: usize = page.records.iter().map(Record::bytes).sum();
             self.job.advance(page.records.len() as u64, bytes as u64)?;
             after_page(entry, &page)?;
         }
         Ok(builder)
+    }
+
+    /// Reads the parts that follow a record, and uploads each file that they fill.
+    fn read_parts(&self, entry: &mut Entry, builder: &mut Builder, first: &Record) -> Result<()> {
+        let mut part = first.part;
+        while let Some(next) = part.and_then(Part::next) {
+            if builder.record_bytes >= self.options.file_bytes {
+                let from = entry.next.clone().unwrap_or_default();
+                entry.is_within_key = true;
+                self.upload(entry, std::mem::take(builder), from, false)?;
+                (entry.is_within_key, entry.open_files) = (false, entry.open_files + 1);
+            }
+            let record = self.database.read_part(&entry.namespace, next)?;
+            builder.add(&record);
+            self.job.advance(0, record.bytes() as u64)?;
+            part = record.part;
+        }
+        Ok(())
     }
 
     /// Adds a file to the segment and to the journal, and then uploads it.
@@ -293,8 +315,10 @@ impl<'a> Copier<'a> {
         from: String,
         is_patch: bool,
     ) -> Result<()> {
-        let (keys, known_files) = (builder.keys, entry.segment.files.len());
-        if keys == 0 {
+        // A later run ignores the steps within a key, so the next step repeats their files.
+        let repeated = if entry.is_within_key { 0 } else { std::mem::take(&mut entry.open_files) };
+        let (keys, known_files) = (builder.keys, entry.segment.files.len() - repeated);
+        if builder.record_bytes == 0 {
             return Ok(());
         }
         let mut bytes = builder.finish();

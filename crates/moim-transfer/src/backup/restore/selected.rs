@@ -49,8 +49,8 @@ pub(super) fn restore(
         let select = |record: &Record| {
             let is_live = record.versions.iter().any(|it| !(1..=now_ms).contains(&it.expires_ms));
             let is_wanted = filter.matches(&record.key);
-            keys += u64::from(is_wanted);
-            expired += u64::from(is_wanted && !is_live);
+            keys += u64::from(is_wanted && record.starts_key());
+            expired += u64::from(is_wanted && record.starts_key() && !is_live);
             is_wanted && is_live
         };
         let written = writer.write_file((name, None), (&contents, index), select);

@@ -260,7 +260,12 @@ pub(super) fn find_key(
     let mut next = Some(Cursor::default());
     while let Some(from) = next {
         job.interrupt.check()?;
-        let request = PageRequest { from, prefix: filter.prefix(), ..PageRequest::default() };
+        let request = PageRequest {
+            from,
+            prefix: filter.prefix(),
+            accepts_parts: true,
+            ..PageRequest::default()
+        };
         let page = database.read_page(namespace, &request)?;
         if let Some(record) = page.records.into_iter().find(|it| filter.matches(&it.key)) {
             return Ok(Some(record.key));

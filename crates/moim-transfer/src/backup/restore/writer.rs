@@ -68,6 +68,16 @@ impl Writer<'_> {
         batch: &[Record],
     ) -> Result<bool> {
         let written = self.database.write_records(namespace, batch, position)?;
+        // A key in parts is counted with its last part, which is rejected too if an earlier one was.
+        if let [record] = batch
+            && record.part.is_some_and(|part| !part.is_last)
+            && (written.rejected.is_empty() || self.options.allow_incomplete)
+        {
+            return self
+                .job
+                .advance(0, record.bytes() as u64)
+                .map(|()| written.rejected.is_empty());
+        }
         for rejected in &written.rejected {
             let key = batch.get(rejected.index).map_or(&[][..], |record| &record.key[..]);
             let cause = format!(
@@ -135,12 +145,12 @@ impl Writer<'_> {
     }
 }
 
-/// The number of records at the start of a list that fill a batch. A large record goes alone.
+/// The number of records at the start of a list that fill a batch. A large record or a part goes alone.
 fn batch_length(records: &[Record]) -> usize {
     let mut bytes = 0;
     let fitting = records.iter().take(BATCH_RECORDS_MAX).take_while(|record| {
         bytes += record.bytes();
-        bytes <= BATCH_BYTES
+        bytes <= BATCH_BYTES && record.part.is_none()
     });
     fitting.count().max(1)
 }

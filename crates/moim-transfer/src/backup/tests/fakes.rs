@@ -224,6 +224,10 @@ impl MemoryCluster {
 }
 
 impl Database for MemoryCluster {
+    fn read_part(&self, _namespace: &str, _part: (u64, u64)) -> Result<Record> {
+        unreachable!("its pages have only whole keys")
+    }
+
     fn cluster_id(&self) -> Result<String> {
         Ok(format!("cluster-{}", self.number.get()))
     }

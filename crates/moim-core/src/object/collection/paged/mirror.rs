@@ -173,8 +173,14 @@ impl Mirror {
             }
             Part::Elements(new) => {
                 let mut elements = own.clone();
-                elements.cut(ranks);
-                (start..).zip(new).for_each(|(rank, it)| elements.insert(rank, Arc::clone(it)));
+                elements.cut(ranks.clone());
+                for (rank, element) in (start..).zip(new) {
+                    // The indexes notice only other keys and writes, so an element that the draft has must stay as it is.
+                    let known = own
+                        .range(ranks.clone())
+                        .find(|it| it.id == element.id && it.key() == element.key());
+                    elements.insert(rank, Arc::clone(known.unwrap_or(element)));
+                }
                 self.draft.set(&elements, new.iter().map(|it| work_of(it)).sum());
             }
         }

@@ -303,7 +303,7 @@ fn an_old_state_holds_back_garbage_and_eviction_frees_memory() {
     assert!(old.evicting(&mut 1, 0).is_none(), "a page that was used gets a second chance");
     old = old.evicting(&mut (all_bytes / 2), 0).unwrap();
     assert!((all_bytes / 3..=all_bytes / 2 + 1).contains(&disk.volume.pager.loaded_bytes()));
-    drop(old);
+    drop((old, cluster));
     assert_eq!((disk.volume.pager.loaded_bytes(), disk.volume.oldest_in_use()), (0, None));
 }
 
@@ -331,4 +331,19 @@ fn two_copies_that_have_lost_different_rows_give_all_elements_and_no_removed_one
     }
     disk.audited();
     assert_eq!(damaged, disk.rows.0.lock().unwrap().len(), "exactly the rows in use are needed");
+}
+
+#[test]
+fn an_old_state_stays_readable_if_another_node_decides_to_delete_its_pages() {
+    let (mut cluster, start) = filled(Kind::SortedSet, 100);
+    let mut disk = Disk::with(&start, Shape::TINY);
+    let old = disk.open();
+    disk.store(&changed(&mut cluster, 0, &disk.open(), |it| it.remove_range(0..80)));
+    disk.write(|writes| {
+        disk.volume.collect(0, 2, usize::MAX, writes);
+        for (key, row) in writes {
+            disk.volume.before_write(key, row.is_none());
+        }
+    });
+    assert_eq!(run(|| old.resident()), start);
 }

@@ -1,5 +1,6 @@
 //! A *volume* is the set of rows in which one node stores one paged collection.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -111,6 +112,8 @@ pub(super) struct Pin {
     pub(super) position: Position,
     /// Whether its pages were deleted nevertheless.
     pub(super) is_revoked: AtomicBool,
+    /// Its pages that another node has decided to delete, by id.
+    rescued: Mutex<BTreeMap<u64, Bytes>>,
 }
 
 /// See the module's documentation.
@@ -119,13 +122,20 @@ pub struct Volume {
     pub(crate) pager: Arc<Pager>,
     prefix: Bytes,
     pins: Mutex<Vec<Weak<Pin>>>,
+    /// The pages whose deletion [`Self::before_write`] has seen since the last list of garbage.
+    deleted: Mutex<Vec<u64>>,
 }
 
 impl Volume {
     /// Returns the volume whose persisted keys start with `prefix`. Only its own versions keep its garbage on disk, so a node
     /// must not have two values for one prefix.
     pub fn new(pager: &Arc<Pager>, prefix: Bytes) -> Arc<Self> {
-        Arc::new(Self { pager: Arc::clone(pager), prefix, pins: Mutex::default() })
+        Arc::new(Self {
+            pager: Arc::clone(pager),
+            prefix,
+            pins: Mutex::default(),
+            deleted: Mutex::default(),
+        })
     }
 
     /// Returns the start of its persisted keys.
@@ -145,17 +155,45 @@ impl Volume {
     /// Reads a row, or raises a [`Miss`]. Only pages are deferred, because the other rows can change meanwhile.
     pub(crate) fn read(&self, name: Name) -> Option<Bytes> {
         let may_defer = admit_read() && matches!(name, Name::Page(_));
-        self.pager.source.read(&self.key(name), may_defer).unwrap_or_else(|miss| miss.raise())
+        let row =
+            self.pager.source.read(&self.key(name), may_defer).unwrap_or_else(|miss| miss.raise());
+        let (None, Name::Page(id)) = (&row, name) else { return row };
+        self.live_pins().iter().find_map(|pin| locked(&pin.upgrade()?.rescued).get(&id).cloned())
+    }
+
+    /// Announces a write that the leader of a consistent group has made. The leader does not know which versions this node
+    /// uses, so their deleted pages move into memory. [`Self::collect`] writes each list after the pages that it has listed.
+    pub fn before_write(&self, key: &[u8], is_deletion: bool) {
+        let number = match Name::of_key(key) {
+            Some(Name::Page(id)) if is_deletion => return locked(&self.deleted).push(id),
+            Some(Name::Garbage(number)) => number,
+            _ => return,
+        };
+        let deleted = std::mem::take(&mut *locked(&self.deleted));
+        let pins: Vec<_> = self
+            .live_pins()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .filter(|pin| pin.position.number < number)
+            .collect();
+        for id in deleted {
+            let users = || pins.iter().filter(|pin| id < pin.position.next_id);
+            if users().next().is_some()
+                && let Ok(Some(page)) = self.pager.source.read(&self.key(Name::Page(id)), false)
+            {
+                users().for_each(|pin| drop(locked(&pin.rescued).insert(id, page.clone())));
+            }
+        }
     }
 
     fn live_pins(&self) -> MutexGuard<'_, Vec<Weak<Pin>>> {
-        let mut pins = self.pins.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pins = locked(&self.pins);
         pins.retain(|pin| pin.strong_count() > 0);
         pins
     }
 
     pub(super) fn pin(&self, position: Position) -> Arc<Pin> {
-        let pin = Arc::new(Pin { position, is_revoked: false.into() });
+        let pin = Arc::new(Pin { position, is_revoked: false.into(), rescued: Mutex::default() });
         self.live_pins().push(Arc::downgrade(&pin));
         pin
     }
@@ -180,4 +218,8 @@ impl Volume {
             self.key(Name::Page(position.next_id))..self.key(Name::Page(u64::MAX)),
         ]
     }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,0 +1,195 @@
+//! Reads and writes a very large collection as several records, so that no process holds all of it.
+//!
+//! A page has only the first part. The server keeps that state of the collection, which takes no memory but keeps its pages
+//! on disk. All parts therefore show one moment, however long the client takes.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use moim_api::record::{self, Part, Record, ValueType, Version};
+use moim_commands::acl::Rights;
+use moim_commands::transfer::{SavedPart, encode_part};
+use moim_core::NamespaceId;
+use moim_core::object::paged::attempt;
+use moim_core::object::{Collection, Kind as CollectionKind, Size};
+use moim_node::membership::FeatureLevel;
+
+use super::Scope;
+use super::read::unreadable;
+use super::replace::{KeyWriter, NotWritten};
+use crate::http::access::Caller;
+use crate::http::document::RejectionReason;
+use crate::http::operation::unexpected;
+use crate::http::problem::{Kind, Refusal};
+use crate::http::reply::{self, HttpResult};
+use crate::http::site::Site;
+
+/// A paged collection is read in parts if it would take more memory than this.
+const WHOLE_BYTES_MAX: u64 = if cfg!(test) { 0 } else { 16 << 20 };
+
+/// The size at which a part is full. A restore may change two pages of indexes for each element.
+const FULL: Size = Size { elements: 2_048, bytes: 1 << 20 };
+
+/// How long a state waits for the next request, and how long after its last part.
+const IDLE_MAX: Duration = Duration::from_mins(10);
+const REPEAT_MAX: Duration = Duration::from_secs(30);
+
+/// The most states that a node keeps. Beyond that it drops the one that would expire first.
+const STATES_MAX: usize = 1_024;
+
+const TYPES: [(CollectionKind, ValueType); 5] = [
+    (CollectionKind::Hash, ValueType::Hash),
+    (CollectionKind::Set, ValueType::Set),
+    (CollectionKind::SortedSet, ValueType::SortedSet),
+    (CollectionKind::List, ValueType::List),
+    (CollectionKind::Stream, ValueType::Stream),
+];
+
+type States = RefCell<BTreeMap<(NamespaceId, u64), State>>;
+
+/// The collections that clients are reading, by namespace and token.
+#[derive(Debug, Default)]
+pub(super) struct Readings(Rc<States>);
+
+#[derive(Debug)]
+struct State {
+    key: Bytes,
+    collection: Collection,
+    /// The first rank of each part so far, and of the next one.
+    starts: Vec<usize>,
+    until: Instant,
+}
+
+/// Whether a page should have only the first part of this collection. The patches of a consistent group are whole keys.
+pub(super) fn is_divided(collection: &Collection, scope: &Scope) -> bool {
+    collection.is_paged()
+        && collection.size().memory_bytes() > WHOLE_BYTES_MAX
+        && !scope.is_consistent
+}
+
+impl Readings {
+    /// Keeps a collection, and returns its first part.
+    pub(super) async fn begin(
+        &self,
+        scope: &Scope,
+        key: &[u8],
+        collection: &Collection,
+    ) -> Result<Record, Refusal> {
+        let id = (scope.id, (collection.digest() >> 64) as u64);
+        self.keep(id, key, collection);
+        self.read(id, 0).await
+    }
+
+    fn keep(&self, id: (NamespaceId, u64), key: &[u8], collection: &Collection) {
+        let mut states = self.0.borrow_mut();
+        if states.is_empty() {
+            tokio::task::spawn_local(drop_idle(Rc::downgrade(&self.0)));
+        }
+        let starts = states.remove(&id).map_or_else(|| vec![0], |known| known.starts);
+        if states.len() >= STATES_MAX
+            && let Some((&first, _)) = states.iter().min_by_key(|(_, state)| state.until)
+        {
+            states.remove(&first);
+        }
+        let (key, collection) = (Bytes::copy_from_slice(key), collection.unloaded());
+        states.insert(id, State { key, collection, starts, until: Instant::now() + IDLE_MAX });
+    }
+
+    async fn read(&self, id: (NamespaceId, u64), index: usize) -> Result<Record, Refusal> {
+        let start =
+            |it: &State| Some((it.key.clone(), it.collection.clone(), *it.starts.get(index)?));
+        let (key, collection, from) = self.0.borrow().get(&id).and_then(start).ok_or_else(gone)?;
+        let (_, value_type) =
+            TYPES.into_iter().find(|it| Some(it.0) == collection.kind()).ok_or_else(unexpected)?;
+        let (written_ms, expires_ms) = (collection.written().millis(), collection.expires_ms());
+        let encode = move || attempt(|| encode_part(&collection.unloaded().contents(), from, FULL));
+        let (value, next) =
+            tokio::task::spawn_blocking(encode).await.or(Err(unexpected()))?.map_err(unreadable)?;
+        if let Some(state) = self.0.borrow_mut().get_mut(&id) {
+            state.until = Instant::now() + if next.is_some() { IDLE_MAX } else { REPEAT_MAX };
+            state.starts.extend(next.filter(|_| state.starts.len() == index + 1));
+        }
+        let part = Some(Part { token: id.1, index: index as u64, is_last: next.is_none() });
+        Ok(Record {
+            key,
+            value_type,
+            versions: vec![Version { value, written_ms, expires_ms, flags: 0 }],
+            part,
+        })
+    }
+}
+
+/// Drops the states whose clients have gone, until none is left.
+async fn drop_idle(states: Weak<States>) {
+    loop {
+        tokio::time::sleep(REPEAT_MAX).await;
+        let Some(states) = states.upgrade() else { return };
+        states.borrow_mut().retain(|_, state| state.until > Instant::now());
+        if states.borrow().is_empty() {
+            return;
+        }
+    }
+}
+
+fn gone() -> Refusal {
+    Kind::Gone.because(
+        "this node does not have the state of a large key that was being read in parts, for example because it has \
+         restarted; run the command again",
+    )
+}
+
+/// Answers `GET /v1/objects/{namespace}?part=TOKEN.INDEX`.
+pub(super) async fn answer(site: &Site, caller: &Caller, scope: &Scope, part: &str) -> HttpResult {
+    let parsed =
+        part.split_once('.').and_then(|(token, index)| token.parse().ok().zip(index.parse().ok()));
+    let why = "'part' must be the token of a record, a dot, and the index of a later part";
+    let (token, index) = parsed.ok_or_else(|| Kind::BadRequest.because(why))?;
+    let (readings, id) = (&site.transfers.readings, (scope.id, token));
+    let key = readings.0.borrow().get(&id).map(|state| state.key.clone()).ok_or_else(gone)?;
+    caller.check(site, "a part of a key", |it| it.check_key(&key, Rights::READ))?;
+    let room = site.gather()?;
+    Ok(reply::body_in(
+        room,
+        record::MEDIA_TYPE,
+        Record::encode_all(&[readings.read(id, index).await?]),
+    ))
+}
+
+impl KeyWriter<'_> {
+    /// Writes one part. It has no effect if the key already has that part, or has a complete value and the part is a later one.
+    pub(super) async fn put_part(
+        &self,
+        Part { token, index, is_last }: Part,
+        version: &Version,
+    ) -> Result<(), NotWritten> {
+        let rejected = |why: &str| NotWritten::Rejected(RejectionReason::Other, why.to_owned());
+        if self.site.context.handle.view(moim_node::Node::feature_level) < FeatureLevel::LEVEL_3 {
+            return Err(rejected(
+                "a key in parts needs feature level 3; run `moim upgrade finish`",
+            ));
+        }
+        let kind = TYPES
+            .into_iter()
+            .find(|it| it.1 == self.record.value_type)
+            .ok_or_else(|| rejected("a string has no parts"))?
+            .0;
+        let part = SavedPart {
+            kind,
+            token,
+            index,
+            is_last,
+            expires_ms: version.expires_ms,
+            elements: &version.value,
+        };
+        let stored = self.run(vec![part.command(&self.record.key)], None).await?;
+        if stored.and_then(|parts| u64::try_from(parts).ok()).is_some_and(|parts| parts > index) {
+            return Ok(());
+        }
+        let (found, _) = self.watch().await?;
+        let is_complete = found.unfinished().is_none() && !found.versions.is_empty();
+        is_complete.then_some(()).ok_or_else(|| rejected("an earlier part of the key is missing"))
+    }
+}
