@@ -201,8 +201,8 @@ impl Options {
         self.step_bytes_max.min(crate::program::KEPT_BYTES_MAX)
     }
 
-    /// The memory of the pages that a replica loads for one write in one turn. It stores a larger write in steps.
-    pub(crate) fn pages_of_turn_bytes(&self) -> u64 {
+    /// The memory of the pages that a program or a write can always load, however many other pages are in use.
+    pub(crate) fn page_bytes_min(&self) -> u64 {
         8 * self.pages.turn_bytes
     }
 

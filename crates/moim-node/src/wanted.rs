@@ -33,7 +33,7 @@ impl Wanted {
     }
 
     /// Returns the limit for the pages of the program's next run. The pages that running programs hold beyond the cache count
-    /// against it, but a program can always load as much as a replica does in one turn.
+    /// against it, down to a minimum.
     pub(crate) fn allowance(&self, may_defer: bool, turn: &crate::turn::Turn) -> Allowance {
         let held_bytes = turn
             .store
@@ -45,7 +45,7 @@ impl Wanted {
             .options
             .program_page_bytes()
             .saturating_sub(held_bytes)
-            .max(turn.options.pages_of_turn_bytes());
+            .max(turn.options.page_bytes_min());
         let mut allowance = if may_defer {
             Allowance::deferring(bytes_max)
         } else {

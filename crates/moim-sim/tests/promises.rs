@@ -140,7 +140,7 @@ fn every_rule_that_is_switched_off_is_noticed() {
     }
     let elsewhere = REVISIONS.len() + RING_CHANGES.len() + SELDOM.len() + COLLECTIONS.len();
     // The scenario `expiries_are_announced_once_and_on_time` catches five more.
-    let elsewhere = elsewhere + 5;
+    let elsewhere = elsewhere + 5 + PAGES.len();
     assert_eq!(MUTATIONS.len(), 16 + elsewhere + IN_SCENARIOS.len(), "a mutation without a test");
 }
 
@@ -234,6 +234,54 @@ fn collections_need_their_rules() {
             [],
             "seed {seed} fails without {mutation:?} too"
         );
+    }
+}
+
+/// Rules of paged collections, and a seed and a number of operations at which each is missed.
+const PAGES: [(Mutation, u64, usize); 4] = [
+    (Mutation::PagesAfterAnyVersion, 3, 400),
+    (Mutation::StagedPagesKept, 102, 1_000),
+    (Mutation::StagedGarbageCollected, 8, 400),
+    (Mutation::GarbageKept, 2, 400),
+];
+
+#[test]
+fn paged_collections_need_their_rules() {
+    for (mutation, first, operations) in PAGES {
+        let profile = (mutation == Mutation::StagedGarbageCollected).then_some(Profile::SlowLoads);
+        let settings = |seed| Settings {
+            operations,
+            profile,
+            workload: Some(Workload::Collections),
+            pages: true,
+            ..Settings::unfenced(seed)
+        };
+        let is_caught = |&seed: &u64| {
+            !run(Settings { mutation: Some(mutation), ..settings(seed) }).violations.is_empty()
+        };
+        let seed = (first..first + 100)
+            .find(is_caught)
+            .unwrap_or_else(|| panic!("{mutation:?} went unnoticed"));
+        assert_eq!(
+            run(settings(seed)).violations,
+            [],
+            "seed {seed} fails without {mutation:?} too"
+        );
+    }
+}
+
+#[test]
+fn paged_collections_keep_the_promises_of_each_workload() {
+    for workload in [Workload::Collections, Workload::Fenced, Workload::Consistent] {
+        for seed in 1..=4 {
+            let settings = Settings {
+                operations: 400,
+                workload: Some(workload),
+                pages: true,
+                ..Settings::of_seed(seed)
+            };
+            assert_eq!(run(settings).violations, [], "{settings:?}");
+        }
     }
 }
 

@@ -37,8 +37,12 @@ impl Turn {
         if held.and_then(Header::large).or_else(|| incoming.large()).is_none() {
             return Ok(None);
         }
-        let (mut allowance, may_convert) =
-            (Allowance::deferring(self.options.pages_of_turn_bytes()), self.may_convert());
+        // A replica may hold as many pages as the step that has made the write.
+        let (options, loaded_bytes) = (&self.options, self.store.pages.pager.loaded_bytes());
+        let bytes_max = (options.cache_bytes + options.program_page_bytes())
+            .max(loaded_bytes + options.page_bytes_min());
+        let (mut allowance, may_convert) = (Allowance::deferring(bytes_max), self.may_convert());
+        allowance.loaded_bytes = loaded_bytes;
         allowance.attempt(|| self.store.join_paged(key, held, incoming, may_convert))?
     }
 }

@@ -160,7 +160,7 @@ fn boot(
         stored_votes: engine.get(Family::Meta, keyspace::META_VOTES)?,
         stored_bookmarks: engine.get(Family::Meta, keyspace::META_BOOKMARKS)?,
         // The session replaces this when it has started the disk.
-        pages: std::sync::Arc::new(moim_core::object::paged::VolumeRows::default()),
+        pages: Arc::new(moim_core::object::paged::VolumeRows::default()),
         stored_fences: engine.scan(Family::Meta, keyspace::META_FENCES, everything)?.entries,
         stored_leftovers: engine.get(Family::Meta, keyspace::META_LEFTOVERS)?,
         stored_former_record: engine.get(Family::Meta, keyspace::META_FORMER_RECORD)?,

@@ -321,7 +321,8 @@ impl Revision {
     /// Returns the ranks of all elements that have the key of one of these.
     fn ranks_of(&self, touched: &Elements, is_paged: bool) -> Vec<usize> {
         if is_paged || !is_many(touched.len(), self.elements.len()) {
-            return touched.iter().flat_map(|it| ranks_with(&self.elements, it.key())).collect();
+            let mut finger = self.elements.finger();
+            return touched.iter().flat_map(|it| finger.ranks_with(it.key())).collect();
         }
         let (mut touched, mut ranks) = (touched.iter().peekable(), Vec::new());
         for (rank, element) in self.elements.iter().enumerate() {

@@ -81,8 +81,8 @@ impl Contents {
         old: Option<&Arc<Element>>,
         new: Option<&Arc<Element>>,
     ) {
-        // The index of a paged collection has only names.
-        if self.is_paged() && !old.xor(new).is_some_and(|it| it.is_scanned()) {
+        // The index of a paged collection has only names, and a scan skips those that were removed.
+        if self.is_paged() && (old.is_some() || !new.is_some_and(|it| it.is_scanned())) {
             return;
         }
         let Some(index) = Arc::make_mut(&mut self.by_hash).get_mut() else { return };
@@ -90,7 +90,10 @@ impl Contents {
             index.remove(scan_rank(index, old));
         }
         if let Some(new) = new {
-            index.insert(scan_rank(index, new), Arc::clone(new));
+            let rank = scan_rank(index, new);
+            if index.get(rank).is_none_or(|it| it.name() != new.name()) {
+                index.insert(rank, Arc::clone(new));
+            }
         }
     }
 }

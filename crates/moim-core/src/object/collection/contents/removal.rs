@@ -73,9 +73,13 @@ impl Contents {
             let ranked = self.elements.iter().enumerate();
             ranked.filter(|(_, it)| is_chosen(it)).map(|(rank, _)| rank).collect()
         } else {
-            let mut ranks: Vec<_> = chosen.map(|it| find(&self.elements, it.key()).0).collect();
-            ranks.sort_unstable();
-            ranks
+            let (mut names, mut finger): (Vec<&[u8]>, _) =
+                (chosen.map(|it| &it.name()[..]).collect(), self.elements.finger());
+            names.sort_unstable();
+            names
+                .into_iter()
+                .map(|name| finger.partition_point(|it| &it.name()[..] < name))
+                .collect::<Vec<_>>()
         };
         if ranks.len() <= REMOVED_SINGLY_MAX {
             return self.remove_ranks(&ranks);

@@ -109,9 +109,11 @@ impl Assembly {
     /// Removes the elements in these ascending ranges. The pages within a long range are not read.
     pub(super) fn remove_ranges(&mut self, ranges: Vec<Range<usize>>) {
         let (mut singles, mut cut) = (Vec::new(), 0);
+        // A cut descends the tree several times, so many short ranges are removed in one pass.
+        let singles_max = (2 * ranges.len()).min(64);
         for range in ranges {
             let ranks = range.start - cut..range.end - cut;
-            if self.lineage.is_none() || ranks.len() <= 2 {
+            if self.lineage.is_none() || ranks.len() <= singles_max {
                 singles.extend(ranks);
                 continue;
             }

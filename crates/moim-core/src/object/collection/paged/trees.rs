@@ -6,8 +6,11 @@ use std::sync::Arc;
 
 use super::super::contents::{ranks_with, scan_hash, sort_key};
 use super::super::head::Head;
-use super::super::tree::{Tree, writer_hash};
+use super::super::tree::{Finger, Tree, writer_hash};
 use super::super::{Element, sum};
+
+/// A removed range of up to this many elements is visited without a look at its summaries.
+const VISITED_MAX: usize = 8;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Trees {
@@ -25,10 +28,15 @@ impl Trees {
         let (old, mut next) = (&self.elements, Self { elements: new.clone(), ..self.clone() });
         let (changes, mut removed) = (old.changes_to(new), Vec::new());
         for ranks in changes.removed {
-            old.count_writers(ranks.clone(), |writer, count| {
+            let mut uncount = |writer, count| {
                 next.writers.entry(writer).and_modify(|left| *left = left.saturating_sub(count));
-            });
-            old.search(ranks, |it| !it.has_indexed(), |_, element| removed.push(element));
+            };
+            if ranks.len() <= VISITED_MAX {
+                removed.extend(old.range(ranks).inspect(|it| uncount(writer_hash(it.id.actor), 1)));
+            } else {
+                old.count_writers(ranks.clone(), uncount);
+                old.search(ranks, |it| !it.has_indexed(), |_, element| removed.push(element));
+            }
         }
         for run in changes.added.chunk_by(|a, b| a.id.actor == b.id.actor) {
             *next.writers.entry(writer_hash(run[0].id.actor)).or_default() += run.len();
@@ -114,20 +122,21 @@ impl IndexChanges {
         number: impl Fn(&Element) -> u64,
         order: impl Fn(&Element, &Element) -> Ordering,
     ) {
-        let rank_in = |index: &Tree, element: &Element| {
+        let rank_in = |index: &mut Finger<'_>, element: &Element| {
             let own = (element.kind(), number(element));
             index.partition_point(|it| {
                 (it.kind(), number(it)).cmp(&own).then_with(|| order(it, element)).is_lt()
             })
         };
-        // Searches in ascending order find their nodes in the processor's cache.
+
         self.removed.sort_by_cached_key(|it| number(it));
         self.added.sort_by_cached_key(|it| number(it));
-        let mut ranks: Vec<_> = self.removed.iter().map(|it| rank_in(index, it)).collect();
+        let mut finger = index.finger();
+        let mut ranks: Vec<_> = self.removed.iter().map(|it| rank_in(&mut finger, it)).collect();
         ranks.sort_unstable();
         index.remove_ranks(&ranks, |_| {});
         for element in self.added {
-            index.insert(rank_in(index, &element), element);
+            index.insert(rank_in(&mut index.finger(), &element), element);
         }
     }
 }

@@ -154,14 +154,24 @@ impl Tree {
 
     /// Returns the number of leading elements for which `is_before` holds. It must hold for no later element, and may be
     /// called with separators.
-    pub(super) fn partition_point(
+    pub(super) fn partition_point(&self, is_before: impl FnMut(&Arc<Element>) -> bool) -> usize {
+        self.finger().partition_point(is_before)
+    }
+
+    /// Starts a series of searches.
+    pub(super) fn finger(&self) -> Finger<'_> {
+        Finger { tree: self, start: 0, leaf: &[] }
+    }
+
+    /// Returns the leaf in which a search ends, after the rank of its first element.
+    fn leaf_for(
         &self,
         mut is_before: impl FnMut(&Arc<Element>) -> bool,
-    ) -> usize {
+    ) -> (usize, &[Arc<Element>]) {
         let (mut tree, mut rank) = (self, 0);
         loop {
             match tree.node() {
-                Node::Leaf(items) => return rank + items.partition_point(is_before),
+                Node::Leaf(items) => return (rank, items),
                 Node::Branch(children) => {
                     let at = children[..children.len() - 1]
                         .partition_point(|child| child.bound().is_some_and(&mut is_before));
@@ -308,6 +318,34 @@ impl fmt::Debug for Tree {
             Some(Node::Branch(children)) => children.fmt(f),
             None => write!(f, "{} unread elements", self.len),
         }
+    }
+}
+
+/// Searches that first try the leaf of the previous search. That is fast for many searches in ascending order.
+pub(super) struct Finger<'tree> {
+    tree: &'tree Tree,
+    start: usize,
+    leaf: &'tree [Arc<Element>],
+}
+
+impl Finger<'_> {
+    /// See [`Tree::partition_point`].
+    pub(super) fn partition_point(
+        &mut self,
+        mut is_before: impl FnMut(&Arc<Element>) -> bool,
+    ) -> usize {
+        if !matches!(self.leaf, [first, .., last] if !is_before(last) && is_before(first)) {
+            (self.start, self.leaf) = self.tree.leaf_for(&mut is_before);
+        }
+        self.start + self.leaf.partition_point(is_before)
+    }
+
+    /// Returns the ranks of the elements with this key.
+    pub(super) fn ranks_with(&mut self, key: Key<'_>) -> Range<usize> {
+        let first = self.partition_point(|it| it.key() < key);
+        first
+            ..first
+                + self.leaf[first - self.start..].iter().take_while(|it| it.key() == key).count()
     }
 }
 
