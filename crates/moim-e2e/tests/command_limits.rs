@@ -12,7 +12,14 @@ const ALL: [u16; 3] = [1, 2, 3];
 const DATABASES: [&str; 2] = ["1", "2"];
 
 fn start(memory_bytes: u64) -> Result<Cluster> {
+    start_with_pages(memory_bytes, true)
+}
+
+fn start_with_pages(memory_bytes: u64, is_paged: bool) -> Result<Cluster> {
     Cluster::start_with(3, |server| {
+        if !is_paged {
+            server.set("node.paged_collection_bytes", 1_u64 << 40);
+        }
         server.long_timeouts();
         server.set("node.memory_bytes", memory_bytes);
         server.flag("--namespace", "1:slots=one");
@@ -86,8 +93,13 @@ fn ensure_within_budget(cluster: &Cluster, memory_bytes: u64) -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn commands_on_many_large_lists_stay_within_the_memory_budget() -> Result<()> {
+    use_many_large_lists(true)?;
+    use_many_large_lists(false)
+}
+
+fn use_many_large_lists(is_paged: bool) -> Result<()> {
     const MEMORY_BYTES: u64 = 128 << 20;
-    let cluster = start(MEMORY_BYTES)?;
+    let cluster = start_with_pages(MEMORY_BYTES, is_paged)?;
     let keys: Vec<_> = (0..14).map(|number| format!("list{number}")).collect();
     let each = |format: &'static str| keys.iter().map(move |key| format.replace("KEY", key));
     for database in DATABASES {
@@ -97,8 +109,13 @@ fn commands_on_many_large_lists_stay_within_the_memory_budget() -> Result<()> {
         }
         restart_all(&cluster)?;
         let mut client = connect(&cluster, database)?;
-        let refusal = transaction(&mut client, each("LINDEX KEY 0"))?;
-        ensure!(refusal.to_string().contains("TOOLARGE"), "{refusal:.200}");
+        let reply = transaction(&mut client, each("LINDEX KEY 0"))?;
+        if is_paged {
+            let item = client.expect(&words("LINDEX list0 0"))?;
+            ensure!(reply == Reply::Array(vec![item; 14]), "{reply:.200}");
+        } else {
+            ensure!(reply.to_string().contains("TOOLARGE"), "{reply:.200}");
+        }
         let lengths = transaction(&mut client, each("LLEN KEY"))?;
         ensure!(lengths == Reply::Array(vec![Reply::Integer(400); 14]), "{lengths}");
         client.expect(&["RPOPLPUSH", "list0", "list1"])?;

@@ -285,6 +285,17 @@ fn paged_collections_keep_the_promises_of_each_workload() {
     }
 }
 
+#[test]
+fn nodes_that_fetch_pages_from_each_other_both_get_answers() {
+    let settings = Settings {
+        operations: 2_000,
+        workload: Some(Workload::Collections),
+        pages: true,
+        ..Settings::of_seed(1028)
+    };
+    assert_eq!(run(settings).violations, []);
+}
+
 /// Rules whose absence shows too seldom for a test.
 const SELDOM: [Mutation; 6] = [
     Mutation::RevisionsOfNothingFirst,

@@ -148,7 +148,9 @@ impl Replica {
             self.catch_ups.keys.get(key)?,
         );
         self.catch_ups.room.reserve(key, memory, false, turn.now.mono_ms).then_some(())?;
-        let mut mirroring = Mirroring::new(source, Mirror::new(start, stub));
+        let own = held.and_then(Header::large).and_then(|it| turn.store.large.find(it.digest()));
+        let mut mirroring =
+            Mirroring::new(source, Mirror::new(start, stub), own.filter(|it| !it.is_paged()));
         mirroring.ask_next(&catch_up.target, turn);
         turn.store.pages.locked.extend(catch_up.was_outdated.then(|| key.clone()));
         self.begin_build(key, Goal::Fetch(mirroring), memory, turn);

@@ -21,11 +21,13 @@ pub(super) struct Mirroring {
     request: Option<Request>,
     /// How far the mirror had come when it last went back to the root.
     rewound_rank: u64,
+    /// Keeps this node's rows in memory, so that it can supply them meanwhile.
+    _own: Option<Collection>,
 }
 
 impl Mirroring {
-    pub(super) fn new(source: NodeId, mirror: Mirror) -> Self {
-        Self { mirror, source, request: None, rewound_rank: 0 }
+    pub(super) fn new(source: NodeId, mirror: Mirror, own: Option<Collection>) -> Self {
+        Self { mirror, source, request: None, rewound_rank: 0, _own: own }
     }
 
     pub(super) fn is_waiting(&self) -> bool {

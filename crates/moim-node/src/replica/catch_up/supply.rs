@@ -6,7 +6,8 @@
 use moim_core::object::paged::attempt;
 use moim_core::object::{Collection, Header};
 
-use super::{Need, TICK_MS, Waiter, encode, stub_of};
+use super::build::Goal;
+use super::{Need, TICK_MS, Transfer, Waiter, encode, stub_of};
 use crate::api::BatchId;
 use crate::message::{CatchUpMessage, ElementPage, Message, PageRequest};
 use crate::replica::{Replica, Work};
@@ -39,8 +40,16 @@ impl Replica {
         let Some((own, _)) = own.filter(|(own, wanted)| own.has_seen(wanted)) else {
             return Self::send_page(asker, None, NOTHING, turn);
         };
+        let opened = self.open_own(&target.data_key, held, turn);
         if let Some(state) = turn.store.large.find(own.digest()) {
             return self.supply(asker, &request, (state, batch), turn);
+        }
+        // A load would wait for this node's own fetch, which may wait for the asker.
+        let transfer = self.catch_ups.transfer(&target.data_key);
+        let is_mirroring =
+            matches!(transfer, Some(Transfer::Build(it)) if matches!(it.goal, Goal::Fetch(_)));
+        if opened.is_err() || is_mirroring {
+            return Self::send_page(asker, None, NOTHING, turn);
         }
         let limits = (asker.until_mono_ms, request.wanted.len());
         let work = Box::new(Work::Supply { asker, target: target.clone(), request });
