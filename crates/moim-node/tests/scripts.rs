@@ -9,11 +9,13 @@
 
 mod changes;
 mod collections;
+mod disk;
 mod programs;
 mod recovery;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_commands::KeyType;
@@ -39,11 +41,13 @@ use moim_node::{Boot, Node, Now, RequestId};
 use moim_storage::memory::MemoryEngine;
 use moim_storage::{Durability, Engine, Family, PageLimit};
 
+use disk::Disk;
+
 const START_MS: u64 = 1_000_000;
 
 struct Machine {
     node: Option<Node>,
-    disk: MemoryEngine,
+    disk: Arc<Disk>,
     /// Batches that were committed but are not synced yet.
     unsynced: VecDeque<(BatchId, moim_storage::Batch)>,
     holds_disk: bool,
@@ -63,7 +67,7 @@ impl Machine {
     fn new(address: u64) -> Self {
         Self {
             node: None,
-            disk: MemoryEngine::new(None),
+            disk: Disk::empty(),
             unsynced: VecDeque::new(),
             holds_disk: false,
             held_reads: None,
@@ -76,7 +80,7 @@ impl Machine {
     }
 
     fn load(&mut self, (read, family, key): (ReadId, Family, Bytes)) {
-        let found = self.disk.get(family, &key).expect("memory does not fail");
+        let found = self.disk.engine().get(family, &key).expect("memory does not fail");
         self.inputs.push(Input::Loaded(read, Ok(found)));
     }
 
@@ -206,13 +210,15 @@ impl World {
         let founding_members = self.founders;
         let machine = self.machines.get_mut(&id).expect("known");
         machine.starts += 1;
-        let stored =
-            |key: &[u8]| machine.disk.get(Family::Meta, key).expect("memory does not fail");
+        let stored = |key: &[u8]| {
+            machine.disk.engine().get(Family::Meta, key).expect("memory does not fail")
+        };
         let mut stored_trees = StoredTrees::default();
         let everything = PageLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
-        let page = machine.disk.scan(Family::Trees, &b""[..]..&TREES_END, everything);
+        let page = machine.disk.engine().scan(Family::Trees, &b""[..]..&TREES_END, everything);
         stored_trees.add(&page.expect("memory does not fail").entries).expect("well formed");
-        let fences = machine.disk.scan(Family::Meta, moim_node::keyspace::META_FENCES, everything);
+        let fences =
+            machine.disk.engine().scan(Family::Meta, moim_node::keyspace::META_FENCES, everything);
         let boot = Boot {
             info: info(id, (id - 1) / self.shards + 1, machine.address),
             run: id * 0x10 + machine.starts,
@@ -226,7 +232,7 @@ impl World {
             stored_batch: stored(moim_node::keyspace::META_BATCH),
             stored_votes: stored(moim_node::keyspace::META_VOTES),
             stored_bookmarks: stored(moim_node::keyspace::META_BOOKMARKS),
-            pages: std::sync::Arc::new(moim_core::object::paged::VolumeRows::default()),
+            pages: Arc::<Disk>::clone(&machine.disk),
             stored_fences: fences.expect("memory does not fail").entries,
             stored_leftovers: stored(moim_node::keyspace::META_LEFTOVERS),
             stored_former_record: stored(moim_node::keyspace::META_FORMER_RECORD),
@@ -282,8 +288,11 @@ impl World {
             },
             Effect::List { id: read, family, from, to, limit } => {
                 let limit = PageLimit { entries_max: limit, bytes_max: 1 << 20 };
-                let page =
-                    machine.disk.scan(family, &from..&to, limit).expect("memory does not fail");
+                let page = machine
+                    .disk
+                    .engine()
+                    .scan(family, &from..&to, limit)
+                    .expect("memory does not fail");
                 let page = moim_node::api::ListedPage { entries: page.entries, more: page.more };
                 machine.inputs.push(Input::Listed(read, Ok(page)));
             }
@@ -355,7 +364,7 @@ impl World {
         let groups: Vec<_> = machine.unsynced.drain(..).collect();
         let Some(last) = groups.last().map(|(batch, _)| *batch) else { return };
         let batches: Vec<_> = groups.into_iter().map(|(_, writes)| writes).collect();
-        machine.disk.apply(&batches, Durability::Synced).expect("memory does not fail");
+        machine.disk.engine().apply(&batches, Durability::Synced).expect("memory does not fail");
         machine.inputs.push(Input::Durable(last));
     }
 
@@ -570,15 +579,15 @@ impl World {
             "close" => self.input(node(1), Input::ClosedToClients),
             "stop" => self.input(node(1), Input::Stop),
             "lose-disk" => {
-                self.machines.get_mut(&node(1)).expect("known").disk = MemoryEngine::new(None);
+                *self.machines[&node(1)].disk.engine() = MemoryEngine::new(None);
             }
             "copy-disk" => {
-                let copy = self.machines[&node(1)].disk.contents_clone();
+                let copy = self.machines[&node(1)].disk.engine().contents_clone();
                 self.backups.insert(node(1), copy);
             }
             "put-back-disk" => {
                 let copy = self.backups.remove(&node(1)).expect("copied before");
-                self.machines.get_mut(&node(1)).expect("known").disk = copy;
+                *self.machines[&node(1)].disk.engine() = copy;
             }
             "hold-disk" => self.machines.get_mut(&node(1)).expect("known").holds_disk = true,
             "free-disk" => self.machines.get_mut(&node(1)).expect("known").holds_disk = false,
@@ -653,7 +662,8 @@ impl World {
             self.pass(1_000);
         }
         let limit = PageLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
-        let page = self.machines[&node].disk.scan(Family::Data, b""..&[0xff; 2], limit).unwrap();
+        let page =
+            self.machines[&node].disk.engine().scan(Family::Data, b""..&[0xff; 2], limit).unwrap();
         format!("{} keys on disk", page.entries.len())
     }
 
@@ -802,7 +812,7 @@ impl World {
         let records = |family| {
             let limit = PageLimit { entries_max: 100, bytes_max: 1 << 20 };
             let (from, to) = (Bytes::new(), Bytes::from_static(&[0xff; 4]));
-            let page = machine.disk.scan(family, &from..&to, limit);
+            let page = machine.disk.engine().scan(family, &from..&to, limit);
             page.expect("memory does not fail").entries.len()
         };
         let (data, hints) = (records(Family::Data), records(Family::Hints));
@@ -949,7 +959,14 @@ fn run(script: &str) -> String {
             let (count, limit) = count.split_once(' ').unwrap_or((count, ""));
             // Staleness checks would clutter the traces of messages.
             let mut options = Options { staleness_one_in: 0, fences: false, ..Options::default() };
-            match limit.split_once('=').map(|(name, bytes)| (name, bytes.parse())) {
+            if limit.ends_with(" unpaged") {
+                options.pages.paged_bytes = 1 << 40;
+            }
+            match limit
+                .trim_end_matches(" unpaged")
+                .split_once('=')
+                .map(|(name, bytes)| (name, bytes.parse()))
+            {
                 Some(("hints_bytes_max", Ok(bytes))) => options.hints_bytes_max = bytes,
                 Some(("cache_bytes", Ok(bytes))) => options.cache_bytes = bytes,
                 Some(("step_bytes_max", Ok(bytes))) => {

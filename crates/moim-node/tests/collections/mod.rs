@@ -10,7 +10,12 @@ use crate::World;
 impl World {
     fn objects(&self, node: u64) -> Vec<(Bytes, Bytes)> {
         let limit = PageLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
-        self.machines[&node].disk.scan(Family::Data, b""..&[0xff; 2], limit).unwrap().entries
+        self.machines[&node]
+            .disk
+            .engine()
+            .scan(Family::Data, b""..&[0xff; 2], limit)
+            .unwrap()
+            .entries
     }
 
     fn object(&self, node: u64, key: &str) -> Option<Object> {
@@ -55,6 +60,12 @@ impl World {
                 batch.push(Write::Put { family: Family::Data, key, value: value.into() });
             }
         }
-        self.machines.get_mut(&node).unwrap().disk.apply(&[batch], Durability::Synced).unwrap();
+        self.machines
+            .get_mut(&node)
+            .unwrap()
+            .disk
+            .engine()
+            .apply(&[batch], Durability::Synced)
+            .unwrap();
     }
 }
