@@ -11,7 +11,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use moim_commands::{Keys, Refusal, Reply, Want};
-use moim_core::object::paged::Allowance;
+use moim_core::object::paged::{Allowance, Pager};
+
+use crate::options::Options;
 
 /// When a step loads a collection, it also loads its other stubs that take up to this much memory, in bytes. That saves a
 /// round of reads for each of them.
@@ -34,18 +36,10 @@ impl Wanted {
 
     /// Returns the limit for the pages of the program's next run. The pages that running programs hold beyond the cache count
     /// against it, down to a minimum.
-    pub(crate) fn allowance(&self, may_defer: bool, turn: &crate::turn::Turn) -> Allowance {
-        let held_bytes = turn
-            .store
-            .pages
-            .pager
-            .loaded_bytes()
-            .saturating_sub(turn.options.cache_bytes + self.page_bytes);
-        let bytes_max = turn
-            .options
-            .program_page_bytes()
-            .saturating_sub(held_bytes)
-            .max(turn.options.page_bytes_min());
+    pub(crate) fn allowance(&self, may_defer: bool, pager: &Pager, options: &Options) -> Allowance {
+        let held_bytes = pager.loaded_bytes().saturating_sub(options.cache_bytes + self.page_bytes);
+        let bytes_max =
+            options.program_page_bytes().saturating_sub(held_bytes).max(options.page_bytes_min());
         let mut allowance = if may_defer {
             Allowance::deferring(bytes_max)
         } else {

@@ -6,11 +6,12 @@
 use bytes::Bytes;
 use moim_commands::program::{ScriptEngine, Unfinished};
 use moim_commands::{Edit, Keys, NewValue, Refusal, Reply};
+use moim_core::NodeId;
 use moim_core::object::paged::{Allowance, Miss};
 
 use super::{Program, outcome_of};
 use crate::api::{Intent, Outcome, ReplicaError};
-use crate::turn::Turn;
+use crate::options::Options;
 use crate::update::Update;
 use crate::wanted::Wanted;
 
@@ -65,7 +66,7 @@ impl Runner {
         work: Work<'_>,
         keys: &mut Keys,
         scripts: &mut dyn ScriptEngine,
-        (wanted, turn): (&mut Wanted, &Turn),
+        (wanted, own, options): (&mut Wanted, NodeId, &Options),
     ) -> Run {
         keys.begin(self.now_ms);
         let run = |keys: &mut Keys| match work {
@@ -89,7 +90,7 @@ impl Runner {
                 return match keys.miss() {
                     None => Run::Omitted,
                     Some(Miss::Later) => Run::Deferred,
-                    Some(miss) => Run::Rejected(outcome_of_miss(miss, turn)),
+                    Some(miss) => Run::Rejected(outcome_of_miss(miss, own, options)),
                 };
             }
             Err(Unfinished::Refused(refusal)) => return Run::Rejected(outcome_of(refusal)),
@@ -105,9 +106,9 @@ impl Runner {
 }
 
 /// The outcome of a request that has changed nothing, because it could not get its pages.
-pub(crate) fn outcome_of_miss(miss: Miss, turn: &Turn) -> Outcome {
+pub(crate) fn outcome_of_miss(miss: Miss, own: NodeId, options: &Options) -> Outcome {
     if miss != Miss::TooLarge {
-        let missing = std::iter::once((turn.own(), ReplicaError::Disk));
+        let missing = std::iter::once((own, ReplicaError::Disk));
         return crate::admitted::unavailable(
             Intent::Read,
             moim_core::quorum::Level::Count(1),
@@ -119,7 +120,7 @@ pub(crate) fn outcome_of_miss(miss: Miss, turn: &Turn) -> Outcome {
         "TOOLARGE the elements that running commands, scripts and transactions visit may take {} bytes of memory \
          together, and this one needs more; nothing was changed. Work on a smaller range, or raise node.memory_bytes on \
          all servers",
-        turn.options.program_page_bytes()
+        options.program_page_bytes()
     ))))
 }
 

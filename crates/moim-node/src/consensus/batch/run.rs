@@ -402,9 +402,18 @@ impl Batch {
             }
             keys.set_fencing_number(fencing_number(self.next_stamp(cx.turn)));
             let rounds = self.rounds.max(round);
-            let pages = self.wanted.allowance(self.wanted.deferrals < DEFERRALS_MAX, cx.turn);
+            let pages = self.wanted.allowance(
+                self.wanted.deferrals < DEFERRALS_MAX,
+                &cx.turn.store.pages.pager,
+                &cx.turn.options,
+            );
             let runner = Runner { now_ms: self.now_ms(), rounds, edits: Edits::Replacing, pages };
-            match runner.run(work, &mut keys, scripts, (&mut self.wanted, cx.turn)) {
+            match runner.run(
+                work,
+                &mut keys,
+                scripts,
+                (&mut self.wanted, cx.turn.own(), &cx.turn.options),
+            ) {
                 Run::Deferred => {
                     self.await_pages(&used);
                     return None;

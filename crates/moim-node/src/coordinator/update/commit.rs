@@ -110,7 +110,7 @@ impl Step {
             {
                 match attempt(|| collection::revised(part, contents, edit.independent, turn)) {
                     Ok(revised) => part.revised = Some(revised),
-                    Err(miss) => return Some(outcome_of_miss(miss, turn)),
+                    Err(miss) => return Some(outcome_of_miss(miss, turn.own(), &turn.options)),
                 }
             }
         }

@@ -110,7 +110,7 @@ impl Step {
         let indexed =
             part.is_reserved.then(|| turn.store.large.indexed(&part.target.data_key, collection));
         if let Some(Err(miss)) = indexed {
-            self.failed.get_or_insert_with(|| outcome_of_miss(miss, turn));
+            self.failed.get_or_insert_with(|| outcome_of_miss(miss, turn.own(), &turn.options));
         }
         *collection = indexed.and_then(Result::ok).unwrap_or_else(|| collection.to_stub(location));
     }

@@ -452,9 +452,14 @@ impl Step {
             now_ms: turn.now.wall_ms,
             rounds: self.rounds,
             edits: Edits::Joined,
-            pages: waiter.wanted.allowance(true, turn),
+            pages: waiter.wanted.allowance(true, &turn.store.pages.pager, &turn.options),
         };
-        let run = runner.run(work, &mut self.keys, scripts, (&mut waiter.wanted, turn));
+        let run = runner.run(
+            work,
+            &mut self.keys,
+            scripts,
+            (&mut waiter.wanted, turn.own(), &turn.options),
+        );
         *spent_ns += self.keys.spent_ns();
         // The server pings the peers while a script runs.
         if let Some(fencing) = &mut self.fencing
