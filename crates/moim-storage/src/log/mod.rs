@@ -197,11 +197,21 @@ impl<F: Files> CommitLog<F> {
                 Err(StorageError::Full(_)) => self.make_small_room(batches),
                 room => room,
             }
-        } else if used_bytes == 0 || used_bytes + SMALL_SEGMENT_BYTES <= bytes_max {
+        } else if used_bytes == 0
+            || used_bytes + SMALL_SEGMENT_BYTES <= bytes_max
+            || self.has_spare_for(batches)
+        {
             self.make_small_room(batches)
         } else {
             Ok(Room::Capped)
         }
+    }
+
+    /// Whether [`Self::make_small_room`] would reuse a free segment that needs no new space.
+    fn has_spare_for(&self, batches: &[Batch]) -> bool {
+        let needed = HEADER_BLOCK_BYTES as u64 + needed_bytes(record::payload_bytes(batches));
+        let bytes = needed.max(self.options.segment_bytes.min(SMALL_SEGMENT_BYTES));
+        self.free.iter().any(|segment| segment.is_filled && segment.bytes >= bytes)
     }
 
     /// Whether the current segment has room for a record with this payload.
