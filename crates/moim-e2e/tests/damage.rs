@@ -660,6 +660,8 @@ fn a_namespace_with_one_copy_waits_for_a_recovery_after_the_loss_of_a_disk() -> 
     connect(&cluster, 1, "1")?.expect(&["SET", "lost", &value("1", 0)])?;
     let has_key = |&server: &u16| find(&cluster, server, "commit-log", &value("1", 0)).is_ok();
     let owner = ALL.into_iter().find(has_key).context("no server has the key")?;
+    // This key is in the same partition, but has three copies.
+    cluster.call(1, &["SET", "lost", "kept"])?;
     cluster.kill(&[owner])?;
     fs::remove_dir_all(cluster.directory(owner).join("data"))?;
     for is_restart in [false, true] {
@@ -667,6 +669,7 @@ fn a_namespace_with_one_copy_waits_for_a_recovery_after_the_loss_of_a_disk() -> 
             cluster.stop(owner)?;
         }
         cluster.launch(owner)?;
+        cluster.await_ready(owner)?;
         await_blocked(&cluster, owner)?;
         for server in ALL {
             wait_until("the error names the remedy", || {
@@ -676,6 +679,16 @@ fn a_namespace_with_one_copy_waits_for_a_recovery_after_the_loss_of_a_disk() -> 
             })?;
         }
     }
+    for command in [&["SET", "{lost}new", "new"][..], &["INCR", "{lost}count"], &["KEYS", "*"]] {
+        let reply = connect(&cluster, owner, "1")?.call(command)?;
+        ensure!(reply.error_code().is_some(), "{command:?}: {reply}");
+    }
+    let second = owner % 3 + 1;
+    cluster.kill(&[second])?;
+    let reply = eventually("the key is read", || cluster.call(owner, &["GET", "lost"]))?;
+    ensure!(reply == Reply::from("kept"), "{reply}");
+    eventually("the key is written", || cluster.call(owner, &["SET", "lost", "new"]))?;
+    cluster.restart(&[second])?;
     recover(&cluster)?;
     ensure!(connect(&cluster, owner, "1")?.call(&["GET", "lost"])? == Reply::Nil);
     Ok(())

@@ -221,9 +221,10 @@ pub struct Standing {
     pub is_busy: bool,
     /// The members that it was connected to within [`LOST_AFTER_MS`].
     pub in_contact: BTreeSet<NodeId>,
-    /// The consistent groups in which it has lost its votes or some of its keys.
+    /// The consistent groups in which it has lost its votes or some of its keys, and the places whose only copy it has lost.
     pub without_vote: BTreeSet<Place>,
     /// Its refill, if that cannot finish without a recovery. Otherwise, the partitions whose groups are being mended.
+    /// It has no partitions if only lost places need the recovery.
     pub blocked_refill: Option<BlockedRefill>,
 }
 

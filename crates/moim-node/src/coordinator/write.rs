@@ -316,7 +316,7 @@ impl Coordinator {
         }
         for (&owner, (key, object)) in owners.iter().zip(parts) {
             match local_batch {
-                Some(_) if owner == own && !turn.copies.is_filled(partition) => {
+                Some(_) if owner == own && !turn.copies.serves(partition, namespace) => {
                     Self::vote(id, WriteResult::Refused(ReplicaError::NotReady), NOTHING, turn);
                 }
                 Some(batch) if owner == own => Self::vote(id, WriteResult::Stored, batch, turn),

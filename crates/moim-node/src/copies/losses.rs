@@ -2,11 +2,15 @@
 //!
 //! An acknowledged write may have been only on those owners and on this node. The partition is then *blocked*: the node
 //! has taken whatever the other owners still have, but does not serve it (INV-6). A forced recovery accepts the loss.
+//!
+//! If a lost disk had the only copy of a place, the node rejects requests for that place alone. The refill still ends, so
+//! the node serves the partition in the other namespaces.
 
 use std::collections::BTreeSet;
 
-use moim_core::NodeId;
+use moim_core::merkle::Place;
 use moim_core::ring::Partition;
+use moim_core::{NamespaceId, NodeId};
 
 use super::Copies;
 use crate::exchange::RUN_PARTITIONS;
@@ -28,34 +32,21 @@ pub(crate) struct RefillTerms {
 }
 
 impl RefillTerms {
-    /// Returns the partitions that a refill can include. Lost data without another copy waits for a forced recovery.
+    /// Returns the partitions that a refill can include. Salvaged data without another copy waits for a forced recovery.
     pub(super) fn partitions(self, placement: &Placement) -> impl Iterator<Item = Partition> {
-        placement.owned().filter(move |&at| {
-            self.waits()
-                || self.has_set_aside
-                || placement.has_co_owner(at)
-                || self.needs_recovery(placement, at)
-        })
+        placement
+            .owned()
+            .filter(move |&at| self.waits() || self.has_set_aside || placement.has_co_owner(at))
     }
 
-    /// Whether only a forced recovery can end the refill of a partition, because a namespace has no other copy of it.
+    /// Whether only a forced recovery can end the refill of a salvaged partition, because a namespace has no other copy.
     /// A joining owner does not count, because it gets its data from this node. Loaded scripts do not count either.
     pub(super) fn needs_recovery(self, placement: &Placement, at: Partition) -> bool {
-        let is_held = |policy: &&Namespace| {
-            let home = policy.only_slot().zip(placement.ring());
-            placement.is_in_force(at, policy)
-                && home.is_none_or(|(slot, ring)| ring.partitions().of(slot) == at)
-        };
+        // The removal of the other owners has accepted the loss of their copies, but not the damage to this one.
         let is_only_copy = |policy: &Namespace| {
-            // The removal of the other owners has accepted the loss of their copies, but not the damage to this one.
-            placement
-                .other_owners(at, policy)
-                .iter()
-                .all(|&owner| self.is_salvaged && placement.is_gone(owner))
+            placement.other_owners(at, policy).iter().all(|&owner| placement.is_gone(owner))
         };
-        (self.is_salvaged || self.is_disk_lost)
-            && !self.accepts_loss
-            && placement.namespaces().all().filter(is_held).any(is_only_copy)
+        self.waits() && held_namespaces(placement, at).any(is_only_copy)
     }
 
     fn waits(self) -> bool {
@@ -63,14 +54,57 @@ impl RefillTerms {
     }
 }
 
+/// Returns the namespaces that can have keys of a partition on this node.
+fn held_namespaces(placement: &Placement, at: Partition) -> impl Iterator<Item = &Namespace> {
+    placement.namespaces().all().filter(move |policy| {
+        let home = policy.only_slot().zip(placement.ring());
+        placement.is_in_force(at, policy)
+            && home.is_none_or(|(slot, ring)| ring.partitions().of(slot) == at)
+    })
+}
+
 impl Copies {
-    /// Returns the blocked partitions. An owner that only seemed to lack data, because it was starting, blocks none.
-    pub(crate) fn blocked(&self, is_refilling: impl Fn(NodeId) -> bool) -> BTreeSet<Partition> {
-        self.refill.as_ref().map(|refill| refill.blocked(is_refilling)).unwrap_or_default()
+    /// Whether this node has the acknowledged writes of a namespace in a partition.
+    pub(crate) fn serves(&self, partition: Partition, namespace: NamespaceId) -> bool {
+        self.is_filled(partition) && !self.lost.contains(&Place { partition, namespace })
     }
 
-    /// Lets the running refill finish with the data that the other owners still have.
+    /// Records the places of a partition whose only copy was on a lost disk. A consistent group tracks its own loss.
+    pub(super) fn note_lost(
+        &mut self,
+        terms: RefillTerms,
+        partition: Partition,
+        placement: &Placement,
+    ) {
+        if !terms.is_disk_lost || terms.accepts_loss {
+            return;
+        }
+        for policy in held_namespaces(placement, partition) {
+            if !policy.is_consistent() && placement.other_owners(partition, policy).is_empty() {
+                self.is_lost_changed |=
+                    self.lost.insert(Place { partition, namespace: policy.id() });
+            }
+        }
+    }
+
+    /// Keeps only the lost places for which `is_kept` returns true.
+    pub(crate) fn keep_lost(&mut self, is_kept: impl Fn(Place) -> bool) {
+        let before = self.lost.len();
+        self.lost.retain(|&place| is_kept(place));
+        self.is_lost_changed |= self.lost.len() < before;
+    }
+
+    /// Returns the blocked partitions. An owner that only seemed to lack data, because it was starting, blocks none.
+    pub(crate) fn blocked(&self, is_refilling: impl Fn(NodeId) -> bool) -> BTreeSet<Partition> {
+        let mut blocked =
+            self.refill.as_ref().map(|refill| refill.blocked(is_refilling)).unwrap_or_default();
+        blocked.extend(self.lost.iter().map(|place| place.partition));
+        blocked
+    }
+
+    /// Lets the running refill finish with the data that the other owners still have, and serves the lost places again.
     pub(crate) fn accept_loss(&mut self, placement: &Placement) {
+        self.keep_lost(|_| false);
         if let Some(refill) = &mut self.refill {
             refill.accept_loss(placement);
         }

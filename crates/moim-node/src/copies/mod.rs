@@ -10,7 +10,7 @@
 //! | `comparisons` | when each peer was last found equal |
 //! | `full_disks` | which comparisons a ring change can skip while disks are full |
 //! | `inherited` | the completeness of the owners that filled a partition |
-//! | `losses` | partitions that other owners have lost too |
+//! | `losses` | partitions that other owners have lost too, and places that had no other copy |
 //! | `progress` | up to what time a partition is complete and stable |
 //! | `refill` | which partitions are missing after a disk was lost |
 //! | `rejoin` | the check at startup for an outdated disk |
@@ -30,7 +30,7 @@ use bytes::{Bytes, BytesMut};
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Put, Reader};
-use moim_core::merkle::Trees;
+use moim_core::merkle::{Place, Trees};
 use moim_core::ring::{Partition, SLOTS};
 
 pub(crate) use bulk_cursors::{BulkCursors, ScanNeed};
@@ -53,6 +53,10 @@ pub(crate) struct Copies {
     pub(crate) inherited: Inherited,
     /// The partitions that are missing after a disk was lost, or `None` if there are none.
     pub(crate) refill: Option<Refill>,
+    /// The places whose only copy was on a lost disk. They reject requests until a forced recovery.
+    pub(crate) lost: BTreeSet<Place>,
+    /// Whether `lost` has changed since it was persisted.
+    pub(crate) is_lost_changed: bool,
     /// The comparisons needed before this node has all partitions that are moving to it, or `None` if none are moving.
     pub(crate) moving: Option<Refill>,
     /// The bulk transfers for `refill` and `moving`.
@@ -102,6 +106,10 @@ impl Copies {
         (partition, horizon_ms): (Partition, u64),
         placement: &Placement,
     ) {
+        // A later record may have added a namespace or a partition since the refill began.
+        if let Some(refill) = self.refill.as_ref().filter(|refill| refill.lacks(partition)) {
+            self.note_lost(refill.terms, partition, placement);
+        }
         let was_receiving = self.is_receiving(partition);
         let was_moving_in = self.is_moving_in(partition);
         let scanned = self.bulk.supplied(with.0, partition, horizon_ms);
@@ -165,6 +173,7 @@ impl Copies {
     pub(crate) fn ring_changed(&mut self, placement: &Placement) {
         self.restart_transfers(placement);
         self.inherited.keep(|partition| placement.is_owner_of_any(partition));
+        self.keep_lost(|place| placement.record().is_none() || placement.owns_place(place));
         // A salvage may have lost the record. Its refill keeps its terms until the record is back.
         if let Some(refill) = self.refill.as_mut().filter(|_| placement.record().is_some()) {
             let owned: BTreeSet<_> = refill.terms.partitions(placement).collect();
@@ -232,6 +241,9 @@ impl Copies {
         let mut terms = self.refill.as_ref().map(|refill| refill.terms).unwrap_or_default();
         terms.is_disk_lost |= is_disk_lost;
         self.has_begun_refill = true;
+        for partition in placement.owned() {
+            self.note_lost(terms, partition, placement);
+        }
         self.refill = Refill::new(terms.partitions(placement));
         if let Some(refill) = &mut self.refill {
             refill.terms = terms;

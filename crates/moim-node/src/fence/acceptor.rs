@@ -127,8 +127,8 @@ impl Group {
         if cx.turn.disk_room == DiskRoom::Exhausted {
             return Some(ReplicaError::DiskFull);
         }
-        let is_ready =
-            cx.turn.copies.is_filled(self.place.partition) && cx.shared.ownership.may_vote(cx.turn);
+        let is_ready = cx.turn.copies.serves(self.place.partition, self.place.namespace)
+            && cx.shared.ownership.may_vote(cx.turn);
         (!is_ready).then_some(ReplicaError::NotReady)
     }
 

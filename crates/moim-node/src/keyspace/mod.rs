@@ -9,7 +9,7 @@
 mod fences;
 mod groups;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use moim_core::NamespaceId;
@@ -311,15 +311,19 @@ pub(crate) fn encode_partitions(partitions: impl Iterator<Item = Partition>) -> 
     bits.into()
 }
 
-/// Returns the write that stores the partitions that still need a refill, or deletes the list if it
-/// is empty.
-pub(crate) fn refill_write(pending: Vec<Partition>, terms: RefillTerms) -> Write {
+/// Returns the write that stores the partitions that still need a refill and the lost places. It deletes
+/// the record if there are none.
+pub(crate) fn refill_write(
+    pending: Vec<Partition>,
+    terms: RefillTerms,
+    lost: &BTreeSet<Place>,
+) -> Write {
     let (family, key) = (Family::Meta, Bytes::from_static(META_REFILL));
-    if pending.is_empty() {
+    if pending.is_empty() && lost.is_empty() {
         return Write::Delete { family, key };
     }
     let mut value = encode_partitions(pending.iter().copied());
-    if terms != RefillTerms::default() {
+    if terms != RefillTerms::default() || !lost.is_empty() {
         // The flags follow the longest bitmap, where earlier releases do not look.
         let mut bytes = value.to_vec();
         bytes.resize(usize::from(SLOTS) / 8, 0);
@@ -329,10 +333,24 @@ pub(crate) fn refill_write(pending: Vec<Partition>, terms: RefillTerms) -> Write
                 | u8::from(terms.has_set_aside) << 2
                 | u8::from(terms.is_disk_lost) << 3,
         );
+        for place in lost {
+            bytes.extend(place.partition.get().to_be_bytes());
+            bytes.extend(place.namespace.0.to_be_bytes());
+        }
         value = bytes.into();
     }
     debug_assert!(decode_partitions(&value).eq(pending), "the partitions do not round-trip");
     Write::Put { family, key, value }
+}
+
+/// Decodes the lost places in the value that [`refill_write`] stores.
+pub(crate) fn decode_lost_places(value: Option<&[u8]>) -> BTreeSet<Place> {
+    let places = value.and_then(|it| it.get(usize::from(SLOTS) / 8 + 1..)).unwrap_or_default();
+    let decode = |bytes: &[u8]| {
+        let partition = partition(u16::from_be_bytes(*bytes.first_chunk()?))?;
+        Some(Place { partition, namespace: NamespaceId(u32::from_be_bytes(*bytes.last_chunk()?)) })
+    };
+    places.chunks(PLACE_BYTES).filter_map(decode).collect()
 }
 
 /// Decodes the terms in the value that [`refill_write`] stores.

@@ -167,7 +167,7 @@ impl Replica {
         let replaced = held.and_then(ranked).map(|held| held.stamp());
         // During a refill the replica cannot know how long it has had a version, since it may have
         // had it before.
-        let is_filled = turn.copies.is_filled(target.partition);
+        let is_filled = turn.copies.serves(target.partition, target.namespace);
         self.recent.note(&version, replaced, if is_filled { now.mono_ms } else { 0 });
     }
 }

@@ -97,7 +97,10 @@ impl Replica {
     pub(crate) fn on_count(asker: Asker, namespace: NamespaceId, from: Partition, turn: &mut Turn) {
         let result = match () {
             () if turn.halted.is_some() => Err(ReplicaError::Disk),
-            () if turn.placement.record().is_none() || !turn.copies.has_all() => {
+            () if turn.placement.record().is_none()
+                || !turn.copies.has_all()
+                || turn.copies.lost.iter().any(|place| place.namespace == namespace) =>
+            {
                 Err(ReplicaError::NotReady)
             }
             () => Ok(Self::value_sums(namespace, from, turn)),

@@ -270,7 +270,7 @@ impl Replica {
     /// Handles a write that the disk has no room for. A read's write-back often carries a version
     /// that this replica already has, and acknowledging that needs no room.
     fn confirm(&mut self, asker: Asker, target: Target, incoming: &Header, turn: &mut Turn) {
-        if turn.copies.is_filled(target.partition) {
+        if turn.copies.serves(target.partition, target.namespace) {
             self.work(Work::Confirm { asker, target, digest: incoming.digest() }, turn);
         } else {
             Self::refuse_write(asker, ReplicaError::DiskFull, turn);
@@ -366,7 +366,7 @@ impl Replica {
         turn: &mut Turn,
     ) {
         match target {
-            Ok(target) if !turn.copies.is_filled(target.partition) => {
+            Ok(target) if !turn.copies.serves(target.partition, target.namespace) => {
                 Self::refuse_read(asker, ReplicaError::NotReady, turn);
             }
             Ok(target) if want == ReadPart::Idle => {
@@ -545,7 +545,7 @@ impl Replica {
         incoming: StoredObject,
         turn: &mut Turn,
     ) -> (WriteResult, BatchId) {
-        let is_filled = turn.copies.is_filled(target.partition);
+        let is_filled = turn.copies.serves(target.partition, target.namespace);
         debug_assert!(
             !self.loads.has(&target.data_key),
             "a read from disk would replace the write"

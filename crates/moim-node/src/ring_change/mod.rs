@@ -352,10 +352,12 @@ impl RingChange {
         };
         let left = left.max((turn.groups_moving + turn.votes_moving).min(total.max(1)));
         let is_disk_full = turn.disk_room != DiskRoom::Enough;
-        let is_refilling = turn.copies.refill.is_some();
+        // A new owner would answer "not found" for a lost place, so its move waits for a recovery.
+        let moves_lost = turn.copies.lost.iter().any(|it| turn.placement.is_moving(it.partition));
+        let is_refilling = turn.copies.refill.is_some() || moves_lost;
         let mut progress = MoveProgress { left, total, bytes, is_disk_full, is_refilling };
         let will_vote = next.member(turn.own()).is_none() || self.is_disk_named(record, turn.own());
-        if !turn.copies.has_all() || !will_vote {
+        if !turn.copies.has_all() || moves_lost || !will_vote {
             // The node's data does not count until its refill is done. It must also have its vote
             // back, or the loss of one more disk could leave the new ring without a majority.
             progress.left = progress.left.max(1);

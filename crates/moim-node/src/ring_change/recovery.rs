@@ -107,7 +107,7 @@ impl Recovery {
         leader: NodeId,
         (op, holds): (OpId, bool),
         (disk, is_adopting): (u64, bool),
-        (without_vote, unmended): (BTreeSet<Place>, BTreeSet<Partition>),
+        (mut without_vote, unmended): (BTreeSet<Place>, BTreeSet<Partition>),
         turn: &mut Turn,
     ) {
         let Some(record) = turn.record().filter(|record| !record.excludes(leader)) else { return };
@@ -124,7 +124,11 @@ impl Recovery {
         // The leader would otherwise report that those groups have no copy.
         let mending = (!unmended.is_empty())
             .then_some(BlockedRefill { partitions: unmended, is_salvaged: true });
-        let blocked_refill = blocked_refill(turn).or(mending).filter(|_| is_understood);
+        // Lost places are listed one by one, because their partitions are intact in other namespaces.
+        without_vote.extend(&turn.copies.lost);
+        let lost = (!turn.copies.lost.is_empty())
+            .then(|| BlockedRefill { partitions: BTreeSet::new(), is_salvaged: false });
+        let blocked_refill = blocked_refill(turn).or(mending).or(lost).filter(|_| is_understood);
         let standing = Standing {
             version: record.version,
             disk,

@@ -173,6 +173,7 @@ impl Turn {
         });
         let refill = Refill::stored(boot.stored_refill.as_ref());
         let mut copies = Copies::new(refill, rejoin_check, &placement);
+        copies.lost = crate::keyspace::decode_lost_places(boot.stored_refill.as_deref());
         copies.resume(boot.stored_complete.as_ref(), &placement);
         let bookmarks =
             Bookmarks::resume(boot.stored_bookmarks, last_generation, &placement, &mut copies);
@@ -542,7 +543,8 @@ impl Turn {
 
     /// Whether this node may list a tree's keys. In a consistent namespace, the group has been asked already.
     pub(crate) fn is_filled(&self, place: Place) -> bool {
-        self.placement.is_consistent(place.namespace) || self.copies.is_filled(place.partition)
+        self.placement.is_consistent(place.namespace)
+            || self.copies.serves(place.partition, place.namespace)
     }
 
     /// Records that a page read has finished.
@@ -550,22 +552,30 @@ impl Turn {
         self.listings.remove(&id);
     }
 
-    /// Persists the set of partitions that still have to be refilled, if it has changed.
+    /// Persists the partitions that still need a refill and the lost places, if they have changed.
     pub(crate) fn keep_refill(&mut self) {
         if let Some(refill) = &mut self.copies.refill {
             refill.terms.accepts_loss |= self.options.is_volatile;
         }
-        let Some(pending) = self.copies.refill.as_mut().and_then(Refill::take_change) else {
-            return;
+        if self.options.is_volatile {
+            self.copies.keep_lost(|_| false);
+        }
+        let is_lost_changed = std::mem::take(&mut self.copies.is_lost_changed);
+        let pending = match self.copies.refill.as_mut().and_then(Refill::take_change) {
+            Some(pending) => pending,
+            None if is_lost_changed => {
+                self.copies.refill.iter().flat_map(Refill::pending).collect()
+            }
+            None => return,
         };
         let terms = self.copies.refill.as_ref().map(|refill| refill.terms).unwrap_or_default();
         if pending.is_empty() {
             self.copies.refill = None;
         }
-        self.store.write(crate::keyspace::refill_write(pending, terms));
+        self.store.write(crate::keyspace::refill_write(pending, terms, &self.copies.lost));
     }
 
-    /// The partitions whose refill waits for a forced recovery, because other owners have lost them too.
+    /// The partitions that wait for a forced recovery in some namespace, because too few other copies are intact.
     pub(crate) fn blocked_partitions(&self) -> BTreeSet<Partition> {
         self.copies.blocked(|peer| self.gossip.is_refilling(peer))
     }

@@ -191,8 +191,8 @@ fn data_loss(answer: &Answer) -> Option<Finding> {
     }
     let blocked: u64 = locals.iter().map(|local| local.blocked_partitions).sum();
     let problem = format!(
-        "The server does not serve {}. It has lost data there, and too few other owners are \
-         intact, so an acknowledged write may be gone.",
+        "The server does not serve {} in at least one namespace. It has lost data there, and too \
+         few other owners are intact, so an acknowledged write may be gone.",
         crate::words::counted(blocked, "partition")
     );
     let remedy = "Run `moim cluster recover --dry-run`. A recovery accepts the loss and continues \

@@ -129,7 +129,9 @@ impl Coordinator {
         let is_owner = admitted.owners.contains(&turn.own());
         match admitted.conflict {
             _ if !is_owner || (action.is_read() && !action.is_serialised()) => true,
-            Conflict::Siblings => turn.copies.is_filled(admitted.target.partition),
+            Conflict::Siblings => {
+                turn.copies.serves(admitted.target.partition, admitted.target.namespace)
+            }
             Conflict::Lww => !action.is_serialised() || !turn.copies.is_rejoining(),
         }
     }

@@ -220,10 +220,13 @@ fn refill_writes(
     terms: impl FnOnce(Option<RefillTerms>) -> RefillTerms,
 ) -> Result<Batch, StorageError> {
     let stored = engine.get(Family::Meta, keyspace::META_REFILL)?;
+    let lost = keyspace::decode_lost_places(stored.as_deref());
+    // The record outlives its refill if it lists lost places.
+    let stored = stored.filter(|bits| keyspace::decode_partitions(bits).next().is_some());
     lacking.extend(stored.iter().flat_map(|bits| keyspace::decode_partitions(bits)));
     let terms = terms(stored.as_deref().map(keyspace::decode_refill_terms));
     Ok(vec![
-        keyspace::refill_write(lacking.into_iter().collect(), terms),
+        keyspace::refill_write(lacking.into_iter().collect(), terms, &lost),
         delete_meta(keyspace::META_BOOKMARKS),
     ])
 }

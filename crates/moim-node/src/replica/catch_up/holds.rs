@@ -112,7 +112,7 @@ impl Replica {
         if turn.disk_room == DiskRoom::Exhausted {
             return Err(ReplicaError::DiskFull);
         }
-        let is_filled = turn.copies.is_filled(target.partition);
+        let is_filled = turn.copies.serves(target.partition, target.namespace);
         is_filled.then_some((target, wanted)).ok_or(ReplicaError::NotReady)
     }
 
