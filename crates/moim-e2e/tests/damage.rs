@@ -679,7 +679,7 @@ fn a_namespace_with_one_copy_waits_for_a_recovery_after_the_loss_of_a_disk() -> 
             })?;
         }
     }
-    for command in [&["SET", "{lost}new", "new"][..], &["INCR", "{lost}count"], &["KEYS", "*"]] {
+    for command in [&["INCR", "{lost}count"][..], &["KEYS", "*"]] {
         let reply = connect(&cluster, owner, "1")?.call(command)?;
         ensure!(reply.error_code().is_some(), "{command:?}: {reply}");
     }

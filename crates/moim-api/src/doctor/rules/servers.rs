@@ -174,7 +174,9 @@ pub(super) fn not_serving(survey: &Survey) -> Vec<Finding> {
         };
         finding.at(&server.address)
     };
-    survey.answers().filter(|(_, answer)| !answer.status.ready).map(finding).collect()
+    // A server that has lost the only copy of one namespace is ready for the others.
+    let has_problem = |answer: &Answer| !answer.status.ready || data_loss(answer).is_some();
+    survey.answers().filter(|(_, answer)| has_problem(answer)).map(finding).collect()
 }
 
 /// Reports a server that has lost data and cannot get it back from the other servers.

@@ -370,8 +370,9 @@ fn a_disk_is_a_warning_near_its_limit_and_critical_above_it() {
 #[test]
 fn a_server_that_cannot_get_its_data_back_names_the_remedy() {
     let mut survey = healthy(3);
-    answer(&mut survey, 1).status.ready = false;
     local(&mut survey, 1).blocked_partitions = 12;
+    assert_findings(&survey, &[(Critical, Check::NotReady, "moim cluster recover")]);
+    answer(&mut survey, 1).status.ready = false;
     assert_findings(&survey, &[(Critical, Check::NotReady, "moim cluster recover")]);
     local(&mut survey, 1).lost_cluster_record = true;
     assert_findings(&survey, &[(Critical, Check::NotReady, "restore a backup")]);
