@@ -417,6 +417,8 @@ const SWEPT: &[(u64, Option<Profile>, Option<Workload>, &str)] = &[
         "a long turn looked like a stalled disk",
     ),
     (910_498, None, None, "two refills blocked each other although a third owner had every write"),
+    (920_206, None, Some(Workload::Fenced), "a step of an ended ballot held up its slot"),
+    (920_750, None, Some(Workload::Fenced), "the same"),
 ];
 
 #[test]

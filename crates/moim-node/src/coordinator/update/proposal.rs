@@ -6,9 +6,9 @@ use moim_commands::Edit;
 use moim_core::quorum::Level;
 
 use super::step::{Step, Waiter};
-use super::{Event, commit};
+use super::{Event, QueueId, commit, wake};
 use crate::admitted::AdmittedRequest;
-use crate::api::Outcome;
+use crate::api::{Failure, NotReady, Outcome};
 use crate::coordinator::{Coordinator, Job, Origin};
 use crate::fenced::{Admitted, FenceMessage, FenceTask, Proposal, Replies, StepWrite};
 use crate::group::{Ballot, RequestKey};
@@ -113,10 +113,31 @@ impl Coordinator {
             Ok(mut admitted) => {
                 use_majority(&mut admitted, turn);
                 admitted.is_use = !ticket.checks_expiry;
+                self.drop_deposed_step(QueueId::of(&admitted.target, turn), ticket.ballot, turn);
                 self.serve(Job { origin, admitted }, request.action, turn);
             }
             Err(failure) => self.finish(origin, Outcome::Failed(failure), turn),
         }
+    }
+
+    /// Ends a step that is still reading under an earlier ballot. It can no longer take effect, and the outage that ended
+    /// its ballot may have lost its messages. The requests of the new ballot must not wait for its timeout.
+    fn drop_deposed_step(&mut self, id: QueueId, ballot: Ballot, turn: &mut Turn) {
+        let is_deposed = |step: &mut Box<Step>| {
+            step.is_waiting()
+                && !step.is_writing
+                && step.fencing.as_ref().is_some_and(|it| it.ballot < ballot)
+        };
+        let queue = self.updates.queues.get_mut(&id);
+        let Some(mut step) = queue.and_then(|queue| queue.step.take_if(is_deposed)) else { return };
+        for waiter in step.ran.drain(..).chain(step.pending.drain(..)) {
+            self.answer_waiter(
+                waiter,
+                Outcome::Failed(Failure::NotReady(NotReady::Stopping)),
+                turn,
+            );
+        }
+        self.updates.events.push_back(wake(id));
     }
 
     /// Proposes a fenced step. If its edits were rejected, only the requests that ran before them go on.
