@@ -418,7 +418,7 @@ const SWEPT: &[(u64, Option<Profile>, Option<Workload>, &str)] = &[
     ),
     (910_498, None, None, "two refills blocked each other although a third owner had every write"),
     (920_206, None, Some(Workload::Fenced), "a step of an ended ballot held up its slot"),
-    (920_750, None, Some(Workload::Fenced), "the same"),
+    (920_750, None, Some(Workload::Fenced), "a step repeated a lost read too late"),
 ];
 
 #[test]

@@ -31,6 +31,14 @@ use crate::stored::StoredObject;
 use crate::turn::Timer;
 use crate::turn::Turn;
 
+/// A fenced step repeats an unanswered read or write-back after this many milliseconds. The time grows as it waits.
+const REPEAT_MS: u64 = 200;
+
+/// When a step next repeats a message that it first sent at `first_mono_ms`.
+pub(super) fn repeat_mono_ms(first_mono_ms: u64, turn: &Turn) -> u64 {
+    turn.now.mono_ms + REPEAT_MS + turn.now.mono_ms.saturating_sub(first_mono_ms) / 4
+}
+
 impl Coordinator {
     /// Starts a read at the request's level.
     pub(crate) fn begin_read(&mut self, job: Job, turn: &mut Turn) {
@@ -234,10 +242,11 @@ impl Coordinator {
 
     /// Handles a read's hedge timer: asks another replica if the credit allows it.
     pub(crate) fn on_read_retry(&mut self, id: OpId, turn: &mut Turn) {
-        if self.operations.get(id).is_none() {
-            return;
+        match self.operations.get(id) {
+            Some(Operation::Write(op)) => return Self::repeat_write_back(id, op, turn),
+            Some(_) => self.begin_next(id, turn),
+            None => return,
         }
-        self.begin_next(id, turn);
         let Some(Operation::Read(read)) = self.operations.get_mut(id) else { return };
         let now_ms = turn.now.mono_ms;
         let (started, deadline) =
@@ -248,14 +257,19 @@ impl Coordinator {
         let (allowed, next_at) = match () {
             () if now_ms < retry_at => (self.hedging.take_hedge(), retry_at),
             // All requests of a slot wait for the read of its step, so that read needs no credit.
-            () if now_ms < last_at && read.job.admitted.is_fenced => (true, last_at),
+            () if read.job.admitted.is_fenced => (true, repeat_mono_ms(started, turn)),
             () if now_ms < last_at => (silent || self.hedging.take_retry(), last_at),
             () => (true, deadline),
         };
         Self::look_at(id, next_at, deadline, turn);
         // A lost message must not hold up all requests of a slot.
-        if next_at == deadline && read.job.admitted.is_fenced {
-            let late: Owners = read.late().map(|(node, _)| node).collect();
+        if read.job.admitted.is_fenced {
+            let is_overdue = |&(node, asked_ms): &(NodeId, u64)| {
+                let usual_ms = self.hedging.p95_ms(node, now_ms).map_or(0, u64::from);
+                node != turn.own()
+                    && (now_ms >= last_at || now_ms >= asked_ms + REPEAT_MS / 2 + usual_ms)
+            };
+            let late: Owners = read.late().filter(is_overdue).map(|(node, _)| node).collect();
             late.into_iter().for_each(|node| self.ask(id, node, ReadPart::Object, turn));
         }
         if allowed {

@@ -15,6 +15,7 @@ use moim_core::quorum::Verdict;
 use smallvec::SmallVec;
 
 use super::failed_writes::OwnCopy;
+use super::read::repeat_mono_ms;
 use super::slots::{Quota, Slots, Vote, VoteSummary};
 use super::{Coordinator, Job, Operation, Origin};
 use crate::admitted::{AdmittedRequest, NewVersion, unavailable};
@@ -25,8 +26,7 @@ use crate::options::Mutation;
 use crate::owners::{Centres, Owners, Voters};
 use crate::stored::StoredObject;
 use crate::target::Target;
-use crate::turn::Turn;
-use crate::turn::{NOTHING, Task};
+use crate::turn::{NOTHING, Task, Timer, Turn};
 
 /// A write in progress.
 #[derive(Debug)]
@@ -282,6 +282,41 @@ impl Coordinator {
         self.send_round(Box::new(op), None, turn);
     }
 
+    /// Sends a step's write-back again to the owners that have not answered. A lost message must not hold up its slot.
+    pub(super) fn repeat_write_back(id: OpId, op: &WriteOp, turn: &mut Turn) {
+        if !op.is_open() || op.uses_margin {
+            return;
+        }
+        turn.timers.set(repeat_mono_ms(op.asked_mono_ms, turn), Timer::ReadRetry(id));
+        let AdmittedRequest { target, deadline_mono_ms, .. } = &op.admitted;
+        let (namespace, budget_ms) = (target.namespace, turn.budget_ms(*deadline_mono_ms));
+        for owner in op.slots.awaited() {
+            if owner != turn.own() && turn.can_ask(owner) {
+                let (key, object) = (target.shared_key(), op.stored.encoded.clone());
+                turn.send(
+                    owner,
+                    NOTHING,
+                    Message::Write { op: id, namespace, key, object, budget_ms },
+                );
+            }
+        }
+    }
+
+    /// Registers a round of a write, and sets its timers.
+    fn register_round(&mut self, op: Box<WriteOp>, turn: &mut Turn) -> OpId {
+        let (deadline_ms, watched) =
+            (op.admitted.deadline_mono_ms, Self::may_seek_fallbacks(&op.admitted, turn));
+        let is_repeated = op.admitted.is_fenced && op.intent == Intent::Read;
+        let id = self.register(deadline_ms, Operation::Write(op), turn);
+        if watched {
+            Self::watch_owners(id, turn);
+        }
+        if is_repeated {
+            turn.timers.set(repeat_mono_ms(turn.now.mono_ms, turn), Timer::ReadRetry(id));
+        }
+        id
+    }
+
     /// Sends the object of `op` to every owner under a new operation id.
     pub(super) fn send_round(
         &mut self,
@@ -307,13 +342,9 @@ impl Coordinator {
         let budget_ms = turn.budget_ms(op.admitted.deadline_mono_ms);
         let relays = Self::relays(&op.admitted, turn);
         let (group, uses_margin) = (op.admitted.group, op.uses_margin);
-        let watched = Self::may_seek_fallbacks(&op.admitted, turn);
         // Such a write fails without waiting for any vote.
         let asks_too_much = op.slots.ask_too_much();
-        let id = self.register(op.admitted.deadline_mono_ms, Operation::Write(op), turn);
-        if watched {
-            Self::watch_owners(id, turn);
-        }
+        let id = self.register_round(op, turn);
         for (&owner, (key, object)) in owners.iter().zip(parts) {
             match local_batch {
                 Some(_) if owner == own && !turn.copies.serves(partition, namespace) => {
