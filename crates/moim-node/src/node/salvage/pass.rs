@@ -1,10 +1,12 @@
 //! The pass over all objects of a salvaged disk. It removes the objects that cannot be trusted, and computes the Merkle
 //! trees from the others.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use moim_core::merkle::{Place, Trees};
+use moim_core::object::paged::{NAME_BYTES, is_intact};
 use moim_core::object::{Assembly, Collection, DamagedCopies, Header, Object};
 use moim_core::ring::Partition;
 use moim_storage::{Batch, Durability, Engine, Family, PageLimit, StorageError, Write};
@@ -145,17 +147,22 @@ impl<'a> Pass<'a> {
     /// Whether a stub certainly has all its rows.
     fn has_rows(&self, key: &Bytes, place: Place, stub: &Collection) -> Result<bool, StorageError> {
         let rows = keyspace::rows_of_stub(key, stub);
-        let Some(location) = stub.location().filter(|_| !(self.doubts.may_lack_rows)(key, &rows.0))
-        else {
+        let Some(location) = stub.location() else { return Ok(false) };
+        let may_lack_rows = (self.doubts.may_lack_rows)(key, &rows.0);
+        if location.is_paged && (may_lack_rows || self.lacking.contains(&place.partition)) {
+            let Some(used) = self.intact_pages(&rows.0, stub)? else { return Ok(false) };
+            if may_lack_rows {
+                self.delete_unused_pages(rows, &used)?;
+            }
+            return Ok(true);
+        }
+        if may_lack_rows {
             return Ok(false);
         };
         if !self.lacking.contains(&place.partition) {
             return Ok(true);
         }
 
-        if location.is_paged {
-            return self.has_pages(&rows.0, stub);
-        }
         let (mut assembly, mut is_valid) = (Assembly::new(stub, None), true);
         scan(self.engine, Family::Data, rows, |page| {
             is_valid &= assembly.add_rows(page.into_iter().map(|(_, row)| row)).is_ok();
@@ -165,10 +172,32 @@ impl<'a> Pass<'a> {
         Ok(whole.is_some_and(|whole| whole.size().elements == stub.size().elements))
     }
 
-    /// Whether all pages of a paged stub match their checksums.
-    fn has_pages(&self, prefix: &Bytes, stub: &Collection) -> Result<bool, StorageError> {
-        moim_core::object::paged::is_intact(stub, |name| {
+    /// Returns the names of the root and the pages of a paged stub, if they all match their checksums.
+    fn intact_pages(
+        &self,
+        prefix: &Bytes,
+        stub: &Collection,
+    ) -> Result<Option<BTreeSet<[u8; NAME_BYTES]>>, StorageError> {
+        let names = RefCell::new(BTreeSet::<[u8; NAME_BYTES]>::new());
+        let has_all = is_intact(stub, |name| {
+            names.borrow_mut().extend(name.last_chunk::<NAME_BYTES>().copied());
             self.engine.get(Family::Data, &keyspace::row_key(prefix, name))
+        })?;
+        Ok(has_all.then_some(names.into_inner()))
+    }
+
+    /// Deletes the other rows of a volume. Damage can remove a list of garbage, or bring back an old list that names used pages.
+    fn delete_unused_pages(
+        &self,
+        rows: (Bytes, Bytes),
+        used: &BTreeSet<[u8; NAME_BYTES]>,
+    ) -> Result<(), StorageError> {
+        let family = Family::Data;
+        let is_used =
+            |key: &Bytes| key.last_chunk::<NAME_BYTES>().is_some_and(|it| used.contains(it));
+        scan(self.engine, family, rows, |page| {
+            let unused = page.into_iter().filter(|(key, _)| !is_used(key));
+            self.apply(unused.map(|(key, _)| Write::Delete { family, key }).collect())
         })
     }
 
