@@ -61,6 +61,8 @@ struct State {
     /// The first rank of each part so far, and of the next one.
     starts: Vec<usize>,
     until: Instant,
+    /// Whether the client has only the first of several parts. It may be reading an earlier key of the same page.
+    is_waiting: bool,
 }
 
 /// Whether a page should have only the first part of this collection. The patches of a consistent group are whole keys.
@@ -95,7 +97,17 @@ impl Readings {
             states.remove(&first);
         }
         let (key, collection) = (Bytes::copy_from_slice(key), collection.unloaded());
-        states.insert(id, State { key, collection, starts, until: Instant::now() + IDLE_MAX });
+        let until = Instant::now() + IDLE_MAX;
+        states.insert(id, State { key, collection, starts, until, is_waiting: false });
+    }
+
+    fn renew_waiting(&self, namespace: NamespaceId) {
+        let mut states = self.0.borrow_mut();
+        for (_, state) in states.range_mut((namespace, 0)..=(namespace, u64::MAX)) {
+            if state.is_waiting {
+                state.until = Instant::now() + IDLE_MAX;
+            }
+        }
     }
 
     async fn read(&self, id: (NamespaceId, u64), index: usize) -> Result<Record, Refusal> {
@@ -111,6 +123,10 @@ impl Readings {
         if let Some(state) = self.0.borrow_mut().get_mut(&id) {
             state.until = Instant::now() + if next.is_some() { IDLE_MAX } else { REPEAT_MAX };
             state.starts.extend(next.filter(|_| state.starts.len() == index + 1));
+            state.is_waiting = index == 0 && next.is_some();
+        }
+        if index > 0 {
+            self.renew_waiting(id.0);
         }
         let part = Some(Part { token: id.1, index: index as u64, is_last: next.is_none() });
         Ok(Record {
