@@ -129,7 +129,7 @@ pub fn restore(
         job.progress.note("warning: this backup is not a snapshot, so a consistent namespace may have a part of a transaction");
     }
     let result = Restored { id: manifest.id.clone(), ..Restored::default() };
-    let mut writer = Writer { database, reader, options, job, result };
+    let mut writer = Writer { database, reader, options, job, result, rejected_key: None };
     // The command's own user comes last, because its old password or rules may end the command.
     let (own, mut others): (Vec<_>, Vec<_>) =
         users.iter().partition(|it| it.name == database.own_user());

@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use moim_api::document::SavedUser;
 use moim_api::record::{BATCH_BYTES, BATCH_RECORDS_MAX, Record, SCRIPTS};
 use serde::Serialize;
@@ -33,6 +34,8 @@ pub(super) struct Writer<'a> {
     pub(super) options: &'a RestoreOptions,
     pub(super) job: &'a Job,
     pub(super) result: Restored,
+    /// The key whose remaining parts are skipped, because the server has rejected one.
+    pub(super) rejected_key: Option<Bytes>,
 }
 
 impl Writer<'_> {
@@ -67,16 +70,22 @@ impl Writer<'_> {
         (namespace, position): (&str, Option<u64>),
         batch: &[Record],
     ) -> Result<bool> {
+        if let [record] = batch
+            && !record.starts_key()
+            && self.rejected_key.as_ref() == Some(&record.key)
+        {
+            return self.job.advance(0, record.bytes() as u64).map(|()| false);
+        }
         let written = self.database.write_records(namespace, batch, position)?;
-        // A key in parts is counted with its last part, which is rejected too if an earlier one was.
+        let rejected_part =
+            batch.first().filter(|it| it.part.is_some() && !written.rejected.is_empty());
+        self.rejected_key = rejected_part.map(|it| Bytes::copy_from_slice(&it.key));
+        // A key in parts is counted with its last part, or with its first rejected part.
         if let [record] = batch
             && record.part.is_some_and(|part| !part.is_last)
-            && (written.rejected.is_empty() || self.options.allow_incomplete)
+            && written.rejected.is_empty()
         {
-            return self
-                .job
-                .advance(0, record.bytes() as u64)
-                .map(|()| written.rejected.is_empty());
+            return self.job.advance(0, record.bytes() as u64).map(|()| true);
         }
         for rejected in &written.rejected {
             let key = batch.get(rejected.index).map_or(&[][..], |record| &record.key[..]);
