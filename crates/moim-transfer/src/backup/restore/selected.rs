@@ -43,11 +43,16 @@ pub(super) fn restore(
 
     job.progress.begin(format!("restoring keys of namespace {name}"));
     writer.result.namespaces.push(name.clone());
+    // All parts of a key are compared with the same time, even if they are in several files.
+    let mut key_ms = writer.reader.place.now_ms();
     for index in wanted {
         // The server deletes a key whose record has expired, and clients may have written it anew.
         let (now_ms, mut keys, mut expired) = (writer.reader.place.now_ms(), 0, 0);
         let select = |record: &Record| {
-            let is_live = record.versions.iter().any(|it| !(1..=now_ms).contains(&it.expires_ms));
+            if record.starts_key() {
+                key_ms = now_ms;
+            }
+            let is_live = record.versions.iter().any(|it| !(1..=key_ms).contains(&it.expires_ms));
             let is_wanted = filter.matches(&record.key);
             keys += u64::from(is_wanted && record.starts_key());
             expired += u64::from(is_wanted && record.starts_key() && !is_live);
