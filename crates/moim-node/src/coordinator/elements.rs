@@ -10,7 +10,7 @@ use moim_core::NodeId;
 use moim_core::object::paged::attempt;
 use moim_core::object::{Collection, Header, JoinError, JoinResult, Object};
 
-use super::holders::{DigestedObject, HolderReply, ReadOp};
+use super::holders::{DigestedObject, Holder, HolderReply, ReadOp};
 use super::write::WriteOp;
 use super::{Coordinator, Job, Operation, Origin};
 use crate::admitted::AdmittedRequest;
@@ -22,6 +22,14 @@ use crate::turn::{Task, Timer, Turn};
 
 /// How often a read starts again because the owners could not get the elements of its write-back.
 const REREADS_MAX: u8 = 4;
+
+/// The next step of a read whose paged copies cannot be read or merged.
+pub(super) enum Unreadable {
+    /// One holder now counts as failed, so the read must count its answers again.
+    LeftOut,
+    AskMore,
+    Wait,
+}
 
 impl ReadOp {
     /// Starts to fetch the next stub whose elements the read needs. Returns whether there is one.
@@ -49,24 +57,64 @@ impl ReadOp {
     }
 
     /// Reads the pages that the answer needs. If that fails, or a merge is too long for one turn, one holder counts as
-    /// failed. Repair then merges the copies. Returns whether a holder was left out.
-    pub(super) fn leave_out_unreadable(&mut self) -> bool {
-        let is_paged = |reply: &HolderReply| matches!(reply, HolderReply::Object(Some(it)) if it.stored.header.large().is_some_and(Collection::is_paged));
-        if !self.holders.iter().any(|holder| is_paged(&holder.reply)) {
-            return false;
+    /// failed. Repair then merges the copies. Returns `None` if the read can be answered.
+    pub(super) fn leave_out_unreadable(&mut self) -> Option<Unreadable> {
+        if !self.holders.iter().filter_map(large_copy).any(Collection::is_paged) {
+            return None;
         }
         let is_copied =
             self.admitted().wants_elements && !matches!(self.job.origin, Origin::Step(_));
         let mut joined = None;
         for holder in &mut self.holders {
             let HolderReply::Object(Some(held)) = &mut holder.reply else { continue };
-            joined = join_paged(joined, &mut held.stored.header, is_copied);
+            let header = &mut held.stored.header;
+            // A collection that is copied to a client first gets all its elements.
+            if let Some(large) =
+                header.large().filter(|it| is_copied && it.size().bytes <= COPIED_BYTES_MAX)
+            {
+                let Ok(whole) = attempt(|| large.resident()) else {
+                    holder.reply = HolderReply::Failed(ReplicaError::CatchUp);
+                    return Some(Unreadable::LeftOut);
+                };
+                *header = Header::Collection(whole);
+            }
+            joined = join_paged(joined, header);
             if joined.is_none() {
-                holder.reply = HolderReply::Failed(ReplicaError::CatchUp);
-                return true;
+                break;
             }
         }
-        false
+        joined.is_none().then(|| self.leave_out_diverged())
+    }
+
+    /// Leaves out the copy with which the fewest holders agree. Unless R holders agree, the other owners must answer first.
+    fn leave_out_diverged(&mut self) -> Unreadable {
+        let copies =
+            self.holders.iter().filter(|it| matches!(it.reply, HolderReply::Object(Some(_))));
+        let counts: Vec<(NodeId, usize)> =
+            copies.map(|it| (it.node, self.count_agreeing(it))).collect();
+        let needed = usize::from(self.admitted().needs_r());
+        if counts.iter().all(|&(_, count)| count < needed) {
+            if self.count(|reply| matches!(reply, HolderReply::Unasked)) > 0 {
+                return Unreadable::AskMore;
+            }
+            if self.late().next().is_some() {
+                return Unreadable::Wait;
+            }
+        }
+        let rarest = counts.into_iter().rev().min_by_key(|&(_, count)| count);
+        let (node, _) = rarest.expect("the failed merge had copies");
+        self.set(node, HolderReply::Failed(ReplicaError::CatchUp));
+        Unreadable::LeftOut
+    }
+
+    /// Counts the holders whose copy equals this holder's, or is an earlier or later state of it.
+    fn count_agreeing(&self, holder: &Holder) -> usize {
+        let agrees = |other: &&Holder| {
+            let both = large_copy(holder).zip(large_copy(other));
+            other.reply.state() == holder.reply.state()
+                || both.is_some_and(|(a, b)| a.has_seen(b) || b.has_seen(a))
+        };
+        self.holders.iter().filter(agrees).count()
     }
 
     fn needed_stub(&self) -> Option<(NodeId, &Collection)> {
@@ -92,12 +140,13 @@ impl ReadOp {
     }
 }
 
-/// Joins the next copy, or returns `None` if that fails. A collection that `is_copied` to a client first gets all its elements.
-fn join_paged(joined: Option<Header>, next: &mut Header, is_copied: bool) -> Option<Header> {
-    if let Some(large) = next.large().filter(|it| is_copied && it.size().bytes <= COPIED_BYTES_MAX)
-    {
-        *next = Header::Collection(attempt(|| large.resident()).ok()?);
-    }
+fn large_copy(holder: &Holder) -> Option<&Collection> {
+    let HolderReply::Object(Some(held)) = &holder.reply else { return None };
+    held.stored.header.large()
+}
+
+/// Joins the next copy, or returns `None` if that fails.
+fn join_paged(joined: Option<Header>, next: &Header) -> Option<Header> {
     match joined.as_ref().map_or(Ok(JoinResult::Incoming), |it| it.join(next)) {
         Ok(JoinResult::Incoming) => Some(next.clone()),
         Ok(JoinResult::Merged(Object::Collection(both))) => Some(Header::Collection(both)),

@@ -13,6 +13,7 @@ use moim_core::object::{Object, Version};
 use moim_core::quorum::Level;
 use smallvec::SmallVec;
 
+use super::elements::Unreadable;
 use super::holders::{
     CopyState, DigestedObject, Holder, HolderReply, ReadOp, ReadQuestion, ReadStep, agreed_object,
     reply_of,
@@ -318,8 +319,14 @@ impl Coordinator {
                 }
                 ReadStep::Done if read.leave_out_early(turn) => {}
                 ReadStep::Done if read.fetch_elements(id, turn) => return,
-                ReadStep::Done if read.leave_out_unreadable() => {}
-                ReadStep::Done => return self.read_done(id, turn),
+                ReadStep::Done => match read.leave_out_unreadable() {
+                    None => return self.read_done(id, turn),
+                    Some(Unreadable::LeftOut) => {}
+                    Some(Unreadable::AskMore) => {
+                        self.ask_more(id, ReadPart::Object, turn);
+                    }
+                    Some(Unreadable::Wait) => return,
+                },
                 ReadStep::Impossible => return self.read_failed(id, turn),
             }
         }
