@@ -160,17 +160,23 @@ impl LargeCollections {
     }
 
     /// Returns a stub's collection if it is in memory, or if its delta applies to a state in memory.
+    /// `base` receives that state. Pass it again after [`Miss::Later`], because the cache may evict the pages read so far.
     pub(crate) fn complete(
         &mut self,
         key: &Bytes,
         stub: &Collection,
+        base: &mut Option<Collection>,
     ) -> Result<Option<Collection>, Miss> {
         if let Some(whole) = self.find(stub.digest()) {
             return Ok(Some(whole));
         }
         let is_careless = self.mutation == Some(Mutation::DeltaOnAnyState);
-        let before =
-            |digest| self.find(digest).or_else(|| self.latest(key).filter(|_| is_careless));
+        let kept =
+            base.take().filter(|it| !it.base_version().is_some_and(PagedVersion::is_revoked));
+        let before = |digest: u128| {
+            *base = kept.or_else(|| self.find(digest));
+            base.clone().or_else(|| self.latest(key).filter(|_| is_careless))
+        };
         let whole =
             Allowance::deferring(u64::MAX).attempt(|| self.finish(stub.apply_delta(before)?))?;
         Ok(whole.inspect(|whole| self.keep_unstored(key, whole)))

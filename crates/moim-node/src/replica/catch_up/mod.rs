@@ -102,6 +102,8 @@ enum Transfer {
 struct Job {
     need: Need,
     waiter: Waiter,
+    /// The state to which a paused delta applies, with the pages that earlier tries have read.
+    base: Option<Collection>,
     until_mono_ms: u64,
     arrived: Hlc,
     /// The version of the cluster record when it arrived.
@@ -221,7 +223,7 @@ impl Replica {
     ) {
         let (arrived, record) = (turn.clock.last(), turn.placement.version());
         let bytes = (bytes + size_of::<Job>() + size_of::<Work>()) as u64;
-        let job = Job { need, waiter, until_mono_ms, arrived, record, bytes };
+        let job = Job { need, waiter, until_mono_ms, arrived, record, bytes, base: None };
         if self.catch_ups.waiting_bytes >= turn.options.catch_up_waiting_bytes_max {
             return self.resume_job(target, job, Err(ReplicaError::Overloaded), turn);
         }
@@ -281,6 +283,7 @@ impl Replica {
         turn: &mut Turn,
     ) -> Option<JobResult> {
         let opened = self.open_own(key, held, turn);
+        let mut base = self.catch_ups.keys.get_mut(key)?.jobs.front_mut()?.base.take();
         let catch_up = self.catch_ups.keys.get(key)?;
         let job = catch_up.jobs.front()?;
         let (is_read, own) = (matches!(job.waiter, Waiter::Read(..)), turn.own());
@@ -310,9 +313,10 @@ impl Replica {
         // A later write needs this node's elements, even if the wanted state does not.
         let needs_own = matches!(job.waiter, Waiter::Load(_)) && unloaded.is_some();
         if let Some(stub) = wanted.as_ref().filter(|_| !needs_own) {
-            match turn.store.large.complete(key, stub) {
+            match turn.store.large.complete(key, stub, &mut base) {
                 Ok(Some(whole)) => return Some(Ok(Some(whole))),
                 Err(Miss::Later) => {
+                    self.catch_ups.keys.get_mut(key)?.jobs.front_mut()?.base = base;
                     self.catch_ups.tick_within(1, turn);
                     return None;
                 }

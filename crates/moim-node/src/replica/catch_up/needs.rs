@@ -49,7 +49,7 @@ impl Need {
             if held.is_some_and(|held| held.covers(&incoming.header)) {
                 return None;
             }
-            let Ok(Some(whole)) = turn.store.large.complete(key, stub) else {
+            let Ok(Some(whole)) = turn.store.large.complete(key, stub, &mut None) else {
                 return Some(Self::Incoming(stub.clone()));
             };
             incoming.header = Header::Collection(whole);
