@@ -30,6 +30,9 @@ use crate::{keyspace, rows};
 /// How long staged versions wait for a write or a transfer that uses them, in milliseconds.
 const STAGED_MS: u64 = 120_000;
 
+/// Expired staged versions that are still in use are checked again after this many milliseconds.
+const IN_USE_MS: u64 = 5_000;
+
 /// The interval at which an idle node deletes garbage, in milliseconds. A busy one does it in every batch.
 const TIDY_MS: u64 = 200;
 
@@ -273,6 +276,20 @@ impl Pages {
         self.untidy.insert(last.volume().prefix().clone());
     }
 
+    /// Deletes the staged versions of a key, unless a reader such as a backup would lose its pages. The cache counts as a
+    /// reader until the caller of [`Self::tidy`] removes the key from it.
+    fn expire_staged(&mut self, key: &[u8], mono_ms: u64, writes: &mut Vec<Write>) {
+        // `last` itself is one user.
+        if let Some((last, until_ms)) = self.staged.get_mut(key)
+            && let Some((volume, State::Stored(stored))) = self.volumes.get(last.volume().prefix())
+            && volume.users_after(*stored) > 1
+        {
+            *until_ms = mono_ms + IN_USE_MS;
+            return;
+        }
+        self.end_staging(key, None, writes);
+    }
+
     /// Forgets the volumes whose rows the caller deletes.
     pub(crate) fn forget(&mut self, is_deleted: impl Fn(&[u8]) -> bool, writes: &mut Vec<Write>) {
         self.staged.retain(|_, (last, _)| !is_deleted(last.volume().prefix()));
@@ -296,7 +313,7 @@ impl Pages {
             };
             expired.extend(self.staged.iter().filter(is_expired).map(|(key, _)| key.clone()));
             for key in &expired {
-                self.end_staging(key, None, writes);
+                self.expire_staged(key, mono_ms, writes);
             }
             self.volumes.retain(|prefix, (volume, _)| {
                 Arc::strong_count(volume) > 1 || self.untidy.contains(prefix)

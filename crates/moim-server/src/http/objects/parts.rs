@@ -13,7 +13,7 @@ use moim_api::record::{self, Part, Record, ValueType, Version};
 use moim_commands::acl::Rights;
 use moim_commands::transfer::{SavedPart, encode_part};
 use moim_core::NamespaceId;
-use moim_core::object::paged::attempt;
+use moim_core::object::paged::{PagedVersion, attempt};
 use moim_core::object::{Collection, Kind as CollectionKind, Size};
 use moim_node::membership::FeatureLevel;
 
@@ -117,9 +117,17 @@ impl Readings {
         let (_, value_type) =
             TYPES.into_iter().find(|it| Some(it.0) == collection.kind()).ok_or_else(unexpected)?;
         let (written_ms, expires_ms) = (collection.written().millis(), collection.expires_ms());
+        let version = collection.base_version().cloned();
+        let refusal = move |miss| {
+            if version.as_ref().is_some_and(PagedVersion::is_revoked) {
+                gone()
+            } else {
+                unreadable(miss)
+            }
+        };
         let encode = move || attempt(|| encode_part(&collection.unloaded().contents(), from, FULL));
         let (value, next) =
-            tokio::task::spawn_blocking(encode).await.or(Err(unexpected()))?.map_err(unreadable)?;
+            tokio::task::spawn_blocking(encode).await.or(Err(unexpected()))?.map_err(refusal)?;
         if let Some(state) = self.0.borrow_mut().get_mut(&id) {
             state.until = Instant::now() + if next.is_some() { IDLE_MAX } else { REPEAT_MAX };
             state.starts.extend(next.filter(|_| state.starts.len() == index + 1));

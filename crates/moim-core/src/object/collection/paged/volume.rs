@@ -203,6 +203,14 @@ impl Volume {
         self.live_pins().iter().filter_map(|pin| Some(pin.upgrade()?.position.number)).min()
     }
 
+    /// Counts the references to the versions that [`Self::roll_back`] would revoke.
+    pub fn users_after(&self, position: Position) -> usize {
+        let is_later =
+            |pin: Arc<Pin>| pin.position.number > position.number && !pin.is_revoked.load(Relaxed);
+        let pins = self.live_pins();
+        pins.iter().filter(|pin| pin.upgrade().is_some_and(is_later)).map(Weak::strong_count).sum()
+    }
+
     /// Whether the disk has a version after this one. This must run in an attempt.
     pub fn has_version_after(&self, position: Position) -> bool {
         self.read(Name::Garbage(position.number + 1)).is_some()
@@ -222,4 +230,31 @@ impl Volume {
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug)]
+    struct EmptyDisk;
+
+    impl PageSource for EmptyDisk {
+        fn read(&self, _: &Bytes, _: bool) -> Result<Option<Bytes>, Miss> {
+            Ok(None)
+        }
+    }
+
+    #[test]
+    fn users_of_later_versions_count_until_they_are_dropped_or_revoked() {
+        let volume = Volume::new(&Pager::new(Arc::new(EmptyDisk), Shape::TINY), Bytes::new());
+        let [stored, staged] =
+            [1, 2].map(|number| volume.pin(Position { number, ..Position::default() }));
+        let reader = Arc::clone(&staged);
+        assert_eq!(volume.users_after(stored.position), 2);
+        drop(reader);
+        assert_eq!(volume.users_after(stored.position), 1);
+        volume.roll_back(stored.position);
+        assert_eq!(volume.users_after(stored.position), 0);
+    }
 }
