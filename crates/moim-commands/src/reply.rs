@@ -191,7 +191,7 @@ impl Reply {
             }
             Self::Formatted(_, text) => put_bulk(out, b'$', text),
             Self::Double(number) if new => {
-                put_line(out, b',', decimal::shortest(*number).as_bytes())
+                put_line(out, b',', decimal::shortest(*number).as_bytes());
             }
             Self::Double(number) => put_bulk(out, b'$', decimal::shortest(*number).as_bytes()),
             Self::Boolean(truth) if new => put_line(out, b'#', if *truth { b"t" } else { b"f" }),

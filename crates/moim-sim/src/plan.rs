@@ -342,6 +342,10 @@ fn draw_threshold(profile: Profile, workload: Workload, random: &Random) -> Opti
         .then(|| *random.pick(&[0, 30, 60]))
 }
 
+/// The usual and the longest latency of a network, in microseconds.
+const LATENCIES_US: [(u64, u64); 4] =
+    [(200, 3_000), (500, 10_000), (3_000, 20_000), (1_000, 150_000)];
+
 /// Draws pages of one to four elements, and transfers that take many turns.
 fn draw_pages(random: &Random) -> PageShape {
     let mut random = random.fork("pages");
@@ -450,16 +454,11 @@ impl Plan {
                 let founders: Vec<_> = (0..nodes).map(|_| clock(random)).collect();
                 founders.into_iter().chain((0..spares).map(|_| clock(changes))).collect()
             },
-            latency_us: *random.pick(&[
-                (200, 3_000),
-                (500, 10_000),
-                (3_000, 20_000),
-                (1_000, 150_000),
-            ]),
+            latency_us: *random.pick(&LATENCIES_US),
             sync_us: *random.pick(&[(150, 2_000), (500, 10_000), (5_000, 100_000)]),
             cache_bytes: *random.pick(&[1_000, 4_000, 256 << 20]),
             large_collection_bytes: draw_threshold(profile, workload, random)
-                .or(settings.pages.then_some(0)),
+                .or_else(|| settings.pages.then_some(0)),
             clock_pairs_max: *random.fork("clocks").pick(&[4, 8, 32, 32]),
             logged: random.fork("logged").chance(LOGGED),
             upgrades,

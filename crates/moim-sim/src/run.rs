@@ -92,6 +92,7 @@ impl Report {
 }
 
 /// The name of a mutation on the command line.
+#[expect(clippy::too_many_lines, reason = "one arm for each mutation")]
 pub fn mutation_name(mutation: moim_node::options::Mutation) -> &'static str {
     use moim_node::options::Mutation;
     match mutation {

@@ -69,7 +69,7 @@ impl Entry {
     /// The two states share most of their memory.
     fn bytes(&self) -> u64 {
         let states = self.stored.iter().chain(&self.unstored);
-        states.map(|state| state.memory_bytes()).max().unwrap_or(0)
+        states.map(Collection::memory_bytes).max().unwrap_or(0)
     }
 }
 
@@ -271,7 +271,7 @@ impl LargeCollections {
         }
         self.note(whole);
         self.change(key, |entry| {
-            (entry.unstored, entry.is_unstored_old) = (Some(whole.clone()), false)
+            (entry.unstored, entry.is_unstored_old) = (Some(whole.clone()), false);
         });
     }
 

@@ -57,7 +57,7 @@ impl Invalidation {
                 }
             }
             TrackingRequest::Redirection(to, message) => {
-                send(to, TrackingMessage::Redirection(message), turn)
+                send(to, TrackingMessage::Redirection(message), turn);
             }
         }
     }
@@ -72,7 +72,7 @@ impl Invalidation {
                 }
             }
             TrackingMessage::Redirection(message) => {
-                emit(TrackingEvent::Redirection(from, message), turn)
+                emit(TrackingEvent::Redirection(from, message), turn);
             }
         }
     }

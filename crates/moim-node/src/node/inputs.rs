@@ -171,6 +171,7 @@ impl Node {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each kind of message")]
     fn on_message(&mut self, from: NodeId, message: Message) {
         let turn = &mut self.turn;
         match message {

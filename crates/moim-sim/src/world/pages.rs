@@ -49,7 +49,7 @@ impl DiskPages {
                 }
                 Write::Delete { family: Family::Data, key } => drop(rows.remove(key)),
                 Write::DeleteRange { family: Family::Data, from, to } => {
-                    rows.retain(|key, _| key < from || key >= to)
+                    rows.retain(|key, _| key < from || key >= to);
                 }
                 _ => {}
             }

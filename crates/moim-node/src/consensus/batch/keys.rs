@@ -234,7 +234,7 @@ impl Batch {
             if let Some(author) = author
                 && let Some(slot) = self.keys.get(&key)
             {
-                let digest = slot.header().map_or(stamp.as_u64().into(), Header::digest);
+                let digest = slot.header().map_or_else(|| stamp.as_u64().into(), Header::digest);
                 turn.store.observed.note_author(author, &slot.target.data_key, digest);
             }
         }

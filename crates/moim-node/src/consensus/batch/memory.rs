@@ -15,14 +15,14 @@ use crate::wanted::{self, PREFETCHED_BYTES_MAX};
 impl Key {
     /// The memory that the key's large collection takes when it is loaded.
     pub(super) fn large_bytes(&self) -> u64 {
-        self.header().and_then(Header::large).map_or(0, |large| large.memory_bytes())
+        self.header().and_then(Header::large).map_or(0, moim_core::object::Collection::memory_bytes)
     }
 
     /// The memory of the elements that the batch holds for the key. The stored and the current state share most of it.
     fn held_bytes(&self) -> u64 {
         let current = self.header().and_then(Header::large).filter(|it| it.has_elements());
         let states = self.elements.iter().chain(current);
-        states.map(|state| state.memory_bytes()).max().unwrap_or(0)
+        states.map(moim_core::object::Collection::memory_bytes).max().unwrap_or(0)
     }
 
     fn drop_elements(&mut self) {

@@ -83,7 +83,7 @@ pub(super) enum Loading {
 
 impl Part {
     fn large_bytes(&self) -> u64 {
-        self.held.as_ref().and_then(Header::large).map_or(0, |it| it.memory_bytes())
+        self.held.as_ref().and_then(Header::large).map_or(0, Collection::memory_bytes)
     }
 }
 

@@ -158,7 +158,7 @@ impl<'a> Pass<'a> {
         }
         if may_lack_rows {
             return Ok(false);
-        };
+        }
         if !self.lacking.contains(&place.partition) {
             return Ok(true);
         }

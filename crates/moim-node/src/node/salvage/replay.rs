@@ -72,7 +72,7 @@ impl Replay {
         for write in batch {
             match write {
                 Write::Put { family: Family::Meta, key, value } => {
-                    self.follow_group(key, value, engine)?
+                    self.follow_group(key, value, engine)?;
                 }
                 Write::Put { family: Family::Data, key, value } => {
                     if let Some(stub) = lost_writes::stub_in(key, value) {

@@ -62,7 +62,7 @@ impl WriteRetry {
 /// The memory that an object keeps in use.
 fn bytes_of(stored: &StoredObject) -> u64 {
     let elements = stored.header.large().filter(|large| large.has_elements());
-    stored.encoded.len() as u64 + elements.map_or(0, |large| large.memory_bytes())
+    stored.encoded.len() as u64 + elements.map_or(0, moim_core::object::Collection::memory_bytes)
 }
 
 /// The write retries for one owner.

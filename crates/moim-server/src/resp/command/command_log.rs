@@ -48,7 +48,11 @@ fn parse<'a>(
         () if arguments.is(1, "RESET") => Operation::Reset,
         () if arguments.is(1, "LEN") => Operation::Len,
         () => {
-            let count = arguments.skip(2).next().map_or(Some(DEFAULT_COUNT), number::integer);
+            let count = if arguments.len() > 2 {
+                number::integer(arguments.get(2))
+            } else {
+                Some(DEFAULT_COUNT)
+            };
             let error = || Reply::error("ERR count should be greater than or equal to -1");
             let count = count.filter(|count| *count >= -1).ok_or_else(error)?;
             // -1 stands for all entries.

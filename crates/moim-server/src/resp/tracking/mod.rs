@@ -91,7 +91,7 @@ impl RedisServer {
         match notice {
             Notice::Changed(namespace, key, version) => self.on_change(namespace, &key, version),
             Notice::Wrote(author, version) => {
-                self.tracking.recent.borrow_mut().note_author(version, author)
+                self.tracking.recent.borrow_mut().note_author(version, author);
             }
             Notice::Read(caller, key) => self.on_script_read(caller, &key),
             Notice::Redirected(target, key) => {

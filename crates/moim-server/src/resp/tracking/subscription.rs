@@ -142,7 +142,7 @@ impl RedisServer {
         match message {
             Redirection::Attach { request, target } => match self.connection(target) {
                 Some(connection) => {
-                    drop(tokio::task::spawn_local(connection.become_target(from, request)))
+                    drop(tokio::task::spawn_local(connection.become_target(from, request)));
                 }
                 None => self.send_redirection(from, Redirection::NotFound(request)),
             },

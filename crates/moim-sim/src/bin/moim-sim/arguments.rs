@@ -71,6 +71,7 @@ pub(crate) enum Command {
 
 /// A command and its options.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub(crate) struct Arguments {
     pub(crate) command: Command,
     pub(crate) seed: Option<u64>,

@@ -56,11 +56,11 @@ impl VolumeRows {
                 (dropped(&volume, &names, position.number), true, true);
             for tree in trees.all() {
                 for_each_page(tree, &mut |page| {
-                    are_distinct &= page.page_id().is_none_or(|(id, _)| ids.insert(id))
+                    are_distinct &= page.page_id().is_none_or(|(id, _)| ids.insert(id));
                 });
             }
             for_each_page(&trees.elements, &mut |page| {
-                is_summarised &= Summary::of_node(page.node()) == *page.summary()
+                is_summarised &= Summary::of_node(page.node()) == *page.summary();
             });
             let is_accounted = |name: &Name| match *name {
                 Name::Root => true,

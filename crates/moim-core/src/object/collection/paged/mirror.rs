@@ -243,7 +243,9 @@ fn put_parts(out: &mut Vec<u8>, tree: &Tree, with_elements: bool) {
             put_elements(out, items);
         }
         Node::Branch(children) if with_elements => {
-            children.iter().for_each(|it| put_parts(out, it, true))
+            for child in children {
+                put_parts(out, child, true);
+            }
         }
         Node::Branch(children) => {
             for child in children {

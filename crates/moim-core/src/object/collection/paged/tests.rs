@@ -139,7 +139,7 @@ fn put(contents: &mut Contents, number: usize, value: usize) {
     match contents.kind() {
         Kind::List => contents.insert_item(number.min(contents.len()), name),
         Kind::SortedSet => {
-            _ = contents.put_score(name, f64::from(u8::try_from(value % 251).unwrap()), Some(1.0))
+            _ = contents.put_score(name, f64::from(u8::try_from(value % 251).unwrap()), Some(1.0));
         }
         _ => {
             contents.put_field(name.clone(), value.to_string().into(), None);
