@@ -150,14 +150,13 @@ pub(crate) struct Turn {
 impl Turn {
     /// Creates the shared state from the persisted state.
     pub(crate) fn new(now: Now, boot: Boot) -> Result<Self, BootError> {
-        let mut record = boot.record()?;
+        let (own, mut record) = (boot.info.member.node, boot.record()?);
         // The node may have been restarted with different addresses than those in the record.
         for member in record.iter_mut().flat_map(|record| &mut record.members) {
-            if member.member.node == boot.info.member.node {
+            if member.member.node == own {
                 member.take_addresses(&boot.info);
             }
         }
-        let own = boot.info.member.node;
         let (bound_ms, stored_batch) = (boot.clock_bound_ms()?, boot.batch()?);
         let last_generation = boot.generation()?;
         let generation = first_generation(last_generation, now.wall_ms);
