@@ -401,6 +401,7 @@ fn a_member_that_skips_records_does_not_repeat_a_cancelled_join() {
 
 /// Seeds of long sweeps, with the profile and the workload that the sweep chose for them.
 const SWEPT: &[(u64, Option<Profile>, Option<Workload>, &str)] = &[
+    (131, None, None, "the simulated backup reused a value that was written during its read"),
     (
         900_048,
         None,

@@ -184,6 +184,7 @@ impl Act<'_> {
         partition: Partition,
         began_ms: u64,
     ) -> Option<Entries> {
+        let surveyed_ms = (0..self.world.servers.len()).map(|it| self.world.wall_ms(it)).min()?;
         let before = self.survey(id, partition)?;
         let earlier = self.earlier.get(&(id, partition));
         if let Some((_, entries)) = earlier.filter(|it| Some(it.0) == before.fingerprint) {
@@ -206,7 +207,14 @@ impl Act<'_> {
             entries.extend(page.entries);
             next = page.next_hash;
         }
+        // Fingerprints miss a key that is created, read and deleted again. So `moim backup` reuses no new value.
+        let has_new_value = entries.iter().any(|(_, found)| {
+            let collection = found.collection.as_ref().map(moim_core::object::Collection::written);
+            let mut times = found.versions.iter().map(|it| it.written).chain(collection);
+            times.any(|written| written.millis() >= surveyed_ms)
+        });
         if let Some(fingerprint) = self.survey(id, partition)?.fingerprint
+            && !has_new_value
             && before.fingerprint == Some(fingerprint)
         {
             self.earlier.insert((id, partition), (fingerprint, entries.clone()));
