@@ -420,6 +420,13 @@ const SWEPT: &[(u64, Option<Profile>, Option<Workload>, &str)] = &[
     (910_498, None, None, "two refills blocked each other although a third owner had every write"),
     (920_206, None, Some(Workload::Fenced), "a step of an ended ballot held up its slot"),
     (920_750, None, Some(Workload::Fenced), "a step repeated a lost read too late"),
+    (
+        931_094,
+        None,
+        Some(Workload::Fenced),
+        "reads waited while two owners competed to settle a vote",
+    ),
+    (931_139, None, Some(Workload::Fenced), "the same"),
 ];
 
 #[test]

@@ -21,6 +21,9 @@ const OPEN_MS: u64 = 100;
 /// An owner asks about an entry that it has stored after this many milliseconds. It is also the longest pause.
 const STORED_MS: u64 = 1_000;
 
+/// The rounds of a takeover: one for the promises, and one for the entry of the earlier leader.
+const TAKEOVER_ROUNDS: u64 = 2;
+
 /// The questions that an owner has asked about its vote.
 #[derive(Debug, Default)]
 pub(super) struct Settling {
@@ -65,10 +68,13 @@ impl Group {
 
     /// Handles an owner's request to finish or replace the entry of a round.
     pub(super) fn on_settle(&mut self, from: NodeId, round: RoundId, cx: &mut Context<'_>) {
-        if self.finished >= round {
-            return cx
-                .turn
-                .send_fence(from, FenceMessage::Finished(vec![(self.place, self.finished)]));
+        // A leader starts a round only when it has finished or given up the last one. A takeover would only compete with
+        // that leader, if just the link between the leader and the asking owner is down.
+        let is_replaced = self.voted > round
+            && (self.voted.ballot == round.ballot || self.voted.number > TAKEOVER_ROUNDS);
+        if self.finished >= round || is_replaced {
+            let finished = vec![(self.place, self.finished.max(round))];
+            return cx.turn.send_fence(from, FenceMessage::Finished(finished));
         }
         self.highest_round = self.highest_round.max(round.ballot.round);
         if self.lead.as_ref().is_some_and(|lead| lead.ballot() < round.ballot) {
