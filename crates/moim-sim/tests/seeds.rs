@@ -427,6 +427,12 @@ const SWEPT: &[(u64, Option<Profile>, Option<Workload>, &str)] = &[
         "reads waited while two owners competed to settle a vote",
     ),
     (931_139, None, Some(Workload::Fenced), "the same"),
+    (
+        932_164,
+        None,
+        Some(Workload::Fenced),
+        "a node trusted a fallback right after a cut in one direction",
+    ),
 ];
 
 #[test]

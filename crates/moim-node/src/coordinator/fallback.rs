@@ -41,7 +41,8 @@ impl ReadOp {
             return false;
         }
         let is_settled = |node| {
-            turn.peers.get(node).is_none_or(|it| it.since_mono_ms + SETTLED_MS <= turn.now.mono_ms)
+            turn.link_changed_mono_ms(node)
+                .is_none_or(|at_ms| at_ms + SETTLED_MS <= turn.now.mono_ms)
         };
         let fallbacks = self.holders.iter().filter(|it| it.is_fallback && it.node != turn.own());
         let mut fallbacks =

@@ -44,6 +44,8 @@ struct PeerPulse {
     lost: Vec<NodeId>,
     /// The peer's time in the pulse that listed `lost`.
     lost_mono_ms: u64,
+    /// When the peer has connected, or has last reported that it lost or found this node.
+    link_mono_ms: u64,
 }
 
 impl PeerPulse {
@@ -100,9 +102,13 @@ impl Turn {
         lost: Vec<NodeId>,
     ) -> bool {
         self.hear_clock(from, clock);
+        let own = self.own();
         let is_news = |known: &&mut PeerPulse| known.lost_mono_ms <= clock.mono_ms;
         let Some(known) = self.pulses.peers.get_mut(&from).filter(is_news) else { return false };
         known.lost_mono_ms = clock.mono_ms;
+        if known.lost.contains(&own) != lost.contains(&own) {
+            known.link_mono_ms = self.now.mono_ms;
+        }
         std::mem::replace(&mut known.lost, lost) != known.lost
     }
 
@@ -112,8 +118,12 @@ impl Turn {
             return;
         }
         let now_ms = self.now.mono_ms;
-        let first =
-            || PeerPulse { latest: clock, best: (clock.mono_ms, now_ms), ..PeerPulse::default() };
+        let first = || PeerPulse {
+            latest: clock,
+            best: (clock.mono_ms, now_ms),
+            link_mono_ms: now_ms,
+            ..PeerPulse::default()
+        };
         let known = self.pulses.peers.entry(from).or_insert_with(first);
         if known.latest.run != clock.run {
             *known = first();
@@ -136,6 +146,16 @@ impl Turn {
     /// Whether `peer` has not reported that it cannot reach `other`.
     pub(crate) fn peer_reaches(&self, peer: NodeId, other: NodeId) -> bool {
         self.pulses.peers.get(&peer).is_none_or(|it| it.lost.binary_search(&other).is_err())
+    }
+
+    /// When the link with a peer last failed or recovered, in either direction. A new connection counts too.
+    pub(crate) fn link_changed_mono_ms(&self, peer: NodeId) -> Option<u64> {
+        let reported_ms = match self.pulses.peers.get(&peer) {
+            Some(known) => known.link_mono_ms,
+            None if self.can_ask(peer) => self.now.mono_ms,
+            None => 0,
+        };
+        Some(self.peers.get(peer)?.since_mono_ms.max(reported_ms))
     }
 
     /// Whether a peer seems to exchange messages with another node. That node's report counts only while it is current.
