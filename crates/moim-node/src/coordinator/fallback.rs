@@ -44,25 +44,27 @@ impl ReadOp {
             turn.link_changed_mono_ms(node)
                 .is_none_or(|at_ms| at_ms + SETTLED_MS <= turn.now.mono_ms)
         };
-        let fallbacks = self.holders.iter().filter(|it| it.is_fallback && it.node != turn.own());
-        let mut fallbacks =
-            fallbacks.filter(|it| it.reply.state() != CopyState::Unknown).map(|it| it.node);
-        fallbacks.any(|fallback| {
+        let answered = || self.holders.iter().filter(|it| it.reply.state() != CopyState::Unknown);
+        // If this node is its own fallback, the owners that have answered must tell whom they reach.
+        let is_own_fallback = answered().any(|it| it.is_fallback && it.node == turn.own());
+        let witnesses =
+            answered().filter(|it| it.node != turn.own() && (it.is_fallback || is_own_fallback));
+        witnesses.map(|it| it.node).any(|witness| {
             let is_cut_off = |owner: &&Holder| match owner.reply {
                 HolderReply::Failed(ReplicaError::Unreachable | ReplicaError::NoAnswer(_)) => {
-                    !(is_settled(fallback) && is_settled(owner.node))
+                    !(is_settled(witness) && is_settled(owner.node))
                 }
                 // The owner has sent a different digest, and its object is on the way.
                 HolderReply::Asked(ReadPart::Object, _) if self.mismatch => true,
                 // An owner may also be late because its disk is slow, so the read usually tries only once more.
                 HolderReply::Asked(_, asked_ms) => {
                     asked_ms < admitted.started_mono_ms + u64::from(turn.options.stand_in_after_ms)
-                        || !is_settled(fallback)
+                        || !(is_settled(witness) && is_settled(owner.node))
                 }
                 _ => false,
             };
             let owners = self.holders.iter().filter(|holder| !holder.is_fallback);
-            owners.filter(is_cut_off).any(|owner| turn.peer_reaches(fallback, owner.node))
+            owners.filter(is_cut_off).any(|owner| turn.peer_reaches(witness, owner.node))
         })
     }
 }
