@@ -271,7 +271,10 @@ impl Coordinator {
                     && (now_ms >= last_at || now_ms >= asked_ms + REPEAT_MS / 2 + usual_ms)
             };
             let late: Owners = read.late().filter(is_overdue).map(|(node, _)| node).collect();
-            late.into_iter().for_each(|node| self.ask(id, node, ReadPart::Object, turn));
+            let has_object = read.count(|reply| matches!(reply, HolderReply::Object(_))) > 0;
+            let want =
+                if has_object && !read.mismatch { ReadPart::Digest } else { ReadPart::Object };
+            late.into_iter().for_each(|node| self.ask(id, node, want, turn));
         }
         if allowed {
             self.hedge(id, turn);

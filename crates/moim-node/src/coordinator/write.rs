@@ -28,6 +28,9 @@ use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::{NOTHING, Task, Timer, Turn};
 
+/// The repeat of a write-back waits a millisecond longer for this many bytes.
+const REPEAT_BYTES_PER_MS: usize = 10_000;
+
 /// A write in progress.
 #[derive(Debug)]
 pub(crate) struct WriteOp {
@@ -100,6 +103,12 @@ impl WriteOp {
             Intent::Read => NOTHING,
             Intent::Write => turn.clock_bound_batch(self.stored.header.written()),
         }
+    }
+
+    /// When a step next repeats this write-back. A large object may still be on its way.
+    fn repeat_mono_ms(&self, turn: &Turn) -> u64 {
+        repeat_mono_ms(self.asked_mono_ms, turn)
+            + (self.stored.encoded.len() / REPEAT_BYTES_PER_MS) as u64
     }
 
     /// Whether the write has not been answered yet.
@@ -287,7 +296,7 @@ impl Coordinator {
         if !op.is_open() || op.uses_margin {
             return;
         }
-        turn.timers.set(repeat_mono_ms(op.asked_mono_ms, turn), Timer::ReadRetry(id));
+        turn.timers.set(op.repeat_mono_ms(turn), Timer::ReadRetry(id));
         let AdmittedRequest { target, deadline_mono_ms, .. } = &op.admitted;
         let (namespace, budget_ms) = (target.namespace, turn.budget_ms(*deadline_mono_ms));
         for owner in op.slots.awaited() {
@@ -307,12 +316,13 @@ impl Coordinator {
         let (deadline_ms, watched) =
             (op.admitted.deadline_mono_ms, Self::may_seek_fallbacks(&op.admitted, turn));
         let is_repeated = op.admitted.is_fenced && op.intent == Intent::Read;
+        let repeat_ms = is_repeated.then(|| op.repeat_mono_ms(turn));
         let id = self.register(deadline_ms, Operation::Write(op), turn);
         if watched {
             Self::watch_owners(id, turn);
         }
-        if is_repeated {
-            turn.timers.set(repeat_mono_ms(turn.now.mono_ms, turn), Timer::ReadRetry(id));
+        if let Some(repeat_ms) = repeat_ms {
+            turn.timers.set(repeat_ms, Timer::ReadRetry(id));
         }
         id
     }

@@ -118,6 +118,13 @@ impl Voters {
         self.is_majority(|owner| turn.is_linked(owner))
     }
 
+    /// Whether another owner reaches an owner that this node does not reach.
+    pub(super) fn is_partly_cut_off(&self, turn: &Turn) -> bool {
+        let linked = || self.all().filter(|&it| it != turn.own() && turn.is_linked(it));
+        self.all()
+            .any(|far| !turn.is_linked(far) && linked().any(|near| turn.are_linked(near, far)))
+    }
+
     /// The failure of a request that has no majority. `why_not` returns the reason that an owner is missing.
     pub(super) fn failure(
         &self,

@@ -49,8 +49,11 @@ impl Group {
         let Some(vote) = &mut self.vote else { return };
         let (now_ms, leader) = (turn.now.mono_ms, self.promised.node);
         let age_ms = now_ms - vote.since_mono_ms;
+        // The group may go on without this owner. A takeover by this owner would then only compete with the leader.
+        let is_cut_off = || self.voters.is_partly_cut_off(turn);
         let is_overdue = age_ms >= STORED_MS
-            || (!vote.is_stored() && (age_ms >= OPEN_MS || !turn.can_ask(leader)));
+            || (!vote.is_stored()
+                && (age_ms >= OPEN_MS || !(turn.can_ask(leader) || is_cut_off())));
         let is_awaited = |(asked, next_ms)| now_ms < next_ms && turn.is_linked(asked);
         if !is_overdue
             || vote.settling.asked.is_some_and(is_awaited)
@@ -60,7 +63,7 @@ impl Group {
             return;
         }
         let mut owners: Owners = self.voters.all().filter(|&it| turn.is_linked(it)).collect();
-        owners.sort_by_key(|&owner| owner != leader);
+        owners.sort_by_key(|&owner| (owner == turn.own() && is_cut_off(), owner != leader));
         let Some(&owner) = owners.get(vote.settling.refusals % owners.len().max(1)) else { return };
         vote.settling.asked = Some((owner, now_ms + (age_ms / 4).clamp(OPEN_MS, STORED_MS)));
         turn.send_plain(owner, envelope(self.place, self.voted, GroupMessage::Settle));

@@ -120,24 +120,26 @@ impl Coordinator {
         }
     }
 
-    /// Ends a step that is still reading under an earlier ballot. It can no longer take effect, and the outage that ended
-    /// its ballot may have lost its messages. The requests of the new ballot must not wait for its timeout.
+    /// Ends the waiting requests of earlier ballots, and their step if it is still reading. They can no longer take effect,
+    /// and an outage may have lost the step's messages. The requests of the new ballot must not wait for them.
     fn drop_deposed_step(&mut self, id: QueueId, ballot: Ballot, turn: &mut Turn) {
         let is_deposed = |step: &mut Box<Step>| {
             step.is_waiting()
                 && !step.is_writing
                 && step.fencing.as_ref().is_some_and(|it| it.ballot < ballot)
         };
-        let queue = self.updates.queues.get_mut(&id);
-        let Some(mut step) = queue.and_then(|queue| queue.step.take_if(is_deposed)) else { return };
-        for waiter in step.ran.drain(..).chain(step.pending.drain(..)) {
-            self.answer_waiter(
-                waiter,
-                Outcome::Failed(Failure::NotReady(NotReady::Stopping)),
-                turn,
-            );
+        let Some(queue) = self.updates.queues.get_mut(&id) else { return };
+        let mut deposed = Vec::new();
+        if let Some(mut step) = queue.step.take_if(is_deposed) {
+            deposed.extend(step.ran.drain(..).chain(step.pending.drain(..)));
+            self.updates.events.push_back(wake(id));
         }
-        self.updates.events.push_back(wake(id));
+        let is_outdated = |waiter: &mut Waiter| waiter.ballot().is_some_and(|it| it < ballot);
+        deposed.extend(std::iter::from_fn(|| queue.waiting.pop_front_if(is_outdated)));
+        for waiter in deposed {
+            let failure = Failure::NotReady(NotReady::Stopping);
+            self.answer_waiter(waiter, Outcome::Failed(failure), turn);
+        }
     }
 
     /// Proposes a fenced step. If its edits were rejected, only the requests that ran before them go on.
