@@ -126,6 +126,8 @@ rules! {
     Consent "fence-consent",
     /// A node sends its requests through a peer if only its own link to the first owner is down.
     Relay "fence-relay",
+    /// An owner leaves a group to the next one while its fetch of a large collection is slow.
+    SlowFetch "fence-slow-fetch",
     /// The coordinator of a plain write stores its own copy only after another node has answered.
     OwnLast "fence-own-last",
     /// An owner repairs the keys that a peer wrote just before it was lost.

@@ -442,3 +442,11 @@ fn the_seeds_that_failed_in_long_sweeps_pass() {
         assert_eq!(report.violations, [], "{bug}: {}", report.reproduce());
     }
 }
+
+/// A first owner that had returned rejected requests while it fetched a list.
+#[test]
+fn a_slow_fetch_of_pages_fails_no_request() {
+    let workload = Some(Workload::Fenced);
+    let report = run(Settings { workload, pages: true, ..Settings::of_seed(935_556) });
+    assert_eq!(report.violations, [], "{}", report.reproduce());
+}

@@ -82,6 +82,11 @@ impl Fence {
             Outcome::Failed(failure) if !ticket.has_run && pending.is_proposed => {
                 Answer::Failed(failure)
             }
+            Outcome::Failed(failure @ Failure::Unavailable { intent: Intent::Read, .. })
+                if !ticket.has_run && ticket.may_pass_on && turn.has_slow_fetch(ticket.place) =>
+            {
+                Answer::Declined(failure)
+            }
             Outcome::Failed(failure) if !ticket.has_run => rejection(group, failure),
             // A retry has joined the first attempt, whose reply no entry has. Another attempt could still run.
             _ if pending.is_retry && !ticket.is_retry && !pending.is_proposed => Answer::Again,
@@ -133,6 +138,13 @@ impl Group {
             .then(|| self.voters.failure(Intent::Read, why_not))
     }
 
+    /// Whether the other owners could run an attempt without this one, and have not declined it yet.
+    fn may_pass_on(&self, attempt: &Attempt, turn: &Turn) -> bool {
+        !attempt.insists
+            && !attempt.checks_expiry
+            && self.voters.is_majority(|owner| owner != turn.own() && turn.is_linked(owner))
+    }
+
     fn on_attempt(&mut self, caller: Caller, attempt: Box<Attempt>, cx: &mut Context<'_>) {
         if let Some(pending) = self.lead.as_mut().and_then(|it| it.pending.get_mut(&attempt.id)) {
             if caller.op.0.wrapping_sub(pending.caller.op.0) < u64::MAX / 2 {
@@ -149,6 +161,11 @@ impl Group {
             return caller.answer(Answer::Declined(Failure::NotReady(NotReady::Stopping)), cx.turn);
         }
         if let Some(failure) = cx.turn.disk_stall().filter(|_| !attempt.insists) {
+            return caller.answer(Answer::Declined(failure), cx.turn);
+        }
+        if cx.turn.has_slow_fetch(self.place) && self.may_pass_on(&attempt, cx.turn) {
+            let why_not = |owner| (owner == cx.turn.own()).then_some(ReplicaError::CatchUp);
+            let failure = self.voters.failure(Intent::Read, why_not);
             return caller.answer(Answer::Declined(failure), cx.turn);
         }
         let lead = self.lead_or_take_over(cx);
@@ -188,6 +205,7 @@ impl Group {
     /// Passes a request that has not run to the queue of its slot.
     pub(super) fn run(&mut self, attempt: Attempt, turn: &mut Turn) {
         let Some(lead) = &self.lead else { return };
+        let may_pass_on = self.may_pass_on(&attempt, turn);
         let Attempt { id, mut request, pair_bytes_max, checks_expiry, budget_ms, .. } = attempt;
         let sent_mono_ms = if turn.keeps_fence(FenceRule::Deadline) {
             attempt.sent_mono_ms.min(turn.now.mono_ms)
@@ -207,8 +225,16 @@ impl Group {
             if request.has_grace() { turn.options.request_timeout_ms / 4 * 3 } else { 0 };
         request.timeout_ms = Some(left_ms.saturating_add(turn.queued_ms));
         let (place, ballot, is_retry) = (self.place, lead.ballot(), attempt.doubt.is_some());
-        let ticket =
-            Ticket { place, ballot, id, is_retry, checks_expiry, overtime_ms, has_run: false };
+        let ticket = Ticket {
+            place,
+            ballot,
+            id,
+            is_retry,
+            checks_expiry,
+            may_pass_on,
+            overtime_ms,
+            has_run: false,
+        };
         turn.queue_fence(FenceTask::Run(Admitted { ticket, request, pair_bytes_max }));
     }
 

@@ -37,6 +37,7 @@ pub(crate) enum FenceTask {
 
 /// Identifies a request that a leader has admitted.
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub(crate) struct Ticket {
     pub(crate) place: Place,
     pub(crate) ballot: Ballot,
@@ -44,6 +45,8 @@ pub(crate) struct Ticket {
     /// Whether an earlier attempt may still be on its way.
     pub(crate) is_retry: bool,
     pub(crate) checks_expiry: bool,
+    /// Whether another owner could lead the request without this one.
+    pub(crate) may_pass_on: bool,
     /// How long after the request's deadline the owners may still vote for its step, in milliseconds.
     pub(crate) overtime_ms: u32,
     /// Whether the outcome is the request's own result, as opposed to the failure of its step.

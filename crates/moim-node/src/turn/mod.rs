@@ -14,6 +14,7 @@
 //! | `deadlines` | the index of keys by the time at which they or their fields expire |
 //! | `disk_room` | which requests are rejected while the disk is full |
 //! | `prefetch` | loading a turn's data into the CPU cache early |
+//! | `fetches` | the large collections that this node is fetching |
 //! | `pulses` | the peers' monotonic clocks, and the members that they cannot reach |
 //! | `task` | requests from one part to another |
 //! | `timer` | timers and deadlines |
@@ -23,6 +24,7 @@ mod bookmarks;
 mod clock_bound;
 mod deadlines;
 mod disk_room;
+mod fetches;
 #[cfg(test)]
 mod fixture;
 mod gate;
@@ -111,6 +113,7 @@ pub(crate) struct Turn {
     pub(crate) deadlines: Deadlines,
     pub(crate) copies: Copies,
     pub(crate) bookmarks: Bookmarks,
+    pub(crate) fetches: fetches::Fetches,
     /// The number of moving groups in which this node has yet to apply an entry of the current record.
     pub(crate) groups_moving: u64,
     /// The number of votes on fenced steps that must be settled before the ring change ends.
@@ -200,6 +203,7 @@ impl Turn {
             stats: NodeStats::default(),
             peers: Peers::default(),
             pulses: Pulses::default(),
+            fetches: fetches::Fetches::default(),
             drain: Drain::default(),
             generation_batch: BatchId::default(),
             disk_room: DiskRoom::Enough,

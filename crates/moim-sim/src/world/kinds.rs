@@ -30,6 +30,9 @@ pub(crate) enum Kind {
     RecordVote,
     /// A node's progress in a ring change.
     Moving,
+    /// Elements of a large collection that a node is fetching. Only scenarios lose these.
+    #[cfg(test)]
+    Elements,
 }
 
 impl Kind {
@@ -90,6 +93,12 @@ impl Kind {
             Message::Record(_) | Message::Adopted { .. } => Self::Record,
             Message::Vote { .. } => Self::RecordVote,
             Message::Moving { .. } => Self::Moving,
+            #[cfg(test)]
+            Message::CatchUp(it)
+                if matches!(**it, moim_node::message::CatchUpMessage::Page(..)) =>
+            {
+                Self::Elements
+            }
             _ => return false,
         };
         kind == self

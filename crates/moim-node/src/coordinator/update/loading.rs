@@ -18,8 +18,8 @@ use super::step::{Step, Waiter};
 use super::{Event, QueueId, StepPart};
 use crate::admitted::{AdmittedRequest, unavailable};
 use crate::api::{Intent, Outcome, ReplicaError};
-use crate::coordinator::Coordinator;
 use crate::coordinator::owner_loads::SLOW_MS;
+use crate::coordinator::{Coordinator, Origin};
 use crate::message::OpId;
 use crate::options::Mutation;
 use crate::turn::{Timer, Turn};
@@ -77,6 +77,11 @@ impl Waiter {
         let timeout_ms = deadline_mono_ms.saturating_sub(started_mono_ms);
         let needed_ms_max = if self.may_write() { WRITE_MS_MAX } else { SLOW_MS };
         deadline_mono_ms - (timeout_ms / WRITE_TIME_PART).min(needed_ms_max)
+    }
+
+    /// Whether the request goes to the next owner if this node's fetch turns out to be slow.
+    fn may_pass_on(&self) -> bool {
+        matches!(&self.origin, Origin::Fenced(ticket) if ticket.may_pass_on)
     }
 
     /// The failure of a request that has not run because of a load.
@@ -233,16 +238,18 @@ impl Coordinator {
         let Some(queue) = self.updates.queues.get_mut(&id) else { return };
         let (now_ms, mut late) = (turn.now.mono_ms, Vec::new());
         for aside in queue.aside.iter_mut().filter(|aside| aside.until_mono_ms <= now_ms) {
+            let is_slow = turn.has_slow_fetch(aside.step.admitted.target.place());
             let pending = &mut aside.step.pending;
             for waiter in std::mem::take(pending) {
-                if waiter.latest_start_mono_ms() <= now_ms {
+                if waiter.latest_start_mono_ms() <= now_ms || (is_slow && waiter.may_pass_on()) {
                     late.push(waiter);
                 } else {
                     pending.push_back(waiter);
                 }
             }
             let starts = pending.iter().map(Waiter::latest_start_mono_ms);
-            aside.until_mono_ms = starts.min().unwrap_or(u64::MAX);
+            let next_look = pending.iter().any(Waiter::may_pass_on).then_some(now_ms + SLOW_MS);
+            aside.until_mono_ms = starts.chain(next_look).min().unwrap_or(u64::MAX);
         }
         let next_ms = queue.aside.iter().map(|aside| aside.until_mono_ms).min();
         if let Some(at_ms) = next_ms.filter(|&at_ms| at_ms < u64::MAX)

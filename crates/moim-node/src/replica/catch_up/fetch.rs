@@ -143,6 +143,7 @@ impl Fetch {
     }
 
     fn ask_next(&mut self, target: &Target, turn: &mut Turn) {
+        turn.fetches.begin(target, turn.now.mono_ms);
         self.request = Request::new(turn);
         self.ask(target, turn);
     }

@@ -35,6 +35,7 @@ impl Mirroring {
     }
 
     pub(super) fn ask_next(&mut self, target: &Target, turn: &mut Turn) {
+        turn.fetches.begin(target, turn.now.mono_ms);
         let op = self.request.insert(Request::new(turn)).op;
         self.ask(op, target, turn);
     }

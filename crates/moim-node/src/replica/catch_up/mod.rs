@@ -262,6 +262,7 @@ impl Replica {
             && !catch_up.is_advancing
         {
             if catch_up.jobs.is_empty() {
+                turn.fetches.end(&catch_up.target);
                 self.catch_ups.keys.remove(key);
                 return turn.store.unpin(key);
             }

@@ -391,6 +391,74 @@ fn a_node_that_returns_does_not_read_its_old_copy_with_a_fallback() {
 }
 
 #[test]
+fn a_node_that_returns_does_not_count_itself_as_a_fallback_beside_an_old_copy() {
+    let scenario: Scenario = |act, [a, b, c, d, e]| {
+        act.cut(&between(&[d], &[a, b, c, e]), Cut::Lose);
+        act.wait(NOTICE_US);
+        act.heal(&between(&[d], &[c]));
+        act.wait(NOTICE_US);
+        act.lose(Kind::Consensus, between(&[a], &[c]));
+        act.ask(a, Call::Write);
+        act.ask(d, Call::GetCounter);
+        true
+    };
+    check(scenario, &[FenceRule::Consent]);
+}
+
+#[test]
+fn a_node_that_the_other_owners_do_not_hear_does_not_read_its_old_copy() {
+    let scenario: Scenario = |act, [a, b, c, ..]| {
+        act.wait(3_000 * MS);
+        act.cut(&[(c, a), (c, b)], Cut::Lose);
+        act.wait(NOTICE_US);
+        act.ask(a, Call::Write);
+        act.ask(c, Call::GetCounter);
+        true
+    };
+    check(scenario, &[FenceRule::Consent]);
+}
+
+/// Fails the link from the leader to an owner that has an open vote, while the group stays busy.
+fn cut_off_voter(act: &mut Act<'_>, leader: usize, voter: usize) -> bool {
+    act.lose(Kind::Chosen, vec![(leader, voter)]);
+    act.ask(leader, Call::Write);
+    act.cut(&between(&[leader], &[voter]), Cut::Lose);
+    for _ in 0..40 {
+        act.ask(leader, Call::Write);
+        act.begin(voter, Call::GetCounter);
+        act.wait(MOMENT_US);
+    }
+    act.wait(NOTICE_US);
+    act.needless_error.is_none()
+        && act.world.nodes().map(|it| it.stats().fence_takeovers).sum::<u64>() == 1
+}
+
+#[test]
+fn an_owner_behind_a_failed_link_settles_its_vote_without_a_takeover() {
+    check(|act, [a, b, ..]| cut_off_voter(act, a, b), &[]);
+    check(|act, [a, _, c, ..]| cut_off_voter(act, a, c), &[]);
+}
+
+#[test]
+fn a_queue_serves_while_its_first_owner_fetches_it() {
+    let scenario: Scenario = |act, [a, b, c, d, _]| {
+        act.world.crash_now(a, true);
+        act.wait(NOTICE_US);
+        for _ in 0..4 {
+            act.command(d, &format!("rpush jobs{}", format!(" {}", "j".repeat(500)).repeat(25)));
+        }
+        act.wait(PATIENCE_US);
+        act.lose(Kind::Elements, between(&[a], &[b, c]));
+        act.world.start(a);
+        (101..130).all(|length| {
+            act.wait(100 * MS);
+            act.command(d, "rpush jobs job") == Some(length.to_string())
+        })
+    };
+    check(scenario, &[FenceRule::SlowFetch]);
+}
+
+#[test]
 fn a_step_that_failed_before_an_outage_erases_no_merged_increments() {
     let scenario: Scenario = |act, [a, b, c, ..]| {
         let filter = act.lose(Kind::Accept, between(&[a], &[b, c]));
