@@ -1,39 +1,38 @@
-//! Recognises the commands and options that nodes of release 3 do not know.
+//! Recognises the options that nodes of release 3 do not know.
 //!
 //! The client's node rejects them until the cluster has feature level 3, because the key's owner may still run that
 //! release. They store nothing in a new format, so a script may use them on any owner that knows them.
 
-use crate::{Arguments, bits, geo, scan, streams, strings};
+use crate::{Arguments, scan, streams, strings};
 
-/// Whether a call of the command with this lower-case name needs feature level 3.
-pub fn needs_level_3(name: &str, arguments: Arguments<'_>) -> bool {
-    match name {
-        "delex" | "delifeq" | "digest" | "msetex" | "xackdel" | "xdelex" => true,
-        "set" => {
-            arguments.len() > 4 && strings::Options::of_set(arguments).is_ok_and(|it| it.compares())
-        }
-        "bitcount" => arguments.len() == 3,
-        "bitop" => bits::has_newer_operator(arguments),
-        "zscan" => scan::Scan::parse(arguments, Some("NOSCORES")).is_ok_and(|scan| scan.names_only),
-        "geosearch" => geo::names_polygon(arguments.tail(2)),
-        "geosearchstore" => geo::names_polygon(arguments.tail(3)),
-        "xadd" | "xtrim" => streams::names_references(arguments),
-        "xread" | "xreadgroup" => streams::Read::parse(arguments).is_ok_and(|read| {
-            read.claim_idle_ms.is_some() || arguments.skip(read.keys.end).any(|id| id == b"+")
-        }),
-        _ => false,
-    }
+/// Whether a `SET` has `IFEQ` or another comparison.
+pub(crate) fn set_compares(arguments: Arguments<'_>) -> bool {
+    arguments.len() > 4 && strings::Options::of_set(arguments).is_ok_and(|it| it.compares())
+}
+
+/// Whether a `ZSCAN` has `NOSCORES`.
+pub(crate) fn omits_scores(arguments: Arguments<'_>) -> bool {
+    scan::Scan::parse(arguments, Some("NOSCORES")).is_ok_and(|scan| scan.names_only)
+}
+
+/// Whether an `XREAD` or `XREADGROUP` has `CLAIM` or the id `+`.
+pub(crate) fn claims_or_reads_last(arguments: Arguments<'_>) -> bool {
+    streams::Read::parse(arguments).is_ok_and(|read| {
+        read.claim_idle_ms.is_some() || arguments.skip(read.keys.end).any(|id| id == b"+")
+    })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::table;
     use crate::testing::command;
 
     #[test]
     fn a_key_or_value_is_not_mistaken_for_a_new_option() {
-        let needs =
-            |line: &str| needs_level_3(line.split(' ').next().unwrap(), command(line).borrow());
+        let needs = |line: &str| {
+            let call = command(line);
+            table::find(call.borrow()).unwrap().needs_level_3(call.borrow())
+        };
         for (new, old) in [
             ("delex k", "del delex"),
             ("set k v EX 1 IFEQ a", "set IFEQ IFEQ EX 1"),

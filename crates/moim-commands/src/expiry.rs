@@ -1,19 +1,30 @@
 //! Expiry: how a namespace turns a requested expiry into a deadline, and the commands that read and change deadlines.
 
+use crate::behaviour::Events;
+use crate::events::Class;
 use crate::table::{Command, Function};
 use crate::{Arguments, Keys, Reply, error_ending};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
-    "expire" -3 [WRITE FAST] (1 1 1 [RW update]) Generic "1.0.0" expire, "Sets an expiry in seconds from now.";
-    "pexpire" -3 [WRITE FAST] (1 1 1 [RW update]) Generic "2.6.0" expire, "Sets an expiry in milliseconds from now.";
-    "expireat" -3 [WRITE FAST] (1 1 1 [RW update]) Generic "1.2.0" expire, "Sets an expiry as a Unix time in seconds.";
-    "pexpireat" -3 [WRITE FAST] (1 1 1 [RW update]) Generic "2.6.0" expire, "Sets an expiry as a Unix time in milliseconds.";
-    "ttl" 2 [READONLY FAST] (1 1 1 [RO access]) {VARIES} Generic "1.0.0" ttl, "Returns the seconds until a key expires.";
-    "pttl" 2 [READONLY FAST] (1 1 1 [RO access]) {VARIES} Generic "2.6.0" pttl, "Returns the milliseconds until a key expires.";
-    "expiretime" 2 [READONLY FAST] (1 1 1 [RO access]) Generic "7.0.0" expiretime, "Returns the Unix time in seconds at which a key expires.";
-    "pexpiretime" 2 [READONLY FAST] (1 1 1 [RO access]) Generic "7.0.0" pexpiretime, "Returns the Unix time in milliseconds at which a key expires.";
-    "persist" 2 [WRITE FAST] (1 1 1 [RW update]) Generic "2.2.0" persist, "Removes the expiry of a key.";
+    "expire" -3 [WRITE FAST] (1 1 1 [RW update]) Generic "1.0.0" expire, "Sets an expiry in seconds from now.",
+        events: Events::Stores(Class::Generic, "expire");
+    "pexpire" -3 [WRITE FAST] (1 1 1 [RW update]) Generic "2.6.0" expire, "Sets an expiry in milliseconds from now.",
+        events: Events::Stores(Class::Generic, "expire");
+    "expireat" -3 [WRITE FAST] (1 1 1 [RW update]) Generic "1.2.0" expire, "Sets an expiry as a Unix time in seconds.",
+        events: Events::Stores(Class::Generic, "expire");
+    "pexpireat" -3 [WRITE FAST] (1 1 1 [RW update]) Generic "2.6.0" expire, "Sets an expiry as a Unix time in milliseconds.",
+        events: Events::Stores(Class::Generic, "expire");
+    "ttl" 2 [READONLY FAST] (1 1 1 [RO access]) {VARIES} Generic "1.0.0" ttl, "Returns the seconds until a key expires.",
+        peeks: true;
+    "pttl" 2 [READONLY FAST] (1 1 1 [RO access]) {VARIES} Generic "2.6.0" pttl, "Returns the milliseconds until a key expires.",
+        peeks: true;
+    "expiretime" 2 [READONLY FAST] (1 1 1 [RO access]) Generic "7.0.0" expiretime, "Returns the Unix time in seconds at which a key expires.",
+        peeks: true;
+    "pexpiretime" 2 [READONLY FAST] (1 1 1 [RO access]) Generic "7.0.0" pexpiretime, "Returns the Unix time in milliseconds at which a key expires.",
+        peeks: true;
+    "persist" 2 [WRITE FAST] (1 1 1 [RW update]) Generic "2.2.0" persist, "Removes the expiry of a key.",
+        events: Events::Stores(Class::Generic, "persist");
 };
 
 /// The latest deadline that Redis accepts for a field of a hash, in Unix milliseconds.

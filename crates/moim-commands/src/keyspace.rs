@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::behaviour::Events;
 use crate::glob::{Glob, PATTERN_BYTES_MAX};
 use crate::program::{Answers, Need};
 use crate::table::{Command, Function};
@@ -20,7 +21,8 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
     "scan" -2 [READONLY] (0 0 0) {VARIES SPECIAL_REQUEST} Generic "2.8.0" scan, "Lists keys, a page at a time.";
     "dbsize" 1 [READONLY FAST ON_KEYSPACE] (0 0 0) {ALL_SHARDS AGG_SUM} Server "1.0.0" dbsize, "Counts the keys of the namespace.";
     "randomkey" 1 [READONLY] (0 0 0) {ALL_SHARDS VARIES} Generic "1.0.0" randomkey, "Returns a random key.";
-    "flushdb" -1 [WRITE DANGEROUS ON_KEYSPACE] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Server "1.0.0" flushdb, "Deletes all keys of the namespace, one by one.";
+    "flushdb" -1 [WRITE DANGEROUS ON_KEYSPACE] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Server "1.0.0" flushdb, "Deletes all keys of the namespace, one by one.",
+        events: Events::Silent;
     "ping" -1 [FAST] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Connection "1.0.0" ping, "Returns PONG, or its argument.";
     "echo" 2 [LOADING STALE FAST] (0 0 0) Connection "1.0.0" echo, "Returns its argument.";
     "time" 1 [LOADING STALE FAST] (0 0 0) {VARIES} Server "2.6.0" time, "Returns the time of this node.";

@@ -14,7 +14,8 @@
 //! | [`publish`] | messages that scripts publish |
 //! | [`events`] | keyspace notifications |
 //! | [`table`], `flag`, [`tip`], `key_places` | names, arities, flags and key positions |
-//! | `additions` | the commands and options that need feature level 3 |
+//! | [`behaviour`] | the optional fields of a row, such as its events |
+//! | `additions` | the options that need feature level 3 |
 //! | [`strings`], `compare`, [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `hyperloglog`, `lcs`, `hashes`, `sets`, `lists`, `sorted_sets`, `geo`, [`streams`], [`sort`], `locks` | the commands, one module for each group |
 //! | `range`, `random`, `scan`, `multi_pop`, `work` | the arguments and algorithms that commands on several kinds of collection share |
 //! | `content`, [`encoding`] | [`Content`]: a value of any type as plain data; the encoding that Redis would give it |
@@ -23,6 +24,7 @@
 pub mod acl;
 mod additions;
 pub mod arguments;
+pub mod behaviour;
 mod bitfield;
 mod bits;
 mod compare;
@@ -73,7 +75,6 @@ mod work;
 #[cfg(test)]
 mod size_tests;
 
-pub use additions::needs_level_3;
 pub use arguments::{Arguments, OwnedArguments};
 pub use content::Content;
 pub use encoded_reply::{EncodedReply, split_array};

@@ -1,13 +1,16 @@
 //! `MOIM.LOCK` and `MOIM.UNLOCK`. A lock is a string that names its holder and expires with the lease.
 
+use crate::behaviour::{Events, Lock};
 use crate::expiry::Unit;
 use crate::table::{Command, Function};
 use crate::{Arguments, Expiry, Keys, Reply};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
-    "moim.lock" 4 [WRITE DENYOOM FAST] (1 1 1 [RW access update]) Moim "0.1.0" lock, "Takes or extends a lock in a consistent namespace, and returns a fencing number.";
-    "moim.unlock" 3 [WRITE FAST] (1 1 1 [RW access delete]) Moim "0.1.0" unlock, "Releases a lock in a consistent namespace, if the given holder has it.";
+    "moim.lock" 4 [WRITE DENYOOM FAST] (1 1 1 [RW access update]) Moim "0.1.0" lock, "Takes or extends a lock in a consistent namespace, and returns a fencing number.",
+        events: Events::Sets { expires: true }, lock: Lock::Acquires;
+    "moim.unlock" 3 [WRITE FAST] (1 1 1 [RW access delete]) Moim "0.1.0" unlock, "Releases a lock in a consistent namespace, if the given holder has it.",
+        events: Events::Deletes, lock: Lock::Releases;
 };
 
 /// The state of a lock, as the caller sees it.

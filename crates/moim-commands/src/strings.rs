@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use moim_core::object::Amount;
 
+use crate::additions;
+use crate::behaviour::{Events, Lock, Misses, Together};
 use crate::compare::Comparison;
+use crate::events;
 use crate::expiry::{self, Unit};
 use crate::sum::{self, SumError};
 use crate::table::{Command, Function};
@@ -14,26 +17,40 @@ use crate::{
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
     "get" 2 [READONLY FAST] (1 1 1 [RO access]) String "1.0.0" get, "Returns the value of a key.";
-    "set" -3 [WRITE DENYOOM] (1 1 1 [RW access update variable_flags]) String "1.0.0" set, "Sets the value of a key.";
-    "setex" 4 [WRITE DENYOOM OVERWRITES] (1 1 1 [OW update]) String "2.0.0" setex, "Sets a value that expires after a number of seconds.";
-    "psetex" 4 [WRITE DENYOOM OVERWRITES] (1 1 1 [OW update]) String "2.6.0" psetex, "Sets a value that expires after a number of milliseconds.";
-    "setnx" 3 [WRITE DENYOOM FAST] (1 1 1 [OW insert]) String "1.0.0" setnx, "Sets a value if the key does not exist.";
-    "getset" 3 [WRITE DENYOOM FAST] (1 1 1 [RW access update]) String "1.0.0" getset, "Sets a value and returns the previous one.";
-    "getdel" 2 [WRITE FAST] (1 1 1 [RW access delete]) String "6.2.0" getdel, "Returns the value and deletes the key.";
-    "getex" -2 [WRITE FAST] (1 1 1 [RW access update]) String "6.2.0" getex, "Returns the value and sets its expiry.";
-    "mget" -2 [READONLY FAST PER_KEY] (1 -1 1 [RO access]) {MULTI_SHARD} String "1.0.0" mget, "Returns the values of several keys.";
-    "mset" -3 [WRITE DENYOOM OVERWRITES PER_KEY] (1 -1 2 [OW update]) {MULTI_SHARD ALL_SUCCEEDED} String "1.0.1" mset, "Sets several keys; atomic if they share a slot.";
-    "msetnx" -3 [WRITE DENYOOM] (1 -1 2 [OW insert]) {MULTI_SHARD AGG_MIN} String "1.0.1" msetnx, "Sets several keys if none of them exists.";
-    "msetex" -4 [WRITE DENYOOM MOVABLEKEYS SINCE_STEPS] (0 0 0 [OW update]) + CountedPairs(1) {MULTI_SHARD ALL_SUCCEEDED} String "8.4.0" msetex, "Sets several keys with one expiry, optionally only if all or none of them exist.";
+    "set" -3 [WRITE DENYOOM] (1 1 1 [RW access update variable_flags]) String "1.0.0" set, "Sets the value of a key.",
+        events: Events::Of(events::of_set), misses: Misses::If(events::set_reads), lock: Lock::Of(Lock::of_set), level_3: additions::set_compares;
+    "setex" 4 [WRITE DENYOOM OVERWRITES] (1 1 1 [OW update]) String "2.0.0" setex, "Sets a value that expires after a number of seconds.",
+        events: Events::Sets { expires: true };
+    "psetex" 4 [WRITE DENYOOM OVERWRITES] (1 1 1 [OW update]) String "2.6.0" psetex, "Sets a value that expires after a number of milliseconds.",
+        events: Events::Sets { expires: true };
+    "setnx" 3 [WRITE DENYOOM FAST] (1 1 1 [OW insert]) String "1.0.0" setnx, "Sets a value if the key does not exist.",
+        events: Events::Sets { expires: false }, lock: Lock::Acquires;
+    "getset" 3 [WRITE DENYOOM FAST] (1 1 1 [RW access update]) String "1.0.0" getset, "Sets a value and returns the previous one.",
+        events: Events::Sets { expires: false }, misses: Misses::Always;
+    "getdel" 2 [WRITE FAST] (1 1 1 [RW access delete]) String "6.2.0" getdel, "Returns the value and deletes the key.",
+        events: Events::Deletes, misses: Misses::Always, lock: Lock::Deletes;
+    "getex" -2 [WRITE FAST] (1 1 1 [RW access update]) String "6.2.0" getex, "Returns the value and sets its expiry.",
+        events: Events::Of(events::of_getex), misses: Misses::Always;
+    "mget" -2 [READONLY FAST PER_KEY] (1 -1 1 [RO access]) {MULTI_SHARD} String "1.0.0" mget, "Returns the values of several keys.",
+        together: Together::List;
+    "mset" -3 [WRITE DENYOOM OVERWRITES PER_KEY] (1 -1 2 [OW update]) {MULTI_SHARD ALL_SUCCEEDED} String "1.0.1" mset, "Sets several keys; atomic if they share a slot.",
+        events: Events::Sets { expires: false }, together: Together::Ok;
+    "msetnx" -3 [WRITE DENYOOM] (1 -1 2 [OW insert]) {MULTI_SHARD AGG_MIN} String "1.0.1" msetnx, "Sets several keys if none of them exists.",
+        events: Events::Sets { expires: false }, lock: Lock::Acquires;
+    "msetex" -4 [WRITE DENYOOM MOVABLEKEYS SINCE_STEPS] (0 0 0 [OW update]) + CountedPairs(1) {MULTI_SHARD ALL_SUCCEEDED} String "8.4.0" msetex, "Sets several keys with one expiry, optionally only if all or none of them exist.",
+        events: Events::Of(events::of_msetex), lock: Lock::Of(Lock::of_msetex), level_3: |_| true;
     "append" 3 [WRITE DENYOOM FAST] (1 1 1 [RW insert]) String "2.0.0" append, "Appends to a value.";
     "strlen" 2 [READONLY FAST] (1 1 1 [RO]) String "2.2.0" strlen, "Returns the length of a value.";
     "getrange" 4 [READONLY] (1 1 1 [RO access]) String "2.4.0" getrange, "Returns a part of a value.";
     "substr" 4 [READONLY] (1 1 1 [RO access]) String "1.0.0" getrange, "Returns a part of a value.";
     "setrange" 4 [WRITE DENYOOM] (1 1 1 [RW update]) String "2.2.0" setrange, "Overwrites a part of a value.";
-    "incr" 2 [WRITE DENYOOM FAST] (1 1 1 [RW access update]) String "1.0.0" incr, "Adds one to an integer.";
-    "decr" 2 [WRITE DENYOOM FAST] (1 1 1 [RW access update]) String "1.0.0" decr, "Subtracts one from an integer.";
+    "incr" 2 [WRITE DENYOOM FAST] (1 1 1 [RW access update]) String "1.0.0" incr, "Adds one to an integer.",
+        events: Events::Changes("incrby");
+    "decr" 2 [WRITE DENYOOM FAST] (1 1 1 [RW access update]) String "1.0.0" decr, "Subtracts one from an integer.",
+        events: Events::Changes("incrby");
     "incrby" 3 [WRITE DENYOOM FAST] (1 1 1 [RW access update]) String "1.0.0" incrby, "Adds to an integer.";
-    "decrby" 3 [WRITE DENYOOM FAST] (1 1 1 [RW access update]) String "1.0.0" decrby, "Subtracts from an integer.";
+    "decrby" 3 [WRITE DENYOOM FAST] (1 1 1 [RW access update]) String "1.0.0" decrby, "Subtracts from an integer.",
+        events: Events::Changes("incrby");
     "incrbyfloat" 3 [WRITE DENYOOM FAST] (1 1 1 [RW access update]) String "2.6.0" incrbyfloat, "Adds to a decimal number.";
 };
 

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use crate::behaviour::Behaviour;
 use crate::{
     Arguments, Flag, KeyPlaces, Keys, MoreKeys, Reply, bitfield, bits, expiry, generic, geo,
     hyperloglog, keyspace, lcs, sort, sorted_sets, strings, wrong_arity,
@@ -108,6 +109,8 @@ pub struct Command<F> {
     pub since: &'static str,
     /// One sentence for `COMMAND DOCS`.
     pub summary: &'static str,
+    /// Its optional fields.
+    pub behaviour: Behaviour,
     /// The function that runs it.
     pub run: F,
 }
@@ -116,9 +119,33 @@ impl<F> Command<F> {
     /// The same row with another function.
     pub fn with<G>(&self, run: G) -> Command<G> {
         let Self {
-            name, arity, flags, keys, more_keys, key_uses, tips, group, since, summary, ..
+            name,
+            arity,
+            flags,
+            keys,
+            more_keys,
+            key_uses,
+            tips,
+            group,
+            since,
+            summary,
+            behaviour,
+            ..
         } = *self;
-        Command { name, arity, flags, keys, more_keys, key_uses, tips, group, since, summary, run }
+        Command {
+            name,
+            arity,
+            flags,
+            keys,
+            more_keys,
+            key_uses,
+            tips,
+            group,
+            since,
+            summary,
+            behaviour,
+            run,
+        }
     }
 
     /// Whether it has a flag.
@@ -207,11 +234,12 @@ impl Command<Function> {
 }
 
 /// Builds rows of the table. A row reads: name, arity, flags, key positions and uses, [`MoreKeys`] after a `+`, tips,
-/// group, first version, function and summary.
+/// group, first version, function and summary. Fields of [`Behaviour`] may follow as `name: value`.
 #[macro_export]
 macro_rules! commands {
     ($($name:literal $arity:literal [$($flag:ident)*] ($first:literal $last:literal $step:literal $([$($use:ident)*])*)
-        $(+ $more:ident $(($more_at:literal))?)? $({$($tip:ident)*})? $group:ident $since:literal $run:path, $summary:literal;)*) => {
+        $(+ $more:ident $(($more_at:literal))?)? $({$($tip:ident)*})? $group:ident $since:literal $run:path, $summary:literal
+        $(, $field:ident: $value:expr)*;)*) => {
         &[$($crate::table::Command {
             name: $name,
             arity: $arity,
@@ -223,6 +251,10 @@ macro_rules! commands {
             group: $crate::table::Group::$group,
             since: $since,
             summary: $summary,
+            behaviour: $crate::behaviour::Behaviour {
+                $($field: $value,)*
+                ..$crate::behaviour::Behaviour::DEFAULT
+            },
             run: $run,
         }),*]
     };

@@ -20,6 +20,9 @@ use bytes::Bytes;
 
 pub use classes::{Class, Classes};
 pub use commands::events_of_set;
+pub(crate) use commands::{
+    bitfield_only_reads, of_getex, of_move, of_msetex, of_pop, of_set, set_reads,
+};
 
 use crate::Keys;
 use crate::publish::{CHANNEL_BYTES_MAX, Publication};

@@ -1,7 +1,7 @@
-use super::commands::pattern_of;
 use super::*;
+use crate::behaviour::Events;
 use crate::testing::{NOW_MS, command, show};
-use crate::{Flag, Held, OwnedArguments, table};
+use crate::{Flag, Held, table};
 
 fn keys_with(classes: &str) -> Keys {
     let mut keys = Keys::default();
@@ -40,10 +40,9 @@ fn check(steps: &[(&str, &str)]) {
 }
 
 #[test]
-fn every_command_that_writes_has_its_events() {
-    for row in table::all() {
-        let pattern = pattern_of(row.name, OwnedArguments::of(&[row.name]).borrow());
-        assert_eq!(pattern.is_some(), row.has(Flag::WRITE), "{}", row.name);
+fn only_commands_that_write_name_their_events() {
+    for row in table::all().filter(|row| !row.has(Flag::WRITE)) {
+        assert!(matches!(row.behaviour.events, Events::OwnName), "{}", row.name);
     }
 }
 

@@ -1,5 +1,6 @@
 //! Commands that work on a key of any type: deleting, renaming, copying, dumping and describing it.
 
+use crate::behaviour::{Events, Lock, Misses};
 use crate::encoding::{self, Thresholds};
 use crate::payload::{self, DumpError};
 use crate::table::{Command, Function};
@@ -8,19 +9,30 @@ use crate::{Arguments, Expiry, KeyType, Keys, Reply, syntax_error};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
-    "del" -2 [WRITE PER_KEY] (1 -1 1 [RM delete]) {MULTI_SHARD AGG_SUM} Generic "1.0.0" del, "Deletes keys; atomic if they share a slot.";
-    "unlink" -2 [WRITE FAST PER_KEY] (1 -1 1 [RM delete]) {MULTI_SHARD AGG_SUM} Generic "4.0.0" del, "Deletes keys; atomic if they share a slot.";
-    "exists" -2 [READONLY FAST PER_KEY] (1 -1 1 [RO]) {MULTI_SHARD AGG_SUM} Generic "1.0.0" exists, "Counts how many of the keys exist.";
+    "del" -2 [WRITE PER_KEY] (1 -1 1 [RM delete]) {MULTI_SHARD AGG_SUM} Generic "1.0.0" del, "Deletes keys; atomic if they share a slot.",
+        events: Events::Deletes, lock: Lock::Deletes;
+    "unlink" -2 [WRITE FAST PER_KEY] (1 -1 1 [RM delete]) {MULTI_SHARD AGG_SUM} Generic "4.0.0" del, "Deletes keys; atomic if they share a slot.",
+        events: Events::Deletes, lock: Lock::Deletes;
+    "exists" -2 [READONLY FAST PER_KEY] (1 -1 1 [RO]) {MULTI_SHARD AGG_SUM} Generic "1.0.0" exists, "Counts how many of the keys exist.",
+        peeks: true;
     "touch" -2 [READONLY FAST PER_KEY] (1 -1 1 [RO]) {MULTI_SHARD AGG_SUM} Generic "3.2.1" exists, "Counts how many of the keys exist.";
-    "type" 2 [READONLY FAST] (1 1 1 [RO]) Generic "1.0.0" kind, "Returns the type of a value.";
-    "rename" 3 [WRITE] (1 2 1 [RW access delete] [OW update]) Generic "1.0.0" rename, "Renames a key; atomic if both names share a slot.";
-    "renamenx" 3 [WRITE FAST] (1 2 1 [RW access delete] [OW insert]) Generic "1.0.0" renamenx, "Renames a key unless the new name exists.";
-    "copy" -3 [WRITE DENYOOM] (1 2 1 [RO access] [OW update]) Generic "6.2.0" copy, "Copies a value to another key.";
+    "type" 2 [READONLY FAST] (1 1 1 [RO]) Generic "1.0.0" kind, "Returns the type of a value.",
+        peeks: true;
+    "rename" 3 [WRITE] (1 2 1 [RW access delete] [OW update]) Generic "1.0.0" rename, "Renames a key; atomic if both names share a slot.",
+        events: Events::Renames;
+    "renamenx" 3 [WRITE FAST] (1 2 1 [RW access delete] [OW insert]) Generic "1.0.0" renamenx, "Renames a key unless the new name exists.",
+        events: Events::Renames, lock: Lock::Acquires;
+    "copy" -3 [WRITE DENYOOM] (1 2 1 [RO access] [OW update]) Generic "6.2.0" copy, "Copies a value to another key.",
+        events: Events::Recreates("copy_to"), misses: Misses::FirstKey;
     "dump" 2 [READONLY] (1 1 1 [RO access]) {VARIES} Generic "2.6.0" dump, "Returns a value in the format that RESTORE takes.";
-    "restore" -4 [WRITE DENYOOM DANGEROUS] (1 1 1 [OW update]) Generic "2.6.0" restore, "Sets a value from the output of DUMP.";
-    "object|encoding" 3 [READONLY] (2 2 1 [RO]) {VARIES} Generic "2.2.3" encoding, "Returns the encoding that Redis would use for the value.";
-    "object|refcount" 3 [READONLY] (2 2 1 [RO]) {VARIES} Generic "2.2.3" refcount, "Returns 1: values are not shared.";
-    "memory|usage" -3 [READONLY] (2 2 1 [RO]) Server "4.0.0" memory_usage, "Estimates the bytes that one replica stores for a key.";
+    "restore" -4 [WRITE DENYOOM DANGEROUS] (1 1 1 [OW update]) Generic "2.6.0" restore, "Sets a value from the output of DUMP.",
+        events: Events::Recreates("restore");
+    "object|encoding" 3 [READONLY] (2 2 1 [RO]) {VARIES} Generic "2.2.3" encoding, "Returns the encoding that Redis would use for the value.",
+        misses: Misses::Never, peeks: true;
+    "object|refcount" 3 [READONLY] (2 2 1 [RO]) {VARIES} Generic "2.2.3" refcount, "Returns 1: values are not shared.",
+        misses: Misses::Never, peeks: true;
+    "memory|usage" -3 [READONLY] (2 2 1 [RO]) Server "4.0.0" memory_usage, "Estimates the bytes that one replica stores for a key.",
+        misses: Misses::Never, peeks: true;
 };
 
 /// Bytes that a replica stores beside key and value: the object's header and the prefix of the stored key.

@@ -5,6 +5,7 @@ pub(crate) mod expiry;
 use bytes::Bytes;
 use moim_core::object::Amount;
 
+use crate::behaviour::Events;
 use crate::scan::{self, Scan};
 use crate::sum::{self, SumError};
 use crate::table::{Command, Function};
@@ -16,8 +17,10 @@ use crate::{
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
     "hset" -4 [WRITE DENYOOM FAST SINCE_STEPS] (1 1 1 [RW update]) Hash "2.0.0" hset, "Sets fields of a hash, and returns how many are new.";
-    "hmset" -4 [WRITE DENYOOM FAST SINCE_STEPS] (1 1 1 [RW update]) Hash "2.0.0" hmset, "Sets fields of a hash.";
-    "hsetnx" 4 [WRITE DENYOOM FAST SINCE_STEPS] (1 1 1 [RW insert]) Hash "2.0.0" hsetnx, "Sets a field if it does not exist.";
+    "hmset" -4 [WRITE DENYOOM FAST SINCE_STEPS] (1 1 1 [RW update]) Hash "2.0.0" hmset, "Sets fields of a hash.",
+        events: Events::Changes("hset");
+    "hsetnx" 4 [WRITE DENYOOM FAST SINCE_STEPS] (1 1 1 [RW insert]) Hash "2.0.0" hsetnx, "Sets a field if it does not exist.",
+        events: Events::Changes("hset");
     "hdel" -3 [WRITE FAST SINCE_STEPS] (1 1 1 [RW delete]) Hash "2.0.0" hdel, "Removes fields from a hash.";
     "hincrby" 4 [WRITE DENYOOM FAST SINCE_STEPS] (1 1 1 [RW access update]) Hash "2.0.0" hincrby, "Adds to the integer in a field.";
     "hincrbyfloat" 4 [WRITE DENYOOM FAST SINCE_STEPS] (1 1 1 [RW access update]) Hash "2.6.0" hincrbyfloat, "Adds to the decimal number in a field.";

@@ -16,6 +16,7 @@ use moim_core::object::Merge;
 
 use self::estimate::{Observation, REGISTERS, Registers};
 use self::sketch::Sketch;
+use crate::behaviour::{Events, Misses};
 use crate::table::{Command, Function};
 use crate::{Arguments, Keys, Reply};
 
@@ -23,7 +24,8 @@ use crate::{Arguments, Keys, Reply};
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
     "pfadd" -2 [WRITE DENYOOM FAST SINCE_STEPS] (1 1 1 [RW insert]) HyperLogLog "2.8.9" pfadd, "Adds elements to a HyperLogLog.";
     "pfcount" -2 [READONLY SINCE_STEPS] (1 -1 1 [RW access]) HyperLogLog "2.8.9" pfcount, "Estimates the number of distinct elements in the union of HyperLogLogs.";
-    "pfmerge" -2 [WRITE DENYOOM SINCE_STEPS] (1 -1 1 [RW access insert] [RO access]) HyperLogLog "2.8.9" pfmerge, "Merges HyperLogLogs into the first one.";
+    "pfmerge" -2 [WRITE DENYOOM SINCE_STEPS] (1 -1 1 [RW access insert] [RO access]) HyperLogLog "2.8.9" pfmerge, "Merges HyperLogLogs into the first one.",
+        events: Events::Changes("pfadd"), misses: Misses::Always;
 };
 
 /// The work of one pass over all registers, in nanoseconds.

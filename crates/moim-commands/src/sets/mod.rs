@@ -4,6 +4,8 @@ mod algebra;
 
 use bytes::Bytes;
 
+use crate::behaviour::{Events, Misses};
+use crate::events::Class;
 use crate::scan::{self, Scan};
 use crate::table::{Command, Function};
 use crate::work::{Work, charge_removal};
@@ -14,7 +16,8 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
     "sadd" -3 [WRITE DENYOOM FAST SINCE_STEPS] (1 1 1 [RW insert]) Set "1.0.0" sadd, "Adds members to a set, and returns how many are new.";
     "srem" -3 [WRITE FAST SINCE_STEPS] (1 1 1 [RW delete]) Set "1.0.0" srem, "Removes members from a set.";
     "spop" -2 [WRITE FAST SINCE_STEPS] (1 1 1 [RW access delete]) {VARIES} Set "1.0.0" spop, "Removes and returns random members of a set.";
-    "smove" 4 [WRITE FAST SINCE_STEPS] (1 2 1 [RW access delete] [RW insert]) Set "1.0.0" smove, "Moves a member to another set; atomic if both keys share a slot.";
+    "smove" 4 [WRITE FAST SINCE_STEPS] (1 2 1 [RW access delete] [RW insert]) Set "1.0.0" smove, "Moves a member to another set; atomic if both keys share a slot.",
+        events: Events::MovesMember;
     "scard" 2 [READONLY FAST SINCE_STEPS] (1 1 1 [RO]) Set "1.0.0" scard, "Counts the members of a set.";
     "sismember" 3 [READONLY FAST SINCE_STEPS] (1 1 1 [RO]) Set "1.0.0" sismember, "Returns whether a set has a member.";
     "smismember" -3 [READONLY FAST SINCE_STEPS] (1 1 1 [RO access]) Set "6.2.0" smismember, "Returns whether a set has each of several members.";
@@ -23,11 +26,14 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
     "sscan" -3 [READONLY SINCE_STEPS] (1 1 1 [RO access]) {VARIES} Set "2.8.0" sscan, "Lists the members of a set, a page at a time.";
     "sinter" -2 [READONLY SINCE_STEPS] (1 -1 1 [RO access]) {ANY_ORDER} Set "1.0.0" algebra::sinter, "Returns the members that all sets have.";
     "sintercard" -3 [READONLY MOVABLEKEYS SINCE_STEPS] (0 0 0 [RO access]) + Counted(1) Set "7.0.0" algebra::sintercard, "Counts the members that all sets have.";
-    "sinterstore" -3 [WRITE DENYOOM SINCE_STEPS] (1 -1 1 [RW update] [RO access]) Set "1.0.0" algebra::sinterstore, "Stores the members that all sets have.";
+    "sinterstore" -3 [WRITE DENYOOM SINCE_STEPS] (1 -1 1 [RW update] [RO access]) Set "1.0.0" algebra::sinterstore, "Stores the members that all sets have.",
+        events: Events::Stores(Class::Set, "sinterstore"), misses: Misses::After(1);
     "sunion" -2 [READONLY SINCE_STEPS] (1 -1 1 [RO access]) {ANY_ORDER} Set "1.0.0" algebra::sunion, "Returns the members that any of the sets has.";
-    "sunionstore" -3 [WRITE DENYOOM SINCE_STEPS] (1 -1 1 [OW update] [RO access]) Set "1.0.0" algebra::sunionstore, "Stores the members that any of the sets has.";
+    "sunionstore" -3 [WRITE DENYOOM SINCE_STEPS] (1 -1 1 [OW update] [RO access]) Set "1.0.0" algebra::sunionstore, "Stores the members that any of the sets has.",
+        events: Events::Stores(Class::Set, "sunionstore"), misses: Misses::After(1);
     "sdiff" -2 [READONLY SINCE_STEPS] (1 -1 1 [RO access]) {ANY_ORDER} Set "1.0.0" algebra::sdiff, "Returns the members that only the first set has.";
-    "sdiffstore" -3 [WRITE DENYOOM SINCE_STEPS] (1 -1 1 [OW update] [RO access]) Set "1.0.0" algebra::sdiffstore, "Stores the members that only the first set has.";
+    "sdiffstore" -3 [WRITE DENYOOM SINCE_STEPS] (1 -1 1 [OW update] [RO access]) Set "1.0.0" algebra::sdiffstore, "Stores the members that only the first set has.",
+        events: Events::Stores(Class::Set, "sdiffstore"), misses: Misses::After(1);
 };
 
 /// Redis keeps a set of up to this many integers as a sorted array.

@@ -14,9 +14,10 @@
 
 use std::rc::Rc;
 
+use moim_commands::behaviour::Lock;
 use moim_commands::events::Class;
 use moim_commands::expiry::Unit;
-use moim_commands::strings::{Condition, Options};
+use moim_commands::strings::Options;
 use moim_commands::{
     Arguments, Flag, MoreKeys, OwnedArguments, WRITTEN_BYTES_MAX, sort, wrong_arity,
 };
@@ -100,7 +101,7 @@ pub(super) fn run(call: &Call<'_>) -> Decided {
     let is_consistent = call.is_consistent();
     let is_plain_read =
         !is_consistent && !command.has(Flag::WRITE) && !reports_misses(connection, &template);
-    if count == 1 && pattern_keys.is_empty() && is_plain_read && command.name != "mget" {
+    if count == 1 && pattern_keys.is_empty() && is_plain_read && !returns_values(command) {
         let request = Request { action: read_of(command), ..template };
         return Ok(Step::One(Job::plain(request, Shape::Read(OwnedArguments::copy(arguments)))));
     }
@@ -141,11 +142,9 @@ pub(super) fn run(call: &Call<'_>) -> Decided {
     Ok(Step::One(program_job(connection, &template, command, OwnedArguments::copy(arguments))))
 }
 
-/// The read for a command. As in Redis, asking about a key does not count as using it.
+/// The read for a command.
 fn read_of(command: &Command) -> Action {
-    let asks_about =
-        matches!(command.name, "exists" | "type" | "ttl" | "pttl" | "expiretime" | "pexpiretime");
-    if asks_about || command.parent().is_some() { Action::Peek } else { Action::Get }
+    if command.behaviour.peeks { Action::Peek } else { Action::Get }
 }
 
 /// Whether a command that can be split may run as one program.
@@ -167,29 +166,31 @@ pub(super) fn program_job(
 ) -> Job {
     let role = role_of(command, arguments.borrow());
     let job = Plan::command(connection, template, arguments).into_job(role);
-    if command.name == "mget" { Job { shape: Shape::Values, ..job } } else { job }
+    if returns_values(command) { Job { shape: Shape::Values, ..job } } else { job }
 }
 
-/// What a command may have to do with locks.
+/// Whether the reply is a list with the value of each key.
+fn returns_values(command: &Command) -> bool {
+    command.behaviour.together == Together::List
+}
+
+/// The role of a command in the order of its connection.
 pub(super) fn role_of(command: &Command, arguments: Arguments<'_>) -> Role {
-    let acquires = |it: Options| it.condition == Condition::IfMissing;
-    match command.name {
-        "setnx" | "msetnx" | "renamenx" | "moim.lock" => Role::Acquire,
-        "moim.unlock" => Role::Release,
-        "set" if Options::of_set(arguments).is_ok_and(acquires) => Role::Acquire,
-        // A comparison can take a lock or release it, as a script can.
-        "set" if Options::of_set(arguments).is_ok_and(|it| it.compares()) => Role::Script(0),
-        "msetex" if Options::of_msetex(arguments).is_ok_and(acquires) => Role::Acquire,
-        name if is_deletion(name.as_bytes()) => Role::Release,
-        _ => Role::Plain,
+    fn role(lock: Lock, arguments: Arguments<'_>) -> Role {
+        match lock {
+            Lock::Unrelated => Role::Plain,
+            Lock::Acquires => Role::Acquire,
+            Lock::Releases | Lock::Deletes => Role::Release,
+            Lock::Either => Role::Script(0),
+            Lock::Of(choose) => role(choose(arguments), arguments),
+        }
     }
+    role(command.behaviour.lock, arguments)
 }
 
 /// Whether this is the name of a command that deletes keys, in any case.
 pub(crate) fn is_deletion(name: &[u8]) -> bool {
-    ["del", "unlink", "getdel", "delex", "delifeq"]
-        .iter()
-        .any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+    super::table::named(name).is_some_and(|command| matches!(command.behaviour.lock, Lock::Deletes))
 }
 
 /// Runs a command that treats its keys independently as one job for each key.
@@ -226,11 +227,11 @@ fn per_key(call: &Call<'_>, template: Request) -> Decided {
 
 /// How the replies to the parts of a divided command are combined. Refuses an `MSET` that would fail in part.
 pub(super) fn together_of(call: &Call<'_>) -> Result<Together, super::Reply> {
-    Ok(match call.command.name {
-        "mget" => Together::List,
-        "mset" => check_pairs(call).map(|()| Together::Ok)?,
-        _ => Together::Sum,
-    })
+    let together = call.command.behaviour.together;
+    if together == Together::Ok {
+        check_pairs(call)?;
+    }
+    Ok(together)
 }
 
 /// Refuses `MSET` or `MSETNX` before anything is written if one of its pairs is too large.

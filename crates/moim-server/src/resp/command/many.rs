@@ -3,6 +3,7 @@
 
 use std::rc::Rc;
 
+use moim_commands::behaviour::Together;
 use moim_node::api::Action;
 
 use super::super::arguments::{Arguments, OwnedArguments};
@@ -14,31 +15,6 @@ use super::{Call, Step, Task, reply_too_large};
 
 /// The window for programs that return values. Each reply is a copy, even if all of them name the same key.
 pub(super) const COPYING_WINDOW: usize = 64;
-
-/// How the replies to several requests become one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Together {
-    /// As a list.
-    List,
-    /// `OK` if all are.
-    Ok,
-    /// As the sum of numbers.
-    Sum,
-}
-
-impl Together {
-    /// The reply of a command from the replies to its requests. The first error stands for all.
-    pub(crate) fn combine(self, replies: Vec<Reply>) -> Reply {
-        if let Some(error) = replies.iter().find(|reply| reply.is_error()) {
-            return error.clone();
-        }
-        match self {
-            Self::List => Reply::Array(replies),
-            Self::Ok => Reply::OK,
-            Self::Sum => Reply::Integer(replies.iter().filter_map(Reply::integer).sum()),
-        }
-    }
-}
 
 /// The arguments of a command that is being executed, counted with the buffers of its connection.
 pub(super) struct Executing {

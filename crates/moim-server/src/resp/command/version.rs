@@ -1,6 +1,6 @@
 //! The version of Redis that clients are told, and the check that the whole cluster knows a command.
 
-use moim_commands::{Arguments, needs_level_3};
+use moim_commands::Arguments;
 use moim_core::NamespaceId;
 use moim_node::membership::FeatureLevel;
 
@@ -25,7 +25,7 @@ pub(super) fn check_level(
     command: &Command,
     arguments: Arguments<'_>,
 ) -> Result<(), Reply> {
-    let (needed, subject) = if needs_level_3(command.name, arguments) {
+    let (needed, subject) = if command.needs_level_3(arguments) {
         (FeatureLevel::LEVEL_3, "this use of ")
     } else if command.has(Flag::SINCE_STEPS) {
         (FeatureLevel::STEPS, "")
