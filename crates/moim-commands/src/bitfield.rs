@@ -210,7 +210,7 @@ fn execute(keys: &mut Keys, key: &[u8], operations: &[Operation]) -> Result<Repl
         if results
             .any(|(operation, reply)| operation.action != Action::Get && *reply != Reply::Null)
         {
-            keys.note_event(crate::events::Class::String, "setbit", key);
+            keys.note_event(events::Class::String, "setbit", key);
         }
         keys.edit(key, length, |value| {
             for (index, byte) in overlay.changes {

@@ -55,7 +55,6 @@ use std::time::Instant;
 use bytes::Bytes;
 use foldhash::fast::FixedState;
 use mlua::{Function, Lua, LuaOptions, RegistryKey, StdLib, Table, Value};
-use sha1::{Digest, Sha1};
 
 use compiler::{Chunk, Compiler};
 pub use environment::Environment;
@@ -67,7 +66,7 @@ pub use limits::Limits;
 use meter::{Meter, Progress};
 use shebang::{Shebang, Writes};
 
-use moim_commands::program::{Need, ScriptCall, ScriptEngine};
+use moim_commands::program::{Need, ScriptCall, ScriptEngine, no_script, sha1_hex};
 use moim_commands::{Keys, Refusal, Reply};
 
 /// The memory for compiled scripts and their texts. When it is full, the cache is emptied.
@@ -388,17 +387,4 @@ fn is_out_of_memory(error: &mlua::Error) -> bool {
         mlua::Error::CallbackError { cause, .. } => is_out_of_memory(cause),
         _ => false,
     }
-}
-
-/// The reply to `EVALSHA` for a script that is not known.
-pub fn no_script() -> Reply {
-    Reply::error("NOSCRIPT No matching script. Please use EVAL.")
-}
-
-/// The SHA-1 of a text in hexadecimal digits, which is the name of a script.
-pub fn sha1_hex(text: &[u8]) -> String {
-    let digits = b"0123456789abcdef";
-    let halves = |byte: &u8| [usize::from(byte >> 4), usize::from(byte & 15)];
-    let digest = Sha1::digest(text);
-    digest.iter().flat_map(halves).map(|half| char::from(digits[half])).collect()
 }

@@ -23,6 +23,11 @@ impl Clock {
         Now { mono_ms: millis(self.origin.elapsed()), wall_ms: wall_ms() }
     }
 
+    /// The monotonic clock at its full resolution.
+    pub(crate) fn uptime(self) -> Duration {
+        self.origin.elapsed()
+    }
+
     /// The runtime's name for a moment of the monotonic clock.
     pub(crate) fn instant(self, mono_ms: u64) -> Instant {
         self.origin + Duration::from_millis(mono_ms)
@@ -34,6 +39,12 @@ pub(crate) const SHIFT_MS_MAX: u64 = 365 * 86_400_000;
 
 /// The milliseconds that are added to the machine's wall clock. Only experiments set this.
 static SHIFT_MS: AtomicI64 = AtomicI64::new(0);
+
+#[cfg(test)]
+thread_local! {
+    /// The time that the wall clock shows on this thread, if a test has stopped it.
+    pub(crate) static STOPPED_AT_MS: std::cell::Cell<Option<u64>> = const { std::cell::Cell::new(None) };
+}
 
 /// Makes the wall clock of this process wrong by this many milliseconds.
 pub(crate) fn shift(by_ms: i64) {
@@ -48,6 +59,10 @@ pub(crate) fn wall_ms() -> u64 {
 
 /// The same in microseconds.
 pub(crate) fn wall_micros() -> u64 {
+    #[cfg(test)]
+    if let Some(wall_ms) = STOPPED_AT_MS.get() {
+        return wall_ms * 1_000;
+    }
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     let micros = since.map_or(0, |since| u64::try_from(since.as_micros()).unwrap_or(u64::MAX));
     micros.saturating_add_signed(SHIFT_MS.load(Ordering::Relaxed) * 1_000)

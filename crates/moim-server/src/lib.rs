@@ -26,7 +26,6 @@
 //! | `inbox` | inputs that wait for the next turn |
 //! | [`net`] | listening, connection limits and TLS, for all protocols |
 //! | [`config`] | settings from the file, flags and environment |
-//! | `failure` | the text of each failure, for all protocols |
 //! | `stats` | counters of the loop, the disk and the links |
 //! | `latency` | the latency of reads and writes |
 //! | [`metrics`] | metric types, and the names of the node's and the engine's metrics |
@@ -47,7 +46,6 @@ mod clock;
 pub mod config;
 pub mod context_text;
 mod disk;
-mod failure;
 mod functions;
 mod handle;
 pub mod http;

@@ -7,6 +7,7 @@
 mod answers;
 mod encoding;
 mod result;
+mod script_names;
 
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use bytes::Bytes;
 
 pub use self::answers::{Answers, Channel, SubscriberCounts};
 pub use self::result::ProgramResult;
+pub use self::script_names::{no_script, sha1_hex};
 use crate::acl::{Guard, Permissions};
 use crate::{
     Arguments, Flag, KeyQuery, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, TtlPolicy,

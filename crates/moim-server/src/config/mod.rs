@@ -40,13 +40,14 @@ pub use self::environment::{PASSWORD_VARIABLES, process_environment};
 pub use self::error::ConfigError;
 use self::keys::KEYS;
 pub use self::memory::Memory;
-pub use self::namespaces::{Mode, NamespaceConfig, one_slot_remedy};
+pub use self::namespaces::{Mode, NamespaceConfig};
 pub(crate) use self::namespaces::{check_name, with_settings};
 pub use self::reference::SettingReference;
-pub use self::setting::{DurabilityKind, EngineKind, OptionalAddress, PipelineOrder};
+pub use self::setting::{DurabilityKind, EngineKind, OptionalAddress};
 pub use self::text_file::{hidden_characters, read_password, read_text};
 pub use self::tls::TlsSetting;
 pub use crate::allowance::Allowance;
+pub use moim_router::PipelineOrder;
 
 /// The file that is read when none is named, if it is there.
 pub const FILE_DEFAULT: &str = "moim.toml";

@@ -2,7 +2,6 @@
 
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;
-use moim_node::membership::FeatureLevel;
 pub use moim_node::namespace::Mode;
 use moim_node::namespace::{Conflict, Namespace, Namespaces, Slots};
 use toml::{Table, Value};
@@ -237,21 +236,6 @@ fn split_settings(settings: &str) -> impl Iterator<Item = &str> {
         rest = after;
         (!setting.is_empty()).then_some(setting)
     })
-}
-
-/// The commands that give a namespace one slot on a running cluster, for the end of an error message. The text is one line.
-pub fn one_slot_remedy(namespace: &Namespace, level: FeatureLevel) -> String {
-    let name = &namespace.name;
-    let raise = if level < FeatureLevel::STEPS {
-        "`moim upgrade finish` once every node runs this version, and then "
-    } else {
-        ""
-    };
-    format!(
-        "to put all keys of namespace '{name}' into one slot, run {raise}`moim namespace set {name} slots=one`; the namespace \
-         must be empty for that, so if it holds keys, delete them first (FLUSHDB), or run the command for an unused database \
-         (0 to 15) and point the application at it"
-    )
 }
 
 fn find(name: &str) -> Result<&'static keys::Key<NamespaceConfig>, String> {

@@ -6,21 +6,11 @@ use std::path::PathBuf;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, PartitionCount};
 use moim_node::namespace::{Conflict, Slots};
+use moim_router::PipelineOrder;
 use moim_tls::Mode;
 use toml::Value;
 
 use super::TlsSetting;
-
-/// Which commands of one connection keep their order (`docs/consistency.md`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PipelineOrder {
-    /// Those within a slot, and those that locks depend on.
-    Slot,
-    /// Those of [`Self::Slot`], and transactions.
-    Transaction,
-    /// All of them.
-    Full,
-}
 
 /// Which storage engine keeps the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

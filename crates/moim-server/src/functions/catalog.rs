@@ -5,8 +5,9 @@ use std::rc::Rc;
 
 use bytes::{BufMut, Bytes};
 use moim_commands::payload;
+use moim_commands::program::sha1_hex;
 use moim_core::codec::{DecodeError, Put, Reader};
-use moim_script::{Library, LibraryFunction, sha1_hex};
+use moim_script::{Library, LibraryFunction};
 
 use super::FunctionError;
 

@@ -1,11 +1,11 @@
-//! Turns a node's [`Failure`] into a problem document. The detail comes from `crate::failure`.
+//! Turns a node's [`Failure`] into a problem document. The detail comes from the router.
 
 use moim_core::NodeId;
 use moim_node::api::{Failure, Intent, Queue};
+use moim_router::failure::text::{Context, Protocol, describe};
 
 use super::document::Missing;
 use super::problem::{Kind, Refusal};
-use crate::failure::{Context, Protocol, describe};
 
 /// The value of `Retry-After`, in seconds.
 const RETRY_AFTER_S: u32 = 1;

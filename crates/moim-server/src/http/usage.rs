@@ -12,6 +12,7 @@ use moim_core::merkle::Place;
 use moim_core::ring::Partition;
 use moim_node::api::{Action, Intent, PartitionValues};
 use moim_node::{Node, Outcome, Request};
+use moim_router::keyspace::counts::Population;
 
 use super::access::Caller;
 use super::change_check;
@@ -23,7 +24,6 @@ use super::query::Query;
 use super::reply::{self, HttpResult};
 use super::site::Site;
 use super::value::bad_path;
-use crate::resp::Population;
 
 /// The number of partitions from which the size of objects is sampled.
 const SAMPLED_PARTITIONS_MAX: usize = 16;

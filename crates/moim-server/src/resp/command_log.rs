@@ -99,7 +99,7 @@ impl CommandLog {
         let earliest_us = self.entries.borrow().front().map_or(0, |last| last.logged_us + 1);
         self.entries.borrow_mut().push_front(Entry {
             number: self.next_number.replace(self.next_number.get() + 1),
-            logged_us: connection.server.store.wall_micros().max(earliest_us),
+            logged_us: crate::clock::wall_micros().max(earliest_us),
             amount,
             command: command::at(index).name,
             peer: connection.peer,

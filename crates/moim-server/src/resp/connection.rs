@@ -9,22 +9,18 @@ use std::rc::Rc;
 use std::task::Waker;
 use std::time::Instant;
 
-use moim_node::Request;
-use moim_node::api::Action;
+use moim_core::NamespaceId;
 use moim_node::namespace::{Namespace, Namespaces};
+use moim_router::Routing;
 
-use super::blocking::Blocked;
-use super::dispatch::Queued;
-use super::encode::Reply;
+use super::encode::{Protocol, Reply};
 use super::flow::{CommandNumber, Flow, Load};
-use super::order::Order;
 use super::pubsub::Mailbox;
 use super::redirect::Redirects;
 use super::redis_server::{RedisServer, SHARE_BYTES};
 use super::session::Session;
 use super::settings::Port;
 use super::tracking::Tracker;
-use crate::buffer_pool;
 
 /// A reply of this many bytes is counted with the buffers as soon as it arrives. Smaller ones are counted at the next poll.
 const LARGE_REPLY_BYTES: usize = 4 << 10;
@@ -51,17 +47,17 @@ pub(crate) struct Connection {
     pub(crate) created: Instant,
     /// Since when it has had to log in, if it has to.
     pub(crate) stranger_since: Cell<Instant>,
+    /// The router's half of the connection.
+    pub(crate) routing: Routing,
     pub(crate) session: RefCell<Session>,
     pub(crate) redirects: RefCell<Redirects>,
     pub(crate) flow: RefCell<Flow>,
-    pub(crate) order: RefCell<Order<Queued>>,
     pub(crate) seen: Seen,
     /// The numbers of its subscriptions to channels, patterns and shard channels.
     pub(crate) subscriptions: Cell<[usize; 3]>,
     pub(crate) mailbox: Mailbox,
     /// Its state of client-side caching, if that is enabled.
     pub(crate) tracker: RefCell<Option<Box<Tracker>>>,
-    pub(crate) blocked: Cell<Blocked>,
     /// Whether its user's rules have changed since a blocked command was last checked.
     pub(crate) has_new_rules: Cell<bool>,
     closing: Cell<Closing>,
@@ -71,10 +67,6 @@ pub(crate) struct Connection {
     charged: Cell<usize>,
     /// Whether its buffers took more than they may.
     overfull: Cell<bool>,
-    /// About how many bytes the queue takes that `EXEC` is working through.
-    pub(crate) executing_bytes: Cell<usize>,
-    /// Whether the requests of the current command get the long timeout (see `worker::pacing`).
-    pub(crate) has_long_timeout: Cell<bool>,
 }
 
 /// What `CLIENT LIST` shows of a connection.
@@ -109,10 +101,10 @@ impl Connection {
             local,
             created: now,
             stranger_since: Cell::new(now),
+            routing: Routing::new(&server.router),
             session: RefCell::new(session),
             redirects: RefCell::new(Redirects::new(server.table_version())),
             flow: RefCell::default(),
-            order: RefCell::default(),
             seen: Seen {
                 active: Cell::new(now),
                 command: Cell::new("NULL"),
@@ -123,23 +115,35 @@ impl Connection {
             subscriptions: Cell::default(),
             mailbox: Mailbox::default(),
             tracker: RefCell::default(),
-            blocked: Cell::default(),
             has_new_rules: Cell::default(),
             closing: Cell::new(Closing::Open),
             waker: RefCell::default(),
             awake: Cell::new(false),
             charged: Cell::default(),
             overfull: Cell::default(),
-            executing_bytes: Cell::default(),
-            has_long_timeout: Cell::default(),
         });
         connection.expect_replies();
         connection
     }
 
+    /// The reference with which the router uses this connection.
+    pub(crate) fn routed(self: &Rc<Self>) -> moim_router::Connection {
+        moim_router::Connection::of(Rc::<Self>::clone(self))
+    }
+
+    /// The selected namespace.
+    pub(crate) fn namespace(&self) -> NamespaceId {
+        self.routing.session.borrow().namespace
+    }
+
+    /// The version of RESP that the client has chosen.
+    pub(crate) fn protocol(&self) -> Protocol {
+        self.routing.session.borrow().protocol
+    }
+
     /// Replies may be as large as pairs of the session's namespace.
     pub(crate) fn expect_replies(&self) {
-        let namespace = self.session.borrow().namespace;
+        let namespace = self.namespace();
         let limit = |namespaces: &Namespaces| {
             namespaces.get(namespace).map_or(0, Namespace::pair_bytes_max)
         };
@@ -154,8 +158,8 @@ impl Connection {
 
     /// Whether no command is in progress, and none that belongs to what was said before is expected.
     pub(crate) fn is_between_commands(&self) -> bool {
-        let session = self.session.borrow();
-        let is_open = session.transaction.is_some() || !session.watched.is_empty();
+        let session = self.routing.session.borrow();
+        let is_open = session.transaction.is_some() || session.is_watching();
         self.flow.borrow().len() == 0 && !is_open
     }
 
@@ -183,11 +187,6 @@ impl Connection {
         let before = flow.cost();
         flow.count_in(number, load);
         self.server.throttle.acquire(flow.cost() - before, now);
-    }
-
-    /// Whether its command has found nothing, and waits.
-    pub(crate) fn is_blocked(&self) -> bool {
-        self.blocked.get() != Blocked::No
     }
 
     /// Returns the load of its last command to the node's budget, because the command only waits from now on.
@@ -289,23 +288,6 @@ impl Connection {
         self.charged.get()
     }
 
-    /// About how many bytes `MULTI` and `WATCH` have it keep, until `EXEC` has ended.
-    pub(crate) fn kept_bytes(&self) -> usize {
-        self.session.borrow().kept_bytes() + self.executing_bytes.get()
-    }
-
-    /// Whether `EXEC` is running the queued commands one by one.
-    pub(crate) fn is_executing_transaction(&self) -> bool {
-        self.executing_bytes.get() > 0
-    }
-
-    /// Gives that back.
-    pub(crate) fn forget_kept(&self) {
-        let mut session = self.session.borrow_mut();
-        (session.transaction, session.watched) = (None, Vec::new());
-        self.executing_bytes.set(0);
-    }
-
     /// Counts what its buffers take beyond its share; says whether all buffers together still fit.
     pub(crate) fn charge(&self, bytes: usize) -> bool {
         let before = self.charged.replace(bytes);
@@ -316,14 +298,5 @@ impl Connection {
             stats.buffers_bytes = stats.buffers_bytes + bytes as u64 - before as u64;
         });
         bytes <= before || !self.server.is_over_budget()
-    }
-
-    /// A request for a key of the session's namespace, at its levels.
-    pub(crate) fn request(&self, key: &[u8], action: Action) -> Request {
-        let Session { namespace, read, write, .. } = *self.session.borrow();
-        let key = buffer_pool::key(key);
-        let timeout_ms =
-            self.has_long_timeout.get().then_some(self.server.settings.long_timeout_ms);
-        Request { namespace, key, action, r: read, w: write, timeout_ms }
     }
 }

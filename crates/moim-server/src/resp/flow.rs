@@ -3,12 +3,11 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
+pub(crate) use moim_router::CommandNumber;
+
 use super::encode::Reply;
 use super::memcached::binary::Frame;
 use super::reply_sizes::ReplySizes;
-
-/// Names a command of a connection: they are counted from 0.
-pub(crate) type CommandNumber = u64;
 
 /// What a command takes of the node while it is in progress.
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,7 +1,7 @@
 //! The Redis protocol: RESP2 and RESP3, pipelines and inline commands, on a plain port and a cluster port.
 //!
 //! Each connection is one task (`worker`). The task parses all input that has arrived (`parse`), looks each command up
-//! in a table (`command::table`), and submits the resulting requests to the node. It sends the replies in the order of
+//! in a table (`command::table`), and lets [`moim_router`] submit its requests. It sends the replies in the order of
 //! the commands (`flow`), and writes all replies that are ready at once.
 //!
 //! These rules always hold:
@@ -9,43 +9,37 @@
 //! - One connection cannot harm the others. Every buffer and queue has a limit in [`RespSettings`], and the server
 //!   stops reading from a client that does not read its replies.
 //! - Memory is allocated for bytes received, never for a length that a client declares.
-//! - Pipelined commands take effect in the order that `order` describes.
+//! - Pipelined commands take effect in the order that the router enforces.
 //! - The node makes all decisions about values.
 //!
 //! | files | purpose |
 //! |---|---|
 //! | `redis_server` | state that all connections share |
 //! | `connection`, `worker` | one connection's shared state, and its task |
-//! | `flow`, `order`, `dispatch` | the order of replies; the order of commands; sending requests to the node |
+//! | `router_host`, `router_client` | the services that the router needs from the node and from a connection |
+//! | `flow`, `retry_codes` | the order of replies; the codes that make clients retry |
 //! | `window`, `throttle`, `reply_sizes` | limits on the work in progress, for one connection and for all |
 //! | `client_ids` | the ids of connections, which are unique in the cluster |
 //! | `session` | the connection's options, which `RESET` clears |
-//! | `tokens` | the tokens of consistent namespaces that a connection has received, or sends with its reads |
-//! | `pubsub`, `blocking` | passing messages to subscribers; letting clients wait for keys |
+//! | `pubsub` | passing messages to subscribers |
 //! | `tracking` | client-side caching |
 //! | `topology`, `redirect` | the slot table for cluster clients; when they get `-MOVED` |
 //! | `parse`, `encode` | reading and writing the protocol |
-//! | `command` | the commands |
+//! | `command` | the commands about connections, the server and the cluster |
 //! | `memcached` | the Memcached port, which is another syntax on the same connections |
-//! | `answer`, `failure` | turning the node's outcomes into replies |
 //! | `peer_calls` | calls to the other nodes, for commands that cover the cluster |
 //! | `store` | the interface to the node |
 //! | `stats`, `rate`, `command_log` | counters, their rates, and the logs of slow or large commands |
 //! | `settings` | limits and policies |
 
-mod answer;
-mod blocking;
 mod client_ids;
 mod command;
 mod command_log;
 mod connection;
-mod dispatch;
 mod encode;
-mod failure;
 mod flow;
 mod keyspace_lines;
 mod memcached;
-mod order;
 mod parse;
 mod peer_calls;
 mod pubsub;
@@ -53,6 +47,9 @@ mod rate;
 mod redirect;
 mod redis_server;
 mod reply_sizes;
+mod retry_codes;
+mod router_client;
+mod router_host;
 mod service;
 mod session;
 mod settings;
@@ -61,7 +58,6 @@ mod store;
 #[cfg(test)]
 mod tests;
 mod throttle;
-mod tokens;
 mod topology;
 mod tracking;
 mod window;
@@ -70,7 +66,6 @@ mod worker;
 use moim_commands::{arguments, glob, number};
 
 pub use command::CommandReference;
-pub(crate) use command::counts::Population;
 pub(crate) use command::{command_kind, command_named, script_runner};
 pub use redis_server::RedisServer;
 pub(crate) use service::RedisService;

@@ -18,13 +18,14 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use moim_core::ring::Slot;
+use moim_router::Session;
 
 use super::arguments::Arguments;
 use super::command::{Command, Flag};
 use super::connection::Connection;
 use super::encode::Reply;
 use super::redis_server::RedisServer;
-use super::session::{Replies, Session};
+use super::session::Replies;
 use super::settings::Port;
 use super::topology::{SlotTable, host_and_port};
 
@@ -47,8 +48,8 @@ pub(crate) fn check(
         return None;
     }
     let (mut redirects, mut session) =
-        (connection.redirects.borrow_mut(), connection.session.borrow_mut());
-    let error = redirects.check(&connection.server, &mut session, command, arguments)?;
+        (connection.redirects.borrow_mut(), connection.routing.session.borrow_mut());
+    let error = redirects.check(connection, &mut session, command, arguments)?;
     if command.name == "exec" {
         session.transaction = None;
     }
@@ -136,11 +137,12 @@ impl Redirects {
 
     fn check(
         &mut self,
-        server: &RedisServer,
+        connection: &Connection,
         session: &mut Session,
         command: &Command,
         arguments: Arguments<'_>,
     ) -> Option<Reply> {
+        let server = &connection.server;
         let drained = std::mem::take(&mut self.drained);
         match &mut session.transaction {
             Some(open) => open.broken |= std::mem::take(&mut self.batch.watch_rejected),
@@ -170,7 +172,7 @@ impl Redirects {
                 return None;
             }
         }
-        let slot = redirected.or_else(|| self.begin(server, &table, session, slots))?;
+        let slot = redirected.or_else(|| self.begin(connection, &table, session, slots))?;
         self.batch.watch_rejected |= command.name == "watch";
         if slots == Slots::Several {
             let waited_ms = server.store.now().mono_ms.saturating_sub(self.last_begun_ms);
@@ -185,7 +187,7 @@ impl Redirects {
     /// Begins to redirect the slot of a command that is about to be executed, if the rules allow it.
     fn begin(
         &mut self,
-        server: &RedisServer,
+        connection: &Connection,
         table: &SlotTable,
         session: &Session,
         slots: Slots,
@@ -201,9 +203,10 @@ impl Redirects {
                 return None;
             }
         };
-        let (leader, store) = (table.other_leader(slot)?.member.node, &server.store);
+        let (leader, store) = (table.other_leader(slot)?.member.node, &connection.server.store);
         // The client must read the reply, and must not leave watched keys behind.
-        let can_follow = session.replies == Replies::On && session.watched.is_empty();
+        let can_follow =
+            connection.session.borrow().replies == Replies::On && !session.is_watching();
         if !(can_follow && store.is_record_everywhere() && store.reachable().contains(&leader)) {
             self.batch.served_for_others = true;
             return None;

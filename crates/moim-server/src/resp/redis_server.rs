@@ -8,21 +8,22 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use moim_node::pubsub::Kind;
+use moim_router::failure;
+use moim_router::{LocalNode, Router};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
-use super::blocking::Waits;
 use super::client_ids::ClientIds;
-use super::command::{self, CommandFeed, Configuration, Scripts, Sentinel};
+use super::command::{self, CommandFeed, Configuration, Sentinel};
 use super::command_log::CommandLogs;
 use super::connection::{Closing, Connection};
 use super::encode::Reply;
-use super::failure;
 use super::keyspace_lines::KeyspaceLines;
 use super::memcached;
 use super::peer_calls::PeerCalls;
 use super::pubsub::PubSub;
 use super::rate::Rate;
+use super::retry_codes::known_word;
 use super::settings::{Port, RespSettings};
 use super::stats::{CommandStats, RespStats};
 use super::store::Store;
@@ -77,6 +78,7 @@ pub(crate) struct Rates {
 #[derive(Debug)]
 pub struct RedisServer {
     pub(crate) store: Store,
+    pub(crate) router: Rc<Router>,
     pub(crate) settings: RespSettings,
     pub(crate) identity: Identity,
     /// Whether the node has had a cluster record, and so has known the users.
@@ -86,17 +88,12 @@ pub struct RedisServer {
     pub(crate) throttle: Throttle,
     pub(crate) pubsub: PubSub,
     pub(crate) tracking: Tracking,
-    pub(crate) waits: Waits,
     pub(crate) keyspace_lines: KeyspaceLines,
     pub(crate) hot_keys: tokio::sync::Mutex<command::HotKeys>,
     pub(crate) occupied_partitions: command::OccupiedPartitions,
-    /// The time that programs have run on connections since the node's loop last had a turn, in nanoseconds.
-    pub(crate) local_work_ns: tokio::sync::Mutex<u64>,
     has_logged_watch: Cell<bool>,
     /// What `CONFIG SET` has changed.
     pub(crate) configuration: RefCell<Configuration>,
-    /// Scripts that `SCRIPT LOAD` and `EVAL` have named.
-    pub(crate) scripts: RefCell<Scripts>,
     pub(crate) functions: RefCell<command::CachedCatalog>,
     /// What the node's parts keep in memory, once the server has said where to look.
     pub(crate) memory: OnceCell<Ledger>,
@@ -111,7 +108,6 @@ pub struct RedisServer {
     stopping: Cell<Stopping>,
     stats: RefCell<RespStats>,
     pool: RefCell<Vec<Vec<u8>>>,
-    chance: Cell<u64>,
     pub(crate) rates: Rates,
     pub(crate) logs: CommandLogs,
     pub(crate) command_feed: CommandFeed,
@@ -124,14 +120,7 @@ pub struct RedisServer {
 impl RedisServer {
     /// The Redis ports of the node behind `handle`.
     pub fn new(handle: NodeHandle, settings: RespSettings) -> Rc<Self> {
-        let server = Self::over(Store::Node(handle), settings);
-        let listener = Rc::downgrade(&server);
-        server.store.handle().shared().record_listener.set(move |()| {
-            if let Some(server) = listener.upgrade() {
-                server.refresh_users();
-            }
-        });
-        server
+        Self::over(Store::new(Rc::new(handle)), settings)
     }
 
     pub(crate) fn over(store: Store, settings: RespSettings) -> Rc<Self> {
@@ -143,19 +132,17 @@ impl RedisServer {
                 .recovering(settings.recovers_access),
             has_record: Cell::new(store.record(|record| record.is_some())),
             own_audit: Audit::default(),
+            router: Router::new(LocalNode::clone(&store), settings.for_router(), chance),
             store,
             pubsub: PubSub::default(),
             tracking: Tracking::default(),
-            waits: Waits::default(),
             keyspace_lines: KeyspaceLines::default(),
             hot_keys: tokio::sync::Mutex::default(),
             occupied_partitions: command::OccupiedPartitions::default(),
             configuration: RefCell::new(Configuration::new(&settings)),
             throttle: Throttle::new(settings.in_progress_bytes_max),
-            local_work_ns: tokio::sync::Mutex::default(),
             has_logged_watch: Cell::default(),
             settings,
-            scripts: RefCell::default(),
             functions: RefCell::default(),
             memory: OnceCell::new(),
             shard: OnceCell::new(),
@@ -167,7 +154,6 @@ impl RedisServer {
             stopping: Cell::new(Stopping::No),
             stats: RefCell::new(RespStats { commands, ..RespStats::default() }),
             pool: RefCell::default(),
-            chance: Cell::new(chance),
             rates: Rates {
                 calls: Rate::new(),
                 input_bytes: Rate::new(),
@@ -185,12 +171,18 @@ impl RedisServer {
                 server.on_channel_events(events);
             }
         });
+        let listener = Rc::downgrade(&server);
+        server.store.handle().shared().record_listener.set(move |()| {
+            if let Some(server) = listener.upgrade() {
+                server.refresh_users();
+            }
+        });
         server
     }
 
     /// Makes the ids of later connections unique in the cluster. Without this call they count from 1.
     pub(crate) fn use_unique_client_ids(&self) {
-        self.client_ids.start(self.store.own().member.node, self.draw());
+        self.client_ids.start(self.store.own().member.node, self.router.draw());
     }
 
     /// Serves a connection until it ends. Dropping the future ends it too.
@@ -199,7 +191,7 @@ impl RedisServer {
         match guard {
             Ok(guard) => worker::run(&guard.connection, stream).await,
             Err(refusal) => {
-                let word = failure::known_word(refusal.as_bytes(), port, &self.store);
+                let word = known_word(refusal.as_bytes(), port, &self.store);
                 let refusal = match word {
                     Some(word) => format!("{word} {refusal}"),
                     None => refusal,
@@ -218,7 +210,7 @@ impl RedisServer {
             self.connections.borrow().values().filter(is_memcached).count() as u64;
         stats.buffers_bytes = self.buffers_bytes();
         stats.tracking = stats.tracking.with_gauges(&self.tracking);
-        stats.blocked = self.waits.blocked() as u64;
+        stats.blocked = self.router.waits.blocked() as u64;
         self.store.subscriptions(|subscriptions| {
             stats.subscribers = subscriptions.subscribers() as u64;
             stats.subscribed_names = Kind::ALL.map(|kind| subscriptions.names(kind) as u64);
@@ -293,7 +285,7 @@ impl RedisServer {
     /// The memory that counts against the budget for clients: buffers beyond each connection's share, pub/sub, waits and tracking.
     pub(crate) fn buffers_bytes(&self) -> u64 {
         self.counted().buffers_bytes
-            + (self.pubsub.bytes() + self.waits.bytes() + self.tracking.bytes()) as u64
+            + (self.pubsub.bytes() + self.router.waits.bytes() + self.tracking.bytes()) as u64
     }
 
     /// The log of refusals and administrative actions.
@@ -401,13 +393,6 @@ impl RedisServer {
         let Some(largest) = largest else { return false };
         largest.overfull();
         true
-    }
-
-    /// A number that nobody foresees well; for a random key, not for secrets.
-    pub(crate) fn draw(&self) -> u64 {
-        let next = moim_core::fingerprint(&self.chance.get().to_be_bytes());
-        self.chance.set(next);
-        next
     }
 
     /// Lets a connection in, or says why not. `None` if it is gone already.

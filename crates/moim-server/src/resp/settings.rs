@@ -87,6 +87,20 @@ pub struct RespSettings {
     pub sentinel_names: Vec<String>,
 }
 
+impl RespSettings {
+    pub(super) fn for_router(&self) -> moim_router::Settings {
+        moim_router::Settings {
+            pipeline_order: self.pipeline_order,
+            query_bytes_max: self.query_bytes_max,
+            output_bytes_max: self.output_bytes_max,
+            buffers_bytes_max: self.buffers_bytes_max,
+            transaction_bytes_max: self.transaction_bytes_max,
+            loaded_bytes_max: self.loaded_bytes_max,
+            long_timeout_ms: self.long_timeout_ms,
+        }
+    }
+}
+
 impl Default for RespSettings {
     fn default() -> Self {
         let pair_bytes_max = usize::try_from(PAIR_BYTES_MAX).expect("16 MiB fit into an address");

@@ -20,7 +20,11 @@ const EDGES: &[(&str, &[&str])] = &[
     ("moim-storage", &[]),
     ("moim-commands", &["moim-core"]),
     ("moim-node", &["moim-core", "moim-commands", "moim-storage"]),
-    ("moim-sim", &["moim-alloc", "moim-core", "moim-commands", "moim-storage", "moim-node"]),
+    ("moim-router", &["moim-core", "moim-commands", "moim-node"]),
+    (
+        "moim-sim",
+        &["moim-alloc", "moim-core", "moim-commands", "moim-storage", "moim-node", "moim-router"],
+    ),
     ("moim-tls", &[]),
     ("moim-api", &["moim-core", "moim-tls"]),
     ("moim-script", &["moim-commands"]),
@@ -31,6 +35,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "moim-commands",
             "moim-storage",
             "moim-node",
+            "moim-router",
             "moim-api",
             "moim-script",
             "moim-tls",
@@ -46,8 +51,8 @@ const EDGES: &[(&str, &[&str])] = &[
 ];
 
 /// Crates that run unchanged in the simulator, and the simulator.
-pub(super) const STRICT: [&str; 5] =
-    ["moim-core", "moim-commands", "moim-storage", "moim-node", "moim-sim"];
+pub(super) const STRICT: [&str; 6] =
+    ["moim-core", "moim-commands", "moim-storage", "moim-node", "moim-router", "moim-sim"];
 
 /// Other crates below the server. They build without an async runtime.
 const WITHOUT_RUNTIME: [&str; 3] = ["moim-api", "moim-script", "moim-tls"];

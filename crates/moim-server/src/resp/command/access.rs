@@ -3,16 +3,13 @@
 use std::rc::Rc;
 
 use moim_commands::acl::{Denial, Reason};
-use moim_commands::program::ProgramResult;
-use moim_node::Outcome;
 use moim_node::pubsub::{Kind, SubscriberId};
+use moim_router::failure::namespace_name;
 
 use super::super::arguments::{Arguments, OwnedArguments};
 use super::super::connection::{Closing, Connection};
 use super::super::encode::Reply;
-use super::super::failure::namespace_name;
 use super::super::redis_server::RedisServer;
-use super::super::session::Session;
 use super::super::settings::Port;
 use super::{Call, Command, Decided, client, table};
 use crate::audit::Actor;
@@ -20,27 +17,25 @@ use crate::identity::{LoginError, User};
 
 /// Checks a command for a user in the connection's namespace.
 pub(super) fn check(
-    server: &RedisServer,
-    session: &Session,
+    connection: &Connection,
     command: &Command,
     arguments: Arguments<'_>,
 ) -> Result<(), Denial> {
-    // After a queued `SELECT`, only `EXEC` knows the namespace.
-    let is_known = session.transaction.as_ref().is_none_or(|it| !it.selects);
-    server.store.namespaces(|all| {
-        let namespace = all.get(session.namespace).filter(|_| is_known).map(|it| it.name.as_str());
-        session.user.permissions.check(command, arguments, namespace)
+    let known = connection.routing.session.borrow().known_namespace();
+    connection.server.store.namespaces(|all| {
+        let namespace = known.and_then(|id| all.get(id)).map(|it| it.name.as_str());
+        connection.session.borrow().user.permissions.check(command, arguments, namespace)
     })
 }
 
 /// Checks a command again that was queued or has waited.
-pub(super) fn recheck(connection: &Connection, arguments: Arguments<'_>) -> Result<(), Denial> {
+pub(crate) fn recheck(connection: &Connection, arguments: Arguments<'_>) -> Result<(), Denial> {
     let session = connection.session.borrow();
     if !session.user.is_restricted {
         return Ok(());
     }
     let Ok((_, command)) = table::find(arguments) else { return Ok(()) };
-    check(&connection.server, &session, command, arguments)
+    check(connection, command, arguments)
 }
 
 /// Checks a Memcached command by the Redis command that it counts as, and logs a denial.
@@ -50,8 +45,7 @@ pub(crate) fn check_for_memcached(connection: &Connection, words: &[&[u8]]) -> R
     }
     let arguments = OwnedArguments::of(words);
     let (_, command) = table::find(arguments.borrow())?;
-    let checked =
-        check(&connection.server, &connection.session.borrow(), command, arguments.borrow());
+    let checked = check(connection, command, arguments.borrow());
     checked.map_err(|denial| deny(connection, command, &denial))
 }
 
@@ -66,23 +60,21 @@ pub(crate) fn run_for_memcached(connection: &Rc<Connection>, words: &[&str]) -> 
 
 /// Logs a command that is denied on arrival, and returns its reply. An open transaction can no longer run.
 pub(super) fn deny(connection: &Connection, command: &Command, denial: &Denial) -> Reply {
-    let is_queuing = connection.session.borrow().transaction.is_some();
+    let is_queuing = connection.routing.session.borrow().transaction.is_some();
     connection.note_denial(if is_queuing { "multi" } else { "toplevel" }, command.name, denial);
     if command.name == "exec" {
-        connection.forget_kept();
+        connection.routing.forget_kept();
         return Reply::error(format!(
             "EXECABORT Transaction discarded because of: {}",
             denial.error()
         ));
     }
-    if let Some(transaction) = &mut connection.session.borrow_mut().transaction {
-        transaction.broken = true;
-    }
+    connection.routing.session.borrow_mut().break_transaction();
     Reply::error(denial.error())
 }
 
 /// Logs a command that is checked again by `EXEC` and denied, and returns its reply.
-pub(super) fn deny_queued(connection: &Connection, command: &Command, denial: &Denial) -> Reply {
+pub(crate) fn deny_queued(connection: &Connection, command: &Command, denial: &Denial) -> Reply {
     connection.note_denial("multi", command.name, denial);
     let reason = match denial.reason {
         Reason::Command => "no permission to execute the command or subcommand",
@@ -102,7 +94,7 @@ pub(super) fn note_action(call: &Call<'_>) {
     let name = call.command.name;
     let action = match name {
         "flushdb" => {
-            let namespace = namespace_name(session.namespace, &call.server().store);
+            let namespace = namespace_name(call.connection.namespace(), &call.server().store);
             format!("runs FLUSHDB in namespace '{namespace}'")
         }
         "acl|log" if call.is(2, "RESET") => "runs ACL LOG RESET".to_owned(),
@@ -181,17 +173,8 @@ impl Connection {
         Some(Reply::error(denial.error()))
     }
 
-    /// Removes the denial that a script has met from its outcome, and logs it.
-    pub(crate) fn take_script_denial(&self, outcome: &mut Outcome) {
-        if let Outcome::Ran(ProgramResult::Done { denied, .. }) = outcome
-            && let Some(denial) = denied.take()
-        {
-            self.note_denial("lua", "", &denial);
-        }
-    }
-
     /// Counts and logs a denied command. A script's command is not known here, so its name is empty.
-    pub(super) fn note_denial(&self, context: &'static str, command: &str, denial: &Denial) {
+    pub(crate) fn note_denial(&self, context: &'static str, command: &str, denial: &Denial) {
         self.server.count(|stats| stats.denials.count(denial.reason));
         let request = if command.is_empty() { "a command".to_owned() } else { spelled(command) };
         let (session, client) = (self.session.borrow(), client::description(self));

@@ -3,10 +3,10 @@
 use std::rc::Rc;
 
 use moim_commands::acl::{CATEGORIES, Reason};
+use moim_router::failure;
 
 use super::super::connection::Connection;
 use super::super::encode::Reply;
-use super::super::failure;
 use super::{Call, Decided, Step, command_kind, table, wrong_arity};
 use crate::identity::{ChangeError, DEFAULT_USER, Edit, Editor, Passwords, User, random_password};
 
@@ -106,7 +106,7 @@ async fn edit(connection: &Connection, name: &[u8], edit: Edit<'_>) -> Result<bo
     let server = &connection.server;
     let (user, namespace) = {
         let session = connection.session.borrow();
-        (Rc::clone(&session.user), session.namespace)
+        (Rc::clone(&session.user), connection.namespace())
     };
     let editor = Editor {
         identity: &server.identity,

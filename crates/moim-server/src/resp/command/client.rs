@@ -4,13 +4,13 @@ use std::fmt::Write as _;
 use std::time::Instant;
 
 use moim_core::NamespaceId;
+use moim_router::blocking::Blocked;
+use moim_router::failure::namespace_name;
 
 use super::super::arguments::Arguments;
-use super::super::blocking::Blocked;
 use super::super::client_ids::is_of_node;
 use super::super::connection::{Closing, Connection};
 use super::super::encode::Reply;
-use super::super::failure::namespace_name;
 use super::super::redis_server::RedisServer;
 use super::super::session::Replies;
 use super::super::store::Store;
@@ -113,9 +113,9 @@ pub(super) fn unblock_here(server: &RedisServer, arguments: Arguments<'_>) -> Re
         _ => return Err(Reply::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
     };
     let connection = u64::try_from(arguments.integer(2)?).ok().and_then(|id| server.connection(id));
-    let blocked = connection.filter(|connection| connection.blocked.get() == Blocked::Yes);
+    let blocked = connection.filter(|connection| connection.routing.blocked.get() == Blocked::Yes);
     if let Some(connection) = &blocked {
-        connection.blocked.set(how);
+        connection.routing.blocked.set(how);
         connection.wake();
     }
     Ok(Reply::count(blocked.is_some()))
@@ -191,9 +191,9 @@ fn describe(connection: &Connection, now: Instant, text: &mut String) {
     let buffered = seen.output.get();
     let output = buffered + connection.mailbox.backlog_bytes();
     let [channels, patterns, shard_channels] = connection.subscriptions.get();
-    let (multi, multi_bytes) = match &session.transaction {
+    let (multi, multi_bytes) = match &connection.routing.session.borrow().transaction {
         Some(transaction) => {
-            (i64::try_from(transaction.len()).unwrap_or(i64::MAX), transaction.bytes())
+            (i64::try_from(transaction.queued()).unwrap_or(i64::MAX), transaction.bytes())
         }
         None => (-1, 0),
     };
@@ -202,7 +202,7 @@ fn describe(connection: &Connection, now: Instant, text: &mut String) {
         ('O', session.monitor.is_some()),
         ('P', connection.is_subscriber()),
         ('x', multi >= 0),
-        ('b', connection.is_blocked()),
+        ('b', connection.routing.is_blocked()),
         ('e', session.marks.no_evict),
         ('T', session.marks.no_touch),
     ] {
@@ -211,7 +211,7 @@ fn describe(connection: &Connection, now: Instant, text: &mut String) {
     flags.push_str(tracking::flags(connection));
     let redirection = tracking::redirection(connection);
     let flags = if flags.is_empty() { "N".to_owned() } else { flags };
-    let database = database_number(session.namespace, &connection.server.store);
+    let database = database_number(connection.namespace(), &connection.server.store);
     let (library, version) = &session.library;
     let user = if session.admitted { &session.user.name } else { "(none)" };
     writeln!(
@@ -226,7 +226,7 @@ fn describe(connection: &Connection, now: Instant, text: &mut String) {
         seconds(seen.active.get()),
         input + input_free + output + multi_bytes,
         seen.command.get(),
-        session.protocol.number(),
+        connection.protocol().number(),
     )
     .expect("writing to a string does not fail");
 }

@@ -2,16 +2,16 @@
 
 use std::rc::Rc;
 
+use moim_core::NodeId;
 use moim_core::ring::{Partition, SLOTS, Slot};
-use moim_core::{NamespaceId, NodeId};
 use moim_node::membership::MemberInfo;
+use moim_router::failure;
+use moim_router::keyspace::{Walk, keys_of_slot};
 
 use super::super::encode::Reply;
-use super::super::failure;
 use super::super::redis_server::RedisServer;
 use super::super::store::Store;
 use super::super::topology::{SlotTable, host_and_port, is_name};
-use super::walk::{Walk, keys_of_slot};
 use super::{Call, Decided, Step};
 
 /// The names that rueidis and valkey-go give in `CLIENT SETINFO`. These libraries ask every server for its slot table,
@@ -44,23 +44,15 @@ fn leads(table: &SlotTable) -> Vec<Lead> {
 }
 
 /// The partitions this node leads; none before there is a ring.
-pub(super) fn led_partitions(server: &RedisServer) -> Option<Vec<Partition>> {
+pub(crate) fn led_partitions(server: &RedisServer) -> Option<Vec<Partition>> {
     let table = server.slot_table()?;
     let led = table.leaders().filter(|(_, leader)| *leader == table.own());
     Some(led.map(|(partition, _)| partition).collect())
 }
 
-/// The error before there is a ring.
-pub(super) fn not_ready(store: &Store) -> Reply {
-    match store.readiness() {
-        Err(why) => failure::reply(&why, NamespaceId(0), store),
-        Ok(()) => Reply::error("NOTREADY this node has no ring yet"),
-    }
-}
-
 /// The same for whoever asks for the table: cluster clients know Redis's word for it, and ask again.
 fn loading(store: &Store) -> Reply {
-    match not_ready(store) {
+    match failure::not_ready(store) {
         Reply::Error(text) => {
             Reply::error(String::from_utf8_lossy(&text).replacen("NOTREADY", "LOADING", 1))
         }
@@ -192,7 +184,7 @@ pub(super) fn myid(call: &Call<'_>) -> Decided {
 }
 
 pub(super) fn keyslot(call: &Call<'_>) -> Decided {
-    let only_slot = call.server().store.only_slot(call.connection.session.borrow().namespace);
+    let only_slot = call.server().store.only_slot(call.connection.namespace());
     let slot = only_slot.unwrap_or_else(|| Slot::of_key(call.get(2)));
     Ok(Step::Done(Reply::Integer(i64::from(slot.get()))))
 }
@@ -206,7 +198,7 @@ fn slot(call: &Call<'_>) -> Result<Slot, Reply> {
 /// A walk over the one partition that holds a slot.
 fn walk_of(call: &Call<'_>, slot: Slot) -> Result<Walk, Reply> {
     let partition = table(call)?.partitions().of(slot);
-    let mut walk = Walk::new(call)?;
+    let mut walk = Walk::new(&call.connection.routed())?;
     walk.partitions.retain(|led| *led == partition);
     Ok(walk)
 }

@@ -225,7 +225,7 @@ pub(super) fn get(call: &Call<'_>) -> Decided {
 
 /// What a setting is now. The memory budget is known only once the server has handed it out, as in `INFO memory`.
 fn shown(name: &str, value: &str, call: &Call<'_>) -> Reply {
-    let (server, namespace) = (call.server(), call.connection.session.borrow().namespace);
+    let (server, namespace) = (call.server(), call.connection.namespace());
     match server.memory.get() {
         _ if name == EVENTS => Reply::text(server.store.events_of(namespace).to_string()),
         Some(ledger) if name == "maxmemory" => Reply::text(ledger.budget.total_bytes.to_string()),
@@ -243,15 +243,14 @@ pub(super) fn set(call: &Call<'_>) -> Decided {
     if changes.iter().all(|(name, _)| *name == EVENTS) {
         broadcast.peers.clear();
     }
-    let (server, namespace) =
-        (Rc::clone(call.server()), call.connection.session.borrow().namespace);
+    let (server, namespace) = (Rc::clone(call.server()), call.connection.namespace());
     let events = changes.iter().find(|(name, _)| *name == EVENTS);
     let classes = events.and_then(|(_, letters)| Classes::parse(letters));
     let Some(classes) = classes.filter(|it| *it != server.store.events_of(namespace)) else {
         return Ok(broadcast.into_step(apply(&server, changes), Gathered::confirmed));
     };
     Ok(Step::Task(Box::pin(async move {
-        if let Err(why) = server.store.set_events(namespace, classes).await {
+        if let Err(why) = server.store.handle().set_events(namespace, classes).await {
             return failed(EVENTS, &why);
         }
         apply(&server, changes);

@@ -1,15 +1,16 @@
-//! Commands that set up a connection: logging in, and choosing the protocol version and the namespace.
+//! Commands that set up a connection: logging in, and choosing the protocol version.
 
 use std::time::{Duration, Instant};
 
 use moim_commands::before_nul;
 use moim_core::NamespaceId;
+use moim_router::failure;
 
 use super::super::connection::Closing;
 use super::super::encode::{Protocol, Reply};
+use super::super::number;
 use super::super::session::{Replies, Session};
-use super::super::{failure, number};
-use super::{Call, Decided, Step, not_an_integer, syntax_error, wrong_arity};
+use super::{Call, Decided, Step, syntax_error, wrong_arity};
 use crate::identity::{DEFAULT_USER, LoginError};
 
 /// The latest version of Redis whose core commands Moim has.
@@ -33,38 +34,6 @@ pub(super) fn ping(call: &Call<'_>) -> Decided {
 
 pub(super) fn echo(call: &Call<'_>) -> Decided {
     Ok(Step::Done(Reply::copy(call.get(1))))
-}
-
-pub(super) fn select(call: &Call<'_>) -> Decided {
-    let namespace = namespace(call, 1)?;
-    let mut session = call.connection.session.borrow_mut();
-    (session.namespace, session.tokens.after) = (namespace, None);
-    drop(session);
-    call.connection.expect_replies();
-    Ok(Step::Done(Reply::OK))
-}
-
-/// The namespace that an argument names: a Redis database by number, or any by name.
-pub(super) fn namespace(call: &Call<'_>, index: usize) -> Result<NamespaceId, Reply> {
-    let name = call.text(index);
-    let known = |namespaces: &moim_node::namespace::Namespaces| {
-        namespaces.by_name(&name).map(moim_node::namespace::Namespace::id)
-    };
-    call.server().store.namespaces(known).ok_or_else(|| match number::integer(call.get(index)) {
-        Some(index) if i32::try_from(index).is_err() => Reply::error(format!(
-            "ERR value is out of range, value must between {} and {}",
-            i32::MIN,
-            i32::MAX
-        )),
-        Some(_) => Reply::error("ERR DB index is out of range"),
-        // What looks like a number that Redis would not read gets Redis's words for it.
-        None if name.starts_with(|first: char| first.is_ascii_digit() || first == '-') => {
-            not_an_integer()
-        }
-        None => {
-            Reply::error(format!("ERR no such namespace '{name}'; moim namespace list shows them"))
-        }
-    })
 }
 
 pub(super) fn auth(call: &Call<'_>) -> Decided {
@@ -129,9 +98,9 @@ pub(super) fn hello(call: &Call<'_>) -> Decided {
         session.name = name;
     }
     if let Some(protocol) = protocol {
-        session.protocol = protocol;
+        call.connection.routing.session.borrow_mut().protocol = protocol;
     }
-    Ok(Step::Done(greeting(call, &session)))
+    Ok(Step::Done(greeting(call)))
 }
 
 /// What stands behind the version of `HELLO`.
@@ -162,12 +131,12 @@ impl<'a> HelloOptions<'a> {
     }
 }
 
-fn greeting(call: &Call<'_>, session: &Session) -> Reply {
+fn greeting(call: &Call<'_>) -> Reply {
     let mode = if call.on_cluster_port() { "cluster" } else { "standalone" };
     Reply::map([
         ("server", Reply::word("redis")),
         ("version", Reply::word(super::version::reported(&call.server().store))),
-        ("proto", Reply::Integer(session.protocol.number())),
+        ("proto", Reply::Integer(call.connection.protocol().number())),
         ("id", Reply::count(call.connection.id)),
         ("mode", Reply::word(mode)),
         ("role", Reply::word("master")),
@@ -211,5 +180,6 @@ pub(super) fn reset(call: &Call<'_>) -> Decided {
         fresh.replies = Replies::SkipThis;
     }
     *session = fresh;
+    call.connection.routing.session.take();
     Ok(Step::Done(Reply::Simple("RESET".into())))
 }

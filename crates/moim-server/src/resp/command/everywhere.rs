@@ -13,7 +13,7 @@ use super::super::encode::Reply;
 use super::super::peer_calls::PeerReplies;
 use super::super::redis_server::RedisServer;
 use super::super::settings::Port;
-use super::{Call, Step, client, command_log, config, info, script, table};
+use super::{Call, Step, client, command_log, config, info, scripting, table};
 
 /// Runs this node's part of a command that a client has sent to a peer.
 pub(crate) fn run_for_peer(server: &RedisServer, arguments: Arguments<'_>) -> Reply {
@@ -23,7 +23,7 @@ pub(crate) fn run_for_peer(server: &RedisServer, arguments: Arguments<'_>) -> Re
         "client|unblock" => client::unblock_here(server, arguments),
         "config|set" => config::set_here(server, arguments),
         "config|resetstat" => Ok(config::resetstat_here(server)),
-        "script|flush" => Ok(script::flush_here(server)),
+        "script|flush" => Ok(scripting::flush_here(server)),
         "info" => Ok(info::summed_fields(server)),
         "monitor" => Ok(server.command_feed.read(arguments.integer(1).ok())),
         _ if matches!(command.parent(), Some("slowlog" | "commandlog")) => {

@@ -5,6 +5,7 @@
 //! resumes at the page that has failed.
 
 use std::ops::ControlFlow;
+use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,11 +14,11 @@ use moim_core::NamespaceId;
 use moim_node::api::Action;
 use moim_node::namespace::{Namespace, Namespaces};
 use moim_node::{Outcome, Request};
+use moim_router::failure;
+use moim_router::keyspace::Walk;
 
 use super::super::encode::Reply;
-use super::super::failure;
-use super::blocking::is_transient;
-use super::walk::Walk;
+use super::super::redis_server::RedisServer;
 use super::{Call, Decided, Step};
 
 /// The pauses before the retries of one page, in milliseconds. A flush fails when they are used up.
@@ -26,11 +27,12 @@ const RETRY_PAUSES_MS: [u64; 8] = [50, 100, 250, 500, 1_000, 2_000, 3_000, 3_000
 /// `FLUSHDB [ASYNC|SYNC]`.
 pub(super) fn flushdb(call: &Call<'_>) -> Decided {
     check_flush(call.arguments)?;
-    let mut walk = Walk::narrow(call)?;
+    let mut walk = Walk::narrow(&call.connection.routed())?;
+    let server = Rc::clone(call.server());
     Ok(Step::Task(Box::pin(async move {
         walk.pass_over_empty().await;
-        let reply = walk.delete_all().await.map_or_else(|error| error, |()| Reply::OK);
-        walk.server.drop_client_caches();
+        let reply = delete_all(&server, &walk).await.map_or_else(|error| error, |()| Reply::OK);
+        server.drop_client_caches();
         reply
     })))
 }
@@ -38,9 +40,10 @@ pub(super) fn flushdb(call: &Call<'_>) -> Decided {
 /// `FLUSHALL [ASYNC|SYNC]`: as `FLUSHDB`, for every namespace.
 pub(super) fn flushall(call: &Call<'_>) -> Decided {
     check_flush(call.arguments)?;
-    let walk = Walk::new(call)?;
+    let walk = Walk::new(&call.connection.routed())?;
     let ids = |all: &Namespaces| all.all().map(Namespace::id).collect::<Vec<NamespaceId>>();
     let namespaces = call.server().store.namespaces(ids);
+    let server = Rc::clone(call.server());
     Ok(Step::Task(Box::pin(async move {
         let counts = walk.current_counts(&namespaces).await;
         let mut has_deleted = false;
@@ -50,69 +53,64 @@ pub(super) fn flushall(call: &Call<'_>) -> Decided {
             if let Some(counts) = counts {
                 walk.partitions.retain(|partition| counts.contains_key(partition));
             }
-            if let Err(error) = walk.without_unused_groups().delete(&mut has_deleted).await {
+            if let Err(error) =
+                delete(&server, &walk.without_unused_groups(), &mut has_deleted).await
+            {
                 return error;
             }
         }
-        walk.server.drop_client_caches();
+        server.drop_client_caches();
         Reply::OK
     })))
 }
 
-impl Walk {
-    pub(super) async fn delete_all(&self) -> Result<(), Reply> {
-        self.delete(&mut false).await
-    }
+pub(super) async fn delete_all(server: &RedisServer, walk: &Walk) -> Result<(), Reply> {
+    delete(server, walk, &mut false).await
+}
 
-    /// Deletes all keys, and sets `has_deleted` once a key may be gone. After that, a consistent namespace no longer
-    /// reports the command as not done.
-    async fn delete(&self, has_deleted: &mut bool) -> Result<(), Reply> {
-        let (mut position, mut pauses_ms) = (self.start(), [].iter());
-        let result = loop {
-            let pages_before = position.pages;
-            let delete_page = async |keys| self.delete_page(keys, has_deleted).await;
-            let Err(error) = self.resume(&mut position, delete_page).await else { break Ok(()) };
-            if position.pages > pages_before {
-                pauses_ms = RETRY_PAUSES_MS.iter();
-            }
-            let may_pass = is_transient(&error) || failure::is_in_doubt(&error);
-            match pauses_ms.next().filter(|_| may_pass && !self.server.is_draining()) {
-                Some(&pause_ms) => tokio::time::sleep(Duration::from_millis(pause_ms)).await,
-                None => break Err(error),
-            }
-        };
-        self.server.keyspace_lines.clear();
-        match result {
-            Err(error)
-                if *has_deleted && self.server.store.is_consistent(self.template.namespace) =>
-            {
-                Err(failure::done_in_part(&error))
-            }
-            result => result,
+/// Deletes all keys, and sets `has_deleted` once a key may be gone. After that, a consistent namespace no longer
+/// reports the command as not done.
+async fn delete(server: &RedisServer, walk: &Walk, has_deleted: &mut bool) -> Result<(), Reply> {
+    let (mut position, mut pauses_ms) = (walk.start(), [].iter());
+    let result = loop {
+        let pages_before = position.pages;
+        let visit = async |keys| delete_page(walk, keys, has_deleted).await;
+        let Err(error) = walk.resume(&mut position, visit).await else { break Ok(()) };
+        if position.pages > pages_before {
+            pauses_ms = RETRY_PAUSES_MS.iter();
         }
+        let may_pass = failure::is_transient(&error) || failure::is_in_doubt(&error);
+        match pauses_ms.next().filter(|_| may_pass && !server.is_draining()) {
+            Some(&pause_ms) => tokio::time::sleep(Duration::from_millis(pause_ms)).await,
+            None => break Err(error),
+        }
+    };
+    server.keyspace_lines.clear();
+    match result {
+        Err(error) if *has_deleted && walk.router.node.is_consistent(walk.template.namespace) => {
+            Err(failure::done_in_part(&error))
+        }
+        result => result,
     }
+}
 
-    async fn delete_page(
-        &self,
-        keys: Vec<Bytes>,
-        has_deleted: &mut bool,
-    ) -> Result<ControlFlow<()>, Reply> {
-        let (namespace, store) = (self.template.namespace, &self.server.store);
-        let delete = |key| Request {
-            key,
-            action: Action::Delete { context: None },
-            ..self.template.clone()
+async fn delete_page(
+    walk: &Walk,
+    keys: Vec<Bytes>,
+    has_deleted: &mut bool,
+) -> Result<ControlFlow<()>, Reply> {
+    let (namespace, store) = (walk.template.namespace, &walk.router.node);
+    let delete =
+        |key| Request { key, action: Action::Delete { context: None }, ..walk.template.clone() };
+    let mut first_error = None;
+    for outcome in store.all_silently(keys.into_iter().map(delete).collect()).await {
+        let Outcome::Failed(failure) = outcome else {
+            *has_deleted = true;
+            continue;
         };
-        let mut first_error = None;
-        for outcome in store.all_silently(keys.into_iter().map(delete).collect()).await {
-            let Outcome::Failed(failure) = outcome else {
-                *has_deleted = true;
-                continue;
-            };
-            let error = failure::reply(&failure, namespace, store);
-            *has_deleted |= failure::is_in_doubt(&error);
-            first_error.get_or_insert(error);
-        }
-        first_error.map_or(Ok(ControlFlow::Continue(())), Err)
+        let error = failure::reply(&failure, namespace, store);
+        *has_deleted |= failure::is_in_doubt(&error);
+        first_error.get_or_insert(error);
     }
+    first_error.map_or(Ok(ControlFlow::Continue(())), Err)
 }

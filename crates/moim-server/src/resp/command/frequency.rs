@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use moim_core::NamespaceId;
 use moim_node::api::Action;
 use moim_node::{Outcome, Request};
+use moim_router::answer::mismatch;
+use moim_router::failure;
 
-use super::super::answer::mismatch;
 use super::super::encode::Reply;
-use super::super::failure;
 use super::super::store::Store;
 use super::{Call, Decided, Step};
 
@@ -52,7 +52,7 @@ impl HotKeys {
 }
 
 pub(super) fn freq(call: &Call<'_>) -> Decided {
-    let request = call.connection.request(call.get(2), Action::Peek);
+    let request = call.connection.routing.request(call.get(2), Action::Peek);
     let server = Rc::clone(call.server());
     Ok(Step::Task(Box::pin(async move {
         let (store, namespace) = (&server.store, request.namespace);

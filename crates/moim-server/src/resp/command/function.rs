@@ -5,13 +5,13 @@ use std::rc::Rc;
 use bytes::Bytes;
 use moim_commands::glob::Glob;
 use moim_commands::number;
+use moim_router::failure;
 use moim_script::Library;
 
 use super::super::arguments::{Arguments, OwnedArguments};
 use super::super::encode::Reply;
-use super::super::failure;
 use super::super::redis_server::RedisServer;
-use super::{Call, Decided, Step, script};
+use super::{Call, Decided, Step, scripting};
 use crate::agreement::NotAgreed;
 use crate::functions::{self, Catalog, Existing, FunctionError};
 use crate::handle::NodeHandle;
@@ -38,7 +38,7 @@ fn catalog(server: &RedisServer) -> Rc<Catalog> {
 }
 
 /// Turns `FCALL` or `FCALL_RO` into a call of the function's library. Also returns the library's SHA-1 and text.
-pub(super) fn as_script(
+pub(crate) fn as_script(
     server: &RedisServer,
     arguments: Arguments<'_>,
 ) -> Result<(OwnedArguments, (String, Bytes)), Reply> {
@@ -66,7 +66,7 @@ pub(super) fn as_script(
 /// `FCALL` and `FCALL_RO`.
 pub(super) fn fcall(call: &Call<'_>) -> Decided {
     let (command, text) = as_script(call.server(), call.arguments)?;
-    script::start(call.connection, command, text)
+    moim_router::script::start(&call.connection.routed(), command, text)
 }
 
 /// Runs a change of the libraries as the connection's task.
@@ -75,7 +75,7 @@ fn changing(
     change: impl AsyncFnOnce(&NodeHandle) -> Result<Reply, FunctionError> + 'static,
 ) -> Decided {
     let server = Rc::clone(call.server());
-    let namespace = call.connection.session.borrow().namespace;
+    let namespace = call.connection.namespace();
     server.store.admission().map_err(|why| failure::reply(&why, namespace, &server.store))?;
     Ok(Step::Task(Box::pin(async move {
         change(server.store.handle()).await.unwrap_or_else(|error| match error {
@@ -122,7 +122,7 @@ pub(super) fn delete(call: &Call<'_>) -> Decided {
 }
 
 pub(super) fn flush(call: &Call<'_>) -> Decided {
-    script::check_flush(call)?;
+    scripting::check_flush(call)?;
     if catalog(call.server()).libraries().len() == 0 {
         return Ok(Step::Done(Reply::OK));
     }

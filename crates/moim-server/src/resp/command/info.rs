@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 use moim_node::api::DiskRoom;
 use moim_node::pubsub::{Kind, Subscriptions};
 use moim_node::status::PeerState;
+use moim_router::keyspace::Walk;
+use moim_router::keyspace::counts::{Counts, Population, databases};
 
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
 use super::super::settings::Port;
-use super::counts::{Counts, Population, databases};
 use super::everywhere::Broadcast;
 use super::memory::{human, mebibytes};
-use super::walk::Walk;
-use super::{Call, Decided, Step, finish, memory};
+use super::{Call, Decided, Step, memory};
 
 /// A section: its name and what writes it.
 type Section = (&'static str, fn(&RedisServer, Port, &mut Lines));
@@ -83,7 +83,8 @@ pub(super) fn info(call: &Call<'_>) -> Decided {
     broadcast.timeout = PEER_TIMEOUT;
     let connection = Rc::clone(call.connection);
     Ok(Step::Task(Box::pin(async move {
-        match tokio::join!(finish(&connection, own), broadcast.run()) {
+        let routed = connection.routed();
+        match tokio::join!(moim_router::finish(&routed, own), broadcast.run()) {
             (Reply::Verbatim(text), Ok(peers)) => Reply::Verbatim(add_up(&text, &peers.replies)),
             (own, _) => own,
         }
@@ -148,13 +149,13 @@ fn own_info(call: &Call<'_>) -> Decided {
         return Ok(Step::Done(Reply::Verbatim(lines.0)));
     }
     // A node without a ring knows of no keys.
-    let (Some(at), Ok(walk)) = (keyspace_at, Walk::new(call)) else {
+    let (Some(at), Ok(walk)) = (keyspace_at, Walk::new(&call.connection.routed())) else {
         return Ok(Step::Done(Reply::Verbatim(lines.0)));
     };
-    let Lines(mut text) = lines;
+    let (Lines(mut text), server) = (lines, Rc::clone(call.server()));
     Ok(Step::Task(Box::pin(async move {
         let (section, partitions) = keyspace(&walk).await;
-        walk.server.keyspace_lines.note(port, &section, partitions, now);
+        server.keyspace_lines.note(port, &section, partitions, now);
         text.insert_str(at, &section);
         Reply::Verbatim(text)
     })))
@@ -163,7 +164,7 @@ fn own_info(call: &Call<'_>) -> Decided {
 /// Databases that have keys: of the whole cluster on the plain port, of the partitions that this node leads on the
 /// cluster port. A database is left out if too few nodes answer. Also returns the number of partitions with keys.
 async fn keyspace(walk: &Walk) -> (String, usize) {
-    let store = &walk.server.store;
+    let store = &walk.router.node;
     let databases = databases(store);
     let namespaces: Vec<_> = databases.iter().map(|(_, namespace)| *namespace).collect();
     let counts = walk.counts(&namespaces).await;
@@ -197,7 +198,7 @@ fn server(server: &RedisServer, port: Port, lines: &mut Lines) {
     lines.put("process_id", std::process::id());
     lines.put("run_id", format_args!("{:040x}", server.run_id));
     lines.put("tcp_port", address.rsplit_once(':').map_or("0", |(_, port)| port));
-    lines.put("server_time_usec", server.store.wall_micros());
+    lines.put("server_time_usec", crate::clock::wall_micros());
     lines.put("uptime_in_seconds", uptime);
     lines.put("uptime_in_days", uptime / 86_400);
     lines.put("hz", 10);
@@ -224,8 +225,8 @@ fn clients(server: &RedisServer, _port: Port, lines: &mut Lines) {
     });
     lines.put("client_recent_max_input_buffer", input);
     lines.put("client_recent_max_output_buffer", output);
-    lines.put("blocked_clients", server.waits.blocked());
-    lines.put("total_blocking_keys", server.waits.keys());
+    lines.put("blocked_clients", server.router.waits.blocked());
+    lines.put("total_blocking_keys", server.router.waits.keys());
     let tracking = server.counted().tracking.with_gauges(&server.tracking);
     lines.put("tracking_clients", tracking.clients);
     lines.put("tracking_total_items", tracking.keys);

@@ -60,7 +60,7 @@ pub(super) fn info(server: &RedisServer, _port: Port, lines: &mut Lines) {
     }
     let lua = server.store.scripts(ScriptRunner::memory_bytes);
     lines.bytes("used_memory_lua", lua as u64);
-    let (scripts, bytes) = server.scripts.borrow().held();
+    let (scripts, bytes) = server.router.scripts.borrow().held();
     lines.put("used_memory_scripts_eval", bytes);
     lines.put("number_of_cached_scripts", scripts);
     lines.bytes("maxmemory", memory.budget_bytes);

@@ -1,62 +1,46 @@
 //! Looks up, checks and runs commands.
 //!
-//! Dispatch, arity errors and the replies to `COMMAND` all come from one table (`table`). A handler examines the
-//! arguments and returns a [`Step`]; it never waits. Most steps consist of one request and the shape of its reply. A
-//! command that needs several requests in sequence is a [`Task`]. No other command of the connection runs beside a
-//! task.
+//! Dispatch, arity errors and the replies to `COMMAND` all come from one table (`table`). The commands on keys,
+//! transactions and `EVAL` have their handlers in [`moim_router`]. The others have theirs here.
 
 #![expect(clippy::unnecessary_wraps, reason = "all handlers have one signature")]
 
-mod access;
+pub(super) mod access;
 mod acl;
-mod across;
 mod always_off;
-mod blocking;
 mod client;
 mod client_filter;
-mod cluster;
+pub(super) mod cluster;
 mod command_log;
 mod config;
-mod consistent;
 mod conversation;
-pub(super) mod counts;
-mod data;
-mod elements;
 mod events;
 mod everywhere;
 mod extensions;
-mod first_release;
 mod flush;
 mod frequency;
-mod function;
+pub(super) mod function;
 mod info;
 mod introspect;
-mod many;
 mod memory;
 mod moim;
 mod monitor;
-mod moves;
 mod object;
-mod program;
 mod pubsub;
 mod random_key;
 mod reference;
 mod refused;
 mod rule_names;
-mod script;
-mod script_needs;
+pub(super) mod script_needs;
+mod scripting;
 mod sentinel;
 mod server;
-mod stream_read;
-mod table;
+mod siblings;
+pub(super) mod table;
 mod tracking;
-mod transaction;
 mod version;
 mod wait;
-mod walk;
-mod well_known;
 
-use std::pin::Pin;
 use std::rc::Rc;
 
 pub(crate) use moim_commands::Flag;
@@ -64,13 +48,13 @@ use moim_commands::acl::Denial;
 pub(crate) use moim_commands::program::reply_too_large;
 use moim_commands::{not_an_integer, syntax_error, wrong_arity};
 use moim_node::namespace::Namespace;
-use moim_node::pubsub::Publication;
+use moim_router::table::Handler;
+use moim_router::transaction;
+pub(crate) use moim_router::{Decided, Step};
 
 use super::arguments::Arguments;
 use super::connection::Connection;
-use super::dispatch::Job;
 use super::encode::Reply;
-use super::failure;
 use super::flow::CommandNumber;
 use super::redirect;
 use super::redis_server::RedisServer;
@@ -78,41 +62,17 @@ use super::settings::Port;
 
 pub(crate) use access::{check_for_memcached, run_for_memcached};
 pub(crate) use config::Configuration;
-pub(crate) use data::{is_deletion, reports_misses};
 pub(crate) use everywhere::run_for_peer;
 pub(crate) use frequency::HotKeys;
 pub(crate) use function::CachedCatalog;
-pub(crate) use many::{in_windows, job_for_each};
-pub(crate) use moim_commands::behaviour::Together;
 pub(crate) use monitor::{CommandFeed, Monitor};
-pub(crate) use program::{Plan, code_of};
 pub(crate) use random_key::OccupiedPartitions;
 pub use reference::CommandReference;
 pub(crate) use rule_names::command_kind;
-pub(crate) use script::{Scripts, script_runner};
+pub(crate) use scripting::script_runner;
 pub(crate) use sentinel::Sentinel;
 pub(crate) use table::{Command, UNKNOWN, all, at, named as command_named};
 pub(crate) use wait::WrittenKeys;
-
-/// What a handler has decided.
-pub(crate) type Decided = Result<Step, Reply>;
-
-/// A command that needs several requests in turn.
-pub(crate) type Task = Pin<Box<dyn Future<Output = Reply>>>;
-
-/// What a command has its connection do.
-pub(crate) enum Step {
-    /// Nothing: this is the reply.
-    Done(Reply),
-    /// A request.
-    One(Job),
-    /// Requests that may run at once.
-    Many(Vec<Job>, Together),
-    /// More than that.
-    Task(Task),
-    /// A message for all nodes.
-    Publish(Publication),
-}
 
 /// A command that was found, and whether it is let through.
 pub(crate) struct Found {
@@ -159,28 +119,21 @@ pub(crate) fn find(connection: &Connection, arguments: Arguments<'_>) -> Found {
         return refuse(index, Reply::error("NOAUTH Authentication required."));
     }
     if session.user.is_restricted
-        && let Err(denial) = access::check(&connection.server, &session, command, arguments)
+        && let Err(denial) = access::check(connection, command, arguments)
     {
         return Found { command, index, verdict: Verdict::Deny(denial) };
     }
-    if let Err(reply) =
-        version::check_level(&connection.server.store, session.namespace, command, arguments)
-    {
-        return refuse(index, reply);
-    }
-    if let Err(reply) = consistent::check_session(&connection.server.store, &session, command) {
+    if let Err(reply) = connection.routing.check_levels(command, arguments) {
         return refuse(index, reply);
     }
     if let Err(reply) = pubsub::check_mode(connection, command) {
         return refuse(index, reply);
     }
-    if session.transaction.is_some() && !command.has(Flag::IN_MULTI) {
-        if command.has(Flag::NO_MULTI) {
-            return refuse(index, Reply::error("ERR Command not allowed inside a transaction"));
-        }
-        return Found { command, index, verdict: Verdict::Queue };
+    match connection.routing.must_queue(command) {
+        Ok(true) => Found { command, index, verdict: Verdict::Queue },
+        Ok(false) => Found { command, index, verdict: Verdict::Run },
+        Err(reply) => refuse(index, reply),
     }
-    Found { command, index, verdict: Verdict::Run }
 }
 
 fn refuse(index: usize, reply: Reply) -> Found {
@@ -211,11 +164,9 @@ pub(crate) fn execute(
     let step = match verdict {
         Verdict::Run => Call { command: found.command, arguments, connection }.run(),
         Verdict::Deny(denial) => Step::Done(access::deny(connection, found.command, &denial)),
-        Verdict::Queue => Step::Done(transaction::queue(connection, arguments)),
+        Verdict::Queue => Step::Done(transaction::queue(&connection.routing, arguments)),
         Verdict::Refuse(reply) => {
-            if let Some(transaction) = &mut connection.session.borrow_mut().transaction {
-                transaction.broken = true;
-            }
+            connection.routing.session.borrow_mut().break_transaction();
             Step::Done(reply)
         }
     };
@@ -235,16 +186,13 @@ pub(crate) fn execute(
 fn note_accepted(call: &Call<'_>, number: CommandNumber) {
     let Call { command, arguments, connection } = *call;
     connection.server.command_feed.record(connection, command, arguments);
-    let mut session = connection.session.borrow_mut();
-    // After a queued `SELECT`, only `EXEC` knows the namespace.
-    let is_known = session.transaction.as_ref().is_none_or(|it| !it.selects);
-    let namespace = is_known.then_some(session.namespace);
-    session.written.note(namespace, command, arguments);
+    let session = connection.routing.session.borrow();
+    connection.session.borrow_mut().written.note(session.known_namespace(), command, arguments);
     if let Some(transaction) = &session.transaction
         && command.name == "exec"
         && connection.port == Port::Plain
     {
-        connection.flow.borrow_mut().set_queued(number, transaction.len());
+        connection.flow.borrow_mut().set_queued(number, transaction.queued());
     }
 }
 
@@ -257,36 +205,15 @@ pub(crate) fn refuse_unseen(
     execute(connection, number, refuse(UNKNOWN, reply), Arguments::new(&[], &[]))
 }
 
-/// Runs a command that was checked when it was queued, and waits for its end.
-async fn run_at_once(connection: &Rc<Connection>, arguments: Arguments<'_>) -> Reply {
-    let step = match table::find(arguments) {
-        Ok((_, command)) => Call { command, arguments, connection }.run(),
-        Err(reply) => Step::Done(reply),
-    };
-    finish(connection, step).await
-}
-
-/// Runs a step outside the lanes, for a command that has the connection to itself.
-async fn finish(connection: &Rc<Connection>, step: Step) -> Reply {
-    match step {
-        Step::Done(reply) => reply,
-        Step::One(job) => job.run(connection).await,
-        Step::Many(jobs, together) => in_windows(connection, jobs.into_iter(), together).await,
-        Step::Task(task) => task.await,
-        Step::Publish(publication) => {
-            let (sender, receiver) = tokio::sync::oneshot::channel();
-            connection.server.publish(publication, |reply| drop(sender.send(reply)));
-            receiver
-                .await
-                .unwrap_or_else(|_| Reply::error(failure::leaving(&connection.server.store)))
-        }
-    }
-}
-
 impl<'a> Call<'a> {
     /// Runs the command's handler.
-    fn run(&self) -> Step {
-        let decided = (self.command.run)(self);
+    pub(super) fn run(&self) -> Step {
+        let Self { command, arguments, connection } = *self;
+        let Handler::Client(number) = command.run else {
+            return moim_router::Call { command, arguments, connection: &connection.routed() }
+                .run();
+        };
+        let decided = table::handler(number)(self);
         // Commands with keys are not administrative, and must not pay for the lookup.
         if self.command.keys.0 == 0 && decided.is_ok() {
             access::note_action(self);
@@ -340,7 +267,7 @@ impl<'a> Call<'a> {
 
     /// Looks at the policy of the connection's namespace, if it still exists.
     fn policy<T>(&self, look: impl FnOnce(&Namespace) -> T) -> Option<T> {
-        let namespace = self.connection.session.borrow().namespace;
+        let namespace = self.connection.namespace();
         self.server().store.namespaces(|all| all.get(namespace).map(look))
     }
 }

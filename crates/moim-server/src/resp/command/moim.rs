@@ -6,12 +6,14 @@ use moim_core::quorum::Level;
 use moim_node::Outcome;
 use moim_node::api::{Action, Expiry, Inspection, ReplicaCopy};
 use moim_node::status::{MemberState, PeerState, PeerView};
+use moim_router::answer::mismatch;
+use moim_router::consistent;
+use moim_router::failure;
 
-use super::super::answer::{Shape, hybrid_time, mismatch};
 use super::super::encode::Reply;
-use super::super::failure;
 use super::super::store::Store;
-use super::{Call, Decided, Job, Step, cluster, consistent, syntax_error, wrong_arity};
+use super::siblings::{hybrid_time, with_context};
+use super::{Call, Decided, Step, syntax_error, wrong_arity};
 use crate::buffer_pool;
 use crate::context_text;
 
@@ -53,7 +55,7 @@ impl Options {
 }
 
 fn context(call: &Call<'_>, index: usize) -> Result<Context, Reply> {
-    let namespace = call.connection.session.borrow().namespace;
+    let namespace = call.connection.routing.session.borrow().namespace;
     let context = context_text::decode(namespace, call.get(1), &call.text(index));
     context.map_err(|why| Reply::error(format!("ERR {why}")))
 }
@@ -74,10 +76,9 @@ fn level(text: &str) -> Result<Level, Reply> {
 
 pub(super) fn get(call: &Call<'_>) -> Decided {
     let options = Options::parse(call, 2, &["R"])?;
-    let mut request = call.connection.request(call.get(1), Action::Get);
+    let mut request = call.connection.routing.request(call.get(1), Action::Get);
     request.r = options.level.or(request.r);
-    let key = request.key.clone();
-    Ok(Step::One(Job::plain(request, Shape::Siblings(key))))
+    Ok(with_context(request))
 }
 
 pub(super) fn put(call: &Call<'_>) -> Decided {
@@ -96,10 +97,9 @@ pub(super) fn del(call: &Call<'_>) -> Decided {
 }
 
 fn write(call: &Call<'_>, action: Action, level: Option<Level>) -> Step {
-    let mut request = call.connection.request(call.get(1), action);
+    let mut request = call.connection.routing.request(call.get(1), action);
     request.w = level.or(request.w);
-    let key = request.key.clone();
-    Step::One(Job::plain(request, Shape::Context(key)))
+    with_context(request)
 }
 
 /// `MOIM.LEVEL [READ level] [WRITE level]`, where `DEFAULT` goes back to the namespace's. Without arguments, shows both.
@@ -108,7 +108,7 @@ pub(super) fn level_command(call: &Call<'_>) -> Decided {
         return Ok(Step::Done(levels(call)));
     }
     let (mut read, mut write) = {
-        let session = call.connection.session.borrow();
+        let session = call.connection.routing.session.borrow();
         (session.read, session.write)
     };
     for at in (1..call.len()).step_by(2) {
@@ -126,13 +126,13 @@ pub(super) fn level_command(call: &Call<'_>) -> Decided {
             () => return Err(syntax_error()),
         }
     }
-    let mut session = call.connection.session.borrow_mut();
+    let mut session = call.connection.routing.session.borrow_mut();
     (session.read, session.write) = (read, write);
     Ok(Step::Done(Reply::OK))
 }
 
 fn levels(call: &Call<'_>) -> Reply {
-    let session = call.connection.session.borrow();
+    let session = call.connection.routing.session.borrow();
     let store = &call.server().store;
     let defaults = store.namespaces(|namespaces| {
         namespaces.get(session.namespace).map(|namespace| (namespace.r, namespace.w))
@@ -180,12 +180,12 @@ fn ring_summary(call: &Call<'_>) -> Decided {
             ("members", Reply::Array(members.collect())),
         ]))
     });
-    summary.map(Step::Done).ok_or_else(|| cluster::not_ready(store))
+    summary.map(Step::Done).ok_or_else(|| failure::not_ready(store))
 }
 
 /// Where a key lies, and what each of its replicas holds.
 fn ring_of_key(call: &Call<'_>) -> Decided {
-    let request = call.connection.request(call.get(1), Action::Inspect);
+    let request = call.connection.routing.request(call.get(1), Action::Inspect);
     let server = call.server().clone();
     Ok(Step::Task(Box::pin(async move {
         let namespace = request.namespace;
@@ -300,7 +300,7 @@ fn state(state: PeerState) -> &'static str {
 
 pub(super) fn info(call: &Call<'_>) -> Decided {
     let store = &call.server().store;
-    let namespace = call.connection.session.borrow().namespace;
+    let namespace = call.connection.routing.session.borrow().namespace;
     let policy = store.namespaces(|namespaces| namespaces.get(namespace).cloned());
     let machines = store.record(|record| record.map(|record| record.ring.machines()));
     let live = policy.as_ref().and_then(|policy| store.copy_counts(&policy.name));

@@ -91,8 +91,8 @@ impl CommandFeed {
 /// The beginning of a line: the time, the database and the client.
 fn line_start(connection: &Connection) -> String {
     let store = &connection.server.store;
-    let database = client::database_number(connection.session.borrow().namespace, store);
-    let micros = store.wall_micros();
+    let database = client::database_number(connection.namespace(), store);
+    let micros = crate::clock::wall_micros();
     format!("{}.{:06} [{database} {}]", micros / 1_000_000, micros % 1_000_000, connection.peer)
 }
 

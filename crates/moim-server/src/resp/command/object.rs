@@ -5,16 +5,16 @@ use std::rc::Rc;
 use moim_commands::encoding;
 use moim_node::api::Action;
 use moim_node::{Outcome, Request};
+use moim_router::answer::{mismatch, single};
+use moim_router::failure;
 
-use super::super::answer::{mismatch, single};
 use super::super::encode::Reply;
-use super::super::failure;
 use super::{Call, Decided, Step};
 
 /// `OBJECT ENCODING`, by the thresholds that `CONFIG SET` has given this node. Scripts and transactions run on other
 /// nodes, so they use the default thresholds.
 pub(super) fn encoding(call: &Call<'_>) -> Decided {
-    let request = call.connection.request(call.get(2), Action::Peek);
+    let request = call.connection.routing.request(call.get(2), Action::Peek);
     let (namespace, server) = (request.namespace, Rc::clone(call.server()));
     let thresholds = server.configuration.borrow().thresholds();
     Ok(Step::Task(Box::pin(async move {
@@ -43,8 +43,8 @@ pub(super) fn encoding(call: &Call<'_>) -> Decided {
 
 /// `OBJECT IDLETIME`: the seconds since a client last read or wrote a key.
 pub(super) fn idletime(call: &Call<'_>) -> Decided {
-    let requests =
-        [Action::Peek, Action::Idle].map(|action| call.connection.request(call.get(2), action));
+    let requests = [Action::Peek, Action::Idle]
+        .map(|action| call.connection.routing.request(call.get(2), action));
     let (namespace, server) = (requests[0].namespace, Rc::clone(call.server()));
     Ok(Step::Task(Box::pin(async move {
         match &server.store.all(requests.into()).await[..] {

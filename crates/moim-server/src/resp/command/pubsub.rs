@@ -6,8 +6,8 @@ use std::rc::Rc;
 use bytes::Bytes;
 use moim_commands::publish::check_name;
 use moim_node::pubsub::{
-    Kind, Limit, PATTERN_UNITS_MAX, Publication, SURVEY_BYTES_MAX, SURVEY_ENTRY_BYTES, Selection,
-    SubscriberId, Subscriptions, Survey,
+    Kind, Limit, PATTERN_UNITS_MAX, SURVEY_BYTES_MAX, SURVEY_ENTRY_BYTES, Selection, SubscriberId,
+    Subscriptions, Survey,
 };
 
 use super::super::connection::Connection;
@@ -25,7 +25,7 @@ pub(super) fn changes_subscriptions(command: &Command) -> bool {
 /// Whether the connection speaks RESP2 and has a subscription. Its client cannot tell a reply from a message then, so it
 /// may send only a few commands.
 pub(super) fn is_in_subscriber_mode(connection: &Connection) -> bool {
-    connection.is_subscriber() && connection.session.borrow().protocol == Protocol::Resp2
+    connection.is_subscriber() && connection.protocol() == Protocol::Resp2
 }
 
 /// The error for a command that is not allowed in subscriber mode.
@@ -55,7 +55,7 @@ fn kind_of(command: &Command) -> Kind {
 /// `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`. A command that exceeds a limit subscribes to nothing.
 pub(super) fn subscribe(call: &Call<'_>) -> Decided {
     let (kind, names) = (kind_of(call.command), call.arguments.skip(1));
-    if kind == Kind::Shard && call.connection.is_executing_transaction() {
+    if kind == Kind::Shard && call.connection.routing.is_executing_transaction() {
         return Err(Reply::error("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
     }
     names.clone().try_for_each(check_name)?;
@@ -121,7 +121,7 @@ impl Confirmations {
         if bytes > bytes_max {
             return Err(reply_too_large(bytes_max));
         }
-        let protocol = call.connection.session.borrow().protocol;
+        let protocol = call.connection.protocol();
         Ok(Self { command: call.command, protocol, encoded: Vec::new() })
     }
 
@@ -140,11 +140,6 @@ impl Confirmations {
     fn into_step(self) -> Step {
         Step::Done(Reply::Encoded(self.encoded.into()))
     }
-}
-
-/// `PUBLISH` and `SPUBLISH`.
-pub(super) fn publish(call: &Call<'_>) -> Decided {
-    Publication::parse(call.arguments).map(Step::Publish)
 }
 
 /// `PUBSUB CHANNELS` and `PUBSUB SHARDCHANNELS`.

@@ -5,16 +5,18 @@
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::ring::Partition;
+use moim_router::keyspace::counts::Counts;
+use moim_router::keyspace::{PAGE_KEYS_MIN, Walk};
 
 use super::super::encode::Reply;
+use super::super::redis_server::RedisServer;
 use super::super::settings::Port;
-use super::counts::Counts;
-use super::walk::{PAGE_KEYS_MIN, Walk};
 use super::{Call, Decided, Step};
 
 /// The number of random partitions that are listed before the nodes are asked which partitions have keys.
@@ -66,17 +68,18 @@ fn pick<T: Clone>(items: &[T], drawn: u64) -> Option<T> {
 }
 
 pub(super) fn randomkey(call: &Call<'_>) -> Decided {
-    let (walk, port) = (Walk::narrow(call)?, call.connection.port);
+    let (walk, port) = (Walk::narrow(&call.connection.routed())?, call.connection.port);
+    let server = Rc::clone(call.server());
     Ok(Step::Task(Box::pin(async move {
-        find(walk, port).await.map_or_else(|error| error, Reply::value)
+        find(&server, walk, port).await.map_or_else(|error| error, Reply::value)
     })))
 }
 
-async fn find(mut walk: Walk, port: Port) -> Result<Option<Bytes>, Reply> {
-    let (server, scope) = (&walk.server, (walk.template.namespace, port));
+async fn find(server: &RedisServer, mut walk: Walk, port: Port) -> Result<Option<Bytes>, Reply> {
+    let scope = (walk.template.namespace, port);
     for _ in 0..GUESSES {
-        let guess = || Some((pick(&walk.partitions, server.draw())?, false));
-        let remembered = server.occupied_partitions.pick(scope, server.draw());
+        let guess = || Some((pick(&walk.partitions, server.router.draw())?, false));
+        let remembered = server.occupied_partitions.pick(scope, server.router.draw());
         if let Some((partition, is_small)) = remembered.or_else(guess)
             && let Some(key) = key_among(&walk, &[partition], is_small).await?
         {
@@ -87,7 +90,7 @@ async fn find(mut walk: Walk, port: Port) -> Result<Option<Bytes>, Reply> {
         server.occupied_partitions.remember(scope, &counts);
         walk.partitions = counts.into_keys().collect();
     }
-    let first = pick(&walk.partitions, server.draw());
+    let first = pick(&walk.partitions, server.router.draw());
     let skipped = walk.partitions.partition_point(|partition| Some(*partition) < first);
     let (before, after) = walk.partitions.split_at(skipped);
     key_among(&walk, &[after, before].concat(), false).await
@@ -99,9 +102,9 @@ async fn key_among(
     partitions: &[Partition],
     is_small: bool,
 ) -> Result<Option<Bytes>, Reply> {
-    let hash = u32::try_from(walk.server.draw() >> 32).unwrap_or(0);
+    let hash = u32::try_from(walk.router.draw() >> 32).unwrap_or(0);
     let middle = partitions.first().filter(|_| !is_small).map(|partition| (*partition, hash));
     let mut open: VecDeque<_> =
         middle.into_iter().chain(partitions.iter().map(|it| (*it, 0))).collect();
-    Ok(pick(&walk.gather(&mut open, 1, usize::MAX).await?, walk.server.draw()))
+    Ok(pick(&walk.gather(&mut open, 1, usize::MAX).await?, walk.router.draw()))
 }

@@ -11,7 +11,7 @@ use super::super::arguments::OwnedArguments;
 use super::super::connection::Connection;
 use super::super::encode::{Protocol, Reply};
 use super::super::redis_server::RedisServer;
-use super::{Call, Command, Flag, finish, table};
+use super::{Call, Command, Flag, table};
 
 /// The number of channels that are counted one by one. After those, a script gets the counts of all channels, because it
 /// may use many channels or choose a new one in each run.
@@ -38,7 +38,7 @@ pub(super) fn not_in_step(command: &Command) -> String {
 }
 
 /// Runs a command for a script of this namespace. The script's node has checked the user's rights.
-pub(super) async fn add_reply(
+pub(crate) async fn add_reply(
     connection: &Rc<Connection>,
     namespace: NamespaceId,
     question: OwnedArguments,
@@ -56,17 +56,18 @@ pub(super) async fn add_reply(
     };
     let call = Call { command, arguments: to_run.borrow(), connection };
     let reply = if command.name == "select" {
-        match super::conversation::namespace(&call, 1) {
+        match connection.routing.namespace_named(call.get(1)) {
             Ok(selected) if selected == namespace => Reply::OK,
             Ok(_) => return Err(Reply::error(not_in_step(command))),
             Err(error) => error,
         }
     } else {
         // A later command of the pipeline may have selected another namespace.
-        let selected = std::mem::replace(&mut connection.session.borrow_mut().namespace, namespace);
+        let selected =
+            std::mem::replace(&mut connection.routing.session.borrow_mut().namespace, namespace);
         let step = call.run();
-        connection.session.borrow_mut().namespace = selected;
-        Box::pin(finish(connection, step)).await
+        connection.routing.session.borrow_mut().namespace = selected;
+        moim_router::finish(&connection.routed(), step).await
     };
     answers.replies.push((question, EncodedReply::of(&reply, Protocol::Resp3)));
     let bytes =
@@ -81,7 +82,7 @@ pub(super) async fn add_reply(
 }
 
 /// Counts the subscribers of a channel on all nodes.
-pub(super) async fn add_subscribers(
+pub(crate) async fn add_subscribers(
     server: &RedisServer,
     channel: Channel,
     counts: &mut SubscriberCounts,

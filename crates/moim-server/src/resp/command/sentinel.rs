@@ -11,11 +11,12 @@ use moim_node::availability::Outage;
 use moim_node::membership::MemberInfo;
 use moim_node::pubsub::{Audience, Publication};
 use moim_node::status::MemberState;
+use moim_router::failure;
 
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
 use super::super::topology::host_and_port;
-use super::{Call, Decided, Step, cluster};
+use super::{Call, Decided, Step};
 
 /// The channel on which a Sentinel announces a new master.
 const SWITCH_CHANNEL: &str = "+switch-master";
@@ -117,7 +118,7 @@ pub(super) fn master_address(call: &Call<'_>) -> Decided {
 
 pub(super) fn master(call: &Call<'_>) -> Decided {
     let description = describe_master(call, &master_name(call)?);
-    description.map(Step::Done).ok_or_else(|| cluster::not_ready(&call.server().store))
+    description.map(Step::Done).ok_or_else(|| failure::not_ready(&call.server().store))
 }
 
 pub(super) fn masters(call: &Call<'_>) -> Decided {

@@ -16,8 +16,8 @@ pub(super) fn nothing(_call: &Call<'_>) -> Decided {
     Ok(Step::Done(Reply::Array(Vec::new())))
 }
 
-pub(super) fn time(call: &Call<'_>) -> Decided {
-    let micros = call.server().store.wall_micros();
+pub(super) fn time(_call: &Call<'_>) -> Decided {
+    let micros = crate::clock::wall_micros();
     let parts = [(micros / 1_000_000).to_string(), (micros % 1_000_000).to_string()];
     Ok(Step::Done(Reply::Array(parts.into_iter().map(Reply::text).collect())))
 }

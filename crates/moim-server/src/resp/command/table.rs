@@ -1,4 +1,4 @@
-//! The table of all commands: those of [`moim_commands`], and the commands about connections, the server and the cluster.
+//! The table of all commands: those of [`moim_router`], and the commands about connections, the server and the cluster.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -6,63 +6,53 @@ use std::sync::LazyLock;
 use foldhash::fast::FixedState;
 use moim_commands::commands;
 use moim_commands::table::with_full_name;
+pub(crate) use moim_router::table::Command;
+use moim_router::table::Handler;
 
 use super::super::arguments::Arguments;
 use super::super::encode::Reply;
 use super::{
-    Call, Decided, Flag, acl, always_off, blocking, client, cluster, command_log, config,
-    consistent, conversation, data, flush, frequency, function, info, introspect, memory, moim,
-    monitor, moves, object, pubsub, random_key, refused, script, sentinel, server, stream_read,
-    tracking, transaction, wait, walk,
+    Call, Decided, Flag, acl, always_off, client, cluster, command_log, config, conversation,
+    flush, frequency, function, info, introspect, memory, moim, monitor, object, pubsub,
+    random_key, refused, scripting, sentinel, server, tracking, wait,
 };
 
-/// The function that decides what a connection does for a command.
-type Handler = fn(&Call<'_>) -> Decided;
+/// The function that decides what a connection does for a command of the server.
+type Function = fn(&Call<'_>) -> Decided;
 
-/// One command.
-pub(crate) type Command = moim_commands::table::Command<Handler>;
+/// The commands of the router that the server answers itself when they are not part of a program.
+const OVERRIDES: &[(&str, Function)] = &[
+    ("object|encoding", object::encoding),
+    ("randomkey", random_key::randomkey),
+    ("flushdb", flush::flushdb),
+    ("ping", conversation::ping),
+    ("echo", conversation::echo),
+    ("time", server::time),
+];
 
-/// The handler of a command of [`moim_commands`]. Most of them share one.
-fn handler_of(name: &str, flags: Flag) -> Handler {
-    match name {
-        "get" => data::get,
-        "set" => data::set,
-        "setex" | "psetex" => data::set_with_ttl,
-        "copy" => moves::copy,
-        "object|encoding" => object::encoding,
-        "keys" => walk::keys,
-        "scan" => walk::scan,
-        "dbsize" => walk::dbsize,
-        "randomkey" => random_key::randomkey,
-        "flushdb" => flush::flushdb,
-        "publish" | "spublish" => pubsub::publish,
-        "ping" => conversation::ping,
-        "echo" => conversation::echo,
-        "time" => server::time,
-        "moim.lock" | "moim.unlock" => consistent::lock,
-        "xread" | "xreadgroup" => stream_read::read,
-        _ if flags.has(Flag::BLOCKING) => blocking::pop,
-        _ => data::run,
-    }
+/// The function of a [`Handler::Client`].
+pub(super) fn handler(number: usize) -> Function {
+    OWN.get(number).map_or_else(|| OVERRIDES[number - OWN.len()].1, |command| command.run)
 }
 
 static COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
-    let (unknown, own) = OWN.split_at(UNKNOWN + 1);
-    let same = |command: &Command| command.with(command.run);
-    let data = moim_commands::table::all()
-        .map(|command| command.with(handler_of(command.name, command.flags)));
-    unknown.iter().map(same).chain(data).chain(own.iter().map(same)).collect()
+    let mut own = OWN.iter().enumerate().map(|(at, command)| command.with(Handler::Client(at)));
+    let unknown = own.next();
+    let routed = moim_router::table::all().map(|command| {
+        let at = OVERRIDES.iter().position(|(name, _)| *name == command.name);
+        command.with(at.map_or(command.run, |at| Handler::Client(OWN.len() + at)))
+    });
+    unknown.into_iter().chain(routed).chain(own).collect()
 });
 
 /// The place of what stands for unknown commands.
 pub(crate) const UNKNOWN: usize = 0;
 
 #[rustfmt::skip]
-const OWN: &[Command] = commands! {
+const OWN: &[moim_commands::table::Command<Function>] = commands! {
     "unknown" -1 [HIDDEN] (0 0 0) Server "0.1.0" refused::unknown, "A placeholder for commands that do not exist.";
 
     // Keys.
-    "move" 3 [WRITE FAST] (1 1 1 [RW access update]) Generic "1.0.0" moves::move_away, "Moves a key to another namespace, unless it already exists there.";
     "flushall" -1 [WRITE DANGEROUS ON_KEYSPACE] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Server "1.0.0" flush::flushall, "Deletes all keys of all namespaces, one by one.";
     "object" -2 [CONTAINER] (0 0 0) Generic "2.2.3" refused::subcommand, "Subcommands that inspect a value.";
     "object|freq" 3 [READONLY] (2 2 1 [RO]) {VARIES} Generic "4.0.0" frequency::freq, "Returns a measure from 0 to 255 of the recent requests for a key.";
@@ -82,7 +72,6 @@ const OWN: &[Command] = commands! {
     "xinfo|help" 2 [LOADING STALE] (0 0 0) Stream "5.0.0" introspect::help, "Lists the subcommands.";
 
     // Connection.
-    "select" 2 [LOADING STALE FAST] (0 0 0) Connection "1.0.0" conversation::select, "Selects a namespace by its number or name.";
     "auth" -2 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY ALONE] (0 0 0) Connection "1.0.0" conversation::auth, "Logs in with a password, or with a user's name and password.";
     "hello" -1 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY ALONE] (0 0 0) Connection "6.0.0" conversation::hello, "Selects the protocol version, and optionally logs in.";
     "quit" -1 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY IN_MULTI] (0 0 0) Connection "1.0.0" conversation::quit, "Closes the connection.";
@@ -168,24 +157,15 @@ const OWN: &[Command] = commands! {
     "acl|load" 2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Server "6.0.0" acl::load, "Returns an error: Moim has no ACL file.";
     "acl|help" 2 [LOADING STALE] (0 0 0) Server "6.0.0" introspect::help, "Lists the subcommands.";
 
-    // Transactions and scripts.
-    "multi" 1 [NOSCRIPT LOADING STALE FAST ALLOW_BUSY IN_MULTI] (0 0 0) Transactions "1.2.0" transaction::multi, "Starts a transaction.";
-    "exec" 1 [NOSCRIPT LOADING STALE IN_MULTI SKIP_SLOWLOG] (0 0 0) Transactions "1.2.0" transaction::exec, "Executes the queued commands; atomic if all keys share a slot.";
-    "discard" 1 [NOSCRIPT LOADING STALE FAST ALLOW_BUSY IN_MULTI] (0 0 0) Transactions "2.0.0" transaction::discard, "Discards the queued commands.";
-    "watch" -2 [NOSCRIPT LOADING STALE FAST ALLOW_BUSY ALONE IN_MULTI] (1 -1 1 [RO]) Transactions "2.2.0" transaction::watch, "Watches keys; EXEC aborts if any of them changes.";
-    "unwatch" 1 [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] (0 0 0) Transactions "2.2.0" transaction::unwatch, "Stops watching keys.";
-    "eval" -3 [NOSCRIPT STALE MOVABLEKEYS NO_MANDATORY_KEYS SKIP_MONITOR] (0 0 0 [RW access update]) + Counted(2) Scripting "2.6.0" script::eval, "Runs a Lua script atomically.";
-    "evalsha" -3 [NOSCRIPT STALE MOVABLEKEYS NO_MANDATORY_KEYS SKIP_MONITOR] (0 0 0 [RW access update]) + Counted(2) Scripting "2.6.0" script::eval, "Runs a stored Lua script by its SHA-1.";
-    "eval_ro" -3 [NOSCRIPT STALE MOVABLEKEYS READONLY NO_MANDATORY_KEYS SKIP_MONITOR] (0 0 0 [RO access]) + Counted(2) Scripting "7.0.0" script::eval, "Runs a read-only Lua script.";
-    "evalsha_ro" -3 [NOSCRIPT STALE MOVABLEKEYS READONLY NO_MANDATORY_KEYS SKIP_MONITOR] (0 0 0 [RO access]) + Counted(2) Scripting "7.0.0" script::eval, "Runs a stored read-only Lua script by its SHA-1.";
+    // Scripts and functions.
     "fcall" -3 [NOSCRIPT STALE MOVABLEKEYS NO_MANDATORY_KEYS SKIP_MONITOR SINCE_STEPS] (0 0 0 [RW access update]) + Counted(2) Scripting "7.0.0" function::fcall, "Runs a function of a library atomically.";
     "fcall_ro" -3 [NOSCRIPT STALE MOVABLEKEYS READONLY NO_MANDATORY_KEYS SKIP_MONITOR SINCE_STEPS] (0 0 0 [RO access]) + Counted(2) Scripting "7.0.0" function::fcall, "Runs a read-only function of a library.";
     "script" -2 [CONTAINER] (0 0 0) Scripting "2.6.0" refused::subcommand, "Subcommands that manage Lua scripts.";
-    "script|load" 3 [NOSCRIPT STALE] (0 0 0) {ALL_NODES ALL_SUCCEEDED} Scripting "2.6.0" script::load, "Stores a script for EVALSHA.";
-    "script|exists" -3 [NOSCRIPT] (0 0 0) {ALL_SHARDS AGG_LOGICAL_AND} Scripting "2.6.0" script::exists, "Checks whether scripts are stored.";
-    "script|flush" -2 [NOSCRIPT] (0 0 0) {ALL_NODES ALL_SUCCEEDED} Scripting "2.6.0" script::flush, "Deletes the stored scripts.";
-    "script|show" 3 [NOSCRIPT] (0 0 0) Scripting "8.0.0" script::show, "Returns the text of a stored script.";
-    "script|kill" 2 [NOSCRIPT ALLOW_BUSY] (0 0 0) {ALL_SHARDS ONE_SUCCEEDED} Scripting "2.6.0" script::kill, "Returns an error: scripts always end within their limits.";
+    "script|load" 3 [NOSCRIPT STALE] (0 0 0) {ALL_NODES ALL_SUCCEEDED} Scripting "2.6.0" scripting::load, "Stores a script for EVALSHA.";
+    "script|exists" -3 [NOSCRIPT] (0 0 0) {ALL_SHARDS AGG_LOGICAL_AND} Scripting "2.6.0" scripting::exists, "Checks whether scripts are stored.";
+    "script|flush" -2 [NOSCRIPT] (0 0 0) {ALL_NODES ALL_SUCCEEDED} Scripting "2.6.0" scripting::flush, "Deletes the stored scripts.";
+    "script|show" 3 [NOSCRIPT] (0 0 0) Scripting "8.0.0" scripting::show, "Returns the text of a stored script.";
+    "script|kill" 2 [NOSCRIPT ALLOW_BUSY] (0 0 0) {ALL_SHARDS ONE_SUCCEEDED} Scripting "2.6.0" scripting::kill, "Returns an error: scripts always end within their limits.";
     "script|help" 2 [LOADING STALE] (0 0 0) Scripting "5.0.0" introspect::help, "Lists the subcommands.";
     "function" -2 [CONTAINER] (0 0 0) Scripting "7.0.0" refused::subcommand, "Subcommands that manage libraries of Lua functions.";
     "function|flush" -2 [NOSCRIPT WRITE] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Scripting "7.0.0" function::flush, "Deletes all libraries.";
@@ -194,7 +174,7 @@ const OWN: &[Command] = commands! {
     "function|dump" 2 [NOSCRIPT] (0 0 0) Scripting "7.0.0" function::dump, "Returns all libraries as a payload.";
     "function|restore" -3 [NOSCRIPT WRITE DENYOOM SINCE_STEPS] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Scripting "7.0.0" function::restore, "Stores the libraries of a payload.";
     "function|stats" 2 [NOSCRIPT ALLOW_BUSY] (0 0 0) Scripting "7.0.0" function::stats, "Counts the libraries and functions.";
-    "function|kill" 2 [NOSCRIPT ALLOW_BUSY] (0 0 0) {ALL_SHARDS ONE_SUCCEEDED} Scripting "7.0.0" script::kill, "Returns an error: functions always end within their limits.";
+    "function|kill" 2 [NOSCRIPT ALLOW_BUSY] (0 0 0) {ALL_SHARDS ONE_SUCCEEDED} Scripting "7.0.0" scripting::kill, "Returns an error: functions always end within their limits.";
     "function|list" -2 [NOSCRIPT] (0 0 0) {ANY_ORDER} Scripting "7.0.0" function::list, "Lists the libraries and their functions.";
     "function|help" 2 [LOADING STALE] (0 0 0) Scripting "7.0.0" introspect::help, "Lists the subcommands.";
 
@@ -249,9 +229,6 @@ const OWN: &[Command] = commands! {
     "moim.put" -3 [WRITE DENYOOM] (1 1 1 [RW update]) Moim "0.1.0" moim::put, "Writes a value that replaces the siblings which a context covers.";
     "moim.del" -2 [WRITE] (1 1 1 [RW delete]) Moim "0.1.0" moim::del, "Deletes the siblings which a context covers.";
     "moim.level" -1 [FAST] (0 0 0) Moim "0.1.0" moim::level_command, "Returns or sets the consistency levels of this connection.";
-    "moim.token" 1 [NOSCRIPT FAST ALONE ON_CONNECTION] (0 0 0) {VARIES} Moim "0.1.0" consistent::token, "Returns the token of this connection's last answer from a consistent namespace.";
-    "moim.after" 2 [NOSCRIPT FAST ALONE NO_MULTI ON_CONNECTION] (0 0 0) Moim "0.1.0" consistent::after, "Lets any owner that has reached a token answer this connection's reads, or turns that off.";
-    "moim.watch" -2 [READONLY BLOCKING NOSCRIPT NO_MULTI] (1 1 1 [RO access]) {VARIES} Moim "0.1.0" consistent::watch::watch, "Returns the changes of a key or prefix in a consistent namespace, and can wait for them.";
     "moim.ring" -1 [READONLY] (0 0 0) {VARIES} Moim "0.1.0" moim::ring, "Returns the ring, or the owners of a key and their copies.";
     "moim.nodes" 1 [READONLY] (0 0 0) {VARIES} Moim "0.1.0" moim::nodes, "Lists the nodes and their state, as this node sees them.";
     "moim.info" 1 [READONLY] (0 0 0) {VARIES} Moim "0.1.0" moim::info, "Returns information about this node and the selected namespace.";

@@ -5,11 +5,11 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use moim_node::membership::FeatureLevel;
+use moim_router::failure;
 
 use super::{Call, Decided, Step, syntax_error};
 use crate::resp::connection::Connection;
 use crate::resp::encode::Reply;
-use crate::resp::failure;
 use crate::resp::tracking::{Mode, Options};
 
 /// The most prefixes of one connection.
@@ -135,9 +135,7 @@ pub(super) fn tracking(call: &Call<'_>) -> Decided {
     }
     let options = given.into_options(connection.tracker.borrow().as_ref().map(|it| &it.options))?;
     let store = &call.server().store;
-    store
-        .admission()
-        .map_err(|why| failure::reply(&why, connection.session.borrow().namespace, store))?;
+    store.admission().map_err(|why| failure::reply(&why, connection.namespace(), store))?;
     if store.feature_level() < FeatureLevel::LEVEL_3 {
         return Err(Reply::error(
             "ERR CLIENT TRACKING needs a higher feature level of the cluster; run `moim upgrade finish` once every \

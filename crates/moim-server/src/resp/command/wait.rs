@@ -115,7 +115,7 @@ fn count_replicas(call: &Call<'_>, at: usize, reply: fn(usize) -> Reply) -> Deci
     let timeout_ms = u64::try_from(timeout_ms).or(Err(Reply::error("ERR timeout is negative")))?;
     let (certain, all) = certain_and_all_copies(call);
     let wanted = all.min(replicas.saturating_add(1));
-    if wanted <= certain || call.connection.is_executing_transaction() {
+    if wanted <= certain || call.connection.routing.is_executing_transaction() {
         return Ok(Step::Done(reply(certain - 1)));
     }
     let longest_ms = u64::from(call.server().settings.long_timeout_ms);
@@ -134,7 +134,7 @@ fn certain_and_all_copies(call: &Call<'_>) -> (usize, usize) {
         return (1, 1);
     };
     let all = call.server().store.record(|record| record.map_or(1, |it| it.ring.copies(n))).max(1);
-    let chosen = call.connection.session.borrow().write.filter(|_| !call.is_consistent());
+    let chosen = call.connection.routing.session.borrow().write.filter(|_| !call.is_consistent());
     (chosen.unwrap_or(level).resolve(all).clamp(1, all).into(), all.into())
 }
 
@@ -143,7 +143,7 @@ async fn count_copies(connection: &Connection, certain: usize, wanted: usize) ->
     if !connection.session.borrow_mut().written.begin_wait() {
         return 0;
     }
-    let template = connection.request(&[], Action::Inspect);
+    let template = connection.routing.request(&[], Action::Inspect);
     let keys = connection.session.borrow().written.distinct();
     let request = |(namespace, key)| Request { namespace, key, ..template.clone() };
     let mut requests: Vec<Request> = keys.into_iter().map(request).collect();

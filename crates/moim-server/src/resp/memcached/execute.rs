@@ -11,6 +11,7 @@
 use std::rc::Rc;
 
 use moim_commands::acl::Rights;
+use moim_commands::behaviour::Together;
 use moim_commands::memcached::{Kind, Operation};
 use moim_commands::program::Access;
 use moim_commands::{Arguments, Expiry};
@@ -19,19 +20,20 @@ use moim_node::api::Action;
 use moim_node::membership::FeatureLevel;
 use moim_node::namespace::{Conflict, Namespaces};
 use moim_node::program::Program;
+use moim_router::Job;
+use moim_router::Role;
+use moim_router::answer::Shape;
+use moim_router::failure;
+use moim_router::{code_of, many, route};
 
 use super::reply::{ItemShape, Style, TOO_LARGE};
 use super::request::{Data, ItemRequest, Request, StatsGroup, Verb};
 use super::{MEMCACHED_VERSION, login, stats, text};
 use crate::buffer_pool;
-use crate::resp::answer::Shape;
-use crate::resp::command::{self, Decided, Step, Together, code_of, reports_misses};
+use crate::resp::command::{self, Decided, Step};
 use crate::resp::connection::{Closing, Connection};
-use crate::resp::dispatch::Job;
 use crate::resp::encode::Reply;
-use crate::resp::failure;
 use crate::resp::flow::CommandNumber;
-use crate::resp::order::Role;
 
 /// Decides what the connection does for a command.
 pub(crate) fn execute(
@@ -91,7 +93,7 @@ fn select_namespace(connection: &Connection) -> Result<u64, Reply> {
                 .to_owned()
         }
         Some((id, Conflict::Lww, pair_bytes_max)) => {
-            let before = std::mem::replace(&mut connection.session.borrow_mut().namespace, id);
+            let before = std::mem::replace(&mut connection.routing.session.borrow_mut().namespace, id);
             if before != id {
                 connection.expect_replies();
             }
@@ -107,7 +109,7 @@ fn select_namespace(connection: &Connection) -> Result<u64, Reply> {
         ),
     };
     // A node that has no cluster yet knows neither the level nor the namespaces.
-    let namespace = connection.session.borrow().namespace;
+    let namespace = connection.namespace();
     store.admission().map_err(|why| failure::reply(&why, namespace, store))?;
     Err(Reply::error(format!("SERVER_ERROR {error}")))
 }
@@ -116,7 +118,11 @@ fn check_access(connection: &Connection, redis_name: &str, key: &[u8]) -> Result
     command::check_for_memcached(connection, &[redis_name.as_bytes(), key])
 }
 
-pub(super) fn item(connection: &Connection, request: ItemRequest<'_>, data: Data<'_>) -> Decided {
+pub(super) fn item(
+    connection: &Rc<Connection>,
+    request: ItemRequest<'_>,
+    data: Data<'_>,
+) -> Decided {
     let ItemRequest { key, mut operation, style } = request;
     let pair_bytes_max = select_namespace(connection)?;
     // `EXPIRE` needs no right to read the key, so its reply must not describe the item.
@@ -147,7 +153,7 @@ pub(super) fn item(connection: &Connection, request: ItemRequest<'_>, data: Data
 fn retrieve(connection: &Rc<Connection>, operation: Operation, keys: Arguments<'_>) -> Decided {
     select_namespace(connection)?;
     keys.skip(0).try_for_each(|key| check_access(connection, operation.redis_name(), key))?;
-    let job_at = move |connection: &Connection, keys: Arguments<'_>, at: usize| {
+    let job_at = move |connection: &Rc<Connection>, keys: Arguments<'_>, at: usize| {
         let key = keys.get(at);
         let style = Style::Listed { key: buffer_pool::key(key), is_last: at + 1 == keys.len() };
         job(connection, (key, b""), operation, style)
@@ -158,30 +164,33 @@ fn retrieve(connection: &Rc<Connection>, operation: Operation, keys: Arguments<'
         count => {
             let shared = Rc::clone(connection);
             let make = move |keys: Arguments<'_>, at| job_at(&shared, keys, at);
-            command::job_for_each(connection, keys, 0..count, make, Together::List)
+            many::job_for_each(&connection.routed(), keys, 0..count, make, Together::List)
         }
     })
 }
 
 fn job(
-    connection: &Connection,
+    connection: &Rc<Connection>,
     (key, data): (&[u8], &[u8]),
     operation: Operation,
     style: Style,
 ) -> Job {
-    let mut request = connection.request(key, Action::Get);
+    let mut request = connection.routing.request(key, Action::Get);
     let is_consistent = connection.server.store.is_consistent(request.namespace);
     let mut operation = Operation { has_durations: true, ..operation };
     if !is_consistent {
         operation = operation.starting_at(connection.server.store.now().wall_ms);
     }
-    let mut shape = ItemShape { operation, style, cas_of_put: 0, data_bytes: data.len() as u64 };
+    let server = Rc::clone(&connection.server);
+    let mut shape =
+        ItemShape { server, operation, style, cas_of_put: 0, data_bytes: data.len() as u64 };
     match operation.access() {
-        Access::Read if !reports_misses(connection, &request) => {}
+        Access::Read if !route::reports_misses(&connection.routing, &request) => {}
         Access::Overwrite if !is_consistent => {
             let mut item = ItemMeta::of_flags(operation.flags);
             if operation.wants_cas {
-                item = ItemMeta::with_random_nonce(operation.flags, connection.server.draw());
+                item =
+                    ItemMeta::with_random_nonce(operation.flags, connection.server.router.draw());
                 shape.cas_of_put = item.cas_token(data);
             }
             let value = buffer_pool::draft_with_item(data, item);
@@ -190,7 +199,7 @@ fn job(
         }
         Access::Read | Access::Overwrite | Access::Update => {
             let command = operation.command(key, data);
-            let code = code_of(connection, request.namespace, vec![command], false);
+            let code = code_of(&connection.routed(), request.namespace, vec![command], false);
             let program = Program::new(vec![request.key.clone()], code, Vec::new());
             request.action = Action::Run(Box::new(program));
         }
@@ -200,5 +209,5 @@ fn job(
         Kind::Delete => Role::Release,
         _ => Role::Plain,
     };
-    Job { request, shape: Shape::Item(Box::new(shape)), role }
+    Job { request, shape: Shape::Custom(Box::new(shape)), role }
 }

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use moim_commands::Arguments;
 use moim_core::NamespaceId;
+use moim_router::failure;
 
 use super::request::{Data, Verb};
 use crate::identity::{LoginError, User};
 use crate::resp::command::Step;
 use crate::resp::connection::Connection;
 use crate::resp::encode::Reply;
-use crate::resp::failure;
 use crate::resp::redis_server::RedisServer;
 
 /// The user that `node.memcached_user` names, if it is set. The error is the reason to reject a new connection.

@@ -25,7 +25,7 @@ mod text;
 
 pub(crate) use execute::execute;
 pub(crate) use login::assumed_user;
-pub(crate) use reply::{ItemShape, error_line, send};
+pub(crate) use reply::{error_line, send};
 pub(crate) use request::{Data, Verb};
 pub(crate) use stats::MemcachedStats;
 

@@ -5,20 +5,23 @@
 
 use std::fmt::Display;
 use std::io::Write as _;
+use std::rc::Rc;
 
 use bytes::Bytes;
+use moim_commands::OwnedArguments;
 use moim_commands::Value;
 use moim_commands::memcached::{Answer, Item, Kind, Operation};
 use moim_commands::program::ProgramResult;
 use moim_core::NamespaceId;
 use moim_node::Outcome;
 use moim_node::api::Failure;
+use moim_router::LocalNode;
+use moim_router::answer::{CustomShape, mismatch, single};
+use moim_router::failure;
 
 use super::binary::ItemResponse;
 use crate::out::Out;
-use crate::resp::answer::{mismatch, single};
 use crate::resp::encode::{Reply, SHARED_BYTES_MIN};
-use crate::resp::failure;
 use crate::resp::redis_server::RedisServer;
 
 /// Client libraries recognise this text, so it cannot name the limit.
@@ -91,7 +94,8 @@ pub(super) enum Field {
 /// An operation that has been sent to the node, and the data that its reply needs.
 #[derive(Debug)]
 pub(crate) struct ItemShape {
-    pub(crate) operation: Operation,
+    pub(super) server: Rc<RedisServer>,
+    pub(super) operation: Operation,
     pub(super) style: Style,
     /// The CAS token of a value that is sent as a put, if the client has asked for it.
     pub(super) cas_of_put: u64,
@@ -99,14 +103,14 @@ pub(crate) struct ItemShape {
     pub(super) data_bytes: u64,
 }
 
-impl ItemShape {
+impl CustomShape for ItemShape {
+    fn command(&self, key: &[u8], value: &[u8]) -> Option<OwnedArguments> {
+        Some(self.operation.command(key, value))
+    }
+
     /// The reply to an outcome. Counts the hits and misses of reads.
-    pub(crate) fn reply(
-        &self,
-        outcome: Outcome,
-        namespace: NamespaceId,
-        server: &RedisServer,
-    ) -> Reply {
+    fn reply(&self, outcome: Outcome, namespace: NamespaceId, _node: &LocalNode) -> Reply {
+        let server = &self.server;
         let answer = match self.answer(outcome, namespace, server) {
             Ok(Answer::NotANumber) => return Reply::error(NOT_A_NUMBER),
             Ok(answer) => answer,
@@ -124,7 +128,9 @@ impl ItemShape {
             Style::TooLarge => Reply::error(TOO_LARGE),
         }
     }
+}
 
+impl ItemShape {
     fn answer(
         &self,
         outcome: Outcome,

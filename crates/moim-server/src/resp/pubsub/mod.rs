@@ -12,13 +12,13 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use moim_commands::program::ProgramResult;
 use moim_core::NamespaceId;
 use moim_node::RequestId;
 use moim_node::pubsub::{
     Audience, ChannelEvent, ChannelRequest, Kind, Publication, SubscriberId, Subscriptions, Survey,
     SurveyResult,
 };
+use moim_router::failure;
 use tokio::sync::oneshot;
 use tracing::warn;
 
@@ -27,7 +27,6 @@ pub(crate) use mailbox::{BACKLOG_BYTES_MAX, Mailbox, Push};
 
 use super::connection::{Closing, Connection};
 use super::encode::Reply;
-use super::failure;
 use super::redis_server::RedisServer;
 use crate::log_limit::LogLimit;
 
@@ -82,17 +81,9 @@ impl RedisServer {
     }
 
     /// Publishes a message, and calls `reply` with the reply to `PUBLISH`.
-    pub(crate) fn publish(&self, publication: Publication, reply: impl FnOnce(Reply) + 'static) {
-        let id = Some(self.pubsub.register(Asker::Publisher(Box::new(reply))));
+    pub(crate) fn publish(&self, publication: Publication, reply: Box<dyn FnOnce(Reply)>) {
+        let id = Some(self.pubsub.register(Asker::Publisher(reply)));
         self.store.submit_to_channels(ChannelRequest::Publish { id, publication });
-    }
-
-    /// Publishes the messages of a program that has run on this node, and returns its result without them.
-    pub(crate) fn publish_attached(&self, mut result: ProgramResult) -> ProgramResult {
-        for publication in result.take_published() {
-            self.store.submit_to_channels(ChannelRequest::Publish { id: None, publication });
-        }
-        result
     }
 
     /// Counts subscriptions on this node, or on all nodes.
@@ -115,7 +106,9 @@ impl RedisServer {
                 ChannelEvent::Deliver(publication, audiences) => {
                     self.deliver(&publication, audiences);
                 }
-                ChannelEvent::WakeUp(keys) => keys.into_iter().for_each(|key| self.waits.wake(key)),
+                ChannelEvent::WakeUp(keys) => {
+                    keys.into_iter().for_each(|key| self.router.waits.wake(key))
+                }
                 ChannelEvent::Relayed(peer, bytes) => self.on_relayed(peer, bytes),
                 ChannelEvent::Tracking(event) => self.on_tracking_event(event),
                 ChannelEvent::Lost(subscribers) => self.close_after_gap(&subscribers),
@@ -151,7 +144,7 @@ impl RedisServer {
         let letter = Letter::new(publication, &self.pubsub.message_bytes);
         for Audience { pattern, subscribers } in audiences {
             for connection in subscribers.into_iter().filter_map(|id| self.connection(id.0)) {
-                let protocol = Some(connection.session.borrow().protocol);
+                let protocol = Some(connection.protocol());
                 if self.push(&connection, Push::new(&letter, pattern.clone(), protocol)) {
                     self.count(|stats| stats.messages += 1);
                 }

@@ -11,10 +11,10 @@ use tokio::io::AsyncWriteExt;
 use super::harness::{Client, Ports, encode, on_loop};
 use crate::resp::RespSettings;
 
-/// Runs a test against ports over a fake node.
+/// Runs a test against ports over a staged node.
 fn with<F: Future<Output = ()>>(settings: RespSettings, test: impl FnOnce(Ports) -> F) {
     on_loop(async {
-        let ports = Ports::of_fake_anew(settings).await;
+        let ports = Ports::of_staged_anew(settings).await;
         test(ports).await;
     });
 }

@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
-use super::fake::FakeNode;
 use super::harness::{Client, Ports, on_loop};
+use super::staged::StagedNode;
 use crate::config::PipelineOrder;
 use crate::resp::RespSettings;
 
@@ -146,13 +146,13 @@ fn a_read_of_many_keys_of_a_slot_never_sees_half_of_a_write() {
     });
 }
 
-/// The fake node answers reads before writes, so a command that may overtake does.
+/// The staged node answers reads before writes, so a command that may overtake does.
 #[test]
 fn a_lock_protects_the_commands_that_are_pipelined_with_it() {
     const RELEASE: &str = "EVAL 'return redis.call(\"del\", KEYS[1])' 1 lock";
     for (acquire, release) in [("SET lock 1 NX PX 20000", "DEL lock"), ("SETNX lock 1", RELEASE)] {
         on_loop(async {
-            let ports = Ports::of_fake_anew(RespSettings::default()).await;
+            let ports = Ports::of_staged_anew(RespSettings::default()).await;
             compete(&ports, 3, async move |mut client, _| {
                 let mut done = 0;
                 while done < 30 {
@@ -176,12 +176,14 @@ fn full_order_keeps_a_read_behind_a_write_of_another_slot() {
         [(PipelineOrder::Slot, ["b", "a"]), (PipelineOrder::Full, ["a", "b"])]
     {
         on_loop(async {
-            let fake = FakeNode::new();
-            let ports =
-                Ports::of_fake(&fake, RespSettings { pipeline_order, ..RespSettings::default() })
-                    .await;
+            let staged = StagedNode::start().await;
+            let ports = Ports::of_staged(
+                &staged,
+                RespSettings { pipeline_order, ..RespSettings::default() },
+            )
+            .await;
             ask(&ports, &["SET a 1", "GET b"]).await;
-            assert_eq!(*fake.answered.borrow(), expected);
+            assert_eq!(*staged.answered.borrow(), expected);
         });
     }
 }
@@ -191,10 +193,10 @@ fn a_transaction_keeps_its_order_with_other_slots_unless_the_order_is_slot() {
     let slot = RespSettings { pipeline_order: PipelineOrder::Slot, ..RespSettings::default() };
     for (settings, expected) in [(RespSettings::default(), ["a", "b"]), (slot, ["b", "a"])] {
         on_loop(async {
-            let fake = FakeNode::new();
-            let ports = Ports::of_fake(&fake, settings).await;
+            let staged = StagedNode::start().await;
+            let ports = Ports::of_staged(&staged, settings).await;
             ask(&ports, &["MULTI", "SET a 1", "EXEC", "GET b"]).await;
-            assert_eq!(*fake.answered.borrow(), expected);
+            assert_eq!(*staged.answered.borrow(), expected);
         });
     }
 }
@@ -225,11 +227,11 @@ fn beside_release_1_commands_on_one_key_travel_as_updates() {
     on_loop(async {
         let mut replies = Vec::new();
         for has_first_release in [false, true] {
-            let fake = FakeNode::new();
-            fake.has_first_release.set(has_first_release);
-            let ports = Ports::of_fake(&fake, RespSettings::default()).await;
+            let staged = StagedNode::start().await;
+            staged.has_first_release.set(has_first_release);
+            let ports = Ports::of_staged(&staged, RespSettings::default()).await;
             replies.push(ask(&ports, &commands).await);
-            assert_eq!(fake.programs_run.get() == 0, has_first_release);
+            assert_eq!(staged.programs_run.get() == 0, has_first_release);
         }
         assert_eq!(replies[0], replies[1]);
     });

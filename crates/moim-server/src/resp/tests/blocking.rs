@@ -10,7 +10,7 @@ fn check(lines: &[&str]) {
     on_loop(async {
         let ports = Ports::of_node(RespSettings::default()).await;
         Conversation::begin(&ports).await.run(lines).await;
-        assert_eq!((ports.server.waits.bytes(), ports.server.waits.keys()), (0, 0));
+        assert_eq!((ports.server.router.waits.bytes(), ports.server.router.waits.keys()), (0, 0));
     });
 }
 
@@ -99,7 +99,7 @@ fn nothing_is_popped_for_a_client_that_has_gone() {
         conversation.clients[0].stream.write_all(b"LPOP q\r\n").await.unwrap();
         conversation.clients[0].stream.shutdown().await.unwrap();
         conversation.run(&["0: → <closed>", "3: CLIENT KILL ID 2 → :1"]).await;
-        until(|| ports.server.waits.blocked() == 1).await;
+        until(|| ports.server.router.waits.blocked() == 1).await;
         conversation.run(&["3: RPUSH q a b → :2", r#"2: → ["q" "a"]"#, "3: LLEN q → :1"]).await;
     });
 }

@@ -39,7 +39,7 @@ impl<'a> Conversation<'a> {
             let is_right = got.len() == expected.len() && got.iter().zip(&expected).all(is_like);
             assert!(is_right, "{line}\n{got:?}");
             let connection = || self.ports.server.connection(client as u64 + 1);
-            until(|| !blocks || connection().is_some_and(|it| it.is_blocked())).await;
+            until(|| !blocks || connection().is_some_and(|it| it.routing.is_blocked())).await;
         }
     }
 }

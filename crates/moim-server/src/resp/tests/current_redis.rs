@@ -65,3 +65,14 @@ fn a_busy_key_has_a_higher_frequency_than_an_idle_one() {
         assert!(busy > idle && in_script > idle, "{replies:?}");
     });
 }
+
+#[test]
+fn command_count_is_the_number_of_rows_without_subcommands() {
+    let rows = crate::resp::CommandReference::all();
+    let count = rows.iter().filter(|row| !row.name.contains('|')).count();
+    on_loop(async {
+        let ports = Ports::of_node(RespSettings::default()).await;
+        let mut client = Client::connect(ports.plain).await;
+        assert_eq!(client.ask(&["COMMAND COUNT"]).await, [format!(":{count}")]);
+    });
+}

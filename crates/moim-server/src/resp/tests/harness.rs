@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::LocalSet;
 
-use super::fake::FakeNode;
+use super::staged::StagedNode;
 use crate::resp::parse::{ParseLimits, Parser, Progress};
 use crate::resp::store::Store;
 use crate::resp::{Port, RedisServer, RespSettings};
@@ -26,7 +26,9 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// Runs what needs the runtime of a server.
 pub(super) fn on_loop<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    LocalSet::new().block_on(&runtime, future)
+    let output = LocalSet::new().block_on(&runtime, future);
+    crate::clock::STOPPED_AT_MS.set(None);
+    output
 }
 
 /// Both Redis ports of a node.
@@ -37,20 +39,19 @@ pub(super) struct Ports {
 }
 
 impl Ports {
-    /// Over a fake node, which is made to run.
-    pub(super) async fn of_fake(fake: &Rc<FakeNode>, settings: RespSettings) -> Self {
-        tokio::task::spawn_local(Rc::clone(fake).run());
-        Self::of(RedisServer::over(Store::Fake(Rc::clone(fake)), settings)).await
+    /// Over a staged node.
+    pub(super) async fn of_staged(staged: &Rc<StagedNode>, settings: RespSettings) -> Self {
+        Self::of(RedisServer::over(Store::new(Rc::<StagedNode>::clone(staged)), settings)).await
     }
 
-    /// Over a fake node of its own.
-    pub(super) async fn of_fake_anew(settings: RespSettings) -> Self {
-        Self::of_fake(&FakeNode::new(), settings).await
+    /// Over a staged node of its own.
+    pub(super) async fn of_staged_anew(settings: RespSettings) -> Self {
+        Self::of_staged(&StagedNode::start().await, settings).await
     }
 
-    /// Over a real node.
+    /// Over a node without any staging.
     pub(super) async fn of_node(settings: RespSettings) -> Self {
-        Self::of(RedisServer::new(lone_node().await, settings)).await
+        Self::of(RedisServer::new(start_node(lone_boot()).await, settings)).await
     }
 
     pub(super) async fn of(server: Rc<RedisServer>) -> Self {
@@ -95,8 +96,8 @@ pub(super) fn lone_boot() -> Boot {
 }
 
 /// A node that is a cluster by itself, and keeps everything in memory.
-async fn lone_node() -> NodeHandle {
-    let (handle, turns) = alone(lone_boot(), Arc::new(MemoryEngine::new(None))).unwrap();
+pub(super) async fn start_node(boot: Boot) -> NodeHandle {
+    let (handle, turns) = alone(boot, Arc::new(MemoryEngine::new(None))).unwrap();
     tokio::task::spawn_local(turns);
     while handle.view(|node| node.readiness().is_err()) {
         tokio::task::yield_now().await;

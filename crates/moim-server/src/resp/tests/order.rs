@@ -56,13 +56,13 @@ fn a_pipeline_equals_its_commands_one_by_one() {
         .run(&(commands, small), |(commands, pipeline_max)| {
             let settings = RespSettings { pipeline_max, ..RespSettings::default() };
             let commands: Vec<&str> = commands.iter().map(String::as_str).collect();
-            let fake = || Ports::of_fake_anew(settings.clone());
-            let expected = on_loop(async { one_by_one(&fake().await, &commands).await });
-            let answered = on_loop(async { at_once(&fake().await, &commands).await });
-            prop_assert_eq!(&answered, &expected, "over a fake node");
+            let staged = || Ports::of_staged_anew(settings.clone());
+            let expected = on_loop(async { one_by_one(&staged().await, &commands).await });
+            let answered = on_loop(async { at_once(&staged().await, &commands).await });
+            prop_assert_eq!(&answered, &expected, "over a staged node");
             let real = || Ports::of_node(settings.clone());
             let answered = on_loop(async { at_once(&real().await, &commands).await });
-            prop_assert_eq!(&answered, &expected, "over a real node");
+            prop_assert_eq!(&answered, &expected, "over a plain node");
             Ok(())
         })
         .unwrap();

@@ -16,7 +16,7 @@ fn a_client_is_not_idle_while_it_is_served() {
     let settings =
         RespSettings { idle_timeout_ms: 500, login_delay_ms: 700, ..RespSettings::default() };
     on_loop(async {
-        let ports = Ports::of_fake_anew(settings).await;
+        let ports = Ports::of_staged_anew(settings).await;
         let mut client = Client::connect(ports.plain).await;
         assert_eq!(client.ask(&[SLOW]).await, [WRONG]);
         assert_eq!(client.ask(&["PING"]).await, ["+PONG"]);
@@ -29,7 +29,7 @@ fn the_rest_of_a_command_is_awaited_from_the_reply_on() {
     let settings =
         RespSettings { unfinished_timeout_ms: 500, login_delay_ms: 700, ..RespSettings::default() };
     on_loop(async {
-        let ports = Ports::of_fake_anew(settings).await;
+        let ports = Ports::of_staged_anew(settings).await;
         let mut client = Client::connect(ports.plain).await;
         let (begin, end) = (b"*1\r\n$4\r\nPI", b"NG\r\n");
         assert_eq!(client.say(&[&encode(SLOW), begin.as_slice()].concat(), 1).await, [WRONG]);
@@ -45,7 +45,7 @@ fn with_password() -> RespSettings {
 #[test]
 fn whoever_resets_has_time_to_log_in_again() {
     on_loop(async {
-        let ports = Ports::of_fake_anew(with_password()).await;
+        let ports = Ports::of_staged_anew(with_password()).await;
         let mut client = Client::connect(ports.plain).await;
         assert_eq!(client.ask(&["AUTH secret"]).await, ["+OK"]);
         tokio::time::sleep(Duration::from_millis(600)).await;
@@ -57,7 +57,7 @@ fn whoever_resets_has_time_to_log_in_again() {
 #[test]
 fn a_stranger_gains_no_time_by_resets() {
     on_loop(async {
-        let ports = Ports::of_fake_anew(with_password()).await;
+        let ports = Ports::of_staged_anew(with_password()).await;
         let mut stranger = Client::connect(ports.plain).await;
         let started = Instant::now();
         while stranger.ask(&["RESET"]).await == ["+RESET"] {

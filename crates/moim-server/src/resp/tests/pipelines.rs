@@ -10,7 +10,7 @@ use crate::resp::RespSettings;
 
 fn with<F: Future<Output = ()>>(settings: RespSettings, test: impl FnOnce(Ports) -> F) {
     on_loop(async {
-        let ports = Ports::of_fake_anew(settings).await;
+        let ports = Ports::of_staged_anew(settings).await;
         test(ports).await;
     });
 }

@@ -1,8 +1,8 @@
 //! Pub/sub on one real node: conversations of several clients, and the limits.
 
 use super::conversation::{Conversation, until};
-use super::fake::FakeNode;
 use super::harness::{Client, Ports, on_loop};
+use super::staged::StagedNode;
 use crate::resp::RespSettings;
 
 async fn converse(ports: &Ports, lines: &[&str]) -> Vec<Client> {
@@ -83,9 +83,9 @@ fn a_subscription_above_a_limit_is_rejected_whole() {
 #[test]
 fn pubsub_needs_the_feature_level() {
     on_loop(async {
-        let fake = FakeNode::new();
-        fake.has_first_release.set(true);
-        converse(&Ports::of_fake(&fake, RespSettings::default()).await, &[
+        let staged = StagedNode::start().await;
+        staged.has_first_release.set(true);
+        converse(&Ports::of_staged(&staged, RespSettings::default()).await, &[
             "0: SUBSCRIBE a → -ERR SUBSCRIBE needs a higher feature level…",
             "0: PUBLISH a m → -ERR PUBLISH needs a higher feature level…",
             r#"0: EVAL "redis.pcall('publish','a','m')" 0 → -ERR PUBLISH needs a higher feature level…"#,
@@ -97,11 +97,11 @@ fn pubsub_needs_the_feature_level() {
 #[test]
 fn a_message_does_not_overtake_the_writes_before_it() {
     on_loop(async {
-        // The fake answers reads before writes, and publishes at once.
-        let fake = FakeNode::new();
-        let ports = Ports::of_fake(&fake, RespSettings::default()).await;
+        // The staged node answers reads before writes, and publishes at once.
+        let staged = StagedNode::start().await;
+        let ports = Ports::of_staged(&staged, RespSettings::default()).await;
         converse(&ports, &["0: SET x 1 ;; SET y 1 ;; PUBLISH a m → +OK ;; +OK ;; :0"]).await;
-        assert_eq!(*fake.answered.borrow(), ["x", "y", "a"]);
+        assert_eq!(*staged.answered.borrow(), ["x", "y", "a"]);
     });
 }
 

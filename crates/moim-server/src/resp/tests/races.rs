@@ -5,7 +5,7 @@ use crate::resp::RespSettings;
 
 /// Two clients of one node.
 async fn two_clients() -> (Client, Client) {
-    let ports = Ports::of_fake_anew(RespSettings::default()).await;
+    let ports = Ports::of_staged_anew(RespSettings::default()).await;
     (Client::connect(ports.plain).await, Client::connect(ports.plain).await)
 }
 

@@ -1,4 +1,4 @@
-//! Scripts of requests and replies, in `tests/resp/*.txt`: whole conversations over a real socket, against the fake node.
+//! Scripts of requests and replies, in `tests/resp/*.txt`: whole conversations over a real socket, against the staged node.
 //!
 //! A case begins with `## its name` and a store of its own. A line is `request → reply`; several requests that are sent
 //! in one write are separated by ` ;; `, and so are their replies. Replies are shown as `+simple`, `-error`, `:integer`,
@@ -6,10 +6,10 @@
 //! `,double`, `#boolean`, `=verbatim`, `<silence>` and `<closed>`; `…` stands for anything. Lines that begin with `@`
 //! steer the runner (see [`Runner::steer`]), those with `raw` send bytes as they are.
 //!
-//! Cases without `@` lines or `moim` in their name are about Redis alone. They also run against a real node, and, in an
+//! Cases without `@` lines or `moim` in their name are about Redis alone. They also run against a plain node, and, in an
 //! ignored test that is told `REDIS=127.0.0.1:6379`, against a real Redis, whose data it deletes.
 //!
-//! The cases in `tests/users/*.txt` change the cluster record, so they run only against a real node and a real Redis.
+//! The cases in `tests/users/*.txt` change the cluster record, so they run only against a plain node and a real Redis.
 //!
 //! `UPDATE=1 cargo test` writes what was answered into the files, to be read before it is committed.
 
@@ -20,8 +20,8 @@ use std::rc::Rc;
 
 use moim_node::status::PeerState;
 
-use super::fake::FakeNode;
 use super::harness::{Client, Ports, encode, on_loop, words};
+use super::staged::StagedNode;
 use crate::PasswordDigest;
 use crate::resp::RespSettings;
 
@@ -32,14 +32,14 @@ const ANYTHING: char = '…';
 /// What a case runs against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Against {
-    Fake,
+    Staged,
     Node,
     Redis(SocketAddr),
 }
 
 /// The server under test.
 enum Server {
-    Fake(Rc<FakeNode>, RespSettings),
+    Staged(Rc<StagedNode>, RespSettings),
     Node(RespSettings),
     Redis(SocketAddr),
 }
@@ -54,10 +54,10 @@ struct Runner {
 }
 
 impl Runner {
-    fn new(against: Against) -> Self {
+    async fn new(against: Against) -> Self {
         let settings = RespSettings { login_delay_ms: 1, ..RespSettings::default() };
         let server = match against {
-            Against::Fake => Server::Fake(FakeNode::new(), settings),
+            Against::Staged => Server::Staged(StagedNode::start().await, settings),
             Against::Node => Server::Node(settings),
             Against::Redis(address) => Server::Redis(address),
         };
@@ -73,22 +73,22 @@ impl Runner {
             (["setting", setting], Server::Node(settings)) => return set(settings, setting),
             _ => {}
         }
-        let Server::Fake(fake, settings) = &mut self.server else { return };
+        let Server::Staged(staged, settings) = &mut self.server else { return };
         match words {
             ["port", "plain"] => self.port = "plain",
             ["port", "cluster"] => self.port = "cluster",
-            ["advance", ms] => fake.advance(ms.parse().unwrap()),
+            ["advance", ms] => staged.advance(ms.parse().unwrap()),
             ["peer", number, state] => {
                 let state = match *state {
                     "up" => PeerState::Up,
                     "silent" => PeerState::Silent,
                     _ => PeerState::Unreachable,
                 };
-                fake.set_peer(number.parse().unwrap(), state);
+                staged.set_peer(number.parse().unwrap(), state);
             }
-            ["ring", version] => fake.set_ring_version(version.parse().unwrap()),
-            ["founding"] => fake.set_ready(false),
-            ["filling"] => fake.fill(),
+            ["ring", version] => staged.set_ring_version(version.parse().unwrap()),
+            ["founding"] => staged.set_ready(false),
+            ["filling"] => staged.fill(),
             ["setting", setting] => set(settings, setting),
             other => panic!("no such line: @{}", other.join(" ")),
         }
@@ -104,7 +104,7 @@ impl Runner {
                 return;
             }
             Server::Node(settings) => Ports::of_node(settings.clone()).await,
-            Server::Fake(fake, settings) => Ports::of_fake(fake, settings.clone()).await,
+            Server::Staged(staged, settings) => Ports::of_staged(staged, settings.clone()).await,
         };
         self.addresses = BTreeMap::from([("plain", ports.plain), ("cluster", ports.cluster)]);
     }
@@ -171,7 +171,7 @@ fn fits(expected: &str, answer: &str) -> bool {
 
 /// Runs the lines of one case; gives the lines as they should have been.
 async fn run_case(name: &str, lines: &[&str], against: Against) -> (Vec<String>, Vec<String>) {
-    let mut runner = Runner::new(against);
+    let mut runner = Runner::new(against).await;
     let (mut actual, mut wrong) = (Vec::new(), Vec::new());
     for text in lines {
         if text.is_empty() || text.starts_with("# ") {
@@ -226,7 +226,7 @@ fn scripts_are_answered_as_written() {
         let (head, cases) = cases(&text);
         let mut written = head.iter().map(|line| (*line).to_owned()).collect::<Vec<_>>();
         for (name, lines) in cases {
-            let (actual, wrong) = on_loop(run_case(name, &lines, Against::Fake));
+            let (actual, wrong) = on_loop(run_case(name, &lines, Against::Staged));
             written.push(format!("## {name}"));
             written.extend(actual);
             let file = file.file_name().unwrap().to_string_lossy().into_owned();
@@ -264,7 +264,7 @@ fn compare(directory: &str, against: Against, selects: fn(&str, &[&str]) -> bool
 }
 
 #[test]
-fn a_real_node_answers_the_same() {
+fn a_node_without_staging_answers_the_same() {
     compare("resp", Against::Node, is_about_redis);
 }
 

@@ -8,7 +8,7 @@ fn check(lines: &[&str]) {
     on_loop(async {
         let ports = Ports::of_node(RespSettings::default()).await;
         Conversation::begin(&ports).await.run(lines).await;
-        assert_eq!((ports.server.waits.bytes(), ports.server.waits.keys()), (0, 0));
+        assert_eq!((ports.server.router.waits.bytes(), ports.server.router.waits.keys()), (0, 0));
     });
 }
 

@@ -1,12 +1,12 @@
-//! Redirections on the cluster port after the slot table has changed. Of the fake's three nodes, this one leads the key `b`
+//! Redirections on the cluster port after the slot table has changed. Of the staged node's three nodes, this one leads the key `b`
 //! and node 3 leads the key `a`. Whole conversations are in `tests/resp/cluster.txt`.
 
 use std::rc::Rc;
 
 use moim_node::status::PeerState;
 
-use super::fake::FakeNode;
 use super::harness::{Client, Ports, on_loop};
+use super::staged::StagedNode;
 use crate::resp::RespSettings;
 use crate::resp::redirect::SLOTS_PER_CHANGE;
 
@@ -22,22 +22,22 @@ async fn redirections(client: &mut Client) -> Vec<String> {
 }
 
 /// A node, and a cluster client that connected before the ring changed.
-async fn after_a_change() -> (Rc<FakeNode>, Ports, Client) {
-    let fake = FakeNode::new();
-    let ports = Ports::of_fake(&fake, RespSettings::default()).await;
+async fn after_a_change() -> (Rc<StagedNode>, Ports, Client) {
+    let staged = StagedNode::start().await;
+    let ports = Ports::of_staged(&staged, RespSettings::default()).await;
     let mut client = Client::connect(ports.cluster).await;
     assert_eq!(client.ask(&["GET a"]).await, ["nil"]);
-    fake.set_ring_version(2);
-    (fake, ports, client)
+    staged.set_ring_version(2);
+    (staged, ports, client)
 }
 
 #[test]
 fn older_connections_are_redirected_when_a_node_is_back() {
     on_loop(async {
-        let fake = FakeNode::new();
-        let ports = Ports::of_fake(&fake, RespSettings::default()).await;
+        let staged = StagedNode::start().await;
+        let ports = Ports::of_staged(&staged, RespSettings::default()).await;
         let turn = |state| {
-            fake.set_peer(3, state);
+            staged.set_peer(3, state);
             ports.server.look_at_peers();
         };
         turn(PeerState::Up);
@@ -64,7 +64,7 @@ fn older_connections_are_redirected_when_a_node_is_back() {
 #[test]
 fn no_command_with_keys_is_executed_for_a_redirected_slot() {
     on_loop(async {
-        let (_fake, _ports, mut client) = after_a_change().await;
+        let (_staged, _ports, mut client) = after_a_change().await;
         assert_eq!(client.ask(&["GET a"]).await, [MOVED]);
         // A shard channel has the position of a key, but is none.
         assert_eq!(client.ask(&["SPUBLISH a m"]).await, [":0"]);
@@ -83,16 +83,16 @@ fn no_command_with_keys_is_executed_for_a_redirected_slot() {
 #[test]
 fn a_change_in_the_middle_of_a_pipeline_waits_for_its_end() {
     on_loop(async {
-        let (fake, _ports, mut client) = after_a_change().await;
+        let (staged, _ports, mut client) = after_a_change().await;
         // The incomplete second command keeps the pipeline open while the table changes.
         assert_eq!(client.say(b"SET a old\r\nSET a", 1).await, [MOVED]);
-        fake.set_peer(3, PeerState::Unreachable);
-        fake.set_peer(2, PeerState::Unreachable);
+        staged.set_peer(3, PeerState::Unreachable);
+        staged.set_peer(2, PeerState::Unreachable);
         assert_eq!(client.say(b" new\r\n", 1).await, [MOVED]);
 
         assert_eq!(client.say(b"INCR a\r\nINCR", 1).await, [":1"]);
-        fake.set_peer(3, PeerState::Up);
-        fake.set_ring_version(3);
+        staged.set_peer(3, PeerState::Up);
+        staged.set_ring_version(3);
         assert_eq!(client.say(b" a\r\n", 1).await, [":2"], "a client may repeat both");
         assert_eq!(client.ask(&["INCR a"]).await, [MOVED]);
     });
@@ -101,15 +101,15 @@ fn a_change_in_the_middle_of_a_pipeline_waits_for_its_end() {
 #[test]
 fn a_slot_that_this_node_has_led_since_is_not_sent_back_to_a_node_with_an_older_ring() {
     on_loop(async {
-        let (fake, ports, mut client) = after_a_change().await;
+        let (staged, ports, mut client) = after_a_change().await;
         assert_eq!(client.ask(&["GET a"]).await, [MOVED]);
         for state in [PeerState::Unreachable, PeerState::Up] {
-            fake.set_peer(2, state);
-            fake.set_peer(3, state);
+            staged.set_peer(2, state);
+            staged.set_peer(3, state);
             ports.server.look_at_peers();
         }
         // Node 3 is silent, so it may not have the table that names it again.
-        fake.set_peer(3, PeerState::Silent);
+        staged.set_peer(3, PeerState::Silent);
         assert_eq!(client.ask(&["GET a"]).await, ["nil"]);
     });
 }

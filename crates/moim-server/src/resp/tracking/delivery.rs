@@ -103,7 +103,7 @@ impl Connection {
         }
         match (tracker.options.redirect, &tracker.remote_target) {
             // In RESP2, a connection cannot receive its own invalidations.
-            (None, _) if self.session.borrow().protocol == Protocol::Resp2 => {}
+            (None, _) if self.protocol() == Protocol::Resp2 => {}
             (None, _) => self.send_invalidations(due),
             (Some(_), Some(target)) if target.is_reachable() => {
                 tracker.is_redirect_broken = false;
@@ -122,7 +122,7 @@ impl Connection {
 
     /// Sends invalidations on this connection, if its protocol and its state allow that.
     pub(super) fn send_invalidations(&self, invalidations: Vec<Invalidation>) {
-        let protocol = self.session.borrow().protocol;
+        let protocol = self.protocol();
         let head = match protocol {
             _ if !self.session.borrow().admitted => return,
             Protocol::Resp3 => vec![Reply::word("invalidate")],
@@ -143,7 +143,7 @@ impl Connection {
     }
 
     pub(super) fn send_broken_redirect(&self, target: u64) {
-        if self.session.borrow().protocol == Protocol::Resp3 {
+        if self.protocol() == Protocol::Resp3 {
             let mut buffer = Vec::new();
             Reply::Push(vec![Reply::word("tracking-redir-broken"), Reply::count(target)])
                 .encode(Protocol::Resp3, &mut buffer);

@@ -27,9 +27,9 @@ use bytes::Bytes;
 use moim_commands::acl::Rights;
 use moim_core::NamespaceId;
 use moim_node::tracking::{Caller, Notice, TrackingEvent, VersionHash};
+use moim_router::failure::namespace_name;
 
 use super::connection::Connection;
-use super::failure::namespace_name;
 use super::redis_server::RedisServer;
 use recent::Recent;
 pub(crate) use stats::TrackingStats;

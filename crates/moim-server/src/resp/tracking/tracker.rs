@@ -1,18 +1,15 @@
 //! The tracking options of one connection, and the choice of the commands whose keys are tracked.
 
 use std::collections::BTreeSet;
-use std::rc::Rc;
 
 use bytes::Bytes;
 use moim_commands::program::ScriptCall;
 use moim_commands::table::Group;
 use moim_commands::{Arguments, Flag, OwnedArguments};
-use moim_node::Outcome;
 use moim_node::tracking::Caller;
 
 use super::delivery::Held;
 use super::subscription::{Lease, Target};
-use crate::handle::ReplyCallback;
 use crate::resp::command::Command;
 use crate::resp::connection::Connection;
 use crate::resp::encode::Reply;
@@ -126,7 +123,7 @@ impl Connection {
         self.server.tracking.position.update(|position| position + 1);
         tracker.position = self.server.tracking.position.get();
         tracker.has_caching_flag &=
-            tracker.keeps_caching_flag || self.session.borrow().transaction.is_some();
+            tracker.keeps_caching_flag || self.routing.session.borrow().transaction.is_some();
         tracker.keeps_caching_flag = command.parent() == Some("client");
     }
 
@@ -163,7 +160,7 @@ impl Connection {
     /// The caller for a program of the current command, if this node needs a report about the program.
     ///
     /// Only the jobs in lanes may set `wants_writes`. They read and write a key in one step, and report their failures to
-    /// [`Self::invalidating_on_failure`].
+    /// [`Self::doubt_own_writes`].
     pub(crate) fn caller(&self, commands: &[OwnedArguments], wants_writes: bool) -> Option<Caller> {
         let tracker = self.tracker.borrow();
         let tracker = tracker.as_ref()?;
@@ -187,28 +184,11 @@ impl Connection {
             && self.tracker.borrow().as_ref().is_some_and(|it| author.position > it.doubtful_until)
     }
 
-    /// With `NOLOOP`, makes a failed request drop the client's cache, because its write may take effect anyway.
-    #[inline]
-    pub(crate) fn invalidating_on_failure(self: &Rc<Self>, reply: ReplyCallback) -> ReplyCallback {
-        if !self.skips_own_writes() {
-            return reply;
+    /// With `NOLOOP`, a failed request drops the client's cache, because its write may take effect anyway.
+    pub(crate) fn doubt_own_writes(&self) {
+        if let Some(tracker) = &mut *self.tracker.borrow_mut() {
+            tracker.doubtful_until = tracker.position;
         }
-        let connection = Rc::clone(self);
-        Box::new(move |outcome| {
-            if has_failed(&outcome) {
-                if let Some(tracker) = &mut *connection.tracker.borrow_mut() {
-                    tracker.doubtful_until = tracker.position;
-                }
-                connection.invalidate_all();
-            }
-            reply(outcome);
-        })
-    }
-}
-
-fn has_failed(outcome: &Outcome) -> bool {
-    match outcome {
-        Outcome::Pipeline(outcomes) => outcomes.iter().any(has_failed),
-        outcome => matches!(outcome, Outcome::Failed(_)),
+        self.invalidate_all();
     }
 }

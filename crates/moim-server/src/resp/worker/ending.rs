@@ -139,7 +139,7 @@ impl Worker {
         connection.server.give_back(std::mem::take(&mut self.input));
         (self.begin, self.parser) = (0, Parser::default());
         connection.abandon();
-        connection.forget_kept();
+        connection.routing.forget_kept();
         self.say_last(
             "ERR the buffers of all clients are full, so this connection is being closed; commands without a reply \
              may or may not have been executed. Send less at once, and read replies while sending",

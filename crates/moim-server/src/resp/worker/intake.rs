@@ -62,15 +62,16 @@ impl Worker {
     /// Counts the memory that this connection holds for commands. Returns whether its queued transaction has grown beyond the
     /// memory of all connections. Waiting does not help then, because a queue is only freed by further commands.
     pub(super) fn count_command_bytes(&mut self) -> bool {
-        let held =
-            self.input.capacity() + self.parser.memory_bytes() + self.connection.kept_bytes();
+        let held = self.input.capacity()
+            + self.parser.memory_bytes()
+            + self.connection.routing.kept_bytes();
         let held = held.saturating_sub(2 * SHARE_BYTES);
         let before = std::mem::replace(&mut self.intake.counted, held);
         let server = &self.connection.server;
         let total = server.throttle.command_bytes.get() + held - before;
         server.throttle.command_bytes.set(total);
         // A command that moves from the input buffer to the queue leaves the total as it was, so the queue is compared itself.
-        let queued = self.connection.session.borrow().kept_bytes();
+        let queued = self.connection.routing.session.borrow().kept_bytes();
         let has_grown = queued > std::mem::replace(&mut self.intake.queued, queued);
         has_grown && queued > SHARE_BYTES && total > server.settings.buffers_bytes_max
     }

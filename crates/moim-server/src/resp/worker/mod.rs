@@ -7,7 +7,7 @@
 //!
 //! A command and all commands behind it stay in the input buffer while:
 //!
-//! - an earlier command of the connection must finish first (`order`);
+//! - an earlier command of the connection must finish first;
 //! - too many commands are in progress (`pacing`); or
 //! - the connection has no room for more replies.
 //!
@@ -29,18 +29,20 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
+use moim_router::failure;
+use moim_router::{Started, Task, route};
 use tokio::io::AsyncWrite;
 use tokio::time::Sleep;
 
 use crate::net::Stream;
 use crate::out::Out;
-use crate::resp::command::{self, Step, Task};
+use crate::resp::command::{self, Step};
 use crate::resp::connection::{Closing, Connection};
 use crate::resp::encode::{Reply, Syntax};
-use crate::resp::failure;
 use crate::resp::flow::{CommandNumber, Load};
 use crate::resp::parse::{ParseLimits, Parser, Progress, ProtocolError};
 use crate::resp::redis_server::SHARE_BYTES;
+use crate::resp::retry_codes::known_word;
 use crate::resp::settings::Port;
 use crate::resp::window::Window;
 
@@ -76,6 +78,8 @@ pub(crate) async fn run(connection: &Rc<Connection>, stream: Stream) {
 )]
 struct Worker {
     connection: Rc<Connection>,
+    /// The same connection, for the router.
+    routed: moim_router::Connection,
     stream: Stream,
     input: Vec<u8>,
     /// Where in `input` the next command begins.
@@ -122,6 +126,7 @@ impl Worker {
         let now = Instant::now();
         Self {
             connection: Rc::clone(connection),
+            routed: connection.routed(),
             stream,
             input: Vec::new(),
             begin: 0,
@@ -206,8 +211,7 @@ impl Worker {
             let took = ended.saturating_duration_since(slot.started);
             self.window.note_ended(took, connection.flow.borrow().len());
             if let Reply::Error(text) = &mut reply
-                && let Some(word) =
-                    failure::known_word(text, connection.port, &connection.server.store)
+                && let Some(word) = known_word(text, connection.port, &connection.server.store)
             {
                 *text = [word.as_bytes(), b" ", text].concat().into();
             }
@@ -219,7 +223,7 @@ impl Worker {
                 continue;
             }
             let syntax = match connection.port {
-                Port::Plain | Port::Cluster => Syntax::Resp(connection.session.borrow().protocol),
+                Port::Plain | Port::Cluster => Syntax::Resp(connection.protocol()),
                 Port::Memcached => self.memcached_syntax(slot.frame, &reply),
             };
             if self.output.bytes() >= soft || self.backlog.has_replies() {
@@ -237,7 +241,7 @@ impl Worker {
         self.collect_monitor_lines();
         connection.release_invalidations();
         // A transaction may subscribe, and its confirmation must come before the first message.
-        if !connection.is_executing_transaction()
+        if !connection.routing.is_executing_transaction()
             && let Some(messages) = connection.mailbox.take()
         {
             if self.output.is_empty() && !self.backlog.has_replies() {
@@ -253,7 +257,7 @@ impl Worker {
         if let Some(lines) = session.monitor.as_ref().and_then(|monitor| monitor.take_output()) {
             self.backlog.push_reply(
                 &lines,
-                Syntax::Resp(session.protocol),
+                Syntax::Resp(self.connection.protocol()),
                 &self.connection.server,
             );
         }
@@ -266,7 +270,7 @@ impl Worker {
 
     /// Polls the task that runs alone. Says whether there is none (any more).
     fn run_task(&mut self, context: &mut Context<'_>) -> bool {
-        if self.connection.is_blocked() {
+        if self.connection.routing.is_blocked() {
             self.watch_blocked_client(context);
         }
         let Some((number, task)) = &mut self.running else { return true };
@@ -407,18 +411,12 @@ impl Worker {
             Port::Plain | Port::Cluster => begins_with_deletion(&self.input[self.begin..]),
             Port::Memcached => memcached::begins_with_deletion(&self.input[self.begin..]),
         };
-        if !connection.may_start(&step, is_next_a_deletion) {
-            self.stalled = Some((number, step));
-            return false;
-        }
-        match step {
-            Step::Done(reply) => connection.fill(number, reply),
-            Step::One(job) => connection.submit(number, job),
-            Step::Many(jobs, together) => connection.submit_all(number, jobs, together),
-            Step::Task(task) => self.running = Some((number, task)),
-            Step::Publish(publication) => {
-                let asker = Rc::clone(connection);
-                connection.server.publish(publication, move |reply| asker.fill(number, reply));
+        match self.routed.start(number, step, is_next_a_deletion) {
+            Started::Yes => {}
+            Started::Task(task) => self.running = Some((number, task)),
+            Started::NotYet(step) => {
+                self.stalled = Some((number, step));
+                return false;
             }
         }
         true
@@ -507,7 +505,8 @@ impl Worker {
 
     /// Counts what it keeps; says whether the buffers of all connections still fit.
     fn charge(&self) -> bool {
-        let held = self.connection.flow.borrow().held_bytes() + self.connection.kept_bytes();
+        let held =
+            self.connection.flow.borrow().held_bytes() + self.connection.routing.kept_bytes();
         let buffers = self.input.capacity()
             + self.parser.memory_bytes()
             + self.output.memory_bytes()
@@ -526,5 +525,5 @@ fn begins_with_deletion(input: &[u8]) -> bool {
         Some([b'*', ..]) => lines.nth(1),
         inline => inline.and_then(|line| line.split(|byte| *byte == b' ').next()),
     };
-    name.is_some_and(command::is_deletion)
+    name.is_some_and(route::is_deletion)
 }

@@ -10,11 +10,13 @@
 
 use std::time::{Duration, Instant};
 
+use moim_router::{BATCH_BYTES, DISK_PAUSE_PERCENT, many};
+
 use super::Worker;
-use crate::resp::command::{self, Flag, Found, Step};
+use crate::resp::command::{Flag, Found, Step};
 use crate::resp::flow::{CommandNumber, Load};
 use crate::resp::redis_server::SHARE_BYTES;
-use crate::resp::store::{BATCH_BYTES, DISK_BUSY_PERCENT, DISK_FULL_PERCENT, DISK_PAUSE_PERCENT};
+use crate::resp::store::{DISK_BUSY_PERCENT, DISK_FULL_PERCENT};
 
 /// Reads that a connection may have in progress however large the node's values are.
 const READS_MIN: usize = 32;
@@ -130,7 +132,7 @@ impl Worker {
             return None;
         }
         self.pacing.had_more_input = !is_last;
-        self.connection.has_long_timeout.set(is_busy || bytes > SHARE_BYTES);
+        self.connection.routing.has_long_timeout.set(is_busy || bytes > SHARE_BYTES);
         if bytes > SHARE_BYTES {
             // This node may not be a replica of the value.
             self.connection.server.throttle.note_value(bytes / keys);
@@ -144,7 +146,7 @@ impl Worker {
         let step = match step {
             Step::Done(_) => return step,
             Step::Many(jobs, together) if self.parser.command_bytes() > BATCH_BYTES => {
-                Step::Task(command::in_windows(&self.connection, jobs.into_iter(), together))
+                Step::Task(many::in_windows(&self.routed, jobs.into_iter(), together))
             }
             step => step,
         };

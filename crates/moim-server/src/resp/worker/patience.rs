@@ -4,9 +4,10 @@ use std::future::Future;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use moim_router::PAUSE_POLL_INTERVAL;
+
 use super::Worker;
 use crate::resp::connection::Closing;
-use crate::resp::store::PAUSE_POLL_INTERVAL;
 
 /// What a client is waited for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,10 +5,10 @@
 
 use bytes::{BufMut as _, Bytes};
 use moim_commands::memcached::{Answer, Kind, number};
+use moim_router::answer::mismatch;
 
 use super::{Frame, HEADER_BYTES};
 use crate::out::Out;
-use crate::resp::answer::mismatch;
 use crate::resp::encode::{Reply, SHARED_BYTES_MIN};
 use crate::resp::memcached::Verb;
 use crate::resp::memcached::reply::{NOT_A_NUMBER, TOO_LARGE};

@@ -1,0 +1,131 @@
+//! Turns an outcome of the node into a reply. A [`Shape`] says what the command asked for.
+
+use moim_commands::program::{ProgramResult, Unfinished, is_cross_slot, reply_too_large};
+use moim_commands::{Keys, OwnedArguments, Refusal, Reply, wrong_type};
+use moim_core::NamespaceId;
+use moim_core::object::Version;
+use moim_core::object::paged::Allowance;
+use moim_node::Outcome;
+use moim_node::api::{Failure, Found};
+use moim_node::program::outcome_of;
+use moim_node::update;
+
+use crate::{LocalNode, Plan, Router, failure};
+
+/// What a command asked for.
+#[derive(Debug)]
+pub enum Shape {
+    /// The string, or null. A collection is an error.
+    Value,
+    /// The same for one key of `MGET`, where a collection is null too.
+    StringOrNull,
+    /// `OK` for a write.
+    Ok,
+    /// What this command, which reads one key, makes of the key.
+    Read(OwnedArguments),
+    /// The reply of a program.
+    Program,
+    /// The same for `MGET`, whose hits and misses are counted.
+    Values,
+    /// The same for a program with a script, which may have to be sent again.
+    Script(Box<Plan>),
+    /// What this function makes of the answer to an update.
+    Updated(fn(update::Reply) -> Reply),
+    /// The reply that the client's protocol makes.
+    Custom(Box<dyn CustomShape>),
+}
+
+/// A reply in a format that the router does not know, such as Memcached's.
+pub trait CustomShape: std::fmt::Debug {
+    /// The reply to the request's outcome.
+    fn reply(&self, outcome: Outcome, namespace: NamespaceId, node: &LocalNode) -> Reply;
+
+    /// The command that does the same as a plain read or write. With it, the request can travel in a batch.
+    fn command(&self, _key: &[u8], _value: &[u8]) -> Option<OwnedArguments> {
+        None
+    }
+}
+
+impl Shape {
+    /// The reply to an outcome of a request in `namespace`.
+    pub(crate) fn reply(
+        &self,
+        outcome: Outcome,
+        namespace: NamespaceId,
+        node: &LocalNode,
+    ) -> Reply {
+        let failed = |failure| failure::reply(&failure, namespace, node);
+        match (self, outcome) {
+            (Self::Custom(shape), outcome) => shape.reply(outcome, namespace, node),
+            (Self::Value, Outcome::Found(found)) if found.collection.is_some() => wrong_type(),
+            (Self::StringOrNull, Outcome::Found(found)) if found.collection.is_some() => {
+                Reply::Null
+            }
+            (Self::StringOrNull, Outcome::Ran(ProgramResult::Done { reply, .. }))
+                if reply.has_code("WRONGTYPE") =>
+            {
+                Reply::Null
+            }
+            (Self::Value | Self::StringOrNull, Outcome::Found(found)) => single(found)
+                .map_or_else(failed, |it| {
+                    Reply::value(it.as_ref().and_then(Version::value).cloned())
+                }),
+            (Self::Ok, Outcome::Written { .. }) => Reply::OK,
+            (_, Outcome::Failed(failure)) => failed(failure),
+            (_, Outcome::Ran(ProgramResult::Needs(_))) => mismatch(),
+            (_, Outcome::Ran(ProgramResult::WatchedKeyChanged)) => Reply::NullArray,
+            (_, Outcome::Ran(ProgramResult::Done { reply, .. })) => {
+                match reply.error_text().filter(|error| is_cross_slot(error)) {
+                    Some(error) => failure::with_slot_remedy(error, namespace, node),
+                    None => Reply::Encoded(reply),
+                }
+            }
+            (Self::Updated(answer), Outcome::Updated(reply)) => answer(reply),
+            (_, other) => {
+                debug_assert!(false, "the node answered {other:?} to a request for {self:?}");
+                mismatch()
+            }
+        }
+    }
+}
+
+/// A read that loads more bytes of pages runs in a step, which shares its limit with other steps.
+const PAGE_BYTES_MAX: u64 = 1 << 20;
+
+/// Runs a command that reads one key on what a quorum read has found. Returns `None` if it needs the elements of a large
+/// collection, so that the slot's owner must run it.
+pub(crate) fn read(
+    command: &OwnedArguments,
+    found: &Found,
+    router: &Router,
+) -> Option<Result<Reply, Outcome>> {
+    let arguments = command.borrow();
+    let Some(row) = moim_commands::table::find(arguments) else { return Some(Ok(mismatch())) };
+    let mut keys = Keys::default();
+    row.key_places(arguments).for_each(|at| keys.load(arguments.bytes(at), found.held_if_cheap()));
+    keys.begin(router.node.now().wall_ms);
+    keys.seed(router.draw());
+    let bytes_max = router.settings.output_bytes_max;
+    let reply =
+        Allowance::deferring(PAGE_BYTES_MAX).attempt(|| row.call(&mut keys, arguments)).ok()?;
+    Some(match keys.end() {
+        Err(Unfinished::Refused(Refusal::Omitted)) => return None,
+        Ok(()) if reply.weight() > bytes_max => Ok(reply_too_large(bytes_max)),
+        Ok(()) => Ok(reply),
+        Err(Unfinished::Refused(refusal)) => Err(outcome_of(refusal)),
+        Err(Unfinished::Unread(_)) => Ok(mismatch()),
+    })
+}
+
+/// The reply to an outcome that no request of this kind has.
+pub fn mismatch() -> Reply {
+    Reply::error("ERR the node's answer does not match the request; please report this")
+}
+
+/// The one live version, or none; several are a conflict.
+pub fn single(mut found: Found) -> Result<Option<Version>, Failure> {
+    match found.versions.len() {
+        0 | 1 => Ok(found.versions.pop()),
+        several => Err(Failure::Conflict { siblings: u32::try_from(several).unwrap_or(u32::MAX) }),
+    }
+}

@@ -1,0 +1,125 @@
+//! The arguments and the result of a command's handler.
+//!
+//! A handler examines the arguments and returns a [`Step`]; it never waits. Most steps consist of one request and the
+//! shape of its reply. A command that needs several requests in sequence is a [`Task`]. No other command of the
+//! connection runs beside a task.
+
+use std::rc::Rc;
+
+use moim_commands::behaviour::Together;
+use moim_commands::{Arguments, Reply};
+use moim_node::namespace::Namespace;
+use moim_node::pubsub::Publication;
+
+use crate::many::in_windows;
+use crate::sync::oneshot;
+use crate::table::{Command, Handler};
+use crate::{Connection, Job, LocalFuture, Router};
+
+/// What a handler has decided.
+pub type Decided = Result<Step, Reply>;
+
+/// A command that needs several requests in turn.
+pub type Task = LocalFuture<'static, Reply>;
+
+/// What a command has its connection do.
+pub enum Step {
+    /// Nothing: this is the reply.
+    Done(Reply),
+    /// A request.
+    One(Job),
+    /// Requests that may run at once.
+    Many(Vec<Job>, Together),
+    /// More than that.
+    Task(Task),
+    /// A message for all nodes.
+    Publish(Publication),
+}
+
+/// A command that a connection has received and checked.
+#[derive(Clone, Copy)]
+pub struct Call<'a> {
+    /// Its row.
+    pub command: &'static Command,
+    /// Its words, including its name.
+    pub arguments: Arguments<'a>,
+    /// The connection.
+    pub connection: &'a Connection,
+}
+
+impl<'a> Call<'a> {
+    /// Runs the command's handler.
+    #[inline]
+    pub fn run(&self) -> Step {
+        match self.command.run {
+            Handler::Router(handler) => handler(self).unwrap_or_else(Step::Done),
+            Handler::Client(_) => {
+                Rc::clone(&self.connection.client).run(self.command, self.arguments)
+            }
+        }
+    }
+
+    /// An argument; the command's name is the first.
+    pub(crate) fn get(&self, index: usize) -> &'a [u8] {
+        self.arguments.get(index)
+    }
+
+    /// How many arguments, the name included.
+    pub(crate) fn len(&self) -> usize {
+        self.arguments.len()
+    }
+
+    /// Whether an argument is this word, in any case.
+    pub(crate) fn is(&self, index: usize, word: &str) -> bool {
+        self.arguments.is(index, word)
+    }
+
+    /// An argument as an integer.
+    pub(crate) fn integer(&self, index: usize) -> Result<i64, Reply> {
+        self.arguments.integer(index)
+    }
+
+    /// An argument as a text; what is no UTF-8 is replaced.
+    pub(crate) fn text(&self, index: usize) -> String {
+        String::from_utf8_lossy(self.get(index)).into_owned()
+    }
+
+    pub(crate) fn router(&self) -> &'a Rc<Router> {
+        &self.connection.router
+    }
+
+    /// Whether the connection's namespace is in consistent mode.
+    pub(crate) fn is_consistent(&self) -> bool {
+        self.policy(Namespace::is_consistent) == Some(true)
+    }
+
+    /// Looks at the policy of the connection's namespace, if it still exists.
+    pub(crate) fn policy<T>(&self, look: impl FnOnce(&Namespace) -> T) -> Option<T> {
+        let namespace = self.connection.session.borrow().namespace;
+        self.router().node.namespaces(|all| all.get(namespace).map(look))
+    }
+}
+
+/// Runs a command that was checked when it was queued, and waits for its end.
+pub(crate) async fn run_at_once(connection: &Connection, arguments: Arguments<'_>) -> Reply {
+    let step = match connection.client.find(arguments) {
+        Ok(command) => Call { command, arguments, connection }.run(),
+        Err(reply) => Step::Done(reply),
+    };
+    finish(connection, step).await
+}
+
+/// Runs a step outside the lanes, for a command that has the connection to itself.
+pub async fn finish(connection: &Connection, step: Step) -> Reply {
+    match step {
+        Step::Done(reply) => reply,
+        Step::One(job) => job.run(connection).await,
+        Step::Many(jobs, together) => in_windows(connection, jobs.into_iter(), together).await,
+        Step::Task(task) => task.await,
+        Step::Publish(publication) => {
+            let (send, reply) = oneshot();
+            connection.client.publish(publication, Box::new(send));
+            reply.await
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! [`Client`]: the hooks through which the router reaches the other half of a connection.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use moim_commands::acl::{Denial, Permissions};
+use moim_commands::program::{Answers, Need};
+use moim_commands::{Arguments, OwnedArguments, Reply};
+use moim_core::NamespaceId;
+use moim_core::ring::Partition;
+use moim_node::pubsub::Publication;
+use moim_node::tracking::Caller;
+
+use crate::table::Command;
+use crate::{LocalFuture, Routing, Step, table};
+
+/// Names a command of a connection: they are counted from 0.
+pub type CommandNumber = u64;
+
+/// The half of a connection that has the socket, the user, the subscriptions and the statistics.
+///
+/// The default methods describe a client that may use all keys, caches nothing, and has only the router's commands.
+pub trait Client {
+    /// The router's half of the connection.
+    fn routing(&self) -> &Routing;
+
+    /// Takes the reply to a command. Replies can arrive in any order.
+    fn fill(&self, number: CommandNumber, reply: Reply);
+
+    /// Makes the connection retry the step that could not start, and poll its task.
+    fn wake(&self);
+
+    /// Whether the connection is ending. A blocking command then starts no further attempt.
+    fn is_closing(&self) -> bool;
+
+    /// Looks up a queued command.
+    fn find(&self, arguments: Arguments<'_>) -> Result<&'static Command, Reply> {
+        table::find(arguments).ok_or_else(unsupported)
+    }
+
+    /// Runs a command whose row has a [`Handler::Client`](crate::table::Handler::Client).
+    fn run(self: Rc<Self>, _command: &'static Command, _arguments: Arguments<'_>) -> Step {
+        Step::Done(unsupported())
+    }
+
+    /// Publishes a message, and calls `reply` with the reply to `PUBLISH`.
+    fn publish(&self, _publication: Publication, reply: Box<dyn FnOnce(Reply)>) {
+        reply(unsupported());
+    }
+
+    /// Turns `FCALL` into a call of a script. Also returns that script's SHA-1 and text.
+    fn function_as_script(
+        &self,
+        _arguments: Arguments<'_>,
+    ) -> Result<(OwnedArguments, (String, Bytes)), Reply> {
+        Err(unsupported())
+    }
+
+    /// Adds the answer to a script's [`Need::Reply`] or [`Need::Subscribers`].
+    fn answer_script(
+        self: Rc<Self>,
+        _namespace: NamespaceId,
+        _need: Need,
+        _answers: &mut Answers,
+    ) -> LocalFuture<'_, Result<(), Reply>> {
+        Box::pin(async { Err(unsupported()) })
+    }
+
+    /// Whether the client came in on the port for Redis Cluster clients.
+    fn is_on_cluster_port(&self) -> bool {
+        false
+    }
+
+    /// The partitions that this node leads on that port, once there is a ring.
+    fn led_partitions(&self) -> Option<Vec<Partition>> {
+        None
+    }
+
+    /// The rules of the connection's user, unless they allow everything.
+    fn permissions(&self) -> Option<Arc<Permissions>> {
+        None
+    }
+
+    /// Checks a queued command again, because the user's rules may have changed.
+    fn recheck(&self, _arguments: Arguments<'_>) -> Result<(), Denial> {
+        Ok(())
+    }
+
+    /// Logs the denial of a queued command, and returns its reply.
+    fn deny_queued(&self, _command: &Command, denial: &Denial) -> Reply {
+        Reply::error(denial.error())
+    }
+
+    /// Logs the denial of a script's command.
+    fn note_script_denial(&self, _denial: &Denial) {}
+
+    /// Tracks the keys of a queued command that is about to run, if the client caches them.
+    fn track_queued(&self, _arguments: Arguments<'_>) {}
+
+    /// The caller for a program, if client-side caching needs a report of its reads or writes.
+    fn caller(&self, _commands: &[OwnedArguments], _wants_writes: bool) -> Option<Caller> {
+        None
+    }
+
+    /// Whether the client caches values with `NOLOOP`.
+    fn skips_own_writes(&self) -> bool {
+        false
+    }
+
+    /// Tells a client with `NOLOOP` that a request has failed. Its write may take effect anyway.
+    fn note_failed_request(&self) {}
+
+    /// The reply to a blocked command, if it must stop waiting for another reason than its timeout.
+    fn interruption(&self, _command: Arguments<'_>, _has_timeout: bool) -> Option<Reply> {
+        self.is_closing().then_some(Reply::Silence)
+    }
+
+    /// Called when a command blocks for the first time.
+    fn note_blocked(&self) {}
+
+    /// Called each time that a blocked command resumes.
+    fn note_resumed(&self) {}
+
+    /// Called after `SELECT`.
+    fn note_selected(&self) {}
+
+    /// Counts the hit or miss of a read.
+    fn count_read(&self, _is_hit: bool) {}
+
+    /// Counts a transaction whose watched keys are not compared in the step that writes them.
+    fn note_unprotected_watch(&self, _namespace: NamespaceId) {}
+}
+
+fn unsupported() -> Reply {
+    Reply::error("ERR this connection does not support the command")
+}

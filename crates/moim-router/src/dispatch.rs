@@ -1,0 +1,457 @@
+//! Sends the requests of a connection's commands to the node in the order of [`super::order`], and delivers their replies.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use moim_commands::behaviour::Together;
+use moim_commands::program::reply_too_large;
+use moim_commands::{OwnedArguments, Reply};
+use moim_core::NamespaceId;
+use moim_core::ring::Slot;
+use moim_node::api::{Action, Expiry};
+use moim_node::membership::FeatureLevel;
+use moim_node::namespace::Conflict;
+use moim_node::program::Program;
+use moim_node::{Outcome, Request};
+
+use crate::answer::Shape;
+use crate::order::{LaneId, Usage};
+use crate::{CommandNumber, Connection, PipelineOrder, Role, Step, Task, answer, code_of};
+
+/// Waiting requests of a lane travel together until they have this many keys.
+const BATCH_KEYS: usize = 1_024;
+
+/// The same for their bytes.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// A request on keys of one slot, and how it is answered.
+#[derive(Debug)]
+pub struct Job {
+    /// The request.
+    pub request: Request,
+    /// The form of the reply.
+    pub shape: Shape,
+    /// Its role in the order of the connection.
+    pub role: Role,
+}
+
+/// A job outside the lanes whose request has been sent.
+pub(crate) struct SentJob {
+    shape: Shape,
+    namespace: NamespaceId,
+    /// A copy of the request, if it reads one key for a command.
+    read: Option<Request>,
+}
+
+impl SentJob {
+    /// The reply to the request's outcome. A script, or a read of a large collection, may need another request.
+    pub(crate) async fn reply(self, connection: &Connection, outcome: Outcome) -> Reply {
+        match (self.shape, self.read) {
+            (Shape::Read(command), Some(read)) => match connection.read(&command, read, outcome) {
+                Ok(reply) => reply,
+                Err(program) => {
+                    let outcome = connection.ask(*program).await;
+                    connection.answer(&Shape::Program, outcome, self.namespace)
+                }
+            },
+            (Shape::Script(plan), _) => plan.resume(connection, outcome).await,
+            (shape, _) => connection.answer(&shape, outcome, self.namespace),
+        }
+    }
+}
+
+impl Job {
+    /// A job that has nothing to do with locks.
+    pub fn plain(request: Request, shape: Shape) -> Self {
+        Self { request, shape, role: Role::Plain }
+    }
+
+    /// Runs the job outside the lanes, for a command that has the connection to itself.
+    pub(crate) async fn run(self, connection: &Connection) -> Reply {
+        let (request, sent) = self.split();
+        let outcome = connection.ask(request).await;
+        sent.reply(connection, outcome).await
+    }
+
+    /// Separates the request from the data that its reply needs.
+    pub(crate) fn split(self) -> (Request, SentJob) {
+        let Self { request, shape, .. } = self;
+        let read = matches!(shape, Shape::Read(_)).then(|| request.clone());
+        let namespace = request.namespace;
+        (request, SentJob { shape, namespace, read })
+    }
+
+    /// The bytes of its commands if it is a transaction, and otherwise 0.
+    pub fn transaction_bytes(&self) -> usize {
+        match &self.request.action {
+            Action::Run(program) if program.code.is_transaction => program.code.weight(),
+            _ => 0,
+        }
+    }
+
+    fn usage(&self) -> Usage {
+        match self.request.action {
+            Action::Get | Action::Peek => Usage::Read(moim_core::fingerprint(&self.request.key)),
+            Action::Put { .. } => Usage::Write(moim_core::fingerprint(&self.request.key)),
+            _ => Usage::Alone,
+        }
+    }
+}
+
+/// Where the reply to a job goes.
+#[derive(Debug)]
+enum Destination {
+    Command(CommandNumber),
+    /// At this position among the replies of a command that has several jobs.
+    Part(Rc<Parts>, usize),
+}
+
+/// A job that waits in its lane.
+#[derive(Debug)]
+pub(crate) struct Queued {
+    job: Job,
+    to: Destination,
+}
+
+/// The result of [`Connection::start`].
+pub enum Started {
+    /// The client will get the reply, and may go on with its next command.
+    Yes,
+    /// The client must poll this task for the reply, and start nothing else meanwhile.
+    Task(Task),
+    /// The step waits for earlier commands. The client must try it again when it is woken.
+    NotYet(Step),
+}
+
+impl Connection {
+    /// Starts the step of a command if the order allows that. `is_in_run` says whether the next command is a deletion.
+    #[inline]
+    pub fn start(
+        &self,
+        number: CommandNumber,
+        step: Step,
+        is_in_run: impl FnOnce() -> bool,
+    ) -> Started {
+        if !self.may_start(&step, is_in_run) {
+            return Started::NotYet(step);
+        }
+        match step {
+            Step::Done(reply) => self.client.fill(number, reply),
+            Step::One(job) => self.submit(number, job),
+            Step::Many(jobs, together) => self.submit_all(number, jobs, together),
+            Step::Task(task) => return Started::Task(task),
+            Step::Publish(publication) => {
+                let client = Rc::clone(&self.client);
+                self.client.publish(publication, Box::new(move |reply| client.fill(number, reply)));
+            }
+        }
+        Started::Yes
+    }
+
+    fn may_start(&self, step: &Step, is_in_run: impl FnOnce() -> bool) -> bool {
+        let order = self.order.borrow();
+        let admits = |role| {
+            self.router.settings.pipeline_order != PipelineOrder::Full
+                && order.admits(role, is_in_run)
+        };
+        match step {
+            Step::Done(_) => true,
+            _ if order.is_idle() => true,
+            Step::One(Job { request, role, .. }) => {
+                admits(*role) || order.is_only(self.lane_of(request.namespace, &request.key))
+            }
+            Step::Many(jobs, _) => jobs.first().is_none_or(|job| admits(job.role)),
+            // A subscriber that reacts to a message must see the writes that were sent before it.
+            Step::Task(_) | Step::Publish(_) => false,
+        }
+    }
+
+    /// Starts the job of a command.
+    fn submit(&self, number: CommandNumber, job: Job) {
+        self.enqueue(job, Destination::Command(number));
+    }
+
+    /// Starts the jobs of a command, whose replies are combined.
+    fn submit_all(&self, number: CommandNumber, jobs: Vec<Job>, together: Together) {
+        let (missing, replies) =
+            (Cell::new(jobs.len()), RefCell::new(vec![Reply::Null; jobs.len()]));
+        let parts = Rc::new(Parts { number, together, missing, bytes: Cell::new(0), replies });
+        for (at, job) in jobs.into_iter().enumerate() {
+            self.enqueue(job, Destination::Part(Rc::clone(&parts), at));
+        }
+    }
+
+    /// Makes a job report the versions that it writes, for `NOLOOP`. Only a program can do that.
+    fn request_authorship(&self, job: &mut Job) {
+        let lane = self.lane_of(job.request.namespace, &job.request.key);
+        if matches!(job.request.action, Action::Put { .. })
+            && let Some(program) = self.program_of(lane, job)
+        {
+            job.request.action = Action::Run(Box::new(program));
+        }
+        if let Action::Run(program) = &mut job.request.action {
+            program.code.caller = self.client.caller(&program.code.commands, true);
+        }
+    }
+
+    fn enqueue(&self, mut job: Job, to: Destination) {
+        if self.client.skips_own_writes() {
+            self.request_authorship(&mut job);
+        }
+        let (namespace, key) = (job.request.namespace, &job.request.key);
+        let (slot, usage) = self.router.node.namespaces(|all| match all.get(namespace) {
+            Some(policy) if policy.is_consistent() => (policy.slot_of(key), Usage::Alone),
+            Some(policy) => (policy.slot_of(key), job.usage()),
+            None => (Slot::of_key(key), job.usage()),
+        });
+        let lane = LaneId(namespace, slot);
+        let mut order = self.order.borrow_mut();
+        order.enter(job.role);
+        if let Err(waiting) = order.start(lane, usage) {
+            return waiting.push_back(Queued { job, to });
+        }
+        drop(order);
+        self.send(lane, Queued { job, to });
+    }
+
+    fn send(&self, lane: LaneId, Queued { job, to }: Queued) {
+        let (connection, Job { request, shape, role }) = (self.clone(), job);
+        if let Shape::Read(command) = shape {
+            return self.send_read(lane, (request, command), (role, to));
+        }
+        let reply = move |outcome| connection.conclude(lane, (shape, role, to), outcome);
+        self.submit_with_token(request, Box::new(reply));
+    }
+
+    /// Starts a command that reads one key. It keeps its lane if the slot's owner has to run it.
+    fn send_read(
+        &self,
+        lane: LaneId,
+        (request, command): (Request, OwnedArguments),
+        (role, to): (Role, Destination),
+    ) {
+        let (connection, read) = (self.clone(), request.clone());
+        let reply = move |outcome| match connection.read(&command, read, outcome) {
+            Ok(reply) => {
+                connection.deliver(role, to, reply);
+                connection.advance_lane(lane);
+            }
+            Err(program) => {
+                let job = Job { request: *program, shape: Shape::Program, role };
+                connection.send(lane, Queued { job, to });
+            }
+        };
+        self.submit_with_token(request, Box::new(reply));
+    }
+
+    /// Runs a command on the outcome of its `read`. If it needs the elements of a large collection, returns the request
+    /// that runs it on the slot's owner instead.
+    fn read(
+        &self,
+        command: &OwnedArguments,
+        read: Request,
+        outcome: Outcome,
+    ) -> Result<Reply, Box<Request>> {
+        let reply_to = |outcome| Shape::Program.reply(outcome, read.namespace, &self.router.node);
+        let Outcome::Found(found) = &outcome else { return Ok(reply_to(outcome)) };
+        if let Some(result) = answer::read(command, found, &self.router) {
+            return Ok(result.unwrap_or_else(reply_to));
+        }
+        let code = code_of(self, read.namespace, vec![command.clone()], false);
+        let program = Program::new(vec![read.key.clone()], code, Vec::new());
+        Err(Box::new(Request { action: Action::Run(Box::new(program)), ..read }))
+    }
+
+    /// Answers the last job that ran in a lane, and starts the next ones.
+    fn conclude(
+        &self,
+        lane: LaneId,
+        (shape, role, to): (Shape, Role, Destination),
+        outcome: Outcome,
+    ) {
+        match shape {
+            // The job keeps its lane until it has been sent again with what it needs.
+            Shape::Script(plan) if outcome.needs_more() => {
+                let connection = self.clone();
+                self.router.node.spawn(Box::pin(async move {
+                    let reply = plan.resume(&connection, outcome).await;
+                    connection.deliver(role, to, reply);
+                    connection.advance_lane(lane);
+                }));
+            }
+            shape => {
+                self.deliver(role, to, self.answer(&shape, outcome, lane.0));
+                self.advance_lane(lane);
+            }
+        }
+    }
+
+    /// The reply to an outcome. Counts the hits and misses of reads.
+    pub(crate) fn answer(
+        &self,
+        shape: &Shape,
+        mut outcome: Outcome,
+        namespace: NamespaceId,
+    ) -> Reply {
+        if matches!(shape, Shape::Script(_)) {
+            self.take_script_denial(&mut outcome);
+        }
+        let reply = shape.reply(outcome, namespace, &self.router.node);
+        match (shape, &reply) {
+            (Shape::Value | Shape::StringOrNull, Reply::Null | Reply::Bulk(_)) => {
+                self.client.count_read(reply != Reply::Null);
+            }
+            (Shape::Value | Shape::StringOrNull, Reply::Encoded(value)) if !reply.is_error() => {
+                self.client.count_read(value.bulk().is_some());
+            }
+            (Shape::Values, Reply::Encoded(values)) => {
+                values
+                    .elements()
+                    .iter()
+                    .flatten()
+                    .for_each(|value| self.client.count_read(value.bulk().is_some()));
+            }
+            _ => {}
+        }
+        reply
+    }
+
+    fn deliver(&self, role: Role, to: Destination, reply: Reply) {
+        self.order.borrow_mut().leave(role);
+        match to {
+            Destination::Command(number) => {
+                self.note_token(Some(number));
+                self.client.fill(number, reply);
+            }
+            Destination::Part(parts, at) => {
+                self.note_token(Some(parts.number));
+                parts.fill(self, at, reply);
+            }
+        }
+        // A command may wait for this one to end.
+        self.client.wake();
+    }
+
+    fn advance_lane(&self, lane: LaneId) {
+        let next = self.order.borrow_mut().end(lane, |waiting| self.take_batch(lane, waiting));
+        let Some((mut batch, programs)) = next else { return };
+        if batch.len() == 1 {
+            return self.send(lane, batch.remove(0));
+        }
+        let first = &batch[0].job.request;
+        let timeout_ms = batch.iter().filter_map(|queued| queued.job.request.timeout_ms).max();
+        let request = Request {
+            action: Action::Pipeline(programs),
+            key: first.key.clone(),
+            timeout_ms,
+            ..*first
+        };
+        let connection = self.clone();
+        let reply = move |outcome| connection.conclude_batch(lane, batch, outcome);
+        self.submit_with_token(request, Box::new(reply));
+    }
+
+    /// Takes the next jobs of a lane that can travel together, and their programs. A job that is taken alone needs none.
+    fn take_batch(
+        &self,
+        lane: LaneId,
+        waiting: &mut VecDeque<Queued>,
+    ) -> (Vec<Queued>, Vec<Program>) {
+        let (mut programs, mut keys, mut bytes) = (Vec::new(), 0, 0);
+        if waiting.len() > 1 && self.router.node.feature_level() >= FeatureLevel::STEPS {
+            let levels = |queued: &Queued| (queued.job.request.r, queued.job.request.w);
+            for queued in waiting.iter().take_while(|queued| levels(queued) == levels(&waiting[0]))
+            {
+                let Some(program) = self.program_of(lane, &queued.job) else { break };
+                (keys, bytes) = (keys + program.keys.len(), bytes + program.code.weight());
+                if keys > BATCH_KEYS || bytes > BATCH_BYTES {
+                    break;
+                }
+                programs.push(program);
+            }
+        }
+        (waiting.drain(..programs.len().max(1)).collect(), programs)
+    }
+
+    /// The program that does what a job does, if there is one.
+    fn program_of(&self, LaneId(namespace, _): LaneId, job: &Job) -> Option<Program> {
+        let key = &*job.request.key;
+        let conflict = || self.router.node.namespaces(|all| Some(all.get(namespace)?.conflict));
+        let command = match (&job.request.action, &job.shape) {
+            (Action::Run(program), _) => return Some((**program).clone()),
+            (Action::Get, Shape::Value | Shape::StringOrNull) => OwnedArguments::of(&[b"get", key]),
+            (Action::Get | Action::Peek, Shape::Read(command)) => command.clone(),
+            (Action::Get, Shape::Custom(shape)) => shape.command(key, b"")?,
+            (Action::Put { value, .. }, Shape::Custom(shape)) => {
+                shape.command(key, value.value())?
+            }
+            // In a `siblings` namespace a plain write adds a sibling, which no program does.
+            (Action::Put { value, expiry, .. }, Shape::Ok) if conflict() == Some(Conflict::Lww) => {
+                let value = value.value();
+                match expiry {
+                    Expiry::Default => OwnedArguments::of(&[b"set", key, value]),
+                    Expiry::At(at_ms) => OwnedArguments::of(&[
+                        b"set",
+                        key,
+                        value,
+                        b"pxat",
+                        at_ms.to_string().as_bytes(),
+                    ]),
+                    Expiry::Never => return None,
+                }
+            }
+            _ => return None,
+        };
+        let code = code_of(self, namespace, vec![command], false);
+        Some(Program::new(vec![job.request.key.clone()], code, Vec::new()))
+    }
+
+    fn conclude_batch(&self, lane: LaneId, mut batch: Vec<Queued>, outcome: Outcome) {
+        let outcomes = match outcome {
+            Outcome::Pipeline(outcomes) if (1..=batch.len()).contains(&outcomes.len()) => outcomes,
+            failed => vec![failed; batch.len()],
+        };
+        self.order.borrow_mut().put_back(lane, batch.drain(outcomes.len()..));
+        let mut answered = batch.into_iter().zip(outcomes).peekable();
+        while let Some((Queued { job, to }, outcome)) = answered.next() {
+            if answered.peek().is_none() {
+                return self.conclude(lane, (job.shape, job.role, to), outcome);
+            }
+            self.deliver(job.role, to, self.answer(&job.shape, outcome, lane.0));
+        }
+    }
+}
+
+/// The replies to a command that has several jobs.
+#[derive(Debug)]
+struct Parts {
+    number: CommandNumber,
+    together: Together,
+    missing: Cell<usize>,
+    bytes: Cell<usize>,
+    replies: RefCell<Vec<Reply>>,
+}
+
+impl Parts {
+    fn fill(&self, connection: &Connection, at: usize, reply: Reply) {
+        let bytes_max = connection.router.settings.output_bytes_max;
+        if self.together == Together::List {
+            self.bytes.set(self.bytes.get() + reply.weight());
+        }
+        let fits = self.bytes.get() <= bytes_max;
+        if fits {
+            self.replies.borrow_mut()[at] = reply;
+        } else {
+            // The client gets an error instead of them.
+            self.replies.take();
+        }
+        self.missing.set(self.missing.get() - 1);
+        if self.missing.get() == 0 {
+            let replies = self.replies.take();
+            let reply =
+                if fits { self.together.combine(replies) } else { reply_too_large(bytes_max) };
+            connection.client.fill(self.number, reply);
+        }
+    }
+}

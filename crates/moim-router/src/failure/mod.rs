@@ -1,0 +1,147 @@
+//! Turns a node's failure into a Redis error reply.
+//!
+//! The first word of the reply is a stable error code, listed in `docs/errors.md`. The text after it
+//! comes from [`text`].
+
+pub mod text;
+
+use moim_commands::Reply;
+use moim_core::NamespaceId;
+use moim_node::api::{Failure, NotReady};
+use moim_node::membership::FeatureLevel;
+use moim_node::namespace::Namespace;
+
+use self::text::{Context, Protocol, describe};
+use crate::LocalNode;
+
+/// The error reply of a request in `namespace`.
+pub fn reply(failure: &Failure, namespace: NamespaceId, node: &LocalNode) -> Reply {
+    let address = |id| node.record(|record| Some(record?.member(id)?.peer_address.clone()));
+    let namespace = namespace_name(namespace, node);
+    let context =
+        Context { protocol: Protocol::Redis, namespace: Some(&namespace), address: &address };
+    Reply::error(format!("{} {}", code(failure), describe(failure, context)))
+}
+
+fn code(failure: &Failure) -> &'static str {
+    match failure {
+        Failure::Unavailable { .. } if failure.is_for_want_of_room() => "OOM",
+        Failure::Unavailable { .. } => "UNAVAILABLE",
+        Failure::Timeout { .. } | Failure::Outranked { .. } | Failure::Undecided { .. } => {
+            "TIMEOUT"
+        }
+        Failure::NoQuorum { .. } => "NOQUORUM",
+        Failure::HistoryGone => "GONE",
+        Failure::Overloaded { .. } => "OVERLOADED",
+        Failure::TooLarge { .. } => "TOOLARGE",
+        Failure::Conflict { .. } => "CONFLICT",
+        Failure::NotReady(NotReady::Switching) => "TRYAGAIN",
+        Failure::NotReady(NotReady::Restoring) => "LOADING",
+        Failure::NotReady(_) | Failure::Stopped(_) => "NOTREADY",
+        Failure::DiskFull { .. } => "OOM",
+        Failure::NoSuchNamespace
+        | Failure::BadContext
+        | Failure::Update(_)
+        | Failure::ConditionFailed
+        | Failure::NotConsistent => "ERR",
+    }
+}
+
+/// The error for a client that connects to a node which no longer accepts commands.
+pub fn leaving(node: &LocalNode) -> String {
+    let why = match node.readiness() {
+        Err(failure @ Failure::Stopped(_)) => failure,
+        _ => Failure::NotReady(NotReady::Stopping),
+    };
+    match reply(&why, NamespaceId(0), node) {
+        Reply::Error(text) => String::from_utf8_lossy(&text).into_owned(),
+        _ => String::new(),
+    }
+}
+
+/// An error about keys of several slots, with the two ways to avoid it.
+pub(crate) fn with_slot_remedy(error: &[u8], namespace: NamespaceId, node: &LocalNode) -> Reply {
+    Reply::error([error, b". ", slot_remedy(namespace, node).as_bytes()].concat())
+}
+
+/// How to get keys of a namespace into one slot.
+pub fn slot_remedy(namespace: NamespaceId, node: &LocalNode) -> String {
+    let level = node.feature_level();
+    let setting = node.namespaces(|all| all.get(namespace).map(|it| one_slot_remedy(it, level)));
+    format!(
+        "Give all keys one part in braces, as in {{user1}}:a and {{user1}}:b; or, {}",
+        setting.unwrap_or_default()
+    )
+}
+
+/// A namespace's name, or its number if it does not exist.
+pub fn namespace_name(id: NamespaceId, node: &LocalNode) -> String {
+    node.namespaces(|namespaces| {
+        namespaces.get(id).map_or_else(|| id.0.to_string(), |namespace| namespace.name.clone())
+    })
+}
+
+/// Whether an error leaves open if a write was done.
+pub fn is_in_doubt(error: &Reply) -> bool {
+    let code = error.error_text().and_then(|text| text.split(|byte| *byte == b' ').next());
+    matches!(code, Some(b"TIMEOUT" | b"UNAVAILABLE"))
+}
+
+/// The error for a write of several requests, of which one has failed with `cause` while others may have been done.
+pub fn done_in_part(cause: &Reply) -> Reply {
+    let cause = String::from_utf8_lossy(cause.error_text().unwrap_or_default().trim_ascii_end());
+    Reply::error(format!(
+        "TIMEOUT the command may have been done for some of its keys; read them, or repeat it if that is safe. One \
+         part failed with: {cause}"
+    ))
+}
+
+/// The error for a script that declares keys of several slots.
+pub(crate) const SCRIPT_ACROSS_SLOTS: &[u8] =
+    b"CROSSSLOT Keys in request don't hash to the same slot: a script runs at one node; nothing was changed";
+
+/// The error codes which prove that a transaction has not run. `TOOLARGE` does not, because it can refer to the reply.
+const NOT_EXECUTED: [&str; 6] =
+    ["CROSSSLOT", "LOADING", "NOQUORUM", "NOTREADY", "OVERLOADED", "TRYAGAIN"];
+
+/// Turns the failure of a whole transaction into `-EXECABORT`, if the transaction has certainly not run.
+///
+/// Other failures keep their codes. After `-EXECABORT` a client could repeat a transaction that has run, and many clients
+/// treat any array as a commit. Only a rejected script that is the sole command gets an array, like any failed script.
+pub fn shaped_for_exec(reply: Reply, queued: u32) -> Reply {
+    let Some(error) = reply.error_text().filter(|_| reply.has_code(&NOT_EXECUTED)) else {
+        return reply;
+    };
+    if queued == 1 && error.starts_with(SCRIPT_ACROSS_SLOTS) {
+        return Reply::Array(vec![reply]);
+    }
+    Reply::error([b"EXECABORT Transaction discarded because of: ", error].concat())
+}
+
+/// Whether the reply is an error that has changed nothing and may not occur again.
+pub fn is_transient(reply: &Reply) -> bool {
+    reply.has_code(&["OVERLOADED", "NOTREADY", "TRYAGAIN", "NOQUORUM"])
+}
+
+/// The error before there is a ring.
+pub fn not_ready(node: &LocalNode) -> Reply {
+    match node.readiness() {
+        Err(why) => reply(&why, NamespaceId(0), node),
+        Ok(()) => Reply::error("NOTREADY this node has no ring yet"),
+    }
+}
+
+/// The commands that give a namespace one slot on a running cluster, for the end of an error message. The text is one line.
+fn one_slot_remedy(namespace: &Namespace, level: FeatureLevel) -> String {
+    let name = &namespace.name;
+    let raise = if level < FeatureLevel::STEPS {
+        "`moim upgrade finish` once every node runs this version, and then "
+    } else {
+        ""
+    };
+    format!(
+        "to put all keys of namespace '{name}' into one slot, run {raise}`moim namespace set {name} slots=one`; the namespace \
+         must be empty for that, so if it holds keys, delete them first (FLUSHDB), or run the command for an unused database \
+         (0 to 15) and point the application at it"
+    )
+}

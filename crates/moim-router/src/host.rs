@@ -1,0 +1,98 @@
+//! [`Host`]: the services that the server or the simulator provides for the router of one node.
+
+use std::cell::Ref;
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use moim_commands::program::{Code, ProgramResult};
+use moim_commands::{Keys, Reply};
+use moim_core::object::Draft;
+use moim_node::api::Failure;
+use moim_node::consistent::Token;
+use moim_node::membership::{FeatureLevel, Record};
+use moim_node::pubsub::ChannelRequest;
+use moim_node::{Node, Now, Outcome, Request};
+
+/// Receives the outcome of a request. The host calls it between two turns, and never within the call that submits it.
+pub type Callback = Box<dyn FnOnce(Outcome)>;
+
+/// A future that stays on the node's thread.
+pub type LocalFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+
+/// A node, its clocks and an executor.
+pub trait Host: std::fmt::Debug {
+    /// Passes a request to the node's next turn.
+    fn submit(&self, request: Request, reply: Callback);
+
+    /// Like [`Self::submit`]. If the request only reads, any owner that has reached the token may answer it.
+    fn submit_after(&self, request: Request, after: Token, reply: Callback);
+
+    /// Like [`Self::submit`], but the request causes no keyspace notifications.
+    fn submit_silently(&self, request: Request, reply: Callback);
+
+    /// Passes a request of pub/sub to the node's next turn.
+    fn submit_to_channels(&self, request: ChannelRequest);
+
+    /// The token of the request whose callback is running, if it has one.
+    fn reply_token(&self) -> Option<Token>;
+
+    /// The node between two turns.
+    fn borrow_node(&self) -> Ref<'_, Node>;
+
+    /// Reads the node's clocks.
+    fn now(&self) -> Now;
+
+    /// Reads the monotonic clock that [`Self::sleep`] uses.
+    fn uptime(&self) -> Duration;
+
+    /// Waits for at least this long.
+    fn sleep(&self, duration: Duration) -> LocalFuture<'static, ()>;
+
+    /// Lets the other tasks and the node run.
+    fn yield_now(&self) -> LocalFuture<'static, ()>;
+
+    /// Runs a task until it ends or the node stops.
+    fn spawn(&self, task: LocalFuture<'static, ()>);
+
+    /// Checks that a script compiles.
+    fn compile(&self, script: &[u8]) -> Result<(), Reply>;
+
+    /// Calls [`Code::run`] with the node's script engine.
+    fn run_code(&self, code: &Code, keys: &mut Keys) -> ProgramResult;
+
+    /// Copies a key for a request. The server uses a pool.
+    fn copy_key(&self, key: &[u8]) -> Bytes {
+        Bytes::copy_from_slice(key)
+    }
+
+    /// Copies a value for a request. The server uses a pool.
+    fn draft(&self, value: &[u8]) -> Draft {
+        Draft::new(value)
+    }
+
+    /// The cluster record, once the node has one.
+    fn borrow_record(&self) -> Option<Ref<'_, Record>> {
+        Ref::filter_map(self.borrow_node(), Node::record).ok()
+    }
+
+    /// The cluster's feature level.
+    fn feature_level(&self) -> FeatureLevel {
+        self.borrow_node().feature_level()
+    }
+
+    /// Whether no member is known to run release 1, which runs no programs.
+    fn do_all_run_programs(&self) -> bool {
+        self.borrow_node().do_all_run_programs()
+    }
+
+    /// Whether the node serves.
+    fn readiness(&self) -> Result<(), Failure> {
+        self.borrow_node().readiness()
+    }
+
+    /// Whether the node coordinates requests. It may do so before it has all of its data.
+    fn admission(&self) -> Result<(), Failure> {
+        self.borrow_node().admission()
+    }
+}

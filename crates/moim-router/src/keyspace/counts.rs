@@ -1,0 +1,187 @@
+//! Key counts of partitions. The owners maintain these counts for anti-entropy, so getting them reads no keys.
+//!
+//! Commands that list all keys use the counts to skip empty partitions; in a small database, nearly all are empty.
+//! Commands that only count keys use them directly where they are exact.
+
+use std::collections::BTreeMap;
+
+use moim_core::NamespaceId;
+use moim_core::merkle::Slice;
+use moim_core::quorum::Level;
+use moim_core::ring::Partition;
+use moim_node::api::{Action, PartitionValues};
+use moim_node::namespace::{Conflict, Namespace};
+use moim_node::{Outcome, Request};
+
+use crate::LocalNode;
+use crate::keyspace::Walk;
+
+/// How long the sums are waited for, in milliseconds. Without them it only takes longer.
+const WAIT_MS: u32 = 500;
+
+/// What the partitions of one namespace hold; those that hold nothing are left out.
+pub type Counts = BTreeMap<Partition, PartitionValues>;
+
+impl Walk {
+    /// What the partitions of the walk hold of each of these namespaces; `None` where too few owners can say: they are
+    /// away, or run a version that cannot.
+    pub async fn counts(&self, namespaces: &[NamespaceId]) -> Vec<Option<Counts>> {
+        self.counts_at(namespaces, |_| self.template.r).await
+    }
+
+    /// Like [`Self::counts`], but the counts include every acknowledged write. In a consistent namespace only the leader is
+    /// sure to have applied a write, so all owners must answer.
+    pub async fn current_counts(&self, namespaces: &[NamespaceId]) -> Vec<Option<Counts>> {
+        let node = &self.router.node;
+        let level = |id| if node.is_consistent(id) { Some(Level::All) } else { self.template.r };
+        self.counts_at(namespaces, level).await
+    }
+
+    async fn counts_at(
+        &self,
+        namespaces: &[NamespaceId],
+        level: impl Fn(NamespaceId) -> Option<Level>,
+    ) -> Vec<Option<Counts>> {
+        let Some(first) = self.partitions.first().copied() else {
+            return vec![Some(Counts::new()); namespaces.len()];
+        };
+        let mut counts = vec![Some(Counts::new()); namespaces.len()];
+        let mut open: Vec<(usize, Partition)> =
+            (0..namespaces.len()).map(|at| (at, first)).collect();
+        while !open.is_empty() {
+            let requests = open.iter().map(|&(at, from)| Request {
+                r: level(namespaces[at]),
+                ..self.count(namespaces[at], from)
+            });
+            let outcomes = self.router.node.all(requests.collect()).await;
+            let mut later = Vec::new();
+            for ((at, _), outcome) in open.into_iter().zip(outcomes) {
+                let Outcome::Counts(page) = outcome else {
+                    counts[at] = None;
+                    continue;
+                };
+                let values = page.partitions.into_iter().map(|values| (values.partition, values));
+                counts[at].get_or_insert_default().extend(values);
+                later.extend(page.next.map(|next| (at, next)));
+            }
+            open = later;
+        }
+        for counts in counts.iter_mut().flatten() {
+            counts.retain(|partition, _| self.partitions.binary_search(partition).is_ok());
+        }
+        counts
+    }
+
+    fn count(&self, namespace: NamespaceId, from: Partition) -> Request {
+        let action = Action::Count { from };
+        Request { namespace, action, timeout_ms: Some(WAIT_MS), ..self.template.clone() }
+    }
+
+    /// The same of the walk's namespace alone.
+    pub async fn own_counts(&self) -> Option<Counts> {
+        self.current_counts(&[self.template.namespace]).await.pop().flatten()
+    }
+
+    /// Leaves out partitions that hold nothing.
+    pub async fn pass_over_empty(&mut self) {
+        if let Some(counts) = self.own_counts().await {
+            self.partitions.retain(|partition| counts.contains_key(partition));
+        }
+    }
+
+    /// How many keys there are for sure in some partitions of the walk, which leave it: those in whose counts nothing is
+    /// expiring just now, and on which owners agree.
+    pub(crate) async fn take_counted(&mut self) -> u64 {
+        let namespace = self.template.namespace;
+        let siblings = |policy: &Namespace| policy.conflict == Conflict::Siblings;
+        if self.router.node.namespaces(|all| all.get(namespace).is_none_or(siblings)) {
+            self.pass_over_empty().await;
+            return 0;
+        }
+        let Some(counts) = self.own_counts().await else { return 0 };
+        let now_ms = self.router.node.now().wall_ms;
+        let mut keys = 0;
+        self.partitions.retain(|partition| {
+            let Some(values) = counts.get(partition) else { return false };
+            let is_whole = |(slice, _): &(Slice, u64)| slice.begin_ms() > now_ms;
+            let exact = values.agreed && values.slices.iter().all(is_whole);
+            if exact {
+                keys += values.slices.iter().map(|(_, count)| count).sum::<u64>();
+            }
+            !exact
+        });
+        keys
+    }
+}
+
+/// Keys of a namespace, about: what has expired in a slice that has not passed is reckoned by its share of time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Population {
+    /// The number of keys.
+    pub keys: u64,
+    /// The number of keys that have an expiry.
+    pub expires: u64,
+    /// What those that expire have left on average, in milliseconds.
+    pub ttl_ms: u64,
+}
+
+impl Population {
+    /// Estimates the keys from the counts of all partitions.
+    pub fn of(counts: &Counts, now_ms: u64) -> Self {
+        let mut by_slice: BTreeMap<Slice, u64> = BTreeMap::new();
+        for (slice, count) in counts.values().flat_map(|values| &values.slices) {
+            *by_slice.entry(*slice).or_default() += count;
+        }
+        let (mut population, mut left_ms) = (Self::default(), 0_u128);
+        for (slice, count) in by_slice {
+            if slice == Slice::NEVER {
+                population.keys += count;
+                continue;
+            }
+            let (begin_ms, end_ms) = (slice.begin_ms().max(now_ms), slice.end_ms().max(now_ms));
+            let width_ms = (slice.end_ms() - slice.begin_ms()).max(1);
+            let live = u128::from(count) * u128::from(end_ms - begin_ms);
+            let live = u64::try_from(live.div_ceil(width_ms.into())).unwrap_or(count);
+            population.expires += live;
+            left_ms += u128::from(live) * u128::from((begin_ms - now_ms).midpoint(end_ms - now_ms));
+        }
+        population.keys += population.expires;
+        let ttl_ms = left_ms / u128::from(population.expires.max(1));
+        Self { ttl_ms: u64::try_from(ttl_ms).unwrap_or(u64::MAX), ..population }
+    }
+}
+
+/// The databases of a store by the names that `INFO` gives them: `db0` to `db15`, and namespaces of other names.
+pub fn databases(node: &LocalNode) -> Vec<(String, NamespaceId)> {
+    node.namespaces(|namespaces| {
+        let mut all: Vec<_> = namespaces.all().map(|one| (one.name.as_str(), one.id())).collect();
+        all.sort_by_key(|(name, _)| (name.parse::<u32>().unwrap_or(u32::MAX), *name));
+        let shown = |(name, id): (&str, NamespaceId)| {
+            let prefix = if name.parse::<u32>().is_ok() { "db" } else { "moim_namespace_" };
+            (format!("{prefix}{name}"), id)
+        };
+        all.into_iter().map(shown).collect()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use moim_core::ring::PartitionCount;
+
+    #[test]
+    fn a_partly_expired_slice_is_counted_in_proportion() {
+        let partition = PartitionCount::new(256).unwrap().partition(3).unwrap();
+        let hour = Slice::of_life(0, 3_600_000);
+        let slices = vec![(hour, 100), (Slice::NEVER, 7)];
+        let counts =
+            Counts::from([(partition, PartitionValues { partition, agreed: true, slices })]);
+        let before = Population::of(&counts, 0);
+        assert_eq!((before.keys, before.expires), (107, 100));
+        assert!(before.ttl_ms.abs_diff(3_600_000) < 3_600_000 / 8, "{before:?}");
+        let within = Population::of(&counts, hour.begin_ms().midpoint(hour.end_ms()));
+        assert_eq!((within.keys, within.expires), (57, 50));
+        let after = Population::of(&counts, hour.end_ms());
+        assert_eq!(after, Population { keys: 7, expires: 0, ttl_ms: 0 });
+    }
+}

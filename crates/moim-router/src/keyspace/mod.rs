@@ -1,0 +1,479 @@
+//! Commands about all keys, such as `SCAN` and `KEYS`. They page through the partitions, a limited number at a time.
+//!
+//! A cursor consists of a partition and a hash, so the server keeps no state between two calls of `SCAN`, and any node
+//! can continue a scan. A key that exists during the whole scan is listed at least once, even if partitions move.
+//!
+//! On the cluster port these commands cover only the partitions that this node leads, so that a client can add up the
+//! results of all nodes.
+
+pub mod counts;
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use moim_commands::glob::{Glob, PATTERN_BYTES_MAX};
+use moim_commands::program::reply_too_large;
+use moim_commands::{KeyType, Protocol, Reply, syntax_error};
+use moim_core::ring::{Partition, Slot};
+use moim_node::api::{Action, KeysPage};
+use moim_node::{Outcome, Request};
+
+use crate::answer::mismatch;
+use crate::{Call, Connection, Decided, LocalNode, Router, Step, failure};
+
+/// Partitions asked at once.
+const PARTITIONS_AT_ONCE: usize = 64;
+
+/// Pages that one `SCAN` looks at, at the most, before it answers with what it has: bounds the wait for an answer from
+/// a store that holds few keys.
+const SCAN_PAGES_MAX: usize = 1_024;
+
+/// Pages after which whoever wants more keys asks where there are any.
+const PAGES_UNTIL_COUNTED: usize = 32;
+
+/// The least keys of a page: entries that are deleted count too.
+pub const PAGE_KEYS_MIN: u16 = 16;
+
+/// Keys of one page when all are wanted.
+const PAGE_KEYS: u16 = 1_000;
+
+/// The share of the output limit at which `SCAN` answers with what it has, as one over this: a page comes on top.
+const SCAN_BYTES_SHARE: usize = 4;
+
+/// What `SCAN` returns when the client does not say how many.
+const SCAN_COUNT_DEFAULT: usize = 10;
+
+/// Steps of matching after which others have their turn: less than a millisecond.
+const STEPS_AT_ONCE: usize = 1 << 18;
+
+/// Bytes of a key that are matched before the steps are looked at: with the longest pattern, about as many as there may be.
+const PART_BYTES: usize = 4_096;
+
+/// The most bytes of the header of an array.
+const HEADER_BYTES_MAX: usize = 24;
+
+/// Where a page begins: a partition and a hash.
+type PagePosition = (Partition, u32);
+
+/// The partitions a command speaks for, and whose keys it wants.
+#[derive(Clone)]
+pub struct Walk {
+    /// The router that sends its requests.
+    pub router: Rc<Router>,
+    /// In order.
+    pub partitions: Vec<Partition>,
+    /// A request to be made into one for a page.
+    pub template: Request,
+}
+
+impl Walk {
+    /// Over the partitions that a command on this connection speaks for.
+    pub fn new(connection: &Connection) -> Result<Self, Reply> {
+        Self::of(connection, connection.request(b"", Action::Get))
+    }
+
+    /// Like [`Self::new`], without the partitions that a consistent namespace with one slot does not use.
+    pub fn narrow(connection: &Connection) -> Result<Self, Reply> {
+        Self::new(connection).map(Self::without_unused_groups)
+    }
+
+    /// Listing a partition of a consistent namespace needs its majority, and may make its owners elect a leader.
+    pub fn without_unused_groups(mut self) -> Self {
+        let (namespace, node) = (self.template.namespace, &self.router.node);
+        let slot = node.only_slot(namespace).filter(|_| node.is_consistent(namespace));
+        let only = node.record(|record| Some(record?.ring.partitions().of(slot?)));
+        self.partitions.retain(|partition| only.is_none_or(|only| only == *partition));
+        self
+    }
+
+    /// The same with the namespace and levels of a request.
+    pub(crate) fn of(connection: &Connection, template: Request) -> Result<Self, Reply> {
+        let router = &connection.router;
+        if !connection.client.is_on_cluster_port() {
+            return Self::everywhere(router, template);
+        }
+        let partitions =
+            connection.client.led_partitions().ok_or_else(|| failure::not_ready(&router.node))?;
+        Ok(Self { router: Rc::clone(router), partitions, template })
+    }
+
+    /// Over all partitions.
+    pub(crate) fn everywhere(router: &Rc<Router>, template: Request) -> Result<Self, Reply> {
+        let node = &router.node;
+        let partitions =
+            node.record(|record| record.map(|record| record.ring.partitions().all().collect()));
+        let partitions = partitions.ok_or_else(|| failure::not_ready(node))?;
+        Ok(Self { router: Rc::clone(router), partitions, template })
+    }
+
+    /// The number of keys.
+    pub(crate) async fn size(mut self) -> Result<u64, Reply> {
+        let mut count = self.take_counted().await;
+        let add = async |keys: Vec<Bytes>| {
+            count += keys.len() as u64;
+            Ok(ControlFlow::Continue(()))
+        };
+        self.each_page(add).await.map(|()| count)
+    }
+
+    /// The keys that match a pattern, unless a reply with them would take more than `bytes_max`.
+    pub(crate) async fn list(self, pattern: &[u8], bytes_max: usize) -> Result<Vec<Bytes>, Reply> {
+        let mut listed = Vec::new();
+        // A listed key shares the memory of its whole page, so it is copied.
+        let collect = |key: Bytes| listed.push(Bytes::copy_from_slice(&key));
+        self.each_match(pattern, bytes_max, collect).await.map(|()| listed)
+    }
+
+    async fn each_match(
+        mut self,
+        pattern: &[u8],
+        bytes_max: usize,
+        mut visit: impl FnMut(Bytes),
+    ) -> Result<(), Reply> {
+        let (mut sieve, mut bytes) = (Sieve::of(pattern, self.node())?, 0);
+        let collect = async |keys: Vec<Bytes>| {
+            for key in sieve.pick(keys).await {
+                bytes += size_of::<Reply>() + key.len();
+                visit(key);
+            }
+            if bytes > bytes_max {
+                Err(reply_too_large(bytes_max))
+            } else {
+                Ok(ControlFlow::Continue(()))
+            }
+        };
+        self.pass_over_empty().await;
+        self.each_page(collect).await
+    }
+
+    fn node(&self) -> &LocalNode {
+        &self.router.node
+    }
+
+    fn request(&self, partition: Partition, from_hash: u32, limit: u16) -> Request {
+        Request { action: Action::Keys { partition, from_hash, limit }, ..self.template.clone() }
+    }
+
+    /// One page of each of these partitions, in their order.
+    async fn pages(&self, wanted: &[PagePosition], limit: u16) -> Result<Vec<KeysPage>, Reply> {
+        let requests =
+            wanted.iter().map(|(partition, from)| self.request(*partition, *from, limit));
+        let outcomes = self.node().all(requests.collect()).await;
+        outcomes.into_iter().map(|outcome| self.page(outcome)).collect()
+    }
+
+    fn page(&self, outcome: Outcome) -> Result<KeysPage, Reply> {
+        match outcome {
+            Outcome::Keys(page) => Ok(page),
+            Outcome::Failed(failure) => {
+                Err(failure::reply(&failure, self.template.namespace, self.node()))
+            }
+            _ => Err(mismatch()),
+        }
+    }
+
+    /// All pages of all partitions. `visit` may stop the walk.
+    pub(crate) async fn each_page(
+        &self,
+        visit: impl AsyncFnMut(Vec<Bytes>) -> Result<ControlFlow<()>, Reply>,
+    ) -> Result<(), Reply> {
+        self.resume(&mut self.start(), visit).await
+    }
+
+    /// The position of a walk that has not begun.
+    pub fn start(&self) -> Position {
+        Position {
+            open: self.partitions.iter().map(|partition| (*partition, 0)).collect(),
+            pages: 0,
+        }
+    }
+
+    /// Visits the pages from a position on. After a failure, the position is at the page that has failed.
+    pub async fn resume(
+        &self,
+        position: &mut Position,
+        mut visit: impl AsyncFnMut(Vec<Bytes>) -> Result<ControlFlow<()>, Reply>,
+    ) -> Result<(), Reply> {
+        while !position.open.is_empty() {
+            let wanted: Vec<_> = position.open.iter().copied().take(PARTITIONS_AT_ONCE).collect();
+            let pages = self.pages(&wanted, PAGE_KEYS).await?;
+            for ((partition, _), page) in wanted.into_iter().zip(pages) {
+                if !page.keys.is_empty() && visit(page.keys).await?.is_break() {
+                    return Ok(());
+                }
+                position.open.pop_front();
+                position.open.extend(page.next_hash.map(|next_hash| (partition, next_hash)));
+                position.pages += 1;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// How far a walk has come.
+pub struct Position {
+    /// The next page of each partition that is not finished.
+    open: VecDeque<PagePosition>,
+    /// The number of pages that are finished.
+    pub pages: u64,
+}
+
+/// Picks the keys that match a pattern. That may take long, so others have their turn now and then.
+struct Sieve {
+    node: LocalNode,
+    pattern: Glob,
+    /// Steps since the last pause.
+    steps: usize,
+}
+
+impl Sieve {
+    /// For the pattern at this place among the arguments.
+    fn new(call: &Call<'_>, index: usize) -> Result<Self, Reply> {
+        Self::of(call.get(index), &call.router().node)
+    }
+
+    fn of(pattern: &[u8], node: &LocalNode) -> Result<Self, Reply> {
+        let limit = PATTERN_BYTES_MAX;
+        if pattern.len() > limit {
+            let text = format!("ERR pattern of {} bytes, the limit is {limit}", pattern.len());
+            return Err(Reply::error(text));
+        }
+        Ok(Self { node: node.clone(), pattern: Glob::new(pattern), steps: 0 })
+    }
+
+    async fn pick(&mut self, keys: Vec<Bytes>) -> Vec<Bytes> {
+        let mut picked = Vec::new();
+        for key in keys {
+            if self.matches(&key).await {
+                picked.push(key);
+            }
+        }
+        picked
+    }
+
+    async fn matches(&mut self, key: &[u8]) -> bool {
+        self.pattern.begin();
+        for part in key.chunks(PART_BYTES) {
+            if self.steps >= STEPS_AT_ONCE {
+                self.steps = 0;
+                self.node.yield_now().await;
+            }
+            self.steps += self.pattern.steps(part.len());
+            if !self.pattern.read(part) {
+                break;
+            }
+        }
+        self.pattern.ends()
+    }
+}
+
+pub(crate) fn keys(call: &Call<'_>) -> Decided {
+    let (pattern, walk) = (call.get(1).to_vec(), Walk::narrow(call.connection)?);
+    let bytes_max = call.router().settings.output_bytes_max;
+    Ok(Step::Task(Box::pin(async move {
+        // The keys are encoded as they arrive, after some room for the header. They have the same bytes in both protocols.
+        let (mut encoded, mut count) = (vec![0; HEADER_BYTES_MAX], 0);
+        let encode = |key| {
+            Reply::Bulk(key).encode(Protocol::Resp2, &mut encoded);
+            count += 1;
+        };
+        if let Err(error) = walk.each_match(&pattern, bytes_max, encode).await {
+            return error;
+        }
+        let mut header = Vec::new();
+        Reply::put_array_header(&mut header, count);
+        let start = HEADER_BYTES_MAX - header.len();
+        encoded[start..HEADER_BYTES_MAX].copy_from_slice(&header);
+        Reply::Encoded(Bytes::from(encoded).slice(start..).into())
+    })))
+}
+
+pub(crate) fn dbsize(call: &Call<'_>) -> Decided {
+    let walk = Walk::narrow(call.connection)?;
+    Ok(Step::Task(Box::pin(
+        async move { walk.size().await.map_or_else(|error| error, Reply::count) },
+    )))
+}
+
+/// What stands behind the cursor of `SCAN`.
+struct ScanOptions {
+    sieve: Option<Sieve>,
+    count: usize,
+    /// The name of the only type to return.
+    type_name: Option<Bytes>,
+}
+
+pub(crate) fn scan(call: &Call<'_>) -> Decided {
+    let cursor = cursor(call.get(1)).ok_or_else(|| Reply::error("ERR invalid cursor"))?;
+    let mut options = scan_options(call)?;
+    let walk = Walk::narrow(call.connection)?;
+    Ok(Step::Task(Box::pin(async move {
+        let (next, mut keys) = match walk.scan(cursor, options.count).await {
+            Err(error) => return error,
+            Ok(found) => found,
+        };
+        if let Some(sieve) = &mut options.sieve {
+            keys = sieve.pick(keys).await;
+        }
+        match options.type_name.map(|name| KeyType::named(&name)) {
+            None => {}
+            Some(None) => keys.clear(),
+            Some(Some(only)) => match walk.of_type(keys, only).await {
+                Ok(picked) => keys = picked,
+                Err(error) => return error,
+            },
+        }
+        let keys = keys.into_iter().map(Reply::Bulk).collect();
+        Reply::Array(vec![Reply::text(next.to_string()), Reply::Array(keys)])
+    })))
+}
+
+/// A cursor as Redis up to 7.2 reads it, with `strtoul`: an empty one is 0, signs are taken, and so are leading zeros.
+fn cursor(text: &[u8]) -> Option<u64> {
+    let text = std::str::from_utf8(text).ok()?;
+    let (negative, digits) = match text.strip_prefix('-') {
+        Some(digits) => (true, digits),
+        None => (false, text.strip_prefix('+').unwrap_or(text)),
+    };
+    if text.is_empty() {
+        return Some(0);
+    }
+    let number = digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse::<u64>())?;
+    number.ok().map(|number| if negative { number.wrapping_neg() } else { number })
+}
+
+fn scan_options(call: &Call<'_>) -> Result<ScanOptions, Reply> {
+    let mut options = ScanOptions { sieve: None, count: SCAN_COUNT_DEFAULT, type_name: None };
+    let mut pattern = None;
+    for at in (2..call.len()).step_by(2) {
+        if at + 1 == call.len() {
+            return Err(syntax_error());
+        } else if call.is(at, "COUNT") {
+            let count = call.integer(at + 1)?;
+            options.count =
+                usize::try_from(count).ok().filter(|count| *count > 0).ok_or_else(syntax_error)?;
+        } else if call.is(at, "MATCH") {
+            pattern = Some(at + 1);
+        } else if call.is(at, "TYPE") {
+            options.type_name = Some(call.arguments.bytes(at + 1));
+        } else {
+            return Err(syntax_error());
+        }
+    }
+    options.sieve = pattern.map(|at| Sieve::new(call, at)).transpose()?;
+    Ok(options)
+}
+
+/// The partition and hash of a cursor.
+fn split_cursor(cursor: u64) -> (u64, u32) {
+    (cursor >> 32, u32::try_from(cursor & u64::from(u32::MAX)).unwrap_or(0))
+}
+
+impl Walk {
+    /// The keys whose values have this type. A listing does not contain types, so each key is read.
+    pub(crate) async fn of_type(
+        &self,
+        keys: Vec<Bytes>,
+        only: KeyType,
+    ) -> Result<Vec<Bytes>, Reply> {
+        let peek =
+            |key: &Bytes| Request { key: key.clone(), action: Action::Peek, ..self.template };
+        let (reads, mut keys) = (keys.iter().map(peek).collect(), keys.into_iter());
+        let mut picked = Vec::new();
+        let pick = |outcome| match outcome {
+            Outcome::Found(found) => {
+                let is_wanted = found.key_type() == Some(only);
+                picked.extend(keys.next().filter(|_| is_wanted));
+                Ok(())
+            }
+            Outcome::Failed(failure) => {
+                Err(failure::reply(&failure, self.template.namespace, self.node()))
+            }
+            _ => Err(mismatch()),
+        };
+        self.node().for_each(reads, pick).await.map(|()| picked)
+    }
+
+    /// Keys from a cursor on; the next cursor comes first.
+    async fn scan(&self, cursor: u64, count: usize) -> Result<(u64, Vec<Bytes>), Reply> {
+        let (number, hash) = split_cursor(cursor);
+        let number_of = |partition: Partition| u64::from(partition.get());
+        // A partition that is no longer this node's is passed over; its keys are with whom leads it now.
+        let ahead = self.partitions.iter().filter(|partition| number_of(**partition) >= number);
+        let from = |partition| (partition, if number_of(partition) == number { hash } else { 0 });
+        let mut open: VecDeque<PagePosition> = ahead.copied().map(from).collect();
+        let keys = self.gather(&mut open, count, SCAN_PAGES_MAX).await?;
+        let next = open
+            .front()
+            .map_or(0, |(partition, hash)| number_of(*partition) << 32 | u64::from(*hash));
+        Ok((next, keys))
+    }
+
+    /// At least `count` keys from the `open` places, or what `pages_max` pages hold of them, or as many as make a reply of
+    /// a fair size, or all. Leaves open what was not looked at, in order.
+    pub async fn gather(
+        &self,
+        open: &mut VecDeque<PagePosition>,
+        count: usize,
+        mut pages_max: usize,
+    ) -> Result<Vec<Bytes>, Reply> {
+        let bytes_max = self.router.settings.output_bytes_max / SCAN_BYTES_SHARE;
+        let (mut keys, mut bytes, mut seen, mut at_once) = (Vec::new(), 0, 0, 1);
+        let enough = |keys: usize, bytes: usize| keys >= count || bytes > bytes_max;
+        let mut counted = false;
+        while !enough(keys.len(), bytes) && seen < pages_max && !open.is_empty() {
+            if !counted && seen >= PAGES_UNTIL_COUNTED {
+                counted = true;
+                if let Some(counts) = self.own_counts().await {
+                    open.retain(|(partition, _)| counts.contains_key(partition));
+                    // From here on every page brings keys.
+                    pages_max = usize::MAX;
+                    continue;
+                }
+            }
+            let window: Vec<PagePosition> = open.drain(..open.len().min(at_once)).collect();
+            seen += window.len();
+            // One more than is missing, as the last of a full page is left for the next.
+            let missing = u16::try_from(count - keys.len()).unwrap_or(u16::MAX);
+            let limit = missing.saturating_add(1).clamp(PAGE_KEYS_MIN, PAGE_KEYS);
+            let pages = self.pages(&window, limit).await?;
+            let mut left = window.into_iter().zip(pages);
+            while let Some(((partition, _), page)) = left.next() {
+                bytes += page.keys.iter().map(|key| size_of::<Reply>() + key.len()).sum::<usize>();
+                keys.extend(page.keys);
+                let next = page.next_hash.map(|hash| (partition, hash));
+                if next.is_some() || enough(keys.len(), bytes) {
+                    let later: Vec<PagePosition> = left.map(|(place, _)| place).collect();
+                    next.into_iter().chain(later).rev().for_each(|place| open.push_front(place));
+                    break;
+                }
+            }
+            // No more than a page's worth: if the first is cut off, the others are asked for again.
+            let missing = count.saturating_sub(keys.len()).min(PAGE_KEYS.into());
+            at_once = next_window(at_once, missing, keys.len(), seen);
+        }
+        Ok(keys)
+    }
+}
+
+/// How many partitions to ask next: as many as the keys found so far suggest, or twice as many while there are none.
+fn next_window(at_once: usize, missing: usize, found: usize, seen: usize) -> usize {
+    let guess = if found == 0 { 2 * at_once } else { (missing * seen).div_ceil(found) };
+    guess.clamp(1, PARTITIONS_AT_ONCE)
+}
+
+/// The keys of one slot, for `CLUSTER COUNTKEYSINSLOT` and `GETKEYSINSLOT`: up to `limit`.
+pub async fn keys_of_slot(walk: Walk, slot: u16, limit: usize) -> Result<Vec<Bytes>, Reply> {
+    let mut found = Vec::new();
+    let only_slot = walk.node().only_slot(walk.template.namespace);
+    let in_slot = |key: &Bytes| only_slot.unwrap_or_else(|| Slot::of_key(key)).get() == slot;
+    walk.each_page(async |keys| {
+        found.extend(keys.into_iter().filter(in_slot));
+        Ok(if found.len() >= limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    })
+    .await?;
+    found.truncate(limit);
+    Ok(found)
+}

@@ -1,0 +1,380 @@
+//! `RENAME`, `COPY` and `MSETNX` across slots, and `MOVE`. Each takes several requests, and only each request is atomic.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use moim_commands::events::Class;
+use moim_commands::memcached::{self, Answer};
+use moim_commands::program::ProgramResult;
+use moim_commands::{OwnedArguments, Reply, syntax_error};
+use moim_core::NamespaceId;
+use moim_core::object::{Collection, Context, Draft, Version};
+use moim_node::api::{Action, Expiry};
+use moim_node::program::{Program, Watched};
+use moim_node::update::{self, Condition, Update};
+use moim_node::{Outcome, Request};
+
+use crate::answer::{mismatch, single};
+use crate::legacy::across;
+use crate::{Call, Connection, Decided, LocalNode, Step, code_of, consistent, failure, route};
+
+/// Copies that one rename makes before it gives up: each but the first means that somebody has written the source since.
+const COPIES_PER_RENAME_MAX: usize = 16;
+
+/// A key whose value another is to have.
+struct Move {
+    /// Reads the source.
+    from: Request,
+    /// Would read the target.
+    to: Request,
+    /// Whether a value at the target is left alone.
+    if_missing: bool,
+}
+
+/// `RENAME` and `RENAMENX`: reads, a write and a delete, each atomic by itself. A failure in between leaves the value
+/// under both names, never under none.
+pub(crate) fn rename(call: &Call<'_>) -> Decided {
+    let if_missing = call.command.name == "renamenx";
+    let from = call.connection.request(call.get(1), Action::Get);
+    let to = call.connection.request(call.get(2), Action::Get);
+    let same = from.key == to.key;
+    let plan = Move { from, to, if_missing };
+    let connection = call.connection.clone();
+    Ok(Step::Task(Box::pin(async move {
+        let moved =
+            if same { plan.stay(&connection).await } else { plan.rename(&connection).await };
+        plan.announce(&moved, Some("rename_from"), "rename_to", &connection.router.node);
+        match moved {
+            Err(error) => error,
+            Ok(Moved::NoSource) => Reply::error("ERR no such key"),
+            Ok(Moved::Done) if if_missing => Reply::Integer(1),
+            Ok(Moved::TargetTaken) if if_missing => Reply::Integer(0),
+            Ok(Moved::Done | Moved::TargetTaken) => Reply::OK,
+        }
+    })))
+}
+
+pub(crate) fn copy_across(call: &Call<'_>) -> Decided {
+    let from = call.connection.request(call.get(1), Action::Get);
+    let to = Bytes::copy_from_slice(call.get(2));
+    let (mut to_namespace, mut if_missing) = (from.namespace, true);
+    let mut at = 3;
+    while at < call.len() {
+        if call.is(at, "REPLACE") {
+            if_missing = false;
+        } else if call.is(at, "DB") && at + 1 < call.len() {
+            at += 1;
+            to_namespace = call.connection.namespace_named(call.get(at))?;
+        } else {
+            return Err(syntax_error());
+        }
+        at += 1;
+    }
+    if from.key == to && from.namespace == to_namespace {
+        return Err(Reply::error("ERR source and destination objects are the same"));
+    }
+    let to = Request { namespace: to_namespace, key: to, ..from.clone() };
+    let plan = Move { from, to, if_missing };
+    plan.check_modes(&call.router().node)?;
+    let connection = call.connection.clone();
+    Ok(Step::Task(Box::pin(async move {
+        let (copied, node) = (plan.copy(&connection).await, &connection.router.node);
+        plan.announce(&copied, None, "copy_to", node);
+        if matches!(copied, Ok(Moved::NoSource)) {
+            node.announce(plan.from.namespace, Class::Miss, "keymiss", &plan.from.key);
+        }
+        match copied {
+            Err(error) => error,
+            Ok(Moved::Done) => Reply::Integer(1),
+            Ok(Moved::NoSource | Moved::TargetTaken) => Reply::Integer(0),
+        }
+    })))
+}
+
+/// `MOVE key namespace`: as `RENAMENX`, to the same name elsewhere.
+pub(crate) fn move_away(call: &Call<'_>) -> Decided {
+    let from = call.connection.request(call.get(1), Action::Get);
+    let namespace = call.connection.namespace_named(call.get(2))?;
+    if from.namespace == namespace {
+        return Err(Reply::error("ERR source and destination objects are the same"));
+    }
+    let to = Request { namespace, ..from.clone() };
+    let plan = Move { from, to, if_missing: true };
+    plan.check_modes(&call.router().node)?;
+    let connection = call.connection.clone();
+    Ok(Step::Task(Box::pin(async move {
+        let moved = plan.rename(&connection).await;
+        plan.announce(&moved, Some("move_from"), "move_to", &connection.router.node);
+        match moved {
+            Err(error) => error,
+            Ok(Moved::Done) => Reply::Integer(1),
+            Ok(Moved::NoSource | Moved::TargetTaken) => Reply::Integer(0),
+        }
+    })))
+}
+
+/// What became of a [`Move`].
+enum Moved {
+    Done,
+    NoSource,
+    TargetTaken,
+}
+
+/// A key's value, as a read has found it.
+struct Source {
+    /// The string or, for a collection, its times and identity.
+    version: Version,
+    collection: Option<Collection>,
+    watched: Watched,
+}
+
+impl Source {
+    /// Whether a later read has found the same value and expiry.
+    fn is_like(&self, other: &Self) -> bool {
+        let (one, two) = (&self.version, &other.version);
+        if self.collection.is_some() || other.collection.is_some() {
+            return one.stamp() == two.stamp();
+        }
+        one.value() == two.value() && one.expires_ms == two.expires_ms
+    }
+}
+
+impl Move {
+    /// Refuses a move from or to a consistent namespace, because it would not be atomic.
+    fn check_modes(&self, node: &LocalNode) -> Result<(), Reply> {
+        let is_consistent = |request: &Request| node.is_consistent(request.namespace);
+        if is_consistent(&self.from) || is_consistent(&self.to) {
+            return Err(consistent::cross_namespace());
+        }
+        Ok(())
+    }
+
+    /// Publishes the events for the source and the target, if the move was done.
+    fn announce(
+        &self,
+        moved: &Result<Moved, Reply>,
+        of_source: Option<&'static str>,
+        of_target: &'static str,
+        node: &LocalNode,
+    ) {
+        if matches!(moved, Ok(Moved::Done)) {
+            node.announce(self.to.namespace, Class::New, "new", &self.to.key);
+            if let Some(event) = of_source {
+                node.announce(self.from.namespace, Class::Generic, event, &self.from.key);
+            }
+            node.announce(self.to.namespace, Class::Generic, of_target, &self.to.key);
+        }
+    }
+
+    async fn copy(&self, connection: &Connection) -> Result<Moved, Reply> {
+        let Some(source) = read(&self.from, connection).await? else { return Ok(Moved::NoSource) };
+        let written = self.write(&source, &mut None, connection).await?;
+        Ok(if written { Moved::Done } else { Moved::TargetTaken })
+    }
+
+    /// Copies until the source is still what was copied, and deletes it then: what others write to it is renamed as well.
+    async fn rename(&self, connection: &Connection) -> Result<Moved, Reply> {
+        let mut context = None;
+        for copies in 0..COPIES_PER_RENAME_MAX {
+            let Some(source) = read(&self.from, connection).await? else {
+                // A client that deleted the source since the last copy did so after the rename.
+                return Ok(if copies > 0 && !self.if_missing {
+                    Moved::Done
+                } else {
+                    Moved::NoSource
+                });
+            };
+            if !self.write(&source, &mut context, connection).await? {
+                return Ok(Moved::TargetTaken);
+            }
+            let copy = if self.if_missing { read(&self.to, connection).await? } else { None };
+            // The deletion of a string compares only values, so a changed expiry is detected here.
+            let is_unchanged =
+                read(&self.from, connection).await?.is_some_and(|now| now.is_like(&source));
+            if is_unchanged && delete_if_equal(&self.from, &source, connection).await? {
+                return Ok(Moved::Done);
+            }
+            if self.if_missing && !self.remove_copy(copy, &source, connection).await? {
+                return Ok(Moved::TargetTaken);
+            }
+        }
+        Err(self.gave_up())
+    }
+
+    /// Deletes an outdated copy, because the next one may only be made on a missing key. Returns false if the target
+    /// belongs to another client now, which is possible even if it has the same value.
+    async fn remove_copy(
+        &self,
+        copy: Option<Source>,
+        source: &Source,
+        connection: &Connection,
+    ) -> Result<bool, Reply> {
+        let (Some(copy), Some(now)) = (copy, read(&self.to, connection).await?) else {
+            return Ok(false);
+        };
+        let is_own = match (&copy.collection, &source.collection) {
+            (Some(copy), Some(source)) => copy.contents() == source.contents(),
+            (None, None) => copy.version.value() == source.version.value(),
+            _ => false,
+        };
+        Ok(is_own
+            && now.version.dot == copy.version.dot
+            && delete_if_equal(&self.to, &copy, connection).await?)
+    }
+
+    /// A rename to itself changes nothing, but the key must be there.
+    async fn stay(&self, connection: &Connection) -> Result<Moved, Reply> {
+        let found = read(&self.from, connection).await?;
+        Ok(if found.is_some() { Moved::TargetTaken } else { Moved::NoSource })
+    }
+
+    /// Writes the target, with the expiry of the source, and says whether it did. `copied` is the context of the copy
+    /// before, which this one replaces.
+    async fn write(
+        &self,
+        source: &Source,
+        copied: &mut Option<Context>,
+        connection: &Connection,
+    ) -> Result<bool, Reply> {
+        let node = &connection.router.node;
+        let value = source.version.value().cloned().ok_or_else(mismatch)?;
+        let expiry = Expiry::of_deadline(source.version.expires_ms);
+        let item = source.version.item.only_flags();
+        let action = if let Some(collection) = &source.collection {
+            let restore = across::restore(&self.to.key, &collection.contents(), !self.if_missing);
+            let code = code_of(connection, self.to.namespace, vec![restore], false);
+            Action::Run(Box::new(Program::of(code, [])))
+        } else if self.if_missing && item.flags() != 0 {
+            let add = memcached::set_command(&self.to.key, &value, item, expiry, true);
+            let code = code_of(connection, self.to.namespace, vec![add], false);
+            Action::Run(Box::new(Program::of(code, [])))
+        } else if self.if_missing {
+            let condition = Condition::IfMissing;
+            Action::Update(Update::Set { value, expiry: Some(expiry), condition })
+        } else {
+            Action::Put { value: Draft::with_item(&value, item), expiry, context: copied.take() }
+        };
+        match node.request_silently(Request { action, ..self.to.clone() }).await {
+            Outcome::Written { context, .. } => {
+                *copied = Some(context);
+                Ok(true)
+            }
+            Outcome::Updated(update::Reply::Set { applied, .. }) => Ok(applied),
+            Outcome::Ran(ProgramResult::Done { reply, .. }) if reply.status().is_some() => Ok(true),
+            Outcome::Ran(ProgramResult::Done { reply, .. }) if reply.has_code("BUSYKEY") => {
+                Ok(false)
+            }
+            Outcome::Ran(ProgramResult::Done { reply, .. }) => {
+                match Answer::of_reply(reply.as_bytes()) {
+                    Some(answer) => Ok(answer != Answer::NotStored),
+                    None => Err(Reply::Encoded(reply)),
+                }
+            }
+            Outcome::Failed(failure) => Err(failure::reply(&failure, self.to.namespace, node)),
+            _ => Err(mismatch()),
+        }
+    }
+
+    fn gave_up(&self) -> Reply {
+        let left = if self.if_missing { "no value" } else { "an earlier value of it" };
+        Reply::error(format!(
+            "ERR other clients wrote the key during each of {COPIES_PER_RENAME_MAX} attempts to rename it. The key \
+             keeps their value, and the new name has {left}; retry when the key is written less often"
+        ))
+    }
+}
+
+/// The value that a request reads, if there is one.
+async fn read(request: &Request, connection: &Connection) -> Result<Option<Source>, Reply> {
+    let node = &connection.router.node;
+    let failed = |failure| failure::reply(&failure, request.namespace, node);
+    let since_ms = node.now().wall_ms;
+    match node.request(Request { action: Action::Fetch, ..request.clone() }).await {
+        Outcome::Found(found) if found.unfinished().is_some() => {
+            Err(Reply::error(moim_commands::transfer::Unfinished::ERROR))
+        }
+        Outcome::Found(found) if found.is_too_large_to_copy() => Err(across::too_large_to_copy()),
+        Outcome::Found(mut found) => {
+            let (watched, collection) =
+                (Watched::new(0, &found, since_ms), found.collection.take());
+            Ok(single(found).map_err(failed)?.map(|version| Source {
+                version,
+                collection,
+                watched,
+            }))
+        }
+        Outcome::Failed(failure) => Err(failed(failure)),
+        _ => Err(mismatch()),
+    }
+}
+
+/// Deletes the key that a request names, if it still has the value that was read. Returns whether it had.
+async fn delete_if_equal(
+    request: &Request,
+    source: &Source,
+    connection: &Connection,
+) -> Result<bool, Reply> {
+    let node = &connection.router.node;
+    let action = if source.collection.is_some() {
+        let delete = OwnedArguments::of(&[b"del", &*request.key]);
+        let code = code_of(connection, request.namespace, vec![delete], false);
+        Action::Run(Box::new(Program::of(code, [(request.key.clone(), source.watched.clone())])))
+    } else {
+        Action::Update(Update::DeleteIfEqual(source.version.value().cloned().ok_or_else(mismatch)?))
+    };
+    match node.request_silently(Request { action, ..request.clone() }).await {
+        Outcome::Updated(update::Reply::Integer(deleted)) => Ok(deleted == 1),
+        Outcome::Ran(ProgramResult::Done { reply, .. }) if reply.is_error() => {
+            Err(Reply::Encoded(reply))
+        }
+        Outcome::Ran(result) => Ok(result.reply().is_some()),
+        Outcome::Failed(failure) => Err(failure::reply(&failure, request.namespace, node)),
+        _ => Err(mismatch()),
+    }
+}
+
+/// Reads all keys, writes the first by its bytes if it is still missing, and then writes the others. Of several commands
+/// with the same first key one succeeds. A write to another key in between is overwritten, and a failure may leave a part.
+pub(crate) fn msetnx(call: &Call<'_>) -> Decided {
+    route::check_pairs(call)?;
+    // If a key is named twice, its last value counts.
+    let mut pairs: BTreeMap<_, _> =
+        (1..call.len()).step_by(2).map(|at| (call.get(at), call.get(at + 1))).collect();
+    let request = |key, action| call.connection.request(key, action);
+    let reads: Vec<_> = pairs.keys().map(|key| request(key, Action::Get)).collect();
+    let (key, value) = pairs.pop_first().expect("the table asks for a key and its value");
+    let (value, expiry) = (Bytes::copy_from_slice(value), Expiry::Default);
+    let claim = Update::Set { value, expiry: Some(expiry), condition: Condition::IfMissing };
+    let claim = request(key, Action::Update(claim));
+    let put = |(key, value)| {
+        request(key, Action::Put { value: call.router().node.draft(value), expiry, context: None })
+    };
+    let others: Vec<_> = pairs.into_iter().map(put).collect();
+    let (namespace, router) = (claim.namespace, call.router().clone());
+    Ok(Step::Task(Box::pin(async move {
+        let node = &router.node;
+        let check = |outcome| goes_on(outcome, namespace, node);
+        let written = async {
+            node.for_each(reads, check).await?;
+            let key = claim.key.clone();
+            check(node.request(claim).await)?;
+            node.announce(namespace, Class::New, "new", &key);
+            node.announce(namespace, Class::String, "set", &key);
+            node.all(others).await.into_iter().try_for_each(check)
+        };
+        written.await.map_or_else(|reply| reply, |()| Reply::Integer(1))
+    })))
+}
+
+/// Whether `MSETNX` goes on after this outcome; if not, its reply.
+fn goes_on(outcome: Outcome, namespace: NamespaceId, node: &LocalNode) -> Result<(), Reply> {
+    match outcome {
+        Outcome::Found(found) if found.versions.is_empty() => Ok(()),
+        Outcome::Written { .. } | Outcome::Updated(update::Reply::Set { applied: true, .. }) => {
+            Ok(())
+        }
+        Outcome::Found(_) | Outcome::Updated(_) => Err(Reply::Integer(0)),
+        Outcome::Failed(failure) => Err(failure::reply(&failure, namespace, node)),
+        _ => Err(mismatch()),
+    }
+}

@@ -1,0 +1,99 @@
+//! Commands with many keys. Their requests are created and sent in batches, so that a command with a million keys needs
+//! little more memory than its own bytes.
+
+use moim_commands::behaviour::Together;
+use moim_commands::program::reply_too_large;
+use moim_commands::{Arguments, OwnedArguments};
+use moim_node::api::Action;
+
+use crate::node::WINDOW;
+use crate::{Call, Connection, Job, Step, Task};
+
+/// The window for programs that return values. Each reply is a copy, even if all of them name the same key.
+pub(crate) const COPYING_WINDOW: usize = 64;
+
+/// The arguments of a command that is being executed, counted with the buffers of its connection.
+pub(crate) struct Executing {
+    pub(crate) connection: Connection,
+    pub(crate) arguments: OwnedArguments,
+}
+
+impl Executing {
+    pub(crate) fn new(connection: &Connection, arguments: Arguments<'_>) -> Self {
+        let executing =
+            Self { connection: connection.clone(), arguments: OwnedArguments::copy(arguments) };
+        let bytes = &executing.connection.executing_bytes;
+        bytes.set(bytes.get() + executing.arguments.weight());
+        executing
+    }
+}
+
+impl Drop for Executing {
+    fn drop(&mut self) {
+        let bytes = &self.connection.executing_bytes;
+        bytes.set(bytes.get().saturating_sub(self.arguments.weight()));
+    }
+}
+
+/// A job for each key of a command, which `make` makes of the arguments and the key's position.
+pub(crate) fn step(
+    call: &Call<'_>,
+    make: impl Fn(Arguments<'_>, usize) -> Job + 'static,
+    together: Together,
+) -> Step {
+    let mut places = call.command.key_places(call.arguments);
+    if places.len() == 1
+        && together != Together::List
+        && let Some(at) = places.next()
+    {
+        return Step::One(make(call.arguments, at));
+    }
+    job_for_each(call.connection, call.arguments, places, make, together)
+}
+
+/// A job for each key at these positions of the arguments.
+pub fn job_for_each(
+    connection: &Connection,
+    arguments: Arguments<'_>,
+    places: impl ExactSizeIterator<Item = usize> + 'static,
+    make: impl Fn(Arguments<'_>, usize) -> Job + 'static,
+    together: Together,
+) -> Step {
+    if places.len() <= WINDOW {
+        return Step::Many(places.map(|at| make(arguments, at)).collect(), together);
+    }
+    let executing = Executing::new(connection, arguments);
+    let jobs = places.map(move |at| make(executing.arguments.borrow(), at));
+    Step::Task(in_windows(connection, jobs, together))
+}
+
+/// Runs many jobs, a window at a time, and stops when the reply gets too large to be sent.
+pub fn in_windows(
+    connection: &Connection,
+    jobs: impl ExactSizeIterator<Item = Job> + 'static,
+    together: Together,
+) -> Task {
+    let (connection, mut jobs) = (connection.clone(), jobs.peekable());
+    let is_program = |job: &Job| matches!(job.request.action, Action::Run(_));
+    let copies_values = together == Together::List && jobs.peek().is_some_and(is_program);
+    let window_jobs = if copies_values { COPYING_WINDOW } else { WINDOW };
+    Box::pin(async move {
+        let (router, mut replies, mut bytes) = (&connection.router, Vec::new(), 0);
+        while jobs.len() > 0 {
+            let (requests, window): (Vec<_>, Vec<_>) =
+                jobs.by_ref().take(window_jobs).map(Job::split).unzip();
+            for (outcome, job) in connection.ask_all(requests).await.into_iter().zip(window) {
+                let reply = job.reply(&connection, outcome).await;
+                bytes += if together == Together::List { reply.weight() } else { 0 };
+                replies.push(reply);
+            }
+            if bytes > router.settings.output_bytes_max {
+                return reply_too_large(router.settings.output_bytes_max);
+            }
+            if together != Together::List {
+                replies = vec![together.combine(replies)];
+            }
+        }
+        together.combine(replies)
+    })
+}

@@ -1,0 +1,332 @@
+//! [`Plan`]: a program as this node sends it to the owner of its slot, and sends it again with what the owner asks for.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use moim_commands::program::{
+    Answers, Code, Need, ProgramResult, ScriptCall, Unfinished, is_cross_slot,
+};
+use moim_commands::{
+    EncodedReply, KEYS_MAX, Keys, Listings, OwnedArguments, Refusal, Reply, Rules,
+};
+use moim_core::NamespaceId;
+use moim_node::api::Action;
+use moim_node::membership::FeatureLevel;
+use moim_node::namespace::Namespace;
+use moim_node::program::{BASE_KEYS_MAX, Program, Watched, outcome_of};
+use moim_node::{Outcome, Request};
+
+use crate::answer::Shape;
+use crate::keyspace::Walk;
+use crate::legacy::across;
+use crate::{Connection, Job, LocalNode, Role, Router, consistent, script};
+
+/// How often a program is sent again because it needs something more.
+const ROUNDS_MAX: usize = 100;
+
+/// The most bytes of the keys that are listed for one program.
+const LISTED_BYTES_MAX: usize = 24 << 20;
+
+/// After programs have run on this node's connections for so many nanoseconds, the node's loop gets a turn.
+const LOCAL_WORK_NS_MAX: u64 = 5_000_000;
+
+/// The most keys that one program may name in this cluster.
+pub(crate) fn keys_max(node: &LocalNode) -> usize {
+    if node.feature_level() >= FeatureLevel::STEPS { KEYS_MAX } else { BASE_KEYS_MAX }
+}
+
+/// The code for commands of this connection.
+pub fn code_of(
+    connection: &Connection,
+    namespace: NamespaceId,
+    commands: Vec<OwnedArguments>,
+    is_transaction: bool,
+) -> Code {
+    let (router, session) = (&connection.router, connection.session.borrow());
+    let has_script = commands.iter().any(|command| ScriptCall::is_script(command.borrow()));
+    let has_answers = has_script && router.node.feature_level() >= FeatureLevel::LEVEL_3;
+    Code {
+        caller: connection.client.caller(&commands, false),
+        permissions: has_script.then(|| connection.client.permissions()).flatten(),
+        commands,
+        is_transaction,
+        protocol: session.protocol,
+        reply_bytes_max: router.settings.output_bytes_max,
+        ttl: router
+            .node
+            .namespaces(|all| all.get(namespace).map(Namespace::ttl))
+            .unwrap_or_default(),
+        seed: router.draw(),
+        listings: Some(Listings { answers: has_answers.then(Arc::default), ..Listings::default() }),
+        wants_wake_up: false,
+    }
+}
+
+/// A program on its way.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// Has the namespace and the levels.
+    template: Request,
+    program: Program,
+    /// The SHA-1 and text of each script that the program calls by its SHA-1.
+    texts: Vec<(String, Bytes)>,
+}
+
+impl Plan {
+    /// One command or script.
+    pub(crate) fn command(
+        connection: &Connection,
+        template: &Request,
+        command: OwnedArguments,
+    ) -> Self {
+        let code = code_of(connection, template.namespace, vec![command], false);
+        Self::new(template, Program::of(code, []))
+    }
+
+    /// A transaction, which is only done if the watched keys are unchanged.
+    pub(crate) fn transaction(
+        connection: &Connection,
+        template: &Request,
+        commands: Vec<OwnedArguments>,
+        watched: Vec<(Bytes, Watched)>,
+    ) -> Self {
+        let code = code_of(connection, template.namespace, commands, true);
+        Self::new(template, Program::of(code, watched))
+    }
+
+    fn new(template: &Request, program: Program) -> Self {
+        let template = Request { key: Bytes::new(), action: Action::Get, ..*template };
+        Self { template, program, texts: Vec::new() }
+    }
+
+    /// Adds the texts of its scripts. They are sent only if the owner asks for them, which release 2 does not do.
+    pub(crate) fn with_texts(
+        mut self,
+        texts: Vec<(String, Bytes)>,
+        router: &Router,
+    ) -> Result<Self, Reply> {
+        self.texts = texts;
+        if router.node.feature_level() < FeatureLevel::STEPS {
+            self.spell_out(true, router)?;
+        }
+        Ok(self)
+    }
+
+    /// Asks the owner for a wake-up if the program finds nothing (see [`crate::blocking`]).
+    pub(crate) fn wanting_wake_up(mut self) -> Self {
+        self.program.code.wants_wake_up = true;
+        self
+    }
+
+    /// The keys that it names.
+    pub(crate) fn keys(&self) -> &[Bytes] {
+        &self.program.keys
+    }
+
+    /// The job that runs it. It must name a key.
+    pub(crate) fn into_job(self, role: Role) -> Job {
+        if self.program.has_script() {
+            return Job { request: self.request(), shape: Shape::Script(Box::new(self)), role };
+        }
+        let key = self.program.keys[0].clone();
+        let request = Request { key, action: Action::Run(Box::new(self.program)), ..self.template };
+        Job { request, shape: Shape::Program, role }
+    }
+
+    fn request(&self) -> Request {
+        let (key, program) = (self.program.keys[0].clone(), Box::new(self.program.clone()));
+        Request { key, action: Action::Run(program), ..self.template }
+    }
+
+    /// Runs it and returns its reply.
+    pub(crate) async fn run(self, connection: &Connection) -> Reply {
+        let outcome = self.attempt(connection).await;
+        self.resume(connection, outcome).await
+    }
+
+    /// Runs it on this node, on keys of any slots. See [`across`].
+    pub(crate) async fn run_across(
+        mut self,
+        connection: &Connection,
+        writes: across::Writes,
+    ) -> Reply {
+        if let Err(error) = self.spell_out(false, &connection.router) {
+            return error;
+        }
+        for _ in 0..ROUNDS_MAX {
+            let outcome = across::run(connection, &self.template, &self.program, writes).await;
+            match self.supply(connection, &outcome).await {
+                Ok(true) => {}
+                Ok(false) => return self.reply(outcome, connection),
+                Err(error) => return error,
+            }
+        }
+        too_many_rounds()
+    }
+
+    /// Goes on from the outcome of an attempt until the program needs nothing more.
+    pub(crate) async fn resume(mut self, connection: &Connection, mut outcome: Outcome) -> Reply {
+        for _ in 0..ROUNDS_MAX {
+            match self.supply(connection, &outcome).await {
+                Ok(true) => outcome = self.attempt(connection).await,
+                Ok(false) if self.clears_keys(&outcome) => {
+                    return self.run_across(connection, across::Writes::Deletions).await;
+                }
+                Ok(false) => return self.reply(outcome, connection),
+                Err(error) => return error,
+            }
+        }
+        too_many_rounds()
+    }
+
+    fn reply(&self, mut outcome: Outcome, connection: &Connection) -> Reply {
+        connection.take_script_denial(&mut outcome);
+        Shape::Program.reply(outcome, self.template.namespace, &connection.router.node)
+    }
+
+    /// Whether this is a script that has listed keys and then used keys of several slots, as scripts that clear a cache do.
+    fn clears_keys(&self, outcome: &Outcome) -> bool {
+        let Program { code, watched, .. } = &self.program;
+        let has_listed =
+            code.listings.as_ref().is_some_and(|listings| !listings.patterns.is_empty());
+        let is_refused =
+            outcome.reply().and_then(EncodedReply::error_text).is_some_and(is_cross_slot);
+        has_listed && is_refused && watched.is_empty()
+    }
+
+    async fn attempt(&self, connection: &Connection) -> Outcome {
+        if !self.program.keys.is_empty() {
+            return connection.ask(self.request()).await;
+        }
+        let router = &connection.router;
+        // Without keys no owner is needed. The first key that the program uses tells where it has to run.
+        let rules =
+            Rules { reads_before_writes: true, ..rules_of(&router.node, self.template.namespace) };
+        match run_here(router, &self.program.code, &mut Keys::new(rules)).await {
+            Ok(result) => Outcome::Ran(router.node.publish_attached(result)),
+            Err(Unfinished::Refused(refusal)) => outcome_of(refusal),
+            Err(Unfinished::Unread(mut keys)) => {
+                outcome_of(Refusal::Needs(Need::Key(keys.swap_remove(0))))
+            }
+        }
+    }
+
+    /// Adds what an outcome asks for. Returns false if it asks for nothing.
+    async fn supply(&mut self, connection: &Connection, outcome: &Outcome) -> Result<bool, Reply> {
+        let Outcome::Ran(ProgramResult::Needs(need)) = outcome else { return Ok(false) };
+        let walk = || Walk::of(connection, self.template.clone());
+        match need.clone() {
+            Need::Key(key) => self.program.keys.push(key),
+            Need::ScriptText => self.spell_out(false, &connection.router)?,
+            need @ (Need::Reply(_) | Need::Subscribers(_)) => {
+                let client = Rc::clone(&connection.client);
+                client.answer_script(self.template.namespace, need, self.answers()).await?;
+            }
+            // Keys could change between the listing and the program.
+            Need::Count | Need::Listing(_)
+                if connection.router.node.is_consistent(self.template.namespace) =>
+            {
+                return Err(consistent::not_atomic("a listing or count of keys"));
+            }
+            Need::Count => {
+                let count = walk()?.size().await?;
+                self.program.code.listings.get_or_insert_default().count = Some(count);
+            }
+            Need::Listing(query) => {
+                let listings =
+                    self.program.code.listings.iter().flat_map(|listings| &listings.patterns);
+                let listed: usize =
+                    listings.flat_map(|(_, keys)| keys.iter()).map(Bytes::len).sum();
+                let mut keys =
+                    walk()?.list(&query.pattern, LISTED_BYTES_MAX.saturating_sub(listed)).await?;
+                if let Some(only) = query.only {
+                    keys = walk()?.of_type(keys, only).await?;
+                }
+                self.program
+                    .code
+                    .listings
+                    .get_or_insert_default()
+                    .patterns
+                    .push((query, keys.into()));
+            }
+        }
+        Ok(true)
+    }
+
+    fn answers(&mut self) -> &mut Answers {
+        Arc::make_mut(
+            self.program.code.listings.get_or_insert_default().answers.get_or_insert_default(),
+        )
+    }
+
+    /// Puts the texts of scripts in place of their SHA-1: in every call, or only in the first call of each script.
+    fn spell_out(&mut self, every_call: bool, router: &Router) -> Result<(), Reply> {
+        let (limit, mut bytes) = (router.settings.query_bytes_max, 0);
+        let mut texts = std::mem::take(&mut self.texts);
+        for command in &mut self.program.code.commands {
+            let arguments = command.borrow();
+            let call = ScriptCall::is_script(arguments)
+                .then(|| ScriptCall::parse(arguments).ok())
+                .flatten();
+            let is_called = |(sha, _): &(String, Bytes)| {
+                call.is_some_and(|it| it.by_sha && arguments.is(1, sha))
+            };
+            if let Some(at) = texts.iter().position(is_called) {
+                let text = if every_call { texts[at].1.clone() } else { texts.swap_remove(at).1 };
+                *command = script::with_text(arguments, &text);
+            }
+            bytes += command.weight();
+            if bytes > limit {
+                return Err(Reply::error(format!(
+                    "TOOLARGE a transaction may take {limit} bytes, including the texts of its scripts; nothing was changed"
+                )));
+            }
+        }
+        if !every_call {
+            // The owner may drop a script between two calls. Asked once more, this node sends the text again.
+            self.texts = self
+                .program
+                .code
+                .commands
+                .iter()
+                .filter_map(|it| script::text_of(it.borrow()))
+                .collect();
+        }
+        Ok(())
+    }
+}
+
+fn too_many_rounds() -> Reply {
+    Reply::error(format!(
+        "ERR the script needed more than {ROUNDS_MAX} listings, undeclared keys or commands about the server; nothing \
+         was changed. Name its keys as KEYS, and pass other results in ARGV"
+    ))
+}
+
+/// The rules of a namespace for a program that may use keys of any slot.
+pub(crate) fn rules_of(node: &LocalNode, namespace: NamespaceId) -> Rules {
+    let level = node.feature_level();
+    let rules =
+        |policy: &Namespace| Rules { slot: None, ..policy.rules(policy.slot_of(b""), level) };
+    node.namespaces(|all| all.get(namespace).map(rules)).unwrap_or_default()
+}
+
+/// Runs a program on this node. Connections take turns at that, and pause when they have kept the node's loop waiting.
+pub(crate) async fn run_here(
+    router: &Router,
+    code: &Code,
+    keys: &mut Keys,
+) -> Result<ProgramResult, Unfinished> {
+    let (_turn, spent_ns) = (router.local_work.lock().await, &router.local_work_ns);
+    keys.allow_publishing(router.node.feature_level() >= FeatureLevel::STEPS);
+    keys.begin(router.node.now().wall_ms);
+    let result = router.node.run_code(code, keys);
+    spent_ns.set(spent_ns.get() + keys.spent_ns());
+    if spent_ns.get() > LOCAL_WORK_NS_MAX {
+        spent_ns.set(0);
+        router.node.sleep(Duration::from_millis(1)).await;
+    }
+    keys.end().map(|()| result)
+}

@@ -1,0 +1,257 @@
+//! `EVAL` and its relatives.
+//!
+//! A script runs in a step at the owner of its keys' slot; a script without keys runs on this node. Each node caches the
+//! texts that it has seen. It also stores each new text in a hidden namespace, where the other nodes find it, because a
+//! client that has sent a script once expects every node to know it.
+
+mod well_known;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use moim_commands::program::{ScriptCall, no_script, sha1_hex};
+use moim_commands::{Arguments, OwnedArguments, Reply};
+use moim_core::NamespaceId;
+use moim_node::api::{Action, Expiry};
+use moim_node::namespace::SCRIPTS;
+use moim_node::{Outcome, Request};
+
+use self::well_known::WELL_KNOWN;
+use crate::keyspace::Walk;
+use crate::program::keys_max;
+use crate::{Call, Connection, Decided, Plan, Role, Router, Step, failure};
+
+/// Texts that a node remembers; beyond it the oldest are forgotten, and sent again.
+const TEXTS_MAX: usize = 2_000;
+
+/// Bytes of all texts together.
+const TEXTS_BYTES_MAX: usize = 32 << 20;
+
+/// The longest script.
+const TEXT_BYTES_MAX: usize = 1 << 20;
+
+/// Digits of a SHA-1.
+const SHA_DIGITS: usize = 40;
+
+/// A SHA-1 and the text that has it.
+pub(crate) type NamedText = (&'static str, &'static str);
+
+/// The texts of scripts by their SHA-1.
+#[derive(Debug, Default)]
+pub struct Scripts {
+    texts: BTreeMap<String, Bytes>,
+    order: VecDeque<String>,
+    bytes: usize,
+    /// Whether this node has served `SCRIPT FLUSH`, which also removes the well-known scripts.
+    is_flushed: bool,
+}
+
+impl Scripts {
+    fn get(&self, sha: &[u8]) -> Option<Bytes> {
+        let sha = std::str::from_utf8(sha).ok().filter(|sha| sha.len() == SHA_DIGITS)?;
+        let sha = sha.to_ascii_lowercase();
+        let well_known = WELL_KNOWN.iter().find(|(known, _)| *known == sha && !self.is_flushed);
+        let well_known = well_known.map(|(_, text)| Bytes::from_static(text.as_bytes()));
+        well_known.or_else(|| self.texts.get(&sha).cloned())
+    }
+
+    /// How many there are, and their bytes.
+    pub fn held(&self) -> (usize, usize) {
+        (self.texts.len(), self.bytes)
+    }
+
+    /// Removes all texts, including the well-known ones.
+    pub fn flush(&mut self) {
+        *self = Self { is_flushed: true, ..Self::default() };
+    }
+
+    fn put(&mut self, text: &[u8]) -> String {
+        let sha = sha1_hex(text);
+        if self.texts.contains_key(&sha) {
+            return sha;
+        }
+        self.bytes += text.len();
+        self.order.push_back(sha.clone());
+        self.texts.insert(sha.clone(), Bytes::copy_from_slice(text));
+        while self.order.len() > TEXTS_MAX || self.bytes > TEXTS_BYTES_MAX {
+            let Some(oldest) = self.order.pop_front() else { break };
+            let oldest = self.texts.remove(&oldest);
+            self.bytes -= oldest.map_or(0, |text| text.len());
+        }
+        sha
+    }
+}
+
+fn check_length(text: &[u8]) -> Result<(), Reply> {
+    let bytes = text.len();
+    if bytes <= TEXT_BYTES_MAX {
+        return Ok(());
+    }
+    let why = format!("ERR the script has {bytes} bytes, the limit is {TEXT_BYTES_MAX}");
+    Err(Reply::error(why))
+}
+
+/// `EVAL` or `EVAL_RO` with this text, in place of `EVALSHA` or `EVALSHA_RO`.
+pub(crate) fn with_text(arguments: Arguments<'_>, text: &[u8]) -> OwnedArguments {
+    let name: &[u8] = if arguments.is(0, "evalsha_ro") { b"eval_ro" } else { b"eval" };
+    OwnedArguments::gather([name, text].into_iter().chain(arguments.skip(2)))
+}
+
+/// The SHA-1 and text of a script, if the command contains the text.
+pub(crate) fn text_of(arguments: Arguments<'_>) -> Option<(String, Bytes)> {
+    let has_text = arguments.is(0, "eval") || arguments.is(0, "eval_ro");
+    has_text.then(|| (sha1_hex(arguments.get(1)), arguments.bytes(1)))
+}
+
+/// Adds a script to those of a program, unless it is among them.
+pub(crate) fn add_text(texts: &mut Vec<(String, Bytes)>, text: (String, Bytes)) {
+    if texts.iter().all(|(sha, _)| *sha != text.0) {
+        texts.push(text);
+    }
+}
+
+/// The role of the script with this SHA-1.
+pub(crate) fn role_of(sha: &str) -> Role {
+    Role::Script(moim_core::fingerprint(sha.as_bytes()))
+}
+
+/// The SHA-1 and text of a call's script, if it is in this node's cache.
+pub(crate) fn known(router: &Router, call: &ScriptCall<'_>) -> Option<(String, Bytes)> {
+    let sha = match call.script.len() {
+        SHA_DIGITS if call.by_sha => String::from_utf8_lossy(call.script).to_ascii_lowercase(),
+        ..=TEXT_BYTES_MAX if !call.by_sha => sha1_hex(call.script),
+        _ => return None,
+    };
+    let text = router.scripts.borrow().get(sha.as_bytes())?;
+    Some((sha, text))
+}
+
+/// The same for any script: a new text is compiled and stored, and an unknown SHA-1 is looked up in the cluster.
+pub(crate) async fn learn(
+    router: &Router,
+    arguments: Arguments<'_>,
+) -> Result<(String, Bytes), Reply> {
+    if ScriptCall::is_script(arguments)
+        && text_of(arguments).is_none()
+        && arguments.get(1).len() != SHA_DIGITS
+    {
+        return Err(no_script());
+    }
+    let call = ScriptCall::parse(arguments)?;
+    if let Some(known) = known(router, &call) {
+        return Ok(known);
+    }
+    if call.by_sha {
+        fetch(router, call.script).await;
+        return known(router, &call).ok_or_else(no_script);
+    }
+    Ok((save(router, call.script).await?, Bytes::copy_from_slice(call.script)))
+}
+
+/// Compiles a script and stores it here and for the other nodes. If the latter fails, they have their clients send it.
+pub async fn save(router: &Router, text: &[u8]) -> Result<String, Reply> {
+    check_length(text)?;
+    router.node.compile(text)?;
+    let sha = router.scripts.borrow_mut().put(text);
+    let put =
+        Action::Put { value: router.node.draft(text), expiry: Expiry::Default, context: None };
+    drop(router.node.request(shared(&sha, put)).await);
+    Ok(sha)
+}
+
+/// A request for the text that a SHA-1 names, where all nodes keep those that were loaded.
+fn shared(sha: &str, action: Action) -> Request {
+    let key = Bytes::copy_from_slice(sha.as_bytes());
+    Request { namespace: SCRIPTS, key, action, r: None, w: None, timeout_ms: None }
+}
+
+/// Remembers a text that was loaded at another node, if there is one of this name.
+async fn fetch(router: &Router, sha: &[u8]) {
+    let known = router.scripts.borrow().get(sha).is_some();
+    let Some(sha) = std::str::from_utf8(sha).ok().filter(|sha| sha.len() == SHA_DIGITS && !known)
+    else {
+        return;
+    };
+    let sha = sha.to_ascii_lowercase();
+    let Outcome::Found(found) = router.node.request(shared(&sha, Action::Get)).await else {
+        return;
+    };
+    let text = found.versions.first().and_then(|version| version.value());
+    if let Some(text) = text.filter(|text| sha1_hex(text) == sha) {
+        router.scripts.borrow_mut().put(text);
+    }
+}
+
+/// The text with this SHA-1, if any node has stored it.
+pub async fn find(router: &Router, sha: &[u8]) -> Option<Bytes> {
+    fetch(router, sha).await;
+    router.scripts.borrow().get(sha)
+}
+
+/// A walk over the stored texts.
+pub fn walk(router: &Rc<Router>) -> Result<Walk, Reply> {
+    Walk::everywhere(router, shared("", Action::Get))
+}
+
+/// `EVAL`, `EVALSHA`, `EVAL_RO` and `EVALSHA_RO`.
+pub(crate) fn eval(call: &Call<'_>) -> Decided {
+    let (connection, command) = (call.connection.clone(), OwnedArguments::copy(call.arguments));
+    let script = ScriptCall::parse(call.arguments).ok().filter(|script| script.keys().len() > 0);
+    if let Some(text) = script.and_then(|script| known(&connection.router, &script)) {
+        return start(&connection, command, text);
+    }
+    Ok(Step::Task(Box::pin(async move {
+        match learn(&connection.router, command.borrow()).await {
+            Ok(text) => run(&connection, command, text).await,
+            Err(error) => error,
+        }
+    })))
+}
+
+/// Starts a script whose text is known.
+pub fn start(connection: &Connection, command: OwnedArguments, text: (String, Bytes)) -> Decided {
+    let role = role_of(&text.0);
+    let (plan, connection) = (plan(connection, command, text)?, connection.clone());
+    if plan.keys().is_empty() {
+        return Ok(Step::Task(Box::pin(async move { plan.run(&connection).await })));
+    }
+    Ok(Step::One(plan.into_job(role)))
+}
+
+/// Runs a script whose text is known, and waits for its reply.
+pub(crate) async fn run(
+    connection: &Connection,
+    command: OwnedArguments,
+    text: (String, Bytes),
+) -> Reply {
+    match plan(connection, command, text) {
+        Ok(plan) => plan.run(connection).await,
+        Err(error) => error,
+    }
+}
+
+fn plan(
+    connection: &Connection,
+    command: OwnedArguments,
+    text: (String, Bytes),
+) -> Result<Plan, Reply> {
+    let template = connection.request(&[], Action::Get);
+    let plan = Plan::command(connection, &template, command);
+    let mut lanes = plan.keys().iter().map(|key| connection.lane_of(template.namespace, key));
+    if lanes.next().is_some_and(|first| !lanes.all(|lane| lane == first)) {
+        return Err(cross_slot(connection, template.namespace));
+    }
+    let limit = keys_max(&connection.router.node);
+    if plan.keys().len() > limit {
+        return Err(Reply::error(format!(
+            "ERR a script may name {limit} keys, and this one names more"
+        )));
+    }
+    plan.with_texts(vec![text], &connection.router)
+}
+
+/// The error for a script that names keys of several slots.
+pub(crate) fn cross_slot(connection: &Connection, namespace: NamespaceId) -> Reply {
+    failure::with_slot_remedy(failure::SCRIPT_ACROSS_SLOTS, namespace, &connection.router.node)
+}

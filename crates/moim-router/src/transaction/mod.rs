@@ -1,0 +1,191 @@
+//! `MULTI`, `EXEC` and `WATCH`.
+//!
+//! A transaction whose keys share a slot is one program: the slot's owner compares the watched keys and runs the commands
+//! in one step. Any other transaction is divided into steps (`steps`). In a consistent namespace, all commands
+//! with keys must be in one of those steps.
+
+pub(crate) mod steps;
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use moim_commands::program::{ScriptCall, keys_of};
+use moim_commands::{Arguments, OwnedArguments, Reply};
+use moim_node::api::Action;
+use moim_node::program;
+use moim_node::{Outcome, Request};
+
+use crate::answer::mismatch;
+use crate::program::keys_max;
+use crate::session::{WATCHED_MAX, Watched};
+use crate::{
+    Call, Connection, Decided, Job, PipelineOrder, Plan, Role, Routing, Step, Transaction, failure,
+    route, script,
+};
+
+pub(crate) fn multi(call: &Call<'_>) -> Decided {
+    let transaction = &mut call.connection.session.borrow_mut().transaction;
+    if transaction.is_some() {
+        return Err(Reply::error("ERR MULTI calls can not be nested"));
+    }
+    *transaction = Some(Transaction::default());
+    Ok(Step::Done(Reply::OK))
+}
+
+/// Queues a command behind `MULTI`.
+pub fn queue(connection: &Routing, arguments: Arguments<'_>) -> Reply {
+    let bytes_max = connection.router.settings.transaction_bytes_max;
+    let mut session = connection.session.borrow_mut();
+    let Some(transaction) = &mut session.transaction else { return mismatch() };
+    if transaction.broken || transaction.queue(arguments, bytes_max) {
+        return Reply::Simple("QUEUED".into());
+    }
+    transaction.broken = true;
+    Reply::error(format!("ERR the queued commands exceed the limit of {bytes_max} bytes"))
+}
+
+pub(crate) fn discard(call: &Call<'_>) -> Decided {
+    let mut session = call.connection.session.borrow_mut();
+    if session.transaction.take().is_none() {
+        return Err(Reply::error("ERR DISCARD without MULTI"));
+    }
+    session.watched.clear();
+    Ok(Step::Done(Reply::OK))
+}
+
+pub(crate) fn unwatch(call: &Call<'_>) -> Decided {
+    call.connection.session.borrow_mut().watched.clear();
+    Ok(Step::Done(Reply::OK))
+}
+
+pub(crate) fn watch(call: &Call<'_>) -> Decided {
+    let session = call.connection.session.borrow();
+    if session.transaction.is_some() {
+        return Err(Reply::error("ERR WATCH inside MULTI is not allowed"));
+    }
+    if session.watched.len() + call.len() > WATCHED_MAX {
+        return Err(Reply::error(format!("ERR more than {WATCHED_MAX} keys watched")));
+    }
+    let here = |watched: &&Watched| watched.namespace == session.namespace;
+    let mut known: BTreeSet<&[u8]> =
+        session.watched.iter().filter(here).map(|watched| &*watched.key).collect();
+    let keys = call.arguments.skip(1).filter(|key| known.insert(key));
+    let reads: Vec<Request> = keys.map(|key| call.connection.request(key, Action::Get)).collect();
+    let connection = call.connection.clone();
+    Ok(Step::Task(Box::pin(async move {
+        match look(&connection, reads).await {
+            Err(error) => error,
+            Ok(mut seen) => {
+                connection.session.borrow_mut().watched.append(&mut seen);
+                Reply::OK
+            }
+        }
+    })))
+}
+
+/// What these keys hold now.
+async fn look(connection: &Connection, reads: Vec<Request>) -> Result<Vec<Watched>, Reply> {
+    let node = &connection.router.node;
+    let since_ms = node.now().wall_ms;
+    // Copies of their own: keys of requests share memory that is larger than they are.
+    let own = |read: &Request| (read.namespace, Bytes::copy_from_slice(&read.key));
+    let keys: Vec<_> = reads.iter().map(own).collect();
+    let (mut keys, mut all) = (keys.into_iter(), Vec::with_capacity(reads.len()));
+    let take = |outcome| {
+        let (namespace, key) = keys.next().expect("each read is of a key");
+        match outcome {
+            Outcome::Found(found) => {
+                let seen = program::Watched::new(0, &found, since_ms);
+                all.push(Watched { namespace, key, seen });
+                Ok(())
+            }
+            Outcome::Failed(failure) => Err(failure::reply(&failure, namespace, node)),
+            _ => Err(mismatch()),
+        }
+    };
+    // These reads advance the token of `MOIM.AFTER`. Otherwise a later read could return an older value than the watched one.
+    let submit = |read, reply| node.submit(read, connection.noting_token(reply));
+    node.for_each_by(reads, &submit, take).await?;
+    Ok(all)
+}
+
+pub(crate) fn exec(call: &Call<'_>) -> Decided {
+    let connection = call.connection.clone();
+    let mut session = connection.session.borrow_mut();
+    let kept_bytes = session.kept_bytes();
+    let transaction =
+        session.transaction.take().ok_or_else(|| Reply::error("ERR EXEC without MULTI"))?;
+    let watched = std::mem::take(&mut session.watched);
+    drop(session);
+    if transaction.broken {
+        return Err(Reply::error("EXECABORT Transaction discarded because of previous errors."));
+    }
+    let commands = transaction.into_commands();
+    if let Some(single) = Single::of(&connection, &commands, &watched) {
+        for command in &commands {
+            connection.client.track_queued(command.borrow());
+        }
+        return single.into_job(&connection, commands, watched).map(Step::One);
+    }
+    connection.executing_bytes.set(kept_bytes);
+    Ok(Step::Task(Box::pin(async move {
+        let reply = steps::run(&connection, commands, watched).await;
+        connection.executing_bytes.set(0);
+        reply
+    })))
+}
+
+/// A transaction that is one program as it stands, so that it needs no other request before or after it.
+struct Single {
+    role: Role,
+    texts: Vec<(String, Bytes)>,
+}
+
+impl Single {
+    fn of(
+        connection: &Connection,
+        commands: &[OwnedArguments],
+        watched: &[Watched],
+    ) -> Option<Self> {
+        let namespace = connection.session.borrow().namespace;
+        let role = match connection.router.settings.pipeline_order {
+            PipelineOrder::Slot => Role::Plain,
+            PipelineOrder::Transaction | PipelineOrder::Full => Role::Ordered,
+        };
+        let mut single = Self { role, texts: Vec::new() };
+        let mut lanes: Vec<_> =
+            watched.iter().map(|it| connection.lane_of(it.namespace, &it.key)).collect();
+        for arguments in commands.iter().map(OwnedArguments::borrow) {
+            // `steps` answers a command that the user may no longer run.
+            connection.client.recheck(arguments).ok()?;
+            let role = if ScriptCall::is_script(arguments) {
+                let known = script::known(&connection.router, &ScriptCall::parse(arguments).ok()?)?;
+                let role = script::role_of(&known.0);
+                script::add_text(&mut single.texts, known);
+                role
+            } else {
+                let command = connection.client.find(arguments).ok()?;
+                let is_simple = command.has_keys() || matches!(command.name, "ping" | "echo");
+                (is_simple && steps::is_for_programs(arguments))
+                    .then(|| route::role_of(command, arguments))?
+            };
+            single.role = single.role.and(role);
+            lanes.extend(keys_of(arguments).map(|key| connection.lane_of(namespace, key)));
+        }
+        let first = lanes.first().filter(|lane| lane.0 == namespace)?;
+        let fits = lanes.len() <= keys_max(&connection.router.node);
+        (fits && lanes.iter().all(|lane| lane == first)).then_some(single)
+    }
+
+    fn into_job(
+        self,
+        connection: &Connection,
+        commands: Vec<OwnedArguments>,
+        watched: Vec<Watched>,
+    ) -> Result<Job, Reply> {
+        let template = connection.request(&[], Action::Get);
+        let watched = watched.into_iter().map(|watched| (watched.key, watched.seen)).collect();
+        let plan = Plan::transaction(connection, &template, commands, watched);
+        Ok(plan.with_texts(self.texts, &connection.router)?.into_job(self.role))
+    }
+}

@@ -1,0 +1,504 @@
+//! Transactions that are more than one program.
+//!
+//! Such a transaction has a *main step*: all of its commands on the *home* slot. That is the slot of the watched keys, or
+//! else the only slot that the transaction uses. The main step runs first and compares the watched keys, so a transaction
+//! that loses has done nothing. The other commands follow in their order, and neighbours on one slot form one step.
+//!
+//! So commands without keys, such as `INFO` or `SELECT`, never divide the step of a transaction on one slot.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use moim_commands::program::{NoScripts, ScriptCall, Unfinished, keys_of, reply_too_large};
+use moim_commands::{Arguments, EncodedReply, Flag, Held, Keys, OwnedArguments, Refusal, Reply};
+use moim_core::NamespaceId;
+use moim_node::Request;
+use moim_node::api::Action;
+use moim_node::program::outcome_of;
+
+use crate::answer::{Shape, mismatch};
+use crate::call::run_at_once;
+use crate::legacy::across::Writes;
+use crate::legacy::atomic;
+use crate::legacy::split::Split;
+use crate::order::LaneId;
+use crate::program::{keys_max, rules_of};
+use crate::session::Watched;
+use crate::table::Command;
+use crate::{Connection, Plan, Role, code_of, route, script};
+
+/// How long `EXEC` may run before other connections get a turn. Commands that ask no other node never wait by themselves.
+const AT_ONCE: Duration = Duration::from_millis(1);
+
+/// How often the main step is widened by commands that share keys with it, before it takes all commands.
+const WIDENINGS_MAX: usize = 8;
+
+/// How a queued command runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// In a program on this slot.
+    Slot(LaneId),
+    /// In any program, as it names no keys.
+    Keyless,
+    /// It is a command for programs, but its keys are in several slots.
+    Wide,
+    /// Only a connection can run it.
+    Connection,
+}
+
+pub(crate) struct Item {
+    command: OwnedArguments,
+    pub(crate) row: &'static Command,
+    /// Has the namespace and the levels that hold for the command.
+    pub(crate) template: Request,
+    pub(crate) kind: Kind,
+    /// The SHA-1 and text of the script that it calls.
+    pub(crate) text: Option<(String, Bytes)>,
+    pub(crate) reply: Option<Reply>,
+    /// Set if the main step has run the command for some of its keys; `command` then has the others.
+    split: Option<(Split, EncodedReply)>,
+}
+
+impl Item {
+    pub(crate) fn keys(&self) -> Vec<&[u8]> {
+        let arguments = self.command.borrow();
+        match self.kind {
+            Kind::Connection => {
+                self.row.key_places(arguments).map(|at| arguments.get(at)).collect()
+            }
+            _ => keys_of(arguments).collect(),
+        }
+    }
+
+    fn writes(&self) -> bool {
+        self.row.has(Flag::WRITE) || self.text.is_some()
+    }
+}
+
+/// Whether a command that is not a script can be part of a transaction's program.
+pub(crate) fn is_for_programs(arguments: Arguments<'_>) -> bool {
+    moim_commands::table::find(arguments).is_some_and(|command| match command.name {
+        // A connection answers these better: in pages, without a listing of all keys, and in microseconds.
+        // Messages follow the main step once it is acknowledged, and their subscribers can then be counted.
+        "scan" | "randomkey" | "flushdb" | "time" | "publish" | "spublish" => false,
+        "copy" => arguments.len() <= 4,
+        _ => true,
+    })
+}
+
+/// Runs a transaction and returns the reply to `EXEC`.
+pub(crate) async fn run(
+    connection: &Connection,
+    commands: Vec<OwnedArguments>,
+    watched: Vec<Watched>,
+) -> Reply {
+    let before = connection.request(&[], Action::Get);
+    let mut execution = Execution {
+        connection,
+        items: Vec::new(),
+        reply_bytes: 0,
+        since: connection.router.node.uptime(),
+    };
+    if let Err(reply) = execution.run_main_step(commands, watched).await {
+        execution.use_template(&before);
+        return reply;
+    }
+    let after = connection.request(&[], Action::Get);
+    execution.run_rest(execution.items.len()).await;
+    execution.use_template(&after);
+    Reply::Array(
+        execution.items.into_iter().map(|item| item.reply.unwrap_or_else(mismatch)).collect(),
+    )
+}
+
+struct Execution<'a> {
+    connection: &'a Connection,
+    items: Vec<Item>,
+    reply_bytes: usize,
+    since: Duration,
+}
+
+impl Execution<'_> {
+    /// Everything up to the end of the main step. An error is the reply to `EXEC`, and means that nothing else is to be done.
+    async fn run_main_step(
+        &mut self,
+        commands: Vec<OwnedArguments>,
+        watched: Vec<Watched>,
+    ) -> Result<(), Reply> {
+        self.compare(&watched).await?;
+        for command in commands {
+            self.take_turns().await;
+            let item = self.prepare(command).await?;
+            self.items.push(item);
+        }
+        if let Some(members) = atomic::members(self.connection, &self.items, &watched)? {
+            return self.run_atomic_step(members, watched).await;
+        }
+        let home = self.home(&watched);
+        let (members, is_whole) = home.map_or((Vec::new(), true), |home| self.main_step(home));
+        let is_home = |it: &Watched| Some(self.connection.lane_of(it.namespace, &it.key)) == home;
+        let is_protected = is_whole && watched.iter().all(is_home);
+        if !watched.is_empty() && !is_protected {
+            self.connection.client.note_unprotected_watch(watched[0].namespace);
+        }
+        let watched = watched.into_iter().filter(is_home).map(|it| (it.key, it.seen)).collect();
+        self.check_sizes(&members).await?;
+        let (Some(home), Some(&(first, _))) = (home, members.first()) else { return Ok(()) };
+        // Reads that come before every write must not see the main step.
+        let is_harmless = |item: &Item| {
+            item.reply.is_some() || item.row.has(Flag::READONLY) || item.row.name == "ping"
+        };
+        let reads = self.items[..first].iter().take_while(|item| is_harmless(item)).count();
+        let session = self.connection.request(&[], Action::Get);
+        self.run_rest(reads).await;
+        self.use_template(&session);
+        let is_wide =
+            members.iter().any(|(at, split)| split.is_none() && self.items[*at].kind == Kind::Wide);
+        let plan = self.plan(&members, watched)?;
+        let reply = if is_wide {
+            plan.run_across(self.connection, Writes::Home(home)).await
+        } else {
+            plan.run(self.connection).await
+        };
+        let replies = elements(&reply).ok_or(reply)?;
+        for ((at, split), reply) in members.into_iter().zip(replies) {
+            match split {
+                Some(split) => {
+                    self.items[at].command = split.rest(self.items[at].command.borrow());
+                    self.items[at].split = Some((split, reply));
+                }
+                None => self.answer(at, Reply::Encoded(reply)),
+            }
+        }
+        Ok(())
+    }
+
+    /// The main step in a consistent namespace. Without commands, the comparison of the watched keys was that step.
+    async fn run_atomic_step(
+        &mut self,
+        members: Vec<usize>,
+        watched: Vec<Watched>,
+    ) -> Result<(), Reply> {
+        if members.is_empty() {
+            return Ok(());
+        }
+        let members: Vec<_> = members.into_iter().map(|at| (at, None)).collect();
+        let watched = watched.into_iter().map(|it| (it.key, it.seen)).collect();
+        let reply = self.plan(&members, watched)?.run(self.connection).await;
+        for ((at, _), reply) in members.into_iter().zip(elements(&reply).ok_or(reply)?) {
+            self.answer(at, Reply::Encoded(reply));
+        }
+        Ok(())
+    }
+
+    /// Compares the watched keys, slot by slot, before any command has an effect.
+    async fn compare(&self, watched: &[Watched]) -> Result<(), Reply> {
+        let node = &self.connection.router.node;
+        let mut sorted: Vec<_> =
+            watched.iter().map(|it| (self.connection.lane_of(it.namespace, &it.key), it)).collect();
+        sorted.sort_by_key(|(LaneId(namespace, slot), _)| (*namespace, *slot));
+        let pattern = self.connection.request(&[], Action::Get);
+        let slots = sorted
+            .chunk_by(|one, other| one.0 == other.0)
+            .flat_map(|slot| slot.chunks(keys_max(node)));
+        let requests: Vec<Request> = slots
+            .map(|slot| {
+                let template = Request { namespace: slot[0].0.0, ..pattern.clone() };
+                let watched =
+                    slot.iter().map(|(_, it)| (it.key.clone(), it.seen.clone())).collect();
+                let plan = Plan::transaction(self.connection, &template, Vec::new(), watched);
+                plan.into_job(Role::Plain).request
+            })
+            .collect();
+        let namespaces: Vec<NamespaceId> =
+            requests.iter().map(|request| request.namespace).collect();
+        let outcomes = node.all(requests).await.into_iter().zip(namespaces);
+        let mut replies =
+            outcomes.map(|(outcome, namespace)| Shape::Program.reply(outcome, namespace, node));
+        replies.find(|reply| elements(reply).is_none()).map_or(Ok(()), Err)
+    }
+
+    /// Finds out how a command runs. Commands that change how later ones are understood run now.
+    async fn prepare(&self, mut command: OwnedArguments) -> Result<Item, Reply> {
+        let connection = self.connection;
+        let row = connection.client.find(command.borrow())?;
+        let template = connection.request(&[], Action::Get);
+        let denial = connection.client.recheck(command.borrow()).err();
+        if denial.is_none() {
+            connection.client.track_queued(command.borrow());
+        }
+        if row.name == "copy" {
+            command = route::without_own_database(connection, command.borrow()).unwrap_or(command);
+        }
+        let (mut text, mut reply) = (None, None);
+        if denial.is_none() && matches!(row.name, "fcall" | "fcall_ro") {
+            match connection.client.function_as_script(command.borrow()) {
+                Ok((call, library)) => (command, text) = (call, Some(library)),
+                Err(error) => reply = Some(error),
+            }
+        }
+        let arguments = command.borrow();
+        let is_script = ScriptCall::is_script(arguments);
+        if let Some(denial) = denial {
+            reply = Some(connection.client.deny_queued(row, &denial));
+        } else if matches!(row.name, "select" | "moim.level" | "client|tracking" | "client|caching")
+            || matches!(row.parent(), Some("script" | "function"))
+        {
+            reply = Some(run_at_once(connection, arguments).await);
+        } else if is_script && text.is_none() {
+            match script::learn(&connection.router, arguments).await {
+                Ok(known) => text = Some(known),
+                Err(error) => reply = Some(error),
+            }
+        }
+        let kind = {
+            let mut lanes =
+                keys_of(arguments).map(|key| connection.lane_of(template.namespace, key));
+            match lanes.next() {
+                _ if reply.is_some() || !(is_script || is_for_programs(arguments)) => {
+                    Kind::Connection
+                }
+                None => Kind::Keyless,
+                Some(first) if lanes.all(|lane| lane == first) => Kind::Slot(first),
+                Some(_) if is_script => {
+                    return Err(script::cross_slot(connection, template.namespace));
+                }
+                Some(_) => Kind::Wide,
+            }
+        };
+        Ok(Item { command, row, template, kind, text, reply, split: None })
+    }
+
+    /// The slot of the main step, if there is one.
+    fn home(&self, watched: &[Watched]) -> Option<LaneId> {
+        let mut used = self.items.iter().filter_map(|item| match item.kind {
+            Kind::Slot(lane) => Some(Some(lane)),
+            Kind::Wide => Some(None),
+            Kind::Keyless | Kind::Connection => None,
+        });
+        if watched.is_empty() {
+            let first = used.next()?;
+            return first.filter(|_| used.all(|lane| lane == first));
+        }
+        let used: BTreeSet<LaneId> = used.flatten().collect();
+        let lanes = || watched.iter().map(|it| self.connection.lane_of(it.namespace, &it.key));
+        lanes().find(|lane| used.contains(lane)).or_else(|| lanes().next())
+    }
+
+    /// The commands of the main step, each with its division if only some of its keys belong there. Also returns whether
+    /// these are all the commands that write the home slot.
+    fn main_step(&self, home: LaneId) -> (Vec<(usize, Option<Split>)>, bool) {
+        let guests = self.guests(home);
+        let belongs = |key: &[u8]| {
+            self.connection.lane_of(home.0, key) == home
+                || guests.as_ref().is_none_or(|it| it.contains(key))
+        };
+        let is_local = self.items.iter().all(|it| {
+            matches!(it.kind, Kind::Keyless | Kind::Connection) || it.kind == Kind::Slot(home)
+        });
+        // Keys that a command outside the main step writes. Later commands on them must not run before it.
+        let (mut blocked, mut is_all_blocked) = (BTreeSet::<&[u8]>::new(), false);
+        // A script may use keys that it does not name, and a listing depends on all keys.
+        let (mut is_home_blocked, has_guests) =
+            (false, guests.as_ref().is_none_or(|it| !it.is_empty()));
+        let (mut members, mut named, mut is_whole) = (Vec::new(), BTreeSet::<&[u8]>::new(), true);
+        for (at, item) in self.items.iter().enumerate().filter(|(_, item)| item.reply.is_none()) {
+            let keys = item.keys();
+            let is_here = item.template.namespace == home.0;
+            let touches = is_here
+                && (keys.iter().any(|key| belongs(key)) || item.kind == Kind::Keyless && is_local);
+            let is_script = item.text.is_some();
+            let is_listing = matches!(item.row.name, "keys" | "dbsize");
+            let must_wait = is_all_blocked
+                || keys.iter().any(|key| blocked.contains(key))
+                || (is_script && is_home_blocked)
+                || (is_listing && !blocked.is_empty());
+            if touches && !must_wait && item.kind != Kind::Connection {
+                named.extend(keys.iter().filter(|key| belongs(key)));
+                let is_divided = !keys.iter().all(|key| belongs(key));
+                members.push((
+                    at,
+                    is_divided.then(|| Split::new(item.row, item.command.borrow(), belongs)),
+                ));
+            } else if item.writes() || (touches && item.kind != Kind::Connection) {
+                is_all_blocked |=
+                    is_listing || (keys.is_empty() && item.row.has(Flag::ON_KEYSPACE));
+                is_all_blocked |=
+                    is_script && is_here && (touches || keys.is_empty() || has_guests);
+                is_home_blocked |= keys.iter().any(|key| belongs(key));
+                is_whole &= !(touches && item.writes());
+                blocked
+                    .extend(keys.into_iter().filter(|_| is_here || item.kind == Kind::Connection));
+            }
+        }
+        if named.len() > keys_max(&self.connection.router.node) {
+            (Vec::new(), false)
+        } else {
+            (members, is_whole)
+        }
+    }
+
+    /// The keys of other slots that the main step uses, because a command that cannot be divided ties them to the home
+    /// slot. `None` stands for all keys.
+    fn guests(&self, home: LaneId) -> Option<BTreeSet<&[u8]>> {
+        let mut guests = BTreeSet::new();
+        for _ in 0..WIDENINGS_MAX {
+            let known = guests.len();
+            for item in self.items.iter().filter(|item| item.template.namespace == home.0) {
+                if item.kind == Kind::Connection
+                    || Split::is_possible(item.row, item.command.borrow())
+                {
+                    continue;
+                }
+                let (keys, is_home) =
+                    (item.keys(), |key: &[u8]| self.connection.lane_of(home.0, key) == home);
+                if keys.iter().any(|key| is_home(key) || guests.contains(key)) {
+                    guests.extend(keys.into_iter().filter(|key| !is_home(key)));
+                }
+            }
+            if guests.len() == known {
+                return Some(guests);
+            }
+        }
+        None
+    }
+
+    /// Refuses the transaction if a command outside the main step writes a value that is too large whatever its key holds.
+    async fn check_sizes(&mut self, members: &[(usize, Option<Split>)]) -> Result<(), Reply> {
+        let node = &self.connection.router.node;
+        let whole: BTreeSet<usize> =
+            members.iter().filter(|(_, split)| split.is_none()).map(|(at, _)| *at).collect();
+        for at in (0..self.items.len()).filter(|at| !whole.contains(at)) {
+            self.take_turns().await;
+            let item = &self.items[at];
+            if item.kind == Kind::Connection || !item.row.has(Flag::WRITE) {
+                continue;
+            }
+            let namespace = item.template.namespace;
+            let mut keys = Keys::new(rules_of(node, namespace));
+            item.keys()
+                .into_iter()
+                .for_each(|key| keys.load(Bytes::copy_from_slice(key), Held::Missing));
+            keys.begin(node.now().wall_ms);
+            code_of(self.connection, namespace, vec![item.command.clone()], false)
+                .run(&mut keys, &mut NoScripts);
+            if let Err(Unfinished::Refused(refusal @ Refusal::TooLarge { .. })) = keys.end() {
+                return Err(Shape::Program.reply(outcome_of(refusal), namespace, node));
+            }
+        }
+        Ok(())
+    }
+
+    fn plan(
+        &self,
+        members: &[(usize, Option<Split>)],
+        watched: Vec<(Bytes, moim_node::program::Watched)>,
+    ) -> Result<Plan, Reply> {
+        let (mut commands, mut texts) = (Vec::new(), Vec::new());
+        for (at, split) in members {
+            let item = &self.items[*at];
+            commands.push(
+                split
+                    .as_ref()
+                    .map_or_else(|| item.command.clone(), |it| it.first(item.command.borrow())),
+            );
+            item.text.iter().for_each(|text| script::add_text(&mut texts, text.clone()));
+        }
+        let plan = Plan::transaction(
+            self.connection,
+            &self.items[members[0].0].template,
+            commands,
+            watched,
+        );
+        plan.with_texts(texts, &self.connection.router)
+    }
+
+    /// Runs the commands before this position that have no reply yet.
+    async fn run_rest(&mut self, end: usize) {
+        let mut at = 0;
+        while at < end {
+            self.take_turns().await;
+            let neighbours = self.neighbours(at, end);
+            if neighbours.len() > 1 {
+                at = neighbours.last().map_or(at, |(last, _)| *last);
+                self.run_together(neighbours).await;
+            } else if self.items[at].reply.is_none() {
+                let item = &self.items[at];
+                self.use_template(&item.template);
+                let reply = match item.text.clone() {
+                    Some(text) => script::run(self.connection, item.command.clone(), text).await,
+                    None => run_at_once(self.connection, item.command.borrow()).await,
+                };
+                self.answer(at, reply);
+            }
+            at += 1;
+        }
+    }
+
+    /// The unanswered commands from this position on that can be one step, because they use the same slot.
+    fn neighbours(&self, from: usize, end: usize) -> Vec<(usize, Option<Split>)> {
+        let first = &self.items[from];
+        if first.reply.is_some() || !matches!(first.kind, Kind::Slot(_)) {
+            return Vec::new();
+        }
+        let mut room = keys_max(&self.connection.router.node);
+        let fits = |item: &Item| {
+            let is_alike = item.kind == first.kind
+                && (item.template.r, item.template.w) == (first.template.r, first.template.w);
+            room.checked_sub(item.keys().len())
+                .filter(|_| is_alike)
+                .map(|left| room = left)
+                .is_some()
+        };
+        let mut fits = fits;
+        let open = (from..end).filter(|at| self.items[*at].reply.is_none());
+        open.take_while(|at| fits(&self.items[*at])).map(|at| (at, None)).collect()
+    }
+
+    async fn run_together(&mut self, members: Vec<(usize, Option<Split>)>) {
+        let reply = match self.plan(&members, Vec::new()) {
+            Ok(plan) => plan.run(self.connection).await,
+            Err(error) => error,
+        };
+        let mut replies = elements(&reply).unwrap_or_default().into_iter();
+        for (at, _) in members {
+            self.answer(at, replies.next().map_or_else(|| reply.clone(), Reply::Encoded));
+        }
+    }
+
+    /// Keeps the reply to a command. Beyond the output limit commands still run, and an error stands for each reply.
+    fn answer(&mut self, at: usize, mut reply: Reply) {
+        let (connection, item) = (self.connection, &mut self.items[at]);
+        if let Some((split, first)) = item.split.take() {
+            reply = split.combine(first, reply, connection.session.borrow().protocol);
+        }
+        let bytes_max = connection.router.settings.output_bytes_max;
+        if self.reply_bytes + reply.weight() > bytes_max {
+            reply = reply_too_large(bytes_max);
+        }
+        self.reply_bytes += reply.weight();
+        connection.executing_bytes.set(connection.executing_bytes.get() + reply.weight());
+        item.reply = Some(reply);
+    }
+
+    /// Gives the connection the namespace and the levels of a request.
+    fn use_template(&self, template: &Request) {
+        let mut session = self.connection.session.borrow_mut();
+        (session.namespace, session.read, session.write) =
+            (template.namespace, template.r, template.w);
+    }
+
+    async fn take_turns(&mut self) {
+        let node = &self.connection.router.node;
+        if node.uptime().saturating_sub(self.since) > AT_ONCE {
+            node.yield_now().await;
+            self.since = node.uptime();
+        }
+    }
+}
+
+/// The replies to the commands of a program; `None` if it was not done.
+fn elements(reply: &Reply) -> Option<Vec<EncodedReply>> {
+    if let Reply::Encoded(array) = reply { array.elements() } else { None }
+}

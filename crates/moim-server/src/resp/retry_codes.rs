@@ -1,0 +1,28 @@
+//! The error codes that make Redis clients retry a command.
+
+use moim_node::api::{Failure, NotReady};
+
+use super::settings::Port;
+use super::store::Store;
+
+/// The Redis error code that makes clients retry, to be put in front of Moim's own code. There is
+/// one only if the command was not executed. `docs/errors.md` lists which clients retry.
+pub(crate) fn known_word(text: &[u8], port: Port, store: &Store) -> Option<&'static str> {
+    let starts = || {
+        matches!(
+            store.readiness(),
+            Err(Failure::NotReady(
+                NotReady::Founding { .. }
+                    | NotReady::Joining
+                    | NotReady::Rejoining { .. }
+                    | NotReady::Refilling { .. }
+            ))
+        )
+    };
+    match (port, text.split(|byte| *byte == b' ').next()?) {
+        (Port::Cluster, b"NOTREADY" | b"NOQUORUM") => Some("CLUSTERDOWN"),
+        (Port::Cluster, b"OVERLOADED") => Some("TRYAGAIN"),
+        (Port::Plain, b"NOTREADY") if starts() => Some("LOADING"),
+        _ => None,
+    }
+}

@@ -1,0 +1,78 @@
+//! Lends the node, the clocks, Lua and the runtime to the router.
+
+use std::cell::Ref;
+use std::time::Duration;
+
+use bytes::Bytes;
+use moim_commands::program::{Code, ProgramResult};
+use moim_commands::{Keys, Reply};
+use moim_core::object::Draft;
+use moim_node::consistent::Token;
+use moim_node::pubsub::ChannelRequest;
+use moim_node::{Input, Node, Now, Request};
+use moim_router::{Callback, Host, LocalFuture};
+
+use crate::buffer_pool;
+use crate::handle::NodeHandle;
+
+impl Host for NodeHandle {
+    fn submit(&self, request: Request, reply: Callback) {
+        Self::submit(self, request, reply);
+    }
+
+    fn submit_after(&self, request: Request, after: Token, reply: Callback) {
+        Self::submit_after(self, request, after, reply);
+    }
+
+    fn submit_silently(&self, request: Request, reply: Callback) {
+        Self::submit_silently(self, request, reply);
+    }
+
+    fn submit_to_channels(&self, request: ChannelRequest) {
+        self.input(Input::Channels(Box::new(request)));
+    }
+
+    fn reply_token(&self) -> Option<Token> {
+        Self::reply_token(self)
+    }
+
+    fn borrow_node(&self) -> Ref<'_, Node> {
+        self.shared().node.borrow()
+    }
+
+    fn now(&self) -> Now {
+        Self::now(self)
+    }
+
+    fn uptime(&self) -> Duration {
+        self.shared().clock.uptime()
+    }
+
+    fn sleep(&self, duration: Duration) -> LocalFuture<'static, ()> {
+        Box::pin(tokio::time::sleep(duration))
+    }
+
+    fn yield_now(&self) -> LocalFuture<'static, ()> {
+        Box::pin(tokio::task::yield_now())
+    }
+
+    fn spawn(&self, task: LocalFuture<'static, ()>) {
+        tokio::task::spawn_local(task);
+    }
+
+    fn compile(&self, script: &[u8]) -> Result<(), Reply> {
+        self.scripts().check(script)
+    }
+
+    fn run_code(&self, code: &Code, keys: &mut Keys) -> ProgramResult {
+        code.run(keys, &mut self.scripts())
+    }
+
+    fn copy_key(&self, key: &[u8]) -> Bytes {
+        buffer_pool::key(key)
+    }
+
+    fn draft(&self, value: &[u8]) -> Draft {
+        buffer_pool::draft(value)
+    }
+}
