@@ -40,6 +40,9 @@ const EXPIRY_RUNS: u32 = 200;
 /// Runs of a thousand that end with backups, among those without another last act.
 const BACKUP_RUNS: u32 = 300;
 
+/// Of a thousand runs that have no other last act, this many end with pipelines.
+const PIPELINE_RUNS: u32 = 400;
+
 /// How a run ended.
 #[derive(Clone, Debug)]
 pub struct Report {
@@ -237,11 +240,12 @@ impl Stage {
     }
 
     /// Ends some of the runs that have passed so far with a forced recovery, and some with pub/sub. The other runs on
-    /// collections end with streams, blocking pops and a counter, and some of the rest with expiry or with backups.
+    /// collections end with streams, blocking pops and a counter, and some of the rest with expiry, backups or pipelines.
     fn play_last_act(&mut self, settings: &Settings) {
         let mut of_pubsub = Random::new(settings.seed).fork("pubsub");
         let mut of_expiry = Random::new(settings.seed).fork("expiry");
         let mut of_backups = Random::new(settings.seed).fork("backups");
+        let mut of_pipelines = Random::new(settings.seed).fork("pipelines");
         let played = match settings.draw_recovery() {
             _ if !self.findings.violations.is_empty() => return,
             Some(random) => self.world.play_disaster(random).map(drop),
@@ -251,6 +255,7 @@ impl Stage {
             }
             None if of_expiry.chance(EXPIRY_RUNS) => self.world.play_expiry(of_expiry),
             None if of_backups.chance(BACKUP_RUNS) => self.world.play_backups(of_backups),
+            None if of_pipelines.chance(PIPELINE_RUNS) => self.world.play_pipelines(of_pipelines),
             None => return,
         };
         self.note_end(played);

@@ -105,6 +105,8 @@ pub enum Property {
     IdsAreUnique,
     /// While nothing fails, a client in a blocking pop is woken if its list has an element.
     WaitersAreWoken,
+    /// The pipelined commands of one connection take effect in the promised order.
+    ConnectionsKeepOrder,
     /// Without failures every request succeeds, and so it does when all have noticed who is away, if enough owners are left; after
     /// healing every request succeeds again.
     RequestsSucceed,
@@ -175,6 +177,7 @@ impl Property {
             Self::RefreshedKeysStayWhole => "refreshed keys stay whole",
             Self::GroupsGetEveryEntry => "groups get every entry",
             Self::IdsAreUnique => "generated ids are unique",
+            Self::ConnectionsKeepOrder => "a connection's commands keep their order",
             Self::WaitersAreWoken => "nobody waits beside an element",
             Self::RequestsSucceed => "requests succeed",
             Self::CopiesConverge => "copies converge",

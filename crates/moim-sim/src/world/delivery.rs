@@ -10,6 +10,7 @@ use moim_storage::Family;
 
 use super::kinds::Kind;
 use super::network::{Connection, Link};
+use super::routers::Routers;
 use super::server::LongTurn;
 use super::{Event, World, consistent};
 use crate::step::CommandLists;
@@ -139,10 +140,15 @@ impl World {
                 self.plan_disk_read(node, slow_us, Input::Listed(id, page));
             }
             Effect::Send(to, message) => self.send(node, to, message),
+            Effect::Reply(id, outcome) if Routers::has_sent(id) => {
+                self.reply_to_router(node, id, outcome);
+            }
             Effect::Reply(request, outcome) => self.reply(node, request, outcome),
             Effect::Token(request, token) => drop(self.tokens.insert(request.0, token)),
             Effect::Channels(event) => match *event {
-                moim_node::pubsub::ChannelEvent::WakeUp(keys) => self.wake_ups.push((node, keys)),
+                moim_node::pubsub::ChannelEvent::WakeUp(keys) => {
+                    self.wake_blocked_clients(node, keys);
+                }
                 other => self.channel_events.push(other),
             },
             Effect::Disconnect(peer, _) => self.disconnect(node, peer),

@@ -15,9 +15,11 @@
 //! | `delivery` | turning events into inputs, and effects into events |
 //! | `clients` | sending requests and recording replies |
 //! | `commands` | translating requests into programs of Redis commands |
+//! | `routers` | connections that take Redis commands and return Redis replies |
 //! | `faults` | injecting and healing faults |
 //! | `disaster` | losing a majority and forcing a recovery |
 //! | `pubsub` | subscribing and publishing during faults |
+//! | `pipelines` | checking the order of one connection's commands during faults |
 //! | `queues` | streams, blocking pops and a counter during faults |
 //! | `consistent` | using a consistent namespace during faults |
 //! | `fenced` | using one slot of an available namespace as if it were one Redis |
@@ -54,9 +56,11 @@ mod logged;
 mod network;
 mod old_disks;
 mod pages;
+mod pipelines;
 mod pubsub;
 mod queue;
 mod queues;
+mod routers;
 mod rows;
 #[cfg(test)]
 mod scenarios;
@@ -137,6 +141,8 @@ enum Event {
     GiveUp { operation: u64 },
     /// A client makes its next request.
     Client { client: usize },
+    /// A router polls its tasks.
+    RouterPass { node: usize },
     /// Something goes wrong.
     Fault,
     /// A fault goes on or is mended.
@@ -186,8 +192,7 @@ pub(crate) struct World {
     looked: std::collections::BTreeMap<u64, Outcome>,
     /// The tokens of those answers.
     tokens: std::collections::BTreeMap<u64, moim_node::consistent::Token>,
-    /// The wake-ups that the clients have not taken yet, each with the node that received it.
-    wake_ups: Vec<(usize, Vec<moim_node::pubsub::WaitedKeyHash>)>,
+    pub(crate) routers: routers::Routers,
     /// The events of pub/sub that the clients have not taken yet.
     channel_events: Vec<moim_node::pubsub::ChannelEvent>,
     /// Acknowledged writes that too few owners held at that moment: the request, how many held it, and how many must.
@@ -291,7 +296,7 @@ impl World {
             looks: 0,
             looked: std::collections::BTreeMap::new(),
             tokens: std::collections::BTreeMap::new(),
-            wake_ups: Vec::new(),
+            routers: routers::Routers::default(),
             channel_events: Vec::new(),
             unheld: Vec::new(),
             unserved: Vec::new(),
@@ -411,6 +416,7 @@ impl World {
             Event::Answer { operation, outcome } => self.answer(operation, *outcome),
             Event::GiveUp { operation } => self.give_up(operation),
             Event::Client { client } => self.client(client),
+            Event::RouterPass { node } => self.run_router(node),
             Event::Fault => {
                 self.stirred_us = self.now_us;
                 self.fault();

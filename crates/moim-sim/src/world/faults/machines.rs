@@ -111,6 +111,7 @@ impl World {
         self.count_fault("crashes");
         self.turns += 1;
         let lost = self.servers[node].crash();
+        self.routers.crash(node);
         self.trace.line(self.now_us, format_args!("n{node} crashed: {lost} batches lost"));
         *self.tally.entry("batches lost").or_default() += lost as u64;
         for peer in 0..self.servers.len() {

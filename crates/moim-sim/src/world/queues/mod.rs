@@ -2,19 +2,21 @@
 //! blocking pops and a counter, while nodes crash and the network fails. After healing they read what
 //! is left, and a [`Ledger`] judges the result.
 //!
-//! A waiting client behaves as the server does. It tries again when its node gets a wake-up, and once
-//! a second. At the end, pushes race with clients that rely on wake-ups alone.
+//! The clients send their commands to real routers. At the end the routers' timers stop, and pushes race
+//! with blocked clients that rely on wake-ups alone.
 
 mod requests;
 
-use moim_commands::program::ProgramResult;
+use std::rc::Rc;
+
 use moim_core::object::{Collection, Object};
 use moim_core::quorum::Level;
-use moim_node::Outcome;
 use moim_node::membership::FeatureLevel;
 
 use self::requests::{COUNTER, GROUPS, LIST, Request, STREAM};
 use super::World;
+use super::clients::namespace;
+use super::routers::{REPLY_US_MAX, Received, RedisConnection, is_failure};
 use crate::check::Property;
 use crate::check::queues::Ledger;
 use crate::history::{CENTRES, Key, Use};
@@ -35,16 +37,13 @@ const WAITERS: usize = 3;
 /// Each increment adds another power of two, and a counter has 63 bits.
 const INCREMENTS_MAX: u64 = 62;
 
-/// A waiting client tries again after this many microseconds, if it may.
-const PROBE_US: u64 = 1_000_000;
-
-/// A client gives up a request after this many microseconds. By then its messages have arrived or are lost.
-const PATIENCE_US: u64 = 3_000_000;
+/// The pause between two attempts or checks, in microseconds.
+const PAUSE_US: u64 = 1_000_000;
 
 /// How often a request is sent after healing, before it counts as failed.
 const ATTEMPTS_MAX: usize = 10;
 
-const FAULTS: [(u32, Fault); 6] = [
+pub(super) const FAULTS: [(u32, Fault); 6] = [
     (2, Fault::Crash),
     (1, Fault::Restart),
     (1, Fault::Pause),
@@ -57,15 +56,8 @@ type Verdict<T = ()> = Result<T, (Property, String)>;
 
 #[derive(Debug, Default)]
 struct Client {
-    node: usize,
-    /// The request in progress, with the number of its answer.
-    pending: Option<(u64, Request)>,
-    /// When the client sent its last request.
-    sent_us: u64,
-    /// Whether it is in a blocking pop.
-    waits: bool,
-    /// Whether its node got a wake-up since its last attempt began.
-    is_woken: bool,
+    /// The request in progress, and its connection.
+    pending: Option<(Rc<RedisConnection>, Request)>,
     /// The request that acknowledges its last delivery.
     acknowledgement: Option<Request>,
 }
@@ -78,7 +70,6 @@ struct Act<'world> {
     /// The workers come first.
     clients: Vec<Client>,
     ledger: Ledger,
-    failures: usize,
 }
 
 impl World {
@@ -91,8 +82,8 @@ impl World {
         let (members, sloppy) = (self.members(), *random.pick(self.plan.spaces));
         let clients = std::iter::repeat_with(Client::default).take(WORKERS + WAITERS).collect();
         let ledger = Ledger::default();
-        let mut act = Act { world: self, random, members, sloppy, clients, ledger, failures: 0 };
-        act.work_during_faults();
+        let mut act = Act { world: self, random, members, sloppy, clients, ledger };
+        act.work_during_faults()?;
         act.converge()?;
         act.read_what_is_left()?;
         act.ledger.judge()?;
@@ -105,28 +96,31 @@ impl Act<'_> {
         self.world.key_now(&Key { sloppy: self.sloppy, ..Key::strict(Use::Register, name) })
     }
 
-    fn work_during_faults(&mut self) {
+    fn work_during_faults(&mut self) -> Verdict {
         self.world.begin_faults();
         for _ in 0..STEPS {
             for client in 0..self.clients.len() {
                 if self.clients[client].pending.is_some() || !self.random.chance(500) {
                     continue;
                 }
-                if client < WORKERS {
-                    let request = self.draw(client);
-                    self.send_anywhere(client, request);
-                } else if !self.clients[client].waits {
-                    self.send_anywhere(client, Request::Pop);
-                } else if self.clients[client].sent_us + PROBE_US <= self.world.now_us {
-                    self.send(client, Request::Pop);
-                }
+                let request =
+                    if client < WORKERS { self.draw(client) } else { Request::BlockingPop };
+                self.send(client, request);
             }
             let pause_us = self.random.delay(30_000, 300_000);
             self.wait(pause_us);
         }
         self.world.heal_all();
-        self.clients.iter_mut().for_each(|client| client.waits = false);
-        self.wait(PATIENCE_US);
+        for (connection, _) in self.clients.iter().filter_map(|client| client.pending.as_ref()) {
+            self.world.hang_up(connection);
+        }
+        self.wait_until_idle()?;
+        match self.clients.iter().find_map(|client| client.pending.as_ref()) {
+            Some((_, request)) => {
+                Err((Property::RequestsSucceed, format!("{request:?} got no reply")))
+            }
+            None => Ok(()),
+        }
     }
 
     fn draw(&mut self, client: usize) -> Request {
@@ -145,69 +139,38 @@ impl Act<'_> {
         }
     }
 
-    fn send_anywhere(&mut self, client: usize, request: Request) {
-        self.clients[client].node = *self.random.pick(&self.members);
-        self.send(client, request);
+    /// Connects to a random member, unless that member is down.
+    fn connect(&mut self) -> Option<Rc<RedisConnection>> {
+        let node = *self.random.pick(&self.members);
+        self.world.connect(node, namespace(&self.key(LIST)))
     }
 
-    fn send(&mut self, at: usize, request: Request) {
-        let (node, (name, action)) = (self.clients[at].node, request.action());
-        if !self.world.servers[node].is_up() {
-            self.clients[at].waits = false;
-            return;
-        }
-        let look = self.world.begin_look(node, &self.key(name), action, (None, None));
-        let (waits, sent_us) = (request == Request::Pop, self.world.now_us);
-        let pending = Some((look, request));
-        self.clients[at] = Client { node, pending, sent_us, waits, ..Client::default() };
+    fn send(&mut self, client: usize, request: Request) {
+        let Some(connection) = self.connect() else { return };
+        self.world.send_commands(&connection, &[request.line()]);
+        self.clients[client].pending = Some((connection, request));
     }
 
-    /// Lets time pass. Clients take their replies and wake-ups as they arrive.
+    /// Lets time pass, and then lets the clients take their replies.
     fn wait(&mut self, duration_us: u64) {
-        let end_us = self.world.now_us + duration_us;
-        loop {
-            let has_news = |world: &World| !world.looked.is_empty() || !world.wake_ups.is_empty();
-            let has_news = self.world.run_until(end_us - self.world.now_us, has_news);
-            for (node, _) in std::mem::take(&mut self.world.wake_ups) {
-                self.world.count("wake-ups");
-                let on_node = self.clients.iter_mut().filter(|client| client.node == node);
-                on_node.for_each(|client| client.is_woken = true);
-            }
-            for client in 0..self.clients.len() {
-                self.take_reply(client);
-                if let Client { pending: None, waits: true, is_woken: true, .. } =
-                    self.clients[client]
-                {
-                    self.send(client, Request::Pop);
+        self.world.run_until(duration_us, |_| false);
+        for client in &mut self.clients {
+            let Some((connection, request)) = client.pending.take_if(|it| it.0.is_readable())
+            else {
+                continue;
+            };
+            self.world.hang_up(&connection);
+            match connection.receive() {
+                Some(Received::Reply(reply)) if !is_failure(&reply) => {
+                    let delivered = request.note(&reply, &mut self.ledger);
+                    if let (Request::ReadGroup(group), false) = (request, delivered.is_empty()) {
+                        self.world.count("deliveries to groups");
+                        client.acknowledgement = Some(Request::Acknowledge(group, delivered));
+                    }
                 }
+                Some(Received::Closed { is_in_doubt: false }) => {}
+                _ => self.ledger.unanswered_pops += usize::from(request == Request::BlockingPop),
             }
-            self.world.looked.clear();
-            if !has_news {
-                return;
-            }
-        }
-    }
-
-    fn take_reply(&mut self, client: usize) {
-        let client = &mut self.clients[client];
-        let is_late = client.sent_us + PATIENCE_US <= self.world.now_us;
-        let has_ended = |(look, _): &mut (u64, _)| is_late || self.world.looked.contains_key(look);
-        let Some((look, request)) = client.pending.take_if(has_ended) else { return };
-        let Some(Outcome::Ran(ProgramResult::Done { reply, .. })) = self.world.looked.remove(&look)
-        else {
-            self.failures += 1;
-            self.ledger.unanswered_pops += usize::from(request == Request::Pop);
-            client.waits = false;
-            return;
-        };
-        let delivered = request.note(reply.as_bytes(), &mut self.ledger);
-        match request {
-            _ if delivered.is_empty() => {}
-            Request::ReadGroup(group) => {
-                self.world.count("deliveries to groups");
-                client.acknowledgement = Some(Request::Acknowledge(group, delivered));
-            }
-            _ => client.waits = false,
         }
     }
 
@@ -220,13 +183,13 @@ impl Act<'_> {
                 |held: &Option<Object>| held.as_ref()?.collection(0).map(Collection::digest);
             copies.windows(2).all(|pair| digest(&pair[0].1) == digest(&pair[1].1))
         };
-        for _ in 0..SETTLING_US_MAX / PROBE_US {
+        for _ in 0..SETTLING_US_MAX / PAUSE_US {
             let world = &*self.world;
             if world.is_ready() && world.owed() == 0 && keys.iter().all(|key| are_equal(world, key))
             {
                 return Ok(());
             }
-            self.wait(PROBE_US);
+            self.wait(PAUSE_US);
         }
         let what = format!("the queues differ after healing: {}", self.world.unready());
         Err((Property::CopiesConverge, what))
@@ -236,14 +199,15 @@ impl Act<'_> {
     fn must_succeed(&mut self, request: &Request) -> Verdict<Vec<String>> {
         let mut outcome = None;
         for _ in 0..ATTEMPTS_MAX {
-            let (node, (name, action)) = (*self.random.pick(&self.members), request.action());
-            let all = Some(Level::Count(self.world.plan.shape.n));
-            outcome = self.world.look_at(node, &self.key(name), action, (all, all));
-            if let Some(Outcome::Ran(ProgramResult::Done { reply, .. })) = &outcome {
-                return Ok(request.note(reply.as_bytes(), &mut self.ledger));
+            if let Some(connection) = self.connect() {
+                connection.set_level(Level::Count(self.world.plan.shape.n));
+                outcome = self.world.call(&connection, &[request.line()]).pop();
+                self.world.hang_up(&connection);
             }
-            self.ledger.unanswered_pops += usize::from(*request == Request::Pop);
-            self.wait(PROBE_US);
+            if let Some(reply) = outcome.as_ref().filter(|reply| !is_failure(reply)) {
+                return Ok(request.note(reply, &mut self.ledger));
+            }
+            self.wait(PAUSE_US);
         }
         Err((Property::RequestsSucceed, format!("{request:?} failed after healing: {outcome:?}")))
     }
@@ -273,21 +237,21 @@ impl Act<'_> {
             self.members.retain(|node| node % CENTRES == centre);
         }
         while !self.must_succeed(&Request::Pop)?.is_empty() {}
-        self.failures = 0;
+        (self.world.routers.failures, self.world.routers.has_timers) = (0, false);
         for _ in 0..RACES {
             for _ in 0..WORKERS + WAITERS {
                 let client = self.random.index(self.clients.len());
-                if let Client { pending: None, waits: false, .. } = self.clients[client] {
+                if self.clients[client].pending.is_none() {
                     let push = || Request::Push(self.ledger.items.issue());
-                    let request = (client < WORKERS).then(push).unwrap_or(Request::Pop);
-                    self.send_anywhere(client, request);
+                    let request = (client < WORKERS).then(push).unwrap_or(Request::BlockingPop);
+                    self.send(client, request);
                 }
                 let pause_us = self.random.delay(1_000, 20_000);
                 self.wait(pause_us);
             }
-            self.wait_for_replies();
+            self.wait_until_idle()?;
             // A failed push can arrive through repair, which sends no wake-up.
-            if self.failures > 0 {
+            if self.world.routers.failures > 0 {
                 break;
             }
             self.check_waiters()?;
@@ -295,19 +259,21 @@ impl Act<'_> {
         Ok(())
     }
 
-    /// Waits until no client has sent a request for a while, and all have their replies.
-    fn wait_for_replies(&mut self) {
-        let is_busy = |client: &Client, now_us| {
-            client.pending.is_some() || client.sent_us + PROBE_US / 2 > now_us
-        };
-        while self.clients.iter().any(|client| is_busy(client, self.world.now_us)) {
-            self.wait(PROBE_US / 4);
+    /// Waits until no router has had a request in progress for a while.
+    fn wait_until_idle(&mut self) -> Verdict {
+        for _ in 0..REPLY_US_MAX / (PAUSE_US / 4) {
+            self.wait(PAUSE_US / 4);
+            let idle_since_us = self.world.routers.idle_since_us();
+            if idle_since_us.is_some_and(|since_us| since_us + PAUSE_US / 2 <= self.world.now_us) {
+                return Ok(());
+            }
         }
+        Err((Property::RequestsSucceed, "the routers stay busy after healing".to_owned()))
     }
 
     fn check_waiters(&mut self) -> Verdict {
-        let waiting = self.clients.iter().find(|client| client.waits);
-        let Some(node) = waiting.map(|client| client.node) else { return Ok(()) };
+        let waiting = self.clients.iter().find_map(|client| client.pending.as_ref());
+        let Some(node) = waiting.map(|(connection, _)| connection.node) else { return Ok(()) };
         match &self.must_succeed(&Request::ReadList)?[..] {
             [] => Ok(()),
             items => {

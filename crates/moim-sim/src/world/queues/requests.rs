@@ -1,13 +1,8 @@
 //! The requests of the act, and what their replies add to the ledger.
 
-use bytes::Bytes;
-use moim_commands::program::Code;
-use moim_commands::{OwnedArguments, split_array};
-use moim_node::api::Action;
-use moim_node::program::Program;
+use moim_commands::Reply;
 
 use crate::check::queues::Ledger;
-use crate::step::text_of;
 
 pub(super) const STREAM: &str = "stream";
 pub(super) const LIST: &str = "jobs";
@@ -30,7 +25,7 @@ pub(super) enum Request {
     Acknowledge(&'static str, Vec<String>),
     ReadStream,
     Push(u64),
-    /// One attempt of a blocking pop.
+    BlockingPop,
     Pop,
     ReadList,
     /// Adds this power of two.
@@ -39,43 +34,32 @@ pub(super) enum Request {
 }
 
 impl Request {
-    /// Returns the request's key and its program.
-    pub(super) fn action(&self) -> (&'static str, Action) {
-        let (key, line) = match self {
-            Self::AddEntry(entry) => (STREAM, format!("xadd {STREAM} * n {entry}")),
-            Self::CreateGroup(group) => {
-                (STREAM, format!("xgroup create {STREAM} {group} 0 mkstream"))
-            }
-            Self::ReadGroup(group) => (
-                STREAM,
-                format!(
-                    "xreadgroup group {group} c count {DELIVERY_ENTRIES_MAX} streams {STREAM} >"
-                ),
+    /// Returns the command.
+    pub(super) fn line(&self) -> String {
+        match self {
+            Self::AddEntry(entry) => format!("xadd {STREAM} * n {entry}"),
+            Self::CreateGroup(group) => format!("xgroup create {STREAM} {group} 0 mkstream"),
+            Self::ReadGroup(group) => format!(
+                "xreadgroup group {group} c count {DELIVERY_ENTRIES_MAX} streams {STREAM} >"
             ),
-            Self::ReadPending(group) => {
-                (STREAM, format!("xreadgroup group {group} c streams {STREAM} 0"))
-            }
-            Self::Acknowledge(group, ids) => {
-                (STREAM, format!("xack {STREAM} {group} {}", ids.join(" ")))
-            }
-            Self::ReadStream => (STREAM, format!("xrange {STREAM} - +")),
-            Self::Push(item) => (LIST, format!("rpush {LIST} {item}")),
-            Self::Pop => (LIST, format!("blpop {LIST} 0")),
-            Self::ReadList => (LIST, format!("lrange {LIST} 0 -1")),
-            Self::Increment(bit) => (COUNTER, format!("incrby {COUNTER} {}", 1_u64 << bit)),
-            Self::ReadCounter => (COUNTER, format!("get {COUNTER}")),
-        };
-        let code = Code::single(OwnedArguments::gather(line.split(' ').map(str::as_bytes)));
-        let code = Code { wants_wake_up: *self == Self::Pop, ..code };
-        (key, Action::Run(Box::new(Program::of(code, []))))
+            Self::ReadPending(group) => format!("xreadgroup group {group} c streams {STREAM} 0"),
+            Self::Acknowledge(group, ids) => format!("xack {STREAM} {group} {}", ids.join(" ")),
+            Self::ReadStream => format!("xrange {STREAM} - +"),
+            Self::Push(item) => format!("rpush {LIST} {item}"),
+            Self::BlockingPop => format!("blpop {LIST} 0"),
+            Self::Pop => format!("lpop {LIST}"),
+            Self::ReadList => format!("lrange {LIST} 0 -1"),
+            Self::Increment(bit) => format!("incrby {COUNTER} {}", 1_u64 << bit),
+            Self::ReadCounter => format!("get {COUNTER}"),
+        }
     }
 
     /// Notes a reply in the ledger. Returns the items or the ids of the entries that it has delivered.
-    pub(super) fn note(&self, reply: &Bytes, ledger: &mut Ledger) -> Vec<String> {
-        if reply.starts_with(b"-NOGROUP") || reply.starts_with(b"-BUSYGROUP") {
+    pub(super) fn note(&self, reply: &Reply, ledger: &mut Ledger) -> Vec<String> {
+        if reply.has_code(&["NOGROUP", "BUSYGROUP"]) {
             return Vec::new();
         }
-        assert!(!reply.starts_with(b"-"), "{self:?} failed: {}", reply.escape_ascii());
+        assert!(!reply.is_error(), "{self:?} failed: {reply:?}");
         let mut words = texts(reply);
         match *self {
             Self::AddEntry(entry) => {
@@ -93,7 +77,7 @@ impl Request {
                 ledger.entries.received = words.chunks(3).map(|entry| number(&entry[2])).collect();
             }
             Self::Push(item) => _ = ledger.items.acknowledged.insert(item),
-            Self::Pop | Self::ReadList => {
+            Self::BlockingPop | Self::Pop | Self::ReadList => {
                 words.retain(|word| word != LIST);
                 ledger.items.received.extend(words.iter().map(|item| number(item)));
                 return words;
@@ -109,12 +93,12 @@ impl Request {
     }
 }
 
-/// Returns the strings and numbers of a reply, without its nesting and its nulls.
-fn texts(reply: &Bytes) -> Vec<String> {
-    match split_array(reply) {
-        Some(replies) => replies.iter().flat_map(texts).collect(),
-        None if reply.starts_with(b"*") => Vec::new(),
-        None => text_of(reply).iter().map(|text| text.escape_ascii().to_string()).collect(),
+/// Returns the strings of a reply, without its nesting.
+fn texts(reply: &Reply) -> Vec<String> {
+    match reply {
+        Reply::Array(replies) => replies.iter().flat_map(texts).collect(),
+        Reply::Bulk(text) => vec![text.escape_ascii().to_string()],
+        _ => Vec::new(),
     }
 }
 

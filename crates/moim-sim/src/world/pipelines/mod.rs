@@ -1,0 +1,143 @@
+//! The last act of some runs: it checks the order of one connection's commands while nodes crash and the network fails.
+//!
+//! The clients use a strict namespace at quorum, and judge only by their replies.
+//!
+//! - **Within a slot**, a pipeline gets the replies of one Redis, up to its first failure.
+//! - **Across slots**, a pipeline makes two changes whose order is promised. Another client reads the second key until it
+//!   has changed, and then reads the first key. If the first change is acknowledged, that read must show it.
+
+mod cases;
+
+use std::rc::Rc;
+
+use moim_commands::Reply;
+use moim_core::quorum::Level;
+
+use self::cases::{Change, ORDERED};
+use super::World;
+use super::clients::namespace;
+use super::queues::FAULTS;
+use super::routers::{REPLY_US_MAX, Received, RedisConnection, is_failure};
+use crate::check::Property;
+use crate::history::{Key, Use};
+use crate::random::Random;
+
+/// The pipelines of each kind.
+const ROUNDS: usize = 30;
+
+/// How often the observer reads the second key before it gives up.
+const READS_MAX: usize = 12;
+
+type Verdict<T = ()> = Result<T, (Property, String)>;
+
+struct Act<'world> {
+    world: &'world mut World,
+    random: Random,
+}
+
+impl World {
+    /// Plays the act on a cluster that is at rest.
+    pub(crate) fn play_pipelines(&mut self, mut random: Random) -> Verdict {
+        self.plan.nemesis.faults = FAULTS.into_iter().filter(|_| random.chance(600)).collect();
+        self.begin_faults();
+        let mut act = Act { world: self, random };
+        for round in 0..ROUNDS {
+            if let (Some(writer), Some(observer)) = (act.connect(), act.connect()) {
+                act.check_within_slot(round, &writer)?;
+                act.check_across_slots(round, &writer, &observer)?;
+            }
+            act.world.run_until(act.random.delay(30_000, 300_000), |_| false);
+        }
+        Ok(())
+    }
+}
+
+impl Act<'_> {
+    fn connect(&mut self) -> Option<Rc<RedisConnection>> {
+        let node = *self.random.pick(&self.world.members());
+        let namespace = namespace(&self.world.key_now(&Key::strict(Use::Register, "")));
+        self.world.connect(node, namespace).inspect(|it| it.set_level(Level::Quorum))
+    }
+
+    /// Waits for the replies to these commands. Returns those before the first failure.
+    fn successes(&mut self, connection: &RedisConnection, lines: &[String]) -> Verdict<Vec<Reply>> {
+        let mut replies = Vec::new();
+        for line in lines {
+            self.world.run_until(REPLY_US_MAX, |_| connection.is_readable());
+            match connection.receive() {
+                Some(Received::Closed { .. }) => break,
+                Some(Received::Reply(reply)) if !reply.is_error() || is_failure(&reply) => {
+                    replies.push(reply)
+                }
+                other => {
+                    return Err((Property::RequestsSucceed, format!("`{line}` got {other:?}")));
+                }
+            }
+        }
+        Ok(replies.into_iter().take_while(|reply| !reply.is_error()).collect())
+    }
+
+    fn call(&mut self, connection: &RedisConnection, lines: &[String]) -> Verdict<Vec<Reply>> {
+        self.world.send_commands(connection, lines);
+        self.successes(connection, lines)
+    }
+
+    fn check_within_slot(&mut self, round: usize, writer: &RedisConnection) -> Verdict {
+        let (lines, expected): (Vec<_>, Vec<_>) =
+            cases::within_slot(round, &mut self.random).into_iter().unzip();
+        let replies = self.call(writer, &lines)?;
+        if !expected.starts_with(&replies) {
+            let what = format!("n{} answered {lines:?} with {replies:?}", writer.node);
+            return Err((Property::ConnectionsKeepOrder, what));
+        }
+        if replies.len() == lines.len() {
+            self.world.count("pipelines checked within a slot");
+        }
+        Ok(())
+    }
+
+    fn check_across_slots(
+        &mut self,
+        round: usize,
+        writer: &RedisConnection,
+        observer: &RedisConnection,
+    ) -> Verdict {
+        let (first, second) = *self.random.pick(&ORDERED);
+        let (first_key, second_key) = (format!("earlier{round}"), format!("later{round}"));
+        let preparation = [first.preparation(&first_key), second.preparation(&second_key)].concat();
+        if self.call(writer, &preparation)?.len() < preparation.len() {
+            return Ok(());
+        }
+        let earlier = first.commands(&first_key);
+        let lines = [earlier.clone(), second.commands(&second_key)].concat();
+        self.world.send_commands(writer, &lines);
+        let mut shows_first = None;
+        for _ in 0..READS_MAX {
+            if self.shows(observer, second, &second_key)? == Some(true) {
+                shows_first = self.shows(observer, first, &first_key)?;
+                break;
+            }
+        }
+        let is_acknowledged = self.successes(writer, &lines)?.len() >= earlier.len();
+        match shows_first.filter(|_| is_acknowledged) {
+            Some(false) => {
+                let what = format!("a client saw only the second change of {lines:?}");
+                return Err((Property::ConnectionsKeepOrder, what));
+            }
+            Some(true) => self.world.count("pipelines checked across slots"),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Whether a read shows a change. Returns `None` if the read fails.
+    fn shows(
+        &mut self,
+        observer: &RedisConnection,
+        change: Change,
+        key: &str,
+    ) -> Verdict<Option<bool>> {
+        let replies = self.call(observer, &[format!("get {key}")])?;
+        Ok(replies.first().map(|reply| change.is_shown_by(reply)))
+    }
+}
