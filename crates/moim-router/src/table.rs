@@ -8,7 +8,7 @@ use moim_commands::{Arguments, Flag, commands};
 
 use crate::blocking::{pop, stream_read};
 use crate::legacy::moves;
-use crate::{Call, Client, Decided, consistent, keyspace, route, script, session, transaction};
+use crate::{Call, Decided, consistent, keyspace, route, script, session, transaction};
 
 type Function = fn(&Call<'_>) -> Decided;
 

@@ -80,6 +80,7 @@ impl Walk {
     }
 
     /// Listing a partition of a consistent namespace needs its majority, and may make its owners elect a leader.
+    #[must_use]
     pub fn without_unused_groups(mut self) -> Self {
         let (namespace, node) = (self.template.namespace, &self.router.node);
         let slot = node.only_slot(namespace).filter(|_| node.is_consistent(namespace));

@@ -118,7 +118,7 @@ impl Move {
         Step::Task(Box::pin(async move {
             let (node, (send, reply)) = (runner.connection.router.node.clone(), oneshot());
             node.spawn(Box::pin(async move {
-                send(self.run(&runner).await.unwrap_or_else(|error| error))
+                send(self.run(&runner).await.unwrap_or_else(|error| error));
             }));
             reply.await
         }))

@@ -107,7 +107,9 @@ impl RedisServer {
                     self.deliver(&publication, audiences);
                 }
                 ChannelEvent::WakeUp(keys) => {
-                    keys.into_iter().for_each(|key| self.router.waits.wake(key))
+                    for key in keys {
+                        self.router.waits.wake(key);
+                    }
                 }
                 ChannelEvent::Relayed(peer, bytes) => self.on_relayed(peer, bytes),
                 ChannelEvent::Tracking(event) => self.on_tracking_event(event),

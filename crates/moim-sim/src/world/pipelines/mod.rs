@@ -67,7 +67,7 @@ impl Act<'_> {
             match connection.receive() {
                 Some(Received::Closed { .. }) => break,
                 Some(Received::Reply(reply)) if !reply.is_error() || is_failure(&reply) => {
-                    replies.push(reply)
+                    replies.push(reply);
                 }
                 other => {
                     return Err((Property::RequestsSucceed, format!("`{line}` got {other:?}")));
