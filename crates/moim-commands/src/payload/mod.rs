@@ -14,12 +14,14 @@
 //! | `libraries` | the payload of `FUNCTION DUMP` |
 //! | [`snapshot`] | a key with its value, for the writer of snapshot files |
 //! | [`extent`] | where a value ends, for the reader of snapshot files |
+//! | `pieces` | reading and writing a value that does not fit into memory |
 //! | `lzf` | the compression of strings |
 
 pub mod extent;
 mod libraries;
 mod lzf;
 mod packed;
+mod pieces;
 mod reader;
 pub mod snapshot;
 mod stream;
@@ -29,6 +31,7 @@ use crc::{CRC_64_REDIS, Crc, Digest, Table};
 
 use crate::Content;
 pub use libraries::{decode_libraries, encode_libraries};
+pub use pieces::{PieceReader, PieceWriter};
 use reader::Reader;
 
 /// The format of Redis 5 to 6.2. Each Redis reads the versions up to its own.
@@ -131,38 +134,14 @@ pub fn encode_exactly(content: &Content) -> Bytes {
 pub fn encode(content: &Content) -> Bytes {
     // Most lengths take one or two bytes. The type, the count, the version and the checksum take at most 20.
     let mut out = Vec::with_capacity(content.bytes() + 4 * content.elements() + 24);
-    out.put_u8(match content {
-        Content::String(_) => kind::STRING,
-        Content::List(_) => kind::LIST,
-        Content::Set(_) => kind::SET,
-        Content::SortedSet(_) => kind::SORTED_SET,
-        Content::Hash(_) => kind::HASH,
-        Content::ExpiringHash(_) => kind::HASH_WITH_EXPIRY,
-        Content::Stream(_) => kind::STREAM_WITH_COUNTERS,
-    });
+    out.put_u8(kind_of(content));
     match content {
         Content::String(string) => put_string(&mut out, string),
         Content::Stream(stream) => stream::put(&mut out, stream, kind::STREAM_WITH_COUNTERS),
-        Content::List(items) | Content::Set(items) => {
-            put_length(&mut out, items.len());
-            for item in items {
-                put_string(&mut out, item);
-            }
-        }
-        Content::SortedSet(members) => {
-            put_length(&mut out, members.len());
-            for (member, score) in members {
-                put_string(&mut out, member);
-                out.put_f64_le(*score);
-            }
-        }
         Content::ExpiringHash(fields) => put_expiring_fields(&mut out, fields),
-        Content::Hash(fields) => {
-            put_length(&mut out, fields.len());
-            for (field, value) in fields {
-                put_string(&mut out, field);
-                put_string(&mut out, value);
-            }
+        _ => {
+            put_length(&mut out, content.elements());
+            put_items(&mut out, content);
         }
     }
     let version = match content {
@@ -171,6 +150,50 @@ pub fn encode(content: &Content) -> Bytes {
         _ => VERSION,
     };
     seal(out, version)
+}
+
+fn kind_of(content: &Content) -> u8 {
+    match content {
+        Content::String(_) => kind::STRING,
+        Content::List(_) => kind::LIST,
+        Content::Set(_) => kind::SET,
+        Content::SortedSet(_) => kind::SORTED_SET,
+        Content::Hash(_) => kind::HASH,
+        Content::ExpiringHash(_) => kind::HASH_WITH_EXPIRY,
+        Content::Stream(_) => kind::STREAM_WITH_COUNTERS,
+    }
+}
+
+/// Writes the bytes, elements or blocks of a value, without their number. Deadlines of fields get Valkey's format.
+fn put_items(out: &mut Vec<u8>, content: &Content) {
+    match content {
+        Content::String(string) => out.put_slice(string),
+        Content::Stream(stream) => stream::put_blocks(out, stream),
+        Content::List(items) | Content::Set(items) => {
+            for item in items {
+                put_string(out, item);
+            }
+        }
+        Content::SortedSet(members) => {
+            for (member, score) in members {
+                put_string(out, member);
+                out.put_f64_le(*score);
+            }
+        }
+        Content::Hash(fields) => {
+            for (field, value) in fields {
+                put_string(out, field);
+                put_string(out, value);
+            }
+        }
+        Content::ExpiringHash(fields) => {
+            for (field, value, deadline_ms) in fields {
+                put_string(out, field);
+                put_string(out, value);
+                out.put_i64_le(if *deadline_ms == 0 { -1 } else { deadline_ms.cast_signed() });
+            }
+        }
+    }
 }
 
 /// Makes a payload of a type byte and a value in the format with this version.
@@ -186,6 +209,10 @@ fn put_expiring_fields(out: &mut Vec<u8>, fields: &[(Bytes, Bytes, u64)]) {
     let earliest_ms = deadlines.filter(|deadline_ms| *deadline_ms != 0).min().unwrap_or(0);
     out.put_u64_le(earliest_ms);
     put_length(out, fields.len());
+    put_fields_after(out, fields, earliest_ms);
+}
+
+fn put_fields_after(out: &mut Vec<u8>, fields: &[(Bytes, Bytes, u64)], earliest_ms: u64) {
     for (field, value, deadline_ms) in fields {
         put_number(out, if *deadline_ms == 0 { 0 } else { deadline_ms - earliest_ms + 1 });
         put_string(out, field);

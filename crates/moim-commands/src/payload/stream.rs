@@ -21,21 +21,35 @@ const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
 
 /// The most entries of a block that Moim writes.
-const BLOCK_ENTRIES: usize = 100;
+pub(super) const BLOCK_ENTRIES: usize = 100;
 
 const ALL: RangeInclusive<StreamId> = StreamId::MIN..=StreamId::MAX;
 
 /// Writes a stream as Redis 5, 7.0 or 7.2 does. `kind` tells which of its counters and times are present.
 pub(super) fn put(out: &mut Vec<u8>, stream: &Stream, kind: u8) {
     put_length(out, stream.len().div_ceil(BLOCK_ENTRIES));
+    put_blocks(out, stream);
+    put_end(out, stream, (stream.len(), stream.iter().next().map(Entry::id)), kind);
+}
+
+pub(super) fn put_blocks(out: &mut Vec<u8>, stream: &Stream) {
     for first in (0..stream.len()).step_by(BLOCK_ENTRIES) {
         put_block(out, &stream.entries(first..first + BLOCK_ENTRIES).collect::<Vec<_>>());
     }
-    let (counters, first) = (stream.counters(), stream.iter().next());
-    put_length(out, stream.len());
+}
+
+/// Writes the counters and groups of a stream with this length and this first id.
+pub(super) fn put_end(
+    out: &mut Vec<u8>,
+    stream: &Stream,
+    (length, first): (usize, Option<StreamId>),
+    kind: u8,
+) {
+    let counters = stream.counters();
+    put_length(out, length);
     put_id(out, counters.last_id);
     if kind >= kind::STREAM_WITH_COUNTERS {
-        put_id(out, first.map(Entry::id).unwrap_or_default());
+        put_id(out, first.unwrap_or_default());
         put_id(out, counters.max_deleted_id);
         put_number(out, counters.entries_added);
     }
@@ -128,14 +142,20 @@ impl Items {
 }
 
 impl Reader {
-    /// Reads a stream of Redis 5 to 8. `kind` tells which of its counters and times are present.
-    pub(super) fn stream(&mut self, input: &mut &[u8], kind: u8) -> Result<Stream, DumpError> {
+    /// Reads a count and that many blocks of entries.
+    pub(super) fn blocks(&mut self, input: &mut &[u8]) -> Result<Stream, DumpError> {
         let mut stream = Stream::default();
         for _ in 0..length(input)? {
             let base = self.string(input)?[..].try_into().or(Err(DumpError::Content))?;
             let items = self.packed(input, packed::listpack)?;
             self.block(&mut stream, StreamId::from_bytes(base), Items(items.into_iter()))?;
         }
+        Ok(stream)
+    }
+
+    /// Reads a stream of Redis 5 to 8. `kind` tells which of its counters and times are present.
+    pub(super) fn stream(&mut self, input: &mut &[u8], kind: u8) -> Result<Stream, DumpError> {
+        let mut stream = self.blocks(input)?;
         require(length(input)? == stream.len())?;
         let mut counters = Counters { last_id: id(input)?, ..Counters::default() };
         if kind >= kind::STREAM_WITH_COUNTERS {
