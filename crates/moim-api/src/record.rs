@@ -125,8 +125,9 @@ pub struct Version {
 /// The place of a record among the records of one very large collection.
 ///
 /// The value of such a record is a sequence of elements. Each is a zero byte, a name and a value with their lengths, and a
-/// number: the deadline of a field, the bits of a score, or the rank of an item. The parts must be written in order, and each
-/// in a batch of its own.
+/// number: the deadline of a field, the bits of a score, or the rank of an item. The elements of a string are its blocks of
+/// 1,024 bytes, named by their index in four bytes; missing bytes are zeros. The parts must be written in order, and each in a
+/// batch of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part {
     /// Identifies the state of the collection.

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use bytes::Bytes;
-
 use crate::behaviour::{Events, Misses};
 use crate::bits::{byte_index, parse_offset};
 use crate::events;
+use crate::keys::{Bits, PartWrite};
 use crate::table::{Command, Function};
 use crate::{Arguments, Keys, Reply, number, syntax_error};
 
@@ -159,7 +158,7 @@ fn parse_operations(arguments: Arguments<'_>) -> Result<Vec<Operation>, Reply> {
 /// A string and the bytes that operations have changed. The changes are kept apart, so that a command that changes
 /// nothing writes nothing, and a large offset allocates nothing before [`Keys`] has checked the length.
 struct Overlay {
-    value: Bytes,
+    value: Bits,
     changes: BTreeMap<usize, u8>,
 }
 
@@ -167,8 +166,8 @@ impl Overlay {
     /// The bytes that hold a field, as one number. Bytes after the end of the string are zero.
     fn window(&self, field: Field) -> i128 {
         field.bytes().fold(0, |window, index| {
-            let byte = self.changes.get(&index).or_else(|| self.value.get(index));
-            window << 8 | i128::from(byte.copied().unwrap_or(0))
+            let byte = self.changes.get(&index).copied().unwrap_or_else(|| self.value.byte(index));
+            window << 8 | i128::from(byte)
         })
     }
 
@@ -196,15 +195,15 @@ impl Overlay {
 
 fn execute(keys: &mut Keys, key: &[u8], operations: &[Operation]) -> Result<Reply, Reply> {
     keys.spend(operations.len() as u64 * OPERATION_NS)?;
-    let value = keys.string(key)?.unwrap_or_default();
-    let held_length = value.len() as u64;
+    let value = keys.bits(key)?.unwrap_or_default();
+    let held_length = value.len();
     let mut overlay = Overlay { value, changes: BTreeMap::new() };
     let replies: Vec<_> = operations.iter().map(|operation| overlay.run(*operation)).collect();
     // `Keys::edit` would have to copy a string that is still shared.
     drop(overlay.value);
     // As in Redis, a write that fails on overflow still pads the string.
     let writes = operations.iter().filter(|operation| operation.action != Action::Get);
-    let length = writes.map(|operation| operation.field.end().div_ceil(8)).max().unwrap_or(0);
+    let length = writes.map(|operation| operation.field.bytes().end() + 1).max().unwrap_or(0);
     if length > held_length || !overlay.changes.is_empty() {
         let mut results = operations.iter().zip(&replies);
         if results
@@ -212,11 +211,11 @@ fn execute(keys: &mut Keys, key: &[u8], operations: &[Operation]) -> Result<Repl
         {
             keys.note_event(events::Class::String, "setbit", key);
         }
-        keys.edit(key, length, |value| {
-            for (index, byte) in overlay.changes {
-                value[index] = byte;
-            }
-        })?;
+        let (indexes, bytes): (Vec<usize>, Vec<u8>) = overlay.changes.into_iter().unzip();
+        let (runs, mut rest) = (indexes.chunk_by(|a, b| a + 1 == *b), &bytes[..]);
+        let parts: Vec<_> =
+            runs.filter_map(|run| Some((run[0], rest.split_off(..run.len())?))).collect();
+        keys.write_parts(key, length, &parts, PartWrite::ChangesBits)?;
     }
     Ok(Reply::Array(replies))
 }

@@ -2,13 +2,12 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
-use moim_core::object::Merge;
-
 use crate::behaviour::{Events, Misses};
+use crate::bitop::{bitop, has_newer_operator};
 use crate::events::Class;
+use crate::keys::{Bits, PartWrite};
 use crate::table::{Command, Function};
-use crate::{Arguments, Expiry, Keys, Reply, number, syntax_error};
+use crate::{Arguments, Keys, Reply, number, syntax_error};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
@@ -25,7 +24,7 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
 const OFFSET_END: u64 = 1 << 32;
 
 /// How many bytes a command scans or combines in a nanosecond.
-const BYTES_PER_NS: u64 = 2;
+pub(crate) const BYTES_PER_NS: u64 = 2;
 
 /// Parses an offset that counts fields of `width` bits, and returns it in bits.
 pub(crate) fn parse_offset(text: &[u8], width: u32) -> Result<u64, Reply> {
@@ -44,15 +43,14 @@ fn bit_mask(offset: u64) -> u8 {
     0x80 >> (offset % 8)
 }
 
-/// One bit of a value; `None` if the value is too short.
-fn bit_at(value: &[u8], offset: u64) -> Option<bool> {
-    value.get(byte_index(offset)).map(|byte| byte & bit_mask(offset) != 0)
+/// One bit of a value. Bits after its end are clear.
+fn bit_at(value: &Bits, offset: u64) -> bool {
+    value.byte(byte_index(offset)) & bit_mask(offset) != 0
 }
 
 fn getbit(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
     let offset = parse_offset(arguments.get(2), 1)?;
-    let bit = keys.string(arguments.get(1))?.and_then(|value| bit_at(&value, offset));
-    Ok(Reply::count(bit == Some(true)))
+    Ok(Reply::count(keys.bits(arguments.get(1))?.is_some_and(|value| bit_at(&value, offset))))
 }
 
 fn setbit(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
@@ -62,22 +60,16 @@ fn setbit(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
         b"1" => true,
         _ => return Err(Reply::error("ERR bit is not an integer or out of range")),
     };
-    let previous = keys.string(key)?.and_then(|value| bit_at(&value, offset));
-    if previous != Some(bit) {
-        let write = |keys: &mut Keys| {
-            keys.edit(key, offset / 8 + 1, |value| {
-                let (byte, mask) = (&mut value[byte_index(offset)], bit_mask(offset));
-                *byte = if bit { *byte | mask } else { *byte & !mask };
-            })
-        };
-        // A union would bring a cleared bit back, so clearing a bit replaces the string.
-        if previous == Some(true) {
-            write(keys)?;
-        } else {
-            keys.grow(key, Merge::Bitmap, write)?;
-        }
+    let (index, mask) = (byte_index(offset), bit_mask(offset));
+    let (length, byte) = keys.bits(key)?.map_or((0, 0), |value| (value.len(), value.byte(index)));
+    let previous = byte & mask != 0;
+    if previous != bit || index >= length {
+        // A union would bring a cleared bit back.
+        let write = if previous { PartWrite::ChangesBits } else { PartWrite::SetsBits };
+        let byte = if bit { byte | mask } else { byte & !mask };
+        keys.write_parts(key, index + 1, &[(index, &[byte])], write)?;
     }
-    Ok(Reply::count(previous == Some(true)))
+    Ok(Reply::count(previous))
 }
 
 /// Parses the optional `BYTE` or `BIT` at this position, and returns the bits in that unit.
@@ -93,7 +85,7 @@ fn parse_unit(arguments: Arguments<'_>, at: usize) -> Result<u64, Reply> {
 
 /// The bits of a value from unit `start` to unit `end`, both included. A negative position counts from the end, and
 /// stands for the first unit if it lies before the value.
-fn select(value: &[u8], start: i64, end: i64, unit_bits: u64) -> Range<u64> {
+fn select(value: &Bits, start: i64, end: i64, unit_bits: u64) -> Range<u64> {
     let units = value.len() as u64 * 8 / unit_bits;
     let position = |at: i64| u64::try_from(at).unwrap_or_else(|_| units.saturating_add_signed(at));
     let end = (position(end) + 1).min(units);
@@ -107,13 +99,10 @@ fn split(bits: Range<u64>) -> (Range<u64>, Range<usize>, Range<u64>) {
     (bits.start..head_end, byte_index(head_end)..byte_index(tail_start), tail_start..bits.end)
 }
 
-fn count_ones(value: &[u8], bits: Range<u64>) -> u64 {
+fn count_ones(value: &Bits, bits: Range<u64>) -> u64 {
     let (head, bytes, tail) = split(bits);
-    let edges = head.chain(tail).filter(|offset| bit_at(value, *offset) == Some(true));
-    let (words, rest) = value[bytes].as_chunks();
-    let words = words.iter().map(|word| u64::from_ne_bytes(*word).count_ones());
-    let counts = words.chain(rest.iter().map(|byte| byte.count_ones()));
-    edges.count() as u64 + counts.map(u64::from).sum::<u64>()
+    let edges = head.chain(tail).filter(|offset| bit_at(value, *offset));
+    edges.count() as u64 + value.count_ones(bytes)
 }
 
 fn bitcount(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
@@ -124,21 +113,20 @@ fn bitcount(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
         _ => return Err(syntax_error()),
     };
     let unit_bits = parse_unit(arguments, 4)?;
-    let value = keys.string(arguments.get(1))?.unwrap_or_default();
+    let value = keys.bits(arguments.get(1))?.unwrap_or_default();
     if start < 0 && start > end {
         return Ok(Reply::Integer(0));
     }
     let bits = select(&value, start, end, unit_bits);
-    keys.spend((bits.end - bits.start) / 8 / BYTES_PER_NS)?;
+    keys.spend(value.visited_bytes((bits.end - bits.start) / 8) / BYTES_PER_NS)?;
     Ok(Reply::count(count_ones(&value, bits)))
 }
 
-fn find_bit(value: &[u8], bits: Range<u64>, bit: bool) -> Option<u64> {
+fn find_bit(value: &Bits, bits: Range<u64>, bit: bool) -> Option<u64> {
     let (head, bytes, tail) = split(bits);
-    let find_in = |mut bits: Range<u64>| bits.find(|offset| bit_at(value, *offset) == Some(bit));
+    let find_in = |mut bits: Range<u64>| bits.find(|offset| bit_at(value, *offset) == bit);
     let find_in_bytes = || {
-        let skipped = if bit { 0x00 } else { 0xff };
-        let index = bytes.start + value[bytes].iter().position(|byte| *byte != skipped)?;
+        let index = value.find_byte(bytes, bit)?;
         find_in(index as u64 * 8..index as u64 * 8 + 8)
     };
     find_in(head).or_else(find_in_bytes).or_else(|| find_in(tail))
@@ -155,12 +143,12 @@ fn bitpos(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
     }
     let optional = |at| (at < arguments.len()).then(|| arguments.integer(at)).transpose();
     let (start, unit_bits, end) = (optional(3)?, parse_unit(arguments, 5)?, optional(4)?);
-    let Some(value) = keys.string(arguments.get(1))? else {
+    let Some(value) = keys.bits(arguments.get(1))? else {
         return Ok(Reply::Integer(if bit { -1 } else { 0 }));
     };
     let bits = select(&value, start.unwrap_or(0), end.unwrap_or(-1), unit_bits);
     let found = find_bit(&value, bits.clone(), bit);
-    keys.spend((found.unwrap_or(bits.end) - bits.start) / 8 / BYTES_PER_NS)?;
+    keys.spend(value.visited_bytes((found.unwrap_or(bits.end) - bits.start) / 8) / BYTES_PER_NS)?;
     Ok(match found {
         Some(offset) => Reply::count(offset),
         // If the client gives no end, the value counts as followed by zeros.
@@ -169,110 +157,9 @@ fn bitpos(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
     })
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Operator {
-    And,
-    Or,
-    Xor,
-    Not,
-    /// The bits of the first source that no other source has.
-    OnlyFirst,
-    /// The bits of the other sources that the first source lacks.
-    OnlyOthers,
-    /// The bits of the first source that another source has too.
-    FirstAndOthers,
-    /// The bits that exactly one source has.
-    One,
-}
-
-impl Operator {
-    fn parse(arguments: Arguments<'_>) -> Result<Self, Reply> {
-        let names = [
-            ("AND", Self::And),
-            ("OR", Self::Or),
-            ("XOR", Self::Xor),
-            ("NOT", Self::Not),
-            ("DIFF", Self::OnlyFirst),
-            ("DIFF1", Self::OnlyOthers),
-            ("ANDOR", Self::FirstAndOthers),
-            ("ONE", Self::One),
-        ];
-        let (name, operator) =
-            names.into_iter().find(|(name, _)| arguments.is(1, name)).ok_or_else(syntax_error)?;
-        let needed = match operator {
-            Self::Not if arguments.len() != 4 => "a single source key",
-            Self::OnlyFirst | Self::OnlyOthers | Self::FirstAndOthers if arguments.len() == 4 => {
-                "at least two source keys"
-            }
-            _ => return Ok(operator),
-        };
-        Err(Reply::error(format!("ERR BITOP {name} must be called with {needed}.")))
-    }
-
-    /// Combines the sources into `length` bytes. A shorter source counts as followed by zeros.
-    fn apply(self, sources: &[Bytes], length: usize) -> Vec<u8> {
-        let (first, others) = sources.split_at(1);
-        let union = |sources| fold(vec![0; length], sources, |a, b| a | b);
-        match self {
-            Self::And => intersect(vec![0xff; length], sources),
-            Self::Or => union(sources),
-            Self::Xor => fold(vec![0; length], sources, |a, b| a ^ b),
-            Self::Not => fold(vec![0xff; length], sources, |a, b| a ^ b),
-            Self::OnlyFirst => fold(union(first), others, |a, b| a & !b),
-            Self::OnlyOthers => fold(union(others), first, |a, b| a & !b),
-            Self::FirstAndOthers => intersect(union(others), first),
-            Self::One => {
-                let (mut once, mut seen) = (vec![0_u8; length], vec![0_u8; length]);
-                for source in sources {
-                    for ((once, seen), byte) in once.iter_mut().zip(&mut seen).zip(source) {
-                        (*once, *seen) = ((*once & !byte) | (byte & !*seen), *seen | byte);
-                    }
-                }
-                once
-            }
-        }
-    }
-}
-
-/// Combines each source with the bytes of the result that it covers.
-fn fold(mut result: Vec<u8>, sources: &[Bytes], combine: impl Fn(u8, u8) -> u8) -> Vec<u8> {
-    for source in sources {
-        result.iter_mut().zip(source).for_each(|(byte, other)| *byte = combine(*byte, *other));
-    }
-    result
-}
-
-fn intersect(mut result: Vec<u8>, sources: &[Bytes]) -> Vec<u8> {
-    result[sources.iter().map(Bytes::len).min().unwrap_or(0)..].fill(0);
-    fold(result, sources, |a, b| a & b)
-}
-
-/// Whether `BITOP` names one of the operators of Redis 8.2.
-pub(crate) fn has_newer_operator(arguments: Arguments<'_>) -> bool {
-    use Operator::{And, Not, Or, Xor};
-    Operator::parse(arguments).is_ok_and(|operator| !matches!(operator, And | Or | Xor | Not))
-}
-
-fn bitop(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
-    let (operator, destination) = (Operator::parse(arguments)?, arguments.get(2));
-    let sources = arguments.skip(3).map(|key| keys.string(key).map(Option::unwrap_or_default));
-    let sources = sources.collect::<Result<Vec<_>, _>>()?;
-    let length = sources.iter().map(Bytes::len).max().unwrap_or(0);
-    if length == 0 {
-        keys.delete(destination)?;
-        return Ok(Reply::Integer(0));
-    }
-    let touched = |source: &Bytes| match operator {
-        Operator::And => length as u64,
-        _ => source.len() as u64,
-    };
-    keys.spend(sources.iter().map(touched).sum::<u64>() / BYTES_PER_NS)?;
-    keys.set(destination, operator.apply(&sources, length).into(), Expiry::Default)?;
-    Ok(Reply::count(length))
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
+    use bytes::Bytes;
     use proptest::collection::vec;
     use proptest::prelude::*;
 

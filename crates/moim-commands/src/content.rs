@@ -1,6 +1,7 @@
 //! [`Content`]: the value of a key as a client sees it, without the history that merging needs.
 
 use bytes::Bytes;
+use moim_core::object::{Bitmap, BlockWrite};
 
 use crate::work::Work;
 use crate::{Contents, Expiry, Hash, KeyType, Keys, Kind, Reply, Stream};
@@ -30,6 +31,10 @@ impl Content {
         let elements = contents.range(0..contents.len());
         match contents.kind() {
             Kind::List => Self::List(elements.map(|item| item.value().clone()).collect()),
+            Kind::Bitmap => {
+                let bitmap = Bitmap::of(contents.clone()).unwrap_or_default();
+                Self::String(bitmap.read(0..bitmap.len()).into())
+            }
             Kind::Counter => {
                 Self::String(contents.at(0).map(|it| it.value().clone()).unwrap_or_default())
             }
@@ -116,6 +121,12 @@ impl Keys {
             Work::Change.charge(self, content.elements())?;
         }
         let contents = match content {
+            // Only a bitmap can exceed the pair limit.
+            Content::String(string)
+                if !self.fits_pair(key, string.len()) && self.uses_blocks(key, string.len()) =>
+            {
+                Bitmap::of_string(&string, BlockWrite::Replaces).into_contents()
+            }
             Content::String(string) => return self.set(key, string, expiry),
             Content::List(items) => {
                 filled(Kind::List, items, |list, item| list.insert_item(list.len(), item))

@@ -74,6 +74,7 @@ impl Thresholds {
             Kind::List => "quicklist",
             Kind::Counter => "int",
             Kind::Stream => "stream",
+            Kind::Bitmap => "raw",
             Kind::Hash if fits(self.hash_entries, self.hash_bytes) => {
                 contents.next_field_deadline_ms().map_or("listpack", |_| "listpackex")
             }
@@ -91,6 +92,7 @@ pub fn of_large(kind: Kind) -> &'static str {
     match kind {
         Kind::List => "quicklist",
         Kind::Stream => "stream",
+        Kind::Bitmap => "raw",
         Kind::SortedSet => "skiplist",
         _ => "hashtable",
     }

@@ -1,13 +1,14 @@
 //! String commands.
 
 use bytes::Bytes;
-use moim_core::object::Amount;
+use moim_core::object::{Amount, Bitmap};
 
 use crate::additions;
 use crate::behaviour::{Events, Lock, Misses, Together};
 use crate::compare::Comparison;
 use crate::events;
 use crate::expiry::{self, Unit};
+use crate::keys::PartWrite;
 use crate::sum::{self, SumError};
 use crate::table::{Command, Function};
 use crate::{
@@ -53,9 +54,6 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
         events: Events::Changes("incrby");
     "incrbyfloat" 3 [WRITE DENYOOM FAST] (1 1 1 [RW access update]) String "2.6.0" incrbyfloat, "Adds to a decimal number.";
 };
-
-/// The longest string of Redis, in bytes.
-const STRING_BYTES_MAX: u64 = 512 << 20;
 
 type Answer = Result<Reply, Reply>;
 
@@ -339,7 +337,7 @@ fn msetex(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 }
 
 fn length(keys: &mut Keys, key: &[u8]) -> Result<usize, Reply> {
-    Ok(keys.string(key)?.map_or(0, |value| value.len()))
+    Ok(keys.bits(key)?.map_or(0, |value| value.len()))
 }
 
 /// Appends to the key's value and returns the new length.
@@ -354,16 +352,12 @@ pub fn patch(keys: &mut Keys, key: &[u8], offset: usize, patch: &[u8]) -> Result
 }
 
 fn overwrite(keys: &mut Keys, key: &[u8], offset: usize, bytes: &[u8]) -> Result<usize, Reply> {
-    let end = offset.saturating_add(bytes.len());
-    if end as u64 > STRING_BYTES_MAX {
-        // Redis checks the type first.
-        keys.string(key)?;
+    let (held, end) = (length(keys, key)?, offset.saturating_add(bytes.len()));
+    if end > Bitmap::BYTES_MAX {
         return Err(Reply::error("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
     }
-    keys.edit(key, end as u64, |value| {
-        value[offset..end].copy_from_slice(bytes);
-        value.len()
-    })
+    keys.write_parts(key, end, &[(offset, bytes)], PartWrite::ChangesBytes)?;
+    Ok(held.max(end))
 }
 
 fn append(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
@@ -382,7 +376,7 @@ fn strlen(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 
 fn getrange(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let (start, end) = (arguments.integer(2)?, arguments.integer(3)?);
-    let value = keys.string(arguments.get(1))?.unwrap_or_default();
+    let value = keys.bits(arguments.get(1))?.unwrap_or_default();
     let length = i64::try_from(value.len()).expect("a value fits into memory");
     if start < 0 && end < 0 && start > end {
         return Ok(Reply::word(""));
@@ -390,7 +384,9 @@ fn getrange(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let position = |at: i64| if at < 0 { length.saturating_add(at).max(0) } else { at };
     let (start, end) = (position(start), position(end).min(length - 1));
     Ok(match (usize::try_from(start), usize::try_from(end)) {
-        (Ok(start), Ok(end)) if start <= end => Reply::Bulk(value.slice(start..=end)),
+        (Ok(start), Ok(end)) if start <= end => {
+            Reply::Bulk(keys.read_part(&value, start..end + 1)?)
+        }
         _ => Reply::word(""),
     })
 }

@@ -222,6 +222,9 @@ impl Namespace {
                 Conflict::Lww if level < FeatureLevel::STEPS => Collections::NeedsUpgrade,
                 Conflict::Lww => Collections::Allowed,
             },
+            whole_bitmap_bytes_max: (self.conflict == Conflict::Lww
+                && level >= FeatureLevel::LEVEL_3)
+                .then_some(crate::program::WHOLE_BITMAP_BYTES_MAX),
             ..Rules::default()
         }
     }

@@ -1,5 +1,6 @@
 //! The limits and timeouts of a node, each with its unit and its relation to the other settings.
 
+pub use crate::pages::PageMutation;
 use crate::rule::{FenceRule, Rule};
 
 /// The settings of a node. The defaults suit a single data centre, and the simulator uses them too.
@@ -438,6 +439,8 @@ pub enum Mutation {
     StagedGarbageCollected,
     /// A node does not delete the pages that its versions have dropped.
     GarbageKept,
+    /// A node breaks another rule of volumes.
+    Pages(PageMutation),
     /// An element is ordered by its own time instead of its base, so it outlives a `DEL` that it has not seen.
     ElementsRankedByTime,
     /// A new collection replaces one that another node has started concurrently.

@@ -21,6 +21,7 @@ use bytes::Bytes;
 use moim_commands::KeyType;
 use moim_commands::program::ProgramResult;
 use moim_core::clock::{Actor, Dot, Epoch, VersionVector};
+use moim_core::object::paged::Shape;
 use moim_core::object::{Context, Version};
 use moim_core::quorum::Level;
 use moim_core::ring::{Member, PartitionCount};
@@ -570,6 +571,8 @@ impl World {
             _ if self.change_record(words) => {}
             "join" => self.add(node(1), 0, words.contains(&"unconfigured")),
             "found" => self.add(node(1), self.founders, words.contains(&"unconfigured")),
+            "fence" => self.options.fences = true,
+            "paged-bytes" => self.options.pages.paged_bytes = node(1),
             "submit" => self.collects = false,
             "reads" => self.machines.get_mut(&node(1)).expect("known").steer_reads(words[2]),
             "crash" => self.crash(node(1)),
@@ -691,6 +694,7 @@ impl World {
             "stored" => return self.stored(node, words[2]),
             "base" => return self.base(node, words[2]),
             "loads" => return self.loads(),
+            "form" => return self.form(node, words[2]),
             "compact" => self.compact(node),
             "recover" => return self.recover(node, &words[2..]),
             "removal" => return self.removal(node),
@@ -968,6 +972,10 @@ fn run(script: &str) -> String {
                 .map(|(name, bytes)| (name, bytes.parse()))
             {
                 Some(("hints_bytes_max", Ok(bytes))) => options.hints_bytes_max = bytes,
+                Some(("page_turn_bytes", Ok(turn_bytes))) => {
+                    options.pages = Shape { turn_bytes, ..Shape::TINY };
+                    options.large_collection_bytes = 20;
+                }
                 Some(("cache_bytes", Ok(bytes))) => options.cache_bytes = bytes,
                 Some(("step_bytes_max", Ok(bytes))) => {
                     // As in a server, the cache holds half as much.

@@ -55,6 +55,10 @@ impl SentJob {
                     connection.answer(&Shape::Program, outcome, self.namespace)
                 }
             },
+            (shape, Some(request)) if matches!(&outcome, Outcome::Found(it) if it.is_bitmap()) => {
+                let Job { request, shape, .. } = connection.bitmap_read(Job::plain(request, shape));
+                connection.answer(&shape, connection.ask(request).await, self.namespace)
+            }
             (Shape::Script(plan), _) => plan.resume(connection, outcome).await,
             (shape, _) => connection.answer(&shape, outcome, self.namespace),
         }
@@ -77,7 +81,8 @@ impl Job {
     /// Separates the request from the data that its reply needs.
     pub(crate) fn split(self) -> (Request, SentJob) {
         let Self { request, shape, .. } = self;
-        let read = matches!(shape, Shape::Read(_)).then(|| request.clone());
+        let is_read = matches!(shape, Shape::Read(_)) || matches!(request.action, Action::Get);
+        let read = is_read.then(|| request.clone());
         let namespace = request.namespace;
         (request, SentJob { shape, namespace, read })
     }
@@ -220,8 +225,23 @@ impl Connection {
         if let Shape::Read(command) = shape {
             return self.send_read(lane, (request, command), (role, to));
         }
-        let reply = move |outcome| connection.conclude(lane, (shape, role, to), outcome);
+        let read = matches!(request.action, Action::Get).then(|| request.clone());
+        let reply = move |outcome| match (read, outcome) {
+            (Some(request), Outcome::Found(found)) if found.is_bitmap() => {
+                let job = connection.bitmap_read(Job { request, shape, role });
+                connection.send(lane, Queued { job, to });
+            }
+            (_, outcome) => connection.conclude(lane, (shape, role, to), outcome),
+        };
         self.submit_with_token(request, Box::new(reply));
+    }
+
+    /// Returns the job that repeats the read of a string which turned out to be a bitmap in blocks.
+    fn bitmap_read(&self, mut job: Job) -> Job {
+        let lane = self.lane_of(job.request.namespace, &job.request.key);
+        job.request.action =
+            self.program_of(lane, &job).map_or(Action::Fetch, |it| Action::Run(Box::new(it)));
+        job
     }
 
     /// Starts a command that reads one key. It keeps its lane if the slot's owner has to run it.

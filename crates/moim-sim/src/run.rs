@@ -146,6 +146,7 @@ pub fn mutation_name(mutation: moim_node::options::Mutation) -> &'static str {
         Mutation::StagedPagesKept => "staged-pages-kept",
         Mutation::StagedGarbageCollected => "staged-garbage-collected",
         Mutation::GarbageKept => "garbage-kept",
+        Mutation::Pages(_) => "pages",
         Mutation::ElementsRankedByTime => "elements-ranked-by-time",
         Mutation::CollectionsOutrank => "collections-outrank",
         Mutation::EmptiedIsDeleted => "emptied-is-deleted",

@@ -2,10 +2,11 @@
 
 use crate::behaviour::{Events, Lock, Misses};
 use crate::encoding::{self, Thresholds};
+use crate::keys::Bits;
 use crate::payload::{self, DumpError};
 use crate::table::{Command, Function};
 use crate::work::Work;
-use crate::{Arguments, Expiry, KeyType, Keys, Reply, syntax_error};
+use crate::{Arguments, Expiry, KeyType, Keys, Kind, Reply, syntax_error};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
@@ -70,9 +71,9 @@ fn rename_key(keys: &mut Keys, arguments: Arguments<'_>, replace: bool) -> Resul
     if !keys.exists(source)? {
         return Err(Reply::error("ERR no such key"));
     }
-    let is_renamed = source != target && copy_key(keys, source, target, replace)?;
+    let is_renamed = source != target && can_copy(keys, source, target, replace)?;
     if is_renamed {
-        keys.delete(source)?;
+        keys.rename(source, target)?;
     }
     Ok(is_renamed)
 }
@@ -91,14 +92,13 @@ fn copy(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     if source == target {
         return Err(Reply::error("ERR source and destination objects are the same"));
     }
-    copy_key(keys, source, target, arguments.len() > 3).map(Reply::count)
+    Ok(Reply::count(
+        can_copy(keys, source, target, arguments.len() > 3)? && keys.copy(source, target)?,
+    ))
 }
 
-fn copy_key(keys: &mut Keys, source: &[u8], target: &[u8], replace: bool) -> Result<bool, Reply> {
-    if keys.expires_ms(source)?.is_none() || (!replace && keys.exists(target)?) {
-        return Ok(false);
-    }
-    keys.copy(source, target)
+fn can_copy(keys: &mut Keys, source: &[u8], target: &[u8], replace: bool) -> Result<bool, Reply> {
+    Ok(keys.expires_ms(source)?.is_some() && (replace || !keys.exists(target)?))
 }
 
 fn dump(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
@@ -171,7 +171,10 @@ fn bad_dump(error: DumpError) -> Reply {
 fn encoding(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let key = arguments.get(2);
     if keys.kind(key)? == Some(KeyType::String) {
-        return Ok(Reply::word(encoding::of_string(&keys.string(key)?.unwrap_or_default())));
+        return Ok(Reply::word(match keys.bits(key)?.unwrap_or_default() {
+            Bits::Whole(string) => encoding::of_string(&string),
+            Bits::Blocks(_) => encoding::of_large(Kind::Bitmap),
+        }));
     }
     let Some(contents) = keys.collection(key)? else { return Ok(Reply::Null) };
     let thresholds = Thresholds::default();
@@ -194,7 +197,10 @@ fn memory_usage(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     }
     let key = arguments.get(2);
     let bytes = match keys.kind(key)? {
-        Some(KeyType::String) => keys.string(key)?.map(|value| value.len() as u64),
+        Some(KeyType::String) => keys.bits(key)?.map(|bits| match bits {
+            Bits::Whole(string) => string.len() as u64,
+            Bits::Blocks(bitmap) => bitmap.into_contents().bytes(),
+        }),
         Some(KeyType::Collection(_)) | None => keys.collection(key)?.map(|it| it.bytes()),
     };
     Ok(bytes.map_or(Reply::Null, |bytes| Reply::count(key.len() as u64 + bytes + OVERHEAD_BYTES)))

@@ -93,6 +93,7 @@ impl Keys {
     pub fn collection(&mut self, key: &[u8]) -> Result<Option<Contents>, Reply> {
         match self.look(key)? {
             Held::Missing => Ok(None),
+            held if held.is_bitmap() => Err(wrong_type()),
             Held::Collection(contents) => Ok(Some(contents)),
             Held::OmittedCollection { .. } => Err(self.refuse(Refusal::Omitted)),
             Held::Stub { .. } => Err(self.want(key, Want::Elements)),
@@ -134,6 +135,14 @@ impl Keys {
         let mut contents = contents.detached();
         contents.set_expires_ms(self.deadline(expiry));
         self.put_collection(key, contents)
+    }
+
+    /// Like [`Self::store`], for a view of the key's own collection. It writes only the changes of the view.
+    pub(crate) fn store_in_place(&mut self, key: &[u8], view: impl View) -> Result<Reply, Reply> {
+        let mut contents = view.into_contents();
+        let count = contents.len();
+        contents.set_expires_ms(self.deadline(Expiry::Default));
+        self.put_collection(key, contents).map(|()| Reply::count(count))
     }
 
     /// The key's collection of this type, which is empty if the key is missing. Fails with `WRONGTYPE` for another type.

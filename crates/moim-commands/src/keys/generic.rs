@@ -78,6 +78,20 @@ impl Keys {
         Ok(true)
     }
 
+    /// Gives the value of `source` to another key. That key takes over the pages of a paged collection.
+    pub(crate) fn rename(&mut self, source: &[u8], target: &[u8]) -> Result<(), Reply> {
+        if self.rules.renames_pages
+            && let Held::Collection(contents) = self.look(source)?
+            && let Some(mut renamed) = contents.renamed()
+        {
+            renamed.set_expires_ms(self.deadline(Expiry::of_deadline(contents.expires_ms())));
+            self.put_transferred(target, renamed)?;
+        } else {
+            self.copy(source, target)?;
+        }
+        self.delete(source).map(drop)
+    }
+
     /// Deletes the key and returns whether it had a value. The deletion is stored even if it had none, because a
     /// replica that was not read may hold one.
     pub fn delete(&mut self, key: &[u8]) -> Result<bool, Reply> {

@@ -11,12 +11,14 @@
 //! | `types` | stored states, rules, edits and refusals |
 //! | `access` | limits, unread keys and the undo log |
 //! | `generic`, `strings`, `collections` | reading and writing values of any type, strings, and collections |
+//! | `bitmaps` | parts of a string, and large bitmaps in blocks |
 //! | `stubs` | large collections whose elements are loaded on demand |
 //! | `unfinished` | collections that an import has written only in part |
 //! | `counters` | recording the increments of a string |
 //! | `hash`, `set`, `sorted_set`, `list`, `stream` | the view of each type of collection |
 
 mod access;
+mod bitmaps;
 mod collections;
 mod counters;
 mod generic;
@@ -32,6 +34,7 @@ mod tests;
 mod types;
 mod unfinished;
 
+pub(crate) use bitmaps::{Bits, PartWrite};
 pub use collections::View;
 pub use hash::Hash;
 pub use list::List;
@@ -119,6 +122,8 @@ struct Run {
     /// The part of `written_bytes` that replaces collections which earlier runs wrote.
     rewritten_bytes: u64,
     written_elements: u64,
+    /// The bytes of the strings that were made from blocks.
+    joined_bytes: usize,
     work_ns: u64,
     /// The work of removing elements, which has no limit.
     removal_ns: u64,

@@ -3,15 +3,25 @@
 use bytes::{Bytes, BytesMut};
 use moim_core::object::ItemMeta;
 
-use super::{Held, Keys, Refusal, Value};
+use super::{Bits, Held, Keys, Refusal, Value};
 use crate::{Expiry, Reply, wrong_type};
 
 impl Keys {
     /// The key's string and deadline. Fails with `WRONGTYPE` if the key holds a collection.
     pub fn value(&mut self, key: &[u8]) -> Result<Option<Value>, Reply> {
-        match self.look(key)? {
+        let held = self.look(key)?;
+        self.value_of(key, held)
+    }
+
+    pub(super) fn value_of(&mut self, key: &[u8], held: Held) -> Result<Option<Value>, Reply> {
+        match held {
             Held::Missing => Ok(None),
             Held::Value(value) => Ok(Some(value)),
+            held if held.is_bitmap() => {
+                let (expires_ms, bits) =
+                    (held.expires_ms(), Bits::Blocks(self.blocks_of(key, held)?));
+                Ok(Some(Value::new(self.read_part(&bits, 0..bits.len())?, expires_ms)))
+            }
             Held::Collection(_) | Held::OmittedCollection { .. } | Held::Stub { .. } => {
                 Err(wrong_type())
             }
@@ -51,18 +61,15 @@ impl Keys {
         length: u64,
         change: impl FnOnce(&mut [u8]) -> T,
     ) -> Result<T, Reply> {
-        let (held_length, expires_ms, item) = match self.value(key)? {
-            Some(value) => (value.bytes.len() as u64, value.expires_ms, value.item.only_flags()),
-            None => (0, self.deadline(Expiry::Default), ItemMeta::NONE),
+        let (old, expires_ms, item) = match self.value(key)? {
+            Some(value) => (value.bytes, value.expires_ms, value.item.only_flags()),
+            None => (Bytes::new(), self.deadline(Expiry::Default), ItemMeta::NONE),
         };
+        let held_length = old.len() as u64;
         let length = length.max(held_length);
-        let now_ms = self.now_ms();
         let entry = self.prepare_write(key, length)?;
-        let old = match std::mem::take(&mut entry.held) {
-            held if !held.is_live(now_ms) => Bytes::new(),
-            Held::Value(value) => value.bytes,
-            _ => Bytes::new(),
-        };
+        // The entry must not share the string any more.
+        entry.held = Held::Missing;
         let (mut bytes, copied) = match old.try_into_mut() {
             Ok(bytes) => (bytes, length - held_length),
             Err(shared) => (BytesMut::from(&*shared), length),

@@ -96,9 +96,9 @@ impl Held {
         match self {
             Self::Missing => None,
             Self::Value(_) | Self::Omitted { .. } | Self::Siblings(_) => Some(KeyType::String),
-            Self::Collection(contents) => Some(KeyType::Collection(contents.kind())),
-            Self::OmittedCollection { kind, .. } => Some(KeyType::Collection(*kind)),
-            Self::Stub { collection, .. } => collection.kind().map(KeyType::Collection),
+            Self::Collection(contents) => Some(KeyType::of(contents.kind())),
+            Self::OmittedCollection { kind, .. } => Some(KeyType::of(*kind)),
+            Self::Stub { collection, .. } => collection.kind().map(KeyType::of),
         }
     }
 
@@ -164,6 +164,11 @@ impl KeyType {
         Self::Collection(Kind::Stream),
     ];
 
+    /// The type that clients see for a collection of this kind.
+    pub fn of(kind: Kind) -> Self {
+        if kind == Kind::Bitmap { Self::String } else { Self::Collection(kind) }
+    }
+
     /// The type with this name, in any case.
     pub fn named(name: &[u8]) -> Option<Self> {
         Self::ALL.into_iter().find(|it| name.eq_ignore_ascii_case(it.name().as_bytes()))
@@ -172,7 +177,7 @@ impl KeyType {
     /// The name that `TYPE` returns.
     pub fn name(self) -> &'static str {
         match self {
-            Self::String | Self::Collection(Kind::Counter) => "string",
+            Self::String | Self::Collection(Kind::Counter | Kind::Bitmap) => "string",
             Self::Collection(Kind::Hash) => "hash",
             Self::Collection(Kind::Set) => "set",
             Self::Collection(Kind::SortedSet) => "zset",
@@ -204,6 +209,10 @@ pub struct Rules {
     pub collection_bytes_max: u64,
     /// Whether that limit also holds for a paged collection, because a backup of the namespace must hold it in memory.
     pub limits_paged: bool,
+    /// Whether the caller can store [renamed](Contents::renamed) contents. Otherwise `RENAME` copies the elements.
+    pub renames_pages: bool,
+    /// Bit commands store a string in blocks if it has more bytes, or exceeds the pair limit. `None` allows no blocks.
+    pub whole_bitmap_bytes_max: Option<u64>,
     /// The slot that all keys must hash to; `None` allows any key.
     pub slot: Option<Slot>,
     /// Whether a key must be read even if it is only overwritten, as in a `siblings` namespace.
@@ -220,6 +229,8 @@ impl Default for Rules {
             pair_bytes_max: 1 << 20,
             collection_bytes_max: u64::MAX,
             limits_paged: false,
+            renames_pages: false,
+            whole_bitmap_bytes_max: None,
             slot: None,
             reads_before_writes: false,
             collections: Collections::Allowed,

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::ops::Range;
 
 use bytes::Bytes;
-use moim_core::object::Size;
+use moim_core::object::{Bitmap, BlockWrite, Size};
 
 use super::{Edit, Element, Operation, Step, Unfinished};
 use crate::{Content, Contents, Kind, OwnedArguments};
@@ -72,6 +72,26 @@ impl Elements {
             Content::Stream(stream) => (Kind::Stream, stored_elements(stream.contents())),
         };
         Some(Self { kind, all })
+    }
+
+    /// Returns the blocks of a string that is stored as a bitmap, unless it is too long for one.
+    pub fn of_bitmap(string: &[u8]) -> Option<Self> {
+        let bitmap = (string.len() <= Bitmap::BYTES_MAX)
+            .then(|| Bitmap::of_string(string, BlockWrite::Replaces))?;
+        Some(Self { kind: Kind::Bitmap, all: stored_elements(&bitmap.into_contents()) })
+    }
+
+    /// Encodes the elements for [`SavedPart`](super::SavedPart)s. In a list, they follow `earlier_items`.
+    pub fn saved_parts(&self, full: Size, earlier_items: u64) -> impl Iterator<Item = Bytes> {
+        let shift = if self.kind == Kind::List { earlier_items } else { 0 };
+        self.parts(full).ranges.into_iter().map(move |ranks| {
+            let mut out = Vec::new();
+            for element in &self.all[ranks] {
+                Edit::Put(Element { number: element.number + shift, ..element.clone() })
+                    .put(&mut out);
+            }
+            out.into()
+        })
     }
 
     /// The type of the collection.

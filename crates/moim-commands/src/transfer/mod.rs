@@ -25,7 +25,7 @@ use bytes::Bytes;
 use moim_core::codec::{DecodeError, Put as _, Reader};
 
 pub use self::elements::{Elements, Parts};
-pub use self::stored::{SavedPart, encode_part};
+pub use self::stored::{PartReader, SavedPart, encode_part};
 pub use crate::keys::Unfinished;
 use crate::work::Work;
 use crate::{Arguments, Contents, Expiry, Keys, Kind, OwnedArguments, Reply};
@@ -33,7 +33,8 @@ use crate::{Arguments, Contents, Expiry, Keys, Kind, OwnedArguments, Reply};
 const NAME: &str = "moim.transfer";
 
 /// An operation names its type by the position in this list. The order is part of the peer protocol.
-const KINDS: [Kind; 5] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream];
+const KINDS: [Kind; 6] =
+    [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream, Kind::Bitmap];
 
 /// The reply to a part if the key no longer has the mark of its value. Otherwise the reply is the number of stored parts.
 pub const SUPERSEDED: i64 = -1;
@@ -87,6 +88,18 @@ fn malformed(keys: &mut Keys) -> Reply {
 }
 
 impl Edit {
+    fn decode_all(mut reader: Reader) -> Result<Vec<Self>, DecodeError> {
+        let mut edits = Vec::new();
+        while reader.remaining() > 0 {
+            let edit = if reader.count("edit", 1)? == 0 { Self::Put } else { Self::Remove };
+            // The bytes are copied, so that an element does not keep its whole part in memory.
+            let name = Bytes::copy_from_slice(&reader.slice("name")?);
+            let value = Bytes::copy_from_slice(&reader.slice("value")?);
+            edits.push(edit(Element { name, value, number: reader.varint("number")? }));
+        }
+        Ok(edits)
+    }
+
     fn put(&self, out: &mut Vec<u8>) {
         let (Self::Put(element) | Self::Remove(element)) = self;
         out.push(matches!(self, Self::Remove(_)).into());
@@ -133,15 +146,7 @@ impl Operation {
             }
         };
         let expires_ms = reader.varint("deadline")?.min(i64::MAX.unsigned_abs());
-        let mut edits = Vec::new();
-        while reader.remaining() > 0 {
-            let edit = if reader.count("edit", 1)? == 0 { Edit::Put } else { Edit::Remove };
-            // The bytes are copied, so that an element does not keep its whole part in memory.
-            let name = Bytes::copy_from_slice(&reader.slice("name")?);
-            let value = Bytes::copy_from_slice(&reader.slice("value")?);
-            edits.push(edit(Element { name, value, number: reader.varint("number")? }));
-        }
-        Ok(Self { kind, step, expires_ms, edits })
+        Ok(Self { kind, step, expires_ms, edits: Edit::decode_all(reader)? })
     }
 
     fn apply(self, keys: &mut Keys, key: &[u8]) -> Result<Reply, Reply> {
@@ -207,6 +212,7 @@ fn apply_edit(contents: &mut Contents, edit: Edit, step: Step) -> Option<()> {
         }
         Kind::List => contents.put_numbered_item(u32::try_from(number).ok()?, value),
         Kind::Stream => contents.put_valid_record(name, value).then_some(())?,
+        Kind::Bitmap => contents.put_valid_block(name, value).then_some(())?,
         Kind::Counter => return None,
     }
     Some(())

@@ -1,10 +1,11 @@
 //! Divides a stored collection into parts without holding it in memory. A backup saves those parts, and a restore sends them.
 
 use bytes::Bytes;
-use moim_core::object::Size;
+use moim_core::codec::Reader;
+use moim_core::object::{Bitmap, Size};
 
-use super::{Edit, Element, Operation, Step, Unfinished};
-use crate::{Contents, Kind, OwnedArguments};
+use super::{Edit, Element, Operation, Step, Unfinished, apply_edit};
+use crate::{Content, Contents, Kind, OwnedArguments, Stream};
 
 /// Encodes the elements from rank `from` on, until they have the number or the bytes of `full`. Also returns the rank of the
 /// next part, if there is one. Backups contain this encoding.
@@ -57,5 +58,47 @@ impl SavedPart<'_> {
         };
         let step = Step::Part { token: token & Unfinished::TOKEN_MAX, index, is_last };
         Operation { kind, step, expires_ms, edits }.command_with(key, elements)
+    }
+}
+
+/// Decodes the parts of a value into *pieces*: small values with consecutive elements, or consecutive bytes of a string.
+/// The last piece of a stream has its counters and groups.
+#[derive(Debug)]
+pub struct PartReader {
+    kind: Kind,
+    /// The records of a stream so far, without its entries.
+    groups: Contents,
+    /// The length of a string so far.
+    length: usize,
+}
+
+impl PartReader {
+    /// Starts before the first part of a value.
+    pub fn new(kind: Kind) -> Self {
+        Self { kind, groups: Stream::default().into_contents(), length: 0 }
+    }
+
+    /// Returns the pieces of the next part, or `None` if it is malformed.
+    pub fn read(&mut self, part: Bytes) -> Option<Box<dyn Iterator<Item = Content>>> {
+        const STRING_PIECE_BYTES: usize = 1 << 20;
+        let mut contents =
+            if self.kind == Kind::Stream { self.groups.clone() } else { Contents::new(self.kind) };
+        for edit in Edit::decode_all(Reader::new(part)).ok()? {
+            matches!(edit, Edit::Put(_)).then_some(())?;
+            apply_edit(&mut contents, edit, Step::Part { token: 0, index: 0, is_last: false })?;
+        }
+        if let Some(bitmap) = Bitmap::of(contents.clone()) {
+            let (start, end) = (self.length, bitmap.len().max(self.length));
+            self.length = end;
+            let piece = move |at: usize| {
+                Content::String(bitmap.read(at..end.min(at + STRING_PIECE_BYTES)).into())
+            };
+            return Some(Box::new((start..end).step_by(STRING_PIECE_BYTES).map(piece)));
+        }
+        let piece = Content::of(&contents);
+        if let Content::Stream(stream) = &piece {
+            self.groups = stream.without_entries().into_contents();
+        }
+        Some(Box::new(std::iter::once(piece)))
     }
 }

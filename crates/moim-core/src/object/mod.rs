@@ -39,7 +39,8 @@ pub use collection::{
     WeakCollection,
 };
 pub use collection::{
-    Amount, Author, Collection, Contents, Element, Increments, Kind, Merge, stream,
+    Amount, Author, Bitmap, BlockWrite, Collection, Contents, Element, Increments, Kind, Merge,
+    count_ones, stream,
 };
 pub use context::Context;
 pub use draft::Draft;
@@ -140,7 +141,9 @@ impl<V> Object<V> {
     pub fn base(&self) -> Option<Stamp> {
         match self {
             Self::Lww(version) => Some(version.base()),
-            Self::Collection(collection) => Some(collection.base()),
+            Self::Collection(it) => {
+                Some(it.kind().into_iter().fold(it.base(), collection::bitmap::separated))
+            }
             Self::Siblings(_) => None,
         }
     }

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use super::ItemMeta;
-use crate::clock::{Dot, Hlc};
+use crate::NodeId;
+use crate::clock::{Actor, Dot, Epoch, Hlc};
 
 /// The content of a version. With `V = ()`, it records only whether there is a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +24,24 @@ pub struct Stamp {
     pub written: Hlc,
     /// Distinguishes writes that have the same timestamp.
     pub dot: Dot,
+}
+
+impl Stamp {
+    /// Returns the lowest stamp above this one. No write has it, because an actor's next write has a later time.
+    #[must_use]
+    pub(super) fn next(self) -> Self {
+        let Self { written, dot } = self;
+        if dot.counter < Dot::COUNTER_MAX {
+            return Self { written, dot: Dot { counter: dot.counter + 1, ..dot } };
+        }
+        let actor = Actor { node: NodeId(0), epoch: Epoch { run: 0, serial: 0 } };
+        Self { written: written.next(), dot: Dot { actor, counter: 1 } }
+    }
+
+    /// Whether this base stands for that write. A string's base is raised slightly when it becomes a bitmap in blocks.
+    pub fn is_based_on(self, write: Self) -> bool {
+        (self.written, self.dot.actor) == (write.written, write.dot.actor) && self >= write
+    }
 }
 
 /// An immutable version of a value, with its metadata. With `V = ()`, it holds only the metadata.

@@ -144,7 +144,9 @@ mod tests {
             }
             (Kind::List, 1) => drop(contents.replace_item(rank, name)),
             (Kind::List, _) => contents.insert_item(rank % (contents.len() + 1), name),
-            (Kind::Stream | Kind::Counter, _) => unreachable!("the test has no such kind"),
+            (Kind::Stream | Kind::Bitmap | Kind::Counter, _) => {
+                unreachable!("the test has no such kind")
+            }
         }
     }
 

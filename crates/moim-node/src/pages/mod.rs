@@ -7,9 +7,13 @@
 //! - A write after the stored version first deletes the staged ones. So does opening a volume after a crash.
 //! - The garbage of a version is deleted only when that version is stored, and no earlier one is in use.
 //! - A volume that no stub names has a marker, like staged rows. It is deleted when none of its versions is in use.
+//! - A renamed collection takes over the volume of its old key only in the batch that replaces that key.
 //!
 //! The volumes of a consistent group change only through its entries, and have no staged versions.
 
+mod mutation;
+#[cfg(test)]
+mod tests;
 mod unsynced;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +26,7 @@ use moim_core::object::paged::{
 };
 use moim_storage::{Family, Write};
 
+pub use self::mutation::PageMutation;
 use self::unsynced::Unsynced;
 use crate::api::BatchId;
 use crate::options::{Mutation, Options};
@@ -53,6 +58,8 @@ pub(crate) struct Pages {
     staged: BTreeMap<Bytes, (PagedVersion, u64)>,
     /// The keys whose writes wait for a transfer, because they would undo its work.
     pub(crate) locked: BTreeSet<Bytes>,
+    /// The volumes that pass to another key in the group of writes that is being stored, by prefix.
+    renames: BTreeMap<Bytes, Rename>,
     tidy_mono_ms: u64,
     mutation: Option<Mutation>,
 }
@@ -66,6 +73,15 @@ enum State {
     /// The position of the stored version, with the progress of the collection of garbage.
     Stored(Position),
     Dropped,
+}
+
+#[derive(Debug)]
+struct Rename {
+    new_key: Bytes,
+    /// The stored version of the old key.
+    position: Position,
+    /// Whether the new key has been written.
+    is_done: bool,
 }
 
 /// Returns the prefix of the volume that a stub on this node's disk names.
@@ -82,6 +98,14 @@ pub(crate) fn id_of(version: &PagedVersion) -> u128 {
 pub(crate) fn is_stored(version: &PagedVersion, stub: &Collection) -> bool {
     version.is_stored_as(stub)
         && stub.location().is_some_and(|it| it.is_paged && it.rows == id_of(version))
+}
+
+/// Whether a collection results from renaming the version that `stub` names.
+pub(crate) fn is_renamed_from(renamed: &Collection, stub: &Collection) -> bool {
+    let both = renamed.base_version().zip(stub.location());
+    both.is_some_and(|(base, it)| {
+        base.is_renamed_from(stub) && it.is_paged && it.rows == id_of(base)
+    })
 }
 
 fn add_writes(rows: PageWrites, writes: &mut Vec<Write>) {
@@ -112,6 +136,7 @@ impl Pages {
             untidy: BTreeSet::new(),
             staged: BTreeMap::new(),
             locked: BTreeSet::new(),
+            renames: BTreeMap::new(),
             tidy_mono_ms: 0,
             mutation: options.mutation,
         }
@@ -121,6 +146,7 @@ impl Pages {
     pub(crate) fn note_write(&self, batch: BatchId, write: &Write) {
         if let Write::Put { family: Family::Data, key, value } = write
             && keyspace::is_row_of_volume(key)
+            && self.mutation != Some(Mutation::Pages(PageMutation::UnsyncedPagesUnread))
         {
             self.unsynced.add(batch, key, value);
         }
@@ -132,6 +158,7 @@ impl Pages {
         if let Write::Put { key, .. } | Write::Delete { key, .. } = write
             && let Some((volume, _)) =
                 keyspace::split_row(key).and_then(|(prefix, _)| self.volumes.get(prefix))
+            && self.mutation != Some(Mutation::Pages(PageMutation::LoggedPagesUnrescued))
         {
             volume.before_write(key, matches!(write, Write::Delete { .. }));
         }
@@ -176,6 +203,29 @@ impl Pages {
         Ok(whole)
     }
 
+    /// Lets `new_key` take over the volume of `old_key`, until [`Self::end_renames`]. If the caller writes the new key, it must
+    /// replace the old one in the same batch.
+    pub(crate) fn begin_rename(&mut self, (old_key, stub): (&[u8], &Collection), new_key: &Bytes) {
+        if let Some(prefix) = prefix_of(new_key, stub)
+            && let Some(&(_, State::Stored(position))) = self.volumes.get(&prefix)
+            && !self.locked.contains(old_key)
+            && (self.staged(old_key).is_none()
+                || self.mutation == Some(Mutation::Pages(PageMutation::RenameIgnoresStagedPages)))
+        {
+            self.renames
+                .insert(prefix, Rename { new_key: new_key.clone(), position, is_done: false });
+        }
+    }
+
+    pub(crate) fn end_renames(&mut self) {
+        self.renames.clear();
+    }
+
+    /// Whether the volume with this prefix passes to another key.
+    pub(crate) fn is_being_renamed(&self, prefix: &[u8]) -> bool {
+        self.renames.contains_key(prefix)
+    }
+
     /// Returns the last staged version of a key.
     pub(crate) fn staged(&self, key: &[u8]) -> Option<&PagedVersion> {
         self.staged.get(key).map(|(version, _)| version)
@@ -188,19 +238,24 @@ impl Pages {
         own: Option<&Collection>,
         base: &PagedVersion,
     ) -> bool {
-        let known = self
-            .volumes
-            .get(base.volume().prefix())
-            .filter(|(it, _)| Arc::ptr_eq(it, base.volume()));
+        let prefix = base.volume().prefix();
+        if let Some(Rename { new_key, position, is_done }) = self.renames.get(prefix) {
+            return new_key == key && base.position().number == position.number && !is_done;
+        }
+        let known = self.volumes.get(prefix).filter(|(it, _)| Arc::ptr_eq(it, base.volume()));
         known.is_some_and(|(_, state)| {
-            (*state == State::Unwritten && base.position().number == 0)
+            (*state == State::Unwritten
+                && base.position().number == 0
+                && keyspace::rows_prefix(key, id_of(base)) == *prefix)
                 || own.is_some_and(|own| is_stored(base, own))
                 || self.staged(key).is_some_and(|last| last.is_same(base))
                 || self.mutation == Some(Mutation::PagesAfterAnyVersion)
+                || (self.mutation == Some(Mutation::Pages(PageMutation::RenamedVolumeShared))
+                    && own.is_none())
         })
     }
 
-    /// Writes a draft as a staged version, and locks its key. [`Self::can_follow`] must hold for its base.
+    /// Writes a draft as a staged version. [`Self::can_follow`] must hold for its base.
     pub(crate) fn spill(
         &mut self,
         key: &Bytes,
@@ -209,15 +264,15 @@ impl Pages {
         writes: &mut Vec<Write>,
     ) {
         self.end_staging(key, Some(draft.base()), writes);
+        let is_marked = self.mutation != Some(Mutation::Pages(PageMutation::StagedVolumeUnmarked));
         if let (volume, state @ State::Unwritten) = self.entry(draft.base().volume().prefix()) {
-            writes.push(rows::put_marker(volume.prefix()));
+            writes.extend(is_marked.then(|| rows::put_marker(volume.prefix())));
             *state = State::Staged;
         }
         let mut rows = PageWrites::new();
         draft.spill(&mut rows);
         add_writes(rows, writes);
         self.staged.insert(key.clone(), (draft.base().unloaded(), mono_ms + STAGED_MS));
-        self.locked.insert(key.clone());
     }
 
     /// Replaces the pages of the `old` stub with those of `new`. If `new` is paged, returns it as pages.
@@ -238,19 +293,29 @@ impl Pages {
         if base.is_some() || old.is_some() {
             self.end_staging(key, base, writes);
         }
-        if let Some(old) = old.filter(|old| Some(old) != prefix) {
-            writes.push(rows::put_marker(&old));
+        let is_taken = |old: &Bytes| {
+            self.renames.get(old).is_some_and(|it| it.is_done)
+                && self.mutation != Some(Mutation::Pages(PageMutation::RenamedVolumeDropped))
+        };
+        if let Some(old) = old.filter(|old| Some(old) != prefix && !is_taken(old)) {
+            if self.mutation != Some(Mutation::Pages(PageMutation::DroppedVolumeUnmarked)) {
+                writes.push(rows::put_marker(&old));
+            }
             self.entry(&old).1 = State::Dropped;
             self.untidy.insert(old);
         }
         let (new, prefix) = new.zip(prefix)?;
         self.untidy.insert(prefix.clone());
+        let renamed = self.renames.get_mut(prefix).map(|rename| {
+            rename.is_done = true;
+            rename.position
+        });
         let ((_, state), mut rows) = (self.entry(prefix), PageWrites::new());
-        if *state == State::Staged {
+        if matches!(state, State::Staged | State::Dropped) {
             writes.push(rows::delete_marker(prefix));
         }
-        let written = new
-            .write_pages(if let State::Stored(it) = state { it.collected } else { 0 }, &mut rows);
+        let stored = if let State::Stored(it) = state { Some(*it) } else { renamed };
+        let written = new.write_pages(stored.map_or(0, |it| it.collected), &mut rows);
         *state = State::Stored(written.base_version()?.position());
         add_writes(rows, writes);
         Some(written)
@@ -283,6 +348,7 @@ impl Pages {
         if let Some((last, until_ms)) = self.staged.get_mut(key)
             && let Some((volume, State::Stored(stored))) = self.volumes.get(last.volume().prefix())
             && volume.users_after(*stored) > 1
+            && self.mutation != Some(Mutation::Pages(PageMutation::StagedReadersIgnored))
         {
             *until_ms = mono_ms + IN_USE_MS;
             return;
@@ -324,8 +390,11 @@ impl Pages {
         let (rows_max, mutation) = (COLLECTED_ROWS + writes.len(), self.mutation);
         self.untidy.retain(|prefix| match self.volumes.get_mut(prefix) {
             Some((volume, State::Stored(stored))) => {
+                let in_use = volume.oldest_in_use().filter(|_| {
+                    mutation != Some(Mutation::Pages(PageMutation::GarbageReadersIgnored))
+                });
                 let (mut until, mut rows) =
-                    (stored.number.min(volume.oldest_in_use().unwrap_or(u64::MAX)), Vec::new());
+                    (stored.number.min(in_use.unwrap_or(u64::MAX)), Vec::new());
                 until += u64::from(mutation == Some(Mutation::StagedGarbageCollected));
                 stored.collected =
                     volume.collect(stored.collected, until, rows_max, &mut rows).min(stored.number);
@@ -334,7 +403,12 @@ impl Pages {
                 }
                 stored.collected < stored.number
             }
-            Some((volume, State::Dropped)) if volume.oldest_in_use().is_some() => true,
+            Some((volume, State::Dropped))
+                if volume.oldest_in_use().is_some()
+                    && mutation != Some(Mutation::Pages(PageMutation::DroppedReadersIgnored)) =>
+            {
+                true
+            }
             Some((_, State::Dropped)) => {
                 writes.extend(rows::unstage(prefix));
                 false

@@ -9,7 +9,7 @@ use moim_commands::program::{Access, Code, ProgramResult, ScriptCall, keys_of};
 use moim_commands::publish::Publication;
 use moim_commands::{EncodedReply, Held, KeyType, Protocol, Refusal, Reply, Value};
 use moim_core::clock::Dot;
-use moim_core::object::{Collection, Context};
+use moim_core::object::{Bitmap, Collection, Content, Context};
 
 use crate::api::{Failure, Found, Outcome};
 
@@ -22,6 +22,9 @@ pub const KEPT_BYTES_MAX: u64 = 128 << 20;
 
 /// The most bytes of a collection that a node fetches for a client, in order to work on all its elements.
 pub const COPIED_BYTES_MAX: u64 = 16 << 20;
+
+/// In an available namespace, bit commands store a longer string in blocks.
+pub(crate) const WHOLE_BITMAP_BYTES_MAX: u64 = 16 << 10;
 
 /// Commands that take effect together or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,7 +115,7 @@ impl Found {
     /// The type of the key's value, if it has one.
     pub fn key_type(&self) -> Option<KeyType> {
         match &self.collection {
-            Some(collection) => collection.kind().map(KeyType::Collection),
+            Some(collection) => collection.kind().map(KeyType::of),
             None => (!self.versions.is_empty()).then_some(KeyType::String),
         }
     }
@@ -161,6 +164,26 @@ impl Found {
         self.collection
             .as_ref()
             .is_some_and(|it| it.is_large() && it.size().bytes > COPIED_BYTES_MAX)
+    }
+
+    /// Whether the key holds a bitmap in blocks. Clients see it as a string.
+    pub fn is_bitmap(&self) -> bool {
+        self.collection.as_ref().is_some_and(Collection::is_bitmap)
+    }
+
+    /// Replaces a bitmap in blocks with its string, if the blocks are in memory and it has at most [`COPIED_BYTES_MAX`].
+    pub fn join_blocks(&mut self) {
+        let blocks = self
+            .collection
+            .as_ref()
+            .filter(|it| it.is_bitmap() && it.is_resident() && self.unfinished().is_none());
+        if let Some(bitmap) = blocks.and_then(|it| Bitmap::of(it.contents()))
+            && bitmap.len() as u64 <= COPIED_BYTES_MAX
+            && let [version] = &mut self.versions[..]
+        {
+            version.content = Content::Value(bitmap.read(0..bitmap.len()).into());
+            self.collection = None;
+        }
     }
 
     /// Like [`Self::held`], but omits the value if the program's keys take more than `bytes_max`. `kept_bytes`

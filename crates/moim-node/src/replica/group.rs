@@ -195,7 +195,8 @@ impl Replica {
         let absent: Vec<Target> = group.writes.targets().filter(is_absent).cloned().collect();
         group.awaited = absent.len();
         if absent.is_empty() {
-            return self.store_group(number, turn);
+            self.store_group(number, turn);
+            return turn.store.pages.end_renames();
         }
         for target in absent {
             if self.groups.waiting.contains_key(&number) {
@@ -226,6 +227,10 @@ impl Replica {
         turn: &mut Turn,
     ) -> Option<(usize, Target, Need, usize)> {
         let Writes::Sent { objects, .. } = &mut group.writes else { return None };
+        if objects.iter().any(|(.., it)| it.header.large().is_some_and(Collection::is_renamed)) {
+            let writes = objects.iter_mut().map(|(_, target, write)| (&target.data_key, write));
+            turn.store.begin_renames(&mut writes.collect::<Vec<_>>());
+        }
         let (mut first, mut bytes) = (None, 0);
         for (at, (_, target, incoming)) in objects.iter_mut().enumerate() {
             let key = &target.data_key;
@@ -243,6 +248,7 @@ impl Replica {
     fn store_group(&mut self, number: u64, turn: &mut Turn) {
         let Some(mut group) = self.groups.waiting.remove(&number) else { return };
         if let Some((at, target, need, bytes)) = self.first_need(&mut group, turn) {
+            turn.store.pages.end_renames();
             let limits = (group.until_mono_ms, bytes);
             self.groups.waiting.insert(number, group);
             return self.await_elements(&target, (need, Waiter::Group(number, at)), limits, turn);

@@ -151,7 +151,7 @@ impl Replica {
         let is_told = turn.options.mutation == Some(Mutation::RevisionsTold);
         held.stamp() == new.stamp()
             || (new.is_revision() && held.base() > new.base() && !is_told)
-            || held.base() == new.stamp()
+            || held.base().is_based_on(new.stamp())
             || (self.recent.has(new) && turn.options.mutation != Some(Mutation::DisplacedForgotten))
     }
 

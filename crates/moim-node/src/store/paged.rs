@@ -1,5 +1,7 @@
 //! Prepares the writes of paged collections. Reading a page can fail, so all reads happen before a write begins.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use moim_core::object::paged::{Miss, PagedVersion, Rebuild, attempt};
 use moim_core::object::{Collection, Header, JoinError, JoinResult, Object};
@@ -7,6 +9,7 @@ use moim_storage::Batch;
 
 use super::Store;
 use crate::pages::{self, Pages};
+use crate::stored::StoredObject;
 
 /// How long the result of a join waits for its write, in milliseconds.
 const JOINED_MS: u64 = 5_000;
@@ -61,11 +64,65 @@ impl Store {
         own: Option<&Collection>,
         wanted: &Collection,
     ) -> Result<PagedVersion, Miss> {
-        match own
-            .filter(|own| pages::prefix_of(key, own).is_some() && own.shares_writer_with(wanted))
-        {
+        let is_usable = |prefix: Bytes| !self.pages.is_being_renamed(&prefix);
+        match own.filter(|own| {
+            pages::prefix_of(key, own).is_some_and(is_usable) && own.shares_writer_with(wanted)
+        }) {
             Some(own) => self.open(key, own)?.base_version().cloned().ok_or(Miss::Unreadable),
             None => Ok(self.pages.create(key, self.rows.next_id())),
+        }
+    }
+
+    /// Applies the delta of a write to the stored pages of `key`, if the write was made from that state. The result then
+    /// shares those pages, even if the write already had its elements in another form.
+    pub(crate) fn apply_to_pages(
+        &mut self,
+        key: &Bytes,
+        own: &Collection,
+        write: &mut StoredObject,
+    ) -> Option<()> {
+        pages::prefix_of(key, own)?;
+        let object = Object::decode(write.encoded.clone()).ok()?;
+        let stub = object.stub().filter(|it| {
+            it.digest_before_delta() == Some(own.digest()) && it.digest() == write.header.digest()
+        })?;
+        let before = self.open(key, own).ok()?;
+        let whole = attempt(|| self.large.finish(stub.apply_delta(|_| Some(before))?)).ok()??;
+        write.header = Header::Collection(whole);
+        Some(())
+    }
+
+    /// Lets each renamed collection in a group of writes take over the pages of its old key, if the group replaces that key.
+    /// Any other renamed collection is copied. The caller must end with [`Pages::end_renames`] before the batch ends.
+    pub(crate) fn begin_renames(&mut self, writes: &mut [(&Bytes, &mut StoredObject)]) {
+        let mut replaced = BTreeMap::new();
+        for &mut (key, ref write) in &mut *writes {
+            let (Some(held), new) = (self.peek_header(key), &write.header) else { continue };
+            if let Some(own) = held.large().filter(|_| new.covers(&held) && !held.covers(new)) {
+                let base =
+                    new.large().filter(|it| !it.is_renamed()).and_then(Collection::base_version);
+                if base.map(|it| it.volume().prefix()) != pages::prefix_of(key, own).as_ref() {
+                    replaced.insert(own.digest(), (key, own.clone()));
+                }
+            }
+        }
+        for (key, write) in writes
+            .iter_mut()
+            .filter(|(_, it)| it.header.large().is_some_and(Collection::is_renamed))
+        {
+            let source = Object::decode(write.encoded.clone())
+                .ok()
+                .and_then(|it| it.stub()?.digest_before_delta());
+            let Some((old_key, own)) = source.and_then(|digest| replaced.remove(&digest)) else {
+                continue;
+            };
+            let is_current = write
+                .header
+                .large()
+                .is_some_and(|it| pages::is_renamed_from(it, &own) && it.writable_base().is_some());
+            if is_current || self.apply_to_pages(old_key, &own, write).is_some() {
+                self.pages.begin_rename((old_key, &own), key);
+            }
         }
     }
 

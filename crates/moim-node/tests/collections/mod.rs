@@ -44,6 +44,21 @@ impl World {
         }
     }
 
+    /// `form NODE KEY` says how a node's disk stores a large collection. A volume is named by a run and a counter.
+    pub(crate) fn form(&self, node: u64, key: &str) -> String {
+        let object = self.object(node, key);
+        match object
+            .as_ref()
+            .and_then(|it| Some((it.large()?.size().elements, it.large()?.location()?)))
+        {
+            Some((elements, at)) if at.is_paged => {
+                format!("{elements} elements in volume {:x}.{}", at.rows >> 64, at.rows & 0xffff)
+            }
+            Some((elements, _)) => format!("{elements} rows"),
+            None => "not large".to_owned(),
+        }
+    }
+
     /// `loads` counts the large collections that all running nodes have loaded or fetched since they started.
     pub(crate) fn loads(&self) -> String {
         let stats = self.machines.values().filter_map(|it| Some(it.node.as_ref()?.stats()));

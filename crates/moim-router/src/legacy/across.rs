@@ -154,7 +154,16 @@ async fn run_once(
         };
         node.for_each(reads, load).await?;
         match run_here(&connection.router, &program.code, &mut keys).await {
-            Ok(result) => return Ok(Run { seen, result, edits: keys.into_edits().collect() }),
+            Ok(result) => {
+                let edits: Vec<Edit> = keys.into_edits().collect();
+                if edits
+                    .iter()
+                    .any(|it| matches!(&it.value, NewValue::Collection(new) if is_too_long(new)))
+                {
+                    return Err(outcome_of(Refusal::Other(too_large_to_copy())));
+                }
+                return Ok(Run { seen, result, edits });
+            }
             Err(Unfinished::Unread(more)) => unread = more,
             Err(Unfinished::Refused(Refusal::Omitted)) if has_too_large => {
                 return Err(outcome_of(Refusal::Other(too_large_to_copy())));
@@ -165,6 +174,12 @@ async fn run_once(
     Err(outcome_of(Refusal::Other(Reply::error(format!(
         "ERR the script found further keys in more than {READS_MAX} rounds of reading; nothing was changed"
     )))))
+}
+
+/// Whether the contents are a bitmap that is too long to be copied as a string.
+pub(super) fn is_too_long(contents: &Contents) -> bool {
+    moim_core::object::Bitmap::of(contents.clone())
+        .is_some_and(|it| it.len() as u64 > COPIED_BYTES_MAX)
 }
 
 /// The error for a command that would have to bring too large a collection to this node.

@@ -293,7 +293,15 @@ async fn read(request: &Request, connection: &Connection) -> Result<Option<Sourc
         Outcome::Found(found) if found.unfinished().is_some() => {
             Err(Reply::error(moim_commands::transfer::Unfinished::ERROR))
         }
-        Outcome::Found(found) if found.is_too_large_to_copy() => Err(across::too_large_to_copy()),
+        Outcome::Found(found)
+            if found.is_too_large_to_copy()
+                || found
+                    .collection
+                    .as_ref()
+                    .is_some_and(|it| it.is_bitmap() && across::is_too_long(&it.contents())) =>
+        {
+            Err(across::too_large_to_copy())
+        }
         Outcome::Found(mut found) => {
             let (watched, collection) =
                 (Watched::new(0, &found, since_ms), found.collection.take());

@@ -35,7 +35,7 @@ pub(super) fn document(contents: &Contents) -> Collection {
         Kind::Hash => {
             document.fields = elements().map(|it| (text(it.name()), text(it.value()))).collect();
         }
-        Kind::List | Kind::Counter => {
+        Kind::List | Kind::Bitmap | Kind::Counter => {
             document.items = elements().map(|item| text(item.value())).collect();
         }
         Kind::Set => document.members = elements().map(|member| text(member.name())).collect(),

@@ -104,7 +104,7 @@ pub(super) fn check_collection(permissions: &Permissions, kind: Kind) -> Result<
         Kind::Set => "smembers",
         Kind::SortedSet => "zrange",
         Kind::Stream => "xrange",
-        Kind::Counter => "get",
+        Kind::Bitmap | Kind::Counter => "get",
     };
     check_command(permissions, command)
 }

@@ -211,7 +211,9 @@ fn replica(
                 .map(|kind| KeyType::Collection(kind).name().to_owned()),
             collection: collection
                 .as_ref()
-                .filter(|held| with_values && !held.is_large() && held.is_live(wall_ms))
+                .filter(|held| {
+                    with_values && !held.is_large() && !held.is_bitmap() && held.is_live(wall_ms)
+                })
                 .map(|held| collection::document(&held.contents())),
             ..shown
         },

@@ -27,7 +27,9 @@ pub enum Kind {
     List,
     /// Entries and consumer groups.
     Stream,
-    /// A number, bitmap or `HyperLogLog` that clients see as a string.
+    /// The blocks of a large bitmap, which clients see as a string.
+    Bitmap,
+    /// A number, small bitmap or `HyperLogLog` that clients see as a string.
     Counter,
 }
 
@@ -95,6 +97,11 @@ pub(super) enum Body {
         name: Bytes,
         value: Bytes,
     },
+    /// A part of a large bitmap. The module `bitmap` defines its name and value.
+    Block {
+        name: Bytes,
+        value: Bytes,
+    },
     /// The string of a counter. Its deadline counts only if the collection has no [`Body::Deadline`].
     Counter {
         value: Bytes,
@@ -127,6 +134,7 @@ pub(super) enum Key<'element> {
     Scored(&'element [u8]),
     Item(&'element Place),
     Record(&'element [u8]),
+    Block(&'element [u8]),
     Counter,
     Receipt(Kind, &'element [u8]),
     Restart,
@@ -161,6 +169,7 @@ impl Element {
             | Body::Member { name }
             | Body::Scored { name, .. }
             | Body::Receipt { name, .. }
+            | Body::Block { name, .. }
             | Body::Record { name, .. } => name,
             Body::Item { .. }
             | Body::Counter { .. }
@@ -175,6 +184,7 @@ impl Element {
             Body::Field { value, .. }
             | Body::Item { value, .. }
             | Body::Record { value, .. }
+            | Body::Block { value, .. }
             | Body::Counter { value, .. } => value,
             Body::Member { .. }
             | Body::Scored { .. }
@@ -220,6 +230,7 @@ impl Element {
             Body::Scored { name, .. } => Key::Scored(name),
             Body::Item { place, .. } => Key::Item(place),
             Body::Record { name, .. } => Key::Record(name),
+            Body::Block { name, .. } => Key::Block(name),
             Body::Counter { .. } => Key::Counter,
             Body::Receipt { kind, name } => Key::Receipt(*kind, name),
             Body::Restart { .. } => Key::Restart,
@@ -235,6 +246,7 @@ impl Element {
             Body::Scored { .. } => Some(Kind::SortedSet),
             Body::Item { .. } => Some(Kind::List),
             Body::Record { .. } => Some(Kind::Stream),
+            Body::Block { .. } => Some(Kind::Bitmap),
             Body::Counter { .. } => Some(Kind::Counter),
             Body::Receipt { .. } | Body::Restart { .. } | Body::Deadline { .. } => None,
         }
@@ -275,6 +287,7 @@ impl Element {
             Body::Record { .. } => {
                 Body::Record { name, value: super::stream::separator_value(self) }
             }
+            Body::Block { .. } => Body::Block { name, value: Bytes::new() },
             Body::Counter { merge, .. } => {
                 Body::Counter { value: Bytes::new(), created_ms: 0, expires_ms: 0, merge }
             }
@@ -283,17 +296,6 @@ impl Element {
         };
         let needs_sum = matches!(body, Body::Counter { .. } | Body::Receipt { .. });
         Self { sum: self.sum.as_ref().filter(|_| needs_sum).cloned(), ..Self::pending(body) }
-    }
-
-    /// Returns the separator without a score or a deadline.
-    pub(super) fn name_only(&self) -> Self {
-        let mut element = self.separator();
-        match &mut element.body {
-            Body::Field { expires_ms, .. } => *expires_ms = 0,
-            Body::Scored { score, .. } => *score = Float(0.0),
-            _ => {}
-        }
-        element
     }
 
     /// The order of a sorted set. As in Redis, the scores 0 and -0 are equal. The pending entries of a stream are ordered
@@ -315,6 +317,7 @@ impl Element {
             Body::Field { .. }
             | Body::Member { .. }
             | Body::Record { .. }
+            | Body::Block { .. }
             | Body::Counter { .. }
             | Body::Receipt { .. }
             | Body::Restart { .. }

@@ -32,11 +32,12 @@ const TAG_ITEM: u8 = 4;
 const TAG_DEADLINE: u8 = 5;
 const TAG_RECORD: u8 = 6;
 const TAG_COUNTER: u8 = 7;
-/// These four types exist from feature level 3 on.
+/// These five types exist from feature level 3 on.
 const TAG_BITMAP: u8 = 8;
 const TAG_SKETCH: u8 = 9;
 const TAG_RECEIPT: u8 = 10;
 const TAG_RESTART: u8 = 11;
+const TAG_BLOCK: u8 = 12;
 const TAG_HAS_SUM: u8 = 1 << 5;
 /// A field with a deadline of its own.
 const TAG_EXPIRING_FIELD: u8 = TAG_FIELD | 1 << 6;
@@ -226,6 +227,7 @@ pub(super) fn put_element(bytes: &mut Vec<u8>, head: &Head, element: &Element) {
         Body::Scored { .. } => TAG_SCORED,
         Body::Item { .. } => TAG_ITEM,
         Body::Record { .. } => TAG_RECORD,
+        Body::Block { .. } => TAG_BLOCK,
         Body::Counter { merge: Merge::Sum, .. } => TAG_COUNTER,
         Body::Counter { merge: Merge::Bitmap, .. } => TAG_BITMAP,
         Body::Counter { merge: Merge::Sketch, .. } => TAG_SKETCH,
@@ -256,7 +258,7 @@ pub(super) fn put_element(bytes: &mut Vec<u8>, head: &Head, element: &Element) {
             put_place(bytes, place, element.id);
             bytes.put_length_prefixed(value);
         }
-        Body::Record { name, value } => {
+        Body::Record { name, value } | Body::Block { name, value } => {
             bytes.put_length_prefixed(name);
             bytes.put_length_prefixed(value);
         }
@@ -307,6 +309,11 @@ pub(super) fn element(reader: &mut Reader, head: &Head) -> Result<(usize, Elemen
             let (name, value) = (reader.slice("record name")?, reader.slice("record value")?);
             check(super::stream::is_valid(&name, &value), "record of a stream")?;
             Body::Record { name, value }
+        }
+        (TAG_BLOCK, _) => {
+            let (name, value) = (reader.slice("block index")?, reader.slice("block")?);
+            check(super::bitmap::is_valid(&name, &value), "block of a bitmap")?;
+            Body::Block { name, value }
         }
         (tag @ (TAG_COUNTER | TAG_BITMAP | TAG_SKETCH), true) => Body::Counter {
             merge: match tag {

@@ -126,13 +126,28 @@ impl Head {
 
     /// Records that the elements with these ranks are removed.
     pub(super) fn uncount_range(&mut self, elements: &Tree, ranks: Range<usize>) {
+        self.change_counts(elements, ranks, |count, removed| *count -= removed);
+    }
+
+    /// Counts the elements of each writer again.
+    pub(super) fn recount(&mut self, elements: &Tree) {
+        self.clear_counts();
+        self.change_counts(elements, 0..elements.len(), |count, found| *count += found);
+    }
+
+    fn change_counts(
+        &mut self,
+        elements: &Tree,
+        ranks: Range<usize>,
+        change: fn(&mut usize, usize),
+    ) {
         if ranks.is_empty() {
             return;
         }
         let mut counts: BTreeMap<_, _> =
             self.writers.iter_mut().map(|it| (writer_hash(it.actor), &mut it.elements)).collect();
-        elements.count_writers(ranks, |writer, removed| {
-            counts.entry(writer).and_modify(|count| **count -= removed);
+        elements.count_writers(ranks, |writer, found| {
+            counts.entry(writer).and_modify(|count| change(count, found));
         });
     }
 

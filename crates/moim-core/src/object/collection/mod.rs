@@ -21,16 +21,19 @@
 //! | `join` | merging with another collection or a version |
 //! | `contents`, `tree` | the indexed form that commands read and change |
 //! | `counter`, `union` | strings that merge: numbers, bitmaps and sketches |
+//! | `bitmap` | large bitmaps, which are stored in blocks |
 //! | `receipt` | the increments that a removal has taken |
 //! | `restart` | hiding the elements of an expired key that was written again |
 //! | `field_expiry` | the deadlines of single fields of a hash |
 //! | `indexed` | keeping the contents between commands |
 //! | `stream` | the records of a stream, and their merge rules |
 //! | `revise` | turning changed contents into the next collection |
+//! | `rename` | giving a paged collection to another key |
 //! | `encoding` | the binary format |
 //! | `large` | storing and sending the elements apart from the head |
 //! | `paged` | keeping the elements on disk |
 
+pub(super) mod bitmap;
 mod contents;
 mod counter;
 mod element;
@@ -43,6 +46,7 @@ mod large;
 pub mod paged;
 mod place;
 mod receipt;
+mod rename;
 mod restart;
 mod revise;
 pub mod stream;
@@ -59,6 +63,7 @@ mod testing;
 #[cfg(test)]
 mod tests;
 
+pub use bitmap::{Bitmap, BlockWrite, count_ones};
 pub use contents::Contents;
 pub use counter::{Increments, Merge};
 pub use element::{Element, Kind};
@@ -139,7 +144,10 @@ impl Outline {
     /// Takes an element into account. Elements must be noted in storage order, in which the latest deadline is last.
     fn note(&mut self, element: &Element) {
         let kind = element.kind().map(|kind| (element.id, kind));
-        if kind > self.kind {
+        // Readers add the bits of a small bitmap to concurrent blocks.
+        let joins_blocks =
+            element.merge() == Merge::Bitmap && matches!(self.kind, Some((_, Kind::Bitmap)));
+        if kind > self.kind && !joins_blocks {
             self.kind = kind;
             self.expires_ms =
                 if let Body::Counter { expires_ms, .. } = element.body { expires_ms } else { 0 };
@@ -244,7 +252,7 @@ impl Collection {
         }
         let Some(kind) = self.kind() else { return Contents::new(Kind::Hash) };
         if let Some(paged) = self.paged() {
-            return paged.contents(kind, self.expires_ms()).clone();
+            return paged.contents(kind, self.expires_ms(), self.digest()).clone();
         }
         let stored = self.elements();
         let current = restart::current(&stored);
@@ -263,7 +271,11 @@ impl Collection {
             }
         }
         let contents = Contents::read(kind, visible, self.expires_ms(), stored);
-        if kind == Kind::Stream { stream::reconcile(contents, &of_kind) } else { contents }
+        if kind == Kind::Stream {
+            stream::reconcile(contents, &of_kind)
+        } else {
+            bitmap::reconcile(contents, &current)
+        }
     }
 
     fn elements(&self) -> Elements {

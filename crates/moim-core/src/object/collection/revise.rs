@@ -12,8 +12,8 @@ use super::paged::Paged;
 use super::receipt::{self, Receipts};
 use super::restart::{KEPT_BYTES_MAX, Restarts};
 use super::sum::{self, MISSING, moment};
-use super::tree::is_many;
-use super::{Collection, Contents, Element, Kind, Outline};
+use super::tree::{is_many, keeps_few};
+use super::{Collection, Contents, Element, Kind, Outline, bitmap};
 use crate::clock::{Actor, Dot, Hlc};
 use crate::object::{Object, Stamp};
 
@@ -61,7 +61,13 @@ impl Collection {
     ) -> Self {
         let newest = held.map_or(Hlc::ZERO, Object::written).max(author.complete);
         let author = Author { time: author.time.max(newest.next()), ..*author };
-        let mut lineage = contents.lineage.as_deref().cloned();
+        if let Some(origin) = contents.origin.as_ref().filter(|_| contents.is_renamed) {
+            let time = author.time.max(contents.stored().summary().newest.next());
+            let Revision { head, id, .. } =
+                Revision::restarting(held, contents.kind(), &Author { time, ..author }, stable);
+            return Self::renamed(head, id, contents, origin);
+        }
+        let mut lineage = contents.origin.as_ref().map(|origin| origin.lineage.clone());
         let (mut revision, delta) = match (held, &contents.delta) {
             (Some(Object::Collection(held)), Some(delta)) if !held.is_remnant() => {
                 let start = (held.0.head.clone(), held.base());
@@ -75,11 +81,8 @@ impl Collection {
                     }
                     _ => None,
                 };
-                let revision = revision.unwrap_or_else(|| {
-                    let start = restart(held, contents.kind(), &author);
-                    Revision::new(start, Elements::default(), &author, stable)
-                });
-                (revision, None)
+                let restart = || Revision::restarting(held, contents.kind(), &author, stable);
+                (revision.unwrap_or_else(restart), None)
             }
         };
         match delta {
@@ -122,8 +125,10 @@ fn restart<V>(held: Option<&Object<V>>, kind: Kind, author: &Author) -> (Head, S
         return (marked(Some(Rank { base, own })), base);
     }
     let head = match held {
-        // A counter goes on from a live string, so it keeps the string's base like any revision.
-        Some(Object::Lww(version)) if kind == Kind::Counter && version.is_live(author.wall_ms) => {
+        // A counter or bitmap goes on from a live string, so it keeps the string's base like any revision.
+        Some(Object::Lww(version))
+            if matches!(kind, Kind::Counter | Kind::Bitmap) && version.is_live(author.wall_ms) =>
+        {
             return (marked(Some(Rank::of(version))), version.base());
         }
         None | Some(Object::Siblings(_)) => marked(None),
@@ -195,6 +200,17 @@ impl Revision {
         revision
     }
 
+    /// Starts a write of new contents that drops the history of `held`.
+    fn restarting<V>(
+        held: Option<&Object<V>>,
+        kind: Kind,
+        author: &Author,
+        stable: Option<Hlc>,
+    ) -> Self {
+        let (head, base) = restart(held, kind, author);
+        Self::new((head, bitmap::separated(base, kind)), Elements::default(), author, stable)
+    }
+
     /// Starts a write of new contents that keeps the history of `held`. Returns `None` if the history cannot be kept.
     fn replacing<V>(
         held: Option<&Object<V>>,
@@ -213,7 +229,10 @@ impl Revision {
         if has_expired && held.size().bytes > KEPT_BYTES_MAX {
             return None;
         }
-        let start = (held.whole().0.head.clone(), held.base().max(author.floor));
+        let start = (
+            held.whole().0.head.clone(),
+            bitmap::separated(held.base().max(author.floor), contents.kind()),
+        );
         let mut revision = Self::new(start, held.elements(), author, stable);
         if !has_expired {
             revision.remove(ranks_with(&revision.elements, Key::Deadline));
@@ -304,10 +323,8 @@ impl Revision {
             self.cut(end..rank_of(&|_| true));
             self.cut(0..start);
         }
-        for (first, last) in
-            delta.cuts.iter().flat_map(|cuts| cuts.iter().zip(cuts.iter().skip(1)).step_by(2))
-        {
-            self.cut(find(&self.elements, first.key()).0..self.elements.rank_after(last.key()));
+        if let Some(cuts) = &delta.cuts {
+            self.apply_cuts(cuts, contents.len());
         }
         let removed = self.remove_ranks(&self.ranks_of(&delta.touched, contents.is_paged()));
         self.add_receipts(&removed, contents);
@@ -315,6 +332,23 @@ impl Revision {
             if let (_, Some(element)) = find(&contents.elements, touched.key()) {
                 self.add(element);
             }
+        }
+    }
+
+    /// Removes the ranges between these pairs of elements. About `kept` elements remain.
+    fn apply_cuts(&mut self, cuts: &Elements, kept: usize) {
+        // Counting reads the pages that have several writers, so the smaller part is counted.
+        let counts_rest = self.restarts.latest.is_none() && keeps_few(self.elements.len(), kept);
+        for (first, last) in cuts.iter().zip(cuts.iter().skip(1)).step_by(2) {
+            let ranks = find(&self.elements, first.key()).0..self.elements.rank_after(last.key());
+            if counts_rest {
+                self.elements.cut(ranks);
+            } else {
+                self.cut(ranks);
+            }
+        }
+        if counts_rest {
+            self.head.recount(&self.elements);
         }
     }
 

@@ -21,6 +21,9 @@ pub(super) enum Write {
     Take,
     /// Sets these bits in the first byte of a bitmap.
     SetBits(u8),
+    /// Sets or clears a bit of a bitmap in blocks. Any other string becomes one.
+    SetBit(usize),
+    ClearBit(usize),
     HSet(&'static str, &'static str),
     HIncr(&'static str, i64),
     HDel(&'static str),
@@ -48,7 +51,9 @@ impl Write {
             | Self::Assign
             | Self::Incr(_)
             | Self::Take
-            | Self::SetBits(_) => return None,
+            | Self::SetBits(_)
+            | Self::SetBit(_)
+            | Self::ClearBit(_) => return None,
             Self::HSet(..)
             | Self::HIncr(..)
             | Self::HDel(_)
@@ -67,7 +72,9 @@ impl Write {
             | Self::Assign
             | Self::Incr(_)
             | Self::Take
-            | Self::SetBits(_) => {}
+            | Self::SetBits(_)
+            | Self::SetBit(_)
+            | Self::ClearBit(_) => {}
             Self::HSet(name, value) => _ = it.put_field(name.into(), value.into(), None),
             Self::Replace(name) => _ = it.put_field(name.into(), "0".into(), None),
             Self::HIncr(name, amount) => {
@@ -156,7 +163,7 @@ impl Cluster {
         write: Write,
     ) -> Option<(Contents, Collection)> {
         self.now_ms += 1;
-        if let Some(contents) = self.counted(at, write) {
+        if let Some(contents) = self.with_bit(at, write).or_else(|| self.counted(at, write)) {
             let new = self.store(at, &contents, false);
             return Some((contents, new));
         }
@@ -193,6 +200,33 @@ impl Cluster {
         let contents = write.apply(live.map(Collection::contents))?;
         let new = self.store(at, &contents, independent);
         Some((contents, new))
+    }
+
+    /// Returns the bitmap in blocks that a write leaves, if it leaves one.
+    fn with_bit(&self, at: usize, write: Write) -> Option<Contents> {
+        let (Write::SetBit(bit) | Write::ClearBit(bit)) = write else { return None };
+        let (held, mut bitmap) = (self.replicas[at].object.as_ref(), super::Bitmap::default());
+        let string = match held.and_then(|held| held.collection(self.now_ms)) {
+            Some(blocks) if blocks.is_bitmap() => {
+                bitmap = super::Bitmap::of(blocks.contents())?;
+                None
+            }
+            Some(other) => Some(other.as_string()?),
+            None => held.and_then(|held| held.live(self.now_ms).next().cloned()),
+        };
+        if let Some(string) = string {
+            bitmap.write(0, string.value()?, super::BlockWrite::Unites);
+        }
+        let (bytes, mask) = (bit / 8..bit / 8 + 1, 0x80 >> (bit % 8));
+        let byte = bitmap.read(bytes.clone())[0];
+        match write {
+            Write::SetBit(_) => {
+                bitmap.write(bytes.start, &[byte | mask], super::BlockWrite::Unites)
+            }
+            _ => bitmap.write(bytes.start, &[byte & !mask], super::BlockWrite::Replaces),
+        }
+        bitmap.pad(bytes.end);
+        Some(bitmap.into_contents())
     }
 
     /// Returns the counter that a write leaves, if it leaves one.
@@ -348,7 +382,7 @@ impl Cluster {
             Kind::Hash => format!("{}={}", text(element.name()), text(element.value())),
             Kind::Set => text(element.name()),
             Kind::SortedSet => format!("{}={}", text(element.name()), element.score()),
-            Kind::List | Kind::Stream | Kind::Counter => text(element.value()),
+            Kind::List | Kind::Stream | Kind::Bitmap | Kind::Counter => text(element.value()),
         });
         shown.collect::<Vec<_>>().join(" ")
     }

@@ -285,7 +285,14 @@ impl Batch {
             if !(revised.can_be_large() && (is_large || revised.is_paged())) {
                 return Ok(revised);
             }
-            slot.writable(revised.large_after(held.and_then(Header::large), turn.own(), 0).0, turn)
+            let large = revised.large_after(held.and_then(Header::large), turn.own(), 0).0;
+            if large.is_renamed() && self.has_old_key_of(&large) {
+                large.update_indexes();
+                if large.writable_base().is_some() {
+                    return Ok(large.indexed());
+                }
+            }
+            slot.writable(large, turn)
         };
         let Ok(Ok(revised)) = attempt(revise) else {
             self.has_failed = true;
@@ -293,6 +300,12 @@ impl Batch {
         };
         let stored = StoredObject { header: Header::Collection(revised), encoded: Bytes::new() };
         self.change(key, stamp, Some(stored), LoggedKind::Collection);
+    }
+
+    /// Whether the batch has renamed this collection from its stored version, so that the new key can take over the pages.
+    fn has_old_key_of(&self, renamed: &Collection) -> bool {
+        let mut stubs = self.keys.values().filter_map(|slot| slot.stored.as_ref()?.large());
+        stubs.any(|stub| crate::pages::is_renamed_from(renamed, stub))
     }
 
     pub(super) fn change(

@@ -1,5 +1,6 @@
 //! Makes an entry of a batch's effects, and does the rest of the batch's work when the entry is chosen.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -94,6 +95,11 @@ impl Batch {
             ..Contents::default()
         };
         let mut large = Vec::new();
+        let changed = self.keys.values().filter(|slot| slot.is_changed);
+        let volumes: BTreeSet<u128> = changed
+            .filter_map(|slot| slot.header()?.large()?.base_version())
+            .map(pages::id_of)
+            .collect();
         for (key, slot) in self.keys.iter().filter(|(_, slot)| slot.is_changed) {
             let keys = contents.state.keys + u64::from(slot.current.is_some());
             contents.state.keys = keys.saturating_sub(slot.stored.is_some().into());
@@ -106,7 +112,7 @@ impl Batch {
             }
             let paged = write_pages(slot, &mut contents.rows);
             let volume = paged.as_ref().and_then(Collection::base_version).map(pages::id_of);
-            let rows = replace_rows(slot, volume, &mut contents.rows, turn).or(volume);
+            let rows = replace_rows(slot, &volumes, &mut contents.rows, turn).or(volume);
             let Some(Header::Collection(collection)) = slot.header() else { continue };
             let stored = rows.map(|rows| {
                 collection.to_stub(Location { node: turn.own(), rows, is_paged: paged.is_some() })
@@ -144,10 +150,10 @@ fn write_pages(slot: &Key, writes: &mut Vec<RowWrite>) -> Option<Collection> {
 }
 
 /// Adds the writes that turn the rows of a key's stored object into those of its current one. Returns the id of the rows if
-/// the key now holds a large collection that is not paged. Otherwise `volume` is the id of its pages.
+/// the key now holds a large collection that is not paged. The `volumes` stay in use, perhaps by another key.
 fn replace_rows(
     slot: &Key,
-    volume: Option<u128>,
+    volumes: &BTreeSet<u128>,
     writes: &mut Vec<RowWrite>,
     turn: &Turn,
 ) -> Option<u128> {
@@ -156,7 +162,7 @@ fn replace_rows(
     let old_id = old
         .and_then(Collection::location)
         .map(|location| location.rows)
-        .filter(|&id| Some(id) != volume);
+        .filter(|id| !volumes.contains(id));
     let elements = slot.elements.clone().or_else(|| turn.store.large.find(old?.digest()));
     let elements = elements.filter(|it| {
         it.is_resident() && old.and_then(Collection::location).is_some_and(|it| !it.is_paged)

@@ -245,7 +245,11 @@ impl Step {
         let policy = turn.placement.policy(admitted.target.namespace);
         let rules = policy
             .map_or_else(Rules::default, |policy| policy.rules(queue.1, turn.feature_level()));
-        let rules = Rules { collection_bytes_max: turn.options.collection_bytes_max, ..rules };
+        let rules = Rules {
+            collection_bytes_max: turn.options.collection_bytes_max,
+            renames_pages: true,
+            ..rules
+        };
         let id_lane = if turn.placement.is_first_of(admitted.target.partition)
             || turn.options.mutation == Some(Mutation::IdsShareLane)
         {

@@ -18,6 +18,7 @@ use moim_commands::{Content, Kind as CollectionKind, OwnedArguments};
 use moim_core::object::{Collection, Size};
 use moim_node::api::{Action, Failure};
 use moim_node::membership::FeatureLevel;
+use moim_node::namespace::PAIR_BYTES_MAX;
 
 use super::level_2;
 use super::pages::read_whole;
@@ -94,6 +95,22 @@ impl KeyWriter<'_> {
                 Box::pin(self.put_large(elements, parts, version.expires_ms)).await
             }
         }
+    }
+
+    /// Whether a string is stored as a bitmap in blocks, because no pair limit allows it.
+    pub(super) fn is_bitmap(&self, version: &Version) -> bool {
+        (self.record.key.len() + version.value.len()) as u64 > PAIR_BYTES_MAX
+            && version.flags == 0
+            && self.site.context.handle.view(moim_node::Node::feature_level)
+                >= FeatureLevel::LEVEL_3
+    }
+
+    pub(super) async fn put_bitmap(&self, version: &Version) -> Result<(), NotWritten> {
+        let string = version.value.clone();
+        let divide = move || Elements::of_bitmap(&string).map(|it| (it.parts(PART), it));
+        let (parts, elements) =
+            in_background(divide).await?.ok_or_else(|| NotWritten::Failed(unexpected()))?;
+        self.put_large(elements, parts, version.expires_ms).await
     }
 
     async fn put_large(

@@ -14,7 +14,7 @@ use moim_commands::acl::Rights;
 use moim_commands::transfer::{SavedPart, encode_part};
 use moim_core::NamespaceId;
 use moim_core::object::paged::{PagedVersion, attempt};
-use moim_core::object::{Collection, Kind as CollectionKind, Size};
+use moim_core::object::{Bitmap, Collection, Kind as CollectionKind, Size};
 use moim_node::membership::FeatureLevel;
 
 use super::Scope;
@@ -40,7 +40,8 @@ const REPEAT_MAX: Duration = Duration::from_secs(30);
 /// The most states that a node keeps. Beyond that it drops the one that would expire first.
 const STATES_MAX: usize = 1_024;
 
-const TYPES: [(CollectionKind, ValueType); 5] = [
+const TYPES: [(CollectionKind, ValueType); 6] = [
+    (CollectionKind::Bitmap, ValueType::String),
     (CollectionKind::Hash, ValueType::Hash),
     (CollectionKind::Set, ValueType::Set),
     (CollectionKind::SortedSet, ValueType::SortedSet),
@@ -66,10 +67,25 @@ struct State {
 }
 
 /// Whether a page should have only the first part of this collection. The patches of a consistent group are whole keys.
-pub(super) fn is_divided(collection: &Collection, scope: &Scope) -> bool {
-    collection.is_paged()
-        && collection.size().memory_bytes() > WHOLE_BYTES_MAX
-        && !scope.is_consistent
+/// A bitmap above the pair limit has parts too, because the namespace would reject it as one string.
+pub(super) fn is_divided(site: &Site, scope: &Scope, key: &[u8], collection: &Collection) -> bool {
+    let pair_bytes_max =
+        || site.context.handle.view(|node| Some(node.namespaces().get(scope.id)?.pair_bytes_max()));
+    let is_large = if collection.is_bitmap() {
+        Some(whole_bytes(collection).saturating_add(key.len() as u64)) > pair_bytes_max()
+    } else {
+        collection.is_paged() && whole_bytes(collection) > WHOLE_BYTES_MAX
+    };
+    is_large && !scope.is_consistent
+}
+
+/// The memory that a collection takes while it becomes one record.
+pub(super) fn whole_bytes(collection: &Collection) -> u64 {
+    if !collection.is_bitmap() {
+        return collection.size().memory_bytes();
+    }
+    let length = attempt(|| Bitmap::of(collection.unloaded().contents()).unwrap_or_default().len());
+    length.unwrap_or(Bitmap::BYTES_MAX) as u64
 }
 
 impl Readings {
@@ -195,11 +211,16 @@ impl KeyWriter<'_> {
                 "a key in parts needs feature level 3; run `moim upgrade finish`",
             ));
         }
-        let kind = TYPES
+        let has_pages = |node: &moim_node::Node| {
+            node.options().pages.paged_bytes < node.options().collection_bytes_max
+        };
+        if !self.scope.is_restoring && !self.site.context.handle.view(has_pages) {
+            return Err(rejected("a key in parts needs pages; lower node.paged_collection_bytes"));
+        }
+        let (kind, _) = TYPES
             .into_iter()
             .find(|it| it.1 == self.record.value_type)
-            .ok_or_else(|| rejected("a string has no parts"))?
-            .0;
+            .ok_or_else(|| NotWritten::Failed(unexpected()))?;
         let part = SavedPart {
             kind,
             token,
@@ -215,5 +236,43 @@ impl KeyWriter<'_> {
         let (found, _) = self.watch().await?;
         let is_complete = found.unfinished().is_none() && !found.versions.is_empty();
         is_complete.then_some(()).ok_or_else(|| rejected("an earlier part of the key is missing"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_core::clock::{Dot, Hlc};
+    use moim_core::object::{Author, Contents, Object, Stamp};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_key_is_kept_while_the_client_reads_an_earlier_key_of_its_page() {
+        let mut list = Contents::new(CollectionKind::List);
+        (0..=FULL.elements).for_each(|_| list.insert_item(0, "job".into()));
+        let author = Author {
+            time: Hlc::from_millis(1),
+            wall_ms: 0,
+            complete: Hlc::ZERO,
+            floor: Stamp { written: Hlc::ZERO, dot: Dot::LAST },
+            independent: true,
+            kept: None,
+            fresh: Dot::LAST.actor,
+        };
+        let (list, readings) =
+            (Collection::revise(None::<&Object>, &list, &author), Readings::default());
+        let [first, second] = [1, 2].map(|token| (NamespaceId(0), token));
+        tokio::task::LocalSet::new()
+            .run_until(async {
+                for id in [first, second] {
+                    readings.keep(id, b"key", &list);
+                    assert!(readings.read(id, 0).await.is_ok());
+                }
+                let now = Instant::now();
+                readings.0.borrow_mut().get_mut(&second).unwrap().until = now;
+                assert!(readings.read(first, 1).await.is_ok());
+                assert!(readings.0.borrow()[&second].until >= now + IDLE_MAX);
+            })
+            .await;
     }
 }

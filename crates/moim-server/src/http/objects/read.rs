@@ -107,23 +107,24 @@ async fn first_record(
     if let Some(large) = found
         .collection
         .as_ref()
-        .filter(|it| found.unfinished().is_none() && parts::is_divided(it, scope))
+        .filter(|it| found.unfinished().is_none() && parts::is_divided(site, scope, key, it))
     {
         if request.headers.contains_key(record::PARTS_HEADER) {
             return site.transfers.readings.begin(scope, key, large).await.map(Some);
         }
         let limit_bytes =
             WHOLE_LIMITS_MAX * site.context.handle.view(|node| node.options().collection_bytes_max);
-        if large.size().memory_bytes() > limit_bytes {
+        if parts::whole_bytes(large) > limit_bytes {
             let shown = moim_api::percent::encode(&key[..key.len().min(SHOWN_KEY_BYTES)]);
             return Err(Kind::TooLarge.because(format!(
-                "the key '{shown}' would take more than {limit_bytes} bytes of memory as one record. `moim backup create` \
-                 reads it in parts. Otherwise choose a prefix without it, or raise node.memory_bytes on this server"
+                "the key '{shown}' would take more than {limit_bytes} bytes of memory as one record. A backup, or an export \
+                 in another format than Parquet, reads it in parts. Otherwise choose a prefix without it, or \
+                 raise node.memory_bytes on this server"
 )));
         }
     }
     let wall_ms = site.context.handle.now().wall_ms;
-    if found.collection.is_none() || bytes_of(&entry) <= INLINE_BYTES_MAX {
+    if found.collection.is_none() || (bytes_of(&entry) <= INLINE_BYTES_MAX && !found.is_bitmap()) {
         return record_of(entry, wall_ms);
     }
     tokio::task::spawn_blocking(move || record_of(entry, wall_ms)).await.or(Err(unexpected()))?
@@ -209,8 +210,12 @@ fn whole_record((key, found): (Bytes, Found), wall_ms: u64) -> Option<Record> {
         Content::SortedSet(_) => ValueType::SortedSet,
         Content::Hash(_) | Content::ExpiringHash(_) => ValueType::Hash,
         Content::Stream(_) => ValueType::Stream,
-        Content::String(_) => unreachable!("a page returns a counter as a string"),
+        Content::String(_) => ValueType::String,
     };
-    versions.first_mut()?.value = payload::encode_exactly(&content);
+    versions.first_mut()?.value = if let Content::String(bitmap) = content {
+        bitmap
+    } else {
+        payload::encode_exactly(&content)
+    };
     Some(Record { key, value_type, versions, part: None })
 }

@@ -69,12 +69,18 @@ impl KeyWriter<'_> {
         let Record { value_type, versions, .. } = self.record;
         match (self.scope.conflict, value_type, &versions[..]) {
             (_, _, []) => self.send(Action::Delete { context: None }).await.map(drop),
-            (Conflict::Lww, ValueType::String, [version]) => self.put(version, None).await,
+
             (Conflict::Lww, _, [version]) if let Some(part) = self.record.part => {
                 Box::pin(self.put_part(part, version)).await
             }
+            (Conflict::Lww, ValueType::String, [version]) if self.is_bitmap(version) => {
+                Box::pin(self.put_bitmap(version)).await
+            }
+            (Conflict::Lww, ValueType::String, [version]) => self.put(version, None).await,
             (Conflict::Lww, _, [version]) => Box::pin(self.put_collection(version)).await,
-            (Conflict::Siblings, ValueType::String, _) => Box::pin(self.put_siblings()).await,
+            (Conflict::Siblings, ValueType::String, _) if self.record.part.is_none() => {
+                Box::pin(self.put_siblings()).await
+            }
             (Conflict::Lww, _, _) => Err(NotWritten::Rejected(
                 RejectionReason::Siblings,
                 format!(
@@ -88,7 +94,11 @@ impl KeyWriter<'_> {
                 RejectionReason::Type,
                 format!(
                     "the value is a {}, and namespace '{}' stores only strings; use a namespace with conflict = \"lww\"",
-                    value_type.name(),
+                    if *value_type == ValueType::String {
+                        "large bitmap"
+                    } else {
+                        value_type.name()
+                    },
                     self.scope.name
                 ),
             )),

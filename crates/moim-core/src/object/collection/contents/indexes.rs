@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use super::super::stream::owner_key;
 
-use super::{Contents, Element, Elements, Kind};
+use super::super::paged::scan_index;
+use super::{Contents, Element, Elements, Kind, find};
 
 /// The bits of a scan's cursor. Some clients parse a cursor as a double, which holds 53 bits.
-const CURSOR_BITS: u32 = 52;
+pub(crate) const CURSOR_BITS: u32 = 52;
 
 impl Contents {
     /// Iterates over the members of a sorted set that have these ranks in the order of scores.
@@ -65,13 +66,14 @@ impl Contents {
             all.sort_by_cached_key(|element| scan_hash(element));
             all.into()
         });
+        let scan_hash = if self.is_paged() { scan_index::hash } else { scan_hash };
         let start = index.partition_point(|it| scan_hash(it) < cursor);
         let last = index.get(start.saturating_add(count.saturating_sub(1))).map(|it| scan_hash(it));
         let end =
             last.map_or(index.len(), |last| index.partition_point(|it| scan_hash(it) <= last));
-        let page = index
-            .range(start..end)
-            .filter_map(|it| if self.is_paged() { self.get(it.name()) } else { Some(it.as_ref()) });
+        let page = index.range(start..end).filter_map(|it| {
+            if self.is_paged() { self.get(scan_index::name(it)) } else { Some(it.as_ref()) }
+        });
         (index.get(end).map_or(0, |it| scan_hash(it)), page.collect())
     }
 
@@ -89,11 +91,13 @@ impl Contents {
         if let Some(old) = old {
             index.remove(scan_rank(index, old));
         }
-        if let Some(new) = new {
-            let rank = scan_rank(index, new);
-            if index.get(rank).is_none_or(|it| it.name() != new.name()) {
-                index.insert(rank, Arc::clone(new));
-            }
+        let Some(new) = new else { return };
+        if self.origin.is_none() {
+            return index.insert(scan_rank(index, new), Arc::clone(new));
+        }
+        let entry = scan_index::entry(new);
+        if let (rank, None) = find(index, entry.key()) {
+            index.insert(rank, entry);
         }
     }
 }

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use self::indexes::score_rank;
-pub(super) use self::indexes::{scan_hash, sort_key};
+pub(super) use self::indexes::{CURSOR_BITS, scan_hash, sort_key};
 use super::Size;
 use super::element::{Body, Element, Float, Key, Kind};
 use super::paged::{Lineage, Trees};
@@ -43,9 +43,18 @@ pub struct Contents {
     /// The changes since the collection was read. It is `None` if the contents started empty, and so replace the key.
     pub(super) delta: Option<Delta>,
     /// Set if the contents were read from a paged collection. Both indexes then exist, and may hold separators.
-    pub(super) lineage: Option<Arc<Lineage>>,
+    pub(super) origin: Option<Arc<PagedOrigin>>,
+    /// Whether they now belong to another key than they were read from.
+    pub(super) is_renamed: bool,
     changes: u64,
     written: Written,
+}
+
+/// The paged state that contents were read from.
+#[derive(Debug)]
+pub(super) struct PagedOrigin {
+    pub(super) lineage: Lineage,
+    pub(super) digest: u128,
 }
 
 /// The elements that were put since the contents were read or created, including those that were replaced again.
@@ -104,7 +113,8 @@ impl Contents {
             ordinal,
             expires_ms,
             delta: None,
-            lineage: None,
+            origin: None,
+            is_renamed: false,
             changes: 0,
             written: Written::default(),
         }
@@ -121,7 +131,7 @@ impl Contents {
         visible: Trees,
         corrections: impl Iterator<Item = Arc<Element>>,
         expires_ms: u64,
-        (stored, lineage): (Elements, Arc<Lineage>),
+        (stored, origin): (Elements, Arc<PagedOrigin>),
     ) -> Self {
         let summary = *visible.elements.summary();
         let mut contents = Self {
@@ -134,7 +144,8 @@ impl Contents {
             ordinal: summary.ordinal,
             expires_ms,
             delta: None,
-            lineage: Some(lineage),
+            origin: Some(origin),
+            is_renamed: false,
             changes: 0,
             written: Written::default(),
         };
@@ -149,7 +160,7 @@ impl Contents {
 
     /// Whether the elements are read from disk on demand. Their number is then not limited by memory.
     pub fn is_paged(&self) -> bool {
-        self.lineage.is_some()
+        self.origin.is_some()
     }
 
     /// Returns the elements of the collection that the contents were read from.
@@ -182,12 +193,18 @@ impl Contents {
     /// Returns the same values as new contents, for another key. This takes O(n), unless the contents are new already.
     #[must_use]
     pub fn detached(&self) -> Self {
-        if self.is_new() {
+        if self.delta.is_none() {
             return self.clone();
         }
         let copy = |element: &Element| Arc::new(Element::pending(element.body.clone()));
         let elements: Vec<_> = self.range(0..self.len()).map(copy).collect();
         Self { written: self.written, ..Self::of(self.kind, elements.into(), self.expires_ms) }
+    }
+
+    /// Returns paged contents as the value of another key, in constant time. That key takes over their pages, so the old key
+    /// must be deleted or replaced in the same write.
+    pub fn renamed(&self) -> Option<Self> {
+        self.is_paged().then(|| Self { is_renamed: true, ..self.clone() })
     }
 
     /// Returns the type.
@@ -205,9 +222,9 @@ impl Contents {
         self.len() == 0
     }
 
-    /// Whether the contents started empty, instead of being read from a stored collection.
+    /// Whether the contents replace their key's value, because they started empty or were renamed.
     pub fn is_new(&self) -> bool {
-        self.delta.is_none()
+        self.delta.is_none() || self.is_renamed
     }
 
     /// Whether an element was added or replaced. Otherwise writing the contents needs no more space than before.
@@ -228,7 +245,7 @@ impl Contents {
     /// Returns an upper bound on the size of the elements that writing the contents adds.
     pub fn written(&self) -> Size {
         let (all, put) = (self.size(), self.written.size);
-        if self.is_new() {
+        if self.delta.is_none() {
             return all;
         }
         Size { elements: put.elements.min(all.elements), bytes: put.bytes.min(all.bytes) }
@@ -376,10 +393,19 @@ impl Contents {
     }
 
     pub(super) fn put(&mut self, body: Body, added: Option<Amount>) -> Option<Arc<Element>> {
+        self.put_with_sum(body, |old| Sum::after(old, added?))
+    }
+
+    /// Adds an element, and returns the one that it replaces. `sum` gets that element.
+    pub(super) fn put_with_sum(
+        &mut self,
+        body: Body,
+        sum: impl FnOnce(Option<&Element>) -> Option<Box<Sum>>,
+    ) -> Option<Arc<Element>> {
         let mut new = Element::pending(body);
         assert_eq!(new.kind(), Some(self.kind), "the element is of another kind");
         let (rank, old) = find(&self.elements, new.key());
-        new.sum = added.and_then(|amount| Sum::after(old.map(Arc::as_ref), amount));
+        new.sum = sum(old.map(Arc::as_ref));
         let new = Arc::new(new);
         let old = if old.is_some() {
             Some(self.elements.replace(rank, Arc::clone(&new)))

@@ -1,17 +1,20 @@
 //! Removes many elements at once.
 //!
 //! Removing one element searches several trees. A removal of many elements makes one pass over each tree instead. A range
-//! of a paged list or stream is not even read.
+//! of a paged list or stream is not even read. If a paged sorted set keeps few members, only those are visited.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::super::tree::is_many;
+use super::super::tree::{is_many, keeps_few};
 use super::indexes::score_rank;
 use super::{Contents, Element, Elements, Kind, find};
 
 /// Up to this many elements are removed one by one.
 const REMOVED_SINGLY_MAX: usize = 16;
+
+/// Cutting around a kept member takes about this many times as long as visiting it.
+const SCATTERED_COST: usize = 4;
 
 impl Contents {
     /// Removes the elements with these ranks. Ranks beyond the end are ignored.
@@ -19,21 +22,40 @@ impl Contents {
         let ranks = ranks.start..ranks.end.min(self.len());
         if self.is_paged()
             && ranks.len() > 2
-            && let removed = self.elements.summary_of(ranks.clone())
-            && !removed.has_indexed()
-            && let Some(delta) = &mut self.delta
+            && !self.elements.summary_of(ranks.clone()).has_indexed()
         {
-            let cuts = delta.cuts.get_or_insert_default();
-            for end in
-                [ranks.start, ranks.end - 1].into_iter().filter_map(|rank| self.elements.get(rank))
-            {
-                cuts.insert(cuts.len(), Arc::clone(end));
-            }
-            self.bytes = self.bytes.saturating_sub(removed.bytes);
-            self.changes += 1;
-            return self.elements.cut(ranks);
+            return self.cut(ranks);
         }
         self.remove_ranks(&ranks.collect::<Vec<_>>());
+    }
+
+    /// Removes a range of a paged collection without reading it. The caller updates the index of scores.
+    fn cut(&mut self, ranks: Range<usize>) {
+        let Some(delta) = self.delta.as_mut().filter(|_| !ranks.is_empty()) else { return };
+        let cuts = delta.cuts.get_or_insert_default();
+        for end in
+            [ranks.start, ranks.end - 1].into_iter().filter_map(|rank| self.elements.get(rank))
+        {
+            cuts.insert(cuts.len(), Arc::clone(end));
+        }
+        self.bytes = self.bytes.saturating_sub(self.elements.summary_of(ranks.clone()).bytes);
+        self.changes += 1;
+        self.elements.cut(ranks);
+    }
+
+    /// Removes a range of scores from a paged sorted set, by cutting out the gaps between the other members.
+    fn cut_by_score(&mut self, score_ranks: Range<usize>) {
+        let mut index = self.score_index().clone();
+        index.cut(score_ranks);
+        let mut kept: Vec<usize> = index.iter().map(|it| self.rank_from(it.name())).collect();
+        kept.sort_unstable();
+        let mut end = self.len();
+        for rank in kept.into_iter().rev() {
+            self.cut(rank + 1..end);
+            end = rank;
+        }
+        self.cut(0..end);
+        self.by_score = Arc::new(index.into());
     }
 
     /// Removes the elements with these ranks, which must ascend and exist.
@@ -47,7 +69,7 @@ impl Contents {
         let removed = self.take(ranks);
         if let Some(index) = Arc::make_mut(&mut self.by_score).get_mut() {
             let indexed: Vec<_> = removed.iter().filter(|it| it.is_indexed()).collect();
-            if self.lineage.is_none() && is_many(indexed.len(), index.len()) {
+            if self.origin.is_none() && is_many(indexed.len(), index.len()) {
                 self.by_score = Arc::default();
             } else {
                 let mut ranks: Vec<_> = indexed.iter().map(|it| score_rank(index, it)).collect();
@@ -62,6 +84,12 @@ impl Contents {
     pub fn remove_by_score(&mut self, score_ranks: Range<usize>) {
         let index = self.score_index();
         let score_ranks = score_ranks.start..score_ranks.end.min(index.len());
+        if self.is_paged()
+            && self.kind == Kind::SortedSet
+            && keeps_few(self.len(), SCATTERED_COST * (self.len() - score_ranks.len()))
+        {
+            return self.cut_by_score(score_ranks);
+        }
         let chosen = index.range(score_ranks.clone());
         let ranks = if !self.is_paged()
             && is_many(score_ranks.len(), self.len())

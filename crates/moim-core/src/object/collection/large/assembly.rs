@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::super::contents::Elements;
+use super::super::contents::{Elements, find};
+use super::super::element::WriteId;
 use super::super::head::Head;
 use super::super::paged::{Lineage, Paged};
-use super::super::{Collection, Element, encoding};
+use super::super::tree::keeps_few;
+use super::super::{Collection, Element, encoding, rename};
 use super::Size;
 use crate::NodeId;
 use crate::codec::{DecodeError, Put, Reader};
@@ -81,8 +83,12 @@ impl Assembly {
         let counted: usize = head.writers.iter().map(|writer| writer.elements).sum();
         let is_allowed = self.is_compatible || elements.iter().all(|it| allows(&head, it));
         let kind = stub.kind();
-        let first = elements.partition_point(|it| it.kind().is_some() && it.kind() < kind);
-        let has_kind = elements.get(first).is_some_and(|it| it.kind() == kind);
+        let has_kind = if lineage.is_some() {
+            kind.is_some_and(|kind| elements.summary().has_kind(kind))
+        } else {
+            let first = elements.partition_point(|it| it.kind().is_some() && it.kind() < kind);
+            elements.get(first).is_some_and(|it| it.kind() == kind)
+        };
         if counted != elements.len() || !is_allowed || !has_kind {
             return Err(DecodeError::Invalid("elements of a large collection"));
         }
@@ -108,6 +114,11 @@ impl Assembly {
 
     /// Removes the elements in these ascending ranges. The pages within a long range are not read.
     pub(super) fn remove_ranges(&mut self, ranges: Vec<Range<usize>>) {
+        let (len, removed) = (self.elements.len(), ranges.iter().map(Range::len).sum::<usize>());
+        if self.lineage.is_some() && keeps_few(len, len - removed) {
+            ranges.into_iter().rev().for_each(|ranks| self.elements.cut(ranks));
+            return self.recount();
+        }
         let (mut singles, mut cut) = (Vec::new(), 0);
         // A cut descends the tree several times, so many short ranges are removed in one pass.
         let singles_max = (2 * ranges.len()).min(64);
@@ -123,6 +134,31 @@ impl Assembly {
             self.elements.cut(ranks);
         }
         self.remove(&singles);
+    }
+
+    fn recount(&mut self) {
+        self.head.recount(&self.elements);
+        self.bytes = self.elements.summary().bytes;
+    }
+
+    /// Changes the elements of a collection that was renamed, and gives them all the stub's last write.
+    pub(super) fn rename(
+        &mut self,
+        removed: Vec<Range<usize>>,
+        added: Vec<Element>,
+    ) -> Result<(), DecodeError> {
+        let (invalid, last) = (DecodeError::Invalid("renamed collection"), self.head.rank().own);
+        let id = WriteId { time: last.written, actor: last.dot.actor };
+        removed.into_iter().rev().for_each(|ranks| self.elements.cut(ranks));
+        for element in added {
+            let (rank, None) = find(&self.elements, element.key()) else { return Err(invalid) };
+            self.elements.insert(rank, Arc::new(element));
+        }
+        rename::can_label(&self.elements, id).then_some(()).ok_or(invalid)?;
+        (self.elements, self.lineage) = rename::label(&self.elements, self.lineage.as_ref(), id);
+        self.is_compatible = true;
+        self.recount();
+        Ok(())
     }
 
     /// Removes the elements with these ascending ranks.

@@ -1,17 +1,24 @@
 //! A *delta* is the difference that one write makes to a large collection. It follows the stub of the new state.
 //!
 //! It names the earlier state by its digest, and the removed elements by their ranks in that state. It therefore applies
-//! only to exactly that state.
+//! only to exactly that state. The delta of a [rename](super::super::rename) applies to a state of the old key.
 
 use std::ops::Range;
 
 use bytes::{BufMut, Bytes};
 
 use super::super::Collection;
+use super::super::head::Head;
+use super::super::tree::Changes;
 use super::assembly::{decode_list, put_list};
 use super::{Assembly, Size};
 use crate::NodeId;
 use crate::codec::{DecodeError, Put, Reader};
+
+/// The first byte of a delta.
+const NEW: u8 = 0;
+const CHANGED: u8 = 1;
+const RENAMED: u8 = 2;
 
 impl Collection {
     /// Returns an equal, large collection whose elements `node` supplies, and its stub followed by the delta from
@@ -24,6 +31,11 @@ impl Collection {
         node: NodeId,
         bytes_max: u64,
     ) -> (Self, Bytes) {
+        if let Some(delta) = self.paged().and_then(|it| it.rename_delta.as_ref()) {
+            let large = self.to_large(node);
+            let encoded = [&large.encode()[..], delta].concat();
+            return (large, encoded.into());
+        }
         let (old, new) = (before.map(Self::elements).unwrap_or_default(), self.elements());
         let changes = old.changes_to(&new);
         let added_bytes: u64 = changes.added.iter().map(|it| it.bytes()).sum();
@@ -40,7 +52,7 @@ impl Collection {
         }
         let mut encoded = Vec::with_capacity(stub.len() + 64);
         encoded.put_slice(&stub);
-        encoded.put_u8(before.is_some().into());
+        encoded.put_u8(if before.is_some() { CHANGED } else { NEW });
         if let Some(before) = before {
             encoded.put_u128(before.digest());
         }
@@ -49,30 +61,60 @@ impl Collection {
         (large, encoded.into())
     }
 
+    /// Whether it is the result of renaming a paged collection, and has not been stored.
+    pub fn is_renamed(&self) -> bool {
+        self.large().is_some_and(|large| large.delta.first() == Some(&RENAMED))
+            || self.base_version().is_some_and(|base| base.is_renamed)
+    }
+
+    /// Returns the digest of the state to which this stub's delta applies.
+    pub fn digest_before_delta(&self) -> Option<u128> {
+        let [CHANGED | RENAMED, rest @ ..] = &self.large()?.delta[..] else { return None };
+        rest.first_chunk().copied().map(u128::from_be_bytes)
+    }
+
     /// Applies the delta that arrived with this stub. `find` returns the state with a digest. The result is `None` if
     /// there is no delta, if `find` has no such state, or if the delta is invalid.
     pub fn apply_delta(&self, find: impl FnOnce(u128) -> Option<Self>) -> Option<Assembly> {
         let mut reader = Reader::new(self.large()?.delta.clone());
-        let before = match reader.count("delta flag", 1).ok()? {
-            0 => None,
+        let form = reader.u8("delta flag").ok().filter(|form| *form <= RENAMED)?;
+        let before = match form {
+            NEW => None,
             _ => Some(find(reader.u128("digest before a delta").ok()?)?),
         };
         let mut assembly = Assembly::new(self, before.as_ref());
-        assembly.add_changes(reader).ok().map(|()| assembly)
+        assembly.add_changes(reader, form).ok().map(|()| assembly)
     }
 }
 
 impl Assembly {
-    fn add_changes(&mut self, mut reader: Reader) -> Result<(), DecodeError> {
+    fn add_changes(&mut self, mut reader: Reader, form: u8) -> Result<(), DecodeError> {
         let (mut end, mut ranks) = (0, Vec::new());
         for _ in 0..reader.varint("number of removed ranges")? {
             let start = end + reader.count("kept elements", self.elements.len() - end)?;
             end = start + reader.count("removed elements", self.elements.len() - start)?;
             ranks.push(start..end);
         }
+        let added = decode_list(reader, &self.head)?;
+        if form == RENAMED {
+            return self.rename(ranks, added);
+        }
         self.remove_ranges(ranks);
-        decode_list(reader, &self.head)?.into_iter().try_for_each(|element| self.insert(element))
+        added.into_iter().try_for_each(|element| self.insert(element))
     }
+}
+
+/// Encodes the delta of a rename. `source` is the digest of the old key's state.
+pub(in crate::object::collection) fn rename_delta(
+    source: u128,
+    changes: Changes<'_>,
+    head: &Head,
+) -> Bytes {
+    let mut encoded = vec![RENAMED];
+    encoded.put_u128(source);
+    put_ranks(&mut encoded, changes.removed);
+    put_list(&mut encoded, head, changes.added);
+    encoded.into()
 }
 
 /// Writes ascending ranges of ranks: for each, the distance from the previous range and its length.

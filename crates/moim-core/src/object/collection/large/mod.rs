@@ -23,6 +23,7 @@ mod tests;
 pub use assembly::Assembly;
 pub(super) use assembly::allows;
 pub use damaged::DamagedCopies;
+pub(super) use delta::rename_delta;
 pub use page::PageResult;
 pub use rows::{AddedRow, Row, RowChanges, RowName};
 pub(super) use rows::{ROW_FORMAT, RowCodec};
@@ -39,7 +40,8 @@ use crate::NodeId;
 use crate::codec::{DecodeError, Put, Reader};
 
 /// The types that can be large. A stub names its type by the position in this list.
-const KINDS: [Kind; 5] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream];
+const KINDS: [Kind; 6] =
+    [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream, Kind::Bitmap];
 
 /// A stub adds this to its type if the rows are pages. It is written from feature level 3 on.
 const PAGED: usize = 8;

@@ -56,13 +56,8 @@ pub(crate) struct RowCodec {
 impl RowCodec {
     pub(crate) fn new() -> Self {
         let mut codec = Self { head: Head::default(), row: Vec::new() };
-        codec.restart();
+        codec.set_write(WriteId::pending());
         codec
-    }
-
-    /// Starts a new sequence of elements.
-    pub(crate) fn restart(&mut self) {
-        self.set_write(WriteId::pending());
     }
 
     /// Writes the next element of a sequence. Its time and actor are left out if the previous element has the same.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::super::large::ROW_FORMAT;
-use super::super::tree::{Node, Tree, decode_page};
+use super::super::tree::{Node, PageIds, PageReader, Role, base_of};
 use super::{Name, PageWrites, Volume, attempt};
 use crate::codec::{Put, Reader};
 
@@ -16,8 +16,16 @@ use crate::codec::{Put, Reader};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Garbage {
     pub(crate) id: u64,
-    /// Whether all pages below it were dropped too, and are not listed.
+    /// Whether its base and all pages below it were dropped too, and are not listed.
     pub(crate) has_children: bool,
+}
+
+impl Garbage {
+    /// Lists the rows of a page. The base of an unread branch must stay until the branch is read.
+    pub(crate) fn of(ids: PageIds, has_children: bool) -> impl Iterator<Item = Self> {
+        let base = ids.base.filter(|_| !has_children);
+        base.into_iter().chain([ids.own]).map(move |id| Self { id, has_children })
+    }
 }
 
 pub(super) fn encode(list: &[Garbage]) -> Bytes {
@@ -67,11 +75,17 @@ impl Volume {
     }
 
     pub(super) fn children_of(self: &Arc<Self>, page: Garbage) -> Vec<Garbage> {
-        let encoded = page.has_children.then(|| self.read(Name::Page(page.id))).flatten();
-        let Some(Ok((_, Node::Branch(children)))) = encoded.map(|it| decode_page(it, self)) else {
+        let Some(row) = page.has_children.then(|| self.read(Name::Page(page.id))).flatten() else {
             return Vec::new();
         };
-        let ids = children.iter().filter_map(Tree::page_id).filter(|&(id, _)| id < page.id);
-        ids.map(|(id, has_children)| Garbage { id, has_children }).collect()
+        let mut rows = Vec::from_iter(base_of(&row).map(|id| Garbage { id, has_children: false }));
+        if let Some((_, Node::Branch(children))) =
+            PageReader::new(self, Role::Elements, None).decode_row(page.id, &row)
+        {
+            let pages = children.iter().filter_map(|it| Some((it.page_ids()?, it.is_branch())));
+            rows.extend(pages.flat_map(|(ids, is_branch)| Garbage::of(ids, is_branch)));
+        }
+        rows.retain(|row| row.id < page.id);
+        rows
     }
 }

@@ -5,9 +5,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 
-use super::super::tree::{Node, Role, Summary, Tree, decode_page};
+use super::super::tree::{Label, Node, PageReader, Role, Summary, Tree, base_of};
 use super::super::{Collection, Element};
-use super::{Miss, NAME_BYTES, Name, PageSource, Pager, Shape, Trees, Volume, attempt};
+use super::{
+    Miss, NAME_BYTES, Name, PageSource, PagedVersion, Pager, Shape, Trees, Volume, attempt,
+};
+use crate::codec::Reader;
 
 /// All rows of one volume, in memory.
 #[derive(Clone, Debug, Default)]
@@ -56,14 +59,14 @@ impl VolumeRows {
                 (dropped(&volume, &names, position.number), true, true);
             for tree in trees.all() {
                 for_each_page(tree, &mut |page| {
-                    are_distinct &= page.page_id().is_none_or(|(id, _)| ids.insert(id));
+                    are_distinct &= rows_of(page).all(|id| ids.insert(id));
                 });
             }
             for_each_page(&trees.elements, &mut |page| {
                 is_summarised &= Summary::of_node(page.node()) == *page.summary();
             });
             let is_accounted = |name: &Name| match *name {
-                Name::Root => true,
+                Name::Root | Name::Label => true,
                 Name::Garbage(number) => {
                     number > position.collected && (number <= position.number || !is_new)
                 }
@@ -104,28 +107,18 @@ impl VolumeRows {
     /// In place of a lost branch, it takes the newest leaves with its keys.
     pub(crate) fn remaining_elements(self, stub: &Collection) -> (Vec<Arc<Element>>, Vec<Gap>) {
         let (volume, names) = self.into_volume();
-        let (mut found, mut gaps) = (Vec::new(), Vec::new());
+        let mut remains = Remains::default();
         let version = attempt(|| volume.open(stub)).ok().and_then(|it| it.base_version().cloned());
         match &version {
-            Some(version) => read_remaining(&version.trees.elements, None, &mut found, &mut gaps),
-            None => gaps.push(Gap(None, None)),
+            Some(version) => remains.read(&version.trees.elements, None),
+            None => remains.gaps.push(Gap(None, None)),
         }
-        let (number, next_id) = version
-            .map_or((u64::MAX, u64::MAX), |it| (it.position().number, it.position().next_id));
-        let dropped = attempt(|| dropped(&volume, &names, number)).unwrap_or_default();
-        let is_candidate =
-            |name: &&Name| matches!(name, Name::Page(id) if *id < next_id && !dropped.contains(id));
-        let leaf = |name: &Name| match decode_page(attempt(|| volume.read(*name)).ok()??, &volume) {
-            Ok((Role::Elements, Node::Leaf(items))) => Some(items),
-            _ => None,
-        };
-        let leaves: Vec<_> = names
-            .iter()
-            .rev()
-            .filter(|_| !gaps.is_empty())
-            .filter(is_candidate)
-            .filter_map(leaf)
-            .collect();
+        let Remains { mut found, gaps, bases } = remains;
+        if gaps.is_empty() {
+            return (found, gaps);
+        }
+        let leaves =
+            attempt(|| possible_leaves(&volume, &names, version, bases)).unwrap_or_default();
         // The first key of each leaf that was taken, by its last key.
         let mut taken = BTreeMap::new();
         for items in &leaves {
@@ -160,26 +153,64 @@ fn dropped(volume: &Arc<Volume>, names: &[Name], until: u64) -> BTreeSet<u64> {
     ids
 }
 
-fn read_remaining(
-    tree: &Tree,
-    mut after: Option<Arc<Element>>,
-    found: &mut Vec<Arc<Element>>,
-    gaps: &mut Vec<Gap>,
-) {
-    match attempt(|| tree.node()) {
-        Ok(Node::Leaf(items)) => found.extend_from_slice(items),
-        Ok(Node::Branch(children)) => {
-            for child in children {
-                read_remaining(
-                    child,
-                    std::mem::replace(&mut after, child.bound().cloned()),
-                    found,
-                    gaps,
-                );
-            }
+/// Returns the leaves that may be part of a version, newest first. The `bases` of patches are outdated.
+fn possible_leaves(
+    volume: &Arc<Volume>,
+    names: &[Name],
+    version: Option<PagedVersion>,
+    mut bases: BTreeSet<u64>,
+) -> Vec<Vec<Arc<Element>>> {
+    let (number, next_id) = version
+        .as_ref()
+        .map_or((u64::MAX, u64::MAX), |it| (it.position().number, it.position().next_id));
+    let copied_label = || {
+        let mut reader = Reader::new(volume.read(Name::Label)?);
+        reader.u8("label format").and_then(|_| Label::take(&mut reader)).ok()?
+    };
+    let label = version.map_or_else(copied_label, |it| it.label);
+    let source = PageReader::new(volume, Role::Elements, label.as_ref());
+    let dropped = dropped(volume, names, number);
+    let leaf = |&name: &Name| {
+        let Name::Page(id) = name else { return None };
+        let row = volume
+            .read(name)
+            .filter(|_| id < next_id && !dropped.contains(&id) && !bases.contains(&id))?;
+        bases.extend(base_of(&row));
+        match source.decode_row(id, &row)? {
+            (Role::Elements, Node::Leaf(items)) => Some(items),
+            _ => None,
         }
-        Err(_) => gaps.push(Gap(after, tree.bound().cloned())),
+    };
+    names.iter().rev().filter_map(leaf).collect()
+}
+
+/// The readable part of a damaged tree.
+#[derive(Default)]
+struct Remains {
+    found: Vec<Arc<Element>>,
+    gaps: Vec<Gap>,
+    /// The bases of the pages that were visited.
+    bases: BTreeSet<u64>,
+}
+
+impl Remains {
+    fn read(&mut self, tree: &Tree, mut after: Option<Arc<Element>>) {
+        self.bases.extend(tree.page_ids().and_then(|ids| ids.base));
+        match attempt(|| tree.node()) {
+            Ok(Node::Leaf(items)) => self.found.extend_from_slice(items),
+            Ok(Node::Branch(children)) => {
+                for child in children {
+                    self.read(child, std::mem::replace(&mut after, child.bound().cloned()));
+                }
+            }
+            Err(_) => self.gaps.push(Gap(after, tree.bound().cloned())),
+        }
     }
+}
+
+/// Returns the ids of the rows that store the root of a tree.
+fn rows_of(tree: &Tree) -> impl Iterator<Item = u64> {
+    tree.page_ids().into_iter().flat_map(|ids| ids.base.into_iter().chain([ids.own]))
 }
 
 fn for_each_page(tree: &Tree, visit: &mut impl FnMut(&Tree)) {
@@ -191,13 +222,13 @@ fn for_each_page(tree: &Tree, visit: &mut impl FnMut(&Tree)) {
     }
 }
 
-/// Returns the row that was read last, whatever its key.
+/// Returns each row once, after the caller has read it.
 #[derive(Debug, Default)]
-struct LastRow(Mutex<Option<Bytes>>);
+struct SuppliedRows(Mutex<BTreeMap<Bytes, Bytes>>);
 
-impl PageSource for LastRow {
-    fn read(&self, _key: &Bytes, _may_defer: bool) -> Result<Option<Bytes>, Miss> {
-        Ok(self.0.lock().unwrap_or_else(PoisonError::into_inner).take())
+impl PageSource for SuppliedRows {
+    fn read(&self, key: &Bytes, _may_defer: bool) -> Result<Option<Bytes>, Miss> {
+        Ok(self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(key))
     }
 }
 
@@ -206,14 +237,20 @@ pub fn is_intact<E>(
     stub: &Collection,
     read: impl Fn(&[u8]) -> Result<Option<Bytes>, E>,
 ) -> Result<bool, E> {
-    let last = Arc::<LastRow>::default();
-    let volume =
-        Volume::new(&Pager::new(Arc::<LastRow>::clone(&last), Shape::DEFAULT), Bytes::new());
-    let supply = |name| {
-        read(&volume.key(name))
-            .map(|row| *last.0.lock().unwrap_or_else(PoisonError::into_inner) = row)
+    let supplied = Arc::<SuppliedRows>::default();
+    let volume = Volume::new(
+        &Pager::new(Arc::<SuppliedRows>::clone(&supplied), Shape::DEFAULT),
+        Bytes::new(),
+    );
+    let supply = |name| -> Result<(), E> {
+        let key = volume.key(name);
+        let row = read(&key)?.map(|row| (key, row));
+        supplied.0.lock().unwrap_or_else(PoisonError::into_inner).extend(row);
+        Ok(())
     };
     supply(Name::Root)?;
+    // The caller keeps only the rows that were read.
+    supply(Name::Label)?;
     let Ok(whole) = attempt(|| volume.open(stub)) else { return Ok(false) };
     let mut unread: Vec<Tree> = whole
         .base_version()
@@ -222,8 +259,7 @@ pub fn is_intact<E>(
         .map(Tree::unloaded)
         .collect();
     while let Some(tree) = unread.pop() {
-        let Some((id, _)) = tree.page_id() else { continue };
-        supply(Name::Page(id))?;
+        rows_of(&tree).try_for_each(|id| supply(Name::Page(id)))?;
         match attempt(|| tree.node()) {
             Ok(Node::Branch(children)) => unread.extend(children.iter().rev().cloned()),
             Ok(Node::Leaf(_)) => {}

@@ -12,7 +12,7 @@
 //! |---|---|
 //! | `miss` | attempts, and their limits |
 //! | `volume`, `version`, `garbage` | the rows on disk, and their life cycle |
-//! | `trees` | keeping the indexes up to date |
+//! | `trees`, `scan_index` | keeping the indexes up to date |
 //! | `read` | the contents that commands see |
 //! | `rebuild` | merging and copying in bounded steps |
 //! | `mirror` | fetching another node's state by comparing sums |
@@ -24,6 +24,7 @@ mod mirror;
 mod miss;
 mod read;
 mod rebuild;
+pub(super) mod scan_index;
 #[cfg(test)]
 mod tests;
 mod trees;
@@ -31,6 +32,8 @@ mod version;
 mod volume;
 
 use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
 
 pub(super) use self::garbage::Garbage;
 pub(super) use self::inspect::Gap;
@@ -43,8 +46,9 @@ pub(super) use self::trees::Trees;
 pub use self::version::PagedVersion;
 pub(super) use self::volume::Name;
 pub use self::volume::{NAME_BYTES, PageSource, PageWrites, Pager, Position, Shape, Volume};
+use super::element::WriteId;
 use super::head::Head;
-use super::tree::Tree;
+use super::tree::{Labeller, Tree};
 use super::{Collection, Contents, Outline, State, Storage};
 
 /// The memory that a paged collection takes apart from its pages, in bytes.
@@ -60,6 +64,21 @@ pub(super) struct Lineage {
     is_direct: bool,
 }
 
+impl Lineage {
+    pub(super) fn shape(&self) -> Shape {
+        self.base.shape()
+    }
+
+    /// Gives the write of a rename to elements with this lineage. Returns them with their new lineage.
+    pub(super) fn labelled(&self, elements: &Tree, id: WriteId) -> (Tree, Self) {
+        let trees = self.known.with_elements(elements);
+        let mut labeller = Labeller::new(id, self.base.position().next_id);
+        let elements = labeller.label_changed(elements);
+        let known = Arc::new(trees.with_labelled(elements.clone()));
+        (elements, Self { base: self.base.renamed(labeller), known, is_direct: self.is_direct })
+    }
+}
+
 /// The elements of a paged state.
 #[derive(Debug)]
 pub(super) struct Paged {
@@ -69,13 +88,22 @@ pub(super) struct Paged {
     contents: OnceLock<Contents>,
     /// Whether the state results from a write, which leaves no contradicting records in a stream.
     is_reconciled: bool,
+    /// The delta for the replicas, if this node has made the state by a rename.
+    pub(super) rename_delta: Option<Bytes>,
 }
 
 impl Paged {
-    fn new(elements: Tree, lineage: Lineage) -> Self {
+    pub(super) fn new(elements: Tree, lineage: Lineage) -> Self {
         let is_known = elements.is_same(&lineage.known.elements);
         let trees = if is_known { Arc::clone(&lineage.known).into() } else { OnceLock::new() };
-        Self { elements, lineage, trees, contents: OnceLock::new(), is_reconciled: false }
+        Self {
+            elements,
+            lineage,
+            trees,
+            contents: OnceLock::new(),
+            is_reconciled: false,
+            rename_delta: None,
+        }
     }
 
     fn of(base: PagedVersion) -> Self {
@@ -118,8 +146,15 @@ impl Collection {
         let Some(lineage) = lineage else {
             return Self::new(head, outline, Storage::Decoded(elements));
         };
-        let shape = lineage.base.shape();
-        let paged = Paged { is_reconciled, ..Paged::new(elements, lineage) };
+        Self::paged_if_large(
+            head,
+            outline,
+            Paged { is_reconciled, ..Paged::new(elements, lineage) },
+        )
+    }
+
+    pub(super) fn paged_if_large(head: Head, outline: Outline, paged: Paged) -> Self {
+        let shape = paged.lineage.shape();
         let paged = Self::new(head, outline, Storage::Paged(Box::new(paged)));
         if paged.can_be_large() && shape.is_paged(paged.size(), true) {
             paged

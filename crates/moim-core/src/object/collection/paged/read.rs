@@ -3,9 +3,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use super::super::contents::PagedOrigin;
 use super::super::tree::Tree;
-use super::super::{Contents, Kind, Outline, receipt, restart, stream};
-use super::{Paged, Trees};
+use super::super::{Contents, Kind, Outline, bitmap, receipt, restart, stream};
+use super::{Paged, Trees, scan_index};
 
 fn ranks_of(kind: Kind, tree: &Tree) -> Range<usize> {
     let start = tree.partition_point(|it| it.kind().is_some_and(|other| other < kind));
@@ -14,19 +15,23 @@ fn ranks_of(kind: Kind, tree: &Tree) -> Range<usize> {
 
 impl Paged {
     /// Returns the elements that readers see. The result is kept.
-    pub(crate) fn contents(&self, kind: Kind, expires_ms: u64) -> &Contents {
+    pub(crate) fn contents(&self, kind: Kind, expires_ms: u64, digest: u128) -> &Contents {
         self.contents.get_or_init(|| {
             let current = restart::current(&self.elements);
             let mut trees = self.trees().with_elements(&current);
             if current.summary().has_several_kinds() {
-                trees = trees.map(|tree| tree.slice(ranks_of(kind, tree)));
+                for tree in [&mut trees.elements, &mut trees.by_score] {
+                    *tree = tree.slice(ranks_of(kind, tree));
+                }
+                trees.by_hash = trees.by_hash.slice(scan_index::ranks_of(kind, &trees.by_hash));
             } else if current.bound().is_some_and(|last| last.kind().is_none()) {
                 trees
                     .elements
                     .cut(current.partition_point(|it| it.kind().is_some())..current.len());
             }
             let visible = Trees { elements: trees.elements.resolved(), ..trees };
-            let origin = (self.elements.clone(), Arc::new(self.lineage()));
+            let origin =
+                (self.elements.clone(), Arc::new(PagedOrigin { lineage: self.lineage(), digest }));
             let contents = Contents::read_paged(
                 kind,
                 visible,
@@ -37,7 +42,7 @@ impl Paged {
             if kind == Kind::Stream && !self.is_reconciled {
                 stream::reconcile(contents, &trees.elements)
             } else {
-                contents
+                bitmap::reconcile(contents, &current)
             }
         })
     }
@@ -58,7 +63,7 @@ impl Paged {
         }
         current.range(start..current.len()).for_each(|element| outline.note(element));
         if let Some((_, Kind::Hash)) = outline.kind {
-            outline.fields = self.contents(Kind::Hash, outline.expires_ms).field_deadlines();
+            outline.fields = self.contents(Kind::Hash, outline.expires_ms, 0).field_deadlines();
         }
         outline
     }

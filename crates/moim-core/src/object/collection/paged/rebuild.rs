@@ -214,6 +214,13 @@ impl Rebuild {
         }
     }
 
+    /// Continues a copy of `copied` with a `later` state. Both must be in memory, and the work depends on their difference.
+    pub fn follow(&mut self, copied: &Collection, later: &Collection) {
+        let (old, new) = (copied.elements(), later.elements());
+        self.passes.push_back(Pass { old, new, ranks: (0, 0), heads: None });
+        (self.head, self.outline) = (later.whole().0.head.clone(), Some(later.0.outline));
+    }
+
     /// Also merges a concurrent string, deletion or collection into the copy. A collection must have its elements.
     #[must_use]
     pub fn merging(mut self, other: &Header) -> Self {

@@ -4,10 +4,11 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::super::contents::{ranks_with, scan_hash, sort_key};
+use super::super::contents::{ranks_with, sort_key};
 use super::super::head::Head;
-use super::super::tree::{Finger, Tree, writer_hash};
+use super::super::tree::{Finger, Tree, keeps_few, writer_hash};
 use super::super::{Element, sum};
+use super::scan_index;
 
 /// A removed range of up to this many elements is visited without a look at its summaries.
 const VISITED_MAX: usize = 8;
@@ -15,7 +16,7 @@ const VISITED_MAX: usize = 8;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Trees {
     pub(crate) elements: Tree,
-    /// The indexes have one separator for each key, after concurrent elements are resolved. They are ordered by kind first.
+    /// The indexes have one entry for each key, after concurrent elements are resolved. They are ordered by kind first.
     pub(crate) by_score: Tree,
     pub(crate) by_hash: Tree,
     /// The number of elements by [`writer_hash`].
@@ -25,6 +26,9 @@ pub(crate) struct Trees {
 impl Trees {
     /// Returns the trees for other elements. This takes O(log n) for each element that differs.
     pub(super) fn with_elements(&self, new: &Tree) -> Self {
+        if keeps_few(self.elements.len(), new.len()) && new.summary().has_scanned() {
+            return Self::default().with_elements(new);
+        }
         let (old, mut next) = (&self.elements, Self { elements: new.clone(), ..self.clone() });
         let (changes, mut removed) = (old.changes_to(new), Vec::new());
         for ranks in changes.removed {
@@ -45,10 +49,9 @@ impl Trees {
         let (mut by_score, mut by_hash) = (IndexChanges::default(), IndexChanges::default());
         for (before, after) in changed_keys((old, removed), (new, changes.added)) {
             if before.is_some() != after.is_some() {
-                by_hash.removed.extend(before.clone().filter(|it| it.is_scanned()));
-                by_hash.added.extend(
-                    after.iter().filter(|it| it.is_scanned()).map(|it| Arc::new(it.name_only())),
-                );
+                let entry = |it: &Arc<Element>| it.is_scanned().then(|| scan_index::entry(it));
+                by_hash.removed.extend(before.as_ref().and_then(entry));
+                by_hash.added.extend(after.as_ref().and_then(entry));
             }
             by_score.removed.extend(before.filter(|it| it.is_indexed()));
             by_score
@@ -56,8 +59,14 @@ impl Trees {
                 .extend(after.filter(|it| it.is_indexed()).map(|it| Arc::new(it.separator())));
         }
         by_score.apply(&mut next.by_score, sort_key, Element::score_order);
-        by_hash.apply(&mut next.by_hash, scan_hash, |a, b| a.name().cmp(b.name()));
+        by_hash.apply(&mut next.by_hash, scan_index::prefix, |a, b| a.name().cmp(b.name()));
         next
+    }
+
+    /// Returns the trees for the same elements with the write of a rename. The indexes do not depend on writes.
+    pub(super) fn with_labelled(&self, elements: Tree) -> Self {
+        let writer = Some((elements.summary().writer, elements.len())).filter(|it| it.1 > 0);
+        Self { writers: writer.into_iter().collect(), elements, ..self.clone() }
     }
 
     /// Sets the number of elements of each writer. Returns whether the head lists the writers of all elements.

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::{BufMut, Bytes};
 
 use super::super::large::ROW_FORMAT;
-use super::super::tree::{PageWriter, Role, Tree};
+use super::super::tree::{Label, Labeller, PageReader, PageWriter, Role, Tree};
 use super::super::{Collection, Storage};
 use super::volume::Pin;
 use super::{Miss, Name, PageWrites, Paged, Position, Shape, Trees, Volume, garbage};
@@ -21,12 +21,22 @@ pub struct PagedVersion {
     pin: Arc<Pin>,
     /// The digest of the stub that was written with it. A staged version has none.
     digest: Option<u128>,
+    pub(super) label: Option<Arc<Label>>,
+    /// Whether a rename has changed the label since the version was written.
+    pub(crate) is_renamed: bool,
 }
 
 impl PagedVersion {
     /// Returns the version of a volume that has no rows yet.
     pub fn empty(volume: Arc<Volume>) -> Self {
-        Self { pin: volume.pin(Position::default()), volume, trees: Arc::default(), digest: None }
+        Self {
+            pin: volume.pin(Position::default()),
+            volume,
+            trees: Arc::default(),
+            digest: None,
+            label: None,
+            is_renamed: false,
+        }
     }
 
     /// Returns its volume.
@@ -41,12 +51,23 @@ impl PagedVersion {
 
     /// Whether it was stored as this state of the collection.
     pub fn is_stored_as(&self, stub: &Collection) -> bool {
-        self.digest == Some(stub.digest()) && !self.is_revoked()
+        self.digest == Some(stub.digest()) && !self.is_revoked() && !self.is_renamed
+    }
+
+    /// Whether it was stored as this state of a collection that has been renamed since.
+    pub fn is_renamed_from(&self, stub: &Collection) -> bool {
+        self.digest == Some(stub.digest()) && !self.is_revoked() && self.is_renamed
+    }
+
+    pub(super) fn renamed(&self, labeller: Labeller) -> Self {
+        let elements = labeller.label_stored(&self.trees.elements);
+        let trees = Arc::new(self.trees.with_labelled(elements));
+        Self { trees, label: Some(labeller.label), is_renamed: true, ..self.clone() }
     }
 
     /// Whether both result from the same write.
     pub fn is_same(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.pin, &other.pin)
+        Arc::ptr_eq(&self.pin, &other.pin) && self.is_renamed == other.is_renamed
     }
 
     /// Whether its pages have been deleted.
@@ -78,19 +99,35 @@ impl PagedVersion {
         writes: &mut PageWrites,
     ) -> Self {
         let (old, volume) = (&self.trees, Arc::clone(&self.volume));
-        let mut writer = PageWriter::new(&volume, self.position().next_id, writes);
+        let (mut next_id, mut dropped, label) =
+            (self.position().next_id, Vec::new(), self.label.clone());
+        if self.is_renamed {
+            let mut row = vec![ROW_FORMAT];
+            Label::put(label.as_deref(), &mut row);
+            writes.push((volume.key(Name::Label), Some(row.into())));
+        }
+        let mut write = |old, new, role| {
+            let source = PageReader::new(&volume, role, label.as_ref());
+            PageWriter::new(source, role, &mut next_id, writes).write(old, new, &mut dropped)
+        };
         let trees = Trees {
-            elements: writer.write(&old.elements, &new.elements, Role::Elements),
-            by_score: writer.write(&old.by_score, &new.by_score, Role::Index),
-            by_hash: writer.write(&old.by_hash, &new.by_hash, Role::Index),
+            elements: write(&old.elements, &new.elements, Role::Elements),
+            by_score: write(&old.by_score, &new.by_score, Role::Index),
+            by_hash: write(&old.by_hash, &new.by_hash, Role::Index),
             writers: new.writers.clone(),
         };
-        let PageWriter { next_id, garbage: mut dropped, .. } = writer;
         let private = dropped.extract_if(.., |page| page.id >= private_id && !page.has_children);
         writes.extend(private.map(|page| (volume.key(Name::Page(page.id)), None)));
         let position = Position { number: self.position().number + 1, next_id, collected };
         writes.push((volume.key(Name::Garbage(position.number)), Some(garbage::encode(&dropped))));
-        Self { pin: volume.pin(position), volume, trees: Arc::new(trees), digest: None }
+        Self {
+            pin: volume.pin(position),
+            volume,
+            trees: Arc::new(trees),
+            digest: None,
+            label,
+            is_renamed: false,
+        }
     }
 
     fn encode_root(&self, digest: u128) -> Bytes {
@@ -105,6 +142,7 @@ impl PagedVersion {
             out.put_u64(writer);
             out.put_varint(elements as u64);
         }
+        Label::put(self.label.as_deref(), &mut out);
         for tree in self.trees.all() {
             tree.put_root(&mut out);
         }
@@ -133,10 +171,14 @@ impl PagedVersion {
                 reader.count("elements of a writer", usize::MAX >> 20)?,
             );
         }
+        let label = Label::take(&mut reader)?;
+        let mut take = |role| {
+            Tree::take_root(&mut reader, role, &PageReader::new(volume, role, label.as_ref()))
+        };
         let trees = Arc::new(Trees {
-            elements: Tree::take_root(&mut reader, Role::Elements, volume)?,
-            by_score: Tree::take_root(&mut reader, Role::Index, volume)?,
-            by_hash: Tree::take_root(&mut reader, Role::Index, volume)?,
+            elements: take(Role::Elements)?,
+            by_score: take(Role::Index)?,
+            by_hash: take(Role::Index)?,
             writers,
         });
         reader.finish().map(|()| Self {
@@ -144,6 +186,8 @@ impl PagedVersion {
             volume: Arc::clone(volume),
             trees,
             digest,
+            label,
+            is_renamed: false,
         })
     }
 }

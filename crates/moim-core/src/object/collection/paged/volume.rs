@@ -82,6 +82,8 @@ pub(crate) enum Name {
     /// The pages that the version with this number has dropped.
     Garbage(u64),
     Page(u64),
+    /// A copy of the root's label, for a salvage that has lost the root.
+    Label,
 }
 
 impl Name {
@@ -90,6 +92,7 @@ impl Name {
             [0, ..] => Some(Self::Root),
             [1, number @ ..] => Some(Self::Garbage(u64::from_be_bytes(number))),
             [2, id @ ..] => Some(Self::Page(u64::from_be_bytes(id))),
+            [3, ..] => Some(Self::Label),
             _ => None,
         }
     }
@@ -148,6 +151,7 @@ impl Volume {
             Name::Root => (0, 0),
             Name::Garbage(number) => (1, number),
             Name::Page(id) => (2, id),
+            Name::Label => (3, 0),
         };
         [&self.prefix[..], &[tag], &number.to_be_bytes()].concat().into()
     }

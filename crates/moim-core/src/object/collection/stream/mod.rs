@@ -129,6 +129,14 @@ impl Stream {
         self.len() == 0
     }
 
+    /// Returns only its counters and groups.
+    #[must_use]
+    pub fn without_entries(&self) -> Self {
+        let mut contents = self.0.clone();
+        contents.remove_range(self.ranks_with_prefix(&[record::ENTRY]));
+        Self(contents)
+    }
+
     /// Returns its counters.
     pub fn counters(&self) -> Counters {
         self.state().counters

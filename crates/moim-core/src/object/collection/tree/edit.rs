@@ -58,13 +58,13 @@ impl Tree {
     }
 
     fn is_in_memory(&self) -> bool {
-        matches!(self.cell.origin, Origin::Memory)
+        matches!(self.cell.origin, Origin::Memory(_))
     }
 
     /// Returns the root node for a change. It is copied first if it is shared or is a page.
     fn node_mut(&mut self) -> &mut Node {
         if !self.is_in_memory() || Arc::strong_count(&self.cell) > 1 {
-            self.cell = Self::of(self.node().clone()).cell;
+            self.cell = Self::with_base(self.node().clone(), self.base().cloned()).cell;
         }
         let cell = Arc::get_mut(&mut self.cell).expect("the cell is not shared");
         cell.summary.take();

@@ -13,10 +13,14 @@
 //! | `summary` | facts about a subtree that are known without reading it |
 //! | `page` | reading and evicting pages |
 //! | `write` | turning changed nodes into pages |
+//! | `patch` | storing a page as its difference from an earlier one |
+//! | `label` | giving all elements the write of a rename |
 
 mod diff;
 mod edit;
+mod label;
 mod page;
+mod patch;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -27,8 +31,11 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 pub(super) use self::diff::{Changes, Diff, Difference};
+pub(super) use self::label::{Label, Labeller};
 use self::page::Page;
-pub(super) use self::page::{Role, decode_page};
+pub(super) use self::page::{PageIds, PageReader, Role};
+use self::patch::Base;
+pub(super) use self::patch::base_of;
 pub(super) use self::summary::{Summary, writer_hash};
 pub(super) use self::write::PageWriter;
 use super::Element;
@@ -53,8 +60,8 @@ struct Cell {
 
 /// The source of a cell's node.
 enum Origin {
-    /// The node exists only in memory.
-    Memory,
+    /// The node exists only in memory. If it is a changed copy of a page, it has the base for its patch.
+    Memory(Option<Arc<Base>>),
     Page(Box<Page>),
     /// The node is that of this tree, with one element in place of all that have the same key.
     Resolved(Tree),
@@ -92,9 +99,17 @@ impl Node {
 
 impl Tree {
     fn of(node: Node) -> Self {
+        Self::with_base(node, None)
+    }
+
+    fn with_base(node: Node, base: Option<Arc<Base>>) -> Self {
         let (len, height) = (node.len(), node.height());
-        let cell =
-            Cell { height, node: node.into(), summary: OnceLock::new(), origin: Origin::Memory };
+        let cell = Cell {
+            height,
+            node: node.into(),
+            summary: OnceLock::new(),
+            origin: Origin::Memory(base),
+        };
         Self { len, cell: Arc::new(cell) }
     }
 
@@ -102,7 +117,7 @@ impl Tree {
     pub(super) fn node(&self) -> &Node {
         let Cell { node, origin, .. } = &*self.cell;
         match origin {
-            Origin::Memory => node.get().expect("the cell was made with its node"),
+            Origin::Memory(_) => node.get().expect("the cell was made with its node"),
             Origin::Page(page) => {
                 page.note_use();
                 node.get_or_init(|| page.read(self))
@@ -145,7 +160,7 @@ impl Tree {
         match &self.cell.origin {
             Origin::Page(page) => Some(&page.bound),
             Origin::Resolved(tree) => tree.bound(),
-            Origin::Memory => match self.node() {
+            Origin::Memory(_) => match self.node() {
                 Node::Leaf(items) => items.last(),
                 Node::Branch(children) => children.last()?.bound(),
             },
@@ -234,6 +249,14 @@ impl Tree {
             || self.page().zip(other.page()).is_some_and(|(a, b)| a.is_same(b))
     }
 
+    fn base(&self) -> Option<&Arc<Base>> {
+        match &self.cell.origin {
+            Origin::Memory(base) => base.as_ref(),
+            Origin::Page(page) => page.base.get(),
+            Origin::Resolved(_) => None,
+        }
+    }
+
     fn page(&self) -> Option<&Page> {
         if let Origin::Page(page) = &self.cell.origin { Some(page) } else { None }
     }
@@ -242,6 +265,11 @@ impl Tree {
 /// Whether one pass over `len` elements is faster than `count` searches among them.
 pub(super) fn is_many(count: usize, len: usize) -> bool {
     count > WIDTH_MAX && count > len / 16
+}
+
+/// Whether a large removal from a paged collection is faster if it visits only the `kept` of its `len` elements.
+pub(super) fn keeps_few(len: usize, kept: usize) -> bool {
+    len > 4_096 && kept < len / 4
 }
 
 pub(super) fn is_same_key(a: &Arc<Element>, b: &Arc<Element>) -> bool {
@@ -294,7 +322,9 @@ fn pack<P>(
         let (rest, mut count) = (parts.as_slice(), 0);
         let left_after = left - left.checked_div(left.div_ceil(capacity))?;
         while count < rest.len()
-            && (left > left_after || is_inseparable(&rest[count - 1], &rest[count]))
+            && (count == 0
+                || left > left_after + weight(&rest[count]) / 2
+                || is_inseparable(&rest[count - 1], &rest[count]))
         {
             left -= weight(&rest[count]);
             count += 1;

@@ -8,14 +8,16 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::{BufMut, Bytes};
 
+use super::super::element::WriteId;
 use super::super::large::{ROW_FORMAT, RowCodec};
 use super::super::paged::{Miss, Name, Volume, count_loaded};
-use super::{Cell, Element, Node, Origin, Summary, Tree};
+use super::patch::{Base, PAGE_HEADER_BYTES, base_of};
+use super::{Cell, Element, Label, Node, Origin, Summary, Tree};
 use crate::codec::{DecodeError, Put, Reader};
 
 /// The memory that a decoded element and a decoded child take in addition to their encoding, in bytes.
 const ELEMENT_BYTES: usize = 170;
-const CHILD_BYTES: usize = 450;
+const CHILD_BYTES: usize = 520;
 
 /// Limits for decoding, which no real tree reaches.
 const HEIGHT_MAX: u8 = 64;
@@ -29,34 +31,105 @@ pub(crate) enum Role {
     Index,
 }
 
+/// The source of a tree's pages.
+#[derive(Clone)]
+pub(crate) struct PageReader {
+    pub(super) volume: Arc<Volume>,
+    pub(super) label: Option<Arc<Label>>,
+}
+
+/// The rows that store a page.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PageIds {
+    pub(crate) own: u64,
+    /// The base, if the page is stored as a patch.
+    pub(crate) base: Option<u64>,
+}
+
 /// The reference to a page.
 pub(super) struct Page {
-    volume: Arc<Volume>,
-    pub(super) id: u64,
+    pub(super) source: PageReader,
+    pub(super) ids: PageIds,
     checksum: u32,
     /// The separator of the last element.
     pub(super) bound: Arc<Element>,
     /// The encoded reference, which the parent stores.
     pub(super) entry: Bytes,
+    /// Its own row. It is kept because the read of the base may be deferred.
+    row: OnceLock<Bytes>,
+    /// The base for a patch that replaces this page. It is set together with the node.
+    pub(super) base: OnceLock<Arc<Base>>,
     /// The memory that the node takes. It is 0 until the node is read.
     memory_bytes: AtomicU64,
     is_used: AtomicBool,
 }
 
+impl PageReader {
+    pub(crate) fn new(volume: &Arc<Volume>, role: Role, label: Option<&Arc<Label>>) -> Self {
+        Self {
+            volume: Arc::clone(volume),
+            label: label.filter(|_| role == Role::Elements).cloned(),
+        }
+    }
+
+    /// Returns the write that a rename has given to all elements below this page.
+    pub(super) fn write_of(&self, id: u64) -> Option<WriteId> {
+        self.label.as_ref()?.write_of(id)
+    }
+
+    /// Returns the page that a row stands for.
+    fn expand(&self, id: u64, row: &Bytes) -> Option<(Bytes, Base)> {
+        match base_of(row) {
+            Some(base) => Base::apply(row, self.volume.read(Name::Page(base))?).ok(),
+            None => Some((row.clone(), Base::new(id, row.clone()))),
+        }
+    }
+
+    /// Decodes the row of a page whose entry is unknown. This must run in an attempt.
+    pub(crate) fn decode_row(&self, id: u64, row: &Bytes) -> Option<(Role, Node)> {
+        self.decode(id, self.expand(id, row)?.0).ok()
+    }
+
+    /// Decodes a page. Its elements share the allocation of `encoded`.
+    fn decode(&self, id: u64, encoded: Bytes) -> Result<(Role, Node), DecodeError> {
+        let (mut reader, mut codec) = (Reader::new(encoded), RowCodec::new());
+        reader.count("page format", ROW_FORMAT.into())?;
+        let role = [Role::Elements, Role::Index][reader.count("role of a page", 1)?];
+        let (height, write) = (reader.u8("height of a page")?, self.write_of(id));
+        let mut node = if height == 0 { Node::Leaf(Vec::new()) } else { Node::Branch(Vec::new()) };
+        while reader.remaining() > 0 || node.width() == 0 {
+            match &mut node {
+                Node::Leaf(items) => {
+                    reader.varint("length of an element")?;
+                    let element = codec.take_next(&mut reader)?;
+                    items.push(Arc::new(Element { id: write.unwrap_or(element.id), ..element }));
+                }
+                Node::Branch(children) => {
+                    let entry = reader.slice("entry of a page")?;
+                    children.push(Tree::of_entry(entry, (role, height - 1), self, &mut codec)?);
+                }
+            }
+        }
+        Ok((role, node))
+    }
+}
+
 impl Page {
     fn new(
-        volume: &Arc<Volume>,
-        id: u64,
+        source: &PageReader,
+        ids: PageIds,
         checksum: u32,
         bound: Arc<Element>,
         entry: Bytes,
     ) -> Self {
         Self {
-            volume: Arc::clone(volume),
-            id,
+            source: source.clone(),
+            ids,
             checksum,
             bound,
             entry,
+            row: OnceLock::new(),
+            base: OnceLock::new(),
             memory_bytes: 0.into(),
             is_used: false.into(),
         }
@@ -67,35 +140,42 @@ impl Page {
     }
 
     pub(super) fn is_same(&self, other: &Self) -> bool {
-        (self.id, self.checksum) == (other.id, other.checksum)
-            && Arc::ptr_eq(&self.volume, &other.volume)
+        let id = self.ids.own;
+        (id, self.checksum) == (other.ids.own, other.checksum)
+            && Arc::ptr_eq(&self.source.volume, &other.source.volume)
+            && self.source.write_of(id) == other.source.write_of(id)
     }
 
     /// Reads the node of `tree`, or raises a [`Miss`].
     pub(super) fn read(&self, tree: &Tree) -> Node {
-        let encoded =
-            self.volume.read(Name::Page(self.id)).filter(|it| checksum(it) == self.checksum);
-        let Some(encoded) = encoded else { Miss::Unreadable.raise() };
-        let node = match decode_page(encoded.clone(), &self.volume) {
+        let (source, id) = (&self.source, self.ids.own);
+        let row = self.row.get_or_init(|| {
+            source.volume.read(Name::Page(id)).unwrap_or_else(|| Miss::Unreadable.raise())
+        });
+        let page = source.expand(id, row).filter(|(page, _)| checksum(page) == self.checksum);
+        let Some((encoded, base)) = page else { Miss::Unreadable.raise() };
+        let node = match source.decode(id, encoded.clone()) {
             Ok((_, node)) if (node.len(), node.height()) == (tree.len, tree.cell.height) => node,
             _ => Miss::Unreadable.raise(),
         };
-        let bytes = memory_bytes(&node, &encoded);
+        let row_bytes = self.ids.base.map_or(0, |_| row.len() + base.page.len());
+        let bytes = memory_bytes(&node, encoded.len() + row_bytes);
         count_loaded(bytes);
         self.charge(bytes);
+        self.base.get_or_init(|| Arc::new(base));
         node
     }
 
     fn charge(&self, bytes: u64) {
         self.memory_bytes.store(bytes, Relaxed);
-        self.volume.pager.loaded_bytes.fetch_add(bytes, Relaxed);
+        self.source.volume.pager.loaded_bytes.fetch_add(bytes, Relaxed);
     }
 }
 
 impl Drop for Page {
     fn drop(&mut self) {
         if let bytes @ 1.. = *self.memory_bytes.get_mut() {
-            self.volume.pager.loaded_bytes.fetch_sub(bytes, Relaxed);
+            self.source.volume.pager.loaded_bytes.fetch_sub(bytes, Relaxed);
         }
     }
 }
@@ -104,104 +184,93 @@ fn checksum(encoded: &[u8]) -> u32 {
     (crate::fingerprint(encoded) >> 32) as u32
 }
 
-fn memory_bytes(node: &Node, encoded: &[u8]) -> u64 {
+fn memory_bytes(node: &Node, encoded_bytes: usize) -> u64 {
     let each = if let Node::Leaf(_) = node { ELEMENT_BYTES } else { CHILD_BYTES };
-    (encoded.len() + each * node.width()) as u64
+    (encoded_bytes + each * node.width()) as u64
 }
 
-/// Decodes a page. Its elements share the allocation of `encoded`.
-pub(crate) fn decode_page(
-    encoded: Bytes,
-    volume: &Arc<Volume>,
-) -> Result<(Role, Node), DecodeError> {
-    let (mut reader, mut codec) = (Reader::new(encoded), RowCodec::new());
-    reader.count("page format", ROW_FORMAT.into())?;
-    let role = [Role::Elements, Role::Index][reader.count("role of a page", 1)?];
-    let (height, width) =
-        (reader.u8("height of a page")?, reader.count("width of a page", reader.remaining())?);
-    if width == 0 {
-        return Err(DecodeError::Invalid("width of a page"));
-    }
-    let node = if height == 0 {
-        Node::Leaf(
-            (0..width)
-                .map(|_| codec.take_next(&mut reader).map(Arc::new))
-                .collect::<Result<_, _>>()?,
-        )
-    } else {
-        let child = |_| {
-            Tree::of_entry(reader.slice("entry of a page")?, (role, height - 1), volume, &mut codec)
-        };
-        Node::Branch((0..width).map(child).collect::<Result<_, _>>()?)
-    };
-    reader.finish().map(|()| (role, node))
-}
-
-impl Tree {
-    /// Makes a page of a node whose children are pages. Returns it with its encoding. `out` is a buffer.
-    pub(super) fn new_page(
-        node: Node,
-        role: Role,
-        (volume, id): (&Arc<Volume>, u64),
-        out: &mut Vec<u8>,
-    ) -> (Self, Bytes) {
-        let (len, height, mut codec) = (node.len(), node.height(), RowCodec::new());
+impl Node {
+    /// Encodes a node whose children are pages.
+    pub(super) fn encode(&self, role: Role, [out, item_out]: &mut [Vec<u8>; 2]) -> Bytes {
+        let header: [u8; PAGE_HEADER_BYTES] = [ROW_FORMAT, role as u8, self.height()];
         out.clear();
-        out.put_slice(&[ROW_FORMAT, role as u8, height]);
-        out.put_varint(node.width() as u64);
-        let last = match &node {
-            Node::Leaf(items) => {
+        out.put_slice(&header);
+        match self {
+            Self::Leaf(items) => {
+                let mut codec = RowCodec::new();
                 for item in items {
-                    codec.put_next(out, item);
+                    item_out.clear();
+                    codec.put_next(item_out, item);
+                    out.put_length_prefixed(item_out);
                 }
-                items.last()
             }
-            Node::Branch(children) => {
+            Self::Branch(children) => {
                 for child in children {
                     out.put_length_prefixed(
                         &child.page().expect("children are written first").entry,
                     );
                 }
-                children.last().and_then(Self::bound)
             }
+        }
+        Bytes::copy_from_slice(out)
+    }
+}
+
+impl Tree {
+    /// Makes a page of a node and its encoding. The page is a patch unless it has the id of `base`. `out` is a buffer.
+    pub(super) fn new_page(
+        (node, encoded): (Node, &[u8]),
+        (source, role): (&PageReader, Role),
+        (id, base): (u64, Base),
+        out: &mut Vec<u8>,
+    ) -> Self {
+        let last = match &node {
+            Node::Leaf(items) => items.last(),
+            Node::Branch(children) => children.last().and_then(Self::bound),
         };
         let bound = Arc::new(last.expect("a page is not empty").separator());
-        let (encoded, checksum, summary) =
-            (Bytes::copy_from_slice(out), checksum(out), OnceLock::new());
+        let (len, height) = (node.len(), node.height());
+        let (checksum, summary) = (checksum(encoded), OnceLock::new());
         out.clear();
         out.put_varint(id);
+        out.put_varint(id - base.id);
         out.put_u32(checksum);
         out.put_varint(len as u64);
         if role == Role::Elements {
-            summary.get_or_init(|| Summary::of_node(&node)).put(out);
+            summary.get_or_init(|| Summary::of_node(&node)).put(out, len);
         }
-        codec.restart();
-        codec.put_next(out, &bound);
-        let page = Page::new(volume, id, checksum, bound, Bytes::copy_from_slice(out));
-        page.charge(memory_bytes(&node, &encoded));
+        RowCodec::new().put_next(out, &bound);
+        let ids = PageIds { own: id, base: Some(base.id).filter(|base| *base != id) };
+        let mut page = Page::new(source, ids, checksum, bound, Bytes::copy_from_slice(out));
+        page.charge(memory_bytes(&node, encoded.len() + base.page.len()));
         page.note_use();
+        page.base = Arc::new(base).into();
         let cell =
             Cell { height, node: node.into(), summary, origin: Origin::Page(Box::new(page)) };
-        (Self { len, cell: Arc::new(cell) }, encoded)
+        Self { len, cell: Arc::new(cell) }
     }
 
     fn of_entry(
         entry: Bytes,
         (role, height): (Role, u8),
-        volume: &Arc<Volume>,
+        source: &PageReader,
         codec: &mut RowCodec,
     ) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(entry.clone());
-        let (id, checksum) = (reader.varint("id of a page")?, reader.u32("checksum of a page")?);
+        let (id, distance) = (reader.varint("id of a page")?, reader.varint("base of a page")?);
+        let checksum = reader.u32("checksum of a page")?;
         let len = reader.count("length of a page", LEN_MAX)?;
-        if len == 0 || height > HEIGHT_MAX {
+        if len == 0 || height > HEIGHT_MAX || distance > id {
             return Err(DecodeError::Invalid("entry of a page"));
         }
         let summary = match role {
-            Role::Elements => Summary::take(&mut reader, len)?.into(),
+            Role::Elements => {
+                Summary::take(&mut reader, len)?.with_write(source.write_of(id)).into()
+            }
             Role::Index => OnceLock::new(),
         };
-        let page = Page::new(volume, id, checksum, Arc::new(codec.take_next(&mut reader)?), entry);
+        let ids = PageIds { own: id, base: (distance > 0).then_some(id - distance) };
+        let page = Page::new(source, ids, checksum, Arc::new(codec.take_next(&mut reader)?), entry);
         let cell =
             Cell { height, node: OnceLock::new(), summary, origin: Origin::Page(Box::new(page)) };
         reader.finish().map(|()| Self { len, cell: Arc::new(cell) })
@@ -216,24 +285,28 @@ impl Tree {
     pub(crate) fn take_root(
         reader: &mut Reader,
         role: Role,
-        volume: &Arc<Volume>,
+        source: &PageReader,
     ) -> Result<Self, DecodeError> {
         let (height, entry) = (reader.u8("height of a tree")?, reader.slice("root of a tree")?);
         if entry.is_empty() {
             return Ok(Self::default());
         }
-        Self::of_entry(entry, (role, height), volume, &mut RowCodec::new())
+        Self::of_entry(entry, (role, height), source, &mut RowCodec::new())
     }
 
-    /// Returns the id of the root's page, and whether that page is a branch.
-    pub(crate) fn page_id(&self) -> Option<(u64, bool)> {
-        self.page().map(|page| (page.id, self.cell.height > 0))
+    /// Returns the rows of the root's page.
+    pub(crate) fn page_ids(&self) -> Option<PageIds> {
+        self.page().map(|page| page.ids)
+    }
+
+    pub(crate) fn is_branch(&self) -> bool {
+        self.cell.height > 0
     }
 
     /// Returns an equal tree in which no page has been read.
     pub(crate) fn unloaded(&self) -> Self {
         match (&self.cell.origin, self.cell.node.get()) {
-            (Origin::Page(page), _) => self.with_node(page, None),
+            (Origin::Page(page), _) => self.with_node(page, &page.source, None),
             (Origin::Resolved(tree), _) => tree.unloaded().resolved(),
             (_, Some(Node::Branch(children))) => {
                 Self::of(Node::Branch(children.iter().map(Self::unloaded).collect()))
@@ -257,28 +330,26 @@ impl Tree {
         }
         if !was_used && children.iter().all(|child| child.cell.node.get().is_none()) {
             *bytes = bytes.saturating_sub(page.memory_bytes.load(Relaxed));
-            *self = self.with_node(page, None);
+            *self = self.with_node(page, &page.source, None);
         } else if *bytes < before {
-            *self = self.with_node(page, Some(Node::Branch(children)));
+            *self = self.with_node(page, &page.source, Some(Node::Branch(children)));
         }
     }
 
     /// Returns the same page in a new cell.
-    fn with_node(&self, page: &Page, node: Option<Node>) -> Self {
-        let copy = Page::new(
-            &page.volume,
-            page.id,
-            page.checksum,
-            Arc::clone(&page.bound),
-            page.entry.clone(),
-        );
+    pub(super) fn with_node(&self, page: &Page, source: &PageReader, node: Option<Node>) -> Self {
+        let mut copy =
+            Page::new(source, page.ids, page.checksum, Arc::clone(&page.bound), page.entry.clone());
         if node.is_some() {
             copy.charge(page.memory_bytes.load(Relaxed));
+            copy.base.clone_from(&page.base);
         }
+        let summary =
+            self.cell.summary.get().map(|it| it.with_write(source.write_of(page.ids.own)));
         let cell = Cell {
             height: self.cell.height,
             node: node.map_or_else(OnceLock::new, OnceLock::from),
-            summary: self.cell.summary.clone(),
+            summary: summary.map_or_else(OnceLock::new, OnceLock::from),
             origin: Origin::Page(Box::new(copy)),
         };
         Self { len: self.len, cell: Arc::new(cell) }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::BufMut;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::super::element::Key;
+use super::super::element::{Key, Kind, WriteId};
 use super::{Element, Node, Tree, is_same_key};
 use crate::clock::{Actor, Hlc};
 use crate::codec::{DecodeError, Put, Reader};
@@ -21,6 +21,11 @@ pub(crate) struct Summary {
     pub(crate) bytes: u64,
     /// The wrapping sum of the elements' hashes. It does not depend on the shape of the tree.
     pub(crate) sum: u64,
+    /// The same sum for their keys alone. An element's hash is the product of a hash of its key and one of its write, so this
+    /// gives the sum after a rename.
+    key_sum: u64,
+    /// The number of set bits in the blocks of a bitmap.
+    ones: u64,
     /// The times of the first and the last write.
     pub(crate) oldest: Hlc,
     pub(crate) newest: Hlc,
@@ -40,14 +45,18 @@ fn hash_words(words: [u64; 3]) -> u64 {
     crate::fingerprint(words.map(u64::to_be_bytes).as_flattened())
 }
 
-/// Hashes an element's write and key, which together identify it.
-fn element_hash(element: &Element, writer: u64) -> u64 {
+/// The result is odd, so that a product with it keeps different keys apart.
+fn write_hash(writer: u64, time: Hlc) -> u64 {
+    hash_words([writer, time.as_u64(), 0]) | 1
+}
+
+fn key_hash(element: &Element) -> u64 {
     let tag = match element.key() {
-        Key::Receipt(kind, _) => 8 + kind as u64,
-        Key::Restart => 6,
-        _ => element.kind().map_or(7, |kind| kind as u64),
+        Key::Receipt(kind, _) => 16 + kind as u64,
+        Key::Restart => 14,
+        _ => element.kind().map_or(15, |kind| kind as u64),
     };
-    let seed = hash_words([writer, element.id.time.as_u64(), tag]);
+    let seed = hash_words([tag, 0, 0]);
     let Some(place) = element.place() else { return xxh3_64_with_seed(element.name(), seed) };
     let levels = std::iter::once(&place.first).chain(&place.rest);
     levels.fold(seed, |hash, it| hash_words([hash, it.number.cast_unsigned(), it.tiebreak]))
@@ -55,12 +64,14 @@ fn element_hash(element: &Element, writer: u64) -> u64 {
 
 impl Summary {
     fn of(element: &Element) -> Self {
-        let writer = writer_hash(element.id.actor);
+        let (writer, key_sum) = (writer_hash(element.id.actor), key_hash(element));
         let indexed = if element.is_indexed() || element.is_scanned() { INDEXED } else { 0 };
         Self {
             keys: 1,
             bytes: element.bytes(),
-            sum: element_hash(element, writer),
+            sum: key_sum.wrapping_mul(write_hash(writer, element.id.time)),
+            key_sum,
+            ones: element.ones(),
             oldest: element.id.time,
             newest: element.id.time,
             writer,
@@ -91,6 +102,8 @@ impl Summary {
             keys: self.keys + other.keys,
             bytes: self.bytes.saturating_add(other.bytes),
             sum: self.sum.wrapping_add(other.sum),
+            key_sum: self.key_sum.wrapping_add(other.key_sum),
+            ones: self.ones.saturating_add(other.ones),
             oldest: self.oldest.min(other.oldest),
             newest: self.newest.max(other.newest),
             writer: if self.writer == other.writer { self.writer } else { 0 },
@@ -99,9 +112,26 @@ impl Summary {
         }
     }
 
+    /// Returns the summary that results if all elements get this write.
+    pub(super) fn with_write(self, write: Option<WriteId>) -> Self {
+        let Some(WriteId { time, actor }) = write else { return self };
+        let writer = writer_hash(actor);
+        let sum = self.key_sum.wrapping_mul(write_hash(writer, time));
+        Self { sum, oldest: time, newest: time, writer, ..self }
+    }
+
     /// Whether an element is also in an index.
     pub(crate) fn has_indexed(&self) -> bool {
         self.types & INDEXED != 0
+    }
+
+    /// Whether an element is a field or a member.
+    pub(crate) fn has_scanned(&self) -> bool {
+        [Kind::Hash, Kind::Set, Kind::SortedSet].into_iter().any(|kind| self.has_kind(kind))
+    }
+
+    pub(crate) fn has_kind(&self, kind: Kind) -> bool {
+        self.types >> kind as u8 & 1 == 1
     }
 
     /// Whether the elements can be removed without reading them.
@@ -114,29 +144,35 @@ impl Summary {
         (self.types & !INDEXED).count_ones() > 1
     }
 
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
-        out.put_varint(self.keys as u64);
-        out.put_varint(self.bytes);
-        out.put_slice(
-            [self.sum, self.oldest.as_u64(), self.writer].map(u64::to_be_bytes).as_flattened(),
-        );
-        out.put_varint(self.newest.as_u64() - self.oldest.as_u64());
-        out.put_varint(self.ordinal);
+    /// The fields that change most often come first, which makes patches smaller.
+    pub(super) fn put(&self, out: &mut Vec<u8>, len: usize) {
+        let span = self.newest.as_u64() - self.oldest.as_u64();
+        for number in [(len - self.keys) as u64, self.bytes, self.ones, self.ordinal, span] {
+            out.put_varint(number);
+        }
+        for word in [self.sum, self.key_sum, self.oldest.as_u64(), self.writer] {
+            out.put_u64(word);
+        }
         out.push(self.types);
     }
 
     pub(super) fn take(reader: &mut Reader, len: usize) -> Result<Self, DecodeError> {
-        let (keys, bytes) =
-            (reader.count("keys of a page", len)?, reader.varint("bytes of a page")?);
-        let (sum, oldest) = (reader.u64("sum of a page")?, reader.u64("first time of a page")?);
+        let keys = len - reader.count("repeated keys of a page", len - 1)?;
+        let (bytes, ones) = (reader.varint("bytes of a page")?, reader.varint("bits of a page")?);
+        let ordinal = reader.varint("ordinal of a page")?;
+        let span = reader.varint("last time of a page")?;
+        let (sum, key_sum) = (reader.u64("sum of a page")?, reader.u64("key sum of a page")?);
+        let oldest = reader.u64("first time of a page")?;
         Ok(Self {
             keys,
             bytes,
             sum,
+            key_sum,
+            ones,
             oldest: Hlc::from_u64(oldest),
+            newest: Hlc::from_u64(oldest.saturating_add(span)),
             writer: reader.u64("writer of a page")?,
-            newest: Hlc::from_u64(oldest.saturating_add(reader.varint("last time of a page")?)),
-            ordinal: reader.varint("ordinal of a page")?,
+            ordinal,
             types: reader.u8("types of a page")?,
         })
     }
@@ -174,7 +210,7 @@ impl Tree {
         is_skipped: impl Fn(&Summary) -> bool,
         mut visit: impl FnMut(usize, &'tree Arc<Element>),
     ) {
-        self.walk(&ranks, 0, &is_skipped, &mut |part| {
+        self.walk(&ranks, 0, &|it| is_skipped(it.summary()), &mut |part| {
             if let Part::Items(start, items) = part {
                 (start..).zip(items).for_each(|(rank, item)| visit(rank, item));
             }
@@ -183,7 +219,7 @@ impl Tree {
 
     /// Counts the elements of a range by their [`writer_hash`]. `add` may get one writer several times.
     pub(crate) fn count_writers(&self, ranks: Range<usize>, mut add: impl FnMut(u64, usize)) {
-        self.walk(&ranks, 0, &|it| it.writer != 0, &mut |part| match part {
+        self.walk(&ranks, 0, &|it| it.summary().writer != 0, &mut |part| match part {
             Part::Subtree(tree) => add(tree.summary().writer, tree.len),
             Part::Items(_, items) => {
                 for run in items.chunk_by(|a, b| a.id.actor == b.id.actor) {
@@ -193,19 +229,43 @@ impl Tree {
         });
     }
 
+    /// Counts the set bits in a range of blocks. Only pages use their summaries, because the summary of a resolved subtree
+    /// includes its concurrent blocks.
+    pub(crate) fn count_ones(&self, ranks: Range<usize>) -> u64 {
+        let mut ones = 0;
+        self.walk(&ranks, 0, &|it| it.page().is_some(), &mut |part| {
+            ones += match part {
+                Part::Subtree(tree) => tree.summary().ones,
+                Part::Items(_, items) => items.iter().map(|it| it.ones()).sum(),
+            };
+        });
+        ones
+    }
+
+    /// Returns one element for each key that has several.
+    pub(crate) fn concurrent_keys(&self) -> Vec<&Arc<Element>> {
+        let mut found = Vec::new();
+        self.walk(&(0..self.len), 0, &|it| it.summary().keys == it.len, &mut |part| {
+            if let Part::Items(_, items) = part {
+                found.extend(items.chunk_by(is_same_key).filter_map(|same| same.get(1)));
+            }
+        });
+        found
+    }
+
     /// Divides a range into parts. `start` is the rank of this subtree's first element.
     fn walk<'tree>(
         &'tree self,
         ranks: &Range<usize>,
         mut start: usize,
-        stays_whole: &dyn Fn(&Summary) -> bool,
+        stays_whole: &dyn Fn(&Self) -> bool,
         visit: &mut dyn FnMut(Part<'tree>),
     ) {
         let own = ranks.start.saturating_sub(start)..ranks.end.saturating_sub(start).min(self.len);
         if own.is_empty() {
             return;
         }
-        if own.len() == self.len && stays_whole(self.summary()) {
+        if own.len() == self.len && stays_whole(self) {
             return visit(Part::Subtree(self));
         }
         match self.node() {

@@ -1,55 +1,66 @@
 //! Turns the changed nodes of a tree into new pages, and finds the pages that they replace. This reads no page.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::super::paged::{Garbage, Name, PageWrites, Volume};
-use super::{Node, Role, Tree, is_same_key, pack};
+use bytes::Bytes;
 
-/// A branch has room for this many children, however long their separators are.
-const CHILDREN_MIN: u64 = 8;
+use super::super::paged::{Garbage, Name, PageWrites, Shape};
+use super::{Base, Element, Node, PageReader, Role, Tree, is_same_key, pack};
 
-/// Writes the trees of one version.
+/// A page has room for this many items, however long their names are. Its parent stores a copy of its last name.
+const ITEMS_MIN: u64 = 8;
+
+/// A node that fills at most this part of a page is merged with a neighbour that has changed too.
+const SPARSE_PART: u64 = 3;
+
+/// Writes one tree of a version.
 pub(crate) struct PageWriter<'a> {
-    volume: &'a Arc<Volume>,
+    source: PageReader,
+    role: Role,
+    shape: Shape,
     writes: &'a mut PageWrites,
-    pub(crate) next_id: u64,
-    /// The pages that the new version no longer has.
-    pub(crate) garbage: Vec<Garbage>,
-    /// The old pages that the new pages of the current tree refer to.
-    kept: Vec<u64>,
-    buffer: Vec<u8>,
+    next_id: &'a mut u64,
+    /// The rows that the new tree no longer needs, by id.
+    garbage: BTreeMap<u64, Garbage>,
+    buffers: [Vec<u8>; 2],
 }
 
 impl<'a> PageWriter<'a> {
-    pub(crate) fn new(volume: &'a Arc<Volume>, next_id: u64, writes: &'a mut PageWrites) -> Self {
-        Self {
-            volume,
-            writes,
-            next_id,
-            garbage: Vec::new(),
-            kept: Vec::new(),
-            buffer: Vec::with_capacity(4 << 10),
-        }
+    pub(crate) fn new(
+        source: PageReader,
+        role: Role,
+        next_id: &'a mut u64,
+        writes: &'a mut PageWrites,
+    ) -> Self {
+        let (shape, garbage) = (source.volume.pager.shape, BTreeMap::new());
+        let buffers = [4 << 10, 256].map(Vec::with_capacity);
+        Self { source, role, shape, writes, next_id, garbage, buffers }
     }
 
     /// Returns `new` as pages. It must have been made by changing a clone of `old`, which consists of pages.
-    pub(crate) fn write(&mut self, old: &Tree, new: &Tree, role: Role) -> Tree {
-        self.kept.clear();
-        let mut level = self.write_level(&[new], role);
+    pub(crate) fn write(mut self, old: &Tree, new: &Tree, dropped: &mut Vec<Garbage>) -> Tree {
+        let mut kept = Vec::new();
+        list_pages(new, &mut kept);
+        kept.sort_unstable();
+        self.retire(old, &kept);
+        let mut level = self.write_level(&[new]);
         while level.len() > 1 {
-            level = self.write_branches(level, role);
+            level = self.write_nodes(self.branches(level), None);
         }
-        self.kept.sort_unstable();
-        self.retire(old);
+        dropped.extend(self.garbage.into_values());
         level.pop().unwrap_or_default()
     }
 
-    /// Writes subtrees of one height. Adjacent changed nodes are packed together.
-    fn write_level(&mut self, trees: &[&Tree], role: Role) -> Vec<Tree> {
-        let (mut level, shape) = (Vec::with_capacity(trees.len() + 1), self.volume.pager.shape);
-        for run in trees.chunk_by(|a, b| a.page().is_none() && b.page().is_none()) {
-            if let Some(page) = run[0].page() {
-                self.kept.push(page.id);
+    /// Writes subtrees of one height. Adjacent changed nodes are packed together, unless each can be a patch.
+    fn write_level(&mut self, trees: &[&Tree]) -> Vec<Tree> {
+        let (mut level, shape) = (Vec::with_capacity(trees.len() + 1), self.shape);
+        let are_packed = |a: &&Tree, b: &&Tree| {
+            a.page().or_else(|| b.page()).is_none()
+                && (b.base().is_none() || is_sparse(a, shape) || is_sparse(b, shape))
+        };
+        for run in trees.chunk_by(are_packed) {
+            if run[0].page().is_some() {
                 level.push(run[0].clone());
                 continue;
             }
@@ -60,53 +71,96 @@ impl<'a> PageWriter<'a> {
                     Node::Branch(more) => children.extend(more),
                 }
             }
-            if children.is_empty() {
-                let leaves = pack(
-                    items,
-                    shape.page_bytes,
-                    |it| it.bytes().max(shape.slot_bytes()),
-                    is_same_key,
-                );
-                level.extend(leaves.map(|items| self.write_node(Node::Leaf(items), role)));
+            let nodes = if children.is_empty() {
+                // Packing can fill a page a little too much. Its next change should not have to split it.
+                let slack_bytes = if run.len() == 1 { shape.page_bytes / 4 } else { 0 };
+                pack(items, shape.page_bytes + slack_bytes, |it| weight(it, shape), is_same_key)
+                    .map(Node::Leaf)
+                    .collect()
             } else {
-                let children = self.write_level(&children, role);
-                level.extend(self.write_branches(children, role));
-            }
+                let children = self.write_level(&children);
+                self.branches(children)
+            };
+            level.extend(self.write_nodes(nodes, run[0].base().map(Arc::as_ref)));
         }
         level
     }
 
-    fn write_branches(&mut self, children: Vec<Tree>, role: Role) -> Vec<Tree> {
-        let shape = self.volume.pager.shape;
+    fn branches(&self, children: Vec<Tree>) -> Vec<Node> {
+        let shape = self.shape;
         let weight = |child: &Tree| {
             let bytes = child.page().map_or(0, |page| page.entry.len() as u64);
-            bytes.min(shape.page_bytes / CHILDREN_MIN).max(shape.slot_bytes())
+            bytes.min(shape.page_bytes / ITEMS_MIN).max(shape.slot_bytes())
         };
-        let branches = pack(children, shape.page_bytes, weight, |_, _| false);
-        branches.map(|children| self.write_node(Node::Branch(children), role)).collect()
+        pack(children, shape.page_bytes, weight, |_, _| false).map(Node::Branch).collect()
     }
 
-    fn write_node(&mut self, node: Node, role: Role) -> Tree {
-        let (tree, encoded) =
-            Tree::new_page(node, role, (self.volume, self.next_id), &mut self.buffer);
-        self.writes.push((self.volume.key(Name::Page(self.next_id)), Some(encoded)));
-        self.next_id += 1;
-        tree
+    /// Writes the nodes that replace one page. The first or the last may take over that page's base.
+    fn write_nodes(&mut self, nodes: Vec<Node>, base: Option<&Base>) -> Vec<Tree> {
+        let count = nodes.len();
+        let write = |(at, node): (usize, Node)| {
+            let encoded = node.encode(self.role, &mut self.buffers);
+            let rows = self.store(&encoded, base.filter(|_| at == 0 || at + 1 == count));
+            Tree::new_page((node, &encoded), (&self.source, self.role), rows, &mut self.buffers[0])
+        };
+        nodes.into_iter().enumerate().map(write).collect()
     }
 
-    fn retire(&mut self, old: &Tree) {
-        let Some((id, is_branch)) =
-            old.page_id().filter(|(id, _)| self.kept.binary_search(id).is_err())
-        else {
+    /// Stores a page, and returns its id and its base. Each row belongs to one page, so only a dropped row can be a base.
+    fn store(&mut self, page: &Bytes, base: Option<&Base>) -> (u64, Base) {
+        let base = base.filter(|it| self.garbage.get(&it.id).is_some_and(|row| !row.has_children));
+        if let Some(same) =
+            base.filter(|it| it.page == page && self.source.write_of(it.id).is_none())
+        {
+            self.garbage.remove(&same.id);
+            return (same.id, Base::new(same.id, same.page.clone()));
+        }
+        let id = *self.next_id;
+        *self.next_id += 1;
+        let whole = || (page.clone(), Base::new(id, page.clone()));
+        let (row, base) = base.and_then(|it| it.patch(page)).unwrap_or_else(whole);
+        self.garbage.remove(&base.id);
+        self.writes.push((self.source.volume.key(Name::Page(id)), Some(row)));
+        (id, base)
+    }
+
+    fn retire(&mut self, old: &Tree, kept: &[u64]) {
+        let Some(ids) = old.page_ids().filter(|ids| kept.binary_search(&ids.own).is_err()) else {
             return;
         };
         // The new tree cannot refer to a child of a branch that was never read.
         let node = old.cell.node.get();
-        self.garbage.push(Garbage { id, has_children: is_branch && node.is_none() });
+        let rows = Garbage::of(ids, old.is_branch() && node.is_none());
+        self.garbage.extend(rows.map(|row| (row.id, row)));
         if let Some(Node::Branch(children)) = node {
             for child in children {
-                self.retire(child);
+                self.retire(child, kept);
             }
         }
     }
+}
+
+/// Lists the pages to which the changed nodes of a tree refer.
+fn list_pages(tree: &Tree, ids: &mut Vec<u64>) {
+    if let Some(page) = tree.page() {
+        ids.push(page.ids.own);
+    } else if let Node::Branch(children) = tree.node() {
+        for child in children {
+            list_pages(child, ids);
+        }
+    }
+}
+
+/// The part of a page that an element takes, in bytes.
+fn weight(element: &Element, shape: Shape) -> u64 {
+    let excess_bytes = (element.name().len() as u64).saturating_sub(shape.page_bytes / ITEMS_MIN);
+    (element.bytes() - excess_bytes).max(shape.slot_bytes())
+}
+
+fn is_sparse(tree: &Tree, shape: Shape) -> bool {
+    let bytes = match tree.node() {
+        Node::Leaf(items) => items.iter().map(|it| weight(it, shape)).sum(),
+        Node::Branch(children) => children.len() as u64 * shape.slot_bytes(),
+    };
+    bytes <= shape.page_bytes / SPARSE_PART
 }

@@ -1,5 +1,8 @@
 //! Compares paged collections with those in memory, and counts the pages that each operation reads.
 
+mod costs;
+mod renames;
+
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -9,6 +12,7 @@ use proptest::prelude::*;
 
 use super::super::laws::{any_write, history, play};
 use super::super::testing::{Cluster, join};
+use super::super::tree::base_of;
 use super::super::{DamagedCopies, Kind, Location};
 use super::*;
 use crate::NodeId;
@@ -73,9 +77,22 @@ impl Disk {
         result
     }
 
-    fn store(&mut self, state: &Collection) {
+    /// Returns the bytes of the new rows.
+    fn store(&mut self, state: &Collection) -> usize {
         run(|| state.update_indexes());
-        self.stub = stub_of(&self.write(|writes| state.write_pages(0, writes)));
+        let (stored, bytes) = self.write(|writes| {
+            let stored = state.write_pages(0, writes);
+            (stored, writes.iter().filter_map(|(_, row)| row.as_ref()).map(Bytes::len).sum())
+        });
+        self.stub = stub_of(&stored);
+        bytes
+    }
+
+    /// Returns the state that a replica makes of a write's delta, which applies to this copy.
+    fn apply_delta(&self, written: &Collection, before: Option<&Collection>) -> Collection {
+        let delta = Object::decode(run(|| written.large_after(before, NODE, u64::MAX).1)).unwrap();
+        let (stub, own) = (delta.stub().unwrap(), self.open());
+        run(|| stub.apply_delta(|_| Some(own.clone())).unwrap().finish(NODE).unwrap())
     }
 
     fn open(&self) -> Collection {
@@ -237,9 +254,8 @@ proptest! {
             }
             let paged = changed(&mut cluster.clone(), at, &before, change);
             states[at] = changed(&mut cluster, at, &states[at], change);
-            let delta = Object::decode(run(|| paged.large_after(Some(&before), NODE, u64::MAX).1)).unwrap();
-            let replica = disks[at].open();
-            disks[at].store(&run(|| delta.stub().unwrap().apply_delta(|_| Some(replica.clone())).unwrap().finish(NODE).unwrap()));
+            let applied = disks[at].apply_delta(&paged, Some(&before));
+            disks[at].store(&applied);
             prop_assert_eq!(&disks[at].audited(), &states[at]);
         }
         let source = disks[1].open();
@@ -317,7 +333,10 @@ fn two_copies_that_have_lost_different_rows_give_all_elements_and_no_removed_one
     for (at, first) in rows.keys().enumerate() {
         let read = |name: &[u8]| Ok::<_, ()>(rows.get(name).filter(|_| name != first).cloned());
         damaged += usize::from(is_intact(&disk.stub, read) == Ok(false));
-        for second in rows.keys().skip(at + 1) {
+        // A patch and its base are one page.
+        let is_other_page =
+            |key: &&Bytes| base_of(&rows[*key]).map(Name::Page) != Name::of_key(first);
+        for second in rows.keys().skip(at + 1).filter(is_other_page) {
             let mut copies = DamagedCopies::default();
             for lost in [first, second] {
                 copies.add_copy(&disk.stub);

@@ -1,0 +1,296 @@
+//! Large bitmaps: strings that are stored as a collection of *blocks*, from feature level 3 on.
+//!
+//! The name of a block is its index. Missing blocks, and the missing end of a short block, are zeros. The string ends with
+//! its last block.
+//!
+//! Concurrent blocks are united if their writes only set bits. Any other write starts a new [origin](Sum::origin) of its
+//! block, and the latest origin wins.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::contents::{Elements, ranks_with};
+use super::element::{Body, Key};
+use super::sum::{MISSING, Sum, origin_of};
+use super::{Collection, Contents, Element, Kind, Merge, union};
+use crate::clock::Hlc;
+use crate::object::Stamp;
+
+const BLOCK_BYTES: usize = Bitmap::BLOCK_BYTES;
+
+/// A string in blocks. A clone takes constant time.
+#[derive(Clone, Debug)]
+pub struct Bitmap(Contents);
+
+/// How a write of a block combines with concurrent ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BlockWrite {
+    /// It only sets bits, and keeps the bits that other such writes set.
+    Unites,
+    /// It replaces the block.
+    Replaces,
+}
+
+fn name_of(index: usize) -> [u8; 4] {
+    u32::try_from(index).unwrap_or(u32::MAX).to_be_bytes()
+}
+
+fn index_of(name: &[u8]) -> usize {
+    name.try_into().map_or(usize::MAX, |name| u32::from_be_bytes(name) as usize)
+}
+
+/// Whether a block may have this name and value. As in Redis, a bit field may end a few bytes after the limit.
+pub(super) fn is_valid(name: &[u8], value: &[u8]) -> bool {
+    index_of(name) <= Bitmap::BYTES_MAX / BLOCK_BYTES && value.len() <= BLOCK_BYTES
+}
+
+/// Counts the set bits.
+pub fn count_ones(bytes: &[u8]) -> u64 {
+    let (words, rest) = bytes.as_chunks();
+    let words = words.iter().map(|word| u64::from_ne_bytes(*word).count_ones());
+    words.chain(rest.iter().map(|byte| byte.count_ones())).map(u64::from).sum()
+}
+
+/// Returns the base for a write that turns a key into a collection of this kind, or that replaces such a collection.
+///
+/// A revision of a whole string removes only the earlier writes with its base, which would leave a part of a bitmap. So the
+/// two forms get different bases, and one of them stays whole.
+pub(in crate::object) fn separated(base: Stamp, kind: Kind) -> Stamp {
+    if kind == Kind::Bitmap { base.next() } else { base }
+}
+
+/// Adds the bits that the other side of a split has set while the bitmap was still small there.
+pub(super) fn reconcile(contents: Contents, current: &Elements) -> Contents {
+    if contents.kind() != Kind::Bitmap {
+        return contents;
+    }
+    let (mut bitmap, counters) =
+        (Bitmap(contents), current.range(ranks_with(current, Key::Counter)));
+    let small =
+        union::of_bitmaps(counters.filter(|it| it.merge() == Merge::Bitmap).map(|it| it.value()));
+    for (index, bytes) in small.chunks(BLOCK_BYTES).enumerate() {
+        if bitmap.0.get(&name_of(index)).is_none_or(|block| origin_of(block) == MISSING) {
+            let both = [bitmap.block(index), small.slice_ref(bytes)];
+            bitmap.put(index, union::of_bitmaps(both.iter()), BlockWrite::Unites);
+        }
+    }
+    bitmap.0.count_as_unchanged();
+    bitmap.0
+}
+
+impl Collection {
+    /// Whether this is a large bitmap, which clients see as a string.
+    pub fn is_bitmap(&self) -> bool {
+        self.kind() == Some(Kind::Bitmap)
+    }
+}
+
+impl Contents {
+    /// Adds or replaces a block of a bitmap that is copied. Returns false if the block is malformed.
+    pub fn put_valid_block(&mut self, name: Bytes, value: Bytes) -> bool {
+        let is_valid = is_valid(&name, &value);
+        if is_valid {
+            self.put(Body::Block { name, value }, None);
+        }
+        is_valid
+    }
+}
+
+impl Element {
+    /// Returns the number of set bits in a block, and 0 for other elements.
+    pub(super) fn ones(&self) -> u64 {
+        if let Body::Block { value, .. } = &self.body { count_ones(value) } else { 0 }
+    }
+}
+
+impl Default for Bitmap {
+    fn default() -> Self {
+        Self(Contents::new(Kind::Bitmap))
+    }
+}
+
+impl Bitmap {
+    /// The length of a block. It is part of the disk format.
+    pub const BLOCK_BYTES: usize = 1 << 10;
+
+    /// The length of the longest string in Redis.
+    pub const BYTES_MAX: usize = 512 << 20;
+
+    /// Returns the bitmap, if the contents are one.
+    pub fn of(contents: Contents) -> Option<Self> {
+        (contents.kind() == Kind::Bitmap).then_some(Self(contents))
+    }
+
+    /// Divides a string into blocks.
+    pub fn of_string(string: &[u8], write: BlockWrite) -> Self {
+        let mut bitmap = Self::default();
+        bitmap.write(0, string, write);
+        bitmap.pad(string.len());
+        bitmap
+    }
+
+    /// Returns the most bytes that [`Self::count_ones`] usually visits.
+    pub fn counted_bytes_max(&self) -> u64 {
+        let paged_bytes = 16 * (BLOCK_BYTES as u64 + self.0.written().bytes);
+        self.0.bytes().min(if self.0.is_paged() { paged_bytes } else { u64::MAX })
+    }
+
+    /// Returns the blocks and the record of their changes.
+    pub fn into_contents(self) -> Contents {
+        self.0
+    }
+
+    /// Returns the length of the string.
+    pub fn len(&self) -> usize {
+        let last = self.0.at(self.0.len().wrapping_sub(1));
+        last.map_or(0, |it| index_of(it.name()) * BLOCK_BYTES + it.value().len())
+    }
+
+    /// Whether it has no block.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the stored bytes of one block.
+    pub fn block(&self, index: usize) -> Bytes {
+        self.0.get(&name_of(index)).map(Element::value).cloned().unwrap_or_default()
+    }
+
+    /// Iterates over the indexes of the stored blocks.
+    pub fn indexes(&self) -> impl ExactSizeIterator<Item = usize> {
+        self.0.range(0..self.0.len()).map(|block| index_of(block.name()))
+    }
+
+    fn ranks(&self, indexes: Range<usize>) -> Range<usize> {
+        self.0.rank_from(&name_of(indexes.start))..self.0.rank_from(&name_of(indexes.end))
+    }
+
+    /// Returns a part of the string. Bytes after its end are zeros.
+    pub fn read(&self, bytes: Range<usize>) -> Vec<u8> {
+        let mut out = vec![0; bytes.len()];
+        for block in
+            self.0.range(self.ranks(bytes.start / BLOCK_BYTES..bytes.end.div_ceil(BLOCK_BYTES)))
+        {
+            let offset = index_of(block.name()) * BLOCK_BYTES;
+            let (start, end) =
+                (offset.max(bytes.start), bytes.end.min(offset + block.value().len()));
+            if start < end {
+                out[start - bytes.start..end - bytes.start]
+                    .copy_from_slice(&block.value()[start - offset..end - offset]);
+            }
+        }
+        out
+    }
+
+    /// Counts the set bits in a part of the string. Of a paged bitmap, this reads only the ends of that part.
+    pub fn count_ones(&self, bytes: Range<usize>) -> u64 {
+        let whole = bytes.start.div_ceil(BLOCK_BYTES)..bytes.end / BLOCK_BYTES;
+        if whole.is_empty() {
+            return count_ones(&self.read(bytes));
+        }
+        count_ones(&self.read(bytes.start..whole.start * BLOCK_BYTES))
+            + count_ones(&self.read(whole.end * BLOCK_BYTES..bytes.end))
+            + self.0.elements.count_ones(self.ranks(whole))
+    }
+
+    /// Overwrites a part of the string. Zeros create no block, so the caller must also [pad](Self::pad) the string.
+    pub fn write(&mut self, mut offset: usize, mut bytes: &[u8], write: BlockWrite) {
+        while !bytes.is_empty() {
+            let (index, start) = (offset / BLOCK_BYTES, offset % BLOCK_BYTES);
+            let (own, rest) = bytes.split_at(bytes.len().min(BLOCK_BYTES - start));
+            let old = self.block(index);
+            if !old.is_empty() || own != &[0; BLOCK_BYTES][..own.len()] {
+                let mut block = padded(&old, start + own.len());
+                block[start..][..own.len()].copy_from_slice(own);
+                self.put(index, block.into(), write);
+            }
+            (offset, bytes) = (offset + own.len(), rest);
+        }
+    }
+
+    /// Appends zeros until the string has at least this length.
+    pub fn pad(&mut self, length: usize) {
+        if length > self.len() {
+            let index = (length - 1) / BLOCK_BYTES;
+            let block = padded(&self.block(index), length - index * BLOCK_BYTES);
+            self.put(index, block.into(), BlockWrite::Unites);
+        }
+    }
+
+    fn put(&mut self, index: usize, value: Bytes, write: BlockWrite) {
+        let name = Bytes::copy_from_slice(&name_of(index));
+        assert!(is_valid(&name, &value), "commands reject offsets beyond the limit");
+        self.0.put_with_sum(Body::Block { name, value }, |old| match (write, old) {
+            (BlockWrite::Replaces, _) => None,
+            (BlockWrite::Unites, Some(old)) => Sum::unchanged(old),
+            (BlockWrite::Unites, None) => {
+                Some(Box::new(Sum { origin: MISSING, folded: Hlc::ZERO, shares: Vec::new() }))
+            }
+        });
+    }
+}
+
+/// Returns a copy of a block with at least this length, and without spare capacity.
+fn padded(block: &[u8], length: usize) -> Vec<u8> {
+    let mut copy = vec![0; length.max(block.len())];
+    copy[..block.len()].copy_from_slice(block);
+    copy
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::Write::{self, Assign, ClearBit, Set, SetBit, SetBits};
+    use super::super::tests::cluster_after;
+    use super::*;
+    use crate::object::Object;
+
+    /// Makes writes at two replicas that do not see each other, and returns the merged string.
+    fn merged(before: &[Write], writes: &[(usize, Write)]) -> Vec<u8> {
+        let mut cluster = cluster_after(before);
+        for &(at, write) in writes {
+            cluster.write(at, write);
+        }
+        cluster.heal();
+        match cluster.replicas[2].object.as_ref().unwrap() {
+            Object::Collection(it) => {
+                let bitmap = Bitmap::of(it.contents()).unwrap();
+                bitmap.read(0..bitmap.len())
+            }
+            string => string.versions()[0].value().unwrap().to_vec(),
+        }
+    }
+
+    fn set_bits(string: &[u8]) -> Vec<usize> {
+        (0..8 * string.len()).filter(|bit| string[bit / 8] & 0x80 >> (bit % 8) != 0).collect()
+    }
+
+    #[test]
+    fn the_bits_of_both_sides_stay() {
+        let both = [(0, SetBit(9)), (1, SetBit(10)), (1, SetBit(70_000))];
+        assert_eq!(set_bits(&merged(&[], &both)), [9, 10, 70_000]);
+        assert_eq!(set_bits(&merged(&[SetBits(1)], &both)), [7, 9, 10, 70_000]);
+        assert_eq!(set_bits(&merged(&[SetBit(3), ClearBit(3)], &both)), [9, 10, 70_000]);
+    }
+
+    #[test]
+    fn a_side_whose_bitmap_stays_small_keeps_its_bits() {
+        let (large, small) = ((0, SetBit(70_000)), (1, SetBits(2)));
+        for writes in [[large, small], [small, large]] {
+            assert_eq!(set_bits(&merged(&[SetBits(1)], &writes)), [6, 7, 70_000]);
+        }
+    }
+
+    #[test]
+    fn a_cleared_bit_replaces_only_its_block() {
+        let writes = [(0, ClearBit(3)), (1, SetBit(4)), (1, SetBit(70_000))];
+        assert_eq!(set_bits(&merged(&[SetBit(2), SetBit(3)], &writes)), [2, 70_000]);
+    }
+
+    #[test]
+    fn a_concurrent_revision_of_the_whole_string_never_leaves_a_part_of_it() {
+        let writes = [(0, SetBit(70_000)), (1, Assign), (0, SetBit(90_000))];
+        assert!(merged(&[Set], &writes).starts_with(b"100"));
+        assert_eq!(merged(&[Set, SetBit(40)], &writes), b"50");
+    }
+}

@@ -1,0 +1,95 @@
+//! Gives all elements of a tree the same write, without reading its pages. A renamed collection needs that.
+//!
+//! The version of the volume records the write in a *label*. Older pages get that write when they are read.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::BufMut;
+
+use super::super::element::WriteId;
+use super::{Element, Node, Page, PageReader, Tree};
+use crate::clock::Hlc;
+use crate::codec::{DecodeError, Put, Reader};
+use crate::object::encoding::{actor, put_actor};
+
+/// The write of all elements in the pages with an id below `end_id`.
+#[derive(Debug)]
+pub(crate) struct Label {
+    write: WriteId,
+    end_id: u64,
+}
+
+impl Label {
+    pub(super) fn write_of(&self, page_id: u64) -> Option<WriteId> {
+        (page_id < self.end_id).then_some(self.write)
+    }
+
+    pub(crate) fn put(label: Option<&Self>, out: &mut Vec<u8>) {
+        out.push(label.is_some().into());
+        if let Some(Self { write, end_id }) = label {
+            out.put_varint(*end_id);
+            out.put_u64(write.time.as_u64());
+            put_actor(out, write.actor);
+        }
+    }
+
+    pub(crate) fn take(reader: &mut Reader) -> Result<Option<Arc<Self>>, DecodeError> {
+        if reader.count("flag of a label", 1)? == 0 {
+            return Ok(None);
+        }
+        let end_id = reader.varint("end of a label")?;
+        let time = Hlc::from_u64(reader.u64("time of a label")?);
+        Ok(Some(Arc::new(Self { write: WriteId { time, actor: actor(reader)? }, end_id })))
+    }
+}
+
+/// Labels a changed tree and then its stored version, so that the two still share their cells.
+pub(crate) struct Labeller {
+    pub(crate) label: Arc<Label>,
+    /// The pages to which the changed tree refers, by id.
+    shared: BTreeMap<u64, Tree>,
+}
+
+impl Labeller {
+    /// All pages of the trees must have an id below `end_id`.
+    pub(in crate::object::collection) fn new(write: WriteId, end_id: u64) -> Self {
+        Self { label: Arc::new(Label { write, end_id }), shared: BTreeMap::new() }
+    }
+
+    fn source(&self, page: &Page) -> PageReader {
+        PageReader { label: Some(Arc::clone(&self.label)), ..page.source.clone() }
+    }
+
+    /// Visits only the nodes that are not pages. No two elements may have the same key.
+    pub(crate) fn label_changed(&mut self, tree: &Tree) -> Tree {
+        if let Some(page) = tree.page() {
+            let labelled = tree.with_node(page, &self.source(page), None);
+            self.shared.insert(page.ids.own, labelled.clone());
+            return labelled;
+        }
+        let id = self.label.write;
+        Tree::of(match tree.node() {
+            Node::Leaf(items) => Node::Leaf(
+                items.iter().map(|it| Arc::new(Element { id, ..Element::clone(it) })).collect(),
+            ),
+            Node::Branch(children) => {
+                Node::Branch(children.iter().map(|it| self.label_changed(it)).collect())
+            }
+        })
+    }
+
+    pub(crate) fn label_stored(&self, tree: &Tree) -> Tree {
+        let Some(page) = tree.page() else { return tree.clone() };
+        if let Some(shared) = self.shared.get(&page.ids.own) {
+            return shared.clone();
+        }
+        let node = match tree.cell.node.get() {
+            Some(Node::Branch(children)) => {
+                Some(Node::Branch(children.iter().map(|it| self.label_stored(it)).collect()))
+            }
+            Some(Node::Leaf(_)) | None => None,
+        };
+        tree.with_node(page, &self.source(page), node)
+    }
+}

@@ -1,0 +1,26 @@
+//! Deliberate bugs in the life cycle of volumes. Each fails a scenario in `tests`.
+
+/// A rule of volumes that is switched off. Random runs rarely depend on these rules.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum PageMutation {
+    /// A node deletes the pages that its versions have dropped, although an earlier version is in use.
+    GarbageReadersIgnored,
+    /// A node deletes the volume of a deleted key while it is in use.
+    DroppedReadersIgnored,
+    /// A node deletes expired staged versions while they are in use.
+    StagedReadersIgnored,
+    /// A volume that has only staged versions gets no marker, so a crash leaks it.
+    StagedVolumeUnmarked,
+    /// The volume of a deleted key gets no marker, so a crash leaks it.
+    DroppedVolumeUnmarked,
+    /// A node reads pages only from its disk, which may not have the latest batches yet.
+    UnsyncedPagesUnread,
+    /// A follower lets its group delete the pages of a version that is in use.
+    LoggedPagesUnrescued,
+    /// A renamed collection takes over a volume although the old key still has it.
+    RenamedVolumeShared,
+    /// The deletion of the old key drops a volume that the new key has taken over.
+    RenamedVolumeDropped,
+    /// A renamed collection takes over a volume that has staged versions.
+    RenameIgnoresStagedPages,
+}
