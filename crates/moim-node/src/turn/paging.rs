@@ -20,7 +20,7 @@ impl Turn {
         self.feature_level() >= FeatureLevel::LEVEL_3 && self.disk_room == DiskRoom::Enough
     }
 
-    /// Whether the rows of this node's stub should become pages before its next write.
+    /// Whether the rows of this node's stub should become pages. Its writes go on as rows meanwhile.
     pub(crate) fn needs_conversion(&self, own: &Collection) -> bool {
         self.may_convert()
             && self.belongs_in_pages(own)
@@ -41,7 +41,10 @@ impl Turn {
         let (options, loaded_bytes) = (&self.options, self.store.pages.pager.loaded_bytes());
         let bytes_max = (options.cache_bytes + options.program_page_bytes())
             .max(loaded_bytes + options.page_bytes_min());
-        let (mut allowance, may_convert) = (Allowance::deferring(bytes_max), self.may_convert());
+        let is_converting =
+            held.and_then(Header::large).is_some_and(|it| self.needs_conversion(it));
+        let (mut allowance, may_convert) =
+            (Allowance::deferring(bytes_max), self.may_convert() && !is_converting);
         allowance.loaded_bytes = loaded_bytes;
         allowance.attempt(|| self.store.join_paged(key, held, incoming, may_convert))?
     }

@@ -1,4 +1,4 @@
-//! Builds a state of a paged collection over many turns: by fetching it, by merging, or by converting this node's rows.
+//! Builds a state of a paged collection over many turns: by fetching it or by merging.
 //!
 //! A build that outgrows its memory is spilled as staged versions (see [`crate::pages`]). From then on the writes of its key
 //! wait. Staged versions outlive a failed build, and the next one starts from them.
@@ -15,7 +15,7 @@ use super::stage::is_disk_behind;
 use super::{JobResult, Transfer};
 use crate::api::ReplicaError;
 use crate::replica::Replica;
-use crate::stored::StoredObject;
+
 use crate::turn::Turn;
 
 /// A build is spilled after the work of this many turns.
@@ -36,7 +36,6 @@ pub(super) enum Goal {
     Fetch(Mirroring),
     /// Joins the objects with these digests.
     Join(Rebuild, (Option<u128>, u128)),
-    Convert(Rebuild),
 }
 
 /// The state of a build after the work of one turn.
@@ -53,7 +52,7 @@ impl Build {
     fn draft(&mut self) -> &mut PagedDraft {
         match &mut self.goal {
             Goal::Fetch(it) => &mut it.mirror.draft,
-            Goal::Join(it, _) | Goal::Convert(it) => &mut it.draft,
+            Goal::Join(it, _) => &mut it.draft,
         }
     }
 
@@ -69,9 +68,7 @@ impl Build {
                         Stand::Answered
                     }
                 }
-                Goal::Join(it, _) | Goal::Convert(it) => {
-                    it.step().map_or(Stand::Working, Stand::Built)
-                }
+                Goal::Join(it, _) => it.step().map_or(Stand::Working, Stand::Built),
             });
             let spent_bytes =
                 self.draft().work_bytes - start_bytes + allowance.loaded_bytes / LOAD_PART;
@@ -87,7 +84,7 @@ impl Build {
     /// Writes the draft and frees its memory. Returns false if a write of the key has outdated it.
     fn spill(&mut self, key: &Bytes, turn: &mut Turn) -> Result<bool, ReplicaError> {
         let bytes = std::mem::take(&mut self.unspilled_bytes);
-        if let Goal::Join(it, _) | Goal::Convert(it) = &mut self.goal {
+        if let Goal::Join(it, _) = &mut self.goal {
             it.unload_inputs();
         }
         let (draft, held, now_ms) = (self.draft(), turn.store.peek_header(key), turn.now.mono_ms);
@@ -101,6 +98,7 @@ impl Build {
             }
             turn.check_room_for_pages(bytes)?;
             turn.store.write_pages(|pages, writes| pages.spill(key, draft, now_ms, writes));
+            turn.store.pages.locked.insert(key.clone());
         }
         if !turn.store.large.has_room_for_pages() {
             draft.unload();
@@ -109,7 +107,7 @@ impl Build {
     }
 }
 
-fn start_for(
+pub(super) fn start_for(
     key: &Bytes,
     held: Option<&Header>,
     wanted: &Collection,
@@ -201,20 +199,6 @@ impl Replica {
         None
     }
 
-    /// Starts to turn this node's rows into pages. `own` has their elements.
-    pub(super) fn begin_conversion(
-        &mut self,
-        key: &Bytes,
-        own: &Collection,
-        turn: &mut Turn,
-    ) -> Option<JobResult> {
-        let Some(start) = start_for(key, None, own, turn) else {
-            return Some(Err(ReplicaError::Disk));
-        };
-        self.begin_build(key, Goal::Convert(Rebuild::copy(start, own)), Reservation::NONE, turn);
-        None
-    }
-
     fn begin_build(&mut self, key: &Bytes, goal: Goal, memory: Reservation, turn: &mut Turn) {
         if !matches!(goal, Goal::Fetch(_)) {
             turn.store.pages.locked.insert(key.clone());
@@ -295,21 +279,6 @@ impl Replica {
             Goal::Join(_, inputs) => {
                 turn.store.keep_joined(key, inputs, built);
                 self.end_job(key, Ok(None), turn);
-            }
-            Goal::Convert(_) => {
-                let held = turn.store.peek_header(key);
-                let own = held
-                    .as_ref()
-                    .and_then(Header::large)
-                    .filter(|own| own.digest() == built.digest());
-                if own.is_some()
-                    && built
-                        .writable_base()
-                        .is_some_and(|it| turn.store.pages.can_follow(key, own, it))
-                {
-                    let header = Header::Collection(built.to_large(turn.own()));
-                    turn.store.put(key.clone(), StoredObject { header, encoded: Bytes::new() });
-                }
             }
         }
         self.continue_catch_up(key, turn);

@@ -90,7 +90,7 @@ impl Replica {
         let own = held
             .as_ref()
             .and_then(Header::large)
-            .filter(|own| !turn.needs_conversion(own) && !turn.store.pages.locked.contains(key));
+            .filter(|_| !turn.store.pages.locked.contains(key));
         if own
             .is_some_and(|it| it.has_seen(&wanted) && turn.store.large.find(it.digest()).is_some())
         {
@@ -137,7 +137,11 @@ impl Replica {
     }
 
     /// Releases a collection when its write is stored. A repair that only brings the copy up to date does not release it.
+    /// A write of too many rows also starts their conversion.
     pub(in crate::replica) fn note_stored(&mut self, key: &Bytes, new: &Header, turn: &mut Turn) {
+        if let Some(rows) = new.large().filter(|it| it.is_resident()) {
+            self.begin_conversion(key, rows, turn);
+        }
         let Some(hold) = self.catch_ups.holds.by_key.get_mut(key) else { return };
         match new.large().filter(|new| hold.wanted.has_seen(new)) {
             Some(new) => hold.own = Some(new.clone()),

@@ -14,12 +14,14 @@
 //! | `load` | reading this node's rows |
 //! | `fetch`, `supply` | asking another node for pages, and answering such requests |
 //! | `stage` | writing the rows of a fetched collection |
-//! | `build`, `mirror` | fetching, merging and converting paged collections in bounded memory |
+//! | `build`, `mirror` | fetching and merging paged collections in bounded memory |
+//! | `convert` | turning rows into pages while the key stays available |
 //! | `holds` | getting a collection into memory before a step writes it |
 //! | `room` | the memory for transfers, and the order in which they start |
 //! | `progress` | noticing transfers that get no further |
 
 mod build;
+mod convert;
 mod fetch;
 mod holds;
 mod load;
@@ -74,6 +76,7 @@ pub(super) struct CatchUps {
     progress: Progress,
     tick_mono_ms: Option<u64>,
     left_over: LeftOverRows,
+    conversion: Option<Box<convert::Conversion>>,
 }
 
 #[derive(Debug)]
@@ -164,12 +167,6 @@ impl CatchUps {
         // Another key may wait for the memory.
         self.tick_within(1, turn);
         Some(transfer)
-    }
-}
-
-impl Job {
-    fn precedes_write(&self) -> bool {
-        matches!(self.waiter, Waiter::Load(_)) || matches!(self.need, Need::Join(_))
     }
 }
 
@@ -305,12 +302,6 @@ impl Replica {
         {
             return Some(Ok(None));
         }
-        if let Some(whole) = &loaded
-            && job.precedes_write()
-            && own_stub.is_some_and(|it| turn.needs_conversion(it))
-        {
-            return self.begin_conversion(key, whole, turn);
-        }
         // A later write needs this node's elements, even if the wanted state does not.
         let needs_own = matches!(job.waiter, Waiter::Load(_)) && unloaded.is_some();
         if let Some(stub) = wanted.as_ref().filter(|_| !needs_own) {
@@ -399,6 +390,7 @@ impl Replica {
                 Some(Transfer::Load(_)) | None => {}
             }
         }
+        self.advance_conversion(turn);
         let CatchUps { keys, lent, room, holds, interrupted, progress, .. } = &self.catch_ups;
         let is_empty = holds.is_empty() && interrupted.is_empty() && progress.is_empty();
         if !keys.is_empty() || !lent.is_empty() {

@@ -54,6 +54,15 @@ impl Need {
             };
             incoming.header = Header::Collection(whole);
         }
+        // A write that began before the conversion to pages has its elements in memory.
+        if let Some(own) = held.and_then(Header::large)
+            && incoming
+                .header
+                .large()
+                .is_some_and(|it| it.is_resident() && turn.belongs_in_pages(it))
+        {
+            turn.store.apply_to_pages(key, own, incoming);
+        }
         let unloaded =
             held.filter(|held| held.stub().is_some() && turn.store.large.filled(held).is_none());
         match unloaded.map(|held| held.join(&incoming.header)) {
