@@ -92,6 +92,32 @@ fn a_result_that_is_plainly_too_large_is_refused_before_the_work() {
 }
 
 #[test]
+fn algebra_with_a_small_and_a_large_set_costs_what_the_small_one_costs() {
+    let lines =
+        ["INTERSTORE a # a s", "UNIONSTORE a # s a", "DIFFSTORE a # a s", "DIFFSTORE a # s a"];
+    for (kind, letter, count, small) in
+        [(Kind::Set, 'S', "", "SADD s 7 new"), (Kind::SortedSet, 'Z', "2 ", "ZADD s 0.5 7 1 new")]
+    {
+        let held = Held::Collection(stored(kind, 5_000).contents());
+        for line in lines.map(|line| format!("{letter}{}", line.replace("# ", count))) {
+            let mut keys = keys_with(&held);
+            let mut call = |line: &str| (run(&mut keys, &command(line)).unwrap(), keys.spent_ns());
+            call(small);
+            call("EXPIRE a 100");
+            let limited = call(&format!("{letter}INTERCARD 2 a b LIMIT 3"));
+            assert!(show(&limited.0) == "3" && limited.1 < 20_000);
+            let (copied, (reply, spent_ns)) = (call(&line.replacen(" a", " c", 1)).0, call(&line));
+            assert!(spent_ns < 20_000, "{line} worked for {spent_ns} ns");
+            assert_eq!(
+                (reply, call("DUMP a").0, call("TTL a").0),
+                (copied, call("DUMP c").0, call("TTL c").0),
+                "{line}"
+            );
+        }
+    }
+}
+
+#[test]
 fn a_stub_answers_commands_that_need_no_elements() {
     for (line, expected) in [
         ("EXISTS a b", "2"),

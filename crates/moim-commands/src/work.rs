@@ -40,3 +40,9 @@ pub(crate) fn charge_removal(keys: &mut Keys, elements: usize) {
 pub(crate) fn charge_bytes(keys: &mut Keys, bytes: u64) -> Result<(), Reply> {
     keys.spend(bytes / 8)
 }
+
+/// Whether a union or difference should change its destination, which is one of its operands, instead of replacing it. The
+/// arguments are the members of the destination and of all operands.
+pub(crate) fn changes_in_place(own: usize, all: usize) -> bool {
+    own > 1_024 && all - own < own
+}

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::{Answer, listed};
 use crate::multi_pop::NO_KEYS;
-use crate::work::{Work, charge_bytes};
+use crate::work::{Work, changes_in_place, charge_bytes};
 use crate::{Arguments, Expiry, Keys, Reply, Set, range, syntax_error};
 
 type Members = BTreeSet<Bytes>;
@@ -117,6 +117,31 @@ fn store(keys: &mut Keys, key: &[u8], members: Members) -> Answer {
     Ok(Reply::count(count))
 }
 
+/// Returns the destination's set if it is large, and the command's other operands are smaller together.
+fn large_destination(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Option<Set>, Reply> {
+    let (key, all) = (arguments.get(1), lengths(keys, arguments.skip(2))?);
+    if !arguments.skip(2).any(|name| name == key) {
+        return Ok(None);
+    }
+    Ok(Some(keys.members(key)?).filter(|set| changes_in_place(set.len(), all.iter().sum())))
+}
+
+/// Applies the members of the other operands to the destination's set.
+fn change_in_place(
+    keys: &mut Keys,
+    arguments: Arguments<'_>,
+    mut set: Set,
+    change: impl Fn(&mut Set, Bytes) -> bool,
+) -> Answer {
+    let key = arguments.get(1);
+    let members = union(keys, arguments.skip(2).filter(|name| *name != key), false)?;
+    Work::Change.charge(keys, members.len())?;
+    for member in members {
+        change(&mut set, member);
+    }
+    keys.store_in_place(key, set)
+}
+
 pub(super) fn sinter(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     intersection(keys, arguments.skip(1)).map(reply)
 }
@@ -138,6 +163,9 @@ pub(super) fn sinterstore(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 }
 
 pub(super) fn sunionstore(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    if let Some(set) = large_destination(keys, arguments)? {
+        return change_in_place(keys, arguments, set, Set::insert);
+    }
     let at_least = lengths(keys, arguments.skip(2))?.into_iter().max();
     keys.check_written_elements(at_least.unwrap_or(0) as u64)?;
     let members = union(keys, arguments.skip(2), true)?;
@@ -145,6 +173,11 @@ pub(super) fn sunionstore(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 }
 
 pub(super) fn sdiffstore(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    if arguments.get(1) == arguments.get(2)
+        && let Some(set) = large_destination(keys, arguments)?
+    {
+        return change_in_place(keys, arguments, set, |set, member| set.remove(&member));
+    }
     let at_least = lengths(keys, arguments.skip(2))?.into_iter().reduce(usize::saturating_sub);
     keys.check_written_elements(at_least.unwrap_or(0) as u64)?;
     let members = difference(keys, arguments.skip(2))?;
@@ -164,6 +197,16 @@ pub(super) fn sintercard(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
         }
         limit = range::count(arguments, at + 1, 0, "ERR LIMIT can't be negative")?;
     }
-    let count = intersection(keys, arguments.skip(2).take(key_count))?.len();
-    Ok(Reply::count(if limit == 0 { count } else { count.min(limit) }))
+    let sets = arguments.skip(2).take(key_count).map(|name| operand(keys, name));
+    let (mut sets, mut count) = (sets.collect::<Result<Vec<_>, _>>()?, 0);
+    sets.sort_by_key(Set::len);
+    for member in sets[0].iter() {
+        let having = 1 + sets[1..].iter().take_while(|set| set.contains(member)).count();
+        charge(keys, std::iter::repeat_n(member, having))?;
+        count += usize::from(having == key_count);
+        if limit > 0 && count == limit {
+            break;
+        }
+    }
+    Ok(Reply::count(count))
 }

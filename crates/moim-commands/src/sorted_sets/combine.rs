@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{LOOKUP_NS, Member, REPLY_NS, lookup_ns, reply_of, store};
+use super::{
+    CHANGE_NS, LOOKUP_NS, Member, REPLY_NS, lookup_ns, reply_of, store, without_negative_zero,
+};
+use crate::work::changes_in_place;
 use crate::{Arguments, KeyType, Keys, Kind, Reply, Set, SortedSet, double, range, syntax_error};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -180,6 +183,33 @@ impl Combination {
         }
     }
 
+    /// Applies the other sources to the one at this position, if it is much larger and its other members stay as they are.
+    fn run_in_place(&mut self, keys: &mut Keys, at: usize) -> Result<Option<SortedSet>, Reply> {
+        let Source { members: Members::Sorted(set), weight: 1.0 } = &self.sources[at] else {
+            return Ok(None);
+        };
+        let is_union = self.operation == Operation::Union;
+        let keeps_members = is_union || (self.operation, at) == (Operation::Difference, 0);
+        if !keeps_members
+            || !changes_in_place(set.len(), self.sources.iter().map(Source::len).sum())
+        {
+            return Ok(None);
+        }
+        let mut set = set.clone();
+        self.sources.remove(at);
+        self.sources.sort_by_key(Source::len);
+        for (name, score) in self.union(keys)? {
+            keys.spend(CHANGE_NS + lookup_ns(&name))?;
+            if is_union {
+                let score = set.score(&name).map_or(score, |own| self.aggregate.apply(score, own));
+                set.insert(name, without_negative_zero(score));
+            } else {
+                set.remove(&name);
+            }
+        }
+        Ok(Some(set))
+    }
+
     /// The number of members that the result must have, judging by the sizes of the sources.
     fn members_at_least(&self) -> usize {
         let lengths = self.sources.iter().map(Source::len);
@@ -257,6 +287,15 @@ fn combine(
     output: Output,
 ) -> Result<Reply, Reply> {
     let mut combination = Combination::parse(keys, arguments, operation, output)?;
+    if output == Output::Store
+        && let Some(at) = arguments
+            .skip(3)
+            .take(combination.sources.len())
+            .position(|key| key == arguments.get(1))
+        && let Some(set) = combination.run_in_place(keys, at)?
+    {
+        return keys.store_in_place(arguments.get(1), set);
+    }
     let mut members = combination.run(keys)?;
     match output {
         Output::Count => Ok(Reply::count(members.len())),
