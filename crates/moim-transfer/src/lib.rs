@@ -9,6 +9,7 @@ mod error;
 pub mod export;
 pub mod import;
 mod job;
+mod pieces;
 pub mod rows;
 pub mod value;
 

@@ -26,7 +26,8 @@ use serde::{Deserialize, Serialize};
 
 use self::output::Output;
 pub use self::rdb::{RDB_VERSIONS, readers_of_rdb};
-use crate::rows::{CSV_HEADER, Row, excerpt};
+use crate::pieces::{self, Visit};
+use crate::rows::{CSV_HEADER, Row, excerpt, large};
 use crate::{Cluster, Error, Job, Result};
 
 /// The format of an export.
@@ -210,9 +211,17 @@ fn copy(
         job.progress.set_position(total.saturating_sub(left), total);
 
         let (from, prefix) = (Cursor { partition, hash }, &next.request.prefix);
-        let request = PageRequest { from, prefix, allow_incomplete, ..PageRequest::default() };
+        // A value of Parquet must be in memory.
+        let accepts_parts = next.request.format != Format::Parquet;
+        let request =
+            PageRequest { from, prefix, allow_incomplete, accepts_parts, ..PageRequest::default() };
         let page = cluster.retry(|client| client.read_page(&namespace, &request))?;
-        let encoded = encode(&next.request, &namespace, &page.records, &mut next.report)?;
+        let (large, whole): (Vec<_>, Vec<_>) =
+            page.records.iter().cloned().partition(|it| it.part.is_some());
+        for first in &large {
+            copy_parts(cluster, job, (&namespace, first), &mut next, output)?;
+        }
+        let encoded = encode(&next.request, &namespace, &whole, &mut next.report)?;
         next.report.incomplete |= page.is_incomplete;
         // If a new key is deleted again, the old fingerprint returns although the file has that key.
         let mut versions = page.records.iter().flat_map(|record| &record.versions);
@@ -227,6 +236,29 @@ fn copy(
         let bytes: usize = page.records.iter().map(Record::bytes).sum();
         job.advance(page.records.len() as u64, bytes as u64)?;
     }
+    Ok(())
+}
+
+/// Exports a key of which the page has only the first part. It reads the other parts twice, and holds one at a time.
+fn copy_parts(
+    cluster: &Cluster,
+    job: &Job,
+    (namespace, first): (&str, &Record),
+    Position { request, report, .. }: &mut Position,
+    output: &mut Output,
+) -> Result<()> {
+    let read_part = |part| {
+        let record = cluster.retry(|client| client.read_part(namespace, part))?;
+        job.advance(0, record.bytes() as u64).map(|()| record)
+    };
+    let now_ms = crate::now_ms();
+    let pieces = |visit: Visit<'_>| pieces::for_each(first, &read_part, now_ms, visit);
+    let out = &mut |bytes: &[u8]| output.append_part(bytes);
+    if request.format == Format::Rdb {
+        return rdb::write_large(request, (namespace, first), &pieces, report, out);
+    }
+    report.keys +=
+        u64::from(large::write((namespace, first), &pieces, request.format == Format::Csv, out)?);
     Ok(())
 }
 

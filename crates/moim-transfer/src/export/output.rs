@@ -47,6 +47,8 @@ pub(super) struct Output {
     /// The name of the target in messages.
     name: String,
     written: Checkpoint,
+    /// The bytes of the current page that are already written.
+    page_bytes: u64,
     saved_at: Instant,
     has_lost_reader: bool,
 }
@@ -80,7 +82,8 @@ impl Output {
         };
         let target = target.map_err(failed)?;
         let saved_at = Instant::now();
-        let mut output = Self { target, name, written, saved_at, has_lost_reader: false };
+        let mut output =
+            Self { target, name, written, page_bytes: 0, saved_at, has_lost_reader: false };
         if output.written.bytes == 0 {
             output.append(header(format), output.written.position.clone())?;
         }
@@ -97,14 +100,23 @@ impl Output {
         self.has_lost_reader
     }
 
-    /// Appends a page, which ends at this position.
-    pub(super) fn append(&mut self, page: &[u8], position: Position) -> Result<()> {
+    /// Appends a part of a page. A later run writes the whole page again, unless [`Self::append`] follows.
+    pub(super) fn append_part(&mut self, page: &[u8]) -> Result<()> {
         let appended = match &mut self.target {
             Target::File(_, file) | Target::Stream(_, Some(file)) => file.write_all(page),
             Target::Stream(stream, None) => stream.write_all(page).and_then(|()| stream.flush()),
         };
-        self.check(appended)?;
-        self.written = Checkpoint { bytes: self.written.bytes + page.len() as u64, position };
+        self.page_bytes += page.len() as u64;
+        self.check(appended)
+    }
+
+    /// Appends the rest of a page, which ends at this position.
+    pub(super) fn append(&mut self, page: &[u8], position: Position) -> Result<()> {
+        self.append_part(page)?;
+        self.written = Checkpoint {
+            bytes: self.written.bytes + std::mem::take(&mut self.page_bytes),
+            position,
+        };
         if self.saved_at.elapsed() >= CHECKPOINT_INTERVAL {
             let saved = self.save();
             self.check(saved)?;

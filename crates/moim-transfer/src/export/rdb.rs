@@ -6,12 +6,12 @@
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, Write as _};
 
-use moim_api::record::{Record, Version};
-use moim_commands::Content;
-use moim_commands::payload::{Checksum, FIRST_VALKEY_VERSION, snapshot};
+use moim_api::record::{Record, ValueType, Version};
+use moim_commands::payload::{Checksum, FIRST_VALKEY_VERSION, PieceWriter, snapshot};
 
 use super::{Report, Request, tally};
 use crate::rows::excerpt;
+use crate::rows::large::Pieces;
 use crate::{Error, Job, Result, value};
 
 /// The versions that can be written, each with the servers that load it.
@@ -47,6 +47,45 @@ pub fn readers_of_rdb(version: u16) -> Option<&'static str> {
     RDB_VERSIONS.iter().find(|(known, _)| *known == version).map(|(_, readers)| *readers)
 }
 
+fn database_of(request: &Request, namespace: &str) -> Option<u8> {
+    let number = (0..DATABASES).find(|number| number.to_string() == namespace);
+    // A named namespace that is exported alone becomes database 0.
+    number.or_else(|| request.namespace.is_some().then_some(0))
+}
+
+/// Writes the entry of a value that arrives in pieces.
+pub(super) fn write_large(
+    request: &Request,
+    (namespace, record): (&str, &Record),
+    pieces: Pieces<'_>,
+    report: &mut Report,
+    out: &mut dyn FnMut(&[u8]) -> Result<()>,
+) -> Result<()> {
+    let Some(database) = database_of(request, namespace) else {
+        tally(&mut report.left_out, NAMED_NAMESPACE, &record.key);
+        return Ok(());
+    };
+    let mut writer = None::<PieceWriter>;
+    pieces(&mut |piece| {
+        writer.get_or_insert_default().count(&piece);
+        Ok(())
+    })?;
+    let Some((writer, value)) = writer.zip(record.versions.first()) else { return Ok(()) };
+    let mut bytes = vec![SELECT_DATABASE, database];
+    let Some(version) =
+        begin(&mut bytes, (record, value), (request.rdb_version, writer.version()), report)
+    else {
+        return Ok(());
+    };
+    writer.put_start(&mut bytes, &record.key, version);
+    pieces(&mut |piece| {
+        writer.put_piece(&mut bytes, &piece, version);
+        out(&std::mem::take(&mut bytes))
+    })?;
+    writer.put_end(&mut bytes, version);
+    out(&bytes)
+}
+
 /// Encodes the entries of a page.
 pub(super) fn encode(
     request: &Request,
@@ -54,9 +93,7 @@ pub(super) fn encode(
     records: &[Record],
     report: &mut Report,
 ) -> Result<Vec<u8>> {
-    let number = (0..DATABASES).find(|number| number.to_string() == namespace);
-    // A named namespace that is exported alone becomes database 0.
-    let database = number.or_else(|| request.namespace.is_some().then_some(0));
+    let database = database_of(request, namespace);
     let mut out = Vec::new();
     for record in records {
         match (database, &record.versions[..]) {
@@ -84,14 +121,27 @@ fn put(
         Error::failed(format!("cannot decode the value of the key {key}: {error:?}"))
     })?;
     let needed = snapshot::version_for(&content);
+    if let Some(version) = begin(out, (record, value), (rdb_version, needed), report) {
+        snapshot::put_entry(out, &record.key, &content, version);
+    }
+    Ok(())
+}
+
+/// Counts a key and writes its deadline. Returns the version for its entry, or `None` if the key is left out.
+fn begin(
+    out: &mut Vec<u8>,
+    (record, value): (&Record, &Version),
+    (rdb_version, needed): (Option<u16>, u16),
+    report: &mut Report,
+) -> Option<u16> {
     let rdb_version = rdb_version.unwrap_or(needed);
-    match content {
-        Content::Stream(_) if rdb_version < needed => {
+    match record.value_type {
+        ValueType::Stream if rdb_version < needed => {
             tally(&mut report.simplified, STREAM_COUNTERS, &record.key);
         }
         _ if rdb_version < needed => {
             tally(&mut report.left_out, FIELD_DEADLINES, &record.key);
-            return Ok(());
+            return None;
         }
         _ if value.flags != 0 => tally(&mut report.simplified, FLAGS, &record.key),
         _ => {}
@@ -100,10 +150,9 @@ fn put(
         out.push(EXPIRES_MS);
         out.extend(i64::try_from(value.expires_ms).unwrap_or(i64::MAX).to_le_bytes());
     }
-    snapshot::put_entry(out, &record.key, &content, rdb_version);
     report.keys += 1;
     report.rdb_version = report.rdb_version.max(Some(rdb_version));
-    Ok(())
+    Some(rdb_version)
 }
 
 /// Writes the header and appends the end of the file with its checksum. Returns the version.

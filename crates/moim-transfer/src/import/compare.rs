@@ -4,13 +4,14 @@
 
 use std::collections::BTreeSet;
 
-use moim_api::record::{Bytes, Cursor, Record, ValueType};
-use moim_commands::Content;
+use moim_api::record::{Cursor, Record, Version};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::digest::Digest;
 use super::entry::{Item, id, split_id};
 use super::sorter::Sorter;
 use super::{Import, now_ms};
+use crate::pieces::{self, Visit};
 use crate::{Result, value};
 
 /// The bytes of an item after its id: the side and a [`Summary`].
@@ -83,6 +84,18 @@ impl<'a> Comparison<'a> {
             Item::Record(record) if !record.versions.is_empty() => {
                 self.add(id(namespace, &record.key), SOURCE, Summary::of(record))
             }
+            Item::Large(value) => {
+                let live = |visit: Visit<'_>| {
+                    value.for_each_piece(&mut |piece| {
+                        value::without_expired_fields(piece, now_ms()).map_or(Ok(()), &mut *visit)
+                    })
+                };
+                self.add(
+                    id(namespace, &value.record.key),
+                    SOURCE,
+                    Summary::of_pieces(&value.record, live)?,
+                )
+            }
             Item::Unsupported { key, .. } => {
                 self.add(id(namespace, key), SOURCE, Summary::default())
             }
@@ -97,7 +110,18 @@ impl<'a> Comparison<'a> {
             let records;
             (records, next) = self.import.target.read(namespace, cursor)?;
             for record in &records {
-                self.add(id(namespace, &record.key), CLUSTER, Summary::of(record))?;
+                let Import { target, job, .. } = self.import;
+                let read_part = |part| {
+                    let record = target.read_part(namespace, part)?;
+                    job.advance(0, record.bytes() as u64).map(|()| record)
+                };
+                let summary = match record.part {
+                    Some(_) => Summary::of_pieces(record, |visit| {
+                        pieces::for_each(record, &read_part, now_ms(), visit)
+                    })?,
+                    None => Summary::of(record),
+                };
+                self.add(id(namespace, &record.key), CLUSTER, summary)?;
             }
             let bytes = records.iter().map(|record| record.bytes() as u64).sum();
             self.import.job.advance(records.len() as u64, bytes)?;
@@ -184,15 +208,33 @@ impl Sides {
 
 impl Summary {
     fn of(record: &Record) -> Self {
+        Self::of_digests(record, |version| {
+            let mut digest = Digest::default();
+            if let Ok(content) = value::content(record.value_type, &version.value) {
+                digest.add(content);
+            }
+            digest
+        })
+    }
+
+    fn of_pieces(record: &Record, pieces: impl FnOnce(Visit<'_>) -> Result<()>) -> Result<Self> {
+        let mut digest = Digest::default();
+        pieces(&mut |piece| {
+            digest.add(piece);
+            Ok(())
+        })?;
+        Ok(Self::of_digests(record, |_| std::mem::take(&mut digest)))
+    }
+
+    fn of_digests(record: &Record, mut digest_of: impl FnMut(&Version) -> Digest) -> Self {
         let (mut digest, mut summary) = (Xxh3::new(), Self::default());
         digest.update(&[record.value_type as u8]);
         let mut versions: Vec<_> = record.versions.iter().collect();
         versions.sort_unstable_by_key(|version| &version.value);
         for version in versions {
-            let (bytes, field_expires_ms) =
-                canonical(record.value_type, &version.value).unwrap_or_default();
-            digest.update(&(bytes.len() as u64).to_le_bytes());
-            digest.update(&bytes);
+            let own = digest_of(version);
+            let field_expires_ms = own.field_expires_ms.unwrap_or(0);
+            digest.update(&own.finish().to_le_bytes());
             digest.update(&version.flags.to_le_bytes());
             (summary.expires_ms, summary.field_expires_ms) = (version.expires_ms, field_expires_ms);
         }
@@ -206,32 +248,12 @@ impl Summary {
     }
 }
 
-/// Encodes a value so that equal values have equal bytes, in whatever order a server has listed their elements. Also
-/// returns the earliest deadline of a field, or 0.
-fn canonical(value_type: ValueType, bytes: &Bytes) -> Option<(Bytes, u64)> {
-    let (mut content, mut field_expires_ms) = (value::content(value_type, bytes).ok()?, None);
-    match &mut content {
-        Content::Set(members) => members.sort_unstable(),
-        Content::Hash(fields) => fields.sort_unstable(),
-        Content::ExpiringHash(fields) => {
-            fields.sort_unstable();
-            field_expires_ms = fields.iter().map(|field| field.2).filter(|ms| *ms != 0).min();
-        }
-        Content::SortedSet(members) => {
-            members.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-            for (_, score) in members {
-                // Moim stores a score of -0 as 0.
-                *score += 0.0;
-            }
-        }
-        Content::String(_) | Content::List(_) | Content::Stream(_) => {}
-    }
-    Some((value::encode(&content), field_expires_ms.unwrap_or(0)))
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+
+    use moim_api::record::ValueType;
+    use moim_commands::Content;
 
     use super::Difference::*;
     use super::*;

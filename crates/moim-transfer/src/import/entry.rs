@@ -5,6 +5,7 @@ use std::fmt;
 use moim_api::record::{Bytes, Record};
 use moim_commands::Content;
 
+use super::large::LargeValue;
 use crate::text;
 use crate::value::{self, VALUE_BYTES_MAX};
 
@@ -22,6 +23,8 @@ pub(super) struct Entry {
 pub(super) enum Item {
     /// A key to write or to delete.
     Record(Record),
+    /// A collection in a temporary file.
+    Large(LargeValue),
     /// A key whose deadline has passed.
     Expired(Bytes),
     /// A key that cannot be imported.
@@ -78,6 +81,7 @@ impl Item {
     pub(super) fn key(&self) -> Option<&Bytes> {
         match self {
             Self::Record(Record { key, .. })
+            | Self::Large(LargeValue { record: Record { key, .. }, .. })
             | Self::Expired(key)
             | Self::Unsupported { key, .. } => Some(key),
             Self::Library(_) => None,
@@ -87,7 +91,7 @@ impl Item {
     /// The bytes that are sent to the cluster.
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Record(record) => record.bytes(),
+            Self::Record(record) | Self::Large(LargeValue { record, .. }) => record.bytes(),
             Self::Expired(key) | Self::Unsupported { key, .. } => key.len(),
             Self::Library(code) => code.len(),
         }

@@ -14,8 +14,10 @@
 //! | `state`, `sorter` | the files that let an import resume, and keep its memory constant |
 
 mod compare;
+mod digest;
 mod entry;
 pub mod file;
+mod large;
 pub mod live;
 mod report;
 mod sorter;

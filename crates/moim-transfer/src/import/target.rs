@@ -26,6 +26,12 @@ pub trait Target: Send + Sync {
     /// Reads a page of keys, and returns it with the cursor of the next page.
     fn read(&self, namespace: &str, from: Cursor) -> Result<(Vec<Record>, Option<Cursor>)>;
 
+    /// Reads a later part of a key of which a page has the first.
+    fn read_part(&self, namespace: &str, part: (u64, u64)) -> Result<Record>;
+
+    /// The most bytes of a key with one element, if the namespace may have collections of any size.
+    fn pair_limit_of_parts(&self, namespace: &str) -> Result<Option<u64>>;
+
     /// Loads a function library as `FUNCTION LOAD REPLACE` does. If the cluster rejects the code, returns the reason.
     fn load_library(&self, code: &[u8]) -> Result<Option<String>>;
 
@@ -62,9 +68,24 @@ impl Target for Cluster {
     }
 
     fn read(&self, namespace: &str, from: Cursor) -> Result<(Vec<Record>, Option<Cursor>)> {
-        let request = PageRequest { from, skips_replacing: true, ..PageRequest::default() };
+        let request = PageRequest {
+            from,
+            skips_replacing: true,
+            accepts_parts: true,
+            ..PageRequest::default()
+        };
         let page = self.retry(|client| client.read_page(namespace, &request))?;
         Ok((page.records, page.next))
+    }
+
+    fn read_part(&self, namespace: &str, part: (u64, u64)) -> Result<Record> {
+        self.retry(|client| client.read_part(namespace, part))
+    }
+
+    fn pair_limit_of_parts(&self, namespace: &str) -> Result<Option<u64>> {
+        let policies = self.retry(moim_api::client::Client::namespaces)?;
+        let policy = policies.into_iter().find(|it| it.name == namespace && !it.is_consistent());
+        Ok(policy.map(|it| it.max_pair_bytes))
     }
 
     fn load_library(&self, code: &[u8]) -> Result<Option<String>> {

@@ -66,6 +66,14 @@ impl Target for Memory {
         Ok((self.records(namespace), None))
     }
 
+    fn read_part(&self, _namespace: &str, _part: (u64, u64)) -> Result<Record> {
+        unreachable!("its pages have only whole keys")
+    }
+
+    fn pair_limit_of_parts(&self, _namespace: &str) -> Result<Option<u64>> {
+        Ok(None)
+    }
+
     fn load_library(&self, code: &[u8]) -> Result<Option<String>> {
         self.libraries.lock().push(code.to_vec());
         Ok(None)

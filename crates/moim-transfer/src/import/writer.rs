@@ -9,9 +9,11 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use moim_api::document::{RecordsWritten, RejectionReason};
 use moim_api::record::{BATCH_BYTES, Record};
 
 use super::entry::{Entry, Item};
+use super::large::{LargeValue, WHOLE_BYTES_MAX};
 use super::live::Ledger;
 use super::{Import, Report, Target};
 use crate::{Error, Job, Result};
@@ -71,8 +73,8 @@ impl Writer {
         if self.batch.is_empty() {
             self.batch_began = Instant::now();
         }
+        self.batch_bytes += if let Item::Large(_) = entry.item { WHOLE_BYTES_MAX } else { bytes };
         self.batch.push(entry);
-        self.batch_bytes += bytes;
         if self.batch.len() >= BATCH_ENTRIES
             || self.batch_bytes >= BATCH_BYTES
             || self.batch_began.elapsed() >= BATCH_AGE_MAX
@@ -112,9 +114,11 @@ impl Writer {
         if let Some(ledger) = &mut self.ledger {
             ledger.before_writing(&batch)?;
         }
-        let target = Arc::clone(&self.target);
+        let (target, job) = (Arc::clone(&self.target), self.job.clone());
+        // A server needs the whole value to write only its changes.
+        let whole_bytes_max = if self.is_updating { usize::MAX } else { WHOLE_BYTES_MAX };
         let thread = thread::Builder::new()
-            .spawn(move || write(&*target, batch))
+            .spawn(move || write(&*target, batch, whole_bytes_max, &job))
             .map_err(|error| Error::failed(format!("cannot start a thread: {error}")))?;
         self.in_flight.push_back(thread);
         Ok(())
@@ -145,6 +149,7 @@ impl Writer {
             Item::Unsupported { reason, detail, .. } => return report.omit(entry, reason, detail),
             Item::Record(_) if self.is_updating => report.changes += 1,
             Item::Record(record) => report.keys += u64::from(!record.versions.is_empty()),
+            Item::Large(_) => report.keys += 1,
             Item::Expired(_) => report.expired += 1,
             Item::Library(_) => report.libraries += 1,
         }
@@ -153,11 +158,22 @@ impl Writer {
 }
 
 /// Writes a batch, with one request for each namespace and library.
-fn write(target: &dyn Target, batch: Vec<Entry>) -> Sent {
+fn write(target: &dyn Target, batch: Vec<Entry>, whole_bytes_max: usize, job: &Job) -> Sent {
     let (mut rejections, mut shortened) = (Rejections::new(), 0);
     let mut namespaces = BTreeMap::<&str, (Vec<usize>, Vec<Record>)>::new();
     for (index, entry) in batch.iter().enumerate() {
         match &entry.item {
+            Item::Large(value) => {
+                shortened +=
+                    note_large(index, value.write(target, &entry.namespace, job)?, &mut rejections);
+            }
+            Item::Record(record)
+                if record.bytes() > whole_bytes_max
+                    && let Some(value) = LargeValue::of_record(record) =>
+            {
+                shortened +=
+                    note_large(index, value.write(target, &entry.namespace, job)?, &mut rejections);
+            }
             Item::Record(record) => {
                 let (indexes, records) = namespaces.entry(&entry.namespace).or_default();
                 indexes.push(index);
@@ -178,8 +194,24 @@ fn write(target: &dyn Target, batch: Vec<Entry>) -> Sent {
             let index = indexes.get(rejected.index);
             let index =
                 index.ok_or_else(|| Error::failed("the node rejected an unknown record"))?;
-            rejections.insert(*index, (rejected.reason.to_string(), rejected.detail));
+            // Many small elements can exceed the memory of a server, although their record is not large.
+            if rejected.reason == RejectionReason::TooLarge
+                && rejected.detail.contains("node.memory_bytes")
+                && let Some(value) = LargeValue::of_record(&records[rejected.index])
+                && let Some(written) = value.write_parts(target, namespace, job)?
+            {
+                shortened += note_large(*index, written, &mut rejections);
+            } else {
+                rejections.insert(*index, (rejected.reason.to_string(), rejected.detail));
+            }
         }
     }
     Ok((batch, rejections, shortened))
+}
+
+/// Notes the result for a key that was written by itself. Returns 1 if its deadline was shortened.
+fn note_large(index: usize, written: RecordsWritten, rejections: &mut Rejections) -> u64 {
+    rejections
+        .extend(written.rejected.into_iter().map(|it| (index, (it.reason.to_string(), it.detail))));
+    written.shortened
 }

@@ -8,11 +8,13 @@
 //! |---|---|
 //! | `collection` | the JSON of a list, set, sorted set or hash |
 //! | `stream` | the JSON of a stream |
+//! | `large` | the row of a value that does not fit into memory |
 //! | `json` | splits JSON without converting its numbers |
 //! | `spreadsheet` | keeps a spreadsheet from evaluating or converting a cell |
 
 mod collection;
 pub(crate) mod json;
+pub(crate) mod large;
 pub(crate) mod spreadsheet;
 mod stream;
 #[cfg(test)]

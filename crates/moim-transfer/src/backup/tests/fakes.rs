@@ -224,8 +224,13 @@ impl MemoryCluster {
 }
 
 impl Database for MemoryCluster {
-    fn read_part(&self, _namespace: &str, _part: (u64, u64)) -> Result<Record> {
-        unreachable!("its pages have only whole keys")
+    /// The token of a key in parts is its number, and the key has three parts.
+    fn read_part(&self, namespace: &str, (token, index): (u64, u64)) -> Result<Record> {
+        let at = (namespace.to_owned(), position(token.to_string().as_bytes()));
+        let part = Some(moim_api::record::Part { token, index, is_last: index == 2 });
+        let mut record = self.with(|it| Record { part, ..it.records[&at].clone() })?;
+        record.versions[0].value.truncate(1);
+        Ok(record)
     }
 
     fn cluster_id(&self) -> Result<String> {

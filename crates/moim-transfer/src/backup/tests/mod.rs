@@ -6,6 +6,7 @@ mod creating;
 mod encrypting;
 mod fakes;
 mod gate;
+mod parts;
 mod pruning;
 mod random;
 mod restoring;

@@ -1,7 +1,8 @@
 //! Reads the snapshot files (RDB) of Redis 6.2 to 8 and of Valkey.
 //!
 //! A file has a header, a sequence of items and a checksum. Each item begins with an opcode, or with the type of a
-//! value. The values are decoded by [`payload`], as for `RESTORE`. Only one value is in memory at a time.
+//! value. The values are decoded by [`payload`], as for `RESTORE`. Only one value is in memory at a time, and a
+//! large collection is in a temporary file instead.
 
 mod scanner;
 #[cfg(test)]
@@ -18,6 +19,7 @@ use moim_commands::payload::{self, DumpError, FIRST_VALKEY_VERSION};
 use self::scanner::Scanner;
 use super::Entries;
 use crate::import::entry::{Entry, Item, Place};
+use crate::import::large::LargeValue;
 use crate::rows::excerpt;
 use crate::value::VALUE_BYTES_MAX;
 use crate::{Error, Result};
@@ -150,6 +152,15 @@ impl<R: Read> Snapshot<R> {
         let (version, expires_ms) = (self.version, std::mem::take(&mut self.expires_ms));
         let (body, is_whole) =
             self.scanner.capture(kind, |scanner| extent::skip_value(scanner, kind, version))?;
+        if let Some(file) = self.scanner.spilled.take().filter(|_| is_whole) {
+            if crate::value::has_expired(expires_ms, self.now_ms) {
+                return Ok(Item::Expired(key));
+            }
+            return match LargeValue::of_file(key.clone(), file, version, expires_ms) {
+                Err(DumpError::TooLong) => Ok(Item::too_large(key)),
+                result => result.map(Item::Large),
+            };
+        }
         let content = if is_whole || kind == MODULE_TYPE {
             payload::decode_value(&body, version, VALUE_BYTES_MAX)
         } else {

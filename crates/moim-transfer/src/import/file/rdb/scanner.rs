@@ -1,10 +1,12 @@
 //! Reads a snapshot through a buffer, with its offset and its checksum.
 
-use std::io::{ErrorKind, Read};
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Write as _};
 
 use moim_commands::payload::extent::Input;
-use moim_commands::payload::{Checksum, DumpError};
+use moim_commands::payload::{Checksum, DumpError, PieceReader};
 
+use crate::import::large::WHOLE_BYTES_MAX;
 use crate::value::VALUE_BYTES_MAX;
 
 /// Tests use a tiny buffer, so that every kind of item crosses its end.
@@ -21,6 +23,10 @@ pub(super) struct Scanner<R> {
     checksum: Checksum,
     /// The bytes that were consumed since [`Self::capture`] began, and whether those are all.
     captured: Option<(Vec<u8>, bool)>,
+    /// Whether the captured value may move into a temporary file.
+    may_spill: bool,
+    /// That file. After [`Self::capture`], it has the whole value.
+    pub(super) spilled: Option<File>,
     failure: Option<String>,
 }
 
@@ -33,6 +39,8 @@ impl<R: Read> Scanner<R> {
             buffer_offset: 0,
             checksum: Checksum::default(),
             captured: None,
+            may_spill: false,
+            spilled: None,
             failure: None,
         }
     }
@@ -62,7 +70,7 @@ impl<R: Read> Scanner<R> {
     }
 
     /// Returns `first` and the bytes that `walk` consumes, and whether those are all. Of a value that is too large,
-    /// only the start is kept.
+    /// only the start is kept. A large collection is in [`Self::spilled`] instead.
     pub(super) fn capture(
         &mut self,
         first: u8,
@@ -71,7 +79,9 @@ impl<R: Read> Scanner<R> {
         let mut bytes = Vec::with_capacity(64);
         bytes.push(first);
         self.captured = Some((bytes, true));
-        let walked = walk(self);
+        (self.may_spill, self.spilled) = (PieceReader::can_read(first), None);
+        let walked =
+            walk(self).and_then(|()| if self.spilled.is_some() { self.spill() } else { Ok(()) });
         let captured = self.captured.take().unwrap_or_default();
         walked.map(|()| captured)
     }
@@ -80,6 +90,11 @@ impl<R: Read> Scanner<R> {
     fn consume(&mut self, wanted: u64) -> Result<&[u8], DumpError> {
         if self.position == self.buffer.len() {
             self.refill()?;
+            if self.may_spill
+                && self.captured.as_ref().is_some_and(|it| it.0.len() > WHOLE_BYTES_MAX)
+            {
+                self.spill()?;
+            }
         }
         let wanted = usize::try_from(wanted).unwrap_or(usize::MAX);
         let available = &self.buffer[self.position..];
@@ -90,6 +105,21 @@ impl<R: Read> Scanner<R> {
             captured.extend_from_slice(bytes);
         }
         Ok(bytes)
+    }
+
+    /// Moves the captured bytes into the temporary file.
+    fn spill(&mut self) -> Result<(), DumpError> {
+        let Some((captured, _)) = &mut self.captured else { return Ok(()) };
+        let mut write = || -> io::Result<()> {
+            let file = self.spilled.take().map_or_else(tempfile::tempfile, Ok)?;
+            self.spilled.insert(file).write_all(captured.drain(..).as_slice())
+        };
+        write().map_err(|error| {
+            self.failure = Some(format!(
+                "a temporary file could not be written ({error}; set TMPDIR to a larger disk)"
+            ));
+            DumpError::Content
+        })
     }
 
     fn refill(&mut self) -> Result<(), DumpError> {
