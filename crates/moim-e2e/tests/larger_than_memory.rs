@@ -1,9 +1,11 @@
 //! A list, a stream with a group, a hash and a sorted set that are each larger than the memory of a server.
 //!
-//! `MOIM_E2E_COLLECTION_MB` sets the size of each. The default of 2,000 needs about 80 GB of disk.
+//! `MOIM_E2E_COLLECTION_MB` sets the size of each. The default is 2,000. `MOIM_E2E_ELEMENT_BYTES` sets the size of an
+//! element. The default is 16,000, and smaller elements take longer.
 
 use std::fs;
 use std::ops::Range;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -15,14 +17,19 @@ const KEYS: [&str; 4] = ["list", "stream", "hash", "board"];
 const MEMORY_BYTES: u64 = 256 << 20;
 
 /// The bytes of an element, and the elements in one command.
-const ELEMENT_BYTES: usize = 1_000;
-const BATCH: usize = 500;
+static ELEMENT_BYTES: LazyLock<usize> =
+    LazyLock::new(|| setting("MOIM_E2E_ELEMENT_BYTES", 16_000).next_multiple_of(10));
+static BATCH: LazyLock<usize> = LazyLock::new(|| 2_000_000_usize.div_ceil(*ELEMENT_BYTES).min(500));
 
 /// The limit for anything that copies the collections.
 const COPY_TIME: Duration = Duration::from_hours(2);
 
+fn setting(name: &str, default: usize) -> usize {
+    std::env::var(name).map_or(default, |text| text.parse().expect("the variable holds a number"))
+}
+
 fn value(number: usize) -> String {
-    format!("{number:09} ").repeat(ELEMENT_BYTES / 10)
+    format!("{number:09} ").repeat(*ELEMENT_BYTES / 10)
 }
 
 /// Returns the strings and numbers of a reply, without its nesting.
@@ -47,13 +54,13 @@ fn call(
 
 /// Checks that the values in a reply are those of these numbers, in order.
 fn ensure_values(what: &str, reply: Vec<String>, numbers: Range<usize>) -> Result<()> {
-    let values = reply.into_iter().filter(|text| text.len() == ELEMENT_BYTES);
+    let values = reply.into_iter().filter(|text| text.len() == *ELEMENT_BYTES);
     ensure!(values.eq(numbers.clone().map(value)), "{what} did not return {numbers:?}");
     Ok(())
 }
 
 fn batches(numbers: Range<usize>) -> impl Iterator<Item = Range<usize>> {
-    numbers.clone().step_by(BATCH).map(move |first| first..numbers.end.min(first + BATCH))
+    numbers.clone().step_by(*BATCH).map(move |first| first..numbers.end.min(first + *BATCH))
 }
 
 /// The numbers of the elements that all four keys hold. A number is also the field, the score and the id.
@@ -146,7 +153,10 @@ fn await_equal(cluster: &Cluster) -> Result<()> {
         Ok(peak.context("the kernel reports no peak")?.parse::<u64>()? >> 10)
     };
     let peaks = cluster.running().into_iter().map(peak_mib).collect::<Result<Vec<_>>>()?;
-    step!("the servers have used at most {peaks:?} MiB");
+    let logged_mb = cluster.metric(1, "moim_storage_log_bytes_total")? / 1e6;
+    step!(
+        "the servers have used at most {peaks:?} MiB, and the first has logged {logged_mb:.0} MB since its start"
+    );
     ensure!(
         peaks.iter().all(|mib| mib << 20 <= MEMORY_BYTES * 3 / 2),
         "the servers have used {peaks:?} MiB"
@@ -178,7 +188,7 @@ fn split(cluster: &Cluster, expected: &mut Expected) -> Result<()> {
     cluster.cut(3)?;
     cluster.await_connected(&[1, 2], 2)?;
     cluster.await_connected(&[3], 1)?;
-    expected.add(&mut cluster.redis(1)?, 10 * BATCH)?;
+    expected.add(&mut cluster.redis(1)?, 5_000_000 / *ELEMENT_BYTES)?;
     expected.consume(&mut cluster.redis_at(3, "ONE")?, 20)?;
     cluster.heal()?;
     cluster.await_all_up(&ALL)?;
@@ -189,13 +199,12 @@ fn split(cluster: &Cluster, expected: &mut Expected) -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn four_collections_survive_faults_and_a_restore_within_the_memory_budget() -> Result<()> {
-    let megabytes: usize =
-        std::env::var("MOIM_E2E_COLLECTION_MB").map_or(Ok(2_000), |text| text.parse())?;
+    let megabytes = setting("MOIM_E2E_COLLECTION_MB", 2_000);
     let (cluster, mut expected, began) =
         (Cluster::start_with(3, configure)?, Expected(1..1), Instant::now());
     let next = |what: &str| step!("{what}, after {} s", began.elapsed().as_secs());
     call(&mut cluster.redis(1)?, "XGROUP CREATE stream workers 0 MKSTREAM", [])?;
-    expected.add(&mut cluster.redis(1)?, megabytes * 1_000_000 / ELEMENT_BYTES)?;
+    expected.add(&mut cluster.redis(1)?, megabytes * 1_000_000 / *ELEMENT_BYTES)?;
     expected.rotate(&mut cluster.redis(2)?)?;
     await_equal(&cluster)?;
 
@@ -228,6 +237,7 @@ fn four_collections_survive_faults_and_a_restore_within_the_memory_budget() -> R
         .wait(COPY_TIME)?
         .successful()?;
     expected.rotate(&mut target.redis(2)?)?;
+    next("the restored keys are read");
     expected.verify(&mut target.redis(3)?)?;
     await_equal(&target)
 }

@@ -1,0 +1,133 @@
+//! Bitmaps in blocks and paged collections, through each protocol and each kind of transfer.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use moim_e2e::{Cluster, Connection, Reply, Server, step};
+
+const PATIENCE: Duration = Duration::from_mins(10);
+
+fn call(client: &mut Connection, line: &str) -> Result<Reply> {
+    client.expect(&line.split(' ').collect::<Vec<_>>())
+}
+
+fn check(client: &mut Connection, steps: &[(&str, i64)]) -> Result<()> {
+    for &(line, expected) in steps {
+        let reply = call(client, line)?;
+        ensure!(reply == Reply::Integer(expected), "{line} returned {reply}");
+    }
+    Ok(())
+}
+
+fn moim(cluster: &Cluster, line: &str) -> Result<()> {
+    cluster
+        .spawn_moim(1, &line.split(' ').collect::<Vec<_>>())?
+        .wait(PATIENCE)?
+        .successful()
+        .map(drop)
+}
+
+/// Runs commands one after the other, and returns the bytes that the first server logs for each.
+fn logged_bytes(cluster: &Cluster, count: u32, line: impl Fn(u32) -> String) -> Result<f64> {
+    let (mut client, before) =
+        (cluster.redis(1)?, cluster.metric(1, "moim_storage_log_bytes_total")?);
+    (0..count).try_for_each(|number| call(&mut client, &line(number)).map(drop))?;
+    let bytes = (cluster.metric(1, "moim_storage_log_bytes_total")? - before) / f64::from(count);
+    step!("{} logs {bytes:.0} bytes", line(0));
+    Ok(bytes)
+}
+
+#[test]
+fn a_bitmap_in_blocks_is_a_string_for_clients_backups_and_exports() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let client = &mut cluster.redis(2)?;
+    check(client, &[("SETBIT {d}a 15999999 1", 0), ("BITOP NOT {d}b {d}a", 2_000_000)])?;
+    ensure!(
+        logged_bytes(&cluster, 40, |it| format!("SETBIT {{d}}b {} 0", it * 399_989))? < 20_000.0
+    );
+    check(client, &[("RENAMENX {d}b {d}dense", 1), ("SETBIT longest 4294967295 1", 0)])?;
+    check(client, &[("BITOP OR other {d}a {d}dense", 2_000_000), ("BITCOUNT other", 15_999_960)])?;
+
+    let dense = call(client, "GET {d}dense")?;
+    ensure!(dense.bytes().is_some_and(|it| it.len() == 2_000_000 && it[0] == 0x7f));
+    ensure!(call(client, "MGET {d}dense none")? == Reply::Array(vec![dense.clone(), Reply::Nil]));
+    ensure!(dense.bytes() == Some(&*cluster.get(3, "/v1/kv/0/%7Bd%7Ddense")?.body));
+    ensure!(call(client, "TYPE {d}dense")? == Reply::Status("string".into()));
+    ensure!(client.call(&["GET", "longest"])?.error_code() == Some("TOOLARGE"));
+
+    moim(&cluster, "backup create --to backup")?;
+    moim(&cluster, "backup restore --from backup -n 0 --into 1")?;
+    call(client, "SELECT 1")?;
+    check(client, &[("BITPOS longest 1", 4_294_967_295), ("STRLEN longest", 512 << 20)])?;
+    ensure!(call(client, "GET {d}dense")? == dense);
+
+    moim(&cluster, "namespace set 1 max_pair_bytes=3000000")?;
+    for format in ["csv", "rdb"] {
+        check(client, &[("DEL {d}dense", 1)])?;
+        moim(&cluster, &format!("export -n 0 --prefix {{d}}dense --to dense.{format}"))?;
+        moim(&cluster, &format!("import --state-dir state --from dense.{format} -n 1"))?;
+        ensure!(call(client, "GET {d}dense")? == dense, "{format}");
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_large_sorted_set_is_changed_renamed_and_trimmed_with_small_writes() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let client = &mut cluster.redis(1)?;
+    for first in (0..140_000).step_by(10_000) {
+        let pairs: Vec<_> =
+            (first..first + 10_000).map(|it| format!("{it} member:{it:012}")).collect();
+        call(client, &format!("ZADD {{z}}new {}", pairs.join(" ")))?;
+    }
+    cluster.await_equal_replicas(&["{z}new"])?;
+    let add = |it| format!("ZADD {{z}}new {0} member:{0:012}+", it * 7_919 % 140_000);
+    ensure!(logged_bytes(&cluster, 200, add)? < 16_000.0);
+    ensure!(logged_bytes(&cluster, 1, |_| "RENAME {z}new {z}live".into())? < 200_000.0);
+    cluster.await_equal_replicas(&["{z}live"])?;
+    cluster.kill(&[1, 2, 3])?;
+    cluster.restart(&[1, 2, 3])?;
+    cluster.await_all_up(&[1, 2, 3])?;
+    check(
+        &mut cluster.redis(2)?,
+        &[
+            ("ZADD {z}few 1 extra", 1),
+            ("ZUNIONSTORE {z}live 2 {z}live {z}few", 140_201),
+            ("ZREMRANGEBYRANK {z}live 0 -101", 140_101),
+            ("ZRANK {z}live member:000000139999", 99),
+        ],
+    )
+}
+
+#[test]
+#[ignore = "long"]
+fn collections_above_the_memory_limit_are_exported_and_imported() -> Result<()> {
+    const ELEMENTS: usize = 700;
+    let cluster = Cluster::start_with(1, |server| {
+        server.long_timeouts();
+        server.set("node.memory_bytes", 64 << 20);
+    })?;
+    let client = &mut cluster.redis(1)?;
+    for number in 1..=ELEMENTS {
+        let value = format!("{number:09}\"").repeat(5_000);
+        client.expect(&["RPUSH", "list", &value])?;
+        client.expect(&["XADD", "stream", &number.to_string(), "job", &value[..25_000]])?;
+    }
+    call(client, "XGROUP CREATE stream workers 0")?;
+    call(client, "XREADGROUP GROUP workers one COUNT 2 STREAMS stream >")?;
+    let describe = |client: &mut Connection| -> Result<Vec<Reply>> {
+        let ranges = (0..=ELEMENTS).step_by(50).flat_map(|it| {
+            ["LRANGE list", "XRANGE stream"].map(|read| format!("{read} {it} {}", it + 49))
+        });
+        ranges.chain(["XINFO GROUPS stream".into()]).map(|line| call(client, &line)).collect()
+    };
+    let expected = describe(client)?;
+    for (format, database) in [("rdb", 1), ("jsonl", 2)] {
+        moim(&cluster, &format!("export -n 0 --to all.{format}"))?;
+        moim(&cluster, &format!("import --state-dir state --from all.{format} -n {database}"))?;
+        call(client, &format!("SELECT {database}"))?;
+        ensure!(describe(client)? == expected, "{format}");
+    }
+    Ok(())
+}
