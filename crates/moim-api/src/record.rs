@@ -122,7 +122,7 @@ pub struct Version {
     pub flags: u32,
 }
 
-/// The place of a record among the records of one very large collection.
+/// The place of a record among the records of one very large collection or bitmap.
 ///
 /// The value of such a record is a sequence of elements. Each is a zero byte, a name and a value with their lengths, and a
 /// number: the deadline of a field, the bits of a score, or the rank of an item. The elements of a string are its blocks of
@@ -232,7 +232,7 @@ impl Record {
 
     fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         let tag = reader.u8("type")?;
-        let value_type = ValueType::ALL.get(usize::from(tag & !PART)).filter(|_| tag != PART);
+        let value_type = ValueType::ALL.get(usize::from(tag & !PART));
         let value_type = *value_type.ok_or(DecodeError::Invalid("type"))?;
         let part = (tag & PART != 0).then(|| Part::decode(reader)).transpose()?;
         let key = reader.slice("key")?;
