@@ -36,6 +36,11 @@ impl Allowance {
         self.bytes / 2 / servers
     }
 
+    /// Whether this is the whole machine's memory, which other programs may need too.
+    pub(crate) fn is_of_machine(&self) -> bool {
+        self.source.ends_with("meminfo")
+    }
+
     /// The same where the system's files are below `root`.
     fn in_system(root: &Path) -> Option<Self> {
         let limits = groups(root, "memory").into_iter().flat_map(|group| {
@@ -50,6 +55,13 @@ impl Allowance {
         });
         limits.flatten().chain(machine(root)).min_by_key(|limit| limit.bytes)
     }
+}
+
+/// Returns the number of the machine's cores, including those that this process may not use.
+pub(crate) fn machine_cores() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/stat").ok()?;
+    let cores = text.lines().filter(|line| line.starts_with("cpu") && !line.starts_with("cpu "));
+    Some(cores.count() as u64)
 }
 
 /// Returns how many cores this process may use: those that it may run on, or its CPU quota if that is lower.

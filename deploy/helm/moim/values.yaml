@@ -35,7 +35,7 @@ settings:
 # MOIM_LOG.
 logLevel: info
 
-# Give a server twice its node.memory_bytes, which is 1 GiB by default, and one core for each shard.
+# A server takes half of its memory limit as node.memory_bytes. Give it one core for each shard.
 resources:
   requests: {cpu: "1", memory: 2Gi}
   limits: {memory: 2Gi}

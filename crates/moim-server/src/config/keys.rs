@@ -238,11 +238,11 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         node.memory_bytes,
-        "The memory budget of this server. It covers the next five settings, the clients' buffers (1/16) and everything else (1/8). Shards get equal parts. At least 67108864 for each shard. 0 means 1073741824, or half of the memory of the machine or container if that is less."
+        "The memory budget of this server. It covers the next five settings, the clients' buffers (1/16) and everything else (1/8). Shards get equal parts. At least 67108864 for each shard. These shares apply to the first GiB of a shard; nearly all further memory goes to the cache, unless cache_bytes is set. 0 means half of the container's memory. Without a container it means half of the machine's memory, times the share of the cores that have a shard, and at least 1 GiB if that fits in the half."
     ),
     key!(
         node.cache_bytes,
-        "Memory for the cache of recently used objects. A cache hit does not reach the storage engine. 0 means 5/16 of memory_bytes."
+        "Memory for the cache of recently used objects. A cache hit does not reach the storage engine. 0 means 5/16 of the first GiB of a shard's memory, and 29/32 of the rest."
     ),
     key!(
         node.paged_collection_bytes,
@@ -324,7 +324,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     key!(node.ping_interval_ms, "The interval between pings to a silent peer. At most 1000."),
     key!(
         node.silence_ms,
-        "How long a ping may go unanswered before requests skip that peer. At least twice ping_interval_ms."
+        "How long a ping may go unanswered before requests skip that peer. Requests prefer other owners after a 25th of this time. At least twice ping_interval_ms."
     ),
     key!(
         node.stop_linger_ms,

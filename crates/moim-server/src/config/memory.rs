@@ -3,6 +3,9 @@
 //! `memory_bytes` is the total. A part that is configured gets that amount, and the configured
 //! parts must leave some of the total free. The parts that are 0 share the rest. The parts
 //! therefore always add up to the total.
+//!
+//! Most parts need no more than their share of 1 GiB. The cache gets the rest of a larger budget,
+//! unless its size is configured.
 
 use super::{Allowance, ConfigError, NodeConfig};
 
@@ -15,7 +18,10 @@ const SHARES: [u64; 6] = [20, 24, 4, 4, 4, 8];
 /// is as large as can be.
 const MEMTABLES: u64 = 3;
 
-/// The budget of a server where nobody says another, unless it may have less.
+/// The engine gets this part of the budget beyond the default, because a larger node usually has more filters and indexes.
+const ENGINE_GROWTH_PART: u64 = 32;
+
+/// The budget of a server that cannot tell how much memory it has.
 pub(super) const MEMORY_BYTES_DEFAULT: u64 = 1 << 30;
 
 /// Less is not worth a node: the storage engine would do nothing but write out small tables.
@@ -24,10 +30,19 @@ const MEMORY_BYTES_MIN: u64 = 64 << 20;
 /// A memory table at the least.
 const MEMTABLE_BYTES_MIN: u64 = 1 << 20;
 
-/// What a server keeps in memory where nobody says it.
-pub(super) fn budget(allowance: Option<&Allowance>, shards: u32) -> u64 {
-    let share = allowance.map_or(MEMORY_BYTES_DEFAULT, |allowance| allowance.share(1));
-    share.min(MEMORY_BYTES_DEFAULT).max(MEMORY_BYTES_MIN * u64::from(shards))
+/// The default budget of a server. It is half of a container's limit. On a machine with `cores`, the server takes the part
+/// of that half that matches its shards, so that several servers fit on the machine.
+pub(super) fn budget(allowance: Option<&Allowance>, shards: u32, cores: Option<u64>) -> u64 {
+    let shards = u64::from(shards);
+    let bytes = match allowance {
+        None => MEMORY_BYTES_DEFAULT,
+        Some(machine) if machine.is_of_machine() => {
+            let own = cores.map_or(0, |cores| machine.share(cores.max(1)).saturating_mul(shards));
+            own.max(MEMORY_BYTES_DEFAULT).min(machine.share(1))
+        }
+        Some(container) => container.share(1),
+    };
+    bytes.max(MEMORY_BYTES_MIN * shards)
 }
 
 /// Bytes that each part may have.
@@ -37,6 +52,9 @@ pub struct Memory {
     pub total_bytes: u64,
     /// Objects used last.
     pub objects_bytes: u64,
+    /// The cache's share without the memory that the other parts leave to it. The limits on the memory of commands and
+    /// logs derive from it, because they come on top of a full cache.
+    pub working_bytes: u64,
     /// The storage engine: blocks read, filters, memory tables.
     pub engine_bytes: u64,
     /// One memory table, within `engine_bytes`.
@@ -66,20 +84,32 @@ impl Memory {
         let shares: u64 =
             SHARES.iter().zip(set).filter(|(_, set)| *set == 0).map(|(share, _)| share).sum();
         let part = |at: usize| if set[at] == 0 { left / shares * SHARES[at] } else { set[at] };
-        let engine_bytes = part(1);
+        let extra_bytes = node.memory_bytes.saturating_sub(MEMORY_BYTES_DEFAULT);
+        let usual = |at: usize| MEMORY_BYTES_DEFAULT / SHARES.iter().sum::<u64>() * SHARES[at];
+        let at_most = |at: usize, bytes: u64| {
+            let is_limited = extra_bytes > 0 && node.cache_bytes == 0 && set[at] == 0;
+            if is_limited { part(at).min(bytes) } else { part(at) }
+        };
+        let tables_bytes = node.memtable_bytes.saturating_mul(MEMTABLES);
+        let engine_bytes =
+            at_most(1, tables_bytes.max(usual(1) + extra_bytes / ENGINE_GROWTH_PART));
+        let [unsynced_bytes, owed_bytes, rest_bytes] = [2, 3, 5].map(|at| at_most(at, usual(at)));
+        let limited = [(1, engine_bytes), (2, unsynced_bytes), (3, owed_bytes), (5, rest_bytes)];
+        let spare_bytes: u64 = limited.into_iter().map(|(at, bytes)| part(at) - bytes).sum();
         let memtable_bytes = match node.memtable_bytes {
             0 => (engine_bytes / MEMTABLES).max(MEMTABLE_BYTES_MIN),
             set => set,
         };
         Self {
             total_bytes: node.memory_bytes,
-            objects_bytes: part(0),
+            objects_bytes: part(0) + spare_bytes,
+            working_bytes: part(0),
             engine_bytes,
             memtable_bytes,
-            unsynced_bytes: part(2),
-            owed_bytes: part(3),
+            unsynced_bytes,
+            owed_bytes,
             clients_bytes: part(4),
-            rest_bytes: part(5),
+            rest_bytes,
         }
     }
 
@@ -156,7 +186,12 @@ mod tests {
         assert_eq!(default.engine_bytes, 384 << 20);
         assert_eq!(default.memtable_bytes, 128 << 20);
         let large = with(|node| node.memory_bytes = 64 << 30);
-        assert_eq!(large.objects_bytes, 20 << 30);
+        assert_eq!(large.objects_bytes, (320 << 20) + (63 << 30) / 32 * 29);
+        assert_eq!((large.working_bytes, large.clients_bytes), (20 << 30, 4 << 30));
+        let tables = with(|node| (node.memory_bytes, node.memtable_bytes) = (16 << 30, 1 << 30));
+        assert_eq!(tables.engine_bytes, 3 << 30);
+        let fixed = with(|node| (node.memory_bytes, node.cache_bytes) = (64 << 30, 20 << 30));
+        assert_eq!((fixed.objects_bytes, fixed.engine_bytes), (20 << 30, 24 << 30));
         let set = with(|node| {
             node.cache_bytes = 100 << 20;
             node.unsynced_bytes_max = 1;
@@ -166,14 +201,24 @@ mod tests {
     }
 
     #[test]
-    fn a_small_machine_has_a_small_budget() {
+    fn a_server_takes_half_of_its_container() {
         let of = |bytes: u64, shards| {
             let allowance = Allowance { bytes, source: "memory.max".into() };
-            budget(Some(&allowance), shards)
+            budget(Some(&allowance), shards, Some(16))
         };
         assert_eq!((of(512 << 20, 1), of(1 << 30, 4)), (256 << 20, 512 << 20));
-        assert_eq!((of(64 << 30, 1), budget(None, 1)), (1 << 30, 1 << 30));
+        assert_eq!((of(64 << 30, 1), budget(None, 1, None)), (32 << 30, 1 << 30));
         assert_eq!((of(100 << 20, 1), of(512 << 20, 6)), (MEMORY_BYTES_MIN, 6 * MEMORY_BYTES_MIN));
+    }
+
+    #[test]
+    fn a_server_shares_a_machine_in_proportion_to_its_shards() {
+        let of = |gib: u64, shards| {
+            let allowance = Allowance { bytes: gib << 30, source: "/proc/meminfo".into() };
+            budget(Some(&allowance), shards, Some(16)) >> 20
+        };
+        assert_eq!([of(64, 16), of(64, 32), of(64, 1)], [32 << 10, 32 << 10, 2 << 10]);
+        assert_eq!([of(8, 1), of(1, 1)], [1 << 10, 512]);
     }
 
     #[test]

@@ -358,7 +358,8 @@ impl Config {
         let has_file = overrides.file.is_some() || Path::new(FILE_DEFAULT).exists();
         config.review_environment(&environment, has_file)?;
         if config.node.memory_bytes == 0 {
-            config.node.memory_bytes = memory::budget(allowance, config.node.shards);
+            config.node.memory_bytes =
+                memory::budget(allowance, config.node.shards, crate::allowance::machine_cores());
         }
         config.finish()?;
         Ok(config)

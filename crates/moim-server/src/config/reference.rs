@@ -52,7 +52,7 @@ impl SettingReference {
             None => config.add_namespace(&format!("example:{}={number}", self.name)),
         };
         if config.node.memory_bytes == 0 {
-            config.node.memory_bytes = memory::budget(None, config.node.shards);
+            config.node.memory_bytes = memory::budget(None, config.node.shards, None);
         }
         set.is_ok() && check::check(&config).is_ok()
     }

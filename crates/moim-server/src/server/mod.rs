@@ -133,7 +133,7 @@ fn compare_memory(budget_bytes: u64) {
     let Some(Allowance { bytes, source }) = Allowance::of_this_process() else { return };
     let (budget_mib, allowed_mib, source) = (budget_bytes >> 20, bytes >> 20, source.display());
     info!(budget_mib, allowed_mib, %source, "memory");
-    if budget_bytes > bytes / 4 * 3 || budget_bytes + BESIDE_BUDGET_BYTES > bytes {
+    if budget_bytes > bytes / 5 * 4 || budget_bytes + BESIDE_BUDGET_BYTES > bytes {
         warn!(
             "the memory budget is {budget_mib} MiB and the process needs more than its budget, but the system kills \
              it above {allowed_mib} MiB ({source}). Allow it twice node.memory_bytes, or lower that setting"
