@@ -471,6 +471,23 @@ impl Message {
             _ => None,
         }
     }
+
+    /// Whether the message says nothing about which peers this node works with.
+    pub(crate) fn is_background(&self) -> bool {
+        match self {
+            Self::Ping
+            | Self::Pong
+            | Self::Gossip(_)
+            | Self::Founding { .. }
+            | Self::Adopted { .. }
+            | Self::Moving { .. }
+            | Self::Join
+            | Self::DiskFull(_)
+            | Self::Channels(_) => true,
+            Self::Fence(message) => message.is_about_sender(),
+            _ => false,
+        }
+    }
 }
 
 /// The `held_ms` of a version that the replica has held for longer than it remembers.

@@ -13,7 +13,7 @@ pub struct Options {
     /// waiting operation holds memory.
     pub request_timeout_max_ms: u32,
     /// The longest that a read waits for a replica before it also asks the next one, in
-    /// milliseconds. It asks sooner if the p95 of that replica's recent response times has passed.
+    /// milliseconds. It asks sooner if the usual p95 of the replicas' response times has passed.
     /// Must be below `request_timeout_ms`.
     pub read_retry_ms: u32,
     /// The shortest that a read waits before it asks another replica, in milliseconds. Must be
@@ -27,6 +27,9 @@ pub struct Options {
     /// How long a ping may go unanswered before the peer is skipped, in milliseconds. Must be
     /// several times `ping_interval_ms`.
     pub silence_ms: u32,
+    /// The shortest time after which a peer that does not answer a probe is *late*, in milliseconds. Requests then
+    /// prefer other owners. With 0, no peer is late, and a read judges each replica only by its own history.
+    pub late_ms: u32,
     /// The number of consecutive timeouts after which a peer is skipped until it sends a message.
     pub missed_deadlines_max: u32,
     /// A turn that starts this many milliseconds late means that this node itself was paused. The
@@ -217,6 +220,11 @@ impl Options {
         cache_bytes / 8 * 7
     }
 
+    /// The `late_ms` that suits a `silence_ms`.
+    pub const fn late_ms_for(silence_ms: u32) -> u32 {
+        silence_ms / 25
+    }
+
     /// The default settings.
     pub(crate) const DEFAULT: Self = Self {
         request_timeout_ms: 1_000,
@@ -226,6 +234,7 @@ impl Options {
         ping_interval_ms: 100,
         pings_per_second_max: 1_000,
         silence_ms: 300,
+        late_ms: Self::late_ms_for(300),
         log_bytes_max: None,
         log_keep_ms: 300_000,
         missed_deadlines_max: 3,

@@ -322,6 +322,8 @@ pub struct NodeStats {
     pub fence_takeovers: u64,
     /// Requests that went on without a leader, because no owner had a majority.
     pub unfenced_requests: u64,
+    /// Times that this node and a witness found a leader stalled, and moved on to the next owner.
+    pub leaders_bypassed: u64,
     /// Steps that this node has voted for and not stored yet.
     pub open_votes: u64,
     /// Times that this node became the leader of a consistent group.

@@ -189,6 +189,10 @@ impl TurnTask {
         self.now = shared.clock.now();
         let began = Instant::now();
         self.busy_pings.begin_pass(began.into_std());
+        if handle.view(Node::feature_level) >= FeatureLevel::LEVEL_3 {
+            self.busy_pings.allow_notices(began.into_std());
+        }
+        self.links.allow_quiet(handle.view(Node::extra_quiet_ms));
         let waited_ms = shared.inbox.waited(began).as_millis();
         if waited_ms > 0 {
             self.inputs.push(Input::Queued(u32::try_from(waited_ms).unwrap_or(u32::MAX)));

@@ -142,6 +142,7 @@ impl FromStr for Workload {
 
 /// Which run to make. The same settings make the same run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct Settings {
     /// Decides everything that is left to chance.
     pub seed: u64,
@@ -159,6 +160,9 @@ pub struct Settings {
     pub fences: bool,
     /// Whether collections of a few elements are stored in tiny pages.
     pub pages: bool,
+    /// Whether requests go round stalled peers, as they do on a server. The fixed scenarios and the kept seeds depend on
+    /// runs without that.
+    pub late_peers: bool,
     /// A rule of the node that is switched off.
     pub mutation: Option<Mutation>,
     /// Whether to keep the trace.
@@ -190,6 +194,7 @@ impl Settings {
             recovery: None,
             fences: true,
             pages: false,
+            late_peers: false,
             mutation: None,
             trace: false,
         }

@@ -11,8 +11,10 @@
 //! |---|---|
 //! | `sending` | numbering and sending messages, and collecting their counts |
 //! | `receiving` | finding gaps, and delivering messages within a budget for each turn |
+//! | `muting` | leaving out the nodes of a large cluster that have no subscribers |
 //! | `surveys` | asking all nodes about their subscriptions |
 
+mod muting;
 mod receiving;
 mod sending;
 mod surveys;
@@ -25,6 +27,7 @@ use crate::api::{Effect, Failure, Queue, RequestId};
 use crate::message::Message;
 use crate::pubsub::{ChannelEvent, ChannelMessage, ChannelRequest, Subscriptions};
 use crate::turn::Turn;
+use muting::Mutes;
 use receiving::Receiver;
 use sending::Sender;
 use surveys::Surveys;
@@ -36,6 +39,7 @@ pub(crate) struct Channels {
     sender: Sender,
     receiver: Receiver,
     surveys: Surveys,
+    mutes: Mutes,
 }
 
 impl Channels {
@@ -60,6 +64,7 @@ impl Channels {
                     self.sender.publish(id, publication, turn);
                 }
             }
+            ChannelRequest::Listen(id) => self.mutes.listen(id, turn),
             ChannelRequest::Relay { to, bytes } => send(to, ChannelMessage::Relayed(bytes), turn),
             ChannelRequest::Survey { id, survey, is_local } => {
                 if self.admit(id, turn) {
@@ -85,10 +90,21 @@ impl Channels {
         if turn.halted.is_some() {
             return;
         }
-        let Self { subscriptions, sender, receiver, surveys } = self;
+        let Self { subscriptions, sender, receiver, surveys, mutes } = self;
         match message {
             ChannelMessage::Published { run, first, publications } => {
                 receiver.on_published((from, run), first, publications, subscriptions, turn);
+                mutes.on_published(from, subscriptions, turn);
+            }
+            ChannelMessage::Mute { serial, run, until_mono_ms } => {
+                if run == turn.run {
+                    sender.mute(from, serial, until_mono_ms, turn);
+                }
+            }
+            ChannelMessage::Unmute { serial } => sender.unmute(from, serial, turn),
+            ChannelMessage::Resumed { serial, run, withheld_before } => {
+                receiver.skip_to((from, run), withheld_before);
+                mutes.on_resumed(from, serial);
             }
             ChannelMessage::Position { run, next, quiet_ms } => {
                 receiver.on_position((from, run), next, quiet_ms, subscriptions, turn);
@@ -111,6 +127,7 @@ impl Channels {
         self.subscriptions.set_time(turn.now.mono_ms);
         self.sender.flush(turn);
         self.receiver.work(&mut self.subscriptions, turn);
+        self.mutes.advance(&mut self.subscriptions, turn);
         !turn.local.is_empty()
     }
 
@@ -129,6 +146,7 @@ impl Channels {
         let now_mono_ms = turn.now.mono_ms;
         self.stop_waiting(&|_, deadline_mono_ms| deadline_mono_ms <= now_mono_ms, turn);
         self.sender.remind(turn);
+        self.mutes.forget_ended(turn);
         self.receiver.forget_former_members(turn);
     }
 
@@ -157,10 +175,10 @@ struct Awaited {
 }
 
 impl Awaited {
-    /// Waits for this node, and for the peers that are up unless `is_local`.
-    fn new(request: RequestId, is_local: bool, turn: &Turn) -> Self {
+    /// Waits for this node, and for the peers that are up and are asked.
+    fn new(request: RequestId, is_asked: impl Fn(NodeId) -> bool, turn: &Turn) -> Self {
         let peers = turn.peers.iter().map(|(peer, _)| peer);
-        let peers = peers.filter(|&peer| !is_local && turn.peers.is_up(peer));
+        let peers = peers.filter(|&peer| is_asked(peer) && turn.peers.is_up(peer));
         // The node gives up on a silent peer sooner. This limit is for a peer that is only busy.
         let timeout_ms = 2 * u64::from(turn.options.request_timeout_ms);
         let nodes = peers.chain([turn.own()]).collect();

@@ -95,6 +95,12 @@ impl Receiver {
         self.push(Work::Batch { from, first, publications, counts: Vec::new() }, bytes);
     }
 
+    /// Skips the messages that a publisher has withheld. They are older than every subscription, so they are no gap.
+    pub(super) fn skip_to(&mut self, from: Publisher, next: u64) {
+        let expected = self.expected_of(from);
+        *expected = next.max(*expected);
+    }
+
     pub(super) fn on_position(
         &mut self,
         from: Publisher,

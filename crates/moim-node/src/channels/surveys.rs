@@ -38,7 +38,7 @@ impl Surveys {
         is_local: bool,
         turn: &mut Turn,
     ) {
-        let (id, awaited) = (turn.next_op().0, Awaited::new(request, is_local, turn));
+        let (id, awaited) = (turn.next_op().0, Awaited::new(request, |_| !is_local, turn));
         for &node in &awaited.nodes {
             send(node, ChannelMessage::Survey { id, survey: survey.clone() }, turn);
         }

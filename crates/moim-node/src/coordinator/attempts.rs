@@ -3,6 +3,8 @@
 //! The request goes to the first owner that this node reaches, directly or through one peer. All nodes therefore choose
 //! the same leader while one link is down. If no owner has a majority, the request may run in a *merging* step instead
 //! (`update/forward`). That needs a weak level, or a sloppy namespace and another machine on this side of the split.
+//!
+//! An owner that has stalled is asked last (`turn/late`).
 
 use moim_core::NodeId;
 use moim_core::quorum::Level;
@@ -26,6 +28,9 @@ const QUICK_RETRIES: u32 = 4;
 
 /// A write waits this many timeouts beyond its deadline while a reachable leader is working on it.
 const GRACE_TIMEOUTS_MAX: u64 = 3;
+
+/// A request is not sent again for a stalled leader if its commands have more bytes than this. It may be the cause.
+const SMALL_BYTES: usize = 64 << 10;
 
 /// The number of peers that are considered as relays to an owner.
 const RELAYS_MAX: usize = 3;
@@ -100,7 +105,10 @@ impl AttemptOp {
         let owners = &self.job.admitted.owners;
         let is_candidate =
             |it: &NodeId| !self.declined.contains(it) && !turn.placement.is_gone(*it);
-        owners.iter().copied().filter(is_candidate).find_map(|owner| {
+        let is_bypassed = |it: &&NodeId| turn.is_bypassed_in(self.request.namespace, **it);
+        let in_order =
+            owners.iter().filter(|it| !is_bypassed(it)).chain(owners.iter().filter(is_bypassed));
+        in_order.copied().filter(is_candidate).find_map(|owner| {
             let via = if turn.is_linked(owner) { owner } else { self.relay_to(owner, turn)? };
             Some(Sent { owner, via, mono_ms: turn.now.mono_ms, record: turn.placement.version() })
         })
@@ -109,12 +117,44 @@ impl AttemptOp {
     /// A peer that reaches an owner which this node does not reach.
     fn relay_to(&self, owner: NodeId, turn: &Turn) -> Option<NodeId> {
         let owners = &self.job.admitted.owners;
-        let others = turn.peers.iter().map(|(peer, _)| peer).filter(|peer| !owners.contains(peer));
+        // In a large cluster, only the other owners notice soon that an owner has failed.
+        let owners_know = turn.peers.is_large() && owners.iter().any(|&it| is_witness(it, turn));
+        let others = turn.peers.iter().map(|(peer, _)| peer).take_while(|_| !owners_know);
+        let others = others.filter(|peer| !owners.contains(peer));
         let peers = owners.iter().copied().chain(others).filter(|&peer| is_witness(peer, turn));
         let reaches = |&peer: &NodeId| {
             turn.are_linked(peer, owner) && !self.dead_ends.contains(&(peer, owner))
         };
         peers.take(RELAYS_MAX).find(reaches).filter(|_| turn.keeps_fence(FenceRule::Relay))
+    }
+
+    fn is_small(&self) -> bool {
+        self.request.action.programs().iter().map(|it| it.code.weight()).sum::<usize>()
+            <= SMALL_BYTES
+    }
+
+    /// The owner that must agree before `leader` is bypassed. `None` if the other owners could not do without it.
+    fn witness_against(&self, leader: NodeId, turn: &Turn) -> Option<NodeId> {
+        let (namespace, AdmittedRequest { owners, sets, .. }) =
+            (self.request.namespace, &self.job.admitted);
+        let is_other = |it: NodeId| it != leader && turn.is_linked(it);
+        let may_bypass = turn.may_bypass_in(namespace)
+            && !owners.iter().any(|&it| turn.is_bypassed_in(namespace, it))
+            && sets.voters().is_reached(Level::Quorum, owners, is_other);
+        owners.iter().copied().find(|&it| may_bypass && is_other(it) && turn.is_near(it))
+    }
+
+    /// Whether the current attempt should be given up, because its route is closed or its leader is bypassed.
+    fn needs_other_route(&self, turn: &Turn) -> bool {
+        let is_bypassed = |it: Sent| turn.is_bypassed_in(self.request.namespace, it.owner);
+        self.sent.is_some_and(|sent| {
+            !sent.is_open(turn)
+                || (is_bypassed(sent)
+                    && sent.owner != turn.own()
+                    && self.is_small()
+                    && turn.now.mono_ms < self.job.admitted.deadline_mono_ms
+                    && self.next_route(turn).is_some_and(|next| !is_bypassed(next)))
+        })
     }
 
     /// Whether the request may run without a leader.
@@ -213,6 +253,30 @@ impl Coordinator {
         op.sent = Some(sent);
         let id = self.wait_for_attempt(op, POLL_MS, turn);
         sent.call(id, CallBody::Attempt(Box::new(attempt)), turn);
+        if let Some(wait_ms) = turn.probe_after_ms().filter(|_| sent.owner != turn.own()) {
+            turn.timers.set(sent.mono_ms + wait_ms, Timer::SlowAttempt(id));
+        }
+    }
+
+    /// Probes the leader of an unanswered attempt if it has gone quiet. The checks become rarer until polls take over.
+    pub(crate) fn on_slow_attempt(&self, id: OpId, turn: &mut Turn) {
+        let Some(Operation::Attempt(op)) = self.operations.get(id) else { return };
+        let Some((sent, wait_ms)) = op.sent.zip(turn.probe_after_ms()) else { return };
+        let now_ms = turn.now.mono_ms;
+        if !op.is_small() || now_ms >= sent.mono_ms + POLL_MS {
+            return;
+        }
+        if sent.via != sent.owner {
+            // The relay may have lost the leader since. In a large cluster its pulse takes a while to say so.
+            if turn.peers.is_large() {
+                sent.call(id, CallBody::Poll(op.job.admitted.target.place(), op.id), turn);
+            }
+        } else if turn.peers.is_silent_since(sent.owner, now_ms.saturating_sub(wait_ms / 2))
+            && let Some(witness) = op.witness_against(sent.owner, turn)
+        {
+            turn.probe(sent.owner, Some(witness));
+        }
+        turn.timers.set(now_ms + wait_ms.max((now_ms - sent.mono_ms) / 2), Timer::SlowAttempt(id));
     }
 
     fn wait_for_attempt(&mut self, op: Box<AttemptOp>, wait_ms: u64, turn: &mut Turn) -> OpId {
@@ -310,9 +374,10 @@ impl Coordinator {
         }
     }
 
-    /// Retries the requests whose leader can no longer be reached on their route.
+    /// Retries the requests whose leader is bypassed, or can no longer be reached on their route.
     pub(crate) fn reroute_attempts(&mut self, turn: &mut Turn) {
-        let is_lost = |op: &Operation| matches!(op, Operation::Attempt(op) if op.sent.is_some_and(|sent| !sent.is_open(turn)));
+        let is_lost =
+            |op: &Operation| matches!(op, Operation::Attempt(op) if op.needs_other_route(turn));
         for id in self.operations.ids_where(is_lost) {
             self.on_attempt_answer(id, Answer::Unknown, turn);
         }

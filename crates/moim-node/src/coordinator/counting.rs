@@ -6,11 +6,11 @@
 //! the owners that answered hold the same data, the count is exact. Otherwise it is the highest of
 //! their counts and is marked as approximate.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use moim_core::NodeId;
 use moim_core::merkle::{Cell, Slice};
 use moim_core::ring::Partition;
+use moim_core::{MachineId, NodeId};
 
 use super::{Coordinator, Job, Operation};
 use crate::admitted::unavailable;
@@ -23,6 +23,8 @@ use crate::turn::Turn;
 pub(crate) struct CountingOp {
     job: Job,
     answers: Vec<(NodeId, Option<Result<ValueSums, ReplicaError>>)>,
+    /// The machine of each member in `answers`. A machine has at most one copy of a partition.
+    machines: Vec<MachineId>,
 }
 
 impl CountingOp {
@@ -36,8 +38,9 @@ impl CountingOp {
     /// answered, or all members have.
     fn is_complete(&self) -> bool {
         let open = self.answers.iter().filter(|(_, answer)| answer.is_none()).count();
-        let silent =
-            self.answers.iter().filter(|(_, answer)| !matches!(answer, Some(Ok(_)))).count();
+        let members = self.answers.iter().zip(&self.machines);
+        let silent = members.filter(|((_, answer), _)| !matches!(answer, Some(Ok(_))));
+        let silent = silent.map(|(_, machine)| machine).collect::<BTreeSet<_>>().len();
         let (copies, needed) = self.job.admitted.readers_in_force();
         let spare = copies.saturating_sub(needed);
         open == 0 || silent <= usize::from(spare)
@@ -57,11 +60,12 @@ impl Coordinator {
         let ring = turn.placement.ring_for(job.admitted.r, &job.admitted.centres);
         let Some(ring) = ring else { return };
         let members: Vec<NodeId> = ring.members().iter().map(|member| member.node).collect();
+        let machines = ring.members().iter().map(|member| member.machine).collect();
         let (deadline, namespace) = (job.admitted.deadline_mono_ms, job.admitted.target.namespace);
         let answers = members.iter().map(|&member| (member, None)).collect();
         let id = self.register(
             deadline,
-            Operation::Counting(Box::new(CountingOp { job, answers })),
+            Operation::Counting(Box::new(CountingOp { job, answers, machines })),
             turn,
         );
         let budget_ms = turn.budget_ms(deadline);

@@ -14,6 +14,7 @@ use moim_core::quorum::Level;
 use smallvec::SmallVec;
 
 use super::elements::Unreadable;
+use super::hedge::Pace;
 use super::holders::{
     CopyState, DigestedObject, Holder, HolderReply, ReadOp, ReadQuestion, ReadStep, agreed_object,
     reply_of,
@@ -75,6 +76,9 @@ impl Coordinator {
             Self::watch_owners(id, turn);
         }
         self.hedging.earn();
+        if turn.options.late_ms > 0 {
+            self.hedging.review(turn.now.mono_ms, |peer| turn.is_near(peer));
+        }
         if !is_asked {
             self.drive_read(id, turn);
         }
@@ -104,8 +108,9 @@ impl Coordinator {
     fn look_later(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Read(read)) = self.operations.get_mut(id) else { return };
         let now_ms = turn.now.mono_ms;
-        let delays =
-            read.late().map(|(node, _)| self.hedging.delay_ms(node, now_ms, &turn.options));
+        let delays = read.late().map(|(node, _)| {
+            self.hedging.delay_ms(node, || turn.is_near(node), now_ms, &turn.options)
+        });
         let at = now_ms + u64::from(delays.max().unwrap_or(turn.options.read_retry_ms));
         Self::look_at(id, at, read.job.admitted.deadline_mono_ms, turn);
     }
@@ -126,7 +131,7 @@ impl Coordinator {
     /// 2. Nodes on the same machine, which cost no network traffic.
     /// 3. Peers that already get a message in this turn. Messages to one peer are sent together, so
     ///    this saves a separate send, which is the main cost of a small message.
-    /// 4. Other peers in this data centre, then peers in other data centres.
+    /// 4. Other peers in this data centre, then those of them that lag, then peers in other data centres.
     /// 5. Nodes that were slow recently, then those that are silent or do not hear this node.
     ///    Unreachable nodes come last and are never asked.
     fn read_order(
@@ -136,21 +141,24 @@ impl Coordinator {
         turn: &Turn,
     ) -> SmallVec<[(u8, NodeId); 4]> {
         let (own, here) = (turn.own(), &turn.info.member);
-        let distance_of = |peer: &Peer| match peer.state() {
-            PeerState::Up if !turn.peer_reaches(peer.info.member.node, own) => 6,
-            PeerState::Up if peer.info.member.machine == here.machine => 1,
-            PeerState::Up if peer.info.member.dc != here.dc => 4,
+        let now_ms = turn.now.mono_ms;
+        let lags = |peer: &Peer, pace| pace == Pace::Lagging || peer.lateness.is_lagging(now_ms);
+        let distance_of = |peer: &Peer, pace| match peer.state() {
+            PeerState::Up if !turn.peer_reaches(peer.info.member.node, own) => 7,
+            PeerState::Up if peer.info.member.machine == here.machine && !lags(peer, pace) => 1,
+            PeerState::Up if peer.info.member.dc != here.dc => 5,
+            PeerState::Up if lags(peer, pace) => 4,
             PeerState::Up if turn.addressed.has(peer.info.member.node) => 2,
             PeerState::Up => 3,
-            PeerState::Silent => 6,
-            PeerState::Skipped => 7,
-            PeerState::Unreachable => 8,
+            PeerState::Silent => 7,
+            PeerState::Skipped => 8,
+            PeerState::Unreachable => 9,
         };
-        let distance = |node: NodeId| match () {
-            () if node == own && own_first => 0,
-            () if self.hedging.is_slow(node, turn.now.mono_ms, &turn.options) => 5,
-            () if node == own => 0,
-            () => turn.peers.get(node).map_or(8, distance_of),
+        let distance = |node: NodeId| match self.hedging.pace(node, now_ms, &turn.options) {
+            _ if node == own && own_first => 0,
+            Pace::Slow => 6,
+            _ if node == own => 0,
+            pace => turn.peers.get(node).map_or(9, |peer| distance_of(peer, pace)),
         };
         let mut order: SmallVec<[(u8, NodeId); 4]> =
             owners.map(|node| (distance(node), node)).collect();
@@ -255,8 +263,9 @@ impl Coordinator {
         let (retry_at, last_at) =
             (started + u64::from(turn.options.read_retry_ms), started.midpoint(deadline));
         let silent = read.late().any(|(node, asked_ms)| turn.peers.is_silent_since(node, asked_ms));
+        let is_stalled = Self::probe_quiet_replicas(read, turn);
         let (allowed, next_at) = match () {
-            () if now_ms < retry_at => (self.hedging.take_hedge(), retry_at),
+            () if now_ms < retry_at => (is_stalled || self.hedging.take_hedge(), retry_at),
             // All requests of a slot wait for the read of its step, so that read needs no credit.
             () if read.job.admitted.is_fenced => (true, repeat_mono_ms(started, turn)),
             () if now_ms < last_at => (silent || self.hedging.take_retry(), last_at),
@@ -279,6 +288,21 @@ impl Coordinator {
         if allowed {
             self.hedge(id, turn);
         }
+    }
+
+    /// Probes the awaited replicas in this data centre that have sent nothing since they were asked. Returns whether
+    /// there are any.
+    fn probe_quiet_replicas(read: &ReadOp, turn: &mut Turn) -> bool {
+        let mut has_probed = false;
+        for (node, asked_ms) in read.late() {
+            // A message may have been on its way when the replica was asked.
+            let is_quiet = turn.peers.is_silent_since(node, asked_ms + 1);
+            if is_quiet && turn.options.late_ms > 0 && turn.is_near(node) {
+                turn.probe(node, None);
+                has_probed = true;
+            }
+        }
+        has_probed
     }
 
     /// Asks one more replica, for the object if none has arrived yet and otherwise for a digest.

@@ -156,8 +156,10 @@ impl Group {
         if let Some(failure) = self.lack_of_majority(cx) {
             return caller.answer(self.no_majority(failure), cx.turn);
         }
-        // The owners would reject this node's timestamps.
-        if cx.turn.is_ahead() && !attempt.insists {
+        // The owners would reject this node's timestamps, or it has stalled.
+        let yields = cx.turn.is_bypassed_in(self.place.namespace, cx.turn.own())
+            && self.may_pass_on(&attempt, cx.turn);
+        if (cx.turn.is_ahead() && !attempt.insists) || yields {
             return caller.answer(Answer::Declined(Failure::NotReady(NotReady::Stopping)), cx.turn);
         }
         if let Some(failure) = cx.turn.disk_stall().filter(|_| !attempt.insists) {

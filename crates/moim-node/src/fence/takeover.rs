@@ -50,7 +50,7 @@ impl Group {
         let Phase::Preparing(promises) = &lead.phase else { return };
         let turn = &mut *cx.turn;
         let may_wait = turn.now.mono_ms < lead.round.since_mono_ms + ALL_PROMISES_MS
-            && self.voters.all().any(|owner| lead.round.awaits(owner, turn));
+            && self.voters.all().any(|it| lead.round.awaits(it, turn) && !turn.has_stalled(it));
         let is_unused =
             promises.iter().all(|(_, it)| it.voted == RoundId::default() && it.lost_before == 0);
         let unfinished = match find_unfinished(promises, &self.voters, may_wait, turn) {

@@ -24,12 +24,34 @@ pub enum FenceMessage {
     Pulse(ClockReading, Vec<NodeId>),
     /// The sender may be silent for this many milliseconds, because it has begun a large step.
     Busy(u32),
+    /// A message about a node that has stalled.
+    Late(LateMessage),
     /// A message between a client's node and a leader. Any other receiver passes it on.
     Call(Call),
     /// A message between the owners of a group, about one round.
     Group(Place, RoundId, GroupMessage),
     /// These rounds are finished, so their entries and all earlier ones can be dropped.
     Finished(Vec<(Place, RoundId)>),
+}
+
+impl FenceMessage {
+    /// Whether the message describes the sender's state or links, and so belongs to no group.
+    pub(crate) fn is_about_sender(&self) -> bool {
+        matches!(self, Self::Pulse(..) | Self::Busy(_) | Self::Late(_))
+    }
+}
+
+/// A message about a node that has stalled. `turn/late` has the protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LateMessage {
+    /// Asks the receiver to probe this node.
+    Suspect(NodeId),
+    /// Answers [`Self::Suspect`] if the sender finds the node late too.
+    Confirm(NodeId),
+    /// The sender takes its requests to other owners than the receiver.
+    Bypassed,
+    /// The other owners should lead the sender's groups for this many milliseconds.
+    Yields(u32),
 }
 
 /// A time on the monotonic clock of one run of a node.

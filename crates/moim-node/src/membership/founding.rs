@@ -120,6 +120,9 @@ impl Founding {
     /// the timer trigger announcements.
     pub fn announced(&mut self, from: NodeId, digest: u64) -> FoundingStep {
         self.digests.insert(from, digest);
+        if self.digests.len() + 1 < self.expected {
+            return FoundingStep::Wait;
+        }
         match self.step() {
             FoundingStep::Announce(_) => FoundingStep::Wait,
             step => step,

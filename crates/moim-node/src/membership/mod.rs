@@ -22,6 +22,7 @@ mod libraries;
 mod lineage;
 mod loss;
 mod settings;
+mod succession;
 mod users;
 
 pub use backups::{BACKUP_ID_BYTES_MAX, BackupChange, Backups, RestoreMark};

@@ -12,13 +12,14 @@ impl Node {
         match message {
             FenceMessage::Pulse(clock, lost) => {
                 if turn.on_pulse(from, clock, lost) {
-                    self.follow_links();
+                    self.follow_pulse();
                 }
             }
             FenceMessage::Busy(busy_ms) => {
                 let busy_ms = busy_ms.min(turn.options.request_timeout_ms);
                 turn.peers.excuse(from, turn.now.mono_ms + u64::from(busy_ms));
             }
+            FenceMessage::Late(message) => turn.on_late_message(from, message),
             FenceMessage::Call(call) if call.to == turn.own() => self.on_call(from, call),
             FenceMessage::Call(call) => self.pass_call_on(from, call),
             FenceMessage::Group(place, round, message) => {
@@ -70,6 +71,22 @@ impl Node {
             for target in self.replica.take_orphans(&self.turn) {
                 self.coordinator.repair_orphan(&target, &mut self.turn);
             }
+        }
+    }
+
+    /// Reacts to a peer that has lost or found a member. In a large cluster, the many pulses of one turn share that work.
+    fn follow_pulse(&mut self) {
+        if self.turn.peers.is_large() {
+            self.turn.late.is_changed = true;
+        } else {
+            self.follow_links();
+        }
+    }
+
+    /// Stops waiting for the peers that this turn has found late.
+    pub(super) fn follow_late_peers(&mut self) {
+        if std::mem::take(&mut self.turn.late.is_changed) {
+            self.follow_links();
         }
     }
 

@@ -81,6 +81,8 @@ impl Node {
             Timer::Expiry | Timer::Updates | Timer::Channels => {}
             Timer::Submission(id) => self.coordinator.on_submission_timer(id, turn),
             Timer::Attempt(id) => self.coordinator.on_attempt_timer(id, turn),
+            Timer::SlowAttempt(id) => self.coordinator.on_slow_attempt(id, turn),
+            Timer::Probe(peer) => turn.advance_probe(peer),
             Timer::Fence => self.fence.on_tick(turn),
             Timer::Groups => self.consensus.on_tick(turn),
             Timer::Notices => self.consensus.on_notices_due(turn),
@@ -159,6 +161,7 @@ impl Node {
     pub(super) fn on_peer(&mut self, from: NodeId, message: Message) {
         let turn = &mut self.turn;
         let (was_skipped, record) = turn.peers.heard(from, turn.now.mono_ms, &turn.options);
+        turn.watch_if_working(from, &message);
         if was_skipped {
             self.may_have_other_links = true;
             self.replica.deliver(from, turn);

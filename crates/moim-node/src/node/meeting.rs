@@ -54,7 +54,7 @@ impl Node {
         } else if hello.cluster.is_none() {
             self.send_record(node);
         }
-        self.compare_records(node);
+        self.compare_records_with_new(node);
         self.greet(&hello.info);
         self.turn.forget_pulses_of(node);
         self.turn.send_pulse_to(node);
@@ -137,8 +137,12 @@ impl Node {
             self.turn.effects.push(Effect::Disconnect(node, reason));
             self.give_up_on(node);
         }
-        for node in self.turn.peers.tick(self.turn.now.mono_ms, &self.turn.options) {
+        let Turn { placement, peers, now, options, .. } = &mut self.turn;
+        for node in peers.tick(placement.co_owners(), now.mono_ms, options) {
             self.turn.send_plain(node, Message::Ping);
+        }
+        if self.turn.review_delays() {
+            self.coordinator.renew_wake_ups(&mut self.turn);
         }
         for node in self.turn.peers.take_overdue(self.turn.now.mono_ms, &self.turn.options) {
             self.coordinator.give_up_on(node, &mut self.turn);
@@ -162,6 +166,9 @@ impl Node {
             return self.founding_step(step);
         }
         // The peer has not learnt yet that all founders agree.
+        if self.waits_for_fetches() {
+            return;
+        }
         let record = self.turn.placement.record().filter(|record| record.member(from).is_some());
         if let Some(record) = record.cloned() {
             self.turn.send_plain(from, Message::Record(Box::new(record)));

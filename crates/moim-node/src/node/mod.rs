@@ -15,6 +15,7 @@
 //! | `meeting` | admitting peers, founding a cluster, and persisting the record |
 //! | `settings` | comparing cluster settings with peers, and adopting them when joining |
 //! | `records` | reacting to a new cluster record |
+//! | `record_spread` | sending and fetching the record |
 //! | `recovery` | forced recovery, and fencing the members that it leaves out |
 //! | `changes` | checking a ring change before it starts, cancelling it, and explaining why it waits |
 //! | `gossip` | sending heartbeats and acting on gossip |
@@ -30,6 +31,7 @@ mod gossip;
 mod groups;
 mod inputs;
 mod meeting;
+mod record_spread;
 mod records;
 mod recovery;
 pub mod redundancy;
@@ -82,6 +84,7 @@ pub struct Node {
     mending: Mending,
     transfers: Transfers,
     peer_settings: PeerSettings,
+    record_fetch: record_spread::RecordFetch,
     /// The latest version of the cluster record that has been sent to the disk.
     kept_record: u64,
     /// The feature level of that record.
@@ -115,6 +118,7 @@ impl Node {
             mending: Mending::default(),
             transfers: Transfers::default(),
             peer_settings: PeerSettings::default(),
+            record_fetch: record_spread::RecordFetch::default(),
             kept_record: 0,
             kept_level: FeatureLevel::BASE,
             early: Vec::new(),
@@ -173,6 +177,7 @@ impl Node {
         if std::mem::take(&mut self.may_have_other_links) {
             self.announce_links();
         }
+        self.follow_late_peers();
         self.run_local();
         // A group's answer can start a step, and the other way round.
         while self.coordinator.advance_updates(scripts, &mut self.turn)
@@ -222,6 +227,7 @@ impl Node {
         debug_assert!(now.mono_ms >= self.turn.now.mono_ms, "the monotonic clock went backwards");
         self.turn.begin_at(now);
         let late_ms = self.wake_mono_ms().map_or(0, |due| now.mono_ms.saturating_sub(due));
+        self.turn.late.own_delay.record(late_ms, now.mono_ms);
         if late_ms > u64::from(self.turn.options.pause_ms) {
             self.paused(late_ms);
         }
@@ -277,7 +283,7 @@ impl Node {
     }
 
     /// Changes the subscriptions between two turns. A change applies to all later turns, so the
-    /// server can confirm it at once.
+    /// server can confirm it at once. It must add none while [`Subscriptions::is_muted`].
     pub fn subscriptions_mut(&mut self) -> &mut Subscriptions {
         self.channels.subscriptions_mut()
     }
@@ -290,6 +296,11 @@ impl Node {
     /// Whether a connection to this peer is open.
     pub fn is_connected_to(&self, peer: NodeId) -> bool {
         self.turn.peers.is_connected(peer)
+    }
+
+    /// How many milliseconds longer than usual the connection to a healthy peer can be quiet, because the cluster is large.
+    pub fn extra_quiet_ms(&self) -> u64 {
+        self.turn.peers.extra_quiet_ms()
     }
 
     /// The adopted cluster record.

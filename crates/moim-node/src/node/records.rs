@@ -86,6 +86,7 @@ impl Node {
         let ring_before = self.turn.placement.ring().map(Ring::version);
         let has_strayed = self.has_strayed_from(&record);
         let previous = self.turn.placement.record().cloned();
+        let former_co_owners = self.turn.placement.co_owners().to_vec();
         let OwnershipChange { gained, dropped } = self.turn.placement.set_record(record.clone());
         self.turn.forget_prefetched();
         self.turn.events_changed(previous.as_ref());
@@ -112,7 +113,10 @@ impl Node {
         self.replica.ring_changed(before, dropped, turn);
         self.coordinator.ring_changed(before, turn);
         if turn.placement.ring().map(Ring::version) != ring_before {
-            self.coordinator.claim_keys_again(turn);
+            self.coordinator.claim_keys_again(
+                (record.version == before + 1).then_some(&former_co_owners[..]),
+                turn,
+            );
         }
         turn.effects.push(Effect::Adopted(Box::new(record)));
         self.follow_groups();
@@ -128,30 +132,6 @@ impl Node {
     pub(super) fn take_early(&mut self) {
         for (from, message) in std::mem::take(&mut self.early) {
             self.on_peer(from, message);
-        }
-    }
-
-    fn tell_version(&mut self) {
-        let version = self.turn.placement.version();
-        for peer in self.turn.peers.connected() {
-            self.turn.send_plain(peer, Message::Adopted { version });
-        }
-    }
-
-    /// Notes the version of the record that a peer has adopted.
-    pub(super) fn on_adopted(&mut self, from: NodeId, version: u64) {
-        self.turn.peers.has_adopted(from, version);
-        self.compare_records(from);
-    }
-
-    /// Sends this node's record to a peer with an older one, or asks a peer for its newer one.
-    pub(super) fn compare_records(&mut self, peer: NodeId) {
-        let (own, theirs) = (self.turn.placement.version(), self.turn.peers.record_of(peer));
-        if theirs > own && self.turn.founding.is_none() {
-            self.turn.send_plain(peer, Message::Adopted { version: own });
-        } else if theirs < own && self.turn.peers.may_send_record(peer, own, self.turn.now.mono_ms)
-        {
-            self.send_record(peer);
         }
     }
 
@@ -279,9 +259,7 @@ impl Node {
         self.check_switches();
         self.turn.votes_moving = self.fence.votes_before_move(&self.turn);
         self.ring_change.on_tick(owed, self.moved_bytes(), &mut self.turn);
-        for peer in self.turn.peers.connected() {
-            self.compare_records(peer);
-        }
+        self.compare_all_records();
     }
 }
 
@@ -300,7 +278,7 @@ fn has_same_owners(previous: &Record, later: &Record) -> bool {
 /// Whether the answer to a message depends on the owners of a partition.
 fn depends_on_owners(message: &Message) -> bool {
     if let Message::Fence(message) = message {
-        return !matches!(**message, FenceMessage::Pulse(..) | FenceMessage::Busy(_));
+        return !message.is_about_sender();
     }
     matches!(
         message,

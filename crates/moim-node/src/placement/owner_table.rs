@@ -96,6 +96,7 @@ impl OwnerTable {
 fn owners_by(record: &Record, partition: Partition, factors: Factors<'_>) -> (Owners, OwnerSets) {
     let mut owners: Owners = record.ring.holders_of(partition, factors.in_force).collect();
     assert!(!owners.is_empty(), "a partition has no owner");
+    record.order_successors(partition, factors.in_force, &mut owners);
     let mut sets = OwnerSets::at_rest(owners.len());
     if let Some(ring) = &record.next {
         let next: Owners = ring.holders_of(partition, factors.next).collect();

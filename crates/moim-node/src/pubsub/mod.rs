@@ -92,6 +92,8 @@ pub enum ChannelRequest {
         /// Whether to ask only this node.
         is_local: bool,
     },
+    /// Makes all publishers send to this node again. The answer is [`ChannelEvent::Listening`].
+    Listen(RequestId),
     /// Sends bytes to the server of a peer, at most once. Requires feature level 3.
     Relay {
         /// The peer.
@@ -113,6 +115,8 @@ pub enum ChannelEvent {
     Published(RequestId, u64),
     /// The result of a survey, summed over the nodes that answered and sorted by name.
     Surveyed(RequestId, SurveyResult),
+    /// [`Subscriptions::is_muted`] no longer holds.
+    Listening(RequestId),
     /// A request was rejected, and nothing was published.
     Rejected(RequestId, Failure),
     /// The server of this peer has sent these bytes.
@@ -161,6 +165,29 @@ pub enum ChannelMessage {
         first: u64,
         /// The number of deliveries of each publication.
         counts: Vec<u64>,
+    },
+    /// Asks a publisher to withhold its messages, because the sender has no subscribers.
+    Mute {
+        /// Orders the sender's requests.
+        serial: u64,
+        /// The publisher's run.
+        run: u64,
+        /// When the mute ends, on the publisher's clock.
+        until_mono_ms: u64,
+    },
+    /// Ends a mute early.
+    Unmute {
+        /// Orders the sender's requests.
+        serial: u64,
+    },
+    /// The sender withholds no more messages.
+    Resumed {
+        /// The serial of the receiver's last request.
+        serial: u64,
+        /// The sender's run.
+        run: u64,
+        /// The number after that of the last withheld publication, or 0 if there was none.
+        withheld_before: u64,
     },
     /// Asks the receiver to count its subscriptions.
     Survey {

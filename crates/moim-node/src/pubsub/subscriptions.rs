@@ -57,6 +57,7 @@ pub struct Subscriptions {
     subscriber_bytes: usize,
     /// The time of the node's last turn.
     now_mono_ms: u64,
+    is_muted: bool,
 }
 
 #[derive(Debug, Default)]
@@ -250,6 +251,16 @@ impl Subscriptions {
             }
         }
         Some(found)
+    }
+
+    /// Whether some publishers may be leaving this node out. A new subscription must then wait for the answer to
+    /// [`super::ChannelRequest::Listen`].
+    pub fn is_muted(&self) -> bool {
+        self.is_muted
+    }
+
+    pub(crate) fn set_muted(&mut self, is_muted: bool) {
+        self.is_muted = is_muted;
     }
 
     /// Sets the time that later subscriptions are dated with.

@@ -51,6 +51,7 @@ use crate::copies::Refill;
 use crate::membership::{Change, FeatureLevel, RING_CHANGES_SINCE, Record};
 use crate::message::Message;
 use crate::options::Mutation;
+use crate::peers::Rotation;
 use crate::status::{MemberState, MoveProgress, RingChangeView};
 use crate::turn::{Timer, Turn};
 use crate::wire::StoredVotes;
@@ -92,6 +93,12 @@ const JOINER_DOWN_MS: u64 = 30_000;
 /// may be older than that record, and the node exits as soon as the record reaches it.
 const REJOIN_MS: u64 = 10_000;
 
+/// In a large cluster, each report of progress goes to this many of the members that propose the end first.
+const PROPOSERS: usize = 2;
+
+/// It also goes to this many other peers in turn, so that every node can show the progress.
+const OBSERVERS: usize = 6;
+
 /// The most changes that can be queued.
 const ASKED_MAX: usize = 256;
 
@@ -111,6 +118,7 @@ pub(crate) struct RingChange {
     policy_mono_ms: u64,
     /// The progress that each member has reported.
     progress: BTreeMap<NodeId, MoveProgress>,
+    observers: Rotation,
     /// When it first became possible to propose the end of the current change.
     due_mono_ms: Option<u64>,
     /// When this node may propose again.
@@ -141,6 +149,7 @@ impl RingChange {
             asked_mono_ms: 0,
             policy_mono_ms: 0,
             progress: BTreeMap::new(),
+            observers: Rotation::default(),
             due_mono_ms: None,
             free_mono_ms: 0,
         }
@@ -150,6 +159,11 @@ impl RingChange {
     pub(crate) fn on_request(&mut self, change: Change, turn: &mut Turn) {
         match change {
             Change::Cancel(version) => self.cancel(version, turn),
+            Change::Remove(node) => {
+                // The removal is dropped if the member answers a ping.
+                turn.peers.watch(node, turn.now.mono_ms);
+                self.ask(change, turn);
+            }
             change => self.ask(change, turn),
         }
     }
@@ -339,7 +353,7 @@ impl RingChange {
             .or_else(|| self.asked.iter().find_map(|change| begun(std::slice::from_ref(change))))
     }
 
-    /// Sends this node's progress to all peers. It is repeated every tick, because messages can be
+    /// Sends this node's progress to its peers. It is repeated every tick, because messages can be
     /// lost.
     fn tell_progress(&mut self, record: &Record, owed: u64, bytes: u64, turn: &mut Turn) {
         let Some(next) = &record.next else { return };
@@ -366,8 +380,17 @@ impl RingChange {
             progress.left = 0;
         }
         let version = record.version;
-        self.progress.insert(turn.own(), progress);
-        for peer in turn.peers.connected() {
+        let before = self.progress.insert(turn.own(), progress);
+        // No member may go on believing an earlier report that this node had finished.
+        let has_new_work = progress.left > 0 && before.is_none_or(|it| it.left == 0);
+        let mut peers = turn.peers.connected();
+        if turn.peers.is_large() && !has_new_work {
+            let members = record.ring.members().iter().map(|member| member.node);
+            let proposers = members.filter(|&it| turn.peers.is_reachable(it)).take(PROPOSERS);
+            peers = self.observers.next(&peers, OBSERVERS, turn.own());
+            peers.extend(proposers);
+        }
+        for peer in peers {
             turn.send_plain(peer, Message::Moving { version, progress });
         }
     }

@@ -165,8 +165,17 @@ impl Turn {
             self.local.push_back(message);
         } else {
             self.addressed.note(to);
+            self.watch_if_working(to, &message);
             self.date_deadline(to, &mut message);
             self.effects.push(Effect::Send(to, message));
+        }
+    }
+
+    /// Watches the sender or receiver of a message, unless the message is one that all members exchange.
+    #[inline]
+    pub(crate) fn watch_if_working(&mut self, peer: NodeId, message: &Message) {
+        if self.peers.is_large() && !message.is_background() {
+            self.peers.watch(peer, self.now.mono_ms);
         }
     }
 

@@ -13,6 +13,7 @@
 //! | `peer_clocks` | how far this node's clock is ahead of the majority |
 //! | `deadlines` | the index of keys by the time at which they or their fields expire |
 //! | `disk_room` | which requests are rejected while the disk is full |
+//! | `late` | finding stalled peers, and moving leaders away from them |
 //! | `prefetch` | loading a turn's data into the CPU cache early |
 //! | `fetches` | the large collections that this node is fetching |
 //! | `pulses` | the peers' monotonic clocks, and the members that they cannot reach |
@@ -28,6 +29,7 @@ mod fetches;
 #[cfg(test)]
 mod fixture;
 mod gate;
+mod late;
 mod paging;
 mod peer_clocks;
 mod prefetch;
@@ -104,6 +106,7 @@ pub(crate) struct Turn {
     pub(crate) founding: Option<Founding>,
     pub(crate) peers: Peers,
     pulses: Pulses,
+    pub(crate) late: late::LatePeers,
     pub(crate) gossip: Gossip,
     /// The batch that persists the generation.
     pub(crate) generation_batch: BatchId,
@@ -204,6 +207,7 @@ impl Turn {
             peers: Peers::default(),
             pulses: Pulses::default(),
             fetches: fetches::Fetches::default(),
+            late: late::LatePeers::default(),
             drain: Drain::default(),
             generation_batch: BatchId::default(),
             disk_room: DiskRoom::Enough,

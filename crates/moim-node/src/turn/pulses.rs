@@ -10,13 +10,20 @@ use moim_core::NodeId;
 use super::Turn;
 use crate::fenced::{ClockReading, FenceMessage};
 use crate::message::Message;
+use crate::peers::Rotation;
 use crate::rule::FenceRule;
 
 /// The interval between pulses while no peer is lost or found, in milliseconds.
 const INTERVAL_MS: u64 = 1_000;
 
-/// In a large cluster the interval is this many milliseconds for each peer.
-const INTERVAL_MS_PER_PEER: u64 = 20;
+/// A node of a large cluster sends pulses to a few peers at this interval, in milliseconds.
+const ROUND_MS: u64 = 100;
+
+/// It reaches all peers in at most this many rounds.
+const ROUNDS_MAX: usize = 64;
+
+/// The number of pulses in a round while some peers have not heard of a change.
+const ROUND_PULSES_AFTER_CHANGE: usize = 32;
 
 /// The reading with the shortest delay is used for this many milliseconds. A peer's clock can stand still while its
 /// machine is suspended, so it must not be used for ever.
@@ -34,6 +41,9 @@ pub(super) struct Pulses {
     peers: BTreeMap<NodeId, PeerPulse>,
     told_lost: Vec<NodeId>,
     next_mono_ms: u64,
+    rotation: Rotation,
+    /// The number of pulses that the rotation has sent since `told_lost` changed.
+    told: usize,
 }
 
 #[derive(Debug, Default)]
@@ -61,7 +71,7 @@ impl Turn {
         ClockReading { run: self.run, mono_ms: self.now.mono_ms }
     }
 
-    /// Sends a pulse to all peers if it is due. Returns whether this node has lost or found a peer since the last one.
+    /// Sends the pulses that are due. Returns whether this node has lost or found a peer since the last one.
     pub(crate) fn send_pulses(&mut self) -> bool {
         if !self.fences() || self.halted.is_some() {
             return false;
@@ -69,16 +79,43 @@ impl Turn {
         let lost: Vec<NodeId> = self.peers.unreachable().collect();
         let is_changed = lost != self.pulses.told_lost;
         if is_changed || self.now.mono_ms >= self.pulses.next_mono_ms {
-            let peers = self.peers.connected();
-            let interval_ms = INTERVAL_MS.max(INTERVAL_MS_PER_PEER * peers.len() as u64);
-            self.pulses.next_mono_ms = self.now.mono_ms + interval_ms;
-            self.pulses.peers.retain(|&peer, _| self.peers.get(peer).is_some());
+            let peers = if self.peers.is_large() {
+                self.next_few_receivers(&lost)
+            } else {
+                self.pulses.next_mono_ms = self.now.mono_ms + INTERVAL_MS;
+                self.peers.connected()
+            };
+            if is_changed || !self.peers.is_large() {
+                self.pulses.peers.retain(|&peer, _| self.peers.get(peer).is_some());
+            }
             for peer in peers {
                 self.send_fence(peer, FenceMessage::Pulse(self.clock_reading(), lost.clone()));
             }
             self.pulses.told_lost = lost;
         }
         is_changed
+    }
+
+    /// Chooses the receivers of a pulse in a large cluster. Only the co-owners and the peers concerned hear of a change at
+    /// once. Otherwise the failure of a server would make every node send to every other, once for each shard.
+    fn next_few_receivers(&mut self, lost: &[NodeId]) -> Vec<NodeId> {
+        let (own, connected, pulses) = (self.own(), self.peers.connected(), &mut self.pulses);
+        let mut receivers = Vec::new();
+        if lost != pulses.told_lost {
+            pulses.told = 0;
+            receivers.extend(connected.iter().filter(|peer| {
+                lost.binary_search(peer).is_ok() != pulses.told_lost.binary_search(peer).is_ok()
+                    || self.placement.co_owners().contains(peer)
+            }));
+        }
+        if self.now.mono_ms >= pulses.next_mono_ms {
+            let least = if pulses.told < connected.len() { ROUND_PULSES_AFTER_CHANGE } else { 0 };
+            let count = connected.len().div_ceil(ROUNDS_MAX).max(least);
+            receivers.extend(pulses.rotation.next(&connected, count, own));
+            pulses.told = pulses.told.saturating_add(count);
+            pulses.next_mono_ms = self.now.mono_ms + ROUND_MS;
+        }
+        receivers
     }
 
     /// Sends a pulse to a peer that this node has just found.
@@ -108,6 +145,9 @@ impl Turn {
         known.lost_mono_ms = clock.mono_ms;
         if known.lost.contains(&own) != lost.contains(&own) {
             known.link_mono_ms = self.now.mono_ms;
+        }
+        for &node in lost.iter().filter(|node| known.lost.binary_search(node).is_err()) {
+            self.peers.watch(node, self.now.mono_ms);
         }
         std::mem::replace(&mut known.lost, lost) != known.lost
     }

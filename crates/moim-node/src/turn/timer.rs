@@ -29,6 +29,10 @@ pub(crate) enum Timer {
     Submission(OpId),
     /// A request for a fenced step should check on its leader, try again, or give up.
     Attempt(OpId),
+    /// A request for a fenced step should check whether its leader has stalled.
+    SlowAttempt(OpId),
+    /// A probed peer may be late.
+    Probe(NodeId),
     /// Look at the fenced groups that wait for something.
     Fence,
     /// Look at the consistent groups that wait for something.
@@ -75,6 +79,7 @@ impl Timer {
             Self::Restamp(id) => Some(Self::Restamp(ahead_of(id))),
             Self::OwnersLate(id) => Some(Self::OwnersLate(ahead_of(id))),
             Self::Attempt(id) => Some(Self::Attempt(ahead_of(id))),
+            Self::SlowAttempt(id) => Some(Self::SlowAttempt(ahead_of(id))),
             Self::Submission(id) => Some(Self::Submission(ahead_of(id))),
             _ => None,
         }

@@ -83,10 +83,24 @@ impl WakeUps {
                 }
             }
         }
-        for (node, mut keys) in by_node {
-            keys.dedup();
-            turn.send_plain(node, Message::Channels(Box::new(ChannelMessage::WakeUp(keys))));
+        send(by_node, turn);
+    }
+
+    /// Wakes all waiting nodes, so that they renew their notes at the current leaders.
+    pub(crate) fn wake_all(&mut self, turn: &mut Turn) {
+        let mut by_node = BTreeMap::<NodeId, Vec<WaitedKeyHash>>::new();
+        self.current.append(&mut self.previous);
+        for (hash, node) in std::mem::take(&mut self.current) {
+            by_node.entry(node).or_default().push(hash);
         }
+        send(by_node, turn);
+    }
+}
+
+fn send(by_node: BTreeMap<NodeId, Vec<WaitedKeyHash>>, turn: &mut Turn) {
+    for (node, mut keys) in by_node {
+        keys.dedup();
+        turn.send_plain(node, Message::Channels(Box::new(ChannelMessage::WakeUp(keys))));
     }
 }
 

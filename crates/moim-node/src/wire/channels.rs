@@ -27,6 +27,13 @@ pub(super) fn put(out: &mut Vec<u8>, message: &ChannelMessage) {
             head(3, &[*id]);
             put_survey(out, survey);
         }
+        ChannelMessage::Mute { serial, run, until_mono_ms } => {
+            head(7, &[*serial, *run, *until_mono_ms]);
+        }
+        ChannelMessage::Unmute { serial } => head(8, &[*serial]),
+        ChannelMessage::Resumed { serial, run, withheld_before } => {
+            head(9, &[*serial, *run, *withheld_before]);
+        }
         ChannelMessage::Relayed(bytes) => {
             head(16, &[]);
             out.put_length_prefixed(bytes);
@@ -71,6 +78,17 @@ pub(super) fn take(reader: &mut Reader) -> Result<Option<ChannelMessage>, Decode
             result: Some(list(reader, |it| Ok((it.slice("name")?, it.varint("count")?)))?),
         },
         6 => ChannelMessage::WakeUp(list(reader, |it| it.u64("key").map(WaitedKeyHash))?),
+        7 => ChannelMessage::Mute {
+            serial: reader.u64("serial")?,
+            run: reader.u64("run")?,
+            until_mono_ms: reader.u64("time")?,
+        },
+        8 => ChannelMessage::Unmute { serial: reader.u64("serial")? },
+        9 => ChannelMessage::Resumed {
+            serial: reader.u64("serial")?,
+            run: reader.u64("run")?,
+            withheld_before: reader.u64("number")?,
+        },
         16 => ChannelMessage::Relayed(reader.slice("relayed bytes")?),
         _ => return Ok(None),
     }))
@@ -141,6 +159,9 @@ mod tests {
             survey(Kind::Pattern, Selection::All),
             survey(Kind::Channel, Selection::Matching("a*".into())),
             survey(Kind::Shard, Selection::Named(vec!["a".into(), "".into()])),
+            ChannelMessage::Mute { serial: 1, run: 2, until_mono_ms: 3 },
+            ChannelMessage::Unmute { serial: 1 },
+            ChannelMessage::Resumed { serial: 1, run: 2, withheld_before: 3 },
             ChannelMessage::Relayed("call".into()),
             ChannelMessage::WakeUp(vec![WaitedKeyHash(7)]),
             ChannelMessage::Surveyed { id: 9, result: None },

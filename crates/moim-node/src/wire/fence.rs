@@ -12,7 +12,7 @@ use super::consensus::{
 use super::{outcome, request};
 use crate::fenced::{
     Accept, Answer, Attempt, Call, CallBody, ClockReading, Doubt, Entry, FenceMessage,
-    GroupMessage, Promise, Recollection, RoundId,
+    GroupMessage, LateMessage, Promise, Recollection, RoundId,
 };
 use crate::group::RequestKey;
 use crate::message::OpId;
@@ -45,6 +45,7 @@ pub(super) fn put(out: &mut Vec<u8>, message: &FenceMessage) {
             out.put_u8(4);
             out.put_u32(*busy_ms);
         }
+        FenceMessage::Late(message) => put_late(out, *message),
         FenceMessage::Finished(rounds) => {
             out.put_u8(3);
             out.put_varint(rounds.len() as u64);
@@ -68,8 +69,30 @@ pub(super) fn take(reader: &mut Reader) -> Result<FenceMessage, DecodeError> {
         2 => FenceMessage::Group(place(reader)?, round(reader)?, group(reader)?),
         3 => FenceMessage::Finished(list(reader, |it| Ok((place(it)?, round(it)?)))?),
         4 => FenceMessage::Busy(reader.u32("duration")?),
+        16 => FenceMessage::Late(LateMessage::Suspect(node(reader)?)),
+        17 => FenceMessage::Late(LateMessage::Confirm(node(reader)?)),
+        18 => FenceMessage::Late(LateMessage::Bypassed),
+        19 => FenceMessage::Late(LateMessage::Yields(reader.u32("duration")?)),
         _ => return Err(DecodeError::Invalid("fence message")),
     })
+}
+
+fn put_late(out: &mut Vec<u8>, message: LateMessage) {
+    match message {
+        LateMessage::Suspect(node) => {
+            out.put_u8(16);
+            out.put_u64(node.0);
+        }
+        LateMessage::Confirm(node) => {
+            out.put_u8(17);
+            out.put_u64(node.0);
+        }
+        LateMessage::Bypassed => out.put_u8(18),
+        LateMessage::Yields(ms) => {
+            out.put_u8(19);
+            out.put_u32(ms);
+        }
+    }
 }
 
 fn put_body(out: &mut Vec<u8>, body: &CallBody) {

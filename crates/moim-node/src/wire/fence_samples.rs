@@ -9,7 +9,7 @@ use moim_core::{NamespaceId, NodeId};
 use crate::api::{Action, Failure, Outcome, ReplicaError, Request};
 use crate::fenced::{
     Accept, Answer, Attempt, Call, CallBody, ClockReading, Doubt, Entry, EntryWrite, FenceMessage,
-    GroupMessage, Promise, Recollection, RoundId,
+    GroupMessage, LateMessage, Promise, Recollection, RoundId,
 };
 use crate::group::{Ballot, RequestKey};
 use crate::keyspace;
@@ -28,6 +28,10 @@ pub(super) fn messages() -> Vec<Message> {
     let others = [
         FenceMessage::Pulse(CLOCK, vec![NodeId(1), NodeId(8)]),
         FenceMessage::Busy(700),
+        FenceMessage::Late(LateMessage::Suspect(NodeId(2))),
+        FenceMessage::Late(LateMessage::Confirm(NodeId(2))),
+        FenceMessage::Late(LateMessage::Bypassed),
+        FenceMessage::Late(LateMessage::Yields(5_000)),
         FenceMessage::Finished(vec![(place, ROUND)]),
     ];
     let groups = group_messages().into_iter().map(|it| FenceMessage::Group(place, ROUND, it));

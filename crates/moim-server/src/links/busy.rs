@@ -4,11 +4,15 @@
 //! prevents that. A ping also makes each peer answer, so the node hears its peers after the script.
 //!
 //! The running script triggers the pings. A process that is stopped or hangs therefore sends none.
+//!
+//! Peers bypass a stalled leader much sooner than they skip a silent one. So at feature level 3 the node also announces
+//! that it is busy, after a few milliseconds.
 
 use std::cell::Cell;
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
+use moim_node::fenced::FenceMessage;
 use moim_node::message::Message;
 use moim_node::options::Options;
 
@@ -26,6 +30,10 @@ pub(crate) struct BusyPings {
     per_peer: Duration,
     due: Cell<Instant>,
     has_pinged: Cell<bool>,
+    /// A pass that is shorter than this announces nothing.
+    notice_delay: Duration,
+    /// When the next announcement is due, or `None` if the peers may not understand one.
+    notice_due: Cell<Option<Instant>>,
 }
 
 impl BusyPings {
@@ -39,6 +47,8 @@ impl BusyPings {
             per_peer: Duration::from_secs(1) / options.pings_per_second_max.max(1),
             due: Cell::new(Instant::now()),
             has_pinged: Cell::new(false),
+            notice_delay: Duration::from_millis((options.late_ms / 2).into()),
+            notice_due: Cell::new(None),
         }
     }
 
@@ -47,12 +57,24 @@ impl BusyPings {
         self.due.set(self.due.get().max(now + self.delay));
     }
 
+    /// Lets the pass that begins announce that the node is busy.
+    pub(crate) fn allow_notices(&self, now: Instant) {
+        self.notice_due.set(self.notice_due.get().max(Some(now + self.notice_delay)));
+    }
+
     /// Pings the peers if that is due.
     pub(crate) fn on_progress(&self, now: Instant) {
+        if self.notice_due.get().is_some_and(|due| due <= now)
+            && let Some(links) = self.links.upgrade()
+        {
+            let busy_ms = u32::try_from(2 * self.interval.as_millis()).unwrap_or(u32::MAX);
+            links.send_to_all(&Message::Fence(Box::new(FenceMessage::Busy(busy_ms))));
+            self.notice_due.set(Some(now + self.interval));
+        }
         if now < self.due.get() {
             return;
         }
-        let peers = self.links.upgrade().map_or(0, |links| links.ping_all());
+        let peers = self.links.upgrade().map_or(0, |links| links.send_to_all(&Message::Ping));
         self.due.set(now + self.interval.max(self.per_peer * peers));
         self.has_pinged.set(true);
     }
@@ -64,14 +86,15 @@ impl BusyPings {
 }
 
 impl Links {
-    /// Sends each peer its waiting messages and a ping. Returns the number of peers.
+    /// Sends each peer its waiting messages and this one. Returns the number of peers.
     ///
     /// This runs during a turn, so it must not read the node. Closing a link can read the node.
     /// A failed link is therefore left to the next flush or to its own tasks.
-    fn ping_all(&self) -> u32 {
+    fn send_to_all(&self, message: &Message) -> u32 {
         let mut peers = 0;
         for link in self.peers.borrow().values().filter(|link| link.stands()) {
-            let is_first = link.push(Message::Ping, &mut self.last_write.borrow_mut()) == Ok(true);
+            let is_first =
+                link.push(message.clone(), &mut self.last_write.borrow_mut()) == Ok(true);
             match link.flush_directly() {
                 Ok(bytes) => self.count_sent(bytes),
                 Err(_) if is_first => self.dirty.borrow_mut().push(Rc::clone(link)),
@@ -81,7 +104,7 @@ impl Links {
         }
         if let Some(local) = self.local.get() {
             for other in local.shard.others().filter(|&other| local.shard.is_linked(other)) {
-                local.push(other, Message::Ping);
+                local.push(other, message.clone());
                 peers += 1;
             }
             local.flush();

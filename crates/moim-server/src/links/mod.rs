@@ -125,6 +125,8 @@ pub(crate) struct Links {
     members: RefCell<BTreeMap<NodeId, String>>,
     /// By address, and who is expected there.
     dialers: RefCell<BTreeMap<(String, Option<NodeId>), AbortHandle>>,
+    /// How many milliseconds beyond [`SILENCE_MAX`] a link may be silent.
+    extra_quiet_ms: Cell<u64>,
     /// Counts links from 1.
     next_link: Cell<u64>,
     /// Links that came to stand.
@@ -198,6 +200,7 @@ impl Links {
             configured: RefCell::default(),
             members: RefCell::default(),
             dialers: RefCell::default(),
+            extra_quiet_ms: Cell::new(0),
             next_link: Cell::new(1),
             connects: Cell::new(0),
             sent_bytes: Cell::new(0),
@@ -375,6 +378,12 @@ impl Links {
         }
     }
 
+    /// Extends the limit on silence, because the node pings some peers rarely. The limit never shrinks, because that would
+    /// close the links that are quiet at that moment.
+    pub(crate) fn allow_quiet(&self, extra_ms: u64) {
+        self.extra_quiet_ms.set(self.extra_quiet_ms.get().max(extra_ms));
+    }
+
     /// Closes links on which nothing has arrived for too long. Runs for ever.
     pub(crate) async fn watch(self: Rc<Self>) {
         loop {
@@ -384,10 +393,11 @@ impl Links {
             if begun.elapsed() > SILENCE_CHECK * 2 {
                 continue;
             }
-            let silent = |link: &&Rc<Link>| link.heard().elapsed() > SILENCE_MAX;
+            let limit = SILENCE_MAX + Duration::from_millis(self.extra_quiet_ms.get());
+            let silent = |link: &&Rc<Link>| link.heard().elapsed() > limit;
             let silent: Vec<_> = self.peers.borrow().values().filter(silent).cloned().collect();
             for link in silent {
-                self.close(&link, &format!("it sent nothing for {} s", SILENCE_MAX.as_secs()));
+                self.close(&link, &format!("it sent nothing for {} s", limit.as_secs()));
             }
         }
     }

@@ -7,7 +7,7 @@
 //! would keep clients where there is no quorum.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::rc::Rc;
 
@@ -94,9 +94,14 @@ impl SlotTable {
                 && centre.is_none_or(|centre| *centre == info.member.dc)
         };
         let members: Vec<_> = record.members.iter().filter(is_listed).cloned().collect();
+        let listed: BTreeSet<NodeId> = members.iter().map(|info| info.member.node).collect();
+        let copies = store.namespaces(|all| Some(all.by_name("0")?.n.clone()));
         let leader = |partition| {
-            let mut owners = ring.owners_of(partition, COPIES_MAX);
-            owners.find(|owner| members.iter().any(|info| info.member.node == *owner))
+            let mut owners: Vec<NodeId> = ring.owners_of(partition, COPIES_MAX).collect();
+            if let Some(copies) = &copies {
+                record.order_successors(partition, copies, &mut owners);
+            }
+            owners.into_iter().find(|owner| listed.contains(owner))
         };
         let partitions = ring.partitions();
         let leaders: Vec<_> = partitions.all().map(|each| leader(each).unwrap_or(own)).collect();

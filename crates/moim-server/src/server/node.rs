@@ -216,12 +216,14 @@ fn options(config: &Config) -> Options {
     } else {
         (memory.owed_bytes, Options::default().exchange_interval_ms)
     };
-    let collection_bytes_max = Options::large_cache_bytes(memory.objects_bytes);
+    let collection_bytes_max = Options::large_cache_bytes(memory.working_bytes);
     Options {
         request_timeout_ms: node.request_timeout_ms,
         read_retry_ms: node.read_retry_ms,
         ping_interval_ms: node.ping_interval_ms,
         silence_ms: node.silence_ms,
+        late_ms: Options::late_ms_for(node.silence_ms),
+        log_bytes_max: Some(memory.working_bytes / 4),
         cache_bytes: memory.objects_bytes,
         large_collection_bytes: if node.tiny_pages {
             0

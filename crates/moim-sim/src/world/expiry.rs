@@ -134,7 +134,9 @@ impl Act<'_> {
     /// Gives each node a subscriber, unless it has one.
     fn subscribe(&mut self) {
         for &node in &self.members {
-            if let Some(running) = &mut self.world.servers[node].node {
+            if self.world.await_listening(node)
+                && let Some(running) = &mut self.world.servers[node].node
+            {
                 let id = SubscriberId(node as u64);
                 running.subscriptions_mut().subscribe(id, Kind::Pattern, b"__keyevent@*expired");
             }

@@ -72,7 +72,9 @@ impl Kind {
                 },
             },
             Message::Fence(message) => match &**message {
-                FenceMessage::Pulse(..) | FenceMessage::Busy(_) => return false,
+                FenceMessage::Pulse(..) | FenceMessage::Busy(_) | FenceMessage::Late(_) => {
+                    return false;
+                }
                 _ if self == Self::Consensus => return true,
                 FenceMessage::Call(call) => match call.body {
                     CallBody::Attempt(_) | CallBody::Poll(..) => Self::Submit,

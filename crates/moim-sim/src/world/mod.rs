@@ -265,7 +265,8 @@ impl World {
             }
             server
         };
-        let options = plan.options(settings.mutation);
+        let mut options = plan.options(settings.mutation);
+        options.late_ms *= u32::from(settings.late_peers);
         let servers: Vec<_> = plan.clocks.iter().enumerate().map(server).collect();
         let founders = servers.iter().take(plan.nodes);
         let lowest = founders.map(Server::id).min().expect("a cluster has nodes");

@@ -57,6 +57,18 @@ struct Act<'world> {
 }
 
 impl World {
+    /// Waits until a node may take a subscription, as its server does. Returns false if the node is not running.
+    pub(super) fn await_listening(&mut self, node: usize) -> bool {
+        let listens = |world: &Self| {
+            world.servers[node].node.as_ref().is_some_and(|it| !it.subscriptions().is_muted())
+        };
+        if self.servers[node].is_up() && !listens(self) {
+            self.hand(node, Input::Channels(Box::new(ChannelRequest::Listen(RequestId(0)))));
+            self.run_until(QUIET_US, listens);
+        }
+        listens(self)
+    }
+
     /// Plays the act on a cluster that is at rest, if its feature level has pub/sub.
     pub(crate) fn play_pubsub(&mut self, mut random: Random) -> Result<(), (Property, String)> {
         if self.nodes().any(|node| node.feature_level() < FeatureLevel::STEPS) {
@@ -131,6 +143,9 @@ impl Act<'_> {
 
     fn subscribe(&mut self, node: usize) {
         let (kind, name, channels) = *self.random.pick(&SUBSCRIPTIONS);
+        if !self.world.await_listening(node) {
+            return;
+        }
         let id = SubscriberId(self.subscribers.len() as u64);
         let Some(running) = &mut self.world.servers[node].node else { return };
         running.subscriptions_mut().subscribe(id, kind, name.as_bytes());
@@ -197,6 +212,7 @@ impl Act<'_> {
                     self.counted = Some((index(id.0), count));
                 }
                 ChannelEvent::Rejected(id, _) => self.sent[index(id.0)].fate = Fate::Rejected,
+                ChannelEvent::Listening(_) => {}
                 other => unreachable!("no client has asked for {other:?}"),
             }
         }

@@ -67,7 +67,7 @@ impl Coordinator {
             && turn.adopted
             && !turn.copies.is_rejoining()
         {
-            self.claim_keys(turn);
+            self.claim_keys(turn.peers.connected(), turn);
         }
         let Stage::Awaits { peers, until_mono_ms, .. } = &mut self.handover.stage else { return };
         peers.retain(|&peer| turn.peers.is_reachable(peer));
@@ -79,18 +79,23 @@ impl Coordinator {
 
     /// Repeats the handover after a ring change, which changes the first owner of some keys. A peer
     /// with an older ring replies once it has adopted the new one.
-    pub(crate) fn claim_keys_again(&mut self, turn: &mut Turn) {
+    ///
+    /// A large cluster asks only the co-owners, if `former` has those of the previous record.
+    pub(crate) fn claim_keys_again(&mut self, former: Option<&[NodeId]>, turn: &mut Turn) {
         if !matches!(self.handover.stage, Stage::Starting) {
             self.updates.hold();
-            self.claim_keys(turn);
+            let mut peers = turn.peers.connected();
+            if let Some(former) = former.filter(|_| turn.peers.is_large()) {
+                peers.retain(|it| former.contains(it) || turn.placement.co_owners().contains(it));
+            }
+            self.claim_keys(peers, turn);
             self.advance_handover(turn);
         }
     }
 
-    fn claim_keys(&mut self, turn: &mut Turn) {
+    fn claim_keys(&mut self, mut peers: Vec<NodeId>, turn: &mut Turn) {
         let op = turn.next_op();
         // A peer without a record has accepted no updates, and would not reply until it has one.
-        let mut peers = turn.peers.connected();
         peers.retain(|&peer| turn.peers.record_of(peer) > 0);
         if turn.options.mutation == Some(Mutation::SerialiseAtOnce) {
             peers.clear();
@@ -102,6 +107,11 @@ impl Coordinator {
         let until_mono_ms = turn.now.mono_ms + u64::from(turn.options.request_timeout_ms / 2);
         let peers = peers.into_iter().collect();
         self.handover.stage = Stage::Awaits { op, peers, until_mono_ms };
+    }
+
+    /// Makes the clients that wait for keys on this node ask again, because some groups have another leader.
+    pub(crate) fn renew_wake_ups(&mut self, turn: &mut Turn) {
+        self.updates.wake_ups.wake_all(turn);
     }
 
     /// Records that a peer has finished its updates of this node's keys.

@@ -141,6 +141,11 @@ impl Turn {
         self.placement.record().map(|record| record.events_of(namespace)).unwrap_or_default()
     }
 
+    /// Whether a namespace publishes `expired` events.
+    pub(super) fn announces_expiry_in(&self, namespace: NamespaceId) -> bool {
+        announces_expiry(self.events_of(namespace))
+    }
+
     /// The maker of a namespace's keyspace notifications, unless they are off.
     #[inline]
     pub(crate) fn notifier(&self, namespace: NamespaceId) -> Option<Notifier> {

@@ -15,6 +15,22 @@ async fn pair() -> (Rc<End>, Rc<End>, BusyPings) {
 }
 
 #[test]
+fn a_long_pass_is_announced_before_the_node_can_be_late() {
+    run(async {
+        let (a, _b, pings) = pair().await;
+        let began = Instant::now();
+        let sends = |&ms: &u64| {
+            let before = a.links.stats().sent_bytes;
+            pings.on_progress(began + Duration::from_millis(ms));
+            a.links.stats().sent_bytes > before
+        };
+        pings.begin_pass(began);
+        pings.allow_notices(began);
+        assert_eq!((0..200).filter(sends).collect::<Vec<_>>(), [6, 25, 106, 125]);
+    });
+}
+
+#[test]
 fn a_long_pass_pings_once_per_interval_unless_the_node_is_cut_off() {
     run(async {
         let (a, b, pings) = pair().await;

@@ -59,15 +59,34 @@ pub(super) fn subscribe(call: &Call<'_>) -> Decided {
         return Err(Reply::error("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
     }
     names.clone().try_for_each(check_name)?;
-    let mut confirmations = Confirmations::for_arguments(call)?;
-    let bytes_max = call.server().subscription_bytes_max();
-    call.connection.change_subscriptions(|subscriptions, id| {
+    let confirmations = Confirmations::for_arguments(call)?;
+    if !call.server().store.subscriptions(Subscriptions::is_muted) {
+        return add_subscriptions(call.connection, names, confirmations).map(Step::Done);
+    }
+    let names: Vec<Bytes> = names.map(Bytes::copy_from_slice).collect();
+    let connection = Rc::clone(call.connection);
+    Ok(Step::Task(Box::pin(async move {
+        let listening = connection.server.listen().await;
+        let names = names.iter().map(|name| &**name);
+        let added = listening.and_then(|()| add_subscriptions(&connection, names, confirmations));
+        added.unwrap_or_else(|error| error)
+    })))
+}
+
+fn add_subscriptions<'a>(
+    connection: &Connection,
+    names: impl Iterator<Item = &'a [u8]> + Clone,
+    mut confirmations: Confirmations,
+) -> Result<Reply, Reply> {
+    let (kind, bytes_max) =
+        (kind_of(confirmations.command), connection.server.subscription_bytes_max());
+    connection.change_subscriptions(|subscriptions, id| {
         subscriptions.check_room((id, kind), names.clone(), bytes_max).map_err(exceeded)?;
         for name in names {
             subscriptions.subscribe(id, kind, name);
             confirmations.add(Reply::copy(name), subscriptions, id);
         }
-        Ok(confirmations.into_step())
+        Ok(confirmations.into_reply())
     })
 }
 
@@ -103,7 +122,7 @@ pub(super) fn unsubscribe(call: &Call<'_>) -> Decided {
             confirmations.add(Reply::copy(name), subscriptions, id);
         }
     });
-    Ok(confirmations.into_step())
+    Ok(Step::Done(confirmations.into_reply()))
 }
 
 /// The reply to a command that changes subscriptions: one confirmation for each name.
@@ -137,8 +156,8 @@ impl Confirmations {
             .encode(self.protocol, &mut self.encoded);
     }
 
-    fn into_step(self) -> Step {
-        Step::Done(Reply::Encoded(self.encoded.into()))
+    fn into_reply(self) -> Reply {
+        Reply::Encoded(self.encoded.into())
     }
 }
 

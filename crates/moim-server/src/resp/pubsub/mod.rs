@@ -52,6 +52,7 @@ pub(crate) struct PubSub {
 enum Asker {
     Publisher(Box<dyn FnOnce(Reply)>),
     Surveyor(oneshot::Sender<Result<SurveyResult, Reply>>),
+    Listener(oneshot::Sender<()>),
 }
 
 impl std::fmt::Debug for PubSub {
@@ -98,6 +99,17 @@ impl RedisServer {
         receiver.await.unwrap_or_else(|_| Err(Reply::error(failure::leaving(&self.store))))
     }
 
+    /// Waits until every publisher sends its messages to this node.
+    pub(crate) async fn listen(&self) -> Result<(), Reply> {
+        while self.store.subscriptions(Subscriptions::is_muted) {
+            let (sender, receiver) = oneshot::channel();
+            let id = self.pubsub.register(Asker::Listener(sender));
+            self.store.submit_to_channels(ChannelRequest::Listen(id));
+            receiver.await.map_err(|_gone| Reply::error(failure::leaving(&self.store)))?;
+        }
+        Ok(())
+    }
+
     /// Handles the events of one pass of the node's loop.
     pub(crate) fn on_channel_events(&self, events: Vec<ChannelEvent>) {
         self.reclaim_messages();
@@ -125,12 +137,17 @@ impl RedisServer {
                         drop(sender.send(Ok(result)));
                     }
                 }
+                ChannelEvent::Listening(id) => {
+                    if let Some(Asker::Listener(sender)) = self.take_asker(id) {
+                        sender.send(()).ok();
+                    }
+                }
                 ChannelEvent::Rejected(id, why) => {
                     let error = failure::reply(&why, NamespaceId(0), &self.store);
                     match self.take_asker(id) {
                         Some(Asker::Publisher(reply)) => reply(error),
                         Some(Asker::Surveyor(sender)) => drop(sender.send(Err(error))),
-                        None => {}
+                        Some(Asker::Listener(_)) | None => {}
                     }
                 }
             }

@@ -22,6 +22,7 @@ Usage:
   moim-sim sessions         Simulate expiring sessions for two hours. Check that none comes back,
                             and measure the repair traffic that expiry causes.
   moim-sim gossip           Measure the speed and the traffic of gossip.
+  moim-sim large            Simulate a large cluster under load while a server fails. It has its own --help.
 
 Options:
   --seed S          The seed of a single run.
@@ -40,6 +41,7 @@ Options:
   --unfenced        Let all steps merge, as below feature level 3 [default: every fifth seed of a sweep].
   --paged           Store collections of a few elements in tiny pages [default: in a sweep, every third seed of
                     the workloads that have collections].
+  --late-peers      Let requests go round stalled peers, as on a server [default: four seeds in seven of a sweep].
   --mutation NAME   A deliberate bug to enable in the nodes.
   --keep-going      Continue a sweep after a failure.
   --jobs COUNT      The number of seeds to run in parallel [default: one per core].
@@ -85,6 +87,7 @@ pub(crate) struct Arguments {
     pub(crate) recovery: Option<bool>,
     pub(crate) fences: bool,
     pub(crate) pages: bool,
+    pub(crate) late_peers: bool,
     pub(crate) mutation: Option<Mutation>,
     pub(crate) keep_going: bool,
     pub(crate) jobs: usize,
@@ -108,6 +111,7 @@ impl Arguments {
             recovery: None,
             fences: true,
             pages: false,
+            late_peers: false,
             mutation: None,
             keep_going: false,
             jobs: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
@@ -148,6 +152,7 @@ impl Arguments {
             "--recovery" => self.recovery = Some(true),
             "--unfenced" => self.fences = false,
             "--paged" => self.pages = true,
+            "--late-peers" => self.late_peers = true,
             "--ring" => self.ring_changes = Some(ring(&value()?)?),
             "--mutation" => self.mutation = Some(mutation(&value()?)?),
             "--jobs" => self.jobs = number::<usize>(word, &value()?)?.max(1),
@@ -173,6 +178,7 @@ impl Arguments {
             recovery,
             fences,
             pages: self.pages,
+            late_peers: self.late_peers,
             mutation,
             trace,
         }
@@ -194,6 +200,7 @@ impl Arguments {
             workload: self.workload.or(workload),
             profile: self.profile.or(profile),
             pages: self.pages || (workload.is_some() && seed.is_multiple_of(3)),
+            late_peers: self.late_peers || seed % 7 < 4,
             fences: self.fences
                 && (self.workload.or(workload) == Some(Workload::Fenced)
                     || !seed.is_multiple_of(5)),

@@ -69,10 +69,6 @@ fn founded_with_spare(seed: u64, nodes: usize) -> World {
         ..Plan::draw(&settings, &mut crate::random::Random::new(seed))
     };
     let mut world = World::with_plan(&settings, plan);
-    if world.common.is_large() {
-        // Pings would be nine tenths of all events, and these scenarios do not depend on how soon a failure is noticed.
-        world.common.options.pings_per_second_max = 50;
-    }
     assert!(poll(&mut world, 60, World::is_ready), "{}", world.unready());
     world
 }

@@ -5,15 +5,31 @@
 //! A peer is skipped when its connection closes, when a ping has gone unanswered for `silence_ms`,
 //! or when several requests in a row have timed out. Any message from the peer makes it reachable
 //! again. Quiet peers are pinged regularly, so that a live peer always has a reason to send one.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `pings` | which peers are pinged, and how often |
+//! | `lateness` | delays that are too short for a peer to be skipped |
+//! | `rotation` | sending a message to all peers, a few at a time |
+
+mod lateness;
+mod pings;
+mod rotation;
 
 use std::collections::BTreeMap;
 
 use moim_core::NodeId;
 use smallvec::SmallVec;
 
+pub(crate) use self::lateness::{Lateness, LongestDelay, Probe, Witness};
+use self::pings::Pings;
+pub(crate) use self::rotation::Rotation;
 use crate::membership::{Hello, MemberInfo};
 use crate::options::Options;
 use crate::status::PeerState;
+
+/// A cluster with more nodes than this is *large*.
+pub(crate) const SMALL_CLUSTER_NODES_MAX: usize = 8;
 
 /// The interval at which a cluster record is resent to a peer that has not adopted it, in
 /// milliseconds.
@@ -39,7 +55,10 @@ pub(crate) struct Peer {
     /// When the oldest unanswered ping was sent.
     pinged_mono_ms: Option<u64>,
     /// The peer has announced that it is busy, so its silence counts only from this time.
-    excused_mono_ms: u64,
+    pub(crate) excused_mono_ms: u64,
+    /// When this node last exchanged a request or reply with the peer. Only a large cluster records it.
+    used_mono_ms: Option<u64>,
+    pub(crate) lateness: Lateness,
     missed: u32,
     /// Whether [`Peers::take_overdue`] has returned it since it was last heard.
     is_overdue: bool,
@@ -79,6 +98,7 @@ impl Recipients {
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     by_id: BTreeMap<NodeId, Peer>,
+    pings: Pings,
     is_majority_briefly_silent: bool,
 }
 
@@ -95,6 +115,8 @@ impl Peers {
             heard_mono_ms: mono_ms,
             pinged_mono_ms: None,
             excused_mono_ms: 0,
+            used_mono_ms: None,
+            lateness: Lateness::default(),
             missed: 0,
             is_overdue: false,
             leaving: false,
@@ -118,6 +140,7 @@ impl Peers {
             peer.pinged_mono_ms = None;
             peer.missed = 0;
             peer.leaving = false;
+            peer.lateness = Lateness::default();
             peer.judge(mono_ms, options);
         }
     }
@@ -201,7 +224,7 @@ impl Peers {
         let Some(peer) = self.by_id.get_mut(&node) else { return (false, 0) };
         let skipped = matches!(peer.state, PeerState::Silent | PeerState::Skipped);
         peer.heard_mono_ms = mono_ms;
-        peer.pinged_mono_ms = None;
+        peer.lateness.heard(peer.pinged_mono_ms.take(), mono_ms);
         peer.missed = 0;
         peer.judge(mono_ms, options);
         let is_back = peer.state == PeerState::Up || !peer.connected;
@@ -224,21 +247,10 @@ impl Peers {
         }
     }
 
-    /// Updates the state of every peer, and returns the connected peers that should be pinged.
-    pub(crate) fn tick(&mut self, mono_ms: u64, options: &Options) -> Vec<NodeId> {
-        let connected = self.by_id.values().filter(|peer| peer.connected).count() as u64;
-        let least_ms = connected * 1_000 / u64::from(options.pings_per_second_max.max(1));
-        let interval_ms = u64::from(options.ping_interval_ms).max(least_ms);
-        let mut silent = Vec::new();
-        for (&node, peer) in &mut self.by_id {
-            let quiet_ms = mono_ms.saturating_sub(peer.heard_mono_ms);
-            if peer.connected && quiet_ms >= interval_ms {
-                peer.pinged_mono_ms.get_or_insert_with(|| mono_ms.max(peer.excused_mono_ms));
-                silent.push(node);
-            }
-            peer.judge(mono_ms, options);
-        }
-        silent
+    /// Whether the cluster is so large that this node limits its background messages.
+    #[inline]
+    pub(crate) fn is_large(&self) -> bool {
+        self.by_id.len() >= SMALL_CLUSTER_NODES_MAX
     }
 
     /// The peers that have now been silent for a whole request timeout, each once per silence. Requests with the usual timeout
@@ -291,6 +303,10 @@ impl Peers {
     /// Looks up a peer.
     pub(crate) fn get(&self, node: NodeId) -> Option<&Peer> {
         self.by_id.get(&node)
+    }
+
+    pub(crate) fn get_mut(&mut self, node: NodeId) -> Option<&mut Peer> {
+        self.by_id.get_mut(&node)
     }
 
     /// The identity and addresses of a peer.
@@ -434,7 +450,7 @@ mod tests {
             if let Some(node) = talking {
                 peers.heard(node, mono_ms, options);
             }
-            peers.tick(mono_ms, options);
+            peers.tick(&[], mono_ms, options);
             peers.take_overdue(mono_ms, options);
             peers.judge_majority("d");
             peers.is_majority_briefly_silent()
@@ -455,7 +471,7 @@ mod tests {
         let mut peers = two_peers(&options);
         peers.excuse(NodeId(2), 1_000);
         let is_lost = |&mono_ms: &u64| {
-            peers.tick(mono_ms, &options);
+            peers.tick(&[], mono_ms, &options);
             !peers.is_reachable(NodeId(2))
         };
         assert_eq!((100..3_000).step_by(100).find(is_lost), Some(1_300));

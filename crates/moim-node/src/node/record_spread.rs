@@ -1,0 +1,128 @@
+//! Spreads the cluster record. A node announces each version that it adopts.
+//!
+//! In a small cluster, every node sends its record to each peer that has an older one. In a large cluster a slow node would
+//! get hundreds of copies. There a node *fetches* the record from one peer, by repeating its own version to that peer.
+
+use std::collections::BTreeMap;
+
+use moim_core::NodeId;
+
+use super::Node;
+use crate::membership::FeatureLevel;
+use crate::message::Message;
+use crate::peers::Rotation;
+
+/// A node asks another peer if the record has not arrived after this many milliseconds.
+const FETCH_AGAIN_MS: u64 = 200;
+
+/// A peer gets the record unasked when it has been behind for this many milliseconds. It may have missed the announcements.
+const UNASKED_MS: u64 = 5_000;
+
+#[derive(Debug, Default)]
+pub(super) struct RecordFetch {
+    /// The highest version that this node has asked for, and when it last asked.
+    asked: (u64, u64),
+    sources: Rotation,
+    /// For each reachable peer with an older record, when it gets this node's record unasked.
+    behind: BTreeMap<NodeId, u64>,
+}
+
+impl Node {
+    pub(super) fn tell_version(&mut self) {
+        let version = self.turn.placement.version();
+        self.record_fetch.behind.clear();
+        for peer in self.turn.peers.connected() {
+            self.turn.send_plain(peer, Message::Adopted { version });
+        }
+    }
+
+    /// Whether this node leaves it to its peers to fetch its record.
+    pub(super) fn waits_for_fetches(&self) -> bool {
+        self.turn.peers.is_large() && self.kept_level >= FeatureLevel::LEVEL_3
+    }
+
+    /// Notes the version of the record that a peer has adopted.
+    pub(super) fn on_adopted(&mut self, from: NodeId, version: u64) {
+        let is_fetch = self.turn.peers.record_of(from) == version;
+        self.turn.peers.has_adopted(from, version);
+        if is_fetch {
+            self.offer_record(from);
+        }
+        self.compare_records(from);
+    }
+
+    /// Compares records with a peer that has just connected.
+    pub(super) fn compare_records_with_new(&mut self, peer: NodeId) {
+        let version = self.own_record();
+        // This node may have adopted a record since it sent its hello.
+        if self.waits_for_fetches() && version >= self.turn.peers.record_of(peer).max(1) {
+            self.turn.send_plain(peer, Message::Adopted { version });
+        }
+        self.compare_records(peer);
+    }
+
+    /// Sends this node's record to a peer with an older one, or asks a peer for its newer one.
+    pub(super) fn compare_records(&mut self, peer: NodeId) {
+        let (own, theirs) = (self.turn.placement.version(), self.turn.peers.record_of(peer));
+        if theirs <= own {
+            if !self.waits_for_fetches() {
+                self.offer_record(peer);
+            }
+        } else if self.turn.peers.is_large() {
+            if theirs > self.kept_record.max(self.record_fetch.asked.0) {
+                self.fetch_record(peer);
+            }
+        } else if self.turn.founding.is_none() {
+            self.turn.send_plain(peer, Message::Adopted { version: own });
+        }
+    }
+
+    /// Repeats the fetches and offers that have had no effect.
+    pub(super) fn compare_all_records(&mut self) {
+        let mut peers = self.turn.peers.connected();
+        for &peer in &peers {
+            self.compare_records(peer);
+        }
+        if !self.turn.peers.is_large() {
+            return;
+        }
+        peers.retain(|&peer| self.turn.can_supply(peer));
+        self.offer_to_laggards(&peers);
+        peers.retain(|&peer| self.turn.peers.record_of(peer) > self.kept_record);
+        if self.turn.now.mono_ms >= self.record_fetch.asked.1 + FETCH_AGAIN_MS {
+            for peer in self.record_fetch.sources.next(&peers, 1, self.turn.own()) {
+                self.fetch_record(peer);
+            }
+        }
+    }
+
+    fn offer_to_laggards(&mut self, peers: &[NodeId]) {
+        let (before, now_ms) =
+            (std::mem::take(&mut self.record_fetch.behind), self.turn.now.mono_ms);
+        for &peer in peers {
+            if self.turn.peers.record_of(peer) < self.own_record() {
+                match before.get(&peer).copied().unwrap_or(now_ms + UNASKED_MS) {
+                    due_ms if due_ms <= now_ms => self.offer_record(peer),
+                    due_ms => drop(self.record_fetch.behind.insert(peer, due_ms)),
+                }
+            }
+        }
+    }
+
+    fn fetch_record(&mut self, peer: NodeId) {
+        let wanted = self.record_fetch.asked.0.max(self.turn.peers.record_of(peer));
+        self.record_fetch.asked = (wanted, self.turn.now.mono_ms);
+        let version = self.own_record();
+        self.turn.send_plain(peer, Message::Adopted { version });
+    }
+
+    /// Sends the record to a peer with an older one, unless it may still be in flight.
+    fn offer_record(&mut self, peer: NodeId) {
+        let own = self.turn.placement.version();
+        if self.turn.peers.record_of(peer) < own
+            && self.turn.peers.may_send_record(peer, own, self.turn.now.mono_ms)
+        {
+            self.send_record(peer);
+        }
+    }
+}
