@@ -21,6 +21,7 @@
 //! | `rescue` | a node joins a cluster whose disks are full |
 //! | [`sessions`] | simulating hours of expiring sessions |
 //! | [`gossip`] | simulating gossip alone, with up to a thousand members |
+//! | [`large`] | simulating hundreds of nodes under full load, with CPU time |
 //! | [`random`] | seeded random numbers |
 //!
 //! Invariants:
@@ -38,6 +39,7 @@ pub mod freshness;
 pub mod gossip;
 pub mod groups;
 pub mod history;
+pub mod large;
 pub mod nemesis;
 pub mod plan;
 pub mod profile;

@@ -7,6 +7,7 @@
 
 mod arguments;
 mod commands;
+mod large;
 mod sweep;
 
 use std::process::ExitCode;
@@ -19,6 +20,9 @@ const FREED_KEPT: Duration = Duration::from_secs(10);
 
 fn main() -> ExitCode {
     moim_alloc::keep_freed_for(FREED_KEPT);
+    if std::env::args().nth(1).is_some_and(|word| word == "large") {
+        return large::main(std::env::args().skip(2));
+    }
     let arguments = match Arguments::parse(std::env::args().skip(1)) {
         Ok(arguments) => arguments,
         Err(why) => {

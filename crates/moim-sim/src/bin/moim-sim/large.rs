@@ -1,0 +1,224 @@
+//! `moim-sim large`: its options, its output, and the files that it writes.
+
+use std::fs;
+use std::ops::RangeInclusive;
+use std::process::ExitCode;
+use std::str::FromStr;
+
+use moim_core::ring::{MEMBERS_MAX, PartitionCount};
+use moim_sim::large::{self, Costs, Failure, Layout, Load, RealRuns, Run, Scenario};
+
+use crate::commands::{Progress, say};
+
+const HELP: &str = "\
+Simulates a large cluster under load while one server fails, and prints the percentiles of latency.
+The defaults are the session store of the guide.
+
+Usage: moim-sim large [OPTIONS]
+
+Options:
+  --servers N        The number of servers [default: 12].
+  --shards N         The nodes in each server [default: 16].
+  --rate N           The requests in a second [default: 1200000].
+  --mix G:S:R        The shares of GET, SET and GETEX [default: 20:3:1].
+  --plain-clients    Send each request to any node, instead of the first owner of its key.
+  --hop-us N         The one-way delay of the network [default: 100].
+  --failures A,B,…   Any of kill, pause, slow and slow-disk, or none [default: all four].
+  --failure-ms N     How long each failure is simulated [default: 1000].
+  --seed S           The seed [default: 1].
+  --costs FILE       Use this cost model instead of the built-in one.
+  --fit FILE         First fit the cost model to this output of `make measure ARGS=costs`.
+  --document         Write the results into docs/large-clusters.md, and make a fitted model the built-in one.
+                     Run it in the root of the checkout.";
+
+const PAGE: &str = "docs/large-clusters.md";
+const PLOT: &str = "docs/large-clusters.svg";
+
+#[derive(Debug)]
+struct Options {
+    scenario: Scenario,
+    failures: Vec<Failure>,
+    real_runs: Option<RealRuns>,
+    documents: bool,
+}
+
+pub(crate) fn main(words: impl Iterator<Item = String>) -> ExitCode {
+    let words: Vec<String> = words.collect();
+    if words.iter().any(|word| word == "--help" || word == "-h") {
+        say!("{HELP}");
+        return ExitCode::SUCCESS;
+    }
+    match Options::parse(&words).map(Options::run) {
+        Ok(Ok(())) => ExitCode::SUCCESS,
+        Ok(Err(why)) => {
+            eprintln!("moim-sim: {why}");
+            ExitCode::FAILURE
+        }
+        Err(why) => {
+            eprintln!("moim-sim: {why}\n\n{HELP}");
+            ExitCode::from(2)
+        }
+    }
+}
+
+impl Options {
+    fn parse(words: &[String]) -> Result<Self, String> {
+        let partitions = PartitionCount::DEFAULT;
+        let mut scenario = Scenario {
+            layout: Layout { servers: 12, shards: 16, partitions, hop_us: 100, shared_cores: 0 },
+            load: Load {
+                rate: 1_200_000,
+                mix: [20, 3, 1],
+                keys_per_node: 500,
+                value_bytes: 2_000,
+                is_plain: false,
+            },
+            costs: Costs::default(),
+            failure_ms: 1_000,
+            seed: 1,
+        };
+        let (mut failures, mut real_runs, mut documents) = (Failure::ALL.to_vec(), None, false);
+        let mut words = words.iter().map(String::as_str);
+        while let Some(flag) = words.next() {
+            let mut value = || words.next().ok_or_else(|| format!("{flag} needs a value"));
+            match flag {
+                "--servers" => scenario.layout.servers = number(flag, value()?, 3..=MEMBERS_MAX)?,
+                "--shards" => scenario.layout.shards = number(flag, value()?, 1..=100)?,
+                "--rate" => scenario.load.rate = number(flag, value()?, 1..=10_000_000)?,
+                "--mix" => scenario.load.mix = mix(value()?)?,
+                "--plain-clients" => scenario.load.is_plain = true,
+                "--hop-us" => scenario.layout.hop_us = number(flag, value()?, 1..=100_000)?,
+                "--failures" => failures = named_failures(value()?)?,
+                "--failure-ms" => scenario.failure_ms = number(flag, value()?, 1..=60_000)?,
+                "--seed" => scenario.seed = number(flag, value()?, 0..=u64::MAX)?,
+                "--costs" => scenario.costs = read(value()?)?,
+                "--fit" => real_runs = Some(read(value()?)?),
+                "--document" => documents = read::<String>(PAGE).map(|_| true)?,
+                _ => return Err(format!("unknown option '{flag}'")),
+            }
+        }
+        if scenario.layout.nodes() > MEMBERS_MAX {
+            return Err(format!(
+                "a cluster has at most {MEMBERS_MAX} nodes: use fewer servers or shards"
+            ));
+        }
+        Ok(Self { scenario, failures, real_runs, documents })
+    }
+
+    fn run(mut self) -> Result<(), String> {
+        if let Some(real_runs) = &self.real_runs {
+            let costs = real_runs.fit();
+            let table = real_runs.table(&costs);
+            say!("{costs}\n{table}");
+            if self.documents {
+                write(Costs::PATH, &costs.to_string())?;
+                write_section("costs", &table)?;
+            }
+            self.scenario.costs = costs;
+        }
+        let Scenario { layout, costs, .. } = &self.scenario;
+        let (mean, most) = large::idle_messages_per_second(*layout, costs);
+        let idle = format!(
+            "An idle node among {} sends {mean} messages a second, and the busiest sends {most}.",
+            layout.nodes()
+        );
+        say!("{idle}");
+        let mut progress = Progress::new(100 * self.failures.len() as u64);
+        let run = |(done, &failure): (u64, &Failure)| {
+            self.scenario
+                .run(failure, |percent| progress.show(100 * done + percent, failure.name()))
+        };
+        let runs: Vec<Run> = (0..).zip(&self.failures).map(run).collect();
+        Progress::clear();
+        let Some(first) = runs.first() else { return Ok(()) };
+        let results = format!("{}\n{}", self.setting(first), large::table(&runs));
+        say!("\n{results}");
+        if self.documents {
+            write(PLOT, &large::plot(&runs))?;
+            let image = "![The p99.9 of each command through each failure](large-clusters.svg)";
+            write_section("failures", &format!("{results}\n{image}\n\n{idle}\n"))?;
+        }
+        match runs.iter().map(|run| run.errors() as u64 + run.unfenced).sum() {
+            0_u64 => Ok(()),
+            count => {
+                Err(format!("{count} requests to healthy servers failed, or ran without a leader"))
+            }
+        }
+    }
+
+    fn setting(&self, run: &Run) -> String {
+        let Scenario { layout, load, costs, failure_ms, .. } = &self.scenario;
+        let Layout { servers, shards, hop_us, .. } = layout;
+        let (rate, [gets, sets, refreshes]) = (load.rate, load.mix);
+        format!(
+            "| simulated | |\n|---|---|\n| servers | {servers} |\n| shards | {shards} |\n| requests/s | {rate} |\n\
+             | GET:SET:GETEX | {gets}:{sets}:{refreshes} |\n| clients | {} |\n| network delay | {hop_us} µs each way |\n\
+             | each failure | its first {failure_ms} ms |\n| cost model | {} |\n| cores in use | {:.0} % |\n",
+            if load.is_plain { "plain" } else { "cluster" },
+            costs.source,
+            run.cores_used * 100.0,
+        )
+    }
+}
+
+fn number<T>(flag: &str, text: &str, range: RangeInclusive<T>) -> Result<T, String>
+where
+    T: FromStr + PartialOrd + std::fmt::Display,
+{
+    let number = text.replace('_', "").parse().ok().filter(|number| range.contains(number));
+    let (least, most) = range.into_inner();
+    number.ok_or_else(|| format!("{flag} takes a number from {least} to {most}, not '{text}'"))
+}
+
+fn mix(text: &str) -> Result<[u32; 3], String> {
+    let shares: Option<Vec<u32>> = text.split(':').map(|share| share.parse().ok()).collect();
+    let shares = shares.and_then(|shares| <[u32; 3]>::try_from(shares).ok());
+    let shares = shares.filter(|shares| *shares != [0; 3]);
+    shares.ok_or_else(|| format!("--mix takes three shares such as 20:3:1, not '{text}'"))
+}
+
+fn named_failures(text: &str) -> Result<Vec<Failure>, String> {
+    let failure = |name| {
+        let found = Failure::ALL.into_iter().find(|failure| failure.name() == name);
+        found.ok_or_else(|| format!("unknown failure '{name}'"))
+    };
+    text.split(',').filter(|name| *name != "none").map(failure).collect()
+}
+
+fn read<T: FromStr<Err: std::fmt::Display>>(path: &str) -> Result<T, String> {
+    let text = fs::read_to_string(path).map_err(|error| format!("{path}: {error}"))?;
+    text.parse().map_err(|error| format!("{path}: {error}"))
+}
+
+fn write(path: &str, text: &str) -> Result<(), String> {
+    fs::write(path, text).map_err(|error| format!("{path}: {error}"))
+}
+
+/// Replaces the text between two markers in the manual's page.
+fn write_section(name: &str, text: &str) -> Result<(), String> {
+    let page: String = read(PAGE)?;
+    let [begin, end] = ["begin", "end"].map(|side| format!("<!-- {name}: {side} -->"));
+    let parts = page.split_once(&begin).zip(page.split_once(&end));
+    let ((before, _), (_, after)) =
+        parts.ok_or_else(|| format!("{PAGE} lacks {begin} or {end}"))?;
+    write(PAGE, &format!("{before}{begin}\n\n{text}\n{end}{after}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mistakes_are_named() {
+        for (line, cause) in [
+            ("--servers 2", "from 3 to"),
+            ("--servers 100", "at most 1000 nodes"),
+            ("--mix 0:0:0", "three shares"),
+            ("--failures kill,fire", "unknown failure 'fire'"),
+            ("--rate", "needs a value"),
+        ] {
+            let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            assert!(Options::parse(&words).unwrap_err().contains(cause), "{line}");
+        }
+    }
+}

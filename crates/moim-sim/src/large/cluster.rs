@@ -1,0 +1,344 @@
+//! The nodes, disks and network of a large cluster. Times are in microseconds.
+//!
+//! It is separate from `world`, which records every request and charges no CPU time.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+use std::ops::Range;
+
+use moim_commands::program::NoScripts;
+use moim_core::ring::{Member, PartitionCount};
+use moim_core::{MachineId, NodeId};
+use moim_node::api::Effect;
+use moim_node::membership::MemberInfo;
+use moim_node::message::Message;
+use moim_node::status::NodeStats;
+use moim_node::{Boot, Input, Node, Now, Outcome, RequestId, wire};
+
+use super::costs::{Costs, Work, whole};
+use super::{MS, SECOND};
+use crate::random::Random;
+use crate::world::disk::Disk;
+
+/// The wall time at the start, in Unix milliseconds.
+const BEGIN_MS: u64 = 1_750_000_000_000;
+
+const ZONES: usize = 3;
+
+/// The size and the network of a cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Layout {
+    /// The number of servers.
+    pub servers: usize,
+    /// The number of nodes in each server.
+    pub shards: usize,
+    /// The number of partitions.
+    pub partitions: PartitionCount,
+    /// The time that a message takes, in microseconds.
+    pub hop_us: u64,
+    /// The number of cores that all nodes share, or 0 if each has its own.
+    pub shared_cores: usize,
+}
+
+impl Layout {
+    /// The number of nodes.
+    pub fn nodes(&self) -> usize {
+        self.servers * self.shards
+    }
+
+    pub(super) fn nodes_of(&self, server: usize) -> Range<usize> {
+        server * self.shards..(server + 1) * self.shards
+    }
+
+    fn info(&self, index: usize) -> MemberInfo {
+        let server = index / self.shards;
+        let member = Member {
+            node: id_of(index),
+            machine: MachineId(server as u64 + 1),
+            zone: format!("zone-{}", server % ZONES),
+            dc: "dc".to_owned(),
+            weight: 1,
+        };
+        let address = |port| format!("10.0.0.{server}:{}", port + index % self.shards);
+        MemberInfo {
+            member,
+            peer_address: address(8_379),
+            redis_address: address(6_379),
+            cluster_address: address(6_479),
+            http_address: address(7_379),
+        }
+    }
+}
+
+pub(super) fn id_of(index: usize) -> NodeId {
+    NodeId(index as u64 + 1)
+}
+
+pub(super) fn index_of(node: NodeId) -> usize {
+    usize::try_from(node.0 - 1).expect("an id is a position in a list")
+}
+
+/// A node with its disk and its waiting inputs.
+pub(super) struct Shard {
+    pub(super) node: Node,
+    disk: Disk,
+    /// The inputs with the times of their arrival, in order.
+    inbox: VecDeque<(u64, Input)>,
+    /// Shifts the node's clock, so that the timers of all nodes do not fire together.
+    clock_us: u64,
+    /// The time of the next turn in the queue of events.
+    planned_us: u64,
+    /// The node begins no turn before this time.
+    pub(super) busy_until_us: u64,
+    /// The node begins turns only at multiples of this time.
+    pub(super) period_us: u64,
+    pub(super) extra_sync_us: u64,
+    pub(super) is_dead: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Event {
+    Turn(usize),
+    Synced(usize),
+}
+
+/// Sees each message with its sender and receiver, and returns whether it arrives.
+pub(super) type Filter = Box<dyn FnMut(usize, usize, &Message) -> bool>;
+
+pub(super) struct Cluster {
+    pub(super) layout: Layout,
+    pub(super) costs: Costs,
+    pub(super) now_us: u64,
+    pub(super) shards: Vec<Shard>,
+    /// The replies that the clients have not taken, with the times of their arrival.
+    pub(super) replies: Vec<(u64, RequestId, Outcome)>,
+    pub(super) work: Work,
+    /// The bytes that a client's request and its reply are charged for.
+    pub(super) request_bytes: u64,
+    pub(super) filter: Option<Filter>,
+    #[cfg(test)]
+    pub(super) channel_events: Vec<moim_node::pubsub::ChannelEvent>,
+    /// Events with their times, and serial numbers that keep their order.
+    events: BinaryHeap<Reverse<(u64, u64, Event)>>,
+    serial: u64,
+    /// When each shared core is free.
+    cores_us: Vec<u64>,
+    random: Random,
+    inputs: Vec<Input>,
+    effects: Vec<Effect>,
+    frame: Vec<u8>,
+}
+
+impl Cluster {
+    /// Starts all nodes, and runs them until they have founded their cluster and are at rest.
+    pub(super) fn found(layout: Layout, costs: Costs, seed: u64) -> Self {
+        let mut random = Random::new(seed).fork("cluster");
+        let start = |index| {
+            let boot = Boot {
+                run: random.bits(),
+                seed: random.bits(),
+                founding_members: layout.nodes(),
+                partitions: layout.partitions,
+                ..Boot::on_empty_disk(layout.info(index))
+            };
+            let clock_us = random.between(MS, 2 * MS);
+            Shard {
+                node: Node::new(now_at(clock_us), boot).expect("an empty disk is valid"),
+                disk: Disk::default(),
+                inbox: VecDeque::new(),
+                clock_us,
+                planned_us: u64::MAX,
+                busy_until_us: random.between(0, 100 * MS),
+                period_us: 1,
+                extra_sync_us: 0,
+                is_dead: false,
+            }
+        };
+        let mut cluster = Self {
+            shards: (0..layout.nodes()).map(start).collect(),
+            layout,
+            costs,
+            now_us: 0,
+            replies: Vec::new(),
+            work: Work::default(),
+            request_bytes: 0,
+            filter: None,
+            #[cfg(test)]
+            channel_events: Vec::new(),
+            events: BinaryHeap::new(),
+            serial: 0,
+            cores_us: vec![0; layout.shared_cores],
+            random,
+            inputs: Vec::new(),
+            effects: Vec::new(),
+            frame: Vec::new(),
+        };
+        for from in 0..layout.nodes() {
+            let hello = Box::new(cluster.shards[from].node.hello());
+            for to in (0..layout.nodes()).filter(|&to| to != from) {
+                cluster.deliver(to, 0, Input::PeerUp(hello.clone()));
+            }
+        }
+        // The nodes remember the delays of the founding for five seconds.
+        cluster.run_for(5 * SECOND);
+        let is_ready = cluster.shards.iter().all(|shard| shard.node.readiness().is_ok());
+        assert!(is_ready, "the founding has not ended");
+        cluster
+    }
+
+    pub(super) fn wall_ms(&self) -> u64 {
+        now_at(self.now_us).wall_ms
+    }
+
+    /// The sum of a counter over all nodes.
+    pub(super) fn total(&self, counter: impl Fn(&NodeStats) -> u64) -> u64 {
+        self.shards.iter().map(|shard| counter(&shard.node.stats())).sum()
+    }
+
+    /// Gives a node an input at a time that has not passed.
+    pub(super) fn deliver(&mut self, to: usize, at_us: u64, input: Input) {
+        let Shard { inbox, is_dead: false, .. } = &mut self.shards[to] else { return };
+        let later = inbox.iter().rev().take_while(|(other_us, _)| *other_us > at_us).count();
+        inbox.insert(inbox.len() - later, (at_us, input));
+        self.plan_turn(to, at_us);
+    }
+
+    pub(super) fn run_for(&mut self, duration_us: u64) {
+        let until_us = self.now_us + duration_us;
+        while let Some(&Reverse((at_us, _, event))) = self.events.peek()
+            && at_us <= until_us
+        {
+            self.events.pop();
+            self.now_us = at_us;
+            match event {
+                Event::Turn(index) if self.shards[index].planned_us == at_us => {
+                    self.try_turn(index)
+                }
+                Event::Turn(_) => {}
+                Event::Synced(index) => {
+                    if let Some(batch) = self.shards[index].disk.end_sync() {
+                        self.deliver(index, at_us, Input::Durable(batch));
+                    }
+                    self.begin_sync(index, at_us);
+                }
+            }
+        }
+        self.now_us = until_us;
+    }
+
+    fn plan(&mut self, at_us: u64, event: Event) {
+        self.serial += 1;
+        self.events.push(Reverse((at_us, self.serial, event)));
+    }
+
+    fn plan_turn(&mut self, index: usize, at_us: u64) {
+        let shard = &mut self.shards[index];
+        let at_us = at_us.max(shard.busy_until_us).next_multiple_of(shard.period_us);
+        if at_us < shard.planned_us {
+            shard.planned_us = at_us;
+            self.plan(at_us, Event::Turn(index));
+        }
+    }
+
+    /// Runs a node's turn, or puts it off until the node and a core are free.
+    fn try_turn(&mut self, index: usize) {
+        let shard = &mut self.shards[index];
+        shard.planned_us = u64::MAX;
+        if shard.is_dead {
+            return;
+        }
+        let free_us = shard.busy_until_us.max(self.cores_us.iter().copied().min().unwrap_or(0));
+        if free_us > self.now_us {
+            shard.busy_until_us = free_us;
+            return self.plan_turn(index, free_us);
+        }
+        let before_us = self.costs.cpu_us(self.work.amounts());
+        while let Some((_, input)) = shard.inbox.pop_front_if(|it| it.0 <= self.now_us) {
+            self.work.syncs += u64::from(matches!(input, Input::Durable(_)));
+            self.work.inputs += 1;
+            self.inputs.push(input);
+        }
+        let mut effects = std::mem::take(&mut self.effects);
+        let now = now_at(self.now_us + shard.clock_us);
+        shard.node.turn(now, &mut self.inputs, &mut effects, &mut NoScripts);
+        self.charge(&effects);
+        let end_us = self.now_us + whole(self.costs.cpu_us(self.work.amounts()) - before_us).max(1);
+        self.shards[index].busy_until_us = end_us;
+        if let Some(core_us) = self.cores_us.iter_mut().min() {
+            *core_us = end_us;
+        }
+        for effect in effects.drain(..) {
+            self.carry_out(index, effect, end_us);
+        }
+        self.effects = effects;
+        self.begin_sync(index, end_us);
+        let shard = &self.shards[index];
+        let timer_us = shard.node.wake_mono_ms().map(|ms| (ms * MS).saturating_sub(shard.clock_us));
+        if let Some(next_us) = shard.inbox.front().map(|it| it.0).into_iter().chain(timer_us).min()
+        {
+            self.plan_turn(index, next_us);
+        }
+    }
+
+    fn charge(&mut self, effects: &[Effect]) {
+        let mut receivers = Vec::new();
+        for effect in effects {
+            match effect {
+                Effect::Send(to, message) => {
+                    self.frame.clear();
+                    wire::encode(message, &mut self.frame);
+                    self.work.bytes += self.frame.len() as u64;
+                    receivers.push(*to);
+                }
+                Effect::Reply(..) => {
+                    self.work.socket_writes += 1;
+                    self.work.bytes += self.request_bytes;
+                }
+                Effect::Commit(_, batch) => self.work.records += batch.len() as u64,
+                _ => {}
+            }
+        }
+        receivers.sort_unstable();
+        receivers.dedup();
+        self.work.socket_writes += receivers.len() as u64;
+        self.work.turns += 1;
+    }
+
+    fn carry_out(&mut self, index: usize, effect: Effect, at_us: u64) {
+        let (disk, arrival_us) = (&mut self.shards[index].disk, at_us + self.layout.hop_us);
+        match effect {
+            Effect::Commit(id, batch) => disk.commit(id, batch),
+            Effect::Load(id, family, key) => {
+                let loaded = Input::Loaded(id, Ok(disk.get(family, &key)));
+                self.deliver(index, at_us, loaded);
+            }
+            Effect::List { id, family, from, to, limit } => {
+                let listed = Input::Listed(id, Ok(disk.list(family, (&from, &to), limit)));
+                self.deliver(index, at_us, listed);
+            }
+            Effect::Send(to, message) => {
+                let to = index_of(to);
+                if self.filter.as_mut().is_none_or(|passes| passes(index, to, &message)) {
+                    self.deliver(to, arrival_us, Input::Peer(id_of(index), message));
+                }
+            }
+            Effect::Reply(id, outcome) => self.replies.push((arrival_us, id, outcome)),
+            #[cfg(test)]
+            Effect::Channels(event) => self.channel_events.push(*event),
+            Effect::Halted(reason) => panic!("node {index} has halted: {reason}"),
+            _ => {}
+        }
+    }
+
+    fn begin_sync(&mut self, index: usize, at_us: u64) {
+        let shard = &mut self.shards[index];
+        if shard.disk.begin_sync() {
+            let wait_us = self.costs.draw_sync_us(&mut self.random) + shard.extra_sync_us;
+            self.plan(at_us + wait_us, Event::Synced(index));
+        }
+    }
+}
+
+fn now_at(clock_us: u64) -> Now {
+    Now { mono_ms: clock_us / MS, wall_ms: BEGIN_MS + clock_us / MS }
+}

@@ -1,0 +1,115 @@
+//! The cost model: the CPU time of each kind of work, and how long a disk takes to sync.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::random::Random;
+
+/// The names of the prices, in the order of [`Work::amounts`].
+const PRICES: [&str; 6] =
+    ["turn_us", "input_us", "socket_write_us", "kilobyte_us", "record_us", "sync_us"];
+
+/// The quantiles that describe the duration of a sync, in thousandths.
+const QUANTILES: [u64; 5] = [0, 500, 900, 990, 999];
+
+/// The largest number in a file of costs or runs.
+const NUMBER_MAX: f64 = 1e7;
+
+/// The work that nodes have done.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Work {
+    pub(super) turns: u64,
+    pub(super) inputs: u64,
+    /// One for each reply, and one for each peer that a turn sends to. The price includes the read at the other end.
+    pub(super) socket_writes: u64,
+    pub(super) bytes: u64,
+    /// The records in the batches for the disk.
+    pub(super) records: u64,
+    pub(super) syncs: u64,
+}
+
+impl Work {
+    pub(super) fn amounts(&self) -> [f64; 6] {
+        let Self { turns, inputs, socket_writes, bytes, records, syncs } = *self;
+        let mut amounts = [turns, inputs, socket_writes, bytes, records, syncs].map(|it| it as f64);
+        amounts[3] /= 1e3;
+        amounts
+    }
+}
+
+/// The parameters of the cost model.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Costs {
+    /// Where the figures come from.
+    pub source: String,
+    pub(super) prices_us: [f64; 6],
+    pub(super) sync_waits_us: [u64; 5],
+}
+
+impl Costs {
+    /// The file with the default costs, from the root of the checkout.
+    pub const PATH: &str = "crates/moim-sim/src/large/costs.txt";
+
+    pub(super) fn cpu_us(&self, amounts: [f64; 6]) -> f64 {
+        amounts.iter().zip(self.prices_us).map(|(amount, price)| amount * price).sum()
+    }
+
+    pub(super) fn draw_sync_us(&self, random: &mut Random) -> u64 {
+        let quantile = random.between(0, QUANTILES[4] - 1);
+        let above = QUANTILES.partition_point(|&it| it <= quantile);
+        random.between(self.sync_waits_us[above - 1], self.sync_waits_us[above])
+    }
+}
+
+impl Default for Costs {
+    fn default() -> Self {
+        include_str!("costs.txt").parse().expect("the built-in costs are valid")
+    }
+}
+
+impl FromStr for Costs {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut prices_us = [0.0; 6];
+        for (price, name) in prices_us.iter_mut().zip(PRICES) {
+            [*price] = numbers(line(text, name)?)?;
+        }
+        let source = line(text, "source")?.to_owned();
+        Ok(Self { source, prices_us, sync_waits_us: sync_waits_us(text)? })
+    }
+}
+
+impl fmt::Display for Costs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "source {}", self.source)?;
+        for (name, price) in PRICES.iter().zip(self.prices_us) {
+            writeln!(f, "{name} {price:.2}")?;
+        }
+        writeln!(f, "sync_waits_us {}", self.sync_waits_us.map(|it| it.to_string()).join(" "))
+    }
+}
+
+/// The rest of the first line that begins with this name.
+pub(super) fn line<'a>(text: &'a str, name: &str) -> Result<&'a str, String> {
+    let found = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    found.ok_or_else(|| format!("no line begins with '{name}'"))
+}
+
+pub(super) fn numbers<const N: usize>(line: &str) -> Result<[f64; N], String> {
+    let number = |word: &str| word.parse().ok().filter(|it| (0.0..=NUMBER_MAX).contains(it));
+    let numbers: Option<Vec<f64>> = line.split_whitespace().map(number).collect();
+    let numbers = numbers.and_then(|numbers| numbers.try_into().ok());
+    numbers.ok_or_else(|| format!("'{line}' is not {N} numbers from 0 to {NUMBER_MAX}"))
+}
+
+pub(super) fn sync_waits_us(text: &str) -> Result<[u64; 5], String> {
+    let mut waits_us = numbers(line(text, "sync_waits_us")?)?.map(whole);
+    waits_us.sort_unstable();
+    Ok(waits_us)
+}
+
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "small and positive")]
+pub(super) fn whole(number: f64) -> u64 {
+    number.round() as u64
+}
