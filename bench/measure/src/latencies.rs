@@ -33,20 +33,21 @@ impl Latencies {
         self.0.iter().filter(|took| **took > PAUSE_MS).count()
     }
 
-    pub(crate) fn summary(&self) -> String {
+    /// Quantiles, given in thousandths.
+    pub(crate) fn quantiles_ms<const N: usize>(&self, thousandths: [usize; N]) -> [f64; N] {
         let mut sorted = self.0.clone();
         sorted.sort_by(f64::total_cmp);
-        let at = |thousandth: usize| {
+        thousandths.map(|thousandth| {
             let at = (sorted.len() * thousandth / 1_000).min(sorted.len().saturating_sub(1));
             sorted.get(at).copied().unwrap_or_default()
-        };
+        })
+    }
+
+    pub(crate) fn summary(&self) -> String {
+        let [p50, p99, p999, max] = self.quantiles_ms([500, 990, 999, 1_000]);
         format!(
-            "{} samples, p50 {:.1} ms, p99 {:.1} ms, p99.9 {:.1} ms, max {:.0} ms, {} above {PAUSE_MS} ms",
-            sorted.len(),
-            at(500),
-            at(990),
-            at(999),
-            at(1_000),
+            "{} samples, p50 {p50:.1} ms, p99 {p99:.1} ms, p99.9 {p999:.1} ms, max {max:.0} ms, {} above {PAUSE_MS} ms",
+            self.0.len(),
             self.pauses()
         )
     }

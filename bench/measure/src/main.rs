@@ -7,7 +7,10 @@
 #![expect(clippy::print_stdout, reason = "a command line tool")]
 
 mod backup;
+mod costs;
 mod cpu;
+mod full_size;
+mod growth;
 mod import;
 mod latencies;
 mod many_sessions;
@@ -54,6 +57,12 @@ enum Measurement {
         #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..))]
         pairs: u32,
     },
+    /// CPU time at several rates and cluster sizes, as input for `moim-sim large --fit`
+    Costs(costs::Options),
+    /// Memory, disk writes and restart time of three nodes that each hold and serve the share of a planned one
+    FullSize(full_size::Options),
+    /// How long five servers take to grow to ten under load, beside the prediction of `moim plan`
+    Growth(growth::Options),
     /// Latency of reads from memory while all disks are slow
     SlowDisk,
     /// Latency and memory with eight times as much data as memory
@@ -91,6 +100,9 @@ fn main() -> Result<()> {
         Measurement::Refill => refill::measure(),
         Measurement::Import { keys, value_bytes } => import::measure(keys, value_bytes),
         Measurement::Backup { keys, pairs } => backup::measure(keys, pairs),
+        Measurement::Costs(options) => costs::measure(&options),
+        Measurement::FullSize(options) => full_size::measure(&options),
+        Measurement::Growth(options) => growth::measure(&options),
         Measurement::SlowDisk => slow_disk::measure(),
         Measurement::MoreThanMemory { keys, memory } => more_than_memory::measure(keys, memory),
         Measurement::ManySessions { sessions, minutes, memory } => {

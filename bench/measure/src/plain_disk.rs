@@ -58,7 +58,8 @@ fn write(directory: &Path, noise: &[u8], rate: f64, is_over: &AtomicBool) -> Res
     }
 }
 
-fn sync_often(
+/// Like [`syncs`], on an otherwise idle disk.
+pub(crate) fn sync_often(
     directory: &Path,
     noise: &[u8],
     (record, rest): (usize, Duration),

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result};
 
 use crate::wait::eventually;
 
-/// The highest server number. A server with several shards uses one number for each shard.
+/// The highest server number.
 pub const SERVERS_MAX: u16 = 19;
 /// Offsets from the base port, in the order of the fields of [`Addresses`].
 const OFFSETS: [u16; 4] = [0, 100, 1_000, 2_000];
@@ -68,9 +68,13 @@ impl Ports {
         is_free.then_some(Self { base, _lock: lock })
     }
 
-    /// The addresses of a server. Each shard has its own cluster port and peer port.
+    /// The addresses of a server. Each shard has its own cluster port and peer port. When the ports of the block are
+    /// used up, further servers get the same ports on the next loopback address.
     pub(crate) fn addresses(&self, server: u16, shards: u16) -> Addresses {
-        let first_shard = (server - 1) * shards + 1;
+        let per_address = SERVERS_MAX / shards;
+        let first_shard = (server - 1) % per_address * shards + 1;
+        let ip = Ipv4Addr::LOCALHOST.to_bits() + u32::from((server - 1) / per_address);
+        let loopback = |port: u16| SocketAddr::from((Ipv4Addr::from_bits(ip), port));
         let [redis, cluster, http, peer] = OFFSETS.map(|offset| self.base + offset);
         Addresses {
             redis: loopback(redis + server),

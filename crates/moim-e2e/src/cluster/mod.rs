@@ -100,7 +100,7 @@ impl Cluster {
             }
             (number, server)
         };
-        let servers = Mutex::new((1..=SERVERS_MAX / shards).map(server).collect());
+        let servers = Mutex::new((1..=SERVERS_MAX).map(server).collect());
         let processes = Mutex::default();
         Ok(Self { founders, servers, processes, root, network: None, cleanup, ports })
     }

@@ -1,0 +1,86 @@
+//! Measures the runs on which `moim-sim large --fit` fits its cost model, and those with which it checks the model.
+
+use std::path::PathBuf;
+use std::time::Duration;
+use std::{fs, thread};
+
+use anyhow::{Context as _, Result, ensure};
+use moim_e2e::{Cluster, eventually};
+
+use crate::cpu::total_cpu_seconds;
+use crate::plain_disk;
+use crate::report::Report;
+
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// The file for the results
+    #[arg(long, default_value = "target/real-runs.txt")]
+    output: PathBuf,
+    /// The highest rate of a node, in requests a second
+    #[arg(long, default_value_t = 6_250, value_parser = clap::value_parser!(u32).range(200..))]
+    rate: u32,
+    /// The length of each run
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
+    seconds: u64,
+    /// The numbers of servers in the larger clusters, which have two nodes each
+    #[arg(long, default_value = "6,12", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(3..=19))]
+    servers: Vec<u16>,
+}
+
+/// The parts of reads and of writes, the size of a value, and the divisor of the highest rate.
+type Load = (u32, u32, u32, u32);
+
+/// The loads of three nodes. Those with one kind of request or with small values tell the prices apart.
+const FITTED: [Load; 7] = [
+    (5, 1, 2_000, 12),
+    (5, 1, 2_000, 3),
+    (5, 1, 2_000, 1),
+    (1, 0, 2_000, 3),
+    (0, 1, 2_000, 18),
+    (0, 1, 2_000, 4),
+    (0, 1, 20, 4),
+];
+
+/// The load of the larger clusters. They batch less, so the machine sustains only a lower rate.
+const CHECKED: [Load; 1] = [(5, 1, 2_000, 5)];
+
+pub(crate) fn measure(options: &Options) -> Result<()> {
+    let (noise, scratch) = (vec![1; 1 << 20], tempfile::tempdir()?);
+    let lasts = Duration::from_secs(options.seconds);
+    let syncs = plain_disk::sync_often(scratch.path(), &noise, (4_096, Duration::ZERO), lasts)?;
+    let waits = syncs.quantiles_ms([0, 500, 900, 990, 999]).map(|ms| format!("{:.0}", ms * 1e3));
+    let mut text =
+        format!("cores {}\nsync_waits_us {}\n", thread::available_parallelism()?, waits.join(" "));
+    println!("{text}# nodes, requests/s, reads, writes, value bytes, CPU µs, p99 ms");
+    let larger = options.servers.iter().map(|&servers| (servers, 2, &CHECKED[..]));
+    for (servers, shards, loads) in std::iter::once((3, 1, &FITTED[..])).chain(larger) {
+        let cluster = Cluster::with_shards(servers, shards)?;
+        cluster.start_founders()?;
+        let fill = ["--fill", "--duration", "0s", "--value-size", "2000", "--connections", "4"];
+        eventually("all keys are written", || cluster.bench(options.rate.into(), &fill))?;
+        for &load in loads {
+            let line = run(&cluster, servers * shards, load, options)?;
+            print!("{line}");
+            text.push_str(&line);
+            fs::write(&options.output, &text)
+                .with_context(|| format!("write {}", options.output.display()))?;
+        }
+    }
+    Ok(())
+}
+
+fn run(cluster: &Cluster, nodes: u16, load: Load, options: &Options) -> Result<String> {
+    let (reads, writes, value_bytes, divisor) = load;
+    let (rate, seconds) = (3 * options.rate / divisor, options.seconds);
+    let arguments = format!(
+        "--cluster --zipf 0 --connections 96 --reads {reads} --writes {writes} --value-size {value_bytes} \
+         --rate {rate} --duration {seconds}s"
+    );
+    let before = total_cpu_seconds(cluster)?;
+    let report = Report::of(cluster, options.rate.into(), &arguments)?;
+    let cpu_us =
+        (total_cpu_seconds(cluster)? - before) * 1e6 / report.figure("/requests_answered")?;
+    ensure!(report.failed() == 0, "requests failed at {rate} a second; lower --rate");
+    let (reached, p99_ms) = (report.figure("/requests_per_second")?, report.latency_ms("p99"));
+    Ok(format!("run {nodes} {reached:.0} {reads} {writes} {value_bytes} {cpu_us:.1} {p99_ms:.2}\n"))
+}
