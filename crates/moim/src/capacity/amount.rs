@@ -69,6 +69,14 @@ pub(super) fn show_bytes(bytes: f64) -> String {
     format!("{} {unit}", show(bytes / factor))
 }
 
+/// A duration for people.
+pub(super) fn show_seconds(seconds: f64) -> String {
+    let units = [("days", 86_400.0), ("hours", 3_600.0), ("minutes", 60.0)];
+    let (unit, factor) =
+        units.into_iter().find(|it| seconds >= 2.0 * it.1).unwrap_or(("seconds", 1.0));
+    format!("{} {unit}", show(seconds / factor))
+}
+
 /// A count for people.
 pub(super) fn show_count(count: f64) -> String {
     let digits = format!("{count:.0}");

@@ -6,18 +6,12 @@ use std::path::Path;
 use moim_server::config::read_text;
 use serde::{Deserialize, Serialize};
 
+use super::figures;
 use super::model::Costs;
 use crate::ending::Trouble;
 
 /// Copies that the costs below are for.
 const COPIES: f64 = 3.0;
-
-/// A quorum GET from memory, with pairs of 2 KB, requests one at a time on each connection, three nodes on two shared cores
-/// (docs/performance.md, Results).
-const READ_US: f64 = 36.0;
-
-/// A synced SET costs twice as much as a GET in the same run (docs/performance.md, the chart: 58.5 and 29.4 µs).
-const WRITE_US: f64 = 2.0 * READ_US;
 
 /// A file of figures is some kilobytes long.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -99,21 +93,23 @@ impl Report {
     }
 }
 
-/// What operations cost with so many copies if nobody has measured it: a read asks a majority of them, a write all.
-pub(super) fn documented(copies: u32) -> Costs {
+/// The costs in the manual, for this number of copies. A read asks a majority of them, and a write asks all.
+fn documented(copies: u32, is_hash: bool) -> Costs {
     let majority = f64::from(copies / 2 + 1);
+    let [read, write] = if is_hash { ["hgetall_us", "hset_us"] } else { ["get_us", "set_us"] };
     Costs {
-        read_us: READ_US * majority / 2.0,
-        write_us: WRITE_US * f64::from(copies) / COPIES,
-        source: "docs/performance.md: 2 KB, no pipelines, synced writes, three nodes on two shared cores".to_owned(),
+        read_us: figures::price_us(read) * majority / 2.0,
+        write_us: figures::price_us(write) * f64::from(copies) / COPIES,
+        by_rate: figures::cost_by_rate(),
+        source: "docs/performance.md: 2 KB, no pipelines, synced writes, three saturated nodes on two shared cores".to_owned(),
     }
 }
 
 /// What they cost with so many copies by these reports, which are of three. One of reads alone or writes alone says it directly;
 /// one of both scales what is documented, and so does the one for the other where that was not measured.
-pub(super) fn costs(copies: u32, reports: &[Report]) -> Costs {
-    let wanted = documented(copies);
-    let documented = documented(3);
+pub(super) fn costs(copies: u32, is_hash: bool, reports: &[Report]) -> Costs {
+    let wanted = documented(copies, is_hash);
+    let documented = documented(3, false);
     let (mut read, mut write, mut scale) = (None, None, None);
     for report in reports {
         let (us, reads, writes) = (report.request_us(), report.reads.count, report.writes.count);
@@ -136,6 +132,7 @@ pub(super) fn costs(copies: u32, reports: &[Report]) -> Costs {
     Costs {
         read_us: read_us * wanted.read_us / documented.read_us,
         write_us: write_us * wanted.write_us / documented.write_us,
+        by_rate: Vec::new(),
         source: "measured (--measured)".to_owned(),
     }
 }
@@ -156,18 +153,20 @@ mod tests {
     #[test]
     fn reports_say_what_operations_cost() {
         let of = |reports: &[Report]| {
-            let Costs { read_us, write_us, .. } = costs(3, reports);
+            let Costs { read_us, write_us, .. } = costs(3, false, reports);
             (read_us.round(), write_us.round())
         };
-        assert_eq!(of(&[]), (36.0, 72.0));
-        assert_eq!(of(&[report(1e4, 0.0, 0.5)]), (50.0, 100.0));
+        let [get, set, hset] = ["get_us", "set_us", "hset_us"].map(figures::price_us);
+        assert_eq!(of(&[]), (get.round(), set.round()));
+        assert_eq!(of(&[report(1e4, 0.0, 0.5)]), (50.0, (50.0 * set / get).round()));
         assert_eq!(of(&[report(1e4, 0.0, 0.5), report(0.0, 1e4, 0.9)]), (50.0, 90.0));
-        // Documented are 42 µs for such a mix.
-        assert_eq!(of(&[report(5e3, 1e3, 0.84)]), (72.0, 144.0));
-        let five = costs(5, &[report(1e4, 0.0, 0.5), report(0.0, 1e4, 0.9)]);
+        let twice = report(5e3, 1e3, 2.0 * (5.0 * get + set) / 600.0);
+        assert_eq!(of(&[twice]), ((2.0 * get).round(), (2.0 * set).round()));
+        let five = costs(5, false, &[report(1e4, 0.0, 0.5), report(0.0, 1e4, 0.9)]);
         assert_eq!((five.read_us.round(), five.write_us.round()), (75.0, 150.0));
-        let one = documented(1);
-        assert_eq!((one.read_us, one.write_us), (18.0, 24.0));
+        let one = documented(1, false);
+        assert_eq!((one.read_us, one.write_us), (get / 2.0, set / 3.0));
+        assert!((documented(3, true).write_us - hset).abs() < 1e-9);
     }
 
     #[test]

@@ -5,8 +5,12 @@
 
 pub(crate) mod amount;
 mod availability;
+mod figures;
+mod growth;
 mod measured;
+mod memory;
 mod model;
+mod remarks;
 mod report;
 
 use std::path::PathBuf;
@@ -14,6 +18,7 @@ use std::path::PathBuf;
 use clap::{ArgGroup, Args};
 
 use self::availability::{Cycle, Failures, Placement, unavailable};
+use self::growth::Growth;
 use self::model::{Data, Machine, Model, Resource, SERVERS_MAX, Workload};
 use self::report::{Answer, Latency, Wanted};
 use crate::Ended;
@@ -46,6 +51,21 @@ pub(crate) struct Arguments {
     /// The size of a key and its value together.
     #[arg(long, value_name = "SIZE", default_value = "2KB", value_parser = amount::bytes)]
     value_size: f64,
+    /// Assume that the values are hashes, which clients read with HGETALL and write with HSET.
+    #[arg(long)]
+    hashes: bool,
+    /// Data centres that each hold all data and serve their own clients. Servers, zones, copies and --used count for each.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8))]
+    data_centres: u32,
+    /// The number of client processes in a data centre.
+    #[arg(long, value_name = "COUNT", value_parser = amount::count)]
+    clients: Option<f64>,
+    /// Also estimate how long the cluster takes to grow from this number of servers.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    from: Option<u32>,
+    /// The bytes that a server may move each second while the cluster grows (`node.background_bytes_per_second_max`).
+    #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = amount::bytes)]
+    background_rate: f64,
     /// Copies of each value.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=16))]
     copies: u32,
@@ -91,6 +111,12 @@ struct MachineFlags {
     /// How much of a disk may be used; compactions need some of the rest.
     #[arg(long, value_name = "SHARE", default_value = "80%", value_parser = amount::share)]
     disk_used: f64,
+    /// The bytes that a disk can write each second.
+    #[arg(long, value_name = "SIZE", value_parser = amount::bytes)]
+    disk_speed: Option<f64>,
+    /// The endurance of a disk, in drive writes per day.
+    #[arg(long, value_name = "COUNT", value_parser = amount::count)]
+    disk_wear: Option<f64>,
     /// How much of the processors may be used.
     #[arg(long, value_name = "SHARE", default_value = "45%", value_parser = amount::share)]
     cores_used: f64,
@@ -146,7 +172,20 @@ impl Arguments {
             Placement { servers: usage.servers, zones, copies: self.copies.min(usage.servers) };
         let seen: Vec<_> = reports.iter().map(measured::Report::seen).collect();
         let cores_busy = usage.processors_used * usage.cores;
+        if let Some(from) = self.from.filter(|&from| from >= usage.servers) {
+            let to = usage.servers;
+            return Err(Trouble::usage(format!(
+                "--from {from}: the plan has {to} servers; ask for more with --servers"
+            )));
+        }
+        // The cluster grows before the expected data arrives.
+        let stored_bytes = model.stored_bytes() - self.grow;
         Ok(Answer {
+            growth: self
+                .from
+                .map(|it| Growth::new(it, usage.servers, stored_bytes, self.background_rate)),
+            simulated: figures::simulated().filter(|it| remarks::is_like(it, &model, &usage)),
+            is_own_measurement: !reports.is_empty(),
             servers_needed,
             decided_by,
             needs: model.needs(),
@@ -154,20 +193,26 @@ impl Arguments {
             processors_used_without_a_zone: model.without_a_zone(&usage),
             unavailable: unavailable(placement, &failures),
             latency: Latency::at(cores_busy, &seen),
-            wanted: Wanted { p99_ms: self.p99, availability: self.availability },
+            wanted: Wanted {
+                p99_ms: self.p99,
+                availability: self.availability,
+                clients: self.clients,
+            },
             failures,
             model,
         })
     }
 
     fn model(&self, reports: &[measured::Report]) -> Result<Model, Trouble> {
-        let MachineFlags { cores, memory, disk, disk_used, cores_used } = self.machine;
+        let MachineFlags { cores, memory, disk, disk_used, disk_speed, disk_wear, cores_used } =
+            self.machine;
         let positive = [
             ("--value-size", self.value_size),
             ("--memory", memory),
             ("--disk", disk),
             ("--disk-used", disk_used),
             ("--cores-used", cores_used),
+            ("--background-rate", self.background_rate),
         ];
         if let Some((flag, _)) = positive.iter().find(|(_, amount)| *amount <= 0.0) {
             return Err(Trouble::usage(format!("{flag}: must be greater than zero")));
@@ -178,6 +223,7 @@ impl Arguments {
                 reads_per_second: self.reads,
                 writes_per_second: self.writes,
                 pair_bytes: self.value_size,
+                is_hash: self.hashes,
                 data: data.unwrap_or(Data::Keys(0.0)),
                 copies: self.copies,
                 in_memory: self.in_memory,
@@ -190,9 +236,14 @@ impl Arguments {
                 disk_bytes: disk,
                 processors_used_max: cores_used,
                 disk_used_max: disk_used,
+                disk_bytes_per_second: disk_speed
+                    .into_iter()
+                    .chain(disk_wear.map(|it| it * disk / remarks::DAY_SECONDS))
+                    .reduce(f64::min),
             },
             zones: self.failures.zones,
-            costs: measured::costs(self.copies, reports),
+            data_centres: self.data_centres,
+            costs: measured::costs(self.copies, self.hashes, reports),
         })
     }
 }
@@ -207,7 +258,7 @@ impl FailureFlags {
 }
 
 fn too_much(model: &Model, resource: Resource) -> Trouble {
-    let log = amount::show_bytes(model.server_memory_bytes());
+    let log = amount::show_bytes(model.usage(model.servers_max()).log_bytes);
     let remedy = match resource {
         Resource::Processors => "take machines with more cores (--cores), or several clusters: a cluster has at most 1,000 nodes, and \
                 each node uses one core".to_owned(),
@@ -217,9 +268,10 @@ fn too_much(model: &Model, resource: Resource) -> Trouble {
         Resource::Disk => {
             format!("take larger disks (--disk); the commit log alone takes {log} on each")
         }
+        Resource::DiskWrites => "take disks that can write more (--disk-speed, --disk-wear)".to_owned(),
         Resource::Copies => "take fewer copies (--copies)".to_owned(),
     };
-    Trouble::failed(format!("{SERVERS_MAX} of these machines are not enough: {remedy}"))
+    Trouble::failed(format!("{} of these machines are not enough: {remedy}", model.servers_max()))
 }
 
 #[cfg(test)]
@@ -246,25 +298,47 @@ mod tests {
         let answer = plan(line).unwrap();
         assert_eq!(answer.model.workload, model::tests::sessions().workload);
         assert_eq!(answer.model.machine, model::tests::sessions().machine);
-        assert_eq!((answer.model.costs.read_us, answer.model.costs.write_us), (36.0, 72.0));
+        assert_eq!(answer.model.costs, measured::costs(3, false, &[]));
         assert_eq!(answer.servers_needed, answer.usage.servers);
         let ten = plan("--used 2TB --grow 3TB --disk 500GB --servers 10").unwrap();
         assert_eq!((ten.servers_needed, ten.usage.servers), (13, 10));
     }
 
     #[test]
-    fn the_documented_example_is_what_is_printed() {
-        let document = include_str!("../../../../docs/operations/planning.md");
-        let (_, example) = document.split_once("$ moim plan ").unwrap();
+    fn the_reference_example_is_what_is_printed() {
+        let file = "docs/operations/planning.md";
+        let page = figures::tests::read(file);
+        let (before, example) = page.split_once("$ moim plan ").unwrap();
         let (command, shown) = example.split_once("GB\n").unwrap();
+        let (_, after) = shown.split_once("```").unwrap();
         let words: Vec<_> = command.split_whitespace().filter(|word| *word != "\\").collect();
         let text = plan(&format!("{}GB", words.join(" "))).unwrap().text();
-        let lines: Vec<_> = text.lines().take_while(|line| !line.starts_with("Calc")).collect();
-        assert!(lines.len() > 9, "{text}");
-        for line in lines {
-            // The way to measure a p99 is left out there.
-            let line = line.split(" `moim bench").next().unwrap_or(line);
-            assert!(shown.contains(line), "{line}");
+        figures::tests::keep_current(
+            file,
+            &format!("{before}$ moim plan {command}GB\n{text}```{after}"),
+        );
+    }
+
+    #[test]
+    fn the_answer_names_its_limits_and_its_evidence() {
+        let line =
+            "--keys 50M --reads 1M --writes 200k --p99 10ms --cores 16 --servers 24 --from 12";
+        let mut answer = plan(&format!("{line} --clients 2000 --data-centres 2")).unwrap();
+        answer.simulated = Some(figures::Simulated {
+            requests_per_node: 1.0,
+            healthy_p99_ms: 2.0,
+            failing_p99_ms: 4.0,
+        });
+        let text = answer.text();
+        for part in [
+            "node.redis_connections_max = 32000",
+            "node.weight = 112",
+            "768 nodes, and clusters above 300 are untested",
+            "from 12 servers moves 158 GB",
+            "400 MB/s",
+            "2 ms simulated, and 4 ms while a server fails",
+        ] {
+            assert!(text.contains(part), "{part}: {text}");
         }
     }
 
@@ -275,7 +349,8 @@ mod tests {
         assert!(
             plan("--keys 5 --disk 0").unwrap_err().contains("--disk: must be greater than zero")
         );
-        let small = plan("--keys 5 --disk 10GB").unwrap_err();
-        assert!(small.contains("the commit log alone takes 16 GB"), "{small}");
+        let small = plan("--keys 5 --disk 1GB").unwrap_err();
+        assert!(small.contains("the commit log alone takes 2.32 GB"), "{small}");
+        assert!(plan("--keys 5 --from 3").unwrap_err().contains("ask for more with --servers"));
     }
 }

@@ -6,6 +6,8 @@
 
 use serde::Serialize;
 
+use super::memory::{Budget, cached_bytes};
+
 /// Servers at the most: gossip and connections among more are not measured.
 pub(super) const SERVERS_MAX: u32 = 1_000;
 
@@ -13,20 +15,22 @@ pub(super) const SERVERS_MAX: u32 = 1_000;
 const SHARDS_MAX: f64 = 100.0;
 const NODES_MAX: u32 = 1_000;
 
-/// What a copy takes in memory besides key and value (docs/operations/sizing.md: 0.5 to 1 KB).
-const MEMORY_BYTES_BESIDES: f64 = 1_000.0;
-
 /// What a copy takes on disk besides key and value, for header, index and filter: tables of 20,000 pairs that cannot be
 /// compressed had 2,178 bytes for each 2,068 (`moim_storage_tables_bytes`).
 const DISK_BYTES_BESIDES: f64 = 110.0;
 
-/// The part of a machine's memory that a server may be given, and that of it which keeps objects
-/// (docs/operations/sizing.md).
-const MEMORY_OF_SERVER: f64 = 0.5;
-const MEMORY_OF_OBJECTS: f64 = 5.0 / 16.0;
+/// The part of a machine's memory that a server gets by default, and the most that it should get.
+const BUDGET_USUAL: f64 = 0.5;
+const BUDGET_MAX: f64 = 0.8;
 
-/// The commit log takes as much as the memory budget (docs/operations/sizing.md).
-const LOG_OF_MEMORY: f64 = 1.0;
+/// What a write takes in the commit log besides its key and value.
+const LOG_BYTES_BESIDES: f64 = 200.0;
+
+/// How often the log, flushes and compactions write each byte at worst (docs/performance.md, ten million sessions).
+const WRITE_AMPLIFICATION_MAX: f64 = 10.0;
+
+/// The syncs of one node's log in a second, if a sync takes a millisecond.
+const SYNCS_PER_SECOND_MAX: f64 = 1_000.0;
 
 /// What a GET costs, relative to one from memory, by the part of the reads that memory cannot answer: uniform keys, 1, 1.25 and
 /// 4 times as much data as memory, within what docs/performance.md has with pipelines and without. The last is the line through
@@ -45,6 +49,8 @@ pub(super) struct Workload {
     pub(super) writes_per_second: f64,
     /// Key and value together.
     pub(super) pair_bytes: f64,
+    /// Whether the values are hashes, which are read and written whole.
+    pub(super) is_hash: bool,
     pub(super) data: Data,
     pub(super) copies: u32,
     /// The least part of the data that memory is to hold.
@@ -71,6 +77,8 @@ pub(super) struct Machine {
     pub(super) disk_bytes: f64,
     pub(super) processors_used_max: f64,
     pub(super) disk_used_max: f64,
+    /// The rate of writes that the disk sustains, if the user has stated its speed or its endurance.
+    pub(super) disk_bytes_per_second: Option<f64>,
 }
 
 /// Processor time of all servers together for an operation, in microseconds.
@@ -78,6 +86,8 @@ pub(super) struct Machine {
 pub(super) struct Costs {
     pub(super) read_us: f64,
     pub(super) write_us: f64,
+    /// Rates of one node, each with the factor on both prices. A node that is not saturated batches less.
+    pub(super) by_rate: Vec<(f64, f64)>,
     /// Where they come from.
     pub(super) source: String,
 }
@@ -88,6 +98,7 @@ pub(super) enum Resource {
     Processors,
     Memory,
     Disk,
+    DiskWrites,
     /// Copies lie on distinct machines, and in zones that are alike.
     Copies,
 }
@@ -106,9 +117,18 @@ pub(super) struct Usage {
     pub(super) servers: u32,
     /// Cores of each server that have a node to use them.
     pub(super) cores: f64,
+    pub(super) requests_per_node: f64,
     /// Parts of these and of each server's disk that are in use.
     pub(super) processors_used: f64,
     pub(super) disk_used: f64,
+    /// The size of each server's commit logs, unless the data's size includes them.
+    pub(super) log_bytes: f64,
+    /// What each server writes to its commit logs, and at worst with flushes and compactions.
+    pub(super) log_bytes_per_second: f64,
+    pub(super) disk_bytes_per_second_max: f64,
+    pub(super) syncs_per_second: f64,
+    /// Each server's `node.memory_bytes`.
+    pub(super) memory_bytes: f64,
     /// The part of the data that memory holds.
     pub(super) in_memory: f64,
     /// Bytes a second that each server sends or receives, whichever is more.
@@ -123,6 +143,8 @@ pub(super) struct Model {
     pub(super) grows_by_bytes: f64,
     pub(super) machine: Machine,
     pub(super) zones: u32,
+    /// The servers, zones and copies are those of each data centre.
+    pub(super) data_centres: u32,
     pub(super) costs: Costs,
 }
 
@@ -131,15 +153,23 @@ impl Model {
     pub(super) fn needs(&self) -> Vec<Need> {
         let machine = &self.machine;
         let need = |resource, is_enough: &dyn Fn(&Usage) -> bool| {
-            let servers = (1..=SERVERS_MAX).find(|&servers| is_enough(&self.usage(servers)));
+            let servers = (1..=self.servers_max()).find(|&servers| is_enough(&self.usage(servers)));
             Need { resource, servers }
         };
-        vec![
+        let mut needs = vec![
             need(Resource::Processors, &|it| it.processors_used <= machine.processors_used_max),
             need(Resource::Memory, &|it| it.in_memory >= self.workload.in_memory),
             need(Resource::Disk, &|it| it.disk_used <= machine.disk_used_max),
             Need { resource: Resource::Copies, servers: Some(self.workload.copies) },
-        ]
+        ];
+        if let Some(limit) = machine.disk_bytes_per_second {
+            needs.push(need(Resource::DiskWrites, &|it| it.disk_bytes_per_second_max <= limit));
+        }
+        needs
+    }
+
+    pub(super) fn servers_max(&self) -> u32 {
+        SERVERS_MAX / self.data_centres
     }
 
     /// The number of servers that is enough for all, and what decides it.
@@ -153,32 +183,50 @@ impl Model {
         }
         // A zone that has fewer servers than others has more to do on each. Many servers may have too few nodes each.
         let alike = least.0.next_multiple_of(self.zones);
-        let mut enough = (alike..=SERVERS_MAX).step_by(self.zones as usize);
+        let mut enough = (alike..=self.servers_max()).step_by(self.zones as usize);
         let is_enough = |servers: &u32| {
             self.usage(*servers).processors_used <= self.machine.processors_used_max
         };
         enough.find(is_enough).map(|servers| (servers, least.1)).ok_or(Resource::Processors)
     }
 
-    /// What so many servers have to do.
+    /// What so many servers in each data centre have to do.
     pub(super) fn usage(&self, servers: u32) -> Usage {
-        let (Workload { reads_per_second, writes_per_second, .. }, machine) =
-            (&self.workload, &self.machine);
+        let (workload, machine) = (&self.workload, &self.machine);
+        let (reads, writes) = (self.local_reads(), workload.writes_per_second);
         let each = 1.0 / f64::from(servers);
-        let in_memory = self.in_memory(servers);
-        let cores = machine.cores.min(SHARDS_MAX).min(f64::from(NODES_MAX / servers));
-        let clients = if self.workload.ask_any_node { ANY_NODE_COST } else { 1.0 };
-        let read_us = self.costs.read_us * read_cost(1.0 - in_memory) * clients;
-        let write_us = self.costs.write_us * clients;
-        let busy = (reads_per_second * read_us + writes_per_second * write_us) / 1e6;
+        let shards_max = (NODES_MAX / servers / self.data_centres).max(1);
+        let cores = machine.cores.min(SHARDS_MAX).min(f64::from(shards_max));
+        let (budget, in_memory) = self.budget(servers, cores);
+        let requests_per_node = (reads + writes) * each / cores;
+        let clients = if workload.ask_any_node { ANY_NODE_COST } else { 1.0 };
+        let factor = clients * self.costs.factor_at(requests_per_node);
+        let read_us = self.costs.read_us * read_cost(1.0 - in_memory);
+        let busy = factor * (reads * read_us + writes * self.costs.write_us) / 1e6;
+        let copies_written = writes * f64::from(workload.copies) * each;
+        let written_bytes = copies_written * (workload.pair_bytes + LOG_BYTES_BESIDES);
+        // A fenced step logs and syncs its vote too.
+        let votes = if workload.is_hash { 1.0 } else { 0.0 };
+        let log_bytes = if matches!(workload.data, Data::Keys(_)) { budget.log } else { 0.0 };
         Usage {
             servers,
             cores,
+            requests_per_node,
             processors_used: busy * each / cores,
-            disk_used: (self.stored_bytes() * each + self.log_bytes()) / machine.disk_bytes,
+            disk_used: (self.stored_bytes() * each + log_bytes) / machine.disk_bytes,
+            log_bytes,
+            log_bytes_per_second: written_bytes * (1.0 + votes),
+            disk_bytes_per_second_max: written_bytes * (WRITE_AMPLIFICATION_MAX + votes),
+            syncs_per_second: (copies_written * (1.0 + votes)).min(SYNCS_PER_SECOND_MAX * cores),
+            memory_bytes: budget.total,
             in_memory,
             network_bytes_per_second: self.network() * each,
         }
+    }
+
+    /// The data centres share the reads. Each of them stores every write.
+    fn local_reads(&self) -> f64 {
+        self.workload.reads_per_second / f64::from(self.data_centres)
     }
 
     /// The part of the processors that is in use while one zone is away; without zones, while one server is.
@@ -189,7 +237,7 @@ impl Model {
     }
 
     /// What all disks together hold, copies included.
-    fn stored_bytes(&self) -> f64 {
+    pub(super) fn stored_bytes(&self) -> f64 {
         let today = match self.workload.data {
             Data::Keys(keys) => keys * f64::from(self.workload.copies) * self.copy_bytes(),
             Data::UsedBytes(bytes) => bytes,
@@ -201,31 +249,24 @@ impl Model {
         self.workload.pair_bytes + DISK_BYTES_BESIDES
     }
 
-    /// What the commit log of each server takes, where it is not among what is stored.
-    fn log_bytes(&self) -> f64 {
-        match self.workload.data {
-            Data::Keys(_) => self.server_memory_bytes() * LOG_OF_MEMORY,
-            Data::UsedBytes(_) => 0.0,
-        }
-    }
-
-    /// What `node.memory_bytes` is to be.
-    pub(super) fn server_memory_bytes(&self) -> f64 {
-        self.machine.memory_bytes * MEMORY_OF_SERVER
-    }
-
-    fn in_memory(&self, servers: u32) -> f64 {
-        let copies = self.stored_bytes() / self.copy_bytes();
-        let wanted = copies * (self.workload.pair_bytes + MEMORY_BYTES_BESIDES);
-        let there = self.server_memory_bytes() * MEMORY_OF_OBJECTS * f64::from(servers);
-        if wanted > there { there / wanted } else { 1.0 }
+    /// The memory budget of a server, and the share of the data that its cache holds. A server gives up its page cache
+    /// if all data then fits, or if the user asks for more data in memory.
+    fn budget(&self, servers: u32, shards: f64) -> (Budget, f64) {
+        let copies = self.stored_bytes() / self.copy_bytes() / f64::from(servers);
+        let wanted = copies * cached_bytes(self.workload.pair_bytes, self.workload.is_hash);
+        let [usual, most] = [BUDGET_USUAL, BUDGET_MAX].map(|share| {
+            let budget = Budget::of(self.machine.memory_bytes * share, shards);
+            (budget, if wanted > budget.cache { budget.cache / wanted } else { 1.0 })
+        });
+        let needs_most = usual.1 < self.workload.in_memory || (usual.1 < 1.0 && most.1 >= 1.0);
+        if needs_most { most } else { usual }
     }
 
     /// Bytes a second that all servers together send, or receive if that is more. Owners that a read compares send digests,
     /// which hardly count; who is not an owner has to fetch or pass on the value first.
     fn network(&self) -> f64 {
-        let Workload { reads_per_second: reads, writes_per_second: writes, pair_bytes, .. } =
-            self.workload;
+        let Workload { writes_per_second: writes, pair_bytes, .. } = self.workload;
+        let reads = self.local_reads();
         let copies = f64::from(self.workload.copies);
         let forwarded = if self.workload.ask_any_node { 1.0 } else { 0.0 };
         let sent = reads * (1.0 + forwarded) + writes * (copies - 1.0 + forwarded);
@@ -236,11 +277,28 @@ impl Model {
 
 /// What a read costs if so many of them cannot be answered from memory, relative to one that can.
 fn read_cost(misses: f64) -> f64 {
-    let pairs = READ_COST_BY_MISSES.iter().zip(&READ_COST_BY_MISSES[1..]);
-    let mut costs = pairs
-        .filter(|(_, (until, _))| misses <= *until)
-        .map(|((from, low), (until, high))| low + (high - low) * (misses - from) / (until - from));
-    costs.next().unwrap_or(READ_COST_BY_MISSES[3].1)
+    interpolate(&READ_COST_BY_MISSES, misses).unwrap_or(1.0)
+}
+
+impl Costs {
+    /// The cost of a request on a node with this rate, relative to the prices.
+    pub(super) fn factor_at(&self, requests_per_node: f64) -> f64 {
+        let Some(((least, _), (most, _))) = self.by_rate.first().zip(self.by_rate.last()) else {
+            return 1.0;
+        };
+        // The CPU time in a second is close to linear in the rate. The time for each request is not.
+        let totals: Vec<_> = self.by_rate.iter().map(|(rate, it)| (*rate, rate * it)).collect();
+        let rate = requests_per_node.clamp(*least, *most);
+        interpolate(&totals, rate).map_or(1.0, |total| total / rate)
+    }
+}
+
+/// The value of a line through `points` at `x`, or that of the last point beyond them.
+fn interpolate(points: &[(f64, f64)], x: f64) -> Option<f64> {
+    let around = points.iter().zip(points.iter().skip(1)).find(|(_, (until, _))| x <= *until);
+    let between =
+        around.map(|((from, low), (until, high))| low + (high - low) * (x - from) / (until - from));
+    between.or_else(|| Some(points.last()?.1))
 }
 
 #[cfg(test)]
@@ -256,6 +314,7 @@ pub(super) mod tests {
                 reads_per_second: 1e6,
                 writes_per_second: 2e5,
                 pair_bytes: 2e3,
+                is_hash: false,
                 data: Data::Keys(5e7),
                 copies: 3,
                 in_memory: 0.0,
@@ -268,9 +327,16 @@ pub(super) mod tests {
                 disk_bytes: 1e12,
                 processors_used_max: 0.45,
                 disk_used_max: 0.8,
+                disk_bytes_per_second: None,
             },
             zones: 1,
-            costs: Costs { read_us: 36.0, write_us: 72.0, source: String::new() },
+            data_centres: 1,
+            costs: Costs {
+                read_us: 36.0,
+                write_us: 72.0,
+                by_rate: Vec::new(),
+                source: String::new(),
+            },
         }
     }
 
@@ -302,11 +368,11 @@ pub(super) mod tests {
     fn processors_are_what_sessions_need() {
         let model = sessions();
         // 36 cores for reads from memory and 14.4 for writes, of which 45 % may be used: seven machines, and with what
-        // memory cannot answer eleven.
-        assert_eq!(model.least(), Ok((11, Resource::Processors)));
-        let usage = model.usage(11);
-        assert!(usage.processors_used > 0.4 && usage.in_memory < 0.3, "{usage:?}");
-        is_near(usage.network_bytes_per_second, 1.4e6 * 2e3 / 11.0);
+        // memory cannot answer ten.
+        assert_eq!(model.least(), Ok((10, Resource::Processors)));
+        let usage = model.usage(10);
+        assert!(usage.processors_used > 0.4 && usage.in_memory < 0.5, "{usage:?}");
+        is_near(usage.network_bytes_per_second, 1.4e6 * 2e3 / 10.0);
         let mut roomy = model;
         roomy.machine.memory_bytes = 1e12;
         roomy.machine.disk_bytes = 1e13;
@@ -331,7 +397,9 @@ pub(super) mod tests {
     fn each_resource_can_decide() {
         let mut model = sessions();
         model.workload.in_memory = 1.0;
-        assert_eq!(model.least(), Ok((45, Resource::Memory)));
+        assert_eq!(model.least(), Ok((12, Resource::Memory)));
+        model.machine.disk_bytes_per_second = Some(5e8);
+        assert_eq!(model.least(), Ok((27, Resource::DiskWrites)));
         model.workload = Workload {
             in_memory: 0.0,
             data: Data::Keys(10.0),
@@ -352,6 +420,21 @@ pub(super) mod tests {
             is_near(read_cost(misses) * 36.0, us);
         }
         is_near(read_cost(0.1) * 36.0, 40.5);
+    }
+
+    #[test]
+    fn a_node_with_a_low_rate_pays_more_for_each_request() {
+        let costs = Costs { by_rate: vec![(1_000.0, 4.0), (3_000.0, 2.0)], ..sessions().costs };
+        for (rate, factor) in [(0.0, 4.0), (2_000.0, 2.5), (9_000.0, 2.0)] {
+            is_near(costs.factor_at(rate), factor);
+        }
+    }
+
+    #[test]
+    fn data_centres_share_the_reads_but_not_the_writes() {
+        let (one, two) = (sessions().usage(12), Model { data_centres: 2, ..sessions() }.usage(12));
+        is_near(two.processors_used, (18.0 + 14.4) / 192.0);
+        is_near(two.log_bytes_per_second, one.log_bytes_per_second);
     }
 
     proptest! {

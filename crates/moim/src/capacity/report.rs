@@ -2,10 +2,13 @@
 
 use serde::Serialize;
 
-use super::amount::{show, show_bytes, show_count, show_share};
+use super::amount::{show, show_bytes, show_count, show_seconds, show_share};
 use super::availability::{Cycle, Failures, Unavailable};
+use super::figures::Simulated;
+use super::growth::Growth;
 use super::measured::Seen;
 use super::model::{Data, Model, Need, Resource, Usage, Workload};
+use super::remarks::DAY_SECONDS;
 use crate::print;
 use moim_api::duration::print_ms;
 
@@ -23,6 +26,11 @@ pub(super) struct Answer {
     pub(super) processors_used_without_a_zone: f64,
     pub(super) unavailable: Unavailable,
     pub(super) latency: Latency,
+    /// The simulator's latency, if it applies to this plan.
+    pub(super) simulated: Option<Simulated>,
+    pub(super) growth: Option<Growth>,
+    /// Whether the costs come from `--measured`.
+    pub(super) is_own_measurement: bool,
     pub(super) wanted: Wanted,
     pub(super) failures: Failures,
     pub(super) model: Model,
@@ -32,6 +40,7 @@ pub(super) struct Answer {
 pub(super) struct Wanted {
     pub(super) p99_ms: Option<u64>,
     pub(super) availability: Option<f64>,
+    pub(super) clients: Option<f64>,
 }
 
 /// What is known of the 99th percentile of latencies.
@@ -62,16 +71,21 @@ impl Answer {
             Some(("headroom", self.headroom())),
             self.wanted.p99_ms.map(|wanted_ms| ("p99", self.p99(wanted_ms))),
             Some(("available", self.availability())),
+            self.disk_writes().map(|words| ("writes", words)),
+            (self.has_load() || self.wanted.clients.is_some()).then(|| ("clients", self.clients())),
+            self.distance().map(|words| ("distance", words)),
+            self.growth().map(|words| ("growth", words)),
             Some(("settings", self.settings())),
         ];
         let facts: Vec<_> =
             facts.into_iter().flatten().map(|(name, words)| vec![name.to_owned(), words]).collect();
         format!(
-            "{}\n\n{}\n{}\nCalculated from:\n{}",
+            "{}\n\n{}\n{}\nCalculated from:\n{}\nEvidence:\n{}",
             self.headline(),
             print::table(&self.resources()),
             print::table(&facts),
-            print::table(&self.inputs())
+            print::table(&self.inputs()),
+            print::table(&self.evidence())
         )
     }
 
@@ -80,9 +94,11 @@ impl Answer {
             Resource::Processors => "processors decide",
             Resource::Memory => "memory decides",
             Resource::Disk => "disks decide",
+            Resource::DiskWrites => "the writes to disks decide",
             Resource::Copies => "each copy needs a machine of its own",
         };
-        let needed = format!("{} servers are needed: {why}.", self.servers_needed);
+        let each = if self.model.data_centres > 1 { " in each data centre" } else { "" };
+        let needed = format!("{} servers are needed{each}: {why}.", self.servers_needed);
         match self.usage.servers {
             servers if servers < self.servers_needed => format!("{needed} {servers} are too few:"),
             servers if servers > self.servers_needed => format!("{needed} With {servers}:"),
@@ -98,6 +114,7 @@ impl Answer {
             disk_used,
             in_memory,
             network_bytes_per_second,
+            ..
         } = self.usage;
         let (machine, all) = (&self.model.machine, f64::from(servers));
         let cores = |count: f64| format!("{} cores", show_count(count));
@@ -150,13 +167,18 @@ impl Answer {
     }
 
     fn p99(&self, wanted_ms: u64) -> String {
-        let workload = &self.model.workload;
-        let load = workload.reads_per_second + workload.writes_per_second;
-        let rate = (load / f64::from(self.usage.servers) * SERVERS_MEASURED).ceil();
+        let rate =
+            (self.usage.requests_per_node * self.usage.cores * SERVERS_MEASURED).round().max(1.0);
         let measure =
             format!("`moim bench --rate {rate:.0} --json FILE` on three such machines measures it");
         let wanted = format!("{wanted_ms} ms wanted");
         match self.latency {
+            Latency::Unknown if let Some(it) = self.simulated => {
+                let [healthy, failing] = [it.healthy_p99_ms, it.failing_p99_ms].map(show);
+                format!(
+                    "{wanted}, {healthy} ms simulated, and {failing} ms while a server fails; {measure}"
+                )
+            }
             Latency::Unknown => {
                 format!("{wanted}, not predicted: disks and network decide it; {measure}")
             }
@@ -184,28 +206,18 @@ impl Answer {
 
     fn availability(&self) -> String {
         let Unavailable { key, any_key } = self.unavailable;
-        let found = format!(
-            "{} of requests find a quorum; all keys have one for at least {} of the time",
-            show_share(1.0 - key),
-            show_share(1.0 - any_key)
-        );
-        match self.wanted.availability {
-            None => found,
-            Some(wanted) if 1.0 - key >= wanted => {
-                format!("{found}; {} wanted: met", show_share(wanted))
-            }
+        let verdict = match self.wanted.availability {
+            None => String::new(),
+            Some(wanted) if 1.0 - key >= wanted => format!("; {} wanted: met", show_share(wanted)),
             Some(wanted) => format!(
-                "{found}; {} wanted: NOT met: use more zones (--zones) or copies (--copies)",
+                "; {} wanted: NOT met: use more zones (--zones) or copies (--copies)",
                 show_share(wanted)
             ),
-        }
-    }
-
-    fn settings(&self) -> String {
+        };
         format!(
-            "node.shards = {}, node.memory_bytes = {:.0}",
-            self.usage.cores,
-            self.model.server_memory_bytes()
+            "{} of requests find a quorum{verdict}. Some keys lack one for up to {} a year",
+            show_share(1.0 - key),
+            show_seconds(any_key * 365.0 * DAY_SECONDS)
         )
     }
 

@@ -1,0 +1,112 @@
+//! The figures that the benchmarks and the simulator have written into the manual.
+//!
+//! `make reference` copies them from its tables into `figures.txt`, so the planner cannot disagree with the manual.
+
+use serde::Serialize;
+
+const FIGURES: &str = include_str!("figures.txt");
+
+/// The p99 of the slower of `GET` and `SET` in `moim-sim large`.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub(super) struct Simulated {
+    pub(super) requests_per_node: f64,
+    pub(super) healthy_p99_ms: f64,
+    /// In the worst failure of one server, for the requests to the other servers.
+    pub(super) failing_p99_ms: f64,
+}
+
+/// The numbers in each line with this name.
+fn lines<const N: usize>(name: &str) -> impl Iterator<Item = [f64; N]> {
+    FIGURES.lines().filter_map(move |line| {
+        let numbers = line.strip_prefix(name)?.split_whitespace().map(|word| word.parse().ok());
+        numbers.collect::<Option<Vec<f64>>>()?.try_into().ok()
+    })
+}
+
+/// The CPU time of a command on three saturated nodes, in microseconds. `name` is as in `get_us`.
+pub(super) fn price_us(name: &str) -> f64 {
+    lines::<1>(name).next().expect("the manual has a price for each command")[0]
+}
+
+/// Rates of one node in ascending order, each with the cost of a request relative to a saturated node.
+pub(super) fn cost_by_rate() -> Vec<(f64, f64)> {
+    let saturated_us = (5.0 * price_us("get_us") + price_us("set_us")) / 6.0;
+    let mut points: Vec<_> = lines("rate_us").map(|[rate, us]| (rate, us / saturated_us)).collect();
+    points.sort_by(|one, other| one.0.total_cmp(&other.0));
+    points
+}
+
+pub(super) fn simulated() -> Option<Simulated> {
+    let [requests_per_node, healthy_p99_ms, failing_p99_ms] = lines("simulated").next()?;
+    Some(Simulated { requests_per_node, healthy_p99_ms, failing_p99_ms })
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use std::{env, fs};
+
+    fn path(file: &str) -> String {
+        format!("{}/../../{file}", env::var("CARGO_MANIFEST_DIR").unwrap())
+    }
+
+    pub(in crate::capacity) fn read(file: &str) -> String {
+        fs::read_to_string(path(file)).unwrap()
+    }
+
+    /// Checks that a file has this text. `make reference` writes the text first.
+    pub(in crate::capacity) fn keep_current(file: &str, text: &str) {
+        if env::var_os("MOIM_UPDATE_REFERENCE").is_some() && read(file) != text {
+            fs::write(path(file), text).unwrap();
+        }
+        assert!(read(file) == text, "{file} is outdated; run `make reference`");
+    }
+
+    /// The other cells of the table rows that begin with these cells. `*` matches any cell.
+    fn rows<'a>(page: &'a str, first: &[&str]) -> Vec<Vec<&'a str>> {
+        let cells = |line: &'a str| line.split('|').skip(1).map(str::trim).collect::<Vec<_>>();
+        let begins = |row: &Vec<&str>| {
+            row.len() > first.len() && first.iter().zip(row).all(|(a, b)| *a == "*" || a == b)
+        };
+        page.lines().map(cells).filter(begins).map(|row| row[first.len()..].to_vec()).collect()
+    }
+
+    fn prices(page: &str) -> Vec<String> {
+        let names =
+            [("get", "GET P1"), ("set", "SET P1"), ("hgetall", "HGETALL"), ("hset", "HSET")];
+        let price = |load| rows(page, &[&format!("{load}: Moim")])[0][0];
+        names.map(|(name, load)| format!("{name}_us {}", price(load))).to_vec()
+    }
+
+    fn large_clusters(page: &str) -> Vec<String> {
+        let rate = |row: &Vec<&str>| format!("rate_us {} {}", row[0], row[1]);
+        let mut lines: Vec<_> = rows(page, &["3", "5:1", "2000"]).iter().map(rate).collect();
+        let setting = |name| rows(page, &[name]).first().map(|row| row[0].parse::<f64>().unwrap());
+        let p99_ms = |target| {
+            let rows = ["GET", "SET"].map(|command| rows(page, &["*", target, command])).concat();
+            rows.iter().map(|row| row[2].parse().unwrap()).fold(0.0, f64::max)
+        };
+        if let [Some(rate), Some(servers), Some(shards)] =
+            ["requests/s", "servers", "shards"].map(setting)
+        {
+            let [healthy, failing] = ["any server", "another server"].map(p99_ms);
+            lines.push(format!("simulated {} {healthy} {failing}", rate / servers / shards));
+        }
+        lines
+    }
+
+    #[test]
+    fn the_reference_figures_are_those_of_the_manual() {
+        let lines =
+            [prices(&read("docs/performance.md")), large_clusters(&read("docs/large-clusters.md"))];
+        keep_current("crates/moim/src/capacity/figures.txt", &(lines.concat().join("\n") + "\n"));
+    }
+
+    #[test]
+    fn the_tables_of_the_simulator_are_understood() {
+        let page = "| 3 | 5:1 | 2000 | 500 | 90.5 |\n| 12 | 5:1 | 2000 | 500 | 99 |\n\
+                    | servers | 3 |\n| shards | 2 |\n| requests/s | 600 |\n\
+                    | none | any server | SET | 9 | 1 | 2.5 |\n| kill | another server | GET | 9 | 1 | 4 |\n\
+                    | kill | the failed server | GET | 9 | 1 | 30 |";
+        assert_eq!(large_clusters(page), ["rate_us 500 90.5", "simulated 100 2.5 4"]);
+    }
+}

@@ -1,0 +1,59 @@
+//! How much memory a cached copy takes, and how a server divides its budget.
+
+use moim_server::config::{Memory, NodeConfig};
+
+/// The header that is stored in the same allocation as the value.
+const HEADER_BYTES: f64 = 54.0;
+
+/// The cache's entry and the reference count.
+const ENTRY_BYTES: f64 = 168.0;
+
+/// The decoded head of a hash.
+const HASH_BYTES: f64 = 600.0;
+
+/// The commit log takes as much as this many memory tables.
+const LOG_MEMTABLES: f64 = 8.0;
+
+/// The memory of one cached copy. The allocator has four sizes for each doubling.
+pub(super) fn cached_bytes(pair_bytes: f64, is_hash: bool) -> f64 {
+    let bytes = pair_bytes + HEADER_BYTES;
+    let step = (bytes.log2().ceil() - 3.0).exp2().max(16.0);
+    (bytes / step).ceil() * step + ENTRY_BYTES + if is_hash { HASH_BYTES } else { 0.0 }
+}
+
+/// The sizes that follow from a server's `node.memory_bytes`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Budget {
+    pub(super) total: f64,
+    pub(super) cache: f64,
+    pub(super) log: f64,
+}
+
+impl Budget {
+    #[expect(
+        clippy::cast_precision_loss,
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "positive estimates"
+    )]
+    pub(super) fn of(total: f64, shards: f64) -> Self {
+        let mut node = NodeConfig::default();
+        node.memory_bytes = (total / shards) as u64;
+        let Memory { objects_bytes, memtable_bytes, .. } = Memory::of(&node);
+        let log = memtable_bytes as f64 * LOG_MEMTABLES * shards;
+        Self { total, cache: objects_bytes as f64 * shards, log }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_takes_what_a_server_reports() {
+        assert_eq!(
+            (cached_bytes(2_000.0, false), cached_bytes(1_900.0, false)),
+            (2_728.0, 2_216.0)
+        );
+    }
+}

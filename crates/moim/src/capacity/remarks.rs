@@ -1,0 +1,150 @@
+//! The lines of the answer about disks, connections, growth, settings, and the evidence for it all.
+
+use super::amount::{show, show_bytes, show_count, show_seconds};
+use super::figures::Simulated;
+use super::growth::Growth;
+use super::model::{Model, Usage};
+use super::report::Answer;
+
+pub(super) const DAY_SECONDS: f64 = 86_400.0;
+
+/// The defaults of `node.redis_connections_max` and `node.weight`.
+const CONNECTIONS_DEFAULT: f64 = 10_000.0;
+const WEIGHT_DEFAULT: f64 = 100.0;
+
+/// Every node connects to every other and votes on the record. That is not meant for more nodes than this.
+const NODES_TESTED_MAX: f64 = 300.0;
+
+/// Whether a planned node has at most the work of a simulated one.
+pub(super) fn is_like(simulated: &Simulated, model: &Model, usage: &Usage) -> bool {
+    let workload = &model.workload;
+    let writes_per_node = workload.writes_per_second / f64::from(usage.servers) / usage.cores;
+    usage.requests_per_node.round() <= simulated.requests_per_node
+        && (6.0 * writes_per_node).round() <= simulated.requests_per_node
+        && usage.in_memory >= 1.0
+        && workload.pair_bytes <= 2_048.0
+        && workload.copies == 3
+        && !workload.is_hash
+        && !workload.ask_any_node
+}
+
+impl Answer {
+    pub(super) fn disk_writes(&self) -> Option<String> {
+        let Usage { log_bytes_per_second: least, disk_bytes_per_second_max: most, .. } = self.usage;
+        let wear = |rate: f64| show(rate * DAY_SECONDS / self.model.machine.disk_bytes);
+        (least > 0.0).then(|| {
+            format!(
+                "each disk takes {}/s of logs, up to {}/s with compactions: {} to {} drive writes a day; up to {} syncs/s",
+                show_bytes(least),
+                show_bytes(most),
+                wear(least),
+                wear(most),
+                show_count(self.usage.syncs_per_second)
+            )
+        })
+    }
+
+    /// The connections to one server for each client process. A cluster client connects to every node.
+    fn connections_per_client(&self) -> f64 {
+        if self.model.workload.ask_any_node {
+            1.0 / f64::from(self.usage.servers)
+        } else {
+            self.usage.cores
+        }
+    }
+
+    fn connections_max(&self) -> f64 {
+        (self.wanted.clients.unwrap_or(0.0) * self.connections_per_client())
+            .ceil()
+            .max(CONNECTIONS_DEFAULT)
+    }
+
+    pub(super) fn clients(&self) -> String {
+        let clients = show_count((self.connections_max() / self.connections_per_client()).floor());
+        let each = if self.model.workload.ask_any_node { "each" } else { "to each node" };
+        format!("up to {clients} processes, with one connection {each}")
+    }
+
+    pub(super) fn distance(&self) -> Option<String> {
+        let Model { workload, data_centres, .. } = &self.model;
+        let rate = workload.writes_per_second * workload.pair_bytes * f64::from(data_centres - 1);
+        (*data_centres > 1)
+            .then(|| format!("{}/s of writes cross between the data centres", show_bytes(rate)))
+    }
+
+    pub(super) fn growth(&self) -> Option<String> {
+        let Growth { from_servers, moved_bytes, bytes_per_second, seconds, seconds_at_worst } =
+            self.growth?;
+        Some(format!(
+            "from {from_servers} servers moves {}: {} at {}/s for each server, {} if clients leave no room",
+            show_bytes(moved_bytes),
+            show_seconds(seconds),
+            show_bytes(bytes_per_second),
+            show_seconds(seconds_at_worst)
+        ))
+    }
+
+    pub(super) fn settings(&self) -> String {
+        let Usage { cores, memory_bytes, .. } = self.usage;
+        let mut settings =
+            vec![format!("node.shards = {cores}, node.memory_bytes = {memory_bytes:.0}")];
+        // The shards divide the weight into whole numbers, which should be equal.
+        let weight = (WEIGHT_DEFAULT / cores).ceil() * cores;
+        if weight > WEIGHT_DEFAULT {
+            settings.push(format!("node.weight = {weight}"));
+        }
+        if self.connections_max() > CONNECTIONS_DEFAULT {
+            settings.push(format!("node.redis_connections_max = {}", self.connections_max()));
+        }
+        settings.join(", ")
+    }
+
+    /// Says which figures are measured, simulated or calculated.
+    pub(super) fn evidence(&self) -> Vec<Vec<String>> {
+        let Model { costs, workload, data_centres, .. } = &self.model;
+        let mut rows =
+            vec![("measured", "the size of a copy, and how often compactions write it".to_owned())];
+        let rate = self.usage.requests_per_node;
+        if rate > 0.0 {
+            let how = match costs.by_rate.len() {
+                _ if self.is_own_measurement => "in your runs".to_owned(),
+                0 => "on saturated nodes; a less busy node batches less, and can take several times as long".to_owned(),
+                _ => format!("on three nodes; at {} requests/s a node takes {} times the prices above", show_count(rate), show(costs.factor_at(rate))),
+            };
+            rows.push(("measured", format!("CPU time, {how}")));
+        }
+        if workload.is_hash {
+            rows.push((
+                "measured",
+                "HSET with merging steps; the default fenced steps cost more".to_owned(),
+            ));
+        }
+        if self.simulated.is_some() && self.wanted.p99_ms.is_some() {
+            rows.push((
+                "simulated",
+                "latency, with a disk for each node (docs/large-clusters.md)".to_owned(),
+            ));
+        }
+        rows.push((
+            "calculated",
+            "everything else, from these figures and the assumed failures".to_owned(),
+        ));
+        if self.usage.cores > 2.0 {
+            rows.push((
+                "untested",
+                "that each shard adds a whole core, and that the shards can share one disk"
+                    .to_owned(),
+            ));
+        }
+        let nodes = f64::from(self.usage.servers * data_centres) * self.usage.cores;
+        if nodes > NODES_TESTED_MAX {
+            rows.push((
+                "untested",
+                format!(
+                    "the plan has {nodes} nodes, and clusters above {NODES_TESTED_MAX} are untested"
+                ),
+            ));
+        }
+        rows.into_iter().map(|(name, words)| vec![format!("  {name}"), words]).collect()
+    }
+}
