@@ -58,6 +58,9 @@ pub(crate) fn measure(options: &Options) -> Result<()> {
         cluster.start_founders()?;
         let fill = ["--fill", "--duration", "0s", "--value-size", "2000", "--connections", "4"];
         eventually("all keys are written", || cluster.bench(options.rate.into(), &fill))?;
+        if shards == 1 {
+            text.push_str(&idle(&cluster, lasts)?);
+        }
         for &load in loads {
             let line = run(&cluster, servers * shards, load, options)?;
             print!("{line}");
@@ -69,6 +72,15 @@ pub(crate) fn measure(options: &Options) -> Result<()> {
     Ok(())
 }
 
+/// Measures the CPU time that each of three idle nodes takes in a second.
+fn idle(cluster: &Cluster, lasts: Duration) -> Result<String> {
+    thread::sleep(lasts);
+    let before = total_cpu_seconds(cluster)?;
+    thread::sleep(3 * lasts);
+    let node_seconds = 9.0 * lasts.as_secs_f64();
+    Ok(format!("idle_us {:.0}\n", (total_cpu_seconds(cluster)? - before) * 1e6 / node_seconds))
+}
+
 fn run(cluster: &Cluster, nodes: u16, load: Load, options: &Options) -> Result<String> {
     let (reads, writes, value_bytes, divisor) = load;
     let (rate, seconds) = (3 * options.rate / divisor, options.seconds);
@@ -76,10 +88,8 @@ fn run(cluster: &Cluster, nodes: u16, load: Load, options: &Options) -> Result<S
         "--cluster --zipf 0 --connections 96 --reads {reads} --writes {writes} --value-size {value_bytes} \
          --rate {rate} --duration {seconds}s"
     );
-    let before = total_cpu_seconds(cluster)?;
     let report = Report::of(cluster, options.rate.into(), &arguments)?;
-    let cpu_us =
-        (total_cpu_seconds(cluster)? - before) * 1e6 / report.figure("/requests_answered")?;
+    let cpu_us = report.figure("/cpu/seconds")? * 1e6 / report.figure("/requests_answered")?;
     ensure!(report.failed() == 0, "requests failed at {rate} a second; lower --rate");
     let (reached, p99_ms) = (report.figure("/requests_per_second")?, report.latency_ms("p99"));
     Ok(format!("run {nodes} {reached:.0} {reads} {writes} {value_bytes} {cpu_us:.1} {p99_ms:.2}\n"))

@@ -15,6 +15,12 @@ use super::costs::{Costs, Work, line, numbers, sync_waits_us, whole};
 /// Only the runs with this many nodes are fitted.
 const FITTED_NODES: usize = 3;
 
+/// The plausible ratios of the prices, at which the search starts.
+const FIRST_PRICES_US: [f64; 6] = [4.0, 2.0, 10.0, 0.5, 2.0, 25.0];
+
+/// No price falls below this share of its first ratio. Noise could otherwise make large batches free.
+const PRICE_SHARE_MIN: f64 = 0.2;
+
 const ROUNDS: usize = 4;
 const SOLVER_STEPS: usize = 300;
 
@@ -25,6 +31,8 @@ const LOOPBACK_US: u64 = 20;
 #[derive(Debug)]
 pub struct RealRuns {
     cores: usize,
+    /// The CPU time of an idle node in a second. The model adds it to the priced work.
+    idle_us: f64,
     sync_waits_us: [u64; 5],
     runs: Vec<RealRun>,
 }
@@ -67,12 +75,13 @@ impl FromStr for RealRuns {
             return Err(format!("no run has {FITTED_NODES} nodes"));
         }
         let [cores] = numbers(line(text, "cores")?)?;
-        Ok(Self { cores: count(cores), sync_waits_us: sync_waits_us(text)?, runs })
+        let [idle_us] = numbers(line(text, "idle_us")?)?;
+        Ok(Self { cores: count(cores), idle_us, sync_waits_us: sync_waits_us(text)?, runs })
     }
 }
 
 impl RealRuns {
-    /// Returns the fitted costs. The search starts at the default ones.
+    /// Returns the fitted costs.
     pub fn fit(&self) -> Costs {
         let fitted: Vec<_> = self.runs.iter().filter(|run| run.nodes == FITTED_NODES).collect();
         let mut costs = Costs {
@@ -82,10 +91,13 @@ impl RealRuns {
                 self.cores
             ),
             sync_waits_us: self.sync_waits_us,
-            ..Costs::default()
+            prices_us: FIRST_PRICES_US,
         };
         for _ in 0..ROUNDS {
-            let relative = |run: &&RealRun| self.simulate(run, &costs).0.map(|it| it / run.cpu_us);
+            let relative = |run: &&RealRun| {
+                let work_us = (run.cpu_us - self.idle_share_us(run)).max(run.cpu_us / 2.0);
+                self.simulate(run, &costs).0.map(|it| it / work_us)
+            };
             let rows: Vec<_> = fitted.iter().map(relative).collect();
             solve(&mut costs, &rows);
         }
@@ -97,7 +109,8 @@ impl RealRuns {
         let row = |run: &RealRun| {
             let (amounts, simulated_ms) = self.simulate(run, costs);
             let RealRun { nodes, load: Load { rate, mix, value_bytes, .. }, cpu_us, p99_ms } = run;
-            let (model_us, [gets, sets, _]) = (costs.cpu_us(amounts), mix);
+            let (model_us, [gets, sets, _]) =
+                (costs.cpu_us(amounts) + self.idle_share_us(run), mix);
             format!(
                 "| {nodes} | {gets}:{sets} | {value_bytes} | {} | {cpu_us:.1} | {model_us:.1} | {:+.0} % | {p99_ms:.1} | \
                  {simulated_ms:.1} |\n",
@@ -108,6 +121,10 @@ impl RealRuns {
         let heading = "| nodes | GET:SET | value bytes | requests/s of a node | measured CPU µs | simulated CPU µs | error | \
                        measured p99 ms | simulated p99 ms |\n|---:|---|---:|---:|---:|---:|---:|---:|---:|\n";
         std::iter::once(heading.to_owned()).chain(self.runs.iter().map(row)).collect()
+    }
+
+    fn idle_share_us(&self, run: &RealRun) -> f64 {
+        self.idle_us * run.nodes as f64 / run.load.rate as f64
     }
 
     /// Returns the work for one request, and the p99 of the slower command in milliseconds.
@@ -135,13 +152,16 @@ impl RealRuns {
 /// Moves the prices towards those for which each row costs 1, by least squares. The steps are multiplicative, so no price
 /// turns negative, and prices that the rows cannot tell apart keep their ratio.
 fn solve(costs: &mut Costs, rows: &[[f64; 6]]) {
+    let first = Costs { prices_us: FIRST_PRICES_US, ..costs.clone() };
+    let scale = rows.len() as f64 / rows.iter().map(|&row| first.cpu_us(row)).sum::<f64>();
     for _ in 0..SOLVER_STEPS {
         let predicted: Vec<f64> = rows.iter().map(|&row| costs.cpu_us(row)).collect();
         for (at, price) in costs.prices_us.iter_mut().enumerate() {
             let wanted: f64 = rows.iter().map(|row| row[at]).sum();
             let found: f64 = rows.iter().zip(&predicted).map(|(row, it)| row[at] * it).sum();
             if found > 0.0 {
-                *price = (*price * wanted / found).max(0.01);
+                *price =
+                    (*price * wanted / found).max(FIRST_PRICES_US[at] * scale * PRICE_SHARE_MIN);
             }
         }
     }
