@@ -5,6 +5,9 @@ use serde::Serialize;
 /// A transfer moves this many times the bytes of its data, because it also compares the copies.
 const OVERHEAD: f64 = 1.2;
 
+/// What the rate limiter charges for moving all copies of 4,096 empty partitions. Each takes about three questions.
+const EMPTY_CLUSTER_BYTES: f64 = 3.0 * 4_096.0 * 2_000.0;
+
 /// The time for the start, the two votes and the last comparisons.
 const FIXED_SECONDS: f64 = 10.0;
 
@@ -32,8 +35,10 @@ impl Growth {
         bytes_per_second: f64,
     ) -> Self {
         let added = to - from_servers;
-        let moved_bytes = stored_bytes * f64::from(added) / f64::from(to);
-        let each_bytes = moved_bytes * OVERHEAD / f64::from(added.min(from_servers));
+        let share = f64::from(added) / f64::from(to);
+        let moved_bytes = stored_bytes * share;
+        let charged_bytes = moved_bytes * OVERHEAD + EMPTY_CLUSTER_BYTES * share;
+        let each_bytes = charged_bytes / f64::from(added.min(from_servers));
         Self {
             from_servers,
             moved_bytes,
