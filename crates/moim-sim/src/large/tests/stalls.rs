@@ -21,9 +21,11 @@ fn the_clients_of_other_servers_hardly_notice_a_failure() {
                 let limit_ms = run.healthy(command).ms(per_mille).unwrap() + extra_ms;
                 run.during(command, false).ms(per_mille).unwrap() <= limit_ms
             };
+            // A slow server answers between its stalls, so it may be bypassed only in the second one.
+            let refresh_ms = if failure == Failure::Slow { 50.0 } else { 30.0 };
             let is_fast = is_within(Command::Get, 995, 5.0)
                 && is_within(Command::Set, 995, 5.0)
-                && is_within(Command::Refresh, 995, 30.0);
+                && is_within(Command::Refresh, 995, refresh_ms);
             let retries_failed = run.during(Command::Refresh, true).failed;
             let is_correct = (run.errors(), run.unfenced, retries_failed) == (0, 0, 0);
             assert!(is_fast && is_correct, "{servers} servers:\n{}", table(&[run]));
