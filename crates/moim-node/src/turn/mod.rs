@@ -153,16 +153,21 @@ pub(crate) struct Turn {
     pub(crate) effects: Vec<Effect>,
 }
 
+/// The stored record. The node may have been restarted with other addresses than those in it.
+fn record_with_own_addresses(boot: &Boot) -> Result<Option<Record>, BootError> {
+    let mut record = boot.record()?;
+    for member in record.iter_mut().flat_map(|record| &mut record.members) {
+        if member.member.node == boot.info.member.node {
+            member.take_addresses(&boot.info);
+        }
+    }
+    Ok(record)
+}
+
 impl Turn {
     /// Creates the shared state from the persisted state.
     pub(crate) fn new(now: Now, boot: Boot) -> Result<Self, BootError> {
-        let (own, mut record) = (boot.info.member.node, boot.record()?);
-        // The node may have been restarted with different addresses than those in the record.
-        for member in record.iter_mut().flat_map(|record| &mut record.members) {
-            if member.member.node == own {
-                member.take_addresses(&boot.info);
-            }
-        }
+        let (own, record) = (boot.info.member.node, record_with_own_addresses(&boot)?);
         let (bound_ms, stored_batch) = (boot.clock_bound_ms()?, boot.batch()?);
         let last_generation = boot.generation()?;
         let generation = first_generation(last_generation, now.wall_ms);

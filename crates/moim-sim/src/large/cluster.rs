@@ -212,7 +212,7 @@ impl Cluster {
             self.now_us = at_us;
             match event {
                 Event::Turn(index) if self.shards[index].planned_us == at_us => {
-                    self.try_turn(index)
+                    self.try_turn(index);
                 }
                 Event::Turn(_) => {}
                 Event::Synced(index) => {
