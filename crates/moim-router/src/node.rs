@@ -72,7 +72,7 @@ impl LocalNode {
         self.all_by(requests, &|request, reply| self.submit_silently(request, reply)).await
     }
 
-    /// Hands requests in, [`WINDOW`] or [`BATCH_BYTES`] at a time, and waits for the end of all; outcomes come in the same order.
+    /// Submits requests in batches of a limited size, and returns their outcomes in the same order.
     pub async fn all(&self, requests: Vec<Request>) -> Vec<Outcome> {
         self.all_by(requests, &|request, reply| self.submit(request, reply)).await
     }
