@@ -1,0 +1,67 @@
+//! Redis commands through the routers of several nodes.
+
+use moim_commands::Reply;
+use moim_core::NamespaceId;
+use moim_node::options::Mutation;
+use moim_router::PipelineOrder;
+
+use super::{SECOND_US, founded, founded_with, wait};
+use crate::check::Property;
+use crate::profile::Profile;
+use crate::random::Random;
+use crate::world::routers::Received;
+
+#[test]
+fn a_write_through_another_node_aborts_a_watching_transaction() {
+    let mut world = founded(1);
+    let [one, other] = [0, 1].map(|node| world.connect(node, NamespaceId(0)).unwrap());
+    let transaction = ["multi", "incr k", "exec"];
+    assert_eq!(world.call(&one, &["watch k"]), [Reply::OK]);
+    assert_eq!(world.call(&other, &["set k 5"]), [Reply::OK]);
+    assert_eq!(world.call(&one, &transaction)[2], Reply::Null);
+    assert_eq!(world.call(&one, &transaction)[2], Reply::Array(vec![Reply::Integer(6)]));
+    assert_eq!(world.call(&other, &["keys *"]), [Reply::Array(vec![Reply::word("k")])]);
+}
+
+#[test]
+fn a_blocking_pop_ends_at_its_timeout_or_with_its_node() {
+    let mut world = founded(1);
+    let (connection, began_us) = (world.connect(0, NamespaceId(0)).unwrap(), world.now_us);
+    assert_eq!(world.call(&connection, &["blpop jobs 2"]), [Reply::Null]);
+    assert_eq!((world.now_us - began_us) / SECOND_US, 2);
+    world.send_commands(&connection, &["blpop jobs 0"]);
+    wait(&mut world, 3 * SECOND_US);
+    assert_eq!(connection.receive(), None);
+    world.crash_now(0, false);
+    assert!(matches!(connection.receive(), Some(Received::Closed { .. })));
+    assert!(world.connect(0, NamespaceId(0)).is_none());
+}
+
+#[test]
+fn a_probe_finds_an_item_whose_wake_up_was_lost() {
+    let mut world = founded_with(1, Profile::Calm, Some(Mutation::WakeUpsDropped));
+    let [waiter, pusher] = [0, 1].map(|node| world.connect(node, NamespaceId(0)).unwrap());
+    world.send_commands(&waiter, &["blpop jobs 0"]);
+    wait(&mut world, SECOND_US / 2);
+    assert_eq!(world.call(&pusher, &["rpush jobs a"]), [Reply::Integer(1)]);
+    assert_eq!(waiter.receive(), None);
+    wait(&mut world, 2 * SECOND_US);
+    let popped = Reply::Array(vec![Reply::word("jobs"), Reply::word("a")]);
+    assert_eq!(waiter.receive(), Some(Received::Reply(popped)));
+}
+
+#[test]
+fn the_check_of_pipelines_notices_a_transaction_that_is_overtaken() {
+    let play = |seed, order| {
+        let mut world = founded(seed);
+        world.routers.settings.pipeline_order = order;
+        let played = world.play_pipelines(Random::new(seed));
+        played.map(|()| world.tally).map_err(|(property, _)| property)
+    };
+    let is_caught =
+        |&seed: &u64| play(seed, PipelineOrder::Slot) == Err(Property::ConnectionsKeepOrder);
+    let seed = (1..40).find(is_caught).expect("no run has noticed the wrong order");
+    let tally = play(seed, PipelineOrder::Transaction).unwrap();
+    assert!(tally["pipelines checked within a slot"] > 5, "{tally:?}");
+    assert!(tally["pipelines checked across slots"] > 5, "{tally:?}");
+}
