@@ -1,6 +1,6 @@
 //! The last act of some runs: backups are read while clients write and nodes fail.
 //!
-//! The reader works as `moim backup` does. It surveys each partition, skips it if it is empty, reuses its earlier result
+//! The reader uses the rules of `moim backup`. It surveys each partition, skips it if it is empty, reuses its earlier result
 //! if its fingerprint is unchanged, and otherwise reads its pages. A failed request is retried on any node. [`Ledger`]
 //! judges each backup. After healing, a last backup must succeed.
 
@@ -10,10 +10,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use moim_core::NamespaceId;
+use moim_core::backup::{Choice, RangeRead, RangeSurvey};
 use moim_core::ring::Partition;
 use moim_node::api::{Action, Found};
 use moim_node::membership::FeatureLevel;
-use moim_node::objects::{Objects, Query, Summary};
+use moim_node::objects::{Objects, Query};
 use moim_node::{Outcome, Request};
 
 use self::ledger::{Backup, Ledger};
@@ -187,7 +188,8 @@ impl Act<'_> {
         let surveyed_ms = (0..self.world.servers.len()).map(|it| self.world.wall_ms(it)).min()?;
         let before = self.survey(id, partition)?;
         let earlier = self.earlier.get(&(id, partition));
-        if let Some((_, entries)) = earlier.filter(|it| Some(it.0) == before.fingerprint) {
+        let choice = before.choose(earlier.map(|it| it.0));
+        if let (Choice::Reuse, Some((_, entries))) = (choice, earlier) {
             // Values have expired since then. A restore drops them.
             let mut entries = entries.clone();
             for (_, found) in &mut entries {
@@ -196,7 +198,7 @@ impl Act<'_> {
             self.world.count("partitions reused by backups");
             return Some(entries);
         }
-        let (mut entries, mut next) = (Vec::new(), (!before.is_empty()).then_some(0));
+        let (mut entries, mut next) = (Vec::new(), (choice == Choice::Read).then_some(0));
         while let Some(from_hash) = next {
             if self.random.chance(500) {
                 self.write();
@@ -207,24 +209,26 @@ impl Act<'_> {
             entries.extend(page.entries);
             next = page.next_hash;
         }
-        // Fingerprints miss a key that is created, read and deleted again. So `moim backup` reuses no new value.
-        let has_new_value = entries.iter().any(|(_, found)| {
-            let collection = found.collection.as_ref().map(moim_core::object::Collection::written);
-            let mut times = found.versions.iter().map(|it| it.written).chain(collection);
-            times.any(|written| written.millis() >= surveyed_ms)
-        });
+        let mut read = RangeRead::new(before, surveyed_ms);
+        for (_, found) in &entries {
+            match &found.collection {
+                Some(collection) => read.add([collection.written().millis()]),
+                None => read.add(found.versions.iter().map(|it| it.written.millis())),
+            }
+        }
         if let Some(fingerprint) = self.survey(id, partition)?.fingerprint
-            && !has_new_value
-            && before.fingerprint == Some(fingerprint)
+            && read.fingerprint() == Some(fingerprint)
         {
             self.earlier.insert((id, partition), (fingerprint, entries.clone()));
         }
         Some(entries)
     }
 
-    fn survey(&mut self, id: NamespaceId, partition: Partition) -> Option<Summary> {
+    fn survey(&mut self, id: NamespaceId, partition: Partition) -> Option<RangeSurvey<u64>> {
         match self.ask(id, Query::Survey { first: partition, last: partition })? {
-            Objects::Survey(summaries) => summaries.first().copied(),
+            Objects::Survey(summaries) => summaries
+                .first()
+                .map(|it| RangeSurvey { values: it.values, fingerprint: it.fingerprint }),
             Objects::Page(_) | Objects::Delta(_) => None,
         }
     }

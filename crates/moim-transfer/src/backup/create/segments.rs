@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_api::client::{Page, PageRequest};
 use moim_api::document::Fingerprint;
 use moim_api::record::{Cursor, Part, Record, SCRIPTS};
+use moim_core::backup::Choice;
 
 use super::CreateOptions;
 use super::snapshot::Snapshot;
 use super::start::Start;
-use super::unchanged::Observation;
+use super::unchanged::{Observation, survey};
 use crate::backup::data_file::{self, Builder, DataFile};
 use crate::backup::database::Database;
 use crate::backup::journal::Entry;
@@ -130,10 +131,10 @@ impl<'a> Copier<'a> {
         if !self.options.allow_stale {
             let saved = match entry.next {
                 None => segment.fingerprint.as_deref(),
-                Some(_) => entry.observation.as_ref().and_then(Observation::fingerprint_so_far),
+                Some(_) => entry.observation.as_ref().and_then(|it| it.read().fingerprint_so_far()),
             };
             if saved.is_none()
-                || self.fingerprint(namespace, segment)?.fingerprint.as_deref() != saved
+                || survey(&self.fingerprint(namespace, segment)?).choose(saved) != Choice::Reuse
             {
                 return Ok(None);
             }
@@ -148,7 +149,9 @@ impl<'a> Copier<'a> {
         let old = saved.and_then(|saved| saved.segments.iter().find(|old| old.from == from));
         let Some(old) = old.filter(|old| old.fingerprint.is_some()) else { return Ok(None) };
         let now = self.fingerprint(namespace, old)?;
-        if now.fingerprint != old.fingerprint || !self.are_undamaged(&old.files)? {
+        if survey(&now).choose(old.fingerprint.as_deref()) != Choice::Reuse
+            || !self.are_undamaged(&old.files)?
+        {
             return Ok(None);
         }
         let segment = Segment { complete_for_w: now.complete_for_w, ..old.clone() };
@@ -240,7 +243,7 @@ impl<'a> Copier<'a> {
 
     /// Gives a finished segment its fingerprint, if the range did not change while it was read.
     fn set_fingerprint(&self, entry: &mut Entry) -> Result<()> {
-        let before = entry.observation.as_ref().and_then(Observation::fingerprint);
+        let before = entry.observation.as_ref().and_then(|it| it.read().fingerprint());
         let segment = &entry.segment;
         if before.is_some() && !segment.incomplete && !segment.files.iter().any(|it| it.is_patch) {
             let after = self.fingerprint(&entry.namespace, segment)?.fingerprint;
@@ -346,5 +349,5 @@ impl<'a> Copier<'a> {
 /// hint for it.
 fn empty_segment(range: &Fingerprint, from: u16, to: u16) -> Option<Segment> {
     let segment = Segment { from, to, complete_for_w: range.complete_for_w, ..Segment::default() };
-    (range.values == 0 && range.fingerprint.is_some()).then_some(segment)
+    (survey(range).choose(None) == Choice::Skip).then_some(segment)
 }
