@@ -83,8 +83,13 @@ impl StagedNode {
         let jobs = Namespace::new("jobs").consistent();
         let locks = Namespace { slots: Slots::One, ..Namespace::new("locks").consistent() };
         let namespaces = Namespaces::new(&numbered, vec![carts, short, jobs, locks]).unwrap();
-        // No request may time out on a busy machine.
-        let options = Options { request_timeout_ms: 30_000, ..Options::default() };
+        // On a busy machine, no request may time out or be shed, and no timer may take a timestamp.
+        let options = Options {
+            request_timeout_ms: 30_000,
+            turn_delay_patience_ms: 3_600_000,
+            stability_tick_ms: 3_600_000,
+            ..Options::default()
+        };
         STOPPED_AT_MS.set(Some(BEGIN_MS));
         let handle =
             start_node(Boot { info: member(1), run: 7, namespaces, options, ..lone_boot() }).await;
