@@ -8,7 +8,6 @@ use moim_commands::behaviour::Together;
 use moim_commands::program::reply_too_large;
 use moim_commands::{OwnedArguments, Reply};
 use moim_core::NamespaceId;
-use moim_core::ring::Slot;
 use moim_node::api::{Action, Expiry};
 use moim_node::membership::FeatureLevel;
 use moim_node::namespace::Conflict;
@@ -16,7 +15,7 @@ use moim_node::program::Program;
 use moim_node::{Outcome, Request};
 
 use crate::answer::Shape;
-use crate::order::{LaneId, Usage};
+use crate::order::LaneId;
 use crate::{CommandNumber, Connection, PipelineOrder, Role, Step, Task, answer, code_of};
 
 /// Waiting requests of a lane travel together until they have this many keys.
@@ -95,12 +94,13 @@ impl Job {
         }
     }
 
-    fn usage(&self) -> Usage {
-        match self.request.action {
-            Action::Get | Action::Peek => Usage::Read(moim_core::fingerprint(&self.request.key)),
-            Action::Put { .. } => Usage::Write(moim_core::fingerprint(&self.request.key)),
-            _ => Usage::Alone,
-        }
+    /// Whether both jobs are the same plain read, so that one outcome can answer them.
+    fn reads_like(&self, other: &Self) -> bool {
+        let (one, other) = (&self.request, &other.request);
+        matches!(
+            (&one.action, &other.action),
+            (Action::Get, Action::Get | Action::Peek) | (Action::Peek, Action::Peek)
+        ) && (&one.key, one.r) == (&other.key, other.r)
     }
 }
 
@@ -204,16 +204,10 @@ impl Connection {
         if self.client.skips_own_writes() {
             self.request_authorship(&mut job);
         }
-        let (namespace, key) = (job.request.namespace, &job.request.key);
-        let (slot, usage) = self.router.node.namespaces(|all| match all.get(namespace) {
-            Some(policy) if policy.is_consistent() => (policy.slot_of(key), Usage::Alone),
-            Some(policy) => (policy.slot_of(key), job.usage()),
-            None => (Slot::of_key(key), job.usage()),
-        });
-        let lane = LaneId(namespace, slot);
+        let lane = self.lane_of(job.request.namespace, &job.request.key);
         let mut order = self.order.borrow_mut();
         order.enter(job.role);
-        if let Err(waiting) = order.start(lane, usage) {
+        if let Err(waiting) = order.start(lane) {
             return waiting.push_back(Queued { job, to });
         }
         drop(order);
@@ -361,6 +355,12 @@ impl Connection {
         }
         let first = &batch[0].job.request;
         let timeout_ms = batch.iter().filter_map(|queued| queued.job.request.timeout_ms).max();
+        if programs.is_empty() {
+            let read = Request { timeout_ms, ..first.clone() };
+            let connection = self.clone();
+            let reply = move |outcome| connection.conclude_reads(lane, batch, &outcome);
+            return self.submit_with_token(read, Box::new(reply));
+        }
         let request = Request {
             action: Action::Pipeline(programs),
             key: first.key.clone(),
@@ -373,11 +373,15 @@ impl Connection {
     }
 
     /// Takes the next jobs of a lane that can travel together, and their programs. A job that is taken alone needs none.
+    /// Neither do reads of one key, which share one request.
     fn take_batch(
         &self,
         lane: LaneId,
         waiting: &mut VecDeque<Queued>,
     ) -> (Vec<Queued>, Vec<Program>) {
+        if waiting.iter().all(|queued| waiting[0].job.reads_like(&queued.job)) {
+            return (waiting.drain(..).collect(), Vec::new());
+        }
         let (mut programs, mut keys, mut bytes) = (Vec::new(), 0, 0);
         if waiting.len() > 1 && self.router.node.feature_level() >= FeatureLevel::STEPS {
             let levels = |queued: &Queued| (queued.job.request.r, queued.job.request.w);
@@ -425,6 +429,28 @@ impl Connection {
         };
         let code = code_of(self, namespace, vec![command], false);
         Some(Program::new(vec![job.request.key.clone()], code, Vec::new()))
+    }
+
+    /// Answers reads of one key from one outcome. If a read has to run on the slot's owner, the later ones wait for it.
+    fn conclude_reads(&self, lane: LaneId, batch: Vec<Queued>, outcome: &Outcome) {
+        let mut batch = batch.into_iter();
+        while let Some(Queued { job: Job { request, shape, role }, to }) = batch.next() {
+            let reply = match &shape {
+                Shape::Read(command) => self.read(command, request, outcome.clone()),
+                _ => Ok(self.answer(&shape, outcome.clone(), lane.0)),
+            };
+            match reply {
+                Ok(reply) => self.deliver(role, to, reply),
+                Err(program) => {
+                    let job = Job { request: *program, shape: Shape::Program, role };
+                    self.order
+                        .borrow_mut()
+                        .put_back(lane, std::iter::once(Queued { job, to }).chain(batch));
+                    break;
+                }
+            }
+        }
+        self.advance_lane(lane);
     }
 
     fn conclude_batch(&self, lane: LaneId, mut batch: Vec<Queued>, outcome: Outcome) {

@@ -1,8 +1,8 @@
 //! The order in which the commands of one connection take effect.
 //!
 //! **Within a slot** commands keep their order. Each slot has a *lane*: one request runs, and later ones wait and then
-//! travel together. Only plain reads of one key, or plain writes of one key, run side by side. In a consistent
-//! namespace nothing does, because the node gives concurrent requests no order there.
+//! travel together. The node gives concurrent requests no order, even on one key: it may restamp an earlier write above a
+//! later one, and an earlier read may find a newer value than a later one.
 //!
 //! **Across slots** commands run in parallel, except where a lock depends on their order. No other kind of command
 //! overtakes one that may take a lock, and a command that may release a lock overtakes nothing of another kind. A script
@@ -19,17 +19,6 @@ use moim_core::ring::Slot;
 /// A slot of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct LaneId(pub(crate) NamespaceId, pub(crate) Slot);
-
-/// How a request uses its lane. Keys are given by their hashes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Usage {
-    /// A plain read. Reads of one key share a quorum read.
-    Read(u64),
-    /// A plain write. The node stamps writes of one key in the order in which it gets them.
-    Write(u64),
-    /// Anything else, which runs alone in its lane.
-    Alone,
-}
 
 /// What a command may have to do with locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,15 +57,9 @@ impl Role {
     }
 }
 
-#[derive(Debug)]
-struct Lane<T> {
-    usage: Usage,
-    running: u32,
-    waiting: VecDeque<T>,
-}
-
+/// The lanes in which a request runs, each with the requests that wait behind it.
 #[expect(clippy::disallowed_types, reason = "the hasher is fixed, and the map is never iterated")]
-type Lanes<T> = std::collections::HashMap<LaneId, Lane<T>, FixedState>;
+type Lanes<T> = std::collections::HashMap<LaneId, VecDeque<T>, FixedState>;
 
 /// The requests of one connection that run or wait. `T` is a waiting request.
 #[derive(Debug)]
@@ -130,47 +113,35 @@ impl<T> Order<T> {
         }
     }
 
-    /// Lets a request run if its lane allows that. Otherwise returns the queue in which it has to wait.
-    pub(crate) fn start(&mut self, lane: LaneId, usage: Usage) -> Result<(), &mut VecDeque<T>> {
-        let lane = match self.lanes.entry(lane) {
-            Entry::Occupied(lane) => lane.into_mut(),
+    /// Lets a request run if its lane is idle. Otherwise returns the queue in which it has to wait.
+    pub(crate) fn start(&mut self, lane: LaneId) -> Result<(), &mut VecDeque<T>> {
+        match self.lanes.entry(lane) {
+            Entry::Occupied(waiting) => Err(waiting.into_mut()),
             Entry::Vacant(place) => {
-                place.insert(Lane { usage, running: 1, waiting: VecDeque::new() });
-                return Ok(());
+                place.insert(VecDeque::new());
+                Ok(())
             }
-        };
-        if usage == Usage::Alone || lane.usage != usage || !lane.waiting.is_empty() {
-            return Err(&mut lane.waiting);
         }
-        lane.running += 1;
-        Ok(())
     }
 
-    /// A request of this lane has ended. If it was the last one and others wait, `take` takes the next ones from the
-    /// queue, and they run alone.
+    /// The request of this lane has ended. If others wait, `take` takes the next ones from the queue.
     pub(crate) fn end<R>(
         &mut self,
         lane: LaneId,
         take: impl FnOnce(&mut VecDeque<T>) -> R,
     ) -> Option<R> {
         let Entry::Occupied(mut entry) = self.lanes.entry(lane) else { return None };
-        let lane = entry.get_mut();
-        lane.running -= 1;
-        if lane.running > 0 {
-            return None;
-        }
-        if lane.waiting.is_empty() {
+        if entry.get().is_empty() {
             entry.remove();
             return None;
         }
-        (lane.usage, lane.running) = (Usage::Alone, 1);
-        Some(take(&mut lane.waiting))
+        Some(take(entry.get_mut()))
     }
 
     /// Puts requests back at the front of a lane's queue, in this order.
     pub(crate) fn put_back(&mut self, lane: LaneId, requests: impl DoubleEndedIterator<Item = T>) {
         let lane = self.lanes.get_mut(&lane).expect("the lane of a running request exists");
-        requests.rev().for_each(|request| lane.waiting.push_front(request));
+        requests.rev().for_each(|request| lane.push_front(request));
     }
 }
 
@@ -183,29 +154,11 @@ mod tests {
     }
 
     #[test]
-    fn only_plain_requests_of_one_key_share_a_lane() {
-        for (first, second, shares) in [
-            (Usage::Read(1), Usage::Read(1), true),
-            (Usage::Write(1), Usage::Write(1), true),
-            (Usage::Read(1), Usage::Read(2), false),
-            (Usage::Write(1), Usage::Write(2), false),
-            (Usage::Read(1), Usage::Write(1), false),
-            (Usage::Write(1), Usage::Read(1), false),
-            (Usage::Alone, Usage::Alone, false),
-        ] {
-            let mut order = Order::<()>::default();
-            assert!(order.start(lane("a"), first).is_ok());
-            assert!(order.start(lane("b"), second).is_ok());
-            assert_eq!(order.start(lane("a"), second).is_ok(), shares, "{first:?}, {second:?}");
-        }
-    }
-
-    #[test]
     fn a_request_does_not_overtake_those_that_wait() {
         let mut order = Order::default();
-        order.start(lane("a"), Usage::Read(1)).unwrap();
-        order.start(lane("a"), Usage::Alone).unwrap_err().push_back("update");
-        order.start(lane("a"), Usage::Read(1)).unwrap_err().push_back("read");
+        order.start(lane("a")).unwrap();
+        order.start(lane("a")).unwrap_err().push_back("update");
+        order.start(lane("a")).unwrap_err().push_back("read");
         assert_eq!(order.end(lane("a"), VecDeque::pop_front), Some(Some("update")));
         assert_eq!(order.end(lane("a"), VecDeque::pop_front), Some(Some("read")));
         assert_eq!(order.end(lane("a"), VecDeque::pop_front), None);

@@ -4,6 +4,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
 use super::harness::{Client, Ports, on_loop};
+use super::staged::StagedNode;
 use crate::resp::RespSettings;
 
 /// Commands over few keys, so that they meet.
@@ -107,4 +108,39 @@ fn a_scan_meets_every_key_whatever_its_pages() {
             assert_eq!(client.ask(&["FLUSHDB", "RANDOMKEY"]).await, ["+OK", "nil"]);
         });
     }
+}
+
+/// The node may restamp the earlier of two concurrent writes, which then overwrites the later one.
+#[test]
+fn a_plain_write_waits_for_the_earlier_write_of_its_key() {
+    on_loop(async {
+        let staged = StagedNode::start().await;
+        let ports = Ports::of_staged(&staged, RespSettings::default()).await;
+        let replies = at_once(&ports, &["SET k 1", "SET k 2", "SET k 3", "GET k"]).await;
+        assert_eq!(replies, ["+OK", "+OK", "+OK", "\"3\""]);
+        assert_eq!(staged.most_in_progress.get(), 1);
+    });
+}
+
+/// Of two concurrent reads, the earlier one may find the newer value.
+#[test]
+fn reads_of_one_key_wait_for_the_first_and_then_share_one_request() {
+    on_loop(async {
+        let staged = StagedNode::start().await;
+        let ports = Ports::of_staged(&staged, RespSettings::default()).await;
+        let replies = at_once(&ports, &["GET k", "GET k", "STRLEN k", "TTL k"]).await;
+        assert_eq!(replies, ["nil", "nil", ":0", ":-2"]);
+        assert_eq!((staged.most_in_progress.get(), staged.programs_run.get()), (1, 0));
+        assert_eq!(*staged.answered.borrow(), ["k", "k"]);
+    });
+}
+
+#[test]
+fn waiting_reads_of_a_large_collection_get_its_elements() {
+    on_loop(async {
+        let ports = Ports::of_staged_anew(RespSettings::default()).await;
+        let commands = ["RPUSH k a «20000» z", "TYPE k", "LLEN k", "LINDEX k 0", "LINDEX k 2"];
+        assert_eq!(at_once(&ports, &commands).await, [":3", "+list", ":3", "\"a\"", "\"z\""]);
+        assert_eq!(at_once(&ports, &commands[1..]).await, ["+list", ":3", "\"a\"", "\"z\""]);
+    });
 }

@@ -5,6 +5,7 @@
 //! - **Within a slot**, a pipeline gets the replies of one Redis, up to its first failure.
 //! - **Across slots**, a pipeline makes two changes whose order is promised. Another client reads the second key until it
 //!   has changed, and then reads the first key. If the first change is acknowledged, that read must show it.
+//! - That client pipelines its reads. Once one of them has shown the change, all later ones must show it too.
 
 mod cases;
 
@@ -113,7 +114,7 @@ impl Act<'_> {
         self.world.send_commands(writer, &lines);
         let mut shows_first = None;
         for _ in 0..READS_MAX {
-            if self.shows(observer, second, &second_key)? == Some(true) {
+            if self.shows_in_pipeline(observer, second, &second_key)? {
                 shows_first = self.shows(observer, first, &first_key)?;
                 break;
             }
@@ -128,6 +129,27 @@ impl Act<'_> {
             None => {}
         }
         Ok(())
+    }
+
+    /// Sends reads that overlap in time, and returns whether any of them shows a change.
+    fn shows_in_pipeline(
+        &mut self,
+        observer: &RedisConnection,
+        change: Change,
+        key: &str,
+    ) -> Verdict<bool> {
+        let reads = vec![format!("get {key}"); 1 + self.random.index(4)];
+        for read in &reads {
+            self.world.send_commands(observer, &[read]);
+            self.world.run_until(self.random.delay(100, 2_000), |_| false);
+        }
+        let replies = self.successes(observer, &reads)?;
+        if !replies.is_sorted_by_key(|reply| change.is_shown_by(reply)) {
+            let what =
+                format!("n{} answered {reads:?} with {replies:?} during {change:?}", observer.node);
+            return Err((Property::ConnectionsKeepOrder, what));
+        }
+        Ok(replies.iter().any(|reply| change.is_shown_by(reply)))
     }
 
     /// Whether a read shows a change. Returns `None` if the read fails.
