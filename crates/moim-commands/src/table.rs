@@ -225,7 +225,10 @@ impl Command<Function> {
             return wrong_arity(self.name);
         }
         let run = |keys: &mut Keys| {
-            let result = keys.spend(COMMAND_NS).and_then(|()| (self.run)(keys, arguments));
+            let result = keys
+                .spend(COMMAND_NS)
+                .and_then(|()| keys.check_room_for_command(self))
+                .and_then(|()| (self.run)(keys, arguments));
             keys.end_command(self, arguments, &result);
             result.unwrap_or_else(|error| error)
         };

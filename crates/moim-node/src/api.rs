@@ -447,6 +447,8 @@ pub enum Failure {
         /// is no room at all.
         limit_percent: u8,
     },
+    /// The namespace is above its size limit. Nothing was written (`-OOM`, 507).
+    NamespaceFull(crate::limits::Fullness),
     /// The namespace is not defined (`-ERR`, 404).
     NoSuchNamespace,
     /// The context does not belong to this kind of namespace (`-ERR`, 400).
@@ -641,6 +643,9 @@ pub enum Input {
     /// The server no longer accepts client connections and will stop soon. Peers remove this node
     /// from their slot tables, but it still serves requests.
     ClosedToClients,
+    /// Evicts a key of an evicting namespace, unless it was written in this many last milliseconds. Only the simulator
+    /// chooses victims in this way.
+    Evict(NamespaceId, Bytes, u32),
     /// The server is stopping. The node rejects new requests and finishes those in progress.
     Stop,
 }

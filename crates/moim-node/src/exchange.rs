@@ -148,6 +148,8 @@ pub enum ExchangeQuestion {
     /// Asks for the objects that the trees do not count, and for all objects of partitions that the asking node has no
     /// data in.
     Bulk(BulkPage),
+    /// Asks for the eviction times in this inclusive range of partitions. It is sent from feature level 3.
+    EvictionTimes(Partition, Partition),
 }
 
 /// An answer to [`ExchangeQuestion`].
@@ -185,6 +187,8 @@ pub enum Answer {
     /// The answering node has dropped slices up to this time in Unix milliseconds, so the question needs a later
     /// horizon.
     Passed(u64),
+    /// The eviction times of the trees that both nodes own.
+    EvictionTimes(Vec<(Place, crate::limits::EvictionTime)>),
 }
 
 /// The overhead of a message in bytes: its frame, operation id and terms.
@@ -201,6 +205,7 @@ pub(crate) enum Step {
     Object,
     Done,
     Bulk,
+    EvictionTimes,
 }
 
 impl ExchangeQuestion {
@@ -214,6 +219,7 @@ impl ExchangeQuestion {
             Self::Object { .. } => Step::Object,
             Self::Done(_) => Step::Done,
             Self::Bulk(_) => Step::Bulk,
+            Self::EvictionTimes(..) => Step::EvictionTimes,
         }
     }
 
@@ -226,7 +232,7 @@ impl ExchangeQuestion {
                 Self::Leaves(_, groups) => 129 * groups.len() as u64,
                 Self::Entries(page) => 8 * page.entries.len() as u64,
                 Self::Object { key, object, .. } => (key.len() + object.len()) as u64,
-                Self::Begin | Self::Done(_) => 0,
+                Self::Begin | Self::Done(_) | Self::EvictionTimes(..) => 0,
                 Self::Bulk(page) => page.from.len() as u64 + 34,
             }
     }
@@ -244,6 +250,7 @@ impl Answer {
             Self::Object(_) => Step::Object,
             Self::Done => Step::Done,
             Self::Bulk { .. } => Step::Bulk,
+            Self::EvictionTimes(_) => Step::EvictionTimes,
             Self::Passed(_) => return true,
         };
         own == step
@@ -257,6 +264,7 @@ impl Answer {
                 Self::Spans(differ, ..) => 2 * differ.len() as u64,
                 Self::Slices(slices) => 141 * slices.len() as u64,
                 Self::Leaves(groups) => 3 * groups.len() as u64,
+                Self::EvictionTimes(times) => 23 * times.len() as u64,
                 Self::Entries { present, objects, .. } => {
                     present.len() as u64 + objects.iter().map(object).sum::<u64>()
                 }

@@ -23,6 +23,7 @@
 //! | `anti_entropy` | comparing Merkle trees, repairing differences and refilling a lost disk |
 //! | `mending` | merging the damaged copies of several owners after a forced recovery |
 //! | `stability` | deciding when tombstones can be forgotten |
+//! | `metering`, `eviction`, [`limits`] | the sizes of namespaces, choosing keys to evict, and their interface |
 //! | `ring_change` | agreeing on the next cluster record: members, feature level and slots |
 //! | `channels`, [`pubsub`] | pub/sub, and its interface |
 //! | `invalidation`, [`tracking`] | reporting changed keys for client-side caching, and its interface |
@@ -53,6 +54,7 @@ mod coordinator;
 mod copies;
 mod drain;
 mod epochs;
+mod eviction;
 pub mod exchange;
 mod fence;
 pub mod fenced;
@@ -62,10 +64,12 @@ pub mod heat;
 mod invalidation;
 pub mod keyspace;
 mod latency;
+pub mod limits;
 mod lost_writes;
 pub mod membership;
 mod mending;
 pub mod message;
+mod metering;
 pub mod namespace;
 mod node;
 pub mod objects;

@@ -414,6 +414,8 @@ pub enum Message {
     Channels(Box<crate::pubsub::ChannelMessage>),
     /// A message about client-side caching.
     Tracking(Box<crate::tracking::TrackingMessage>),
+    /// A message about size limits. It is sent from feature level 3.
+    Limits(Box<crate::limits::LimitMessage>),
     /// The latest gossip entries of some members. Entries are joined, so order and duplicates do
     /// not matter.
     Gossip(Vec<GossipEntry>),

@@ -69,6 +69,25 @@ impl fmt::Display for Slots {
     }
 }
 
+/// How a namespace stays within its size limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum WhenFull {
+    /// Commands that add data fail.
+    #[default]
+    Reject,
+    /// Keys that were not used lately are removed.
+    Evict,
+}
+
+impl fmt::Display for WhenFull {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Reject => "reject",
+            Self::Evict => "evict",
+        })
+    }
+}
+
 /// The policy of one namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Namespace {
@@ -100,6 +119,10 @@ pub struct Namespace {
     pub max_ttl_ms: Option<u64>,
     /// The size limit for key and value together, in bytes, or `None` for [`PAIR_BYTES_DEFAULT`].
     pub max_pair_bytes: Option<u64>,
+    /// The size limit for one copy of all keys and values, in bytes. It applies from feature level 3.
+    pub max_bytes: Option<u64>,
+    /// How the namespace stays within that limit. Only a strict, available `lww` namespace may evict.
+    pub when_full: WhenFull,
     /// The version of the cluster record that created the namespace, or 0 if it comes from the
     /// configuration. It is part of the id, so a recreated namespace does not see the data of an
     /// earlier one with the same name.
@@ -179,6 +202,8 @@ impl Namespace {
             ttl_ms: None,
             max_ttl_ms: None,
             max_pair_bytes: None,
+            max_bytes: None,
+            when_full: WhenFull::Reject,
             made: 0,
         }
     }
@@ -194,6 +219,30 @@ impl Namespace {
     #[inline]
     pub fn is_consistent(&self) -> bool {
         self.mode == Mode::Consistent
+    }
+
+    /// Whether the namespace evicts keys when it is full.
+    #[inline]
+    pub fn evicts(&self) -> bool {
+        self.when_full == WhenFull::Evict
+    }
+
+    /// Whether `max_bytes` or `when_full` is set.
+    pub fn is_bounded(&self) -> bool {
+        self.max_bytes.is_some() || self.evicts()
+    }
+
+    /// Checks that the other settings allow `when_full`.
+    pub fn check_eviction(&self) -> Result<(), String> {
+        let other = match self.when_full {
+            WhenFull::Evict if self.is_consistent() => "mode = 'consistent'",
+            WhenFull::Evict if self.conflict == Conflict::Siblings => "conflict = 'siblings'",
+            WhenFull::Evict if self.sloppy => "sloppy = true",
+            WhenFull::Evict | WhenFull::Reject => return Ok(()),
+        };
+        Err(format!(
+            "when_full = 'evict' does not work with {other}: use when_full = 'reject', or create another namespace for the cache"
+        ))
     }
 
     /// The id that identifies the namespace in stored keys.
@@ -270,7 +319,14 @@ impl Namespace {
         let max_pair_bytes = max_pair_bytes.unwrap_or(PAIR_BYTES_DEFAULT_BEFORE);
         let conflict =
             if self.is_consistent() { self.mode.to_string() } else { conflict.to_string() };
-        format!("{conflict} {n} {r} {w} {sloppy} {ttl_ms} {max_ttl_ms} {max_pair_bytes} {name}\n")
+        let bound = if self.is_bounded() {
+            format!(" {} {}", self.max_bytes.unwrap_or(0), self.when_full)
+        } else {
+            String::new()
+        };
+        format!(
+            "{conflict} {n} {r} {w} {sloppy} {ttl_ms} {max_ttl_ms} {max_pair_bytes} {name}{bound}\n"
+        )
     }
 
     /// The canonical text without the size limit, which may differ while it is changed node by
@@ -423,6 +479,9 @@ impl Namespaces {
         let mut all = self.with(&record.namespaces);
         for (id, policy) in &mut all.by_id {
             policy.slots = if record.one_slot.contains(id) { Slots::One } else { Slots::ByKey };
+            if record.level < FeatureLevel::LEVEL_3 {
+                (policy.max_bytes, policy.when_full) = (None, WhenFull::Reject);
+            }
         }
         all.by_number = by_number(&all.by_id);
         all

@@ -1,7 +1,7 @@
 //! The limits and timeouts of a node, each with its unit and its relation to the other settings.
 
 pub use crate::pages::PageMutation;
-use crate::rule::{FenceRule, Rule};
+use crate::rule::{EvictionRule, FenceRule, Rule};
 
 /// The settings of a node. The defaults suit a single data centre, and the simulator uses them too.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -189,6 +189,12 @@ pub struct Options {
     pub exchange_answer_ms: u32,
     /// Whether steps are fenced from feature level 3 on. Tests turn this off to run merging steps in every failure.
     pub fences: bool,
+    /// Whether the node counts sizes and enforces their limits from feature level 3 on. Tests that depend on an exact
+    /// sequence of messages and disk reads turn this off.
+    pub counts_sizes: bool,
+    /// The least margin above a node's share of an evicting namespace at which the node evicts in all its partitions, in
+    /// bytes. At twice this margin it rejects writes. The margin lets a small cache absorb a burst.
+    pub eviction_margin_bytes: u64,
     /// A deliberate bug that the simulator is expected to catch. Always `None` outside the
     /// simulator.
     pub mutation: Option<Mutation>,
@@ -291,6 +297,8 @@ impl Options {
         exchange_interval_ms: 10_000,
         exchange_answer_ms: 5_000,
         fences: true,
+        counts_sizes: true,
+        eviction_margin_bytes: 8 << 20,
         mutation: None,
     };
 }
@@ -492,13 +500,19 @@ pub enum Mutation {
     Without(Rule),
     /// Fenced steps break this rule.
     Unfenced(FenceRule),
+    /// Eviction breaks this rule.
+    Evicting(EvictionRule),
 }
 
 impl Mutation {
-    /// Every mutation, including one for each rule of consistent groups and of fenced steps.
+    /// Every mutation, including one for each rule in [`crate::rule`].
     pub fn all() -> impl Iterator<Item = Self> {
         let of_fences = FenceRule::ALL.iter().copied().map(Self::Unfenced);
-        MUTATIONS.into_iter().chain(Rule::ALL.iter().copied().map(Self::Without)).chain(of_fences)
+        MUTATIONS
+            .into_iter()
+            .chain(Rule::ALL.iter().copied().map(Self::Without))
+            .chain(of_fences)
+            .chain(EvictionRule::ALL.iter().copied().map(Self::Evicting))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The rules of the two protocols with votes. The simulator switches them off one at a time to prove that it would notice.
+//! The rules of the protocols with votes, and of eviction. The simulator switches them off one at a time to prove that it would notice.
 
 macro_rules! rules {
     ($(#[$about:meta])* $rules:ident: $($(#[$doc:meta])* $variant:ident $name:literal,)*) => {
@@ -132,4 +132,41 @@ rules! {
     OwnLast "fence-own-last",
     /// An owner repairs the keys that a peer wrote just before it was lost.
     Orphans "fence-orphans",
+}
+
+rules! {
+    /// A rule of eviction. [`Mutation::Evicting`](crate::options::Mutation) switches it off.
+    EvictionRule:
+    /// A replica that lacks a key answers a read with the implied tombstone.
+    Read "evict-read",
+    /// It joins an incoming object with the implied tombstone.
+    Join "evict-join",
+    /// That join ranks a revision by its base, and not by its own timestamp.
+    ByBase "evict-by-base",
+    /// A write that the implied tombstone outranks gets a later timestamp.
+    Restamp "evict-restamp",
+    /// A read writes the implied tombstone back before it reports a miss.
+    WriteBack "evict-write-back",
+    /// A new collection takes the implied tombstone as its mark.
+    Mark "evict-mark",
+    /// A replica answers a repair with the implied tombstone.
+    Repair "evict-repair",
+    /// A replica evicts an object only if it was last written at or before the eviction time.
+    Covered "evict-covered",
+    /// That also holds for tombstones that look stable.
+    Forget "evict-forget",
+    /// The eviction time is stored no later than the removals.
+    SameBatch "evict-same-batch",
+    /// A read does not write its value again to keep it.
+    NoRewrite "evict-no-rewrite",
+    /// An owner that is being filled adopts the eviction times of its sources.
+    Inherit "evict-inherit",
+    /// It adopts them before it compares its keys.
+    InheritFirst "evict-inherit-first",
+    /// With too few intact sources, it evicts the whole partition.
+    Empty "evict-empty",
+    /// An owner that may have missed writes compares its keys before it raises an eviction time.
+    Behind "evict-behind",
+    /// An owner waits for running steps and open votes before it raises an eviction time.
+    Steps "evict-steps",
 }

@@ -962,7 +962,12 @@ fn run(script: &str) -> String {
         if let Some(count) = command.strip_prefix("nodes ") {
             let (count, limit) = count.split_once(' ').unwrap_or((count, ""));
             // Staleness checks would clutter the traces of messages.
-            let mut options = Options { staleness_one_in: 0, fences: false, ..Options::default() };
+            let mut options = Options {
+                staleness_one_in: 0,
+                fences: false,
+                counts_sizes: false,
+                ..Options::default()
+            };
             if limit.ends_with(" unpaged") {
                 options.pages.paged_bytes = 1 << 40;
             }

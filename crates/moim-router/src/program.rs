@@ -61,6 +61,7 @@ pub fn code_of(
         seed: router.draw(),
         listings: Some(Listings { answers: has_answers.then(Arc::default), ..Listings::default() }),
         wants_wake_up: false,
+        ignores_limit: false,
     }
 }
 
@@ -83,6 +84,13 @@ impl Plan {
     ) -> Self {
         let code = code_of(connection, template.namespace, vec![command], false);
         Self::new(template, Program::of(code, []))
+    }
+
+    /// Lets the program add data to a full namespace. Below feature level 3 no namespace has a limit.
+    pub(crate) fn ignoring_limit(mut self, connection: &Connection) -> Self {
+        self.program.code.ignores_limit =
+            connection.router.node.feature_level() >= moim_node::membership::FeatureLevel::LEVEL_3;
+        self
     }
 
     /// A transaction, which is only done if the watched keys are unchanged.

@@ -32,6 +32,9 @@ const STEPS: u32 = 200;
 /// Runs of a thousand, of those with fenced steps as their workload, that have one fault at a time.
 const ONE_FAULT: u32 = 400;
 
+/// Runs of a thousand, of those with an evicting namespace, that store collections in tiny pages.
+const PAGED_CACHES: u32 = 250;
+
 /// The size of a page of a large collection, in bytes. A page has two or three elements, and a dozen are staged.
 const PAGE_BYTES: u64 = 40;
 
@@ -96,6 +99,8 @@ pub enum Workload {
     Consistent,
     /// They use one slot as if it were one Redis. A seed never draws this workload either.
     Fenced,
+    /// They use a namespace that evicts. A seed never draws this workload either.
+    Cache,
 }
 
 impl Workload {
@@ -108,6 +113,7 @@ impl Workload {
             Self::Collections => "collections",
             Self::Consistent => "consistent",
             Self::Fenced => "fenced",
+            Self::Cache => "cache",
         }
     }
 }
@@ -129,12 +135,13 @@ impl FromStr for Workload {
             Self::Collections,
             Self::Consistent,
             Self::Fenced,
+            Self::Cache,
         ]
         .into_iter()
         .find(|of| of.name() == name);
         found.ok_or_else(|| {
             format!(
-                "unknown workload '{name}': use usual, rivals, steps, collections, consistent or fenced"
+                "unknown workload '{name}': use usual, rivals, steps, collections, consistent, fenced or cache"
             )
         })
     }
@@ -295,6 +302,7 @@ fn draw_workload(
     match profile {
         _ if wanted == Some(Workload::Consistent) => Workload::Consistent,
         _ if wanted == Some(Workload::Fenced) => Workload::Fenced,
+        _ if wanted == Some(Workload::Cache) => Workload::Cache,
         Profile::Contention if wanted == Some(Workload::Collections) => Workload::Collections,
         Profile::Contention => Workload::Rivals,
         // What rivals know of a text they know of its namespace; and they ask at levels that one clock can fail.
@@ -341,8 +349,10 @@ fn draw_lull((workload, operations): (Workload, usize), rivals: &mut Random) -> 
 /// In half of the runs with collections, a few elements make a collection large. Slow loads always need that.
 fn draw_threshold(profile: Profile, workload: Workload, random: &Random) -> Option<u64> {
     let mut random = random.fork("large collections");
-    let has_collections =
-        matches!(workload, Workload::Collections | Workload::Consistent | Workload::Fenced);
+    let has_collections = matches!(
+        workload,
+        Workload::Collections | Workload::Consistent | Workload::Fenced | Workload::Cache
+    );
     (has_collections && (random.chance(500) || profile == Profile::SlowLoads))
         .then(|| *random.pick(&[0, 30, 60]))
 }
@@ -370,6 +380,9 @@ fn needs_changes(profile: Profile) -> bool {
 impl Plan {
     /// Draws a plan.
     pub fn draw(settings: &Settings, random: &mut Random) -> Self {
+        if settings.workload == Some(Workload::Cache) {
+            return Self::draw_cache(settings, random);
+        }
         let is_fenced = settings.workload == Some(Workload::Fenced);
         if settings.workload != Some(Workload::Consistent) && !is_fenced {
             return Self::draw_cluster(settings, random);
@@ -391,6 +404,22 @@ impl Plan {
         if is_fenced {
             plan.fit_to_fences();
         }
+        plan
+    }
+
+    /// Draws a plan for an evicting namespace. It has the faults of a run with fenced steps, except for a clock that is an
+    /// hour off.
+    fn draw_cache(settings: &Settings, random: &mut Random) -> Self {
+        let of_cache = &mut random.fork("cache");
+        let drawn = Some(Groups::draw_profile(of_cache)).filter(|&it| it != Profile::HourOff);
+        let profile = settings.profile.or(drawn).unwrap_or(Profile::Lossy);
+        let pages = settings.pages || of_cache.chance(PAGED_CACHES);
+        let mut plan = Self::draw_cluster(
+            &Settings { profile: Some(profile), fences: true, pages, ..*settings },
+            random,
+        );
+        Groups::add_to(&mut plan, of_cache);
+        plan.fit_to_fences();
         plan
     }
 
@@ -572,6 +601,12 @@ impl Plan {
         }
         if let Some(bytes) = self.large_collection_bytes {
             (options.large_collection_bytes, options.catch_up_page_bytes) = (bytes, PAGE_BYTES);
+        }
+        // Reports of sizes would change the course of the kept seeds.
+        options.counts_sizes = self.workload == Workload::Cache;
+        if options.counts_sizes {
+            (options.eviction_margin_bytes, options.sweep_page_keys) = (0, 8);
+            (options.exchange_interval_ms, options.sweep_period_ms) = (1_500, 2_000);
         }
         options.pages = self.pages.unwrap_or(options.pages);
         if let Some(groups) = self.groups {

@@ -15,7 +15,7 @@ use crate::plan::{Settings, Workload};
 use crate::profile::Profile;
 use crate::random::Random;
 use crate::workload::Client;
-use crate::world::{FencedAct, GroupsAct, World};
+use crate::world::{CacheAct, FencedAct, GroupsAct, World};
 
 /// Founding takes a few round trips; this is generous, in microseconds.
 const FOUNDING_US_MAX: u64 = 20_000_000;
@@ -169,6 +169,7 @@ pub fn mutation_name(mutation: moim_node::options::Mutation) -> &'static str {
         Mutation::OwnersLoadLate => "owners-load-late",
         Mutation::Without(rule) => rule.name(),
         Mutation::Unfenced(rule) => rule.name(),
+        Mutation::Evicting(rule) => rule.name(),
     }
 }
 
@@ -181,6 +182,9 @@ pub fn run(settings: Settings) -> Report {
         }
         if stage.world.plan.workload == Workload::Fenced {
             return stage.play_fenced(&settings);
+        }
+        if stage.world.plan.workload == Workload::Cache {
+            return stage.play_cache(&settings);
         }
         stage.play();
         stage.play_last_act(&settings);
@@ -282,6 +286,17 @@ impl Stage {
         if self.found().is_some() {
             let mut act =
                 FencedAct::new(&mut self.world, Random::new(settings.seed).fork("requests"));
+            let played = act.play();
+            self.requests_in_groups = act.requests();
+            self.note_end(played);
+        }
+    }
+
+    /// Plays a whole run on an evicting namespace.
+    fn play_cache(&mut self, settings: &Settings) {
+        if self.found().is_some() {
+            let mut act =
+                CacheAct::new(&mut self.world, Random::new(settings.seed).fork("requests"));
             let played = act.play();
             self.requests_in_groups = act.requests();
             self.note_end(played);

@@ -43,9 +43,20 @@ pub struct Namespace {
     pub max_ttl_ms: Option<u64>,
     /// The size limit of a key and its value together, in bytes.
     pub max_pair_bytes: u64,
+    /// The size limit for one copy of the whole namespace, in bytes. It is omitted if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_bytes: Option<u64>,
+    /// How the namespace stays within that limit: `reject` or `evict`. It is omitted for `reject` without a limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub when_full: Option<String>,
 }
 
 impl Namespace {
+    /// Whether the namespace evicts keys when it is full.
+    pub fn evicts(&self) -> bool {
+        self.when_full.as_deref() == Some("evict")
+    }
+
     /// Whether the namespace is in consistent mode.
     pub fn is_consistent(&self) -> bool {
         self.mode == "consistent"
@@ -95,6 +106,29 @@ pub struct Namespaces {
     /// must define the same. Release 1 omits it.
     #[serde(default)]
     pub configured: Option<Vec<Namespace>>,
+    /// The figures of the namespaces that have a limit or are in use, by name.
+    #[serde(default)]
+    pub figures: BTreeMap<String, NamespaceFigures>,
+}
+
+/// The size of one copy of a namespace, and the sums of the counters of all reachable nodes since their starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct NamespaceFigures {
+    /// The number of keys. It includes keys that have just expired.
+    pub keys: u64,
+    /// The size as `max_bytes` counts it.
+    pub bytes: u64,
+    /// Requests for keys.
+    pub requests: u64,
+    /// Keys that were read and found.
+    pub hits: u64,
+    /// Keys that were read and not found.
+    pub misses: u64,
+    /// Live keys that were evicted.
+    pub evictions: u64,
+    /// Writes that were rejected because the namespace was full.
+    pub rejections: u64,
 }
 
 /// A summary of the cluster, as this node sees it.

@@ -19,7 +19,7 @@ pub enum Class {
     SortedSet = 5,
     /// A key has expired.
     Expired = 6,
-    /// Accepted, although Moim evicts nothing.
+    /// Keys that were evicted.
     Evicted = 7,
     /// Stream commands.
     Stream = 8,

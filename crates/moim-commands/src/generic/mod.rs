@@ -108,7 +108,7 @@ fn dump(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 }
 
 /// `RESTORE key ttl dump [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]`. The last two options tell Redis what to
-/// evict. Moim checks them and evicts nothing.
+/// evict. Moim checks them and ignores them.
 fn restore(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let (mut replace, mut absolute, mut idle, mut frequency) = (false, false, false, false);
     let mut at = 4;

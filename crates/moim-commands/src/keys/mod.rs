@@ -14,6 +14,7 @@
 //! | `bitmaps` | parts of a string, and large bitmaps in blocks |
 //! | `stubs` | large collections whose elements are loaded on demand |
 //! | `unfinished` | collections that an import has written only in part |
+//! | `full` | rejecting new data in a full namespace |
 //! | `counters` | recording the increments of a string |
 //! | `hash`, `set`, `sorted_set`, `list`, `stream` | the view of each type of collection |
 
@@ -21,6 +22,7 @@ mod access;
 mod bitmaps;
 mod collections;
 mod counters;
+mod full;
 mod generic;
 mod hash;
 mod list;
@@ -36,6 +38,7 @@ mod unfinished;
 
 pub(crate) use bitmaps::{Bits, PartWrite};
 pub use collections::View;
+pub use full::Fullness;
 pub use hash::Hash;
 pub use list::List;
 pub use set::Set;
@@ -129,6 +132,7 @@ struct Run {
     removal_ns: u64,
     script_ns: u64,
     wants_wake_up: bool,
+    ignores_limit: bool,
 }
 
 /// Methods for the caller that loads the keys and stores the edits.
@@ -373,7 +377,7 @@ impl Keys {
     }
 
     /// Whether a key that is loaded or written has a value now. This does not count as looking at it.
-    pub(crate) fn has_value(&self, key: &[u8]) -> bool {
+    pub fn has_value(&self, key: &[u8]) -> bool {
         self.entries.get(key).is_some_and(|entry| entry.held.is_live(self.now_ms()))
     }
 

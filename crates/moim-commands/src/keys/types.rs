@@ -219,6 +219,8 @@ pub struct Rules {
     pub reads_before_writes: bool,
     /// Whether commands may write collections.
     pub collections: Collections,
+    /// Set while the namespace rejects new data.
+    pub fullness: Option<super::Fullness>,
 }
 
 impl Default for Rules {
@@ -234,6 +236,7 @@ impl Default for Rules {
             slot: None,
             reads_before_writes: false,
             collections: Collections::Allowed,
+            fullness: None,
         }
     }
 }
@@ -257,6 +260,8 @@ pub enum Refusal {
     Omitted,
     /// The program can run once the client's node supplies this.
     Needs(Need),
+    /// The program would add data to a namespace that is full.
+    Full(super::Fullness),
     /// Any other reason, as the error reply for the client.
     Other(Reply),
 }

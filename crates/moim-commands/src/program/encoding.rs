@@ -15,6 +15,8 @@ use crate::trace::Caller;
 use crate::{KeyQuery, KeyType, Listings, OwnedArguments, Protocol, TtlPolicy};
 
 const LAYOUT: u8 = 1;
+/// A flag in the byte of the layout.
+const IGNORES_LIMIT: u8 = 128;
 
 const RESP3: u8 = 1;
 const TRANSACTION: u8 = 2;
@@ -36,7 +38,7 @@ impl Code {
             | mark(TRACED, self.caller.is_some())
             | mark(HAS_ANSWERS, answers.is_some())
             | mark(RESTRICTED, self.permissions.is_some());
-        out.extend([LAYOUT, marks]);
+        out.extend([LAYOUT | mark(IGNORES_LIMIT, self.ignores_limit), marks]);
         out.put_varint(self.ttl.default_ms);
         out.put_varint(self.ttl.max_ms);
         out.put_varint(self.reply_bytes_max as u64);
@@ -67,7 +69,8 @@ impl Code {
     /// Reads a program that another node has sent.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        if reader.u8("layout")? != LAYOUT {
+        let layout = reader.u8("layout")?;
+        if layout & !IGNORES_LIMIT != LAYOUT {
             return Err(DecodeError::Invalid("layout"));
         }
         let marks = reader.u8("marks")?;
@@ -102,6 +105,7 @@ impl Code {
             wants_wake_up,
             caller,
             permissions,
+            ignores_limit: layout & IGNORES_LIMIT != 0,
         })
     }
 }

@@ -46,6 +46,8 @@ pub struct Code {
     pub caller: Option<crate::trace::Caller>,
     /// The permissions of the program's scripts; `None` allows everything. The client's node checks other commands.
     pub permissions: Option<Arc<Permissions>>,
+    /// Whether the program may add data to a full namespace, because it finishes a move. This needs feature level 3.
+    pub ignores_limit: bool,
 }
 
 /// How a program uses its keys.
@@ -123,6 +125,7 @@ impl Code {
             wants_wake_up: false,
             caller: None,
             permissions: None,
+            ignores_limit: false,
         }
     }
 
@@ -145,6 +148,7 @@ impl Code {
         keys.set_wants_wake_up(self.wants_wake_up);
         keys.trace.begin(self.caller);
         keys.guard = Guard::new(self.permissions.clone());
+        keys.check_room_for_program(self);
         let mut out = Vec::new();
         if self.is_transaction {
             Reply::put_array_header(&mut out, self.commands.len());

@@ -162,3 +162,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_full_namespace_refuses_only_the_programs_that_add_data() {
+    let fullness =
+        Some(crate::Fullness { namespace: moim_core::NamespaceId(0), bytes: 2, max_bytes: 1 });
+    let mut keys = loaded(Rules { fullness, ..Rules::default() });
+    let adding = transaction(&["DEL a", "SET b x"]);
+    assert!(run(&adding, &mut keys).is_err());
+    assert_eq!(run(&transaction(&["DEL a"]), &mut keys).unwrap(), "*1 :1 ");
+    assert!(run(&Code { ignores_limit: true, ..adding }, &mut keys).is_ok());
+}

@@ -142,11 +142,15 @@ impl Header {
 }
 
 impl Version<()> {
+    /// Returns the number of bytes before the value in its encoding.
+    pub fn header_bytes(&self) -> usize {
+        header_bytes(self.is_revision(), self.item != ItemMeta::NONE)
+    }
+
     /// Returns the version with its value, sliced from `encoded`. This header must have been decoded from those bytes.
     #[must_use]
     pub fn whole(&self, encoded: &Bytes) -> Version {
-        let header_bytes = header_bytes(self.is_revision(), self.item != ItemMeta::NONE);
-        let whole = self.with_value(|| encoded.slice(header_bytes..));
+        let whole = self.with_value(|| encoded.slice(self.header_bytes()..));
         debug_assert_eq!(
             Object::decode(encoded.clone()).as_ref(),
             Ok(&Object::Lww(whole.clone())),

@@ -129,6 +129,11 @@ impl<V> Version<V> {
         self.base.is_some()
     }
 
+    /// Whether this is the tombstone of an eviction, which outranks every write up to its time.
+    pub fn is_eviction(&self) -> bool {
+        self.dot == Dot::LAST && self.value().is_none()
+    }
+
     /// Whether this version wins over `other` under `lww`.
     pub fn outranks(&self, other: &Self) -> bool {
         self.precedence() > other.precedence()

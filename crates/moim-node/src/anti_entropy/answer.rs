@@ -41,6 +41,9 @@ impl AntiEntropy {
                 turn.hear_time(asker.node, terms.since);
                 Answer::Begun(Self::comparison_start(turn))
             }
+            ExchangeQuestion::EvictionTimes(first, last) => {
+                Self::eviction_times(asker.node, first, last, turn)
+            }
             _ if terms.horizon_ms < passed_ms => Answer::Passed(passed_ms),
             ExchangeQuestion::Spans(spans) => {
                 Self::differing_spans(asker.node, terms, &spans, turn)
@@ -210,18 +213,14 @@ impl AntiEntropy {
         let Comparison { peer, is_filled, terms } = with;
         if terms.namespace.is_none() {
             turn.copies.comparisons.note(*peer, partition, since, terms.horizon_ms);
-            turn.copies.compared(
-                (*peer, *is_filled),
-                (partition, terms.horizon_ms),
-                &turn.placement,
-            );
+            Self::note_compared((*peer, *is_filled), partition, terms, turn);
         }
     }
 }
 
 /// Describes the comparison with the asking peer from this node's side.
 fn asked_by(peer: NodeId, terms: &Terms) -> Comparison {
-    Comparison { peer, is_filled: terms.filled, terms: *terms }
+    Comparison { peer, is_filled: terms.filled, terms: Terms { inherits: false, ..*terms } }
 }
 
 /// Checks that this node can answer: its disk works, and the peer uses the same version of the ring.

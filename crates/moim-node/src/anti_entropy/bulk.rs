@@ -274,7 +274,9 @@ impl AntiEntropy {
         for (persisted, encoded) in page.entries {
             let Some((place, ..)) = keyspace::place_of(&persisted) else { continue };
             if !Self::is_compared(peer, terms, place, turn)
-                || !(question.is_empty(place.partition) || is_uncounted(&encoded, terms.horizon_ms))
+                || !(question.is_empty(place.partition)
+                    || turn.has_evictions(place)
+                    || is_uncounted(&encoded, terms.horizon_ms))
             {
                 continue;
             }

@@ -19,6 +19,7 @@ use crate::api::ReplicaError;
 use crate::exchange::{Answer, ExchangeQuestion, SliceGroups, SliceSum, Span, Step, Terms};
 use crate::keyspace;
 use crate::message::{Message, OpId};
+use crate::rule::EvictionRule;
 use crate::status::{ExchangeReason, ExchangeView};
 use crate::turn::{NOTHING, Turn};
 
@@ -38,6 +39,8 @@ pub(crate) struct Exchange {
     pub(super) work: Option<PartitionWork>,
     /// The bulk transfer that a refilling node must finish before comparing trees.
     pub(super) bulk: Option<BulkTransfer>,
+    /// Whether this node has yet to ask for the peer's eviction times.
+    pub(super) needs_eviction_times: bool,
     /// Whether the peer has the data of all its partitions.
     pub(super) peer_filled: bool,
     /// Whether the peer's disk is too full to accept values.
@@ -116,6 +119,7 @@ impl Exchange {
             differing: VecDeque::new(),
             work: None,
             bulk: (reason == ExchangeReason::Fill).then(BulkTransfer::default),
+            needs_eviction_times: false,
             peer_filled: false,
             peer_full: false,
             repair_last: None,
@@ -180,6 +184,7 @@ fn parts((first, last): (u16, u16), width: u16) -> impl Iterator<Item = (u16, u1
 enum ExchangeStep {
     Probe,
     Bulk,
+    EvictionTimes,
     Spans,
     Slices(Partition),
     SlicesOf(Partition, NamespaceId),
@@ -191,9 +196,16 @@ enum ExchangeStep {
 }
 
 impl Exchange {
-    fn next_step(&mut self) -> ExchangeStep {
+    fn next_step(&mut self, turn: &Turn) -> ExchangeStep {
         if let Some(bulk) = &self.bulk {
             return if bulk.is_prepared { ExchangeStep::Bulk } else { ExchangeStep::Probe };
+        }
+        let is_compared =
+            self.work.is_none() && self.frontier.is_empty() && self.differing.is_empty();
+        if self.needs_eviction_times
+            && (turn.keeps_eviction(EvictionRule::InheritFirst) || is_compared)
+        {
+            return ExchangeStep::EvictionTimes;
         }
         match &mut self.work {
             Some(work) => match work.leaves.keys().next() {
@@ -204,7 +216,7 @@ impl Exchange {
                 }
                 None if work.done || work.partial => {
                     self.work = None;
-                    self.next_step()
+                    self.next_step(turn)
                 }
                 None if work.taken_only => {
                     let partition = work.partition;
@@ -225,9 +237,10 @@ impl AntiEntropy {
         let horizon_ms = self.horizon_ms(peer, turn);
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         exchange.terms.horizon_ms = horizon_ms;
-        match exchange.next_step() {
+        match exchange.next_step(turn) {
             ExchangeStep::Probe => self.ask_whether_filled(peer, turn),
             ExchangeStep::Bulk | ExchangeStep::Range => self.begin_page(peer, turn),
+            ExchangeStep::EvictionTimes => self.ask_eviction_times(peer, turn),
             ExchangeStep::Spans => self.ask_spans(peer, turn),
             ExchangeStep::Slices(partition) => self.ask_slices(peer, partition, turn),
             ExchangeStep::SlicesOf(partition, namespace) => {
@@ -571,6 +584,7 @@ impl AntiEntropy {
             (Ok(Answer::Entries { present, objects, complete_below }), None) => {
                 self.on_entries(peer, (&present, objects), complete_below, turn);
             }
+            (Ok(Answer::EvictionTimes(times)), None) => self.on_eviction_times(peer, &times, turn),
             (Ok(Answer::Done), None) => self.on_done(peer, turn),
             (Ok(Answer::Bulk { objects, next }), None) => self.on_bulk(peer, objects, next, turn),
             (Ok(_), _) => {

@@ -36,6 +36,7 @@
 //! | `answer` | the answering side |
 //! | `refill` | which partitions a refilling node fetches next, and from which peer |
 //! | `bulk` | the transfer that a refilling node needs before it compares |
+//! | `eviction_times` | the step between that transfer and the comparison |
 //!
 //! [`crate::exchange`] defines the questions and answers. `stability` decides what can be forgotten once all owners are
 //! equal, and `rate_limiter` paces the work.
@@ -45,6 +46,7 @@ mod bulk;
 mod demands;
 mod descent;
 mod entries;
+mod eviction_times;
 mod reached;
 mod refill;
 mod retry;

@@ -274,6 +274,7 @@ impl AntiEntropy {
         let id = self.exchanges.draw();
         let partitions = (first..=last).filter(|&at| turn.placement.shares(peer, at)).count();
         let mut exchange = Exchange::new((id, reason), terms, (first, last), turn.now.mono_ms);
+        exchange.needs_eviction_times = exchange.fills() && turn.counts_sizes();
         exchange.repair_last = self.exchanges.partners.get(&peer).and_then(|it| it.failed_at);
         let replaced = self.exchanges.running.insert(peer, exchange);
         assert!(replaced.is_none(), "an exchange with this peer is already running");

@@ -15,10 +15,10 @@ impl AntiEntropy {
     pub(super) fn has_taken(&mut self, peer: NodeId, partition: Partition, turn: &mut Turn) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let with = (peer, exchange.peer_filled);
-        let horizon_ms = exchange.terms.horizon_ms;
+        let terms = exchange.terms;
         if turn.placement.shares(peer, partition.get()) {
             self.progress(peer, |view| view.partitions_done += 1);
-            turn.copies.compared(with, (partition, horizon_ms), &turn.placement);
+            Self::note_compared(with, partition, &terms, turn);
         }
         self.go_on(peer, turn);
     }

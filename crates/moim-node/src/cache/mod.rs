@@ -385,7 +385,7 @@ impl Cache {
         for (number, place) in places.into_iter().enumerate() {
             let Some(entry) = place.and_then(|at| self.place(at)) else { continue };
             ends = ends.wrapping_add(entry.key.bytes().last().copied().unwrap_or_default());
-            if let CachedObject::Encoded(bytes) | CachedObject::Header(bytes) = &entry.object {
+            if let CachedObject::Encoded(bytes) | CachedObject::Header(bytes, _) = &entry.object {
                 encoded.push((number, bytes));
             }
         }

@@ -19,8 +19,8 @@ pub(crate) enum CachedObject {
     Nothing,
     /// The whole encoded object.
     Encoded(bytes::Bytes),
-    /// Only the encoded header. The value is on disk.
-    Header(bytes::Bytes),
+    /// Only the encoded header, and the length of the whole object. The value is on disk.
+    Header(bytes::Bytes, u32),
     /// The decoded object, together with its bytes.
     Decoded(Box<StoredObject>),
 }
@@ -43,12 +43,12 @@ impl CachedObject {
 
     /// Whether only the header is cached, so that the value would have to be read from disk.
     pub(crate) fn is_header(&self) -> bool {
-        matches!(self, Self::Header(_))
+        matches!(self, Self::Header(..))
     }
 
     /// Whether this is the header of `whole`.
     pub(crate) fn is_header_of(&self, whole: &Self) -> bool {
-        matches!((self, whole), (Self::Header(front), Self::Encoded(all)) if all.starts_with(front))
+        matches!((self, whole), (Self::Header(front, _), Self::Encoded(all)) if all.starts_with(front))
     }
 
     /// Whether this is an encoded object of at least `large_bytes`, whose value is worth evicting separately.
@@ -60,14 +60,14 @@ impl CachedObject {
     pub(crate) fn without_value(&self, large_bytes: usize) -> Option<Self> {
         let Self::Encoded(encoded) = self else { return None };
         let front = Header::front(encoded).filter(|_| self.is_large(large_bytes))?;
-        Some(Self::Header(bytes::Bytes::copy_from_slice(front)))
+        Some(Self::Header(bytes::Bytes::copy_from_slice(front), u32::try_from(encoded.len()).ok()?))
     }
 
     /// Returns the whole object, or `None` if the key does not exist. Panics if only the header is cached.
     pub(crate) fn stored(&self) -> Option<StoredObject> {
         match self {
             Self::Nothing => None,
-            Self::Header(_) => unreachable!("only the header is cached"),
+            Self::Header(..) => unreachable!("only the header is cached"),
             Self::Encoded(encoded) => {
                 Some(StoredObject { header: header(encoded), encoded: encoded.clone() })
             }
@@ -78,8 +78,18 @@ impl CachedObject {
     pub(crate) fn header(&self) -> Option<Header> {
         match self {
             Self::Nothing => None,
-            Self::Encoded(encoded) | Self::Header(encoded) => Some(header(encoded)),
+            Self::Encoded(encoded) | Self::Header(encoded, _) => Some(header(encoded)),
             Self::Decoded(stored) => Some(stored.header.clone()),
+        }
+    }
+
+    /// Returns the length of the encoded object.
+    pub(crate) fn record_bytes(&self) -> usize {
+        match self {
+            Self::Nothing => 0,
+            Self::Encoded(encoded) => encoded.len(),
+            Self::Header(_, bytes) => *bytes as usize,
+            Self::Decoded(stored) => stored.encoded.len(),
         }
     }
 
@@ -88,7 +98,7 @@ impl CachedObject {
         let bytes = match self {
             Self::Nothing => 0,
             Self::Encoded(encoded) => block_bytes(encoded.len()) + SHARED_BYTES,
-            Self::Header(front) => block_bytes(front.len()),
+            Self::Header(front, _) => block_bytes(front.len()),
             Self::Decoded(stored) => {
                 let decoded = size_of::<StoredObject>() + decoded_bytes(&stored.header);
                 block_bytes(stored.encoded.len()) + SHARED_BYTES + decoded

@@ -44,6 +44,14 @@ impl Consensus {
         has_keys && self.ownership.is_loaded() && turn.placement.owns_group(place)
     }
 
+    /// The number of keys in a group, unless they are being loaded or copied.
+    pub(crate) fn key_count(&self, place: Place) -> Option<u64> {
+        self.groups
+            .get(&place)
+            .filter(|group| group.has_keys())
+            .map(|group| group.hard.applied.keys)
+    }
+
     /// The number of keys in each partition from `first` on.
     pub(crate) fn value_sums(
         &self,

@@ -17,6 +17,7 @@ use crate::owners::{OwnerSets, Owners, Voters, majority};
 use crate::program::Program;
 use crate::target::Target;
 use crate::turn::Turn;
+use crate::update::Update;
 
 impl Coordinator {
     pub(super) fn admit(
@@ -217,6 +218,32 @@ pub(crate) fn seen_by(
         Some(Context::Siblings(vector)) => Ok(vector),
         Some(Context::Lww(_)) => Err(Failure::BadContext),
     }
+}
+
+/// Counts a client's request, and rejects it if it adds data to a full namespace. Programs are checked when they run.
+///
+/// Replicas do not check the limit. A write that only some of them reject would fail and still leave a version behind.
+#[inline]
+pub(super) fn check_limit(request: &Request, turn: &mut Turn) -> Result<(), Failure> {
+    turn.limits.meter(request.namespace).traffic.requests +=
+        request.action.programs().len().max(1) as u64;
+    let adds_data = match &request.action {
+        Action::Put { .. } => true,
+        Action::Update(update) => matches!(
+            update,
+            Update::Set { .. }
+                | Update::Append(_)
+                | Update::SetRange { .. }
+                | Update::Add(_)
+                | Update::AddFloat(_)
+        ),
+        Action::Consistent(it) => {
+            matches!(**it, ConsistentOperation::WriteIf { value: Some(_), .. })
+        }
+        _ => false,
+    };
+    let fullness = if adds_data { turn.fullness(request.namespace) } else { None };
+    fullness.map_or(Ok(()), |it| Err(Failure::NamespaceFull(it)))
 }
 
 fn check_pair(limit_bytes: u64, key: &[u8], value_bytes: u64) -> Result<(), Failure> {

@@ -206,6 +206,14 @@ impl Coordinator {
         self.updates.has_any_of(namespace)
     }
 
+    /// Whether any updates of one tree are queued or running.
+    pub(crate) fn has_updates_in(&self, place: moim_core::merkle::Place, turn: &Turn) -> bool {
+        let partitions = turn.partitions_in_force();
+        let slots = partitions.partition(place.partition.get()).map(|at| partitions.slots(at));
+        slots
+            .is_some_and(|(first, last)| self.updates.has_any_between(place.namespace, first, last))
+    }
+
     /// Loads an operation into the CPU cache before its reply is handled.
     pub(crate) fn prefetch(&self, id: OpId) -> usize {
         self.operations.prefetch(id)
@@ -275,6 +283,9 @@ impl Coordinator {
         debug_assert!(admitted.sets.in_force > 0, "the request has no owner");
         if origin.is_of_client() && request.action.is_of_key() {
             turn.heat.count(&admitted.target);
+            if let Err(failure) = admission::check_limit(&request, turn) {
+                return self.finish(origin, Outcome::Failed(failure), turn);
+            }
         }
         let job = Job { origin, admitted };
         if turn.placement.is_consistent(request.namespace) && request.action.needs_leader() {
@@ -387,6 +398,9 @@ impl Coordinator {
             Outcome::Failed(Failure::NoQuorum { .. }) => turn.stats.no_quorum += 1,
             Outcome::Failed(Failure::Overloaded { .. }) => turn.stats.overloaded += 1,
             _ => {}
+        }
+        if origin.is_of_client() {
+            turn.limits.count_rejections(&outcome);
         }
         match origin {
             Origin::Client(id) => {

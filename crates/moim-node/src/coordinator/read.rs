@@ -24,10 +24,12 @@ use super::staleness::StalenessOp;
 use super::{Coordinator, Job, Operation, Origin};
 use crate::admitted::unavailable;
 use crate::api::{Intent, ReplicaError};
+use crate::limits::is_eviction;
 use crate::message::{Message, OpId, ReadPart, ReadResult};
 use crate::options::Mutation;
 use crate::owners::{Owners, Voters};
 use crate::peers::Peer;
+use crate::rule::EvictionRule;
 use crate::status::PeerState;
 use crate::stored::StoredObject;
 use crate::turn::Timer;
@@ -434,6 +436,7 @@ impl Coordinator {
             _ => read.joined(turn),
         };
         let joined = joined.as_deref();
+        self.note_use(&read.job, joined.map(|it| &it.stored), turn);
         if let Some(began_wall_ms) = read.sampled_wall_ms {
             let answer = joined.map(|held| held.stored.header.clone());
             let unknown = |holder: &&Holder| {
@@ -475,7 +478,9 @@ impl Coordinator {
             owners.filter(|holder| !holds(&holder.reply)).map(|holder| holder.node).collect();
         turn.stats.read_repairs += stale.len() as u64;
         let quotas = Self::still_missing(&read, state, &stale, turn);
-        if !quotas.is_empty() {
+        if !quotas.is_empty()
+            && (turn.keeps_eviction(EvictionRule::WriteBack) || !is_eviction(&stored.header))
+        {
             let slots = Slots::among(&stale, quotas);
             return self.begin_write_back(read.job, stored, (stale, slots), turn);
         }
@@ -483,6 +488,36 @@ impl Coordinator {
         self.finish_read(read.job.origin, Some(&stored), from_disk, turn);
         let slots = Slots::new(&stale, 1, 1);
         self.begin_write_back(repair, stored, (stale, slots), turn);
+    }
+
+    /// Counts the result of a read as a hit or a miss.
+    #[inline]
+    fn note_use(&mut self, job: &Job, found: Option<&StoredObject>, turn: &mut Turn) {
+        let readers = match &job.origin {
+            _ if !job.admitted.is_use => return,
+            Origin::Nobody => return,
+            Origin::Readers(readers) => readers.len(),
+            origin => origin.is_asked().into(),
+        };
+        let live = found.filter(|it| it.header.created_ms(turn.now.wall_ms).is_some());
+        turn.limits.note_use(&job.admitted.target, live.is_some(), readers);
+        // The deliberate bug keeps a key by writing it again.
+        if !turn.keeps_eviction(EvictionRule::NoRewrite)
+            && turn.evicts(job.admitted.target.namespace)
+            && let Some(Object::Lww(version)) = live.map(StoredObject::whole)
+        {
+            let again = StoredObject::new(Object::Lww(Version {
+                written: turn.stamp(),
+                base: None,
+                ..version
+            }));
+            self.begin_write(
+                Job { origin: Origin::Nobody, admitted: job.admitted.clone() },
+                again,
+                None,
+                turn,
+            );
+        }
     }
 
     /// How many `stale` owners in each group must store the result before the read may return it.

@@ -49,6 +49,17 @@ impl Comparisons {
         assert!(kept.len() <= KEPT_MAX, "too many comparisons are kept for one peer");
     }
 
+    /// Whether a comparison that began at or after `since` has finished, with a peer for which `counts` holds.
+    pub(crate) fn has_any_since(
+        &self,
+        partition: Partition,
+        since: Hlc,
+        counts: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let mut peers = self.by_partition.get(usize::from(partition.get())).into_iter().flatten();
+        peers.any(|(peer, kept)| counts(*peer) && kept.iter().any(|equal| equal.since >= since))
+    }
+
     /// Discards a partition's records, because its owners have changed.
     pub(crate) fn forget(&mut self, partition: Partition) {
         if let Some(peers) = self.by_partition.get_mut(usize::from(partition.get())) {

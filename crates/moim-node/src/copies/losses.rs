@@ -80,7 +80,11 @@ impl Copies {
             return;
         }
         for policy in held_namespaces(placement, partition) {
-            if !policy.is_consistent() && placement.other_owners(partition, policy).is_empty() {
+            // A cache may lose any key.
+            if !policy.is_consistent()
+                && !policy.evicts()
+                && placement.other_owners(partition, policy).is_empty()
+            {
                 self.is_lost_changed |=
                     self.lost.insert(Place { partition, namespace: policy.id() });
             }

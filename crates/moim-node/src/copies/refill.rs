@@ -51,6 +51,8 @@ pub(crate) struct Refill {
     exhausted: BTreeSet<Partition>,
     /// The partitions that wait only for the objects that a salvage has set aside.
     unmended: BTreeSet<Partition>,
+    /// The evicting trees that have just finished with too few intact sources. They may hold overwritten values.
+    pub(crate) doubtful: Vec<Place>,
 }
 
 impl Refill {
@@ -70,6 +72,7 @@ impl Refill {
             terms: RefillTerms::default(),
             exhausted: BTreeSet::new(),
             unmended: BTreeSet::new(),
+            doubtful: Vec::new(),
         };
         (partitions > 0).then_some(refill)
     }
@@ -174,7 +177,7 @@ impl Refill {
             || (is_enough(placement, partition, compared, (false, false))
                 && !self.terms.needs_recovery(placement, partition))
         {
-            self.end_comparisons(partition);
+            self.end_comparisons(partition, placement);
         } else {
             self.exhausted.insert(partition);
         }
@@ -258,12 +261,21 @@ impl Refill {
         (self.terms.accepts_loss, self.changed) = (true, true);
         for at in std::mem::take(&mut self.exhausted) {
             if self.pending.get(&at).is_some_and(|it| is_enough(placement, at, it, (false, true))) {
-                self.end_comparisons(at);
+                self.end_comparisons(at, placement);
             }
         }
     }
 
-    fn end_comparisons(&mut self, partition: Partition) {
+    fn end_comparisons(&mut self, partition: Partition, placement: &Placement) {
+        let is_move = self.held.is_some();
+        if let Some(compared) = self.pending.get(&partition) {
+            let caches = placement.namespaces().all().filter(|it| it.evicts());
+            let doubtful = caches.filter(|it| {
+                !has_all_writes(placement, partition, it, compared, is_move, |_| false)
+            });
+            let places = doubtful.map(|it| Place { partition, namespace: it.id() });
+            self.doubtful.extend(places.filter(|&place| placement.owns_place(place)));
+        }
         if self.terms.has_set_aside {
             self.exhausted.remove(&partition);
             self.unmended.insert(partition);
@@ -303,8 +315,9 @@ fn is_enough(
 ) -> bool {
     let namespaces = placement.namespaces();
     namespaces.every().filter_map(|id| Some((id, namespaces.get(id)?))).all(|(id, policy)| {
-        // Clients load a missing script again, and a consistent group does not depend on a refill.
-        let accepts_loss = accepts_loss || id == SCRIPTS || policy.is_consistent();
+        // Clients load a missing script again, a cache may lose any key, and a consistent group does not depend on a refill.
+        let accepts_loss =
+            accepts_loss || id == SCRIPTS || policy.is_consistent() || policy.evicts();
         let others = placement.other_owners(partition, policy);
         // The losses of other owners do not matter if this node has no copy, or if W spans the data centres and the
         // remaining owners have every write.
@@ -314,18 +327,34 @@ fn is_enough(
                 && is_enough_of(policy, (&others, compared), (true, 1, false)));
         let counts =
             |peer: &NodeId| compared.get(peer).is_some_and(|&had_all| had_all || accepts_loss);
-        let is_in_force = placement.is_in_force(partition, policy);
-        let centres = placement.centres(&others, policy);
-        let groups = if centres.is_empty() { &[u32::MAX][..] } else { &centres[..] };
-        // When quorums are counted per data centre, a write may be held in only one of them. This
-        // node belongs to the first group.
-        groups.iter().enumerate().all(|(at, &group)| {
-            let of_group = others.iter().enumerate().filter(|(at, _)| group >> at & 1 == 1);
-            let others: Owners = of_group.map(|(_, &peer)| peer).collect();
-            let is_here = at == 0 && (is_in_force || !is_move);
-            is_enough_of(policy, (&others, compared), (is_here, groups.len(), is_move))
-                || others.iter().all(|peer| placement.is_gone(*peer) || counts(peer))
-        })
+        let is_exhausted =
+            |others: &[NodeId]| others.iter().all(|peer| placement.is_gone(*peer) || counts(peer));
+        has_all_writes(placement, partition, policy, compared, is_move, is_exhausted)
+    })
+}
+
+/// Whether the intact owners among `compared` have every acknowledged write of one namespace. A group of owners is also
+/// enough if `is_exhausted` holds for it.
+fn has_all_writes(
+    placement: &Placement,
+    partition: Partition,
+    policy: &Namespace,
+    compared: &BTreeMap<NodeId, bool>,
+    is_move: bool,
+    is_exhausted: impl Fn(&[NodeId]) -> bool,
+) -> bool {
+    let (others, is_in_force) =
+        (placement.other_owners(partition, policy), placement.is_in_force(partition, policy));
+    let centres = placement.centres(&others, policy);
+    let groups = if centres.is_empty() { &[u32::MAX][..] } else { &centres[..] };
+    // When quorums are counted per data centre, a write may be held in only one of them. This
+    // node belongs to the first group.
+    groups.iter().enumerate().all(|(at, &group)| {
+        let of_group = others.iter().enumerate().filter(|(at, _)| group >> at & 1 == 1);
+        let others: Owners = of_group.map(|(_, &peer)| peer).collect();
+        let is_here = at == 0 && (is_in_force || !is_move);
+        is_enough_of(policy, (&others, compared), (is_here, groups.len(), is_move))
+            || is_exhausted(&others)
     })
 }
 

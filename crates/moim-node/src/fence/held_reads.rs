@@ -30,6 +30,17 @@ pub(super) struct HeldRead {
 }
 
 impl Fence {
+    /// Whether this owner has voted for an entry of a group and has not stored it.
+    pub(crate) fn has_open_vote(&self, place: Place) -> bool {
+        self.shared.open.contains(&place)
+    }
+
+    /// Whether such an entry writes this key.
+    pub(crate) fn has_open_vote_on(&self, place: Place, key: &[u8]) -> bool {
+        let vote = || self.groups.get(&place)?.vote.as_ref();
+        self.has_open_vote(place) && vote().is_some_and(|vote| vote.entry.writes_key(key))
+    }
+
     /// Keeps a read if it must wait. Returns whether it has done so.
     #[inline]
     pub(crate) fn holds_read(

@@ -71,7 +71,9 @@ pub(crate) fn split_group_deadline(row: &Bytes) -> Option<(u64, Bytes)> {
 /// Whether a group has written the object. Such an object expires only through the group's log.
 pub(crate) fn is_logged<V>(object: &Object<V>) -> bool {
     match object {
-        Object::Lww(version) => version.dot.actor.epoch.serial == LOGGED_SERIAL,
+        Object::Lww(version) => {
+            version.dot.actor.epoch.serial == LOGGED_SERIAL && !version.is_eviction()
+        }
         Object::Collection(it) => {
             it.writers().any(|(actor, _)| actor.epoch.serial == LOGGED_SERIAL)
         }

@@ -8,6 +8,7 @@
 
 mod fences;
 mod groups;
+mod limits;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,6 +26,10 @@ pub use self::fences::{META_FENCES, is_always_synced};
 pub(crate) use self::groups::{
     LOGGED_SERIAL, META_GROUPS, group_deadline_name, group_deadlines, group_key, group_ranges,
     group_row, groups_range, is_logged, split_group_deadline,
+};
+pub(crate) use self::limits::{
+    DERIVED_END, POSITIONS_END, StoredLimits, counted_write, eviction_time_write, key_at,
+    position_of, size_writes,
 };
 use crate::copies::RefillTerms;
 
@@ -421,6 +426,7 @@ pub struct StoredTrees {
     trees: Trees,
     has_deadlines: bool,
     pub(crate) lacks_deadlines: bool,
+    pub(crate) limits: StoredLimits,
 }
 
 impl StoredTrees {
@@ -434,7 +440,7 @@ impl StoredTrees {
                 self.lacks_deadlines = true;
             } else if key.starts_with(&TREES_END) {
                 self.has_deadlines = true;
-            } else {
+            } else if !self.limits.add(key, value)? {
                 let (id, cell) = decode_cell(key, value)?;
                 self.trees.restore(id, cell);
             }

@@ -128,6 +128,8 @@ fn policy_values(policy: &Namespace) -> Vec<(&'static str, String)> {
         ("ttl_ms", policy.ttl_ms.unwrap_or(0).to_string()),
         ("max_ttl_ms", policy.max_ttl_ms.unwrap_or(0).to_string()),
         (SIZE_LIMIT, policy.pair_bytes_max().to_string()),
+        ("max_bytes", policy.max_bytes.unwrap_or(0).to_string()),
+        ("when_full", policy.when_full.to_string()),
     ]
 }
 

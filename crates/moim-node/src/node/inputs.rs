@@ -58,6 +58,7 @@ impl Node {
             Input::ChangeRing(change) => self.ring_change.on_request(change, turn),
             Input::Recover(request) => self.recovery.begin(request, turn),
             Input::Repair(repair) => self.anti_entropy.on_repair(repair, turn),
+            Input::Evict(namespace, key, age_ms) => self.evict_key(namespace, key, age_ms),
             Input::ClosedToClients => self.on_closed_to_clients(),
             Input::Stop => {
                 self.on_stop();
@@ -99,6 +100,7 @@ impl Node {
                 self.anti_entropy.on_page_due(peer, exchange, turn);
             }
             Timer::BulkAnswer(number) => self.anti_entropy.on_bulk_answer_due(number, turn),
+            Timer::Limits => self.on_limits_tick(),
             Timer::Stability => self.on_stability_tick(),
             Timer::RingChange => self.on_ring_change_tick(),
             Timer::WriteRetry(node) => self.replica.on_retry_due(node, turn),
@@ -149,6 +151,7 @@ impl Node {
             Task::Publish(publication) => {
                 self.channels.on_request(ChannelRequest::Publish { id: None, publication }, turn);
             }
+            Task::Evict(victims) => self.replica.evict_all(victims, turn),
             Task::Fence(task) => self.on_fence_task(*task),
             Task::Adopt(record) => self.adopt_record(*record),
             Task::TakeEarly => {
@@ -240,6 +243,7 @@ impl Node {
             | Message::DrainHeard
             | Message::Recovery(_) => self.on_membership(from, message),
             Message::Channels(message) => self.channels.on_message(from, *message, turn),
+            Message::Limits(message) => self.on_limits(from, *message),
             Message::Tracking(message) => self.invalidation.on_message(from, *message, turn),
             Message::Gossip(entries) => self.on_gossip(from, entries),
             Message::Unsupported { op } => self.on_unsupported(from, op),
@@ -481,6 +485,12 @@ impl Node {
         }
         if self.ring_change.awaits_page(id) {
             return self.ring_change.on_page(id, &page, turn);
+        }
+        if self.metering.awaits_page(id) {
+            return self.metering.on_page(page.ok(), turn);
+        }
+        if self.eviction.awaits_page(id) {
+            return self.on_eviction_page(id, page.ok());
         }
         if self.stability.awaits_page(id) {
             for target in to_forget(&page, turn) {

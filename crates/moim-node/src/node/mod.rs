@@ -12,6 +12,7 @@
 //! | `inputs` | dispatching messages, timers and disk reads |
 //! | `groups` | dispatching the messages of consistent groups |
 //! | `fences` | dispatching the messages and tasks of fenced steps |
+//! | `limits` | dispatching the work of metering and eviction |
 //! | `meeting` | admitting peers, founding a cluster, and persisting the record |
 //! | `settings` | comparing cluster settings with peers, and adopting them when joining |
 //! | `records` | reacting to a new cluster record |
@@ -30,6 +31,7 @@ mod fences;
 mod gossip;
 mod groups;
 mod inputs;
+mod limits;
 mod meeting;
 mod record_spread;
 mod records;
@@ -53,11 +55,13 @@ use crate::channels::Channels;
 use crate::consensus::Consensus;
 use crate::coordinator::Coordinator;
 use crate::copies::Refill;
+use crate::eviction::Eviction;
 use crate::fence::Fence;
 use crate::invalidation::Invalidation;
 use crate::membership::{FeatureLevel, Hello, MemberInfo, PROTOCOL, REVISIONS_SINCE, Record};
 use crate::mending::Mending;
 use crate::message::Message;
+use crate::metering::Metering;
 use crate::pubsub::Subscriptions;
 use crate::replica::Replica;
 use crate::ring_change::{Recovery, RingChange};
@@ -77,6 +81,8 @@ pub struct Node {
     fence: Fence,
     anti_entropy: AntiEntropy,
     stability: Stability,
+    metering: Metering,
+    eviction: Eviction,
     ring_change: RingChange,
     channels: Channels,
     invalidation: Invalidation,
@@ -111,6 +117,8 @@ impl Node {
             fence: Fence::default(),
             anti_entropy: AntiEntropy::default(),
             stability: Stability::default(),
+            metering: Metering::default(),
+            eviction: Eviction::default(),
             ring_change: RingChange::new(votes),
             channels: Channels::default(),
             invalidation: Invalidation::default(),
@@ -142,6 +150,9 @@ impl Node {
         let mono_ms = self.turn.now.mono_ms;
         for timer in [Timer::PeerTick, Timer::ExchangeTick, Timer::Stability, Timer::RingChange] {
             self.turn.timers.set(mono_ms, timer);
+        }
+        if self.turn.options.counts_sizes {
+            self.turn.timers.set(mono_ms, Timer::Limits);
         }
         // Pick a random phase, so that nodes that started together do not all gossip at once.
         let period_ms = u64::from(self.turn.options.gossip_period_ms.max(1));
@@ -186,6 +197,7 @@ impl Node {
         {
             self.run_local();
         }
+        self.advance_eviction();
         while self.channels.advance(&mut self.turn) {
             self.run_local();
         }
@@ -230,6 +242,7 @@ impl Node {
         self.turn.late.own_delay.record(late_ms, now.mono_ms);
         if late_ms > u64::from(self.turn.options.pause_ms) {
             self.paused(late_ms);
+            self.eviction.note_pause(late_ms, &self.turn);
         }
         self.turn.queued_ms = match inputs.first() {
             Some(Input::Queued(oldest_ms)) => *oldest_ms,

@@ -64,6 +64,7 @@ impl Node {
         record.level = record.level.max(self.kept_level);
         self.replica.prepare_removal(&record, &mut self.turn);
         self.accept_loss_if_forced(&record);
+        self.turn.clear_doubtful_trees();
         (self.kept_record, self.kept_level) = (record.version, record.level);
         let (key, value) =
             (Bytes::from_static(keyspace::META_RECORD), wire::encode_record(&record));

@@ -232,6 +232,7 @@ pub fn outcome_of(refusal: Refusal) -> Outcome {
             return Outcome::Failed(Failure::TooLarge { pair_bytes, limit_bytes });
         }
         Refusal::Conflict { siblings } => return Outcome::Failed(Failure::Conflict { siblings }),
+        Refusal::Full(fullness) => return Outcome::Failed(Failure::NamespaceFull(fullness)),
         Refusal::Needs(need) => return Outcome::Ran(ProgramResult::Needs(need)),
         Refusal::Omitted => Reply::error(
             "TOOLARGE the values of these keys take more than 128 MiB together, or more than half of \

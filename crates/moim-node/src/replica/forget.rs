@@ -8,8 +8,10 @@ use moim_core::merkle::Slice;
 use moim_core::object::{Content, Header, Object, Reclaim};
 
 use super::Replica;
+use crate::limits::{is_eviction, latest_time};
 use crate::namespace::Namespace;
 use crate::options::Mutation;
+use crate::rule::EvictionRule;
 use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::Turn;
@@ -122,6 +124,13 @@ impl Replica {
         let policy = turn.placement.policy(target.namespace);
         let max_ttl_ms = policy.and_then(|policy: &Namespace| policy.max_ttl_ms);
         let rules = Self::moment(target, turn);
+        let place = target.place();
+        if (turn.has_evictions(place)
+            || (is_eviction(&stored.header) && !turn.has_eviction_ended(place)))
+            && turn.keeps_eviction(EvictionRule::Forget)
+        {
+            return Self::forget_evicted(target, &stored.header, rules, turn);
+        }
         match rules.judge(&stored.header, max_ttl_ms) {
             ForgetAction::Keep => {}
             ForgetAction::Whole => {
@@ -146,6 +155,21 @@ impl Replica {
                     turn.store.put(target.data_key.clone(), pruned);
                 }
             }
+        }
+    }
+
+    /// Removes a dead object only if the eviction time covers it. Stability is not enough, because the tombstone of an
+    /// eviction can be stable by its timestamp before any other owner has it.
+    fn forget_evicted(target: &Target, object: &Header, rules: ForgetRules, turn: &mut Turn) {
+        let time = turn.store.evicted.of(target.place());
+        let is_dead = ForgetRules { stable: rules.stable.max(time.until), ..rules }
+            .judge(object, None)
+            == ForgetAction::Whole;
+        if time.hides(object) || (is_dead && latest_time(object) <= time.until) {
+            turn.stats.forgotten += 1;
+            turn.store.remove(&target.data_key);
+        } else if is_dead {
+            turn.limits.stable_garbage.insert(target.place());
         }
     }
 

@@ -17,6 +17,7 @@ use super::catch_up::{Need, Waiter};
 use super::{HintRequest, Replica, Work};
 use crate::api::{BatchId, ReplicaError};
 use crate::fenced::{FenceTask, StepWrite, VoteRef};
+use crate::limits::tombstone;
 use crate::message::{GroupedWrite, Message, OpId, WriteGroup, WriteResult};
 use crate::stored::StoredObject;
 use crate::target::{Asker, Target};
@@ -234,7 +235,7 @@ impl Replica {
         let (mut first, mut bytes) = (None, 0);
         for (at, (_, target, incoming)) in objects.iter_mut().enumerate() {
             let key = &target.data_key;
-            let held = self.unless_left_over(turn.store.peek_header(key), key, turn);
+            let held = self.current_header(key, turn);
             if let Some(filled) = held.as_ref().and_then(|held| turn.store.large.filled(held)) {
                 group.kept.insert(at, filled);
             }
@@ -305,7 +306,10 @@ impl Replica {
     fn pinned_header(&mut self, key: &Bytes, turn: &mut Turn) -> (Option<Header>, BatchId) {
         let (held, batch) =
             turn.store.header(key, &mut turn.stats).expect("the key is pinned in memory");
-        (self.unless_left_over(held, key, turn), batch)
+        match turn.implied(key, held.as_ref()) {
+            Some((until, raised)) => (Some(Header::Lww(tombstone(until))), batch.max(raised)),
+            None => (self.unless_left_over(held, key, turn), batch),
+        }
     }
 
     /// Rejects a group because one of its keys could not be read.

@@ -9,8 +9,10 @@ use moim_core::object::{Header, JoinError, JoinResult, Object, Version};
 use super::Replica;
 use super::refusal::Admission;
 use crate::api::{BatchId, ReplicaError};
+use crate::limits::tombstone;
 use crate::message::{LONG_HELD, WriteResult};
 use crate::options::Mutation;
+use crate::rule::EvictionRule;
 use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::NOTHING;
@@ -95,6 +97,10 @@ impl Replica {
         }
         self.write_retries.outrank(&target.data_key, &stored.header, &mut turn.stats);
         self.note_stored(&target.data_key, &stored.header, turn);
+        if Self::is_evicted_on_arrival(&target, &stored.header, turn) {
+            turn.note_deadlines(&target, &Header::Lww(tombstone(stored.header.written())));
+            return turn.store.remove_evicted(&target.data_key);
+        }
         turn.note_deadlines(&target, &stored.header);
         turn.store.put(target.data_key, stored)
     }
@@ -104,6 +110,7 @@ impl Replica {
         incoming: &Header,
         turn: &Turn,
     ) -> Result<JoinResult, ReplicaError> {
+        let held = held.filter(|held| !Self::ignores_eviction(held, incoming, turn));
         let Some(held) = held else { return Ok(JoinResult::Incoming) };
         let joined = held.join(incoming).map_err(|error| match error {
             JoinError::KindMismatch => ReplicaError::Namespace,
@@ -132,6 +139,7 @@ impl Replica {
         match (held.and_then(ranked), incoming) {
             (Some(held), Header::Lww(new))
                 if !self.has_had(&held, new, turn)
+                    && (turn.keeps_eviction(EvictionRule::Restamp) || !held.is_eviction())
                     && turn.options.mutation != Some(Mutation::HideSuperseded) =>
             {
                 let by = held.written.max(held.base().written);

@@ -12,6 +12,7 @@
 //! | `orphans` | the last keys that each peer has written |
 //! | `refusal` | rejecting versions that were deleted and forgotten |
 //! | `forget` | removing tombstones and pruning vector clocks |
+//! | `evicted` | implied tombstones, and removing evicted keys |
 //! | `sibling` | creating a new version of a `siblings` object |
 //! | `recent` | recently accepted versions, and the ones that they replaced |
 //! | `loads` | work that is waiting for a disk read |
@@ -24,6 +25,7 @@
 
 mod catch_up;
 mod entries;
+mod evicted;
 mod forget;
 mod group;
 mod handoff;
@@ -51,13 +53,14 @@ use crate::admitted::OwnWrite;
 use crate::api::{BatchId, DiskRoom, Effect, ReadId, ReplicaError};
 use crate::exchange::Answer;
 use crate::keyspace;
+use crate::limits::tombstone;
 use crate::message::{Message, OpId, PageRequest, ReadPart, ReadResult, WriteBack, WriteResult};
 use crate::namespace::Conflict;
 use crate::store::CacheLookup;
 use crate::stored::StoredObject;
 use crate::target::{Asker, Target};
 use crate::turn::Turn;
-use crate::turn::{NOTHING, NewSibling, Purpose};
+use crate::turn::{NOTHING, NewSibling, Purpose, Victim};
 use catch_up::CatchUps;
 use group::Groups;
 use handoff::{Delivery, HintTransfer, Ledger, WriteRetries};
@@ -124,6 +127,8 @@ pub(crate) enum Work {
     Release { target: Target },
     /// Remove or prune the object if it is stable.
     Forget { target: Target },
+    /// Evict the object unless it has been written again.
+    Evict(Victim),
 }
 
 impl Work {
@@ -137,6 +142,7 @@ impl Work {
             | Self::Supply { target, .. }
             | Self::CatchUp { target }
             | Self::Release { target }
+            | Self::Evict(Victim { target, .. })
             | Self::Forget { target } => &target.data_key,
             Self::MakeSibling(write) => &write.admitted.target.data_key,
             Self::HandOff(handoff) => &handoff.target.data_key,
@@ -159,6 +165,7 @@ impl Work {
                 | Self::GroupKey { .. }
                 | Self::CatchUp { .. }
                 | Self::Supply { .. }
+                | Self::Evict(_)
                 | Self::Read { want: ReadPart::Digest, .. }
         )
     }
@@ -176,6 +183,7 @@ impl Work {
             Self::HandOff(_)
             | Self::Release { .. }
             | Self::Forget { .. }
+            | Self::Evict(_)
             | Self::CatchUp { .. }
             | Self::GroupKey { .. } => u64::MAX,
         }
@@ -489,6 +497,7 @@ impl Replica {
             Work::Release { target } => self.release_failed(&target, turn),
             // The next sweep tries again.
             Work::Forget { .. } => {}
+            Work::Evict(victim) => Self::end_eviction(&victim, turn),
         }
     }
 
@@ -501,6 +510,10 @@ impl Replica {
         turn: &mut Turn,
     ) {
         let held = self.unless_left_over(held, work.data_key(), turn);
+        let implied =
+            work.implied(held, turn).map(|(until, raised)| (Header::Lww(tombstone(until)), raised));
+        let (held, batch) =
+            implied.as_ref().map_or((held, batch), |(it, raised)| (Some(it), batch.max(*raised)));
         let Some(work) = self.unless_lacking(work, held, turn) else { return };
         match work {
             Work::Join { asker, target, incoming, fallback_for } => {
@@ -532,6 +545,7 @@ impl Replica {
             Work::Supply { asker, target, request } => {
                 self.supply_own((asker, target, request), (held, batch), turn);
             }
+            Work::Evict(victim) => self.evict(victim, held, turn),
             work => unreachable!("the work needs more than a header: {work:?}"),
         }
     }
@@ -562,6 +576,10 @@ impl Replica {
 
     fn run(&mut self, work: Work, stored: Option<StoredObject>, batch: BatchId, turn: &mut Turn) {
         let stored = self.unless_left_over(stored, work.data_key(), turn);
+        let (stored, batch) = match work.implied(stored.as_ref().map(|it| &it.header), turn) {
+            Some((until, raised)) => (Some(evicted::stored_tombstone(until)), batch.max(raised)),
+            None => (stored, batch),
+        };
         let held = stored.as_ref().map(|stored| &stored.header);
         let Some(work) = self.unless_lacking(work, held, turn) else { return };
         match work {
@@ -570,6 +588,7 @@ impl Replica {
             | Work::GroupKey { .. }
             | Work::CatchUp { .. }
             | Work::Supply { .. }
+            | Work::Evict(_)
             | Work::Read { want: ReadPart::Digest, .. } => {
                 self.run_on_header(work, held, batch, turn);
             }
@@ -587,7 +606,7 @@ impl Replica {
                     WriteResult::Refused(ReplicaError::TooLarge) => Err(ReplicaError::Forgotten),
                     WriteResult::Refused(why) => Err(why),
                     WriteResult::Stored | WriteResult::Superseded { .. } => {
-                        let held = turn.store.peek(&data_key);
+                        let held = Self::repaired_object(&data_key, turn);
                         let more = held.filter(|held| !came.covers(&held.header));
                         Ok(Answer::Object(more.map(|held| held.encoded)))
                     }
@@ -653,6 +672,7 @@ impl Replica {
         if turn.placement.is_switching(namespace) {
             return Err(ReplicaError::NotReady);
         }
+        turn.check_ceiling(namespace)?;
         turn.check_room(&incoming.header, incoming.encoded.len(), purpose)?;
         Self::check_kind(namespace, &incoming.header, turn)?;
         Self::check_skew(incoming.header.written(), turn)

@@ -9,6 +9,7 @@ use moim_core::object::{Author, Collection, Contents, Header, JoinResult, Kind, 
 
 use super::Replica;
 use crate::api::ReplicaError;
+use crate::limits::is_eviction;
 use crate::membership::FeatureLevel;
 use crate::options::Mutation;
 use crate::stored::StoredObject;
@@ -49,6 +50,15 @@ impl Replica {
         if turn.options.mutation == Some(Mutation::RetireTombstonesByAge) {
             return Admission::Join;
         }
+        // The tombstone of an eviction is a new write with an old timestamp. It does not cover the deletions that were
+        // forgotten before the namespace began to evict.
+        if is_eviction(&incoming.header) {
+            return Admission::Join;
+        }
+        let is_live = || incoming.header.created_ms(turn.now.wall_ms).is_some();
+        let held = held.filter(|held| {
+            !(is_eviction(held) && incoming.header.base() >= held.base() && is_live())
+        });
         match (&incoming.header, held) {
             // A collection is rejected whole or not at all. Its old elements may be part of a key
             // that has expired here and was refreshed elsewhere.

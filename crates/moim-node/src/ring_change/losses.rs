@@ -22,7 +22,8 @@ pub(super) fn listed(before: &Record, mut ended: Record, turn: &Turn) -> Record 
     let namespaces = turn.placement.namespaces();
     let mut by_copies: BTreeMap<&Copies, BTreeSet<NamespaceId>> = BTreeMap::new();
     for id in namespaces.every() {
-        if let Some(policy) = namespaces.get(id).filter(|policy| !policy.is_consistent()) {
+        // A cache does not take its old keys back, because they may have been invalidated.
+        if let Some(policy) = namespaces.get(id).filter(|it| !it.is_consistent() && !it.evicts()) {
             by_copies.entry(&policy.n).or_default().insert(id);
         }
     }

@@ -186,6 +186,14 @@ fn check_namespace(
             known.mode
         ));
     }
+    policy.check_eviction()?;
+    if policy.is_bounded() && record.level < FeatureLevel::LEVEL_3 {
+        return Err(format!(
+            "max_bytes and when_full need feature level {}, and this cluster is at level {}: upgrade every node, then run `moim upgrade finish`",
+            FeatureLevel::LEVEL_3,
+            record.level
+        ));
+    }
     if policy.is_consistent() {
         check_level(record, "mode = 'consistent'")?;
     }

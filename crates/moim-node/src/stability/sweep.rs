@@ -10,6 +10,7 @@
 //! A long pass resumes after a restart. A page that cannot be read is skipped with the rest of its partition.
 
 use bytes::Bytes;
+use moim_core::object::Header;
 use moim_storage::Family;
 
 use super::Stability;
@@ -145,8 +146,13 @@ fn next_partition(persisted: &[u8], count: u16) -> Option<Bytes> {
 pub(crate) fn to_forget(page: &Result<ListedPage, String>, turn: &Turn) -> Vec<Target> {
     // Reads and anti-entropy report and repair damage, so skip the page.
     let Ok(page) = page else { return Vec::new() };
-    let is_candidate = |(_, encoded): &&(Bytes, Bytes)| may_be_forgotten(encoded, turn.now.wall_ms);
-    let candidates = page.entries.iter().filter(is_candidate);
+    let is_hidden = |key, encoded| {
+        !turn.store.evicted.is_empty() && turn.implied(key, Header::of(encoded).as_ref()).is_some()
+    };
+    let candidates = page
+        .entries
+        .iter()
+        .filter(|(key, it)| may_be_forgotten(it, turn.now.wall_ms) || is_hidden(key, it));
     let targets = candidates.filter_map(|(key, _)| turn.placement.target_of(key));
     // Skip copies that this node holds as a fallback. They are removed with their hints.
     targets.filter(|target| turn.placement.repairs(target.place())).collect()

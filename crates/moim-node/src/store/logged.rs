@@ -62,6 +62,14 @@ impl Store {
         if let Some(stored) = &stored {
             self.note_size(stored);
         }
+        // A key that is not cached counts as new. `metering` notices if that was wrong.
+        let held =
+            self.peek_at(&key).and_then(|it| Some((it.object.header()?, it.object.record_bytes())));
+        self.count_change(
+            &key,
+            held.as_ref().map(|(header, bytes)| (header, *bytes)),
+            stored.as_ref(),
+        );
         let (object, batch) = (CachedObject::of(stored), self.next_batch);
         if let Some(at) = self.find(&key) {
             self.cache.replace(at, object);

@@ -11,9 +11,13 @@
 //!
 //! The store does not judge whether a write is valid. The replica does that.
 
+mod counting;
+mod evicted;
+mod footprint;
 mod logged;
 mod observed;
 mod paged;
+mod sizes;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -38,8 +42,10 @@ use crate::rows::{Rows, StoredRows};
 use crate::status::NodeStats;
 use crate::stored::StoredObject;
 use crate::target::PrefetchedKey;
+pub(crate) use footprint::{Footprint, Size};
 pub(crate) use logged::ChangedRows;
 pub(crate) use observed::{Observation, Observed};
+pub(crate) use sizes::NamespaceSizes;
 
 /// The maximum number of entries examined for eviction per insertion. It keeps turns short.
 const EVICTION_STEPS_MAX: usize = 64;
@@ -100,6 +106,11 @@ pub(crate) struct Store {
     /// Whether the current batch changes the meta family, and the last durable batch that did.
     meta_batches: (bool, BatchId),
     trees: Trees,
+    pub(crate) sizes: sizes::Sizes,
+    /// Whether the sizes are kept, which needs feature level 3.
+    is_counting: bool,
+    recount: Option<counting::Recount>,
+    pub(crate) evicted: evicted::EvictionTimes,
     dropped: Option<DroppedTrees>,
     /// Keys whose headers must stay in memory, and how many groups of writes wait for each.
     pinned: BTreeMap<Bytes, u32>,
@@ -141,6 +152,10 @@ impl Store {
             unsynced_bytes: 0,
             meta_batches: (false, stored),
             trees: Trees::default(),
+            sizes: sizes::Sizes::default(),
+            is_counting: false,
+            recount: None,
+            evicted: evicted::EvictionTimes::default(),
             dropped: None,
             pinned: BTreeMap::new(),
             log_bytes: 0,
@@ -153,6 +168,8 @@ impl Store {
     pub(crate) fn drop_places(&mut self, places: BTreeSet<Place>) {
         for &place in &places {
             self.trees.drop_place(place);
+            self.count_drop(place);
+            self.drop_eviction_time(place);
             self.observed.note(|| Observation::Dropped);
         }
         let is_dropped =
@@ -390,6 +407,8 @@ impl Store {
         {
             stored = self.replace_rows(key, held.as_ref(), stored);
         }
+        let held_bytes = at.map(|at| self.cache.get(at).object.record_bytes());
+        self.count_change(key, held.as_ref().zip(held_bytes), stored.as_ref());
         self.joined.remove(key);
         let record = stored.as_ref().map(|stored| stored.encoded.clone());
         let (is_used, object, batch) =
@@ -482,6 +501,9 @@ impl Store {
         for write in keyspace::cell_writes(self.trees.take_changes()) {
             self.write(write);
         }
+        for write in keyspace::size_writes(self.sizes.take_changes()) {
+            self.write(write);
+        }
         if self.batch.is_empty() {
             return;
         }
@@ -510,6 +532,22 @@ impl Store {
         Self { trees, ..self }
     }
 
+    /// Sets the sizes and the eviction times that were loaded from disk.
+    pub(crate) fn with_limits(mut self, stored: &keyspace::StoredLimits) -> Self {
+        for &(place, time) in &stored.times {
+            self.evicted.insert(place, time, BatchId(0));
+        }
+        let uncounted =
+            stored.counted.map(|start| start..keyspace::POSITIONS_END).filter(|it| !it.is_empty());
+        let recount = uncounted.map(|positions| counting::Recount::new(positions, BatchId(0)));
+        Self {
+            sizes: sizes::Sizes::restore(&stored.sizes),
+            is_counting: stored.counted.is_some(),
+            recount,
+            ..self
+        }
+    }
+
     /// Sets the node and the run that the stubs of large collections name, and the disk that has their pages.
     pub(crate) fn with_origin(
         mut self,
@@ -531,6 +569,7 @@ impl Store {
     /// Drops the expiry slices that end at or before `wall_ms` from the trees. Returns the number
     /// of values dropped from each tree.
     pub(crate) fn pass_slices(&mut self, wall_ms: u64) -> Vec<(Place, u64)> {
+        self.sizes.pass(wall_ms.max(self.trees.passed_ms()));
         self.trees.pass(wall_ms)
     }
 

@@ -14,6 +14,7 @@
 //! | `deadlines` | the index of keys by the time at which they or their fields expire |
 //! | `disk_room` | which requests are rejected while the disk is full |
 //! | `late` | finding stalled peers, and moving leaders away from them |
+//! | `limits` | the counters of each namespace, and whether it is full |
 //! | `prefetch` | loading a turn's data into the CPU cache early |
 //! | `fetches` | the large collections that this node is fetching |
 //! | `pulses` | the peers' monotonic clocks, and the members that they cannot reach |
@@ -30,6 +31,7 @@ mod fetches;
 mod fixture;
 mod gate;
 mod late;
+mod limits;
 mod paging;
 mod peer_clocks;
 mod prefetch;
@@ -52,6 +54,7 @@ pub(crate) use deadlines::{field_deadline_ms, key_deadline_ms};
 use disk_room::FullDisks;
 pub(crate) use disk_room::Purpose;
 pub(crate) use gate::{KeptRecord, NOTHING};
+pub(crate) use limits::Victim;
 use peer_clocks::PeerClocks;
 pub(crate) use task::{CreatedSibling, NewSibling, Task};
 pub(crate) use timer::Timer;
@@ -138,6 +141,7 @@ pub(crate) struct Turn {
     pub(crate) timers: Timers,
     pub(crate) rate_limiter: RateLimiter,
     pub(crate) heat: Heat,
+    pub(crate) limits: limits::Limits,
     prefetcher: Prefetcher,
     /// The page reads in progress.
     listings: BTreeSet<ReadId>,
@@ -195,12 +199,14 @@ impl Turn {
             deadlines: Deadlines::new(&boot.stored_trees, &boot.options),
             store: Store::new(boot.seed, &boot.options, stored_batch)
                 .with_origin(own, boot.run, std::sync::Arc::clone(&boot.pages), &boot.options)
+                .with_limits(&boot.stored_trees.limits)
                 .with_trees(boot.stored_trees.into_trees()),
             gate: Gate::new(speaks_early(&boot.options), stored_batch),
             epochs: Epochs::new(boot.run),
             timers: Timers::default(),
             rate_limiter: RateLimiter::new(now.mono_ms, &boot.options),
             heat: Heat::default(),
+            limits: limits::Limits::default(),
             prefetcher: Prefetcher::default(),
             listings: BTreeSet::new(),
             last_op: OpId(boot.run),
@@ -566,6 +572,7 @@ impl Turn {
 
     /// Persists the partitions that still need a refill and the lost places, if they have changed.
     pub(crate) fn keep_refill(&mut self) {
+        self.clear_doubtful_trees();
         if let Some(refill) = &mut self.copies.refill {
             refill.terms.accepts_loss |= self.options.is_volatile;
         }

@@ -29,6 +29,8 @@ pub(crate) enum Task {
     Fetch(OpId, NodeId, Box<(Target, Collection, u64)>),
     /// Gives the coordinator those elements.
     Fetched(OpId, NodeId, Result<Collection, ReplicaError>),
+    /// Asks the replica to evict keys.
+    Evict(Vec<super::Victim>),
     /// Continues a fenced step.
     Fence(Box<crate::fenced::FenceTask>),
     /// Asks for a message to be published. It comes from a script or is a keyspace notification.

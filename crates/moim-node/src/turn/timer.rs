@@ -49,6 +49,8 @@ pub(crate) enum Timer {
     PeerTick,
     /// Increment the heartbeat and gossip it.
     Gossip,
+    /// Report the sizes of namespaces, and do the periodic work of eviction.
+    Limits,
     /// Advance the stable time.
     Stability,
     /// Continue any pending ring change.

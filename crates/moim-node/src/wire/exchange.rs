@@ -81,6 +81,11 @@ pub(super) fn put_ask(out: &mut Vec<u8>, ask: &ExchangeQuestion) {
             out.put_u16(partition.get());
         }
         ExchangeQuestion::Begin => out.put_u8(7),
+        ExchangeQuestion::EvictionTimes(first, last) => {
+            out.put_u8(9);
+            out.put_u16(first.get());
+            out.put_u16(last.get());
+        }
         ExchangeQuestion::Bulk(page) => {
             out.put_u8(8);
             out.put_u16(page.last.get());
@@ -132,6 +137,7 @@ pub(super) fn ask(mut reader: Reader) -> Result<ExchangeQuestion, DecodeError> {
             let from = reader.take("persisted key", reader.remaining())?;
             ExchangeQuestion::Bulk(BulkPage { from, last, empty })
         }
+        9 => ExchangeQuestion::EvictionTimes(partition(reader)?, partition(reader)?),
         _ => return Err(DecodeError::Invalid("question")),
     })
 }
@@ -174,6 +180,10 @@ pub(super) fn put_answer(out: &mut Vec<u8>, answer: &Answer) {
             out.put_slice(next.as_deref().unwrap_or_default());
         }
         Answer::Done => out.put_u8(7),
+        Answer::EvictionTimes(times) => {
+            out.put_u8(11);
+            super::limits::put_times(out, times);
+        }
         Answer::Passed(passed_ms) => {
             out.put_u8(8);
             out.put_u64(*passed_ms);
@@ -216,6 +226,7 @@ pub(super) fn answer(reader: &mut Reader) -> Result<Answer, DecodeError> {
         }
         8 => Answer::Passed(reader.u64("passed slices")?),
         9 => Answer::Begun(Hlc::from_u64(reader.u64("start of the comparison")?)),
+        11 => Answer::EvictionTimes(super::limits::times(reader)?),
         _ => return Err(DecodeError::Invalid("answer")),
     })
 }
@@ -246,12 +257,12 @@ fn one_of_many(reader: &mut Reader) -> Result<(Bytes, Bytes), DecodeError> {
     Ok((reader.slice("key")?, Bytes::copy_from_slice(&reader.slice("object")?)))
 }
 
-fn put_place(out: &mut Vec<u8>, place: Place) {
+pub(super) fn put_place(out: &mut Vec<u8>, place: Place) {
     out.put_u16(place.partition.get());
     out.put_u32(place.namespace.0);
 }
 
-fn place(reader: &mut Reader) -> Result<Place, DecodeError> {
+pub(super) fn place(reader: &mut Reader) -> Result<Place, DecodeError> {
     let partition = partition(reader)?;
     Ok(Place { partition, namespace: NamespaceId(reader.u32("namespace")?) })
 }

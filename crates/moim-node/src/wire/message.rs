@@ -60,6 +60,7 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
         Message::Fence(message) => super::fence::put(out, message),
         Message::Consensus(message) => super::consensus::put(out, message),
         Message::CatchUp(message) => super::catch_up::put(out, message),
+        Message::Limits(message) => super::limits::put(out, message),
         Message::Tracking(message) => super::tracking::put(out, message),
         Message::Channels(message) => super::channels::put(out, message),
         Message::Exchange { .. } | Message::ExchangeReply { .. } => put_exchange(out, message),

@@ -28,6 +28,7 @@ mod gossip;
 mod greeting;
 mod group;
 mod heat;
+mod limits;
 mod message;
 mod namespace;
 mod objects;
@@ -145,6 +146,7 @@ mod kind {
     pub(super) const DISK_FULL: u8 = 0xc0;
     pub(super) const CHANNELS: u8 = 0xd0;
     pub(super) const TRACKING: u8 = 0xd4;
+    pub(super) const LIMITS: u8 = 0xd8;
 }
 
 /// Appends a whole frame, or nothing if it would be longer than peers accept. The limits on a
@@ -305,6 +307,7 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
         kind::CHANNELS => Ok(channels::take(&mut reader)?
             .map_or(Message::Unknown { op: None }, |it| Message::Channels(Box::new(it)))),
         kind::TRACKING => Ok(Message::Tracking(Box::new(tracking::take(&mut reader)?))),
+        kind::LIMITS => Ok(Message::Limits(Box::new(limits::take(&mut reader)?))),
         kind::VOTE => vote::take(reader),
         kind::RECOVERY => Ok(Message::Recovery(Box::new(recovery::take(&mut reader)?))),
         _ => Ok(Message::Unknown { op: None }),

@@ -12,7 +12,7 @@ use moim_core::ring::{Copies, PartitionCount};
 use super::request::{level, level_code};
 use crate::membership::{Backups, RestoreMark, Settings};
 use crate::namespace::{
-    Conflict, DELETED_MAX, Mode, NAMESPACES_MAX, Namespace, NamespaceEntry, Namespaces,
+    Conflict, DELETED_MAX, Mode, NAMESPACES_MAX, Namespace, NamespaceEntry, Namespaces, WhenFull,
 };
 
 /// The maximum number of entries. It exceeds the limits on defined and deleted namespaces together.
@@ -23,6 +23,8 @@ const _: () =
 
 const DELETED: u8 = 0;
 const DEFINED: u8 = 1;
+/// A flag in the byte of the conflict policy. If it is set, the policy ends with `max_bytes` and `when_full`.
+const BOUNDED: u8 = 0x80;
 
 pub(super) fn put_agreed(out: &mut Vec<u8>, namespaces: &BTreeMap<NamespaceId, NamespaceEntry>) {
     out.put_varint(namespaces.len() as u64);
@@ -126,11 +128,12 @@ fn configured_policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
 fn put_policy(out: &mut Vec<u8>, policy: &Namespace) {
     out.put_length_prefixed(policy.name.as_bytes());
     out.put_u64(policy.made);
-    out.put_u8(match policy.conflict {
+    let kind = match policy.conflict {
         _ if policy.is_consistent() => 2,
         Conflict::Lww => 0,
         Conflict::Siblings => 1,
-    });
+    };
+    out.put_u8(if policy.is_bounded() { kind | BOUNDED } else { kind });
     put_copies(out, &policy.n);
     out.put_u8(u8::from(policy.next_n.is_some()));
     if let Some(next) = &policy.next_n {
@@ -141,6 +144,10 @@ fn put_policy(out: &mut Vec<u8>, policy: &Namespace) {
     out.put_u8(u8::from(policy.sloppy));
     for limit in [policy.ttl_ms, policy.max_ttl_ms, policy.max_pair_bytes] {
         out.put_u64(limit.unwrap_or(0));
+    }
+    if policy.is_bounded() {
+        out.put_u64(policy.max_bytes.unwrap_or(0));
+        out.put_u8(policy.evicts().into());
     }
 }
 
@@ -177,7 +184,8 @@ pub(super) fn agreed(
 
 fn policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
     let (name, made) = (reader.text("namespace name")?, reader.u64("record version")?);
-    let (mode, conflict) = match reader.u8("conflict policy")? {
+    let kind = reader.u8("conflict policy")?;
+    let (mode, conflict) = match kind & !BOUNDED {
         0 => (Mode::Available, Conflict::Lww),
         1 => (Mode::Available, Conflict::Siblings),
         2 => (Mode::Consistent, Conflict::Lww),
@@ -192,8 +200,11 @@ fn policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
     let sloppy = reader.u8("sloppy")? != 0;
     let mut limit = || reader.u64("limit").map(|limit| (limit > 0).then_some(limit));
     let (ttl_ms, max_ttl_ms, max_pair_bytes) = (limit()?, limit()?, limit()?);
+    let (max_bytes, evicts) =
+        if kind & BOUNDED == 0 { (None, false) } else { (limit()?, reader.u8("when full")? != 0) };
+    let when_full = if evicts { WhenFull::Evict } else { WhenFull::Reject };
     let usual = Namespace::new(name);
-    Ok(Namespace {
+    let policy = Namespace {
         mode,
         conflict,
         n,
@@ -204,9 +215,12 @@ fn policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
         ttl_ms,
         max_ttl_ms,
         max_pair_bytes,
+        max_bytes,
+        when_full,
         made,
         ..usual
-    })
+    };
+    policy.check_eviction().map(|()| policy).or(Err(DecodeError::Invalid("when full")))
 }
 
 fn copies(reader: &mut Reader) -> Result<Copies, DecodeError> {

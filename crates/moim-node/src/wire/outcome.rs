@@ -164,6 +164,12 @@ pub(super) fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
             out.put_u64(node.0);
             out.put_u8(*limit_percent);
         }
+        Failure::NamespaceFull(full) => {
+            out.put_u8(68);
+            out.put_u32(full.namespace.0);
+            out.put_u64(full.bytes);
+            out.put_u64(full.max_bytes);
+        }
         Failure::NoSuchNamespace => out.put_u8(9),
         Failure::BadContext => out.put_u8(10),
         Failure::NoQuorum { owners, reachable } => out.put_slice(&[40, *owners, *reachable]),
@@ -281,6 +287,11 @@ pub(super) fn failure(reader: &mut Reader) -> Result<Failure, DecodeError> {
             Failure::NotReady(NotReady::Refilling { filled, partitions })
         }
         21 => Failure::NotReady(NotReady::Rejoining { awaited: reader.u32("awaited")? }),
+        68 => Failure::NamespaceFull(crate::limits::Fullness {
+            namespace: moim_core::NamespaceId(reader.u32("namespace")?),
+            bytes: reader.u64("size")?,
+            max_bytes: reader.u64("limit")?,
+        }),
         12 => Failure::DiskFull {
             node: NodeId(reader.u64("node")?),
             limit_percent: reader.u8("limit")?,

@@ -98,6 +98,11 @@ fn failures() -> Vec<Failure> {
         Failure::NotReady(NotReady::Rejoining { awaited: 2 }),
         Failure::NotReady(NotReady::Refilling { filled: 7, partitions: 4_096 }),
         Failure::DiskFull { node: NodeId(7), limit_percent: 90 },
+        Failure::NamespaceFull(crate::limits::Fullness {
+            namespace: NamespaceId(3),
+            bytes: 9,
+            max_bytes: 8,
+        }),
         Failure::Stopped("full".to_owned()),
         Failure::NoSuchNamespace,
         Failure::BadContext,

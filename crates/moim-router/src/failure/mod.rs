@@ -38,7 +38,7 @@ fn code(failure: &Failure) -> &'static str {
         Failure::NotReady(NotReady::Switching) => "TRYAGAIN",
         Failure::NotReady(NotReady::Restoring) => "LOADING",
         Failure::NotReady(_) | Failure::Stopped(_) => "NOTREADY",
-        Failure::DiskFull { .. } => "OOM",
+        Failure::DiskFull { .. } | Failure::NamespaceFull(_) => "OOM",
         Failure::NoSuchNamespace
         | Failure::BadContext
         | Failure::Update(_)

@@ -6,6 +6,7 @@
 use moim_core::NodeId;
 use moim_core::quorum::Level;
 use moim_node::api::{Failure, Intent, NotReady, ReplicaError};
+use moim_node::limits::Fullness;
 use moim_node::namespace::PAIR_BYTES_MAX;
 
 /// A suggested size limit is a multiple of this many bytes.
@@ -82,6 +83,7 @@ pub fn describe(failure: &Failure, context: Context<'_>) -> String {
         Failure::DiskFull { node, limit_percent } => {
             disk_full(&context.node(*node), *limit_percent)
         }
+        Failure::NamespaceFull(full) => namespace_full(full, context),
         Failure::NoSuchNamespace => context.namespace.map_or_else(
             || "no such namespace on this node; it must be configured on every node".to_owned(),
             |name| format!("no such namespace '{name}'"),
@@ -216,6 +218,23 @@ fn not_ready(reason: NotReady) -> String {
         ),
         NotReady::Stopping => "this node is stopping".to_owned(),
     }
+}
+
+fn namespace_full(full: &Fullness, context: Context<'_>) -> String {
+    // Client libraries recognise Redis's sentence.
+    let of_redis = if context.protocol == Protocol::Redis {
+        "command not allowed when used memory > 'maxmemory'. The"
+    } else {
+        "the"
+    };
+    let quoted = context.namespace.map(|name| format!(" '{name}'")).unwrap_or_default();
+    format!(
+        "{of_redis} namespace{quoted} holds {} bytes, and its limit is {}; nothing was written. Delete keys, or run `moim \
+         namespace set {} max_bytes=SIZE`",
+        full.bytes,
+        full.max_bytes,
+        context.namespace.unwrap_or("NAME")
+    )
 }
 
 fn disk_full(node: &str, limit_percent: u8) -> String {

@@ -26,10 +26,13 @@ impl Runner {
         Self { connection: call.connection.clone(), template }
     }
 
-    /// Returns the encoded reply, or the error.
+    /// Returns the encoded reply, or the error. A full namespace must not reject an element that has left its source.
     async fn run(&self, command: OwnedArguments) -> Result<EncodedReply, Reply> {
         encoded(
-            Plan::command(&self.connection, &self.template, command).run(&self.connection).await,
+            Plan::command(&self.connection, &self.template, command)
+                .ignoring_limit(&self.connection)
+                .run(&self.connection)
+                .await,
         )
     }
 

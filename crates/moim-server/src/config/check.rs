@@ -73,6 +73,7 @@ fn check_namespaces(config: &Config) -> Result<(), ConfigError> {
 
 /// What is wrong with a policy, if something is.
 pub(super) fn check_policy(policy: &Namespace) -> Result<(), String> {
+    policy.check_eviction()?;
     let copies = policy.n.total();
     if policy.is_consistent() && copies.is_multiple_of(2) {
         return Err(format!(

@@ -382,6 +382,14 @@ pub(super) const NAMESPACE_KEYS: &[Key<NamespaceConfig>] = &[
         "The size limit for a key and its value together. 0 means max_pair_bytes of [cluster]."
     ),
     key!(
+        max_bytes,
+        "The size limit for one copy of the whole namespace, such as '10GiB'. It counts keys, values and 64 bytes for each key. At least 1MiB; 0 means no limit."
+    ),
+    key!(
+        when_full,
+        "At that limit, 'reject' fails the commands that add data, and 'evict' removes keys that were not used lately. Only an available namespace with 'lww' can evict, and it is never sloppy."
+    ),
+    key!(
         sloppy,
         "Whether healthy fallback nodes replace unreachable owners and count towards r and w. The default is true for namespaces 0 to 15 and false for all others."
     ),

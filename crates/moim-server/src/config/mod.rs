@@ -19,6 +19,7 @@ mod print;
 mod reference;
 mod setting;
 mod shards;
+mod size_limit;
 mod text_file;
 mod tls;
 
@@ -44,6 +45,8 @@ pub use self::namespaces::{Mode, NamespaceConfig};
 pub(crate) use self::namespaces::{check_name, with_settings};
 pub use self::reference::SettingReference;
 pub use self::setting::{DurabilityKind, EngineKind, OptionalAddress};
+pub use self::size_limit::SizeLimit;
+pub(crate) use self::size_limit::parse_size;
 pub use self::text_file::{hidden_characters, read_password, read_text};
 pub use self::tls::TlsSetting;
 pub use crate::allowance::Allowance;

@@ -3,13 +3,13 @@
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;
 pub use moim_node::namespace::Mode;
-use moim_node::namespace::{Conflict, Namespace, Namespaces, Slots};
+use moim_node::namespace::{Conflict, Namespace, Namespaces, Slots, WhenFull};
 use toml::{Table, Value};
 
 use super::check::check_policy;
 use super::keys::NAMESPACE_KEYS;
 use super::setting::Setting;
-use super::{ClusterConfig, Config, error, keys};
+use super::{ClusterConfig, Config, SizeLimit, error, keys};
 
 /// Bytes of a namespace's name.
 const NAME_BYTES_MAX: usize = 64;
@@ -27,6 +27,8 @@ pub struct NamespaceConfig {
     pub ttl_ms: u64,
     pub max_ttl_ms: u64,
     pub max_pair_bytes: Option<u64>,
+    pub max_bytes: Option<SizeLimit>,
+    pub when_full: Option<WhenFull>,
     pub sloppy: Option<bool>,
     pub mode: Mode,
 }
@@ -57,6 +59,8 @@ impl NamespaceConfig {
             ttl_ms: 0,
             max_ttl_ms: 0,
             max_pair_bytes: None,
+            max_bytes: None,
+            when_full: None,
             sloppy: None,
             mode: Mode::Available,
         }
@@ -71,6 +75,8 @@ impl NamespaceConfig {
             r: self.r.or(Some(cluster.r)),
             w: self.w.or(Some(cluster.w)),
             max_pair_bytes: self.max_pair_bytes.or(Some(cluster.max_pair_bytes)),
+            max_bytes: self.max_bytes.or(Some(SizeLimit(0))),
+            when_full: Some(self.when_full.unwrap_or_default()),
             sloppy: Some(self.sloppy.unwrap_or_else(|| Namespace::new(&self.name).sloppy)),
             ..self
         }
@@ -79,9 +85,11 @@ impl NamespaceConfig {
     /// The policy, with the cluster's defaults where nothing else is said.
     fn policy(&self, cluster: &ClusterConfig) -> Namespace {
         let limit = |limit: u64| (limit > 0).then_some(limit);
-        let usual = Namespace::new(&self.name);
+        let (usual, when_full) = (Namespace::new(&self.name), self.when_full.unwrap_or_default());
         let policy = Namespace {
-            sloppy: self.sloppy.unwrap_or(usual.sloppy),
+            sloppy: self.sloppy.unwrap_or(usual.sloppy && when_full == WhenFull::Reject),
+            max_bytes: self.max_bytes.and_then(|it| limit(it.0)),
+            when_full,
             conflict: self.conflict.unwrap_or(usual.conflict),
             slots: self.slots.unwrap_or(usual.slots),
             n: self.n.clone().unwrap_or_else(|| cluster.n.clone()),
@@ -127,6 +135,9 @@ impl NamespaceConfig {
             ttl_ms: policy.ttl_ms.unwrap_or(0),
             max_ttl_ms: policy.max_ttl_ms.unwrap_or(0),
             max_pair_bytes: policy.max_pair_bytes,
+            // Earlier releases reject a stored configuration with these keys.
+            max_bytes: policy.max_bytes.map(SizeLimit),
+            when_full: policy.evicts().then_some(WhenFull::Evict),
             sloppy: available.map(|policy| policy.sloppy),
             mode: policy.mode,
         }
@@ -147,6 +158,9 @@ pub(crate) fn with_settings(
         key.set(&mut given, value)?;
     }
     given.check_mode()?;
+    if given.when_full == Some(WhenFull::Evict) {
+        config.sloppy = given.sloppy;
+    }
     // What is not said stays as it is, and 0 means what is usual.
     let is_usual = config.max_pair_bytes == Some(0);
     let max_pair_bytes = usual.max_pair_bytes.filter(|_| is_usual).unwrap_or(0);

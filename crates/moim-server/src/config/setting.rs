@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, PartitionCount};
-use moim_node::namespace::{Conflict, Slots};
+use moim_node::namespace::{Conflict, Slots, WhenFull};
 use moim_router::PipelineOrder;
 use moim_tls::Mode;
 use toml::Value;
@@ -204,6 +204,7 @@ words!(PipelineOrder { "slot" => Slot, "transaction" => Transaction, "full" => F
 words!(TlsSetting { "auto" => Auto, "off" => Off, "optional" => Optional, "required" => Required });
 words!(Mode { "off" => Off, "optional" => Optional, "required" => Required });
 words!(Conflict { "lww" => Lww, "siblings" => Siblings });
+words!(WhenFull { "reject" => Reject, "evict" => Evict });
 words!(Slots { "by-key" => ByKey, "one" => One });
 
 impl Setting for DurabilityKind {

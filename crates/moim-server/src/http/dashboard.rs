@@ -60,6 +60,7 @@ pub(super) const FILES: &[(&str, &str)] = files![
     "views/frame.js",
     "views/history.js",
     "views/inspector.js",
+    "views/limits.js",
     "views/namespaces.js",
     "views/nodes.js",
     "views/overview.js",

@@ -2,6 +2,7 @@
 
 use moim_core::NodeId;
 use moim_node::api::{Failure, Intent, Queue};
+use moim_node::limits::Fullness;
 use moim_router::failure::text::{Context, Protocol, describe};
 
 use super::document::Missing;
@@ -57,7 +58,8 @@ fn build(failure: &Failure, intent: Intent, context: Context<'_>) -> Refusal {
             problem.maybe_applied = Some(false);
             problem.retry_after_s = Some(RETRY_AFTER_S);
         }
-        Failure::TooLarge { limit_bytes, .. } => {
+        Failure::TooLarge { limit_bytes, .. }
+        | Failure::NamespaceFull(Fullness { max_bytes: limit_bytes, .. }) => {
             problem.maybe_applied = Some(false);
             problem.limit_bytes = Some(*limit_bytes);
         }
@@ -98,6 +100,7 @@ fn kind(failure: &Failure) -> Kind {
         Failure::Conflict { .. } => Kind::Conflict,
         Failure::NotReady(_) | Failure::Stopped(_) => Kind::NotReady,
         Failure::DiskFull { .. } => Kind::DiskFull,
+        Failure::NamespaceFull(_) => Kind::NamespaceFull,
         Failure::NoSuchNamespace => Kind::NoSuchNamespace,
         Failure::BadContext => Kind::BadContext,
         Failure::Update(_) => Kind::BadRequest,

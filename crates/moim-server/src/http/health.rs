@@ -53,6 +53,7 @@ async fn of_shard(site: &Site) -> Result<(String, Vec<Metric>), Refusal> {
     ));
     all.push(metrics::of_comparisons(&site.context.handle.view(Node::comparisons)));
     all.extend(metrics::of_groups(&site.context.handle.view(Node::groups)));
+    all.extend(site.context.handle.view(metrics::of_namespaces));
     all.push(peers(site));
     all.extend(ring(site));
     all.extend(copies(site));

@@ -6,6 +6,7 @@ use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use moim_node::api::Intent;
+use moim_node::limits::{NamespaceUsage, Traffic};
 use moim_node::membership::Change;
 use moim_node::namespace::{Namespace, Slots};
 use serde_json::{Map, Value};
@@ -23,6 +24,7 @@ use super::ring_change::agree_on;
 use super::site::Site;
 use super::value::bad_path;
 use crate::config::{check_name, with_settings};
+use crate::metrics::used_namespaces;
 use crate::one_slot::{self, NotSwitched};
 
 /// The largest JSON body for a policy.
@@ -34,6 +36,10 @@ pub(super) fn all(site: &Site, request: &Parts) -> HttpResult {
     let all = site.context.handle.view(|node| document::Namespaces {
         namespaces: node.namespaces().all().map(describe).collect(),
         configured: Some(node.configured_namespaces().defined().map(describe).collect()),
+        figures: used_namespaces(node)
+            .iter()
+            .map(|(policy, usage)| (policy.name.clone(), figures(usage)))
+            .collect(),
     });
     Ok(reply::json(&all))
 }
@@ -172,6 +178,19 @@ fn remove_fixed_settings(settings: &mut Map<String, Value>) {
     }
 }
 
+fn figures(usage: &NamespaceUsage) -> document::NamespaceFigures {
+    let Traffic { requests, hits, misses, evictions, rejections } = usage.cluster;
+    document::NamespaceFigures {
+        keys: usage.keys,
+        bytes: usage.bytes,
+        requests,
+        hits,
+        misses,
+        evictions,
+        rejections,
+    }
+}
+
 pub(super) fn describe(policy: &Namespace) -> document::Namespace {
     document::Namespace {
         name: policy.name.clone(),
@@ -186,5 +205,7 @@ pub(super) fn describe(policy: &Namespace) -> document::Namespace {
         ttl_ms: policy.ttl_ms,
         max_ttl_ms: policy.max_ttl_ms,
         max_pair_bytes: policy.pair_bytes_max(),
+        max_bytes: policy.max_bytes,
+        when_full: policy.is_bounded().then(|| policy.when_full.to_string()),
     }
 }

@@ -44,6 +44,7 @@ pub(super) enum Kind {
     NotReady,
     Timeout,
     DiskFull,
+    NamespaceFull,
     Unfinished,
 }
 
@@ -133,6 +134,9 @@ impl Kind {
                 ("unfinished", "The batch needs another request", StatusCode::SERVICE_UNAVAILABLE)
             }
             Self::DiskFull => ("disk-full", "The disk is full", StatusCode::INSUFFICIENT_STORAGE),
+            Self::NamespaceFull => {
+                ("namespace-full", "The namespace is full", StatusCode::INSUFFICIENT_STORAGE)
+            }
             Self::Timeout => ("timeout", "The request timed out", StatusCode::GATEWAY_TIMEOUT),
         }
     }

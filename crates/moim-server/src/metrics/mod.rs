@@ -6,7 +6,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `node`, `groups`, `staleness`, `background`, `storage`, `process` | names and descriptions, by source |
+//! | `node`, `groups`, `namespaces`, `staleness`, `background`, `storage`, `process` | names and descriptions, by source |
 //! | `histogram` | histograms of durations |
 //! | `rates` | requests per second, for `/v1/status` |
 //! | `text` | the text format |
@@ -14,6 +14,7 @@
 mod background;
 mod groups;
 mod histogram;
+mod namespaces;
 mod node;
 mod process;
 mod rates;
@@ -24,6 +25,7 @@ mod text;
 pub(crate) use background::{of_comparisons, of_rate_limiter, of_transfers};
 pub(crate) use groups::of_groups;
 pub use histogram::{Buckets, Histogram};
+pub(crate) use namespaces::{of_namespaces, used_namespaces};
 pub(crate) use node::of_node;
 pub(crate) use process::{memory_bytes, of_process, open_files, program_bytes};
 pub(crate) use rates::{RecentTotals, Totals};

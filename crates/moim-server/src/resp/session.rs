@@ -18,7 +18,7 @@ pub(crate) struct Session {
     pub(crate) library: (String, String),
     /// Whether it wants replies.
     pub(crate) replies: Replies,
-    /// What it set by `CLIENT NO-EVICT` and `NO-TOUCH`: remembered and shown, as Moim never evicts anyway.
+    /// What it set by `CLIENT NO-EVICT` and `NO-TOUCH`: they are remembered and shown, and have no effect.
     pub(crate) marks: Marks,
     /// The keys whose copies `WAIT` counts.
     pub(crate) written: WrittenKeys,

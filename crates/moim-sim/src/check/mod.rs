@@ -24,6 +24,7 @@
 
 pub mod bank;
 pub mod bundle;
+pub mod cached;
 pub mod cart;
 pub mod consistent;
 pub mod counter;
@@ -145,6 +146,10 @@ pub enum Property {
     WatchersSeeEveryWrite,
     /// A listing of keys has every live key, and no other.
     ListingsAreRight,
+    /// An eviction acts like a deletion: no read returns a replaced value or a part of a collection.
+    EvictionsOnlyDelete,
+    /// A namespace stays within its size limit, and its stored size matches its objects.
+    SizesAreBounded,
     /// A node starts with whatever its disk kept, and never panics.
     NodesRun,
 }
@@ -197,6 +202,8 @@ impl Property {
             Self::BackupsAreComplete => "backups are complete",
             Self::WatchersSeeEveryWrite => "watchers see every write once",
             Self::ListingsAreRight => "listings are right",
+            Self::EvictionsOnlyDelete => "evictions only delete",
+            Self::SizesAreBounded => "sizes are right and bounded",
             Self::NodesRun => "nodes run",
         }
     }

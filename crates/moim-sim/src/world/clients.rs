@@ -546,6 +546,7 @@ pub(super) fn is_definite(failure: &Failure) -> bool {
         | Failure::Stopped(_) => false,
         Failure::Overloaded { .. }
         | Failure::DiskFull { .. }
+        | Failure::NamespaceFull(_)
         | Failure::TooLarge { .. }
         | Failure::Conflict { .. }
         | Failure::NotReady(_)

@@ -33,6 +33,15 @@ pub(crate) enum Kind {
     /// Elements of a large collection that a node is fetching. Only scenarios lose these.
     #[cfg(test)]
     Elements,
+    /// A plain read or write.
+    #[cfg(test)]
+    Plain,
+    /// A question of anti-entropy.
+    #[cfg(test)]
+    Exchange,
+    /// A message about sizes or evictions.
+    #[cfg(test)]
+    Limits,
 }
 
 impl Kind {
@@ -92,6 +101,12 @@ impl Kind {
                     _ => return false,
                 },
             },
+            #[cfg(test)]
+            Message::Read { .. } | Message::Write { .. } => Self::Plain,
+            #[cfg(test)]
+            Message::Exchange { .. } => Self::Exchange,
+            #[cfg(test)]
+            Message::Limits(_) => Self::Limits,
             Message::Record(_) | Message::Adopted { .. } => Self::Record,
             Message::Vote { .. } => Self::RecordVote,
             Message::Moving { .. } => Self::Moving,

@@ -23,6 +23,7 @@
 //! | `queues` | streams, blocking pops and a counter during faults |
 //! | `consistent` | using a consistent namespace during faults |
 //! | `fenced` | using one slot of an available namespace as if it were one Redis |
+//! | `cache` | using an evicting namespace during faults |
 //! | `expiry` | letting keys and fields expire while keyspace notifications are on |
 //! | `backup` | reading backups during faults |
 //! | `availability` | checking whether a failed request should have succeeded |
@@ -38,6 +39,7 @@
 mod availability;
 mod backup;
 mod bundles;
+mod cache;
 mod clients;
 mod clock;
 mod clocks;
@@ -82,6 +84,7 @@ use crate::plan::{Plan, Settings};
 use crate::random::Random;
 use crate::trace::Trace;
 use crate::workload::Client;
+pub(crate) use cache::Act as CacheAct;
 use clock::Clock;
 pub(crate) use consistent::Act as GroupsAct;
 use faults::Sequel;

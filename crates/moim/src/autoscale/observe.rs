@@ -323,9 +323,12 @@ mod tests {
             ttl_ms: None,
             max_ttl_ms: None,
             max_pair_bytes: 0,
+            max_bytes: None,
+            when_full: None,
         };
         let within = |dc: &str, n| Copies::Within([(dc.to_owned(), n)].into());
         let all = Namespaces {
+            figures: [].into(),
             namespaces: vec![
                 namespace(Copies::Anywhere(3), None),
                 namespace(within("seoul", 2), Some(within("seoul", 4))),

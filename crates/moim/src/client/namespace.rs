@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use moim_api::document::{self, ChangedNamespace, Namespaces, RingPlan};
 use moim_api::duration::print_ms;
+use moim_api::words;
 
 use moim_api::client::Method;
 use serde_json::Value;
@@ -24,7 +25,13 @@ pub(crate) struct Namespace {
 #[derive(Debug, Subcommand)]
 enum Verb {
     /// Show all namespaces with their policies.
-    List(Connection),
+    List {
+        /// Show each namespace's keys, size, requests, hits, evictions and rejections instead.
+        #[arg(long)]
+        usage: bool,
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// Create a namespace while the cluster serves.
     Create(Change),
     /// Change a namespace while the cluster serves. A new `n` moves data in the background; `moim
@@ -108,7 +115,7 @@ fn setting(text: &str) -> Result<(String, Value), String> {
 impl Namespace {
     pub(crate) fn run(self) -> Ended {
         match self.verb {
-            Verb::List(connection) => list(&connection),
+            Verb::List { usage, connection } => list(&connection, usage),
             Verb::Create(change) => change.apply(false),
             Verb::Set(change) => change.apply(true),
             Verb::Delete(deletion) => deletion.apply(),
@@ -171,12 +178,15 @@ impl Deletion {
     }
 }
 
-fn list(connection: &Connection) -> Ended {
+fn list(connection: &Connection, usage: bool) -> Ended {
     let node = Node::choose(connection)?;
     let found: Namespaces = node.get("/v1/namespaces")?;
     if node.json() {
         print::json(&found)?;
         return Ok(Ending::Done);
+    }
+    if usage {
+        return print::raw(usage_table(&found).as_bytes()).map(|_reader| Ending::Done);
     }
     show(&found.namespaces)?;
     Ok(Ending::Done)
@@ -195,17 +205,20 @@ fn show(namespaces: &[document::Namespace]) -> Result<(), Trouble> {
         "max pair bytes",
         "slots",
         "mode",
+        "limit",
     ];
     let mut rows = vec![heading.map(str::to_owned).to_vec()];
     rows.extend(namespaces.iter().map(row));
-    // The last two columns are left out while they have only defaults, so scripts that read the table of
+    // The last three columns are left out while they have only defaults, so scripts that read the table of
     // release 2 go on working.
-    let unused = if namespaces.iter().any(document::Namespace::is_consistent) {
+    let unused = if namespaces.iter().any(|namespace| namespace.when_full.is_some()) {
         0
-    } else if namespaces.iter().any(|namespace| namespace.slots == "one") {
+    } else if namespaces.iter().any(document::Namespace::is_consistent) {
         1
-    } else {
+    } else if namespaces.iter().any(|namespace| namespace.slots == "one") {
         2
+    } else {
+        3
     };
     for row in &mut rows {
         row.truncate(heading.len() - unused);
@@ -232,5 +245,39 @@ fn row(namespace: &document::Namespace) -> Vec<String> {
         namespace.max_pair_bytes.to_string(),
         namespace.slots.clone(),
         namespace.mode.clone(),
+        limit(namespace),
     ]
+}
+
+fn limit(namespace: &document::Namespace) -> String {
+    let size = namespace.max_bytes.map_or_else(|| "–".to_owned(), words::bytes);
+    match &namespace.when_full {
+        Some(action) => format!("{size} ({action})"),
+        None => size,
+    }
+}
+
+/// Formats the figures of the namespaces that have a limit or are in use.
+fn usage_table(found: &Namespaces) -> String {
+    let heading =
+        ["namespace", "keys", "size", "limit", "requests", "hit ratio", "evictions", "rejections"];
+    let mut rows = vec![heading.map(str::to_owned).to_vec()];
+    for namespace in &found.namespaces {
+        let Some(figures) = found.figures.get(&namespace.name) else { continue };
+        let percent = figures
+            .hits
+            .saturating_mul(100)
+            .checked_div(figures.hits.saturating_add(figures.misses));
+        rows.push(vec![
+            print::visible(namespace.name.as_bytes()),
+            figures.keys.to_string(),
+            words::bytes(figures.bytes),
+            limit(namespace),
+            figures.requests.to_string(),
+            percent.map_or_else(|| "–".to_owned(), |it| format!("{it} %")),
+            figures.evictions.to_string(),
+            figures.rejections.to_string(),
+        ]);
+    }
+    print::table(&rows)
 }

@@ -32,8 +32,11 @@ const ENGINE_DEFAULT: &str = "lsm";
 const COPIES_EACH: u16 = 3;
 
 /// The namespaces of a new cluster, unless the user defines others.
-const NAMESPACES_DEFAULT: [&str; 2] =
-    ["carts:conflict=siblings,sloppy=false", "locks:mode=consistent,slots=one,n=3"];
+const NAMESPACES_DEFAULT: [&str; 3] = [
+    "carts:conflict=siblings,sloppy=false",
+    "locks:mode=consistent,slots=one,n=3",
+    "cache:max_bytes=64MiB,when_full=evict",
+];
 
 /// The engine that keeps nothing.
 pub(super) const FORGETFUL: &str = "memory";

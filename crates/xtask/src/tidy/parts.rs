@@ -10,14 +10,16 @@ use super::tree::Tree;
 const NODE: &str = "crates/moim-node/src/";
 
 /// Parts that do the node's work: only the node itself sees them.
-const PARTS: [&str; 10] = [
+const PARTS: [&str; 12] = [
     "anti_entropy",
     "channels",
     "consensus",
     "coordinator",
+    "eviction",
     "fence",
     "invalidation",
     "mending",
+    "metering",
     "replica",
     "ring_change",
     "stability",

@@ -3,6 +3,8 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::contents::Elements;
 use super::head::{Head, Rank, Writer};
 use super::tree::{Changes, is_many};
@@ -54,6 +56,12 @@ impl Collection {
             JoinResult::Unchanged
         } else if writers.iter().all(|writer| writer.rank() <= mark) {
             JoinResult::Incoming
+        } else if version.is_eviction() && writers.iter().any(|writer| writer.rank() <= mark) {
+            // Writers can have different bases. An eviction must not leave the elements of some of them.
+            let written = self.written().max(self.base().written);
+            let tombstone =
+                Version { written, created_ms: written.millis(), ..version.with_value(Bytes::new) };
+            JoinResult::Merged(Object::Lww(tombstone))
         } else if !self.has_elements() {
             return Err(JoinError::NeedsElements);
         } else if self.is_paged() {

@@ -221,6 +221,7 @@ impl Batch {
             return Reply::Outcome(Outcome::Failed(failure));
         }
         turn.store.note_read(&slot.target.data_key, turn.uptime_ms());
+        turn.limits.count_reads(self.place.namespace, slot.current.is_some(), 1);
         let encoded = slot.current.as_ref().map(|current| match &current.header {
             Header::Collection(it) if slot.is_changed => Object::Collection(it.clone()).encode(),
             _ => current.encoded.clone(),
@@ -370,6 +371,7 @@ impl Batch {
             renames_pages: true,
             // A watch reports the value of a whole string, so blocks begin only at the pair limit.
             whole_bitmap_bytes_max: rules.whole_bitmap_bytes_max.map(|_| u64::MAX),
+            fullness: turn.fullness(self.place.namespace),
             pair_bytes_max: pair_bytes_max.min(PAIR_BYTES_MAX),
             ..rules
         };
@@ -424,6 +426,9 @@ impl Batch {
                 Run::Done(outcome) => {
                     cx.shared.spend(keys.spent_ns());
                     cx.turn.store.observed.note_script_reads(&mut keys);
+                    if let Work::Program(program) = work {
+                        cx.turn.limits.count_program(self.place.namespace, program, &keys);
+                    }
                     return Some(self.finish_command(keys, outcome, scope.voters, cx.turn));
                 }
                 Run::Load(unread) => {

@@ -14,6 +14,7 @@ use super::commit::floor_of;
 use super::step::Part;
 use crate::membership::FeatureLevel;
 use crate::options::Mutation;
+use crate::rule::EvictionRule;
 use crate::stored::StoredObject;
 use crate::turn::Turn;
 
@@ -52,7 +53,7 @@ pub(super) fn revised(
 ) -> StoredObject {
     let (key, held, node) = (&part.target.data_key, part.held.as_ref(), turn.own());
     turn.clock.observe(held.map_or(Hlc::ZERO, Header::written).max(part.complete));
-    let floor = floor_of(part.target.partition, part.complete, turn);
+    let floor = floor_of(part.target.place(), part.complete, turn);
     let own_copy = turn.store.peek_header(key).filter(|_| turn.placement.owns(&part.target));
     let kept = turn.epochs.continued((key, node), held, own_copy.as_ref());
     let author = Author {
@@ -104,6 +105,9 @@ fn revised_wrongly(
 ) -> Collection {
     match (mutation, held) {
         (Mutation::CollectionsOutrank, _) => author.independent |= contents.is_new(),
+        (Mutation::Evicting(EvictionRule::Mark), Some(Header::Lww(held))) if held.is_eviction() => {
+            return Collection::revise_with_history(None::<&Header>, contents, &author, stable);
+        }
         (Mutation::HistoryUnrecorded, _) => stable = None,
         (Mutation::CompleteUnrecorded, _) => author.complete = Hlc::ZERO,
         (Mutation::SharesUndated | Mutation::SharesAlwaysContinued, _) => {

@@ -9,9 +9,9 @@
 use bytes::Bytes;
 use moim_commands::{Edit, NewValue};
 use moim_core::clock::{Dot, Hlc};
+use moim_core::merkle::Place;
 use moim_core::object::paged::attempt;
 use moim_core::object::{Header, Object, Stamp, Version};
-use moim_core::ring::Partition;
 
 use super::collection;
 use super::step::Step;
@@ -19,6 +19,7 @@ use crate::admitted::{AdmittedRequest, NewVersion, unavailable};
 use crate::api::{Failure, Intent, Outcome, ReplicaError};
 use crate::coordinator::sibling_write::seen_in;
 use crate::coordinator::{Coordinator, Job, Origin};
+use crate::limits::is_eviction;
 use crate::membership::{FeatureLevel, REVISIONS_SINCE};
 use crate::namespace::Conflict;
 use crate::options::Mutation;
@@ -246,7 +247,7 @@ impl Coordinator {
         let complete = step.complete(&edit.key);
         turn.clock.observe(complete);
         let new = NewVersion {
-            base: base_of(target.partition, held, complete, turn).filter(|_| !edit.independent),
+            base: base_of(target.place(), held, complete, turn).filter(|_| !edit.independent),
             unchanged_since: unchanged_since(held, turn).filter(|_| !edit.changed),
             ..version_of(edit.value)
         };
@@ -296,23 +297,28 @@ fn observe(held: Option<&Header>, turn: &mut Turn) {
 /// The blind write on which a revision of `held` is based. If the key was missing, the base is
 /// above every forgotten deletion and below every write in progress. Release 1 cannot read
 /// revisions, so none is written until all members are upgraded.
-fn base_of(
-    partition: Partition,
-    held: Option<&Header>,
-    complete: Hlc,
-    turn: &Turn,
-) -> Option<Stamp> {
+fn base_of(place: Place, held: Option<&Header>, complete: Hlc, turn: &Turn) -> Option<Stamp> {
     if !turn.peers.speak_since(REVISIONS_SINCE)
         || turn.options.mutation == Some(Mutation::RevisionsAsWrites)
     {
         return None;
     }
-    held.map_or_else(|| floor_of(partition, complete, turn), Header::base)
+    match held {
+        None => floor_of(place, complete, turn),
+        // After eviction has been switched off, another owner may have forgotten a later deletion.
+        Some(held) if is_eviction(held) => held.base().max(floor_of(place, complete, turn)),
+        Some(held) => held.base(),
+    }
 }
 
 /// The base for a write to a missing key, whose read was `complete` up to this time. Returns `None`
 /// if the write must be independent.
-pub(super) fn floor_of(partition: Partition, complete: Hlc, turn: &Turn) -> Option<Stamp> {
+pub(super) fn floor_of(place: Place, complete: Hlc, turn: &Turn) -> Option<Stamp> {
+    // An evicting namespace forgets no deletion after its eviction time, and a read of a missing key returns that time.
+    if turn.evicts(place.namespace) {
+        return Some(Stamp { written: Hlc::ZERO, dot: Dot::LAST });
+    }
+    let partition = place.partition;
     let written = match turn.options.mutation {
         Some(Mutation::RevisionsOfNothingFirst) => Hlc::ZERO,
         _ => turn.copies.complete_until(partition).max(complete),
@@ -354,10 +360,11 @@ mod tests {
         let partition = PartitionCount::DEFAULT.partition(5).expect("a partition");
         let (mut turn, complete) = (turn(), Hlc::from_millis(1_000));
         turn.copies.progress.insert(partition, Progress::complete_up_to(complete));
-        let base = base_of(partition, None, Hlc::ZERO, &turn);
+        let place = Place { partition, namespace: moim_core::NamespaceId(0) };
+        let base = base_of(place, None, Hlc::ZERO, &turn);
         assert_eq!(base, Some(Stamp { written: complete, dot: Dot::LAST }));
         let of_another_owner = Hlc::from_millis(2_000);
-        let base = base_of(partition, None, of_another_owner, &turn);
+        let base = base_of(place, None, of_another_owner, &turn);
         assert_eq!(base, Some(Stamp { written: of_another_owner, dot: Dot::LAST }));
     }
 }

@@ -203,6 +203,10 @@ impl Updates {
         self.queues.keys().any(|id| id.0 == namespace)
     }
 
+    pub(super) fn has_any_between(&self, namespace: NamespaceId, first: Slot, last: Slot) -> bool {
+        self.queues.range(QueueId(namespace, first)..=QueueId(namespace, last)).next().is_some()
+    }
+
     /// Records the result of a step's read or write.
     pub(super) fn note(&mut self, part: StepPart, event: Event) {
         self.events.push_back((part, event));

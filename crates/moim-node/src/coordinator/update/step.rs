@@ -248,6 +248,7 @@ impl Step {
         let rules = Rules {
             collection_bytes_max: turn.options.collection_bytes_max,
             renames_pages: true,
+            fullness: turn.fullness(queue.0),
             ..rules
         };
         let id_lane = if turn.placement.is_first_of(admitted.target.partition)
@@ -517,6 +518,10 @@ impl Step {
                 Run::Done(outcome) | Run::Rejected(outcome) => {
                     self.reply_bytes += runner::reply_bytes(&outcome);
                     turn.store.observed.note_script_reads(&mut self.keys);
+                    if let Some(program) = waiter.next_program().filter(|_| waiter.admitted.is_use)
+                    {
+                        turn.limits.count_program(self.queue.0, program, &self.keys);
+                    }
                     waiter.results.push(outcome);
                     waiter.wanted = Wanted::default();
                     (self.has_results, self.rounds) = (true, 0);

@@ -30,6 +30,10 @@ pub(super) fn is_unchanged(
     if watched.context == Some(held.context()) {
         return true;
     }
+    // The eviction time also rises because of other keys.
+    if crate::limits::is_eviction(held) {
+        return is_remembered && is_before_watch(held.written());
+    }
     match (held.unchanged_since(), &watched.context) {
         (Some(Hlc::ZERO), _) => is_remembered,
         (Some(changed), Some(Context::Lww(seen))) => changed <= *seen,

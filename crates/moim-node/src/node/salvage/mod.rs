@@ -10,6 +10,7 @@
 //! | a record whose correction is a guess | It counts as lost, and its objects are set aside. |
 //! | a key of a consistent group | The group's keys are marked as damaged, and are replaced by a copy. |
 //! | a cell of a Merkle tree | The trees are computed again from the objects. |
+//! | perhaps an eviction time | All partitions are refilled. |
 //! | a vote, a hint, or a record of unknown kind | The disk gets a new name and loses its votes. All partitions are refilled. |
 //!
 //! A large collection has no checksum over its rows. A copy with a missing and an outdated row would look complete, and
@@ -39,7 +40,7 @@ use crate::consensus::salvage as groups;
 use crate::copies::RefillTerms;
 use crate::keyspace::{self, StoredTrees};
 use crate::membership::FeatureLevel;
-use crate::namespace::Namespaces;
+use crate::namespace::{Namespace, Namespaces};
 use crate::stored::StoredObject;
 use crate::wire::StoredVotes;
 
@@ -153,11 +154,12 @@ impl<'a> Salvage<'a> {
             || report.lost_ranges.is_empty()
             || report.lost_ranges.iter().any(is_vital)
             || record.is_none();
+        let namespaces = record.as_ref().map(|record| configured.in_record(record));
+        let lacks_all = has_lost_votes || may_lack_eviction_times(report, namespaces.as_ref());
         let is_lacking = |&at: &Partition| {
             let ranges = [keyspace::partitions_range(at, at), keyspace::rows_of_partition(at)];
-            has_lost_votes || ranges.iter().any(|range| is_lost(report, range))
+            lacks_all || ranges.iter().any(|range| is_lost(report, range))
         };
-        let namespaces = record.as_ref().map(|record| configured.in_record(record));
         let is_only_copy = |key: &Bytes| -> Option<bool> {
             let (ring, (place, ..)) = (&record.as_ref()?.ring, keyspace::place_of(key)?);
             let policy = namespaces.as_ref()?.get(place.namespace);
@@ -244,6 +246,15 @@ fn rows_of(write: &Write) -> Option<Vec<u8>> {
         }
         _ => None,
     }
+}
+
+fn may_lack_eviction_times(report: &Report, namespaces: Option<&Namespaces>) -> bool {
+    let has_times = |lost: &LostRange| {
+        lost.family == Family::Trees
+            && lost.last.as_ref().is_none_or(|last| last[..] > *keyspace::DERIVED_END)
+    };
+    namespaces.is_some_and(|it| it.all().any(Namespace::evicts))
+        && report.lost_ranges.iter().any(has_times)
 }
 
 fn all_partitions() -> impl Iterator<Item = Partition> {

@@ -50,7 +50,7 @@ pub(super) struct Pass<'a> {
 }
 
 impl<'a> Pass<'a> {
-    /// Deletes the stored trees, and has the node rebuild the index of deadlines.
+    /// Deletes the stored trees and sizes, and has the node rebuild the index of deadlines.
     pub(super) fn new(
         engine: &'a dyn Engine,
         lacking: BTreeSet<Partition>,
@@ -60,7 +60,7 @@ impl<'a> Pass<'a> {
         let passed = engine.get(family, keyspace::TREES_PASSED)?;
         let passed_ms =
             passed.and_then(|it| it.first_chunk().copied()).map_or(0, u64::from_be_bytes);
-        let (from, to) = (Bytes::new(), Bytes::from_static(&keyspace::TREES_END));
+        let (from, to) = (Bytes::new(), Bytes::from_static(keyspace::DERIVED_END));
         let mut batch = vec![Write::DeleteRange { family, from, to }];
         batch.extend(keyspace::passed_writes(passed_ms));
         let key = Bytes::from_static(keyspace::DEADLINES_INCOMPLETE);

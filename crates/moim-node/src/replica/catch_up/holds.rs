@@ -86,7 +86,7 @@ impl Replica {
             Err(why) => return Self::refuse_write(asker, why, turn),
         };
         let key = &target.data_key;
-        let held = self.unless_left_over(turn.store.peek_header(key), key, turn);
+        let held = self.current_header(key, turn);
         let own = held
             .as_ref()
             .and_then(Header::large)

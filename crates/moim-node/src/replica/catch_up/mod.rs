@@ -267,7 +267,7 @@ impl Replica {
             if !turn.store.knows(key) {
                 return;
             }
-            let held = self.unless_left_over(turn.store.peek_header(key), key, turn);
+            let held = self.current_header(key, turn);
             let Some(result) = self.try_job(key, held.as_ref(), turn) else { return };
             self.end_job(key, result, turn);
         }

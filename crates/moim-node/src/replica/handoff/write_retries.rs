@@ -395,6 +395,10 @@ impl Replica {
         (target, mut stored, begun): (Target, StoredObject, Hlc),
         turn: &mut Turn,
     ) {
+        // The retries of a cache would displace those of other namespaces, and flood the owner with evicted keys.
+        if turn.evicts(target.namespace) {
+            return;
+        }
         // The retry need not keep the elements of a large collection in memory if this node's copy can supply them.
         if let Some((large, location)) =
             stored.header.large().and_then(|it| Some((it, it.location()?)))

@@ -11,6 +11,7 @@ use moim_core::{NamespaceId, NodeId};
 
 use super::{Assessment, Group, Proposal, final_ring};
 use crate::heat::HeatReport;
+use crate::limits::scaled;
 use crate::membership::{Change, MemberInfo};
 use crate::options::Options;
 use crate::ring_change::waiting;
@@ -22,6 +23,7 @@ const MARGIN_PERCENT: u64 = 5;
 const AMPLE_BYTES: u64 = 1 << 30;
 
 pub(super) fn check(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut Assessment) {
+    check_size_limits(proposal, groups, found);
     let incoming = incoming_bytes(proposal, groups);
     found.bytes = incoming.values().sum();
     if proposal.before.next.is_some()
@@ -58,6 +60,39 @@ pub(super) fn check(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut A
     }
 }
 
+/// Refuses a new or higher `max_bytes` if a server's shares of all limits would not fit on its disk.
+fn check_size_limits(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut Assessment) {
+    let before = |id| proposal.namespaces_before.get(id).and_then(|it| it.max_bytes);
+    if !proposal.namespaces_after.all().any(|it| it.max_bytes > before(it.id())) {
+        return;
+    }
+    let mut servers = BTreeMap::<_, (&MemberInfo, u64)>::new();
+    for group in groups {
+        let limits = group.all.iter().filter_map(|it| it.max_bytes).fold(0, u64::saturating_add);
+        let (each, copies) =
+            (scaled(limits, 1, group.partitions.len() as u64), group.after.wanted().n);
+        let owners = group
+            .partitions
+            .iter()
+            .flat_map(|&at| final_ring(proposal.after).holders_of(at, &copies));
+        for info in owners.filter_map(|owner| proposal.after.member(owner)) {
+            let (_, sum) =
+                servers.entry((info.member.machine, &info.http_address)).or_insert((info, 0));
+            *sum = sum.saturating_add(each);
+        }
+    }
+    found.refusals.extend(servers.into_values().find_map(|(info, bytes)| {
+        let disk = Disk::of(proposal.report(info.member.node)?)?;
+        let usable_bytes = scaled(disk.size_bytes, disk.limit_percent, 100);
+        (bytes > usable_bytes).then(|| format!(
+            "the size limits of all namespaces would allow {} MiB on {}, whose disk takes {} MiB. Choose a lower max_bytes, or add a server first (`moim node add`)",
+            bytes >> 20,
+            waiting::name(info),
+            usable_bytes >> 20
+        ))
+    }));
+}
+
 fn changes_copies(groups: &[Group<'_>]) -> bool {
     groups.iter().any(|group| group.before.is_some_and(|it| it.next_n != group.after.next_n))
 }
@@ -80,7 +115,7 @@ impl Disk {
     }
 
     fn fits(&self, bytes: u64, margin_percent: u64) -> bool {
-        let limit = scale(self.size_bytes, self.limit_percent.saturating_sub(margin_percent), 100);
+        let limit = scaled(self.size_bytes, self.limit_percent.saturating_sub(margin_percent), 100);
         self.used_bytes.saturating_add(bytes) <= limit
     }
 
@@ -91,7 +126,7 @@ impl Disk {
 
     fn describe(&self, bytes: u64) -> String {
         let per_mille = |bytes| {
-            let per_mille = scale(bytes, 1_000, self.size_bytes);
+            let per_mille = scaled(bytes, 1_000, self.size_bytes);
             format!("{}.{} %", per_mille / 10, per_mille % 10)
         };
         format!(
@@ -103,12 +138,6 @@ impl Disk {
             self.limit_percent
         )
     }
-}
-
-/// Returns `value * part / whole`, saturating, or 0 if `whole` is 0.
-fn scale(value: u64, part: u64, whole: u64) -> u64 {
-    let scaled = (u128::from(value) * u128::from(part)).checked_div(u128::from(whole));
-    u64::try_from(scaled.unwrap_or(0)).unwrap_or(u64::MAX)
 }
 
 /// Returns the number of bytes that each member still has to receive if the change starts.
@@ -150,9 +179,9 @@ fn incoming_bytes(proposal: &Proposal<'_>, groups: &[Group<'_>]) -> BTreeMap<Nod
         for (node, [_, new, planned]) in counts {
             let progress = proposal.progress.get(&node).filter(|progress| progress.total > 0);
             let left =
-                progress.map_or(planned, |it| scale(planned, it.left.min(it.total), it.total));
+                progress.map_or(planned, |it| scaled(planned, it.left.min(it.total), it.total));
             let sum = incoming.entry(node).or_default();
-            *sum = sum.saturating_add(scale(bytes, new + left, copies));
+            *sum = sum.saturating_add(scaled(bytes, new + left, copies));
         }
     }
     incoming
@@ -167,7 +196,7 @@ fn bytes_by_namespace(
     let fitness = report.fitness.as_ref().filter(|fitness| fitness.is_filled)?;
     let total = |sizes: &mut dyn Iterator<Item = u64>| sizes.fold(0, u64::saturating_add);
     let keys = total(&mut fitness.keys.iter().map(|&(_, keys)| keys));
-    let mean_bytes = scale(report.usage.live_bytes, 1, keys).max(1);
+    let mean_bytes = scaled(report.usage.live_bytes, 1, keys).max(1);
     let weight = |&(namespace, keys): &(NamespaceId, u64)| {
         keys.saturating_mul(
             proposal.survey.object_bytes.get(&namespace).copied().unwrap_or(mean_bytes),
@@ -178,7 +207,7 @@ fn bytes_by_namespace(
         fitness
             .keys
             .iter()
-            .map(|it| (it.0, scale(report.usage.live_bytes, weight(it), whole)))
+            .map(|it| (it.0, scaled(report.usage.live_bytes, weight(it), whole)))
             .collect(),
     )
 }

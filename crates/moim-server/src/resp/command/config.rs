@@ -18,6 +18,7 @@ use super::super::pubsub::BACKLOG_BYTES_MAX;
 use super::super::redis_server::RedisServer;
 use super::super::settings::RespSettings;
 use super::everywhere::{Broadcast, Gathered};
+use super::maxmemory::{self, Bound};
 use super::{Call, Decided, Step, syntax_error, wrong_arity};
 
 /// How a setting may be changed.
@@ -29,20 +30,22 @@ enum Kind {
     Either,
     /// To the letters of event classes.
     EventClasses,
+    /// To a value that the policy of the selected namespace allows.
+    OfNamespace,
     /// To what it is already; why to nothing else.
     Always(&'static str),
     /// Not while the node runs; what sets it.
     Fixed(&'static str),
 }
 
-/// The one setting that is stored in the cluster record.
+/// This setting is stored in the cluster record, like those of `maxmemory`.
 const EVENTS: &str = "notify-keyspace-events";
 
 const KEPT: &str = "every write is stored before it is acknowledged, as set by node.durability; Moim has no snapshots and no \
                 append-only file";
 const NO_REPLICAS: &str = "all nodes are equal, so there are no replicas to protect from writes";
 const ONE_ENCODING: &str = "Moim has no choice of encodings for this type";
-const NO_EVICTION: &str = "nothing is evicted: give values an expiry, or the nodes more disk";
+const NO_SAMPLES: &str = "eviction examines all keys in turn instead of a sample";
 const LATENCY: &str =
     "events are not recorded one by one: see LATENCY HISTOGRAM, SLOWLOG and /metrics";
 const ALLOCATOR: &str = "the allocator returns unused memory automatically";
@@ -51,7 +54,6 @@ const SCRIPTS: &str = "the time limit of scripts follows from node.script_steps_
 const BUFFERS: &str = "the limits of buffers follow from node.memory_bytes in the configuration";
 
 const OF_CONFIGURATION: &str = "it is set in the node's configuration";
-const OF_MEMORY: &str = "it follows from node.memory_bytes in the node's configuration";
 const OF_PROGRAM: &str = "it is the same for every node";
 
 /// The settings that choose an encoding in Redis change only what `OBJECT ENCODING` reports.
@@ -91,10 +93,9 @@ const SETTINGS: &[(&str, Kind, &str)] = &[
     ("list-max-ziplist-size", Kind::Integer(i32::MIN as i64, i32::MAX as i64), "-2"),
     ("lua-time-limit", Kind::Always(SCRIPTS), "5000"),
     ("maxclients", Kind::Fixed(OF_CONFIGURATION), ""),
-    // The node's budget, as `shown` has it.
-    ("maxmemory", Kind::Fixed(OF_MEMORY), "0"),
-    ("maxmemory-policy", Kind::Always(NO_EVICTION), "noeviction"),
-    ("maxmemory-samples", Kind::Always(NO_EVICTION), "5"),
+    (maxmemory::LIMIT, Kind::OfNamespace, ""),
+    (maxmemory::POLICY, Kind::OfNamespace, ""),
+    ("maxmemory-samples", Kind::Always(NO_SAMPLES), "5"),
     (EVENTS, Kind::EventClasses, ""),
     ("proto-max-bulk-len", Kind::Fixed(OF_PROGRAM), ""),
     ("rdbcompression", Kind::Always(KEPT), "yes"),
@@ -223,12 +224,13 @@ pub(super) fn get(call: &Call<'_>) -> Decided {
     Ok(Step::Done(Reply::Map(pairs.collect())))
 }
 
-/// What a setting is now. The memory budget is known only once the server has handed it out, as in `INFO memory`.
+/// The current value of a setting.
 fn shown(name: &str, value: &str, call: &Call<'_>) -> Reply {
     let (server, namespace) = (call.server(), call.connection.namespace());
-    match server.memory.get() {
-        _ if name == EVENTS => Reply::text(server.store.events_of(namespace).to_string()),
-        Some(ledger) if name == "maxmemory" => Reply::text(ledger.budget.total_bytes.to_string()),
+    match name {
+        EVENTS => Reply::text(server.store.events_of(namespace).to_string()),
+        maxmemory::LIMIT => Reply::text(Bound::of(server, namespace).maxmemory(server).to_string()),
+        maxmemory::POLICY => Reply::text(Bound::of(server, namespace).policy()),
         _ => Reply::text(value),
     }
 }
@@ -240,17 +242,28 @@ fn lower(text: &[u8]) -> String {
 pub(super) fn set(call: &Call<'_>) -> Decided {
     let changes = parse_changes(call.server(), call.arguments)?;
     let mut broadcast = Broadcast::of(call);
-    if changes.iter().all(|(name, _)| *name == EVENTS) {
+    if changes.iter().all(|(name, _)| [EVENTS, maxmemory::LIMIT, maxmemory::POLICY].contains(name))
+    {
         broadcast.peers.clear();
     }
     let (server, namespace) = (Rc::clone(call.server()), call.connection.namespace());
     let events = changes.iter().find(|(name, _)| *name == EVENTS);
     let classes = events.and_then(|(_, letters)| Classes::parse(letters));
-    let Some(classes) = classes.filter(|it| *it != server.store.events_of(namespace)) else {
+    let classes = classes.filter(|it| *it != server.store.events_of(namespace));
+    let policy = maxmemory::changed_policy(&server, namespace, &changes)
+        .map_err(|(name, why)| failed(name, &why))?;
+    if classes.is_none() && policy.is_none() {
         return Ok(broadcast.into_step(apply(&server, changes), Gathered::confirmed));
-    };
+    }
     Ok(Step::Task(Box::pin(async move {
-        if let Err(why) = server.store.handle().set_events(namespace, classes).await {
+        if let Some(policy) = policy
+            && let Err(why) = maxmemory::define(&server, policy).await
+        {
+            return failed(maxmemory::LIMIT, &why);
+        }
+        if let Some(classes) = classes
+            && let Err(why) = server.store.handle().set_events(namespace, classes).await
+        {
             return failed(EVENTS, &why);
         }
         apply(&server, changes);
@@ -272,11 +285,6 @@ fn parse_changes(
     let (configuration, mut changes) = (server.configuration.borrow(), Vec::new());
     for at in (2..arguments.len()).step_by(2) {
         let value = String::from_utf8_lossy(arguments.get(at + 1));
-        // Tools write back the value that they have read.
-        let budget_bytes = server.memory.get().map_or(0, |ledger| ledger.budget.total_bytes);
-        if arguments.is(at, "maxmemory") && value == budget_bytes.to_string() {
-            continue;
-        }
         let (name, value) = configuration.change(&lower(arguments.get(at)), &value)?;
         if changes.iter().any(|(known, _)| *known == name) {
             return Err(failed(name, "duplicate parameter"));
@@ -327,6 +335,7 @@ impl Configuration {
             Kind::EventClasses => {
                 "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".to_owned()
             }
+            Kind::OfNamespace => return Ok((*name, word)),
             Kind::Either if word == "yes" || word == "no" => return Ok((*name, word)),
             Kind::Either => "argument must be 'yes' or 'no'".to_owned(),
             Kind::Integer(least, most) => match number::integer(value.as_bytes()) {

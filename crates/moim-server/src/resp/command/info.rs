@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use moim_core::NamespaceId;
 use moim_node::api::DiskRoom;
 use moim_node::pubsub::{Kind, Subscriptions};
 use moim_node::status::PeerState;
@@ -15,11 +16,19 @@ use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
 use super::super::settings::Port;
 use super::everywhere::Broadcast;
+use super::maxmemory::Bound;
 use super::memory::{human, mebibytes};
 use super::{Call, Decided, Step, memory};
 
 /// A section: its name and what writes it.
-type Section = (&'static str, fn(&RedisServer, Port, &mut Lines));
+type Section = (&'static str, fn(&RedisServer, Asker, &mut Lines));
+
+/// The properties of the client's connection that some sections depend on.
+#[derive(Clone, Copy)]
+pub(super) struct Asker {
+    port: Port,
+    pub(super) namespace: NamespaceId,
+}
 
 /// The sections of Redis, in its order. `commandstats` and `latencystats` are given when asked for.
 const SECTIONS: &[Section] = &[
@@ -94,7 +103,7 @@ pub(super) fn info(call: &Call<'_>) -> Decided {
 /// This node's lines for the sums of a peer's `INFO`.
 pub(super) fn summed_fields(server: &RedisServer) -> Reply {
     let mut lines = Lines(String::new());
-    clients(server, Port::Plain, &mut lines);
+    clients(server, Asker { port: Port::Plain, namespace: NamespaceId(0) }, &mut lines);
     subscriptions(server, &mut lines);
     Reply::Verbatim(lines.0)
 }
@@ -135,7 +144,11 @@ fn own_info(call: &Call<'_>) -> Decided {
             lines.0.push_str("\r\n");
         }
         lines.0.extend(["# ", name, "\r\n"]);
-        write(call.server(), call.connection.port, &mut lines);
+        write(
+            call.server(),
+            Asker { port: call.connection.port, namespace: call.connection.namespace() },
+            &mut lines,
+        );
         if *name == KEYSPACE {
             keyspace_at = Some(lines.0.len());
         }
@@ -181,7 +194,7 @@ async fn keyspace(walk: &Walk) -> (String, usize) {
     (lines.0, partitions)
 }
 
-fn server(server: &RedisServer, port: Port, lines: &mut Lines) {
+fn server(server: &RedisServer, Asker { port, .. }: Asker, lines: &mut Lines) {
     let uptime = server.started.elapsed().as_secs();
     let own = server.store.own();
     let (mode, address) = match port {
@@ -212,7 +225,7 @@ fn server(server: &RedisServer, port: Port, lines: &mut Lines) {
     lines.put("moim_shards", shards);
 }
 
-fn clients(server: &RedisServer, _port: Port, lines: &mut Lines) {
+fn clients(server: &RedisServer, _asker: Asker, lines: &mut Lines) {
     lines.put("connected_clients", server.connections());
     let peers = server.store.peers();
     let connected = peers.iter().filter(|peer| peer.state != PeerState::Unreachable);
@@ -234,7 +247,7 @@ fn clients(server: &RedisServer, _port: Port, lines: &mut Lines) {
     lines.put("pubsub_clients", server.store.subscriptions(Subscriptions::subscribers));
 }
 
-fn persistence(server: &RedisServer, _port: Port, lines: &mut Lines) {
+fn persistence(server: &RedisServer, _asker: Asker, lines: &mut Lines) {
     // A client that waits for loading:0 (as ioredis does) sends nothing before. A node that is being filled has to be left
     // alone by nobody: it asks those that have what it lacks.
     lines.put("loading", u8::from(server.store.admission().is_err()));
@@ -253,7 +266,7 @@ fn persistence(server: &RedisServer, _port: Port, lines: &mut Lines) {
     lines.put("moim_commits", server.store.stats().commits);
 }
 
-fn stats(server: &RedisServer, _port: Port, lines: &mut Lines) {
+fn stats(server: &RedisServer, asker: Asker, lines: &mut Lines) {
     let counted = server.counted();
     let stats = server.store.stats();
     lines.put(
@@ -271,7 +284,7 @@ fn stats(server: &RedisServer, _port: Port, lines: &mut Lines) {
     lines.put("instantaneous_output_kbps", kibibytes(output));
     lines.put("rejected_connections", counted.connections_refused);
     lines.put("expired_keys", stats.expired_values);
-    lines.put("evicted_keys", 0);
+    lines.put("evicted_keys", Bound::of(server, asker.namespace).usage.own.evictions);
     lines.put("evicted_clients", counted.connections_overfull);
     lines.put("keyspace_hits", counted.hits);
     lines.put("keyspace_misses", counted.misses);
@@ -317,13 +330,13 @@ fn subscriptions(server: &RedisServer, lines: &mut Lines) {
     });
 }
 
-fn errorstats(server: &RedisServer, _port: Port, lines: &mut Lines) {
+fn errorstats(server: &RedisServer, _asker: Asker, lines: &mut Lines) {
     for (word, count) in &server.counted().errors_by_word {
         lines.put(&format!("errorstat_{word}"), format_args!("count={count}"));
     }
 }
 
-fn replication(server: &RedisServer, _port: Port, lines: &mut Lines) {
+fn replication(server: &RedisServer, _asker: Asker, lines: &mut Lines) {
     lines.put("role", "master");
     lines.put("connected_slaves", 0);
     lines.put("master_failover_state", "no-failover");
@@ -336,7 +349,7 @@ fn replication(server: &RedisServer, _port: Port, lines: &mut Lines) {
     lines.put("moim_peers_reachable", server.store.reachable().len() - 1);
 }
 
-fn cpu(_front: &RedisServer, _port: Port, lines: &mut Lines) {
+fn cpu(_front: &RedisServer, _asker: Asker, lines: &mut Lines) {
     // User and system time are the fourteenth and fifteenth field, in hundredths of a second; the second is a name in
     // parentheses that may hold spaces. Where there is no such file, nothing is claimed.
     let Ok(text) = std::fs::read_to_string("/proc/self/stat") else { return };
@@ -349,11 +362,11 @@ fn cpu(_front: &RedisServer, _port: Port, lines: &mut Lines) {
     }
 }
 
-fn cluster(_front: &RedisServer, port: Port, lines: &mut Lines) {
+fn cluster(_front: &RedisServer, Asker { port, .. }: Asker, lines: &mut Lines) {
     lines.put("cluster_enabled", u8::from(port == Port::Cluster));
 }
 
-fn commandstats(server: &RedisServer, _port: Port, lines: &mut Lines) {
+fn commandstats(server: &RedisServer, _asker: Asker, lines: &mut Lines) {
     for command in server.counted().commands.iter().filter(|command| command.calls > 0) {
         #[expect(clippy::cast_precision_loss, reason = "shown with two digits")]
         let per_call = command.micros as f64 / command.calls as f64;
@@ -368,7 +381,7 @@ fn commandstats(server: &RedisServer, _port: Port, lines: &mut Lines) {
 }
 
 /// Of each command, the time within which half of its calls ended, and 99 and 99.9 of a hundred: bounds of buckets.
-fn latencystats(server: &RedisServer, _port: Port, lines: &mut Lines) {
+fn latencystats(server: &RedisServer, _asker: Asker, lines: &mut Lines) {
     for command in server.counted().commands.iter().filter(|command| command.calls > 0) {
         let name = format!("latency_percentiles_usec_{}", command.name);
         let bound = |per_mille| command.micros_at(per_mille);

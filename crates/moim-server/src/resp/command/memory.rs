@@ -2,8 +2,8 @@
 
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
-use super::super::settings::Port;
-use super::info::Lines;
+use super::info::{Asker, Lines};
+use super::maxmemory::Bound;
 use super::{Call, Decided, Step};
 use crate::memory::Used;
 use moim_script::ScriptRunner;
@@ -40,10 +40,15 @@ impl MemoryNow {
     }
 }
 
-pub(super) fn info(server: &RedisServer, _port: Port, lines: &mut Lines) {
+pub(super) fn info(server: &RedisServer, asker: Asker, lines: &mut Lines) {
     let memory = MemoryNow::of(server);
     let used = &memory.used;
-    lines.bytes("used_memory", used.sum());
+    // Tools compare `used_memory` with `maxmemory`, so both describe the namespace if that has a limit.
+    let bound = Bound::of(server, asker.namespace);
+    lines.bytes(
+        "used_memory",
+        if bound.max_bytes.is_some() { bound.usage.bytes } else { used.sum() },
+    );
     if let Some((now, most)) = memory.resident_bytes {
         lines.bytes("used_memory_rss", now);
         lines.bytes("used_memory_peak", most);
@@ -63,10 +68,10 @@ pub(super) fn info(server: &RedisServer, _port: Port, lines: &mut Lines) {
     let (scripts, bytes) = server.router.scripts.borrow().held();
     lines.put("used_memory_scripts_eval", bytes);
     lines.put("number_of_cached_scripts", scripts);
-    lines.bytes("maxmemory", memory.budget_bytes);
+    lines.bytes("maxmemory", bound.max_bytes.unwrap_or(memory.budget_bytes));
     lines.put("mem_clients_normal", used.clients);
     lines.put("mem_cluster_links", used.peers);
-    lines.put("maxmemory_policy", "noeviction");
+    lines.put("maxmemory_policy", bound.policy());
     lines.put("mem_allocator", "mimalloc");
     lines.put("moim_cache_objects", server.store.stats().cache_objects);
     for (part, bytes) in used.parts() {

@@ -22,6 +22,7 @@ mod frequency;
 pub(super) mod function;
 mod info;
 mod introspect;
+pub(crate) mod maxmemory;
 mod memory;
 mod moim;
 mod monitor;

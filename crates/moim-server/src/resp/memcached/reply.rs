@@ -27,6 +27,8 @@ use crate::resp::redis_server::RedisServer;
 /// Client libraries recognise this text, so it cannot name the limit.
 pub(super) const TOO_LARGE: &str = "SERVER_ERROR object too large for cache";
 
+pub(super) const OUT_OF_MEMORY: &str = "SERVER_ERROR out of memory storing object";
+
 pub(super) const NOT_A_NUMBER: &str =
     "CLIENT_ERROR cannot increment or decrement non-numeric value";
 
@@ -158,6 +160,7 @@ impl ItemShape {
                 Kind::Append | Kind::Prepend => Ok(Answer::NotStored),
                 _ => Err(Reply::error(TOO_LARGE)),
             },
+            Outcome::Failed(Failure::NamespaceFull(_)) => Err(Reply::error(OUT_OF_MEMORY)),
             // `gat` may have changed the expiry of its other keys.
             Outcome::Failed(failure @ Failure::NoQuorum { .. })
                 if matches!(self.style, Style::Listed { .. })

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::MEMCACHED_VERSION;
 use super::request::{StatsGroup, Verb};
 use crate::metrics::{Metric, MetricKind, count};
+use crate::resp::command::maxmemory::Bound;
 use crate::resp::encode::Reply;
 use crate::resp::redis_server::RedisServer;
 use crate::resp::stats::CommandStats;
@@ -75,7 +76,7 @@ impl MemcachedStats {
     }
 }
 
-/// The figures that `stats` returns. They describe this node, and include only those that Moim counts.
+/// The figures that `stats` returns. The sizes describe the whole namespace, and the others this node.
 pub(super) fn figures(server: &RedisServer, group: StatsGroup) -> Vec<(&'static str, String)> {
     match group {
         StatsGroup::General => general(server),
@@ -91,9 +92,16 @@ pub(super) fn reply(server: &RedisServer, group: StatsGroup) -> Reply {
     Reply::Array(lines.chain(["END".to_owned()]).map(|line| Reply::Simple(line.into())).collect())
 }
 
+fn bound(server: &RedisServer) -> Bound {
+    let id = server
+        .store
+        .namespaces(|all| Some(all.by_name(&server.settings.memcached_namespace)?.id()));
+    id.map(|id| Bound::of(server, id)).unwrap_or_default()
+}
+
 fn general(server: &RedisServer) -> Vec<(&'static str, String)> {
     use Verb::{Add, Append, Cas, FlushAll, Gat, Gats, MetaSet, Prepend, Replace, Set, Touch};
-    let all = server.stats();
+    let (all, bound) = (server.stats(), bound(server));
     let own = &all.memcached;
     let numbers = [
         ("pid", std::process::id().into()),
@@ -109,7 +117,10 @@ fn general(server: &RedisServer) -> Vec<(&'static str, String)> {
         ("cmd_flush", own.calls(&[FlushAll])),
         ("get_hits", own.hits),
         ("get_misses", own.misses),
-        ("evictions", 0),
+        ("evictions", bound.usage.own.evictions),
+        ("bytes", bound.usage.bytes),
+        ("curr_items", bound.usage.keys),
+        ("limit_maxbytes", bound.max_bytes.unwrap_or(0)),
     ];
     let versions = [("version", MEMCACHED_VERSION), ("moim_version", env!("CARGO_PKG_VERSION"))];
     let numbers = numbers.into_iter().map(|(name, number)| (name, number.to_string()));
@@ -117,12 +128,13 @@ fn general(server: &RedisServer) -> Vec<(&'static str, String)> {
 }
 
 fn settings(server: &RedisServer) -> Vec<(&'static str, String)> {
-    let name = &server.settings.memcached_namespace;
+    let (name, bound) = (&server.settings.memcached_namespace, bound(server));
     let limit = server.store.namespaces(|all| Some(all.by_name(name)?.pair_bytes_max()));
     vec![
         ("maxconns", server.settings.clients_max.to_string()),
         ("item_size_max", limit.unwrap_or(0).to_string()),
-        ("evictions", "off".to_owned()),
+        ("maxbytes", bound.max_bytes.unwrap_or(0).to_string()),
+        ("evictions", if bound.evicts { "on" } else { "off" }.to_owned()),
         ("cas_enabled", "yes".to_owned()),
         ("binding_protocol", "auto-negotiate".to_owned()),
         ("moim_namespace", name.clone()),

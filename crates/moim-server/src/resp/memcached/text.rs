@@ -47,7 +47,7 @@ pub(super) fn parse(verb: Verb, line: Arguments<'_>) -> Parsed<Request<'_>> {
         Verb::Get | Verb::Gets | Verb::Gat | Verb::Gats => return retrieval(verb, line),
         Verb::FlushAll => return flush(line),
         Verb::Stats => return stats_group(line.get(1)).map(Request::Stats),
-        // These have no effect, because Moim has its own log level and never evicts.
+        // These have no effect, because Moim has its own log level and size limits.
         Verb::Verbosity | Verb::MemoryLimit => {
             let error = if verb == Verb::Verbosity { BAD_FORMAT } else { ERROR };
             return number::<u32>(line.get(1)).map(|_| Request::Constant("OK")).ok_or(error);

@@ -34,7 +34,8 @@ Options:
   --profile NAME    The mix of faults and the cluster's shape [default: chosen by the seed].
   --workload NAME   What clients do: usual, rivals (all change the same key at once), steps
                     (programs on several keys), collections (hashes, sets, sorted sets and lists),
-                    consistent (a consistent namespace) or fenced (one slot as one Redis) [default: one of
+                    consistent (a consistent namespace), fenced (one slot as one Redis) or
+                    cache (an evicting namespace) [default: one of
                     the first three, chosen by the seed; a sweep uses each of the others for every eighth seed].
   --ring KIND       Whether nodes join and leave: changes or fixed [default: chosen by the seed].
   --recovery        End every run with a lost majority and a forced recovery [default: one in eight].

@@ -119,6 +119,7 @@ fn is_caught(arguments: &Arguments, mutation: Mutation) -> bool {
                 fences: false,
                 ..settings
             },
+            Mutation::Evicting(_) => Settings { workload: Some(Workload::Cache), ..settings },
             Mutation::Unfenced(_) => {
                 Settings { workload: Some(Workload::Fenced), fences: true, ..settings }
             }

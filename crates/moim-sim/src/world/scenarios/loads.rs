@@ -68,8 +68,12 @@ impl Stage {
         world.servers.iter_mut().for_each(|server| server.clock = Clock::new(0, 0));
         world.plan.large_collection_bytes = None;
         let options = &mut world.common.options;
-        *options =
-            Options { large_collection_bytes: 500, catch_up_page_bytes: 640, ..Options::default() };
+        *options = Options {
+            large_collection_bytes: 500,
+            catch_up_page_bytes: 640,
+            counts_sizes: false,
+            ..Options::default()
+        };
         configure(options);
         assert!(world.run_until(20 * SECOND_US, World::is_ready));
         wait(&mut world, 2 * SECOND_US);

@@ -112,7 +112,16 @@ pub fn create(
     let mut manifest = Manifest::new(&start.header, shared);
     let mut finish = || {
         for policy in &policies {
-            let segments = copier.copy(&policy.name, policy.is_consistent())?;
+            // A restore of a cache would bring back entries that the application has invalidated.
+            let segments = if policy.evicts() {
+                job.progress.note(&format!(
+                    "namespace '{}' evicts keys, so only its settings are saved",
+                    policy.name
+                ));
+                Vec::new()
+            } else {
+                copier.copy(&policy.name, policy.is_consistent())?
+            };
             manifest.namespaces.push(SavedNamespace { policy: policy.clone(), segments });
         }
         if let Some(shared) = &mut manifest.shared {

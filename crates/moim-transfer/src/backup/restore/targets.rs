@@ -56,11 +56,18 @@ impl<'a> Target<'a> {
     fn merged_policy(&self, existing: &Namespace) -> Namespace {
         let slots = if existing.slots == "one" { &existing.slots } else { &self.policy.slots };
         let levels = if existing.mode == self.policy.mode { &self.policy } else { existing };
+        let bound = if levels.when_full.is_some() && levels.conflict == existing.conflict {
+            levels
+        } else {
+            existing
+        };
         Namespace {
             mode: existing.mode.clone(),
             r: levels.r.clone(),
             w: levels.w.clone(),
-            sloppy: levels.sloppy,
+            sloppy: levels.sloppy && !bound.evicts(),
+            max_bytes: bound.max_bytes,
+            when_full: bound.when_full.clone(),
             n: existing.n.clone(),
             next_n: existing.next_n.clone(),
             conflict: existing.conflict.clone(),
@@ -132,6 +139,11 @@ impl<'a> Target<'a> {
             return Ok(());
         }
         let remedy = "restore into a new namespace with -n NAME --into OTHER";
+        if existing.evicts() && !self.is_chosen {
+            return Err(Error::failed(format!(
+                "namespace '{name}' evicts keys, but the one in the backup did not; set when_full=reject, or {remedy}"
+            )));
+        }
         if existing.conflict != self.policy.conflict {
             return Err(Error::failed(format!(
                 "namespace '{name}' has conflict={}, but the backup has conflict={}; {remedy}",

@@ -195,11 +195,15 @@ fn namespace(it: &document::Namespace) -> String {
         format!("--namespace {name}:conflict={conflict},sloppy={sloppy},n={n},r={r},w={w}")
     };
     let pair_bytes = Some(it.max_pair_bytes).filter(|bytes| *bytes != document::PAIR_BYTES_DEFAULT);
-    for (key, value) in
-        [("ttl_ms", it.ttl_ms), ("max_ttl_ms", it.max_ttl_ms), ("max_pair_bytes", pair_bytes)]
-    {
+    for (key, value) in [
+        ("ttl_ms", it.ttl_ms),
+        ("max_ttl_ms", it.max_ttl_ms),
+        ("max_pair_bytes", pair_bytes),
+        ("max_bytes", it.max_bytes),
+    ] {
         text.extend(value.map(|value| format!(",{key}={value}")));
     }
+    text.extend(it.evicts().then_some(",when_full=evict"));
     text
 }
 
@@ -240,6 +244,8 @@ mod tests {
             ttl_ms: None,
             max_ttl_ms: None,
             max_pair_bytes: 1,
+            max_bytes: None,
+            when_full: None,
         };
         let locks = document::Namespace {
             mode: "consistent".to_owned(),
@@ -250,7 +256,8 @@ mod tests {
             namespace(&locks),
             "--namespace carts:mode=consistent,slots=one,n=3,max_pair_bytes=1"
         );
-        let mut namespaces = document::Namespaces { namespaces: vec![carts], configured: None };
+        let mut namespaces =
+            document::Namespaces { namespaces: vec![carts], configured: None, figures: [].into() };
         let mut nodes = three();
         let here = command(&nodes, &namespaces, Some(200));
         assert!(here.contains("--join 127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:9003 "), "{here}");

@@ -163,6 +163,15 @@ interface Namespace {
   mode: string;
   sloppy: boolean;
   ttl_ms: number | null;
+  max_bytes?: number;
+  when_full?: string;
+}
+
+type NamespaceFigures = Record<"keys" | "bytes" | "requests" | "hits" | "misses" | "evictions" | "rejections", number>;
+
+interface Namespaces {
+  namespaces: Namespace[];
+  figures?: Record<string, NamespaceFigures>;
 }
 
 interface Usage {

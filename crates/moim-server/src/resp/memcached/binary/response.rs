@@ -11,7 +11,7 @@ use super::{Frame, HEADER_BYTES};
 use crate::out::Out;
 use crate::resp::encode::{Reply, SHARED_BYTES_MIN};
 use crate::resp::memcached::Verb;
-use crate::resp::memcached::reply::{NOT_A_NUMBER, TOO_LARGE};
+use crate::resp::memcached::reply::{NOT_A_NUMBER, OUT_OF_MEMORY, TOO_LARGE};
 
 /// The first byte of a response.
 const RESPONSE_MAGIC: u8 = 0x81;
@@ -29,6 +29,7 @@ pub(super) enum Status {
     NotANumber = 0x06,
     AuthenticationError = 0x20,
     UnknownCommand = 0x81,
+    OutOfMemory = 0x82,
     /// Any failure of the cluster. It is not "temporary failure", because clients retry that, and a failed write may
     /// have taken effect.
     InternalError = 0x84,
@@ -47,6 +48,7 @@ impl Status {
             Self::NotANumber => "Non-numeric server-side value for incr or decr",
             Self::AuthenticationError => "Auth failure.",
             Self::UnknownCommand => "Unknown command",
+            Self::OutOfMemory => "Out of memory",
         }
     }
 
@@ -75,6 +77,7 @@ impl Status {
         let starts_with = |words: [&str; 2]| words.into_iter().find_map(without).is_some();
         match () {
             () if text == TOO_LARGE.as_bytes() => usual(Self::TooLarge),
+            () if text == OUT_OF_MEMORY.as_bytes() => usual(Self::OutOfMemory),
             () if text == NOT_A_NUMBER.as_bytes() => usual(Self::NotANumber),
             () if starts_with(["NOAUTH ", "NOPERM "]) => (Self::AuthenticationError, message),
             () if starts_with(["CLIENT_ERROR ", "ERR Protocol error"]) => {

@@ -233,6 +233,18 @@ export const en = {
     size: "Size",
     note: "Copies are not counted, but siblings are. Sizes are estimated from a sample, before compression.",
   },
+  limits: {
+    title: "Limits and traffic",
+    used: "Used",
+    limit: "Limit",
+    whenFull: "When full",
+    policies: { reject: "Reject writes", evict: "Evict keys" },
+    requests: "Requests",
+    hitRatio: "Hit ratio",
+    evictions: "Evictions",
+    rejections: "Rejections",
+    note: "The size includes 64 bytes for each key. Each node counts its traffic from its last start.",
+  },
   hot: {
     keys: "Hot keys",
     partitions: "Hot partitions",

@@ -252,6 +252,18 @@ export const ko = {
     size: "크기",
     note: "복제본은 따로 세지 않고, 형제 값은 각각 셉니다. 크기는 표본으로 추정한 압축 전 크기입니다.",
   },
+  limits: {
+    title: "한도와 트래픽",
+    used: "사용량",
+    limit: "한도",
+    whenFull: "가득 찼을 때",
+    policies: { reject: "쓰기 거부", evict: "키 축출" },
+    requests: "요청",
+    hitRatio: "적중률",
+    evictions: "축출",
+    rejections: "거부",
+    note: "사용량에는 키마다 64바이트가 더해집니다. 트래픽은 각 노드가 시작된 때부터 센 값입니다.",
+  },
   hot: {
     keys: "핫 키",
     partitions: "핫 파티션",

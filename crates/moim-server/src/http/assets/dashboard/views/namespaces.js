@@ -11,13 +11,14 @@ import { table } from "../parts/table.js";
 import { inlineText } from "../parts/user-text.js";
 import { badge, loaded, meter, note, panel } from "../parts/widgets.js";
 import { lookUp, text } from "../text/index.js";
+import { limitsTable } from "./limits.js";
 
 /** @typedef {{ first: Namespace, last: Namespace, usage: Usage | undefined }} Row One or more namespaces. */
 
 /** Counting the keys of a namespace involves every node, so the view counts about one namespace in this time. */
 const COUNT_MS = 500;
 
-/** @returns {import("../core/api.js").Resource<{ namespaces: Namespace[] }>} */
+/** @returns {import("../core/api.js").Resource<Namespaces>} */
 export function pollNamespaces() {
   return poll("/v1/namespaces", 5000);
 }
@@ -34,6 +35,7 @@ export function namespacesView(overview) {
   const period = () => h("span.aside", {}, text().hot.note);
   return [
     panel("list", words.title, null, list),
+    panel("limits", text().limits.title, null, loaded(pollNamespaces(), limitsTable)),
     panel("hot", text().hot.keys, period(), loaded(hot, hotKeys)),
     panel("partitions", text().hot.partitions, period(), loaded(hot, hotPartitions)),
   ];

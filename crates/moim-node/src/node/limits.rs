@@ -1,0 +1,107 @@
+//! Connects `metering` and `eviction` to the rest of the node.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use moim_core::clock::Hlc;
+use moim_core::merkle::Place;
+use moim_core::{NamespaceId, NodeId};
+
+use super::Node;
+use crate::api::{ListedPage, ReadId};
+use crate::coordinator::Coordinator;
+use crate::eviction::{self, Steps};
+use crate::fence::Fence;
+use crate::limits::{EvictedPage, LimitMessage, NamespaceUsage};
+use crate::rule::EvictionRule;
+use crate::turn::{Timer, Turn};
+
+/// The interval of the periodic work, in milliseconds. It is longer while no namespace has a limit.
+const TICK_MS: u64 = 100;
+const IDLE_TICK_MS: u64 = 1_000;
+
+/// The parts that know about running steps.
+struct RunningSteps<'a> {
+    coordinator: &'a Coordinator,
+    fence: &'a Fence,
+}
+
+impl Steps for RunningSteps<'_> {
+    fn is_busy(&self, place: Place, turn: &Turn) -> bool {
+        (self.fence.has_open_vote(place) || self.coordinator.has_updates_in(place, turn))
+            && turn.keeps_eviction(EvictionRule::Steps)
+    }
+
+    fn holds(&self, place: Place, key: &[u8]) -> bool {
+        self.fence.has_open_vote_on(place, key)
+    }
+}
+
+impl Node {
+    /// The size and the counters of a namespace. Below feature level 3 the size is 0, and only this node is counted.
+    pub fn namespace_usage(&self, namespace: NamespaceId) -> NamespaceUsage {
+        self.metering.usage(namespace, &self.turn)
+    }
+
+    /// The eviction time of each tree that has one. Checkers use them.
+    pub fn eviction_times(&self) -> BTreeMap<Place, Hlc> {
+        self.turn.store.evicted.all().map(|(place, time)| (place, time.until)).collect()
+    }
+
+    /// Evicts a key as if the hand had chosen it, unless it was written in the last `age_ms`. The simulator uses this
+    /// to show that every choice is safe.
+    pub(super) fn evict_key(&mut self, namespace: NamespaceId, key: Bytes, age_ms: u32) {
+        let turn = &mut self.turn;
+        let Some(partition) = turn.placement.partition_of(namespace, &key) else { return };
+        let place = Place { partition, namespace };
+        let previous = turn.store.evicted.of(place).until;
+        let until = previous.max(Hlc::from_millis(turn.now.wall_ms.saturating_sub(age_ms.into())));
+        eviction::evict(
+            &EvictedPage { place, previous, until, hashes: 0..=0, keys: vec![key] },
+            turn,
+        );
+    }
+
+    pub(super) fn on_limits_tick(&mut self) {
+        self.update_limits();
+        let turn = &mut self.turn;
+        let is_active = turn.store.is_recounting()
+            || turn.placement.namespaces().all().any(|it| it.max_bytes.is_some());
+        turn.timers
+            .set(turn.now.mono_ms + if is_active { TICK_MS } else { IDLE_TICK_MS }, Timer::Limits);
+    }
+
+    fn update_limits(&mut self) {
+        if self.turn.counts_sizes() && self.turn.halted.is_none() {
+            self.metering.on_tick(&|place| self.consensus.key_count(place), &mut self.turn);
+            self.eviction.on_tick(
+                &RunningSteps { coordinator: &self.coordinator, fence: &self.fence },
+                &mut self.turn,
+            );
+        }
+    }
+
+    /// Called at the end of each turn.
+    pub(super) fn advance_eviction(&mut self) {
+        if self.turn.limits.record_seen.0 != self.turn.placement.version() {
+            self.update_limits();
+        }
+        self.eviction.advance(
+            &RunningSteps { coordinator: &self.coordinator, fence: &self.fence },
+            &mut self.turn,
+        );
+        self.run_local();
+    }
+
+    pub(super) fn on_limits(&mut self, from: NodeId, message: LimitMessage) {
+        match message {
+            LimitMessage::Usage(reports) => self.metering.on_report(from, reports),
+            message => self.eviction.on_message(from, message, &mut self.turn),
+        }
+    }
+
+    pub(super) fn on_eviction_page(&mut self, id: ReadId, page: Option<ListedPage>) {
+        let steps = RunningSteps { coordinator: &self.coordinator, fence: &self.fence };
+        self.eviction.on_page(id, page, &steps, &mut self.turn);
+    }
+}

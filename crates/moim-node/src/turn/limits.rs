@@ -1,0 +1,204 @@
+//! The state of size limits that several parts use: each namespace's counters, whether it is full, and the work that other
+//! parts leave for `eviction`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use moim_commands::Keys;
+use moim_commands::program::Access;
+use moim_core::NamespaceId;
+use moim_core::clock::Hlc;
+use moim_core::merkle::Place;
+use moim_core::object::Header;
+use moim_core::ring::Partition;
+
+use super::{NOTHING, Turn};
+use crate::api::{BatchId, Failure, Outcome, ReplicaError};
+use crate::limits::{EvictionTime, Fullness, LimitMessage, Traffic};
+use crate::membership::FeatureLevel;
+use crate::message::Message;
+use crate::namespace::Namespace;
+use crate::options::Mutation;
+use crate::program::Program;
+use crate::rule::EvictionRule;
+use crate::target::Target;
+
+/// The state of one namespace.
+#[derive(Debug, Default)]
+pub(crate) struct Meter {
+    pub(crate) traffic: Traffic,
+    /// The estimated size of one copy of the whole namespace.
+    pub(crate) bytes: u64,
+    /// If the namespace evicts, the stored bytes above which this replica rejects writes.
+    pub(crate) ceiling_bytes: Option<u64>,
+    /// The keys that were read and whose owners have not been told yet.
+    pub(crate) hits: Vec<(Partition, u32)>,
+    /// The number of this node's victims that the replica has yet to remove.
+    pub(crate) removing: usize,
+    pub(crate) evicted_age_ms: u64,
+}
+
+/// See the module's documentation.
+#[derive(Debug, Default)]
+pub(crate) struct Limits {
+    pub(crate) meters: BTreeMap<NamespaceId, Meter>,
+    /// The trees with stable tombstones, which wait for a later eviction time.
+    pub(crate) stable_garbage: BTreeSet<Place>,
+    /// The trees that may store objects which their eviction time hides.
+    pub(crate) hidden_garbage: BTreeSet<Place>,
+    /// A version of the cluster record, and a time at which this node had it.
+    pub(crate) record_seen: (u64, Hlc),
+}
+
+impl Limits {
+    #[inline]
+    pub(crate) fn meter(&mut self, namespace: NamespaceId) -> &mut Meter {
+        self.meters.entry(namespace).or_default()
+    }
+
+    /// Counts `count` reads of a key.
+    #[inline]
+    pub(crate) fn count_reads(
+        &mut self,
+        namespace: NamespaceId,
+        is_hit: bool,
+        count: usize,
+    ) -> &mut Meter {
+        let meter = self.meter(namespace);
+        *(if is_hit { &mut meter.traffic.hits } else { &mut meter.traffic.misses }) += count as u64;
+        meter
+    }
+
+    /// Counts a use of a key, for which `readers` clients wait. A hit protects the key from eviction.
+    #[inline]
+    pub(crate) fn note_use(&mut self, target: &Target, is_hit: bool, readers: usize) {
+        let meter = self.count_reads(target.namespace, is_hit, readers);
+        if is_hit && meter.ceiling_bytes.is_some() {
+            meter.hits.push((target.partition, target.hash()));
+        }
+    }
+
+    /// Counts the keys of a program that has just run, if it only reads.
+    pub(crate) fn count_program(&mut self, namespace: NamespaceId, program: &Program, keys: &Keys) {
+        if program.access() == Access::Read {
+            for key in &program.keys {
+                self.count_reads(namespace, keys.has_value(key), 1);
+            }
+        }
+    }
+
+    /// Counts the rejections in an outcome for a client.
+    #[inline]
+    pub(crate) fn count_rejections(&mut self, outcome: &Outcome) {
+        let all =
+            if let Outcome::Pipeline(all) = outcome { all } else { std::slice::from_ref(outcome) };
+        for outcome in all {
+            if let Outcome::Failed(Failure::NamespaceFull(full)) = outcome {
+                self.meter(full.namespace).traffic.rejections += 1;
+            }
+        }
+    }
+}
+
+/// A key for the replica to evict.
+#[derive(Debug)]
+pub(crate) struct Victim {
+    pub(crate) target: Target,
+    /// The key stays if it was written after this time.
+    pub(crate) until: Hlc,
+    /// Whether this node has chosen the key, and therefore counts and announces its eviction.
+    pub(crate) is_chosen_here: bool,
+}
+
+impl Turn {
+    /// Like [`Self::keeps`], for a rule of eviction.
+    #[inline]
+    pub(crate) fn keeps_eviction(&self, rule: EvictionRule) -> bool {
+        self.options.mutation != Some(Mutation::Evicting(rule))
+    }
+
+    /// Whether the nodes count sizes and enforce limits.
+    pub(crate) fn counts_sizes(&self) -> bool {
+        self.options.counts_sizes && self.feature_level() >= FeatureLevel::LEVEL_3
+    }
+
+    pub(crate) fn evicts(&self, namespace: NamespaceId) -> bool {
+        self.placement.policy(namespace).is_some_and(Namespace::evicts)
+    }
+
+    /// Whether a tree evicts, or still has its eviction time from before a change of the policy.
+    pub(crate) fn has_evictions(&self, place: Place) -> bool {
+        self.evicts(place.namespace) || self.store.evicted.has(place)
+    }
+
+    /// Whether all owners of a tree have stopped evicting, and repair has spread their evictions.
+    pub(crate) fn has_eviction_ended(&self, place: Place) -> bool {
+        let (version, since) = self.limits.record_seen;
+        !self.evicts(place.namespace)
+            && version == self.placement.version()
+            && self.stable_until(place) > since.max(self.store.evicted.of(place).until)
+    }
+
+    /// The size and the limit of a namespace, if it rejects new data.
+    #[inline]
+    pub(crate) fn fullness(&self, namespace: NamespaceId) -> Option<Fullness> {
+        let max_bytes = self.placement.policy(namespace).filter(|it| !it.evicts())?.max_bytes?;
+        let bytes = self.limits.meters.get(&namespace)?.bytes;
+        // A backup may exceed the limit a little, and must still be restored whole.
+        let is_restoring =
+            || self.record().is_some_and(|it| it.backups.restores.contains_key(&namespace));
+        (bytes > max_bytes && !is_restoring()).then_some(Fullness { namespace, bytes, max_bytes })
+    }
+
+    /// Rejects a write while eviction does not keep up.
+    #[inline]
+    pub(crate) fn check_ceiling(&self, namespace: NamespaceId) -> Result<(), ReplicaError> {
+        match self.limits.meters.get(&namespace).and_then(|it| it.ceiling_bytes) {
+            Some(bytes_max) if self.store.sizes.of(namespace).stored_bytes > bytes_max => {
+                Err(ReplicaError::Overloaded)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// If a key with this stored object counts as evicted, returns the time of its implied tombstone, and the batch that a
+    /// reply about it reveals.
+    #[inline]
+    pub(crate) fn implied(&self, key: &[u8], held: Option<&Header>) -> Option<(Hlc, BatchId)> {
+        let (place, until, batch) = self.store.evicted.implied(key, held)?;
+        self.placement.owns_place(place).then_some((until, batch))
+    }
+
+    /// Raises the eviction time of a tree. The caller must have checked a peer's time against the clock.
+    pub(crate) fn raise_eviction_time(&mut self, place: Place, time: EvictionTime) {
+        self.clock.observe(time.until);
+        if self.keeps_eviction(EvictionRule::SameBatch) {
+            self.store.raise_eviction_time(place, time);
+        } else {
+            let time = self.store.evicted.of(place).join(time);
+            self.store.evicted.insert(place, time, NOTHING);
+        }
+    }
+
+    /// Evicts every key of the trees whose refill or move has ended with too few intact sources. The clock has passed all
+    /// objects that the sources have sent.
+    pub(crate) fn clear_doubtful_trees(&mut self) {
+        let refills = self.copies.refill.iter_mut().chain(&mut self.copies.moving);
+        let places: Vec<Place> = refills.flat_map(|it| std::mem::take(&mut it.doubtful)).collect();
+        for place in places {
+            if self.keeps_eviction(EvictionRule::Empty) {
+                let now = self.stamp();
+                self.raise_eviction_time(
+                    place,
+                    EvictionTime { cleared: now, ..EvictionTime::at(now) },
+                );
+                self.limits.hidden_garbage.insert(place);
+            }
+        }
+    }
+
+    pub(crate) fn send_limits(&mut self, to: moim_core::NodeId, message: LimitMessage) {
+        if self.can_ask(to) {
+            self.send_plain(to, Message::Limits(Box::new(message)));
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Redis's settings `maxmemory` and `maxmemory-policy`, which are `max_bytes` and `when_full` of the selected namespace.
+
+use moim_core::NamespaceId;
+use moim_node::Node;
+use moim_node::limits::NamespaceUsage;
+use moim_node::membership::Change;
+use moim_node::namespace::{Namespace, WhenFull};
+use toml::Table;
+
+use super::super::redis_server::RedisServer;
+use crate::agreement::agree;
+use crate::config::{parse_size, with_settings};
+
+pub(super) const LIMIT: &str = "maxmemory";
+pub(super) const POLICY: &str = "maxmemory-policy";
+
+const REDIS_UNITS: [(&str, u64); 8] = [
+    ("", 1),
+    ("b", 1),
+    ("k", 1_000),
+    ("kb", 1 << 10),
+    ("m", 1_000_000),
+    ("mb", 1 << 20),
+    ("g", 1_000_000_000),
+    ("gb", 1 << 30),
+];
+
+/// The limit and the figures of one namespace.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Bound {
+    pub(crate) max_bytes: Option<u64>,
+    pub(crate) evicts: bool,
+    pub(crate) usage: NamespaceUsage,
+}
+
+impl Bound {
+    pub(crate) fn of(server: &RedisServer, id: NamespaceId) -> Self {
+        server.store.handle().view(|node| {
+            let of = |policy: &Namespace| Self {
+                max_bytes: policy.max_bytes,
+                evicts: policy.evicts(),
+                usage: node.namespace_usage(id),
+            };
+            node.namespaces().get(id).map(of).unwrap_or_default()
+        })
+    }
+
+    /// The value of `maxmemory`. Without a limit, it is the node's memory budget.
+    pub(super) fn maxmemory(&self, server: &RedisServer) -> u64 {
+        self.max_bytes.or_else(|| Some(server.memory.get()?.budget.total_bytes)).unwrap_or(0)
+    }
+
+    pub(super) fn policy(&self) -> &'static str {
+        if self.evicts { "allkeys-lru" } else { "noeviction" }
+    }
+}
+
+fn when_full(policy: &str) -> Result<WhenFull, &'static str> {
+    match policy {
+        "noeviction" => Ok(WhenFull::Reject),
+        "allkeys-lru" | "allkeys-lfu" | "allkeys-random" => Ok(WhenFull::Evict),
+        _ if policy.starts_with("volatile-") => Err(
+            "eviction cannot spare the keys without a TTL. Each database has its own policy: use allkeys-lru for the \
+             cache, and keep the other keys in another database",
+        ),
+        _ => Err(
+            "argument(s) must be one of the following: allkeys-lru, allkeys-lfu, allkeys-random, noeviction",
+        ),
+    }
+}
+
+/// Returns the policy of a namespace after these changes, if that differs. An error names the setting.
+pub(super) fn changed_policy(
+    server: &RedisServer,
+    id: NamespaceId,
+    changes: &[(&'static str, String)],
+) -> Result<Option<Namespace>, (&'static str, String)> {
+    let Some(known) = server.store.namespaces(|all| all.get(id).map(Namespace::wanted)) else {
+        return Ok(None);
+    };
+    let mut wanted = known.clone();
+    for &(name, ref text) in changes {
+        let (key, value) = match name {
+            // Tools write back the value that they have read.
+            LIMIT if *text == Bound::of(server, id).maxmemory(server).to_string() => continue,
+            LIMIT => (
+                "max_bytes",
+                parse_size(text, &REDIS_UNITS)
+                    .map(Into::into)
+                    .ok_or("argument must be a memory value"),
+            ),
+            POLICY => ("when_full", when_full(text).map(|it| it.to_string().into())),
+            _ => continue,
+        };
+        let settings =
+            Table::from_iter([(key.to_owned(), value.map_err(|why| (name, why.to_owned()))?)]);
+        wanted = with_settings((&wanted, &known), &settings).map_err(|why| (name, why))?;
+    }
+    Ok((wanted != known).then_some(wanted))
+}
+
+/// Changes the policy for the cluster, and waits until all connected members have it.
+pub(super) async fn define(server: &RedisServer, policy: Namespace) -> Result<(), String> {
+    let (id, bound) = (policy.id(), (policy.max_bytes, policy.when_full));
+    let is_decided = |node: &Node| {
+        node.namespaces().get(id).is_some_and(|it| (it.max_bytes, it.when_full) == bound)
+    };
+    agree(server.store.handle(), &Change::Define(Box::new(policy)), is_decided)
+        .await
+        .map_err(|error| error.to_string())
+}

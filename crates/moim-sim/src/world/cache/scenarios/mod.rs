@@ -1,0 +1,143 @@
+//! Fixed sequences of requests and faults for size limits and eviction, on three nodes.
+
+mod rules;
+mod sizes;
+
+use moim_node::namespace::{Namespace, Slots};
+use moim_node::options::Mutation;
+use moim_node::rule::EvictionRule;
+
+use super::clients::Flood;
+use super::{Act, MS, Variant, Verdict};
+use crate::check::Property;
+use crate::check::cached::Call;
+use crate::plan::{Plan, Settings, Workload};
+use crate::profile::Profile;
+use crate::random::Random;
+use crate::world::World;
+use crate::world::kinds::Kind;
+
+/// The limit of the cache. It holds about 50 keys of a flood.
+const LIMIT: u64 = 14_000;
+
+/// A scenario gets the owners of its cache in order of preference. The cache has one slot.
+type Scenario = fn(&mut Act<'_>, [usize; 3]) -> Verdict;
+
+fn play(scenario: Scenario, without: Option<EvictionRule>) -> Verdict {
+    let (profile, workload, mutation) =
+        (Some(Profile::Calm), Some(Workload::Cache), without.map(Mutation::Evicting));
+    let settings =
+        Settings { profile, workload, ring_changes: Some(false), mutation, ..Settings::of_seed(1) };
+    let plan = Plan {
+        nodes: 3,
+        clocks: vec![(0, 0); 3],
+        idle_copies: None,
+        by_centre: [0, 0],
+        latency_us: (200, 500),
+        sync_us: (150, 500),
+        cache_bytes: 1 << 20,
+        large_collection_bytes: None,
+        logged: false,
+        ..Plan::draw(&settings, &mut Random::new(1))
+    };
+    let mut world = World::with_plan(&settings, plan);
+    world.common.options.sweep_page_keys = 32;
+    assert!(world.run_until(20_000 * MS, World::is_ready));
+    let mut act = Act::new(&mut world, Random::new(1));
+    act.variant = Variant::Full;
+    act.create(Namespace { slots: Slots::One, max_bytes: Some(LIMIT), ..act.policy.clone() })?;
+    act.wait(2_500 * MS);
+    let record = act.world.latest_record().unwrap();
+    let owners = record.ring.holders_of(record.partition_of(act.policy.id(), b""), &act.policy.n);
+    let owners: Vec<_> = owners.filter_map(|it| act.world.index_of(it)).collect();
+    scenario(&mut act, owners.try_into().unwrap())?;
+    act.world.network.delay_by(|_| 0);
+    act.world.network.calm();
+    act.judge()
+}
+
+/// Checks that a scenario passes, and that it fails without each of these rules.
+#[track_caller]
+fn check(rules: &[EvictionRule], scenario: Scenario) {
+    assert_eq!(play(scenario, None), Ok(()));
+    for &rule in rules {
+        assert!(play(scenario, Some(rule)).is_err(), "the scenario passes without {rule:?}");
+    }
+}
+
+impl Act<'_> {
+    /// Continues in a new namespace with this policy.
+    fn create(&mut self, policy: Namespace) -> Verdict {
+        let made = self.world.latest_record().unwrap().version + 1;
+        self.policy = Namespace { name: format!("bounded{made}"), made, ..policy };
+        self.define()
+    }
+
+    /// Loses all messages of one kind. Returns the number of the filter.
+    fn lose(&mut self, kind: Kind) -> u64 {
+        let links = self.world.all_links();
+        self.world.network.filter(links, kind)
+    }
+
+    /// Makes a request whose plain reads and writes do not reach the nodes in `left_out`.
+    fn ask_without(
+        &mut self,
+        node: usize,
+        left_out: &[usize],
+        key: usize,
+        call: Call,
+    ) -> Result<u64, (Property, String)> {
+        let filter =
+            self.world.network.filter(left_out.iter().map(|&to| (node, to)).collect(), Kind::Plain);
+        let seen = self.ask(node, key, call);
+        self.world.network.unfilter(filter);
+        seen
+    }
+
+    fn expect_hit(&mut self, node: usize, key: usize) -> Verdict {
+        let is_hit = self.ask(node, key, Call::Read)? != 0;
+        is_hit.then_some(()).ok_or_else(|| {
+            (Property::NothingVanishes, format!("{} was evicted", self.keys[key].name))
+        })
+    }
+
+    fn evict_at(&mut self, nodes: &[usize], key: usize, age_ms: u32) {
+        for &node in nodes {
+            self.evict(node, key, age_ms);
+        }
+        self.wait(30 * MS);
+    }
+
+    fn flood_values(&mut self, node: usize, count: usize) {
+        for _ in 0..count {
+            self.flood(node, Flood::Values);
+            self.wait(10 * MS);
+        }
+    }
+
+    fn start_and_wait(&mut self, node: usize) {
+        self.world.start(node);
+        assert!(self.world.run_until(30_000 * MS, World::is_ready), "{}", self.world.unready());
+        self.wait(300 * MS);
+    }
+
+    fn stop(&mut self, node: usize) {
+        self.world.crash_now(node, false);
+        self.wait(500 * MS);
+    }
+
+    fn usage(&self, node: usize) -> moim_node::limits::NamespaceUsage {
+        self.world.servers[node].node.as_ref().unwrap().namespace_usage(self.policy.id())
+    }
+}
+
+#[test]
+fn random_runs_pass() {
+    for seed in 1..=6 {
+        let report = crate::run::run(Settings {
+            workload: Some(Workload::Cache),
+            ..Settings::of_seed(seed)
+        });
+        assert_eq!(report.violations, [], "{}", report.reproduce());
+    }
+}
