@@ -1,0 +1,105 @@
+//! What the clients of an evicting namespace see.
+
+use anyhow::{Result, bail, ensure};
+use moim_e2e::{Connection, Reply, step, wait_until};
+
+use crate::{BOUNDED, MIB, VALUE_BYTES, await_size, connect, figure, fill, memcached, run, start};
+
+const SMALL_CACHE: &str = "max_bytes=1MiB,when_full=evict";
+
+#[test]
+fn a_lower_limit_shrinks_a_cache_while_it_serves() -> Result<()> {
+    let cluster = start("when_full=reject")?;
+    let mut client = connect(&cluster, 1)?;
+    run(&mut client, "CONFIG SET maxmemory 8mb maxmemory-policy allkeys-lru")?;
+    fill(&mut client, 0..600)?;
+    wait_until("all keys are counted", || Ok(figure(&cluster, 2, "keys")? == 600))?;
+    ensure!(figure(&cluster, 2, "evictions")? == 0);
+
+    let lowering = cluster.spawn_moim(2, &["namespace", "set", BOUNDED, "max_bytes=1MiB"])?;
+    let mut next = 600;
+    wait_until("the cache has shrunk", || {
+        fill(&mut client, next..next + 5)?;
+        run(&mut client, &format!("GET filler:{next}"))?;
+        next += 5;
+        Ok(figure(&cluster, 1, "bytes")? < MIB * 5 / 4)
+    })?;
+    lowering.wait(moim_e2e::TIMEOUT)?.successful()?;
+    await_size(&cluster, MIB)?;
+    wait_until("the evictions are counted", || Ok(figure(&cluster, 3, "evictions")? >= 500))?;
+
+    let info = run(&mut client, "INFO memory")?.text().unwrap_or_default();
+    ensure!(
+        info.contains("maxmemory:1048576\r\n") && info.contains("maxmemory_policy:allkeys-lru"),
+        "{info}"
+    );
+    ensure!(memcached(&cluster, "stats")?.contains("STAT limit_maxbytes 1048576"));
+    let table = cluster.moim(&["namespace", "list", "--usage"])?.successful()?.stdout;
+    step!("{table}");
+    ensure!(table.contains("evict") && table.contains("hit ratio"), "{table}");
+    Ok(())
+}
+
+/// Waits for a published message whose text includes `wanted`.
+fn await_message(subscriber: &mut Connection, wanted: &str) -> Result<()> {
+    while !subscriber.receive()?.to_string().contains(wanted) {}
+    Ok(())
+}
+
+#[test]
+fn an_eviction_is_announced_and_invalidates_the_caches_of_clients() -> Result<()> {
+    let cluster = start(SMALL_CACHE)?;
+    let (mut client, mut invalidations, mut events) =
+        (connect(&cluster, 1)?, connect(&cluster, 1)?, connect(&cluster, 2)?);
+    run(&mut client, "CONFIG SET notify-keyspace-events Ee")?;
+    run(&mut client, "SET unused 1")?;
+    run(&mut events, &format!("SUBSCRIBE __keyevent@{BOUNDED}__:evicted"))?;
+    let Reply::Integer(id) = run(&mut invalidations, "CLIENT ID")? else {
+        bail!("the id is no number")
+    };
+    run(&mut invalidations, "SUBSCRIBE __redis__:invalidate")?;
+    run(&mut client, &format!("CLIENT TRACKING ON REDIRECT {id}"))?;
+    run(&mut client, "GET unused")?;
+    fill(&mut connect(&cluster, 3)?, 0..700)?;
+    await_message(&mut events, "unused")?;
+    await_message(&mut invalidations, "unused")?;
+    ensure!(run(&mut client, "GET unused")? == Reply::Nil);
+    Ok(())
+}
+
+#[test]
+fn a_returning_server_brings_back_no_old_value_and_no_part_of_a_collection() -> Result<()> {
+    let cluster = start(SMALL_CACHE)?;
+    let (mut client, value) = (connect(&cluster, 1)?, ".".repeat(VALUE_BYTES));
+    let for_keys = |client: &mut Connection, lines: &[&str]| -> Result<Vec<Reply>> {
+        let all =
+            lines.iter().flat_map(|line| (0..10).map(|key| line.replace('#', &key.to_string())));
+        all.map(|line| run(client, &line)).collect()
+    };
+    for_keys(&mut client, &["SET replaced# old", "SET deleted# old", "HSET hash# a old b old"])?;
+    // This hash is large enough to be stored in pages.
+    for_keys(&mut client, &[&format!("HSET paged a# {value} b# {value} c# {value}")])?;
+    cluster.ensure_repair_converges(3)?;
+
+    cluster.kill(&[3])?;
+    cluster.await_connected(&[1, 2], 2)?;
+    for_keys(&mut client, &["SET replaced# new", "DEL deleted#", "HDEL hash# a", "HDEL paged a#"])?;
+    fill(&mut client, 0..700)?;
+    await_size(&cluster, MIB)?;
+    run(&mut client, "CONFIG SET maxmemory 8mb")?;
+    for_keys(&mut client, &["HSET hash# c new", "HSET paged d# new"])?;
+
+    // Every quorum now includes the server with the old values.
+    cluster.kill(&[1, 2])?;
+    cluster.restart(&[2, 3])?;
+    cluster.await_connected(&[2, 3], 2)?;
+    let mut client = connect(&cluster, 3)?;
+    let values = for_keys(&mut client, &["GET replaced#", "GET deleted#"])?;
+    ensure!(values.iter().all(|it| *it == Reply::Nil), "{values:?}");
+    let lengths = for_keys(&mut client, &["HLEN hash#"])?;
+    ensure!(lengths.iter().all(|it| *it == Reply::Integer(1)), "{lengths:?}");
+    ensure!(run(&mut client, "HLEN paged")? == Reply::Integer(10));
+    cluster.restart(&[1])?;
+    cluster.await_all_up(&[1, 2, 3])?;
+    cluster.ensure_repair_converges(3)
+}
