@@ -11,6 +11,7 @@ mod costs;
 mod cpu;
 mod full_size;
 mod growth;
+mod eviction;
 mod import;
 mod latencies;
 mod many_sessions;
@@ -63,6 +64,18 @@ enum Measurement {
     FullSize(full_size::Options),
     /// How long five servers take to grow to ten under load, beside the prediction of `moim plan`
     Growth(growth::Options),
+    /// Hit ratio of an evicting namespace and of a real Redis of the same size
+    HitRatio {
+        /// The number of keys that fit into the cache
+        #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(2_000..=5_000_000))]
+        entries: u32,
+    },
+    /// CPU time of a GET with and without eviction
+    EvictionCpu {
+        /// Reads in each of the 18 windows
+        #[arg(long, default_value_t = 300_000, value_parser = clap::value_parser!(u32).range(1..))]
+        reads: u32,
+    },
     /// Latency of reads from memory while all disks are slow
     SlowDisk,
     /// Latency and memory with eight times as much data as memory
@@ -103,6 +116,8 @@ fn main() -> Result<()> {
         Measurement::Costs(options) => costs::measure(&options),
         Measurement::FullSize(options) => full_size::measure(&options),
         Measurement::Growth(options) => growth::measure(&options),
+        Measurement::HitRatio { entries } => eviction::hit_ratio(entries),
+        Measurement::EvictionCpu { reads } => eviction::read_cpu(reads),
         Measurement::SlowDisk => slow_disk::measure(),
         Measurement::MoreThanMemory { keys, memory } => more_than_memory::measure(keys, memory),
         Measurement::ManySessions { sessions, minutes, memory } => {
