@@ -412,3 +412,23 @@ tests:
             exp_annotations:
               summary: "a has found that a consistent namespace lost acknowledged writes."
               runbook_url: docs/runbooks/alerts.md#moimgroupsdiverged
+  - interval: 1m
+    input_series:
+      - {series: 'moim_namespace_bytes{job="moim", instance="a", namespace="jobs"}', values: 50x4 90x15}
+      - {series: 'moim_namespace_max_bytes{job="moim", instance="a", namespace="jobs"}', values: 100x20}
+      - {series: 'moim_namespace_evicts{job="moim", instance="a", namespace="jobs"}', values: 0x20}
+      - {series: 'moim_namespace_bytes{job="moim", instance="a", namespace="cache"}', values: 100x20}
+      - {series: 'moim_namespace_max_bytes{job="moim", instance="a", namespace="cache"}', values: 100x20}
+      - {series: 'moim_namespace_evicts{job="moim", instance="a", namespace="cache"}', values: 1x20}
+      - {series: 'moim_namespace_bytes{job="moim", instance="a", namespace="0"}', values: 100x20}
+      - {series: 'moim_namespace_max_bytes{job="moim", instance="a", namespace="0"}', values: 0x20}
+      - {series: 'moim_namespace_evicts{job="moim", instance="a", namespace="0"}', values: 0x20}
+    alert_rule_test:
+      - {alertname: MoimNamespaceFillingUp, eval_time: 8m, exp_alerts: []}
+      - alertname: MoimNamespaceFillingUp
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {job: moim, namespace: jobs, severity: warning}
+            exp_annotations:
+              summary: "The namespace jobs is more than 80 % full."
+              runbook_url: docs/runbooks/alerts.md#moimnamespacefillingup

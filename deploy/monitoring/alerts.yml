@@ -143,6 +143,16 @@ groups:
           runbook_url: docs/runbooks/alerts.md#moimduplicatenode
   - name: moim-disks
     rules:
+      - alert: MoimNamespaceFillingUp
+        # A scraper that adds its own label "namespace", as in Kubernetes, renames Moim's to "exported_namespace".
+        expr: >-
+          max by (job, namespace, exported_namespace)
+          (moim_namespace_bytes / (moim_namespace_max_bytes > 0) and moim_namespace_evicts == 0) > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The namespace {{ or $labels.exported_namespace $labels.namespace }} is more than 80 % full."
+          runbook_url: docs/runbooks/alerts.md#moimnamespacefillingup
       - alert: MoimDiskFillingUp
         expr: min by (job, instance) (moim_disk_available_bytes / moim_disk_size_bytes) < 0.2
         for: 15m
