@@ -9,9 +9,9 @@
 mod backup;
 mod costs;
 mod cpu;
+mod eviction;
 mod full_size;
 mod growth;
-mod eviction;
 mod import;
 mod latencies;
 mod many_sessions;

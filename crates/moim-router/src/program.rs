@@ -89,7 +89,7 @@ impl Plan {
     /// Lets the program add data to a full namespace. Below feature level 3 no namespace has a limit.
     pub(crate) fn ignoring_limit(mut self, connection: &Connection) -> Self {
         self.program.code.ignores_limit =
-            connection.router.node.feature_level() >= moim_node::membership::FeatureLevel::LEVEL_3;
+            connection.router.node.feature_level() >= FeatureLevel::LEVEL_3;
         self
     }
 
