@@ -3,7 +3,6 @@
 //! Each group of commands keeps its rows beside its functions. The server uses the same row type for the commands about
 //! connections and the cluster.
 
-use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use crate::behaviour::Behaviour;
@@ -219,6 +218,12 @@ impl<F> Command<F> {
 const COMMAND_NS: u64 = 200;
 
 impl Command<Function> {
+    /// The field or member that the command looks up, if it reads nothing else.
+    pub fn looked_up<'a>(&self, arguments: Arguments<'a>) -> Option<&'a [u8]> {
+        matches!(self.name, "hget" | "hexists" | "hstrlen" | "sismember" | "zscore")
+            .then(|| arguments.get(2))
+    }
+
     /// Checks the number of arguments and runs the command.
     pub fn call(&self, keys: &mut Keys, arguments: Arguments<'_>) -> Reply {
         if !self.takes(arguments.len()) {
@@ -268,13 +273,28 @@ pub fn all() -> impl Iterator<Item = &'static Command<Function>> {
     GROUPS.iter().copied().flatten()
 }
 
-static BY_NAME: LazyLock<BTreeMap<&'static [u8], &'static Command<Function>>> =
-    LazyLock::new(|| all().map(|command| (command.name.as_bytes(), command)).collect());
+/// The number of buckets in [`BY_NAME`]. Most have at most one command.
+const BUCKETS: usize = 1_024;
+
+/// The commands by the hash of their names. A step looks up each command several times.
+static BY_NAME: LazyLock<Vec<Vec<&'static Command<Function>>>> = LazyLock::new(|| {
+    let mut buckets = vec![Vec::new(); BUCKETS];
+    all().for_each(|command| buckets[bucket_of(command.name.as_bytes())].push(command));
+    buckets
+});
+
+fn bucket_of(name: &[u8]) -> usize {
+    name.iter().fold(0, |hash, &byte| (hash * 31 + usize::from(byte)) % BUCKETS)
+}
+
+fn named(name: &[u8]) -> Option<&'static Command<Function>> {
+    BY_NAME[bucket_of(name)].iter().copied().find(|command| command.name.as_bytes() == name)
+}
 
 /// The command that these arguments call, if it is one of this crate.
 pub fn find(arguments: Arguments<'_>) -> Option<&'static Command<Function>> {
     let name = arguments.get(0);
-    let look_up = |subcommand| with_full_name(name, subcommand, |name| BY_NAME.get(name).copied());
+    let look_up = |subcommand| with_full_name(name, subcommand, named);
     if name.contains(&b'|') {
         return None;
     }

@@ -65,21 +65,11 @@ impl Reader {
     }
 
     /// Reads a LEB128 integer of at most ten bytes. Only the shortest encoding of a number is accepted.
+    #[inline]
     pub fn varint(&mut self, field: &'static str) -> Result<u64, DecodeError> {
-        let mut value = 0_u64;
-        for shift in (0..64).step_by(7) {
-            let byte = self.u8(field)?;
-            let bits = u64::from(byte & 0x7f);
-            if shift == 63 && bits > 1 {
-                return Err(DecodeError::Invalid(field));
-            }
-            value |= bits.checked_shl(shift).ok_or(DecodeError::Invalid(field))?;
-            if byte & 0x80 == 0 {
-                let padded = byte == 0 && shift > 0;
-                return if padded { Err(DecodeError::Invalid(field)) } else { Ok(value) };
-            }
-        }
-        Err(DecodeError::Invalid(field))
+        let (value, length) = varint_in(&self.bytes, field)?;
+        self.bytes.advance(length);
+        Ok(value)
     }
 
     /// Reads a LEB128 count and rejects it if it exceeds `max`, so that untrusted input cannot cause a huge allocation.
@@ -117,6 +107,31 @@ impl Reader {
     pub fn finish(self) -> Result<(), DecodeError> {
         if self.bytes.is_empty() { Ok(()) } else { Err(DecodeError::Trailing(self.bytes.len())) }
     }
+}
+
+/// Returns the LEB128 integer at the start of `bytes`, and the length of its encoding.
+#[inline]
+pub(crate) fn varint_in(bytes: &[u8], field: &'static str) -> Result<(u64, usize), DecodeError> {
+    match bytes.first() {
+        Some(&byte @ ..0x80) => Ok((byte.into(), 1)),
+        _ => long_varint_in(bytes, field),
+    }
+}
+
+fn long_varint_in(bytes: &[u8], field: &'static str) -> Result<(u64, usize), DecodeError> {
+    let mut value = 0_u64;
+    for at in 0..10_u8 {
+        let &byte = bytes.get(usize::from(at)).ok_or(DecodeError::Truncated(field))?;
+        value |= u64::from(byte & 0x7f).wrapping_shl(at.wrapping_mul(7).into());
+        match byte {
+            0x80.. => {}
+            // A last byte of zero is padding, and the tenth byte has only one bit.
+            0 => break,
+            2.. if at == 9 => break,
+            _ => return Ok((value, at.wrapping_add(1).into())),
+        }
+    }
+    Err(DecodeError::Invalid(field))
 }
 
 /// Extends [`BufMut`] with the encodings that [`Reader`] reads and `BufMut` lacks.

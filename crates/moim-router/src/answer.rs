@@ -110,8 +110,8 @@ pub(crate) fn read(
 ) -> Option<Result<Reply, Outcome>> {
     let arguments = command.borrow();
     let Some(row) = moim_commands::table::find(arguments) else { return Some(Ok(mismatch())) };
-    let mut keys = Keys::default();
-    row.key_places(arguments).for_each(|at| keys.load(arguments.bytes(at), found.held_if_cheap()));
+    let (mut keys, name) = (Keys::default(), row.looked_up(arguments));
+    row.key_places(arguments).for_each(|at| keys.load(arguments.bytes(at), found.held_for(name)));
     keys.begin(router.node.now().wall_ms);
     keys.seed(router.draw());
     let bytes_max = router.settings.output_bytes_max;

@@ -253,6 +253,17 @@ impl ReadOp {
         }
     }
 
+    /// The reply for a result that shares its bytes with this node's cache, which has decoded them already. The header of a
+    /// string is cheaper to read than to look up.
+    pub(super) fn cached_reply(&self, result: &ReadResult, turn: &Turn) -> Option<HolderReply> {
+        let ReadResult::Object(Some(encoded)) = result else { return None };
+        if moim_core::object::Header::front(encoded).is_some() {
+            return None;
+        }
+        let stored = turn.store.decoded(&self.admitted().target.data_key, encoded)?;
+        Some(HolderReply::Object(Some(Box::new(DigestedObject::new(stored)))))
+    }
+
     /// Records how far a holder is complete.
     pub(super) fn note_complete(&mut self, node: NodeId, complete: Hlc) {
         if let Some(holder) = self.holders.iter_mut().find(|holder| holder.node == node) {

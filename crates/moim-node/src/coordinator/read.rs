@@ -213,7 +213,7 @@ impl Coordinator {
                 }
                 let took_ms = turn.now.mono_ms.saturating_sub(asked_ms);
                 self.hedging.observe(from, turn.now.mono_ms, took_ms);
-                match reply_of(result) {
+                match read.cached_reply(&result, turn).map_or_else(|| reply_of(result), Ok) {
                     Ok(reply) => read.set(from, reply),
                     Err(why) => return self.read_refused(id, from, why, turn),
                 }

@@ -153,6 +153,12 @@ impl Found {
         }
     }
 
+    /// Like [`Self::held_if_cheap`]. If the command only looks up this `name`, the other elements may be left out.
+    pub fn held_for(&self, name: Option<&[u8]>) -> Held {
+        let excerpt = name.and_then(|name| self.collection.as_ref()?.excerpt(name));
+        excerpt.map_or_else(|| self.held_if_cheap(), Held::Collection)
+    }
+
     /// Whether the key holds a large collection whose elements only an [`Action::Fetch`](crate::api::Action::Fetch)
     /// would bring.
     pub fn lacks_elements(&self) -> bool {

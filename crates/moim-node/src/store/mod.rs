@@ -260,6 +260,14 @@ impl Store {
         self.peek_at(key).and_then(|entry| entry.object.stored())
     }
 
+    /// The cached object of `key`, if it is a small collection that was decoded from this very buffer.
+    pub(crate) fn decoded(&self, key: &Bytes, encoded: &Bytes) -> Option<StoredObject> {
+        let CachedObject::Decoded(stored) = &self.peek_at(key)?.object else { return None };
+        let is_small = matches!(&stored.header, Header::Collection(it) if !it.is_large());
+        (is_small && std::ptr::eq(stored.encoded.as_ref(), encoded.as_ref()))
+            .then(|| (**stored).clone())
+    }
+
     /// The cached header of `key`. This does not count as a use.
     pub(crate) fn peek_header(&self, key: &Bytes) -> Option<Header> {
         self.peek_at(key).and_then(|entry| entry.object.header())

@@ -112,9 +112,13 @@ impl Collection {
 
     /// Returns the string that a counter stands for, with the identity of its [summary](Self::summary).
     pub fn as_string(&self) -> Option<Version> {
-        let contents = self.is_counter().then(|| self.contents())?;
-        let Body::Counter { value, created_ms, .. } = &contents.at(0)?.body else { return None };
-        Some(Version { created_ms: *created_ms, ..self.summary().with_value(|| value.clone()) })
+        self.is_counter().then_some(())?;
+        let (value, created_ms) =
+            self.sole_counter().or_else(|| match &self.contents().at(0)?.body {
+                Body::Counter { value, created_ms, .. } => Some((value.clone(), *created_ms)),
+                _ => None,
+            })?;
+        Some(Version { created_ms, ..self.summary().with_value(|| value) })
     }
 }
 
@@ -146,7 +150,8 @@ impl Contents {
         if contents.expires_ms() != expires_ms {
             contents.set_expires_ms(expires_ms);
         }
-        for amount in [Amount::Integer(increments.integer), Amount::Float(increments.float())] {
+        let float = (increments.float_bits != 0).then(|| Amount::Float(increments.float()));
+        for amount in std::iter::once(Amount::Integer(increments.integer)).chain(float) {
             contents.put(
                 Body::Counter { value: value.clone(), created_ms, expires_ms, merge },
                 Some(amount),

@@ -25,9 +25,9 @@ const KIND_REMNANT: u8 = 20;
 pub(in crate::object) const KIND_LARGE: u8 = 21;
 
 /// The low five bits of an element's tag are its type. The other types and the highest bit are not assigned yet.
-const TAG_FIELD: u8 = 1;
-const TAG_MEMBER: u8 = 2;
-const TAG_SCORED: u8 = 3;
+pub(super) const TAG_FIELD: u8 = 1;
+pub(super) const TAG_MEMBER: u8 = 2;
+pub(super) const TAG_SCORED: u8 = 3;
 const TAG_ITEM: u8 = 4;
 const TAG_DEADLINE: u8 = 5;
 const TAG_RECORD: u8 = 6;
@@ -129,8 +129,20 @@ fn check(holds: bool, field: &'static str) -> Result<(), DecodeError> {
 
 /// Checks all elements, and counts them for each writer.
 fn validate(head: &mut Head, encoded: &Bytes) -> Result<Outline, DecodeError> {
-    let (mut reader, mut has_restart) = (Reader::new(encoded.clone()), false);
-    let (mut outline, mut previous) = (Outline::default(), None::<Element>);
+    let mut outline = Outline::default();
+    let offset = super::scan::validate_simple(head, encoded, &mut outline);
+    validate_from(head, encoded, offset, outline)
+}
+
+/// Continues [`validate`] at an offset, with the outline of the elements before it.
+pub(super) fn validate_from(
+    head: &mut Head,
+    encoded: &Bytes,
+    offset: usize,
+    mut outline: Outline,
+) -> Result<Outline, DecodeError> {
+    let (mut reader, mut has_restart) = (Reader::new(encoded.slice(offset..)), false);
+    let mut previous = None::<Element>;
     while reader.remaining() > 0 {
         let (writer, element) = element(&mut reader, head)?;
         check(previous.is_none_or(|it| it.storage_order(&element).is_lt()), "order of elements")?;
@@ -199,7 +211,8 @@ fn put_head(bytes: &mut Vec<u8>, head: &Head) {
 }
 
 fn head(reader: &mut Reader) -> Result<Head, DecodeError> {
-    let mut head = Head { mark: rank(reader)?, writers: Vec::new() };
+    // Most collections have one writer, and caches keep the head.
+    let mut head = Head { mark: rank(reader)?, writers: Vec::with_capacity(1) };
     let mut base = head.mark.map(|mark| mark.base);
     for _ in 0..reader.varint("writer count")? {
         let actor = actor(reader)?;

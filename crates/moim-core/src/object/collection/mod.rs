@@ -30,6 +30,7 @@
 //! | `revise` | turning changed contents into the next collection |
 //! | `rename` | giving a paged collection to another key |
 //! | `encoding` | the binary format |
+//! | `scan` | validating and searching encoded elements without building them |
 //! | `large` | storing and sending the elements apart from the head |
 //! | `paged` | keeping the elements on disk |
 
@@ -49,6 +50,7 @@ mod receipt;
 mod rename;
 mod restart;
 mod revise;
+mod scan;
 pub mod stream;
 mod sum;
 mod tree;

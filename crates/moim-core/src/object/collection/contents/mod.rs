@@ -96,7 +96,7 @@ impl Contents {
         Self::of(kind, Elements::default(), 0)
     }
 
-    fn of(kind: Kind, elements: Elements, expires_ms: u64) -> Self {
+    pub(super) fn of(kind: Kind, elements: Elements, expires_ms: u64) -> Self {
         let (mut bytes, mut ordinal, mut expiring) = (0, 0, 0);
         for element in elements.iter() {
             bytes += element.bytes();

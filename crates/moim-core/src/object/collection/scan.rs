@@ -1,0 +1,202 @@
+//! Reads the encoded elements of a small collection without building them.
+//!
+//! Most hashes, sets and sorted sets consist of *simple* elements, which have no sum and no deadline of their own. The
+//! functions here handle only such common cases, and leave all others to `encoding`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::element::{Body, WriteId};
+use super::encoding::{self, TAG_FIELD, TAG_MEMBER, TAG_SCORED};
+use super::head::Head;
+use super::{Collection, Contents, Element, Kind, Outline, Storage};
+use crate::clock::Hlc;
+use crate::codec::{Reader, varint_in};
+
+/// A simple element within encoded bytes.
+#[derive(Clone, Copy)]
+struct Simple<'a> {
+    kind: Kind,
+    /// The position of its writer, and the distance of its time from that writer's newest.
+    write: (u64, u64),
+    name: &'a [u8],
+    /// The bytes after the element.
+    rest: &'a [u8],
+}
+
+#[inline]
+fn varint(rest: &mut &[u8]) -> Option<u64> {
+    let (value, length) = varint_in(rest, "element").ok()?;
+    *rest = rest.get(length..)?;
+    Some(value)
+}
+
+#[inline]
+fn slice<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(varint(rest)?).ok()?;
+    rest.split_off(..length)
+}
+
+impl<'a> Simple<'a> {
+    /// Returns the first element of `bytes`, if it is simple and well formed.
+    #[inline]
+    fn first_of(bytes: &'a [u8]) -> Option<Self> {
+        let (&tag, mut rest) = bytes.split_first()?;
+        let kind = match tag {
+            TAG_FIELD => Kind::Hash,
+            TAG_MEMBER => Kind::Set,
+            TAG_SCORED => Kind::SortedSet,
+            _ => return None,
+        };
+        let (write, name) = ((varint(&mut rest)?, varint(&mut rest)?), slice(&mut rest)?);
+        if kind == Kind::Hash {
+            let (_value, _ordinal) = (slice(&mut rest)?, varint(&mut rest)?);
+        } else if kind == Kind::SortedSet {
+            (_, rest) =
+                rest.split_first_chunk().filter(|it| !f64::from_be_bytes(*it.0).is_nan())?;
+        }
+        Some(Self { kind, write, name, rest })
+    }
+
+    /// Returns the position of the element's writer and the id of its write, if the head allows that write.
+    fn write_in(&self, head: &Head) -> Option<(usize, WriteId)> {
+        let at = usize::try_from(self.write.0).ok()?;
+        let writer = head.writers.get(at)?;
+        let time = Hlc::from_u64(writer.newest.as_u64().checked_sub(self.write.1)?);
+        writer.could_add(time, head.mark).then_some((at, WriteId { time, actor: writer.actor }))
+    }
+}
+
+/// Validates and counts the leading simple elements, and returns the offset at which the caller must continue. The last
+/// simple element is left to the caller, which compares it with the next one and completes the outline from it.
+pub(super) fn validate_simple(head: &mut Head, encoded: &[u8], outline: &mut Outline) -> usize {
+    let Some(mut element) = Simple::first_of(encoded) else { return 0 };
+    let (mut offset, mut checked, mut writer) = (0, None, 0);
+    while let Some(next) = Simple::first_of(element.rest)
+        && next.kind == element.kind
+        && element.name < next.name
+    {
+        // Neighbours often come from the same write.
+        if checked.replace(element.write) != Some(element.write) {
+            let Some((at, id)) = element.write_in(head) else { break };
+            (writer, outline.kind) = (at, outline.kind.max(Some((id, element.kind))));
+        }
+        head.writers[writer].elements += 1;
+        (offset, element) = (encoded.len() - element.rest.len(), next);
+    }
+    offset
+}
+
+impl Collection {
+    /// Returns contents for a lookup of one name. They have the collection's type and deadline, and the element with that
+    /// name, or else one other element. They must not be counted or written. Returns `None` if the caller must use
+    /// [`Self::contents`].
+    pub fn excerpt(&self, name: &[u8]) -> Option<Contents> {
+        let Storage::Encoded(encoded) = &self.0.storage else { return None };
+        let (kind, mut rest, mut found) = (self.kind()?, &encoded[..], None);
+        while let Some(element) = Simple::first_of(rest).filter(|it| it.kind == kind) {
+            // Concurrent writes can leave several elements with one name.
+            if element.name == name && found.replace(encoded.len() - rest.len()).is_some() {
+                return None;
+            }
+            rest = element.rest;
+        }
+        self.has_only_deadlines(Reader::new(encoded.slice_ref(rest))).then_some(())?;
+        let element = self.next_element(&mut Reader::new(encoded.slice(found.unwrap_or(0)..)))?;
+        Some(Contents::of(kind, vec![Arc::new(element)].into(), self.expires_ms()))
+    }
+
+    /// Returns the value and the creation time of an encoded counter that has no concurrent or removed writes.
+    pub(super) fn sole_counter(&self) -> Option<(Bytes, u64)> {
+        let Storage::Encoded(encoded) = &self.0.storage else { return None };
+        let mut reader = Reader::new(encoded.clone());
+        let Body::Counter { value, created_ms, .. } = self.next_element(&mut reader)?.body else {
+            return None;
+        };
+        self.has_only_deadlines(reader).then_some((value, created_ms))
+    }
+
+    fn next_element(&self, reader: &mut Reader) -> Option<Element> {
+        encoding::element(reader, &self.0.head).ok().map(|(_, element)| element)
+    }
+
+    /// Deadlines come last in the storage order, so only the next element has to be decoded.
+    fn has_only_deadlines(&self, mut reader: Reader) -> bool {
+        reader.remaining() == 0
+            || self
+                .next_element(&mut reader)
+                .is_some_and(|it| matches!(it.body, Body::Deadline { .. }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::super::laws::{Event, any_write, history, play};
+    use super::super::testing::Write;
+    use super::*;
+    use crate::object::Object;
+
+    /// Returns the collections of a history, as a replica decodes them.
+    fn decoded(events: &[Event]) -> Vec<Collection> {
+        let decode = |state: &Object| match Object::decode(state.encode()).unwrap() {
+            Object::Collection(collection) => Some(collection),
+            _ => None,
+        };
+        play(events).1.iter().filter_map(decode).collect()
+    }
+
+    fn mostly_simple() -> impl Strategy<Value = Write> {
+        let name = || prop::sample::select(&["a", "b", "c", "d"][..]);
+        prop_oneof![
+            6 => (name(), name()).prop_map(|(name, value)| Write::HSet(name, value)),
+            2 => name().prop_map(Write::SAdd),
+            2 => (-9_i64..9).prop_map(Write::Incr),
+            3 => any_write(),
+        ]
+    }
+
+    #[test]
+    fn an_excerpt_of_an_expiring_hash_has_one_field() {
+        let writes = [Write::HSet("a", "1"), Write::HSet("b", "2"), Write::Expire(5_000)];
+        let hash = decoded(&writes.map(|write| Event::Write(0, write))).pop().unwrap();
+        let excerpt = hash.excerpt(b"b").unwrap();
+        assert_eq!((excerpt.len(), &excerpt.get(b"b").unwrap().value()[..]), (1, &b"2"[..]));
+    }
+
+    proptest! {
+        #[test]
+        fn lookups_agree_with_the_contents(events in history(mostly_simple())) {
+            for collection in decoded(&events) {
+                let whole = collection.contents();
+                for name in [b"a", b"b", b"d", b"z"] {
+                    let seen = |it: &Contents| (it.kind(), it.expires_ms(), it.is_empty(), it.get(name).cloned());
+                    prop_assert!(collection.excerpt(name).is_none_or(|it| seen(&it) == seen(&whole)));
+                }
+                prop_assert_eq!(collection.as_string(), collection.indexed().as_string());
+            }
+        }
+
+        #[test]
+        fn validation_agrees_with_the_decoder(
+            events in history(mostly_simple()),
+            at: prop::sample::Index,
+            flip in prop_oneof![0_u8..4, any::<u8>()],
+        ) {
+            for collection in decoded(&events).iter().filter(|it| it.kind().is_some()) {
+                let Storage::Encoded(encoded) = &collection.0.storage else { continue };
+                let mut damaged = encoded.to_vec();
+                damaged[at.index(encoded.len())] ^= flip;
+                let [scanned, built] = [true, false].map(|scans| {
+                    let (mut head, mut outline) = (collection.0.head.clone(), Outline::default());
+                    let offset = if scans { validate_simple(&mut head, &damaged, &mut outline) } else { 0 };
+                    let outline = encoding::validate_from(&mut head, &damaged.clone().into(), offset, outline);
+                    outline.map(|outline| (format!("{outline:?}"), head))
+                });
+                prop_assert_eq!(scanned, built);
+            }
+        }
+    }
+}
