@@ -164,8 +164,7 @@ impl Trees {
         new: Option<&Object<V>>,
     ) {
         let entry = |counted: CountedVersion| entry(place, (key, key_hash), counted);
-        if let (Some(Object::Lww(from)), Some(Object::Lww(to))) = (old, new)
-            && let (Some(from), Some(to)) = (counted(from), counted(to))
+        if let (Some(from), Some(to)) = (old.and_then(sole_counted), new.and_then(sole_counted))
             && from != to
         {
             // A typical write replaces one version, often in the same cell. That needs only one
@@ -416,14 +415,19 @@ fn counted<V>(version: &Version<V>) -> Option<CountedVersion> {
     version.value().map(|_| CountedVersion { stamp: version.stamp(), slice: Slice::of(version) })
 }
 
+/// The counted version of an object that cannot have several.
+fn sole_counted<V>(object: &Object<V>) -> Option<CountedVersion> {
+    match object {
+        Object::Lww(version) => counted(version),
+        Object::Collection(collection) => counted(&collection.summary()),
+        Object::Siblings(_) => None,
+    }
+}
+
 fn all_counted<V>(object: Option<&Object<V>>) -> impl Iterator<Item = CountedVersion> + Clone {
-    let (one, several) = match object {
-        None => (None, &[][..]),
-        Some(Object::Lww(version)) => (counted(version), &[][..]),
-        Some(Object::Collection(collection)) => (counted(&collection.summary()), &[][..]),
-        Some(Object::Siblings(siblings)) => (None, siblings.versions()),
-    };
-    one.into_iter().chain(several.iter().filter_map(counted))
+    let several =
+        if let Some(Object::Siblings(siblings)) = object { siblings.versions() } else { &[] };
+    object.and_then(sole_counted).into_iter().chain(several.iter().filter_map(counted))
 }
 
 fn entry(place: Place, (key, key_hash): (&[u8], u32), counted: CountedVersion) -> (CellId, Cell) {

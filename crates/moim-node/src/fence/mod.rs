@@ -14,6 +14,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `group`, `hard_state` | an owner's state for one group, and its durable part |
+//! | `table` | finding a group by its place |
 //! | `acceptor` | promising, voting, and storing chosen entries |
 //! | `held_reads` | reads that wait for a vote on their key |
 //! | `settling` | having a vote finished whose leader is gone |
@@ -34,6 +35,7 @@ mod ownership;
 mod recall;
 mod settling;
 mod stragglers;
+mod table;
 mod takeover;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -55,7 +57,7 @@ const TICK_MS: u64 = 50;
 #[derive(Debug, Default)]
 pub(crate) struct Fence {
     /// The groups that this node owns and that have been used.
-    groups: BTreeMap<Place, Box<Group>>,
+    groups: table::Groups,
     shared: Shared,
     /// The groups that wait for something. An idle group is never looked at.
     watched: Vec<Place>,
@@ -95,9 +97,7 @@ impl Fence {
         let group = match self.groups.get_mut(&place) {
             _ if turn.halted.is_some() => return None,
             Some(group) => group,
-            None if ownership::owns(place, turn) => {
-                self.groups.entry(place).or_insert_with(|| Box::new(Group::new(place, turn)))
-            }
+            None if ownership::owns(place, turn) => self.groups.insert(Group::new(place, turn)),
             None => return None,
         };
         let result = work(group, &mut Context { shared: &mut self.shared, turn });
@@ -169,7 +169,7 @@ impl Fence {
     }
 
     fn busy_groups(&self) -> impl Iterator<Item = &Group> {
-        self.watched.iter().filter_map(|place| Some(&**self.groups.get(place)?))
+        self.watched.iter().filter_map(|place| self.groups.get(place))
     }
 
     /// When the oldest step began whose objects this node may still send or store.

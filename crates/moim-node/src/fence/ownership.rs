@@ -57,7 +57,7 @@ impl Fence {
             ownership.lose_votes_before(record.version, turn);
         }
         let cx = &mut Context { shared: &mut self.shared, turn };
-        self.groups.retain(|&place, group| {
+        self.groups.retain(|place, group| {
             group.follow_record(cx);
             // The votes on an old or damaged disk may have been replaced long ago.
             let stays = owns(place, cx.turn) && !has_lost_votes;

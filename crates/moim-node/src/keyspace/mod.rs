@@ -109,7 +109,9 @@ pub fn key_hash(key: &[u8]) -> u32 {
 /// Returns the persisted key for a user's key.
 pub fn data_key(partition: Partition, namespace: NamespaceId, key: &[u8]) -> Bytes {
     let mut room = BytesMut::with_capacity(PREFIX_BYTES + key.len());
-    data_key_in(&mut room, (partition, namespace), key)
+    put_prefix(&mut room, partition, namespace, key_hash(key));
+    room.extend_from_slice(key);
+    room.freeze()
 }
 
 /// Builds a persisted key in `room`, which is empty before and after the call. The keys of one turn
@@ -539,9 +541,9 @@ pub fn reclaim(encoded: &[u8], wall_ms: u64, grace_ms: u64) -> Reclaim {
 }
 
 fn put_prefix(bytes: &mut BytesMut, partition: Partition, namespace: NamespaceId, hash: u32) {
-    bytes.put_u16(partition.get());
-    bytes.put_u32(namespace.0);
-    bytes.put_u32(hash);
+    let prefix =
+        u128::from(partition.get()) << 64 | u128::from(namespace.0) << 32 | u128::from(hash);
+    bytes.extend_from_slice(&prefix.to_be_bytes()[size_of::<u128>() - PREFIX_BYTES..]);
     debug_assert_eq!(bytes.len(), PREFIX_BYTES, "the buffer was not empty");
 }
 

@@ -3,8 +3,8 @@
 use super::Replica;
 use super::group::{Sender, Writes};
 use crate::api::ReplicaError;
-use crate::fenced::{FenceTask, ReplicaJob};
-use crate::message::OpId;
+use crate::fenced::{FenceTask, ReplicaJob, StepWrite};
+use crate::message::{OpId, WriteResult};
 use crate::turn::{Purpose, Turn};
 
 impl Replica {
@@ -20,8 +20,30 @@ impl Replica {
     }
 
     /// Joins the objects of a chosen entry, in one batch.
-    pub(crate) fn store_entry(&mut self, job: ReplicaJob, turn: &mut Turn) {
-        self.begin_entry(job, true, turn);
+    pub(crate) fn store_entry(&mut self, mut job: ReplicaJob, turn: &mut Turn) {
+        let is_alone = job.writes.len() == 1;
+        let Some(write) = job.writes.pop_if(|write| is_alone && self.is_ready_for(write, turn))
+        else {
+            return self.begin_entry(job, true, turn);
+        };
+        // A single key needs no pin, because no other write can evict it before the join.
+        let (held, batch) = self.pinned_header(&write.target.data_key, turn);
+        let result =
+            match self.join_write((write.target, None), (held.as_ref(), batch), write.stored, turn)
+            {
+                (WriteResult::Refused(why), _) if why != ReplicaError::Forgotten => Err(why),
+                (_, batch) => Ok(batch),
+            };
+        turn.queue_fence(FenceTask::Stored(job.vote, result));
+    }
+
+    /// Whether this owner can join a write without waiting for its key or for elements.
+    fn is_ready_for(&self, write: &StepWrite, turn: &Turn) -> bool {
+        let key = &write.target.data_key;
+        write.stored.header.large().is_none()
+            && turn.placement.owns_place(write.target.place())
+            && !self.loads.has(key)
+            && turn.store.peek_header(key).is_some_and(|held| held.large().is_none())
     }
 
     fn admit_entry(job: &ReplicaJob, turn: &mut Turn) -> Result<(), ReplicaError> {

@@ -303,7 +303,11 @@ impl Replica {
 
     /// Returns the header of a pinned key and the batch that wrote it. The key must stay pinned until
     /// it is written, because writing another key may evict it, and the Merkle trees need its old header.
-    fn pinned_header(&mut self, key: &Bytes, turn: &mut Turn) -> (Option<Header>, BatchId) {
+    pub(super) fn pinned_header(
+        &mut self,
+        key: &Bytes,
+        turn: &mut Turn,
+    ) -> (Option<Header>, BatchId) {
         let (held, batch) =
             turn.store.header(key, &mut turn.stats).expect("the key is pinned in memory");
         match turn.implied(key, held.as_ref()) {

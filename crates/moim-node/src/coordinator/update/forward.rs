@@ -12,7 +12,7 @@
 //! is safe too ([`super::handover`]): an owner forwards an update to an earlier owner if it can
 //! reach one.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use moim_core::NodeId;
 
@@ -47,11 +47,17 @@ impl ForwardOp {
     }
 }
 
+#[expect(
+    clippy::disallowed_types,
+    reason = "the hasher's seed is fixed and the set is never iterated"
+)]
+type ForwardIds = std::collections::HashSet<(NodeId, OpId), foldhash::fast::FixedState>;
+
 /// The ids of the forwarded requests that this node received recently, so that a duplicate is not
 /// executed.
 #[derive(Debug, Default)]
 pub(crate) struct RecentForwards {
-    known: BTreeSet<(NodeId, OpId)>,
+    known: ForwardIds,
     order: VecDeque<(NodeId, OpId)>,
 }
 
