@@ -1,10 +1,12 @@
 //! Packs many short messages into one frame, called a *bundle*. These are the write
-//! acknowledgements, read requests and digests of a turn, for which a separate frame with its
-//! length and checksum would cost more than the message.
+//! acknowledgements, read requests, digests and votes of a turn, for which a separate frame with
+//! its length and checksum would cost more than the message.
 //!
 //! A bundle is `kind (u8)` followed, for each message, by its length (u16) and its body, starting
 //! with its kind. Peers accept bundles from protocol version 1.1 on.
 
+use crate::fenced::{self, FenceMessage};
+use crate::group::{self, ConsensusMessage};
 use crate::membership::BUNDLES_SINCE;
 use crate::message::{Message, ReadResult};
 
@@ -17,7 +19,7 @@ pub const BYTES_MAX: usize = 64 << 10;
 /// A bundle of this size takes no further messages.
 const FULL_BYTES: usize = 32 << 10;
 
-/// The longest key that a bundled read may have.
+/// The longest key that a bundled read may have. An entry has the same limit.
 const KEY_BYTES_MAX: usize = 1 << 10;
 
 const SIZE_BYTES: usize = 2;
@@ -82,6 +84,25 @@ fn is_short(message: &Message) -> bool {
         Message::WriteReply { .. } => true,
         Message::Read { key, .. } => key.len() <= KEY_BYTES_MAX,
         Message::ReadReply { result, .. } => matches!(result, ReadResult::Digest(_)),
+        Message::Fence(message) => is_short_in_fenced_group(message),
+        Message::Consensus(message) => {
+            use group::GroupMessage::{Accept, Accepted, Chosen};
+            matches!(
+                **message,
+                ConsensusMessage::Group(_, Accept(.., None) | Accepted(..) | Chosen(..))
+            )
+        }
+        _ => false,
+    }
+}
+
+fn is_short_in_fenced_group(message: &FenceMessage) -> bool {
+    use fenced::GroupMessage::{Accept, Accepted, Commit, Confirm, Prepare, Stored};
+    match message {
+        FenceMessage::Group(.., Prepare | Confirm | Accepted | Commit | Stored) => true,
+        FenceMessage::Group(.., Accept(accept)) => {
+            accept.entry.as_ref().is_none_or(|entry| entry.bytes_at_most() <= KEY_BYTES_MAX)
+        }
         _ => false,
     }
 }
