@@ -129,12 +129,23 @@ impl Coordinator {
         let admitted = &op.job.admitted;
         let policy = turn.placement.policy(admitted.target.namespace);
         let Some((ring, policy)) = turn.placement.ring().zip(policy) else { return Err(0) };
-        let (_, needed) = admitted.readers_in_force();
+        let (copies, needed) = admitted.readers_in_force();
         let good = op.good();
         let next = good.values().filter_map(|sums| sums.next).min();
         let is_in_page = |partition: &Partition| next.is_none_or(|next| *partition < next);
         let mut partitions = Vec::new();
-        for partition in ring.partitions().all().filter(is_in_page) {
+        // If few members are missing, every partition has R answers, and the empty ones need no visit.
+        let has_quorums =
+            op.answers.len() - good.len() + usize::from(needed) <= usize::from(copies);
+        let mut visited: Vec<Partition> = if has_quorums {
+            let listed = good.values().flat_map(|page| &page.sums);
+            listed.filter_map(|sum| ring.partitions().partition(sum.0.get())).collect()
+        } else {
+            ring.partitions().all().collect()
+        };
+        visited.sort();
+        visited.dedup();
+        for partition in visited.into_iter().filter(is_in_page) {
             let owners = ring.holders_of(partition, &policy.n);
             let held: Vec<_> =
                 owners.filter_map(|owner| Some(good.get(&owner)?.of(partition))).collect();
