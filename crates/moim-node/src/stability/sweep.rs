@@ -7,6 +7,8 @@
 //! keys per key written or to a fixed rate for a backlog. It thus costs little when keys are long-lived, and otherwise
 //! costs in proportion to the deletions.
 //!
+//! After a pass that found only values without a deadline, the sweep rests until the next write.
+//!
 //! A long pass resumes after a restart. A page that cannot be read is skipped with the rest of its partition.
 
 use bytes::Bytes;
@@ -35,8 +37,17 @@ pub(super) struct Sweep {
     /// The total number of objects written when this tick began. `forgotten` is the same for forgotten objects.
     written: u64,
     forgotten: u64,
+    /// The batch that includes all those objects.
+    written_batch: crate::api::BatchId,
     /// The earliest start of the next full pass, on the monotonic clock.
     next_pass_mono_ms: u64,
+    /// The number of objects that had been written when the last pass began, unless that pass found a key that may be
+    /// forgotten now or later.
+    clean_at: Option<u64>,
+    /// When the last page was read, on the monotonic clock.
+    read_mono_ms: u64,
+    /// The number of keys that the last pass has read.
+    keys_read: usize,
 }
 
 /// Sorts after every data key, because no partition has this number.
@@ -53,15 +64,31 @@ const BACKLOG_KEYS: u64 = 8_192;
 /// The interval at which a pass persists its position, in milliseconds. A shorter pass writes nothing.
 const BOOKMARK_MS: u64 = 10_000;
 
+/// The longest rest after a clean pass, in milliseconds. The sweep also finds unreadable data, so it never stops.
+const REST_MS: u64 = 600_000;
+
+/// A pass over fewer keys is too cheap to need a rest.
+const REST_KEYS_MIN: usize = 1_024;
+
 impl Sweep {
     /// Continues the current pass, or starts a new one if it is due.
     pub(super) fn go_on(&mut self, turn: &mut Turn) {
+        if self.written != turn.store.written() {
+            self.written_batch = turn.store.last_batch();
+        }
         self.pages_left = self.pages_of_tick(turn);
         let begins = self.from.get_or_insert_with(|| turn.bookmarks.sweep.clone()).is_empty();
-        if begins && turn.now.mono_ms < self.next_pass_mono_ms {
+        let rests = self.keys_read >= REST_KEYS_MIN
+            && self.clean_at == Some(self.written)
+            && turn.now.mono_ms < self.read_mono_ms + REST_MS;
+        if begins && (rests || turn.now.mono_ms < self.next_pass_mono_ms) {
             return;
         }
         if begins {
+            self.keys_read = 0;
+            // A page may miss the writes that are not on disk yet.
+            let sees_all = turn.durable() >= self.written_batch;
+            self.clean_at = (sees_all && self.reading.is_none()).then_some(self.written);
             self.next_pass_mono_ms = turn.now.mono_ms + u64::from(turn.options.sweep_period_ms);
             self.bookmark_mono_ms = turn.now.mono_ms + BOOKMARK_MS;
         }
@@ -118,6 +145,11 @@ impl Stability {
     pub(crate) fn end_page(&mut self, page: &Result<ListedPage, String>, turn: &mut Turn) {
         let sweep = &mut self.sweep;
         let from = sweep.from.take().unwrap_or_default();
+        let is_clean =
+            |page: &ListedPage| !page.entries.iter().any(|it| may_be_forgotten(&it.1, u64::MAX));
+        sweep.clean_at.take_if(|_| !page.as_ref().is_ok_and(is_clean));
+        sweep.read_mono_ms = turn.now.mono_ms;
+        sweep.keys_read += page.as_ref().map_or(0, |page| page.entries.len());
         let next = if let Ok(page) = page {
             page.entries.last().filter(|_| page.more).map(|it| keyspace::after(&it.0))
         } else {
@@ -163,4 +195,39 @@ fn may_be_forgotten(encoded: &Bytes, wall_ms: u64) -> bool {
     let expires_ms = moim_core::object::expiry_of(encoded);
     let expired = expires_ms != 0 && expires_ms <= wall_ms;
     expired || !moim_core::object::is_plain_value(encoded)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Lets time pass. If a pass then begins, ends it with a page of these objects, and returns true.
+    fn sweeps(it: &mut Stability, after_ms: u64, objects: &[&[u8]], turn: &mut Turn) -> bool {
+        turn.now.mono_ms += after_ms;
+        it.sweep.go_on(turn);
+        let reads = it.sweep.reading.is_some();
+        if reads {
+            let entries = objects
+                .iter()
+                .cycle()
+                .take(REST_KEYS_MIN)
+                .map(|it| (Bytes::new(), Bytes::copy_from_slice(it)))
+                .collect();
+            it.end_page(&Ok(ListedPage { entries, more: false }), turn);
+        }
+        reads
+    }
+
+    #[test]
+    fn the_sweep_rests_only_while_it_has_nothing_to_forget() {
+        // The format, the kind and the deadline.
+        let (value, tombstone, expiring) = ([1, 1], [1, 2], [1, 1, 1, 0, 0, 0, 0, 0, 0, 0]);
+        let (it, turn) = (&mut Stability::default(), &mut Turn::first_of_three());
+        let period_ms = turn.options.sweep_period_ms.into();
+        assert!(sweeps(it, period_ms, &[&value, &tombstone], turn));
+        assert!(sweeps(it, period_ms, &[&value, &expiring], turn));
+        assert!(sweeps(it, period_ms, &[&value], turn));
+        assert!(!sweeps(it, period_ms, &[&value], turn));
+        assert!(sweeps(it, REST_MS, &[&value], turn));
+    }
 }
