@@ -62,6 +62,8 @@ pub struct Routing {
     /// Whether the requests of the current command get the long timeout.
     pub has_long_timeout: Cell<bool>,
     pub(crate) order: RefCell<Order<Queued>>,
+    /// The programs that have their lanes but are not sent yet. It is `None` unless [`Connection::gather`] was called.
+    pub(crate) gathered: RefCell<Option<Vec<(LaneId, Queued)>>>,
     /// The approximate bytes of the commands and replies that a running task keeps.
     pub(crate) executing_bytes: Cell<usize>,
 }
@@ -75,6 +77,7 @@ impl Routing {
             blocked: Cell::default(),
             has_long_timeout: Cell::default(),
             order: RefCell::default(),
+            gathered: RefCell::default(),
             executing_bytes: Cell::default(),
         }
     }

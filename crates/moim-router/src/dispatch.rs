@@ -70,6 +70,10 @@ impl Job {
         Self { request, shape, role: Role::Plain }
     }
 
+    fn is_program(&self) -> bool {
+        matches!(self.request.action, Action::Run(_))
+    }
+
     /// Runs the job outside the lanes, for a command that has the connection to itself.
     pub(crate) async fn run(self, connection: &Connection) -> Reply {
         let (request, sent) = self.split();
@@ -211,7 +215,29 @@ impl Connection {
             return waiting.push_back(Queued { job, to });
         }
         drop(order);
+        if job.is_program()
+            && let Some(gathered) = &mut *self.gathered.borrow_mut()
+        {
+            return gathered.push((lane, Queued { job, to }));
+        }
         self.send(lane, Queued { job, to });
+    }
+
+    /// Holds back programs until [`Self::send_gathered`], so that the pipelined programs of a slot share one step.
+    pub fn gather(&self) {
+        self.gathered.borrow_mut().get_or_insert_default();
+    }
+
+    /// Sends the programs that have started since [`Self::gather`]. The client must call this before it waits.
+    pub fn send_gathered(&self) {
+        for (lane, first) in self.gathered.take().unwrap_or_default() {
+            if self.order.borrow().first_waiting(lane).is_some_and(|next| next.job.is_program()) {
+                self.order.borrow_mut().put_back(lane, std::iter::once(first));
+                self.advance_lane(lane);
+            } else {
+                self.send(lane, first);
+            }
+        }
     }
 
     fn send(&self, lane: LaneId, Queued { job, to }: Queued) {

@@ -138,6 +138,11 @@ impl<T> Order<T> {
         Some(take(entry.get_mut()))
     }
 
+    /// The first request that waits in a lane.
+    pub(crate) fn first_waiting(&self, lane: LaneId) -> Option<&T> {
+        self.lanes.get(&lane)?.front()
+    }
+
     /// Puts requests back at the front of a lane's queue, in this order.
     pub(crate) fn put_back(&mut self, lane: LaneId, requests: impl DoubleEndedIterator<Item = T>) {
         let lane = self.lanes.get_mut(&lane).expect("the lane of a running request exists");

@@ -70,6 +70,17 @@ fn a_pipeline_equals_its_commands_one_by_one() {
 }
 
 #[test]
+fn pipelined_programs_of_one_slot_make_one_request() {
+    on_loop(async {
+        let ports = Ports::of_node(RespSettings::default()).await;
+        let mut client = Client::connect(ports.plain).await;
+        let before = ports.server.store.stats().writes;
+        assert_eq!(client.ask(&["LPUSH list a", "RPOP list"]).await, [":1", "\"a\""]);
+        assert_eq!(ports.server.store.stats().writes - before, 1);
+    });
+}
+
+#[test]
 fn a_scan_meets_every_key_whatever_its_pages() {
     let output_bytes_max = RespSettings::default().output_bytes_max;
     let cases = ["1", "7", "100", "5000"].map(|count| (count, output_bytes_max));

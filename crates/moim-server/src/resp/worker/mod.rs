@@ -189,12 +189,14 @@ impl Worker {
     /// Runs and executes until nothing moves.
     fn advance(&mut self, context: &mut Context<'_>) {
         self.collect();
+        self.routed.gather();
         while self.connection.closing() != Closing::Now && self.run_task(context) && self.retry() {
             // A task that begins is polled before anything else is executed.
             if self.running.is_none() && !self.execute_next() {
                 break;
             }
         }
+        self.routed.send_gathered();
         self.collect();
     }
 
