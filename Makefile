@@ -25,7 +25,7 @@ CRATES ?= $(foreach crate,$(wildcard crates/*),$(if $(filter $(crate)/%,$(CHANGE
 REFERENCES ?= $(wildcard $(BINARIES)/redis/bin/redis-server $(BINARIES)/valkey/bin/valkey-server)
 RELEASE_MOIM = $(or $(MOIM),$(BINARIES)/release/moim)
 
-.PHONY: help dev check test e2e lint reference sim differential soak bench measure bootstrap static-checks
+.PHONY: help dev check test e2e lint reference sim differential soak bench budgets measure bootstrap static-checks
 .NOTPARALLEL:
 
 help:
@@ -39,6 +39,7 @@ help:
 	@echo 'make differential  compare replies with Redis and check linearizability; ARGS="--duration 1h"'
 	@echo 'make soak          property tests with a new seed and many cases; CASES=20000'
 	@echo 'make bench         compare CPU, latency, memory and disk use with other servers; ARGS="--full"'
+	@echo 'make budgets       count the instructions and allocations of each kind of request; needs valgrind'
 	@echo 'make measure       measure Moim when idle, during faults and with much data; ARGS=--help lists the measurements'
 
 dev: bootstrap
@@ -106,6 +107,9 @@ soak:
 bench: bootstrap
 	$(CARGO) build --release -p moim
 	@python3 -B bench --binary "$(BINARIES)/release/moim" $(ENGINE_ARGS) $(ARGS)
+
+budgets: bootstrap
+	$(CARGO) run --release --quiet -p moim-budgets
 
 measure: bootstrap
 	$(if $(MOIM),,$(CARGO) build --release -p moim)

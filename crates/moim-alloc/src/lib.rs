@@ -9,7 +9,11 @@
 //! usual adapter would pass an alignment with every allocation. Allocations above a kilobyte, such
 //! as values, would then be cut from a larger block and aligned manually.
 
+mod counting;
+
 use std::time::Duration;
+
+pub use counting::Counting;
 
 /// The number of mimalloc's *`purge_delay`* option. It is `mi_option_purge_delay` in `mimalloc.h`,
 /// which the binding omits.
