@@ -14,7 +14,7 @@ about 10 %, while throughput can vary by a factor of two.
     make bench ARGS="--document"                   write the figures into docs/performance.md
     make bench ARGS="--beside PROGRAM"             instead: beside another program of Moim, such as the last release
     make bench ARGS="--misses"                     instead: GETs of more data than the object cache holds
-    make bench ARGS="--steps"                      instead: counters and scripts, as a multiple of simpler commands
+    make bench ARGS="--costs"                      instead: common commands and small keys, beside Valkey and Kvrocks: five minutes
     make bench ARGS="--data-types"                 instead: hashes, large collections and BullMQ: about six minutes
     make bench ARGS="--consistent"                 instead: consistent namespaces beside etcd: about three minutes
 
@@ -22,7 +22,7 @@ Each round is saved in a file. An interrupted run continues from that file, unle
 """
 import argparse, hashlib, os, shlex, sys
 
-import alternatives, consistent, data_types, document, engine, machine, report, steps
+import alternatives, consistent, costs, data_types, document, engine, machine, report
 from packages import provide
 from plan import CLIENTS, SIZE, SWEEPS, Planner
 from processes import Trouble, leave_on_signals
@@ -65,7 +65,7 @@ def parse(arguments):
     add("--sweep", type=listed(SWEEPS), default=[], metavar="NAME,…", help="also: " + ", ".join(SWEEPS))
     add("--only-sweeps", action="store_true", help="without the comparison")
     add("--stages", type=listed(), default=[], metavar="NAME,…", help="run only these stages, such as alternatives or figures")
-    add("--steps", action="store_true", help="compare INCR with SET, and EVALSHA with INCR")
+    add("--costs", action="store_true", help="compare the CPU time of common commands with Valkey and Kvrocks")
     add("--data-types", action="store_true", help="compare hashes, large collections and BullMQ with Valkey and Kvrocks")
     add("--consistent", action="store_true", help="compare consistent namespaces with etcd")
     add("--elements", type=int, default=1_000_000, metavar="COUNT", help="of the large collections of --data-types")
@@ -77,19 +77,23 @@ def parse(arguments):
     add("--memory", type=int, default=0, metavar="BYTES",
         help="of each of our nodes in the sweep over keys and with --beside, when it is less than the data")
     add("--without", type=listed(), default=[], metavar="NAME,…",
-        help="servers to leave out: valkey, kvrocks, redis, everysec, always, redis-cluster, etcd, moim-one, moim-interval, masters")
+        help="servers to leave out: valkey, kvrocks, leases, redis, everysec, always, redis-cluster, etcd, moim-one, moim-interval, masters")
     add("--directory", help="where servers keep their data meanwhile, instead of the system's temporary directory")
     add("--results", metavar="FILE", help="where rounds are kept")
     add("--fresh", action="store_true", help="forget rounds that were kept")
     add("--document", action="store_true", help="write docs/performance.md and its plots")
     options = parser.parse_args(arguments)
-    if (options.beside or options.misses or options.steps) and (options.document or options.sweep):
-        parser.error("--beside, --misses and --steps are runs of their own: leave out --document and --sweep")
-    if options.data_types and (options.beside or options.misses or options.steps or options.sweep or options.without):
-        parser.error("--data-types is a run of its own: leave out --beside, --misses, --steps, --sweep and --without")
-    if options.consistent and (options.beside or options.misses or options.steps or options.data_types or options.sweep
+    if (options.beside or options.misses) and (options.document or options.sweep):
+        parser.error("--beside and --misses are runs of their own: leave out --document and --sweep")
+    if options.data_types and (options.beside or options.misses or options.costs or options.sweep or options.without):
+        parser.error("--data-types is a run of its own: leave out --beside, --misses, --costs, --sweep and --without")
+    if options.consistent and (options.beside or options.misses or options.costs or options.data_types or options.sweep
                                or options.without):
-        parser.error("--consistent is a run of its own: leave out --beside, --misses, --steps, --data-types, --sweep and --without")
+        parser.error("--consistent is a run of its own: leave out --beside, --misses, --costs, --data-types, --sweep and --without")
+    if options.costs and (options.beside or options.misses or options.sweep):
+        parser.error("--costs is a run of its own: leave out --beside, --misses and --sweep")
+    if options.costs and options.seconds is None and not options.full:
+        options.seconds = costs.SECONDS
     if options.elements < 1:
         parser.error("--elements must be at least 1")
     for name, value in (FULL if options.full else QUICK).items():
@@ -132,11 +136,8 @@ def command(arguments):
 def main():
     options = parse(sys.argv[1:])
     leave_on_signals()
-    if options.steps:
-        print(steps.measure(options))
-        return
-    if options.data_types or options.consistent:
-        run = data_types if options.data_types else consistent
+    if options.costs or options.data_types or options.consistent:
+        run = costs if options.costs else data_types if options.data_types else consistent
         print(run.measure(options, command(sys.argv[1:]), os.path.join(ROOT, "docs/performance.md")))
         return
     stages = engine.stages(options) or Planner(options).stages()

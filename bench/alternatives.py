@@ -21,6 +21,7 @@ class Replicated(Server):
     """A primary and its replicas. Clients use only the primary."""
 
     copies = 1 + REPLICAS
+    programs: ClassVar[dict[str, str]]
 
     def command(self, port: int, directory: str) -> list[str]:
         """Returns the command line of a primary."""

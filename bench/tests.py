@@ -3,7 +3,7 @@ import errno, os, runpy, signal, subprocess, sys, tempfile, unittest
 from types import SimpleNamespace
 from unittest import mock
 
-import alternatives, consistent, disk, document, engine, etcd_load, goals, plot, report
+import alternatives, consistent, costs, disk, document, engine, etcd_load, goals, plot, report
 from plan import SWEEPS, Planner
 from processes import Processes
 from results import Results
@@ -232,6 +232,14 @@ class Tests(unittest.TestCase):
                 runs[kind, consistent.ONE_CLIENT, store] = [consistent.Run(1, factor, 4 * factor)]
         rows = [[cell.strip() for cell in line.split("|")[2:4]] for line in consistent.ratios(runs).splitlines()[2:]]
         self.assertEqual(rows, [["0.20", "0.10"], ["0.60", "0.30"], ["1.00", "0.50"], ["0.80", "0.40"]] * 2)
+
+    def test_costs_are_compared_within_rounds_and_a_missing_store_has_no_figure(self):
+        rounds = {costs.MOIM: [10, 40, 90], costs.VALKEY: [5, 10, 45]}
+        runs = {"GET, pipelined": {store: [costs.Run(cpu_us, 1) for cpu_us in each] for store, each in rounds.items()}}
+        row = [cell.strip() for cell in costs.cpu_table(runs).splitlines()[2].split("|")[2:-1]]
+        self.assertEqual(row, ["40.0", "–", "10.0", "–", "2.00", "–", "–"])
+        self.assertIn("GET, 파이프라인", costs.readme_section(runs, "README.ko.md"))
+        self.assertLessEqual(set(costs.README_LOADS), {*costs.LOADS, costs.JOBS})
 
     def test_fields_are_protocol_buffers(self):
         self.assertEqual(etcd_load.field(1, b"ab"), b"\x0a\x02ab")

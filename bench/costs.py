@@ -1,0 +1,193 @@
+"""The CPU time of common requests and the memory of small keys, beside Valkey and Kvrocks with the same durability.
+
+Moim runs twice: with its defaults, and with read leases. All stores run at the same time, and each round loads them in turn.
+"""
+import dataclasses
+import functools
+import math
+import os
+import statistics
+import sys
+import time
+from argparse import Namespace
+from collections import defaultdict
+from collections.abc import Callable
+
+import data_types
+import document
+import machine
+import meter
+import report
+import workloads
+from alternatives import Kvrocks, Replicated, Valkey
+from installers import provide_npm_packages
+from packages import provide
+from processes import Processes, Trouble
+from servers import Moim, Server
+from workloads import KINDS, LOADS, NODES, Load
+
+MARKERS = "<!-- costs: begin -->", "<!-- costs: end -->"
+MOIM, LEASES, VALKEY, KVROCKS = STORES = ("Moim", "with leases", "Valkey", "Kvrocks")
+JOBS = "BullMQ job"
+# The default length of one run.
+SECONDS = 0.6
+# The loads use this many of the keys.
+USED_KEYS_MAX = 10_000
+# A run ends when its store has used less than this part of a core for one interval.
+QUIET_PART, QUIET_INTERVAL_S, QUIET_INTERVALS_MAX = 0.2, 0.05, 100
+# The owners of a group finish its last vote within this time after the write.
+LAST_VOTE_S = 0.25
+# For each README: the sentence before its table, the first headings, and the words in the names of the loads.
+READMES = {
+    "README.md": ("Values have 16 to 32 bytes, and a pipeline has 16 requests.", ["Request", "Moim", "Moim with read leases"], {}),
+    "README.ko.md": ("값은 16~32바이트이고, 파이프라인 하나에는 요청 16개가 들어갑니다.", ["요청", "Moim", "Moim (읽기 리스)"],
+                     {"pipelined": "파이프라인", " of 100 keys": ", 키 100개", "job": "작업"}),
+}
+README_LOADS = ["GET", "GET, pipelined", "MGET of 100 keys", "SET", "SET, pipelined", "INCR", "INCR, pipelined", "HSET", JOBS]
+
+
+@dataclasses.dataclass
+class Run:
+    """The CPU time of one operation, and the operations per second."""
+
+    cpu_us: float
+    rate: float
+
+
+# The rounds of each load, by store.
+Runs = dict[str, dict[str, list[Run]]]
+
+
+def cpu_s(server: Server) -> float:
+    """Reads the CPU clocks of the store's processes, which are finer than the ticks in /proc."""
+    return sum(time.clock_gettime(~pid << 3 | 2) for pid in server.pids())
+
+
+def await_quiet(server: Server) -> None:
+    for _ in range(QUIET_INTERVALS_MAX):
+        before = cpu_s(server)
+        time.sleep(QUIET_INTERVAL_S)
+        if cpu_s(server) - before < QUIET_PART * QUIET_INTERVAL_S:
+            return
+
+
+def timed(server: Server, work: Callable[[], tuple[int, float]], writes: bool) -> Run:
+    """Measures `work`, which returns its operations and seconds. The work that writes leave behind counts too."""
+    before = cpu_s(server)
+    operations, seconds = work()
+    if operations <= 0:
+        raise Trouble(f"{server.label} completed no operation; raise --seconds")
+    if writes:
+        time.sleep(LAST_VOTE_S if isinstance(server, Moim) else 0)
+        await_quiet(server)
+    return Run((cpu_s(server) - before) * 1e6 / operations, operations / seconds)
+
+
+def fill(server: Server, keys: int) -> dict[str, float]:
+    """Creates all keys. Returns the growth of resident memory for one copy of each kind of key.
+
+    The first fifth of the keys is not counted, because buffers and the state of each partition grow with it.
+    """
+    growth, uncounted = {}, keys // 5
+    for command in KINDS.values():
+        workloads.fill(server, map(command, range(uncounted)))
+    for kind, command in KINDS.items():
+        before = meter.resident_bytes(server.pids())
+        workloads.fill(server, map(command, range(uncounted, keys)))
+        await_quiet(server)
+        growth[kind] = (meter.resident_bytes(server.pids()) - before) / NODES / (keys - uncounted)
+    workloads.prepare(server, min(keys, USED_KEYS_MAX))
+    return growth
+
+
+def run_load(load: Load, servers: list[Moim | Replicated], options: Namespace) -> dict[str, list[Run]]:
+    """Each run takes its number of operations from the rate of the run before. The first run is not counted."""
+    keys = min(options.keys, USED_KEYS_MAX)
+    runs: dict[str, list[Run]] = defaultdict(list)
+    for number in range(1 + options.rounds):
+        for server in servers:
+            if server.label == LEASES and load.first_read:
+                workloads.read_everywhere(server, load.first_read, keys)
+            rate = runs[server.label][-1].rate if number else 100 if load.is_alone else 1_000
+            work = functools.partial(workloads.send, server, load, rate * options.seconds, keys, options.connections)
+            runs[server.label].append(timed(server, work, load.writes and number > 0))
+    return {store: rounds[1:] for store, rounds in runs.items()}
+
+
+def run_jobs(servers: list[Moim | Replicated], options: Namespace, modules: str) -> dict[str, list[Run]]:
+    seconds = math.ceil(2 * options.seconds)
+
+    def run_on(server: Server) -> Run:
+        url = f"redis://{server.addresses[0]}/{data_types.JOBS_DATABASE}"
+        command = ["node", data_types.JOBS_PROGRAM, url, str(seconds), "0" if isinstance(server, Moim) else "1"]
+        return timed(server, lambda: (int(data_types.run(command, modules=modules)), seconds), writes=True)
+
+    runs: dict[str, list[Run]] = defaultdict(list)
+    for server in [server for server in servers if server.label != KVROCKS] * options.rounds:
+        runs[server.label].append(run_on(server))
+    return runs
+
+
+def medians(by_store: dict[str, list[Run]], figure: str, digits: int) -> list[str]:
+    return [report.number(statistics.median(getattr(run, figure) for run in by_store[store]), digits)
+            if store in by_store else "–" for store in STORES]
+
+
+def cpu_table(runs: Runs) -> str:
+    def ratio(by_store: dict[str, list[Run]], upper: str, lower: str) -> str:
+        ratios = [a.cpu_us / b.cpu_us for a, b in zip(by_store.get(upper, []), by_store.get(lower, []))]
+        return report.number(statistics.median(ratios) if ratios else None, 2)
+
+    pairs = [(MOIM, VALKEY), (LEASES, VALKEY), (MOIM, KVROCKS)]
+    rows = [[name, *medians(by_store, "cpu_us", 1), *(ratio(by_store, *pair) for pair in pairs)]
+            for name, by_store in runs.items()]
+    return report.table(["CPU µs/operation", *STORES, *(" / ".join(pair) for pair in pairs)], rows)
+
+
+def readme_section(runs: Runs, name: str) -> str:
+    sentence, headings, words = READMES[name]
+    rows = [[functools.reduce(lambda text, pair: text.replace(*pair), words.items(), load),
+             *(cell if cell == "–" else f"{cell} µs" for cell in medians(runs[load], "cpu_us", 1))]
+            for load in README_LOADS if load in runs]
+    return f"{sentence}\n\n{report.table([*headings, VALKEY, KVROCKS], rows)}"
+
+
+def servers_of(options: Namespace) -> list[Moim | Replicated]:
+    moim, leases = (Moim(key, label, options.binary, settings={"NODE_ENGINE": options.engine})
+                    for key, label in (("moim", MOIM), ("leases", LEASES)))
+    jobs = f"{data_types.JOBS_DATABASE}:slots=one"
+    moim.flags = ["--namespace", jobs]
+    leases.flags = ["--namespace", f"{jobs},read_leases=true", "--namespace", "0:read_leases=true"]
+    servers: list[Moim | Replicated] = [moim, leases, Valkey("valkey", VALKEY), Kvrocks("kvrocks", KVROCKS)]
+    return [server for server in servers if server.key not in options.without]
+
+
+def measure(options: Namespace, command: str, page: str) -> str:
+    """Returns the tables of the page and of the READMEs. With `--document`, it also writes them there."""
+    servers = servers_of(options)
+    peers = {program: package for server in servers for program, package in server.programs.items()}
+    provide({**peers, **workloads.PROGRAMS, "npm": "npm"})
+    modules = provide_npm_packages(data_types.NPM_PACKAGES)
+    runs: Runs = {}
+    memory = {}
+    with Processes(options.directory) as processes:
+        for server in servers:
+            print(f"bench: filling {server.key}", file=sys.stderr)
+            server.start(processes)
+            memory[server.label] = fill(server, options.keys)
+        for name in [*LOADS, JOBS]:
+            runs[name] = run_jobs(servers, options, modules) if name == JOBS else run_load(LOADS[name], servers, options)
+            print(f"bench: {name}: {' / '.join(medians(runs[name], 'cpu_us', 1))} µs", file=sys.stderr)
+    rates = [[name, *medians(by_store, "rate", 0)] for name, by_store in runs.items()]
+    sizes = [[kind, *(report.number(memory.get(store, {}).get(kind), 0) for store in STORES)] for kind in KINDS]
+    facts = {**machine.facts(options, peers),
+             "keys": f"{options.keys:,} of each kind, of which the loads use {min(options.keys, USED_KEYS_MAX):,}"}
+    text = "\n".join([cpu_table(runs), report.table(["operations/s", *STORES], rates),
+                      report.table(["bytes of memory for one copy of", *STORES], sizes), f"Printed by `{command}` on\n",
+                      *(f"- {name}: {value}" for name, value in facts.items()), ""])
+    root = os.path.dirname(os.path.dirname(page))
+    sections = {page: text, **{os.path.join(root, name): readme_section(runs, name) for name in READMES}}
+    if options.document:
+        for path, section in sections.items():
+            document.write_section(path, MARKERS, section)
+    return "\n".join(sections.values())
