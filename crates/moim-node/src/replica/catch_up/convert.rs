@@ -73,7 +73,7 @@ impl Conversion {
 }
 
 impl Replica {
-    /// Notes a state that is being stored as rows, and starts its conversion if it belongs in pages.
+    /// Notes the state that this node stores as rows, and starts its conversion if it belongs in pages.
     pub(super) fn begin_conversion(&mut self, key: &Bytes, rows: &Collection, turn: &mut Turn) {
         if let Some(conversion) = &mut self.catch_ups.conversion {
             if conversion.key == key {

@@ -121,6 +121,10 @@ impl Replica {
         let large = &turn.store.large;
         let own = turn.store.peek_header(key).and_then(|held| large.find(held.large()?.digest()));
         let wanted = large.find(wanted.digest()).unwrap_or(wanted);
+        // The write itself may be rejected until the collection is paged.
+        if let Some(rows) = own.as_ref().filter(|it| it.is_resident()) {
+            self.begin_conversion(key, rows, turn);
+        }
         let until_mono_ms = (asker.until_mono_ms + RETRY_MS).min(turn.now.mono_ms + HOLD_MS_MAX);
         self.catch_ups.holds.insert(key, Hold { op: Some(asker.op), wanted, own, until_mono_ms });
         self.catch_ups.tick_within(RETRY_MS, turn);
