@@ -13,7 +13,7 @@
 
 mod mutation;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod unsynced;
 
 use std::collections::{BTreeMap, BTreeSet};

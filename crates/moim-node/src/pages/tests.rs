@@ -203,6 +203,19 @@ impl Rig {
     }
 }
 
+/// Runs a test on a disk with a changed paged list. The test gets the list's key, and the rows of its volume.
+pub(crate) fn with_paged_list(test: impl FnOnce(&dyn Engine, Bytes, Vec<Bytes>)) {
+    let mut rig = Rig::new(None);
+    // The reader keeps the old pages on the disk.
+    let (_reader, write) = (rig.open("a"), rig.change());
+    rig.write_group(vec![("a", write)]);
+    rig.sync();
+    let (from, to) = keyspace::rows_range(&rig.prefix("a").unwrap());
+    let limit = PageLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
+    let rows = rig.disk.engine.scan(Family::Data, &from..&to, limit).unwrap().entries;
+    test(&rig.disk.engine, key("a"), rows.into_iter().map(|(row, _)| row).collect());
+}
+
 #[track_caller]
 fn check(mutation: PageMutation, scenario: impl Fn(&mut Rig) -> bool) {
     assert!(scenario(&mut Rig::new(None)), "the scenario fails without a mutation");

@@ -343,3 +343,39 @@ impl<'a> Pass<'a> {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_doubted_volume_stays_only_if_its_pages_are_intact() {
+        crate::pages::tests::with_paged_list(|engine, key, rows| {
+            let family = Family::Data;
+            let is_kept = || {
+                let doubts = Doubts {
+                    may_lack_rows: &|_, _| true,
+                    is_only_copy: &|_| false,
+                    guessed: BTreeSet::new(),
+                    sets_aside: true,
+                };
+                let stub = engine.get(family, &key).unwrap().unwrap();
+                Pass::new(engine, BTreeSet::new(), doubts)
+                    .unwrap()
+                    .check_objects(vec![(key.clone(), stub)])
+                    .unwrap();
+                engine.get(family, &key).unwrap().is_some()
+            };
+            assert!(is_kept());
+            assert_eq!(
+                engine.get(family, &rows[1]).unwrap(),
+                None,
+                "the list of garbage is deleted"
+            );
+            assert!(is_kept(), "a page in use was deleted");
+            let page = Write::Delete { family, key: rows.last().unwrap().clone() };
+            engine.apply(&[vec![page]], Durability::Written).unwrap();
+            assert!(!is_kept());
+        });
+    }
+}
