@@ -75,11 +75,10 @@ pub(super) fn label(
     id: WriteId,
 ) -> (Elements, Option<Lineage>) {
     let size = Size { elements: elements.len() as u64, bytes: elements.summary().bytes };
-    match lineage.filter(|it| it.shape().is_paged(size, true)).map(|it| it.labelled(elements, id)) {
-        Some((elements, lineage)) => (elements, Some(lineage)),
-        None => {
-            let copies = elements.iter().map(|it| Arc::new(Element { id, ..Element::clone(it) }));
-            (copies.collect::<Vec<_>>().into(), None)
-        }
+    if let Some(lineage) = lineage.filter(|it| it.shape().is_paged(size, true)) {
+        let (elements, lineage) = lineage.labelled(elements, id);
+        return (elements, Some(lineage));
     }
+    let copies = elements.iter().map(|it| Arc::new(Element { id, ..Element::clone(it) }));
+    (copies.collect::<Vec<_>>().into(), None)
 }

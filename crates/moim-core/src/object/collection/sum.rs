@@ -188,7 +188,7 @@ pub(super) fn resolve(concurrent: &[Arc<Element>]) -> Arc<Element> {
     let mut body = winner.body.clone();
     match &mut body {
         Body::Counter { value, merge: Merge::Bitmap, .. } | Body::Block { value, .. } => {
-            *value = union::of_bitmaps(values)
+            *value = union::of_bitmaps(values);
         }
         Body::Counter { value, merge: Merge::Sketch, .. } => {
             *value = union::of_sketches(values).unwrap_or_else(|| value.clone());

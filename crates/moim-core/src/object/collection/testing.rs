@@ -221,7 +221,7 @@ impl Cluster {
         let byte = bitmap.read(bytes.clone())[0];
         match write {
             Write::SetBit(_) => {
-                bitmap.write(bytes.start, &[byte | mask], super::BlockWrite::Unites)
+                bitmap.write(bytes.start, &[byte | mask], super::BlockWrite::Unites);
             }
             _ => bitmap.write(bytes.start, &[byte & !mask], super::BlockWrite::Replaces),
         }
