@@ -231,13 +231,32 @@ impl Replica {
         if objects.iter().any(|(.., it)| it.header.large().is_some_and(Collection::is_renamed)) {
             let writes = objects.iter_mut().map(|(_, target, write)| (&target.data_key, write));
             turn.store.begin_renames(&mut writes.collect::<Vec<_>>());
+            let first = self.first_need_of(objects, &mut group.kept, turn)?;
+            turn.store.pages.end_renames();
+            // A job runs without the renames. If the write needs nothing then, its job would end at once and start again.
+            // That write uses the old volume, so the renamed collections are copied instead.
+            if self
+                .first_need_of(&mut objects[first.0..=first.0], &mut BTreeMap::new(), turn)
+                .is_some()
+            {
+                return Some(first);
+            }
         }
+        self.first_need_of(objects, &mut group.kept, turn)
+    }
+
+    fn first_need_of(
+        &self,
+        objects: &mut [(OpId, Target, StoredObject)],
+        kept: &mut BTreeMap<usize, Header>,
+        turn: &mut Turn,
+    ) -> Option<(usize, Target, Need, usize)> {
         let (mut first, mut bytes) = (None, 0);
         for (at, (_, target, incoming)) in objects.iter_mut().enumerate() {
             let key = &target.data_key;
             let held = self.current_header(key, turn);
             if let Some(filled) = held.as_ref().and_then(|held| turn.store.large.filled(held)) {
-                group.kept.insert(at, filled);
+                kept.insert(at, filled);
             }
             let need = Need::of_join(key, held.as_ref(), incoming, turn);
             first = first.or_else(|| need.map(|need| (at, target.clone(), need)));
@@ -249,7 +268,6 @@ impl Replica {
     fn store_group(&mut self, number: u64, turn: &mut Turn) {
         let Some(mut group) = self.groups.waiting.remove(&number) else { return };
         if let Some((at, target, need, bytes)) = self.first_need(&mut group, turn) {
-            turn.store.pages.end_renames();
             let limits = (group.until_mono_ms, bytes);
             self.groups.waiting.insert(number, group);
             return self.await_elements(&target, (need, Waiter::Group(number, at)), limits, turn);
