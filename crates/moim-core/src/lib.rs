@@ -10,6 +10,7 @@
 //! | [`quorum`] | N, R, W, consistency levels and vote counting | Gifford 1979; etcd's `quorum` package |
 //! | [`register`] | a value that a majority decides once | Paxos, Lamport 2001 |
 //! | [`backup`] | the ranges that a backup may skip or reuse | – |
+//! | [`hidden`] | the keys in which nodes store locks and commit records | Percolator, 2010 |
 //! | [`codec`] | binary encoding of these types | – |
 //!
 //! Start reading at [`object::Object::join`]. The rest of the design exists so that this one function is enough to
@@ -18,6 +19,7 @@
 pub mod backup;
 pub mod clock;
 pub mod codec;
+pub mod hidden;
 mod id;
 pub mod merkle;
 pub mod object;

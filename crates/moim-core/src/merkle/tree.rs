@@ -42,7 +42,7 @@ pub struct CellId {
 pub struct Cell {
     /// The sum of [`entry_hash`] over the entries.
     pub sum: u64,
-    /// The number of entries.
+    /// The number of entries, without those of hidden keys.
     pub count: u64,
 }
 
@@ -433,5 +433,11 @@ fn all_counted<V>(object: Option<&Object<V>>) -> impl Iterator<Item = CountedVer
 fn entry(place: Place, (key, key_hash): (&[u8], u32), counted: CountedVersion) -> (CellId, Cell) {
     let CountedVersion { stamp, slice } = counted;
     let id = CellId { slice, place, leaf: slice.leaf(key_hash) };
-    (id, Cell { sum: entry_hash(place.namespace, key, stamp), count: 1 })
+    (
+        id,
+        Cell {
+            sum: entry_hash(place.namespace, key, stamp),
+            count: (!crate::hidden::is_hidden(key)).into(),
+        },
+    )
 }

@@ -33,6 +33,7 @@ mod laws;
 #[cfg(test)]
 mod pruning;
 
+pub use collection::Diverged;
 pub use collection::paged;
 pub use collection::{
     AddedRow, Assembly, DamagedCopies, Location, PageResult, Row, RowChanges, RowName, Size,

@@ -19,6 +19,7 @@ use super::union;
 use super::{Amount, Collection, Contents, Element, Kind};
 use crate::NodeId;
 use crate::clock::Hlc;
+use crate::codec::{DecodeError, Put, Reader};
 use crate::object::{Object, Version};
 
 /// The largest bitmap that merges. One object must hold the bitmaps of all sides of a split.
@@ -84,6 +85,34 @@ impl Increments {
     /// Whether a number was added. Below feature level 3, no other change turns a string into a counter.
     pub fn is_sum(self) -> bool {
         self.merge == Some(Merge::Sum)
+    }
+
+    /// Returns the number that results from adding the increments to another number than the one that was read.
+    pub fn added_to(self, text: &Bytes) -> Bytes {
+        let mut gain = sum::Share::new(sum::MISSING);
+        gain.add(self.integer, self.float());
+        sum::add_to_text(text, &gain).unwrap_or_else(|| text.clone())
+    }
+
+    /// Appends the bytes that [`Self::decode`] reads.
+    pub fn encode(self, out: &mut Vec<u8>) {
+        out.extend([self.from_zero.into(), self.merge.map_or(0, |merge| merge as u8 + 1)]);
+        out.put_varint(self.integer.cast_unsigned());
+        out.put_varint(self.float_bits);
+    }
+
+    /// Reads increments that another node has sent.
+    pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let merges = [None, Some(Merge::Sum), Some(Merge::Bitmap), Some(Merge::Sketch)];
+        let increments = Self {
+            from_zero: reader.count("start of increments", 1)? == 1,
+            merge: merges[reader.count("kind of increments", merges.len() - 1)?],
+            integer: reader.varint("integer increments")?.cast_signed(),
+            float_bits: reader.varint("float increments")?,
+        };
+        Some(increments)
+            .filter(|it| it.float().is_finite())
+            .ok_or(DecodeError::Invalid("increments"))
     }
 
     fn float(self) -> f64 {

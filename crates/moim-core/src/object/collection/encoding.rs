@@ -399,7 +399,7 @@ fn moment(reader: &mut Reader, later: Hlc) -> Result<Moment, DecodeError> {
     Ok((earlier(reader, later, "time in a sum")?, NodeId(reader.varint("node in a sum")?)))
 }
 
-fn put_sum(bytes: &mut Vec<u8>, sum: &Sum, written: Hlc) {
+pub(super) fn put_sum(bytes: &mut Vec<u8>, sum: &Sum, written: Hlc) {
     put_moment(bytes, sum.origin, written);
     bytes.put_varint(sum.folded.as_u64());
     bytes.put_varint(sum.shares.len() as u64);
@@ -412,7 +412,7 @@ fn put_sum(bytes: &mut Vec<u8>, sum: &Sum, written: Hlc) {
     }
 }
 
-fn sum(reader: &mut Reader, written: Hlc) -> Result<Sum, DecodeError> {
+pub(super) fn sum(reader: &mut Reader, written: Hlc) -> Result<Sum, DecodeError> {
     let origin = moment(reader, written)?;
     let folded = Hlc::from_u64(reader.varint("folded time")?);
     let mut shares: Vec<Share> = Vec::new();

@@ -66,7 +66,7 @@ mod testing;
 mod tests;
 
 pub use bitmap::{Bitmap, BlockWrite, count_ones};
-pub use contents::Contents;
+pub use contents::{Contents, Diverged};
 pub use counter::{Increments, Merge};
 pub use element::{Element, Kind};
 pub(super) use encoding::{KIND_COLLECTION, KIND_LARGE};

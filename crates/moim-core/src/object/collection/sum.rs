@@ -98,7 +98,7 @@ impl Sum {
         old.sum.clone().or_else(|| (old.id != WriteId::pending()).then(|| Box::new(first())))
     }
 
-    fn take_pending(&mut self) -> Option<Share> {
+    pub(super) fn take_pending(&mut self) -> Option<Share> {
         self.shares.pop_if(|share| share.first == moment(WriteId::pending()))
     }
 

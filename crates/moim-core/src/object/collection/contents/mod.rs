@@ -1,6 +1,7 @@
 //! [`Contents`]: a collection as commands see it, with a record of their changes.
 
 mod indexes;
+mod patch;
 mod removal;
 #[cfg(test)]
 mod tests;
@@ -12,6 +13,7 @@ use bytes::Bytes;
 
 use self::indexes::score_rank;
 pub(super) use self::indexes::{CURSOR_BITS, scan_hash, sort_key};
+pub use self::patch::Diverged;
 use super::Size;
 use super::element::{Body, Element, Float, Key, Kind};
 use super::paged::{Lineage, Trees};

@@ -69,6 +69,11 @@ impl Pager {
         Arc::new(Self { source, shape, loaded_bytes: 0.into() })
     }
 
+    /// Reads a row for another node. This may wait for the disk.
+    pub fn row(&self, key: &Bytes) -> Option<Bytes> {
+        self.source.read(key, false).ok().flatten()
+    }
+
     /// Returns the approximate memory of the pages in all states of all collections.
     pub fn loaded_bytes(&self) -> u64 {
         self.loaded_bytes.load(Relaxed)

@@ -1,0 +1,68 @@
+//! Hidden keys, in which nodes store the state of commands across slots.
+//!
+//! A hidden key is replicated, repaired and moved like any other key of its slot. Clients cannot use it, and it is not
+//! listed, counted or backed up. Its name is a hash tag of two bytes, a fixed marker, a kind and an id.
+
+use bytes::Bytes;
+
+use crate::ring::Slot;
+
+/// The end of the hash tag, and bytes that no client's key has by chance.
+const MARKER: &[u8] = b"}\0moim\xff\x9d\x1c\xe7\x42\xb8\x05";
+const MARKER_START: usize = 3;
+const KIND_START: usize = MARKER_START + MARKER.len();
+
+/// The contents of a hidden key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Hidden {
+    /// The lock table of a slot.
+    Locks = b'l',
+    /// The writes of a committed wide step.
+    Record = b'c',
+    /// The outcome of a request that may be sent again.
+    Receipt = b'r',
+}
+
+impl Hidden {
+    /// Returns the key of this kind in a slot.
+    pub fn key(self, slot: Slot, id: &[u8]) -> Bytes {
+        [&b"{"[..], &tag_of(slot), MARKER, &[self as u8], id].concat().into()
+    }
+
+    /// Whether a key is of this kind.
+    #[inline]
+    pub fn matches(self, key: &[u8]) -> bool {
+        is_hidden(key) && key.get(KIND_START) == Some(&(self as u8))
+    }
+}
+
+/// Whether a key is hidden from clients.
+#[inline]
+pub fn is_hidden(key: &[u8]) -> bool {
+    key.get(MARKER_START..KIND_START) == Some(MARKER)
+}
+
+/// Returns a hash tag of the slot. It runs the CRC backwards from the four checksums that give this slot.
+fn tag_of(slot: Slot) -> [u8; 2] {
+    let undo_bit = |crc: u16, _| if crc & 1 == 0 { crc >> 1 } else { (crc ^ 0x1021) >> 1 | 0x8000 };
+    let mut tags =
+        (0..4_u16).map(|high| (0..16).fold(high << 14 | slot.get(), undo_bit).to_be_bytes());
+    tags.find(|tag| !tag.contains(&b'}')).expect("a test checks all slots")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ring::SLOTS;
+
+    #[test]
+    fn every_slot_has_hidden_keys() {
+        for slot in (0..SLOTS).filter_map(Slot::new) {
+            let key = Hidden::Record.key(slot, b"{id}");
+            assert_eq!(Slot::of_key(&key), slot);
+            assert!(Hidden::Record.matches(&key) && !Hidden::Locks.matches(&key));
+        }
+        assert!(!is_hidden(b"{ab}moim and some more bytes"));
+    }
+}
