@@ -67,7 +67,7 @@ impl<'a> Pattern<'a> {
             return Ok(matches!(self, Self::Element).then(|| element.clone()));
         };
         keys.spend(2 * lookup_ns(&key) + field.map_or(0, lookup_ns))?;
-        if !keys.allows(&key) {
+        if !keys.allows(&key) && !keys.may_span() {
             return Err(keys.refuse_with(
                 "CROSSSLOT a pattern of SORT names a key of another slot, which a script or transaction cannot read; \
                  nothing was changed. Begin the pattern and the sorted key with the same hash tag, as in {a}:w* and \

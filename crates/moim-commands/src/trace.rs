@@ -55,12 +55,19 @@ pub(crate) struct Trace {
     caller: Option<Caller>,
     reads: BTreeSet<Bytes>,
     authors: BTreeMap<Bytes, Caller>,
+    /// The authors of the edits that the current run has taken from a wide step.
+    applied: BTreeMap<Bytes, Caller>,
 }
 
 impl Trace {
     pub(crate) fn begin(&mut self, caller: Option<Caller>) {
         self.caller = caller;
         self.reads.clear();
+        self.applied.clear();
+    }
+
+    pub(crate) fn note_applied(&mut self, key: Bytes, author: Option<Caller>) {
+        self.applied.extend(author.map(|author| (key, author)));
     }
 
     /// Records a command that a script runs.
@@ -85,7 +92,7 @@ impl Trace {
     /// Records the keys that a finished run has written, and whether an earlier run had written each.
     pub(crate) fn note_writes<'a>(&mut self, writes: impl Iterator<Item = (&'a Bytes, bool)>) {
         let caller = self.caller.filter(|it| it.wants_writes);
-        if caller.is_none() && self.authors.is_empty() {
+        if caller.is_none() && self.authors.is_empty() && self.applied.is_empty() {
             return;
         }
         for (key, was_edited) in writes {
@@ -96,6 +103,7 @@ impl Trace {
                 self.authors.insert(key.clone(), it);
             }
         }
+        self.authors.append(&mut self.applied);
     }
 
     pub(crate) fn author_of(&self, key: &[u8]) -> Option<Caller> {

@@ -59,6 +59,17 @@ pub(crate) struct AdmittedRequest {
     pub(crate) is_fenced: bool,
     /// How often the read has started again because its result was replaced during the write-back.
     pub(crate) rereads: u8,
+    pub(crate) lock: LockState,
+}
+
+/// Whether a read or a plain write has met the lock of a wide step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LockState {
+    Unseen,
+    /// So many replies were marked.
+    Met(u8),
+    /// The key has been unlocked since the request began, so later locks do not matter.
+    Passed,
 }
 
 /// Identifies the writes of one step.

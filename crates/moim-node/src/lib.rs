@@ -20,6 +20,7 @@
 //! | `replica` | this node's copies of keys, hints and write retries |
 //! | `consensus`, [`consistent`], [`group`], [`rule`] | consistent namespaces: the protocol, its interface, its messages and its rules |
 //! | `fence`, [`fenced`] | deciding the steps of available namespaces by a majority, and the messages for that |
+//! | [`locks`] | the lock tables and commit records of commands across slots |
 //! | `anti_entropy` | comparing Merkle trees, repairing differences and refilling a lost disk |
 //! | `mending` | merging the damaged copies of several owners after a forced recovery |
 //! | `stability` | deciding when tombstones can be forgotten |
@@ -65,6 +66,7 @@ mod invalidation;
 pub mod keyspace;
 mod latency;
 pub mod limits;
+pub mod locks;
 mod lost_writes;
 pub mod membership;
 mod mending;

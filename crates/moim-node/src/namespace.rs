@@ -99,6 +99,8 @@ pub struct Namespace {
     pub conflict: Conflict,
     /// How its keys are assigned to slots. In a configuration this is a request: the cluster record decides.
     pub slots: Slots,
+    /// Whether `MGET`, `MSET`, `DEL` and `EXISTS` take keys of several slots separately, unless that is the default.
+    pub key_by_key: Option<bool>,
     /// The desired number of replicas. There are never more replicas than machines.
     pub n: Copies,
     /// The number of replicas that applies once the current ring change has finished.
@@ -195,6 +197,7 @@ impl Namespace {
             mode: Mode::Available,
             conflict: Conflict::Lww,
             slots: Slots::ByKey,
+            key_by_key: None,
             n: Copies::Anywhere(3),
             next_n: None,
             r: Level::Quorum,
@@ -278,6 +281,18 @@ impl Namespace {
         }
     }
 
+    /// Whether a program may use keys of several slots. A lock table is a hash, which a `siblings` namespace cannot store.
+    pub fn has_wide_steps(&self, level: FeatureLevel) -> bool {
+        level >= FeatureLevel::LEVEL_3
+            && self.slots == Slots::ByKey
+            && self.conflict == Conflict::Lww
+    }
+
+    /// The effective value of [`Self::key_by_key`].
+    pub fn goes_key_by_key(&self) -> bool {
+        self.key_by_key.unwrap_or_else(|| self.evicts())
+    }
+
     /// The slot of a key in this namespace.
     #[inline]
     pub fn slot_of(&self, key: &[u8]) -> Slot {
@@ -315,6 +330,8 @@ impl Namespace {
     /// it.
     fn said(&self) -> String {
         let Self { name, conflict, n, r, w, sloppy, ttl_ms, max_ttl_ms, max_pair_bytes, .. } = self;
+        let name =
+            self.key_by_key.map_or_else(|| name.clone(), |it| format!("{name} key_by_key={it}"));
         let (ttl_ms, max_ttl_ms) = (ttl_ms.unwrap_or(0), max_ttl_ms.unwrap_or(0));
         let max_pair_bytes = max_pair_bytes.unwrap_or(PAIR_BYTES_DEFAULT_BEFORE);
         let conflict =

@@ -1,7 +1,7 @@
 //! The limits and timeouts of a node, each with its unit and its relation to the other settings.
 
 pub use crate::pages::PageMutation;
-use crate::rule::{EvictionRule, FenceRule, Rule};
+use crate::rule::{EvictionRule, FenceRule, Rule, WideRule};
 
 /// The settings of a node. The defaults suit a single data centre, and the simulator uses them too.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -209,6 +209,11 @@ impl Options {
     /// The most memory that the strings and small collections of one step may take.
     pub(crate) fn kept_bytes_max(&self) -> u64 {
         self.step_bytes_max.min(crate::program::KEPT_BYTES_MAX)
+    }
+
+    /// The limit beyond which a step omits the value of this key. It never omits a hidden key.
+    pub(crate) fn kept_bytes_max_of(&self, key: &[u8]) -> u64 {
+        if moim_core::hidden::is_hidden(key) { u64::MAX } else { self.kept_bytes_max() }
     }
 
     /// The memory of the pages that a program or a write can always load, however many other pages are in use.
@@ -500,6 +505,8 @@ pub enum Mutation {
     Without(Rule),
     /// Fenced steps break this rule.
     Unfenced(FenceRule),
+    /// Wide steps break this rule.
+    Unlocked(WideRule),
     /// Eviction breaks this rule.
     Evicting(EvictionRule),
 }
@@ -513,6 +520,7 @@ impl Mutation {
             .chain(Rule::ALL.iter().copied().map(Self::Without))
             .chain(of_fences)
             .chain(EvictionRule::ALL.iter().copied().map(Self::Evicting))
+            .chain(WideRule::ALL.iter().copied().map(Self::Unlocked))
     }
 }
 

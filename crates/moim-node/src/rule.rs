@@ -1,4 +1,5 @@
-//! The rules of the protocols with votes, and of eviction. The simulator switches them off one at a time to prove that it would notice.
+//! The rules of the protocols with votes or locks, and of eviction.
+//! The simulator switches them off one at a time to prove that it would notice.
 
 macro_rules! rules {
     ($(#[$about:meta])* $rules:ident: $($(#[$doc:meta])* $variant:ident $name:literal,)*) => {
@@ -169,4 +170,55 @@ rules! {
     Behind "evict-behind",
     /// An owner waits for running steps and open votes before it raises an eviction time.
     Steps "evict-steps",
+}
+
+rules! {
+    /// A rule of wide steps. [`Mutation::Unlocked`](crate::options::Mutation) switches it off.
+    WideRule:
+    /// A program within one slot waits for a locked key.
+    StepsWait "wide-steps-wait",
+    /// A plain read waits for a locked key.
+    GetWaits "wide-get-waits",
+    /// A plain write of a locked key is acknowledged only when the key has been unlocked.
+    SetWaits "wide-set-waits",
+    /// A write respects the changes of its key since the executor read it.
+    Merge "wide-merge",
+    /// The executor reads a key only after it has locked it.
+    LockThenRead "wide-lock-then-read",
+    /// Only a run that has met no unread key counts.
+    RunAgain "wide-run-again",
+    /// A step waits only for younger steps.
+    WaitDie "wide-wait-die",
+    /// Requests that have waited for a key run before it is locked again.
+    Turns "wide-turns",
+    /// Competing requests go to one executor.
+    Delegate "wide-delegate",
+    /// A delegated request stores its outcome in a receipt.
+    Once "wide-once",
+    /// A delegated request does not run after its deadline.
+    Deadline "wide-deadline",
+    /// The home stores the writes of the other slots when the step commits.
+    Record "wide-record",
+    /// An executor whose commit has no answer leaves its locks to recovery.
+    Doubt "wide-doubt",
+    /// A slot takes the writes of a step only while it has the step's lock.
+    Grant "wide-grant",
+    /// The owners recover a step whose executor is gone.
+    Resolve "wide-resolve",
+    /// They unlock a key only after they have asked the home.
+    AskHome "wide-ask-home",
+    /// A step that was closed cannot commit.
+    Close "wide-close",
+    /// A step that was closed cannot lock its home afterwards.
+    ClosedMark "wide-closed-mark",
+    /// The record stays until every slot has its writes.
+    KeepRecord "wide-keep-record",
+    /// A step without locks reads its keys again before it replies.
+    ReadTwice "wide-read-twice",
+    /// The requests of a fenced wide step do nothing without a majority.
+    Majority "wide-majority",
+    /// A sloppy namespace stops waiting for a lock whose home is on the other side of a split.
+    Suspend "wide-suspend",
+    /// A merging wide step is recovered only when all its writes have reached their owners.
+    Settle "wide-settle",
 }

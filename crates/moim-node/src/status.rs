@@ -326,6 +326,26 @@ pub struct NodeStats {
     pub leaders_bypassed: u64,
     /// Steps that this node has voted for and not stored yet.
     pub open_votes: u64,
+    /// Wide steps that this node has committed. Each runs one or more commands across slots.
+    pub wide_steps: u64,
+    /// Requests that have run in the wide steps of this node.
+    pub wide_requests: u64,
+    /// Keys that the wide steps of this node have locked.
+    pub wide_keys: u64,
+    /// Rounds of locks in the wide steps of this node. A script that discovers keys needs several.
+    pub wide_rounds: u64,
+    /// Reads across slots that this node has answered without locks.
+    pub wide_reads: u64,
+    /// Requests across slots that started again, because an older one held their keys.
+    pub wide_conflicts: u64,
+    /// Requests across slots that this node has passed to another executor.
+    pub wide_delegations: u64,
+    /// Wide steps that this node has finished or cancelled for their executors.
+    pub wide_recoveries: u64,
+    /// Slots in which this node stores the locks or the record of a wide step.
+    pub locked_slots: u64,
+    /// How long this node has stored its oldest lock or record of a wide step.
+    pub oldest_lock_seconds: u64,
     /// Times that this node became the leader of a consistent group.
     pub takeovers: u64,
     /// Entries of consistent groups that this node has applied.

@@ -132,7 +132,7 @@ impl Routing {
     /// The lane of a key.
     pub(crate) fn lane_of(&self, namespace: NamespaceId, key: &[u8]) -> LaneId {
         let slot = self.router.node.namespaces(|all| Some(all.get(namespace)?.slot_of(key)));
-        LaneId(namespace, slot.unwrap_or_else(|| Slot::of_key(key)))
+        LaneId(namespace, slot.or_else(|| Some(Slot::of_key(key))))
     }
 }
 

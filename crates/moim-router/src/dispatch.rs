@@ -24,7 +24,7 @@ const BATCH_KEYS: usize = 1_024;
 /// The same for their bytes.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// A request on keys of one slot, and how it is answered.
+/// A request, and how it is answered.
 #[derive(Debug)]
 pub struct Job {
     /// The request.
@@ -164,16 +164,30 @@ impl Connection {
             self.router.settings.pipeline_order != PipelineOrder::Full
                 && order.admits(role, is_in_run)
         };
+        let lane = |job: &Job| self.lane_of(job.request.namespace, &job.request.key);
+        let is_free = |job: &Job| !order.is_spanned(|| lane(job));
         match step {
             Step::Done(_) => true,
             _ if order.is_idle() => true,
-            Step::One(Job { request, role, .. }) => {
-                admits(*role) || order.is_only(self.lane_of(request.namespace, &request.key))
+            Step::One(job) => match job.spanned_lanes() {
+                Some(mut lanes) => {
+                    order.is_only(LaneId(job.request.namespace, None))
+                        || (admits(self.role_across_slots(job))
+                            && !lanes.any(|lane| order.is_busy(lane)))
+                }
+                None => (admits(job.role) && is_free(job)) || order.is_only(lane(job)),
+            },
+            Step::Many(jobs, _) => {
+                jobs.first().is_none_or(|job| admits(job.role)) && jobs.iter().all(is_free)
             }
-            Step::Many(jobs, _) => jobs.first().is_none_or(|job| admits(job.role)),
             // A subscriber that reacts to a message must see the writes that were sent before it.
             Step::Task(_) | Step::Publish(_) => false,
         }
+    }
+
+    /// In a consistent namespace a wide step runs alone, so that every later token includes its writes.
+    fn role_across_slots(&self, job: &Job) -> Role {
+        if self.router.node.is_consistent(job.request.namespace) { Role::Ordered } else { job.role }
     }
 
     /// Starts the job of a command.
@@ -208,8 +222,13 @@ impl Connection {
         if self.client.skips_own_writes() {
             self.request_authorship(&mut job);
         }
-        let lane = self.lane_of(job.request.namespace, &job.request.key);
+        let LaneId(namespace, slot) = self.lane_of(job.request.namespace, &job.request.key);
         let mut order = self.order.borrow_mut();
+        let is_wide = job.spanned_lanes().map(|lanes| order.span(lanes)).is_some();
+        let lane = LaneId(namespace, slot.filter(|_| !is_wide));
+        if is_wide {
+            job.role = self.role_across_slots(&job);
+        }
         order.enter(job.role);
         if let Err(waiting) = order.start(lane) {
             return waiting.push_back(Queued { job, to });

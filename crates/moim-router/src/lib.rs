@@ -21,6 +21,7 @@
 //! | [`blocking`] | commands that wait for keys |
 //! | [`keyspace`] | commands about all keys |
 //! | [`consistent`] | the rules and commands of consistent namespaces |
+//! | `wide` | which programs may use keys of several slots |
 //! | `legacy` | the routes across slots that take several requests and are not atomic |
 //! | `first_release` | the requests for a cluster with a member of release 1 |
 //! | [`answer`], [`failure`] | turning outcomes into replies |
@@ -52,6 +53,7 @@ mod sync;
 pub mod table;
 mod tokens;
 pub mod transaction;
+mod wide;
 
 pub use call::{Call, Decided, Step, Task, finish};
 pub use client::{Client, CommandNumber};

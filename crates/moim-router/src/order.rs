@@ -4,21 +4,24 @@
 //! travel together. The node gives concurrent requests no order, even on one key: it may restamp an earlier write above a
 //! later one, and an earlier read may find a newer value than a later one.
 //!
-//! **Across slots** commands run in parallel, except where a lock depends on their order. No other kind of command
+//! **Programs across slots** share one more lane. They wait for earlier commands on the slots that they name, and later
+//! commands on those slots wait for them.
+//!
+//! **In different slots** commands run in parallel, except where a lock depends on their order. No other kind of command
 //! overtakes one that may take a lock, and a command that may release a lock overtakes nothing of another kind. A script
 //! may do both. By default a transaction overtakes nothing, and nothing overtakes it. The connection stops taking
 //! commands until such a command can start.
 
-use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
+use std::collections::{BTreeSet, VecDeque};
 
 use foldhash::fast::FixedState;
 use moim_core::NamespaceId;
 use moim_core::ring::Slot;
 
-/// A slot of a namespace.
+/// A slot of a namespace. Without a slot, it stands for the programs across slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct LaneId(pub(crate) NamespaceId, pub(crate) Slot);
+pub(crate) struct LaneId(pub(crate) NamespaceId, pub(crate) Option<Slot>);
 
 /// What a command may have to do with locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,11 +70,13 @@ pub(crate) struct Order<T> {
     lanes: Lanes<T>,
     /// The roles of those requests, and how many have each.
     roles: Vec<(Role, u32)>,
+    /// The slots that programs across slots have named since their lane was last idle.
+    spanned: BTreeSet<LaneId>,
 }
 
 impl<T> Default for Order<T> {
     fn default() -> Self {
-        Self { lanes: Lanes::default(), roles: Vec::new() }
+        Self { lanes: Lanes::default(), roles: Vec::new(), spanned: BTreeSet::new() }
     }
 }
 
@@ -93,6 +98,21 @@ impl<T> Order<T> {
     pub(crate) fn admits(&self, role: Role, is_in_run: impl FnOnce() -> bool) -> bool {
         !self.roles.iter().any(|&(earlier, _)| role.waits_for(earlier))
             && (role != Role::Release || is_in_run())
+    }
+
+    /// Whether a request runs or waits in this lane.
+    pub(crate) fn is_busy(&self, lane: LaneId) -> bool {
+        self.lanes.contains_key(&lane)
+    }
+
+    /// Whether a program across slots may still use this slot.
+    pub(crate) fn is_spanned(&self, lane: impl FnOnce() -> LaneId) -> bool {
+        !self.spanned.is_empty() && self.spanned.contains(&lane())
+    }
+
+    /// Records the slots of a program across slots.
+    pub(crate) fn span(&mut self, lanes: impl Iterator<Item = LaneId>) {
+        self.spanned.extend(lanes);
     }
 
     /// Counts a request until [`Self::leave`].
@@ -132,7 +152,9 @@ impl<T> Order<T> {
     ) -> Option<R> {
         let Entry::Occupied(mut entry) = self.lanes.entry(lane) else { return None };
         if entry.get().is_empty() {
-            entry.remove();
+            if let (LaneId(namespace, None), _) = entry.remove_entry() {
+                self.spanned.retain(|lane| lane.0 != namespace);
+            }
             return None;
         }
         Some(take(entry.get_mut()))
@@ -155,7 +177,7 @@ mod tests {
     use super::*;
 
     fn lane(key: &str) -> LaneId {
-        LaneId(NamespaceId(0), Slot::of_key(key.as_bytes()))
+        LaneId(NamespaceId(0), Some(Slot::of_key(key.as_bytes())))
     }
 
     #[test]

@@ -62,6 +62,7 @@ pub fn code_of(
         listings: Some(Listings { answers: has_answers.then(Arc::default), ..Listings::default() }),
         wants_wake_up: false,
         ignores_limit: false,
+        may_span: connection.may_span(namespace),
     }
 }
 
@@ -73,6 +74,8 @@ pub struct Plan {
     program: Program,
     /// The SHA-1 and text of each script that the program calls by its SHA-1.
     texts: Vec<(String, Bytes)>,
+    /// Its named keys, while it is tried in the slot of only one of them.
+    deferred: Vec<Bytes>,
 }
 
 impl Plan {
@@ -106,7 +109,7 @@ impl Plan {
 
     fn new(template: &Request, program: Program) -> Self {
         let template = Request { key: Bytes::new(), action: Action::Get, ..*template };
-        Self { template, program, texts: Vec::new() }
+        Self { template, program, texts: Vec::new(), deferred: Vec::new() }
     }
 
     /// Adds the texts of its scripts. They are sent only if the owner asks for them, which release 2 does not do.
@@ -128,6 +131,14 @@ impl Plan {
         self
     }
 
+    /// Tries a command across slots in the slot of this key first. That saves a wide step if it uses no other slot.
+    pub(crate) fn starting_at(mut self, key: &Bytes) -> Self {
+        if self.program.spans_slots() {
+            self.deferred = std::mem::replace(&mut self.program.keys, vec![key.clone()]);
+        }
+        self
+    }
+
     /// The keys that it names.
     pub(crate) fn keys(&self) -> &[Bytes] {
         &self.program.keys
@@ -135,7 +146,10 @@ impl Plan {
 
     /// The job that runs it. It must name a key.
     pub(crate) fn into_job(self, role: Role) -> Job {
-        if self.program.has_script() {
+        // The patterns of `SORT` can lead to other slots, as a script can.
+        let is_sort =
+            |it: &OwnedArguments| it.borrow().is(0, "sort") || it.borrow().is(0, "sort_ro");
+        if self.program.has_script() || self.program.code.commands.iter().any(is_sort) {
             return Job { request: self.request(), shape: Shape::Script(Box::new(self)), role };
         }
         let key = self.program.keys[0].clone();
@@ -226,6 +240,9 @@ impl Plan {
         let Outcome::Ran(ProgramResult::Needs(need)) = outcome else { return Ok(false) };
         let walk = || Walk::of(connection, self.template.clone());
         match need.clone() {
+            Need::Key(_) if !self.deferred.is_empty() => {
+                self.program.keys = std::mem::take(&mut self.deferred)
+            }
             Need::Key(key) => self.program.keys.push(key),
             Need::ScriptText => self.spell_out(false, &connection.router)?,
             need @ (Need::Reply(_) | Need::Subscribers(_)) => {

@@ -5,8 +5,9 @@
 //! | `GET`, plain `SET`, `SETEX`, `PSETEX` | one quorum read or write from this node |
 //! | any other read of one key | a quorum read, and then the command's function on the result |
 //! | any other command within one slot | a program in the slot's queue |
-//! | `MGET`, `MSET`, `DEL` and `EXISTS` across slots | each key by itself (`many`) |
-//! | any other command across slots | several requests in turn (`legacy`) |
+//! | a command across slots | a program in a wide step, if `wide` allows it |
+//! | otherwise `MGET`, `MSET`, `DEL` and `EXISTS` | each key by itself (`many`) |
+//! | otherwise any other command | several requests in turn (`legacy`) |
 //!
 //! In a consistent namespace only `GET` and `SET` without options keep their paths. `consistent` routes the rest.
 
@@ -28,7 +29,7 @@ use crate::program::keys_max;
 use crate::table::Command;
 use crate::{
     Call, Connection, Decided, Job, Plan, Role, Routing, Step, consistent, failure, first_release,
-    legacy, many, table,
+    legacy, many, table, wide,
 };
 
 pub(crate) fn get(call: &Call<'_>) -> Decided {
@@ -104,6 +105,12 @@ pub(crate) fn run(call: &Call<'_>) -> Decided {
         .skip(1)
         .chain(pattern_keys.iter().map(Vec::as_slice))
         .all(|key| connection.lane_of(template.namespace, key) == lane);
+    if !is_one_slot && connection.may_span(template.namespace) && fits_wide_step(call, count) {
+        let job = program_job(connection, &template, command, OwnedArguments::copy(arguments));
+        // The order of the connection knows only the slots of named keys.
+        let role = if pattern_keys.is_empty() { job.role } else { Role::Ordered };
+        return Ok(Step::One(Job { role, ..job }));
+    }
     if is_consistent && count > 0 {
         return consistent::route(call, template, is_one_slot);
     }
@@ -138,7 +145,14 @@ fn fits_one_step(call: &Call<'_>, keys: usize) -> bool {
     keys <= keys_max(node) && bytes as u64 <= WRITTEN_BYTES_MAX / 2 && !adds_siblings
 }
 
-/// The job that runs a command as a program. Its keys must share a slot.
+/// Whether a command on keys of several slots may run as one program.
+fn fits_wide_step(call: &Call<'_>, keys: usize) -> bool {
+    keys > 0
+        && fits_one_step(call, keys)
+        && !(call.command.has(Flag::PER_KEY) && wide::goes_key_by_key(call))
+}
+
+/// The job that runs a command as a program. Its keys must have the same scope.
 pub(crate) fn program_job(
     connection: &Connection,
     template: &Request,

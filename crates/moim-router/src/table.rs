@@ -29,7 +29,7 @@ const OWN: &[moim_commands::table::Command<Function>] = commands! {
     "move" 3 [WRITE FAST] (1 1 1 [RW access update]) Generic "1.0.0" moves::move_away, "Moves a key to another namespace, unless it already exists there.";
     "select" 2 [LOADING STALE FAST] (0 0 0) Connection "1.0.0" session::select, "Selects a namespace by its number or name.";
     "multi" 1 [NOSCRIPT LOADING STALE FAST ALLOW_BUSY IN_MULTI] (0 0 0) Transactions "1.2.0" transaction::multi, "Starts a transaction.";
-    "exec" 1 [NOSCRIPT LOADING STALE IN_MULTI SKIP_SLOWLOG] (0 0 0) Transactions "1.2.0" transaction::exec, "Executes the queued commands; atomic if all keys share a slot.";
+    "exec" 1 [NOSCRIPT LOADING STALE IN_MULTI SKIP_SLOWLOG] (0 0 0) Transactions "1.2.0" transaction::exec, "Executes the queued commands atomically.";
     "discard" 1 [NOSCRIPT LOADING STALE FAST ALLOW_BUSY IN_MULTI] (0 0 0) Transactions "2.0.0" transaction::discard, "Discards the queued commands.";
     "watch" -2 [NOSCRIPT LOADING STALE FAST ALLOW_BUSY ALONE IN_MULTI] (1 -1 1 [RO]) Transactions "2.2.0" transaction::watch, "Watches keys; EXEC aborts if any of them changes.";
     "unwatch" 1 [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] (0 0 0) Transactions "2.2.0" transaction::unwatch, "Stops watching keys.";

@@ -6,10 +6,11 @@ use moim_node::api::Action;
 use moim_node::consistent::Token;
 use moim_node::{Outcome, Request};
 
+use crate::wide::is_wide;
 use crate::{Callback, CommandNumber, Connection};
 
 /// The state behind `MOIM.TOKEN` and `MOIM.AFTER`.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Tokens {
     /// The token of the last command that has one.
     pub(crate) last: Option<Token>,
@@ -17,11 +18,16 @@ pub(crate) struct Tokens {
     last_number: Option<CommandNumber>,
     /// The token that reads carry.
     pub(crate) after: Option<Token>,
+    /// A wide step returns no token. If it was the last command, this read gets a token that includes it.
+    pub(crate) pending: Option<Box<Request>>,
+    /// Whether a wide step may have seen a later state than `after`. The leader then answers, until `after` has caught up.
+    is_after_behind: bool,
 }
 
 impl Tokens {
     /// Notes the token of an answer. Pipelined commands end in any order, so they give their number.
     fn note(&mut self, token: Token, number: Option<CommandNumber>) {
+        self.pending = None;
         if number.is_none() || number >= self.last_number {
             (self.last, self.last_number) = (Some(token), number);
         }
@@ -30,6 +36,7 @@ impl Tokens {
             && (after.namespace, after.partition) == (token.namespace, token.partition)
         {
             after.stamp = after.stamp.max(token.stamp);
+            self.is_after_behind = false;
         }
     }
 }
@@ -45,8 +52,12 @@ impl Connection {
     /// Submits a request with the token of `MOIM.AFTER`. The callback must call [`Self::note_token`].
     pub(crate) fn submit_with_token(&self, request: Request, reply: Callback) {
         let reply = self.reporting_failure(reply);
-        let after = self.session.borrow().tokens.after;
-        match after {
+        if is_wide(&request.action) {
+            let reply = self.noting_wide_step(&request, reply);
+            return self.router.node.submit(request, reply);
+        }
+        let Tokens { after, is_after_behind, .. } = self.session.borrow().tokens;
+        match after.filter(|_| !is_after_behind) {
             Some(after) if !needs_leader(&request.action) => {
                 self.router.node.submit_after(request, after, reply);
             }
@@ -75,6 +86,21 @@ impl Connection {
             if has_failed(&outcome) {
                 client.note_failed_request();
             }
+            reply(outcome);
+        })
+    }
+
+    /// Makes the callback of a wide step mark the connection's tokens as outdated.
+    fn noting_wide_step(&self, request: &Request, reply: Callback) -> Callback {
+        if !self.router.node.is_consistent(request.namespace) {
+            return reply;
+        }
+        let (connection, read) =
+            (self.clone(), Request { key: request.key.clone(), action: Action::Peek, ..*request });
+        Box::new(move |outcome| {
+            let mut session = connection.session.borrow_mut();
+            (session.tokens.pending, session.tokens.is_after_behind) = (Some(Box::new(read)), true);
+            drop(session);
             reply(outcome);
         })
     }

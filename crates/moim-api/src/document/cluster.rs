@@ -37,6 +37,9 @@ pub struct Namespace {
     pub mode: String,
     /// Whether fallback nodes count towards quorums.
     pub sloppy: bool,
+    /// Whether `MGET`, `MSET`, `DEL` and `EXISTS` take keys of several slots separately. It is omitted if it has its default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_by_key: Option<bool>,
     /// The default time to live of values, in milliseconds.
     pub ttl_ms: Option<u64>,
     /// The longest time to live that a value may have, in milliseconds.

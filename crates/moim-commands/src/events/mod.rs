@@ -53,7 +53,11 @@ impl Notifier {
             let fits = parts.iter().map(|part| part.len()).sum::<usize>() <= CHANNEL_BYTES_MAX;
             fits.then(|| Publication { is_sharded: false, channel: parts.concat().into(), payload })
         };
-        let is_on = |channel| self.classes.has(class) && self.classes.has(channel);
+        let is_on = |channel| {
+            self.classes.has(class)
+                && self.classes.has(channel)
+                && !moim_core::hidden::is_hidden(key)
+        };
         let of_key = is_on(Class::Keyspace).then(|| message("__keyspace@", key, event.into()));
         let of_event = is_on(Class::Keyevent)
             .then(|| message("__keyevent@", event.as_bytes(), Bytes::copy_from_slice(key)));

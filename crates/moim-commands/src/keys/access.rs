@@ -36,13 +36,14 @@ impl Keys {
 
     /// Checks that the run may use this key, and returns whether the key has an entry.
     fn admit(&mut self, key: &[u8]) -> Result<bool, Reply> {
+        self.check_unlocked(key)?;
         let number = self.run.number;
         let (is_known, is_new) = match self.entries.get_mut(key) {
             Some(entry) => (true, std::mem::replace(&mut entry.used_in, number) != number),
             None => (false, !self.run.unread.contains_key(key)),
         };
         if !is_known && !self.allows(key) {
-            return Err(self.refuse(Refusal::Other(crate::program::cross_slot(key))));
+            return Err(self.refuse_other_slot(key));
         }
         if !is_known {
             self.check_pair(key.len() as u64)?;

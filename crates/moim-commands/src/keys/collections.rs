@@ -12,7 +12,7 @@ use crate::{Expiry, Reply, wrong_type};
 const COPY_NS: u64 = 100;
 
 /// The work of storing one new element, in nanoseconds.
-const STORE_NS: u64 = 1_000;
+pub(super) const STORE_NS: u64 = 1_000;
 
 /// The most elements that one program may write. Its replicas must store them within the timeout of a request.
 const WRITTEN_ELEMENTS_MAX: u64 = 1 << 17;

@@ -15,6 +15,7 @@
 //! | `stubs` | large collections whose elements are loaded on demand |
 //! | `unfinished` | collections that an import has written only in part |
 //! | `full` | rejecting new data in a full namespace |
+//! | `locked` | keys that a wide step has locked, and the writes that it delivers |
 //! | `counters` | recording the increments of a string |
 //! | `hash`, `set`, `sorted_set`, `list`, `stream` | the view of each type of collection |
 
@@ -26,6 +27,7 @@ mod full;
 mod generic;
 mod hash;
 mod list;
+mod locked;
 mod set;
 mod sorted_set;
 mod stream;
@@ -41,6 +43,7 @@ pub use collections::View;
 pub use full::Fullness;
 pub use hash::Hash;
 pub use list::List;
+pub use locked::KeySet;
 pub use set::Set;
 pub use sorted_set::SortedSet;
 pub use stubs::Want;
@@ -95,6 +98,9 @@ pub struct Keys {
     has_edits: bool,
     id_lane: IdLane,
     fencing_number: Option<u64>,
+    locked: KeySet,
+    /// Whether a run that has met unread keys keeps its writes.
+    is_trial: bool,
     run: Run,
     pub(crate) outbox: crate::publish::Outbox,
     pub(crate) guard: crate::acl::Guard,
@@ -133,6 +139,8 @@ struct Run {
     script_ns: u64,
     wants_wake_up: bool,
     ignores_limit: bool,
+    may_span: bool,
+    has_met_lock: bool,
 }
 
 /// Methods for the caller that loads the keys and stores the edits.
@@ -240,6 +248,7 @@ impl Keys {
     pub fn end(&mut self) -> Result<(), crate::program::Unfinished> {
         use crate::program::Unfinished;
         let unread = std::mem::take(&mut self.run.unread);
+        let keeps_writes = self.is_trial && !self.is_refused();
         // A run that took unread keys for empty may have gone wrong for that reason alone.
         let unfinished = match self.run.refusal.take() {
             _ if !unread.is_empty() && self.run.keys <= KEYS_MAX => {
@@ -259,7 +268,7 @@ impl Keys {
                 return Ok(());
             }
         };
-        for (key, before) in self.run.undo.drain(..) {
+        for (key, before) in self.run.undo.drain(..).filter(|_| !keeps_writes) {
             match before {
                 Some(entry) => self.entries.insert(key, entry),
                 None => self.entries.remove(&key),

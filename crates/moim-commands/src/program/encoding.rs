@@ -25,6 +25,7 @@ const WAKE_UP: u8 = 8;
 const RESTRICTED: u8 = 16;
 const TRACED: u8 = 128;
 const HAS_ANSWERS: u8 = 32;
+const MAY_SPAN: u8 = 64;
 
 impl Code {
     /// Appends the bytes that [`Self::decode`] reads.
@@ -35,6 +36,7 @@ impl Code {
             | mark(TRANSACTION, self.is_transaction)
             | mark(MAY_LIST, self.listings.is_some())
             | mark(WAKE_UP, self.wants_wake_up)
+            | mark(MAY_SPAN, self.may_span)
             | mark(TRACED, self.caller.is_some())
             | mark(HAS_ANSWERS, answers.is_some())
             | mark(RESTRICTED, self.permissions.is_some());
@@ -103,6 +105,7 @@ impl Code {
             seed,
             listings,
             wants_wake_up,
+            may_span: marks & MAY_SPAN != 0,
             caller,
             permissions,
             ignores_limit: layout & IGNORES_LIMIT != 0,

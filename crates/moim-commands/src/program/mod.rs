@@ -42,6 +42,8 @@ pub struct Code {
     pub listings: Option<Listings>,
     /// Whether the client's node waits for the program's keys, and wants to be told when they receive something.
     pub wants_wake_up: bool,
+    /// Whether the program may use several slots. A key outside the slot of its named keys is then a [`Need::Key`].
+    pub may_span: bool,
     /// The caching client whose node needs a report of the reads or writes.
     pub caller: Option<crate::trace::Caller>,
     /// The permissions of the program's scripts; `None` allows everything. The client's node checks other commands.
@@ -123,6 +125,7 @@ impl Code {
             seed: 0,
             listings: None,
             wants_wake_up: false,
+            may_span: false,
             caller: None,
             permissions: None,
             ignores_limit: false,
@@ -146,6 +149,7 @@ impl Code {
     pub fn run(&self, keys: &mut Keys, scripts: &mut dyn ScriptEngine) -> ProgramResult {
         keys.supply(self.listings.clone(), self.seed);
         keys.set_wants_wake_up(self.wants_wake_up);
+        keys.set_may_span(self.may_span);
         keys.trace.begin(self.caller);
         keys.guard = Guard::new(self.permissions.clone());
         keys.check_room_for_program(self);

@@ -196,7 +196,9 @@ impl LargeCollections {
     /// Encodes the result of a merge, as a stub if it is large. Returns `None` if it could not be decoded again.
     pub(crate) fn encode_merged(&mut self, key: &Bytes, merged: &Object) -> Option<StoredObject> {
         let large = match merged {
-            Object::Collection(it) if it.can_be_large() => Some(it.to_large(self.node)),
+            Object::Collection(it) if it.can_be_large() && !crate::keyspace::is_hidden(key) => {
+                Some(it.to_large(self.node))
+            }
             _ => None,
         };
         let Some(whole) =

@@ -166,7 +166,9 @@ impl Group {
                 LoggedKind::Collection => {}
                 LoggedKind::Deleted | LoggedKind::Expired => {
                     cx.turn.store.overwrite(data_key(&change.key), None);
-                    cx.turn.store.observed.stamp_deletion(change.stamp);
+                    if !moim_core::hidden::is_hidden(&change.key) {
+                        cx.turn.store.observed.stamp_deletion(change.stamp);
+                    }
                 }
             }
         }

@@ -45,6 +45,8 @@ pub(super) struct Group {
     pub(super) round: u64,
     /// The requests that wait for the next batch.
     pub(super) queue: VecDeque<Waiter>,
+    /// The requests that wait for the locks of wide steps.
+    pub(super) parked: Vec<Waiter>,
     pub(super) wants: Wants,
     pub(super) loads: Loads,
     /// The reads with a token that wait for the disk.
@@ -81,6 +83,7 @@ impl Group {
             lead: None,
             round: 0,
             queue: VecDeque::new(),
+            parked: Vec::new(),
             wants: Wants::default(),
             loads: Loads::default(),
             local: None,

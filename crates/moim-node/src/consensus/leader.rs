@@ -96,6 +96,7 @@ impl Group {
             }
             let Some(lead) = &mut self.lead else { return self.prepare(0, cx) };
             let mut batch = Batch::new(self.place, self.hard.applied, cx);
+            batch.locks.has_parked = !self.parked.is_empty();
             batch.take(&mut self.queue, cx);
             batch.serve(std::mem::take(&mut self.wants), &lead.voters, cx);
             (lead.phase, lead.since_mono_ms) =
@@ -117,6 +118,7 @@ impl Group {
             return batch.into_waiters().for_each(|waiter| waiter.refuse(Answer::Refused, cx.turn));
         }
         batch.take_postponed().rev().for_each(|waiter| self.queue.push_front(waiter));
+        self.take_parked(&mut batch, cx);
         for waiter in batch.take_watchers() {
             self.add_watcher(waiter, cx);
         }
@@ -347,7 +349,7 @@ impl Group {
     pub(super) fn resign(&mut self, cx: &mut Context<'_>) {
         self.start_over(cx);
         self.wants = Wants::default();
-        for waiter in std::mem::take(&mut self.queue) {
+        for waiter in std::mem::take(&mut self.queue).into_iter().chain(self.parked.drain(..)) {
             waiter.refuse(Answer::Refused, cx.turn);
         }
     }

@@ -223,6 +223,7 @@ impl Consensus {
             self.with_group(place, turn, |group, cx| {
                 group.watch_lead(cx);
                 group.watch_loads(cx);
+                group.watch_parked(cx);
                 group.watch_fetch(cx);
                 group.watch_copy(cx);
                 group.end_waits(cx);

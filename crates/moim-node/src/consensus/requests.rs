@@ -147,7 +147,7 @@ impl Group {
         let local = self.local.as_ref().map_or(0, |local| local.len());
         if partition.is_some_and(|partition| partition != self.place.partition) {
             waiter.refuse(Answer::Rejected(Failure::NotReady(NotReady::Switching)), turn);
-        } else if self.queue.len() + local + self.loads.waiters() >= limit {
+        } else if self.queue.len() + self.parked.len() + local + self.loads.waiters() >= limit {
             let failure = Failure::Overloaded { queue: Queue::UpdatesPerSlot, limit: limit as u64 };
             waiter.refuse(Answer::Rejected(failure), turn);
         } else if let Route::Local(stamp) = waiter.submission.route {

@@ -26,7 +26,8 @@ impl Group {
     /// so an owner that has one agrees with no other.
     fn cell(&self, turn: &Turn) -> Cell {
         let (applied, accepted) = (self.hard.applied, self.hard.accepted.as_ref());
-        let count = accepted.map_or(0, |(_, entry)| entry.state.keys).max(applied.keys);
+        let count =
+            accepted.map_or(0, |(_, entry)| entry.state.visible_keys()).max(applied.visible_keys());
         let own = accepted.map_or(0, |_| turn.own().0 | 1 << 63);
         if count == 0 { Cell::default() } else { Cell { sum: applied.time.as_u64() ^ own, count } }
     }
@@ -119,8 +120,8 @@ impl Consensus {
     /// Adds the votes and the keys of the groups to this node's report before a ring change.
     pub(crate) fn add_to(&self, mut fitness: Fitness, turn: &Turn) -> Fitness {
         let mut keys = BTreeMap::<NamespaceId, u64>::new();
-        for group in self.groups.values().filter(|group| group.hard.applied.keys > 0) {
-            *keys.entry(group.place.namespace).or_default() += group.hard.applied.keys;
+        for group in self.groups.values().filter(|group| group.hard.applied.visible_keys() > 0) {
+            *keys.entry(group.place.namespace).or_default() += group.hard.applied.visible_keys();
         }
         fitness.keys.extend(keys);
         Fitness { lacks_group_votes: self.without_vote(turn).next().is_some(), ..fitness }

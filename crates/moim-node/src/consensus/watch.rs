@@ -56,7 +56,8 @@ fn changes<'log>(
             return Changes { changes, position };
         }
         position = logged.stamp;
-        if logged.key == key || (is_prefix && logged.key.starts_with(key)) {
+        let matches = logged.key == key || (is_prefix && logged.key.starts_with(key));
+        if matches && !moim_core::hidden::is_hidden(&logged.key) {
             let change = change(logged);
             bytes += change.key.len();
             bytes += if let ChangeKind::Set(value) = &change.kind { value.len() } else { 0 };

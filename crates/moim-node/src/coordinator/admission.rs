@@ -92,6 +92,7 @@ impl Coordinator {
             counts_misses: true,
             is_fenced: false,
             rereads: 0,
+            lock: crate::admitted::LockState::Unseen,
         })
     }
 

@@ -193,7 +193,7 @@ impl Coordinator {
                 return self.on_objects_fetched((id, holder), result, turn);
             }
             Some(Operation::Submission(_)) => return self.on_submission_fetched(id, result, turn),
-            _ => return,
+            _ => return self.wide.note_transfer(id, super::wide::Event::Fetched(result)),
         };
         read.is_fetching = false;
         match result {

@@ -31,6 +31,7 @@
 //! | `update` | read-modify-write requests, with one queue for each slot |
 //! | `attempts` | taking such requests to the leader that fences their steps |
 //! | `submission` | taking requests in consistent namespaces to the leader of their group |
+//! | `wide` | programs across slots |
 //! | `notifying` | keyspace notifications for writes that are not programs |
 //! | `heat` | collecting the load reports of all members |
 //! | `idle` | the time since a key was last read |
@@ -63,6 +64,7 @@ mod slots;
 mod staleness;
 mod submission;
 mod update;
+mod wide;
 mod write;
 
 pub(crate) use admission::seen_by;
@@ -100,6 +102,7 @@ pub(crate) struct Coordinator {
     operations: Operations,
     updates: Updates,
     outbox: Outbox,
+    wide: wide::Wide,
     /// The origins of the writes whose sibling the local replica is creating, by sibling number.
     siblings: BTreeMap<u64, Origin>,
     last_sibling: u64,
@@ -133,6 +136,8 @@ pub(crate) enum Origin {
     Readers(Vec<Reader>),
     /// A request that is handled in a special way for the sake of keyspace notifications.
     Notifying(Box<Notifying>),
+    /// A wide step, or a request that waits for one.
+    Wide(Box<wide::Receiver>),
     /// No receiver. Used for read repair.
     Nobody,
 }
@@ -162,6 +167,7 @@ impl Coordinator {
             operations: Operations::new(seed),
             updates: Updates::default(),
             outbox: Outbox::default(),
+            wide: wide::Wide::default(),
             siblings: BTreeMap::new(),
             last_sibling: 0,
             handover: Handover::default(),
@@ -198,7 +204,7 @@ impl Coordinator {
 
     /// Whether any updates are queued or running on this node.
     pub(crate) fn has_updates(&self) -> bool {
-        !self.updates.is_empty()
+        !self.updates.is_empty() || self.wide.is_busy()
     }
 
     /// Whether any updates of one namespace are queued or running.
@@ -272,7 +278,8 @@ impl Coordinator {
         // earlier.
         let is_in_order = |failure: &Failure| {
             matches!(failure, Failure::NotReady(NotReady::Stopping))
-                && matches!(origin, Origin::Forwarded(..))
+                && (matches!(origin, Origin::Forwarded(..))
+                    || (matches!(origin, Origin::Wide(_)) && turn.is_stopping()))
         };
         let refused = turn.admission().err().filter(|failure| !is_in_order(failure));
         let admitted = refused.map_or_else(|| self.admit(&request, allowed_bytes, turn), Err);
@@ -285,6 +292,9 @@ impl Coordinator {
             turn.heat.count(&admitted.target);
             if let Err(failure) = admission::check_limit(&request, turn) {
                 return self.finish(origin, Outcome::Failed(failure), turn);
+            }
+            if wide::is_special(&request, turn) {
+                return self.begin_wide(Job { origin, admitted }, request, turn);
             }
         }
         let job = Job { origin, admitted };
@@ -388,7 +398,7 @@ impl Coordinator {
         }
         match &outcome {
             // The client's node counts the failure.
-            _ if matches!(origin, Origin::Fenced(_)) => {}
+            _ if matches!(origin, Origin::Fenced(_) | Origin::Wide(_)) => {}
             Outcome::Failed(Failure::Unavailable { .. }) => turn.stats.unavailable += 1,
             Outcome::Failed(
                 Failure::Timeout { .. } | Failure::Outranked { .. } | Failure::Undecided { .. },
@@ -417,6 +427,7 @@ impl Coordinator {
             Origin::Step(part) => self.updates.note(part, Event::Ended(outcome)),
             Origin::DeleteOfRead(job) => self.finish(job.origin, outcome, turn),
             Origin::Notifying(notifying) => self.finish_notifying(*notifying, outcome, turn),
+            Origin::Wide(receiver) => self.wide.note(*receiver, wide::Event::Ended(outcome)),
             Origin::Readers(_) | Origin::Nobody => {}
         }
     }
@@ -434,6 +445,7 @@ impl Coordinator {
                 self.updates.note(part, Event::Read(object.cloned(), part.complete));
             }
             Origin::DeleteOfRead(job) => self.delete_what_was_read(*job, object, turn),
+            Origin::Wide(receiver) => self.wide.note(*receiver, wide::Event::Read(object.cloned())),
             Origin::Readers(readers) => {
                 self.sharing.answered(readers.len());
                 for reader in readers {

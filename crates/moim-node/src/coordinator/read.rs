@@ -22,6 +22,7 @@ use super::holders::{
 use super::slots::{Quota, Slots};
 use super::staleness::StalenessOp;
 use super::{Coordinator, Job, Operation, Origin};
+use crate::admitted::LockState;
 use crate::admitted::unavailable;
 use crate::api::{Intent, ReplicaError};
 use crate::limits::is_eviction;
@@ -57,7 +58,9 @@ impl Coordinator {
         turn: &mut Turn,
     ) {
         Self::follow_ring(&mut job.admitted, turn);
-        let own = Self::own_copy_of(&job, turn);
+        // A wide step must not miss the last write of the node that has locked the key.
+        let grantor = job.origin.grantor();
+        let (own, preferred) = (Self::own_copy_of(&job, turn).or(grantor), preferred.or(grantor));
         let mut owners = self.read_order(job.admitted.read_owners(), own.is_some(), turn);
         if preferred.is_some() {
             owners.sort_by_key(|&(_, owner)| (Some(owner) != own, Some(owner) != preferred));
@@ -69,7 +72,10 @@ impl Coordinator {
         let mut read =
             Box::write(Box::new_uninit(), ReadOp::new(job, owners, own, sampled_wall_ms));
         let id = turn.next_op();
-        if read.job.origin.is_asked() && read.job.admitted.is_use {
+        if read.job.origin.is_asked()
+            && read.job.admitted.is_use
+            && read.job.admitted.lock != LockState::Passed
+        {
             self.sharing.note(&read.job.admitted.target, id);
         }
         let is_asked = Self::ask_first(id, &mut read, turn);
@@ -412,10 +418,16 @@ impl Coordinator {
     fn read_done(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Read(mut read)) = self.operations.remove(id) else { return };
         let next = read.next.take();
-        if let Origin::Step(part) = read.job.origin {
-            read.job.origin = Origin::Step(part.with_complete(read.complete()));
+        let is_locked = matches!(read.job.admitted.lock, LockState::Met(_));
+        if let Origin::Step(_) | Origin::Wide(_) = read.job.origin {
+            let complete = read.complete();
+            read.job.note_read(complete);
         }
-        self.answer_read(read, turn);
+        if is_locked && read.job.origin.waits_for_locks(crate::rule::WideRule::GetWaits, turn) {
+            self.read_after_lock(read.into_job(), turn);
+        } else {
+            self.answer_read(read, turn);
+        }
         self.read_ended(id, next, turn);
     }
 

@@ -120,6 +120,7 @@ impl WriteOp {
     fn take_answer(&mut self, outcome: fn(&Self) -> Outcome) -> Option<ClientAnswer> {
         let origin = self.origin.take()?;
         let outcome = outcome(self);
+        let origin = self.after_lock(origin, &outcome);
         let read = self.intent == Intent::Read && matches!(outcome, Outcome::Written { .. });
         let read = read.then(|| self.stored.clone());
         Some(ClientAnswer { origin, outcome, started_mono_ms: self.admitted.started_mono_ms, read })

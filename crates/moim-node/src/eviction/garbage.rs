@@ -80,8 +80,9 @@ impl Collector {
     pub(super) fn on_page(&mut self, page: Option<ListedPage>, turn: &mut Turn) {
         let Some((Scan { place, is_clean, .. }, page)) = self.scan.take().zip(page) else { return };
         let time = turn.store.evicted.of(place);
-        let hidden = page.entries.iter().filter(|(_, it)| {
-            StoredObject::decode(it.clone()).is_ok_and(|it| time.hides(&it.header))
+        let hidden = page.entries.iter().filter(|(key, it)| {
+            !keyspace::is_hidden(key)
+                && StoredObject::decode(it.clone()).is_ok_and(|it| time.hides(&it.header))
         });
         let targets = hidden.filter_map(|(key, _)| turn.placement.target_of(key));
         let victims: Vec<_> = targets

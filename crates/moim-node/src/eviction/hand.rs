@@ -198,7 +198,10 @@ impl Cache {
                 time.hides(&stored.header) || stored.header.created_ms(turn.now.wall_ms).is_none();
             let is_unused =
                 written <= cutoff && (is_dead || !self.reads.is_set(place.partition, hash));
-            if (is_unused || is_forced) && turn.is_plausible(written) && !steps.holds(place, &key) {
+            if (is_unused || is_forced)
+                && turn.is_plausible(written)
+                && !steps.holds(place, &key, turn)
+            {
                 until = until.max(written);
                 left_bytes =
                     left_bytes.saturating_sub(Footprint::of(&data_key, &stored).stored_bytes());

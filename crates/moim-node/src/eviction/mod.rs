@@ -48,8 +48,8 @@ pub(crate) trait Steps {
     /// Whether a tree has a running step, an open vote or a lock on this node.
     fn is_busy(&self, place: Place, turn: &Turn) -> bool;
 
-    /// Whether a key has an open vote or a lock on this node.
-    fn holds(&self, place: Place, key: &[u8]) -> bool;
+    /// Whether a key has an open vote or a lock on this node, or stores the state of wide steps.
+    fn holds(&self, place: Place, key: &[u8], turn: &Turn) -> bool;
 }
 
 /// This node's state for all evicting namespaces.

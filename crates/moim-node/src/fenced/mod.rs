@@ -32,6 +32,8 @@ pub enum FenceMessage {
     Group(Place, RoundId, GroupMessage),
     /// These rounds are finished, so their entries and all earlier ones can be dropped.
     Finished(Vec<(Place, RoundId)>),
+    /// A message about wide steps.
+    Wide(crate::locks::WideMessage),
 }
 
 impl FenceMessage {

@@ -25,13 +25,26 @@ pub struct State {
     pub time: Hlc,
     /// The version of the cluster record under which the entry was made.
     pub record: u64,
-    /// The number of keys.
+    /// The number of keys in the low 36 bits, and the number of hidden keys above them.
     pub keys: u64,
     /// No key or field expires before this Unix millisecond. It is 0 if none expires.
     pub next_deadline_ms: u64,
 }
 
+/// A hidden key adds this to the number of keys, so that one number counts both kinds.
+const HIDDEN_KEY: u64 = 1 << 36;
+
 impl State {
+    /// The amount that a key adds to [`Self::keys`].
+    pub(crate) fn count_of(key: &[u8]) -> u64 {
+        if moim_core::hidden::is_hidden(key) { HIDDEN_KEY } else { 1 }
+    }
+
+    /// The number of keys that clients see.
+    pub(crate) fn visible_keys(&self) -> u64 {
+        self.keys % HIDDEN_KEY
+    }
+
     /// Orders the states of one group. A forced recovery may continue from an earlier index.
     pub(crate) fn progress(&self) -> (u64, u64) {
         (recoveries(self.record), self.index)

@@ -21,7 +21,9 @@ use moim_core::object::{Collection, Object, RowName, expiry_of};
 use moim_core::ring::{Partition, PartitionCount, SLOTS};
 use moim_storage::{Family, PutMany, Reclaim, Write};
 
-pub(crate) use self::fences::{META_FENCE_LOST, META_FENCE_PROMISE, META_FENCE_VOTE, fence_key};
+pub(crate) use self::fences::{
+    META_FENCE_LOCKS, META_FENCE_LOST, META_FENCE_PROMISE, META_FENCE_VOTE, fence_key,
+};
 pub use self::fences::{META_FENCES, is_always_synced};
 pub(crate) use self::groups::{
     LOGGED_SERIAL, META_GROUPS, group_deadline_name, group_deadlines, group_key, group_ranges,
@@ -267,6 +269,12 @@ pub fn after(persisted: &Bytes) -> Bytes {
 pub fn split_data_key(persisted: &Bytes) -> Option<(NamespaceId, u32, Bytes)> {
     let (namespace, hash) = split_prefix(persisted)?;
     Some((namespace, hash, persisted.slice(PREFIX_BYTES..)))
+}
+
+/// Whether a data key is that of a [hidden](moim_core::hidden) key.
+#[inline]
+pub fn is_hidden(persisted: &[u8]) -> bool {
+    persisted.get(PREFIX_BYTES..).is_some_and(moim_core::hidden::is_hidden)
 }
 
 /// Returns the hash in a data key that this module built.

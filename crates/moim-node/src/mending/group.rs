@@ -327,7 +327,10 @@ impl GroupJob {
     /// Adds a key to the state and to the group's index of deadlines, which may have lost rows too.
     fn count(&mut self, key: &Bytes, object: &Header, turn: &mut Turn) {
         let state = &mut self.state;
-        (state.keys, state.time) = (state.keys + 1, state.time.max(object.written()));
+        (state.keys, state.time) = (
+            state.keys + State::count_of(&key[keyspace::PREFIX_BYTES..]),
+            state.time.max(object.written()),
+        );
         let deadline_ms =
             key_deadline_ms(object).into_iter().chain(field_deadline_ms(object)).min();
         let Some((deadline_ms, (.., user_key))) = deadline_ms.zip(keyspace::place_of(key)) else {

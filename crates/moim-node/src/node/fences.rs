@@ -25,6 +25,11 @@ impl Node {
             FenceMessage::Group(place, round, message) => {
                 self.fence.on_message(from, place, round, message, turn);
             }
+            FenceMessage::Wide(crate::locks::WideMessage::Locked(reply)) => {
+                self.coordinator.note_locked(&reply);
+                self.on_message(from, *reply);
+            }
+            FenceMessage::Wide(message) => self.coordinator.on_wide_message(from, message, turn),
             FenceMessage::Finished(rounds) => self.fence.on_finished(rounds, turn),
         }
     }

@@ -85,6 +85,7 @@ impl Node {
             Timer::SlowAttempt(id) => self.coordinator.on_slow_attempt(id, turn),
             Timer::Probe(peer) => turn.advance_probe(peer),
             Timer::Fence => self.fence.on_tick(turn),
+            Timer::Wide => self.coordinator.on_wide_tick(turn),
             Timer::Groups => self.consensus.on_tick(turn),
             Timer::Notices => self.consensus.on_notices_due(turn),
             Timer::Upkeep => self.consensus.on_upkeep(turn),
@@ -178,7 +179,7 @@ impl Node {
     }
 
     #[expect(clippy::too_many_lines, reason = "one arm for each kind of message")]
-    fn on_message(&mut self, from: NodeId, message: Message) {
+    pub(super) fn on_message(&mut self, from: NodeId, message: Message) {
         let turn = &mut self.turn;
         match message {
             Message::Ping => turn.send_plain(from, Message::Pong),

@@ -28,12 +28,16 @@ struct RunningSteps<'a> {
 
 impl Steps for RunningSteps<'_> {
     fn is_busy(&self, place: Place, turn: &Turn) -> bool {
-        (self.fence.has_open_vote(place) || self.coordinator.has_updates_in(place, turn))
+        (self.fence.has_open_vote(place)
+            || self.coordinator.has_updates_in(place, turn)
+            || turn.store.locks.tables().any(|(locked, ..)| locked == place))
             && turn.keeps_eviction(EvictionRule::Steps)
     }
 
-    fn holds(&self, place: Place, key: &[u8]) -> bool {
+    fn holds(&self, place: Place, key: &[u8], turn: &Turn) -> bool {
         self.fence.has_open_vote_on(place, key)
+            || moim_core::hidden::is_hidden(key)
+            || turn.store.locks.is_locked(place.namespace, key)
     }
 }
 

@@ -109,7 +109,7 @@ impl Node {
     pub fn new(now: Now, mut boot: Boot) -> Result<Self, BootError> {
         let (seed, votes, none_left) = (boot.seed, boot.votes()?, boot.leftovers()?);
         let former = boot.former_record()?;
-        let fences = std::mem::take(&mut boot.stored_fences);
+        let mut fences = std::mem::take(&mut boot.stored_fences);
         let mut node = Self {
             coordinator: Coordinator::new(seed),
             replica: Replica::new(seed, none_left),
@@ -139,6 +139,7 @@ impl Node {
         node.replica.resume_removal(former, &node.turn);
         node.keep_generation();
         node.know_members();
+        node.turn.store.locks = crate::locks::LockIndex::restore(&mut fences);
         node.fence.restore(fences, &mut node.turn);
         node.replica.read_hints(&mut node.turn);
         node.set_clocks(seed);
@@ -194,6 +195,7 @@ impl Node {
         while self.coordinator.advance_updates(scripts, &mut self.turn)
             || self.fence.advance(&mut self.turn)
             || self.consensus.advance(scripts, &mut self.turn)
+            || self.coordinator.advance_wide(scripts, &mut self.turn)
         {
             self.run_local();
         }

@@ -241,6 +241,7 @@ impl Node {
         let queued = record.switching.iter().filter(|&&id| {
             self.coordinator.has_updates_of(id)
                 || self.fence.has_open_votes_in(id)
+                || self.turn.store.locks.tables().any(|(place, ..)| place.namespace == id)
                 || self.consensus.has_unapplied_writes(id, &self.turn)
         });
         let queued = queued.copied().collect();
@@ -279,7 +280,7 @@ fn has_same_owners(previous: &Record, later: &Record) -> bool {
 /// Whether the answer to a message depends on the owners of a partition.
 fn depends_on_owners(message: &Message) -> bool {
     if let Message::Fence(message) = message {
-        return !message.is_about_sender();
+        return !message.is_about_sender() && !matches!(**message, FenceMessage::Wide(_));
     }
     matches!(
         message,

@@ -212,6 +212,8 @@ impl Node {
             cache_bytes: store.bytes(),
             cache_objects: store.objects(),
             open_votes: self.fence.open_votes() as u64,
+            locked_slots: self.turn.store.locks.tables().count() as u64,
+            oldest_lock_seconds: self.coordinator.oldest_lock_ms(&self.turn) / 1_000,
             shed_per_mille: u64::from(self.coordinator.shed_per_mille()),
             unsynced_bytes: store.unsynced_bytes(),
             operations: self.operations() as u64,

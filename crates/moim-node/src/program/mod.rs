@@ -29,24 +29,41 @@ pub(crate) const WHOLE_BITMAP_BYTES_MAX: u64 = 16 << 10;
 /// Commands that take effect together or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Program {
-    /// The distinct keys that the program names, all in one slot. The first is the request's key.
-    /// The program may also use other keys of that slot.
+    /// The distinct keys that the program names. The first is the request's key. The program may also use other keys of
+    /// their slot. If [`Code::may_span`] is set and they are in several slots, it may use any key.
     pub keys: Vec<Bytes>,
     /// The program's commands.
     pub code: Code,
     /// Keys that must not have changed since the client read them; otherwise nothing is done.
     pub watched: Vec<Watched>,
     access: Access,
+    is_lock_request: bool,
 }
 
 impl Program {
     /// A program on these keys.
     pub fn new(keys: Vec<Bytes>, code: Code, watched: Vec<Watched>) -> Self {
-        let access = match code.access() {
+        let of_locks = crate::locks::access_of(&code);
+        let access = match of_locks.unwrap_or_else(|| code.access()) {
             Access::Overwrite if !watched.is_empty() => Access::Update,
             access => access,
         };
-        Self { keys, code, watched, access }
+        Self { keys, code, watched, access, is_lock_request: of_locks.is_some() }
+    }
+
+    /// Whether the program carries a request of a wide step (see [`crate::locks`]).
+    #[inline]
+    pub(crate) fn is_lock_request(&self) -> bool {
+        self.is_lock_request
+    }
+
+    /// Whether the program needs a wide step, in a namespace that has several slots.
+    #[inline]
+    pub fn spans_slots(&self) -> bool {
+        let mut slots = self.keys.iter().map(|key| moim_core::ring::Slot::of_key(key));
+        self.code.may_span
+            && self.keys.len() > 1
+            && slots.next().is_some_and(|first| slots.any(|it| it != first))
     }
 
     /// A program on the keys that its commands name and the keys that are watched.

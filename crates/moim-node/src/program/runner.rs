@@ -16,7 +16,7 @@ use crate::update::Update;
 use crate::wanted::Wanted;
 
 /// How often one program may run again because it used keys that it did not declare.
-const ROUNDS_MAX: u32 = 100;
+pub(crate) const ROUNDS_MAX: u32 = 100;
 
 /// The commands of one run.
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +47,8 @@ pub(crate) enum Run {
     Omitted,
     /// A page is not available yet. The caller must run the work again in a later turn.
     Deferred,
+    /// A wide step has locked a key. The caller must run the work again when keys have been unlocked.
+    Locked,
 }
 
 /// The conditions of one run.
@@ -61,14 +63,23 @@ pub(crate) struct Runner {
 }
 
 impl Runner {
+    /// The conditions for a lock request. It has no limits, because a committed step must get its writes stored.
+    pub(crate) fn for_locks(now_ms: u64, edits: Edits, may_defer: bool) -> Self {
+        let pages =
+            if may_defer { Allowance::deferring(u64::MAX) } else { Allowance::blocking(u64::MAX) };
+        Self { now_ms, rounds: 0, edits, pages }
+    }
+
     pub(crate) fn run(
         self,
         work: Work<'_>,
         keys: &mut Keys,
         scripts: &mut dyn ScriptEngine,
-        (wanted, own, options): (&mut Wanted, NodeId, &Options),
+        context: (&mut Wanted, NodeId, &Options),
     ) -> Run {
-        keys.begin(self.now_ms);
+        if matches!(work, Work::Program(it) if it.watched_keys().any(|key| keys.is_locked(key))) {
+            return Run::Locked;
+        }
         let run = |keys: &mut Keys| match work {
             Work::Update(update, key) => update.apply(keys, key),
             Work::Program(program) => {
@@ -78,10 +89,21 @@ impl Runner {
                 Outcome::Ran(program.code.run(keys, scripts))
             }
         };
+        self.run_with(run, keys, context)
+    }
+
+    pub(crate) fn run_with(
+        self,
+        run: impl FnOnce(&mut Keys) -> Outcome,
+        keys: &mut Keys,
+        (wanted, own, options): (&mut Wanted, NodeId, &Options),
+    ) -> Run {
+        keys.begin(self.now_ms);
         let mut pages = self.pages;
         let outcome = pages.attempt(|| keys.attempt(run).ok()).ok().flatten();
         wanted.page_bytes = pages.loaded_bytes;
         let unread = match keys.end() {
+            Err(_) if keys.has_met_lock() => return Run::Locked,
             Ok(()) if self.edits == Edits::Replacing => keys.unloaded(),
             Ok(()) => Vec::new(),
             Err(Unfinished::Unread(unread)) => unread,

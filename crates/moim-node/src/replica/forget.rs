@@ -120,13 +120,15 @@ impl Replica {
 
     /// Removes or prunes a key's object if that is safe.
     pub(crate) fn forget(target: &Target, stored: Option<StoredObject>, turn: &mut Turn) {
-        let Some(stored) = stored else { return };
+        // A wide step may still move the deadline of a locked key.
+        let Some(stored) = stored.filter(|_| !turn.is_locked(target)) else { return };
         let policy = turn.placement.policy(target.namespace);
         let max_ttl_ms = policy.and_then(|policy: &Namespace| policy.max_ttl_ms);
         let rules = Self::moment(target, turn);
         let place = target.place();
         if (turn.has_evictions(place)
             || (is_eviction(&stored.header) && !turn.has_eviction_ended(place)))
+            && !crate::keyspace::is_hidden(&target.data_key)
             && turn.keeps_eviction(EvictionRule::Forget)
         {
             return Self::forget_evicted(target, &stored.header, rules, turn);

@@ -81,7 +81,8 @@ impl Replica {
             let Some((_, hash, key)) = keyspace::split_data_key(&persisted) else { continue };
             match Object::decode(encoded) {
                 Ok(object) => {
-                    let live = object.created_ms(turn.now.wall_ms).is_some();
+                    let live = object.created_ms(turn.now.wall_ms).is_some()
+                        && !keyspace::is_hidden(&persisted);
                     keys.push((hash, (key, object.written(), live)));
                 }
                 Err(_) => turn.stats.undecodable += 1,

@@ -54,6 +54,7 @@ use crate::api::{BatchId, DiskRoom, Effect, ReadId, ReplicaError};
 use crate::exchange::Answer;
 use crate::keyspace;
 use crate::limits::tombstone;
+use crate::locks::marked;
 use crate::message::{Message, OpId, PageRequest, ReadPart, ReadResult, WriteBack, WriteResult};
 use crate::namespace::Conflict;
 use crate::store::CacheLookup;
@@ -517,9 +518,14 @@ impl Replica {
         let Some(work) = self.unless_lacking(work, held, turn) else { return };
         match work {
             Work::Join { asker, target, incoming, fallback_for } => {
+                let is_locked = turn.is_locked(&target);
                 let (result, reveals) =
                     self.join_write((target, fallback_for), (held, batch), incoming, turn);
-                turn.send(asker.node, reveals, Message::WriteReply { op: asker.op, result });
+                turn.send(
+                    asker.node,
+                    reveals,
+                    marked(Message::WriteReply { op: asker.op, result }, is_locked),
+                );
             }
             Work::Read { asker, target, is_use, from_disk, .. } => {
                 if is_use {
@@ -532,7 +538,10 @@ impl Replica {
                 turn.send(
                     asker.node,
                     batch,
-                    Message::ReadReply { op: asker.op, result, from_disk, complete },
+                    marked(
+                        Message::ReadReply { op: asker.op, result, from_disk, complete },
+                        turn.is_locked(&target),
+                    ),
                 );
             }
             Work::Confirm { asker, digest, .. } if held.map(Header::digest) == Some(digest) => {
@@ -622,7 +631,10 @@ impl Replica {
                 turn.send(
                     asker.node,
                     batch,
-                    Message::ReadReply { op: asker.op, result, from_disk, complete },
+                    marked(
+                        Message::ReadReply { op: asker.op, result, from_disk, complete },
+                        turn.is_locked(&target),
+                    ),
                 );
             }
             Work::MakeSibling(write) => self.make_sibling(*write, stored, turn),

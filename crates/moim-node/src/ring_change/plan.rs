@@ -197,6 +197,12 @@ fn check_namespace(
     if policy.is_consistent() {
         check_level(record, "mode = 'consistent'")?;
     }
+    if policy.key_by_key.is_some() && record.level < FeatureLevel::LEVEL_3 {
+        return Err(format!(
+            "key_by_key needs feature level {}, below which commands always go key by key: set it after `moim upgrade finish`",
+            FeatureLevel::LEVEL_3
+        ));
+    }
     if let Some(known) = known.filter(|known| known.conflict != policy.conflict) {
         return Err(format!(
             "conflict = '{}' is fixed when a namespace is created: create another namespace",

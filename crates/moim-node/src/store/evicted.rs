@@ -46,7 +46,10 @@ impl EvictionTimes {
         key: &[u8],
         held: Option<&Header>,
     ) -> Option<(Place, Hlc, BatchId)> {
-        if self.is_empty() || held.is_some_and(|it| !self.highest.hides(it)) {
+        if self.is_empty()
+            || held.is_some_and(|it| !self.highest.hides(it))
+            || keyspace::is_hidden(key)
+        {
             return None;
         }
         let (place, ..) = keyspace::place_of(key)?;

@@ -54,6 +54,9 @@ pub(crate) struct Footprint(SmallVec<[(Option<Slice>, Size); 2]>);
 impl Footprint {
     /// The footprint of an object with this persisted key, whose record has `record_bytes`.
     pub(super) fn new(data_key: &[u8], object: &Header, record_bytes: usize) -> Self {
+        if keyspace::is_hidden(data_key) {
+            return Self::default();
+        }
         let key_bytes =
             data_key.len().saturating_sub(keyspace::PREFIX_BYTES) as u64 + KEY_OVERHEAD_BYTES;
         let size = |value_bytes: u64, lasting_bytes: u64| Size {

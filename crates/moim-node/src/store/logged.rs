@@ -58,6 +58,7 @@ impl Store {
         self.observed.note_write(&key, stored.as_ref().map(|it| &it.header));
         self.logged.reads.entry(key.clone()).and_modify(|is_outdated| *is_outdated = true);
         self.large.forget(&key);
+        self.note_locks(&key, stored.as_ref());
         let value = stored.as_ref().map(|stored| stored.encoded.clone());
         if let Some(stored) = &stored {
             self.note_size(stored);

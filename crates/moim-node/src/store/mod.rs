@@ -118,6 +118,7 @@ pub(crate) struct Store {
     pub(crate) log_bytes: u64,
     logged: logged::Logged,
     pub(crate) observed: Observed,
+    pub(crate) locks: crate::locks::LockIndex,
 }
 
 /// A batch that is not durable yet.
@@ -161,6 +162,7 @@ impl Store {
             log_bytes: 0,
             logged: logged::Logged::default(),
             observed: Observed::default(),
+            locks: crate::locks::LockIndex::default(),
         }
     }
 
@@ -175,6 +177,7 @@ impl Store {
         let is_dropped =
             |key: &Bytes| keyspace::place_of(key).is_some_and(|(it, ..)| places.contains(&it));
         self.large.forget_all(is_dropped);
+        self.batch.extend(self.locks.drop_places(|place| places.contains(&place)));
         self.logged.outdate(is_dropped);
         let is_dropped_row =
             |row: &[u8]| keyspace::place_of_row(row).is_some_and(|it| places.contains(&it));
@@ -354,6 +357,8 @@ impl Store {
         if let Some(stored) = &stored {
             self.note_size(stored);
         }
+        // A salvage may have lost a lock table or its copy.
+        self.note_locks(key, stored.as_ref());
         // Evict first, so that the loaded object is still cached when the waiting work looks it up.
         self.evict();
         let object = CachedObject::of(stored);
@@ -380,6 +385,7 @@ impl Store {
         self.note_size(&stored);
         self.written += 1;
         self.observed.note_write(&key, Some(&stored.header));
+        self.note_locks(&key, Some(&stored));
         let value = self.replace(&key, Some(stored)).expect("an object has a record");
         self.write(Write::Put { family: Family::Data, key, value });
         self.evict();
@@ -396,7 +402,10 @@ impl Store {
     pub(crate) fn remove(&mut self, key: &Bytes) -> BatchId {
         self.write(Write::Delete { family: Family::Data, key: key.clone() });
         self.replace(key, None);
-        self.observed.note(|| Observation::Removed(key.clone()));
+        self.note_locks(key, None);
+        if !keyspace::is_hidden(key) {
+            self.observed.note(|| Observation::Removed(key.clone()));
+        }
         self.next_batch
     }
 
@@ -470,6 +479,17 @@ impl Store {
         let result = change(&mut self.rows, &mut self.batch);
         self.batch_bytes += self.batch[start..].iter().map(|it| it.bytes() as u64).sum::<u64>();
         result
+    }
+
+    /// Keeps the index of locks equal to the stored lock tables.
+    #[inline]
+    fn note_locks(&mut self, key: &[u8], stored: Option<&StoredObject>) {
+        if key
+            .get(keyspace::PREFIX_BYTES..)
+            .is_some_and(|it| moim_core::hidden::Hidden::Locks.matches(it))
+        {
+            self.batch.extend(self.locks.note(key, stored.map(|it| &it.header)));
+        }
     }
 
     fn note_size(&mut self, stored: &StoredObject) {

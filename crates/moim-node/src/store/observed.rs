@@ -40,6 +40,9 @@ impl Observed {
     /// Records the new object of a key, or its deletion by a consistent group.
     #[inline]
     pub(super) fn note_write(&mut self, key: &Bytes, header: Option<&Header>) {
+        if !self.is_on || crate::keyspace::is_hidden(key) {
+            return;
+        }
         let version = |it: &Header| VersionHash::of(key, it.digest());
         self.note(|| Observation::Changed(key.clone(), header.map_or(VersionHash::NONE, version)));
         self.note_deadlines(key, header);
@@ -55,7 +58,7 @@ impl Observed {
     /// Records the deadlines of an object that a client may cache. Fields need none, because a write removes them.
     #[inline]
     pub(super) fn note_deadlines(&mut self, key: &Bytes, header: Option<&Header>) {
-        if let Some(header) = header.filter(|_| self.is_on) {
+        if let Some(header) = header.filter(|_| self.is_on && !crate::keyspace::is_hidden(key)) {
             let expiring = header
                 .version_headers()
                 .filter(|it| it.expires_ms != 0 && it.content != Content::Deleted);

@@ -79,7 +79,7 @@ impl Limits {
 
     /// Counts the keys of a program that has just run, if it only reads.
     pub(crate) fn count_program(&mut self, namespace: NamespaceId, program: &Program, keys: &Keys) {
-        if program.access() == Access::Read {
+        if program.access() == Access::Read && !program.is_lock_request() {
             for key in &program.keys {
                 self.count_reads(namespace, keys.has_value(key), 1);
             }

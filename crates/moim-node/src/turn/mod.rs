@@ -32,6 +32,7 @@ mod fixture;
 mod gate;
 mod late;
 mod limits;
+mod locks;
 mod paging;
 mod peer_clocks;
 mod prefetch;

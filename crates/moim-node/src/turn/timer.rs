@@ -35,6 +35,8 @@ pub(crate) enum Timer {
     Probe(NodeId),
     /// Look at the fenced groups that wait for something.
     Fence,
+    /// Look at the wide steps, and at the locks that this node holds.
+    Wide,
     /// Look at the consistent groups that wait for something.
     Groups,
     /// Announce the chosen entries of groups that have become idle.

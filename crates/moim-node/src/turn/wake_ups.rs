@@ -54,6 +54,19 @@ impl WakeUps {
         }
     }
 
+    /// Notes the keys in which the blocking commands of a wide step have found nothing.
+    pub(crate) fn note_keys(
+        &mut self,
+        namespace: NamespaceId,
+        keys: &[(Bytes, NodeId)],
+        turn: &Turn,
+    ) {
+        for (key, node) in keys {
+            self.age(turn.now.mono_ms);
+            self.current.insert((WaitedKeyHash::of(namespace, key), *node));
+        }
+    }
+
     fn age(&mut self, mono_ms: u64) {
         let is_old = mono_ms >= self.began_mono_ms + GENERATION_MS;
         if is_old || self.current.len() >= GENERATION_NOTES_MAX {
@@ -105,6 +118,6 @@ fn send(by_node: BTreeMap<NodeId, Vec<WaitedKeyHash>>, turn: &mut Turn) {
 }
 
 /// Whether the reply is an array or a string, as opposed to a null, a number or an error.
-fn has_elements(outcome: &Outcome) -> bool {
+pub(crate) fn has_elements(outcome: &Outcome) -> bool {
     outcome.reply().is_some_and(EncodedReply::has_contents)
 }

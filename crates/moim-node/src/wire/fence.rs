@@ -41,6 +41,10 @@ pub(super) fn put(out: &mut Vec<u8>, message: &FenceMessage) {
             put_round(out, *round);
             put_group(out, message);
         }
+        FenceMessage::Wide(message) => {
+            out.put_u8(48);
+            super::wide::put(out, message);
+        }
         FenceMessage::Busy(busy_ms) => {
             out.put_u8(4);
             out.put_u32(*busy_ms);
@@ -73,6 +77,7 @@ pub(super) fn take(reader: &mut Reader) -> Result<FenceMessage, DecodeError> {
         17 => FenceMessage::Late(LateMessage::Confirm(node(reader)?)),
         18 => FenceMessage::Late(LateMessage::Bypassed),
         19 => FenceMessage::Late(LateMessage::Yields(reader.u32("duration")?)),
+        48 => FenceMessage::Wide(super::wide::take(reader)?),
         _ => return Err(DecodeError::Invalid("fence message")),
     })
 }
@@ -288,12 +293,12 @@ pub(crate) fn entry(reader: &mut Reader) -> Result<Option<Arc<Entry>>, DecodeErr
     option(reader, |it| Entry::take(it).map(Arc::new))
 }
 
-fn put_clock(out: &mut Vec<u8>, clock: ClockReading) {
+pub(super) fn put_clock(out: &mut Vec<u8>, clock: ClockReading) {
     out.put_u64(clock.run);
     out.put_varint(clock.mono_ms);
 }
 
-fn clock(reader: &mut Reader) -> Result<ClockReading, DecodeError> {
+pub(super) fn clock(reader: &mut Reader) -> Result<ClockReading, DecodeError> {
     Ok(ClockReading { run: reader.u64("run")?, mono_ms: index(reader)? })
 }
 

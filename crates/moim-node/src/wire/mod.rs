@@ -40,6 +40,7 @@ mod request;
 pub(crate) mod submission;
 mod tracking;
 mod vote;
+pub(crate) mod wide;
 
 #[cfg(test)]
 mod tests;

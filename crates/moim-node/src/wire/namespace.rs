@@ -21,6 +21,10 @@ const AGREED_MAX: usize = 10_000;
 const _: () =
     assert!(AGREED_MAX > 2 * NAMESPACES_MAX + DELETED_MAX, "a full record could not be decoded");
 
+/// Flags in the byte of `sloppy`. They say that `key_by_key` is set, and that it is true.
+const HAS_KEY_BY_KEY: u8 = 2;
+const KEY_BY_KEY: u8 = 4;
+
 const DELETED: u8 = 0;
 const DEFINED: u8 = 1;
 /// A flag in the byte of the conflict policy. If it is set, the policy ends with `max_bytes` and `when_full`.
@@ -141,7 +145,9 @@ fn put_policy(out: &mut Vec<u8>, policy: &Namespace) {
     }
     out.put_u8(level_code(policy.r));
     out.put_u8(level_code(policy.w));
-    out.put_u8(u8::from(policy.sloppy));
+    let key_by_key =
+        policy.key_by_key.map_or(0, |it| HAS_KEY_BY_KEY | if it { KEY_BY_KEY } else { 0 });
+    out.put_u8(u8::from(policy.sloppy) | key_by_key);
     for limit in [policy.ttl_ms, policy.max_ttl_ms, policy.max_pair_bytes] {
         out.put_u64(limit.unwrap_or(0));
     }
@@ -197,7 +203,9 @@ fn policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
     let mut some_level =
         || -> Result<Level, DecodeError> { level(reader)?.ok_or(DecodeError::Invalid("level")) };
     let (r, w) = (some_level()?, some_level()?);
-    let sloppy = reader.u8("sloppy")? != 0;
+    let flags = reader.u8("sloppy")?;
+    let (sloppy, key_by_key) =
+        (flags & 1 != 0, (flags & HAS_KEY_BY_KEY != 0).then_some(flags & KEY_BY_KEY != 0));
     let mut limit = || reader.u64("limit").map(|limit| (limit > 0).then_some(limit));
     let (ttl_ms, max_ttl_ms, max_pair_bytes) = (limit()?, limit()?, limit()?);
     let (max_bytes, evicts) =
@@ -207,6 +215,7 @@ fn policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
     let policy = Namespace {
         mode,
         conflict,
+        key_by_key,
         n,
         next_n,
         r,

@@ -142,14 +142,14 @@ fn watched_key(reader: &mut Reader, keys: usize) -> Result<Watched, DecodeError>
     Ok(Watched { key, context, live, since_ms: reader.u64("time of the watch")? })
 }
 
-fn put_dot(out: &mut Vec<u8>, Dot { actor: Actor { node, epoch }, counter }: Dot) {
+pub(super) fn put_dot(out: &mut Vec<u8>, Dot { actor: Actor { node, epoch }, counter }: Dot) {
     out.put_u64(node.0);
     out.put_u64(epoch.run);
     out.put_u32(epoch.serial);
     out.put_u64(counter);
 }
 
-fn dot(reader: &mut Reader) -> Result<Dot, DecodeError> {
+pub(super) fn dot(reader: &mut Reader) -> Result<Dot, DecodeError> {
     let node = NodeId(reader.u64("dot node")?);
     let epoch = Epoch { run: reader.u64("dot epoch")?, serial: reader.u32("dot epoch")? };
     Ok(Dot { actor: Actor { node, epoch }, counter: reader.u64("dot counter")? })

@@ -1,7 +1,7 @@
 //! `BLPOP` and the other blocking pops. Their functions in [`moim_commands`] never wait, so this module calls them until
 //! one returns something.
 //!
-//! The first attempt tries all keys in order: in one step if they share a slot, and otherwise one after the other. Later
+//! The first attempt tries all keys in order: in one step if they share a scope, and otherwise one after the other. Later
 //! attempts try only a key that has received something. No attempt starts once the client has gone or its time is up, and
 //! the result of an attempt that has started is always returned.
 
@@ -29,7 +29,7 @@ struct Pop {
     template: Request,
     /// The distinct keys to pop from, in order.
     sources: Vec<WaitedKey>,
-    is_one_slot: bool,
+    is_one_program: bool,
 }
 
 pub(crate) fn pop(call: &Call<'_>) -> Decided {
@@ -48,7 +48,7 @@ pub(crate) fn pop(call: &Call<'_>) -> Decided {
     check_key_count(count)?;
     let template = connection.request(&[], Action::Get);
     let keys = || (first..first + count).map(|at| call.get(at));
-    let lane = |key| connection.lane_of(template.namespace, key);
+    let lane = |key| connection.scope_of(template.namespace, key);
     let mut known = BTreeSet::new();
     let sources =
         keys().take(if is_move(row) { 1 } else { count }).filter(|key| known.insert(*key));
@@ -57,10 +57,10 @@ pub(crate) fn pop(call: &Call<'_>) -> Decided {
         row,
         command: OwnedArguments::copy(arguments),
         sources: sources.map(|key| WaitedKey::new(template.namespace, key)).collect(),
-        is_one_slot: keys().all(|key| lane(key) == lane(call.get(first))),
+        is_one_program: keys().all(|key| lane(key) == lane(call.get(first))),
         template,
     };
-    consistent::check_one_slot(call, pop.is_one_slot)?;
+    consistent::check_one_slot(call, pop.is_one_program)?;
     let deadline = call.router().node.deadline(timeout_ms);
     Ok(Step::Task(Box::pin(async move { pop.run(deadline).await.unwrap_or_else(|reply| reply) })))
 }
@@ -104,8 +104,14 @@ impl Pop {
     }
 
     async fn first_attempt(&self) -> Option<Reply> {
-        if self.is_one_slot {
-            return self.attempt(self.command.clone()).await;
+        if self.is_one_program {
+            let plan = Plan::command(&self.connection, &self.template, self.command.clone());
+            return found(
+                plan.wanting_wake_up()
+                    .starting_at(&self.sources[0].key)
+                    .run(&self.connection)
+                    .await,
+            );
         }
         for source in &self.sources {
             if self.connection.client.is_closing() {
@@ -133,7 +139,7 @@ impl Pop {
             }
             return self.attempt(with_one_key(self.row, arguments, &source.key)).await;
         }
-        if self.is_one_slot {
+        if self.is_one_program {
             return self.attempt(self.command.clone()).await;
         }
         // A move between slots is not a single program, so a probe has to ask for the wake-up.

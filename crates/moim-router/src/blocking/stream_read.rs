@@ -1,7 +1,7 @@
 //! `XREAD` and `XREADGROUP` that wait, or whose keys are in several slots.
 //!
 //! Their function in [`moim_commands`] never waits, so this module calls it until it returns entries. The first attempt
-//! reads all keys: in one step if they share a slot, and otherwise one after the other. It also replaces each `$` by an
+//! reads all keys: in one step if they share a scope, and otherwise one after the other. It also replaces each `$` by an
 //! id. Later attempts read only a key that may have changed.
 
 use std::collections::BTreeMap;
@@ -35,7 +35,7 @@ struct Reading {
     /// The group of `XREADGROUP`.
     group: Option<Bytes>,
     claim_idle_ms: Option<u64>,
-    is_one_slot: bool,
+    is_one_program: bool,
     may_wait: bool,
 }
 
@@ -44,10 +44,10 @@ pub(crate) fn read(call: &Call<'_>) -> Decided {
     let read = Read::parse(arguments)?;
     let timeout_ms = read.timeout_ms.filter(|_| !connection.is_executing_transaction());
     let template = connection.request(&[], Action::Get);
-    let lane = |at| connection.lane_of(template.namespace, call.get(at));
-    let is_one_slot = read.keys.clone().all(|at| lane(at) == lane(read.keys.start));
-    consistent::check_one_slot(call, is_one_slot)?;
-    if timeout_ms.is_none() && (is_one_slot || read.member.is_none()) {
+    let lane = |at| connection.scope_of(template.namespace, call.get(at));
+    let is_one_program = read.keys.clone().all(|at| lane(at) == lane(read.keys.start));
+    consistent::check_one_slot(call, is_one_program)?;
+    if timeout_ms.is_none() && (is_one_program || read.member.is_none()) {
         return route::run(call);
     }
     check_key_count(read.keys.len())?;
@@ -59,7 +59,7 @@ pub(crate) fn read(call: &Call<'_>) -> Decided {
         places: read.keys,
         claim_idle_ms: read.claim_idle_ms,
         group: read.member.map(|(group, _)| Bytes::copy_from_slice(group)),
-        is_one_slot,
+        is_one_program,
         may_wait: timeout_ms.is_some(),
     };
     let deadline = timeout_ms.and_then(|timeout_ms| call.router().node.deadline(timeout_ms));
@@ -111,7 +111,7 @@ impl Reading {
 
     async fn first_attempt(&mut self) -> Option<Reply> {
         let all: Vec<_> = (0..self.ids.len()).collect();
-        if self.is_one_slot {
+        if self.is_one_program {
             return self.attempt(&all).await;
         }
         // A command that is rejected must deliver nothing, so all keys are checked first.
@@ -158,7 +158,7 @@ impl Reading {
         reply.has_code(&["NOGROUP", "WRONGTYPE"])
     }
 
-    /// Reads the keys with these indexes, which share a slot. Returns `None` if they have nothing.
+    /// Reads the keys with these indexes, which share a scope. Returns `None` if they have nothing.
     async fn attempt(&mut self, indexes: &[usize]) -> Option<Reply> {
         let options = self.command.borrow().skip(0).take(self.places.start);
         let keys = indexes.iter().map(|&index| self.key(index));

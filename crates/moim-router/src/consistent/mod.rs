@@ -1,17 +1,17 @@
 //! Commands in consistent namespaces.
 //!
-//! A command whose keys share a slot is one program, so it is atomic, and its TTLs and expiry checks use the leader's
-//! clock. Commands that treat their keys independently go slot by slot (`by_slot`). Any other command over several slots
-//! is refused, because its requests could interleave with those of other clients.
+//! A command is one program, so it is atomic, and its TTLs and expiry checks use the leader's clock. If a command across slots
+//! gets no wide step, it goes slot by slot (`by_slot`) if it treats its keys independently. Otherwise it is refused, because
+//! its requests could interleave with those of other clients.
 
 pub(crate) mod watch;
 
 use moim_commands::{Flag, OwnedArguments, Reply};
 use moim_core::NamespaceId;
 use moim_core::quorum::Level;
-use moim_node::Request;
 use moim_node::api::Failure;
 use moim_node::consistent::Token;
+use moim_node::{Outcome, Request};
 
 use crate::legacy::by_slot;
 use crate::table::Command;
@@ -119,8 +119,21 @@ pub(crate) fn lock(call: &Call<'_>) -> Decided {
 
 /// `MOIM.TOKEN`.
 pub(crate) fn token(call: &Call<'_>) -> Decided {
-    let last = call.connection.session.borrow().tokens.last;
-    Ok(Step::Done(last.map_or(Reply::Null, |token| Reply::text(token.to_string()))))
+    let connection = call.connection.clone();
+    Ok(Step::Task(Box::pin(async move {
+        let pending = connection.session.borrow().tokens.pending.clone();
+        if let Some(read) = pending
+            && let Outcome::Failed(why) = connection.ask((*read).clone()).await
+        {
+            return failure::reply(&why, read.namespace, &connection.router.node);
+        }
+        connection
+            .session
+            .borrow()
+            .tokens
+            .last
+            .map_or(Reply::Null, |token| Reply::text(token.to_string()))
+    })))
 }
 
 /// `MOIM.AFTER token` and `MOIM.AFTER OFF`.

@@ -31,7 +31,7 @@ pub(crate) fn members(
     }
     let watched_keys = watched.iter().map(|it| &*it.key);
     let keys: BTreeSet<&[u8]> = commands().flat_map(Item::keys).chain(watched_keys).collect();
-    let mut lanes = keys.iter().map(|key| connection.lane_of(namespace, key));
+    let mut lanes = keys.iter().map(|key| connection.scope_of(namespace, key));
     if lanes.next().is_some_and(|first| lanes.any(|lane| lane != first)) {
         return Err(consistent::cross_slot(namespace, node));
     }

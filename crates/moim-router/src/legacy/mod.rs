@@ -1,6 +1,7 @@
 //! The routes across slots that take several requests. Only each request is atomic.
 //!
-//! These routes need no support from other nodes, so they work at every feature level. The simulator does not run them.
+//! They serve where a wide step cannot: below feature level 3, in `siblings` namespaces, between namespaces, and beyond the
+//! limits of one program. The simulator does not run them.
 //!
 //! | module | commands |
 //! |---|---|

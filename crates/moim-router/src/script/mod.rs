@@ -238,7 +238,7 @@ fn plan(
 ) -> Result<Plan, Reply> {
     let template = connection.request(&[], Action::Get);
     let plan = Plan::command(connection, &template, command);
-    let mut lanes = plan.keys().iter().map(|key| connection.lane_of(template.namespace, key));
+    let mut lanes = plan.keys().iter().map(|key| connection.scope_of(template.namespace, key));
     if lanes.next().is_some_and(|first| !lanes.all(|lane| lane == first)) {
         return Err(cross_slot(connection, template.namespace));
     }

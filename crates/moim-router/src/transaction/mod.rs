@@ -1,8 +1,8 @@
 //! `MULTI`, `EXEC` and `WATCH`.
 //!
-//! A transaction whose keys share a slot is one program: the slot's owner compares the watched keys and runs the commands
-//! in one step. Any other transaction is divided into steps (`steps`). In a consistent namespace, all commands
-//! with keys must be in one of those steps.
+//! A transaction whose keys share a scope (`wide`) is one program: one step compares the watched keys and runs the commands.
+//! Any other transaction is divided into steps (`steps`). In a consistent namespace, all commands with keys must be in one of
+//! those steps.
 
 pub(crate) mod steps;
 
@@ -154,7 +154,7 @@ impl Single {
         };
         let mut single = Self { role, texts: Vec::new() };
         let mut lanes: Vec<_> =
-            watched.iter().map(|it| connection.lane_of(it.namespace, &it.key)).collect();
+            watched.iter().map(|it| connection.scope_of(it.namespace, &it.key)).collect();
         for arguments in commands.iter().map(OwnedArguments::borrow) {
             // `steps` answers a command that the user may no longer run.
             connection.client.recheck(arguments).ok()?;
@@ -170,7 +170,7 @@ impl Single {
                     .then(|| route::role_of(command, arguments))?
             };
             single.role = single.role.and(role);
-            lanes.extend(keys_of(arguments).map(|key| connection.lane_of(namespace, key)));
+            lanes.extend(keys_of(arguments).map(|key| connection.scope_of(namespace, key)));
         }
         let first = lanes.first().filter(|lane| lane.0 == namespace)?;
         let fits = lanes.len() <= keys_max(&connection.router.node);

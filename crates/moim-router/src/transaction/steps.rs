@@ -1,4 +1,4 @@
-//! Transactions that are more than one program.
+//! Transactions that are more than one program. Where programs may span slots, a whole namespace counts as one slot here.
 //!
 //! Such a transaction has a *main step*: all of its commands on the *home* slot. That is the slot of the watched keys, or
 //! else the only slot that the transaction uses. The main step runs first and compares the watched keys, so a transaction
@@ -137,7 +137,7 @@ impl Execution<'_> {
         }
         let home = self.home(&watched);
         let (members, is_whole) = home.map_or((Vec::new(), true), |home| self.main_step(home));
-        let is_home = |it: &Watched| Some(self.connection.lane_of(it.namespace, &it.key)) == home;
+        let is_home = |it: &Watched| Some(self.connection.scope_of(it.namespace, &it.key)) == home;
         let is_protected = is_whole && watched.iter().all(is_home);
         if !watched.is_empty() && !is_protected {
             self.connection.client.note_unprotected_watch(watched[0].namespace);
@@ -195,8 +195,10 @@ impl Execution<'_> {
     /// Compares the watched keys, slot by slot, before any command has an effect.
     async fn compare(&self, watched: &[Watched]) -> Result<(), Reply> {
         let node = &self.connection.router.node;
-        let mut sorted: Vec<_> =
-            watched.iter().map(|it| (self.connection.lane_of(it.namespace, &it.key), it)).collect();
+        let mut sorted: Vec<_> = watched
+            .iter()
+            .map(|it| (self.connection.scope_of(it.namespace, &it.key), it))
+            .collect();
         sorted.sort_by_key(|(LaneId(namespace, slot), _)| (*namespace, *slot));
         let pattern = self.connection.request(&[], Action::Get);
         let slots = sorted
@@ -254,7 +256,7 @@ impl Execution<'_> {
         }
         let kind = {
             let mut lanes =
-                keys_of(arguments).map(|key| connection.lane_of(template.namespace, key));
+                keys_of(arguments).map(|key| connection.scope_of(template.namespace, key));
             match lanes.next() {
                 _ if reply.is_some() || !(is_script || is_for_programs(arguments)) => {
                     Kind::Connection
@@ -282,7 +284,7 @@ impl Execution<'_> {
             return first.filter(|_| used.all(|lane| lane == first));
         }
         let used: BTreeSet<LaneId> = used.flatten().collect();
-        let lanes = || watched.iter().map(|it| self.connection.lane_of(it.namespace, &it.key));
+        let lanes = || watched.iter().map(|it| self.connection.scope_of(it.namespace, &it.key));
         lanes().find(|lane| used.contains(lane)).or_else(|| lanes().next())
     }
 
@@ -291,7 +293,7 @@ impl Execution<'_> {
     fn main_step(&self, home: LaneId) -> (Vec<(usize, Option<Split>)>, bool) {
         let guests = self.guests(home);
         let belongs = |key: &[u8]| {
-            self.connection.lane_of(home.0, key) == home
+            self.connection.scope_of(home.0, key) == home
                 || guests.as_ref().is_none_or(|it| it.contains(key))
         };
         let is_local = self.items.iter().all(|it| {
@@ -352,7 +354,7 @@ impl Execution<'_> {
                     continue;
                 }
                 let (keys, is_home) =
-                    (item.keys(), |key: &[u8]| self.connection.lane_of(home.0, key) == home);
+                    (item.keys(), |key: &[u8]| self.connection.scope_of(home.0, key) == home);
                 if keys.iter().any(|key| is_home(key) || guests.contains(key)) {
                     guests.extend(keys.into_iter().filter(|key| !is_home(key)));
                 }

@@ -361,7 +361,7 @@ pub(super) const NAMESPACE_KEYS: &[Key<NamespaceConfig>] = &[
     ),
     key!(
         slots,
-        "How keys are placed: 'by-key', spread over the cluster, or 'one', all in one slot, so that a script or transaction may use any of them. Only an empty namespace can be given one slot, and it keeps it."
+        "How keys are placed: 'by-key', spread over the cluster, or 'one', all in one slot, which makes scripts and transactions faster. Only an empty namespace can be given one slot, and it keeps it."
     ),
     key!(n, "The number of replicas of each value. The default is n of [cluster]."),
     key!(r, "The number of replicas that must answer a read. The default is r of [cluster]."),
@@ -392,6 +392,10 @@ pub(super) const NAMESPACE_KEYS: &[Key<NamespaceConfig>] = &[
     key!(
         sloppy,
         "Whether healthy fallback nodes replace unreachable owners and count towards r and w. The default is true for namespaces 0 to 15 and false for all others."
+    ),
+    key!(
+        key_by_key,
+        "Whether MGET, MSET, DEL, EXISTS and their relatives take keys of several slots separately. That is much cheaper, but not atomic. The default is true only in a namespace that evicts."
     ),
     key!(
         mode,

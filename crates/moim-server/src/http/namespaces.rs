@@ -200,6 +200,7 @@ pub(super) fn describe(policy: &Namespace) -> document::Namespace {
         w: policy.w.to_string(),
         conflict: policy.conflict.to_string(),
         slots: policy.slots.to_string(),
+        key_by_key: policy.key_by_key,
         mode: policy.mode.to_string(),
         sloppy: policy.sloppy,
         ttl_ms: policy.ttl_ms,

@@ -105,6 +105,16 @@ node_metrics! {
     leaders_bypassed => counter("moim_leaders_bypassed_total", "Times that this node sent its commands to the next owners, because a peer had stalled.");
     unfenced_requests => counter("moim_unfenced_requests_total", "Commands that went on without a leader, because no owner had a majority. Their writes merge with those of other nodes.");
     open_votes => gauge("moim_open_votes", "Partitions in which this node has voted for writes that it has not stored yet.");
+    wide_steps => counter("moim_wide_steps_total", "Wide steps that this node has committed. Each runs one or more commands across slots.");
+    wide_requests => counter("moim_wide_requests_total", "Requests that have run in the wide steps of this node.");
+    wide_keys => counter("moim_wide_keys_total", "Keys that the wide steps of this node have locked.");
+    wide_rounds => counter("moim_wide_rounds_total", "Rounds of locks in the wide steps of this node. A script that discovers keys needs several.");
+    wide_reads => counter("moim_wide_reads_total", "Reads across slots that this node has answered without locks.");
+    wide_conflicts => counter("moim_wide_conflicts_total", "Requests across slots that started again, because an older one held their keys.");
+    wide_delegations => counter("moim_wide_delegations_total", "Requests across slots that this node has passed to another executor.");
+    wide_recoveries => counter("moim_wide_recoveries_total", "Wide steps that this node has finished or cancelled for their executors.");
+    locked_slots => gauge("moim_locked_slots", "Slots in which this node stores the locks or the record of a wide step.");
+    oldest_lock_seconds => gauge("moim_oldest_lock_seconds", "How long this node has stored its oldest lock or record of a wide step.");
 
     // Consistent namespaces.
     takeovers => counter("moim_group_takeovers_total", "Times that this node became the leader of a consistent group.");

@@ -319,6 +319,7 @@ mod tests {
             conflict: "lww".to_owned(),
             mode: "available".to_owned(),
             slots: "by-key".to_owned(),
+            key_by_key: None,
             sloppy: false,
             ttl_ms: None,
             max_ttl_ms: None,

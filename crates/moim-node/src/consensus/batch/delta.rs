@@ -85,7 +85,10 @@ impl Batch {
         if after < first.map_or(self.base.time, |entry| entry.before) || after > self.time {
             return None;
         }
-        let later = |change: &LoggedChange| (change.stamp > after).then(|| change.key.clone());
+        let later = |change: &LoggedChange| {
+            (change.stamp > after && !moim_core::hidden::is_hidden(&change.key))
+                .then(|| change.key.clone())
+        };
         let (mut keys, mut bytes) = (BTreeSet::new(), 0);
         for entry in log.later_than(after) {
             if keys.len() >= CHANGED_KEYS_MAX || bytes >= ENTRIES_BYTES_MAX {

@@ -95,6 +95,12 @@ impl Batch {
     fn expire(&mut self, key: &Bytes, cx: &mut Context<'_>) -> bool {
         let now_ms = self.now_ms();
         let Some(header) = self.keys.get(key).and_then(|slot| slot.header()) else { return true };
+        // A wide step may still move the deadline of a locked key.
+        if deadline_ms(header).is_none_or(|it| it > now_ms)
+            || self.locked_near(key, cx.turn).contains(key)
+        {
+            return true;
+        }
         if key_deadline_ms(header).is_some_and(|deadline_ms| deadline_ms <= now_ms) {
             let stamp = self.stamp(cx.turn);
             self.change(key, stamp, None, LoggedKind::Expired);

@@ -85,6 +85,7 @@ impl Key {
 impl Batch {
     /// Starts to load a key, unless the batch has it or it belongs to another group.
     pub(super) fn want(&mut self, key: &[u8], cx: &mut Context<'_>) {
+        self.want_locks(key, cx);
         let (place, turn) = (self.place, &mut *cx.turn);
         if self.keys.contains_key(key)
             || turn.placement.partition_of(place.namespace, key) != Some(place.partition)
@@ -133,7 +134,7 @@ impl Batch {
         let Some(slot) = self.keys.get_mut(key) else { return };
         if let Some(StoredObject { header: Header::Lww(_), encoded }) = &mut stored {
             self.loaded_bytes += encoded.len() as u64;
-            if self.loaded_bytes > turn.options.kept_bytes_max() {
+            if self.loaded_bytes > turn.options.kept_bytes_max_of(key) {
                 encoded.clear();
             }
         }
@@ -205,9 +206,12 @@ impl Batch {
                 Held::Omitted { expires_ms: version.expires_ms }
             }
             // Commands judge expiry themselves, so nothing is hidden here.
-            _ => {
-                turn.store.held(slot.current.as_ref(), 0, kept_bytes, turn.options.kept_bytes_max())
-            }
+            _ => turn.store.held(
+                slot.current.as_ref(),
+                0,
+                kept_bytes,
+                turn.options.kept_bytes_max_of(key),
+            ),
         }
     }
 
@@ -274,7 +278,8 @@ impl Batch {
             kept,
             fresh: actor(stamp, moim_core::fingerprint(&slot.target.data_key)),
         };
-        let is_large = turn.store.large.is_large(contents.bytes(), held);
+        let is_large =
+            turn.store.large.is_large(contents.bytes(), held) && !moim_core::hidden::is_hidden(key);
         self.bytes += contents.written().memory_bytes() + contents.changes() * CHANGE_BYTES;
         self.bytes += if is_large || slot.is_changed { 0 } else { contents.bytes() };
         if contents.is_paged() && contents.kind() < moim_core::object::Kind::List {

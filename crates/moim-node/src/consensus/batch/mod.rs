@@ -8,6 +8,7 @@
 //! | `keys` | loading keys, and recording their changes |
 //! | `memory` | loading the large collections that a command needs, within a limit |
 //! | `run` | running each kind of request, once |
+//! | `locks` | the requests of wide steps, and the requests that wait for their locks |
 //! | `expiry` | deleting expired keys and fields |
 //! | `delta` | returning the changed keys to a backup |
 //! | `proposal` | making the entry, and answering when it is chosen |
@@ -15,6 +16,7 @@
 mod delta;
 mod expiry;
 mod keys;
+mod locks;
 mod memory;
 mod proposal;
 mod run;
@@ -81,6 +83,7 @@ pub(super) struct Batch {
     lacks: Vec<Lack>,
     loaded_bytes: u64,
     sweep: Sweep,
+    pub(super) locks: locks::BatchLocks,
     pending: VecDeque<Waiter>,
     /// The results of the first pending request's programs that have run.
     results: Vec<Outcome>,
@@ -117,6 +120,7 @@ impl Batch {
             lacks: Vec::new(),
             loaded_bytes: 0,
             sweep: Sweep::default(),
+            locks: locks::BatchLocks::default(),
             pending: VecDeque::new(),
             results: Vec::new(),
             rounds: 0,
@@ -254,6 +258,6 @@ impl Batch {
     /// Drops the batch, and returns its requests in order.
     pub(super) fn into_waiters(self) -> impl Iterator<Item = Waiter> {
         let answered = self.answers.into_iter().map(|(waiter, _)| waiter);
-        answered.chain(self.watchers).chain(self.pending)
+        answered.chain(self.watchers).chain(self.locks.parked).chain(self.pending)
     }
 }

@@ -101,8 +101,10 @@ impl Batch {
             .map(pages::id_of)
             .collect();
         for (key, slot) in self.keys.iter().filter(|(_, slot)| slot.is_changed) {
-            let keys = contents.state.keys + u64::from(slot.current.is_some());
-            contents.state.keys = keys.saturating_sub(slot.stored.is_some().into());
+            let keys =
+                contents.state.keys + State::count_of(key) * u64::from(slot.current.is_some());
+            contents.state.keys =
+                keys.saturating_sub(State::count_of(key) * u64::from(slot.stored.is_some()));
             let (old, new) =
                 (slot.stored.as_ref().and_then(deadline_ms), slot.header().and_then(deadline_ms));
             if old != new {

@@ -22,6 +22,7 @@ use crate::consensus::voters::Voters;
 use crate::consensus::watch;
 use crate::consistent::{Operation, Precondition, Watch, fencing_number};
 use crate::group::{Answer, Reply};
+use crate::locks::{LockReply, LockRequest, Verb};
 use crate::namespace::{Namespace, PAIR_BYTES_MAX};
 use crate::program::runner::{self, Edits, Run, Runner, Work};
 use crate::program::{Program, outcome_of};
@@ -81,6 +82,9 @@ impl Batch {
         let (scope, changes) =
             (Scope { waiter: &waiter, request: &request, log, voters }, self.changes.len());
         let Some(reply) = self.reply_to(&scope, scripts, cx) else {
+            if std::mem::take(&mut self.locks.is_met) {
+                return self.park(waiter, cx.turn);
+            }
             if self.lacks_elements() {
                 return self.leave_to_load(Some(waiter));
             }
@@ -98,6 +102,16 @@ impl Batch {
             }
         }
         self.answers.push((waiter, Answer::Done(self.time, reply)));
+    }
+
+    /// Sets a request aside that has met a lock. A read with a token goes to the leader.
+    fn park(&mut self, waiter: Waiter, turn: &mut Turn) {
+        (self.rounds, self.wanted) = (0, Wanted::default());
+        if self.is_local {
+            waiter.refuse(Answer::Refused, turn);
+        } else {
+            self.locks.parked.push(waiter);
+        }
     }
 
     /// The answer to a request that must not run, because it has run already or might have.
@@ -178,7 +192,7 @@ impl Batch {
                         if self.lacks_elements() {
                             self.leave_to_load(None);
                             break;
-                        } else if self.is_out_of_memory {
+                        } else if std::mem::take(&mut self.locks.is_met) || self.is_out_of_memory {
                             break;
                         }
                     }
@@ -197,7 +211,7 @@ impl Batch {
                 scripts,
                 cx,
             )?,
-            _ if !self.expire_for_command(key, cx) => return None,
+            _ if self.meets_lock(key, cx.turn) || !self.expire_for_command(key, cx) => return None,
             Action::Put { value, expiry, .. } => self.write(Some((value, *expiry)), scope, cx.turn),
             Action::Delete { .. } => self.write(None, scope, cx.turn),
             Action::Consistent(operation) => match &**operation {
@@ -315,6 +329,14 @@ impl Batch {
         if !self.prepare_keys(&program.keys, cx) {
             return None;
         }
+        if program.access() == moim_commands::program::Access::Read
+            && let Some(LockRequest { verb: Verb::Read { since }, .. }) = LockRequest::of(program)
+        {
+            return Some(
+                LockReply::Values(self.values(&program.keys[1..], since, scope.log, cx.turn))
+                    .to_outcome(),
+            );
+        }
         if !self.is_as_watched(program, scope.log, cx.turn) {
             return Some(Outcome::Ran(ProgramResult::WatchedKeyChanged));
         }
@@ -405,20 +427,16 @@ impl Batch {
                     keys.load(key.clone(), self.held(key, &mut kept_bytes, cx.turn));
                 }
             }
-            keys.set_fencing_number(fencing_number(self.next_stamp(cx.turn)));
-            let rounds = self.rounds.max(round);
-            let pages = self.wanted.allowance(
-                self.wanted.deferrals < DEFERRALS_MAX,
-                &cx.turn.store.pages.pager,
-                &cx.turn.options,
-            );
-            let runner = Runner { now_ms: self.now_ms(), rounds, edits: Edits::Replacing, pages };
-            match runner.run(
-                work,
-                &mut keys,
-                scripts,
-                (&mut self.wanted, cx.turn.own(), &cx.turn.options),
-            ) {
+            match self.run_once(work, &mut keys, (&scope.request.key, round), scripts, cx) {
+                Run::Locked => {
+                    self.locks.is_met = true;
+                    return None;
+                }
+                // The executor of a wide step has checked the room for its writes.
+                Run::Done(outcome) if matches!(work, Work::Program(it) if it.is_lock_request()) => {
+                    self.record(keys.into_edits().collect(), cx.turn);
+                    return Some(outcome);
+                }
                 Run::Deferred => {
                     self.await_pages(&used);
                     return None;
@@ -450,6 +468,34 @@ impl Batch {
                 Run::Rejected(outcome) => return Some(outcome),
             }
         }
+    }
+
+    /// Runs a command once. `key` is the request's key, and `round` counts the command's earlier runs.
+    fn run_once(
+        &mut self,
+        work: Work<'_>,
+        keys: &mut Keys,
+        (key, round): (&Bytes, u32),
+        scripts: &mut dyn ScriptEngine,
+        cx: &mut Context<'_>,
+    ) -> Run {
+        let may_defer = self.wanted.deferrals < DEFERRALS_MAX;
+        if let Work::Program(program) = work
+            && let Some(request) = LockRequest::of(program)
+        {
+            return self.run_lock_request(&request, key, keys, may_defer, cx);
+        }
+        let turn = &*cx.turn;
+        keys.set_locked(self.locked_near(key, turn));
+        keys.set_fencing_number(fencing_number(self.next_stamp(turn)));
+        let pages = self.wanted.allowance(may_defer, &turn.store.pages.pager, &turn.options);
+        let runner = Runner {
+            now_ms: self.now_ms(),
+            rounds: self.rounds.max(round),
+            edits: Edits::Replacing,
+            pages,
+        };
+        runner.run(work, keys, scripts, (&mut self.wanted, turn.own(), &turn.options))
     }
 
     fn finish_command(

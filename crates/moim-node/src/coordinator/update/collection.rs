@@ -53,7 +53,7 @@ pub(super) fn revised(
 ) -> StoredObject {
     let (key, held, node) = (&part.target.data_key, part.held.as_ref(), turn.own());
     turn.clock.observe(held.map_or(Hlc::ZERO, Header::written).max(part.complete));
-    let floor = floor_of(part.target.place(), part.complete, turn);
+    let floor = floor_of(part.target.place(), part.target.key(), part.complete, turn);
     let own_copy = turn.store.peek_header(key).filter(|_| turn.placement.owns(&part.target));
     let kept = turn.epochs.continued((key, node), held, own_copy.as_ref());
     let author = Author {
@@ -78,6 +78,7 @@ pub(super) fn revised(
     // Hidden elements count too. Their size takes O(n), so it is computed only if the visible elements are few.
     let is_large = |bytes| turn.store.large.is_large(bytes, held);
     if collection.can_be_large()
+        && !crate::keyspace::is_hidden(key)
         && (collection.is_paged()
             || is_large(contents.bytes())
             || is_large(collection.size().bytes))

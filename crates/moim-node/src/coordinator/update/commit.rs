@@ -85,6 +85,16 @@ impl Step {
         Outcome::Failed(Failure::Outranked { node: turn.own(), waited_ms })
     }
 
+    /// Whether the edits may use the margins of full disks. Even a write that only removes elements of a collection needs
+    /// room. The executor of a wide step has checked the room for its writes.
+    pub(super) fn frees_room(&self, edits: &[Edit], turn: &Turn) -> bool {
+        turn.is_any_full() && edits.iter().any(is_collection) && !self.needs_room(edits)
+    }
+
+    fn needs_room(&self, edits: &[Edit]) -> bool {
+        self.locks.has_commands && edits.iter().any(adds_data)
+    }
+
     fn held(&self, key: &[u8]) -> Option<&Header> {
         self.part(key)?.held.as_ref()
     }
@@ -166,6 +176,7 @@ impl Coordinator {
         step.failed =
             Self::rejection(step, &edits, turn).or_else(|| step.revise_paged(&edits, turn));
         if step.failed.is_none() {
+            self.updates.wake_ups.note_keys(step.queue.0, &step.locks.awaited, turn);
             let filled = edits.iter().filter(|edit| edit.value != NewValue::Deleted);
             self.updates.wake_ups.wake(step.queue.0, filled.map(|edit| &edit.key), turn);
         }
@@ -182,7 +193,7 @@ impl Coordinator {
             && turn.feature_level() >= FeatureLevel::STEPS
             && turn.options.mutation != Some(Mutation::StepsKeyByKey);
         let group = is_grouped.then(|| self.outbox.next_group());
-        let frees_room = frees_room(&edits, turn);
+        let frees_room = step.frees_room(&edits, turn);
         step.awaited = edits.len();
         let (is_alone, mut siblings) = (edits.len() == 1, Vec::new());
         for (at, edit) in edits.into_iter().enumerate() {
@@ -246,8 +257,15 @@ impl Coordinator {
         }
         let complete = step.complete(&edit.key);
         turn.clock.observe(complete);
+        let base = base_of(target.place(), &edit.key, held, complete, turn);
+        // The write of a wide step ranks at the time of that step, below the plain writes that it has not read.
+        let base = match step.locks.overwritten.get(&edit.key) {
+            Some(&time) => base
+                .max(Some(Stamp { written: time.min(turn.stamp()), dot: self.next_lww_dot(turn) })),
+            None => base.filter(|_| !edit.independent),
+        };
         let new = NewVersion {
-            base: base_of(target.place(), held, complete, turn).filter(|_| !edit.independent),
+            base,
             unchanged_since: unchanged_since(held, turn).filter(|_| !edit.changed),
             ..version_of(edit.value)
         };
@@ -256,7 +274,7 @@ impl Coordinator {
 
     /// The failure for edits that cannot be written now.
     fn rejection(step: &Step, edits: &[Edit], turn: &mut Turn) -> Option<Outcome> {
-        let adds = edits.iter().any(adds_data);
+        let adds = step.needs_room(edits);
         step.ahead_of_clock(edits, turn)
             .or_else(|| adds.then(|| Self::lack_of_room(&step.admitted, turn)).flatten())
     }
@@ -297,25 +315,31 @@ fn observe(held: Option<&Header>, turn: &mut Turn) {
 /// The blind write on which a revision of `held` is based. If the key was missing, the base is
 /// above every forgotten deletion and below every write in progress. Release 1 cannot read
 /// revisions, so none is written until all members are upgraded.
-fn base_of(place: Place, held: Option<&Header>, complete: Hlc, turn: &Turn) -> Option<Stamp> {
+fn base_of(
+    place: Place,
+    key: &[u8],
+    held: Option<&Header>,
+    complete: Hlc,
+    turn: &Turn,
+) -> Option<Stamp> {
     if !turn.peers.speak_since(REVISIONS_SINCE)
         || turn.options.mutation == Some(Mutation::RevisionsAsWrites)
     {
         return None;
     }
     match held {
-        None => floor_of(place, complete, turn),
+        None => floor_of(place, key, complete, turn),
         // After eviction has been switched off, another owner may have forgotten a later deletion.
-        Some(held) if is_eviction(held) => held.base().max(floor_of(place, complete, turn)),
+        Some(held) if is_eviction(held) => held.base().max(floor_of(place, key, complete, turn)),
         Some(held) => held.base(),
     }
 }
 
 /// The base for a write to a missing key, whose read was `complete` up to this time. Returns `None`
 /// if the write must be independent.
-pub(super) fn floor_of(place: Place, complete: Hlc, turn: &Turn) -> Option<Stamp> {
+pub(super) fn floor_of(place: Place, key: &[u8], complete: Hlc, turn: &Turn) -> Option<Stamp> {
     // An evicting namespace forgets no deletion after its eviction time, and a read of a missing key returns that time.
-    if turn.evicts(place.namespace) {
+    if turn.evicts(place.namespace) && !moim_core::hidden::is_hidden(key) {
         return Some(Stamp { written: Hlc::ZERO, dot: Dot::LAST });
     }
     let partition = place.partition;
@@ -334,11 +358,6 @@ pub(super) fn floor_of(place: Place, complete: Hlc, turn: &Turn) -> Option<Stamp
 fn unchanged_since(held: Option<&Header>, turn: &Turn) -> Option<Hlc> {
     (turn.feature_level() >= FeatureLevel::STEPS)
         .then(|| held.map_or(Hlc::ZERO, Header::last_change))
-}
-
-/// Whether the edits may use the margins of full disks. Even a write that only removes elements of a collection needs room.
-pub(super) fn frees_room(edits: &[Edit], turn: &Turn) -> bool {
-    turn.is_any_full() && edits.iter().any(is_collection) && !edits.iter().any(adds_data)
 }
 
 fn is_collection(edit: &Edit) -> bool {
@@ -361,10 +380,10 @@ mod tests {
         let (mut turn, complete) = (turn(), Hlc::from_millis(1_000));
         turn.copies.progress.insert(partition, Progress::complete_up_to(complete));
         let place = Place { partition, namespace: moim_core::NamespaceId(0) };
-        let base = base_of(place, None, Hlc::ZERO, &turn);
+        let base = base_of(place, b"k", None, Hlc::ZERO, &turn);
         assert_eq!(base, Some(Stamp { written: complete, dot: Dot::LAST }));
         let of_another_owner = Hlc::from_millis(2_000);
-        let base = base_of(place, None, of_another_owner, &turn);
+        let base = base_of(place, b"k", None, of_another_owner, &turn);
         assert_eq!(base, Some(Stamp { written: of_another_owner, dot: Dot::LAST }));
     }
 }

@@ -78,7 +78,10 @@ impl Step {
             let is_skipped =
                 mutation == Some(Mutation::OverwriteHidesExpiry) && self.serves_clients();
             // A request of this step may have changed the key before its deadline.
-            if !self.keys.is_changed(target.key()) && !is_skipped {
+            if !self.keys.is_changed(target.key())
+                && !self.keys.is_locked(target.key())
+                && !is_skipped
+            {
                 turn.announce_expiry(&target, deadline_ms);
             }
         }

@@ -22,6 +22,7 @@
 //! | `step` | reading the keys of one step and running its requests |
 //! | `memory` | loading the large collections that a step needs, within a limit for all steps |
 //! | `loading` | waiting for large collections, while the queue serves other keys |
+//! | `locks` | the requests of wide steps, and the requests that wait for their locks |
 //! | `watch` | checking whether a watched key has changed |
 //! | `expiry` | announcing expired keys, and removing the expired fields of hashes |
 //! | `commit` | writing the changes of a step |
@@ -36,6 +37,7 @@ mod forward;
 mod group;
 mod handover;
 mod loading;
+mod locks;
 mod memory;
 mod moved;
 mod proposal;
@@ -63,8 +65,10 @@ use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::{Timer, Turn};
 use loading::Aside;
+pub(super) use proposal::use_majority;
 pub(super) use step::Task;
 use step::{Progress, Step, Waiter};
+pub(super) use watch::is_unchanged;
 
 /// The work that steps may do in one millisecond of the node's clock, in nanoseconds. Steps beyond it wait for the next
 /// turn, so that the node keeps answering its peers and other clients.
@@ -95,15 +99,13 @@ pub(crate) struct StepPart {
     pub(super) runs_again: bool,
     /// For a finished read, the time up to which its result includes every write of the key.
     pub(super) complete: Hlc,
+    /// For a finished read, whether a replica knows a lock on the key.
+    pub(super) is_locked: bool,
 }
 
 impl StepPart {
     fn new(queue: QueueId, step: u32, at: usize, runs_again: bool) -> Self {
-        Self { queue, step, at, runs_again, complete: Hlc::ZERO }
-    }
-
-    pub(super) fn with_complete(self, complete: Hlc) -> Self {
-        Self { complete, ..self }
+        Self { queue, step, at, runs_again, complete: Hlc::ZERO, is_locked: false }
     }
 }
 
@@ -172,6 +174,8 @@ pub(crate) struct Updates {
     queues: BTreeMap<QueueId, SlotQueue>,
     events: VecDeque<(StepPart, Event)>,
     last_step: u32,
+    /// The requests that wait for the locks of wide steps.
+    parked: BTreeMap<QueueId, Vec<Waiter>>,
     /// The steps that wait for their groups.
     proposed: BTreeMap<OpId, StepPart>,
     /// Queues whose steps wait for a new budget.
@@ -195,7 +199,7 @@ impl Updates {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.queues.is_empty()
+        self.queues.is_empty() && self.parked.is_empty()
     }
 
     /// Whether a request of this namespace waits or runs.
@@ -234,12 +238,13 @@ impl Updates {
 
     /// Whether any slot whose owners match `is_such` has a waiting or running request.
     fn has_any(&self, is_such: impl Fn(&[NodeId]) -> bool) -> bool {
-        self.queues.values().any(|queue| {
-            let step = queue.step.as_ref().or_else(|| Some(&queue.aside.first()?.step));
-            let running = step.map(|step| &step.admitted);
-            let first = running.or_else(|| Some(&queue.waiting.front()?.admitted));
-            first.is_some_and(|admitted| is_such(&admitted.owners))
-        })
+        self.parked.values().flatten().any(|waiter| is_such(&waiter.admitted.owners))
+            || self.queues.values().any(|queue| {
+                let step = queue.step.as_ref().or_else(|| Some(&queue.aside.first()?.step));
+                let running = step.map(|step| &step.admitted);
+                let first = running.or_else(|| Some(&queue.waiting.front()?.admitted));
+                first.is_some_and(|admitted| is_such(&admitted.owners))
+            })
     }
 
     /// Steps of the slots that this node owns do not start until [`Self::release`].
@@ -302,7 +307,12 @@ impl Coordinator {
             match (step.as_mut().filter(|step| step.number == part.step), event) {
                 (_, Event::Wake) => {}
                 (Some(_), Event::Slow) => step = step.and_then(|it| self.set_aside(it, part.at)),
-                (Some(step), event) => step.take_event(part.at, event, &self.updates.budget, turn),
+                (Some(step), event) => {
+                    if part.is_locked {
+                        step.want_locks();
+                    }
+                    step.take_event(part.at, event, &self.updates.budget, turn);
+                }
                 (None, event) => self.take_aside_event(part, event, turn),
             }
             self.advance_queue(part.queue, step, scripts, turn);
@@ -325,7 +335,10 @@ impl Coordinator {
             let queue = self.updates.queues.get_mut(&id).expect("a step has a queue");
             step.take_postponed().rev().for_each(|waiter| queue.waiting.push_front(waiter));
             match progress {
-                Progress::Ended => continue,
+                Progress::Ended => {
+                    self.updates.unpark_after(&step, turn);
+                    continue;
+                }
                 Progress::Waits => {}
                 Progress::Paused => {
                     if self.updates.paused.is_empty() {

@@ -6,7 +6,7 @@ use moim_commands::Edit;
 use moim_core::quorum::Level;
 
 use super::step::{Step, Waiter};
-use super::{Event, QueueId, commit, wake};
+use super::{Event, QueueId, wake};
 use crate::admitted::AdmittedRequest;
 use crate::api::{Failure, NotReady, Outcome};
 use crate::coordinator::{Coordinator, Job, Origin};
@@ -86,7 +86,7 @@ impl Waiter {
 }
 
 /// Makes a request read and load at a majority of the owners, or more. Fallbacks do not know the finished entries.
-fn use_majority(admitted: &mut AdmittedRequest, turn: &Turn) {
+pub(in crate::coordinator) fn use_majority(admitted: &mut AdmittedRequest, turn: &Turn) {
     let copies = admitted.sets.in_force;
     let AdmittedRequest { owners, sets, centres, r, .. } = &*admitted;
     let needs_fallbacks =
@@ -155,7 +155,7 @@ impl Coordinator {
         if step.failed.is_some() || (step.ran.is_empty() && edits.is_empty()) {
             return;
         }
-        let frees_room = commit::frees_room(&edits, turn);
+        let frees_room = step.frees_room(&edits, turn);
         let write = |edit: Edit| {
             let target = step.target_of(&edit.key);
             let stored = self.lww_object(step, &target, edit, turn);

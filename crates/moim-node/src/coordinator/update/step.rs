@@ -12,12 +12,14 @@ use moim_core::object::stream::IdLane;
 use super::commit::SingleWrite;
 use super::expiry::Expiries;
 use super::loading::{Aside, StepLoads, WaiterLoads};
+use super::locks::StepLocks;
 use super::memory::{Loading, Memory, Share};
 use super::proposal::Fencing;
 use super::{Budget, Event, QueueId, SlotQueue, StepPart, watch};
 use crate::admitted::AdmittedRequest;
 use crate::api::{Action, Failure, Outcome, Request};
 use crate::coordinator::{Coordinator, Job, Origin};
+use crate::locks::LockRequest;
 use crate::namespace::Conflict;
 use crate::options::Mutation;
 use crate::program::runner::{self, Edits, Run, Runner, Work};
@@ -77,6 +79,14 @@ impl Waiter {
     ) -> Self {
         let (wanted, loads) = (Wanted::default(), WaiterLoads::default());
         Self { origin, admitted, is_late, task, results: Vec::new(), wanted, loads }
+    }
+
+    pub(super) fn programs(&self) -> &[Program] {
+        self.task.programs()
+    }
+
+    fn is_lock_request(&self) -> bool {
+        self.programs().first().is_some_and(Program::is_lock_request)
     }
 
     /// Whether the request declares this key.
@@ -184,6 +194,7 @@ pub(super) struct Step {
     pub(super) keys: Keys,
     pub(super) expiries: Expiries,
     pub(super) loads: StepLoads,
+    pub(super) locks: StepLocks,
     pub(super) parts: Vec<Part>,
     pub(super) positions: BTreeMap<Bytes, usize>,
     /// The number of parts whose reads have started.
@@ -221,7 +232,10 @@ impl Step {
         step.memory.is_exclusive = !first.wanted.is_empty();
         let requests_max = if step.memory.is_exclusive { 1 } else { STEP_KEYS };
         step.fencing = first.ballot().map(Fencing::new).map(Box::new);
-        let terms = |it: &Waiter| (it.admitted.r, it.admitted.w, it.ballot());
+        // A command that is rejected for lack of room must not make a lock request fail.
+        let terms = |it: &Waiter| {
+            (it.admitted.r, it.admitted.w, it.ballot(), it.is_lock_request() && turn.is_any_full())
+        };
         let first_terms = terms(first);
         while step.pending.len() < requests_max
             && step.parts.len() < STEP_KEYS
@@ -231,6 +245,9 @@ impl Step {
             let deadline = &mut step.admitted.deadline_mono_ms;
             *deadline = waiter.admitted.deadline_mono_ms.max(*deadline);
             step.add(waiter);
+        }
+        if turn.store.locks.has_locks(id.0, id.1) {
+            step.want_locks();
         }
         step
     }
@@ -271,6 +288,7 @@ impl Step {
             keys,
             expiries: Expiries::default(),
             loads: StepLoads::default(),
+            locks: StepLocks::default(),
             parts: Vec::new(),
             positions: BTreeMap::new(),
             asked: 0,
@@ -322,6 +340,11 @@ impl Step {
         }
         waiter.wanted.keys().for_each(|key| self.want(key));
         self.loads.may_write |= waiter.may_write();
+        if waiter.is_lock_request() {
+            self.want_locks();
+        } else {
+            self.locks.has_commands = true;
+        }
         self.pending.push_back(waiter);
     }
 
@@ -332,7 +355,7 @@ impl Step {
 
     /// Adds a key to the step's reads. A key of another slot is skipped, and the program that uses
     /// it is rejected.
-    fn want(&mut self, key: &Bytes) {
+    pub(super) fn want(&mut self, key: &Bytes) {
         if !self.positions.contains_key(key) && self.keys.allows(key) {
             self.positions.insert(key.clone(), self.parts.len());
             self.parts.push(Part {
@@ -420,9 +443,11 @@ impl Step {
             self.keep_or_drop_elements(at, it, budget, turn);
             self.note_large(at, it, was_indexed, turn);
         }
-        let (part, kept_bytes_max) = (&mut self.parts[at], turn.options.kept_bytes_max());
+        let part = &mut self.parts[at];
         let key = part.target.shared_key();
-        let mut wall_ms = turn.now.wall_ms;
+        let kept_bytes_max = turn.options.kept_bytes_max_of(&key);
+        // A wide step may write a key that has expired since its programs ran.
+        let mut wall_ms = if self.locks.table.is_some() { 0 } else { turn.now.wall_ms };
         if let Some(StoredObject { header, .. }) = &stored {
             self.expiries.note(at, header, self.keys.events_need_reads());
             // A hash whose fields have all expired is loaded too, so that they can be removed. Commands do not see it.
@@ -446,6 +471,10 @@ impl Step {
         spent_ns: &mut u64,
         turn: &Turn,
     ) -> Run {
+        if let Some(request) = waiter.next_program().and_then(LockRequest::of) {
+            let run = self.run_lock_request(&request, waiter, turn);
+            return self.unless_too_large(run);
+        }
         let work = match (&waiter.task, waiter.task.programs().get(waiter.results.len())) {
             (Task::Update(update), _) => Work::Update(update, waiter.admitted.target.key()),
             (_, Some(program)) if self.is_as_watched(program, turn) => Work::Program(program),
@@ -472,6 +501,10 @@ impl Step {
         {
             fencing.work_ns += self.keys.spent_ns();
         }
+        self.unless_too_large(run)
+    }
+
+    fn unless_too_large(&self, run: Run) -> Run {
         match run {
             // The program was first in its step, so the next step would not give it more memory.
             Run::Omitted if !self.has_results && self.keys.wanted().is_empty() => {
@@ -485,7 +518,12 @@ impl Step {
         turn.options.mutation == Some(Mutation::WatchedIgnored)
             || program.watched.iter().zip(program.watched_keys()).all(|(watched, key)| {
                 let is_unchanged = |part: &Part| {
-                    watch::is_unchanged(watched, part.held.as_ref(), part.target.partition, turn)
+                    watch::is_unchanged(
+                        watched,
+                        part.held.as_ref(),
+                        turn.copies.complete_until(part.target.partition),
+                        turn,
+                    )
                 };
                 !self.keys.is_changed(key) && self.part(key).is_some_and(is_unchanged)
             })
@@ -532,6 +570,11 @@ impl Step {
                     }
                     self.rounds += 1;
                     return Some(Stop::Read);
+                }
+                // A pipeline returns the results that it has, and any other request is parked.
+                Run::Locked => {
+                    self.rounds = 0;
+                    break;
                 }
                 Run::Omitted if waiter.wanted.add_run(&self.keys) => {}
                 Run::Deferred if !self.has_results => return Some(Stop::Pause),
@@ -640,6 +683,8 @@ impl Coordinator {
         scripts: &mut dyn ScriptEngine,
         turn: &mut Turn,
     ) -> Option<Stop> {
+        step.locks.has_parked |= self.updates.parked.contains_key(&step.queue);
+        step.show_locks(turn);
         step.pass_deadlines(turn);
         while let Some(mut waiter) = step.pending.pop_front() {
             if waiter.results.is_empty()
@@ -664,7 +709,9 @@ impl Coordinator {
                 };
                 self.updates.wake_ups.note((node, step.queue.0), program, outcome, turn);
             }
-            if waiter.results.is_empty() || matches!(stop, Some(Stop::Read)) {
+            if waiter.results.is_empty() && stop.is_none() {
+                self.updates.park(step, waiter);
+            } else if waiter.results.is_empty() || matches!(stop, Some(Stop::Read)) {
                 step.pending.push_front(waiter);
             } else if step.keys.has_edits() {
                 step.ran.push(waiter);

@@ -2,16 +2,16 @@
 
 use moim_core::clock::Hlc;
 use moim_core::object::{Context, Header};
-use moim_core::ring::Partition;
 
 use crate::program::Watched;
 use crate::turn::Turn;
 
 /// Compares the version that the client saw with the one that the step has read.
-pub(super) fn is_unchanged(
+/// Deletions up to `complete` may have been forgotten.
+pub(in crate::coordinator) fn is_unchanged(
     watched: &Watched,
     held: Option<&Header>,
-    partition: Partition,
+    complete: Hlc,
     turn: &Turn,
 ) -> bool {
     let versions = held.into_iter().flat_map(Header::version_headers);
@@ -25,7 +25,7 @@ pub(super) fn is_unchanged(
     // if the time up to which deletions can be forgotten is earlier than the watch.
     let is_before_watch =
         |time: Hlc| time.millis().saturating_add(turn.options.max_clock_skew_ms) < watched.since_ms;
-    let is_remembered = is_before_watch(turn.copies.complete_until(partition));
+    let is_remembered = is_before_watch(complete);
     let Some(held) = held else { return is_remembered };
     if watched.context == Some(held.context()) {
         return true;
@@ -47,14 +47,12 @@ pub(super) fn is_unchanged(
 mod tests {
     use moim_core::clock::Dot;
     use moim_core::object::{Content, Version};
-    use moim_core::ring::PartitionCount;
 
     use super::*;
     use crate::coordinator::tests::turn;
 
     #[test]
     fn an_old_deletion_that_only_some_replicas_remember_is_no_change() {
-        let partition = PartitionCount::DEFAULT.partition(5).expect("a partition");
         let (turn, since_ms) = (turn(), 100_000);
         let watched = Watched { key: 0, context: None, live: None, since_ms };
         let earliest_concurrent_ms = since_ms - turn.options.max_clock_skew_ms;
@@ -74,7 +72,7 @@ mod tests {
                     item: moim_core::object::ItemMeta::NONE,
                 });
                 assert_eq!(
-                    is_unchanged(&watched, Some(&held), partition, &turn),
+                    is_unchanged(&watched, Some(&held), Hlc::ZERO, &turn),
                     expected,
                     "{held:?}"
                 );

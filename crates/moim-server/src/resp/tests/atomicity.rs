@@ -1,4 +1,4 @@
-//! Commands within one slot are atomic, and pipelines keep the order that locks depend on, while other clients compete.
+//! Commands are atomic, and pipelines keep the order that locks depend on, while other clients compete.
 
 use std::rc::Rc;
 
@@ -72,9 +72,9 @@ fn a_watched_stock_is_sold_once_whatever_else_the_transaction_does() {
 }
 
 #[test]
-fn watches_across_slots_still_abort_and_are_counted() {
+fn at_level_2_watches_across_slots_still_abort_and_are_counted() {
     on_loop(async {
-        let ports = Ports::of_node(RespSettings::default()).await;
+        let ports = Ports::of_level_2().await;
         let replies = ask(&ports, &["WATCH a b", "SET b 1", "MULTI", "SET a 1", "EXEC"]).await;
         assert_eq!(replies[4], "nil*");
         let replies = ask(&ports, &["WATCH a b", "MULTI", "SET a 1", "SET b 2", "EXEC"]).await;
@@ -107,10 +107,10 @@ fn a_command_that_changes_nothing_does_not_abort_a_watch() {
 fn of_two_renames_of_one_key_one_succeeds() {
     on_loop(async {
         let ports = Ports::of_node(RespSettings::default()).await;
-        for _ in 0..20 {
+        for tag in ["{e}", ""].repeat(10) {
             ask(&ports, &["SET {e}n 7"]).await;
-            let rename = async |mut client: Client, at| {
-                client.ask(&[&format!("RENAME {{e}}n {{e}}{at}")]).await
+            let rename = move |mut client: Client, at| async move {
+                client.ask(&[&format!("RENAME {{e}}n {tag}{at}")]).await
             };
             let mut replies = compete(&ports, 2, rename).await.concat();
             replies.sort();
@@ -121,9 +121,19 @@ fn of_two_renames_of_one_key_one_succeeds() {
 
 #[test]
 fn a_read_of_many_keys_of_a_slot_never_sees_half_of_a_write() {
+    check_many_keys("{m}", 1_500);
+}
+
+#[test]
+fn a_read_across_slots_never_sees_half_of_a_write() {
+    check_many_keys("m", 150);
+}
+
+fn check_many_keys(prefix: &str, count: usize) {
     on_loop(async {
         let ports = Ports::of_node(RespSettings::default()).await;
-        let keys: Rc<Vec<String>> = Rc::new((0..1_500).map(|key| format!("{{m}}{key}")).collect());
+        let keys: Rc<Vec<String>> =
+            Rc::new((0..count).map(|key| format!("{prefix}{key}")).collect());
         compete(&ports, 4, |mut client, at| {
             let keys = Rc::clone(&keys);
             async move {
@@ -133,11 +143,15 @@ fn a_read_of_many_keys_of_a_slot_never_sees_half_of_a_write() {
                         _ => format!("MSET {} {at}", keys.join(&format!(" {at} "))),
                     };
                     let replies = client.ask(&[&write, &format!("MGET {}", keys.join(" "))]).await;
-                    assert!(["+OK", ":0", ":1500"].contains(&&*replies[0]), "{}", replies[0]);
+                    assert!(
+                        ["+OK", ":0", &format!(":{count}")].contains(&&*replies[0]),
+                        "{}",
+                        replies[0]
+                    );
                     let values: Vec<&str> =
                         replies[1].trim_matches(['[', ']']).split(' ').collect();
                     assert!(
-                        values.len() == 1_500 && values.iter().all(|value| *value == values[0])
+                        values.len() == count && values.iter().all(|value| *value == values[0])
                     );
                 }
             }
@@ -235,4 +249,19 @@ fn beside_release_1_commands_on_one_key_travel_as_updates() {
         }
         assert_eq!(replies[0], replies[1]);
     });
+}
+
+#[test]
+fn a_namespace_or_a_low_level_makes_commands_go_key_by_key() {
+    for (choice, programs) in
+        [("SELECT 0", 2), ("SELECT 14", 0), ("MOIM.LEVEL READ ONE WRITE ONE", 0)]
+    {
+        on_loop(async {
+            let staged = StagedNode::start().await;
+            let ports = Ports::of_staged(&staged, RespSettings::default()).await;
+            assert_eq!(ask(&ports, &[choice, "MSET a 1 b 2"]).await, ["+OK"; 2]);
+            assert_eq!(ask(&ports, &[choice, "EXISTS a b"]).await[1], ":2");
+            assert_eq!(staged.programs_run.get(), programs, "{choice}");
+        });
+    }
 }

@@ -44,27 +44,27 @@ fn a_connection_has_one_request_in_progress_for_a_slot() {
 }
 
 #[test]
-fn a_command_is_one_program_for_each_slot() {
+fn a_command_is_one_program() {
     on_loop(async {
         let (staged, _ports, mut client) = start("jobs").await;
-        for (command, programs) in [
-            ("SET {a}1 v EX 9", 1),
-            ("SETEX {a}1 9 v", 1),
-            ("TTL {a}1", 1),
-            ("MSET {a}1 v {a}2 v", 1),
-            ("MGET {a}1 {a}2", 1),
-            ("RENAME {a}1 {a}3", 1),
-            ("EXISTS {a}2 {a}3", 1),
-            ("MSET {a}1 v {b}1 v {a}2 v {b}2 v", 2),
-            ("TOUCH {a}1 {b}1 {a}2 {b}2", 2),
-            ("UNLINK {a}1 {b}1 {a}2 {b}2", 2),
-            ("INCR !undecided", 1),
+        for command in [
+            "SET {a}1 v EX 9",
+            "SETEX {a}1 9 v",
+            "TTL {a}1",
+            "MSET {a}1 v {a}2 v",
+            "MGET {a}1 {a}2",
+            "RENAME {a}1 {a}3",
+            "EXISTS {a}2 {a}3",
+            "MSET {a}1 v {b}1 v {a}2 v {b}2 v",
+            "TOUCH {a}1 {b}1 {a}2 {b}2",
+            "UNLINK {a}1 {b}1 {a}2 {b}2",
+            "INCR !undecided",
         ] {
             staged.programs_run.set(0);
             staged.answered.take();
             client.ask(&[command]).await;
             let requests = staged.answered.borrow().len();
-            assert_eq!((requests, staged.programs_run.get()), (programs, programs), "{command}");
+            assert_eq!((requests, staged.programs_run.get()), (1, 1), "{command}");
         }
     });
 }
@@ -78,10 +78,20 @@ fn reads_carry_the_token_and_answers_of_its_group_advance_it() {
         let stamps = || -> Vec<_> {
             staged.tokens_received.take().iter().map(|token| token.stamp.as_u64()).collect()
         };
-        for command in [&after, "GET a", "SET b 1", "TTL a", "SET a 2", "MGET a b"] {
+        for command in [&after, "GET a", "SET b 1", "TTL a", "SET a 2", "GET a"] {
             client.ask(&[command]).await;
         }
-        assert_eq!(stamps(), [0, 0, 0, 0, 1, 1].map(stamp));
+        assert_eq!(stamps(), [0, 0, 0, 0, 1].map(stamp));
+
+        // After a wide step the leader answers, until the token includes that step.
+        for command in ["MSET a 3 b 3", "GET a", "GET a"] {
+            client.ask(&[command]).await;
+        }
+        assert!(matches!(stamps()[..], [later] if later > stamp(1)));
+        let replies = client.ask(&["MOIM.TOKEN", "MSET a 4 b 4", "MOIM.TOKEN"]).await;
+        assert!(replies[0] < replies[2] && replies[2] != "nil", "{replies:?}");
+        stamps();
+
         for end in ["MOIM.AFTER OFF", "SELECT jobs", "RESET"] {
             client.ask(&[&after, end, "GET a"]).await;
             assert_eq!(stamps(), [0_u64; 0], "{end}");

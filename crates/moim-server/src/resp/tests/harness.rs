@@ -49,6 +49,13 @@ impl Ports {
         Self::of_staged(&StagedNode::start().await, settings).await
     }
 
+    /// Over a staged node whose router takes the routes of feature level 2.
+    pub(super) async fn of_level_2() -> Self {
+        let staged = StagedNode::start().await;
+        staged.has_level_2.set(true);
+        Self::of_staged(&staged, RespSettings::default()).await
+    }
+
     /// Over a node without any staging.
     pub(super) async fn of_node(settings: RespSettings) -> Self {
         Self::of(RedisServer::new(start_node(lone_boot()).await, settings)).await

@@ -1,11 +1,10 @@
-//! Commands that take several requests, while another client writes the same keys.
+//! Commands that take several requests below feature level 3, while another client writes the same keys.
 
 use super::harness::{Client, Ports, on_loop};
-use crate::resp::RespSettings;
 
 /// Two clients of one node.
 async fn two_clients() -> (Client, Client) {
-    let ports = Ports::of_staged_anew(RespSettings::default()).await;
+    let ports = Ports::of_level_2().await;
     (Client::connect(ports.plain).await, Client::connect(ports.plain).await)
 }
 

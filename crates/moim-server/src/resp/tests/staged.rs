@@ -54,6 +54,8 @@ pub(crate) struct StagedNode {
     in_progress: Cell<usize>,
     /// Whether a member runs release 1.
     pub(crate) has_first_release: Cell<bool>,
+    /// Whether the router sees feature level 2, which has no wide steps.
+    pub(crate) has_level_2: Cell<bool>,
     /// The keys of the first requests, in the order in which they were answered.
     pub(crate) answered: RefCell<Vec<Bytes>>,
     pub(crate) programs_run: Cell<usize>,
@@ -71,7 +73,7 @@ impl std::fmt::Debug for StagedNode {
 
 impl StagedNode {
     /// Starts a node with the namespaces `0` to `15`, `carts` (siblings), `short` (a default expiry), `jobs`
-    /// (consistent) and `locks` (consistent, one slot).
+    /// (consistent) and `locks` (consistent, one slot). Database 14 goes key by key.
     pub(crate) async fn start() -> Rc<Self> {
         let mut numbered = Namespace::new("0");
         numbered.max_pair_bytes = Some(1 << 20);
@@ -82,7 +84,9 @@ impl StagedNode {
         (carts.max_pair_bytes, short.max_pair_bytes) = (Some(10_240), Some(10_240));
         let jobs = Namespace::new("jobs").consistent();
         let locks = Namespace { slots: Slots::One, ..Namespace::new("locks").consistent() };
-        let namespaces = Namespaces::new(&numbered, vec![carts, short, jobs, locks]).unwrap();
+        let cache = Namespace { name: "14".to_owned(), key_by_key: Some(true), ..numbered.clone() };
+        let namespaces =
+            Namespaces::new(&numbered, vec![carts, short, jobs, locks, cache]).unwrap();
         // On a busy machine, no request may time out or be shed, and no timer may take a timestamp.
         let options = Options {
             request_timeout_ms: 30_000,
@@ -103,6 +107,7 @@ impl StagedNode {
             filling: Cell::new(false),
             in_progress: Cell::new(0),
             has_first_release: Cell::new(false),
+            has_level_2: Cell::new(false),
             answered: RefCell::default(),
             programs_run: Cell::new(0),
             tokens_received: RefCell::default(),
@@ -261,7 +266,13 @@ impl Host for StagedNode {
     }
 
     fn feature_level(&self) -> FeatureLevel {
-        if self.has_first_release.get() { FeatureLevel::BASE } else { self.handle.feature_level() }
+        if self.has_first_release.get() {
+            FeatureLevel::BASE
+        } else if self.has_level_2.get() {
+            FeatureLevel::STEPS
+        } else {
+            self.handle.feature_level()
+        }
     }
 
     fn do_all_run_programs(&self) -> bool {

@@ -194,6 +194,7 @@ fn namespace(it: &document::Namespace) -> String {
     } else {
         format!("--namespace {name}:conflict={conflict},sloppy={sloppy},n={n},r={r},w={w}")
     };
+    text.extend(it.key_by_key.map(|it| format!(",key_by_key={it}")));
     let pair_bytes = Some(it.max_pair_bytes).filter(|bytes| *bytes != document::PAIR_BYTES_DEFAULT);
     for (key, value) in [
         ("ttl_ms", it.ttl_ms),
@@ -241,6 +242,7 @@ mod tests {
             mode: "available".to_owned(),
             slots: "by-key".to_owned(),
             sloppy: false,
+            key_by_key: None,
             ttl_ms: None,
             max_ttl_ms: None,
             max_pair_bytes: 1,

@@ -1,0 +1,134 @@
+//! The locks of wide steps, as the steps of one slot see them.
+//!
+//! A step reads the slot's lock table only if this node or a replica's reply knows of a lock. A request that meets a
+//! lock is *parked* outside the queue, so that the slot goes on serving its other keys.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use moim_commands::Keys;
+use moim_core::NodeId;
+use moim_core::clock::Hlc;
+
+use super::step::{Step, Waiter};
+use super::{QueueId, Updates, wake};
+use crate::admitted::AdmittedRequest;
+use crate::coordinator::Coordinator;
+use crate::locks::{self, Host, LockRequest, Table};
+use crate::program::runner::{Edits, Run, Runner};
+use crate::rule::WideRule;
+use crate::turn::Turn;
+
+/// A step's state concerning locks.
+#[derive(Debug, Default)]
+pub(super) struct StepLocks {
+    /// The key of the lock table, if the step reads it.
+    pub(super) table: Option<Bytes>,
+    /// Whether the step has a request that is not a lock request.
+    pub(super) has_commands: bool,
+    /// Whether a request of the slot is parked.
+    pub(super) has_parked: bool,
+    has_released: bool,
+    /// The keys that wide steps have overwritten, each with the time at which that write ranks.
+    pub(super) overwritten: BTreeMap<Bytes, Hlc>,
+    /// The keys for which wide steps have asked for wake-ups.
+    pub(super) awaited: Vec<(Bytes, NodeId)>,
+}
+
+impl Step {
+    /// Adds the lock table to the step's reads.
+    pub(super) fn want_locks(&mut self) {
+        if self.locks.table.is_none() {
+            let key = locks::table_key(self.queue.1);
+            self.want(&key);
+            self.locks.table = Some(key);
+        }
+    }
+
+    /// Whether this is a merging step of a namespace whose steps are usually fenced.
+    fn lacks_majority(&self, turn: &Turn) -> bool {
+        let usual = || AdmittedRequest { w: self.admitted.usual.1, ..self.admitted.clone() };
+        self.fencing.is_none() && turn.fences() && usual().has_fenced_steps()
+    }
+
+    /// Tells the commands which keys are locked.
+    pub(super) fn show_locks(&mut self, turn: &Turn) {
+        if let Some(key) =
+            self.locks.table.as_ref().filter(|_| turn.keeps_wide(WideRule::StepsWait))
+        {
+            self.keys.set_locked(Table::read(&self.keys, key).locked(self.lacks_majority(turn)));
+        }
+    }
+
+    pub(super) fn run_lock_request(
+        &mut self,
+        request: &LockRequest,
+        waiter: &mut Waiter,
+        turn: &Turn,
+    ) -> Run {
+        let host = Host {
+            table: &waiter.admitted.target.shared_key(),
+            lacks_majority: self.lacks_majority(turn),
+            has_earlier_waiters: self.locks.has_released && self.locks.has_parked,
+            is_first_owner: turn.placement.is_first_of(self.admitted.target.partition),
+            headers: Some(&|key| self.parts[*self.positions.get(key)?].held.as_ref()),
+            own: turn.own(),
+            options: &turn.options,
+        };
+        let runner = Runner::for_locks(turn.now.wall_ms, Edits::Joined, true);
+        let work = |keys: &mut Keys| request.run(keys, &host);
+        let run =
+            runner.run_with(work, &mut self.keys, (&mut waiter.wanted, turn.own(), &turn.options));
+        if let Run::Done(_) = run {
+            self.locks.has_released |= request.releases();
+            self.show_locks(turn);
+            self.fencing.iter_mut().for_each(|it| it.work_ns += self.keys.spent_ns());
+            if let Some(slot) = request.writes() {
+                let overwrites =
+                    slot.writes.iter().filter(|it| it.independent && !self.locks.has_commands);
+                self.locks
+                    .overwritten
+                    .extend(overwrites.map(|it| (it.key.clone(), it.time(slot.begun))));
+                self.locks.awaited.extend_from_slice(&slot.awaited);
+            }
+        }
+        run
+    }
+}
+
+impl Updates {
+    pub(super) fn park(&mut self, step: &mut Step, waiter: Waiter) {
+        step.locks.has_parked = true;
+        self.parked.entry(step.queue).or_default().push(waiter);
+    }
+
+    /// Lets the parked requests of a slot run again if a step that has ended may have unlocked their keys.
+    pub(super) fn unpark_after(&mut self, step: &Step, turn: &Turn) {
+        if step.locks.has_released {
+            self.unpark(step.queue, turn);
+        }
+    }
+
+    pub(in crate::coordinator) fn has_parked(&self) -> bool {
+        !self.parked.is_empty()
+    }
+
+    /// Lets all parked requests run again. Their time may be over, or another node may have unlocked their keys.
+    pub(in crate::coordinator) fn unpark_all(&mut self, turn: &Turn) {
+        while let Some((&id, _)) = self.parked.first_key_value() {
+            self.unpark(id, turn);
+            self.events.push_back(wake(id));
+        }
+    }
+
+    fn unpark(&mut self, id: QueueId, turn: &Turn) {
+        let Some(mut parked) = self.parked.remove(&id) else { return };
+        parked.sort_by_cached_key(|waiter| locks::turn_of(waiter.programs()));
+        let queue = self.queues.entry(id).or_default();
+        queue.step.iter_mut().for_each(|step| step.locks.has_parked = true);
+        for mut waiter in parked.into_iter().rev() {
+            Coordinator::follow_ring(&mut waiter.admitted, turn);
+            queue.waiting.push_front(waiter);
+        }
+    }
+}

@@ -1,0 +1,365 @@
+//! The requests that a wide step sends, and their answers.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use moim_commands::KeySet;
+use moim_core::clock::Hlc;
+use moim_core::hidden::is_hidden;
+use moim_core::object::Header;
+use moim_core::quorum::Level;
+use moim_core::ring::Slot;
+use moim_core::{NamespaceId, NodeId};
+
+use super::queue::Mode;
+use super::recovery::HOME_MS_MAX;
+use super::step::{Denial, Key, Phase, Step, by_slot};
+use super::{Event, Receiver};
+use crate::admitted::LockState;
+use crate::api::{Action, Failure, Outcome, Request};
+use crate::coordinator::update::use_majority;
+use crate::coordinator::{Coordinator, Job, Origin};
+use crate::group::RequestKey;
+use crate::locks::{Lock, LockReply, LockRequest, State, Values, Verb};
+use crate::namespace::PAIR_BYTES_MAX;
+use crate::rule::WideRule;
+use crate::stored::StoredObject;
+use crate::turn::Turn;
+
+/// The most keys in one read of a consistent group.
+const READ_KEYS_MAX: usize = 64;
+
+/// The namespace, levels and timeout of a step's requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Terms {
+    pub(super) namespace: NamespaceId,
+    pub(super) r: Option<Level>,
+    pub(super) w: Option<Level>,
+    pub(super) timeout_ms: Option<u32>,
+}
+
+impl Terms {
+    pub(super) fn request(self, key: Bytes, action: Action) -> Request {
+        let Self { namespace, r, w, timeout_ms } = self;
+        Request { namespace, key, action, r, w, timeout_ms }
+    }
+}
+
+/// A request of a step.
+#[derive(Clone, Debug)]
+pub(crate) enum Call {
+    Lock(Slot, Vec<Bytes>),
+    /// A quorum read in an available namespace.
+    Read(KeyRead),
+    /// A read from the leader of a consistent group.
+    Values(Slot, Vec<Bytes>),
+    /// All elements of a key.
+    Elements(Bytes),
+    /// These rows of a key's paged collection.
+    Pages(Bytes, Vec<Bytes>),
+    /// A request to the home.
+    Home(Verb),
+    /// A slot's writes, and how often their delivery has failed.
+    Finish(Slot, u8),
+}
+
+/// A quorum read of a step.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct KeyRead {
+    key: Bytes,
+    /// The node whose copy the result must include.
+    grantor: Option<NodeId>,
+    complete: Hlc,
+    /// Whether any replica has reported a lock, and whether R replicas have.
+    is_locked: bool,
+    is_guarded: bool,
+}
+
+impl Origin {
+    /// The node whose copy a wide step's read must include.
+    #[inline]
+    pub(in crate::coordinator) fn grantor(&self) -> Option<NodeId> {
+        let Self::Wide(receiver) = self else { return None };
+        if let Receiver::Step(_, Call::Read(read)) = &**receiver { read.grantor } else { None }
+    }
+}
+
+impl Job {
+    /// Tells a step how complete its read is, and whether the key is locked.
+    pub(in crate::coordinator) fn note_read(&mut self, complete: Hlc) {
+        let marks = if let LockState::Met(marks) = self.admitted.lock { marks } else { 0 };
+        match &mut self.origin {
+            Origin::Step(part) => (part.complete, part.is_locked) = (complete, marks > 0),
+            Origin::Wide(receiver) => {
+                if let Receiver::Step(_, Call::Read(read)) = &mut **receiver {
+                    (read.complete, read.is_locked) = (complete, marks > 0);
+                    read.is_guarded = marks >= self.admitted.needs_r();
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Coordinator {
+    pub(super) fn send_lock_request(
+        &mut self,
+        terms: Terms,
+        (slot, named): (Slot, &[Bytes]),
+        request: &LockRequest,
+        origin: Origin,
+        turn: &mut Turn,
+    ) {
+        let program = Box::new(request.to_program(slot, named));
+        self.coordinate(
+            origin,
+            terms.request(program.keys[0].clone(), Action::Run(program)),
+            PAIR_BYTES_MAX,
+            turn,
+        );
+    }
+
+    /// Tells `receiver` when none of these keys is locked.
+    pub(super) fn await_unlocked(
+        &mut self,
+        terms: Terms,
+        slot: Slot,
+        keys: KeySet,
+        receiver: Receiver,
+        turn: &mut Turn,
+    ) {
+        let id = RequestKey { origin: (turn.own(), turn.run), number: 0 };
+        let lock = Lock { id, home: slot, age_ms: 0, is_merging: true, state: State::Held, keys };
+        let request = LockRequest { lock, verb: Verb::Wait };
+        self.send_lock_request(
+            terms,
+            (slot, &[]),
+            &request,
+            Origin::Wide(Box::new(receiver)),
+            turn,
+        );
+    }
+
+    pub(super) fn send_call(&mut self, step: &Step, call: Call, turn: &mut Turn) {
+        let origin = || Origin::Wide(Box::new(Receiver::Step(step.number, call.clone())));
+        let (mut lock, mut terms) = (step.lock.clone(), step.terms);
+        let (slot, named, verb) = match &call {
+            Call::Read(read) => return self.read_for(step, read.key.clone(), origin(), turn),
+            Call::Elements(_) | Call::Pages(..) => return self.begin_transfer(step, call, turn),
+            Call::Lock(slot, keys) => {
+                lock.keys = KeySet::of(keys);
+                // A slot deletes or announces the named keys that have expired, before it locks them.
+                let expires = step.is_consistent
+                    || turn.notifier(terms.namespace).is_some_and(|it| it.classes.need_reads());
+                let named = if expires {
+                    &keys[..keys.len().min(moim_commands::KEYS_MAX - 1)]
+                } else {
+                    &[]
+                };
+                (*slot, named, Verb::Lock { is_first: step.slots[slot].grantor.is_none() })
+            }
+            Call::Values(slot, keys) => {
+                let read = keys.iter().filter_map(|key| Some(step.keys.get(key)?.complete)).min();
+                (*slot, &keys[..], Verb::Read { since: read.or(step.watched_since) })
+            }
+            Call::Home(verb) => (lock.home, &[][..], verb.clone()),
+            Call::Finish(slot, _) => (*slot, &[][..], step.finish_of(*slot)),
+        };
+        // A level above a majority matters only for the clients' writes.
+        let request = LockRequest { lock, verb };
+        if step.mode == Mode::Fenced
+            && request.releases()
+            && request.writes().is_none_or(|it| it.writes.is_empty())
+        {
+            (terms.r, terms.w) = (Some(Level::Quorum), Some(Level::Quorum));
+        }
+        self.send_lock_request(terms, (slot, named), &request, origin(), turn);
+    }
+
+    fn read_for(&mut self, step: &Step, key: Bytes, origin: Origin, turn: &mut Turn) {
+        let admitted = match turn.halted.clone() {
+            Some(reason) => Err(Failure::Stopped(reason)),
+            None => self.admit(&step.terms.request(key, Action::Get), PAIR_BYTES_MAX, turn),
+        };
+        match admitted {
+            Ok(mut admitted) => {
+                if step.mode == Mode::Fenced {
+                    use_majority(&mut admitted, turn);
+                }
+                admitted.counts_misses = step.awaited == 1;
+                self.begin_read(Job { origin, admitted }, turn);
+            }
+            Err(failure) => self.finish(origin, Outcome::Failed(failure), turn),
+        }
+    }
+}
+
+/// The reason for a reply that is not the expected one.
+pub(super) fn denial_of(reply: Result<LockReply, Box<Outcome>>) -> Denial {
+    match reply {
+        Ok(LockReply::Busy(executor, keys)) => Denial::Busy(executor, keys),
+        Ok(LockReply::NoMajority) => Denial::NoMajority,
+        Ok(_) => Denial::Changed,
+        Err(failed) => Denial::Failed(failed),
+    }
+}
+
+impl Step {
+    /// Queues the reads of these keys.
+    pub(super) fn read(&mut self, keys: BTreeSet<Bytes>) {
+        for (slot, keys) in by_slot(keys) {
+            if self.is_consistent {
+                self.calls.extend(
+                    keys.chunks(READ_KEYS_MAX).map(|keys| Call::Values(slot, keys.to_vec())),
+                );
+            } else {
+                let grantor = self
+                    .slots
+                    .get(&slot)
+                    .and_then(|it| it.grantor)
+                    .filter(|_| self.mode == Mode::Merging);
+                self.calls.extend(
+                    keys.into_iter()
+                        .map(|key| Call::Read(KeyRead { key, grantor, ..KeyRead::default() })),
+                );
+            }
+        }
+    }
+
+    pub(super) fn drop_unsent_calls(&mut self) {
+        for call in self.calls.drain(..) {
+            if let Call::Lock(slot, _) = call
+                && self.slots[&slot].grantor.is_none()
+            {
+                self.slots.remove(&slot);
+            }
+        }
+    }
+
+    pub(super) fn take_answer(&mut self, call: Call, event: Event, turn: &mut Turn) {
+        (self.awaited, self.answered) = (self.awaited - 1, self.answered + 1);
+        if !matches!(event, Event::Ended(Outcome::Failed(_))) {
+            self.progress_mono_ms = turn.now.mono_ms;
+        }
+        match (call, event) {
+            (Call::Lock(slot, keys), Event::Ended(outcome)) => {
+                self.take_grant(slot, keys, LockReply::of(outcome), turn);
+            }
+            (Call::Read(read), Event::Read(stored)) => self.take_read(read, stored, turn),
+            (Call::Read(read), Event::Ended(failed)) => {
+                self.deny(&read.key, Denial::Failed(Box::new(failed)));
+            }
+            (Call::Values(slot, keys), Event::Ended(outcome)) => match LockReply::of(outcome) {
+                Ok(LockReply::Values(values)) => self.take_values(slot, &keys, values, turn),
+                other => keys.iter().for_each(|key| self.deny(key, denial_of(other.clone()))),
+            },
+            (Call::Elements(key), Event::Fetched(whole)) => {
+                self.take_elements(&key, whole.ok(), turn);
+            }
+            (Call::Pages(key, names), Event::Pages(rows)) => {
+                self.take_pages(&key, names, rows, turn);
+            }
+            (Call::Home(_), Event::Ended(outcome)) => {
+                self.delivery.home_reply = Some(LockReply::of(outcome));
+            }
+            (Call::Finish(slot, failures), Event::Ended(outcome)) => {
+                self.take_finish(slot, failures, LockReply::of(outcome));
+            }
+            (Call::Elements(key) | Call::Pages(key, _), _) => self.deny(&key, Denial::Changed),
+            (call, event) => unreachable!("{call:?} does not return {event:?}"),
+        }
+    }
+
+    fn take_grant(
+        &mut self,
+        slot: Slot,
+        keys: Vec<Bytes>,
+        reply: Result<LockReply, Box<Outcome>>,
+        turn: &Turn,
+    ) {
+        let locks = self.slots.entry(slot).or_default();
+        // After that time, the home may have forgotten that the step was closed.
+        let is_too_late = slot == self.lock.home
+            && locks.grantor.is_none()
+            && turn.now.mono_ms > self.started_mono_ms + HOME_MS_MAX;
+        if let (Ok(LockReply::Granted(grantor, is_first)), false) = (&reply, is_too_late) {
+            locks.grantor = Some(*grantor);
+            self.has_first_owners &= is_first;
+            return self
+                .unread
+                .extend(keys.into_iter().filter(|_| turn.keeps_wide(WideRule::LockThenRead)));
+        }
+        let denial = locks.denial.insert(denial_of(reply)).clone();
+        for key in &keys {
+            self.deny(key, denial.clone());
+        }
+    }
+
+    fn take_read(&mut self, read: KeyRead, stored: Option<StoredObject>, turn: &mut Turn) {
+        let KeyRead { key, complete, is_locked, is_guarded, .. } = read;
+        let digest = stored.as_ref().map(|it| it.header.digest());
+        let is_same =
+            self.keys.get(&key).map(|it| it.header.as_ref().map(Header::digest) == digest);
+        if self.mode == Mode::Optimistic && (is_locked || is_same == Some(false)) {
+            return self.deny(&key, Denial::Changed);
+        }
+        // A replica without the lock acknowledges plain writes at once. Such a write must not precede the step's next locks
+        // unseen, so the key is read again after them.
+        if self.mode == Mode::Fenced
+            && !is_guarded
+            && !is_hidden(&key)
+            && turn.keeps_wide(WideRule::LockThenRead)
+        {
+            self.unread.insert(key.clone());
+        }
+        if is_same != Some(true) {
+            self.load(key, stored, (complete, Hlc::ZERO), turn);
+        }
+    }
+
+    fn take_values(&mut self, slot: Slot, keys: &[Bytes], values: Values, turn: &mut Turn) {
+        self.begun = self.begun.max(values.next_stamp);
+        // The group has had no room for the other keys.
+        let rest = keys.get(values.keys.len()..).unwrap_or_default();
+        self.calls.extend(
+            rest.chunks(values.keys.len().max(1)).map(|keys| Call::Values(slot, keys.to_vec())),
+        );
+        for (key, value) in keys.iter().zip(values.keys) {
+            let is_changed = self.keys.get(key).is_some_and(|it| value.last_change > it.complete);
+            match value.object.map(StoredObject::decode).transpose() {
+                Ok(_) if self.mode == Mode::Optimistic && (value.is_locked || is_changed) => {
+                    self.deny(key, Denial::Changed);
+                }
+                Ok(_) if self.phase == Phase::Verifying => {}
+                Ok(stored) => {
+                    self.load(key.clone(), stored, (values.time, value.last_change), turn);
+                }
+                Err(_) => self.deny(key, Denial::Changed),
+            }
+        }
+    }
+
+    fn load(
+        &mut self,
+        key: Bytes,
+        mut stored: Option<StoredObject>,
+        (complete, last_change): (Hlc, Hlc),
+        turn: &mut Turn,
+    ) {
+        if let Some(StoredObject { header: Header::Collection(large), .. }) = &mut stored
+            && let Some(location) = large.location()
+        {
+            *large = large.to_stub(location);
+        }
+        let wall_ms = if self.is_consistent { 0 } else { turn.now.wall_ms };
+        let held = turn.store.held(
+            stored.as_ref(),
+            wall_ms,
+            &mut self.kept_bytes,
+            turn.options.kept_bytes_max_of(&key),
+        );
+        let header = stored.map(|it| it.header);
+        self.keys.insert(key.clone(), Key { header, held, complete, last_change, elements: None });
+        self.use_cached_elements(&key, turn);
+    }
+}

@@ -1,0 +1,247 @@
+//! Commits a wide step at its home, and delivers its writes to the other slots.
+
+use moim_core::clock::Hlc;
+use moim_core::hidden::is_hidden;
+use moim_core::object::paged::{Allowance, Miss};
+use moim_core::ring::Slot;
+
+use super::calls::{Call, denial_of};
+use super::queue::{Mode, Work};
+use super::step::{Denial, Phase, Step};
+use super::trial::Trial;
+use crate::api::{Action, Failure, Intent, Outcome};
+use crate::consistent::STAMP_STEP;
+use crate::coordinator::Coordinator;
+use crate::locks::{KeyWrite, LockReply, Record, Verb, WideMessage};
+use crate::namespace::PAIR_BYTES_MAX;
+use crate::program::runner::{adds_data, outcome_of_miss};
+use crate::rule::WideRule;
+use crate::turn::Turn;
+
+/// The most bytes of a step's encoded writes. The home stores all of them in one entry, which must fit into a frame.
+const RECORD_BYTES_MAX: u64 = 55 << 20;
+
+/// The most keys that a step writes in one slot. Its request also names the lock table and the record.
+const SLOT_WRITES_MAX: usize = moim_commands::KEYS_MAX - 2;
+
+/// How often a delivery to one slot may fail before it is left to recovery.
+const FAILURES_MAX: u8 = 3;
+
+/// The writes of a step on their way to its slots.
+#[derive(Debug, Default)]
+pub(super) struct Delivery {
+    pub(super) record: Record,
+    /// Whether the home has an entry that must be removed after the delivery.
+    pub(super) needs_forget: bool,
+    pub(super) home_reply: Option<Result<LockReply, Box<Outcome>>>,
+    /// Whether a slot may still lack its writes.
+    is_incomplete: bool,
+}
+
+/// Whether a request that has failed is known to have had no effect.
+fn has_had_no_effect(failed: &Outcome) -> bool {
+    let Outcome::Failed(failure) = failed else { return true };
+    !matches!(
+        failure,
+        Failure::Timeout { .. }
+            | Failure::Outranked { .. }
+            | Failure::Undecided { .. }
+            | Failure::Stopped(_)
+            | Failure::Overloaded { queue: crate::api::Queue::HintStore, .. }
+            | Failure::Unavailable { intent: Intent::Write, .. }
+    )
+}
+
+impl Step {
+    pub(super) fn finish_of(&self, slot: Slot) -> Verb {
+        let writes = self.delivery.record.0.get(&slot).cloned().unwrap_or_default();
+        Verb::Finish { is_forced: self.forces_writes() && !writes.writes.is_empty(), writes }
+    }
+
+    /// Whether slots write even if they do not find the lock. A merging step may not read the replicas that have it.
+    fn forces_writes(&self) -> bool {
+        self.mode == Mode::Merging && self.is_own()
+    }
+
+    pub(super) fn take_finish(
+        &mut self,
+        slot: Slot,
+        failures: u8,
+        reply: Result<LockReply, Box<Outcome>>,
+    ) {
+        let has_writes = self.delivery.record.0.get(&slot).is_some_and(|it| !it.writes.is_empty());
+        match reply {
+            Ok(LockReply::Done) => {}
+            Err(failed)
+                if has_writes
+                    && failures + 1 < FAILURES_MAX
+                    && (self.mode == Mode::Fenced || has_had_no_effect(&failed)) =>
+            {
+                self.calls.push_back(Call::Finish(slot, failures + 1));
+            }
+            _ => self.delivery.is_incomplete |= has_writes,
+        }
+    }
+
+    /// Sends `Finish` to the slots that may have a lock of the step.
+    pub(super) fn begin_delivery(&mut self) {
+        self.phase = Phase::Finishing;
+        self.keys.clear();
+        let locked = self.slots.iter().filter(|(_, it)| {
+            it.grantor.is_some() || matches!(it.denial, None | Some(Denial::Changed))
+        });
+        self.calls.extend(locked.map(|(&slot, _)| Call::Finish(slot, 0)));
+    }
+}
+
+impl Coordinator {
+    pub(super) fn begin_commit(&mut self, step: &mut Step, trial: Trial, turn: &mut Turn) {
+        let edits: Vec<_> = trial.keys.into_edits().collect();
+        for edit in &edits {
+            if turn.is_any_full()
+                && adds_data(edit)
+                && !is_hidden(&edit.key)
+                && let Ok(admitted) = self.admit(
+                    &step.terms.request(edit.key.clone(), Action::Peek),
+                    PAIR_BYTES_MAX,
+                    turn,
+                )
+                && let Some(failed) = Self::lack_of_room(&admitted, turn)
+            {
+                return self.reject_step(step, failed, turn);
+            }
+        }
+        let write = |edit: moim_commands::Edit| {
+            let read = step.keys.get(&edit.key).and_then(|it| it.header.as_ref());
+            KeyWrite::of(edit, read)
+        };
+        let writes: Vec<KeyWrite> = match Allowance::blocking(u64::MAX)
+            .attempt(|| edits.into_iter().map(write).collect())
+        {
+            Ok(writes) => writes,
+            Err(Miss::Later) => return self.await_pages(step, turn),
+            Err(miss) => {
+                return self.reject_step(
+                    step,
+                    outcome_of_miss(miss, turn.own(), &turn.options),
+                    turn,
+                );
+            }
+        };
+        let (bytes, mut record) = (writes.iter().map(KeyWrite::bytes).sum(), Record::default());
+        for write in writes {
+            record.0.entry(Slot::of_key(&write.key)).or_default().writes.push(write);
+        }
+        if bytes > RECORD_BYTES_MAX || record.0.values().any(|it| it.writes.len() > SLOT_WRITES_MAX)
+        {
+            let failure = Failure::TooLarge { pair_bytes: bytes, limit_bytes: RECORD_BYTES_MAX };
+            return self.reject_step(step, Outcome::Failed(failure), turn);
+        }
+        for (key, node) in trial.awaited {
+            record.0.entry(Slot::of_key(&key)).or_default().awaited.push((key, node));
+        }
+        // Each program has had its own fencing number.
+        let stamps = if step.is_consistent { STAMP_STEP * trial.programs as u64 } else { 0 };
+        for &slot in step.slots.keys() {
+            record.0.entry(slot).or_default().begun = Hlc::from_u64(step.begun.as_u64() + stamps);
+        }
+        let (writes, encoded) =
+            (record.0.remove(&step.lock.home).unwrap_or_default(), record.encode());
+        (step.delivery.needs_forget, step.delivery.record) = (!encoded.is_empty(), record);
+        step.phase = Phase::Committing;
+        step.calls.push_back(Call::Home(Verb::Commit { writes, record: encoded }));
+    }
+
+    pub(super) fn end_commit(&mut self, step: &mut Step, turn: &mut Turn) {
+        match step.delivery.home_reply.take().expect("the phase has one call") {
+            Ok(LockReply::Done) => {
+                turn.stats.wide_steps += 1;
+                turn.stats.wide_requests += step.works.len() as u64;
+                turn.stats.wide_keys += step.keys.len() as u64;
+                turn.stats.wide_rounds += u64::from(step.rounds);
+                step.slots.remove(&step.lock.home);
+                step.begin_delivery();
+            }
+            Err(failed) if !has_had_no_effect(&failed) => {
+                // Only the home knows whether the step has committed.
+                if turn.keeps_wide(WideRule::Doubt) {
+                    step.slots.clear();
+                }
+                step.delivery = Delivery { is_incomplete: true, ..Delivery::default() };
+                step.begin_delivery();
+            }
+            reply => {
+                for work in std::mem::take(&mut step.works) {
+                    let key = work.keys[0].clone();
+                    self.on_denied(work, key, denial_of(reply.clone()), turn);
+                }
+                self.cancel(step, turn);
+            }
+        }
+    }
+
+    /// Answers the requests, and removes the record if all slots have their writes.
+    pub(super) fn end_delivery(&mut self, step: &mut Step, turn: &mut Turn) {
+        let Delivery { needs_forget, is_incomplete, .. } = std::mem::take(&mut step.delivery);
+        for mut work in std::mem::take(&mut step.works) {
+            if let Some(outcome) = work.outcome.take().filter(|_| !is_incomplete) {
+                self.end_work(work, outcome, WideMessage::Done, turn);
+            } else {
+                let timeout = work.timeout(turn);
+                self.end_work(work, timeout, |op, _| WideMessage::Unknown(op), turn);
+            }
+        }
+        self.wide.queue.release(step);
+        step.phase = Phase::Ending;
+        if needs_forget && !(is_incomplete && turn.keeps_wide(WideRule::KeepRecord)) {
+            step.calls.push_back(Call::Home(Verb::Forget));
+        }
+    }
+
+    /// Ends an optimistic step that has read its keys again.
+    pub(super) fn end_verification(&mut self, step: &mut Step, turn: &mut Turn) {
+        if let Some((key, denial)) = step.denied.pop_first() {
+            for work in std::mem::take(&mut step.works) {
+                self.on_denied(work, key.clone(), denial.clone(), turn);
+            }
+        }
+        turn.stats.wide_reads += step.works.len() as u64;
+        for key in step.keys.values().filter(|_| !step.works.is_empty()) {
+            turn.limits.count_reads(
+                step.terms.namespace,
+                !matches!(key.held, moim_commands::Held::Missing),
+                1,
+            );
+        }
+        self.end_delivery(step, turn);
+    }
+
+    /// Unlocks the keys of a step that has not committed. Its requests start again.
+    pub(super) fn cancel(&mut self, step: &mut Step, turn: &mut Turn) {
+        for work in std::mem::take(&mut step.works) {
+            self.queue_work(work, turn);
+        }
+        step.delivery = Delivery::default();
+        step.begin_delivery();
+    }
+
+    /// Cancels a step that has met a limit. If it has several programs, each gets a step of its own.
+    pub(super) fn reject_step(&mut self, step: &mut Step, rejection: Outcome, turn: &mut Turn) {
+        let works = std::mem::take(&mut step.works);
+        if step.is_single() {
+            let rejections = std::iter::repeat(rejection);
+            works
+                .into_iter()
+                .zip(rejections)
+                .for_each(|(work, it)| self.reject_work(work, it, turn));
+        } else {
+            for work in works {
+                self.queue_work(
+                    Work { is_alone: true, keys: work.programs()[0].keys.clone(), ..work },
+                    turn,
+                );
+            }
+        }
+        self.cancel(step, turn);
+    }
+}

@@ -1,0 +1,218 @@
+//! Wide steps: programs whose keys are in several slots.
+//!
+//! One node, the *executor*, takes its waiting programs as one step. It locks their keys, reads them, and runs the
+//! programs. It then commits in one slot, the *home*, and delivers the writes to the others. Each of those actions is an
+//! ordinary request to a slot ([`crate::locks`]). `docs/algorithms.md` explains the protocol, and
+//! [`crate::rule::WideRule`] lists its rules.
+//!
+//! An answer only queues an [`Event`]. [`Coordinator::advance_wide`] handles the events at the end of the turn.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `queue` | the requests that wait for a step, and their retries |
+//! | `delegation` | passing competing requests to one executor |
+//! | `step` | the state of a step, and its phases |
+//! | `calls` | the requests of a step, and their answers |
+//! | `elements` | getting the elements and pages of large collections |
+//! | `trial` | running the programs on the keys that were read |
+//! | `commit` | committing a step, and delivering its writes |
+//! | `recovery` | finishing or cancelling the steps of executors that are gone |
+//! | `plain` | plain reads and writes that meet a lock |
+
+mod calls;
+mod commit;
+mod delegation;
+mod elements;
+mod plain;
+mod queue;
+mod recovery;
+mod step;
+mod trial;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use moim_commands::program::ScriptEngine;
+use moim_core::NodeId;
+use moim_core::object::Collection;
+
+use self::calls::Call;
+use self::delegation::Delegations;
+pub(super) use self::queue::is_special;
+use self::queue::{Queue, Work};
+use self::recovery::Recovery;
+use self::step::Step;
+use super::{Coordinator, Job, Origin};
+use crate::api::{Outcome, ReplicaError};
+use crate::group::RequestKey;
+use crate::locks::WideMessage;
+use crate::message::OpId;
+use crate::stored::StoredObject;
+use crate::turn::{Timer, Turn};
+
+/// The interval at which deadlines, parked requests and old locks are looked at, in milliseconds.
+const TICK_MS: u64 = 50;
+
+/// The wide steps of this node.
+#[derive(Debug, Default)]
+pub(crate) struct Wide {
+    queue: Queue,
+    /// The steps that this node executes or recovers, by number.
+    steps: BTreeMap<u64, Box<Step>>,
+    last_number: u64,
+    events: VecDeque<(Receiver, Event)>,
+    /// The steps that may be able to continue.
+    ready: BTreeSet<u64>,
+    /// The steps that continue in a later millisecond than this one.
+    paused: (Vec<u64>, u64),
+    /// The calls that wait for elements or pages, each with its step and its deadline.
+    transfers: BTreeMap<OpId, (u64, Call, u64)>,
+    delegations: Delegations,
+    recovery: Recovery,
+    is_tick_set: bool,
+}
+
+/// The receiver of a request's outcome.
+#[derive(Debug)]
+pub(crate) enum Receiver {
+    /// The step with this number.
+    Step(u64, Call),
+    /// A request across slots that has waited for an older step.
+    Work(Work),
+    /// A plain read that has waited for a lock.
+    Read(Job),
+    /// A plain write that has met a lock.
+    Write(Job),
+    /// A plain write that has waited for that lock, with its outcome.
+    Written(Origin, Outcome),
+}
+
+/// An answer for a [`Receiver`].
+#[derive(Debug)]
+pub(crate) enum Event {
+    Ended(Outcome),
+    Read(Option<StoredObject>),
+    Fetched(Result<Collection, ReplicaError>),
+    Pages(Vec<Bytes>),
+}
+
+impl Wide {
+    pub(super) fn note(&mut self, receiver: Receiver, event: Event) {
+        self.events.push_back((receiver, event));
+    }
+
+    /// Records the end of a transfer, if a step waits for it.
+    pub(super) fn note_transfer(&mut self, op: OpId, event: Event) {
+        if let Some((step, call, _)) = self.transfers.remove(&op) {
+            self.note(Receiver::Step(step, call), event);
+        }
+    }
+
+    /// Whether any request across slots waits or runs.
+    pub(super) fn is_busy(&self) -> bool {
+        !self.steps.is_empty() || self.queue.len() > 0 || !self.delegations.is_idle()
+    }
+
+    /// Issues the id of a step or a receipt.
+    fn next_id(&mut self, turn: &Turn) -> RequestKey {
+        self.last_number += 1;
+        RequestKey { origin: (turn.own(), turn.run), number: self.last_number }
+    }
+
+    fn add_step(&mut self, step: Step) {
+        self.ready.insert(step.number);
+        self.steps.insert(step.number, Box::new(step));
+    }
+}
+
+impl Coordinator {
+    /// Starts and continues wide steps. Returns whether anything happened.
+    pub(crate) fn advance_wide(&mut self, scripts: &mut dyn ScriptEngine, turn: &mut Turn) -> bool {
+        let wide = &mut self.wide;
+        if !wide.is_busy()
+            && wide.events.is_empty()
+            && turn.store.locks.is_empty()
+            && !self.updates.has_parked()
+        {
+            return false;
+        }
+        if !std::mem::replace(&mut wide.is_tick_set, true) {
+            turn.timers.set(turn.now.mono_ms + TICK_MS, Timer::Wide);
+        }
+        if wide.paused.1 < turn.now.mono_ms {
+            wide.ready.extend(wide.paused.0.drain(..));
+        }
+        let mut has_advanced = !wide.events.is_empty();
+        while let Some((receiver, event)) = self.wide.events.pop_front() {
+            self.deliver_wide(receiver, event, turn);
+        }
+        self.start_wide_steps(turn);
+        while let Some(number) = self.wide.ready.pop_first() {
+            has_advanced = true;
+            if let Some(mut step) = self.wide.steps.remove(&number)
+                && self.advance_wide_step(&mut step, scripts, turn)
+            {
+                self.wide.steps.insert(number, step);
+            }
+        }
+        has_advanced
+    }
+
+    fn deliver_wide(&mut self, receiver: Receiver, event: Event, turn: &mut Turn) {
+        match (receiver, event) {
+            (Receiver::Step(number, call), event) => {
+                if let Some(step) = self.wide.steps.get_mut(&number) {
+                    step.take_answer(call, event, turn);
+                    self.wide.ready.insert(number);
+                }
+            }
+            (Receiver::Work(work), Event::Ended(failed @ Outcome::Failed(_))) => {
+                self.retry_work(work, failed, turn);
+            }
+            (Receiver::Work(work), _) => self.queue_work(work, turn),
+            (Receiver::Read(job), Event::Ended(waited)) => self.resume_read(job, waited, turn),
+            (Receiver::Write(job), Event::Ended(written)) => {
+                self.acknowledge_after_lock(job, written, turn);
+            }
+            (Receiver::Written(origin, written), Event::Ended(waited)) => {
+                self.finish(origin, plain::outcome_of_write(written, &waited, turn), turn);
+            }
+            (receiver, event) => unreachable!("{receiver:?} does not ask for {event:?}"),
+        }
+    }
+
+    pub(crate) fn on_wide_tick(&mut self, turn: &mut Turn) {
+        self.wide.is_tick_set = false;
+        self.updates.unpark_all(turn);
+        self.watch_transfers(turn);
+        self.watch_delegations(turn);
+        self.watch_deadlines(turn);
+        self.watch_locks(turn);
+    }
+
+    pub(crate) fn on_wide_message(&mut self, from: NodeId, message: WideMessage, turn: &mut Turn) {
+        match message {
+            WideMessage::Probe(id) => {
+                let is_running = self
+                    .wide
+                    .steps
+                    .get(&id.number)
+                    .is_some_and(|step| step.lock.id == id && step.is_own());
+                turn.send_wide(from, WideMessage::Probed(id, is_running));
+            }
+            WideMessage::Probed(id, is_running) => {
+                self.wide.recovery.on_probed(id, is_running, turn);
+            }
+            WideMessage::Delegate(op, delegation) => self.on_delegate(from, op, *delegation, turn),
+            WideMessage::Poll(op) => self.wide.delegations.on_poll(from, op, turn),
+            WideMessage::Done(op, outcome) => self.on_delegation_done(op, *outcome, turn),
+            WideMessage::Declined(op, better) => self.on_declined(op, better, turn),
+            WideMessage::Unknown(op) => self.on_delegation_lost(op, turn),
+            WideMessage::WantPages(op, keys) => {
+                turn.send_wide(from, WideMessage::Pages(op, elements::supply(&keys, turn)));
+            }
+            WideMessage::Pages(op, rows) => self.wide.note_transfer(op, Event::Pages(rows)),
+            WideMessage::Locked(_) => unreachable!("the node unwraps a marked reply"),
+        }
+    }
+}

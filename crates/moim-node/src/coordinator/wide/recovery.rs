@@ -1,0 +1,257 @@
+//! Finishes or cancels the wide steps of executors that are gone.
+//!
+//! Each owner watches the locks that its replica holds. If one gets old, the owner asks its executor about it. If the
+//! executor has ended the step or does not answer, the owner asks the step's home. It then delivers the record, or
+//! unlocks its keys. A lock never just expires.
+//!
+//! Sometimes the outcome cannot be learned for a long time. The lock is then *suspended*: other requests go on, and the
+//! step's writes merge with theirs later. That happens to a merging step, and to a fenced step of a sloppy namespace
+//! whose home is on the other side of a split.
+
+use std::collections::BTreeMap;
+
+use moim_core::NamespaceId;
+use moim_core::clock::Hlc;
+use moim_core::quorum::Level;
+use moim_core::ring::Slot;
+
+use super::calls::{Call, Terms};
+use super::step::{Phase, SlotLocks, Step};
+use crate::coordinator::{Coordinator, Origin};
+use crate::group::RequestKey;
+use crate::locks::{Lock, LockReply, LockRequest, Record, State, Verb, WideMessage};
+use crate::owners::{Owners, majority};
+use crate::rule::WideRule;
+use crate::turn::Turn;
+
+/// An executor must lock its home within this many milliseconds. The home remembers a closed step for twice as long.
+pub(super) const HOME_MS_MAX: u64 = 60_000;
+
+/// The age at which a lock's executor is asked about it, and the first interval between recoveries, in milliseconds.
+const PROBE_MS: u64 = 100;
+
+/// An owner leaves a recovery to the first owner for this many milliseconds.
+const SECOND_MS: u64 = 300;
+
+/// The longest interval between two recoveries of a step that holds no keys, in milliseconds.
+const RETRY_MS_MAX: u64 = 5_000;
+
+/// The steps of which this node's replica holds an entry.
+#[derive(Debug, Default)]
+pub(super) struct Recovery(BTreeMap<RequestKey, Watch>);
+
+#[derive(Debug, Default)]
+struct Watch {
+    since_mono_ms: u64,
+    /// The number of probes since the executor last reported that the step runs.
+    probes: u64,
+    /// When this node learned that the executor has ended the step.
+    ended: Option<Hlc>,
+    /// When the executor was first found to be gone.
+    abandoned_mono_ms: Option<u64>,
+    next_mono_ms: u64,
+    /// The number of the last recovery.
+    step: u64,
+}
+
+/// The entries of one step on this node.
+#[derive(Debug)]
+struct Entries {
+    namespace: NamespaceId,
+    lock: Lock,
+    /// The slots that this node owns.
+    owned: Vec<Slot>,
+    /// The slots in which other requests wait for the step.
+    blocking: Vec<Slot>,
+}
+
+impl Recovery {
+    pub(super) fn on_probed(&mut self, id: RequestKey, is_running: bool, turn: &Turn) {
+        let Some(watch) = self.0.get_mut(&id).filter(|it| it.ended.is_none()) else { return };
+        if is_running {
+            (watch.probes, watch.abandoned_mono_ms) = (0, None);
+        } else {
+            (watch.ended, watch.next_mono_ms) =
+                (Some(turn.clock.last().max(Hlc::from_millis(turn.now.wall_ms))), 0);
+        }
+    }
+}
+
+impl Watch {
+    /// Asks the executor about the step. Returns for how many milliseconds the step has been without one.
+    fn probe(&mut self, id: RequestKey, turn: &mut Turn) -> Option<u64> {
+        let (executor, now_ms) = (id.origin.0, turn.now.mono_ms);
+        let is_removed =
+            turn.record().is_some_and(|it| it.excludes(executor)) && !turn.can_ask(executor);
+        if is_removed {
+            self.ended.get_or_insert_with(|| turn.clock.last());
+        }
+        if self.ended.is_none() {
+            self.probes += 1;
+            turn.send_wide(executor, WideMessage::Probe(id));
+        }
+        let is_silent = self.probes * PROBE_MS > u64::from(turn.options.request_timeout_ms);
+        let is_abandoned = self.ended.is_some() || is_silent || turn.is_cut_off(executor);
+        is_abandoned.then(|| now_ms - *self.abandoned_mono_ms.get_or_insert(now_ms))
+    }
+
+    /// Whether every write of a merging step has reached its owners, and all of them can be asked.
+    fn is_settled(&self, entries: &Entries, turn: &Turn) -> bool {
+        let margin_ms = u64::from(turn.options.request_timeout_ms) + turn.options.max_clock_skew_ms;
+        let is_complete = |ended: Hlc| {
+            let partitions = entries.owned.iter().map(|&slot| turn.partitions_in_force().of(slot));
+            { partitions }
+                .all(|it| turn.copies.complete_until(it).millis() > ended.millis() + margin_ms)
+        };
+        self.ended.is_some_and(is_complete)
+            && turn.placement.other_members().into_iter().all(|it| turn.is_linked(it))
+    }
+}
+
+fn owners_of(namespace: NamespaceId, slot: Slot, turn: &Turn) -> Owners {
+    let Some(policy) = turn.placement.policy(namespace) else { return Owners::new() };
+    let (mut owners, sets) = turn.placement.owners_for(turn.partitions_in_force().of(slot), policy);
+    owners.truncate(sets.in_force.into());
+    owners
+}
+
+/// Whether most owners of a slot are on this side of a split, or can be reached through a peer.
+fn has_majority(namespace: NamespaceId, slot: Slot, turn: &Turn) -> bool {
+    let owners = owners_of(namespace, slot, turn);
+    let reached = owners.iter().filter(|&&owner| !turn.is_cut_off(owner)).count();
+    reached >= majority(u8::try_from(owners.len()).unwrap_or(u8::MAX)).into()
+}
+
+fn entries_by_step(turn: &Turn) -> BTreeMap<RequestKey, Entries> {
+    let mut steps = BTreeMap::new();
+    for (place, slot, table) in turn.store.locks.tables() {
+        for lock in &table.0 {
+            let entries = steps.entry(lock.id).or_insert_with(|| Entries {
+                namespace: place.namespace,
+                lock: lock.in_state(State::Held),
+                owned: Vec::new(),
+                blocking: Vec::new(),
+            });
+            entries.owned.extend(turn.placement.owns_place(place).then_some(slot));
+            entries.blocking.extend(table.blocking(false).any(|it| it == lock).then_some(slot));
+        }
+    }
+    steps
+}
+
+impl Coordinator {
+    /// For how long this node has held its oldest entry of a lock table, in milliseconds.
+    pub(crate) fn oldest_lock_ms(&self, turn: &Turn) -> u64 {
+        self.wide
+            .recovery
+            .0
+            .values()
+            .map(|it| turn.now.mono_ms - it.since_mono_ms)
+            .max()
+            .unwrap_or(0)
+    }
+
+    pub(super) fn watch_locks(&mut self, turn: &mut Turn) {
+        let (steps, now_ms) = (entries_by_step(turn), turn.now.mono_ms);
+        let mut known = std::mem::take(&mut self.wide.recovery.0);
+        let may_recover = turn.admission().is_ok() && turn.keeps_wide(WideRule::Resolve);
+        for (id, entries) in steps {
+            let first = || Watch {
+                since_mono_ms: now_ms,
+                next_mono_ms: now_ms + PROBE_MS,
+                ..Watch::default()
+            };
+            let mut watch = known.remove(&id).unwrap_or_else(first);
+            if may_recover && watch.next_mono_ms <= now_ms {
+                watch.next_mono_ms = now_ms + PROBE_MS;
+                if let Some(abandoned_ms) = watch.probe(id, turn) {
+                    let longest_ms =
+                        if entries.blocking.is_empty() { RETRY_MS_MAX } else { SECOND_MS };
+                    watch.next_mono_ms += (abandoned_ms / 4).min(longest_ms);
+                    self.recover(&entries, &mut watch, abandoned_ms, turn);
+                }
+            }
+            self.wide.recovery.0.insert(id, watch);
+        }
+    }
+
+    fn recover(
+        &mut self,
+        entries: &Entries,
+        watch: &mut Watch,
+        abandoned_ms: u64,
+        turn: &mut Turn,
+    ) {
+        let Entries { namespace, ref lock, .. } = *entries;
+        let is_first = |&slot: &Slot| {
+            owners_of(namespace, slot, turn).into_iter().find(|&it| turn.is_linked(it))
+                == Some(turn.own())
+        };
+        if abandoned_ms < SECOND_MS && !entries.owned.iter().any(is_first) {
+            return;
+        }
+        let level = (!lock.is_merging).then_some(Level::Quorum);
+        let mut terms = Terms { namespace, r: level, w: level, timeout_ms: None };
+        let is_sloppy = turn.placement.policy(namespace).is_some_and(|it| it.sloppy);
+        let must_wait = if lock.is_merging {
+            !watch.is_settled(entries, turn) && turn.keeps_wide(WideRule::Settle)
+        } else {
+            !has_majority(namespace, lock.home, turn)
+        };
+        if must_wait || entries.owned.is_empty() {
+            let is_split = must_wait
+                && is_sloppy
+                && abandoned_ms >= SECOND_MS
+                && turn.keeps_wide(WideRule::Suspend);
+            for &slot in &entries.blocking {
+                if lock.is_merging || (is_split && has_majority(namespace, slot, turn)) {
+                    let request = LockRequest { lock: lock.clone(), verb: Verb::Suspend };
+                    self.send_lock_request(terms, (slot, &[]), &request, Origin::Nobody, turn);
+                }
+            }
+            return;
+        }
+        if self.wide.steps.contains_key(&watch.step) {
+            return;
+        }
+        if lock.is_merging && turn.keeps_wide(WideRule::Settle) {
+            (terms.r, terms.w) = (Some(Level::All), Some(Level::All));
+        }
+        watch.step = self.wide.next_id(turn).number;
+        let mut step = Step::new(watch.step, lock.clone(), terms, turn);
+        step.slots.extend(
+            entries
+                .owned
+                .iter()
+                .filter(|&&it| it != lock.home)
+                .map(|&it| (it, SlotLocks::default())),
+        );
+        if turn.keeps_wide(WideRule::AskHome) || step.slots.is_empty() {
+            let has_ended =
+                watch.ended.is_some() || turn.now.mono_ms > watch.since_mono_ms + 2 * HOME_MS_MAX;
+            step.phase = Phase::Closing;
+            step.calls.push_back(Call::Home(Verb::Close { has_ended }));
+        } else {
+            step.begin_delivery();
+        }
+        self.wide.add_step(step);
+    }
+}
+
+impl Step {
+    /// Continues a recovery with the answer of the home.
+    pub(super) fn end_closing(&mut self, turn: &mut Turn) {
+        match self.delivery.home_reply.take() {
+            Some(Ok(LockReply::Closed)) => {}
+            Some(Ok(LockReply::Record(encoded)))
+                if let Ok(record) = Record::decode(encoded.clone()) =>
+            {
+                self.slots.extend(record.0.keys().map(|&slot| (slot, SlotLocks::default())));
+                (self.delivery.record, self.delivery.needs_forget) = (record, true);
+            }
+            _ => self.slots.clear(),
+        }
+        turn.stats.wide_recoveries += u64::from(!self.slots.is_empty());
+        self.begin_delivery();
+    }
+}

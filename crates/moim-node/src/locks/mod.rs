@@ -1,0 +1,94 @@
+//! The part of a wide step that runs in a slot. `docs/algorithms.md` explains wide steps, and `coordinator/wide` drives
+//! them.
+//!
+//! Each slot has a lock table in a hidden key. Requests about it are programs with one special command. So they are
+//! routed, retried, batched and stored like any other program, in available and in consistent namespaces.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `table` | the lock table of a slot |
+//! | `request` | the requests about a table, and their replies |
+//! | `run` | the effect of each request |
+//! | `writes` | the writes that a wide step delivers, and its commit record |
+//! | `index` | the tables that this node's replica holds |
+
+mod index;
+mod request;
+mod run;
+mod table;
+mod writes;
+
+use bytes::Bytes;
+use moim_core::NodeId;
+
+pub(crate) use self::index::LockIndex;
+pub(crate) use self::request::{
+    KeyValue, LockReply, LockRequest, Values, Verb, access_of, turn_of,
+};
+pub(crate) use self::run::Host;
+pub(crate) use self::table::{Lock, State, Table, hidden_edit, key_with_id, table_key};
+pub(crate) use self::writes::{KeyWrite, Record, SlotWrites};
+use crate::api::{Outcome, Request};
+use crate::fenced::{ClockReading, FenceMessage};
+use crate::group::RequestKey;
+use crate::message::{Message, OpId};
+use crate::options::{Mutation, Options};
+use crate::rule::WideRule;
+
+/// A message about wide steps.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WideMessage {
+    /// A replica's reply to a read or a write of a key that is locked.
+    Locked(Box<Message>),
+    /// Asks the executor whether it is still working on this step.
+    Probe(RequestKey),
+    /// Answers [`Self::Probe`].
+    Probed(RequestKey, bool),
+    /// Asks the receiver to be the executor of a request.
+    Delegate(OpId, Box<Delegation>),
+    /// Asks for [`Self::Unknown`] if the receiver is not working on that request.
+    Poll(OpId),
+    /// The request has run.
+    Done(OpId, Box<Outcome>),
+    /// The sender has not run the request and never will. It may name a better executor.
+    Declined(OpId, Option<NodeId>),
+    /// The request may have run.
+    Unknown(OpId),
+    /// Asks for the rows of a paged collection with these persisted keys.
+    WantPages(OpId, Vec<Bytes>),
+    /// The first of those rows. There are none if the first one is gone.
+    Pages(OpId, Vec<Bytes>),
+}
+
+/// A request that a client's node passes to another executor.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Delegation {
+    /// The request.
+    pub request: Request,
+    /// The hidden key that stores the request's outcome.
+    pub receipt: Bytes,
+    /// The size limit for key and value on the client's node.
+    pub pair_bytes_max: u64,
+    /// When the request began, in Unix milliseconds.
+    pub age_ms: u64,
+    /// The request's deadline, on the receiver's clock.
+    pub deadline: ClockReading,
+}
+
+impl Options {
+    /// Whether a rule of wide steps is in force. Only the simulator switches one off.
+    #[inline]
+    pub(crate) fn keeps_wide(&self, rule: WideRule) -> bool {
+        self.mutation != Some(Mutation::Unlocked(rule))
+    }
+}
+
+/// Marks a replica's reply if its key is locked.
+#[inline]
+pub(crate) fn marked(reply: Message, is_locked: bool) -> Message {
+    if is_locked {
+        Message::Fence(Box::new(FenceMessage::Wide(WideMessage::Locked(Box::new(reply)))))
+    } else {
+        reply
+    }
+}

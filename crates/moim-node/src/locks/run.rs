@@ -1,0 +1,151 @@
+//! The effect of each lock request on the keys of a step or a batch.
+
+use bytes::Bytes;
+use moim_commands::program::ProgramResult;
+use moim_commands::{Held, Keys, NewValue, Reply, Value};
+use moim_core::object::Header;
+
+use super::{Lock, LockReply, LockRequest, SlotWrites, State, Table, Verb, hidden_edit, table};
+use crate::api::Outcome;
+use crate::options::Options;
+use crate::rule::WideRule;
+
+/// Returns the object that a step has read for a key.
+type Headers<'a> = &'a dyn Fn(&[u8]) -> Option<&'a Header>;
+
+/// The step or batch in which a lock request runs.
+pub(crate) struct Host<'a> {
+    pub(crate) table: &'a Bytes,
+    /// Whether this is a merging step of a namespace whose steps are usually fenced.
+    pub(crate) lacks_majority: bool,
+    /// Whether keys have just been unlocked for requests that were waiting.
+    pub(crate) has_earlier_waiters: bool,
+    pub(crate) is_first_owner: bool,
+    /// A consistent namespace needs no headers, because nothing can change its locked keys.
+    pub(crate) headers: Option<Headers<'a>>,
+    pub(crate) own: moim_core::NodeId,
+    pub(crate) options: &'a Options,
+}
+
+impl LockRequest {
+    /// Runs the request between [`Keys::begin`] and [`Keys::end`].
+    pub(crate) fn run(&self, keys: &mut Keys, host: &Host<'_>) -> Outcome {
+        // The caller discards the outcome of a run that was refused.
+        self.reply(keys, host)
+            .map_or(Outcome::Ran(ProgramResult::WatchedKeyChanged), |it| it.to_outcome())
+    }
+
+    fn reply(&self, keys: &mut Keys, host: &Host<'_>) -> Result<LockReply, Reply> {
+        let (table, id) = (Table::read(keys, host.table), self.lock.id);
+        let is = |state| table.find(id, state).is_some();
+        let enter =
+            |keys: &mut Keys, state| table::store(keys, host.table, &self.lock.in_state(state));
+        let keeps = |rule| host.options.keeps_wide(rule);
+        match &self.verb {
+            Verb::Wait
+                if table
+                    .blocking(host.lacks_majority)
+                    .any(|it| it.keys.intersects(&self.lock.keys)) =>
+            {
+                return Err(keys.wait_for_lock());
+            }
+            Verb::Wait | Verb::Read { .. } => {}
+            _ if host.lacks_majority && !self.lock.is_merging && keeps(WideRule::Majority) => {
+                return Ok(LockReply::NoMajority);
+            }
+            Verb::Lock { is_first } if is(State::Closed) || !(*is_first || is(State::Held)) => {
+                return Ok(LockReply::Closed);
+            }
+            Verb::Lock { .. } => return self.lock(&table, keys, host),
+            Verb::Commit { .. }
+                if (!is(State::Held) || is(State::Suspended)) && keeps(WideRule::Close) =>
+            {
+                return Ok(LockReply::Closed);
+            }
+            Verb::Commit { writes, record } => {
+                write(writes, keys, host)?;
+                if record.is_empty() || !keeps(WideRule::Record) {
+                    table::remove(keys, host.table, id);
+                } else {
+                    keys.apply(hidden_edit(
+                        self.record_key(),
+                        NewValue::String(Value::new(record.clone(), 0)),
+                    ));
+                    enter(keys, State::Committed);
+                }
+            }
+            Verb::Finish { writes, is_forced: true } if !is(State::Held) => {
+                // The lock may be on replicas that this step has not read. The newer entry replaces it.
+                write(writes, keys, host)?;
+                enter(keys, State::Closed);
+            }
+            Verb::Finish { writes, .. } => {
+                if is(State::Held) || !keeps(WideRule::Grant) {
+                    write(writes, keys, host)?;
+                }
+                if !is(State::Committed) {
+                    table::remove(keys, host.table, id);
+                }
+            }
+            Verb::Close { .. } if is(State::Committed) => {
+                let held = keys.stored_value(&self.record_key(), 0)?;
+                return Ok(LockReply::Record(if let Held::Value(it) = held {
+                    it.bytes
+                } else {
+                    Bytes::new()
+                }));
+            }
+            Verb::Close { has_ended } => {
+                if *has_ended || !keeps(WideRule::ClosedMark) {
+                    table::remove(keys, host.table, id);
+                } else if !is(State::Closed) {
+                    enter(keys, State::Closed);
+                }
+                return Ok(LockReply::Closed);
+            }
+            Verb::Forget => {
+                keys.apply(hidden_edit(self.record_key(), NewValue::Deleted));
+                table::remove(keys, host.table, id);
+            }
+            Verb::Suspend if is(State::Held) && !is(State::Suspended) => {
+                enter(keys, State::Suspended);
+            }
+            Verb::Suspend => return Ok(LockReply::Closed),
+        }
+        Ok(LockReply::Done)
+    }
+
+    /// Locks keys. A step waits only for younger steps, so steps cannot deadlock.
+    fn lock(&self, table: &Table, keys: &mut Keys, host: &Host<'_>) -> Result<LockReply, Reply> {
+        let held = table.find(self.lock.id, State::Held);
+        let mut lock = held.cloned().unwrap_or_else(|| self.lock.in_state(State::Held));
+        lock.keys.add(&self.lock.keys);
+        let age = |it: &&Lock| (it.age_ms, it.id);
+        let others = table.blocking(host.lacks_majority).filter(|it| it.id != lock.id);
+        match others.filter(|it| it.keys.intersects(&lock.keys)).min_by_key(age) {
+            Some(holder)
+                if age(&holder) < age(&&lock) && host.options.keeps_wide(WideRule::WaitDie) =>
+            {
+                Ok(LockReply::Busy(holder.id.origin.0, holder.keys.clone()))
+            }
+            None if !(host.has_earlier_waiters && host.options.keeps_wide(WideRule::Turns)) => {
+                table::store(keys, host.table, &lock);
+                Ok(LockReply::Granted(host.own, host.is_first_owner))
+            }
+            _ => Err(keys.wait_for_lock()),
+        }
+    }
+}
+
+/// Applies all writes, even after a refusal, so that one run finds all large collections that they need.
+fn write(slot: &SlotWrites, keys: &mut Keys, host: &Host<'_>) -> Result<(), Reply> {
+    let mut result = Ok(());
+    for write in &slot.writes {
+        let applied = match host.headers {
+            Some(header_of) => write.merge(keys, header_of(&write.key), slot.begun, host.options),
+            None => write.apply(keys, None),
+        };
+        result = result.and(applied);
+    }
+    result
+}

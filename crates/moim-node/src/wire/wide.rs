@@ -1,0 +1,120 @@
+//! Encodes and decodes the messages of wide steps.
+
+use bytes::{BufMut, Bytes};
+use moim_core::NodeId;
+use moim_core::clock::Hlc;
+use moim_core::codec::{DecodeError, Put, Reader};
+use moim_core::hidden::Hidden;
+use moim_core::object::Stamp;
+
+use super::consensus::{flag, list, option, put_option};
+use super::submission::{decode_outcome, encode_outcome};
+use super::{fence, kind, request};
+use crate::group::RequestKey;
+use crate::locks::{Delegation, WideMessage};
+use crate::message::OpId;
+
+pub(super) fn put(out: &mut Vec<u8>, message: &WideMessage) {
+    let put_head = |out: &mut Vec<u8>, tag: u8, op: &OpId| {
+        out.put_u8(tag);
+        out.put_u64(op.0);
+    };
+    match message {
+        WideMessage::Locked(reply) => {
+            out.put_u8(0);
+            super::message::put_message(out, reply);
+        }
+        WideMessage::Probe(id) => {
+            out.put_u8(1);
+            id.put(out);
+        }
+        WideMessage::Probed(id, is_running) => {
+            out.put_u8(2);
+            id.put(out);
+            out.put_u8(u8::from(*is_running));
+        }
+        WideMessage::Delegate(op, it) => {
+            put_head(out, 3, op);
+            out.put_length_prefixed(&it.receipt);
+            out.put_varint(it.pair_bytes_max);
+            out.put_varint(it.age_ms);
+            fence::put_clock(out, it.deadline);
+            request::put(out, &it.request);
+        }
+        WideMessage::Poll(op) => put_head(out, 4, op),
+        WideMessage::Done(op, outcome) => {
+            put_head(out, 5, op);
+            out.put_length_prefixed(&encode_outcome(outcome));
+        }
+        WideMessage::Declined(op, better) => {
+            put_head(out, 6, op);
+            put_option(out, *better, |out, node| out.put_u64(node.0));
+        }
+        WideMessage::Unknown(op) => put_head(out, 7, op),
+        WideMessage::WantPages(op, rows) | WideMessage::Pages(op, rows) => {
+            put_head(out, 8 + u8::from(matches!(message, WideMessage::Pages(..))), op);
+            put_list(out, rows, |out, row| out.put_length_prefixed(row));
+        }
+    }
+}
+
+pub(super) fn take(reader: &mut Reader) -> Result<WideMessage, DecodeError> {
+    let op = |reader: &mut Reader| reader.u64("operation").map(OpId);
+    let rows = |reader: &mut Reader| list::<Bytes>(reader, |it| it.slice("row"));
+    Ok(match reader.count("wide message", 9)? {
+        0 => {
+            let reply = reader.take("marked reply", reader.remaining())?;
+            if !matches!(reply.first(), Some(&(kind::READ_REPLY | kind::WRITE_REPLY))) {
+                return Err(DecodeError::Invalid("marked reply"));
+            }
+            WideMessage::Locked(Box::new(super::decode_said(reply)?))
+        }
+        1 => WideMessage::Probe(RequestKey::take(reader)?),
+        2 => WideMessage::Probed(RequestKey::take(reader)?, flag(reader)?),
+        3 => WideMessage::Delegate(op(reader)?, Box::new(delegation(reader)?)),
+        4 => WideMessage::Poll(op(reader)?),
+        5 => WideMessage::Done(op(reader)?, Box::new(decode_outcome(reader.slice("outcome")?)?)),
+        6 => WideMessage::Declined(op(reader)?, option(reader, |it| it.u64("node").map(NodeId))?),
+        7 => WideMessage::Unknown(op(reader)?),
+        8 => WideMessage::WantPages(op(reader)?, rows(reader)?),
+        _ => WideMessage::Pages(op(reader)?, rows(reader)?),
+    })
+}
+
+fn delegation(reader: &mut Reader) -> Result<Delegation, DecodeError> {
+    let delegation = Delegation {
+        receipt: reader.slice("receipt")?,
+        pair_bytes_max: reader.varint("size limit")?,
+        age_ms: reader.varint("age")?,
+        deadline: fence::clock(reader)?,
+        request: request::take(reader)?,
+    };
+    let is_valid = |it: &Delegation| {
+        Hidden::Receipt.matches(&it.receipt) && !it.request.action.programs().is_empty()
+    };
+    Some(delegation).filter(is_valid).ok_or(DecodeError::Invalid("delegated request"))
+}
+
+pub(crate) fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
+    out.put_varint(items.len() as u64);
+    for item in items {
+        put(out, item);
+    }
+}
+
+pub(crate) fn put_stamp(out: &mut Vec<u8>, stamp: Stamp) {
+    out.put_u64(stamp.written.as_u64());
+    request::put_dot(out, stamp.dot);
+}
+
+pub(crate) fn stamp(reader: &mut Reader) -> Result<Stamp, DecodeError> {
+    Ok(Stamp { written: time(reader)?, dot: request::dot(reader)? })
+}
+
+/// Reads a time that later ones can follow without an overflow.
+pub(crate) fn time(reader: &mut Reader) -> Result<Hlc, DecodeError> {
+    Some(reader.u64("time")?)
+        .filter(|&it| it < 1 << 62)
+        .map(Hlc::from_u64)
+        .ok_or(DecodeError::Invalid("time"))
+}

@@ -1,0 +1,68 @@
+//! Decides which commands may use keys of several slots in one program. The node runs such a program in a wide step.
+
+use moim_commands::Flag;
+use moim_core::NamespaceId;
+use moim_core::quorum::Level;
+use moim_core::ring::{Copies, Slot};
+use moim_node::api::Action;
+use moim_node::namespace::Namespace;
+use moim_node::program::Program;
+
+use crate::order::LaneId;
+use crate::{Call, Connection, Job};
+
+impl Connection {
+    /// Whether this connection's programs may use any keys of a namespace that has several slots.
+    pub(crate) fn may_span(&self, namespace: NamespaceId) -> bool {
+        let (node, level) = (&self.router.node, self.router.node.feature_level());
+        !self.client.is_on_cluster_port()
+            && node.namespaces(|all| all.get(namespace).is_some_and(|it| it.has_wide_steps(level)))
+    }
+
+    /// Returns the scope of a key. One program may use keys together if they have the same scope.
+    pub(crate) fn scope_of(&self, namespace: NamespaceId, key: &[u8]) -> LaneId {
+        if self.may_span(namespace) {
+            LaneId(namespace, None)
+        } else {
+            self.lane_of(namespace, key)
+        }
+    }
+}
+
+impl Job {
+    /// The lanes of the job's keys, if it needs a wide step.
+    #[inline]
+    pub(crate) fn spanned_lanes(&self) -> Option<impl Iterator<Item = LaneId>> {
+        let Action::Run(program) = &self.request.action else { return None };
+        let lanes =
+            program.keys.iter().map(|key| LaneId(self.request.namespace, Some(Slot::of_key(key))));
+        program.spans_slots().then_some(lanes)
+    }
+}
+
+/// Whether a request needs a wide step.
+#[inline]
+pub(crate) fn is_wide(action: &Action) -> bool {
+    match action {
+        Action::Run(program) => program.spans_slots(),
+        Action::Pipeline(programs) => programs.iter().any(Program::spans_slots),
+        _ => false,
+    }
+}
+
+/// Whether `MGET`, `MSET`, `DEL` or a relative takes its keys of several slots separately.
+///
+/// It does if its namespace says so. It also does at levels that need no majority,
+/// because a wide step would cost more there and still not be isolated.
+pub(crate) fn goes_key_by_key(call: &Call<'_>) -> bool {
+    let session = call.connection.session.borrow();
+    let chosen = if call.command.has(Flag::WRITE) { session.write } else { session.read };
+    let is_separate = |policy: &Namespace| {
+        let (copies, has_centres) = (policy.n.total(), !matches!(policy.n, Copies::Anywhere(_)));
+        let is_weak =
+            |level: Level| level.resolve(copies) <= copies / 2 || (has_centres && level.is_local());
+        policy.goes_key_by_key()
+            || (!policy.is_consistent() && (is_weak(policy.w) || chosen.is_some_and(is_weak)))
+    };
+    call.policy(is_separate).unwrap_or(true)
+}
