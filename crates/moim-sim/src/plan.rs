@@ -101,6 +101,8 @@ pub enum Workload {
     Fenced,
     /// They use a namespace that evicts. A seed never draws this workload either.
     Cache,
+    /// They run programs across slots. A seed never draws this workload either.
+    Across,
 }
 
 impl Workload {
@@ -114,6 +116,7 @@ impl Workload {
             Self::Consistent => "consistent",
             Self::Fenced => "fenced",
             Self::Cache => "cache",
+            Self::Across => "across",
         }
     }
 }
@@ -136,12 +139,13 @@ impl FromStr for Workload {
             Self::Consistent,
             Self::Fenced,
             Self::Cache,
+            Self::Across,
         ]
         .into_iter()
         .find(|of| of.name() == name);
         found.ok_or_else(|| {
             format!(
-                "unknown workload '{name}': use usual, rivals, steps, collections, consistent, fenced or cache"
+                "unknown workload '{name}': use usual, rivals, steps, collections, consistent, fenced, across or cache"
             )
         })
     }
@@ -383,6 +387,9 @@ impl Plan {
         if settings.workload == Some(Workload::Cache) {
             return Self::draw_cache(settings, random);
         }
+        if settings.workload == Some(Workload::Across) {
+            return Self::draw_across(settings, random);
+        }
         let is_fenced = settings.workload == Some(Workload::Fenced);
         if settings.workload != Some(Workload::Consistent) && !is_fenced {
             return Self::draw_cluster(settings, random);
@@ -421,6 +428,30 @@ impl Plan {
         Groups::add_to(&mut plan, of_cache);
         plan.fit_to_fences();
         plan
+    }
+
+    /// Draws a plan for a consistent, a strict or a sloppy namespace with many slots.
+    fn draw_across(settings: &Settings, random: &mut Random) -> Self {
+        let mut of_kind = random.fork("across");
+        let workload = if of_kind.chance(300) { Workload::Consistent } else { Workload::Fenced };
+        let is_sloppy = of_kind.chance(400);
+        let mut plan = Self::draw(
+            &Settings { workload: Some(workload), recovery: Some(false), ..*settings },
+            random,
+        );
+        plan.groups.iter_mut().for_each(|groups| groups.has_one_slot = false);
+        plan.spaces = if is_sloppy || plan.profile == Profile::Calm { &[true] } else { &[false] };
+        // A disk must not take the only record of a merging step with it.
+        let merges = plan.groups.is_none() && (is_sloppy || !plan.fences);
+        plan.nemesis.faults.retain(|&(_, it)| {
+            it != Fault::DamagedDisks && !(merges && matches!(it, Fault::LostDisk | Fault::Remove))
+        });
+        if plan.profile == Profile::Calm {
+            // A request takes several steps, and waits for those of other requests.
+            (plan.latency_us, plan.sync_us) =
+                ((plan.latency_us.0.min(500), 3_000), (plan.sync_us.0.min(500), 3_000));
+        }
+        Self { workload: Workload::Across, ..plan }
     }
 
     /// Turns a plan for a consistent namespace into one for fenced steps, with the same faults.

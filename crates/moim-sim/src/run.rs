@@ -170,6 +170,7 @@ pub fn mutation_name(mutation: moim_node::options::Mutation) -> &'static str {
         Mutation::Without(rule) => rule.name(),
         Mutation::Unfenced(rule) => rule.name(),
         Mutation::Evicting(rule) => rule.name(),
+        Mutation::Unlocked(rule) => rule.name(),
     }
 }
 
@@ -179,6 +180,9 @@ pub fn run(settings: Settings) -> Report {
     let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         if stage.world.plan.workload == Workload::Consistent {
             return stage.play_groups(&settings);
+        }
+        if stage.world.plan.workload == Workload::Across {
+            return stage.play_across(&settings);
         }
         if stage.world.plan.workload == Workload::Fenced {
             return stage.play_fenced(&settings);
@@ -297,6 +301,19 @@ impl Stage {
         if self.found().is_some() {
             let mut act =
                 CacheAct::new(&mut self.world, Random::new(settings.seed).fork("requests"));
+            let played = act.play();
+            self.requests_in_groups = act.requests();
+            self.note_end(played);
+        }
+    }
+
+    /// Plays a whole run with programs across slots.
+    fn play_across(&mut self, settings: &Settings) {
+        if self.found().is_some() {
+            let mut act = crate::world::AcrossAct::new(
+                &mut self.world,
+                Random::new(settings.seed).fork("requests"),
+            );
             let played = act.play();
             self.requests_in_groups = act.requests();
             self.note_end(played);

@@ -111,6 +111,7 @@ fn commands(name: &str, task: Task, form: Form) -> Vec<String> {
 
 /// Runs scripts that are lists of commands, with semicolons between commands and spaces between words. The reply is an array
 /// of the commands' replies.
+/// The word `$` stands for the string that the previous command has returned.
 #[derive(Debug)]
 pub(crate) struct CommandLists;
 
@@ -120,10 +121,15 @@ const SCRIPT_NS: u64 = 2_000_000;
 impl ScriptEngine for CommandLists {
     fn run(&mut self, call: &ScriptCall<'_>, keys: &mut Keys, _seed: u64) -> Reply {
         keys.note_script_time(SCRIPT_NS);
+        let mut last = Bytes::new();
         let run = |line: &[u8]| {
-            let words = OwnedArguments::gather(line.split(|&byte| byte == b' '));
+            let words =
+                line.split(|&byte| byte == b' ').map(|it| if it == b"$" { &last[..] } else { it });
+            let words = OwnedArguments::gather(words);
             let command = table::find(words.borrow()).expect("clients send known commands");
-            command.call(keys, words.borrow())
+            let reply = command.call(keys, words.borrow());
+            last = if let Reply::Bulk(text) = &reply { text.clone() } else { "nothing".into() };
+            reply
         };
         Reply::Array(call.script.split(|&byte| byte == b';').map(run).collect())
     }

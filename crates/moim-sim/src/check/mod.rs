@@ -13,6 +13,7 @@
 //! | [`delivery`] | pub/sub: each message once and in order, or the connection closes |
 //! | [`bundle`] | keys that one program wrote: after healing, all exist or none |
 //! | [`bank`] | programs on several keys: isolation, and the order of a pipeline |
+//! | [`appends`] | programs across slots: each is whole, and all are strictly serializable |
 //! | [`elements`] | collections: added elements stay, removed ones stay away, and increments add up |
 //! | [`queues`] | streams, blocking pops and a counter: nothing acknowledged is lost, and ids are unique |
 //! | [`consistent`] | consistent namespaces: requests on several keys are linearizable, and watchers miss nothing |
@@ -22,6 +23,7 @@
 //! read and a write do not overlap, nothing is promised about them. An exception to a property that
 //! was not promised is counted rather than reported, and the `levels` command shows those counts.
 
+pub mod appends;
 pub mod bank;
 pub mod bundle;
 pub mod cached;

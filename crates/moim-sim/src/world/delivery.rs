@@ -3,6 +3,8 @@
 
 use bytes::Bytes;
 use moim_node::api::ReadId;
+use moim_node::fenced::FenceMessage;
+use moim_node::locks::WideMessage;
 use moim_node::membership::Hello;
 use moim_node::message::{CatchUpMessage, Message};
 use moim_node::{Effect, Input, Node, keyspace, wire};
@@ -269,6 +271,16 @@ impl World {
             if let CatchUpMessage::Page(_, Some(page)) = &**step {
                 *self.tally.entry("bytes of fetched collections").or_default() +=
                     page.elements.len() as u64;
+            }
+        }
+        if self.plan.workload == crate::plan::Workload::Across
+            && let Message::Fence(it) = &message
+            && let FenceMessage::Wide(wide) = &**it
+        {
+            assert_eq!(through_wire(&message), message);
+            if let WideMessage::Pages(_, rows) = wide {
+                *self.tally.entry("bytes of fetched collections").or_default() +=
+                    rows.iter().map(Bytes::len).sum::<usize>() as u64;
             }
         }
         if Kind::Page.has(&message) {

@@ -3,6 +3,7 @@
 
 use moim_node::fenced::{CallBody, FenceMessage, GroupMessage as Fenced};
 use moim_node::group::{ConsensusMessage, GroupMessage};
+use moim_node::locks::WideMessage;
 use moim_node::message::Message;
 
 /// A kind of message.
@@ -89,6 +90,9 @@ impl Kind {
                     CallBody::Attempt(_) | CallBody::Poll(..) => Self::Submit,
                     CallBody::Answer(..) | CallBody::Undeliverable => Self::Answer,
                 },
+                FenceMessage::Wide(WideMessage::Delegate(..)) => Self::Submit,
+                FenceMessage::Wide(WideMessage::Done(..)) => Self::Answer,
+                FenceMessage::Wide(_) => return false,
                 FenceMessage::Finished(_) => Self::Entries,
                 FenceMessage::Group(_, _, message) => match message {
                     Fenced::Prepare => Self::Prepare,

@@ -24,6 +24,7 @@
 //! | `consistent` | using a consistent namespace during faults |
 //! | `fenced` | using one slot of an available namespace as if it were one Redis |
 //! | `cache` | using an evicting namespace during faults |
+//! | `across` | running programs across slots during faults |
 //! | `expiry` | letting keys and fields expire while keyspace notifications are on |
 //! | `backup` | reading backups during faults |
 //! | `availability` | checking whether a failed request should have succeeded |
@@ -36,6 +37,7 @@
 //! | `trees` | checking that the owners' Merkle trees are equal |
 //! | `watch` | checking that live members are not declared down |
 
+mod across;
 mod availability;
 mod backup;
 mod bundles;
@@ -84,6 +86,7 @@ use crate::plan::{Plan, Settings};
 use crate::random::Random;
 use crate::trace::Trace;
 use crate::workload::Client;
+pub(crate) use across::Act as AcrossAct;
 pub(crate) use cache::Act as CacheAct;
 use clock::Clock;
 pub(crate) use consistent::Act as GroupsAct;

@@ -34,6 +34,7 @@ Options:
   --profile NAME    The mix of faults and the cluster's shape [default: chosen by the seed].
   --workload NAME   What clients do: usual, rivals (all change the same key at once), steps
                     (programs on several keys), collections (hashes, sets, sorted sets and lists),
+                    across (programs on keys of several slots),
                     consistent (a consistent namespace), fenced (one slot as one Redis) or
                     cache (an evicting namespace) [default: one of
                     the first three, chosen by the seed; a sweep uses each of the others for every eighth seed].
@@ -186,12 +187,12 @@ impl Arguments {
     }
 
     /// The run of one seed in a sweep. Unless a workload was asked for, every eighth seed works on collections,
-    /// another eighth on a consistent namespace, and a third on fenced steps. Unless a profile was asked for, every fourth
-    /// of the first two has slow loads and
-    /// long turns, and so do a few others.
+    /// another eighth on a consistent namespace, a third on fenced steps, and a fourth across slots. Unless a profile
+    /// was asked for, every fourth of the first two has slow loads and long turns, and so do a few others.
     pub(crate) fn settings_in_sweep(&self, seed: u64) -> Settings {
         let workload = match seed % 8 {
             0 => Some(Workload::Collections),
+            3 => Some(Workload::Across),
             4 => Some(Workload::Consistent),
             6 => Some(Workload::Fenced),
             _ => None,

@@ -120,6 +120,9 @@ fn is_caught(arguments: &Arguments, mutation: Mutation) -> bool {
                 ..settings
             },
             Mutation::Evicting(_) => Settings { workload: Some(Workload::Cache), ..settings },
+            Mutation::Unlocked(_) => {
+                Settings { workload: Some(Workload::Across), fences: true, ..settings }
+            }
             Mutation::Unfenced(_) => {
                 Settings { workload: Some(Workload::Fenced), fences: true, ..settings }
             }
