@@ -1,4 +1,4 @@
-//! Unmodified applications, with the settings that `docs/applications.md` gives for them. Each runs
+//! Unmodified applications, on database 0 with the default settings. Each runs
 //! on three servers, and again while each of the servers is killed. The programs in
 //! `clients/applications` hold the assertions.
 
@@ -8,16 +8,9 @@ use anyhow::{Result, ensure};
 use moim_e2e::process::{Finished, run};
 use moim_e2e::{Cluster, TIMEOUT, needs, step};
 
-/// A database with the default settings, and one whose keys share a slot.
-const DEFAULT: u8 = 0;
-const ONE_SLOT: u8 = 1;
-
 /// Runs the command that `make` returns with all servers, and then without each of them in turn.
 fn run_with_each_server_killed(make: impl Fn(&Cluster) -> Command) -> Result<()> {
-    let cluster = Cluster::start_with(3, |server| {
-        server.long_timeouts();
-        server.flag("--namespace", format!("{ONE_SLOT}:slots=one"));
-    })?;
+    let cluster = Cluster::start_with(3, moim_e2e::Server::long_timeouts)?;
     for killed in [&[][..], &[1], &[2], &[3]] {
         step!("killed servers: {killed:?}");
         cluster.kill(killed)?;
@@ -33,10 +26,10 @@ fn run_with_each_server_killed(make: impl Fn(&Cluster) -> Command) -> Result<()>
 }
 
 /// Runs a program with these arguments, followed by the URL of each running server.
-fn run_python(packages: &[&str], arguments: &[&str], database: u8) -> Result<()> {
+fn run_python(packages: &[&str], arguments: &[&str]) -> Result<()> {
     let (python, directory) = (needs::python(packages)?, needs::client_file("applications"));
     run_with_each_server_killed(|cluster| {
-        let url = |server| format!("redis://{}/{database}", cluster.addresses(server).redis);
+        let url = |server| format!("redis://{}/0", cluster.addresses(server).redis);
         let mut command = cluster.command(&python);
         command.env("PYTHONPATH", &directory).env("PYTHONDONTWRITEBYTECODE", "1");
         command.arg("-m").args(arguments).args(cluster.running().into_iter().map(url));
@@ -48,25 +41,25 @@ fn run_python(packages: &[&str], arguments: &[&str], database: u8) -> Result<()>
 #[ignore = "long"]
 fn celery_runs_tasks_chains_chords_and_remote_control() -> Result<()> {
     // Celery imports `packaging` only for its Redis transport.
-    run_python(&["celery", "redis", "packaging"], &["with_celery"], ONE_SLOT)
+    run_python(&["celery", "redis", "packaging"], &["with_celery"])
 }
 
 #[test]
 #[ignore = "long"]
 fn huey_runs_tasks_schedules_and_pipelines() -> Result<()> {
-    run_python(&["huey", "redis"], &["with_huey"], DEFAULT)
+    run_python(&["huey", "redis"], &["with_huey"])
 }
 
 #[test]
 #[ignore = "long"]
 fn dramatiq_runs_tasks_retries_and_pipelines() -> Result<()> {
-    run_python(&["dramatiq", "redis"], &["with_dramatiq"], ONE_SLOT)
+    run_python(&["dramatiq", "redis"], &["with_dramatiq"])
 }
 
 #[test]
 #[ignore = "long"]
 fn rq_runs_jobs_dependencies_and_retries() -> Result<()> {
-    run_python(&["rq"], &["with_rq"], ONE_SLOT)
+    run_python(&["rq"], &["with_rq"])
 }
 
 #[test]
@@ -106,7 +99,7 @@ fn redisson_announces_every_expired_entry() -> Result<()> {
 fn bullmq_runs_jobs_and_flows_and_reports_their_events() -> Result<()> {
     let modules = needs::node_modules(&["bullmq", "ioredis"])?;
     run_with_each_server_killed(|cluster| {
-        let url = |server| format!("redis://{}/{ONE_SLOT}", cluster.addresses(server).redis);
+        let url = |server| format!("redis://{}/0", cluster.addresses(server).redis);
         let mut command = cluster.command("node");
         command.env("NODE_PATH", &modules).arg(needs::client_file("applications/with_bullmq.js"));
         command.args(cluster.running().into_iter().map(url));
@@ -116,10 +109,10 @@ fn bullmq_runs_jobs_and_flows_and_reports_their_events() -> Result<()> {
 
 /// Runs a program of `clients/applications` with these arguments, followed by the URL of each
 /// running server.
-fn run_script(interpreter: &str, file: &str, arguments: &[&str], database: u8) -> Result<()> {
+fn run_script(interpreter: &str, file: &str, arguments: &[&str]) -> Result<()> {
     let file = needs::client_file("applications").join(file);
     run_with_each_server_killed(|cluster| {
-        let url = |server| format!("redis://{}/{database}", cluster.addresses(server).redis);
+        let url = |server| format!("redis://{}/0", cluster.addresses(server).redis);
         let mut command = cluster.command(interpreter);
         command.arg(&file).args(arguments).args(cluster.running().into_iter().map(url));
         command
@@ -130,39 +123,39 @@ fn run_script(interpreter: &str, file: &str, arguments: &[&str], database: u8) -
 #[ignore = "long"]
 fn sidekiq_runs_jobs_schedules_retries_and_remote_control() -> Result<()> {
     needs::program("sidekiq")?;
-    run_script("ruby", "with_sidekiq.rb", &[], DEFAULT)
+    run_script("ruby", "with_sidekiq.rb", &[])
 }
 
-fn run_laravel(part: &str, database: u8) -> Result<()> {
+fn run_laravel(part: &str) -> Result<()> {
     let probe = "require 'Illuminate/autoload.php'; new Redis();";
     let found = run(Command::new("php").args(["-r", probe]), TIMEOUT);
     needs::available("PHP with Laravel and phpredis", found.and_then(Finished::successful))?;
-    run_script("php", "with_laravel.php", &[part], database)
+    run_script("php", "with_laravel.php", &[part])
 }
 
 #[test]
 #[ignore = "long"]
 fn laravel_runs_queued_jobs_chains_and_retries() -> Result<()> {
-    run_laravel("queue", ONE_SLOT)
+    run_laravel("queue")
 }
 
 #[test]
 #[ignore = "long"]
 fn laravel_flushes_its_cache_by_tag() -> Result<()> {
-    run_laravel("cache", DEFAULT)
+    run_laravel("cache")
 }
 
 #[test]
 #[ignore = "long"]
 fn django_channels_sends_to_channels_and_groups() -> Result<()> {
-    run_python(&["channels-redis"], &["with_channels", "core"], ONE_SLOT)?;
-    run_python(&["channels-redis"], &["with_channels", "pubsub"], DEFAULT)
+    run_python(&["channels-redis"], &["with_channels", "core"])?;
+    run_python(&["channels-redis"], &["with_channels", "pubsub"])
 }
 
 #[test]
 #[ignore = "long"]
 fn the_moving_window_of_limits_admits_exactly_its_limit() -> Result<()> {
-    run_python(&["limits", "redis"], &["with_limits"], DEFAULT)
+    run_python(&["limits", "redis"], &["with_limits"])
 }
 
 /// `MOIM_E2E_REQUESTS` sets another number of requests than the default of 100,000.

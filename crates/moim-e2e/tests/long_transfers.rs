@@ -29,6 +29,8 @@ fn start(data: Data) -> Result<Cluster> {
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();
         server.flag("--namespace", format!("{ONE_SLOT}:slots=one"));
+        // That loads the data faster.
+        server.flag("--namespace", "0:key_by_key=true");
     })?;
     let mut connection = cluster.redis_at(1, "ALL")?;
     for batch in batches(data.keys) {

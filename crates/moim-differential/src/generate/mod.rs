@@ -193,7 +193,7 @@ pub(crate) fn case(seed: u64, features: &Features) -> Case {
 /// Any command that may be part of a pipeline or transaction. A script may come with its loading.
 fn command(draw: &mut Draw) -> Vec<Command> {
     if draw.features.has(SCRIPTS) && draw.one_in(8) {
-        return script_calls::within_slot(draw);
+        return script_calls::on_keys(draw);
     }
     let template = draw.template(|family| [family.commands, family.outside_scripts].concat());
     vec![draw.damaged(template)]

@@ -1,23 +1,16 @@
 //! Scripts that call generated commands and return an array with all the replies.
 
-use std::collections::BTreeSet;
-
-use crc::{CRC_16_XMODEM, Crc};
-
 use super::{Draw, databases, scripts};
 use crate::replies::Command;
 use crate::resp::Bytes;
 
-const SLOT_HASH: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
-const SLOTS: u16 = 16_384;
 /// Deletes the keys that match a pattern, as cache libraries do.
 const CLEAR: &str = "local keys = redis.call('keys', ARGV[1]) \
     for _, key in ipairs(keys) do redis.call('del', key) end return #keys";
 
-/// A script whose keys share a slot. Moim has to run it exactly as Redis does.
-pub(super) fn within_slot(draw: &mut Draw) -> Vec<Command> {
-    let (script, _) =
-        draw.within_slot_if(true, |draw| with_keyed_calls(draw, &["call", "pcall", "pcall"]));
+/// A script on keys of any slots. Moim has to run it exactly as Redis does.
+pub(super) fn on_keys(draw: &mut Draw) -> Vec<Command> {
+    let script = with_keyed_calls(draw, &["call", "pcall", "pcall"]);
     if !draw.one_in(4) {
         return vec![script];
     }
@@ -28,34 +21,26 @@ pub(super) fn within_slot(draw: &mut Draw) -> Vec<Command> {
     vec![load, by_digest]
 }
 
-/// A script that may use several slots, a whole database or another database.
+/// A script that may use a whole database or another database.
 pub(super) fn far_reaching(draw: &mut Draw) -> Vec<Command> {
     if !draw.features.has(databases::FAMILY.name) || draw.rng.bool() {
-        let (mut script, slots) = with_keyed_calls(draw, &["call"]);
-        script.spans_slots = slots > 1 && !draw.one_slot_database;
-        return vec![script];
+        return vec![with_keyed_calls(draw, &["call"])];
     }
     if draw.one_in(4) {
         let mut script = draw.expand("EVAL - 0 <pattern>").remove(0);
         script.arguments[1] = CLEAR.into();
         return vec![script];
     }
-    draw.within_slot_if(true, |draw| {
-        draw.keys.clear();
-        let template = draw.pick(databases::FAMILY.outside_scripts);
-        let calls = draw.expand(template);
-        vec![script(draw, calls, &["call"])]
-    })
+    draw.keys.clear();
+    let template = draw.pick(databases::FAMILY.outside_scripts);
+    let calls = draw.expand(template);
+    vec![script(draw, calls, &["call"])]
 }
 
-/// Returns a script and the number of slots that its arguments refer to.
-fn with_keyed_calls(draw: &mut Draw, functions: &[&str]) -> (Command, usize) {
+fn with_keyed_calls(draw: &mut Draw, functions: &[&str]) -> Command {
     draw.keys.clear();
     let calls: Vec<_> = (0..draw.pick(&[1, 1, 2, 3, 5])).map(|_| draw.keyed_command()).collect();
-    let arguments = calls.iter().flat_map(|call| &call.arguments);
-    let slots: BTreeSet<_> =
-        arguments.filter(|word| draw.keys.contains(*word)).map(|key| slot(key)).collect();
-    (script(draw, calls, functions), slots.len())
+    script(draw, calls, functions)
 }
 
 fn script(draw: &mut Draw, calls: Vec<Command>, functions: &[&str]) -> Command {
@@ -85,7 +70,7 @@ fn script(draw: &mut Draw, calls: Vec<Command>, functions: &[&str]) -> Command {
     };
     let name = if draw.one_in(10) { "EVAL_RO" } else { "EVAL" };
     let head: Vec<Bytes> = vec![name.into(), text.into(), keys.len().to_string().into()];
-    Command { arguments: [head, keys, values].concat(), calls, spans_slots: false }
+    Command { arguments: [head, keys, values].concat(), calls }
 }
 
 /// Writes an argument as a Lua string, or sometimes as a number if that has the same digits.
@@ -100,25 +85,4 @@ fn literal(draw: &mut Draw, argument: &[u8]) -> String {
         _ => format!("\\{byte:03}"),
     };
     format!("'{}'", argument.iter().map(escape).collect::<String>())
-}
-
-/// The hash slot of a key in Redis Cluster.
-fn slot(key: &[u8]) -> u16 {
-    let tag = key.iter().position(|&byte| byte == b'{').and_then(|open| {
-        let rest = &key[open + 1..];
-        rest.iter().position(|&byte| byte == b'}').map(|close| &rest[..close])
-    });
-    SLOT_HASH.checksum(tag.filter(|tag| !tag.is_empty()).unwrap_or(key)) % SLOTS
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn slots_are_those_of_redis_cluster() {
-        assert_eq!(slot(b"foo"), 12_182);
-        assert_eq!(slot(b"a{foo}{b}"), 12_182);
-        assert_ne!(slot(b"{}a"), slot(b"{}b"));
-    }
 }

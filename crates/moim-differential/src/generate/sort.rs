@@ -28,18 +28,16 @@ pub(super) const FAMILY: Family = Family {
         "DEL <sorted:1> ; RPUSH <sorted:1> ( <sort-id> )+ ( <sort-id> )+ ; \
          SET <weight-key> ( <score> | x ) ; SORT <sorted:1> BY <weights> ( DESC )? ALPHA",
         "DEL <sorted:1> ; RPUSH <sorted:1> <float> <float> <float> ; SORT <sorted:1>",
-        "MULTI ; RPUSH <slot-list:1> ( <sort-id> )+ ; SET <slot-weight-key> <score> ; \
-         SORT <slot-list:1> BY <slot-weights> GET <slot-weights> GET # ; EXEC",
-        "EVAL return(redis.call('sort',KEYS[1],'by',ARGV[1],'get',ARGV[1])) 1 <slot-list> <slot-weights>",
+        "MULTI ; RPUSH <id-list:1> ( <sort-id> )+ ; SET <weight-key> <score> ; \
+         SORT <id-list:1> BY <weights> GET <weights> GET # ; EXEC",
+        "EVAL return(redis.call('sort',KEYS[1],'by',ARGV[1],'get',ARGV[1])) 1 <id-list> <weights>",
     ],
     placeholders: &[
         ("sorted", |draw| draw.key_named(b"sorted")),
         ("sort-id", sort_id),
         ("weight-key", weight_key),
         ("weights", weights),
-        ("slot-list", |draw| draw.within_slot_if(true, |draw| draw.key_named(b"list1"))),
-        ("slot-weight-key", |draw| draw.within_slot_if(true, weight_key)),
-        ("slot-weights", |draw| draw.within_slot_if(true, weights)),
+        ("id-list", |draw| draw.key_named(b"list1")),
     ],
     ..Family::EMPTY
 };

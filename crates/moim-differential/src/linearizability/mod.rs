@@ -1,4 +1,4 @@
-//! Runs concurrent clients on a few keys of one slot and checks that the history is linearizable.
+//! Runs concurrent clients on a few keys, in one slot or in several, and checks that the history is linearizable.
 //!
 //! `workload` chooses the requests and `client` sends them. `history` holds the record, `model`
 //! and `collection` say what each command should do, and `checker` searches for an order that explains the record.
@@ -42,6 +42,8 @@ pub(crate) fn run_round(nodes: &[SocketAddr], seed: u64, features: &Features) ->
     let scope = if rng.bool() { Scope::Key } else { Scope::Slot };
     let (database, prefix) = if rng.usize(0..4) == 0 && features.has(generate::ONE_SLOT) {
         (generate::ONE_SLOT_DATABASE, format!("round{seed}:k"))
+    } else if seed.is_multiple_of(2) {
+        (0, format!("round{seed}:k"))
     } else {
         (0, format!("{{round{seed}}}k"))
     };

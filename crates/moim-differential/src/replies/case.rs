@@ -9,8 +9,6 @@ pub(crate) struct Command {
     pub(crate) arguments: Vec<Bytes>,
     /// For a script that returns an array with the replies of its calls: those calls.
     pub(crate) calls: Vec<Self>,
-    /// Whether this is a script that uses keys of more than one slot.
-    pub(crate) spans_slots: bool,
 }
 
 impl Command {

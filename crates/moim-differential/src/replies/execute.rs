@@ -98,12 +98,11 @@ impl Session {
     fn send(&mut self, connection: usize, commands: &[Command]) -> Result<Vec<Reply>> {
         let subject_dump = self.subject.dump.clone();
         let all: Vec<_> = commands.iter().collect();
-        let discard = Command::parse("DISCARD");
         let (mut accepted, mut found, mut parts) = (Vec::new(), Vec::new(), Vec::new());
-        for (command, mut reply) in
+        for (command, reply) in
             commands.iter().zip(self.subject.send(connection, &all, &self.reference.dump))
         {
-            let (queued, mut sent) = (&mut self.queued[connection], command);
+            let queued = &mut self.queued[connection];
             if let Some(name) = intended::rejection(command, &reply) {
                 self.comparison.intended.push(name);
                 continue;
@@ -112,14 +111,9 @@ impl Session {
                 queued.push(command.clone());
             } else if command.is("MULTI") && reply == Reply::status("OK") {
                 queued.clear();
-            } else if command.is("EXEC")
-                && let Some(name) = intended::discard(queued, &reply)
-            {
-                self.comparison.intended.push(name);
-                (sent, reply) = (&discard, Reply::status("OK"));
             }
-            parts.push(if sent.is("EXEC") { queued.clone() } else { sent.calls.clone() });
-            accepted.push(sent);
+            parts.push(if command.is("EXEC") { queued.clone() } else { command.calls.clone() });
+            accepted.push(command);
             found.push(reply);
         }
         let expected = self.reference.send(connection, &accepted, &subject_dump);

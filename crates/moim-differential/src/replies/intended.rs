@@ -22,8 +22,7 @@ enum Rule {
     OtherReply(fn(&Command, reference: &Reply, subject: &Reply) -> bool),
     /// A command of a transaction runs after the commands that were queued behind it, so its reply may differ.
     RunsLater(fn(&Command, is_watched: bool) -> bool),
-    /// Moim rejects `EXEC` with this error, and changes nothing. Redis gets `DISCARD` instead.
-    Discard(fn(queued: &[Command], error: &str) -> bool),
+
     /// An earlier command may have caused Redis's error, so the case ends.
     AfterRangeError(fn(error: &str) -> bool),
     /// The command may leave different values in its key. Redis then gets Moim's value.
@@ -85,14 +84,6 @@ const EXACT_SUMS: &str = "INCRBYFLOAT adds decimal digits exactly";
 
 const INTENDED: &[Intended] = &[
     Intended {
-        name: "a script cannot use keys of several slots",
-        section: ("scripts.md", "Differences from Redis 7"),
-        rule: Rule::Rejection(|command, error| {
-            command.spans_slots
-                && (error.starts_with("CROSSSLOT") || error.contains("hash to the same slot"))
-        }),
-    },
-    Intended {
         name: "a script cannot reach another database",
         section: ("scripts.md", "Differences from Redis 7"),
         rule: Rule::Rejection(|command, error| {
@@ -140,33 +131,16 @@ const INTENDED: &[Intended] = &[
     },
     Intended {
         name: "RANDOMKEY and OBJECT IDLETIME run after the step of a transaction",
-        section: ("scripts.md", "Transactions across slots"),
+        section: ("scripts.md", "Commands that run after the step"),
         rule: Rule::RunsLater(|command, _| {
             command.is("RANDOMKEY") || command.is("OBJECT IDLETIME")
         }),
     },
     Intended {
-        name: "KEYS and DBSIZE run after the step on the watched slot",
-        section: ("scripts.md", "Transactions across slots"),
+        name: "KEYS and DBSIZE can run after the step that compares the watched keys",
+        section: ("scripts.md", "Commands that run after the step"),
         rule: Rule::RunsLater(|command, is_watched| {
             is_watched && (command.is("KEYS") || command.is("DBSIZE"))
-        }),
-    },
-    Intended {
-        name: "a script that names no keys must stay in the slot of its transaction",
-        section: ("scripts.md", "Transactions across slots"),
-        rule: Rule::Discard(|queued, error| {
-            let names_no_keys = |command: &Command| {
-                !command.calls.is_empty() && command.arguments.get(2).is_some_and(|it| it == b"0")
-            };
-            error.contains("do not hash to the same slot") && queued.iter().any(names_no_keys)
-        }),
-    },
-    Intended {
-        name: "a transaction cannot change collections of several slots that depend on each other",
-        section: ("scripts.md", "Transactions across slots"),
-        rule: Rule::Discard(|_, error| {
-            error.starts_with("CROSSSLOT the transaction changes collections in several slots")
         }),
     },
     Intended {
@@ -335,15 +309,6 @@ pub(super) fn other_reply(
     INTENDED.iter().find(applies).map(|entry| entry.name)
 }
 
-/// Returns the name of the entry that allows Moim to reject a whole transaction.
-pub(super) fn discard(queued: &[Command], subject: &Reply) -> Option<&'static str> {
-    let error = subject.as_error()?;
-    let cause = error.trim_start_matches("EXECABORT Transaction discarded because of: ");
-    let applies =
-        |entry: &&Intended| matches!(entry.rule, Rule::Discard(rule) if rule(queued, cause));
-    INTENDED.iter().find(applies).map(|entry| entry.name)
-}
-
 /// Returns the name of the entry that allows this command to see the effects of later ones in its transaction.
 pub(super) fn runs_later(difference: &Difference, is_watched: bool) -> Option<&'static str> {
     let Difference { command, reference, subject, .. } = difference;
@@ -430,15 +395,5 @@ mod tests {
             let found = sums_agree(&command, reference.as_bytes(), subject.as_bytes());
             assert_eq!(found, agrees, "{reference} and {subject}");
         }
-    }
-
-    #[test]
-    fn crossslot_is_accepted_only_for_a_script_that_spans_slots() {
-        let error = Reply::Line(b'-', "CROSSSLOT Keys don't hash to the same slot".into());
-        let mut script = Command::parse("EVAL return 2 {a}1 {a}2");
-        assert_eq!(rejection(&script, &error), None);
-        script.spans_slots = true;
-        assert!(rejection(&script, &error).is_some());
-        assert_eq!(rejection(&script, &Reply::Line(b'-', "UNAVAILABLE".into())), None);
     }
 }

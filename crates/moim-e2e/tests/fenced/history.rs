@@ -88,6 +88,8 @@ pub(crate) struct Client<'a> {
     pub(crate) connection: Option<Connection>,
     /// The workload's key. Further keys of the workload begin with it.
     pub(crate) key: String,
+    /// Whether further keys lack the braces of its hash tag.
+    pub(crate) spans_slots: bool,
     /// The number of ids that the client has made.
     pub(crate) ids: u32,
     pub(crate) epoch: Instant,
@@ -115,9 +117,12 @@ impl Client<'_> {
         subject: &str,
         commands: &[&[&str]],
     ) -> Reply {
-        let expand = |word: &&str| {
-            word.strip_prefix('@')
-                .map_or_else(|| (*word).to_owned(), |rest| format!("{}{rest}", self.key))
+        let expand = |word: &&str| match word.strip_prefix('@') {
+            Some(rest) if self.spans_slots && !rest.is_empty() => {
+                self.key.replace(['{', '}'], "") + rest
+            }
+            Some(rest) => format!("{}{rest}", self.key),
+            None => (*word).to_owned(),
         };
         let commands: Vec<Vec<String>> =
             commands.iter().map(|words| words.iter().map(expand).collect()).collect();

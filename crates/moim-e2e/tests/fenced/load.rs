@@ -81,6 +81,7 @@ impl Load<'_> {
             address: cluster.addresses(server).redis,
             connection: None,
             key: format!("{}{}", tags[workload % tags.len()], WORKLOADS[workload].name),
+            spans_slots: self.testbed.spans_slots,
             ids: 0,
             epoch: self.epoch,
             timeout: *timeout,

@@ -64,7 +64,7 @@ impl Setup {
         cluster.start_founders()?;
         let (owners, tags) = find_slots(&cluster)?;
         step!("the slots {tags:?} have the owners {owners:?}");
-        Ok(Testbed { cluster, owners, tags, timeout: self.timeout })
+        Ok(Testbed { cluster, owners, tags, spans_slots: false, timeout: self.timeout })
     }
 }
 
@@ -75,6 +75,8 @@ pub(crate) struct Testbed {
     pub(crate) owners: [u16; 3],
     /// A hash tag for each slot, with its braces.
     pub(crate) tags: Vec<String>,
+    /// Whether only the first key of each workload has its hash tag.
+    pub(crate) spans_slots: bool,
     /// The servers' request timeout.
     pub(crate) timeout: Duration,
 }

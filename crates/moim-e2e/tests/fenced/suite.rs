@@ -5,7 +5,7 @@ use moim_e2e::{Cluster, Server, eventually, moim_binary, needs};
 
 use crate::faults::{Fault, LONG, SHORT};
 use crate::load::{self, Load};
-use crate::setup::Setup;
+use crate::setup::{Setup, Testbed};
 use crate::workloads::kind;
 
 fn survives(servers: u16, schedule: impl FnOnce(&Load<'_>) -> Result<()>) -> Result<()> {
@@ -126,6 +126,43 @@ fn three_nodes_survive_ring_changes() -> Result<()> {
 #[ignore = "long"]
 fn five_nodes_survive_ring_changes() -> Result<()> {
     survives(5, change_ring)
+}
+
+fn survives_across_slots(servers: u16, policy: &str) -> Result<()> {
+    let testbed =
+        Testbed { spans_slots: true, ..Setup::this_build()?.with_policy(policy).start(servers)? };
+    let report = load::run(&testbed, |load| {
+        fail_first_owner(load)?;
+        // Any owner may be the executor that the others delegate to.
+        testbed.owners[1..].iter().try_for_each(|&it| load.inject(Fault::Kill(it), SHORT))?;
+        load.inject(Fault::CutLink(testbed.owners[0], testbed.owners[1]), SHORT)?;
+        change_ring(load)
+    })?;
+    report.ensure_clean()
+}
+
+#[test]
+#[ignore = "long"]
+fn three_nodes_stay_atomic_across_slots() -> Result<()> {
+    survives_across_slots(3, "mode=available")
+}
+
+#[test]
+#[ignore = "long"]
+fn three_nodes_stay_atomic_across_slots_in_a_consistent_namespace() -> Result<()> {
+    survives_across_slots(3, "mode=consistent")
+}
+
+#[test]
+#[ignore = "long"]
+fn five_nodes_stay_atomic_across_slots() -> Result<()> {
+    survives_across_slots(5, "mode=available")
+}
+
+#[test]
+#[ignore = "long"]
+fn five_nodes_stay_atomic_across_slots_in_a_consistent_namespace() -> Result<()> {
+    survives_across_slots(5, "mode=consistent")
 }
 
 #[test]
