@@ -28,6 +28,7 @@
 //! | `ring_change` | agreeing on the next cluster record: members, feature level and slots |
 //! | `channels`, [`pubsub`] | pub/sub, and its interface |
 //! | `invalidation`, [`tracking`] | reporting changed keys for client-side caching, and its interface |
+//! | `leases`, [`lease`] | read leases, and their interface |
 //! | `turn` | the state that all parts share: time, limits, timers, the gate and tasks |
 //! | `placement` | which nodes own which partitions |
 //! | `copies` | whether this node's partitions are filled, compared, complete and stable |
@@ -67,6 +68,8 @@ pub mod keyspace;
 mod latency;
 pub mod limits;
 pub mod locks;
+pub mod lease;
+mod leases;
 mod lost_writes;
 pub mod membership;
 mod mending;

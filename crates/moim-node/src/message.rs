@@ -416,6 +416,8 @@ pub enum Message {
     Tracking(Box<crate::tracking::TrackingMessage>),
     /// A message about size limits. It is sent from feature level 3.
     Limits(Box<crate::limits::LimitMessage>),
+    /// A message about the read lease with this id.
+    Lease(u64, Box<crate::lease::LeaseMessage>),
     /// The latest gossip entries of some members. Entries are joined, so order and duplicates do
     /// not matter.
     Gossip(Vec<GossipEntry>),

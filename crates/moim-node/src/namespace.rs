@@ -112,6 +112,8 @@ pub struct Namespace {
     /// Whether the next healthy nodes stand in for unreachable owners and count towards R and W.
     /// Otherwise a request that reaches too few owners fails.
     pub sloppy: bool,
+    /// Whether owners may answer reads alone, under leases from other owners. It has no effect below feature level 3.
+    pub read_leases: bool,
     /// The TTL of a value written without an expiry, in milliseconds. With `None`, such values
     /// never expire.
     pub ttl_ms: Option<u64>,
@@ -202,6 +204,7 @@ impl Namespace {
             next_n: None,
             r: Level::Quorum,
             w: Level::Quorum,
+            read_leases: false,
             ttl_ms: None,
             max_ttl_ms: None,
             max_pair_bytes: None,
@@ -216,6 +219,19 @@ impl Namespace {
     pub fn consistent(self) -> Self {
         let (mode, conflict, level) = (Mode::Consistent, Conflict::Lww, Level::Quorum);
         Self { mode, conflict, r: level, w: level, sloppy: false, ..self }
+    }
+
+    /// Rejects read leases in a namespace that cannot have them.
+    pub fn check_leases(&self) -> Result<(), String> {
+        let obstacle = match self.conflict {
+            _ if !self.read_leases => return Ok(()),
+            _ if self.is_consistent() => {
+                "mode = 'consistent', whose reads must not depend on clocks"
+            }
+            Conflict::Siblings => "conflict = 'siblings'",
+            Conflict::Lww => return Ok(()),
+        };
+        Err(format!("read_leases does not apply with {obstacle}: set read_leases = false"))
     }
 
     /// Whether the namespace is in consistent mode.
@@ -336,6 +352,7 @@ impl Namespace {
         let max_pair_bytes = max_pair_bytes.unwrap_or(PAIR_BYTES_DEFAULT_BEFORE);
         let conflict =
             if self.is_consistent() { self.mode.to_string() } else { conflict.to_string() };
+        let conflict = if self.read_leases { conflict + "+leases" } else { conflict };
         let bound = if self.is_bounded() {
             format!(" {} {}", self.max_bytes.unwrap_or(0), self.when_full)
         } else {

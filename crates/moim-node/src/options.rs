@@ -1,7 +1,7 @@
 //! The limits and timeouts of a node, each with its unit and its relation to the other settings.
 
 pub use crate::pages::PageMutation;
-use crate::rule::{EvictionRule, FenceRule, Rule, WideRule};
+use crate::rule::{EvictionRule, FenceRule, LeaseRule, Rule, WideRule};
 
 /// The settings of a node. The defaults suit a single data centre, and the simulator uses them too.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -509,6 +509,8 @@ pub enum Mutation {
     Unlocked(WideRule),
     /// Eviction breaks this rule.
     Evicting(EvictionRule),
+    /// Read leases break this rule.
+    Lease(LeaseRule),
 }
 
 impl Mutation {
@@ -519,6 +521,7 @@ impl Mutation {
             .into_iter()
             .chain(Rule::ALL.iter().copied().map(Self::Without))
             .chain(of_fences)
+            .chain(LeaseRule::ALL.iter().copied().map(Self::Lease))
             .chain(EvictionRule::ALL.iter().copied().map(Self::Evicting))
             .chain(WideRule::ALL.iter().copied().map(Self::Unlocked))
     }

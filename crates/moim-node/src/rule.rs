@@ -1,4 +1,4 @@
-//! The rules of the protocols with votes or locks, and of eviction.
+//! The rules of the protocols with votes or locks, of eviction and of leases.
 //! The simulator switches them off one at a time to prove that it would notice.
 
 macro_rules! rules {
@@ -221,4 +221,47 @@ rules! {
     Suspend "wide-suspend",
     /// A merging wide step is recovered only when all its writes have reached their owners.
     Settle "wide-settle",
+}
+
+rules! {
+    /// A rule of read leases. [`Mutation::Lease`](crate::options::Mutation) switches it off.
+    LeaseRule:
+    /// A holder answers alone only if the promised copy equals its own.
+    SameCopy "lease-same-copy",
+    /// It needs promises from R − 1 other owners.
+    Quorum "lease-quorum",
+    /// A copy is promised or returned only when it is durable.
+    Durable "lease-durable",
+    /// A grantor acknowledges a write only after the recalls in its partition.
+    WritesWait "lease-writes-wait",
+    /// The same holds for its answers in a step.
+    StepsWait "lease-steps-wait",
+    /// The same holds for its reply to a read.
+    ReadsWait "lease-reads-wait",
+    /// A node neither promises a key nor reads it alone while it recalls that key.
+    PromisesWait "lease-promises-wait",
+    /// A vote recalls the keys of its entry.
+    Votes "lease-votes",
+    /// A node neither promises a key nor reads it alone while it has an open vote on that key.
+    OpenVotes "lease-open-votes",
+    /// A holder's message acknowledges only the recalls that the holder has applied.
+    Applied "lease-applied",
+    /// A holder that has missed a message releases its lease.
+    NoGaps "lease-no-gaps",
+    /// A holder applies no message of a lease that it has released.
+    SameLease "lease-same-lease",
+    /// A lease ends on the holder's monotonic clock.
+    Expiry "lease-expiry",
+    /// It also ends on the holder's wall clock.
+    WallClock "lease-wall-clock",
+    /// A holder counts a lease from the moment at which it asked.
+    FromAsking "lease-from-asking",
+    /// A grantor waits longer than the lease lasts, by the largest drift.
+    Margin "lease-margin",
+    /// A node that has started waits for the leases of its previous run.
+    Restart "lease-restart",
+    /// A node stores a later cluster record only after its granted leases have ended.
+    RecordWaits "lease-record-waits",
+    /// A node grants a lease only to a holder with the same cluster record.
+    SameRecord "lease-same-record",
 }

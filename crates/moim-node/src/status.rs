@@ -226,6 +226,16 @@ pub struct NodeStats {
     pub read_repairs: u64,
     /// Reads that shared the quorum read of another request.
     pub reads_shared: u64,
+    /// Reads that this node answered from its cache, without a message.
+    pub local_reads: u64,
+    /// Those of them that needed read leases.
+    pub leased_reads: u64,
+    /// Promises that this node has recalled.
+    pub lease_recalls: u64,
+    /// Recalls that ended only when their lease ran out.
+    pub lease_timeouts: u64,
+    /// The promises that this node holds now.
+    pub lease_promises: u64,
     /// Reads that asked an additional replica because one was slow.
     pub read_retries: u64,
     /// The reads in which the additional replica answered before the slow one.

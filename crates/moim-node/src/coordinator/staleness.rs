@@ -82,15 +82,23 @@ impl Staleness {
         }
     }
 
-    /// Whether to sample this read. The distance between samples is random, so that a periodic
-    /// access pattern cannot hide staleness.
-    pub(crate) fn samples(&mut self, mono_ms: u64, one_in: u32, checks_max: usize) -> bool {
+    /// Whether a sample is due. If not, the read counts towards the next one.
+    fn is_due(&mut self, mono_ms: u64, one_in: u32, checks_max: usize) -> bool {
         if one_in == 0 || self.checks >= checks_max {
             return false;
         }
         let due = self.last_mono_ms.is_none_or(|last_ms| mono_ms >= last_ms + INTERVAL_MS);
         if !due && self.left > 0 {
             self.left -= 1;
+            return false;
+        }
+        true
+    }
+
+    /// Whether to sample this read. The distance between samples is random, so that a periodic
+    /// access pattern cannot hide staleness.
+    pub(crate) fn samples(&mut self, mono_ms: u64, one_in: u32, checks_max: usize) -> bool {
+        if !self.is_due(mono_ms, one_in, checks_max) {
             return false;
         }
         self.last_mono_ms = Some(mono_ms);
@@ -202,6 +210,15 @@ fn covers(object: &Header, version: &Version<()>) -> bool {
 }
 
 impl Coordinator {
+    /// Whether a read that needs no operation must have one, so that it is sampled.
+    pub(crate) fn needs_sample(&mut self, mono_ms: u64, turn: &Turn) -> bool {
+        self.staleness.is_due(
+            mono_ms,
+            turn.options.staleness_one_in,
+            turn.options.staleness_checks_max,
+        )
+    }
+
     /// Starts a check by asking the owners that did not take part in the read.
     pub(crate) fn check_staleness(&mut self, op: StalenessOp, turn: &mut Turn) {
         let deadline = turn.now.mono_ms + u64::from(turn.options.request_timeout_ms);

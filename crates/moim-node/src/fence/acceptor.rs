@@ -226,7 +226,8 @@ impl Group {
         cx: &mut Context<'_>,
     ) {
         self.restart_reads(cx);
-        if vote.is_some() {
+        if let Some(vote) = &vote {
+            cx.turn.recall(self.place, vote.entry.writes.iter().map(|write| &write.key[..]));
             cx.shared.open.insert(self.place);
         } else {
             cx.shared.open.remove(&self.place);

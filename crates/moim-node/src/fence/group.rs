@@ -81,7 +81,7 @@ impl Group {
 
     /// Answers the leader of a round once a batch is durable.
     pub(super) fn reply(&self, round: RoundId, after: BatchId, it: GroupMessage, turn: &mut Turn) {
-        turn.send(round.ballot.node, after, envelope(self.place, round, it));
+        turn.send_about(self.place, round.ballot.node, after, envelope(self.place, round, it));
     }
 }
 

@@ -15,7 +15,7 @@ use crate::api::ReplicaError;
 use crate::fenced::FenceTask;
 use crate::message::{Message, ReadPart, ReadResult};
 use crate::rule::FenceRule;
-use crate::target::Asker;
+use crate::target::{Asker, Target};
 use crate::turn::Turn;
 
 /// Reads no longer wait for a vote that is this many request timeouts old.
@@ -39,6 +39,14 @@ impl Fence {
     pub(crate) fn has_open_vote_on(&self, place: Place, key: &[u8]) -> bool {
         let vote = || self.groups.get(&place)?.vote.as_ref();
         self.has_open_vote(place) && vote().is_some_and(|vote| vote.entry.writes_key(key))
+    }
+
+    /// Whether this owner has voted for a write of a key, and has not stored it.
+    #[inline]
+    pub(crate) fn reserves(&self, target: &Target) -> bool {
+        let vote = || self.groups.get(&target.place())?.vote.as_ref();
+        self.shared.open.contains(&target.place())
+            && vote().is_some_and(|it| it.entry.writes_key(target.key()))
     }
 
     /// Keeps a read if it must wait. Returns whether it has done so.

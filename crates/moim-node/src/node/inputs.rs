@@ -90,6 +90,7 @@ impl Node {
             Timer::Notices => self.consensus.on_notices_due(turn),
             Timer::Upkeep => self.consensus.on_upkeep(turn),
             Timer::CatchUp => self.replica.on_catch_up_tick(turn),
+            Timer::Leases => self.expire_leases(),
             Timer::PeerTick => self.on_peer_tick(),
             Timer::Gossip => self.on_gossip_tick(),
             Timer::ExchangeTick => {
@@ -154,6 +155,9 @@ impl Node {
             }
             Task::Evict(victims) => self.replica.evict_all(victims, turn),
             Task::Fence(task) => self.on_fence_task(*task),
+            Task::QuorumReply(reply) => self.leases.send_reply(*reply, turn),
+            Task::ReadForSteps => self.read_for_steps(),
+            Task::AskForPromises(targets, r) => self.ask_for_promises(&targets, r),
             Task::Adopt(record) => self.adopt_record(*record),
             Task::TakeEarly => {
                 self.follow_groups();
@@ -246,6 +250,7 @@ impl Node {
             Message::Channels(message) => self.channels.on_message(from, *message, turn),
             Message::Limits(message) => self.on_limits(from, *message),
             Message::Tracking(message) => self.invalidation.on_message(from, *message, turn),
+            Message::Lease(id, message) => self.on_lease((from, id), *message),
             Message::Gossip(entries) => self.on_gossip(from, entries),
             Message::Unsupported { op } => self.on_unsupported(from, op),
             Message::Unknown { op: Some(op) } => turn.send_plain(from, Message::Unsupported { op }),

@@ -13,6 +13,8 @@
 //! | `groups` | dispatching the messages of consistent groups |
 //! | `fences` | dispatching the messages and tasks of fenced steps |
 //! | `limits` | dispatching the work of metering and eviction |
+//! | `leases` | dispatching the messages of read leases |
+//! | `local_reads` | answering reads from the cache, without a message |
 //! | `meeting` | admitting peers, founding a cluster, and persisting the record |
 //! | `settings` | comparing cluster settings with peers, and adopting them when joining |
 //! | `records` | reacting to a new cluster record |
@@ -32,6 +34,8 @@ mod gossip;
 mod groups;
 mod inputs;
 mod limits;
+mod leases;
+mod local_reads;
 mod meeting;
 mod record_spread;
 mod records;
@@ -58,6 +62,7 @@ use crate::copies::Refill;
 use crate::eviction::Eviction;
 use crate::fence::Fence;
 use crate::invalidation::Invalidation;
+use crate::leases::Leases;
 use crate::membership::{FeatureLevel, Hello, MemberInfo, PROTOCOL, REVISIONS_SINCE, Record};
 use crate::mending::Mending;
 use crate::message::Message;
@@ -86,6 +91,9 @@ pub struct Node {
     ring_change: RingChange,
     channels: Channels,
     invalidation: Invalidation,
+    leases: Leases,
+    /// The buffer in which local reads build their persisted keys.
+    key_buffer: bytes::BytesMut,
     recovery: Recovery,
     mending: Mending,
     transfers: Transfers,
@@ -122,6 +130,8 @@ impl Node {
             ring_change: RingChange::new(votes),
             channels: Channels::default(),
             invalidation: Invalidation::default(),
+            leases: Leases::default(),
+            key_buffer: bytes::BytesMut::new(),
             recovery: Recovery::default(),
             mending: Mending::default(),
             transfers: Transfers::default(),
@@ -186,6 +196,7 @@ impl Node {
         self.run_local();
         self.follow_groups();
         self.advance_mending();
+        self.expire_leases();
         if std::mem::take(&mut self.may_have_other_links) {
             self.announce_links();
         }
@@ -203,6 +214,7 @@ impl Node {
         while self.channels.advance(&mut self.turn) {
             self.run_local();
         }
+        self.advance_leases();
         self.invalidation.advance(&mut self.turn);
         self.run_local();
         self.turn.plan_deadlines();

@@ -56,10 +56,11 @@ impl Node {
     }
 
     /// Stores a later record. The node adopts it when it is durable.
-    pub(super) fn keep_later_record(&mut self, mut record: Record) {
+    pub(super) fn keep_later_record(&mut self, record: Record) {
         if record.version <= self.kept_record || !self.may_adopt(&record) {
             return;
         }
+        let Some(mut record) = self.leases.admit_record(record, &self.turn) else { return };
         // The members that a recovery has left out may have raised the level among themselves.
         record.level = record.level.max(self.kept_level);
         self.replica.prepare_removal(&record, &mut self.turn);

@@ -211,6 +211,7 @@ impl Node {
         let mut stats = NodeStats {
             cache_bytes: store.bytes(),
             cache_objects: store.objects(),
+            lease_promises: self.leases.promises() as u64,
             open_votes: self.fence.open_votes() as u64,
             locked_slots: self.turn.store.locks.tables().count() as u64,
             oldest_lock_seconds: self.coordinator.oldest_lock_ms(&self.turn) / 1_000,

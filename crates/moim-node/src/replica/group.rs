@@ -297,6 +297,7 @@ impl Replica {
         let fallback_for =
             if let Sender::Coordinator { fallback_for, .. } = sender { fallback_for } else { None };
         let (mut results, mut reveals) = (Vec::with_capacity(objects.len()), NOTHING);
+        let place = objects.first().map(|(_, target, _)| target.place());
         for (op, target, incoming) in objects {
             let key = target.data_key.clone();
             let (held, batch) = self.pinned_header(&key, turn);
@@ -307,7 +308,11 @@ impl Replica {
             reveals = reveals.max(batch);
         }
         match sender {
-            Sender::Coordinator { node, .. } => answer(node, results.into_iter(), reveals, turn),
+            Sender::Coordinator { node, .. } => {
+                if let Some(place) = place {
+                    turn.send_about(place, node, reveals, Message::WriteGroupReply(results));
+                }
+            }
             Sender::Fence { vote, .. } => {
                 // An object that was superseded or forgotten has had its place in the order of the key's writes.
                 let refusal = results.into_iter().find_map(|(_, result)| match result {

@@ -519,9 +519,11 @@ impl Replica {
         match work {
             Work::Join { asker, target, incoming, fallback_for } => {
                 let is_locked = turn.is_locked(&target);
+                let place = target.place();
                 let (result, reveals) =
                     self.join_write((target, fallback_for), (held, batch), incoming, turn);
-                turn.send(
+                turn.send_about(
+                    place,
                     asker.node,
                     reveals,
                     marked(Message::WriteReply { op: asker.op, result }, is_locked),
@@ -535,7 +537,8 @@ impl Replica {
                     ReadResult::Digest(held.map(Header::digest)),
                     Self::seen_until(&target, held, turn),
                 );
-                turn.send(
+                turn.send_about(
+                    target.place(),
                     asker.node,
                     batch,
                     marked(
@@ -544,9 +547,14 @@ impl Replica {
                     ),
                 );
             }
-            Work::Confirm { asker, digest, .. } if held.map(Header::digest) == Some(digest) => {
+            Work::Confirm { asker, target, digest } if held.map(Header::digest) == Some(digest) => {
                 let result = WriteResult::Stored;
-                turn.send(asker.node, batch, Message::WriteReply { op: asker.op, result });
+                turn.send_about(
+                    target.place(),
+                    asker.node,
+                    batch,
+                    Message::WriteReply { op: asker.op, result },
+                );
             }
             Work::Confirm { asker, .. } => Self::refuse_write(asker, ReplicaError::DiskFull, turn),
             Work::GroupKey { number, .. } => self.on_group_key(number, turn),
@@ -628,7 +636,8 @@ impl Replica {
                 }
                 let complete = Self::seen_until(&target, held, turn);
                 let result = ReadResult::Object(stored.map(|stored| stored.encoded));
-                turn.send(
+                turn.send_about(
+                    target.place(),
                     asker.node,
                     batch,
                     marked(

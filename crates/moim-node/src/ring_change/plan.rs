@@ -219,6 +219,13 @@ fn check_namespace(
         }
         Slots::ByKey => {}
     }
+    policy.check_leases()?;
+    if policy.read_leases && record.level < FeatureLevel::LEVEL_3 {
+        return Err(format!(
+            "read_leases needs feature level 3, and this cluster is at level {}: upgrade every node, then run `moim upgrade finish`",
+            record.level
+        ));
+    }
     let Copies::Within(centres) = &policy.n else { return Ok(()) };
     let members = wanted_members(record);
     let is_empty = |centre: &&String| members.iter().all(|member| member.dc != **centre);

@@ -14,6 +14,7 @@
 mod counting;
 mod evicted;
 mod footprint;
+mod leased;
 mod logged;
 mod observed;
 mod paged;
@@ -119,6 +120,7 @@ pub(crate) struct Store {
     logged: logged::Logged,
     pub(crate) observed: Observed,
     pub(crate) locks: crate::locks::LockIndex,
+    pub(crate) leased: leased::Leased,
 }
 
 /// A batch that is not durable yet.
@@ -163,6 +165,7 @@ impl Store {
             logged: logged::Logged::default(),
             observed: Observed::default(),
             locks: crate::locks::LockIndex::default(),
+            leased: leased::Leased::default(),
         }
     }
 
@@ -413,6 +416,7 @@ impl Store {
     fn replace(&mut self, key: &Bytes, mut stored: Option<StoredObject>) -> Option<Bytes> {
         let at = self.find_again(key);
         debug_assert!(at.is_some(), "the key was not looked up before the write");
+        self.leased.note_change(key);
         let held = at.and_then(|at| self.cache.get(at).object.header());
         if let Some((place, hash, user_key)) = keyspace::place_of(key) {
             let new = stored.as_ref().map(|stored| &stored.header);
@@ -661,7 +665,11 @@ impl Store {
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        self.cache.bytes() + self.indexed.bytes() + self.large.bytes() + self.log_bytes
+        self.cache.bytes()
+            + self.indexed.bytes()
+            + self.large.bytes()
+            + self.log_bytes
+            + self.leased.bytes
     }
 
     pub(crate) fn objects(&self) -> u64 {

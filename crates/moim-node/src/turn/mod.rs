@@ -8,6 +8,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `gate` | holding messages until their data is durable |
+//! | `lease_gate` | passing replies and votes to the read leases |
 //! | `bookmarks` | the persisted positions of long jobs |
 //! | `clock_bound` | the persisted upper bound of the clock |
 //! | `peer_clocks` | how far this node's clock is ahead of the majority |
@@ -33,6 +34,7 @@ mod gate;
 mod late;
 mod limits;
 mod locks;
+mod lease_gate;
 mod paging;
 mod peer_clocks;
 mod prefetch;
@@ -56,6 +58,7 @@ use disk_room::FullDisks;
 pub(crate) use disk_room::Purpose;
 pub(crate) use gate::{KeptRecord, NOTHING};
 pub(crate) use limits::Victim;
+pub(crate) use lease_gate::QuorumReply;
 use peer_clocks::PeerClocks;
 pub(crate) use task::{CreatedSibling, NewSibling, Task};
 pub(crate) use timer::Timer;

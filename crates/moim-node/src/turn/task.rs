@@ -35,6 +35,12 @@ pub(crate) enum Task {
     Fence(Box<crate::fenced::FenceTask>),
     /// Asks for a message to be published. It comes from a script or is a keyspace notification.
     Publish(crate::pubsub::Publication),
+    /// Asks `leases` to send a reply when no recall stands in its way.
+    QuorumReply(Box<super::QuorumReply>),
+    /// Asks the node to answer the reads of steps under leases.
+    ReadForSteps,
+    /// Asks `leases` to get promises for reads of these keys at this level.
+    AskForPromises(Vec<Target>, moim_core::quorum::Level),
     /// Tells all parts to adopt a newer cluster record, which is now durable.
     Adopt(Box<Record>),
     /// The first record is durable, so handle the requests from peers that had it earlier.

@@ -45,6 +45,8 @@ pub(crate) enum Timer {
     Upkeep,
     /// Continue the transfers of large collections.
     CatchUp,
+    /// A read lease needs a renewal, or has run out.
+    Leases,
     /// A key or a field of a hash may have expired.
     Expiry,
     /// Ping quiet peers and update their states.

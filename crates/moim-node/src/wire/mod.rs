@@ -29,6 +29,7 @@ mod greeting;
 mod group;
 mod heat;
 mod limits;
+mod lease;
 mod message;
 mod namespace;
 mod objects;
@@ -148,6 +149,7 @@ mod kind {
     pub(super) const CHANNELS: u8 = 0xd0;
     pub(super) const TRACKING: u8 = 0xd4;
     pub(super) const LIMITS: u8 = 0xd8;
+    pub(super) const LEASE: u8 = 0xdc;
 }
 
 /// Appends a whole frame, or nothing if it would be longer than peers accept. The limits on a
@@ -309,6 +311,7 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
             .map_or(Message::Unknown { op: None }, |it| Message::Channels(Box::new(it)))),
         kind::TRACKING => Ok(Message::Tracking(Box::new(tracking::take(&mut reader)?))),
         kind::LIMITS => Ok(Message::Limits(Box::new(limits::take(&mut reader)?))),
+        kind::LEASE => lease::take(&mut reader),
         kind::VOTE => vote::take(reader),
         kind::RECOVERY => Ok(Message::Recovery(Box::new(recovery::take(&mut reader)?))),
         _ => Ok(Message::Unknown { op: None }),

@@ -30,6 +30,10 @@ const DEFINED: u8 = 1;
 /// A flag in the byte of the conflict policy. If it is set, the policy ends with `max_bytes` and `when_full`.
 const BOUNDED: u8 = 0x80;
 
+/// The flags of a policy.
+const SLOPPY: u8 = 0x01;
+const READ_LEASES: u8 = 0x40;
+
 pub(super) fn put_agreed(out: &mut Vec<u8>, namespaces: &BTreeMap<NamespaceId, NamespaceEntry>) {
     out.put_varint(namespaces.len() as u64);
     for (id, agreed) in namespaces {
@@ -147,7 +151,7 @@ fn put_policy(out: &mut Vec<u8>, policy: &Namespace) {
     out.put_u8(level_code(policy.w));
     let key_by_key =
         policy.key_by_key.map_or(0, |it| HAS_KEY_BY_KEY | if it { KEY_BY_KEY } else { 0 });
-    out.put_u8(u8::from(policy.sloppy) | key_by_key);
+    out.put_u8((u8::from(policy.sloppy) * SLOPPY) | (u8::from(policy.read_leases) * READ_LEASES) | key_by_key);
     for limit in [policy.ttl_ms, policy.max_ttl_ms, policy.max_pair_bytes] {
         out.put_u64(limit.unwrap_or(0));
     }
@@ -204,8 +208,7 @@ fn policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
         || -> Result<Level, DecodeError> { level(reader)?.ok_or(DecodeError::Invalid("level")) };
     let (r, w) = (some_level()?, some_level()?);
     let flags = reader.u8("sloppy")?;
-    let (sloppy, key_by_key) =
-        (flags & 1 != 0, (flags & HAS_KEY_BY_KEY != 0).then_some(flags & KEY_BY_KEY != 0));
+    let key_by_key = (flags & HAS_KEY_BY_KEY != 0).then_some(flags & KEY_BY_KEY != 0);
     let mut limit = || reader.u64("limit").map(|limit| (limit > 0).then_some(limit));
     let (ttl_ms, max_ttl_ms, max_pair_bytes) = (limit()?, limit()?, limit()?);
     let (max_bytes, evicts) =
@@ -220,7 +223,8 @@ fn policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
         next_n,
         r,
         w,
-        sloppy,
+        sloppy: flags & SLOPPY != 0,
+        read_leases: flags & READ_LEASES != 0,
         ttl_ms,
         max_ttl_ms,
         max_pair_bytes,

@@ -10,7 +10,7 @@ use super::tree::Tree;
 const NODE: &str = "crates/moim-node/src/";
 
 /// Parts that do the node's work: only the node itself sees them.
-const PARTS: [&str; 12] = [
+const PARTS: [&str; 13] = [
     "anti_entropy",
     "channels",
     "consensus",
@@ -18,6 +18,7 @@ const PARTS: [&str; 12] = [
     "eviction",
     "fence",
     "invalidation",
+    "leases",
     "mending",
     "metering",
     "replica",

@@ -167,6 +167,7 @@ impl Coordinator {
     pub(super) fn commit(&mut self, step: &mut Step, turn: &mut Turn) {
         let conflict = step.admitted.conflict;
         step.release_unchanged(turn);
+        step.ask_for_promises(turn);
         // In `siblings` a deletion covers the versions that were read, so deleting nothing writes
         // nothing.
         let is_stored = |edit: &Edit| edit.changed || conflict == Conflict::Lww;

@@ -23,6 +23,7 @@
 //! | `memory` | loading the large collections that a step needs, within a limit for all steps |
 //! | `loading` | waiting for large collections, while the queue serves other keys |
 //! | `locks` | the requests of wide steps, and the requests that wait for their locks |
+//! | `leased` | reading under leases |
 //! | `watch` | checking whether a watched key has changed |
 //! | `expiry` | announcing expired keys, and removing the expired fields of hashes |
 //! | `commit` | writing the changes of a step |
@@ -36,6 +37,7 @@ mod expiry;
 mod forward;
 mod group;
 mod handover;
+mod leased;
 mod loading;
 mod locks;
 mod memory;
@@ -106,6 +108,10 @@ pub(crate) struct StepPart {
 impl StepPart {
     fn new(queue: QueueId, step: u32, at: usize, runs_again: bool) -> Self {
         Self { queue, step, at, runs_again, complete: Hlc::ZERO, is_locked: false }
+    }
+
+    pub(crate) fn with_complete(self, complete: Hlc) -> Self {
+        Self { complete, ..self }
     }
 }
 
@@ -180,6 +186,8 @@ pub(crate) struct Updates {
     proposed: BTreeMap<OpId, StepPart>,
     /// Queues whose steps wait for a new budget.
     paused: Vec<QueueId>,
+    /// The reads that the node may answer under leases.
+    leased_reads: Vec<Job>,
     /// When a queue has a request that must stop waiting for a load.
     aside_timers: BTreeSet<(u64, QueueId)>,
     budget: Budget,

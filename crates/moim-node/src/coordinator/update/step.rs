@@ -672,7 +672,7 @@ impl Coordinator {
                 wants_elements: step.parts[at].is_reserved,
                 ..step.admitted.clone()
             };
-            self.begin_read(Job { origin, admitted }, turn);
+            self.begin_step_read(Job { origin, admitted }, turn);
             self.load_ahead(step, at, turn);
         }
     }

@@ -1,0 +1,56 @@
+//! Connects read leases to the rest of the node: their messages, the end of a turn, and the cluster record.
+
+use moim_core::NodeId;
+
+use super::Node;
+use crate::lease::LeaseMessage;
+use crate::message::ReadPart;
+use crate::rule::LeaseRule;
+
+impl Node {
+    /// Whether this node holds or has granted a lease. The time of each turn must then be read after its inputs have arrived.
+    pub fn has_leases(&self) -> bool {
+        !self.leases.is_idle()
+    }
+
+    /// Whether this node has all its data, is not stopping, and is not about to adopt another record.
+    pub(super) fn may_lease(&self) -> bool {
+        self.kept_record == self.turn.placement.version()
+            && !self.leases.defers_records()
+            && self.turn.readiness().is_ok()
+    }
+
+    pub(super) fn on_lease(&mut self, lease: (NodeId, u64), message: LeaseMessage) {
+        let (may_lease, turn) = (self.may_lease(), &mut self.turn);
+        // The read only brings the key into the cache. No operation waits for its reply.
+        for target in self.leases.on_message(lease, message, may_lease, turn) {
+            let op = turn.next_op();
+            let asker = turn.asker(turn.own(), op, turn.options.request_timeout_ms);
+            self.replica.on_own_read(asker, target, (ReadPart::Digest, false), turn);
+        }
+    }
+
+    /// Continues the replies and records that have waited for holders. Called before the turn's steps run.
+    pub(super) fn expire_leases(&mut self) {
+        if self.has_leases() {
+            self.leases.expire(self.may_lease(), &mut self.turn);
+            for record in self.leases.take_records(&self.turn).into_values() {
+                self.keep_later_record(record);
+            }
+        }
+    }
+
+    /// Sends the turn's messages about leases. A recall must leave before the invalidation of the same change, or a client
+    /// could cache the old value again.
+    pub(super) fn advance_leases(&mut self) {
+        if self.has_leases() {
+            let checks_votes = self.turn.keeps_lease(LeaseRule::OpenVotes);
+            let may_lease = self.may_lease();
+            self.leases.advance(
+                may_lease,
+                |it| checks_votes && self.fence.reserves(it),
+                &mut self.turn,
+            );
+        }
+    }
+}

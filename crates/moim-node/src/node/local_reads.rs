@@ -1,0 +1,204 @@
+//! Answers reads from this node's cache, without an operation or a message. That is possible if the level needs only one
+//! owner, or if the other owners that it needs have promised the same copy (`leases`). In any doubt the caller sends an
+//! ordinary request.
+
+use moim_core::NamespaceId;
+use moim_core::quorum::Level;
+
+use super::Node;
+use crate::api::{Found, Now};
+use crate::coordinator::Origin;
+use crate::lease::LocalRead;
+use crate::owners::{Owners, majority};
+use crate::replica::Replica;
+use crate::rule::LeaseRule;
+use crate::stored::StoredObject;
+use crate::target::Target;
+
+/// A copy that a read may return.
+struct LocalCopy {
+    stored: Option<StoredObject>,
+    is_leased: bool,
+}
+
+impl Node {
+    /// Returns the result of a read between two turns, if this node can answer it alone. `clock` is called at most once,
+    /// and must return the current time. The caller must keep the read in order with its own requests for the key.
+    #[inline]
+    pub fn read_locally(
+        &mut self,
+        read: LocalRead,
+        key: &[u8],
+        clock: impl FnOnce() -> Now,
+    ) -> Option<Found> {
+        let r = self.local_level(read)?;
+        self.read_one(read, r, key, clock())
+    }
+
+    fn read_one(&mut self, read: LocalRead, r: Level, key: &[u8], now: Now) -> Option<Found> {
+        let target = self.local_target(read.namespace, key)?;
+        let copy = self.local_copy(&target, r, now, true)?;
+        if !copy.is_leased && self.coordinator.needs_sample(now.mono_ms, &self.turn) {
+            return None;
+        }
+        Some(self.answer_client(&target, &copy, read.is_use, now))
+    }
+
+    /// Reads several keys at one moment, if a majority has promised all of them. The result has no part of a step.
+    pub fn read_all_locally(
+        &mut self,
+        read: LocalRead,
+        keys: &mut dyn Iterator<Item = &[u8]>,
+        now: Now,
+    ) -> Option<Vec<Found>> {
+        let r = self.local_level(read).filter(|_| self.turn.has_leases(read.namespace))?;
+        let n = self.turn.placement.policy(read.namespace)?.n.total();
+        let r = if r.is_local() || r.resolve(n) < majority(n) { Level::Quorum } else { r };
+        let (mut copies, mut has_all) = (Vec::with_capacity(keys.size_hint().0), true);
+        // The loop continues after a miss, so that it asks for all missing promises.
+        for key in keys {
+            let target = self.local_target(read.namespace, key)?;
+            match self.local_copy(&target, r, now, true) {
+                Some(copy) => copies.push((target, copy)),
+                None => has_all = false,
+            }
+        }
+        let answer = |(target, copy): &(Target, LocalCopy)| {
+            self.answer_client(target, copy, read.is_use, now)
+        };
+        has_all.then(|| copies.iter().map(answer).collect())
+    }
+
+    /// Whether a local read has returned an expiring value that a client may cache. The next turn sets its timer.
+    pub fn needs_turn(&self) -> bool {
+        !self.turn.store.observed.list.is_empty()
+    }
+
+    /// Answers the waiting reads of steps under leases, and starts quorum reads for the rest.
+    pub(super) fn read_for_steps(&mut self) {
+        let now = self.turn.now;
+        for job in self.coordinator.take_step_reads() {
+            let (target, r) = (&job.admitted.target, job.admitted.r);
+            // A step that finds no value also needs to know how far the other owners are complete.
+            let is_live = |it: &StoredObject| it.header.created_ms(now.wall_ms).is_some();
+            let copy = self
+                .local_copy(target, r, now, false)
+                .filter(|it| it.stored.as_ref().is_some_and(is_live));
+            let (Some(copy), Origin::Step(part)) = (copy, &job.origin) else {
+                self.coordinator.begin_read(job, &mut self.turn);
+                continue;
+            };
+            self.count_read(target, &copy, job.admitted.is_use, now);
+            let stored = copy.stored.as_ref();
+            let complete = Replica::seen_until(target, stored.map(|it| &it.header), &self.turn);
+            self.coordinator.finish_read(
+                Origin::Step(part.with_complete(complete)),
+                stored,
+                false,
+                &mut self.turn,
+            );
+        }
+    }
+
+    /// Asks for the promises that a read of these keys needs.
+    pub(super) fn ask_for_promises(&mut self, targets: &[Target], r: Level) {
+        for target in targets {
+            self.local_copy(target, r, self.turn.now, true);
+        }
+    }
+
+    /// Returns the level of a read, unless no key of its namespace can be read locally.
+    #[inline]
+    fn local_level(&self, read: LocalRead) -> Option<Level> {
+        let (policy, record) = (self.turn.placement.policy(read.namespace)?, self.turn.record()?);
+        let r = read.r.unwrap_or(policy.r);
+        let may_be_local =
+            policy.read_leases || r.resolve(policy.n.total()) == 1 || record.members.len() == 1;
+        let is_open = || {
+            !record.backups.restores.contains_key(&read.namespace) && self.turn.admission().is_ok()
+        };
+        (may_be_local && !policy.is_consistent() && is_open()).then_some(r)
+    }
+
+    /// Locates a key that this node owns, and that is within the size limit.
+    fn local_target(&mut self, namespace: NamespaceId, key: &[u8]) -> Option<Target> {
+        let placement = &self.turn.placement;
+        let (policy, partition) =
+            (placement.policy(namespace)?, placement.partition_of(namespace, key)?);
+        (key.len() as u64 <= policy.pair_bytes_max() && placement.is_in_force(partition, policy))
+            .then(|| Target::new_in(&mut self.key_buffer, namespace, key, partition))
+    }
+
+    /// Returns the owners of a key, and the number of promises that a read needs beside this node's copy.
+    fn promises_needed(&self, target: &Target, r: Level) -> Option<(Owners, usize)> {
+        let turn = &self.turn;
+        let policy = turn.placement.policy(target.namespace)?;
+        let (owners, sets) = turn.placement.owners_for(target.partition, policy);
+        let serves =
+            turn.halted.is_none() && turn.copies.serves(target.partition, target.namespace);
+        if !serves || sets.is_moving() || !owners.contains(&turn.own()) || r == Level::EachQuorum {
+            return None;
+        }
+        let voters = if r.is_local() {
+            sets.voters_for(r, &turn.placement.centres(&owners, policy))[0].count()
+        } else {
+            sets.in_force
+        };
+        // A client that raises its level wants the owners to be asked.
+        let (needed, usual) = (r.resolve(voters), policy.r.resolve(voters).max(majority(voters)));
+        (needed == 1 || (needed <= usual && turn.has_leases(target.namespace)))
+            .then(|| (owners, usize::from(needed.saturating_sub(1))))
+    }
+
+    /// Returns this node's copy if a quorum read could return it now. `may_ask` allows a request for missing promises.
+    fn local_copy(
+        &mut self,
+        target: &Target,
+        r: Level,
+        now: Now,
+        may_ask: bool,
+    ) -> Option<LocalCopy> {
+        let (owners, needed) = self.promises_needed(target, r)?;
+        let (stored, batch) = self.turn.store.cached(&target.data_key)?;
+        let header = stored.as_ref().map(|stored| &stored.header);
+        if header.is_some_and(|header| header.large().is_some()) {
+            return None;
+        }
+        if needed > 0 && !self.leases.confirms((target, header), (&owners, needed), now, &self.turn)
+        {
+            if may_ask && self.may_lease() {
+                self.leases.ask_for(target, (&owners, needed), now, &mut self.turn);
+            }
+            return None;
+        }
+        let is_reserved =
+            self.fence.reserves(target) && self.turn.keeps_lease(LeaseRule::OpenVotes);
+        (!is_reserved && self.leases.may_reveal(target, batch, &mut self.turn))
+            .then_some(LocalCopy { stored, is_leased: needed > 0 })
+    }
+
+    fn answer_client(
+        &mut self,
+        target: &Target,
+        copy: &LocalCopy,
+        is_use: bool,
+        now: Now,
+    ) -> Found {
+        self.turn.stats.reads += 1;
+        self.turn.heat.count(target);
+        self.count_read(target, copy, is_use, now);
+        self.turn.store.found(copy.stored.as_ref(), now.wall_ms)
+    }
+
+    fn count_read(&mut self, target: &Target, copy: &LocalCopy, is_use: bool, now: Now) {
+        let turn = &mut self.turn;
+        turn.stats.replica_requests += 1;
+        turn.stats.cache_hits += 1;
+        turn.stats.local_reads += 1;
+        turn.stats.leased_reads += u64::from(copy.is_leased);
+        if is_use {
+            let uptime_ms = turn.uptime_ms() + now.mono_ms.saturating_sub(turn.now.mono_ms);
+            turn.store.note_read(&target.data_key, uptime_ms);
+        }
+    }
+}

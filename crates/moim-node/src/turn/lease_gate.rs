@@ -1,0 +1,66 @@
+//! Passes the replies and votes of namespaces with read leases to the part `leases`.
+
+use moim_core::merkle::Place;
+use moim_core::{NamespaceId, NodeId};
+
+use super::{Task, Turn};
+use crate::api::BatchId;
+use crate::message::Message;
+use crate::options::Mutation;
+use crate::rule::LeaseRule;
+
+/// A reply that counts towards a quorum.
+#[derive(Debug)]
+pub(crate) struct QuorumReply {
+    pub(crate) place: Place,
+    pub(crate) to: NodeId,
+    pub(crate) reveals: BatchId,
+    pub(crate) message: Message,
+}
+
+impl Turn {
+    /// Like [`Self::keeps`], for a rule of read leases.
+    #[inline]
+    pub(crate) fn keeps_lease(&self, rule: LeaseRule) -> bool {
+        self.options.mutation != Some(Mutation::Lease(rule))
+    }
+
+    /// Whether a namespace uses read leases.
+    #[inline]
+    pub(crate) fn has_leases(&self, namespace: NamespaceId) -> bool {
+        self.placement.policy(namespace).is_some_and(|policy| policy.read_leases) && self.fences()
+    }
+
+    /// Like [`Self::send`], for a vote or the reply to a read. The message also waits for the recalls in its partition.
+    #[inline]
+    pub(crate) fn send_about(
+        &mut self,
+        place: Place,
+        to: NodeId,
+        reveals: BatchId,
+        message: Message,
+    ) {
+        if self.has_leases(place.namespace) {
+            self.tasks.push_back(Task::QuorumReply(Box::new(QuorumReply {
+                place,
+                to,
+                reveals,
+                message,
+            })));
+        } else {
+            self.send(to, reveals, message);
+        }
+    }
+
+    /// Recalls the promises for keys whose reads must now wait, although their copies have not changed.
+    #[inline]
+    pub(crate) fn recall<'key>(&mut self, place: Place, keys: impl Iterator<Item = &'key [u8]>) {
+        if self.store.leased.is_on
+            && self.has_leases(place.namespace)
+            && self.keeps_lease(LeaseRule::Votes)
+        {
+            let persisted = |key| crate::keyspace::data_key(place.partition, place.namespace, key);
+            self.store.leased.changed.extend(keys.map(persisted));
+        }
+    }
+}
