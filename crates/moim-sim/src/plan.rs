@@ -74,6 +74,20 @@ const LOST_COPIES: u32 = 300;
 /// How changes of the ring compare with the faults of a run, by weight: every third thing that happens.
 const CHANGES: [(u32, Fault); 3] = [(3, Fault::Join), (2, Fault::Leave), (1, Fault::Weight)];
 
+/// The profiles of the workload [`Workload::Leases`].
+const LEASE_PROFILES: [Profile; 10] = [
+    Profile::Partitions,
+    Profile::Partitions,
+    Profile::Hanging,
+    Profile::Crashes,
+    Profile::Mixed,
+    Profile::Mixed,
+    Profile::Lossy,
+    Profile::Clocks,
+    Profile::LostDisks,
+    Profile::N5W3R3,
+];
+
 /// A time in which no client asks anything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lull {
@@ -103,6 +117,8 @@ pub enum Workload {
     Cache,
     /// They run programs across slots. A seed never draws this workload either.
     Across,
+    /// They mostly read, under read leases. A seed never draws this workload either.
+    Leases,
 }
 
 impl Workload {
@@ -117,6 +133,7 @@ impl Workload {
             Self::Fenced => "fenced",
             Self::Cache => "cache",
             Self::Across => "across",
+            Self::Leases => "leases",
         }
     }
 }
@@ -140,12 +157,13 @@ impl FromStr for Workload {
             Self::Fenced,
             Self::Cache,
             Self::Across,
+            Self::Leases,
         ]
         .into_iter()
         .find(|of| of.name() == name);
         found.ok_or_else(|| {
             format!(
-                "unknown workload '{name}': use usual, rivals, steps, collections, consistent, fenced, across or cache"
+                "unknown workload '{name}': use usual, rivals, steps, collections, consistent, fenced, across, cache or leases"
             )
         })
     }
@@ -174,6 +192,8 @@ pub struct Settings {
     /// Whether requests go round stalled peers, as they do on a server. The fixed scenarios and the kept seeds depend on
     /// runs without that.
     pub late_peers: bool,
+    /// Whether the `lww` namespaces have read leases, whatever the workload.
+    pub leases: bool,
     /// A rule of the node that is switched off.
     pub mutation: Option<Mutation>,
     /// Whether to keep the trace.
@@ -206,6 +226,7 @@ impl Settings {
             fences: true,
             pages: false,
             late_peers: false,
+            leases: false,
             mutation: None,
             trace: false,
         }
@@ -273,6 +294,8 @@ pub struct Plan {
     pub fences: bool,
     /// The sizes of pages, if they are so small that the clients reach them.
     pub pages: Option<PageShape>,
+    /// Whether the `lww` namespaces begin with read leases.
+    pub leases: bool,
     /// Whether limits of nodes are so tight that requests meet them.
     pub tight: bool,
     /// Copies in each of two data centres, if they are counted there.
@@ -390,6 +413,9 @@ impl Plan {
         if settings.workload == Some(Workload::Across) {
             return Self::draw_across(settings, random);
         }
+        if settings.workload == Some(Workload::Leases) {
+            return Self::draw_for_leases(settings, random);
+        }
         let is_fenced = settings.workload == Some(Workload::Fenced);
         if settings.workload != Some(Workload::Consistent) && !is_fenced {
             return Self::draw_cluster(settings, random);
@@ -452,6 +478,24 @@ impl Plan {
                 ((plan.latency_us.0.min(500), 3_000), (plan.sync_us.0.min(500), 3_000));
         }
         Self { workload: Workload::Across, ..plan }
+    }
+
+    /// Draws a plan whose levels promise fresh reads throughout, with many short faults.
+    fn draw_for_leases(settings: &Settings, random: &mut Random) -> Self {
+        let of_leases = &mut random.fork("leases");
+        let drawn = *of_leases.pick(&LEASE_PROFILES);
+        let settings = Settings {
+            profile: settings.profile.or(Some(drawn)),
+            ring_changes: settings.ring_changes.or(Some(of_leases.chance(400))),
+            fences: true,
+            leases: true,
+            ..*settings
+        };
+        let mut plan = Self::draw_cluster(&settings, random);
+        plan.nemesis.faults.retain(|(_, fault)| !matches!(fault, Fault::Copies | Fault::OldDisk));
+        plan.nemesis.pace.gap_ms = (200, 1_200);
+        plan.nemesis.pace.lasts_ms = (50, 900);
+        Self { cache_bytes: plan.cache_bytes * 3, idle_copies: None, logged: false, ..plan }
     }
 
     /// Turns a plan for a consistent namespace into one for fenced steps, with the same faults.
@@ -531,6 +575,7 @@ impl Plan {
             by_centre: draw_centres(&shape, random),
             fences: settings.fences,
             pages: settings.pages.then(|| draw_pages(random)),
+            leases: settings.leases && !upgrades,
             groups: None,
             shape,
             nemesis,

@@ -15,7 +15,7 @@ use crate::plan::{Settings, Workload};
 use crate::profile::Profile;
 use crate::random::Random;
 use crate::workload::Client;
-use crate::world::{CacheAct, FencedAct, GroupsAct, World};
+use crate::world::{CacheAct, FencedAct, GroupsAct, LeasesAct, World};
 
 /// Founding takes a few round trips; this is generous, in microseconds.
 const FOUNDING_US_MAX: u64 = 20_000_000;
@@ -42,6 +42,9 @@ const BACKUP_RUNS: u32 = 300;
 
 /// Of a thousand runs that have no other last act, this many end with pipelines.
 const PIPELINE_RUNS: u32 = 400;
+
+/// The entry of [`Report::tally`] that counts the clients' reads under leases.
+pub const LEASED_READS: &str = "reads answered under leases";
 
 /// How a run ended.
 #[derive(Clone, Debug)]
@@ -86,11 +89,12 @@ impl Report {
         let recovery = if self.settings.recovery == Some(true) { " --recovery" } else { "" };
         let paged = if self.settings.pages { " --paged" } else { "" };
         let late = if self.settings.late_peers { " --late-peers" } else { "" };
+        let leases = if self.settings.leases { " --leases" } else { "" };
         let unfenced = if self.settings.fences { "" } else { " --unfenced" };
         let mutation = mutation.map(|mutation| format!(" --mutation {}", mutation_name(mutation)));
         let mutation = mutation.unwrap_or_default();
         format!(
-            "moim-sim --seed {seed} --operations {operations}{profile}{workload}{ring}{recovery}{unfenced}{paged}{late}{mutation}"
+            "moim-sim --seed {seed} --operations {operations}{profile}{workload}{ring}{recovery}{unfenced}{paged}{late}{leases}{mutation}"
         )
     }
 }
@@ -168,6 +172,7 @@ pub fn mutation_name(mutation: moim_node::options::Mutation) -> &'static str {
         Mutation::WakeUpsDropped => "wake-ups-dropped",
         Mutation::OwnersLoadLate => "owners-load-late",
         Mutation::Without(rule) => rule.name(),
+        Mutation::Lease(rule) => rule.name(),
         Mutation::Unfenced(rule) => rule.name(),
         Mutation::Evicting(rule) => rule.name(),
         Mutation::Unlocked(rule) => rule.name(),
@@ -178,6 +183,9 @@ pub fn mutation_name(mutation: moim_node::options::Mutation) -> &'static str {
 pub fn run(settings: Settings) -> Report {
     let mut stage = Stage::new(&settings);
     let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        if stage.world.plan.workload == Workload::Leases {
+            return stage.play_leases(&settings);
+        }
         if stage.world.plan.workload == Workload::Consistent {
             return stage.play_groups(&settings);
         }
@@ -269,6 +277,16 @@ impl Stage {
             None => return,
         };
         self.note_end(played);
+    }
+
+    /// Plays a whole run of reads under leases.
+    fn play_leases(&mut self, settings: &Settings) {
+        if self.found().is_some() {
+            let mut act = LeasesAct::new(&mut self.world);
+            let played = act.play(&mut Random::new(settings.seed).fork("requests"));
+            self.requests_in_groups = act.requests;
+            self.note_end(played);
+        }
     }
 
     /// Plays a whole run on a consistent namespace.

@@ -195,7 +195,7 @@ impl Client {
     pub(crate) fn keys(plan: &Plan) -> Vec<Key> {
         let names = match plan.workload {
             Workload::Usual => Self::usual_names(plan),
-            Workload::Consistent | Workload::Fenced | Workload::Cache | Workload::Across => {
+            Workload::Consistent | Workload::Leases | Workload::Fenced | Workload::Cache | Workload::Across => {
                 Vec::new()
             }
             Workload::Rivals => (0..plan.texts).map(|at| (Use::Text, rival::key(at))).collect(),

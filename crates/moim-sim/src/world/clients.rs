@@ -13,7 +13,7 @@ use moim_node::membership::FeatureLevel;
 use moim_node::namespace::Namespace;
 use moim_node::program::Program;
 use moim_node::update::{Condition, Reply, Update};
-use moim_node::{Input, Outcome, Request, RequestId};
+use moim_node::{Outcome, Request, RequestId};
 
 use super::{CARTS, Event, SLOPPY, SLOPPY_CARTS, World, commands, request_id};
 use crate::history::{AUDITOR, Answer, Call, Clocks, Key, Operation, Seen, Use, Value};
@@ -167,7 +167,7 @@ impl World {
     pub(super) fn ask(&mut self, operation: u64, request: Request) {
         let node = self.entry(operation).map_or(0, |entry| entry.coordinator);
         match self.addressed(operation, request) {
-            Ok(request) => self.hand(node, Input::Request(request_id(operation), request)),
+            Ok(request) => self.submit(node, request_id(operation), request),
             Err(why) => self.conclude(operation, Answer::Refused(why.to_owned())),
         }
     }
@@ -358,7 +358,7 @@ impl World {
     /// The same for any request.
     pub(super) fn begin_request(&mut self, coordinator: usize, request: Request) -> u64 {
         let look = self.next_look();
-        self.hand(coordinator, Input::Request(request_id(look), request));
+        self.submit(coordinator, request_id(look), request);
         look
     }
 

@@ -286,8 +286,11 @@ impl World {
         if Kind::Page.has(&message) {
             self.count("pages of groups");
         }
-        let message =
-            if matches!(message, Message::Consensus(_)) { through_wire(&message) } else { message };
+        let message = if matches!(message, Message::Consensus(_) | Message::Lease(..)) {
+            through_wire(&message)
+        } else {
+            message
+        };
         let link = (node, peer);
         for delivery in self.network.send(self.now_us, link, connection, message) {
             self.plan_arrival(link, delivery);

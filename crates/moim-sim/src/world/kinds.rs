@@ -4,6 +4,7 @@
 use moim_node::fenced::{CallBody, FenceMessage, GroupMessage as Fenced};
 use moim_node::group::{ConsensusMessage, GroupMessage};
 use moim_node::locks::WideMessage;
+use moim_node::lease::LeaseMessage;
 use moim_node::message::Message;
 
 /// A kind of message.
@@ -43,6 +44,12 @@ pub(crate) enum Kind {
     /// A message about sizes or evictions.
     #[cfg(test)]
     Limits,
+    /// A plain write or a write-back.
+    Write,
+    /// A message from the grantor of a read lease.
+    Grant,
+    /// The request to release a read lease.
+    Revoke,
 }
 
 impl Kind {
@@ -114,6 +121,9 @@ impl Kind {
             Message::Record(_) | Message::Adopted { .. } => Self::Record,
             Message::Vote { .. } => Self::RecordVote,
             Message::Moving { .. } => Self::Moving,
+            Message::Write { .. } => Self::Write,
+            Message::Lease(_, it) if matches!(**it, LeaseMessage::Grant(_)) => Self::Grant,
+            Message::Lease(_, it) if matches!(**it, LeaseMessage::Revoke) => Self::Revoke,
             #[cfg(test)]
             Message::CatchUp(it)
                 if matches!(**it, moim_node::message::CatchUpMessage::Page(..)) =>

@@ -26,6 +26,7 @@
 //! | `cache` | using an evicting namespace during faults |
 //! | `across` | running programs across slots during faults |
 //! | `expiry` | letting keys and fields expire while keyspace notifications are on |
+//! | `leases` | reading under read leases |
 //! | `backup` | reading backups during faults |
 //! | `availability` | checking whether a failed request should have succeeded |
 //! | `holders` | checking that acknowledged writes are on enough disks |
@@ -56,6 +57,7 @@ mod faults;
 mod fenced;
 mod holders;
 mod kinds;
+mod leases;
 mod logged;
 mod network;
 mod old_disks;
@@ -92,6 +94,7 @@ use clock::Clock;
 pub(crate) use consistent::Act as GroupsAct;
 use faults::Sequel;
 pub(crate) use fenced::Act as FencedAct;
+pub(crate) use leases::Act as LeasesAct;
 use network::{Connection, Link, Manners, Network};
 use old_disks::OldDisks;
 use queue::Queue;
@@ -537,11 +540,13 @@ fn namespaces(plan: &Plan) -> Namespaces {
         r: plan.levels().0,
         w: plan.levels().1,
         sloppy: false,
+        read_leases: plan.leases,
         ..Namespace::new("0")
     };
     let named = |name: &str, conflict, sloppy| {
         let name = name.to_owned();
-        Namespace { name, conflict, sloppy, ..numbered.clone() }
+        let read_leases = plan.leases && conflict == Conflict::Lww;
+        Namespace { name, conflict, sloppy, read_leases, ..numbered.clone() }
     };
     let idle = plan.idle_copies.map(|n| Namespace { n: n.into(), ..Namespace::new(IDLE) });
     let used = [

@@ -67,6 +67,8 @@ pub(crate) struct Server {
     /// The monotonic clock at the start of this run.
     mono_zero_ms: u64,
     started_us: u64,
+    /// The speed of the monotonic clock, in percent.
+    mono_percent: u64,
     run: u64,
     random: Random,
 }
@@ -195,6 +197,7 @@ impl Server {
             peers: BTreeMap::new(),
             mono_zero_ms: 0,
             started_us: 0,
+            mono_percent: 100,
             run: random.bits(),
             random,
         }
@@ -274,13 +277,20 @@ impl Server {
 
     /// The time as this node knows it.
     pub(crate) fn now(&self, now_us: u64) -> Now {
-        let mono_ms = self.mono_zero_ms + (now_us - self.started_us) / 1_000;
+        let mono_ms = self.mono_zero_ms + (now_us - self.started_us) * self.mono_percent / 100_000;
         Now { mono_ms, wall_ms: self.clock.wall_ms(now_us) }
     }
 
     /// True time at which the monotonic clock shows `mono_ms`.
     pub(crate) fn true_us(&self, mono_ms: u64) -> u64 {
-        self.started_us + mono_ms.saturating_sub(self.mono_zero_ms) * 1_000
+        self.started_us
+            + (mono_ms.saturating_sub(self.mono_zero_ms) * 100_000).div_ceil(self.mono_percent)
+    }
+
+    /// Changes the speed of the monotonic clock.
+    pub(crate) fn set_mono_speed(&mut self, now_us: u64, percent: u64) {
+        (self.mono_zero_ms, self.started_us) = (self.now(now_us).mono_ms, now_us);
+        self.mono_percent = percent;
     }
 
     /// Starts the node with what the disk holds.

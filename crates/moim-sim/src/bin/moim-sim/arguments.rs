@@ -44,6 +44,8 @@ Options:
   --paged           Store collections of a few elements in tiny pages [default: in a sweep, every third seed of
                     the workloads that have collections].
   --late-peers      Let requests go round stalled peers, as on a server [default: four seeds in seven of a sweep].
+  --leases          Turn read leases on [default: in a sweep, every seventh seed above 1000].
+                    `--workload leases` makes short runs in which most requests are such reads.
   --mutation NAME   A deliberate bug to enable in the nodes.
   --keep-going      Continue a sweep after a failure.
   --jobs COUNT      The number of seeds to run in parallel [default: one per core].
@@ -90,6 +92,7 @@ pub(crate) struct Arguments {
     pub(crate) fences: bool,
     pub(crate) pages: bool,
     pub(crate) late_peers: bool,
+    pub(crate) leases: bool,
     pub(crate) mutation: Option<Mutation>,
     pub(crate) keep_going: bool,
     pub(crate) jobs: usize,
@@ -114,6 +117,7 @@ impl Arguments {
             fences: true,
             pages: false,
             late_peers: false,
+            leases: false,
             mutation: None,
             keep_going: false,
             jobs: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
@@ -155,6 +159,7 @@ impl Arguments {
             "--unfenced" => self.fences = false,
             "--paged" => self.pages = true,
             "--late-peers" => self.late_peers = true,
+            "--leases" => self.leases = true,
             "--ring" => self.ring_changes = Some(ring(&value()?)?),
             "--mutation" => self.mutation = Some(mutation(&value()?)?),
             "--jobs" => self.jobs = number::<usize>(word, &value()?)?.max(1),
@@ -181,6 +186,7 @@ impl Arguments {
             fences,
             pages: self.pages,
             late_peers: self.late_peers,
+            leases: self.leases,
             mutation,
             trace,
         }
@@ -203,8 +209,10 @@ impl Arguments {
             profile: self.profile.or(profile),
             pages: self.pages || (workload.is_some() && seed.is_multiple_of(3)),
             late_peers: self.late_peers || seed % 7 < 4,
+            leases: self.leases || (seed > 1_000 && seed % 7 == 3),
             fences: self.fences
                 && (self.workload.or(workload) == Some(Workload::Fenced)
+                    || self.leases
                     || !seed.is_multiple_of(5)),
             ..self.settings(seed)
         }

@@ -110,6 +110,7 @@ fn is_caught(arguments: &Arguments, mutation: Mutation) -> bool {
         let settings = Settings { mutation: Some(mutation), ..arguments.settings_in_sweep(seed) };
         match mutation {
             Mutation::Without(_) => Settings { workload: Some(Workload::Consistent), ..settings },
+            Mutation::Lease(_) => Settings { workload: Some(Workload::Leases), ..settings },
             Mutation::PagesAfterAnyVersion
             | Mutation::StagedPagesKept
             | Mutation::StagedGarbageCollected

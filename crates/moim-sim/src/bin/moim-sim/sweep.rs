@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 
 use moim_sim::plan::Settings;
-use moim_sim::run::{Report, run};
+use moim_sim::run::{LEASED_READS, Report, run};
 
 use crate::arguments::Arguments;
 use crate::commands::{Progress, say, tell, tell_violations};
@@ -126,7 +126,8 @@ impl Sums {
         self.requests += report.operations as u64;
         self.acknowledged += report.acknowledged as u64;
         self.simulated_us += report.simulated_us;
-        for (&fault, count) in &report.faults {
+        for (&fault, count) in report.faults.iter().chain(report.tally.get_key_value(LEASED_READS))
+        {
             *self.faults.entry(fault.to_owned()).or_default() += count;
         }
     }

@@ -1,0 +1,419 @@
+//! Fixed sequences of faults for the rules of read leases. Each must pass, and must return an old value without its rule.
+//!
+//! The nodes are listed in the order of their ids, so each holds promises from the next. When a scenario begins, the first
+//! register has the value 1, and the holder reads it alone.
+
+use moim_core::quorum::Level;
+use moim_node::Input;
+use moim_node::api::Action;
+use moim_node::lease::{GRANT_MS, LEASE_MS};
+use moim_node::options::Mutation;
+use moim_node::rule::LeaseRule;
+use moim_node::status::NodeStats;
+
+use super::{Act, Call, MS, Open};
+use crate::plan::{Plan, Settings, Workload};
+use crate::profile::Profile;
+use crate::random::Random;
+use crate::run::{LEASED_READS, run};
+use crate::world::World;
+use crate::world::kinds::Kind;
+use crate::world::network::Cut;
+
+/// Long enough for a request to get as far as it can.
+const MOMENT_US: u64 = 25 * MS;
+
+type Scenario<const N: usize> = fn(&mut Act<'_>, [usize; N]);
+
+/// Returns the first wrong read.
+fn play<const N: usize>(
+    scenario: Scenario<N>,
+    seed: u64,
+    without: Option<LeaseRule>,
+) -> Option<String> {
+    let settings = Settings {
+        profile: Some(if N == 5 { Profile::N5W3R3 } else { Profile::Calm }),
+        workload: Some(Workload::Leases),
+        ring_changes: Some(false),
+        mutation: without.map(Mutation::Lease),
+        ..Settings::of_seed(seed)
+    };
+    let plan = Plan {
+        nodes: N,
+        clocks: vec![(0, 0); N],
+        by_centre: [0, 0],
+        latency_us: (200, 500),
+        sync_us: (150, 500),
+        cache_bytes: 1 << 20,
+        tight: false,
+        ..Plan::draw(&settings, &mut Random::new(seed))
+    };
+    let mut world = World::with_plan(&settings, plan);
+    assert!(world.run_until(20_000 * MS, World::is_ready));
+    let mut nodes = std::array::from_fn(|node| node);
+    nodes.sort_by_key(|&node| world.servers[node].id());
+    let mut act = Act::new(&mut world);
+    act.wait(1_500 * MS);
+    act.ask(nodes[0], Call::SetInStep);
+    // The last node leads the steps.
+    while act.stats(nodes[N - 1]).fence_takeovers == 0 {
+        nodes.rotate_left(1);
+    }
+    assert!(act.reads_alone(nodes[0]));
+    scenario(&mut act, nodes);
+    act.wait(MOMENT_US);
+    act.first_wrong
+}
+
+#[track_caller]
+fn check<const N: usize>(rules: &[LeaseRule], scenario: Scenario<N>) {
+    for seed in 1..=3 {
+        assert_eq!(play(scenario, seed, None), None, "seed {seed}");
+    }
+    for &rule in rules {
+        assert!(
+            (1..=3).any(|seed| play(scenario, seed, Some(rule)).is_some()),
+            "{rule:?} went unnoticed"
+        );
+    }
+}
+
+impl Act<'_> {
+    fn stats(&self, node: usize) -> NodeStats {
+        self.world.servers[node].node.as_ref().unwrap().stats()
+    }
+
+    /// Returns the milliseconds that a request took.
+    fn await_end(&mut self, look: u64) -> u64 {
+        let has_ended = |_: &u64| {
+            self.wait(MS);
+            !self.open.contains_key(&look)
+        };
+        (1..5_000).find(has_ended).expect("the request ends")
+    }
+
+    fn ask(&mut self, node: usize, call: Call) -> u64 {
+        let look = self.begin(node, 0, call);
+        self.await_end(look)
+    }
+
+    /// Starts a request, and lets it get as far as it can.
+    fn start(&mut self, node: usize, call: Call) {
+        self.begin(node, 0, call);
+        self.wait(MOMENT_US);
+    }
+
+    /// Reads a few times. Returns whether the last read used a lease.
+    fn reads_alone(&mut self, node: usize) -> bool {
+        self.start(node, Call::Get);
+        self.start(node, Call::Get);
+        let before = self.stats(node).leased_reads;
+        self.begin(node, 0, Call::Get);
+        self.stats(node).leased_reads > before
+    }
+
+    /// Lets a node ask for a promise, but loses the quorum read that would repair its copy.
+    fn ask_for_promise(&mut self, node: usize) {
+        self.begin(node, 0, Call::Get);
+        self.world.servers[node].inbox.retain(|input| !matches!(input, Input::Request(..)));
+        self.wait(MOMENT_US);
+    }
+
+    /// Keeps all writes and recalls from a holder. Its renewals still reach the grantor.
+    fn deafen(&mut self, holder: usize) -> [u64; 4] {
+        [Kind::Grant, Kind::Write, Kind::Consensus, Kind::Revoke]
+            .map(|kind| self.lose(kind, holder))
+    }
+
+    fn write_then_read(&mut self, writer: usize, reader: usize) {
+        self.ask(writer, Call::Set);
+        assert!(self.registers[0].takes_write(), "the write has failed");
+        self.start(reader, Call::Get);
+    }
+
+    fn restart(&mut self, node: usize) {
+        self.world.crash_now(node, true);
+        self.world.start(node);
+        for peer in (0..self.world.servers.len()).filter(|&peer| peer != node) {
+            self.world.dial((node.min(peer), node.max(peer)));
+        }
+        self.wait(MOMENT_US);
+    }
+
+    /// Keeps a holder reading until a node has adopted the next record.
+    fn await_record(&mut self, node: usize, holder: usize) {
+        let version = self.world.servers[node].record_version;
+        let has_adopted = |_| {
+            self.begin(holder, 0, Call::Get);
+            self.wait(5 * MS);
+            self.world.servers[node].record_version > version
+        };
+        assert!((0..1_000).any(has_adopted));
+    }
+
+    /// Keeps the wall clock from ending a lease.
+    fn stop_wall_clock(&mut self, node: usize) {
+        self.world.servers[node].clock.drift(self.world.now_us, -1_000_000);
+    }
+}
+
+#[test]
+fn a_write_waits_for_a_holder_that_misses_it() {
+    check(
+        &[LeaseRule::WritesWait, LeaseRule::Applied, LeaseRule::Expiry],
+        |act, [holder, _, other]| {
+            act.deafen(holder);
+            act.stop_wall_clock(holder);
+            act.write_then_read(other, holder);
+        },
+    );
+}
+
+#[test]
+fn a_step_waits_for_a_holder_that_misses_it() {
+    check(&[LeaseRule::StepsWait], |act, [holder, _, other]| {
+        act.deafen(holder);
+        act.ask(other, Call::SetInStep);
+        act.start(holder, Call::Get);
+    });
+}
+
+#[test]
+fn no_other_node_returns_a_write_before_the_holder() {
+    check(&[LeaseRule::ReadsWait, LeaseRule::PromisesWait], |act, [holder, grantor, _]| {
+        act.deafen(holder);
+        act.world.network.cut((holder, grantor), Cut::Lose);
+        act.start(grantor, Call::Set);
+        for node in [grantor, grantor, grantor, holder] {
+            act.start(node, Call::Get);
+        }
+    });
+}
+
+#[test]
+fn a_holder_with_an_old_copy_asks_the_other_owners() {
+    check(&[LeaseRule::SameCopy], |act, [holder, _, other]| {
+        act.lose(Kind::Write, holder);
+        act.ask(other, Call::Set);
+        act.ask_for_promise(holder);
+        act.start(holder, Call::Get);
+    });
+}
+
+#[test]
+fn one_promise_is_not_enough_among_five_owners() {
+    check(&[LeaseRule::Quorum], |act, [holder, grantor, _, _, other]| {
+        act.lose(Kind::Write, holder);
+        act.lose(Kind::Write, grantor);
+        act.write_then_read(other, holder);
+    });
+}
+
+#[test]
+fn a_read_returns_no_write_that_a_crash_can_undo() {
+    check(&[LeaseRule::Durable], |act, nodes @ [holder, grantor, other]| {
+        for _ in 0..4 {
+            for node in nodes {
+                act.world.servers[node].disk_slow_us = if node == other { 0 } else { 800 * MS };
+            }
+            act.start(other, Call::Set);
+            act.reads_alone(holder);
+            for node in [holder, grantor] {
+                act.world.crash_now(node, true);
+            }
+            act.world.heal_all();
+            act.world.crash_now(other, true);
+            act.wait(1_500 * MS);
+            act.ask(holder, Call::Get);
+            act.restart(other);
+            act.wait(500 * MS);
+            act.ask(other, Call::Set);
+        }
+    });
+}
+
+#[test]
+fn a_holder_does_not_see_a_part_of_a_step() {
+    check(&[LeaseRule::Votes, LeaseRule::OpenVotes], |act, [holder, grantor, leader]| {
+        // Only the leader stores the step. A read brings one of its keys to the holder, which has not voted.
+        act.lose(Kind::Consensus, holder);
+        act.lose(Kind::Chosen, grantor);
+        act.start(leader, Call::SetInStep);
+        act.world.network.cut((leader, grantor), Cut::Lose);
+        act.ask_for_promise(holder);
+        let open = Open { node: leader, register: 0, call: Call::Get, floor: 1 };
+        let look = act.send(open, Act::key(0) + "twin", Action::Get);
+        act.await_end(look);
+        act.start(holder, Call::Get);
+    });
+}
+
+#[test]
+fn a_renewal_does_not_hide_a_lost_recall() {
+    check(&[LeaseRule::NoGaps], |act, [holder, _, other]| {
+        let [grants, ..] = act.deafen(holder);
+        let look = act.begin(other, 0, Call::Set);
+        act.wait(MOMENT_US);
+        act.world.network.unfilter(grants);
+        act.await_end(look);
+        act.start(holder, Call::Get);
+    });
+}
+
+#[test]
+fn a_late_copy_of_a_grant_does_not_revive_a_released_lease() {
+    check(&[LeaseRule::SameLease], |act, [other, holder, _]| {
+        act.begin(holder, 0, Call::Get);
+        let grant = |world: &World| {
+            world.servers[holder].inbox.iter().find_map(|input| match input {
+                Input::Peer(from, message) if Kind::Grant.has(message) => {
+                    Some((*from, message.clone()))
+                }
+                _ => None,
+            })
+        };
+        assert!(act.world.run_until(MOMENT_US, |world| grant(world).is_some()));
+        let (from, message) = grant(act.world).unwrap();
+        // The first duplicate makes the holder release the lease.
+        act.world.hand(holder, Input::Peer(from, message.clone()));
+        act.deafen(holder);
+        act.ask(other, Call::Set);
+        act.ask_for_promise(holder);
+        act.world.hand(holder, Input::Peer(from, message));
+        act.wait(MOMENT_US);
+        act.start(holder, Call::Get);
+    });
+}
+
+#[test]
+fn a_lease_ends_in_a_suspended_machine() {
+    check(&[LeaseRule::WallClock], |act, [holder, _, other]| {
+        act.deafen(holder);
+        act.world.servers[holder].set_mono_speed(act.world.now_us, 1);
+        act.write_then_read(other, holder);
+    });
+}
+
+#[test]
+fn a_late_renewal_does_not_extend_a_lease() {
+    check(&[LeaseRule::FromAsking], |act, [holder, grantor, other]| {
+        act.world.network.cut((grantor, holder), Cut::Hold);
+        act.wait(3 * MOMENT_US);
+        act.deafen(holder);
+        act.ask(other, Call::Set);
+        act.world.heal((grantor, holder));
+        act.wait(MOMENT_US);
+        act.start(holder, Call::Get);
+    });
+}
+
+#[test]
+fn a_slow_holder_does_not_outlast_a_fast_grantor() {
+    check(&[LeaseRule::Margin], |act, [holder, grantor, other]| {
+        act.stop_wall_clock(holder);
+        act.world.servers[holder].set_mono_speed(act.world.now_us, 90);
+        act.world.servers[grantor].set_mono_speed(act.world.now_us, 110);
+        act.wait(3 * MOMENT_US);
+        act.world.cut_off(holder, 1_000 * MS);
+        act.write_then_read(other, holder);
+    });
+}
+
+#[test]
+fn a_restarted_grantor_honours_the_leases_that_it_has_forgotten() {
+    check(&[LeaseRule::Restart], |act, [holder, grantor, other]| {
+        act.deafen(holder);
+        act.restart(grantor);
+        act.write_then_read(other, holder);
+    });
+}
+
+#[test]
+fn switching_leases_off_waits_for_a_holder_that_has_not_heard_of_it() {
+    check(&[LeaseRule::RecordWaits], |act, [holder, grantor, other]| {
+        for kind in [Kind::Record, Kind::Revoke, Kind::Write] {
+            act.lose(kind, holder);
+        }
+        act.change_policy(other, |policy| policy.read_leases = false);
+        act.await_record(grantor, holder);
+        act.write_then_read(other, holder);
+    });
+}
+
+#[test]
+fn a_holder_with_an_old_record_gets_no_lease() {
+    let scenario: Scenario<3> = |act, [holder, grantor, other]| {
+        act.lose(Kind::Record, holder);
+        act.change_policy(other, |policy| policy.r = Level::All);
+        act.await_record(grantor, holder);
+        act.wait(LEASE_MS * MS);
+        act.reads_alone(holder);
+        if act.reads_alone(holder) {
+            act.first_wrong = Some("the holder has read alone at the old level".to_owned());
+        }
+    };
+    check(&[LeaseRule::SameRecord], scenario);
+}
+
+#[test]
+fn a_failed_holder_delays_one_write_and_only_of_a_promised_key() {
+    check(&[], |act, [holder, grantor, other]| {
+        assert!(act.ask(other, Call::Set) < 30);
+        assert!(act.reads_alone(holder));
+        act.world.servers[holder].paused = true;
+        let (promised, unread) = (act.begin(other, 0, Call::Set), act.begin(other, 1, Call::Set));
+        assert!(act.await_end(unread) < 30);
+        assert!((100..GRANT_MS + 30).contains(&act.await_end(promised)));
+        assert!(act.ask(other, Call::Set) < 30);
+        assert_eq!((act.registers[0].acknowledged, act.stats(grantor).lease_timeouts), (4, 1));
+        act.wait(1_000 * MS);
+        assert!(act.reads_alone(other), "the remaining owner replaces a failed grantor");
+    });
+}
+
+#[test]
+fn a_holder_that_stops_or_is_idle_delays_no_write() {
+    check(&[], |act, [holder, _, other]| {
+        act.world.hand(holder, Input::Stop);
+        act.wait(MOMENT_US);
+        act.world.crash_now(holder, false);
+        assert!(act.ask(other, Call::Set) < 30);
+    });
+    check(&[], |act, [holder, _, other]| {
+        act.wait(1_500 * MS);
+        act.world.servers[holder].paused = true;
+        assert!(act.ask(other, Call::Set) < 30);
+    });
+}
+
+#[test]
+fn without_leases_a_failed_owner_delays_no_write() {
+    check(&[], |act, [holder, grantor, other]| {
+        act.change_policy(other, |policy| policy.read_leases = false);
+        act.await_record(grantor, holder);
+        assert!(!act.reads_alone(holder));
+        act.world.servers[holder].paused = true;
+        assert!(act.ask(other, Call::Set) < 30);
+    });
+}
+
+#[test]
+fn a_step_reads_an_unchanged_key_under_a_lease() {
+    check(&[], |act, [other, _, leader]| {
+        for call in [Call::GetInStep, Call::GetInStep, Call::Set, Call::GetInStep] {
+            act.start(other, call);
+        }
+        assert_eq!(act.stats(leader).leased_reads, 1);
+    });
+}
+
+#[test]
+fn random_runs_answer_many_reads_alone_and_none_wrongly() {
+    let leased_reads = |seed| {
+        let report = run(Settings { workload: Some(Workload::Leases), ..Settings::of_seed(seed) });
+        assert!(report.violations.is_empty(), "{}: {}", report.reproduce(), report.violations[0]);
+        report.tally.get(LEASED_READS).copied().unwrap_or(0)
+    };
+    let total: u64 = (1..=8).map(leased_reads).sum();
+    assert!(total > 2_000, "{total} of 16,000 requests");
+}
