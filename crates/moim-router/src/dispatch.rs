@@ -223,6 +223,12 @@ impl Connection {
             self.request_authorship(&mut job);
         }
         let LaneId(namespace, slot) = self.lane_of(job.request.namespace, &job.request.key);
+        if let Some(reply) = self.answer_locally(lane, &job) {
+            return match to {
+                Destination::Command(number) => self.client.fill(number, reply),
+                Destination::Part(parts, at) => parts.fill(self, at, reply),
+            };
+        }
         let mut order = self.order.borrow_mut();
         let is_wide = job.spanned_lanes().map(|lanes| order.span(lanes)).is_some();
         let lane = LaneId(namespace, slot.filter(|_| !is_wide));

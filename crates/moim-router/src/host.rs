@@ -8,8 +8,9 @@ use bytes::Bytes;
 use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{Keys, Reply};
 use moim_core::object::Draft;
-use moim_node::api::Failure;
+use moim_node::api::{Failure, Found};
 use moim_node::consistent::Token;
+use moim_node::lease::LocalRead;
 use moim_node::membership::{FeatureLevel, Record};
 use moim_node::pubsub::ChannelRequest;
 use moim_node::{Node, Now, Outcome, Request};
@@ -60,6 +61,20 @@ pub trait Host: std::fmt::Debug {
 
     /// Calls [`Code::run`] with the node's script engine.
     fn run_code(&self, code: &Code, keys: &mut Keys) -> ProgramResult;
+
+    /// Calls [`Node::read_locally`]. Without this, every read is a request.
+    fn read_locally(&self, _read: LocalRead, _key: &[u8]) -> Option<Found> {
+        None
+    }
+
+    /// Calls [`Node::read_all_locally`].
+    fn read_all_locally(
+        &self,
+        _read: LocalRead,
+        _keys: &mut dyn Iterator<Item = &[u8]>,
+    ) -> Option<Vec<Found>> {
+        None
+    }
 
     /// Copies a key for a request. The server uses a pool.
     fn copy_key(&self, key: &[u8]) -> Bytes {

@@ -17,6 +17,7 @@
 //! | [`table`], `call` | the handler of each command, and its arguments and result |
 //! | [`route`], [`many`] | the path of a command with keys; commands that go key by key |
 //! | `order`, `dispatch` | the order of one connection's commands; sending them in that order |
+//! | `local_reads` | reads that the node answers at once |
 //! | `program`, [`script`], [`transaction`] | programs, and the commands that make them |
 //! | [`blocking`] | commands that wait for keys |
 //! | [`keyspace`] | commands about all keys |
@@ -41,6 +42,7 @@ mod first_release;
 mod host;
 pub mod keyspace;
 mod legacy;
+mod local_reads;
 pub mod many;
 mod node;
 mod order;

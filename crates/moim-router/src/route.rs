@@ -100,6 +100,12 @@ pub(crate) fn run(call: &Call<'_>) -> Decided {
         let request = Request { action: read_of(command), ..template };
         return Ok(Step::One(Job::plain(request, Shape::Read(OwnedArguments::copy(arguments)))));
     }
+    if is_plain_read
+        && returns_values(command)
+        && let Some(reply) = crate::local_reads::values(call, &template)
+    {
+        return Ok(Step::Done(reply));
+    }
     let lane = connection.lane_of(template.namespace, first);
     let is_one_slot = keys()
         .skip(1)

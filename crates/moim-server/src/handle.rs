@@ -5,8 +5,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use moim_node::api::{Failure, NotReady};
+use moim_node::api::{Failure, Found, NotReady};
 use moim_node::consistent::Token;
+use moim_node::lease::LocalRead;
 use moim_node::pubsub::ChannelEvent;
 use moim_node::{Input, Node, Now, Outcome, Request, RequestId};
 use moim_script::ScriptRunner;
@@ -162,6 +163,24 @@ impl NodeHandle {
         self.shared.inbox.push(Input::RequestAfter(id, Box::new(request), after));
     }
 
+    /// Answers a read without a turn, if the node needs no other owner for it.
+    #[inline]
+    pub(crate) fn read_locally(&self, read: LocalRead, key: &[u8]) -> Option<Found> {
+        let mut found = self.shared.node.borrow_mut().read_locally(read, key, || self.now())?;
+        self.finish_local_read(&mut found);
+        Some(found)
+    }
+
+    /// Does for a local read what the loop does for the outcome of a request.
+    pub(crate) fn finish_local_read(&self, found: &mut Found) {
+        found.hide_unfinished();
+        self.shared.client_requests.update(|count| count + 1);
+        self.shared.stats.reads.observe(false, Duration::ZERO);
+        if self.view(Node::needs_turn) {
+            self.shared.inbox.wake();
+        }
+    }
+
     /// The token of the request whose callback is running. Only answers of consistent namespaces have one.
     pub(crate) fn reply_token(&self) -> Option<Token> {
         self.shared.reply_token.get()
@@ -173,6 +192,11 @@ impl NodeHandle {
         request: Request,
         after: Option<Token>,
     ) -> (Outcome, Option<Token>) {
+        if let Some(found) =
+            LocalRead::of(&request).and_then(|it| self.read_locally(it, &request.key))
+        {
+            return (Outcome::Found(found), None);
+        }
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let handle = self.clone();
         let reply = Box::new(move |outcome| drop(sender.send((outcome, handle.reply_token()))));

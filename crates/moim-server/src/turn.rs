@@ -202,6 +202,10 @@ impl TurnTask {
         self.disk.turned(heard);
         for _ in 0..ROUNDS_MAX {
             shared.inbox.take(&mut self.inputs);
+            // Another thread may have added a request during a slow turn, after a lease has run out.
+            if handle.view(Node::has_leases) {
+                self.now = shared.clock.now();
+            }
             self.resume_gate.filter(&mut self.inputs, self.now.mono_ms);
             shared.stats.turned(self.inputs.len());
             shared.node.borrow_mut().turn(

@@ -50,6 +50,11 @@ node_metrics! {
     read_mismatches => counter("moim_read_mismatches_total", "Reads whose replicas disagreed.");
     read_repairs => counter("moim_read_repairs_total", "Replicas that read repair brought up to date.");
     reads_shared => counter("moim_reads_shared_total", "Reads that shared the quorum read of another request.");
+    local_reads => counter("moim_local_reads_total", "Reads that this node answered from its cache, without a message.");
+    leased_reads => counter("moim_leased_reads_total", "Local reads that relied on read leases.");
+    lease_recalls => counter("moim_lease_recalls_total", "Promises under read leases that this node has recalled because their keys changed.");
+    lease_timeouts => counter("moim_lease_timeouts_total", "Recalls that were not acknowledged, so that requests waited for the end of a read lease.");
+    lease_promises => gauge("moim_lease_promises", "Promises that this node holds under read leases.");
     read_retries => counter("moim_read_retries_total", "Reads that asked one more replica because another was late.");
     read_hedges_won => counter("moim_read_hedges_won_total", "Reads in which the additional replica answered before the late one.");
 

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{Keys, Reply};
 use moim_core::object::Draft;
+use moim_node::api::Found;
 use moim_node::consistent::Token;
+use moim_node::lease::LocalRead;
 use moim_node::pubsub::ChannelRequest;
 use moim_node::{Input, Node, Now, Request};
 use moim_router::{Callback, Host, LocalFuture};
@@ -66,6 +68,23 @@ impl Host for NodeHandle {
 
     fn run_code(&self, code: &Code, keys: &mut Keys) -> ProgramResult {
         code.run(keys, &mut self.scripts())
+    }
+
+    fn read_locally(&self, read: LocalRead, key: &[u8]) -> Option<Found> {
+        Self::read_locally(self, read, key)
+    }
+
+    fn read_all_locally(
+        &self,
+        read: LocalRead,
+        keys: &mut dyn Iterator<Item = &[u8]>,
+    ) -> Option<Vec<Found>> {
+        let mut all =
+            self.shared().node.borrow_mut().read_all_locally(read, keys, Self::now(self))?;
+        for found in &mut all {
+            self.finish_local_read(found);
+        }
+        Some(all)
     }
 
     fn copy_key(&self, key: &[u8]) -> Bytes {

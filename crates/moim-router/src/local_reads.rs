@@ -1,0 +1,41 @@
+//! Answers reads in the connection's task, if the node needs no other owner for them.
+//!
+//! The command has passed the checks of its client by then, and its keys are tracked. Its reply takes the usual way.
+
+use moim_commands::Reply;
+use moim_commands::program::reply_too_large;
+use moim_node::lease::LocalRead;
+use moim_node::{Outcome, Request};
+
+use crate::answer::{self, Shape};
+use crate::node::WINDOW;
+use crate::order::LaneId;
+use crate::{Call, Connection, Job};
+
+impl Connection {
+    /// Returns the reply to a job that may start, if it is a plain read and no earlier job of its lane is in progress.
+    #[inline]
+    pub(crate) fn answer_locally(&self, lane: LaneId, job: &Job) -> Option<Reply> {
+        let read = LocalRead::of(&job.request).filter(|_| !self.order.borrow().has(lane))?;
+        let found = self.router.node.read_locally(read, &job.request.key)?;
+        match &job.shape {
+            Shape::Read(command) => answer::read(command, &found, &self.router)?.ok(),
+            shape => Some(self.answer(shape, Outcome::Found(found), read.namespace)),
+        }
+    }
+}
+
+/// Returns the reply to `MGET` if read leases cover all its keys, and no earlier command is in progress.
+pub(crate) fn values(call: &Call<'_>, template: &Request) -> Option<Reply> {
+    let (connection, router) = (call.connection, call.router());
+    if call.len() > WINDOW || !connection.order.borrow().is_idle() {
+        return None;
+    }
+    let all =
+        router.node.read_all_locally(LocalRead::of(template)?, &mut call.arguments.skip(1))?;
+    let value =
+        |found| connection.answer(&Shape::StringOrNull, Outcome::Found(found), template.namespace);
+    let (reply, bytes_max) =
+        (Reply::Array(all.into_iter().map(value).collect()), router.settings.output_bytes_max);
+    Some(if reply.weight() > bytes_max { reply_too_large(bytes_max) } else { reply })
+}
