@@ -90,6 +90,7 @@ pub(super) fn check_policy(policy: &Namespace) -> Result<(), String> {
             return Err(format!("{name} = {level} can never be reached with n = {}", policy.n));
         }
     }
+    policy.check_leases()?;
     if policy.pair_bytes_max() > PAIR_BYTES_MAX {
         return Err(format!("max_pair_bytes must be at most {PAIR_BYTES_MAX}"));
     }

@@ -398,6 +398,10 @@ pub(super) const NAMESPACE_KEYS: &[Key<NamespaceConfig>] = &[
         "Whether MGET, MSET, DEL, EXISTS and their relatives take keys of several slots separately. That is much cheaper, but not atomic. The default is true only in a namespace that evicts."
     ),
     key!(
+        read_leases,
+        "Whether an owner may answer repeated reads alone. Writes then wait once for up to 250 ms when an owner fails, and reads depend on the speed of the clocks. It needs feature level 3, and an available namespace with conflict = 'lww'."
+    ),
+    key!(
         mode,
         "How a part of the cluster behaves without a majority. 'available': it keeps serving. 'consistent': it rejects requests, and every operation is linearizable. A consistent namespace needs an odd n, and has no r, w, sloppy or conflict. The mode is fixed when the namespace is created."
     ),

@@ -31,6 +31,7 @@ pub struct NamespaceConfig {
     pub max_bytes: Option<SizeLimit>,
     pub when_full: Option<WhenFull>,
     pub sloppy: Option<bool>,
+    pub read_leases: Option<bool>,
     pub mode: Mode,
 }
 
@@ -64,6 +65,7 @@ impl NamespaceConfig {
             max_bytes: None,
             when_full: None,
             sloppy: None,
+            read_leases: None,
             mode: Mode::Available,
         }
     }
@@ -77,6 +79,7 @@ impl NamespaceConfig {
             n: self.n.or_else(|| Some(cluster.n.clone())),
             r: self.r.or(Some(cluster.r)),
             w: self.w.or(Some(cluster.w)),
+            read_leases: self.read_leases.or(Some(false)),
             max_pair_bytes: self.max_pair_bytes.or(Some(cluster.max_pair_bytes)),
             max_bytes: self.max_bytes.or(Some(SizeLimit(0))),
             when_full: Some(self.when_full.unwrap_or_default()),
@@ -99,6 +102,7 @@ impl NamespaceConfig {
             n: self.n.clone().unwrap_or_else(|| cluster.n.clone()),
             r: self.r.unwrap_or(cluster.r),
             w: self.w.unwrap_or(cluster.w),
+            read_leases: self.read_leases.unwrap_or(false),
             ttl_ms: limit(self.ttl_ms),
             max_ttl_ms: limit(self.max_ttl_ms),
             max_pair_bytes: self
@@ -137,6 +141,8 @@ impl NamespaceConfig {
             n: Some(policy.n.clone()),
             r: available.map(|policy| policy.r),
             w: available.map(|policy| policy.w),
+            // Release 3 must be able to read the stored settings.
+            read_leases: policy.read_leases.then_some(true),
             ttl_ms: policy.ttl_ms.unwrap_or(0),
             max_ttl_ms: policy.max_ttl_ms.unwrap_or(0),
             max_pair_bytes: policy.max_pair_bytes,

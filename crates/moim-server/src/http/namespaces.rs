@@ -203,6 +203,7 @@ pub(super) fn describe(policy: &Namespace) -> document::Namespace {
         key_by_key: policy.key_by_key,
         mode: policy.mode.to_string(),
         sloppy: policy.sloppy,
+        read_leases: policy.read_leases,
         ttl_ms: policy.ttl_ms,
         max_ttl_ms: policy.max_ttl_ms,
         max_pair_bytes: policy.pair_bytes_max(),

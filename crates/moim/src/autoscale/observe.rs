@@ -321,6 +321,7 @@ mod tests {
             slots: "by-key".to_owned(),
             key_by_key: None,
             sloppy: false,
+            read_leases: false,
             ttl_ms: None,
             max_ttl_ms: None,
             max_pair_bytes: 0,

@@ -237,7 +237,7 @@ fn row(namespace: &document::Namespace) -> Vec<String> {
             Some(next) => format!("{} → {next}", namespace.n),
             None => namespace.n.to_string(),
         },
-        if_available(&namespace.r),
+        if_available(&namespace.r) + if namespace.read_leases { "+leases" } else { "" },
         if_available(&namespace.w),
         if_available(if namespace.sloppy { "yes" } else { "no" }),
         life(namespace.ttl_ms),

@@ -51,8 +51,8 @@ impl<'a> Target<'a> {
         self.is_marked || !self.files_left().is_empty()
     }
 
-    /// The backup's policy as far as it can apply to an existing namespace. The number of copies
-    /// belongs to the cluster, and the conflict rule, the mode and the slots cannot be undone.
+    /// The backup's policy as far as it can apply to an existing namespace. The number of copies and
+    /// the read leases belong to the cluster, and the conflict rule, the mode and the slots cannot be undone.
     fn merged_policy(&self, existing: &Namespace) -> Namespace {
         let slots = if existing.slots == "one" { &existing.slots } else { &self.policy.slots };
         let levels = if existing.mode == self.policy.mode { &self.policy } else { existing };
@@ -68,6 +68,7 @@ impl<'a> Target<'a> {
             sloppy: levels.sloppy && !bound.evicts(),
             max_bytes: bound.max_bytes,
             when_full: bound.when_full.clone(),
+            read_leases: existing.read_leases,
             n: existing.n.clone(),
             next_n: existing.next_n.clone(),
             conflict: existing.conflict.clone(),

@@ -195,6 +195,7 @@ fn namespace(it: &document::Namespace) -> String {
         format!("--namespace {name}:conflict={conflict},sloppy={sloppy},n={n},r={r},w={w}")
     };
     text.extend(it.key_by_key.map(|it| format!(",key_by_key={it}")));
+    text.extend(it.read_leases.then_some(",read_leases=true"));
     let pair_bytes = Some(it.max_pair_bytes).filter(|bytes| *bytes != document::PAIR_BYTES_DEFAULT);
     for (key, value) in [
         ("ttl_ms", it.ttl_ms),
@@ -243,6 +244,7 @@ mod tests {
             slots: "by-key".to_owned(),
             sloppy: false,
             key_by_key: None,
+            read_leases: false,
             ttl_ms: None,
             max_ttl_ms: None,
             max_pair_bytes: 1,
