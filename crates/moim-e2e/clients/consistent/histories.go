@@ -2,6 +2,8 @@
 //
 // Usage: histories DATABASE ADDRESS...
 //
+// With the variable MOSTLY_READS, the clients mostly read, and use only commands that are linearizable in an available namespace.
+//
 // The program prints "done KIND" for each successful operation. Its last line is a report in JSON.
 package main
 
@@ -33,6 +35,12 @@ const (
 	unknownPerObject    = 4
 	checkTimeout        = time.Minute
 	finalReadAttempts   = 300
+)
+
+var (
+	mostlyReads    = os.Getenv("MOSTLY_READS") != ""
+	writePercent   = 67
+	pauseMillisMax = 60
 )
 
 type outcome struct {
@@ -112,13 +120,13 @@ func (r *recorder) work(client *redis.Client, stop *atomic.Bool) {
 	for !stop.Load() {
 		target := r.objectOf(kinds[rand.Intn(len(kinds))])
 		op := target.kind.read(target.key)
-		if rand.Intn(3) > 0 {
+		if rand.Intn(100) < writePercent {
 			op = target.kind.write(target.key, r.unique.Add(1))
 		}
 		if !r.perform(client, target, op) {
 			time.Sleep(200 * time.Millisecond)
 		}
-		time.Sleep(time.Duration(rand.Intn(60)) * time.Millisecond)
+		time.Sleep(time.Duration(rand.Intn(pauseMillisMax)) * time.Millisecond)
 	}
 }
 
@@ -171,6 +179,9 @@ func main() {
 	database, err := strconv.Atoi(os.Args[1])
 	if err != nil {
 		log.Fatal(err)
+	}
+	if mostlyReads {
+		writePercent, pauseMillisMax = 8, 30
 	}
 	logging.Disable()
 	r := &recorder{start: time.Now(), current: map[string]*object{}, errors: map[string]int{}}

@@ -52,7 +52,7 @@ func get(key string) operation {
 
 func writeRegister(key string, unique int64) operation {
 	value := strconv.FormatInt(unique, 10)
-	if rand.Intn(2) == 0 {
+	if mostlyReads || rand.Intn(2) == 0 {
 		send := func(client *redis.Client) (string, error) { return client.Set(background, key, value, 0).Result() }
 		return operation{"SET " + value, false, send, func(string) (string, string) { return value, "OK" }}
 	}

@@ -3,6 +3,7 @@
 mod client;
 mod commands;
 mod faults;
+mod leases;
 mod libraries;
 
 use moim_e2e::Server;
