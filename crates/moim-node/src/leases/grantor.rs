@@ -9,10 +9,9 @@ use moim_core::NodeId;
 
 use super::recalls::{Recall, Recalls};
 use super::{
-    ByKeyHash, KEY_BYTES_MAX, Leases, UNUSED_MS_MAX, WANTED_MAX, copy_hash, key_hash, promises_max,
-    send,
+    ALL_KEYS, ByKeyHash, KEY_BYTES_MAX, Leases, UNUSED_MS_MAX, WANTED_MAX, copy_hash, hash_in,
+    key_hash, promises_max, send,
 };
-use crate::keyspace;
 use crate::lease::{Ask, GRANT_MS, Grant, LEASE_MS, LeaseMessage};
 use crate::rule::LeaseRule;
 use crate::target::Target;
@@ -61,7 +60,7 @@ impl Granted {
                 Some((copy, batch))
                     if recalls.may_reveal(target, batch, turn) && !is_reserved(target) =>
                 {
-                    let key = key_hash(&target.data_key);
+                    let key = key_hash(target);
                     self.promised.insert(key, ());
                     self.next.promised.push((key, copy_hash(target, copy.as_ref())));
                     false
@@ -133,16 +132,18 @@ impl Leases {
     /// Recalls the promises for the keys that have changed.
     #[inline]
     pub(super) fn recall_changes(&mut self, turn: &mut Turn) {
-        while let Some(data_key) = turn.store.leased.changed.pop() {
-            let Some((place, ..)) = keyspace::place_of(&data_key) else { continue };
+        while let Some((place, fingerprint)) = turn.store.leased.changed.pop() {
             let Some(policy) = turn.placement.policy(place.namespace).filter(|it| it.read_leases)
             else {
                 continue;
             };
-            let key = key_hash(&data_key);
+            let key = fingerprint.map_or(ALL_KEYS, |it| hash_in(place.namespace, it));
             for holder in turn.placement.other_owners(place.partition, policy) {
                 for (_, lease) in self.granted.range_mut((holder, 0)..=(holder, u64::MAX)) {
-                    if lease.promised.remove(&key).is_none() {
+                    if fingerprint.is_none() {
+                        // The gap makes the holder release the lease.
+                        lease.next.previous = Some(turn.next_op().0);
+                    } else if lease.promised.remove(&key).is_none() {
                         continue;
                     }
                     turn.stats.lease_recalls += 1;

@@ -89,7 +89,7 @@ impl Leases {
         now: Now,
         turn: &Turn,
     ) -> bool {
-        let (key, copy) = (key_hash(&target.data_key), copy_hash(target, copy));
+        let (key, copy) = (key_hash(target), copy_hash(target, copy));
         let is_same = |promised: &u64| *promised == copy || !turn.keeps_lease(LeaseRule::SameCopy);
         let mut count = 0;
         for owner in owners {
@@ -129,9 +129,7 @@ impl Leases {
         for &grantor in &grantors[..needed] {
             let lease = self.held.entry(grantor).or_insert_with(|| Lease::new(turn));
             lease.used_mono_ms = now.mono_ms;
-            if lease.wanted.len() < WANTED_MAX
-                && !lease.promises.contains_key(&key_hash(&target.data_key))
-            {
+            if lease.wanted.len() < WANTED_MAX && !lease.promises.contains_key(&key_hash(target)) {
                 lease.wanted.insert(target.data_key.clone());
             }
         }

@@ -21,8 +21,8 @@ mod recalls;
 use std::collections::BTreeMap;
 
 use foldhash::fast::FixedState;
-use moim_core::NodeId;
 use moim_core::object::Header;
+use moim_core::{NamespaceId, NodeId};
 
 use self::grantor::Granted;
 use self::holder::Lease;
@@ -46,6 +46,9 @@ const PROMISES_MAX: u64 = 1_800_000;
 
 /// Longer persisted keys get no promises. In bytes.
 const KEY_BYTES_MAX: usize = 1_024;
+
+/// The key hash of a recall that covers all keys.
+const ALL_KEYS: u64 = 0;
 
 /// The most keys of one lease that wait for a promise.
 const WANTED_MAX: usize = 1_024;
@@ -190,14 +193,18 @@ fn table_bytes<T>(table: &ByKeyHash<T>) -> u64 {
     (table.capacity() * 8 / 7 * (size_of::<(u64, T)>() + 1)) as u64
 }
 
-fn key_hash(data_key: &[u8]) -> u64 {
-    moim_core::fingerprint(data_key)
+fn key_hash(target: &Target) -> u64 {
+    hash_in(target.namespace, moim_core::fingerprint(target.key()))
+}
+
+fn hash_in(namespace: NamespaceId, fingerprint: u64) -> u64 {
+    fingerprint ^ u64::from(namespace.0)
 }
 
 /// Identifies a copy. It includes a second hash of the key, so that a promise cannot match another missing key.
 fn copy_hash(target: &Target, copy: Option<&Header>) -> u64 {
     let digest = copy.map_or(0, |copy| moim_core::fingerprint(&copy.digest().to_be_bytes()));
-    digest ^ moim_core::fingerprint(&target.data_key[1..])
+    digest ^ moim_core::fingerprint(&target.data_key)
 }
 
 fn send((peer, id): (NodeId, u64), message: LeaseMessage, turn: &mut Turn) {

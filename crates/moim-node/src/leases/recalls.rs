@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use moim_core::merkle::Place;
 
-use super::{has_just_started, key_hash};
+use super::{ALL_KEYS, has_just_started, key_hash};
 use crate::api::BatchId;
 use crate::message::Message;
 use crate::rule::LeaseRule;
@@ -57,8 +57,8 @@ impl Recalls {
     /// Whether a copy is durable, and no holder may still read an earlier one.
     pub(super) fn may_reveal(&self, target: &Target, batch: BatchId, turn: &Turn) -> bool {
         let is_recalled = !self.by_key.is_empty() && {
-            let key = key_hash(&target.data_key);
-            self.by_key.range((key, 0)..=(key, u64::MAX)).next().is_some()
+            let has = |key| self.by_key.range((key, 0)..=(key, u64::MAX)).next().is_some();
+            has(key_hash(target)) || has(ALL_KEYS)
         };
         let must_wait = (turn.holds_back(batch) && turn.keeps_lease(LeaseRule::Durable))
             || (is_recalled && turn.keeps_lease(LeaseRule::PromisesWait))

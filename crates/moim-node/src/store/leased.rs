@@ -1,6 +1,7 @@
 //! The store's support for read leases and for reads between two turns.
 
 use bytes::Bytes;
+use moim_core::merkle::Place;
 use moim_core::object::Header;
 
 use super::Store;
@@ -12,8 +13,8 @@ use crate::stored::StoredObject;
 pub(crate) struct Leased {
     /// Whether this node has granted any lease.
     pub(crate) is_on: bool,
-    /// The persisted keys that have changed since the part last looked.
-    pub(crate) changed: Vec<Bytes>,
+    /// The fingerprints of the keys that have changed since the part last looked. `None` stands for all keys of a tree.
+    pub(crate) changed: Vec<(Place, Option<u64>)>,
     /// The memory of all promises. It counts towards the size of the cache.
     pub(crate) bytes: u64,
 }
@@ -21,8 +22,17 @@ pub(crate) struct Leased {
 impl Leased {
     #[inline]
     pub(super) fn note_change(&mut self, key: &Bytes) {
+        if self.is_on
+            && let Some((place, _, key)) = crate::keyspace::place_of(key)
+        {
+            self.note(place, Some(moim_core::fingerprint(key)));
+        }
+    }
+
+    /// Records that a read of the key with this fingerprint, or of any key of the tree, may get another reply from now on.
+    pub(crate) fn note(&mut self, place: Place, key: Option<u64>) {
         if self.is_on {
-            self.changed.push(key.clone());
+            self.changed.push((place, key));
         }
     }
 }

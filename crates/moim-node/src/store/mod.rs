@@ -175,6 +175,7 @@ impl Store {
             self.trees.drop_place(place);
             self.count_drop(place);
             self.drop_eviction_time(place);
+            self.leased.note(place, None);
             self.observed.note(|| Observation::Dropped);
         }
         let is_dropped =

@@ -59,8 +59,7 @@ impl Turn {
             && self.has_leases(place.namespace)
             && self.keeps_lease(LeaseRule::Votes)
         {
-            let persisted = |key| crate::keyspace::data_key(place.partition, place.namespace, key);
-            self.store.leased.changed.extend(keys.map(persisted));
+            keys.for_each(|key| self.store.leased.note(place, Some(moim_core::fingerprint(key))));
         }
     }
 }
