@@ -4,6 +4,7 @@
 
 use moim_commands::Reply;
 use moim_commands::program::reply_too_large;
+use moim_node::api::Found;
 use moim_node::lease::LocalRead;
 use moim_node::{Outcome, Request};
 
@@ -20,6 +21,7 @@ impl Connection {
         let found = self.router.node.read_locally(read, &job.request.key)?;
         match &job.shape {
             Shape::Read(command) => answer::read(command, &found, &self.router)?.ok(),
+            _ if found.is_bitmap() => None,
             shape => Some(self.answer(shape, Outcome::Found(found), read.namespace)),
         }
     }
@@ -33,6 +35,10 @@ pub(crate) fn values(call: &Call<'_>, template: &Request) -> Option<Reply> {
     }
     let all =
         router.node.read_all_locally(LocalRead::of(template)?, &mut call.arguments.skip(1))?;
+    // Only a program can turn a bitmap into a string.
+    if all.iter().any(Found::is_bitmap) {
+        return None;
+    }
     let value =
         |found| connection.answer(&Shape::StringOrNull, Outcome::Found(found), template.namespace);
     let (reply, bytes_max) =

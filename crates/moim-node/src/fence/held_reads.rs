@@ -44,9 +44,7 @@ impl Fence {
     /// Whether this owner has voted for a write of a key, and has not stored it.
     #[inline]
     pub(crate) fn reserves(&self, target: &Target) -> bool {
-        let vote = || self.groups.get(&target.place())?.vote.as_ref();
-        self.shared.open.contains(&target.place())
-            && vote().is_some_and(|it| it.entry.writes_key(target.key()))
+        self.has_open_vote_on(target.place(), target.key())
     }
 
     /// Keeps a read if it must wait. Returns whether it has done so.

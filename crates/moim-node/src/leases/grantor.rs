@@ -58,7 +58,9 @@ impl Granted {
         self.wanted.retain(|(target, until_mono_ms)| {
             match turn.store.cached_header(&target.data_key) {
                 Some((copy, batch))
-                    if recalls.may_reveal(target, batch, turn) && !is_reserved(target) =>
+                    if recalls.may_reveal(target, batch, turn)
+                        && !is_reserved(target)
+                        && turn.implied(&target.data_key, copy.as_ref()).is_none() =>
                 {
                     let key = key_hash(target);
                     self.promised.insert(key, ());

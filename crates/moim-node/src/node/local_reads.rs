@@ -89,6 +89,9 @@ impl Node {
                 continue;
             };
             self.count_read(target, &copy, job.admitted.is_use, now);
+            if job.admitted.is_use {
+                self.turn.limits.note_use(target, true, 0);
+            }
             let stored = copy.stored.as_ref();
             let complete = Replica::seen_until(target, stored.map(|it| &it.header), &self.turn);
             self.coordinator.finish_read(
@@ -161,7 +164,9 @@ impl Node {
         let (owners, needed) = self.promises_needed(target, r)?;
         let (stored, batch) = self.turn.store.cached(&target.data_key)?;
         let header = stored.as_ref().map(|stored| &stored.header);
-        if header.is_some_and(|header| header.large().is_some()) {
+        // An evicted key reads as a tombstone whose time rises without a recall.
+        let is_evicted = self.turn.implied(&target.data_key, header).is_some();
+        if is_evicted || header.is_some_and(|header| header.large().is_some()) {
             return None;
         }
         if needed > 0 && !self.leases.confirms((target, header), (&owners, needed), now, &self.turn)
@@ -187,7 +192,12 @@ impl Node {
         self.turn.stats.reads += 1;
         self.turn.heat.count(target);
         self.count_read(target, copy, is_use, now);
-        self.turn.store.found(copy.stored.as_ref(), now.wall_ms)
+        let found = self.turn.store.found(copy.stored.as_ref(), now.wall_ms);
+        self.turn.limits.meter(target.namespace).traffic.requests += 1;
+        if is_use {
+            self.turn.limits.note_use(target, !found.versions.is_empty(), 1);
+        }
+        found
     }
 
     fn count_read(&mut self, target: &Target, copy: &LocalCopy, is_use: bool, now: Now) {

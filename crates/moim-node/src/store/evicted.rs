@@ -73,6 +73,7 @@ impl Store {
             self.evicted.insert(place, new, batch);
         }
         if new.cleared > old.cleared {
+            self.leased.note(place, None);
             self.observed.note(|| Observation::Dropped);
         }
     }

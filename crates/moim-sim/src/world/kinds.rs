@@ -72,6 +72,7 @@ impl Kind {
     /// Whether a message is of this kind.
     pub(crate) fn has(self, message: &Message) -> bool {
         let kind = match message {
+            Message::Write { .. } if self == Self::Write => return true,
             Message::Consensus(_) if self == Self::Consensus => return true,
             Message::Consensus(message) => match &**message {
                 ConsensusMessage::Submit(..) => Self::Submit,
@@ -121,7 +122,6 @@ impl Kind {
             Message::Record(_) | Message::Adopted { .. } => Self::Record,
             Message::Vote { .. } => Self::RecordVote,
             Message::Moving { .. } => Self::Moving,
-            Message::Write { .. } => Self::Write,
             Message::Lease(_, it) if matches!(**it, LeaseMessage::Grant(_)) => Self::Grant,
             Message::Lease(_, it) if matches!(**it, LeaseMessage::Revoke) => Self::Revoke,
             #[cfg(test)]
