@@ -244,6 +244,8 @@ rules! {
     Votes "lease-votes",
     /// A node neither promises a key nor reads it alone while it has an open vote on that key.
     OpenVotes "lease-open-votes",
+    /// The same holds while the key is locked.
+    Locks "lease-locks",
     /// A holder's message acknowledges only the recalls that the holder has applied.
     Applied "lease-applied",
     /// A holder that has missed a message releases its lease.

@@ -223,7 +223,7 @@ impl Connection {
             self.request_authorship(&mut job);
         }
         let LaneId(namespace, slot) = self.lane_of(job.request.namespace, &job.request.key);
-        if let Some(reply) = self.answer_locally(lane, &job) {
+        if let Some(reply) = self.answer_locally(LaneId(namespace, slot), &job) {
             return match to {
                 Destination::Command(number) => self.client.fill(number, reply),
                 Destination::Part(parts, at) => parts.fill(self, at, reply),

@@ -17,7 +17,7 @@ impl Connection {
     /// Returns the reply to a job that may start, if it is a plain read and no earlier job of its lane is in progress.
     #[inline]
     pub(crate) fn answer_locally(&self, lane: LaneId, job: &Job) -> Option<Reply> {
-        let read = LocalRead::of(&job.request).filter(|_| !self.order.borrow().has(lane))?;
+        let read = LocalRead::of(&job.request).filter(|_| !self.order.borrow().is_busy(lane))?;
         let found = self.router.node.read_locally(read, &job.request.key)?;
         match &job.shape {
             Shape::Read(command) => answer::read(command, &found, &self.router)?.ok(),

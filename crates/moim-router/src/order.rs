@@ -86,11 +86,6 @@ impl<T> Order<T> {
         self.lanes.is_empty()
     }
 
-    /// Whether a request of this lane runs or waits.
-    pub(crate) fn has(&self, lane: LaneId) -> bool {
-        self.lanes.contains_key(&lane)
-    }
-
     /// Whether all requests are in this lane, which keeps them in order by itself.
     pub(crate) fn is_only(&self, lane: LaneId) -> bool {
         self.lanes.len() == 1 && self.lanes.contains_key(&lane)

@@ -42,6 +42,11 @@ impl KeySet {
         !self.is_empty() && (self.is_whole_slot || self.hashes.contains(&fingerprint(key)))
     }
 
+    /// The fingerprints of the keys, unless the set stands for a whole slot.
+    pub fn fingerprints(&self) -> Option<&BTreeSet<u64>> {
+        (!self.is_whole_slot).then_some(&self.hashes)
+    }
+
     /// Whether the sets have a key in common.
     pub fn intersects(&self, other: &Self) -> bool {
         !self.is_empty()

@@ -54,7 +54,7 @@ impl Recalls {
         self.needs_check = true;
     }
 
-    /// Whether a copy is durable, and no holder may still read an earlier one.
+    /// Whether a copy is durable and not locked, and no holder may still read an earlier one.
     pub(super) fn may_reveal(&self, target: &Target, batch: BatchId, turn: &Turn) -> bool {
         let is_recalled = !self.by_key.is_empty() && {
             let has = |key| self.by_key.range((key, 0)..=(key, u64::MAX)).next().is_some();
@@ -62,6 +62,7 @@ impl Recalls {
         };
         let must_wait = (turn.holds_back(batch) && turn.keeps_lease(LeaseRule::Durable))
             || (is_recalled && turn.keeps_lease(LeaseRule::PromisesWait))
+            || (turn.is_locked(target) && turn.keeps_lease(LeaseRule::Locks))
             || (has_just_started(turn) && turn.has_leases(target.namespace));
         !must_wait
     }

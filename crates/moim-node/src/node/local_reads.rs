@@ -3,6 +3,7 @@
 //! ordinary request.
 
 use moim_core::NamespaceId;
+use moim_core::hidden::is_hidden;
 use moim_core::quorum::Level;
 
 use super::Node;
@@ -123,13 +124,15 @@ impl Node {
         (may_be_local && !policy.is_consistent() && is_open()).then_some(r)
     }
 
-    /// Locates a key that this node owns, and that is within the size limit.
+    /// Locates a key that this node owns, and that a client may read.
     fn local_target(&mut self, namespace: NamespaceId, key: &[u8]) -> Option<Target> {
         let placement = &self.turn.placement;
         let (policy, partition) =
             (placement.policy(namespace)?, placement.partition_of(namespace, key)?);
-        (key.len() as u64 <= policy.pair_bytes_max() && placement.is_in_force(partition, policy))
-            .then(|| Target::new_in(&mut self.key_buffer, namespace, key, partition))
+        (!is_hidden(key)
+            && key.len() as u64 <= policy.pair_bytes_max()
+            && placement.is_in_force(partition, policy))
+        .then(|| Target::new_in(&mut self.key_buffer, namespace, key, partition))
     }
 
     /// Returns the owners of a key, and the number of promises that a read needs beside this node's copy.

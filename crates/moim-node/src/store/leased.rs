@@ -6,6 +6,7 @@ use moim_core::object::Header;
 
 use super::Store;
 use crate::api::BatchId;
+use crate::locks::Table;
 use crate::stored::StoredObject;
 
 /// The state that the store shares with the part `leases`.
@@ -26,6 +27,18 @@ impl Leased {
             && let Some((place, _, key)) = crate::keyspace::place_of(key)
         {
             self.note(place, Some(moim_core::fingerprint(key)));
+        }
+    }
+
+    /// Records the keys that a lock table locks.
+    pub(super) fn note_locks(&mut self, table_key: &[u8], table: Option<&Header>) {
+        if self.is_on
+            && let Some((place, ..)) = crate::keyspace::place_of(table_key)
+        {
+            match Table::of_header(table).locked(false).fingerprints() {
+                Some(keys) => self.changed.extend(keys.iter().map(|&key| (place, Some(key)))),
+                None => self.note(place, None),
+            }
         }
     }
 

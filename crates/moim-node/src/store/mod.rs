@@ -494,6 +494,7 @@ impl Store {
             .is_some_and(|it| moim_core::hidden::Hidden::Locks.matches(it))
         {
             self.batch.extend(self.locks.note(key, stored.map(|it| &it.header)));
+            self.leased.note_locks(key, stored.map(|it| &it.header));
         }
     }
 

@@ -151,7 +151,11 @@ fn put_policy(out: &mut Vec<u8>, policy: &Namespace) {
     out.put_u8(level_code(policy.w));
     let key_by_key =
         policy.key_by_key.map_or(0, |it| HAS_KEY_BY_KEY | if it { KEY_BY_KEY } else { 0 });
-    out.put_u8((u8::from(policy.sloppy) * SLOPPY) | (u8::from(policy.read_leases) * READ_LEASES) | key_by_key);
+    out.put_u8(
+        (u8::from(policy.sloppy) * SLOPPY)
+            | (u8::from(policy.read_leases) * READ_LEASES)
+            | key_by_key,
+    );
     for limit in [policy.ttl_ms, policy.max_ttl_ms, policy.max_pair_bytes] {
         out.put_u64(limit.unwrap_or(0));
     }

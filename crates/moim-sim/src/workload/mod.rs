@@ -195,9 +195,11 @@ impl Client {
     pub(crate) fn keys(plan: &Plan) -> Vec<Key> {
         let names = match plan.workload {
             Workload::Usual => Self::usual_names(plan),
-            Workload::Consistent | Workload::Leases | Workload::Fenced | Workload::Cache | Workload::Across => {
-                Vec::new()
-            }
+            Workload::Consistent
+            | Workload::Leases
+            | Workload::Fenced
+            | Workload::Cache
+            | Workload::Across => Vec::new(),
             Workload::Rivals => (0..plan.texts).map(|at| (Use::Text, rival::key(at))).collect(),
             Workload::Collections => collections::shared_keys(plan)
                 .into_iter()

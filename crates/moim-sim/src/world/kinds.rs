@@ -3,8 +3,8 @@
 
 use moim_node::fenced::{CallBody, FenceMessage, GroupMessage as Fenced};
 use moim_node::group::{ConsensusMessage, GroupMessage};
-use moim_node::locks::WideMessage;
 use moim_node::lease::LeaseMessage;
+use moim_node::locks::WideMessage;
 use moim_node::message::Message;
 
 /// A kind of message.

@@ -3,11 +3,16 @@
 //! The nodes are listed in the order of their ids, so each holds promises from the next. When a scenario begins, the first
 //! register has the value 1, and the holder reads it alone.
 
+use moim_commands::OwnedArguments;
+use moim_commands::program::Code;
 use moim_core::quorum::Level;
 use moim_node::Input;
 use moim_node::api::Action;
+use moim_node::fenced::{FenceMessage, GroupMessage};
 use moim_node::lease::{GRANT_MS, LEASE_MS};
+use moim_node::message::Message;
 use moim_node::options::Mutation;
+use moim_node::program::Program;
 use moim_node::rule::LeaseRule;
 use moim_node::status::NodeStats;
 
@@ -245,6 +250,43 @@ fn a_holder_does_not_see_a_part_of_a_step() {
         let look = act.send(open, Act::key(0) + "twin", Action::Get);
         act.await_end(look);
         act.start(holder, Call::Get);
+    });
+}
+
+/// Delays the entries that write the first register.
+fn delay_of_entry_us(message: &Message) -> u64 {
+    if let Message::Fence(message) = message
+        && let FenceMessage::Group(_, _, GroupMessage::Accept(accept)) = &**message
+        && accept.entry.iter().flat_map(|entry| &entry.writes).any(|write| write.key == Act::key(0))
+    {
+        400 * MS
+    } else {
+        0
+    }
+}
+
+#[test]
+fn a_holder_does_not_see_a_part_of_a_step_across_slots() {
+    check(&[LeaseRule::Locks], |act, [holder, _, other]| {
+        act.world.network.delay_by(delay_of_entry_us);
+        // The keys decide which slot is written first.
+        for (value, key) in (2..).zip(["a", "b", "c", "d"]) {
+            assert!(act.reads_alone(holder));
+            let filter = act.lose(Kind::Chosen, holder);
+            act.registers[0].written = value;
+            let line = format!("mset {key} {value} {} {value}", Act::key(0));
+            let command = OwnedArguments::gather(line.split(' ').map(str::as_bytes));
+            let program =
+                Program::of(Code { may_span: true, ..Code::transaction(vec![command]) }, []);
+            let open = |call| Open { node: other, register: 0, call, floor: 0 };
+            act.send(open(Call::SetInStep), key.to_owned(), Action::Run(Box::new(program)));
+            act.wait(4 * MOMENT_US);
+            act.send(open(Call::Get), key.to_owned(), Action::Get);
+            act.ask_for_promise(holder);
+            act.start(holder, Call::Get);
+            act.world.network.unfilter(filter);
+            act.wait(2_000 * MS);
+        }
     });
 }
 
