@@ -78,7 +78,9 @@ impl Sweep {
         }
         self.pages_left = self.pages_of_tick(turn);
         let begins = self.from.get_or_insert_with(|| turn.bookmarks.sweep.clone()).is_empty();
-        let rests = self.keys_read >= REST_KEYS_MIN
+        // Eviction hides values without a write.
+        let rests = turn.store.evicted.is_empty()
+            && self.keys_read >= REST_KEYS_MIN
             && self.clean_at == Some(self.written)
             && turn.now.mono_ms < self.read_mono_ms + REST_MS;
         if begins && (rests || turn.now.mono_ms < self.next_pass_mono_ms) {
