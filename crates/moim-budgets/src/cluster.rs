@@ -150,7 +150,7 @@ impl Cluster {
                 Effect::Commit(batch, _) => inputs.push(Input::Durable(batch)),
                 Effect::Load(id, ..) => inputs.push(Input::Loaded(id, Ok(None))),
                 Effect::List { id, .. } => {
-                    inputs.push(Input::Listed(id, Ok(ListedPage::default())))
+                    inputs.push(Input::Listed(id, Ok(ListedPage::default())));
                 }
                 Effect::Send(to, message) => {
                     let (frames, bundling) =

@@ -62,6 +62,14 @@ impl StoredObject {
         self.encoded.len() as u64 + self.header.large().map_or(0, |large| large.size().bytes)
     }
 
+    /// Whether a reader finds a value at `wall_ms`. This decodes no element.
+    pub(crate) fn is_live(&self, wall_ms: u64) -> bool {
+        match &self.header {
+            Header::Collection(collection) => collection.is_live(wall_ms),
+            header => header.created_ms(wall_ms).is_some(),
+        }
+    }
+
     /// Returns the object with its values.
     pub(crate) fn whole(&self) -> Object {
         match &self.header {

@@ -511,7 +511,7 @@ impl Coordinator {
             Origin::Readers(readers) => readers.len(),
             origin => origin.is_asked().into(),
         };
-        let live = found.filter(|it| it.header.created_ms(turn.now.wall_ms).is_some());
+        let live = found.filter(|it| it.is_live(turn.now.wall_ms));
         turn.limits.note_use(&job.admitted.target, live.is_some(), readers);
         // The deliberate bug keeps a key by writing it again.
         if !turn.keeps_eviction(EvictionRule::NoRewrite)
