@@ -158,7 +158,7 @@ impl Eviction {
                 }
             }
             LimitMessage::TimesDigest(namespace, digest) => {
-                following::on_digest(from, namespace, digest, turn)
+                following::on_digest(from, namespace, digest, turn);
             }
             LimitMessage::Times(times) => {
                 for (place, time) in times {

@@ -25,6 +25,7 @@ const URGENT_PART: u64 = 8;
 
 /// This node's part of one namespace's limit.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_field_names, reason = "the names state their unit")]
 pub(super) struct Share {
     assigned_bytes: u64,
     pub(super) owned_bytes: u64,

@@ -17,6 +17,7 @@ use crate::message::{
     KeyEntries, LONG_HELD, Message, OpId, ReadPart, ReadResult, WriteBack, WriteResult,
 };
 
+#[expect(clippy::too_many_lines, reason = "one arm for each kind of message")]
 pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
     match message {
         Message::Write { op, namespace, key, object, budget_ms } => {

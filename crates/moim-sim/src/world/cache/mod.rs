@@ -88,7 +88,7 @@ impl<'world> Act<'world> {
         match self.variant {
             Variant::Weak => (self.policy.r, self.policy.w) = (Level::Count(1), Level::Count(1)),
             Variant::Changing if self.random.chance(500) => {
-                self.policy.when_full = WhenFull::Reject
+                self.policy.when_full = WhenFull::Reject;
             }
             _ => {}
         }
