@@ -50,7 +50,7 @@ impl Consensus {
         self.groups
             .get(&place)
             .filter(|group| group.has_keys())
-            .map(|group| group.hard.applied.keys)
+            .map(|group| group.hard.applied.visible_keys())
     }
 
     /// The number of keys in each partition from `first` on.
