@@ -241,7 +241,7 @@ impl Plan {
         let walk = || Walk::of(connection, self.template.clone());
         match need.clone() {
             Need::Key(_) if !self.deferred.is_empty() => {
-                self.program.keys = std::mem::take(&mut self.deferred)
+                self.program.keys = std::mem::take(&mut self.deferred);
             }
             Need::Key(key) => self.program.keys.push(key),
             Need::ScriptText => self.spell_out(false, &connection.router)?,

@@ -111,6 +111,7 @@ pub struct Keys {
 
 /// The state of one run of one program.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 struct Run {
     number: u32,
     now_us: u64,

@@ -25,6 +25,7 @@ use crate::{memcached, table, transfer};
 
 /// The commands of a program, and how to answer them.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub struct Code {
     /// The commands, in order.
     pub commands: Vec<OwnedArguments>,

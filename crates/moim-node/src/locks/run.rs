@@ -87,14 +87,7 @@ impl LockRequest {
                     table::remove(keys, host.table, id);
                 }
             }
-            Verb::Close { .. } if is(State::Committed) => {
-                let held = keys.stored_value(&self.record_key(), 0)?;
-                return Ok(LockReply::Record(if let Held::Value(it) = held {
-                    it.bytes
-                } else {
-                    Bytes::new()
-                }));
-            }
+            Verb::Close { .. } if is(State::Committed) => return self.record(keys),
             Verb::Close { has_ended } => {
                 if *has_ended || !keeps(WideRule::ClosedMark) {
                     table::remove(keys, host.table, id);
@@ -113,6 +106,11 @@ impl LockRequest {
             Verb::Suspend => return Ok(LockReply::Closed),
         }
         Ok(LockReply::Done)
+    }
+
+    fn record(&self, keys: &mut Keys) -> Result<LockReply, Reply> {
+        let held = keys.stored_value(&self.record_key(), 0)?;
+        Ok(LockReply::Record(if let Held::Value(it) = held { it.bytes } else { Bytes::new() }))
     }
 
     /// Locks keys. A step waits only for younger steps, so steps cannot deadlock.

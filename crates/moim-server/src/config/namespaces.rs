@@ -75,7 +75,7 @@ impl NamespaceConfig {
         Self {
             conflict: self.conflict.or(Some(Conflict::Lww)),
             slots: self.slots.or(Some(Slots::ByKey)),
-            key_by_key: self.key_by_key.or(Some(self.when_full == Some(WhenFull::Evict))),
+            key_by_key: self.key_by_key.or_else(|| Some(self.when_full == Some(WhenFull::Evict))),
             n: self.n.or_else(|| Some(cluster.n.clone())),
             r: self.r.or(Some(cluster.r)),
             w: self.w.or(Some(cluster.w)),

@@ -313,7 +313,7 @@ impl Step {
             self.unread.insert(key.clone());
         }
         if is_same != Some(true) {
-            self.load(key, stored, (complete, Hlc::ZERO), turn);
+            self.load(&key, stored, (complete, Hlc::ZERO), turn);
         }
     }
 
@@ -332,7 +332,7 @@ impl Step {
                 }
                 Ok(_) if self.phase == Phase::Verifying => {}
                 Ok(stored) => {
-                    self.load(key.clone(), stored, (values.time, value.last_change), turn);
+                    self.load(key, stored, (values.time, value.last_change), turn);
                 }
                 Err(_) => self.deny(key, Denial::Changed),
             }
@@ -341,7 +341,7 @@ impl Step {
 
     fn load(
         &mut self,
-        key: Bytes,
+        key: &Bytes,
         mut stored: Option<StoredObject>,
         (complete, last_change): (Hlc, Hlc),
         turn: &mut Turn,
@@ -356,10 +356,10 @@ impl Step {
             stored.as_ref(),
             wall_ms,
             &mut self.kept_bytes,
-            turn.options.kept_bytes_max_of(&key),
+            turn.options.kept_bytes_max_of(key),
         );
         let header = stored.map(|it| it.header);
         self.keys.insert(key.clone(), Key { header, held, complete, last_change, elements: None });
-        self.use_cached_elements(&key, turn);
+        self.use_cached_elements(key, turn);
     }
 }

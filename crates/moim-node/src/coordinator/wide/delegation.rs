@@ -170,10 +170,9 @@ impl Coordinator {
         let delegations = &mut self.wide.delegations;
         let Some(Sent { mut work, executor, .. }) = delegations.sent.remove(&op) else { return };
         if let Some(better) = better.filter(|&node| turn.is_linked(node)) {
-            let keys = work.keys.iter().map(|key| work.key_hash(key));
-            keys.for_each(|hash| {
-                drop(delegations.hints.entry(hash).and_modify(|hint| hint.0 = better));
-            });
+            for key in &work.keys {
+                delegations.hints.entry(work.key_hash(key)).and_modify(|hint| hint.0 = better);
+            }
         } else {
             delegations.hints.retain(|_, hint| hint.0 != executor);
             work.delegations_left = 0;

@@ -102,10 +102,8 @@ impl Step {
             keys.load(key.clone(), read.held.clone());
         }
         self.runs += 1;
-        let now_ms = *self.now_ms.get_or_insert(if self.is_consistent {
-            self.begun.millis()
-        } else {
-            turn.now.wall_ms
+        let now_ms = *self.now_ms.get_or_insert_with(|| {
+            if self.is_consistent { self.begun.millis() } else { turn.now.wall_ms }
         });
         Trial { keys, now_ms, limit, ..Trial::default() }
     }
