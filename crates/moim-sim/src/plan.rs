@@ -486,7 +486,7 @@ impl Plan {
         let drawn = *of_leases.pick(&LEASE_PROFILES);
         let settings = Settings {
             profile: settings.profile.or(Some(drawn)),
-            ring_changes: settings.ring_changes.or(Some(of_leases.chance(400))),
+            ring_changes: settings.ring_changes.or_else(|| Some(of_leases.chance(400))),
             fences: true,
             leases: true,
             ..*settings

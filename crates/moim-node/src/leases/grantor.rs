@@ -2,6 +2,8 @@
 //!
 //! A lease that has run out keeps its promises. Its recalls are still sent, but no reply waits for them.
 
+#![expect(clippy::zero_sized_map_values, reason = "both sides use one type of table")]
+
 use std::collections::VecDeque;
 
 use foldhash::fast::FixedState;
