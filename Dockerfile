@@ -1,6 +1,6 @@
 # The image of Moim: the program, its libraries, root certificates and licence notices. It has no shell, and does not run as root.
 #
-#   docker build -t moim:0.1.0 .
+#   docker build -t moim:0.4.0 .
 #
 # BUILD_IMAGE needs Rust, a C compiler and Debian's layout. BASE_IMAGE can also be an image with the same or a later glibc, such as
 # debian:bookworm-slim if you want a shell.
@@ -10,6 +10,8 @@ ARG BASE_IMAGE=scratch
 FROM ${BUILD_IMAGE} AS build
 WORKDIR /src
 COPY . .
+# The commit that `moim --version` shows. The build has no .git directory.
+ARG SOURCE_COMMIT
 RUN CARGO_PROFILE_RELEASE_STRIP=debuginfo cargo build --release --locked -p moim
 # Collect the root certificates, the licence notices and the directory for the data. An empty base also needs the libraries.
 ARG BASE_IMAGE

@@ -36,6 +36,7 @@
 //! | `out` | the queue of bytes for a socket |
 //! | `buffer_pool` | reuses the memory of overwritten values |
 //! | `clock` | the time that a node gets in each turn |
+//! | [`commit`] | the commit that the program was built from |
 
 mod agreement;
 mod allowance;
@@ -43,6 +44,7 @@ mod alone;
 mod audit;
 mod buffer_pool;
 mod clock;
+pub mod commit;
 pub mod config;
 pub mod context_text;
 mod disk;

@@ -39,7 +39,7 @@ const FREED_KEPT: Duration = Duration::from_secs(10);
 
 /// Moim: a leaderless, always-writable key-value store that speaks the Redis protocol.
 #[derive(Debug, Parser)]
-#[command(name = "moim", version, arg_required_else_help = true)]
+#[command(name = "moim", version = version::BUILD, arg_required_else_help = true)]
 #[command(after_help = "\
 Exit codes: 0 done, 1 failed, 2 usage, 3 not found, 4 siblings, 5 unavailable.
 To get started, run `moim dev`, which starts a cluster of three nodes on this machine.")]
@@ -87,7 +87,7 @@ enum Command {
     Doctor(doctor::Doctor),
     /// Recommend what to do about uneven or excessive load.
     Advise(client::advise::Advise),
-    /// List the members of the cluster and their addresses.
+    /// List the members of the cluster with their addresses and versions.
     Nodes(client::status::Nodes),
     /// Add, remove or reweight servers while the cluster serves.
     Node(client::members::Members),
@@ -139,6 +139,7 @@ enum Command {
 
 fn main() -> ExitCode {
     moim_alloc::keep_freed_for(FREED_KEPT);
+    moim_server::commit::set(version::COMMIT);
     let words = client::user::escape_rules(std::env::args_os().collect());
     let ended = match Arguments::parse_from(words).command {
         Command::Server(arguments) => arguments.run(),

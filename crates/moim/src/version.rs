@@ -5,6 +5,12 @@ use crate::ending::Ending;
 use crate::options::Output;
 use crate::print;
 
+/// The commit that this program was built from, or `unknown`.
+pub(crate) const COMMIT: &str = env!("BUILD_COMMIT");
+
+/// The text of `moim --version`.
+pub(crate) const BUILD: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
+
 /// The build profile of releases, which is the one to use for measurements.
 const SHIPPED: &str = "release";
 
@@ -29,6 +35,7 @@ pub(crate) struct Version {
 #[derive(serde::Serialize)]
 struct Document {
     version: &'static str,
+    commit: &'static str,
     peer_protocol: String,
     disk_format: u32,
 }
@@ -37,6 +44,7 @@ impl Version {
     pub(crate) fn run(&self) -> Ended {
         let document = Document {
             version: env!("CARGO_PKG_VERSION"),
+            commit: COMMIT,
             peer_protocol: format!("{:#06x}", moim_server::PEER_PROTOCOL),
             disk_format: moim_server::DISK_FORMAT,
         };
@@ -44,7 +52,7 @@ impl Version {
             print::json(&document)?;
         } else {
             print::line(&format!(
-                "moim {}, peer protocol {}, disk format {}",
+                "moim {}, peer protocol {}, disk format {}, commit {COMMIT}",
                 document.version, document.peer_protocol, document.disk_format
             ))?;
         }

@@ -266,6 +266,17 @@ fn a_pair_over_the_limit_gets_a_remedy() {
 }
 
 #[test]
+fn the_program_and_the_server_show_the_same_commit() {
+    let server = serve();
+    let build = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
+    assert_eq!(done(&["--version"]), format!("moim {build}\n"));
+    for command in ["nodes", "status"] {
+        let shown = done(&[command, "--addr", &server.address]);
+        assert!(shown.contains(build), "{shown}");
+    }
+}
+
+#[test]
 fn mistakes_are_explained() {
     for (arguments, expected, words) in [
         (&["put", "k"][..], 2, "VALUE"),

@@ -144,6 +144,8 @@ pub struct NamespaceFigures {
 pub struct Status {
     /// The version of the program.
     pub version: String,
+    /// The commit that it was built from, or `unknown`. Versions before 0.4.0 omit it.
+    pub commit: Option<String>,
     /// This node's id.
     pub node: String,
     /// The cluster's id, once it is founded.
@@ -196,6 +198,14 @@ pub struct Status {
 }
 
 impl Status {
+    /// The version with the commit, such as `0.4.0 (1a2b3c4d)`.
+    pub fn build(&self) -> String {
+        self.commit.as_ref().map_or_else(
+            || self.version_in_words(),
+            |commit| format!("{} ({commit})", self.version),
+        )
+    }
+
     /// The server's version for people. It includes the peer protocol, because builds with one
     /// version number can differ in it.
     pub fn version_in_words(&self) -> String {

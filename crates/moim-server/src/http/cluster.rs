@@ -213,6 +213,7 @@ fn glance(node: &Node) -> Status {
     let machines: BTreeSet<_> = members.iter().map(|info| info.member.machine).collect();
     Status {
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        commit: Some(crate::commit::get().to_owned()),
         node: node.info().member.node.to_string(),
         cluster: record.map(|record| format!("{:016x}", record.cluster)),
         ring_version: ring.map(moim_core::ring::Ring::version),

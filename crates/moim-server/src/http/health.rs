@@ -67,8 +67,8 @@ async fn of_shard(site: &Site) -> Result<(String, Vec<Metric>), Refusal> {
 fn build() -> Metric {
     let version = Sample::new(1.0).label("version", env!("CARGO_PKG_VERSION"));
     Metric {
-        samples: vec![version],
-        ..Metric::gauge("moim_build_info", "The program's version.", 1.0)
+        samples: vec![version.label("commit", crate::commit::get())],
+        ..Metric::gauge("moim_build_info", "The program's version and commit.", 1.0)
     }
 }
 

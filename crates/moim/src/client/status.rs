@@ -63,6 +63,8 @@ struct Member {
     node: document::Node,
     local: Option<Local>,
     version: Option<String>,
+    /// The version with the commit.
+    build: Option<String>,
     /// The reason why it does not serve.
     reason: Option<String>,
 }
@@ -105,7 +107,8 @@ impl Nodes {
         if node.json() {
             print::json(&nodes)?;
         } else {
-            print::raw(print::table(&addresses(&nodes)).as_bytes())?;
+            let members = members(&node, &node.get("/v1/status")?)?;
+            print::raw(print::table(&addresses(&members)).as_bytes())?;
             members::show_if_waiting(&node)?;
         }
         Ok(Ending::Done)
@@ -130,6 +133,7 @@ fn members(asked: &Node, own: &document::Status) -> Result<Vec<Member>, Trouble>
                 node,
                 local: Some(local),
                 version: Some(status.version_in_words()),
+                build: Some(status.build()),
                 reason,
             },
             None => Member { node, ..Member::default() },
@@ -189,7 +193,7 @@ fn summary(status: &document::Status, members: &[Member]) -> String {
     ]);
     rows.extend(status.upgrade.iter().map(|upgrade| ("level", super::upgrade::summary(upgrade))));
     let uptime = print_ms(status.uptime_ms);
-    rows.push(("asked", format!("node {}, version {}, up {uptime}", status.node, status.version)));
+    rows.push(("asked", format!("node {}, version {}, up {uptime}", status.node, status.build())));
     let rows: Vec<_> = rows.into_iter().map(|(name, value)| vec![name.to_owned(), value]).collect();
     print::table(&rows)
 }
@@ -364,12 +368,13 @@ fn rows(members: &[Member]) -> Vec<Vec<String>> {
     rows
 }
 
-fn addresses(nodes: &document::Nodes) -> Vec<Vec<String>> {
+fn addresses(members: &[Member]) -> Vec<Vec<String>> {
     let heading = [
-        "node", "state", "for", "dc", "zone", "weight", "share", "redis", "cluster", "http", "peer",
+        "node", "state", "for", "dc", "zone", "weight", "share", "redis", "cluster", "http",
+        "peer", "version",
     ];
     let mut rows = vec![heading.map(str::to_owned).to_vec()];
-    for node in &nodes.nodes {
+    for Member { node, build, .. } in members {
         rows.push(vec![
             format!("{}{}", node.node, if node.own { " *" } else { "" }),
             node.state.clone(),
@@ -382,6 +387,7 @@ fn addresses(nodes: &document::Nodes) -> Vec<Vec<String>> {
             node.addresses.cluster.clone(),
             node.addresses.http.clone(),
             node.addresses.peer.clone(),
+            print::visible(build.as_deref().unwrap_or("–").as_bytes()),
         ]);
     }
     rows

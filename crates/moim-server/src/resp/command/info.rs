@@ -219,6 +219,7 @@ fn server(server: &RedisServer, Asker { port, .. }: Asker, lines: &mut Lines) {
     lines.put("executable", "moim");
     lines.put("config_file", "");
     lines.put("moim_version", env!("CARGO_PKG_VERSION"));
+    lines.put("moim_commit", crate::commit::get());
     lines.put("moim_node", own.member.node);
     let (shard, shards) = server.place();
     lines.put("moim_shard", shard);
