@@ -36,6 +36,7 @@
 //! | `out` | the queue of bytes for a socket |
 //! | `buffer_pool` | reuses the memory of overwritten values |
 //! | `clock` | the time that a node gets in each turn |
+//! | [`platform`] | the calls that differ between operating systems |
 //! | [`commit`] | the commit that the program was built from |
 
 mod agreement;
@@ -61,6 +62,7 @@ pub mod metrics;
 pub mod net;
 mod one_slot;
 mod out;
+pub mod platform;
 pub mod resp;
 pub mod server;
 mod shards;

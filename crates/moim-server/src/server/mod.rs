@@ -143,7 +143,7 @@ fn compare_memory(budget_bytes: u64) {
 
 /// Holds for the whole process, from the next page on.
 fn do_without_large_pages() {
-    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+    if let Err(error) = crate::platform::disable_huge_pages() {
         warn!(%error, "failed to disable transparent huge pages: this process may exceed its memory budget by a few \
          dozen MB");
     }

@@ -3,14 +3,14 @@
 //! Other programs can fill the file system regardless of `node.disk_used_percent_max`. Every way out needs a little
 //! space first: a deletion or a ring change must be logged, and a compaction writes a table before it frees others.
 //!
-//! The reserve is a file without a name (`O_TMPFILE`). Backups and copies of the data directory therefore never include
+//! The reserve is a file without a name. Backups and copies of the data directory therefore never include
 //! it, and it is freed when the process ends, which leaves room for the next start. It counts as used space.
 
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
-use rustix::fs::{FallocateFlags, Mode, OFlags};
+use rustix::fs::FallocateFlags;
 use tracing::{debug, warn};
 
 use super::space::Space;
@@ -77,8 +77,7 @@ fn can_spare(space: Space, limit_percent: u8) -> bool {
 }
 
 fn allocate(directory: &Path, bytes: u64) -> io::Result<OwnedFd> {
-    let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
-    let file = rustix::fs::open(directory, flags, Mode::WUSR)?;
+    let file = crate::platform::unnamed_file(directory)?;
     rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
     Ok(file)
 }

@@ -5,7 +5,7 @@
 //! any terminal.
 //!
 //! `moim dev` never signals a process that it did not start. Process ids are reused, so it identifies a process by its
-//! id and its start time. It opens a handle to the process before that check, and sends signals through the handle.
+//! id and its start time.
 
 mod launch;
 mod members;

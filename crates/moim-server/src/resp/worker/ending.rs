@@ -12,8 +12,6 @@ use std::rc::Rc;
 use std::task::Context;
 use std::time::{Duration, Instant};
 
-use socket2::SockRef;
-
 use super::Worker;
 use crate::resp::command;
 use crate::resp::connection::Closing;
@@ -93,7 +91,7 @@ impl Worker {
     pub(super) fn cork(&mut self) {
         self.corked = true;
         // If it cannot be set, the end comes a moment after the reply.
-        drop(SockRef::from(self.stream.socket()).set_tcp_cork(true));
+        crate::platform::cork(self.stream.socket());
         self.connection.close(Closing::AfterReplies);
     }
 
