@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::http::request::Parts;
 use moim_commands::acl::Permissions;
+use moim_core::NodeId;
 use moim_core::ring::Copies;
 use moim_node::Node;
 use moim_node::api::{Failure, NotReady};
@@ -308,6 +309,16 @@ pub(super) fn describe_nodes(site: &Site) -> Vec<document::Node> {
             }
         };
         known_members(node.record(), node.info(), &peers).iter().map(describe).collect()
+    })
+}
+
+/// Finds the member that has this id.
+pub(super) fn member_named(site: &Site, id: &str) -> Result<NodeId, Refusal> {
+    let members =
+        site.context.handle.view(|node| known_members(node.record(), node.info(), &node.peers()));
+    let found = members.iter().map(|info| info.member.node).find(|node| node.to_string() == id);
+    found.ok_or_else(|| {
+        Kind::NoSuchNode.because("give the whole id of a member; GET /v1/nodes lists them")
     })
 }
 

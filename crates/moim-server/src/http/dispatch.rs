@@ -237,12 +237,19 @@ async fn view(site: &Rc<Site>, rules: &Permissions, page: Page, request: &Parts)
     }
 }
 
-/// Cuts all nodes of this server off from those of others, or of other data centres, or ends that.
+/// Cuts or restores this server's links: all of them, those to other data centres, or those to one peer.
 async fn cut(site: &Rc<Site>, request: &Parts, away: Cut) -> HttpResult {
     assert_eq!(request.method, Method::POST, "the table of routes takes nothing else");
-    let known: &[&str] = if away == Cut::None { &[] } else { &["far"] };
-    let is_far = Query::parse(request.uri.query(), known)?.flag("far")?;
-    let away = if is_far { Cut::Far } else { away };
+    let known: &[&str] = if away == Cut::None { &["peer"] } else { &["far", "peer"] };
+    let query = Query::parse(request.uri.query(), known)?;
+    let away = match (query.flag("far")?, query.text("peer")?) {
+        (true, Some(_)) => return Err(Kind::BadRequest.because("give far or peer, not both")),
+        (true, None) => Cut::Far,
+        (false, Some(id)) => {
+            Cut::Peer { node: cluster::member_named(site, id)?, is_cut: away != Cut::None }
+        }
+        (false, None) => away,
+    };
     let cut = neighbours::everywhere(site, move |site| async move {
         let hooks = site.context.experiments.as_ref().ok_or_else(no_such_path)?;
         (hooks.cut)(away);

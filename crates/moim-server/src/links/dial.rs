@@ -244,7 +244,7 @@ impl Links {
         if self.is_within(node) {
             return Ok(Attempt::Own);
         }
-        if self.is_cut_from(self.is_far(&theirs.hello)) {
+        if self.is_cut_from(node, self.is_far(&theirs.hello)) {
             return Ok(Attempt::Failed("cut off for an experiment".to_owned()));
         }
         // Founders of release 2 would count a joiner as one of them, and never finish.

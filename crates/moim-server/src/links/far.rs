@@ -4,6 +4,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use moim_core::NodeId;
 use moim_node::Input;
 use moim_node::membership::Hello;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
@@ -15,25 +16,45 @@ use crate::inbox::Inbox;
 /// Reads of a connection whose frames are on their way. When there are more, the peer waits.
 const ON_THE_WAY_MAX: usize = 10_000;
 
-/// Which connections there are not to be.
+/// The links that an experiment cuts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Cut {
-    /// All are there.
+    /// No link is cut.
     #[default]
     None,
-    /// None to other data centres.
+    /// The links to other data centres are cut.
     Far,
-    /// None at all.
+    /// All links are cut.
     All,
+    /// Cuts or restores the link to one peer, and leaves the other links as they are.
+    Peer {
+        /// The other end of the link.
+        node: NodeId,
+        /// False restores the link.
+        is_cut: bool,
+    },
 }
 
 impl Links {
     /// Closes connections and makes no new ones, or lets them be made again: for experiments.
     pub(crate) fn cut(&self, cut: Cut) {
-        self.cut.set(cut);
-        let links: Vec<_> = self.peers.borrow().values().cloned().collect();
-        for link in links {
-            if cut == Cut::All || cut == Cut::Far && link.is_far {
+        match cut {
+            Cut::Peer { node, is_cut: true } => self.cut_peers.borrow_mut().extend([node]),
+            Cut::Peer { node, is_cut: false } => {
+                self.cut_peers.borrow_mut().retain(|it| *it != node)
+            }
+            Cut::None => {
+                self.cut.set(cut);
+                self.cut_peers.borrow_mut().clear();
+            }
+            Cut::Far | Cut::All => self.cut.set(cut),
+        }
+        let links = self.peers.borrow().clone();
+        for (peer, link) in links {
+            if cut == Cut::All
+                || cut == Cut::Far && link.is_far
+                || self.cut_peers.borrow().contains(&peer)
+            {
                 self.close(&link, "cut off for an experiment");
             }
         }
@@ -44,9 +65,11 @@ impl Links {
         self.far_delay.set(delay);
     }
 
-    /// Whether there are to be no connections to peers that are so far away.
-    pub(super) fn is_cut_from(&self, is_far: bool) -> bool {
-        self.is_closed() || self.cut.get() == Cut::Far && is_far
+    /// Whether a link to this peer must not be made.
+    pub(super) fn is_cut_from(&self, peer: NodeId, is_far: bool) -> bool {
+        self.is_closed()
+            || self.cut.get() == Cut::Far && is_far
+            || self.cut_peers.borrow().contains(&peer)
     }
 
     pub(super) fn is_far(&self, hello: &Hello) -> bool {

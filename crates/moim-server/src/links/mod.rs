@@ -136,6 +136,8 @@ pub(crate) struct Links {
     unidentified: Cell<usize>,
     /// Which connections there are not, for experiments.
     cut: Cell<Cut>,
+    /// The members whose links an experiment has cut one by one.
+    cut_peers: RefCell<BTreeSet<NodeId>>,
     /// How much later what other data centres say arrives, for experiments.
     far_delay: Cell<Duration>,
     /// No connections any more: the node has stopped serving.
@@ -207,6 +209,7 @@ impl Links {
             received_bytes: Cell::new(0),
             unidentified: Cell::new(0),
             cut: Cell::default(),
+            cut_peers: RefCell::default(),
             far_delay: Cell::default(),
             is_retired: Cell::new(false),
             log: RefCell::default(),
@@ -438,7 +441,7 @@ impl Links {
         let peer = hello.info.member.node;
         let old = self.peers.borrow().get(&peer).cloned();
         let is_far = self.is_far(&hello);
-        if self.is_cut_from(is_far)
+        if self.is_cut_from(peer, is_far)
             || old.as_ref().is_some_and(|old| self.prefers(old, &hello, dialed))
         {
             return false;

@@ -144,6 +144,7 @@ pub(super) fn wait_until_ready(
 fn are_nodes_missing(home: &Home) -> Result<bool, Trouble> {
     let state = home.state()?;
     Ok(!state.cut.is_empty()
+        || !state.cut_links.is_empty()
         || state.plan.numbers().any(|number| state.look(number) != Seen::Running))
 }
 

@@ -8,6 +8,7 @@
 //! id and its start time.
 
 mod launch;
+mod links;
 mod members;
 mod plan;
 mod play;
@@ -112,7 +113,7 @@ enum Play {
     Add,
     /// Take nodes out of the cluster: running nodes hand over their data and exit, and dead nodes are removed.
     Remove(Numbers),
-    /// Cut nodes off from the others; clients still reach them.
+    /// Cut nodes off from the others, or cut single links; clients still reach them.
     Cut(Cuts),
     /// Reconnect nodes that were cut off.
     Heal(AnyNumbers),
@@ -138,6 +139,9 @@ struct Cuts {
     /// Cut them off from other data centres only.
     #[arg(long)]
     dc: bool,
+    /// Cut only their links to these nodes. `cut 1 --from 2` fails one link, and `cut 1 2 --from 3 4 5` splits five nodes.
+    #[arg(long, value_name = "M", num_args = 1.., conflicts_with = "dc")]
+    from: Vec<u16>,
 }
 
 /// Which nodes, or all.
@@ -165,7 +169,10 @@ impl Arguments {
             Play::Pause(Numbers { nodes }) => play::pause(&data, &nodes),
             Play::Add => members::add(&data),
             Play::Remove(Numbers { nodes }) => members::remove(&data, &nodes),
-            Play::Cut(Cuts { nodes, dc }) => play::cut(&data, &nodes, dc),
+            Play::Cut(Cuts { nodes, from, .. }) if !from.is_empty() => {
+                links::cut(&data, &nodes, &from)
+            }
+            Play::Cut(Cuts { nodes, dc, .. }) => play::cut(&data, &nodes, dc),
             Play::Heal(AnyNumbers { nodes }) => play::heal(&data, &nodes),
             Play::Wait => wait::run(&data),
         }

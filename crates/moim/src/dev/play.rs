@@ -21,7 +21,7 @@ use crate::print;
 const READY_PATIENCE: Duration = Duration::from_secs(30);
 
 /// How long a node may take to cut or heal its links.
-const CUT_PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const CUT_PATIENCE: Duration = Duration::from_secs(5);
 
 /// How long the system may take to clear away a killed node: its memory is given back first.
 const DEATH_PATIENCE: Duration = Duration::from_secs(10);
@@ -82,7 +82,7 @@ fn signal(data: &Path, nodes: &[u16], signal: Signal, done: impl Fn(u16) -> Stri
     Ok(Ending::Done)
 }
 
-fn not_running(number: u16) -> Trouble {
+pub(super) fn not_running(number: u16) -> Trouble {
     Trouble::failed(format!("node {number} is not running: `moim dev start {number}` starts it"))
 }
 
@@ -101,7 +101,7 @@ pub(super) fn start(data: &Path, nodes: &[u16]) -> Ended {
             (Seen::Running, _) => print::note(&format!("node {number} is running already")),
             (Seen::Paused, Some(process)) => {
                 process.send(Signal::CONT)?;
-                print::note(&format!("node {number} goes on"));
+                print::note(&format!("node {number} has resumed"));
             }
             _ => launched.push(start_one(&home, &mut state, number)?),
         }
@@ -124,6 +124,7 @@ fn start_one(home: &Home, state: &mut State, number: u16) -> Result<Launched, Tr
     state.plan.check_ports(number)?;
     let launched = launch(home, &state.plan, number)?;
     state.processes.insert(number, launched.process.clone());
+    state.cut_links.retain(|link| link.0 != number);
     state.cut.remove(&number);
     home.write(state)?;
     Ok(launched)
@@ -158,6 +159,7 @@ fn set_cut(data: &Path, nodes: &[u16], away: Option<(&str, &str)>) -> Ended {
         if away.is_some() {
             state.cut.insert(number)
         } else {
+            super::links::heal(&home, &mut state, number)?;
             state.cut.remove(&number)
         };
         if matches!(away, Some((CUT_FAR_PATH, _))) {
@@ -176,7 +178,7 @@ fn set_cut(data: &Path, nodes: &[u16], away: Option<(&str, &str)>) -> Ended {
     Ok(Ending::Done)
 }
 
-fn tell(home: &Home, state: &State, number: u16, path: &str) -> Result<(), Trouble> {
+pub(super) fn tell(home: &Home, state: &State, number: u16, path: &str) -> Result<(), Trouble> {
     let node = super::tls::client(home, &state.plan, number, CUT_PATIENCE)?;
     let reply =
         node.call(Call { method: Method::POST, path: path.to_owned(), ..Call::default() })?;
@@ -190,6 +192,8 @@ struct NodeState {
     state: &'static str,
     ready: bool,
     cut: bool,
+    /// The nodes to which single links are cut.
+    cut_from: Vec<u16>,
     pid: Option<i32>,
     dc: String,
     zone: String,
@@ -221,6 +225,10 @@ pub(super) fn status(data: &Path, output: Output) -> Ended {
             ("running", false, _) => ", not ready",
             _ => "",
         });
+        if !node.cut_from.is_empty() {
+            words.push_str(", cut from");
+            words.extend(node.cut_from.iter().map(|other| format!(" {other}")));
+        }
         rows.push(vec![
             node.node.to_string(),
             words,
@@ -246,6 +254,7 @@ fn describe(home: &Home, state: &State, number: u16) -> NodeState {
         },
         ready: seen == Seen::Running && ask(plan, number) == Answer::Ready,
         cut: state.cut.contains(&number),
+        cut_from: plan.numbers().filter(|&other| state.is_link_cut(number, other)).collect(),
         pid: state.processes.get(&number).filter(|_| seen != Seen::Gone).map(|process| process.pid),
         dc: plan.dc(number),
         zone: plan.zone(number),

@@ -29,6 +29,9 @@ pub(super) struct State {
     /// The nodes in `cut` that still reach their own data centre. It says nothing about nodes that are not in `cut`.
     #[serde(default)]
     pub(super) cut_from_other_dcs: BTreeSet<u16>,
+    /// The first node of each pair refuses its link to the second.
+    #[serde(default)]
+    pub(super) cut_links: BTreeSet<(u16, u16)>,
     /// Nodes that were told to leave the cluster, and end by themselves.
     #[serde(default)]
     pub(super) leaving: BTreeSet<u16>,
@@ -73,7 +76,7 @@ impl Home {
         match fs::read(&path) {
             Ok(text) => serde_json::from_slice(&text).map(Some).map_err(|error| {
                 Trouble::failed(format!(
-                    "{} is damaged ({error}): remove it if no node runs",
+                    "{} is damaged ({error}): stop all nodes, then delete the file",
                     path.display()
                 ))
             }),
@@ -126,6 +129,7 @@ impl State {
             processes: BTreeMap::new(),
             cut: BTreeSet::new(),
             cut_from_other_dcs: BTreeSet::new(),
+            cut_links: BTreeSet::new(),
             leaving: BTreeSet::new(),
         }
     }
@@ -136,7 +140,13 @@ impl State {
         self.plan.has_changed = true;
         self.processes.remove(&number);
         self.cut.remove(&number);
+        self.cut_links.retain(|link| link.0 != number && link.1 != number);
         self.leaving.remove(&number);
+    }
+
+    /// Whether `moim dev cut --from` has cut the link between two nodes.
+    pub(super) fn is_link_cut(&self, one: u16, other: u16) -> bool {
+        self.cut_links.contains(&(one, other)) || self.cut_links.contains(&(other, one))
     }
 
     /// How the process of a node is.

@@ -193,6 +193,7 @@ pub(super) fn stop(home: &Home, hurry: impl FnMut() -> bool) -> Ended {
     let killed = stop_processes(&state, hurry)?;
     state.processes.clear();
     state.cut.clear();
+    state.cut_links.clear();
     home.write(&state).map_err(|trouble| {
         Trouble::failed(format!(
             "all nodes are stopped, but the state file could not be updated: {trouble}"

@@ -120,10 +120,11 @@ impl Network {
     fn are_linked(&self, one: u16, other: u16) -> bool {
         let State { plan, cut, cut_from_other_dcs, .. } = &self.state;
         let is_near = plan.dc(one) == plan.dc(other);
-        [one, other].iter().all(|number| {
-            self.running.contains(number)
-                && (!cut.contains(number) || is_near && cut_from_other_dcs.contains(number))
-        })
+        !self.state.is_link_cut(one, other)
+            && [one, other].iter().all(|number| {
+                self.running.contains(number)
+                    && (!cut.contains(number) || is_near && cut_from_other_dcs.contains(number))
+            })
     }
 
     /// Returns the nodes whose heartbeats reach this node, directly or through others.

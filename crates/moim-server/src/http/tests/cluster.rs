@@ -346,6 +346,8 @@ fn links_are_cut_only_where_experiments_are_allowed() {
         assert_eq!(server.cut.get(), Cut::Far);
         assert_eq!(server.ask("POST /v1/dev/heal", "", "").await.status, 204);
         assert_eq!(server.cut.get(), Cut::None);
+        server.ask("POST /v1/dev/cut?peer=7", "", "").await.problem(404, "no-such-node");
+        server.ask("POST /v1/dev/cut?peer=7&far=true", "", "").await.problem(400, "bad-request");
         server.get("/v1/dev/cut").await.problem(405, "method-not-allowed");
         assert_eq!(server.ask("POST /v1/dev/slow-disk?read=50ms", "", "").await.status, 204);
         assert_eq!(server.slow_disk.get(), (50, 0));
