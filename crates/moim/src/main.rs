@@ -14,6 +14,7 @@ mod dev;
 mod doctor;
 mod ending;
 mod export;
+mod help;
 mod import;
 mod kubernetes;
 mod options;
@@ -37,7 +38,7 @@ use crate::ending::{Ending, Trouble};
 /// How long the allocator keeps freed memory for reuse.
 const FREED_KEPT: Duration = Duration::from_secs(10);
 
-/// Moim: a leaderless, always-writable key-value store that speaks the Redis protocol.
+/// Moim: a leaderless, replicated key-value store that speaks the Redis protocol.
 #[derive(Debug, Parser)]
 #[command(name = "moim", version = version::BUILD, arg_required_else_help = true)]
 #[command(after_help = "\
@@ -135,12 +136,22 @@ enum Command {
     Plan(capacity::Arguments),
     /// Show the versions of the program, the peer protocol and the disk format.
     Version(version::Version),
+    /// Print a completion script for a shell.
+    ///
+    /// In bash, load it with `source <(moim completions bash)`.
+    Completions(help::Completions),
+    /// Write a man page for each command.
+    ManPages(help::ManPages),
 }
 
 fn main() -> ExitCode {
     moim_alloc::keep_freed_for(FREED_KEPT);
     moim_server::commit::set(version::COMMIT);
     let words = client::user::escape_rules(std::env::args_os().collect());
+    if let Some(trouble) = words.get(1).and_then(|word| help::advice(word.to_str()?)) {
+        trouble.report();
+        return trouble.ending.into();
+    }
     let ended = match Arguments::parse_from(words).command {
         Command::Server(arguments) => arguments.run(),
         Command::Kubernetes(arguments) => arguments.run(),
@@ -170,6 +181,8 @@ fn main() -> ExitCode {
         Command::Autoscale(arguments) => arguments.run(),
         Command::Plan(arguments) => arguments.run(),
         Command::Version(arguments) => arguments.run(),
+        Command::Completions(arguments) => arguments.run(),
+        Command::ManPages(arguments) => arguments.run(),
     };
     match ended {
         Ok(ending) => ending.into(),

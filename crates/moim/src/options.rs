@@ -26,8 +26,8 @@ pub(crate) struct Output {
 /// Which node to ask, and how to answer.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Connection {
-    /// The HTTP address of any node. The default is 127.0.0.1:7379 or, if nothing listens there, 127.0.0.1:8001, the
-    /// first node of `moim dev`.
+    /// The HTTP address of any node. The default is 127.0.0.1:7379 or, if nothing listens there, the first
+    /// node of `moim dev`.
     #[arg(long, value_name = "HOST:PORT", env = "MOIM_ADDR")]
     pub(crate) addr: Option<String>,
     /// The user to log in as. The default is the user `default`.

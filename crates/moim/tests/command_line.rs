@@ -296,6 +296,10 @@ fn mistakes_are_explained() {
         (&["autoscale", "--policy", "/nonexistent"], 2, "/nonexistent: cannot be read"),
         (&["plan", "--reads", "1M"], 2, "--keys"),
         (&["plan", "--keys", "1M", "--disk", "1XB"], 2, "'1XB' is not a size"),
+        (&["set", "a", "b"], 2, "`moim put KEY VALUE`"),
+        (&["restore"], 2, "`moim backup restore`"),
+        (&["dev", "cut", "1", "--from", "1"], 2, "both sides"),
+        (&["ring", "--since", "/nonexistent", "--addr", "127.0.0.1:1"], 2, "moim ring --json"),
         (&["fly"], 2, "fly"),
     ] {
         let output = run(arguments);
@@ -303,6 +307,7 @@ fn mistakes_are_explained() {
         assert!(err(&output).contains(words), "{arguments:?}: {}", err(&output));
         assert_eq!(out(&output), "", "{arguments:?}");
     }
+    assert!(done(&["completions", "bash"]).contains("--base-port"));
     assert!(done(&["version"]).starts_with("moim "));
     let versions: serde_json::Value = serde_json::from_str(&done(&["version", "--json"])).unwrap();
     assert_eq!(versions["disk_format"], 4);

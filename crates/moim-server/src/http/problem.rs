@@ -82,7 +82,7 @@ impl Kind {
                 ("slow-body", "The body did not arrive in time", StatusCode::REQUEST_TIMEOUT)
             }
             Self::Conflict => ("conflict", "The key has siblings", StatusCode::CONFLICT),
-            Self::Locked => ("locked", "The holder does not have the lock", StatusCode::CONFLICT),
+            Self::Locked => ("locked", "The lock request was rejected", StatusCode::CONFLICT),
             Self::Gone => ("gone", "The position has left the log", StatusCode::GONE),
             Self::ConditionFailed => {
                 ("condition-failed", "The condition does not hold", StatusCode::PRECONDITION_FAILED)

@@ -13,6 +13,7 @@ mod connection;
 mod cpu;
 mod dialer;
 mod keys;
+mod rate;
 mod reply;
 mod report;
 mod served;
@@ -280,10 +281,9 @@ impl Bench {
 
     fn measure(&self, plan: &Arc<Plan>, shared: &Arc<Shared>) -> Ended {
         let answered = || shared.answered.load(Ordering::Relaxed);
+        let recent = rate::RecentRate::default();
         let say = |elapsed: Duration| {
-            let seconds = elapsed.as_secs_f64().max(0.001);
-            #[expect(clippy::cast_precision_loss, reason = "a figure for people")]
-            let per_second = answered() as f64 / seconds;
+            let (seconds, per_second) = (elapsed.as_secs_f64(), recent.update(elapsed, answered()));
             let failed = shared.failed.load(Ordering::Relaxed);
             format!("{seconds:.0} s: {per_second:.0} requests/s, {failed} failed")
         };

@@ -15,6 +15,9 @@ use crate::print::{self, Reader};
 /// `moim keys`.
 #[derive(Debug, Args)]
 pub(crate) struct Keys {
+    /// List only the keys that match this pattern, such as 'user:*'. A * matches any bytes, and a ? matches one byte.
+    #[arg(conflicts_with = "prefix")]
+    pattern: Option<String>,
     #[command(flatten)]
     namespace: InNamespace,
     /// List only the keys with this prefix.
@@ -35,14 +38,20 @@ impl Keys {
         let node = Node::choose(&self.connection)?;
         let limit = self.limit.unwrap_or(1_000).to_string();
         let mut cursor = self.cursor.clone();
+        let literal = self.pattern.as_deref().and_then(|pattern| pattern.split(['*', '?']).next());
         loop {
             let parameters = [
-                ("prefix", self.prefix.as_deref()),
+                ("prefix", self.prefix.as_deref().or(literal)),
                 ("cursor", cursor.as_deref()),
                 ("limit", Some(limit.as_str())),
             ];
             let path = path(&[b"keys", self.namespace.namespace.as_bytes()], &parameters);
-            let page: KeysPage = node.get(&path)?;
+            let mut page: KeysPage = node.get(&path)?;
+            if let Some(pattern) = self.pattern.as_deref().map(str::as_bytes) {
+                page.keys.retain(|key| matches(pattern, key.as_bytes()));
+                page.keys_base64
+                    .retain(|key| STANDARD.decode(key).map_or(true, |key| matches(pattern, &key)));
+            }
             let reader = show(&node, &page)?;
             match page.cursor {
                 None => return Ok(Ending::Done),
@@ -57,6 +66,28 @@ impl Keys {
             }
         }
     }
+}
+
+/// Whether a key matches a pattern with `*` and `?`.
+fn matches(pattern: &[u8], key: &[u8]) -> bool {
+    let fits = |part: &[u8], bytes: &[u8]| {
+        part.len() == bytes.len()
+            && part.iter().zip(bytes).all(|(wanted, byte)| wanted == byte || *wanted == b'?')
+    };
+    let parts: Vec<_> = pattern.split(|byte| *byte == b'*').collect();
+    let [first, middle @ .., last] = &parts[..] else { return fits(pattern, key) };
+    let Some(end) = key.len().checked_sub(last.len()).filter(|end| *end >= first.len()) else {
+        return false;
+    };
+    let rest = middle.iter().filter(|part| !part.is_empty()).try_fold(
+        &key[first.len()..end],
+        |rest, part| {
+            Some(
+                &rest[rest.windows(part.len()).position(|bytes| fits(part, bytes))? + part.len()..],
+            )
+        },
+    );
+    rest.is_some() && fits(first, &key[..first.len()]) && fits(last, &key[end..])
 }
 
 fn show(node: &Node, page: &KeysPage) -> Result<Reader, Trouble> {
@@ -78,4 +109,17 @@ fn show(node: &Node, page: &KeysPage) -> Result<Reader, Trouble> {
         add(&bytes);
     }
     print::raw(lines.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_pattern_must_cover_the_whole_key() {
+        let matches = |pattern: &str| super::matches(pattern.as_bytes(), b"greeting");
+        assert_eq!(
+            ["*", "gr*", "*ing", "g*e**t?n*g", "gr??ting", "greeting*"].map(matches),
+            [true; 6]
+        );
+        assert_eq!(["", "gr", "*in", "greet*ting", "*t*e*", "greeting?"].map(matches), [false; 6]);
+    }
 }

@@ -45,7 +45,7 @@ enum Verb {
 struct Change {
     /// The namespace.
     name: String,
-    /// Settings by the names of moim.toml, as `n=3`, `w=ALL`, `ttl_ms=1800000`, `slots=one`,
+    /// Settings by the names of moim.toml, as `n=3`, `w=ALL`, `ttl_ms=30m`, `slots=one`,
     /// `mode=consistent` or `n=seoul:3,oregon:2`.
     #[arg(value_name = "KEY=VALUE", value_parser = setting)]
     settings: Vec<(String, Value)>,
@@ -188,8 +188,24 @@ fn list(connection: &Connection, usage: bool) -> Ended {
     if usage {
         return print::raw(usage_table(&found).as_bytes()).map(|_reader| Ending::Done);
     }
-    show(&found.namespaces)?;
+    // Scripts expect one row for each namespace.
+    show(&if print::is_terminal() { merge_numbered(&found.namespaces) } else { found.namespaces })?;
     Ok(Ending::Done)
+}
+
+/// Merges consecutive numbered namespaces that have the same settings into one, with a name such as `0-15`.
+fn merge_numbered(namespaces: &[document::Namespace]) -> Vec<document::Namespace> {
+    let runs = namespaces.chunk_by(|one, next| {
+        one.name.parse::<u32>().is_ok_and(|number| next.name == (u64::from(number) + 1).to_string())
+            && row(one)[1..] == row(next)[1..]
+    });
+    let merge = |run: &[document::Namespace]| match run {
+        [first, .., last] => {
+            document::Namespace { name: format!("{}-{}", first.name, last.name), ..first.clone() }
+        }
+        _ => run[0].clone(),
+    };
+    runs.map(merge).collect()
 }
 
 fn show(namespaces: &[document::Namespace]) -> Result<(), Trouble> {

@@ -18,6 +18,7 @@ use crate::print;
 /// How long a whole request may take: longer than any `--timeout`, so that it is the node that speaks.
 const REQUEST_PATIENCE: Duration = Duration::from_secs(70);
 
+const PORT_OF_MOIM: u16 = 7379;
 const PORT_OF_HTTP: u16 = 80;
 const PORT_OF_HTTPS: u16 = 443;
 
@@ -41,8 +42,8 @@ impl Node {
     pub(crate) fn choose(connection: &Connection) -> Result<Self, Trouble> {
         let password = connection.secret()?;
         let address = match &connection.addr {
-            Some(address) => host_and_port(address).map_err(Trouble::usage)?,
-            None => whoever_is_there(),
+            Some(address) => host_and_port(address, listens).map_err(Trouble::usage)?,
+            None => default_address(),
         };
         let client =
             Client::new(address, password, REQUEST_PATIENCE).with_user(connection.user.clone());
@@ -227,9 +228,10 @@ impl Node {
     }
 }
 
-/// The address that somebody means: what was copied from a browser has a scheme. Without a port it is that of HTTP, as behind
-/// a load balancer; errors then show it.
-fn host_and_port(text: &str) -> Result<String, String> {
+/// Parses the value of `--addr`. A URL without a port has the port of its scheme.
+///
+/// A bare host has Moim's port. Versions before 0.4.0 used port 80, which is still used if only it `listens`.
+fn host_and_port(text: &str, listens: impl Fn(&str) -> bool) -> Result<String, String> {
     let expected =
         || format!("'{text}' is no address: HOST:PORT is expected, as {ADDRESS_DEFAULT}");
     let address = text.trim();
@@ -250,31 +252,41 @@ fn host_and_port(text: &str) -> Result<String, String> {
     if address.is_empty() || !address.chars().all(is_of_host) {
         return Err(expected());
     }
+    if address.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(format!(
+            "'{address}' has no host: HOST:PORT is expected, such as 127.0.0.1:{address}"
+        ));
+    }
+    let with_port = |host: &str| {
+        let [own, web] = [PORT_OF_MOIM, default_port].map(|port| format!("{host}:{port}"));
+        if text.contains("://") || (!listens(&own) && listens(&web)) { web } else { own }
+    };
     if address.parse::<Ipv6Addr>().is_ok() {
-        return Ok(format!("[{address}]:{default_port}"));
+        return Ok(with_port(&format!("[{address}]")));
     }
     match address.rsplit_once(':') {
-        Some((host, _)) if host.starts_with('[') && !host.ends_with(']') => {
-            Ok(format!("{address}:{default_port}"))
-        }
+        Some((host, _)) if host.starts_with('[') && !host.ends_with(']') => Ok(with_port(address)),
         Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => {
             Ok(address.to_owned())
         }
         Some(_) => Err(expected()),
-        None => Ok(format!("{address}:{default_port}")),
+        None => Ok(with_port(address)),
     }
 }
 
-/// The default address, or where `moim dev` is if only that answers. Said aloud: nobody should wonder which cluster
-/// a value went to.
-fn whoever_is_there() -> String {
-    if !listens(ADDRESS_DEFAULT) && listens(ADDRESS_DEV) {
-        print::note(&format!(
-            "nothing listens at {ADDRESS_DEFAULT}; asking {ADDRESS_DEV}, a node of `moim dev`"
-        ));
-        return ADDRESS_DEV.to_owned();
+/// Chooses a node on this machine. A development cluster in another directory is announced, because the user may not
+/// expect it.
+fn default_address() -> String {
+    if listens(ADDRESS_DEFAULT) {
+        return ADDRESS_DEFAULT.to_owned();
     }
-    ADDRESS_DEFAULT.to_owned()
+    crate::dev::first_address().unwrap_or_else(|| {
+        if !listens(ADDRESS_DEV) {
+            return ADDRESS_DEFAULT.to_owned();
+        }
+        print::note(&format!("using the cluster of `moim dev` at {ADDRESS_DEV}"));
+        ADDRESS_DEV.to_owned()
+    })
 }
 
 /// Whether something accepts connections there.
@@ -294,12 +306,19 @@ fn ending(problem: &Problem) -> Ending {
 }
 
 fn words(problem: &Problem) -> String {
+    // The detail can contain names that users chose.
+    let detail = print::visible(problem.detail.as_bytes());
+    // The title would say that too few replicas answered, but none was asked.
+    if is_beyond_copies(problem) {
+        return detail;
+    }
+    if ending(problem) == Ending::NotFound {
+        return problem.title.clone();
+    }
     let again = problem
         .retry_after_s
-        .filter(|_| !is_beyond_copies(problem))
         .map_or(String::new(), |seconds| format!(" (try again in {seconds} s)"));
-    // Names that users chose come back in it.
-    format!("{}: {}{again}", problem.title, print::visible(problem.detail.as_bytes()))
+    format!("{}: {detail}{again}", problem.title)
 }
 
 #[cfg(test)]
@@ -326,16 +345,23 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_taken_as_people_have_them() {
+    fn a_bare_host_uses_port_80_if_only_that_port_listens() {
+        assert_eq!(host_and_port("balancer", |it| it == "balancer:80").unwrap(), "balancer:80");
+        assert_eq!(host_and_port("node", |_| true).unwrap(), "node:7379");
+    }
+
+    #[test]
+    fn an_address_may_have_a_scheme_or_lack_a_port() {
+        let host_and_port = |text| host_and_port(text, |_| false);
         for (text, meant) in [
             ("10.0.0.1:7379", "10.0.0.1:7379"),
-            ("10.0.0.1", "10.0.0.1:80"),
-            ("node-1.shop", "node-1.shop:80"),
+            ("10.0.0.1", "10.0.0.1:7379"),
+            ("node-1.shop", "node-1.shop:7379"),
             (" http://127.0.0.1:8001/ ", "127.0.0.1:8001"),
             ("HTTP://node-1", "node-1:80"),
             ("[::1]:8001", "[::1]:8001"),
-            ("[::1]", "[::1]:80"),
-            ("::1", "[::1]:80"),
+            ("[::1]", "[::1]:7379"),
+            ("::1", "[::1]:7379"),
         ] {
             assert_eq!(host_and_port(text).as_deref(), Ok(meant), "{text}");
         }
@@ -344,6 +370,7 @@ mod tests {
             " ",
             "no address",
             "노드:1",
+            "8001",
             ":7379",
             "node:http",
             "node:70000",

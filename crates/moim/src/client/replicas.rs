@@ -18,7 +18,8 @@ pub(super) fn report(replicas: &[Replica], members: &[RingMember], wall_ms: u64)
     format!("{}\n{}\n", print::table(&rows(replicas, members, wall_ms)), verdict(replicas))
 }
 
-fn name(node: &str) -> &str {
+/// Returns the first digits of a node id.
+pub(super) fn name(node: &str) -> &str {
     node.get(..NAME_DIGITS).unwrap_or(node)
 }
 

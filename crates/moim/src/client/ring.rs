@@ -1,7 +1,9 @@
 //! `moim ring`: shows each node's share of the ring, or each replica's version of a key.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::Args;
@@ -11,7 +13,7 @@ use moim_api::duration::print_ms;
 use super::node::Node;
 use super::path;
 use crate::Ended;
-use crate::ending::Ending;
+use crate::ending::{Ending, Trouble};
 use crate::options::{Connection, InNamespace};
 use crate::print;
 
@@ -28,6 +30,9 @@ pub(crate) struct Ring {
     /// With --key, show node ids, versions, dots and clocks in full.
     #[arg(long, requires = "key")]
     verbose: bool,
+    /// Count the partitions that have a new first owner since `moim ring --json > FILE`.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["key", "json"])]
+    since: Option<PathBuf>,
     #[command(flatten)]
     namespace: InNamespace,
     #[command(flatten)]
@@ -37,6 +42,9 @@ pub(crate) struct Ring {
 impl Ring {
     pub(crate) fn run(self) -> Ended {
         let node = Node::choose(&self.connection)?;
+        if let Some(file) = &self.since {
+            return changes(&node, file);
+        }
         match &self.key {
             None => table(&node),
             Some(key) => owners(&node, &self.namespace.namespace, key, self.verbose),
@@ -56,6 +64,40 @@ fn table(node: &Node) -> Ended {
     ))?;
     print::raw(print::table(&members(&ring)).as_bytes())?;
     Ok(Ending::Done)
+}
+
+fn changes(node: &Node, file: &Path) -> Ended {
+    let invalid = |why: &dyn std::fmt::Display| {
+        Trouble::usage(format!(
+            "--since {}: {why}; save this cluster's ring with `moim ring --json`",
+            file.display()
+        ))
+    };
+    let saved = std::fs::read(file).map_err(|error| invalid(&error))?;
+    let before: document::Ring = serde_json::from_slice(&saved).map_err(|error| invalid(&error))?;
+    let now: document::Ring = node.get("/v1/ring")?;
+    if first_owners(&before).count() != usize::from(now.partitions) {
+        return Err(invalid(&"it has another number of partitions"));
+    }
+    let mut moved = BTreeMap::<_, u32>::new();
+    for owners in first_owners(&before).zip(first_owners(&now)).filter(|(from, to)| from != to) {
+        *moved.entry(owners).or_default() += 1;
+    }
+    for ((from, to), count) in &moved {
+        let [from, to] = [from, to].map(|id| print::visible(super::replicas::name(id).as_bytes()));
+        print::line(&format!("{from} -> {to}  {}", print::counted(count, "partition")))?;
+    }
+    let total: u32 = moved.values().sum();
+    print::line(&format!("{total} of {} partitions have a new first owner", now.partitions))?;
+    Ok(Ending::Done)
+}
+
+/// Returns the first owner of each partition.
+fn first_owners(ring: &document::Ring) -> impl Iterator<Item = &str> {
+    ring.owner_runs.iter().flat_map(|&(first, last, member)| {
+        let owner = ring.members.get(usize::from(member)).map(|owner| owner.node.as_str());
+        (first..=last).filter_map(move |_| owner)
+    })
 }
 
 fn members(ring: &document::Ring) -> Vec<Vec<String>> {

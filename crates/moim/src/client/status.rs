@@ -10,6 +10,7 @@ use moim_api::duration::{parse_ms, print_ms};
 use serde::Serialize;
 
 use super::node::Node;
+use super::replicas::name as short_name;
 use super::{copies, groups, hot, members, parallel, watch};
 use crate::Ended;
 use crate::ending::{Ending, Trouble};
@@ -45,6 +46,12 @@ pub(crate) struct Status {
 /// `moim nodes`.
 #[derive(Debug, Args)]
 pub(crate) struct Nodes {
+    /// Show each member's heartbeat, and the members that suspect it.
+    #[arg(long)]
+    gossip: bool,
+    /// Show the hints and write retries that the asked node keeps for each member.
+    #[arg(long, conflicts_with = "gossip")]
+    hints: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -106,6 +113,11 @@ impl Nodes {
         let nodes: document::Nodes = node.get("/v1/nodes")?;
         if node.json() {
             print::json(&nodes)?;
+        } else if self.gossip || self.hints {
+            let describe = if self.gossip { gossip_of } else { hints_for };
+            for member in &nodes.nodes {
+                print::line(&format!("{} {}", short_name(&member.node), describe(member)))?;
+            }
         } else {
             let members = members(&node, &node.get("/v1/status")?)?;
             print::raw(print::table(&addresses(&members)).as_bytes())?;
@@ -113,6 +125,17 @@ impl Nodes {
         }
         Ok(Ending::Done)
     }
+}
+
+fn gossip_of(member: &document::Node) -> String {
+    let mut reporters: Vec<_> = member.reporters.iter().map(|id| short_name(id)).collect();
+    reporters.sort_unstable();
+    let suspicion = if reporters.is_empty() { "not suspected" } else { "suspected by " };
+    format!("{}, heartbeat {}, {suspicion}{}", member.agreed, member.heartbeat, reporters.join(" "))
+}
+
+fn hints_for(member: &document::Node) -> String {
+    format!("hints {}, write retries {}", member.hints, member.tasks)
 }
 
 /// Returns the members with their own reports. Each server is asked once, for all of its nodes.

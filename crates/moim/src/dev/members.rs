@@ -69,6 +69,13 @@ pub(crate) fn numbers(data: &Path) -> Result<BTreeMap<String, u16>, Trouble> {
     Ok(plan.numbers().map(|number| (plan.address("http", number), number)).collect())
 }
 
+/// Returns the HTTP address of the first running node of the cluster in the default directory.
+pub(crate) fn first_address() -> Option<String> {
+    let state = Home::find(Path::new(super::DATA_DEFAULT)).ok()?.state().ok()?;
+    let first = state.plan.numbers().find(|&number| state.look(number) == Seen::Running)?;
+    Some(state.plan.address("http", first))
+}
+
 /// `moim dev remove`: a node that runs leaves, one that is gone is given up.
 pub(super) fn remove(data: &Path, nodes: &[u16]) -> Ended {
     let home = Home::find(data)?;

@@ -7,6 +7,7 @@
 //! `moim dev` never signals a process that it did not start. Process ids are reused, so it identifies a process by its
 //! id and its start time.
 
+mod files;
 mod launch;
 mod links;
 mod members;
@@ -24,7 +25,7 @@ use clap::builder::{PossibleValue, PossibleValuesParser};
 use clap::{Args, Subcommand};
 use moim_api::duration::parse_ms;
 
-pub(crate) use self::members::numbers;
+pub(crate) use self::members::{first_address, numbers};
 use self::plan::FORGETFUL;
 use crate::Ended;
 use crate::ending::Trouble;
@@ -75,8 +76,9 @@ struct Wishes {
     /// Also serve Memcached clients, on a port 900 above each node's Redis port. Use --memcached=false to turn it off again
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     memcached: Option<bool>,
-    /// Define a namespace; may be repeated [default: carts:conflict=siblings,sloppy=false,
-    /// locks:mode=consistent,slots=one,n=3 and `cache:max_bytes=64MiB,when_full=evict`]
+    /// Define a namespace; may be repeated. A new cluster also has these three, unless you redefine them:
+    /// carts:conflict=siblings,sloppy=false, locks:mode=consistent,slots=one,n=3 and
+    /// `cache:max_bytes=64MiB,when_full=evict`
     #[arg(long, value_name = "NAME:KEY=VALUE,…")]
     namespace: Vec<String>,
     /// Where data is kept: on disk (lsm), or nowhere (memory) [default: lsm]
@@ -120,6 +122,20 @@ enum Play {
     /// Wait until the nodes have noticed which others they can reach, and have delivered their hints and write retries to
     /// those. It also waits for requests in progress, and fails after two minutes.
     Wait,
+    /// Print the logs of nodes.
+    Logs {
+        #[command(flatten)]
+        nodes: AnyNumbers,
+        /// Keep printing new lines until Ctrl-C.
+        #[arg(short, long)]
+        follow: bool,
+    },
+    /// Delete the data and the logs of a stopped cluster.
+    Reset {
+        /// Confirm the deletion. Without this flag, nothing is deleted.
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
 /// Which nodes.
@@ -175,6 +191,8 @@ impl Arguments {
             Play::Cut(Cuts { nodes, dc, .. }) => play::cut(&data, &nodes, dc),
             Play::Heal(AnyNumbers { nodes }) => play::heal(&data, &nodes),
             Play::Wait => wait::run(&data),
+            Play::Logs { nodes, follow } => files::logs(&data, &nodes.nodes, follow),
+            Play::Reset { yes } => files::reset(&data, yes),
         }
     }
 }

@@ -31,7 +31,7 @@ const ENGINE_DEFAULT: &str = "lsm";
 /// Copies in each data centre, if there are several.
 const COPIES_EACH: u16 = 3;
 
-/// The namespaces of a new cluster, unless the user defines others.
+/// The namespaces of a new cluster, unless the user redefines them.
 const NAMESPACES_DEFAULT: [&str; 3] = [
     "carts:conflict=siblings,sloppy=false",
     "locks:mode=consistent,slots=one,n=3",
@@ -91,6 +91,18 @@ fn one() -> u16 {
 /// What an engine is called now that earlier versions may have founded a cluster with.
 fn present(engine: &str) -> String {
     if engine == FORGETFUL { engine.to_owned() } else { ENGINE_DEFAULT.to_owned() }
+}
+
+/// Adds each default namespace whose name the user has not used.
+fn with_default_namespaces(given: &[String]) -> Vec<String> {
+    let is_free =
+        |default: &&str| given.iter().all(|it| it.split(':').next() != default.split(':').next());
+    NAMESPACES_DEFAULT
+        .into_iter()
+        .filter(is_free)
+        .map(str::to_owned)
+        .chain(given.iter().cloned())
+        .collect()
 }
 
 impl Default for Plan {
@@ -156,7 +168,7 @@ impl Plan {
                 let added = wishes.namespace.iter().filter(is_new);
                 before.namespaces.iter().chain(added).cloned().collect()
             } else {
-                wishes.namespace.clone()
+                with_default_namespaces(&wishes.namespace)
             },
             engine: wishes.engine.as_deref().map_or_else(|| before.engine.clone(), present),
         };
@@ -420,14 +432,17 @@ mod tests {
     }
 
     #[test]
-    fn only_a_new_cluster_without_own_namespaces_gets_locks() {
+    fn a_new_cluster_gets_the_default_namespaces_that_are_not_redefined() {
         let namespaces = |founded, wishes| Plan::settle(founded, &wishes).unwrap().namespaces;
         assert!(namespaces(None, Wishes::default()).contains(&NAMESPACES_DEFAULT[1].to_owned()));
         let earlier =
             Plan { namespaces: vec![NAMESPACES_DEFAULT[0].to_owned()], ..Plan::default() };
         assert_eq!(namespaces(Some(&earlier), Wishes::default()), earlier.namespaces);
         let own = vec!["locks:conflict=siblings".to_owned()];
-        assert_eq!(namespaces(None, Wishes { namespace: own.clone(), ..Wishes::default() }), own);
+        assert_eq!(
+            namespaces(None, Wishes { namespace: own, ..Wishes::default() }),
+            [NAMESPACES_DEFAULT[0], "locks:conflict=siblings"]
+        );
     }
 
     #[test]
@@ -441,8 +456,8 @@ mod tests {
         let larger = vec!["0:max_pair_bytes=2097152".to_owned()];
         let wishes = Wishes { namespace: larger.clone(), ..Wishes::default() };
         let raised = Plan::settle(Some(&founded), &wishes).unwrap().namespaces;
-        assert_eq!(raised, [founded.namespaces.clone(), larger.clone()].concat());
-        assert_eq!(Plan::settle(None, &wishes).unwrap().namespaces, larger);
+        assert_eq!(raised, [founded.namespaces.clone(), larger].concat());
+        assert_eq!(Plan::settle(None, &wishes).unwrap().namespaces, raised);
         let larger = Wishes { nodes: Some(6), ..Wishes::default() };
         let refused = Plan::settle(Some(&founded), &larger).unwrap_err();
         assert!(refused.words().contains("this directory has 5; while it runs"), "{refused}");

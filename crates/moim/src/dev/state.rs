@@ -11,7 +11,7 @@ use super::plan::Plan;
 use super::process::{Process, Seen};
 use crate::ending::Trouble;
 
-const STATE_FILE: &str = "dev.json";
+pub(super) const STATE_FILE: &str = "dev.json";
 const LOCK_FILE: &str = "dev.lock";
 
 /// A cluster in its directory.
@@ -160,7 +160,7 @@ impl State {
     }
 }
 
-fn fault(path: &Path, error: &std::io::Error) -> Trouble {
+pub(super) fn fault(path: &Path, error: &std::io::Error) -> Trouble {
     Trouble::failed(format!("{}: {error}", path.display()))
 }
 

@@ -1,0 +1,59 @@
+//! Help beyond `--help`: shell completions, man pages, and advice for commands that other programs have.
+
+use std::path::PathBuf;
+
+use clap::CommandFactory as _;
+
+use crate::ending::{Ending, Trouble};
+use crate::{Ended, print};
+
+/// Returns advice if a user is likely to try `word` as a command. The parser suggests only similar spellings.
+pub(crate) fn advice(word: &str) -> Option<Trouble> {
+    let instead = match word {
+        "set" => "use `moim put KEY VALUE`",
+        "delete" | "rm" => "use `moim del KEY`",
+        "list" | "ls" | "scan" => "use `moim keys`",
+        "start" | "run" | "up" => {
+            "use `moim server` for one server, or `moim dev` for a cluster on this machine"
+        }
+        "stop" | "down" => "send a server SIGTERM, or use `moim dev stop`",
+        "restore" => "use `moim backup restore`",
+        "logs" => "a server logs to standard error; for a development cluster, use `moim dev logs`",
+        "info" => "use `moim status`",
+        "ping" => "use `moim ready`",
+        _ => return None,
+    };
+    Some(Trouble::usage(format!("there is no command '{word}': {instead}")))
+}
+
+/// `moim completions`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Completions {
+    /// The shell that will read the script.
+    shell: clap_complete::Shell,
+}
+
+impl Completions {
+    pub(crate) fn run(self) -> Ended {
+        let mut script = Vec::new();
+        clap_complete::generate(self.shell, &mut crate::Arguments::command(), "moim", &mut script);
+        print::raw(&script)?;
+        Ok(Ending::Done)
+    }
+}
+
+/// `moim man-pages`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ManPages {
+    /// The directory for the pages. It is created if necessary.
+    directory: PathBuf,
+}
+
+impl ManPages {
+    pub(crate) fn run(self) -> Ended {
+        std::fs::create_dir_all(&self.directory)
+            .and_then(|()| clap_mangen::generate_to(crate::Arguments::command(), &self.directory))
+            .map_err(|error| Trouble::failed(format!("{}: {error}", self.directory.display())))?;
+        Ok(Ending::Done)
+    }
+}
