@@ -297,6 +297,10 @@ pub struct Local {
     pub timestamps_ahead_ms: u64,
     /// Resident memory of the process.
     pub memory_bytes: u64,
+    /// The recent CPU use of the process, in cores. Of the nodes of one server, only the first reports it.
+    pub cpu_cores: Option<f64>,
+    /// Its Redis and Memcached connections. Versions before 0.4.0 omit it.
+    pub connections: Option<u64>,
     /// Its part in consistent namespaces.
     pub groups: Groups,
 }

@@ -58,6 +58,12 @@ pub struct Point {
     pub cache_hits: f64,
     /// The rate of objects that were looked up on disk.
     pub cache_misses: f64,
+    /// The CPU time of the processes per second, in cores. Versions before 0.4.0 omit this field and the next two.
+    pub cpu_cores: Option<f64>,
+    /// The resident memory of the processes at the end of the period. Only Linux reports it.
+    pub memory_bytes: Option<u64>,
+    /// The number of Redis and Memcached connections at the end of the period.
+    pub connections: Option<u64>,
 }
 
 /// Something that a node has observed.
@@ -87,4 +93,34 @@ pub struct Event {
     /// The number of keys, hints or partitions, or the new feature level.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub count: Option<u64>,
+}
+
+/// The latest slow commands of all nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct SlowLog {
+    /// The number of nodes whose logs are included.
+    pub nodes: usize,
+    /// The commands, newest first. There are at most 32 of each node, and 1,000 in all.
+    pub entries: Vec<SlowCommand>,
+}
+
+/// A Redis command that took longer than `slowlog-log-slower-than`. Its arguments are not kept.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct SlowCommand {
+    /// When it ended, in Unix milliseconds.
+    pub time_ms: u64,
+    /// The node that the client was connected to.
+    pub node: String,
+    /// The command's name.
+    pub command: String,
+    /// Its duration in microseconds.
+    pub duration_us: u64,
+    /// The client's address.
+    pub client: String,
+    /// The name from `CLIENT SETNAME`, or an empty string.
+    pub client_name: String,
 }

@@ -32,7 +32,7 @@ pub use self::collection::{Collection, ScoredMember, StreamEntry};
 pub use self::consistent::{Groups, KeyChange, Lock, WatchEvent};
 pub use self::finding::{Check, Finding, Severity};
 pub use self::health::{Access, CopyCounts, Loss, Outsider, Server, Tls};
-pub use self::history::{Event, History, Point};
+pub use self::history::{Event, History, Point, SlowCommand, SlowLog};
 pub use self::hot::{Hot, HotKey, HotNode, HotPartition};
 pub use self::objects::{
     BatchProgress, Fingerprint, LastBackup, RecordsWritten, RejectedRecord, RejectionReason,
@@ -43,7 +43,7 @@ pub use self::overview::{Member, MemberReport, Overview, Totals, Usage};
 pub use self::problem::{Missing, Problem};
 pub use self::recovery::{NamespaceRisk, Recovery, RecoveryMember};
 pub use self::repair::{Exchange, Repair, Repairs, Task, Tasks};
-pub use self::ring::{KeyOwners, NextRing, Replica, ReplicaVersion, Ring, RingMember};
+pub use self::ring::{KeyOwners, NextRing, Preview, Replica, ReplicaVersion, Ring, RingMember};
 pub use self::ring_change::{
     Cancellation, ChangedNamespace, Credentials, MovingNode, RingChange, RingPlan, Weight,
 };

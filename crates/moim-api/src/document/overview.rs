@@ -45,6 +45,10 @@ pub struct Member {
 pub struct MemberReport {
     /// The version of its program.
     pub version: String,
+    /// The commit of its program. Versions before 0.4.0 omit it.
+    pub commit: Option<String>,
+    /// The members that it does not reach. Of the nodes of one server, only the first has this list.
+    pub unreachable: Option<Vec<String>>,
     /// Milliseconds since its process started.
     pub uptime_ms: u64,
     /// Whether it serves requests.

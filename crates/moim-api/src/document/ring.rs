@@ -65,6 +65,20 @@ pub struct KeyOwners {
     pub partition: u16,
     /// The owners' replicas, in the order of preference.
     pub replicas: Vec<Replica>,
+    /// With `preview=true`, the beginning of a collection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preview: Option<Preview>,
+}
+
+/// The length and the first elements of a collection, as a read returns them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Preview {
+    /// The number of elements.
+    pub length: u64,
+    /// Up to 20 elements. Each is a list of parts, such as a field and its value. A part is cut after 512 bytes, and is
+    /// in base64.
+    pub elements: Vec<Vec<String>>,
 }
 
 /// One owner's copy of a key.

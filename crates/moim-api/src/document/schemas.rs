@@ -50,6 +50,7 @@ fn generate() -> Map<String, Value> {
             RingPlan,
             SavedUsers,
             Siblings,
+            SlowLog,
             Source,
             Status,
             Tasks,

@@ -107,6 +107,58 @@ fn the_inspector_tells_stale_replicas_from_concurrent_ones() -> Result<()> {
     Ok(())
 }
 
+#[test]
+#[ignore = "long"]
+fn the_dashboard_explains_keys_nodes_and_splits_in_korean() -> Result<()> {
+    let cluster = Cluster::start_with(3, moim_e2e::Server::long_timeouts)?;
+    cluster.moim(&["namespace", "create", "carts", "conflict=siblings"])?.successful()?;
+    cluster
+        .moim(&["namespace", "create", "locks", "mode=consistent", "slots=one"])?
+        .successful()?;
+    for value in ["x", "y", "z"] {
+        ensure!(cluster.put(1, "/v1/kv/carts/cart", value)?.status == 204);
+    }
+    cluster.redis(1)?.expect(&["CONFIG", "SET", "slowlog-log-slower-than", "0"])?;
+    cluster.redis(2)?.expect(&[vec!["RPUSH", "queue"], vec!["a-waiting-job"; 2_000]].concat())?;
+    cluster.redis(1)?.expect(&["SET", "other", "1"])?;
+    let browser = Browser::start(&cluster)?;
+    browser.open(&format!("http://{}/?lang=ko#/key/carts/cart", cluster.addresses(1).http))?;
+    browser.await_text("select", &["locks"])?;
+    browser.await_text("#siblings pre", &["z"])?;
+    ensure!(browser.texts("option:checked")? == ["carts"]);
+    let dots = std::collections::BTreeSet::from_iter(browser.texts("#siblings code")?);
+    ensure!(dots.len() == 3, "{dots:?}");
+
+    show(&browser, "key/0")?;
+    browser.press("#keys input", &format!("que{ENTER}"))?;
+    wait_until("only the matching key is listed", || {
+        browser.run("if (!document.querySelector('#keys a')) document.querySelector('#keys .more')?.click()", &[])?;
+        Ok(browser.texts("#keys a")? == ["queue"])
+    })?;
+    show(&browser, "key/0/queue")?;
+    browser.press("#elements button", ENTER)?;
+    browser.await_text("#elements", &["원소 2,000개", "a-waiting-job"])?;
+    show(&browser, &format!("node/{}", cluster.node_id(2)?))?;
+    browser.await_text("#slow tr", &["RPUSH"])?;
+    browser.await_text("#memory .legend", &["MiB"])?;
+    browser.ensure_accessible()?;
+
+    cluster.cut(3)?;
+    show(&browser, "overview")?;
+    browser.await_text(
+        "main > :first-child",
+        &["네트워크가 분단되었습니다", &short_name(&cluster, 3)?],
+    )?;
+    browser.await_text("#findings li", &["노드 3개 중 자신을 포함해 1개에만"])?;
+    ensure!(browser.texts("#findings [lang=en]")?.is_empty(), "a finding is not translated");
+    browser.resize(375, 800)?;
+    browser.ensure_accessible()?;
+    show(&browser, "nodes")?;
+    browser.await_text("#ring .mark", &["×"])?;
+    browser.ensure_accessible()?;
+    browser.ensure_no_errors()
+}
+
 fn show(browser: &Browser, view: &str) -> Result<()> {
     browser.run("location.hash = arguments[0]", &[&format!("#/{view}")]).map(drop)
 }

@@ -127,3 +127,62 @@ fn the_overview_is_complete_when_clients_need_certificates() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn the_slow_log_and_the_resources_of_another_server_are_reported() -> Result<()> {
+    let cluster = Cluster::start_with(2, moim_e2e::Server::long_timeouts)?;
+    let (id, mut connection) = (cluster.node_id(2)?, cluster.redis(2)?);
+    connection.expect(&["CONFIG", "SET", "slowlog-log-slower-than", "0"])?;
+    connection.expect(&["STRLEN", "a-secret-key"])?;
+    eventually("server 1 has the figures of server 2", || {
+        let log = cluster.json(1, "/v1/cluster/slowlog")?;
+        let mut entries = log["entries"].as_array().into_iter().flatten();
+        ensure!(entries.any(|it| it["command"] == "STRLEN" && it["node"] == id), "{log}");
+        ensure!(log["nodes"] == 2 && !log.to_string().contains("a-secret-key"), "{log}");
+        let history = cluster.json(1, &format!("/v1/cluster/history?node={id}"))?;
+        let point = history["points"]
+            .as_array()
+            .and_then(|points| points.last())
+            .cloned()
+            .unwrap_or_default();
+        ensure!(point["nodes"] == 1 && point["connections"] == 1, "{point}");
+        ensure!(
+            point["cpu_cores"].is_number() && point["memory_bytes"].as_u64() > Some(1 << 20),
+            "{point}"
+        );
+        Ok(())
+    })?;
+    ensure!(cluster.get(1, "/v1/cluster/history?node=none")?.status == 404);
+    Ok(())
+}
+
+#[test]
+fn a_preview_has_the_length_and_the_first_elements_of_each_type() -> Result<()> {
+    let cluster = Cluster::start_with(1, moim_e2e::Server::long_timeouts)?;
+    let script = "for i = 1, 50 do local text = string.rep('x', 600) .. i
+        redis.call('RPUSH', '{k}list', text); redis.call('SADD', '{k}set', text); redis.call('HSET', '{k}hash', i, text)
+        redis.call('ZADD', '{k}zset', i, text); redis.call('XADD', '{k}stream', '*', 'field', text) end";
+    cluster.redis(1)?.expect(&[
+        "EVAL",
+        script,
+        "5",
+        "{k}list",
+        "{k}set",
+        "{k}hash",
+        "{k}zset",
+        "{k}stream",
+    ])?;
+    for (kind, parts) in [("list", 1), ("set", 1), ("hash", 2), ("zset", 2), ("stream", 3)] {
+        let preview =
+            cluster.json(1, &format!("/v1/ring/key/0/%7Bk%7D{kind}?preview=true"))?["preview"]
+                .take();
+        let elements: Vec<Vec<String>> = serde_json::from_value(preview["elements"].clone())?;
+        ensure!(preview["length"] == 50 && elements.len() == 20, "{kind}: {preview}");
+        // 512 bytes have 684 characters in base64.
+        let is_right = |element: &Vec<String>| {
+            element.len() == parts && element.iter().any(|part| part.len() == 684)
+        };
+        ensure!(elements.iter().all(is_right), "{kind}: {preview}");
+    }
+    Ok(())
+}

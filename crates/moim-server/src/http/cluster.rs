@@ -159,6 +159,8 @@ fn local(site: &Site, engine: &EngineStats) -> Local {
         }),
         timestamps_ahead_ms: site.context.handle.view(Node::timestamps_ahead_ms),
         memory_bytes: metrics::memory_bytes(),
+        cpu_cores: site.history.borrow().cpu_cores(),
+        connections: site.context.connections(),
         groups: site.context.handle.view(groups),
     }
 }

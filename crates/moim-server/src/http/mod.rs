@@ -8,7 +8,7 @@
 //! | `rights` | the rights that each route needs |
 //! | `guard` | protection against pages of other sites |
 //! | `routes`, `dispatch` | the table of routes, and the choice of a handler |
-//! | `value`, `keys`, `batch`, `operation` | keys and values |
+//! | `value`, `keys`, `batch`, `preview`, `operation` | keys and values |
 //! | `condition`, `lock`, `watch` | conditional writes, locks and watches in consistent namespaces |
 //! | `objects` | whole keys, for backups, imports and exports |
 //! | `cluster`, `ring`, `ring_change`, `hot`, `namespaces`, `recovery`, `repair`, `upgrade`, `users` | the cluster's state |
@@ -54,6 +54,7 @@ mod overview;
 mod patience;
 mod plain;
 mod presence;
+mod preview;
 mod problem;
 mod query;
 mod readiness;

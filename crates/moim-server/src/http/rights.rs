@@ -36,6 +36,7 @@ impl Requirement {
             Page::Keys | Page::Fingerprint => Command("scan"),
             Page::Objects => Command(if method.is_safe() { "dump" } else { "restore" }),
             Page::Deltas | Page::BackupSource => Command("dump"),
+            Page::SlowLog => Command("slowlog|get"),
             Page::Usage => Command("dbsize"),
 
             Page::Status | Page::Metrics | Page::Nodes | Page::Tasks | Page::Ring => {

@@ -128,7 +128,7 @@ pub(super) async fn key_owners(
     path: &[&str],
 ) -> HttpResult {
     let &[namespace, key] = path else { return Err(unexpected()) };
-    let query = Query::parse(request.uri.query(), &["key", "values", "timeout"])?;
+    let query = Query::parse(request.uri.query(), &["key", "values", "preview", "timeout"])?;
     let (namespace, mut key) = value::decode_path(namespace, key)?;
     // Browsers cannot put the keys `.` and `..` into a path.
     if let Some(named) = query.bytes("key") {
@@ -143,7 +143,8 @@ pub(super) async fn key_owners(
         permissions.check_namespace(namespace.as_bytes())?;
         permissions.check_key(&key, Rights::READ)
     })?;
-    let with_values = query.flag("values")?;
+    let with_preview = query.flag("preview")?;
+    let with_values = query.flag("values")? || with_preview;
     if with_values {
         caller.check_operation(site, Verb::Get, &namespace, &key)?;
     }
@@ -157,29 +158,29 @@ pub(super) async fn key_owners(
         w: None,
         timeout_ms: query.timeout_ms()?,
     };
-    match site.context.handle.request(asked).await {
-        Outcome::Inspected(inspection) => {
-            let copies = inspection.copies.iter();
-            for (_, copy) in copies.clone().filter(|_| with_values) {
-                if let ReplicaCopy::Held(_, _, collection) = copy {
-                    caller.check_collection(site, collection.as_ref())?;
-                }
-            }
-            let owners = KeyOwners {
-                slot: inspection.slot,
-                partition: inspection.partition,
-                replicas: copies
-                    .map(|(node, copy)| replica(site, &place, *node, copy, with_values))
-                    .collect(),
-            };
-            Ok(match room {
-                Some(room) => reply::json_in(room, StatusCode::OK, &owners),
-                None => reply::json(&owners),
-            })
+    let inspection = match site.context.handle.request(asked).await {
+        Outcome::Inspected(inspection) => inspection,
+        Outcome::Failed(failure) => return Err(site.refuse(&failure, Intent::Read)),
+        _ => return Err(unexpected()),
+    };
+    let copies = inspection.copies.iter();
+    for (_, copy) in copies.clone().filter(|_| with_values) {
+        if let ReplicaCopy::Held(_, _, collection) = copy {
+            caller.check_collection(site, collection.as_ref())?;
         }
-        Outcome::Failed(failure) => Err(site.refuse(&failure, Intent::Read)),
-        _ => Err(unexpected()),
     }
+    let replicas: Vec<_> =
+        copies.map(|(node, copy)| replica(site, &place, *node, copy, with_values)).collect();
+    let preview = match replicas.iter().find_map(|it| it.kind.as_deref()).filter(|_| with_preview) {
+        Some(kind) => Some(super::preview::read(site, &place, kind, query.timeout_ms()?).await?),
+        None => None,
+    };
+    let owners =
+        KeyOwners { slot: inspection.slot, partition: inspection.partition, replicas, preview };
+    Ok(match room {
+        Some(room) => reply::json_in(room, StatusCode::OK, &owners),
+        None => reply::json(&owners),
+    })
 }
 
 fn replica(

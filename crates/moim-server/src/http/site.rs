@@ -1,7 +1,7 @@
 //! The state that all handlers share: the [`Context`] from the server, and the HTTP server's counters.
 
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -22,6 +22,7 @@ use crate::identity::Identity;
 use crate::links::{Cut, Links};
 use crate::metrics::{Histogram, Metric, RecentTotals, Totals};
 use crate::net::{ConnectionLimit, Transport};
+use crate::resp::RedisServer;
 use crate::shards::Shard;
 
 /// What the HTTP server works on.
@@ -52,6 +53,15 @@ pub struct Context {
     pub(crate) transport: Rc<Transport>,
     /// This node's connections to its peers.
     pub(crate) links: Rc<Links>,
+    /// This node's Redis server, for its connections and its slow log.
+    pub(crate) redis: Weak<RedisServer>,
+}
+
+impl Context {
+    /// Returns the number of this node's Redis and Memcached connections.
+    pub(super) fn connections(&self) -> Option<u64> {
+        self.redis.upgrade().map(|redis| redis.connections() as u64)
+    }
 }
 
 /// What goes wrong on request.
@@ -128,7 +138,7 @@ impl Site {
     pub(super) fn sample(&self) {
         let handle = &self.context.handle;
         let stats = handle.view(moim_node::Node::stats);
-        self.history.borrow_mut().sample(handle, &stats);
+        self.history.borrow_mut().sample(&self.context, &stats);
         self.rates.borrow_mut().sample(Totals {
             mono_ms: handle.now().mono_ms,
             reads: stats.reads,

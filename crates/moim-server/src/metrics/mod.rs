@@ -27,7 +27,7 @@ pub(crate) use groups::of_groups;
 pub use histogram::{Buckets, Histogram};
 pub(crate) use namespaces::{of_namespaces, used_namespaces};
 pub(crate) use node::of_node;
-pub(crate) use process::{memory_bytes, of_process, open_files, program_bytes};
+pub(crate) use process::{cpu_time, memory_bytes, of_process, open_files, program_bytes};
 pub(crate) use rates::{RecentTotals, Totals};
 pub(crate) use staleness::of_staleness;
 pub(crate) use storage::of_engine;

@@ -37,6 +37,13 @@ pub(crate) fn of_process() -> Vec<Metric> {
     ]
 }
 
+/// Returns the CPU time of the process since it started.
+pub(crate) fn cpu_time() -> std::time::Duration {
+    rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime)
+        .try_into()
+        .unwrap_or_default()
+}
+
 /// The open files and sockets of the process, or 0 where there is no `/proc`.
 pub(crate) fn open_files() -> u64 {
     std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count) as u64

@@ -132,7 +132,7 @@ impl Clients {
             let clients = counted.upgrade().map(|server| server.stats()).unwrap_or_default();
             [ledger.metrics(clients.buffers_bytes), clients.metrics()].concat()
         };
-        let context = Rc::new(http_context(session, stats));
+        let context = Rc::new(http_context(session, Rc::downgrade(&server), stats));
         let http = ports.take(Protocol::Http);
         let serving =
             http.as_ref().map(|http| super::listeners::adopt(again(http)?)).transpose()?;
@@ -263,6 +263,7 @@ async fn watch_peers(server: Weak<RedisServer>) {
 
 fn http_context(
     session: &NodeSession,
+    redis: Weak<RedisServer>,
     of_clients: impl Fn() -> Vec<Metric> + 'static,
 ) -> http::Context {
     let node = &session.config.node;
@@ -328,6 +329,7 @@ fn http_context(
         experiments: node.experiments.then_some(experiments),
         shard: session.shard.clone(),
         transport: Rc::clone(&session.transport),
+        redis,
         links: Rc::clone(&session.links),
     }
 }

@@ -137,6 +137,31 @@ fn assert_findings(survey: &Survey, expected: &[(Severity, Check, &str)]) {
     assert_eq!(found, kinds, "{findings:#?}");
     for (finding, (.., text)) in findings.iter().zip(expected) {
         assert!(words(finding).contains(text), "{finding:?} lacks {text:?}");
+        assert_translated(&finding.problem);
+        assert_translated(&finding.remedy);
+    }
+}
+
+/// Asserts that the dashboard has a Korean translation of each sentence.
+#[track_caller]
+fn assert_translated(text: &str) {
+    // Tests run in their crate's directory.
+    let path = "../moim-server/src/http/assets/dashboard/text/messages-ko.js";
+    let catalogue = std::fs::read_to_string(path).unwrap();
+    let keys = catalogue.split('"').skip(1).step_by(2).filter(|key| key.ends_with('.'));
+    for sentence in text.split_inclusive(". ").map(str::trim_end) {
+        let matches = |key: &str| {
+            let Some((before, last)) = key.rsplit_once("{}") else {
+                return (key == sentence).then_some(());
+            };
+            let mut parts = before.split("{}");
+            let mut rest = sentence.strip_prefix(parts.next()?)?;
+            for part in parts {
+                rest = rest.split_once(part)?.1;
+            }
+            rest.ends_with(last).then_some(())
+        };
+        assert!(keys.clone().any(|key| matches(key).is_some()), "{path} lacks {sentence:?}");
     }
 }
 

@@ -41,6 +41,9 @@ fn newest<T>(items: Vec<T>, limit: usize) -> impl Iterator<Item = T> {
 
 fn add(a: &Point, b: &Point) -> Point {
     let sum = |rate: fn(&Point) -> f64| rounded(rate(a) + rate(b));
+    let total = |figure: fn(&Point) -> Option<u64>| {
+        figure(a).into_iter().chain(figure(b)).reduce(u64::saturating_add)
+    };
     Point {
         time_ms: a.time_ms,
         nodes: a.nodes.saturating_add(b.nodes),
@@ -60,6 +63,9 @@ fn add(a: &Point, b: &Point) -> Point {
         commits: sum(|point| point.commits),
         cache_hits: sum(|point| point.cache_hits),
         cache_misses: sum(|point| point.cache_misses),
+        cpu_cores: a.cpu_cores.into_iter().chain(b.cpu_cores).reduce(|a, b| rounded(a + b)),
+        memory_bytes: total(|point| point.memory_bytes),
+        connections: total(|point| point.connections),
     }
 }
 

@@ -20,14 +20,14 @@ use moim_node::status::NodeStats;
 
 use self::events::EventLog;
 pub(super) use self::merge::merge;
-use self::points::{Points, Reading, STEP_MS};
+use self::points::{Points, Reading, Resources, STEP_MS};
 use super::document::History;
 use super::neighbours;
 use super::problem::Kind;
 use super::query::Query;
 use super::reply::{self, HttpResult};
-use super::site::Site;
-use crate::handle::NodeHandle;
+use super::site::{Context, Site};
+use crate::metrics;
 
 /// The history of one node.
 #[derive(Debug, Default)]
@@ -38,14 +38,27 @@ pub(super) struct Recorder {
 
 impl Recorder {
     /// Records what has happened since the last call. It is called once a second.
-    pub(super) fn sample(&mut self, handle: &NodeHandle, stats: &NodeStats) {
+    pub(super) fn sample(&mut self, context: &Context, stats: &NodeStats) {
+        let handle = &context.handle;
         let now = handle.now();
         handle.view(|node| self.events.observe(node, stats, now.wall_ms));
         if self.points.is_due(now.wall_ms) {
             let latencies = &handle.shared().stats;
             let (reads, writes) = (latencies.reads.snapshot(), latencies.writes.snapshot());
-            self.points.record(Reading { now, stats: *stats, reads, writes });
+            // The nodes of a server share one process, which must be counted once.
+            let is_first = context.shard.number() == 0;
+            let resources = Resources {
+                cpu: is_first.then(metrics::cpu_time),
+                memory_bytes: is_first.then(metrics::memory_bytes).filter(|bytes| *bytes > 0),
+                connections: context.connections(),
+            };
+            self.points.record(Reading { now, stats: *stats, reads, writes, resources });
         }
+    }
+
+    /// Returns the CPU use of the process in the last period, in cores.
+    pub(super) fn cpu_cores(&self) -> Option<f64> {
+        self.points.newest()?.cpu_cores
     }
 
     fn since(&self, since_ms: u64) -> History {

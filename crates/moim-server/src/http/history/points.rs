@@ -4,6 +4,7 @@
 //! be added up.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use moim_api::document::Point;
 use moim_node::Now;
@@ -15,7 +16,7 @@ use crate::metrics::count;
 /// The length of a period, in milliseconds.
 pub(super) const STEP_MS: u64 = 5_000;
 
-/// The number of points in an hour. They take less than 200 KB.
+/// The number of points in an hour. They take less than 250 KB.
 pub(super) const POINTS_MAX: usize = 720;
 
 /// A node's counters at one moment.
@@ -25,6 +26,16 @@ pub(super) struct Reading {
     pub(super) stats: NodeStats,
     pub(super) reads: Snapshot,
     pub(super) writes: Snapshot,
+    pub(super) resources: Resources,
+}
+
+/// The figures that come from outside the node.
+#[derive(Debug, Default)]
+pub(super) struct Resources {
+    /// The CPU time of the process since it started.
+    pub(super) cpu: Option<Duration>,
+    pub(super) memory_bytes: Option<u64>,
+    pub(super) connections: Option<u64>,
 }
 
 /// The points of one node, oldest first.
@@ -56,6 +67,10 @@ impl Points {
         self.last = Some(reading);
     }
 
+    pub(super) fn newest(&self) -> Option<&Point> {
+        self.points.back()
+    }
+
     pub(super) fn since(&self, since_ms: u64) -> Vec<Point> {
         self.points.iter().filter(|point| point.time_ms >= since_ms).copied().collect()
     }
@@ -67,6 +82,7 @@ fn between(before: &Reading, after: &Reading) -> Point {
         rounded(count(counter(&after.stats).saturating_sub(counter(&before.stats))) / seconds)
     };
     let (reads, writes) = (after.reads.since(&before.reads), after.writes.since(&before.writes));
+    let cpu = after.resources.cpu.zip(before.resources.cpu);
     Point {
         time_ms: after.now.wall_ms / STEP_MS * STEP_MS,
         nodes: 1,
@@ -86,6 +102,10 @@ fn between(before: &Reading, after: &Reading) -> Point {
         commits: rate(|stats| stats.commits),
         cache_hits: rate(|stats| stats.cache_hits),
         cache_misses: rate(|stats| stats.cache_misses),
+        cpu_cores: cpu
+            .map(|(after, before)| rounded(after.saturating_sub(before).as_secs_f64() / seconds)),
+        memory_bytes: after.resources.memory_bytes,
+        connections: after.resources.connections,
     }
 }
 
@@ -105,7 +125,13 @@ mod tests {
             let stats = NodeStats { reads: mono_ms / 100, ..NodeStats::default() };
             let none = || Latencies::default().snapshot();
             let now = Now { mono_ms, wall_ms };
-            points.record(Reading { now, stats, reads: none(), writes: none() });
+            points.record(Reading {
+                now,
+                stats,
+                reads: none(),
+                writes: none(),
+                resources: Resources::default(),
+            });
         }
     }
 

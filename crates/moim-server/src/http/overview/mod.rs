@@ -8,6 +8,7 @@
 //! | `servers` | requests to the other servers |
 //! | `peers` | responses to their requests |
 //! | `summary` | builds the overview from their answers |
+//! | `slow_log` | the slow commands of all nodes |
 //! | `cache` | shares one result among all clients |
 //! | `live` | the stream of server-sent events |
 
@@ -15,6 +16,7 @@ mod cache;
 mod live;
 mod peers;
 mod servers;
+mod slow_log;
 mod summary;
 
 use std::rc::Rc;
@@ -28,8 +30,9 @@ use self::cache::{Cache, Cached};
 pub(super) use self::live::{Streams, stream};
 pub(super) use self::peers::serve as serve_peers;
 use self::servers::{Access, is_encrypted};
+pub(super) use self::slow_log::show as show_slow_log;
 use super::document::{self, History, Overview};
-use super::problem::Refusal;
+use super::problem::{Kind, Refusal};
 use super::query::Query;
 use super::reply::{self, HttpResult};
 use super::site::Site;
@@ -52,6 +55,7 @@ const POINT_DELAY_MS: u64 = 1_200;
 pub(super) struct Results {
     overview: Cache,
     history: Cache,
+    slow_log: Cache,
 }
 
 /// Answers `/v1/cluster`.
@@ -62,10 +66,40 @@ pub(super) async fn show(site: &Rc<Site>, request: &Parts) -> HttpResult {
 
 /// Answers `/v1/cluster/history`.
 pub(super) async fn show_history(site: &Rc<Site>, request: &Parts) -> HttpResult {
-    Query::parse(request.uri.query(), &[])?;
+    if let Some(id) = Query::parse(request.uri.query(), &["node"])?.text("node")? {
+        return show_history_of(site, id, is_encrypted(request)).await;
+    }
     let gather = gather_history(Rc::clone(site), is_encrypted(request));
     let cached = site.results.history.get_or(gather).await?;
     Ok(reply::body(StatusCode::OK, "application/json", cached.json))
+}
+
+/// Returns the history of the server that runs one node.
+async fn show_history_of(site: &Rc<Site>, id: &str, uses_tls: bool) -> HttpResult {
+    cluster::member_named(site, id)?;
+    let room = site.gather()?;
+    let mut listed = Server::group(&cluster::describe_nodes(site)).into_iter();
+    let Some((address, nodes)) =
+        listed.find(|(_, nodes)| !is_own(nodes) && nodes.iter().any(|node| node.node == id))
+    else {
+        return Ok(reply::json_in(room, StatusCode::OK, &history::of_server(site, 0).await));
+    };
+    let access = Access::new(site, uses_tls);
+    // The thread holds the permit, so clients that disconnect cannot start more threads.
+    let (history, room) =
+        servers::off_thread(move || (request_history(&access, &address, &nodes), room)).await?;
+    let history =
+        history.ok_or_else(|| Kind::NotReady.because("the node's server has sent no history"))?;
+    Ok(reply::json_in(room, StatusCode::OK, &history))
+}
+
+/// Asks another server for its whole history. It blocks.
+fn request_history(access: &Access, address: &str, nodes: &[document::Node]) -> Option<History> {
+    let client = access.client(address, nodes);
+    // Another server may have taken the address of a member that is down.
+    let status: document::Status = client.get("/v1/status").ok()?;
+    let is_expected = nodes.iter().any(|node| node.node == status.node);
+    is_expected.then(|| client.get("/v1/history?since=0").ok())?
 }
 
 async fn latest(site: &Rc<Site>, request: &Parts) -> Result<Cached, Refusal> {
@@ -116,11 +150,7 @@ async fn gather_history(site: Rc<Site>, uses_tls: bool) -> Result<Cached, Refusa
     let listed = Server::group(&cluster::describe_nodes(&site));
     servers::off_thread(move || {
         let histories = servers::in_parallel(&listed, |address, nodes| {
-            let client = (!is_own(nodes)).then(|| access.client(address, nodes))?;
-            // Another server may have taken the address of a member that is down.
-            let status: document::Status = client.get("/v1/status").ok()?;
-            let is_expected = nodes.iter().any(|node| node.node == status.node);
-            is_expected.then(|| client.get("/v1/history?since=0").ok())?
+            (!is_own(nodes)).then(|| request_history(&access, address, nodes))?
         });
         let merged = history::merge(own, histories.into_iter().flatten(), until_ms);
         Cached::new(&merged, interval(listed.len()))

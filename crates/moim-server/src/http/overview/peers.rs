@@ -30,11 +30,12 @@ pub(in crate::http) async fn serve(site: &Rc<Site>) {
     }
 }
 
-/// Returns the document at one of the three paths that an overview needs.
+/// Returns the document at one of the paths that the dashboard needs.
 async fn report(site: Rc<Site>, path: String) -> Result<Bytes, String> {
     let since_ms = path.strip_prefix("/v1/history?since=").and_then(|ms| ms.parse().ok());
     let json = match (path.as_str(), since_ms) {
         (_, Some(since_ms)) => reply::text(&history::of_server(&site, since_ms).await),
+        (super::slow_log::REPORT, _) => reply::text(&super::slow_log::of_server(&site).await),
         ("/v1/nodes", _) => reply::text(&Nodes { nodes: cluster::describe_nodes(&site) }),
         ("/v1/status", _) => {
             reply::text(&cluster::describe_status(&site).await.map_err(|it| it.detail)?)

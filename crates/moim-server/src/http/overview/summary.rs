@@ -1,7 +1,7 @@
 //! Builds the overview from the answers of all servers.
 
 use moim_api::doctor::{self, Answer, Silence, Survey};
-use moim_api::document::{Member, MemberReport, Node, Overview, Status, Totals};
+use moim_api::document::{Member, MemberReport, Node, Overview, Totals};
 
 /// Returns the overview without its times and history. `own` is the answer of this server.
 pub(super) fn summarize(own: Answer, survey: &Survey) -> Overview {
@@ -19,7 +19,7 @@ fn member(seen: Node, survey: &Survey) -> Member {
     let server = survey.servers.iter().find(|server| server.address == seen.addresses.http);
     let (answers, report) = match server.map(|server| &server.answer) {
         Some(Ok(answer)) => {
-            let report = report(&answer.status, &seen.node);
+            let report = report(answer, &seen.node);
             (report.is_some(), report)
         }
         Some(Err(Silence::Unauthorized | Silence::PasswordWithheld | Silence::OlderVersion)) => {
@@ -31,13 +31,17 @@ fn member(seen: Node, survey: &Survey) -> Member {
 }
 
 /// Finds a node in its server's status. Servers of the first release list no shards.
-fn report(status: &Status, node: &str) -> Option<MemberReport> {
+fn report(Answer { status, nodes, .. }: &Answer, node: &str) -> Option<MemberReport> {
     let (ready, reason, local) = match status.shards.iter().find(|shard| shard.node == node) {
         Some(shard) => (shard.ready, &shard.reason, &shard.local),
         None if status.node == node => (status.ready, &status.reason, &status.local),
         None => return None,
     };
+    let missing =
+        nodes.iter().filter(|seen| matches!(seen.state.as_str(), "unreachable" | "silent"));
     Some(MemberReport {
+        commit: status.commit.clone(),
+        unreachable: (status.node == node).then(|| missing.map(|seen| seen.node.clone()).collect()),
         version: status.version.clone(),
         uptime_ms: status.uptime_ms,
         ready,

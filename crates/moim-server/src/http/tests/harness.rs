@@ -99,6 +99,7 @@ impl Server {
             settings: setup.settings,
             experiments: setup.faults.then_some(experiments),
             shard: Shard::alone(),
+            redis: std::rc::Weak::new(),
             transport: crate::net::Transport::plain(),
             links: handle.links(crate::links::Trust::in_anybody()),
         };

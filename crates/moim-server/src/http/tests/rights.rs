@@ -53,6 +53,7 @@ const NEEDS: &[(&str, &str)] = &[
     ("GET /v1/cluster", "info"),
     ("GET /v1/cluster/history", "info"),
     ("GET /v1/cluster/live", "info"),
+    ("GET /v1/cluster/slowlog", "slowlog|get"),
     ("GET /v1/usage/0", "dbsize"),
     ("GET /v1/hot", "moim.admin|inspect hotkeys|get"),
     ("GET /v1/ring", "info"),

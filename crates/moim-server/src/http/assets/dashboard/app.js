@@ -13,13 +13,21 @@ import { text } from "./text/index.js";
 import { connectionNotice, footer, header } from "./views/frame.js";
 import { inspectorView } from "./views/inspector.js";
 import { namespacesView } from "./views/namespaces.js";
+import { nodeView } from "./views/node.js";
 import { nodesView } from "./views/nodes.js";
 import { overviewView } from "./views/overview.js";
+import { slowLogPanel } from "./views/slow-log.js";
 
 /** How often the page is drawn without a reason, which lets the views poll their data. */
 const TICK_MS = 1000;
 
-const VIEWS = { overview: overviewView, nodes: nodesView, namespaces: namespacesView, key: inspectorView };
+const VIEWS = {
+  overview: overviewView,
+  nodes: nodesView,
+  namespaces: namespacesView,
+  slow: slowLogPanel,
+  key: inspectorView,
+};
 
 /** Whether the page has yet to scroll to the panel that its address names. */
 let isScrollPending = true;
@@ -29,13 +37,14 @@ function draw() {
   const title = text().views[route.view];
   // Nodes get their colours in the order of the members, whichever view is opened first.
   for (const { seen } of live.overview?.members ?? []) colourOfNode(seen.node);
-  const content = live.overview ? VIEWS[route.view](live.overview) : !live.problem && h("p.empty", {}, text().loading);
+  const view = route.node ? nodeView : VIEWS[route.view];
+  const content = live.overview ? view(live.overview) : !live.problem && h("p.empty", {}, text().loading);
   applyPreferences();
   document.title = `${title} · Moim`;
   patch(/** @type {Element} */ (document.getElementById("app")), [
     header(route.view),
     h("div", { role: "alert" }, connectionNotice()),
-    h("main", { "data-key": route.view }, h("h1.unseen", {}, title), content),
+    h("main", { "data-key": route.node ?? route.view }, h("h1.unseen", {}, title), content),
     footer(),
   ]);
   dropUnusedResources();

@@ -22,6 +22,7 @@ interface Overview {
 }
 
 interface Status {
+  commit: string | null;
   version: string;
   node: string;
   ring_version: number | null;
@@ -70,19 +71,33 @@ interface Member {
     dc: string;
     zone: string;
     share: number;
-    addresses: { http: string };
+    addresses: { http: string; redis: string; peer: string };
   };
   answers: boolean;
-  report: { version: string; uptime_ms: number; ready: boolean; reason: string | null; local: Local } | null;
+  report: {
+    version: string;
+    commit: string | null;
+    unreachable: string[] | null;
+    uptime_ms: number;
+    ready: boolean;
+    reason: string | null;
+    local: Local;
+  } | null;
 }
 
 interface Local {
   keys_estimate: number;
+  memory_bytes: number;
+  cache_bytes: number;
+  disk_bytes: number;
+  cpu_cores: number | null;
+  connections: number | null;
   disk_room: string;
   disk_available_bytes: number;
   disk_size_bytes: number;
   reads_per_second: number;
   writes_per_second: number;
+  failures_per_second: number;
   p99_ms: number | null;
   tasks: number;
   hints: number;
@@ -123,6 +138,18 @@ interface Point {
   commits: number;
   cache_hits: number;
   cache_misses: number;
+  cpu_cores: number | null;
+  memory_bytes: number | null;
+  connections: number | null;
+}
+
+interface SlowCommand {
+  time_ms: number;
+  node: string;
+  command: string;
+  duration_us: number;
+  client: string;
+  client_name: string;
 }
 
 interface ClusterEvent {
@@ -201,6 +228,7 @@ interface KeyOwners {
   slot: number;
   partition: number;
   replicas: Replica[];
+  preview?: { length: number; elements: string[][] };
 }
 
 interface Replica {

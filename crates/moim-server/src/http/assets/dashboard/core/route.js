@@ -1,14 +1,15 @@
-// Reads and writes the page's address: `#/VIEW`, `#/VIEW/PANEL` or `#/key/NAMESPACE/KEY`.
+// Reads and writes the page's address: `#/VIEW`, `#/VIEW/PANEL`, `#/node/ID` or `#/key/NAMESPACE/KEY`.
 
 import { fromPercent, toBytes, toPercent } from "./bytes.js";
 
-export const VIEW_NAMES = /** @type {const} */ (["overview", "nodes", "namespaces", "key"]);
+export const VIEW_NAMES = /** @type {const} */ (["overview", "nodes", "namespaces", "slow", "key"]);
 
 /** @typedef {typeof VIEW_NAMES[number]} ViewName */
 
-/** @returns {{ view: ViewName, panel?: string, namespace?: string, key?: Uint8Array }} */
+/** @returns {{ view: ViewName, panel?: string, node?: string, namespace?: string, key?: Uint8Array }} */
 export function currentRoute() {
   const [, name, second, ...rest] = location.hash.split("/");
+  if (name === "node") return { view: "nodes", node: second };
   const view = VIEW_NAMES.find((known) => known === name) ?? "overview";
   if (view !== "key") return { view, panel: second };
   const namespace = second ? new TextDecoder().decode(fromPercent(second)) : "0";

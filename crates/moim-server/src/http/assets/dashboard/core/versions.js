@@ -77,3 +77,15 @@ export function siblingsOf(replicas) {
     .sort((a, b) => a.written_ms - b.written_ms)
     .map((version) => ({ version, holders: withVectors.filter((it) => holds(it, version.dot)).map((it) => it.node) }));
 }
+
+/**
+ * Tells apart the vector entries of one node, as `moim ring` does. Returns a suffix such as `/2`, or an empty string if
+ * the node has only one entry.
+ * @param {string} actor
+ * @param {Replica[]} replicas
+ */
+export function entrySuffix(actor, replicas) {
+  const all = new Set(replicas.flatMap(({ clock = {} }) => Object.keys(clock)));
+  const ofNode = [...all].filter((other) => other.split("-")[0] === actor.split("-")[0]).sort();
+  return ofNode.length > 1 ? `/${ofNode.indexOf(actor) + 1}` : "";
+}

@@ -10,8 +10,9 @@ import { panel } from "./widgets.js";
  * @typedef {keyof ReturnType<typeof text>["charts"]["series"]} Field
  * @typedef {{ field: Field, colour: string, isFaint?: boolean }} Series
  * @typedef {object} Chart
- * @property {"throughput" | "latency" | "errors" | "hints" | "repairs" | "storage"} id
- * @property {"perSecond" | "slowestNode" | "waiting"} unit
+ * @property {"throughput" | "latency" | "errors" | "hints" | "repairs" | "storage" | "cpu" | "memory" | "connections"} id
+ * @property {"perSecond" | "slowestNode" | "asCoordinator" | "waiting" | "oneCore" | "resident" | "open"} unit
+ * @property {number} [scale] the top of the axis is a round multiple of this value
  * @property {(value: number | null | undefined) => string} format
  * @property {Series[]} series
  *
@@ -94,7 +95,9 @@ function cursorHandlers({ points, fromMs, toMs }, current) {
  */
 function plot(chart, period, pointed) {
   const { fromMs, toMs, points } = period;
-  const top = roundUp(Math.max(...chart.series.flatMap(({ field }) => points.map((point) => point[field] ?? 0))));
+  const { scale = 1 } = chart;
+  const highest = Math.max(...chart.series.flatMap(({ field }) => points.map((point) => point[field] ?? 0)));
+  const top = scale * roundUp(highest / scale);
   const x = (/** @type {number} */ timeMs) => (timeMs - fromMs) / (toMs - fromMs);
   const y = (/** @type {number} */ value) => 1 - value / top;
   const percent = (/** @type {number} */ fraction) => `${(fraction * 100).toFixed(2)}%`;

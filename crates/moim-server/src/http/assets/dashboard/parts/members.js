@@ -33,7 +33,20 @@ export function shortName(id) {
 
 /** @param {string} id */
 export function nodeName(id) {
-  return h(`span.chip.node.${colourOfNode(id)}`, { title: id }, shortName(id));
+  return h(`a.chip.node.${colourOfNode(id)}`, { href: `#/node/${id}`, title: id }, shortName(id));
+}
+
+/**
+ * Returns a label for drawings: the number of a node of `moim dev`, or else the first four digits of the id.
+ * @param {string} id
+ */
+export function tinyName(id) {
+  return id.startsWith("0000") ? shortName(id).replace(/^0+(?=.)/, "") : id.slice(0, 4);
+}
+
+/** @param {{ version: string, commit: string | null }} program */
+export function buildOf({ version, commit }) {
+  return commit ? `${version} (${commit})` : version;
 }
 
 /** @param {Member} member */

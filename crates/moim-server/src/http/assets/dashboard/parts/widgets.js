@@ -4,6 +4,7 @@ import { h, svg } from "../core/dom.js";
 import { number } from "../core/format.js";
 import { redraw } from "../core/redraw.js";
 import { text } from "../text/index.js";
+import { translate } from "../text/messages.js";
 
 /**
  * A card with a heading. `#/VIEW/ID` scrolls to it.
@@ -31,12 +32,13 @@ export function note(...content) {
 }
 
 /**
- * Marks a text that the server has only in English.
+ * Shows a text from the server in the user's language. Backticks mark code.
  * @param {string} words
  */
-export function english(words) {
-  const parts = words.split("`").map((part, at) => (at % 2 === 1 ? h("code", {}, part) : part));
-  return h("span", { lang: "en" }, parts);
+export function message(words) {
+  const translated = translate(words);
+  const parts = translated.split("`").map((part, at) => (at % 2 === 1 ? h("code", {}, part) : part));
+  return h("span", { lang: translated === words && "en" }, parts);
 }
 
 /**
@@ -101,7 +103,7 @@ export function loaded({ data, problem }, draw) {
   if (data) return draw(data);
   if (!problem) return h("p.empty", {}, text().loading);
   const { denied, failed } = text().problems;
-  return h("p.empty", {}, problem.isDenial ? denied : failed, h("small", {}, english(problem.message)));
+  return h("p.empty", {}, problem.isDenial ? denied : failed, h("small", {}, message(problem.message)));
 }
 
 /**

@@ -3,7 +3,7 @@
 import { h } from "../core/dom.js";
 import { number } from "../core/format.js";
 import { nodeName } from "../parts/members.js";
-import { badge, english, meter, panel, shorten } from "../parts/widgets.js";
+import { badge, message, meter, panel, shorten } from "../parts/widgets.js";
 import { lookUp, text } from "../text/index.js";
 
 /** @param {Overview} overview */
@@ -15,7 +15,7 @@ export function changePanel({ status: { ring_change: change } }) {
   const arrived = change.copies - change.copies_left;
   const progress = isMoving
     ? h("p.gauge", {}, meter(arrived / change.copies, "info"), words.progress(number(arrived), number(change.copies)))
-    : h("p", {}, words.queued, " ", english(change.asked.join(", ")));
+    : h("p", {}, words.queued, " ", message(change.asked.join(", ")));
   const obstacle =
     change.waits_for &&
     h(
@@ -23,7 +23,7 @@ export function changePanel({ status: { ring_change: change } }) {
       {},
       change.stalled ? words.stuck : words.waits,
       " ",
-      english(change.waits_for),
+      message(change.waits_for),
     );
   const busy = change.nodes.filter((node) => node.role !== "stays" || node.left > 0);
   busy.sort((a, b) => Number(a.role === "stays") - Number(b.role === "stays"));

@@ -1,7 +1,7 @@
 // The findings of `moim doctor`: whether anything is at risk, and what to do about it.
 
 import { h } from "../core/dom.js";
-import { badge, english, shorten } from "../parts/widgets.js";
+import { badge, message, shorten } from "../parts/widgets.js";
 import { lookUp, text } from "../text/index.js";
 
 /** @type {Record<Finding["severity"], Tone>} */
@@ -30,10 +30,7 @@ export function findingsPanel({ findings }) {
 /** @param {Finding} finding */
 function item({ severity, check, server, problem, remedy }) {
   const words = text().findings;
-  const advice = lookUp(words.advice, check);
   const subject = h("div", {}, h("b", {}, lookUp(words.checks, check) ?? check), server && h("small", {}, server));
-  const lines = advice
-    ? [h("p", {}, advice), h("p.remedy", {}, english(`${problem} ${remedy}`))]
-    : [h("p", {}, english(problem)), h("p.remedy", {}, english(remedy))];
+  const lines = [h("p", {}, message(problem)), h("p.remedy", {}, message(remedy))];
   return h("li", {}, badge(TONES[severity], words.severities[severity]), subject, h("div.detail", {}, lines));
 }

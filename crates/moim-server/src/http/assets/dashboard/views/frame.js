@@ -5,8 +5,8 @@ import { timeOfDay } from "../core/format.js";
 import { live } from "../core/live.js";
 import { choose, language, theme } from "../core/preferences.js";
 import { VIEW_NAMES } from "../core/route.js";
-import { dashboardOf, shortName } from "../parts/members.js";
-import { badge, english } from "../parts/widgets.js";
+import { buildOf, dashboardOf, shortName } from "../parts/members.js";
+import { badge, message } from "../parts/widgets.js";
 import { text } from "../text/index.js";
 import { verdictOf } from "./findings.js";
 
@@ -65,7 +65,7 @@ export function connectionNotice() {
     "p.notice",
     {},
     h("b", {}, cause),
-    problem.status !== 0 && english(problem.message),
+    problem.status !== 0 && message(problem.message),
     overview && h("span", {}, words.staleSince(timeOfDay(overview.time_ms))),
     !problem.isDenial && links.length > 0 && [h("span", {}, words.otherNodes), links],
   );
@@ -76,7 +76,7 @@ export function footer() {
   return h(
     "footer",
     {},
-    h("span", {}, status && text().frame.servedBy(status.version, shortName(status.node))),
+    h("span", {}, status && text().frame.servedBy(buildOf(status), shortName(status.node))),
     h("a", { href: "/v1/cluster" }, "JSON"),
     h("a", { href: "/metrics" }, text().frame.metrics),
     h("a", { href: "/openapi.json" }, "OpenAPI"),

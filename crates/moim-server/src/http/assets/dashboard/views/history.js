@@ -1,7 +1,7 @@
 // The charts of the last hour.
 
 import { h } from "../core/dom.js";
-import { compact, duration, latency, number } from "../core/format.js";
+import { compact, duration, latency, NONE, number, percent, size } from "../core/format.js";
 import { live } from "../core/live.js";
 import { chartPanel } from "../parts/chart.js";
 import { choice } from "../parts/widgets.js";
@@ -76,29 +76,44 @@ const CHARTS = [
       { field: "cache_misses", colour: "c2" },
     ],
   },
+  {
+    id: "cpu",
+    unit: "oneCore",
+    format: (cores) => (cores == null ? NONE : percent(cores)),
+    scale: 0.01,
+    series: [{ field: "cpu_cores", colour: "c0" }],
+  },
+  { id: "memory", unit: "resident", format: size, scale: 1 << 20, series: [{ field: "memory_bytes", colour: "c3" }] },
+  { id: "connections", unit: "open", format: compact, series: [{ field: "connections", colour: "c1" }] },
 ];
 
 let rangeMs = 3_600_000;
 
-/** @param {Overview} overview */
-export function historySection(overview) {
+/**
+ * @param {Overview} overview
+ * @param {Point[]} points
+ * @param {boolean} isCluster false if the points are those of one server
+ */
+export function historySection(overview, points, isCluster) {
   const words = text().charts;
   const toMs = overview.time_ms;
-  const ageMs = toMs - (live.points[0]?.time_ms ?? toMs);
+  const ageMs = toMs - (points[0]?.time_ms ?? toMs);
   const fromMs = toMs - Math.min(rangeMs, Math.max(ageMs, SPAN_MS_MIN));
   const isShown = (/** @type {{ time_ms: number }} */ it) => it.time_ms >= fromMs && it.time_ms <= toMs;
   const events = live.events.filter((event) => isShown(event) && MARKED.includes(event.kind));
   const marks = events.map((event) => ({ timeMs: event.time_ms, tone: toneOfEvent(event) }));
-  const period = { fromMs, toMs, stepMs: overview.recent.step_ms, points: live.points.filter(isShown), marks };
+  const period = { fromMs, toMs, stepMs: overview.recent.step_ms, points: points.filter(isShown), marks };
 
   const [reporting, all] = [period.points.at(-1)?.nodes ?? Infinity, overview.members.length];
-  const coverage = h("span.aside", {}, reporting < all && words.coverage(number(reporting), number(all)));
+  const coverage = h("span.aside", {}, isCluster && reporting < all && words.coverage(number(reporting), number(all)));
   /** @type {[number, string][]} */
   const options = RANGES_MS.map((range) => [range, duration(range)]);
   const ranges = choice(words.range, options, rangeMs, (range) => {
     rangeMs = range;
   });
-  const charts = CHARTS.map((chart) => chartPanel(chart, period));
+  const charts = CHARTS.map((chart) =>
+    chartPanel(chart.id === "latency" && !isCluster ? { ...chart, unit: "asCoordinator" } : chart, period),
+  );
   return h(
     "section",
     {},

@@ -3,20 +3,33 @@
 import { poll } from "../core/api.js";
 import { fromBase64, fromInput, toBytes, toInput, toPercent } from "../core/bytes.js";
 import { h } from "../core/dom.js";
+import { number } from "../core/format.js";
+import { redraw } from "../core/redraw.js";
 import { currentRoute, keyLink } from "../core/route.js";
-import { colourOfNode, shortName } from "../parts/members.js";
+import { colourOfNode, tinyName } from "../parts/members.js";
 import { firstOwners, partitionsAround, pollRing, ringDrawing } from "../parts/ring.js";
 import { inlineText } from "../parts/user-text.js";
 import { loaded, note, panel } from "../parts/widgets.js";
 import { text } from "../text/index.js";
 import { pollNamespaces } from "./namespaces.js";
 import { agreement, replicasPanel, siblingsPanel } from "./replicas.js";
+import { elementList } from "./values.js";
+
+/** @typedef {KeyOwners & { path: string, isDenied: boolean }} Inspection */
 
 const INSPECTION_MS = 2000;
+const LISTING_MS = 30_000;
+
+/** The prefix of the listed keys, and the page. They apply only to this namespace. */
+let listing = { namespace: "", prefix: "", cursor: "" };
+
+/** The path of the collection whose elements the user has asked for. */
+let previewed = "";
 
 /** @param {Overview} overview */
 export function inspectorView(overview) {
   const { namespace = "0", key } = currentRoute();
+  if (!key || previewed !== pathOf(namespace, key)) previewed = "";
   const namespaces = pollNamespaces().data?.namespaces ?? [];
   const policy = namespaces.find((it) => it.name === namespace);
   const result = key
@@ -28,13 +41,55 @@ export function inspectorView(overview) {
 /**
  * @param {string} namespace
  * @param {Uint8Array} key
- * @returns {import("../core/api.js").Resource<KeyOwners>}
+ * @returns {import("../core/api.js").Resource<Inspection>}
  */
 function pollOwners(namespace, key) {
-  // The key is in the query, because a browser would remove the keys `.` and `..` from a path.
-  const path = `/v1/ring/key/${toPercent(toBytes(namespace))}/?key=${toPercent(key)}`;
+  const path = pathOf(namespace, key);
   const withValues = poll(`${path}&values=true`, INSPECTION_MS);
-  return withValues.problem?.status === 403 ? poll(path, INSPECTION_MS) : withValues;
+  const isDenied = withValues.problem?.status === 403;
+  const { data, problem } = isDenied ? poll(path, INSPECTION_MS) : withValues;
+  return { problem, data: data && { ...data, path, isDenied } };
+}
+
+/**
+ * The key is in the query, because a browser would remove the keys `.` and `..` from a path.
+ * @param {string} namespace
+ * @param {Uint8Array} key
+ */
+function pathOf(namespace, key) {
+  return `/v1/ring/key/${toPercent(toBytes(namespace))}/?key=${toPercent(key)}`;
+}
+
+/**
+ * Replicas do not send the elements of a large collection. Reading them can repair replicas, so the user must ask.
+ * @param {Inspection} inspection
+ */
+function previewPanel({ replicas, path, isDenied }) {
+  const words = text().inspector;
+  if (!replicas.some((it) => it.type && !it.collection && it.versions?.[0]?.state === "value"))
+    return h("div", { hidden: true });
+  if (isDenied) return panel("elements", words.elements, null, note(words.hiddenValue));
+  const onclick = () => {
+    previewed = path;
+    redraw();
+  };
+  if (previewed !== path)
+    return panel(
+      "elements",
+      words.elements,
+      h("button.primary", { type: "button", onclick }, words.read),
+      note(words.large),
+    );
+  /** @type {import("../core/api.js").Resource<KeyOwners>} */
+  const result = poll(`${path}&preview=true`, LISTING_MS);
+  const { length = 0, elements = [] } = result.data?.preview ?? {};
+  const list = loaded(result, () =>
+    elementList(
+      elements.map((parts) => parts.map(fromBase64)),
+      length,
+    ),
+  );
+  return panel("elements", words.elements, h("span.aside", {}, result.data && words.length(number(length))), list);
 }
 
 /**
@@ -62,7 +117,13 @@ function form(namespace, key, namespaces) {
     h(
       "div.fields",
       {},
-      h("label", {}, text().namespaces.name, h("select", { name: "namespace", "data-key": namespace }, options)),
+      // A browser changes the selection while options are replaced, so new options get a new element.
+      h(
+        "label",
+        {},
+        text().namespaces.name,
+        h("select", { name: "namespace", "data-key": `${namespace} ${names}` }, options),
+      ),
       h("label.wide", {}, text().hot.key, h("input", input)),
       h("button.primary", { type: "submit" }, words.inspect),
     ),
@@ -73,14 +134,34 @@ function form(namespace, key, namespaces) {
 /** @param {string} namespace */
 function someKeys(namespace) {
   const words = text().inspector;
+  if (listing.namespace !== namespace) listing = { namespace, prefix: "", cursor: "" };
+  const show = (/** @type {string} */ prefix, cursor = "") => {
+    listing = { namespace, prefix, cursor };
+    redraw();
+  };
+  const query = `limit=30&prefix=${toPercent(fromInput(listing.prefix))}${listing.cursor && `&cursor=${listing.cursor}`}`;
   /** @type {import("../core/api.js").Resource<KeysPage>} */
-  const page = poll(`/v1/keys/${toPercent(toBytes(namespace))}?limit=30`, 30_000);
-  const list = loaded(page, ({ keys, keys_base64 = [] }) => {
+  const page = poll(`/v1/keys/${toPercent(toBytes(namespace))}?${query}`, LISTING_MS);
+  const list = loaded(page, ({ keys, keys_base64 = [], cursor }) => {
     const all = [...keys.map(toBytes), ...keys_base64.map(fromBase64)];
     const items = all.map((key) => h("li", {}, h("a", { href: keyLink(namespace, key) }, keyName(key))));
-    return items.length > 0 ? h("ul.keys", {}, items) : h("p.empty", {}, words.noKeys);
+    const next =
+      cursor && h("button.more", { type: "button", onclick: () => show(listing.prefix, cursor) }, words.nextKeys);
+    return [
+      items.length > 0 ? h("ul.keys", {}, items) : h("p.empty", {}, cursor ? words.noKeysYet : words.noKeys),
+      next,
+    ];
   });
-  return panel("keys", words.someKeys, null, list);
+  // A search reads every partition, so it starts only when the user has finished typing.
+  const onchange = (/** @type {{ target: HTMLInputElement }} */ event) => show(event.target.value);
+  const search = h("input", {
+    type: "search",
+    placeholder: words.prefix,
+    "aria-label": words.prefix,
+    value: listing.prefix,
+    onchange,
+  });
+  return panel("keys", words.someKeys, search, list);
 }
 
 /** @param {Uint8Array} key */
@@ -90,7 +171,7 @@ function keyName(key) {
 
 /**
  * @param {Uint8Array} key
- * @param {KeyOwners} owners
+ * @param {Inspection} owners
  * @param {Namespace | undefined} policy
  * @param {Overview} overview
  */
@@ -101,7 +182,13 @@ function inspection(key, owners, policy, overview) {
     h(
       "div.inspection",
       {},
-      h("div.stack", {}, siblingsPanel(owners.replicas), replicasPanel(owners.replicas, overview)),
+      h(
+        "div.stack",
+        {},
+        siblingsPanel(owners.replicas),
+        previewPanel(owners),
+        replicasPanel(owners.replicas, overview),
+      ),
       panel("position", text().inspector.position, null, drawing),
     ),
   ];
@@ -125,7 +212,7 @@ function position(ring, { slot, partition, replicas }, usesThisRing) {
     const rank = deciding.indexOf(it) + 1;
     return {
       colour: colourOfNode(node),
-      label: shortName(node),
+      label: tinyName(node),
       mark: rank > 0 ? String(rank) : "",
       isDimmed: rank === 0,
     };

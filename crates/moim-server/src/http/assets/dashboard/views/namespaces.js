@@ -13,7 +13,7 @@ import { badge, loaded, meter, note, panel } from "../parts/widgets.js";
 import { lookUp, text } from "../text/index.js";
 import { limitsTable } from "./limits.js";
 
-/** @typedef {{ first: Namespace, last: Namespace, usage: Usage | undefined }} Row One or more namespaces. */
+/** @typedef {{ first: Namespace, last: Namespace, usage: Usage | undefined, isLoading: boolean }} Row One or more namespaces. */
 
 /** Counting the keys of a namespace involves every node, so the view counts about one namespace in this time. */
 const COUNT_MS = 500;
@@ -49,18 +49,23 @@ export function namespacesView(overview) {
 function rows(namespaces, overview) {
   const maxAgeMs = (Math.max(namespaces.length, 10) * COUNT_MS * overview.interval_ms) / 2000;
   const settings = (/** @type {Namespace} */ namespace) => JSON.stringify({ ...namespace, name: "" });
+  const count = (/** @type {Namespace} */ { name }) => poll(`/v1/usage/${toPercent(toBytes(name))}`, maxAgeMs);
+  // Requests start in the order of these calls. The numbered namespaces after 0 are usually empty, so they come last.
+  for (const namespace of namespaces) if (!Number(namespace.name)) count(namespace);
   /** @type {Row[]} */
   const all = [];
   for (const namespace of namespaces) {
-    /** @type {Usage | undefined} */
-    const usage = poll(`/v1/usage/${toPercent(toBytes(namespace.name))}`, maxAgeMs).data;
+    /** @type {import("../core/api.js").Resource<Usage>} */
+    const { data: usage, problem } = count(namespace);
+    const isLoading = !usage && !problem;
     const row = all.at(-1);
     const isNext = row && row.last.name !== "0" && namespace.name === String(Number(row.last.name) + 1);
     if (isNext && !usage?.keys && !row.usage?.keys && settings(namespace) === settings(row.last)) {
       row.last = namespace;
       row.usage = usage && row.usage;
+      row.isLoading ||= isLoading;
     } else {
-      all.push({ first: namespace, last: namespace, usage });
+      all.push({ first: namespace, last: namespace, usage, isLoading });
     }
   }
   return all;
@@ -87,13 +92,13 @@ function columns(overview) {
       title: text().nodes.keys,
       isNumber: true,
       sortKey: (row) => row.usage?.keys ?? -1,
-      cell: (row) => number(row.usage?.keys),
+      cell: (row) => (row.isLoading ? text().loading : number(row.usage?.keys)),
     },
     {
       title: words.size,
       isNumber: true,
       sortKey: (row) => row.usage?.bytes ?? -1,
-      cell: (row) => size(row.usage?.bytes),
+      cell: (row) => (row.isLoading ? "" : size(row.usage?.bytes)),
     },
     { title: "N", cell: ({ first }) => [first.n, first.next_n].flatMap(copiesInWords).join(" → ") },
     { title: words.mode, cell: ({ first }) => lookUp(words.modes, first.mode) ?? first.mode },

@@ -8,7 +8,9 @@ import { table } from "../parts/table.js";
 import { inlineText } from "../parts/user-text.js";
 import { badge, meter, note, panel } from "../parts/widgets.js";
 import { lookUp, text } from "../text/index.js";
+import { translate } from "../text/messages.js";
 import { changePanel } from "./change.js";
+import { linksPanel } from "./links.js";
 import { ringPanel } from "./ring.js";
 import { zonesPanel } from "./zones.js";
 
@@ -42,6 +44,7 @@ export function nodesView(overview) {
       members.length > 0 ? list : h("p.empty", {}, words.noMatch),
       note(words.note),
     ),
+    linksPanel(overview),
     panel("gossip", text().gossip.title, null, gossip, note(text().gossip.note)),
   ];
 }
@@ -90,6 +93,8 @@ function nodeColumns(overview) {
       (local) => local.p99_ms,
       (ms) => (ms === 0 ? "< 1 ms" : `${number(ms)} ms`),
     ),
+    figureColumn(text().charts.cpu, (local) => local.cpu_cores, percent),
+    figureColumn(text().charts.memory, (local) => local.memory_bytes || null, size),
     {
       title: words.disk,
       sortKey: ({ report }) => -usedShare(report?.local),
@@ -101,7 +106,7 @@ function nodeColumns(overview) {
     {
       title: words.version,
       sortKey: ({ seen, report }) => `${report?.version} ${seen.peer_protocol}`,
-      cell: ({ seen, report }) => [report?.version ?? NONE, h("small", {}, seen.peer_protocol)],
+      cell: ({ seen, report }) => [report?.version ?? NONE, h("small", {}, report?.commit ?? seen.peer_protocol)],
     },
   ];
 }
@@ -121,7 +126,12 @@ function identity(member) {
  */
 function state(member, overview) {
   const since = h("span.address", {}, duration(Math.round(member.seen.state_for_ms / 1000) * 1000));
-  return h("span", { title: member.report?.reason }, stateBadge(stateOf(member, overview)), since);
+  return h(
+    "span",
+    { title: member.report?.reason && translate(member.report.reason) },
+    stateBadge(stateOf(member, overview)),
+    since,
+  );
 }
 
 /** @param {Local | undefined} local */

@@ -2,9 +2,9 @@
 
 import { h } from "../core/dom.js";
 import { moment, size } from "../core/format.js";
-import { agree, hasVector, liveVersions, siblingsOf, splitDot, standingOf } from "../core/versions.js";
+import { agree, entrySuffix, hasVector, liveVersions, siblingsOf, splitDot, standingOf } from "../core/versions.js";
 import { nodeName, nodeNames, shortName } from "../parts/members.js";
-import { badge, english, facts, note, panel, shorten } from "../parts/widgets.js";
+import { badge, facts, message, note, panel, shorten } from "../parts/widgets.js";
 import { text } from "../text/index.js";
 import { collectionValue, stringValue } from "./values.js";
 
@@ -36,7 +36,12 @@ export function siblingsPanel(replicas) {
   if (siblings.length < 2) return h("div", { hidden: true });
   const [shown, more] = shorten("siblings", siblings, 6);
   const cards = shown.map(({ version, holders }) =>
-    h("li.card", {}, stringValue(version), facts([...versionFacts(version, true), [words.heldBy, nodeNames(holders)]])),
+    h(
+      "li.card",
+      {},
+      stringValue(version),
+      facts([...versionFacts(version, replicas), [words.heldBy, nodeNames(holders)]]),
+    ),
   );
   return panel("siblings", words.siblings, null, h("ul.cards", {}, cards), more, note(words.siblingsNote));
 }
@@ -60,58 +65,62 @@ export function replicasPanel(replicas, { members }) {
       "li.card",
       {},
       h("div.card-head", {}, name, badge(TONES[standing], words.standings[standing])),
-      contents(replica),
+      contents(replica, replicas),
     );
   });
   return panel("replicas", words.replicas, null, h("ol.cards", {}, cards));
 }
 
-/** @param {Replica} replica */
-function contents(replica) {
+/**
+ * @param {Replica} replica
+ * @param {Replica[]} all
+ */
+function contents(replica, all) {
   const words = text().inspector;
-  if (replica.state === "unknown") return h("p.empty", {}, english(replica.why ?? ""));
+  if (replica.state === "unknown") return h("p.empty", {}, message(replica.why ?? ""));
   if (replica.state === "missing") return h("p.empty", {}, words.missing);
   const [shown, more] = shorten(`versions ${replica.node}`, replica.versions ?? [], 3);
   const versions = shown.map((version) => {
     const value = replica.type && version.state === "value" ? collectionValue(replica) : stringValue(version);
-    return h("div.version", {}, value, facts(versionFacts(version, hasVector(replica))));
+    return h("div.version", {}, value, facts(versionFacts(version, all)));
   });
-  const clock = hasVector(replica) ? vector(replica) : h("code", {}, replica.clock?.time);
+  const clock = hasVector(replica) ? vector(replica, all) : h("code", {}, replica.clock?.time);
   return [versions, more, h("div.clock", {}, h("h4", {}, hasVector(replica) ? words.vector : words.timestamp), clock)];
 }
 
 /**
  * @param {Version} version
- * @param {boolean} withDot
+ * @param {Replica[]} all
  * @returns {[string, Child][]}
  */
-function versionFacts(version, withDot) {
+function versionFacts(version, all) {
   const words = text().inspector;
   const { actor, counter } = splitDot(version.dot);
   return [
-    [words.dot, withDot && h("code", { title: version.dot }, `${shortName(actor)}: ${counter}`)],
+    [
+      words.dot,
+      all.some(hasVector) &&
+        h("code", { title: version.dot }, `${shortName(actor)}${entrySuffix(actor, all)}:${counter}`),
+    ],
     [words.written, moment(version.written_ms)],
     [words.expires, version.expires_ms !== null && moment(version.expires_ms)],
     [text().namespaces.size, version.value_bytes !== undefined && size(version.value_bytes)],
   ];
 }
 
-/** @param {Replica} replica */
-function vector({ node, clock = {} }) {
-  const entries = Object.entries(clock).map(([actor, counter]) => {
-    const [writer, epoch] = actor.split("-");
-    return { writer, epoch, counter };
-  });
-  const [shown, more] = shorten(`vector ${node}`, entries, 6);
-  const items = shown.map(({ writer, epoch, counter }) => {
-    // A node gets a new entry each time it restarts.
-    const isRepeated = entries.some((other) => other.writer === writer && other.epoch !== epoch);
-    return h(
+/**
+ * @param {Replica} replica
+ * @param {Replica[]} all
+ */
+function vector({ node, clock = {} }, all) {
+  const [shown, more] = shorten(`vector ${node}`, Object.entries(clock), 6);
+  const items = shown.map(([actor, counter]) =>
+    h(
       "li",
       {},
-      h("span", {}, nodeName(writer), isRepeated && h("small", {}, text().inspector.epoch(epoch))),
+      h("span.node", { title: actor }, nodeName(actor.split("-")[0]), entrySuffix(actor, all)),
       h("b", {}, counter),
-    );
-  });
+    ),
+  );
   return [h("ul.vector", {}, items), more];
 }

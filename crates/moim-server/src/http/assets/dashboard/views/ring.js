@@ -3,7 +3,7 @@
 import { h } from "../core/dom.js";
 import { number, percent } from "../core/format.js";
 import { redraw } from "../core/redraw.js";
-import { colourOfNode, palette, placeOf, shortName } from "../parts/members.js";
+import { colourOfNode, nodeNames, palette, placeOf, shortName, tinyName } from "../parts/members.js";
 import { firstOwners, pollRing, ringDrawing } from "../parts/ring.js";
 import { table } from "../parts/table.js";
 import { inlineText } from "../parts/user-text.js";
@@ -57,6 +57,8 @@ function content(ring, overview) {
   const away = new Set(overview.members.filter(({ seen }) => seen.state !== "up").map(({ seen }) => seen.node));
   const describe = (/** @type {number} */ partition) => ({
     ...groupOf(owners[partition]),
+    ...(grouping === "node" && { label: tinyName(owners[partition].node) }),
+    mark: away.has(owners[partition].node) ? "×" : "",
     nextColour: moves(partition) ? groupOf(next[partition]).colour : undefined,
     isDimmed: away.has(owners[partition].node),
   });
@@ -76,7 +78,12 @@ function content(ring, overview) {
     h("input", { type: "range", max: ring.partitions - 1, value: top, oninput }),
   );
   const moving = ring.next && ` ${words.moves(number(owners.filter((_, partition) => moves(partition)).length))}`;
-  return h("div.ring-layout", {}, h("div", {}, drawing, slider), h("div", {}, shares, note(words.explanation, moving)));
+  return h(
+    "div.ring-layout",
+    {},
+    h("div", {}, drawing, slider),
+    h("div", {}, shares, note(words.explanation, moving), away.size > 0 && note(words.away, " ", nodeNames([...away]))),
+  );
 }
 
 /**

@@ -26,12 +26,19 @@ export function stringValue({ state, value, value_bytes = 0 }) {
 
 /** @param {Replica} replica */
 export function collectionValue({ type = "", collection }) {
-  const words = text().inspector;
-  if (!collection) return [badge("muted", type), placeholder(words.noElements)];
+  if (!collection) return badge("muted", type);
   const all = elements(collection);
-  const items = all.slice(0, ELEMENTS_MAX).map((parts) => h("li", {}, parts.map(inlineText)));
-  const rest = all.length > ELEMENTS_MAX && note(words.more(number(all.length - ELEMENTS_MAX)));
-  return [badge("muted", type), h("ul.value.elements", { tabindex: 0 }, items), rest];
+  return [badge("muted", `${type} · ${number(all.length)}`), elementList(all.slice(0, ELEMENTS_MAX), all.length)];
+}
+
+/**
+ * @param {(Uint8Array | string)[][]} shown the first elements
+ * @param {number} length the number of all elements
+ */
+export function elementList(shown, length) {
+  const items = shown.map((parts) => h("li", {}, parts.map(inlineText)));
+  const rest = length > shown.length && note(text().inspector.more(number(length - shown.length)));
+  return [h("ul.value.elements", { tabindex: 0 }, items), rest];
 }
 
 /**

@@ -1,0 +1,348 @@
+// The Korean translations of the texts that servers send. The first entry that matches is used.
+//
+// In a key, {} matches any text and {#} matches a number. A translation numbers these gaps from {0}.
+
+/** Whole sentences. The tests of the rules of `moim doctor` fail if a sentence of a finding is missing here. */
+export const SENTENCES = {
+  // Passwords and certificates
+  "The user 'default' has all rights on this server, because node.recover_access is set.":
+    "node.recover_access가 설정되어 있어 이 서버에서는 default 사용자가 모든 권한을 가집니다.",
+  "Make sure that the cluster has an administrator.": "클러스터에 관리자가 있는지 확인하세요.",
+  "Then restart the server without the setting.": "그런 다음 이 설정을 빼고 서버를 재시작하세요.",
+  "A password or secret has fewer than {} bytes, so it can be guessed: {}.":
+    "비밀번호나 시크릿이 {0}바이트보다 짧아 추측될 수 있습니다: {1}.",
+  "Replace it with 32 random characters ({}).": "무작위 문자 32개로 바꾸세요({0}).",
+  "The password is also the secret between the servers, so a client that knows it can join as a server.":
+    "비밀번호가 서버 간 시크릿으로도 쓰여, 이를 아는 클라이언트가 서버로 합류할 수 있습니다.",
+  "Give all servers a random node.peer_secret_file ({}).":
+    "모든 서버에 무작위로 만든 node.peer_secret_file을 설정하세요({0}).",
+  "No user can log in and run ACL SETUSER, so nobody can manage users.":
+    "로그인해서 ACL SETUSER를 실행할 수 있는 사용자가 없어 사용자를 관리할 수 없습니다.",
+  "Create an administrator ({}).": "관리자를 만드세요({0}).",
+  "Node {} rejects the password that another node accepts.": "다른 노드가 받아들이는 비밀번호를 {0} 노드가 거부합니다.",
+  "Give this server the same node.password_file as the others, and restart it.":
+    "이 서버에 다른 서버와 같은 node.password_file을 설정하고 재시작하세요.",
+  "Replace the server's TLS files, for example with {}.": "{0} 등으로 서버의 TLS 파일을 교체하세요.",
+  "The server reloads them without a restart ({}).": "서버는 재시작 없이 파일을 다시 읽습니다({0}).",
+  "Check the TLS settings on both sides.": "양쪽의 TLS 설정을 확인하세요.",
+  "If the server's certificate is at fault: Replace the server's TLS files, for example with {}.":
+    "서버의 인증서가 원인이라면 {0} 등으로 TLS 파일을 교체하세요.",
+  "TLS with the server failed: {}.": "서버와의 TLS 연결에 실패했습니다: {0}.",
+  "The server keeps its previous TLS files, and could not start again: {}.":
+    "서버가 이전 TLS 파일을 계속 쓰고 있으며, 이대로는 다시 시작할 수 없습니다: {0}.",
+  "Correct the files.": "파일을 고치세요.",
+  "The server reads them every two seconds.": "서버는 2초마다 파일을 읽습니다.",
+  "A new peer connection to {} would fail, because this server's certificate {}.":
+    "이 서버의 인증서 때문에 {0}에 새로 연결하면 실패합니다: {1}.",
+  "Before any server restarts, add the authorities of all servers' certificates to the CA file of every server ({}).":
+    "서버를 재시작하기 전에 모든 서버 인증서의 인증 기관을 각 서버의 CA 파일에 추가하세요({0}).",
+  "The server's certificate, or its authority, {}.": "서버나 인증 기관의 인증서가 {0}.",
+  "New TLS connections of clients and nodes fail.": "클라이언트와 노드의 새 TLS 연결이 실패합니다.",
+
+  // The majority, ring changes and versions
+  "Only {} of {} members run, which is no majority.": "노드 {1}개 중 {0}개만 동작해 과반수가 되지 않습니다.",
+  "The cluster cannot add or remove servers or change namespaces.":
+    "서버를 추가하거나 제거할 수 없고, 네임스페이스도 바꿀 수 없습니다.",
+  "Bring back the servers that are down.": "내려간 서버를 다시 시작하세요.",
+  "Only if they are gone for good, run {}, which can lose acknowledged writes ({}).":
+    "되살릴 수 없을 때만 {0} 명령을 실행하세요. 응답받은 쓰기를 잃을 수 있습니다({1}).",
+  "A ring change has {} of {} copies left to move.": "링 변경으로 옮길 복제본 {1}개 중 {0}개가 남았습니다.",
+  "A ring change was requested ({}) and has not begun.": "요청한 링 변경({0})이 아직 시작되지 않았습니다.",
+  "Wait.": "기다리세요.",
+  "`moim status` shows {} progress.": "진행 상황은 `moim status`로 볼 수 있습니다.",
+  "It is stuck: {}.": "변경이 멈췄습니다: {0}.",
+  "It waits: {}.": "변경이 대기 중입니다: {0}.",
+  "Start the missing members, or if they are lost for good, run {}.":
+    "빠진 노드를 시작하세요. 되살릴 수 없다면 {0} 명령을 실행하세요.",
+  "Free space, or restart it with a lower --weight, or insist with {}.":
+    "공간을 확보하거나 --weight를 낮춰 재시작하세요. 강행하려면 {0} 옵션을 쓰세요.",
+  "Remove the cause, or cancel the change with {} ({}).": "원인을 없애거나 {0} 명령으로 변경을 취소하세요({1}).",
+  "The servers run different versions: {}.": "서버의 버전이 서로 다릅니다: {0}.",
+  "Upgrade the remaining servers one at a time, and wait for /readyz after each.":
+    "남은 서버를 하나씩 업그레이드하고, 그때마다 /readyz를 기다리세요.",
+  "The upgrade is not finished: the cluster is at feature level {}, and this version supports level {}.":
+    "업그레이드가 끝나지 않았습니다. 클러스터의 기능 수준은 {0}이고, 이 버전은 {1}까지 지원합니다.",
+  "When you no longer need to go back to the older version, run {}.":
+    "이전 버전으로 되돌릴 필요가 없어지면 {0} 명령을 실행하세요.",
+  "Run {} to see which nodes hold it up, and then {}.":
+    "{0} 명령으로 어느 노드 때문인지 확인한 뒤 {1} 명령을 실행하세요.",
+
+  // Copies, zones and transfers
+  "The copies were not counted, because the node that was asked runs an older version.":
+    "요청을 받은 노드가 이전 버전이어서 복제본을 세지 못했습니다.",
+  "Upgrade it, or name an upgraded node with --addr.":
+    "그 노드를 업그레이드하거나 --addr로 업그레이드된 노드를 지정하세요.",
+  "{} of {} partitions of {} have only owners that are refilling or down.":
+    "{2}의 파티션 {1}개 중 {0}개는 담당 노드가 모두 데이터를 다시 채우는 중이거나 내려가 있습니다.",
+  "Their keys cannot be read yet.": "해당 키는 아직 읽을 수 없습니다.",
+  "Start any server that is down, and let the refills end.":
+    "내려간 서버를 시작하고 다시 채우기가 끝나기를 기다리세요.",
+  "A refilling server keeps the data that it has, also if another server is removed ({}).":
+    "다시 채우는 중인 서버는 다른 서버가 제거되어도 가진 데이터를 유지합니다({0}).",
+  "{} of {} partitions of {} have no live copy.": "{2}의 파티션 {1}개 중 {0}개에 살아 있는 복제본이 없습니다.",
+  "Their keys cannot be read.": "해당 키는 읽을 수 없습니다.",
+  "Bring back the servers that are down, with their disks.": "내려간 서버를 기존 디스크와 함께 다시 시작하세요.",
+  "They hold the only copies, so removing them from the cluster gives these keys up.":
+    "복제본이 그 서버에만 있으므로 클러스터에서 제거하면 이 키를 잃습니다.",
+  "Bring back the servers that are down, or remove those that are gone for good.":
+    "내려간 서버를 다시 시작하고, 되살릴 수 없는 서버는 제거하세요.",
+  "Do not stop another server until all copies are back.": "복제본이 모두 돌아올 때까지 다른 서버를 멈추지 마세요.",
+  "{} of {} partitions of {} have only one live copy left.":
+    "{2}의 파티션 {1}개 중 {0}개는 살아 있는 복제본이 하나뿐입니다.",
+  "{} of {} partitions of {} lack a copy.": "{2}의 파티션 {1}개 중 {0}개는 살아 있는 복제본이 설정보다 적습니다.",
+  "The keys of {} should have {} copies, but there are machines for only {}.":
+    "{0}의 키는 복제본이 {1}개여야 하지만 장비가 부족해 {2}개만 둘 수 있습니다.",
+  "Add servers on other machines ({}), or lower n ({}).": "다른 장비에 서버를 추가하거나({0}) n을 낮추세요({1}).",
+  "{} of {} lost all copies with the removal of {}; their older keys are missing unless a removed node has handed them over.":
+    "{2} 노드를 제거하면서 {1}의 {0}가 복제본을 모두 잃었습니다. 제거된 노드가 넘겨주지 않았다면 그 전의 키는 없습니다.",
+  "If a removed server still has its disk, start it within {}.":
+    "제거된 서버에 디스크가 남아 있다면 {0} 안에 시작하세요.",
+  "It hands the keys over.": "그 서버가 키를 넘겨줍니다.",
+  "Namespace {} is being restored, so its clients get -LOADING.":
+    "{0} 네임스페이스를 복원하는 중이어서 클라이언트가 -LOADING 오류를 받습니다.",
+  "If the restore is not running, continue it with {}, or give it up with {}.":
+    "복원이 실행 중이 아니라면 {0} 명령으로 이어 가거나 {1} 요청으로 포기하세요.",
+  "{} are all in one zone, so its failure would take all their copies.":
+    "{0}가 모두 한 존에 있어, 그 존에 장애가 나면 모든 복제본을 쓸 수 없게 됩니다.",
+  "{} are in only two zones ({}), so the failure of one zone can take the majority of a key's {} copies.":
+    "{0}가 두 존({1})에만 있어, 존 하나의 장애로 복제본 {2}개 중 과반수를 쓰지 못할 수 있습니다.",
+  "Place the servers in three or more zones, and name each server's zone with node.zone.":
+    "서버를 세 개 이상의 존에 배치하고 node.zone으로 각 서버의 존을 지정하세요.",
+  "The {} has made no progress for {}, with {} left.": "{0} 작업이 {1} 동안 진행되지 않았고, {2}가 남았습니다.",
+  "The server cannot read these partitions, so their deleted keys stay on disk.":
+    "서버가 이 파티션을 읽지 못해 삭제된 키가 디스크에 남습니다.",
+  "Look for disk errors in its log.": "로그에서 디스크 오류를 찾아보세요.",
+  "Make sure that the other owners are up, and that the receiver has disk space and a correct clock.":
+    "다른 담당 노드가 동작하는지, 받는 노드의 디스크 공간과 시계에 문제가 없는지 확인하세요.",
+  "The transfer then resumes by itself.": "그러면 전송이 자동으로 재개됩니다.",
+  "Deleted keys have not been reclaimed for {}, because node {} is away.":
+    "{1} 노드가 내려가 있어 삭제된 키를 {0} 동안 정리하지 못했습니다.",
+  "Bring that node back, or remove it if it is gone for good.": "그 노드를 다시 시작하고, 되살릴 수 없다면 제거하세요.",
+
+  // Consistent namespaces
+  "The server has found that the owners of {} of consistent namespaces had different histories.":
+    "일관성 네임스페이스의 {0}에서 담당 노드들의 이력이 서로 달랐습니다.",
+  "Acknowledged writes were lost.": "응답받은 쓰기가 유실되었습니다.",
+  "Check the writes that are saved in the directory `diverged` of its data directory, and then restart the server.":
+    "데이터 디렉터리의 `diverged`에 저장된 쓰기를 확인한 뒤 서버를 재시작하세요.",
+  "See docs/{}.": "docs/{0} 문서를 참고하세요.",
+  "The server reaches no majority of the owners of {} of consistent namespaces, so it rejects requests for their keys.":
+    "일관성 네임스페이스의 {0}에서 담당 노드의 과반수에 연결할 수 없어, 이 서버가 해당 키의 요청을 거부합니다.",
+  "Bring back the servers that are down, or repair the network.":
+    "내려간 서버를 다시 시작하거나 네트워크를 복구하세요.",
+  "Only if they are gone for good, see {}.": "되살릴 수 없을 때만 {0} 문서를 따르세요.",
+  "Keep all other servers running until it has caught up.": "이 서버가 따라잡을 때까지 다른 서버를 멈추지 마세요.",
+  "The server has lost its disk, and cannot vote in {} of consistent namespaces yet.":
+    "서버가 디스크를 잃어 일관성 네임스페이스의 {0}에서 아직 투표할 수 없습니다.",
+  "The server is copying {} of consistent namespaces.": "서버가 일관성 네임스페이스의 {0}를 복사하는 중입니다.",
+  "The server is {} log entries behind in {} of consistent namespaces.":
+    "서버가 일관성 네임스페이스의 {1}에서 로그 항목 {0}개만큼 뒤처져 있습니다.",
+  "The keys of consistent {} have only {}, so the failure of one server makes them unavailable.":
+    "일관성 {0}의 키는 {1}에만 있어, 서버 하나에 장애가 나면 사용할 수 없습니다.",
+  "Use at least three machines ({}), and n=3 or more ({}).":
+    "장비를 세 대 이상 쓰고({0}) n을 3 이상으로 설정하세요({1}).",
+  "One more failure would leave {} of consistent {} without a majority.":
+    "장애가 하나 더 나면 일관성 {1}의 {0}에서 과반수가 깨집니다.",
+  "Do not stop another server until then.": "그때까지 다른 서버를 멈추지 마세요.",
+
+  // Disks, clocks and open files
+  "Free space on that file system, enlarge it, delete keys, or add servers ({}).":
+    "파일 시스템의 공간을 비우거나 늘리세요. 키를 삭제하거나 서버를 추가해도 됩니다({0}).",
+  "The server found damaged data {}, and kept it last as {}.":
+    "서버가 손상된 데이터를 {0} 발견했고, 마지막 것은 {1}에 보관했습니다.",
+  "Check the disk and the memory (smartctl, kernel log).": "디스크와 메모리를 점검하세요(smartctl, 커널 로그).",
+  "Then delete the data.corrupt-* directories in its data directory.":
+    "그런 다음 데이터 디렉터리의 data.corrupt-* 디렉터리를 삭제하세요.",
+  "The disk is {} % full, with {} left.": "디스크 사용률은 {0}%이고 남은 공간은 {1}입니다.",
+  "A commit did not fit, so the server stores nothing, not even deletions.":
+    "커밋할 공간이 없어 서버가 삭제를 포함해 아무것도 저장하지 못합니다.",
+  "The server rejects new values (node.disk_used_percent_max is {}).":
+    "서버가 새 값을 거부합니다(node.disk_used_percent_max: {0}).",
+  "The server will reject new values above {} %.": "{0}%를 넘으면 서버가 새 값을 거부합니다.",
+  "Correct that machine's clock and keep it synchronised with NTP ({}).":
+    "그 장비의 시계를 맞추고 NTP로 동기화하세요({0}).",
+  "The clocks of most servers are {} the clock of this machine.": "대다수 서버의 시계가 이 장비보다 {0}.",
+  "Find out which side is right.": "어느 쪽이 맞는지 확인하세요.",
+  "Keys expire by the servers' clocks.": "키는 서버의 시계를 기준으로 만료됩니다.",
+  "The server's clock is {} the clocks of the other servers.": "이 서버의 시계가 다른 서버보다 {0}.",
+  "Writes fail when clocks differ by more than {} ({}).": "시계가 {0} 넘게 차이 나면 쓰기가 실패합니다({1}).",
+  "The server's clock was set back, and its timestamps are still {} ahead.":
+    "서버의 시계를 되돌렸지만 타임스탬프는 아직 {0} 앞서 있습니다.",
+  "Until then, a ring change cannot finish.": "그때까지는 링 변경이 끝나지 않습니다.",
+  "Writes that failed while the clock was wrong can take effect then.":
+    "시계가 틀린 동안 실패한 쓰기가 그때 반영될 수 있습니다.",
+  "Wait, or refill the server from the others ({}).": "기다리거나 다른 서버에서 데이터를 다시 채우세요({0}).",
+  "Raise the hard limit ({}) and restart the server, or lower {} and {}.":
+    "하드 한도(ulimit -Hn, systemd의 LimitNOFILE=, Docker의 --ulimit nofile=)를 높이고 재시작하거나 {1}, {2} 설정을 낮추세요.",
+  "The server has {} files and connections open, and may open {}.":
+    "서버가 파일과 연결을 {0}개 열고 있으며 한도는 {1}개입니다.",
+  "The server may open only {} files, so it accepts fewer connections than its settings allow.":
+    "서버가 파일을 {0}개만 열 수 있어 설정보다 적은 수의 연결만 받습니다.",
+
+  // Servers and their addresses
+  "A server answers at the address of node {}, but has no peer connection to this node.":
+    "{0} 노드의 주소에서 서버가 응답하지만 이 노드와 피어 연결이 없습니다.",
+  "It was not sent the password, so it was not checked.": "비밀번호를 보내지 않았으므로 그 서버는 진단하지 못했습니다.",
+  "Node {} runs an older version, which sends no reports to other servers.":
+    "{0} 노드는 다른 서버에 상태를 보고하지 않는 이전 버전입니다.",
+  "It was not checked.": "이 노드는 진단하지 못했습니다.",
+  "Upgrade it.": "업그레이드하세요.",
+  "Until then, `moim doctor` can check it.": "그때까지는 `moim doctor`로 진단할 수 있습니다.",
+  "Node {} is connected to its peers, but sent no report: {}.":
+    "{0} 노드가 다른 노드와 연결되어 있지만 상태를 보고하지 않았습니다: {1}.",
+  "If this lasts, run `moim doctor` and read that server's log.":
+    "계속되면 `moim doctor`를 실행하고 그 서버의 로그를 확인하세요.",
+  "Node {} is connected to its peers, but does not answer at its advertised HTTP address: {}.":
+    "{0} 노드가 다른 노드와 연결되어 있지만 공개한 HTTP 주소에서는 응답하지 않습니다: {1}.",
+  "Node {} answers at the HTTP address that node {} advertises.":
+    "{1} 노드가 공개한 HTTP 주소에서 {0} 노드가 응답합니다.",
+  "Node {} answers neither its peers nor HTTP requests: {}.":
+    "{0} 노드가 다른 노드에도 HTTP 요청에도 응답하지 않습니다: {1}.",
+  "Start the server, or restart it if it hangs.": "서버를 시작하세요. 멈춰 있다면 재시작하세요.",
+  "If it is gone for good, run {}, and then the same command without --dry-run.":
+    "되살릴 수 없다면 {0} 명령을 실행한 뒤 --dry-run을 빼고 다시 실행하세요.",
+  "Check {} and {} on that server, and any firewall in between.":
+    "그 서버의 {0}, {1} 설정과 중간의 방화벽을 확인하세요.",
+  "Keep all other servers running until the refill ends.": "다시 채우기가 끝날 때까지 다른 서버를 멈추지 마세요.",
+  "The refill may be waiting for a server that is down.": "다시 채우기가 내려간 서버를 기다리고 있을 수 있습니다.",
+  "Start that server, or remove it if it is gone for good ({}).":
+    "그 서버를 시작하고, 되살릴 수 없다면 제거하세요({0}).",
+  "The server has halted, and will not recover by itself: {}.": "서버가 정지했으며 스스로 복구되지 않습니다: {0}.",
+  "Read its log, remove the cause, and restart it.": "로그에서 원인을 찾아 해결한 뒤 재시작하세요.",
+  "If the disk is broken, replace it like a lost disk ({}).":
+    "디스크가 고장 났다면 디스크를 잃었을 때의 절차대로 교체하세요({0}).",
+  "The server is not ready: {}.": "서버가 준비되지 않았습니다: {0}.",
+  "It serves clients meanwhile.": "그동안에도 클라이언트의 요청은 처리합니다.",
+  "Resolve the other findings first.": "다른 진단 결과를 먼저 해결하세요.",
+  "If none explains it, read the server's log.": "그래도 원인을 알 수 없으면 서버의 로그를 확인하세요.",
+  "The server has lost its data, and reaches no member that has the cluster record.":
+    "서버가 데이터를 잃었고, 클러스터 레코드를 가진 노드에 연결할 수 없습니다.",
+  "It does not found a new cluster.": "새 클러스터를 만들지는 않습니다.",
+  "Start a server that still has its data.": "데이터가 남아 있는 서버를 시작하세요.",
+  "If there is none, start a new cluster with empty directories and restore a backup ({}).":
+    "그런 서버가 없다면 빈 디렉터리로 새 클러스터를 만들고 백업을 복원하세요({0}).",
+  "The server does not serve {} in at least one namespace.":
+    "서버가 하나 이상의 네임스페이스에서 {0}의 요청을 처리하지 않습니다.",
+  "It has lost data there, and too few other owners are intact, so an acknowledged write may be gone.":
+    "그곳의 데이터를 잃었고 온전한 담당 노드도 부족해, 응답받은 쓰기가 사라졌을 수 있습니다.",
+  "Run `moim cluster recover --dry-run`.": "`moim cluster recover --dry-run`을 실행하세요.",
+  "A recovery accepts the loss and continues with the data that is left ({}).":
+    "복구하면 유실을 받아들이고 남은 데이터로 계속합니다({0}).",
+  "This machine cannot connect to the advertised {} address {}: {}.":
+    "이 장비에서 공개된 {0} 주소({1})에 연결할 수 없습니다: {2}.",
+  "Other machines cannot use the advertised {} address {}.": "공개된 {0} 주소({1})는 다른 장비에서 쓸 수 없습니다.",
+  "The server runs, but has no peer connection to {}.": "서버는 동작하지만 다음 서버와 피어 연결이 없습니다: {0}.",
+  "Its advertised peer address is {}.": "이 서버가 공개한 피어 주소는 {0}입니다.",
+  "All servers need the same secret.": "모든 서버의 시크릿이 같아야 합니다.",
+  "The server's log says why a peer was rejected.": "연결을 거부한 이유는 서버의 로그에 있습니다.",
+};
+
+/** The texts in the gaps of sentences, and reasons that are shown alone. */
+export const PHRASES = {
+  // Why a node is not ready
+  "shard {#}: {}": "샤드 {0}: {1}",
+  "{}; {}": "{0}. {1}",
+  "this node reaches only {#} of {#} members, including itself, which is too few for reads and writes":
+    "노드 {1}개 중 자신을 포함해 {0}개에만 연결되어 읽고 쓸 수 없습니다",
+  "no answer from {}": "응답이 없는 주소는 {0}입니다",
+  "start them or check the network, or if they have moved, put their new addresses into node.found":
+    "그 서버를 시작하거나 네트워크를 확인하세요. 주소가 바뀌었다면 node.found에 새 주소를 넣으세요",
+  "this node has left the cluster or was removed from it": "이 노드는 클러스터에서 제외되었습니다",
+  "this node's clock is {} the clocks of most members, which is more than cluster.max_clock_skew_ms allows":
+    "이 노드의 시계가 대다수 노드보다 {0}. cluster.max_clock_skew_ms의 허용 범위를 넘습니다",
+  "correct the clock": "시계를 맞추세요",
+  "{#} of {#} founding members have met": "최초 구성 노드 {1}개 중 {0}개가 연결되었습니다",
+  "start the others, or check --found on each": "나머지를 시작하거나 각 서버의 --found를 확인하세요",
+  "refilling from other replicas after data loss: {#} of {#} partitions done":
+    "잃은 데이터를 다른 복제본에서 채우는 중입니다(파티션 {1}개 중 {0}개 완료)",
+  "starting: waiting for {#} {} to confirm that this node's data is current":
+    "데이터가 최신인지 노드 {0}개의 확인을 기다리는 중입니다",
+  "joining the cluster at node.join (--join)": "node.join(--join)의 클러스터에 합류하는 중입니다",
+  "if this takes more than a few seconds, this node's log gives the reason":
+    "몇 초 넘게 걸리면 이 노드의 로그에서 이유를 확인하세요",
+  "catching up in consistent namespaces: this node cannot vote in {} yet":
+    "일관성 네임스페이스를 따라잡는 중이어서 {0}에서 아직 투표할 수 없습니다",
+  "this node is stopping": "이 노드가 종료하는 중입니다",
+  "shard {#} of this server is not running, or is overloaded":
+    "이 서버의 {0}번 샤드가 동작하지 않거나 과부하 상태입니다",
+  "it gives no reason": "이유는 알 수 없습니다",
+
+  // Why a ring change waits
+  "there is no majority: {#} of {#} members can vote, and {#} are needed (missing: {})":
+    "노드 {1}개 중 {0}개만 투표할 수 있어 과반수인 {2}개에 못 미칩니다(빠진 노드: {3})",
+  "{} is down: start it, or if it is gone for good, run {}":
+    "{0} 노드가 내려가 있습니다. 다시 시작하고, 되살릴 수 없다면 {1} 명령을 실행하세요",
+  "{} runs a version of Moim that cannot change the ring: upgrade it, or run {}":
+    "{0} 노드는 링을 바꿀 수 없는 버전입니다. 업그레이드하거나 {1} 명령을 실행하세요",
+  "the disk of {} is full: free space on it, add a server ({}), or run {}":
+    "{0} 노드의 디스크가 가득 찼습니다. 공간을 비우거나 서버를 추가하거나({1}) {2} 명령을 실행하세요",
+  "{} is refilling after data loss: the change continues when the refill is done (see {})":
+    "{0} 노드가 잃은 데이터를 다시 채우는 중입니다. 끝나면 변경이 계속됩니다({1} 참고)",
+  "the members have not agreed on the change: if this lasts, run {}, or withdraw the change with {}":
+    "노드들이 아직 변경에 합의하지 않았습니다. 계속되면 {0} 명령을 실행하거나 {1} 명령으로 취소하세요",
+  "all data has moved, but the members have not agreed to end the change: if this lasts, run {}":
+    "데이터는 모두 옮겼지만 노드들이 아직 변경 종료에 합의하지 않았습니다. 계속되면 {0} 명령을 실행하세요",
+  "no data has moved for over {} (unfinished: {}): run {} to check disks, clocks and links, or run {}":
+    "{0} 넘게 데이터가 이동하지 않았습니다(미완료: {1}). {2} 명령으로 디스크, 시계, 연결을 점검하거나 {3} 명령을 실행하세요",
+  "it makes no progress": "진행되지 않습니다",
+
+  // Why a server or a replica does not answer
+  unreachable: "연결할 수 없음",
+  "no answer in {#} ms": "{0} ms 동안 응답 없음",
+  "not ready": "준비 안 됨",
+  overloaded: "과부하",
+  "its disk failed": "디스크 오류",
+  "lacks the namespace or has a different policy for it": "네임스페이스가 없거나 설정이 다름",
+  "the request timed out": "요청 시간이 초과되었습니다",
+  "Connection refused": "연결이 거부되었습니다",
+  "Connection reset by peer": "연결이 끊어졌습니다",
+  "No route to host": "호스트로 가는 경로가 없습니다",
+  "{} (os error {#})": "{0}",
+  "node {} has taken its address": "{0} 노드가 그 주소를 쓰고 있습니다",
+  "it answered with status {#}": "응답 상태가 {0}입니다",
+  "its answer is not valid": "응답이 올바르지 않습니다",
+  "the node's server has sent no history": "이 노드의 서버가 기록을 보내지 않았습니다",
+
+  // Names, counts and times
+  "expired on {}": "{0}에 만료되었습니다",
+  "expires on {}": "{0}에 만료됩니다",
+  "is not valid before {}": "{0}부터 유효합니다",
+  "{} ahead of": "{0} 빠릅니다",
+  "{} behind": "{0} 느립니다",
+  "{} and {#} more": "{0} 외 {1}개",
+  "namespace {}": "네임스페이스 {0}",
+  "namespaces {}": "네임스페이스 {0}",
+  "The servers": "서버",
+  "The servers of data centre {}": "{0} 데이터 센터의 서버",
+  "{} (protocol {}) on {}": "{2}의 버전은 {0}(프로토콜 {1})",
+  "{} (older protocol) on {}": "{1}의 버전은 {0}(이전 프로토콜)",
+  "node {} at {}, {}": "{0}({1}), {2}",
+  "node {} at {}": "{0}({1})",
+  "copy of consistent groups": "일관성 그룹 복사",
+  "transfer of large collections": "큰 컬렉션 전송",
+  "comparison with node {}": "{0} 노드와의 비교",
+  "handoff to node {}": "{0} 노드로의 힌트 전달",
+  refill: "다시 채우기",
+  repair: "복구",
+  sweep: "정리",
+  "1 partition": "파티션 1개",
+  "{#} partitions": "파티션 {0}개",
+  "1 owner": "담당 노드 1개",
+  "{#} owners": "담당 노드 {0}개",
+  "1 group": "그룹 1개",
+  "{#} groups": "그룹 {0}개",
+  "1 collection": "컬렉션 1개",
+  "{#} collections": "컬렉션 {0}개",
+  "1 object": "객체 1개",
+  "{#} objects": "객체 {0}개",
+  "1 time": "1번",
+  "{#} times": "{0}번",
+  "{#} s": "{0}초",
+  "{#}s": "{0}초",
+  "{#}m": "{0}분",
+  "{#}h": "{0}시간",
+  "{#}d": "{0}일",
+  "{#}m {#}s": "{0}분 {1}초",
+  "{#}h {#}m": "{0}시간 {1}분",
+  "{#}d {#}h": "{0}일 {1}시간",
+};

@@ -1,0 +1,76 @@
+//! Reads the length and the first elements of a collection of any size, for the key inspector.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use moim_commands::program::{Code, ProgramResult};
+use moim_commands::{EncodedReply, OwnedArguments};
+use moim_node::Outcome;
+use moim_node::api::{Action, Intent};
+use moim_node::program::Program;
+
+use super::document::Preview;
+use super::operation::{NamespacedKey, Wanted, unexpected};
+use super::problem::{Kind, Refusal};
+use super::site::Site;
+
+const ELEMENTS_MAX: usize = 20;
+
+/// The most parts of an element. Only a stream's entries have more than two.
+const PARTS_MAX: usize = 21;
+const PART_BYTES_MAX: usize = 512;
+
+/// Reads a collection whose type, as `TYPE` names it, is `kind`.
+pub(super) async fn read(
+    site: &Site,
+    place: &NamespacedKey,
+    kind: &str,
+    timeout_ms: Option<u32>,
+) -> Result<Preview, Refusal> {
+    let last = ELEMENTS_MAX - 1;
+    let (count, list, arguments, width) = match kind {
+        "hash" => ("hlen", "hscan", format!("0 count {ELEMENTS_MAX}"), 2),
+        "set" => ("scard", "sscan", format!("0 count {ELEMENTS_MAX}"), 1),
+        "zset" => ("zcard", "zrange", format!("0 {last} withscores"), 2),
+        "stream" => ("xlen", "xrange", format!("- + count {ELEMENTS_MAX}"), 1),
+        _ => ("llen", "lrange", format!("0 {last}"), 1),
+    };
+    let wanted = Wanted { timeout_ms, ..Wanted::default() };
+    let length = run(site, place, count, "", wanted).await?.integer().ok_or_else(unexpected)?;
+    let mut items = run(site, place, list, &arguments, wanted).await?.elements();
+    if list.ends_with("scan") {
+        // The elements follow the cursor.
+        items = items.and_then(|page| page.get(1)?.elements());
+    }
+    let items = items.ok_or_else(unexpected)?;
+    let elements = items.chunks(width).take(ELEMENTS_MAX).map(parts).collect();
+    Ok(Preview { length: length.unsigned_abs(), elements })
+}
+
+/// Returns the strings in replies, which may be nested.
+fn parts(replies: &[EncodedReply]) -> Vec<String> {
+    let of = |reply: &EncodedReply| match reply.bulk() {
+        Some(bytes) => vec![STANDARD.encode(&bytes[..bytes.len().min(PART_BYTES_MAX)])],
+        None => parts(&reply.elements().unwrap_or_default()),
+    };
+    replies.iter().flat_map(of).take(PARTS_MAX).collect()
+}
+
+async fn run(
+    site: &Site,
+    place: &NamespacedKey,
+    command: &str,
+    arguments: &str,
+    wanted: Wanted,
+) -> Result<EncodedReply, Refusal> {
+    let mut words = vec![command.as_bytes(), &place.key];
+    words.extend(arguments.split_whitespace().map(str::as_bytes));
+    let program = Program::of(Code::single(OwnedArguments::gather(words.iter().copied())), []);
+    match place.send(site, Action::Run(Box::new(program)), wanted).await? {
+        Outcome::Ran(ProgramResult::Done { reply, .. }) => match reply.error_text() {
+            Some(error) => Err(Kind::BadRequest.because(String::from_utf8_lossy(error))),
+            None => Ok(reply),
+        },
+        Outcome::Failed(failure) => Err(site.refuse(&failure, Intent::Read)),
+        _ => Err(unexpected()),
+    }
+}
