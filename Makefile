@@ -3,7 +3,8 @@
 #   ARGS="…"         extra arguments for dev, e2e, differential, bench and measure
 #   CRATES="…"       the crates that `make check` tests; by default those that differ from the main branch
 #   ENGINE=memory    the same as ARGS="--engine memory": nodes keep no data when they stop
-#   MOIM=PATH        a `moim` binary for `make e2e` and `make measure` to use instead of building one
+#   MOIM=PATH        a `moim` binary for `make e2e`, `make measure` and `make dist` to use instead of building one
+#   CROSS=TARGET     a second target for `make dist`, such as aarch64-unknown-linux-musl
 #   SIMULATION="…"   a command to run instead of the simulator's sweep
 
 ARGS ?=
@@ -30,6 +31,7 @@ RELEASE_MOIM = $(or $(MOIM),$(BINARIES)/release/moim)
 
 help:
 	@echo 'make dev           build Moim and start a three-node cluster on this machine'
+	@echo 'make dist          build a static program, a Debian package and an OCI image in target/dist'
 	@echo 'make check         quick check: format, lints, and the tests of the crates you changed; CRATES="moim-node"'
 	@echo 'make test          everything that must pass: format, lints, licences, docs, tests, comparison with Redis, simulation'
 	@echo 'make e2e           all scenarios on real processes, including the long ones; ARGS=crashes selects by name'
@@ -45,6 +47,14 @@ help:
 dev: bootstrap
 	$(CARGO) build --profile $(PROFILE) -p moim --no-default-features
 	"$(BINARIES)/$(PROFILE)/moim" dev $(ENGINE_ARGS) $(ARGS)
+
+dist: BOOTSTRAP = --dist
+dist: TARGETS = $(shell uname -m)-unknown-linux-musl $(CROSS)
+dist: bootstrap
+	$(if $(MOIM),,rustup target add $(TARGETS))
+	$(if $(MOIM),,CARGO_PROFILE_RELEASE_DEBUG=false CARGO_PROFILE_RELEASE_STRIP=symbols \
+	  $(CARGO) build --release --locked -p moim $(addprefix --target ,$(TARGETS)))
+	scripts/dist $(or $(MOIM),$(foreach target,$(TARGETS),"$(BINARIES)/$(target)/release/moim"))
 
 static-checks: BOOTSTRAP = --checks
 static-checks: bootstrap
