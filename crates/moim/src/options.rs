@@ -12,10 +12,10 @@ use crate::tls::TlsFlags;
 /// The default HTTP address of a node.
 pub(crate) const ADDRESS_DEFAULT: &str = "127.0.0.1:7379";
 
-/// Where the first node of a cluster of `moim dev` is.
+/// The HTTP address of the first node of `moim dev`.
 pub(crate) const ADDRESS_DEV: &str = "127.0.0.1:8001";
 
-/// How to answer.
+/// The output format.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Output {
     /// Print results and errors as JSON.
@@ -23,7 +23,7 @@ pub(crate) struct Output {
     pub(crate) json: bool,
 }
 
-/// Which node to ask, and how to answer.
+/// The node, the credentials and the output format.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Connection {
     /// The HTTP address of any node. The default is 127.0.0.1:7379 or, if nothing listens there, the first
@@ -46,7 +46,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// The password, from wherever it is.
+    /// Returns the password from the file or the environment.
     pub(crate) fn secret(&self) -> Result<Option<String>, Trouble> {
         let Some(path) = &self.password_file else { return Ok(self.password.clone()) };
         let password = read_password(path)
@@ -58,7 +58,7 @@ impl Connection {
     }
 }
 
-/// Which namespace.
+/// The choice of a namespace.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct InNamespace {
     /// The namespace: 0 to 15, or a name.
@@ -74,7 +74,7 @@ pub(crate) struct Patience {
     pub(crate) timeout: Option<String>,
 }
 
-/// Checks a duration here, so that a mistyped one is a usage error; the server reads it.
+/// Validates a duration, so that a mistake is a usage error. The server gets the original text.
 pub(crate) fn duration(text: &str) -> Result<String, String> {
     moim_api::duration::parse_ms(text).map(|_ms| text.to_owned())
 }

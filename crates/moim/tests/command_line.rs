@@ -54,7 +54,7 @@ fn err(output: &Output) -> &str {
     str::from_utf8(&output.stderr).unwrap()
 }
 
-/// Runs a command that must succeed; gives its output back.
+/// Runs a command that must succeed, and returns its output.
 fn done(arguments: &[&str]) -> String {
     let output = run(arguments);
     assert_eq!(code(&output), 0, "{arguments:?}: {}{}", out(&output), err(&output));
@@ -65,7 +65,7 @@ fn serve() -> Server {
     serve_with(&[], &[])
 }
 
-/// A server with more settings, and what its clients need to say.
+/// Starts a server with more settings. `login` has the flags that its clients need.
 fn serve_with(settings: &[&str], login: &[&str]) -> Server {
     let data = tempfile::tempdir().unwrap();
     let free: Vec<_> = (0..4).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
@@ -192,7 +192,7 @@ fn values_come_and_go() {
 fn a_number_below_zero_is_no_flag() {
     let server = serve();
     let at = ["--addr", server.address.as_str()];
-    // In front: what follows -- is no flag.
+    // The address comes first, because flags after -- would be taken as values.
     let with = |words: &[&str]| done(&[&words[..1], &at, &words[1..]].concat());
     for value in [&["-5"][..], &["-0.5"], &["--", "-x"], &["--", "--"]] {
         with(&[&["put", "temp"], value].concat());
@@ -315,7 +315,7 @@ fn mistakes_are_explained() {
     assert!(printed.contains("zone = \"here\"") && printed.contains("[cluster]"), "{printed}");
 }
 
-/// Plays a node as long as the test runs: it answers requests, by their first lines, with documents. Gives its address back.
+/// Starts a fake node, and returns its address. `answer` maps the first line of a request to a document.
 fn pretend(answer: impl Fn(&str) -> String + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -391,7 +391,7 @@ fn a_repair_without_some_nodes_is_not_done() {
         pretend(move |request| match request.split(' ').collect::<Vec<_>>()[..2] {
             ["GET", "/v1/nodes"] => nodes.clone(),
             ["POST", "/v1/repair"] => begun.clone(),
-            // Asked how far it is, it has forgotten.
+            // The node has forgotten the repair when it is asked for the progress.
             _ => json(&Repairs::default()),
         })
     };
@@ -510,7 +510,7 @@ fn a_cluster_goes_on_with_the_nodes_that_it_had() {
     assert_eq!(done(&["get", "greeting", "--addr", &http(2)]), "hello");
 }
 
-/// Starts a cluster in the foreground, ends it as whoever ends a make that runs it, and says what it said after that.
+/// Starts a cluster in the foreground, and signals it twice, as happens under make. Returns its output after that.
 fn ended_twice_at_once(data: &str) -> String {
     let mut child = moim(&["dev", "--data", data])
         .stdout(Stdio::piped())
@@ -522,7 +522,7 @@ fn ended_twice_at_once(data: &str) -> String {
     let pid = Pid::from_raw(i32::try_from(child.id()).unwrap()).unwrap();
     for _ in 0..2 {
         kill_process(pid, Signal::TERM).unwrap();
-        // One that has not been taken is not counted twice.
+        // The kernel merges a signal with one that is still pending.
         std::thread::sleep(Duration::from_millis(20));
     }
     let rest: Vec<_> = said.map(Result::unwrap).collect();
@@ -558,7 +558,7 @@ impl Drop for Cluster<'_> {
     }
 }
 
-/// Where three nodes find their twelve ports free: probably, which is as good as it gets.
+/// Returns a base port at which the twelve ports of three nodes are probably free.
 fn free_base_port() -> u16 {
     /// Tests run in parallel, so a base is never given out twice.
     static LAST: std::sync::Mutex<u16> = std::sync::Mutex::new(0);

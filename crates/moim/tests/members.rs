@@ -18,17 +18,17 @@ use serde::de::DeserializeOwned;
 
 use cluster::{Cluster, Connection, PATIENCE};
 
-/// Keys before anybody comes.
+/// The number of keys before the ring changes.
 const KEYS: usize = 3_000;
-/// Comparing them takes as long as that of the keys in them.
+/// With more partitions, comparing them would dominate the test's time.
 const FEW_PARTITIONS: [&str; 1] = ["cluster.partitions=256"];
 /// Keys in one command.
 const KEYS_AT_ONCE: usize = 100;
-/// Where clients stay all the time.
+/// The servers that clients use throughout.
 const STAY: [usize; 2] = [0, 1];
-/// The one that leaves.
+/// The server that leaves.
 const LEAVES: usize = 2;
-/// The one that comes.
+/// The server that joins.
 const COMES: usize = 3;
 
 impl Cluster {
@@ -38,7 +38,7 @@ impl Cluster {
         command.env("MOIM_ADDR", http).args(words).stdin(Stdio::null()).output().unwrap()
     }
 
-    /// What a command that must succeed prints.
+    /// Runs a command that must succeed, and parses its output.
     fn ask<T: DeserializeOwned>(&self, words: &[&str]) -> T {
         let output = self.moim(&[words, &["--json"]].concat());
         let (out, err) = (text(&output.stdout), text(&output.stderr));
@@ -46,7 +46,7 @@ impl Cluster {
         serde_json::from_str(&out).unwrap_or_else(|error| panic!("{words:?}: {error}: {out}"))
     }
 
-    /// What a command that must be refused says.
+    /// Runs a command that must fail, and returns its error.
     fn refused(&self, words: &[&str]) -> String {
         let output = self.moim(words);
         assert_eq!(output.status.code(), Some(1), "{words:?}: {}", text(&output.stdout));
@@ -110,7 +110,7 @@ fn write(place: SocketAddr, enough: &AtomicBool) -> Vec<String> {
     written
 }
 
-/// One comes and takes its share, another hands its own over and ends.
+/// Adds one server, and makes another leave.
 fn change(cluster: &mut Cluster) {
     let plan = cluster.moim(&["node", "add", "--dry-run"]);
     let told = text(&plan.stdout);
@@ -201,7 +201,7 @@ fn a_member_that_is_gone_for_good_is_removed() {
         assert_eq!(text(&connection.call(&["GET", key]).unwrap().1), *key);
     }
 
-    // It was away, and hears of it now.
+    // The server was down, and learns of its removal now.
     cluster.launch(LEAVES);
     let ended = cluster.await_end(LEAVES);
     assert!(ended.success(), "{ended}\n{}", cluster.log(LEAVES));

@@ -19,12 +19,12 @@ use rustix::process::Signal;
 use cluster::{Cluster, Connection, NODES, PATIENCE};
 
 const CLIENTS: usize = 3;
-/// Writes of each client before something else happens to the cluster.
+/// The writes of each client between two faults.
 const WRITES: usize = 60;
 const VALUE_BYTES: usize = 2_048;
 
 impl Connection {
-    /// Whether the node has ended the connection while nothing was asked.
+    /// Whether the node has closed the idle connection.
     pub(crate) fn has_ended(&mut self) -> bool {
         let stream = self.0.get_mut();
         stream.set_nonblocking(true).unwrap();
@@ -34,7 +34,7 @@ impl Connection {
     }
 }
 
-/// What all clients know.
+/// The state that the clients share.
 #[derive(Default)]
 struct Clients {
     acknowledged: Mutex<Vec<String>>,
@@ -46,7 +46,7 @@ struct Clients {
 }
 
 impl Clients {
-    /// Writes keys of its own, each until it is acknowledged; on a failure, through the next node.
+    /// Writes this client's keys. A failed write is retried at the next node until it is acknowledged.
     fn run(&self, client: usize, nodes: &[SocketAddr]) {
         let (mut node, mut connection) = (client, None::<Connection>);
         for number in 0.. {
@@ -67,7 +67,7 @@ impl Clients {
                     },
                 );
                 let Ok(mut open) = open else {
-                    // Nothing was sent: the next one.
+                    // No command was sent, so this is not a failure.
                     node += 1;
                     std::thread::sleep(Duration::from_millis(5));
                     continue;
@@ -107,7 +107,7 @@ fn value(key: &str) -> String {
     value
 }
 
-/// Kills one node and stops another gently; returns what failed around the gentle stop.
+/// Kills one node, and stops another with SIGTERM. Returns the commands that failed during the second step.
 fn disturb(cluster: &mut Cluster, clients: &Clients) -> Vec<String> {
     clients.go_on();
     cluster.end(0, Signal::KILL);

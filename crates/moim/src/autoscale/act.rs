@@ -20,40 +20,40 @@ use crate::client::members::{Change, ChangeKind, command, find};
 use crate::dev;
 use crate::ending::Trouble;
 
-/// How often in a row something may fail before this gives up.
+/// The autoscaler exits after this many consecutive failures.
 const FAILURES_MAX: u32 = 8;
 
-/// The wait after the first failure; doubles with each, up to the longest.
+/// The wait after the first failure. It doubles with each further failure, up to a limit.
 const RETRY_FIRST: Duration = Duration::from_secs(30);
 const RETRY_LONGEST: Duration = Duration::from_mins(15);
 
-/// Whoever adds servers and takes them away.
+/// Adds and removes servers.
 #[derive(Debug)]
 pub(super) struct Actor {
     policy: Policy,
     pending: Option<Pending>,
-    /// Servers that were started here, and commands that have done what they were for: somebody has to wait for their end.
+    /// Child processes that must be reaped: servers, and commands that have done their job.
     children: Vec<Started>,
     failures: u32,
     not_before: Option<Instant>,
 }
 
-/// A change that was begun.
+/// A change in progress.
 #[derive(Debug)]
 enum Pending {
-    /// There were so many servers, and there is to be one more.
+    /// A server is being added. `before` is the earlier number of servers.
     Add { command: Started, began: Instant, before: usize },
-    /// The server at this address hands over what it has.
+    /// The server at this address is handing over its data.
     Leave { address: String, command: Option<Started> },
-    /// It has left, and whoever gives its machine back is at work.
+    /// The server has left, and the command that releases its machine is running.
     GiveBack { command: Started, began: Instant },
 }
 
-/// A process that was started here.
+/// A child process.
 #[derive(Debug)]
 struct Started {
     process: Child,
-    /// If it is a server.
+    /// Set if the process is a server.
     server: Option<OwnServer>,
 }
 
@@ -65,7 +65,8 @@ struct OwnServer {
 }
 
 impl OwnServer {
-    /// Whether its last word was that its data can go. One that was killed before may keep what is in no other place.
+    /// Whether the server's log says that its data can be deleted. A server that was killed earlier may have the only
+    /// copy.
     fn is_done(&self) -> bool {
         let log = std::fs::read_to_string(self.data.join("log"));
         log.is_ok_and(|log| log.contains(moim_server::server::HAS_LEFT))
@@ -73,12 +74,12 @@ impl OwnServer {
 }
 
 impl Started {
-    /// How it ended, if it ended badly.
+    /// Returns the exit status if the process has failed.
     fn failure(&mut self) -> Option<ExitStatus> {
         self.process.try_wait().ok().flatten().filter(|status| !status.success())
     }
 
-    /// Ends it and all that it started, if it still runs.
+    /// Kills the process and its children, if it still runs.
     fn end(&mut self) {
         if matches!(self.process.try_wait(), Ok(None)) {
             kill_process_group(Pid::from_child(&self.process), Signal::KILL).ok();
@@ -86,7 +87,7 @@ impl Started {
         }
     }
 
-    /// Whether it runs, or has data that may be wanted. What a server has that has left goes, once the others have it all.
+    /// Whether the process runs or its data may be needed. Deletes the data of a server that has handed all of it over.
     fn is_needed(&mut self) -> bool {
         if matches!(self.process.try_wait(), Ok(None)) {
             return true;
@@ -110,7 +111,8 @@ impl Actor {
         self.pending.is_some() || self.not_before.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Begins to add a server. The words that come back are news, also of a failure; many of these in a row are trouble.
+    /// Starts adding a server. Returns a line for the log, also after a failure. Too many failures in a row are an
+    /// error.
     pub(super) fn add(&mut self, cluster: &Observer, sample: &Sample) -> Result<String, Trouble> {
         let before = sample.servers.len();
         let began = Instant::now();
@@ -157,7 +159,7 @@ impl Actor {
         }
     }
 
-    /// Looks how far the change is; the words are news.
+    /// Checks the progress of the change, and returns a line for the log if there is news.
     pub(super) fn follow(&mut self, sample: &Sample) -> Result<Option<String>, Trouble> {
         self.children.retain_mut(Started::is_needed);
         match self.pending.take() {
@@ -194,13 +196,13 @@ impl Actor {
             };
             return self.failed(&what).map(Some);
         }
-        // Where nobody answers, it may have joined, and hold data.
+        // If no member answers, the server may have joined and may hold data.
         if began.elapsed() < self.timeout() || sample.servers.is_empty() {
             self.pending = Some(Pending::Add { command, began, before });
             return Ok(None);
         }
         if has_joined {
-            // Its share comes later, and the command may be the server itself.
+            // The server gets its share later, and the command may be the server itself.
             self.children.push(command);
             return Ok(Some(self.succeeded("the server has joined")));
         }
@@ -214,7 +216,7 @@ impl Actor {
         address: String,
         mut command: Option<Started>,
     ) -> Result<Option<String>, Trouble> {
-        // Where nobody answers, nobody has left.
+        // An empty sample means that no member answered, not that the server has left.
         let is_gone = !sample.servers.is_empty()
             && sample.servers.iter().all(|server| server.address != address);
         if is_gone {
@@ -284,7 +286,7 @@ impl Actor {
         Ok(format!("{what}; retrying in {} s or later", wait.as_secs()))
     }
 
-    /// Plays with a cluster of `moim dev`.
+    /// Starts a subcommand of `moim dev`.
     fn dev(&self, words: &[&str]) -> Result<Started, Trouble> {
         let program =
             std::env::current_exe().map_err(|error| Trouble::failed(error.to_string()))?;
@@ -294,12 +296,12 @@ impl Actor {
     }
 }
 
-/// How long to wait after so many failures in a row.
+/// Returns the wait after this many consecutive failures.
 fn retry_after(failures: u32) -> Duration {
     RETRY_FIRST.saturating_mul(1 << (failures - 1).min(16)).min(RETRY_LONGEST)
 }
 
-/// Starts a command; what it says is on standard error.
+/// Starts a command, with its output on standard error.
 fn start(words: &[String], variables: &[(&str, String)]) -> Result<Started, Trouble> {
     let (program, arguments) = words.split_first().ok_or_else(|| Trouble::failed("no command"))?;
     Command::new(program)
@@ -321,7 +323,7 @@ fn leave(cluster: &Observer, address: &str) -> Result<(), Trouble> {
     change.begin().map(|_begun| ())
 }
 
-/// Starts a server on this machine, on the ports behind those of the others.
+/// Starts a server on this machine, on the ports after those of the members.
 fn start_server(directory: &Path, cluster: &Observer) -> Result<Started, Trouble> {
     if cluster.node().user().is_some_and(|user| user != "default") {
         return Err(Trouble::failed(
@@ -332,7 +334,7 @@ fn start_server(directory: &Path, cluster: &Observer) -> Result<Started, Trouble
     let fault =
         |error: io::Error| Trouble::failed(format!("server_dir {}: {error}", directory.display()));
     let directory = directory.canonicalize().map_err(fault)?;
-    // A name that no server had: data of one that has left is refused.
+    // The directory must be new, because the cluster rejects the data of a server that has left.
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let data = directory.join(format!("server-{now}"));
     std::fs::create_dir(&data).map_err(fault)?;
@@ -395,7 +397,7 @@ mod tests {
         Observer::new(&Node::at("127.0.0.1:1".to_owned(), Duration::from_secs(1)), 0)
     }
 
-    /// Follows until there is news.
+    /// Polls the change until it reports something.
     fn news(actor: &mut Actor, sample: &Sample) -> String {
         for _ in 0..3_000 {
             if let Some(news) = actor.follow(sample).unwrap() {

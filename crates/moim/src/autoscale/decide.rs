@@ -17,20 +17,20 @@ pub(super) struct Sample {
     pub(super) at_ms: u64,
     /// Counts changes of the ring.
     pub(super) ring_version: u64,
-    /// Copies of a value: with fewer servers there are fewer of them.
+    /// The number of replicas, which is the minimum number of servers.
     pub(super) copies: u32,
-    /// Copies that a data centre must have, where they are counted by it.
+    /// The replicas that each data centre needs, if namespaces set them by data centre.
     pub(super) copies_within: BTreeMap<String, u32>,
     pub(super) servers: Vec<Server>,
     pub(super) obstacle: Option<Obstacle>,
 }
 
-/// Why a moment is none to change anything.
+/// The reason why a sample cannot justify a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Obstacle {
-    /// The ring changes, or a member is not there.
+    /// The ring is changing, or a member is unreachable.
     Unrest(String),
-    /// A server did not say how it is. If that is seldom, the other samples are enough.
+    /// A server sent no figures. If that is rare, the other samples suffice.
     Missing(String),
 }
 
@@ -44,25 +44,25 @@ pub(super) struct Server {
     pub(super) figures: Figures,
 }
 
-/// What is watched: processor time in percent, operations a second, the 99th percentile of latencies in milliseconds, and the
-/// disk in percent; in the order of [`Policy::ranges`].
+/// CPU use in percent, operations per second, p99 latency in milliseconds, and disk use in percent. The order is that
+/// of [`Policy::ranges`].
 pub(super) type Figures = [f64; 4];
 
-/// Which figures are those of all servers together; of the others the worst counts.
+/// Whether each figure is averaged over the servers. Otherwise the worst server counts.
 const IS_AVERAGED: [bool; 4] = [true, true, false, false];
 
-/// Which figures are shared out anew when a server goes. Latencies are not.
+/// Whether each figure is redistributed when a server leaves. Latency is not.
 const IS_SHARED: [bool; 4] = [true, true, false, true];
 
-/// What is to be done.
+/// The autoscaler's next action.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(tag = "decision", rename_all = "snake_case")]
 pub(super) enum Decision {
-    /// Nothing can be said now.
+    /// The samples allow no decision yet.
     Wait {
         reason: String,
     },
-    /// It is as it should be, or as good as it may get.
+    /// The size is right, or the policy allows no better one.
     Keep {
         reason: String,
     },
@@ -76,7 +76,7 @@ pub(super) enum Decision {
 }
 
 impl Decision {
-    /// How many servers there would then be; nothing if that cannot be said.
+    /// Returns the number of servers after this decision, if it is known.
     pub(super) fn servers(&self, present: u32) -> Option<u32> {
         match self {
             Self::Wait { .. } => None,
@@ -87,13 +87,13 @@ impl Decision {
     }
 }
 
-/// How far back samples are looked at, in milliseconds.
+/// Returns how long samples must be kept, in milliseconds.
 pub(super) fn memory_ms(policy: &Policy) -> u64 {
     u64::from(policy.add_after_ms.max(policy.remove_after_ms).max(policy.cool_down_ms))
         + 2 * u64::from(policy.sample_every_ms)
 }
 
-/// What is to be done by these samples, the latest one last.
+/// Decides from samples that are sorted oldest first.
 pub(super) fn decide(policy: &Policy, samples: &[Sample]) -> Decision {
     let wait = |reason: String| Decision::Wait { reason };
     let Some(latest) = samples.last() else {
@@ -124,7 +124,7 @@ pub(super) fn decide(policy: &Policy, samples: &[Sample]) -> Decision {
     grow(policy, steady, present).unwrap_or_else(|| shrink(policy, steady, (present, least)))
 }
 
-/// A server more, if a figure is too high.
+/// Adds a server if any figure is too high.
 fn grow(policy: &Policy, steady: &[Sample], present: u32) -> Option<Decision> {
     let averages = averages(steady, policy.add_after_ms)?;
     let too_high = |((name, _, max), average): (_, f64)| {
@@ -139,7 +139,7 @@ fn grow(policy: &Policy, steady: &[Sample], present: u32) -> Option<Decision> {
     })
 }
 
-/// A server less, if all figures are low and stay in range without it.
+/// Removes a server if all figures are low and would stay in range without it.
 fn shrink(policy: &Policy, steady: &[Sample], (present, least): (u32, u32)) -> Decision {
     let keep = |reason: &str| Decision::Keep { reason: reason.to_owned() };
     let (Some(latest), Some(averages)) = (steady.last(), averages(steady, policy.remove_after_ms))
@@ -162,8 +162,8 @@ fn shrink(policy: &Policy, steady: &[Sample], (present, least): (u32, u32)) -> D
     }
 }
 
-/// Takes one of the zone that has most, so that zones stay alike, from a data centre that has more than its copies; of these the
-/// one with the last address, which on one machine and in a `StatefulSet` is the youngest.
+/// Chooses a server of the largest zone, in a data centre with more servers than replicas. Among those it takes the
+/// highest address, which is the newest server on one machine and in a `StatefulSet`.
 fn remove(latest: &Sample, reason: String) -> Decision {
     let (mut centres, mut zones) = (BTreeMap::<_, u32>::new(), BTreeMap::<_, u32>::new());
     for server in &latest.servers {
@@ -179,8 +179,8 @@ fn remove(latest: &Sample, reason: String) -> Decision {
     }
 }
 
-/// Each figure over the last so many milliseconds; nothing if there are no samples for all of that time, or if half of them
-/// are not whole.
+/// Averages each figure over a period. Returns `None` if the samples do not cover it, or if half of them are
+/// incomplete.
 fn averages(steady: &[Sample], over_ms: u32) -> Option<Figures> {
     let (first, latest) = (steady.first()?, steady.last()?);
     let from_ms =
@@ -197,7 +197,7 @@ fn averages(steady: &[Sample], over_ms: u32) -> Option<Figures> {
 
 fn mean(figures: impl ExactSizeIterator<Item = f64>) -> f64 {
     let count = u32::try_from(figures.len().max(1)).unwrap_or(u32::MAX);
-    // The sum of nothing is -0.
+    // An empty sum is -0.
     (figures.sum::<f64>() + 0.0) / f64::from(count)
 }
 
@@ -233,7 +233,7 @@ mod tests {
         }
     }
 
-    /// So many servers that share a load, which would keep one busy to this percentage.
+    /// Returns a sample in which the servers share a load. `load` is in percent of one server.
     fn sample(second: u64, servers: u32, load: f64) -> Sample {
         let server = |number: u32| Server {
             address: format!("127.0.0.1:80{number:02}"),
@@ -367,12 +367,12 @@ mod tests {
             let obstacle = Some(Obstacle::Unrest("a member is down".to_owned()));
             all.push(Sample { obstacle, ..sample(before, servers, load) });
             prop_assert_eq!(kind(&all), "wait");
-            // It has just come back. Only what is too small has to grow.
+            // The member has just returned. Only a cluster below its minimum size must grow.
             all.extend(samples(before + 1..before + 2 + after, servers, load));
             prop_assert_eq!(kind(&all), if servers < 3 { "add" } else { "wait" });
         }
 
-        /// A constant load makes the cluster grow or shrink to where it stays.
+        /// Under a constant load, the cluster reaches a stable size.
         #[test]
         fn a_constant_load_comes_to_rest(first in 1_u32..9, load in 0.0..1e3) {
             let (mut servers, mut second) = (first, 0);

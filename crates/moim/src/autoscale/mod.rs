@@ -87,7 +87,7 @@ impl Arguments {
         Scaler::new(policy, &node, self.connection.output.json, &recommended).run(acts)
     }
 
-    /// Whom to ask. A cluster of `moim dev` says itself where it is.
+    /// Chooses the node to query. The addresses of a `moim dev` cluster come from its directory.
     fn node(&self, policy: &Policy) -> Result<Node, Trouble> {
         let mut connection = self.connection.clone();
         if connection.addr.is_none() && !policy.dev_dir.is_empty() {
@@ -95,7 +95,7 @@ impl Arguments {
             connection.addr = numbers.into_keys().next();
         }
         let node = Node::choose(&connection)?;
-        // A cluster that is not there may come; a wrong password will not become right.
+        // An unreachable cluster may start later, but a wrong password is permanent.
         match node.get::<Nodes>("/v1/nodes") {
             Err(trouble) if trouble.ending != Ending::Unavailable => Err(trouble),
             _ => Ok(node),
@@ -103,7 +103,7 @@ impl Arguments {
     }
 }
 
-/// Ends this program when it is told to. Changes that were begun go on by themselves.
+/// Exits on SIGINT or SIGTERM. A change in progress continues without this process.
 fn end_on_interrupt() -> Result<(), Trouble> {
     let fault = |error: std::io::Error| {
         Trouble::failed(format!("failed to set up signal handling: {error}"))
@@ -127,7 +127,7 @@ fn end_on_interrupt() -> Result<(), Trouble> {
     Ok(())
 }
 
-/// The loop, and what it has seen.
+/// The state of the autoscaler's loop.
 struct Scaler {
     policy: Policy,
     cluster: Observer,
@@ -135,11 +135,11 @@ struct Scaler {
     samples: Vec<Sample>,
     recommended: Recommended,
     json: bool,
-    /// What was said last, so that it is not said again and again.
+    /// The last logged decision, which is not logged again.
     said: Option<Decision>,
 }
 
-/// What is said of a decision. The names are for programs that read them: they stay.
+/// A decision as JSON. Programs rely on the field names.
 #[derive(Serialize)]
 struct Said<'a> {
     #[serde(flatten)]
@@ -201,7 +201,7 @@ impl Scaler {
         Ok(())
     }
 
-    /// While nothing can be said, what was said last holds: others act on it.
+    /// Publishes the recommendation. Without a decision the previous one stays, because external autoscalers act on it.
     fn recommend(&self, decision: &Decision) {
         let present = self.samples.last().map_or(0, |sample| sample.servers.len());
         let present = u32::try_from(present).unwrap_or(u32::MAX);
@@ -210,7 +210,7 @@ impl Scaler {
         }
     }
 
-    /// Tells a decision with the figures behind it, unless it is the last one again.
+    /// Logs a decision with its figures, unless it repeats the last one.
     fn say(&mut self, decision: &Decision) {
         if self.said.as_ref().is_some_and(|said| is_alike(said, decision)) {
             return;
@@ -241,7 +241,7 @@ impl Scaler {
         self.log(&serde_json::json!({ "news": news }), news);
     }
 
-    /// Where nobody can read it, as on a full disk, there is still a cluster to look after.
+    /// Ignores write errors, such as a full disk, because scaling must continue.
     fn log(&self, document: &impl Serialize, words: &str) {
         let said = if self.json { print::json(document) } else { print::line(words) };
         said.ok();
@@ -257,7 +257,7 @@ fn words(decision: &Decision) -> String {
     }
 }
 
-/// Whether they say the same, but for figures that change all the time.
+/// Whether two decisions are equal apart from their figures.
 fn is_alike(one: &Decision, other: &Decision) -> bool {
     match (one, other) {
         (Decision::Wait { reason: one }, Decision::Wait { reason: other }) => one == other,

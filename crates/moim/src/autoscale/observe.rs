@@ -22,21 +22,21 @@ const CPU_METRIC: &str = "moim_process_cpu_seconds_total ";
 /// The number of cores that a process may use. Releases 1 and 2 do not report it.
 const CPU_LIMIT_METRIC: &str = "moim_process_cpu_limit_cores ";
 
-/// Members that a new server is told of: any of them is enough, and one may be down.
+/// The number of members whose addresses a new server gets. One suffices, but it may be down.
 const HOSTS_MAX: usize = 3;
 
-/// Whoever looks at a cluster, and what it remembers of the last time.
+/// Samples a cluster.
 #[derive(Debug)]
 pub(super) struct Observer {
-    /// Whom to ask.
+    /// The node to query.
     node: Node,
-    /// HTTP addresses of the other servers, in case that it does not answer.
+    /// The HTTP addresses of the other servers, in case that node does not answer.
     others: Vec<String>,
     began: Instant,
     /// The number of cores that count as 100 percent. If 0, it is one for each node of a server, or the server's CPU
     /// limit if that is lower.
     cores: u32,
-    /// Processor time of each server when it was looked at last.
+    /// Each server's CPU time in the previous sample.
     cpu: BTreeMap<String, Cpu>,
     nodes: Nodes,
 }
@@ -48,7 +48,7 @@ struct Cpu {
     limit_cores: Option<f64>,
 }
 
-/// What a server says of itself.
+/// A server's report about itself.
 struct Answer {
     locals: Vec<Local>,
     is_ready: bool,
@@ -72,7 +72,7 @@ impl Observer {
         &self.nodes
     }
 
-    /// The data centre and zone that have fewest nodes, where the next server is to be.
+    /// Returns the data centre and zone with the fewest nodes, where the next server belongs.
     pub(super) fn emptiest_zone(&self) -> Option<(String, String)> {
         let mut zones = BTreeMap::<_, usize>::new();
         for node in &self.nodes.nodes {
@@ -82,14 +82,14 @@ impl Observer {
         Some((dc.clone(), zone.clone()))
     }
 
-    /// Peer addresses for a server that is to join.
+    /// Returns peer addresses for a joining server.
     pub(super) fn hosts(&self) -> String {
         let all = self.nodes.nodes.iter().filter(|it| it.state == "up");
         let hosts: Vec<_> = all.take(HOSTS_MAX).map(|it| it.addresses.peer.as_str()).collect();
         hosts.join(",")
     }
 
-    /// Looks at the cluster.
+    /// Takes a sample.
     pub(super) fn look(&mut self) -> Sample {
         let at_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
         let (status, nodes, namespaces) = match self.ask() {
@@ -128,7 +128,7 @@ impl Observer {
         sample
     }
 
-    /// Asks the node, or the next one if it does not answer: it may have left.
+    /// Queries the node. If it does not answer, for example because it has left, tries the next one.
     fn ask(&mut self) -> Result<(Status, Nodes, Namespaces), Trouble> {
         let ask = |node: &Node| {
             let status = node.get::<Status>("/v1/status")?;
@@ -158,7 +158,7 @@ impl Observer {
         self.others.dedup();
     }
 
-    /// Asks each server once, whatever nodes it has.
+    /// Queries each server once, however many nodes it runs.
     fn ask_all(&self, nodes: &Nodes) -> BTreeMap<String, Option<Answer>> {
         let all: BTreeSet<_> = nodes.nodes.iter().map(|it| it.addresses.http.as_str()).collect();
         let all: Vec<&str> = all.into_iter().collect();
@@ -181,7 +181,7 @@ impl Observer {
         answers
     }
 
-    /// The figures of a server, or what is missing of them.
+    /// Returns a server's figures, or says which are missing.
     fn server(
         &mut self,
         address: &str,
@@ -206,7 +206,7 @@ impl Observer {
         Ok([
             (cpu.seconds - before.seconds) / passed / cores * 100.0,
             locals.iter().map(|it| it.reads_per_second + it.writes_per_second).sum(),
-            // Nothing is said where there are few requests: then none is slow.
+            // A node with few requests reports no latency, and counts as fast.
             most(|local| local.p99_ms.map_or(0.0, f64::from)),
             most(disk_percent),
         ])
@@ -216,11 +216,11 @@ impl Observer {
 #[expect(clippy::cast_precision_loss, reason = "a percentage of bytes")]
 fn disk_percent(local: &Local) -> f64 {
     let used = local.disk_size_bytes.saturating_sub(local.disk_available_bytes);
-    // An engine that keeps nothing has no disk.
+    // The memory engine reports a disk size of 0.
     used as f64 / local.disk_size_bytes.max(1) as f64 * 100.0
 }
 
-/// How many copies namespaces have, and are to have.
+/// Returns the current and the pending number of replicas of each namespace.
 fn all_copies(namespaces: &Namespaces) -> impl Iterator<Item = &Copies> {
     namespaces.namespaces.iter().flat_map(|it| [Some(&it.n), it.next_n.as_ref()]).flatten()
 }
@@ -234,7 +234,7 @@ fn copies(namespaces: &Namespaces) -> u32 {
     all_copies(namespaces).map(total).max().unwrap_or(1)
 }
 
-/// The most copies that any namespace has in each data centre, where they are counted by it.
+/// Returns the most replicas that any namespace needs in each data centre.
 fn copies_within(namespaces: &Namespaces) -> BTreeMap<String, u32> {
     let mut all = BTreeMap::<String, u32>::new();
     for copies in all_copies(namespaces) {
@@ -263,7 +263,7 @@ fn answer(node: &Node) -> Option<Answer> {
     Some(Answer { locals, is_ready, cpu: Cpu { at, seconds, limit_cores } })
 }
 
-/// Why the ring is to be left alone, if it is.
+/// Returns the reason why the ring must not change now, if there is one.
 fn unrest(status: &Status, nodes: &Nodes) -> Option<String> {
     let is_well = |it: &&document::Node| it.state == "up" && it.agreed == "alive";
     if status.ring_version.is_none() {
@@ -307,7 +307,7 @@ mod tests {
         }
     }
 
-    /// Servers may not become fewer than copies, whichever namespace has them, or is to have them.
+    /// The cluster must not shrink below the current or pending replicas of any namespace.
     #[test]
     fn copies_are_those_of_all_namespaces() {
         let namespace = |n, next_n| document::Namespace {

@@ -6,7 +6,7 @@ use moim_server::config::read_text;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
-/// When servers come and go. [`KEYS`] has a comment for each key.
+/// The rules for adding and removing servers. [`KEYS`] describes each field.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Policy {
@@ -113,7 +113,7 @@ const KEYS: [(&str, &str); 21] = [
     ("dev_dir", "An alternative to add: the directory of a `moim dev` cluster to grow and shrink."),
 ];
 
-/// Letters in a line of a comment.
+/// The width of a comment line, in characters.
 const COMMENT_WIDTH: usize = 100;
 
 const HEAD: &str = "\
@@ -128,7 +128,7 @@ const HEAD: &str = "\
 /// The shortest time between two samples.
 const SAMPLE_EVERY_MS_MIN: u32 = 500;
 
-/// Servers at the most: each is asked at every look.
+/// The limit on servers. Every sample queries all of them.
 const SERVERS_MAX: u32 = 1_000;
 
 impl Policy {
@@ -157,7 +157,7 @@ impl Policy {
         Table::try_from(self).expect("a policy is a flat table")
     }
 
-    /// The smallest and largest of each figure, with the name that people know it by.
+    /// Returns the name, the minimum and the maximum of each figure.
     pub(super) fn ranges(&self) -> [(&'static str, u32, u32); 4] {
         let range = |name, min, max| (name, if min == 0 { max / 2 } else { min }, max);
         [
@@ -218,7 +218,7 @@ impl Policy {
         }
     }
 
-    /// A file that, when read, gives this policy.
+    /// Formats this policy as a file.
     pub(super) fn print(&self) -> String {
         let values = self.table();
         let mut text = HEAD.to_owned();
@@ -246,7 +246,7 @@ fn unknown(name: &str) -> String {
     format!("there is no setting '{name}'{hint}")
 }
 
-/// Words of a comment, in lines.
+/// Appends a comment, wrapped into lines.
 fn comment(text: &mut String, words: &str) {
     if words.is_empty() {
         return;
@@ -269,7 +269,7 @@ fn comment(text: &mut String, words: &str) {
 mod tests {
     use super::*;
 
-    /// Enough to be a policy.
+    /// The smallest valid policy.
     const DEV: &str = "dev_dir = 'd'\n";
 
     fn refused(text: &str) -> String {

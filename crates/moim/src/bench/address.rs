@@ -7,14 +7,14 @@ use std::time::Duration;
 /// How long one address of several may take to accept a connection.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The address that this means. Of a name with several, as `localhost` often is, the first where somebody listens.
+/// Resolves an address. If a name such as `localhost` has several, the first one that listens is chosen.
 pub(super) fn resolve(text: &str) -> Option<SocketAddr> {
     let (host, port) = text.rsplit_once(':')?;
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     choose((host, port.parse().ok()?).to_socket_addrs().ok()?.collect())
 }
 
-/// The first that accepts a connection; if none does, the first, for what it says to be told.
+/// Returns the first address that accepts a connection. If none does, returns the first, so that its error is reported.
 fn choose(found: Vec<SocketAddr>) -> Option<SocketAddr> {
     let first = *found.first()?;
     let accepts = |address: &SocketAddr| TcpStream::connect_timeout(address, PATIENCE).is_ok();

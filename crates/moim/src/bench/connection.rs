@@ -19,27 +19,27 @@ use super::server::{Server, put_command, put_digits, put_head, put_length, put_w
 use super::slots::SlotTable;
 use crate::ending::Trouble;
 
-/// What to send where.
+/// The workload and its target.
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) dialer: Dialer,
     pub(crate) addresses: Vec<SocketAddr>,
     pub(crate) password: Option<String>,
     pub(crate) namespace: String,
-    /// Who serves which slot, if each key must go to the node that does.
+    /// The node of each slot, if keys must be sent to their nodes.
     pub(crate) slots: Option<SlotTable>,
     pub(crate) chooser: Chooser,
     pub(crate) reads: u32,
     pub(crate) writes: u32,
-    /// Copies beside the first that writes wait for with `WAIT`; 0: none, without asking.
+    /// The number of replicas that writes wait for with `WAIT`. With 0, no `WAIT` is sent.
     pub(crate) wait: u32,
     pub(crate) value_bytes: usize,
-    /// How much of a value is the same byte.
+    /// The part of a value that repeats one byte.
     pub(crate) compressible_percent: u8,
     pub(crate) pipeline: usize,
     pub(crate) connections: usize,
     pub(crate) threads: usize,
-    /// Requests a second in all.
+    /// The total requests per second.
     pub(crate) rate: Option<u64>,
     /// How long to load before measuring.
     pub(crate) warm_up: Duration,
@@ -52,12 +52,12 @@ impl Plan {
         connection % self.addresses.len()
     }
 
-    /// Whether the key may be asked for on this connection.
+    /// Whether this connection may request the key.
     fn suits(&self, connection: usize, key: &Key) -> bool {
         self.slots.as_ref().is_none_or(|slots| slots.node(key) == self.node(connection))
     }
 
-    /// What this connection fills: the first key, and the distance to the next.
+    /// Returns the keys that this connection fills.
     fn fill(&self, connection: usize) -> Work {
         let nodes = self.addresses.len();
         let (first, step) = match self.slots {
@@ -74,21 +74,22 @@ impl Plan {
     }
 }
 
-/// How long a connection is waited for.
+/// The timeout for connecting.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
-/// How long until a broken connection is tried again, elsewhere.
+/// The wait before a broken connection is replaced.
 const RECONNECT_AFTER: Duration = Duration::from_millis(100);
-/// Connections in a row that brought nothing, after which there is no more hope.
+/// A client gives up after this many consecutive connections without a successful reply.
 const FRUITLESS_MAX: u32 = 20;
-/// How long after the end replies are waited for: longer than a node lets a request take, unless told otherwise.
+/// How long replies are awaited after the end. It exceeds a node's default request timeout.
 const LATE: Duration = Duration::from_secs(2);
-/// How often it is looked whether somebody wants it to end.
+/// The interval at which the stop flag is checked.
 const STOP_LOOK: Duration = Duration::from_millis(50);
-/// Requests sent together while filling, at the most.
+/// The longest pipeline while filling.
 const FILL_PIPELINE: usize = 16;
-/// Bytes of values sent together while filling, unless one alone has more: large ones would wait for a disk by the hundred.
+/// The most bytes of values in such a pipeline, unless one value is larger. Hundreds of large values would queue at the
+/// disk.
 const FILL_BYTES: usize = 32 << 10;
-/// Draws at the most until a key suits a connection; with fewer keys than nodes none may.
+/// The most draws for a key that suits a connection. With fewer keys than nodes, there may be none.
 const DRAWS_MAX: u32 = 1_000;
 /// How long the server waits for other copies, in milliseconds.
 const WAIT_MS: &[u8] = b"5000";
@@ -101,11 +102,11 @@ pub(crate) struct Thread {
 }
 
 impl Thread {
-    /// Loads for as long as planned.
+    /// Generates load for the planned duration.
     pub(crate) fn measure(self, plan: &Arc<Plan>, shared: &Arc<Shared>) -> Result<Tally, Trouble> {
         let end = plan.measured_from(self.begun) + plan.duration;
         let (mut tally, ended) = self.run(plan, shared, Some(end), |_connection| Work::Mix)?;
-        // What counts was begun within the planned time. How long the last replies took is in the latencies.
+        // Only requests that began in the planned time count. The latencies include the wait for the last replies.
         tally.elapsed = if shared.stop.load(Ordering::Relaxed) {
             ended.saturating_duration_since(plan.measured_from(self.begun)).min(plan.duration)
         } else {
@@ -122,7 +123,7 @@ impl Thread {
         Ok(tally)
     }
 
-    /// Lets all connections work until they are done or have to end; returns what they have measured, and when that was.
+    /// Runs all connections until they finish or must stop. Returns their measurements and the end time.
     fn run(
         self,
         plan: &Arc<Plan>,
@@ -133,7 +134,7 @@ impl Thread {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| Trouble::failed(format!("no runtime: {error}")))?;
         let mut random = fastrand::Rng::new();
-        // One for all: as many as there are connections would take the processor's caches from the servers.
+        // The connections share one tally. Separate ones would evict the servers' data from the CPU caches.
         let tally = Rc::new(RefCell::new(Tally::new()));
         let local = tokio::task::LocalSet::new();
         let running: Vec<_> = (self.number..plan.connections)
@@ -168,14 +169,13 @@ impl Thread {
                 ended = too_late(end, shared) => Ok(ended),
             }
         })?;
-        // Connections that still wait count what is open as failed.
+        // Dropping a connection counts its unanswered requests as failed.
         drop(local);
         Ok((tally.replace(Tally::new()), ended))
     }
 }
 
-/// Waits for the planned end, or until somebody wants it to end, and then for as long as replies may be late. Returns
-/// when the end was.
+/// Waits for the planned end or an interrupt, and then for late replies. Returns the time of the end.
 async fn too_late(end: Option<Instant>, shared: &Shared) -> Instant {
     while !shared.stop.load(Ordering::Relaxed) && end.is_none_or(|end| Instant::now() < end) {
         tokio::time::sleep(STOP_LOOK).await;
@@ -185,7 +185,7 @@ async fn too_late(end: Option<Instant>, shared: &Shared) -> Instant {
     ended
 }
 
-/// What a connection is for.
+/// The task of a connection.
 #[derive(Clone, Copy, Debug)]
 enum Work {
     /// Reads and writes as planned.
@@ -194,7 +194,7 @@ enum Work {
     Fill { next: u64, step: u64 },
 }
 
-/// One connection, and when it breaks the next.
+/// A client, which reconnects when its connection breaks.
 struct Connection {
     plan: Arc<Plan>,
     shared: Arc<Shared>,
@@ -203,19 +203,19 @@ struct Connection {
     random: fastrand::Rng,
     work: Work,
     out: Vec<u8>,
-    /// When the next requests are due, with a fixed rate, from the first connection on. It goes on while there is none:
-    /// what a server that stalls or breaks off keeps from being sent is sent later, and measured from when it was due.
+    /// The send times at a fixed rate. The schedule continues while the client is disconnected, so a delayed request is
+    /// measured from the time when it was due.
     schedule: Option<Schedule>,
-    /// Requests sent together that are not all answered.
+    /// The unanswered requests of the current pipeline.
     open: usize,
-    /// Whether this connection, or the one before it that broke, has brought anything but errors.
+    /// Whether the latest connection has received a successful reply.
     is_answered: bool,
-    /// What all connections of the thread have measured.
+    /// The measurements of all connections of this thread.
     tally: Rc<RefCell<Tally>>,
 }
 
 impl Connection {
-    /// Loads until it is time.
+    /// Generates load until the end.
     async fn drive(mut self) {
         let mut fruitless = 0;
         let mut attempt = self.number;
@@ -231,7 +231,7 @@ impl Connection {
                 self.begin_turns();
                 tokio::time::sleep(RECONNECT_AFTER).await;
             }
-            // Nobody else serves its slots.
+            // With a slot table, no other node serves this connection's slots.
             attempt += usize::from(self.plan.slots.is_none());
             fruitless = if self.is_answered { 0 } else { fruitless + 1 };
         }
@@ -249,15 +249,15 @@ impl Connection {
         done || self.shared.stop.load(Ordering::Relaxed)
     }
 
-    /// Whether to give up after so many connections in a row that brought nothing. What is measured goes on once anybody
-    /// has been answered: the node may come back, and that it was away belongs to the figures.
+    /// Whether to give up after this many useless connections. A measurement continues once any request has succeeded,
+    /// because the node may return and its outage belongs in the results.
     fn is_hopeless(&self, fruitless: u32) -> bool {
         let goes_on =
             matches!(self.work, Work::Mix) && self.shared.answered.load(Ordering::Relaxed) > 0;
         fruitless >= FRUITLESS_MAX && !goes_on
     }
 
-    /// Sends requests on one connection until it is time or the connection breaks.
+    /// Sends requests until the end, or until the connection breaks.
     async fn converse(&mut self, address: SocketAddr) -> io::Result<()> {
         let connecting = tokio::time::timeout(CONNECT_PATIENCE, self.plan.dialer.connect(address));
         let mut server = Server::new(connecting.await??);
@@ -288,7 +288,7 @@ impl Connection {
         Ok(())
     }
 
-    /// What is open has failed.
+    /// Counts the unanswered requests as failed.
     fn fail_open(&mut self, kind: &str, words: &str) {
         for _ in 0..std::mem::take(&mut self.open) {
             self.shared.failed.fetch_add(1, Ordering::Relaxed);
@@ -296,7 +296,7 @@ impl Connection {
         }
     }
 
-    /// Password and namespace.
+    /// Logs in and selects the namespace.
     async fn introduce(&self, server: &mut Server) -> io::Result<()> {
         let mut greeting: Vec<[&[u8]; 2]> = Vec::new();
         if let Some(password) = &self.plan.password {
@@ -317,7 +317,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Begins to plan, unless it has: how long it took to make the first connection is not measured.
+    /// Starts the schedule at the first connection, so that connecting is not measured.
     fn begin_turns(&mut self) {
         if self.schedule.is_none() {
             self.schedule = self.first_schedule();
@@ -332,14 +332,14 @@ impl Connection {
         let part = u32::try_from(self.number).ok()?;
         let offset = interval * part / u32::try_from(self.plan.connections).ok()?;
         let mut next = self.begun + offset;
-        // A connection that comes late begins with what is planned from now on.
+        // A late connection skips the requests that were due before now.
         while next < Instant::now() {
             next += interval;
         }
         Some(Schedule { next, interval })
     }
 
-    /// The next requests, in `out`.
+    /// Encodes the next requests into `out`.
     fn compose(&mut self, kinds: &mut Vec<Kind>) {
         self.out.clear();
         let together = match self.work {
@@ -397,8 +397,8 @@ impl Connection {
         }
     }
 
-    /// A key that suits this connection. The distribution stays what it is: a cluster client with a connection to each
-    /// node would ask for each key as often.
+    /// Draws a key that suits this connection. The distribution equals that of a cluster client with a connection to
+    /// each node.
     fn draw(&mut self) -> Key {
         let mut key = key_of(self.plan.chooser.next(&mut self.random));
         for _ in 1..DRAWS_MAX {
@@ -415,7 +415,7 @@ impl Connection {
         self.plan.wait > 0 && answers.iter().any(|(kind, ..)| *kind == Kind::Write)
     }
 
-    /// Writes are done when the copies are there, and failed when they are not.
+    /// Counts writes as successful only if `WAIT` reported enough replicas.
     fn count_copies(
         &self,
         copies: &Reply,
@@ -457,21 +457,21 @@ impl Connection {
 }
 
 impl Drop for Connection {
-    /// Dropped before it was done, because it was too late for replies.
+    /// Counts the requests whose replies came too late.
     fn drop(&mut self) {
         self.fail_open("unanswered", "no reply before the run ended");
     }
 }
 
-/// When the next requests are to be sent.
+/// The send times of a connection's requests.
 struct Schedule {
     next: Instant,
     interval: Duration,
 }
 
 impl Schedule {
-    /// Waits for the planned moment and returns from when to measure: from the plan if the connection was still busy
-    /// then, otherwise from now, for how late this program's own timer wakes is no fault of the server's.
+    /// Waits until the next request is due, and returns the start of its measurement. That is the due time if the
+    /// connection was busy then. Otherwise it is now, because a late timer is not the server's fault.
     async fn wait(&mut self) -> Instant {
         let planned = self.next;
         self.next += self.interval;
@@ -483,13 +483,13 @@ impl Schedule {
     }
 }
 
-/// Bytes before the number in a key, and of the number.
+/// A key is this prefix followed by a number of fixed width.
 const KEY_PREFIX: &[u8; 8] = b"session:";
 const KEY_DIGITS: usize = 12;
 
 type Key = [u8; KEY_PREFIX.len() + KEY_DIGITS];
 
-/// The key of a number, which has no more digits than there is room for.
+/// Returns the key of a number, which must fit into that width.
 fn key_of(number: u64) -> Key {
     let mut key = [b'0'; _];
     key[..KEY_PREFIX.len()].copy_from_slice(KEY_PREFIX);
@@ -540,7 +540,7 @@ mod tests {
         Report::new(plan, &tally, tally.elapsed)
     }
 
-    /// Answers everything on all connections until there have been so many requests.
+    /// Answers this many requests, on any connections.
     fn serve(listener: &TcpListener, mut requests: usize) {
         let mut streams = Vec::new();
         while requests > 0 {
@@ -561,7 +561,7 @@ mod tests {
 
     #[test]
     fn a_server_that_stands_still_holds_nobody_up() {
-        // Connections are accepted by the system, and nobody reads from them.
+        // The kernel accepts the connections, but the test never reads from them.
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         // Long enough for all to be sent on a busy machine.
         let duration = Duration::from_millis(500);
@@ -582,7 +582,7 @@ mod tests {
             let mut stream = listener.accept().unwrap().0;
             stream.read_exact(&mut [0]).unwrap();
             interrupted.stop.store(true, Ordering::Relaxed);
-            // Until the other side ends it.
+            // Reads until the client closes the connection.
             io::copy(&mut stream, &mut io::sink()).ok();
         });
         let said = measure(&plan, &shared).errors_in_words();
@@ -591,7 +591,7 @@ mod tests {
 
     #[test]
     fn a_server_that_was_away_is_charged_for_it() {
-        // An address of its own, where nobody else listens meanwhile.
+        // No other test listens on this address.
         let listener = TcpListener::bind("127.0.77.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let plan = plan(address, Some(600), Duration::from_hours(1));
@@ -601,7 +601,7 @@ mod tests {
             serve(&listener, 30);
             drop(listener);
             let left = Instant::now();
-            // Longer than a connection has patience with a server that has never answered.
+            // This exceeds the attempts that a client makes with a server that has never answered.
             while seen.failed.load(Ordering::Relaxed) < 3 * u64::from(FRUITLESS_MAX) {
                 std::thread::sleep(Duration::from_millis(1));
             }

@@ -8,17 +8,17 @@ use serde::Serialize;
 use super::dialer::Dialer;
 use super::slots::fetch;
 
-/// Seconds so far, by process: several nodes may be one.
+/// The CPU seconds of each process. A process may run several nodes.
 pub(crate) type Taken = BTreeMap<(IpAddr, u32), f64>;
 
-/// For all requests that were answered.
+/// The servers' CPU time for all answered requests.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(crate) struct Cpu {
     seconds: f64,
     servers: usize,
 }
 
-/// Asks all nodes; `None` if one does not say.
+/// Queries all nodes. Returns `None` if one does not report its CPU time.
 pub(crate) fn ask(
     dialer: &Dialer,
     addresses: &[SocketAddr],
@@ -41,7 +41,7 @@ fn field<T: std::str::FromStr>(text: &str, name: &str) -> Option<T> {
 }
 
 impl Cpu {
-    /// What was taken between two moments, if the same processes ran at both.
+    /// Returns the CPU time between two readings, if both cover the same processes.
     pub(crate) fn between(before: &Taken, after: &Taken) -> Option<Self> {
         let added = after.iter().map(|(process, seconds)| Some(seconds - before.get(process)?));
         let seconds = added.sum::<Option<f64>>()?;

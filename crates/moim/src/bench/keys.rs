@@ -19,7 +19,7 @@ pub(crate) struct Chooser {
     reason = "ranks are approximate by nature, and far below 2^53"
 )]
 impl Chooser {
-    /// Among this many keys. Takes time in proportion to their number, once.
+    /// Creates a chooser. This takes time in proportion to the number of keys.
     pub(crate) fn new(keys: u64, theta: f64) -> Self {
         let zeta_of = |count: u64| (1..=count).map(|rank| (rank as f64).powf(-theta)).sum::<f64>();
         let zeta = if theta == 0.0 { keys as f64 } else { zeta_of(keys) };
@@ -29,7 +29,7 @@ impl Chooser {
         Self { keys, theta, alpha, zeta, eta }
     }
 
-    /// How many there are.
+    /// Returns the number of keys.
     pub(crate) fn keys(&self) -> u64 {
         self.keys
     }
@@ -42,7 +42,7 @@ impl Chooser {
         spread(self.rank(random.f64())) % self.keys
     }
 
-    /// The rank, 0 for the hottest, of a number from 0 to 1.
+    /// Maps a number from 0 to 1 to a rank. The hottest key has rank 0.
     fn rank(&self, uniform: f64) -> u64 {
         let scaled = uniform * self.zeta;
         if scaled < 1.0 {

@@ -43,17 +43,17 @@ use crate::options::{Connection, InNamespace, Output, duration};
 use crate::tls::TlsFlags;
 use crate::{print, version};
 
-/// Connections at the most: each is a socket here and there.
+/// The limit on connections. Each needs a socket on both sides.
 const CONNECTIONS_MAX: u64 = 10_000;
-/// Requests sent together at the most.
+/// The longest pipeline.
 const PIPELINE_MAX: u64 = 1_024;
-/// Bytes of a value at the most: the largest that a namespace can be set to take.
+/// The largest value that any namespace can accept.
 const VALUE_BYTES_MAX: u64 = 16 << 20;
-/// Keys at the most: the table behind a Zipf distribution is summed once over all of them.
+/// The limit on keys. Setting up a Zipf distribution sums over all of them.
 const KEYS_MAX: u64 = 1_000_000_000;
-/// Copies at the most that writes wait for.
+/// The most replicas that writes can wait for.
 const WAIT_MAX: i64 = 16;
-/// Threads at the most; one drives tens of thousands of requests a second.
+/// The limit on threads. One thread sends tens of thousands of requests a second.
 const THREADS_MAX: u64 = 64;
 
 /// `moim bench`.
@@ -159,10 +159,10 @@ fn check_masters(masters: &[SocketAddr], connections: usize) -> Result<(), Troub
     )))
 }
 
-/// What the threads share while they run.
+/// The state that the threads share.
 #[derive(Debug, Default)]
 struct Shared {
-    /// Somebody wants it to end.
+    /// Set to stop the benchmark early.
     stop: AtomicBool,
     /// Requests answered.
     answered: AtomicU64,
@@ -288,7 +288,7 @@ impl Bench {
             format!("{seconds:.0} s: {per_second:.0} requests/s, {failed} failed")
         };
         let ask = || served::ask(&plan.dialer, &plan.addresses, plan.password.as_deref());
-        // Only of a whole cluster: nodes that were not named take their part of each request, too.
+        // CPU time is reported only for a whole cluster, because the other nodes also work on each request.
         let is_whole = self.redis.is_empty();
         let taken = || {
             cpu::ask(&plan.dialer, &plan.addresses, plan.password.as_deref()).filter(|_| is_whole)
@@ -315,7 +315,7 @@ impl Bench {
     }
 }
 
-/// Runs `work`; an interrupt makes it end early, with what it has measured by then.
+/// Runs `work`. An interrupt ends it early, with its measurements so far.
 fn stop_on_interrupt<T>(shared: &Shared, work: impl FnOnce() -> T) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let (finished, wait) = tokio::sync::oneshot::channel::<()>();
@@ -337,10 +337,10 @@ fn stop_on_interrupt<T>(shared: &Shared, work: impl FnOnce() -> T) -> T {
     })
 }
 
-/// How often progress is looked at.
+/// The interval between progress updates.
 const PROGRESS_EVERY: Duration = Duration::from_millis(250);
 
-/// Runs a thread's part on each thread, and says how it goes meanwhile.
+/// Runs `part` on each thread, and shows the progress.
 fn run_threads(
     plan: &Arc<Plan>,
     shared: &Arc<Shared>,

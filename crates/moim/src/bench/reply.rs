@@ -2,25 +2,25 @@
 
 use std::str::FromStr;
 
-/// What one reply says.
+/// The meaning of a reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
-    /// Anything that is no error, no whole number and not nothing.
+    /// Any reply other than an error, an integer or null.
     Good,
     /// A whole number.
     Number(i64),
     /// No such key.
     Nothing,
-    /// An error, in its own words.
+    /// An error with its text.
     Error(String),
 }
 
-/// What was sent is no reply of a Redis server.
+/// The bytes are not a Redis reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NoReply;
 
-/// Takes the first reply off `bytes`: the reply and its length, or `None` if it is not all there yet. Only the kinds
-/// that answer what a benchmark asks.
+/// Parses the first reply in `bytes`, and returns it with its length. Returns `None` if it is incomplete. It knows only
+/// the reply types that the benchmark's commands get.
 pub(crate) fn take(bytes: &[u8]) -> Result<Option<(Reply, usize)>, NoReply> {
     let Some(end) = bytes.windows(2).position(|pair| pair == b"\r\n") else {
         return if bytes.len() > LINE_BYTES_MAX { Err(NoReply) } else { Ok(None) };
@@ -46,7 +46,7 @@ fn number<N: FromStr>(line: &[u8]) -> Result<N, NoReply> {
     std::str::from_utf8(line).ok().and_then(|text| text.parse().ok()).ok_or(NoReply)
 }
 
-/// Bytes of a line at the most: errors are sentences.
+/// The longest line, which is ample for an error message.
 const LINE_BYTES_MAX: usize = 64 * 1024;
 
 #[cfg(test)]

@@ -13,31 +13,31 @@ use super::served::Served;
 use crate::ending::Trouble;
 use crate::print;
 
-/// What a request does.
+/// The type of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Read,
     Write,
 }
 
-/// The longest latency that is told apart, in microseconds: ten minutes.
+/// The longest latency that the histogram resolves, in microseconds: ten minutes.
 const LATENCY_US_MAX: u64 = 600_000_000;
 
-/// Kinds of errors told apart at the most; the rest are counted together.
+/// The most kinds of errors that are counted separately.
 const ERRORS_MAX: usize = 32;
 
-/// What was measured so far.
+/// The measurements so far.
 #[derive(Debug)]
 pub(crate) struct Tally {
     reads: Histogram<u64>,
     writes: Histogram<u64>,
     /// Reads that found nothing.
     misses: u64,
-    /// Requests answered before it was measured.
+    /// The requests that were answered during the warm-up.
     warm_up: u64,
     errors: BTreeMap<String, u64>,
     first_error: Option<FirstError>,
-    /// How long it was measured.
+    /// The duration of the measurement.
     pub(crate) elapsed: Duration,
 }
 
@@ -66,12 +66,12 @@ impl Tally {
         self.misses += u64::from(nothing && kind == Kind::Read);
     }
 
-    /// A request was answered that is not to be measured.
+    /// Counts a request of the warm-up.
     pub(crate) fn warmed_up(&mut self) {
         self.warm_up += 1;
     }
 
-    /// A request failed: with an error of this kind, in these words, so long after the load began.
+    /// Counts a failed request. `after` is the time since the load began.
     pub(crate) fn error(&mut self, kind: &str, words: &str, after: Duration) {
         let known = self.errors.len() < ERRORS_MAX || self.errors.contains_key(kind);
         let kind = if known { kind } else { "others" };
@@ -101,21 +101,21 @@ impl Tally {
     }
 }
 
-/// What failed first, and how long after the load began: with it one can look for what happened then.
+/// The first error and its time, which helps to find the cause in the servers' logs.
 #[derive(Clone, Debug, Serialize)]
 struct FirstError {
     after_seconds: f64,
     words: String,
 }
 
-/// The figures of a run. The names are for programs that read them: they stay.
+/// The results of a run. Programs rely on the field names.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
     seconds: f64,
     requests_per_second: f64,
-    /// Requests answered in all, those before it was measured included: what a server's CPU time was spent on.
+    /// All answered requests, including the warm-up. The servers' CPU time covers these.
     requests_answered: u64,
-    /// What was asked for, 0 if as many as go.
+    /// The requested rate, or 0 for unlimited.
     rate: u64,
     connections: usize,
     pipeline: usize,
@@ -128,9 +128,9 @@ pub(crate) struct Report {
     wait: u32,
     errors: BTreeMap<String, u64>,
     first_error: Option<FirstError>,
-    /// What the servers say of their reads, if they do; those of the warm-up are among them.
+    /// The servers' own figures for reads, including the warm-up.
     pub(crate) served: Option<Served>,
-    /// Processor time of all servers for the requests answered, where all nodes of the cluster were asked.
+    /// The CPU time of all servers, if the load went to the whole cluster.
     pub(crate) cpu: Option<Cpu>,
 }
 
@@ -179,7 +179,7 @@ impl Report {
         self.errors.values().sum()
     }
 
-    /// How often what went wrong and what was first, and nothing if nothing did.
+    /// Describes the counts of errors and the first error. The text is empty if there were none.
     pub(crate) fn errors_in_words(&self) -> String {
         let counts = self.errors.iter().map(|(kind, count)| format!("{count} x {kind}"));
         let counts = counts.collect::<Vec<_>>().join(", ");

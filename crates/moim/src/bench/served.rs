@@ -11,17 +11,17 @@ use serde::Serialize;
 use super::dialer::Dialer;
 use super::slots::fetch;
 
-/// By the upper bound of a bucket in microseconds: how many reads it holds.
+/// The number of reads in each bucket, by its upper bound in microseconds.
 type Buckets = BTreeMap<u64, u64>;
 
-/// What all nodes together have said.
+/// The sums over all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     memory: Buckets,
     disk: Buckets,
 }
 
-/// Asks all nodes; `None` if one does not say.
+/// Queries all nodes. Returns `None` if one does not report these figures.
 pub(crate) fn ask(
     dialer: &Dialer,
     addresses: &[SocketAddr],
@@ -56,9 +56,9 @@ fn add(all: &mut Buckets, more: Buckets) {
 /// Reads during a run, as the servers saw them.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Served {
-    /// No replica that the answer needed had to wait for its disk.
+    /// The reads for which no required replica waited for its disk.
     pub(crate) from_memory: Quantiles,
-    /// One had to.
+    /// The other reads.
     pub(crate) from_disk: Quantiles,
 }
 

@@ -10,18 +10,18 @@ use tokio::time::Sleep;
 
 use super::reply::{self, Reply};
 
-/// How long replies are waited for before the connection counts as broken, and up to as long again.
+/// A connection counts as broken after a silence of one to two times this duration.
 const REPLY_PATIENCE: Duration = Duration::from_secs(30);
 
-/// A connection to a server, and what it has sent.
+/// A connection to a server, with its input buffer.
 pub(super) struct Server {
     pub(super) stream: Stream,
     unread: Vec<u8>,
-    /// How much of that is taken.
+    /// The bytes of the buffer that are already parsed.
     taken: usize,
-    /// Looked at when nothing has come: to set a timer for each reply would cost as much as to read it.
+    /// A periodic timer that detects silence. A timer for each reply would cost as much as reading the reply.
     patience: Pin<Box<Sleep>>,
-    /// Something has come since the last look.
+    /// Whether data has arrived since the timer last fired.
     is_heard: bool,
 }
 
@@ -31,7 +31,7 @@ impl Server {
         Self { stream, unread: Vec::new(), taken: 0, patience, is_heard: true }
     }
 
-    /// The next reply; what follows it stays.
+    /// Returns the next reply. Later bytes stay in the buffer.
     pub(super) async fn reply(&mut self) -> io::Result<Reply> {
         loop {
             let taken = reply::take(&self.unread[self.taken..]).map_err(|_no_reply| {
@@ -65,7 +65,7 @@ impl Server {
     }
 }
 
-/// One command.
+/// Encodes a command.
 pub(super) fn put_command(out: &mut Vec<u8>, words: &[&[u8]]) {
     put_head(out, words.len());
     for word in words {
@@ -91,7 +91,7 @@ pub(super) fn put_length(out: &mut Vec<u8>, kind: u8, length: usize) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Writes a number at the end of `room`, and says where it begins.
+/// Writes a number at the end of `room`, and returns the index of its first digit.
 pub(super) fn put_digits(room: &mut [u8], mut number: u64) -> usize {
     let mut at = room.len();
     while at > 0 && (number > 0 || at == room.len()) {

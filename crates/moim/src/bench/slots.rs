@@ -13,9 +13,9 @@ use super::dialer::Dialer;
 use super::server::put_command;
 use crate::ending::Trouble;
 
-/// How long a node may take to tell.
+/// The timeout for fetching the table.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Bytes of a table at the most: a thousand nodes have 150 KB.
+/// The size limit of a table. That of a thousand nodes has 150 KB.
 const TABLE_BYTES_MAX: usize = 4 << 20;
 
 /// For each slot, the number of its master.
@@ -48,7 +48,7 @@ pub(crate) fn ask(
     Err(Trouble::failed(format!("CLUSTER NODES was not answered: {why}")))
 }
 
-/// The text that a command is answered with.
+/// Sends a command, and returns its reply as text.
 pub(super) fn fetch(
     dialer: &Dialer,
     address: SocketAddr,
@@ -82,7 +82,7 @@ pub(super) fn fetch(
     Err(io::Error::other("the reply is incomplete"))
 }
 
-/// A bulk string, once all of it is there.
+/// Parses a bulk string. Returns `None` if it is incomplete.
 fn bulk(text: &str) -> io::Result<Option<String>> {
     let Some((head, rest)) = text.split_once("\r\n") else { return Ok(None) };
     let length = head.strip_prefix('$').and_then(|length| length.parse::<usize>().ok());
@@ -96,7 +96,7 @@ fn parse(dialer: &mut Dialer, text: &str) -> Result<(Vec<SocketAddr>, SlotTable)
     let mut table = vec![usize::MAX; usize::from(SLOTS)];
     for line in text.lines() {
         let words: Vec<_> = line.split(' ').collect();
-        // Slots that are being moved are told in brackets; whoever has them still serves them.
+        // Migrating slots appear in brackets. Their current master still serves them.
         let ranges = words.iter().skip(8).filter(|word| !word.starts_with('['));
         let mut serves = false;
         for range in ranges {

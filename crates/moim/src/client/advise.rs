@@ -42,7 +42,7 @@ pub(crate) struct Advise {
     connection: Connection,
 }
 
-/// One thing to do.
+/// One recommendation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct Advice {
     /// `key`, `weight`, `machine`, or `look` where something is not known.
@@ -53,7 +53,7 @@ struct Advice {
     command: Option<String>,
 }
 
-/// What `advise --json` prints.
+/// The output of `advise --json`.
 #[derive(Serialize)]
 struct Document {
     advice: Vec<Advice>,
@@ -84,13 +84,13 @@ impl Advise {
 /// The combined load of a machine's nodes.
 #[derive(Debug)]
 struct Machine<'a> {
-    /// One of its nodes; commands are about all of them.
+    /// One of its nodes. Commands apply to all nodes of a server.
     node: &'a str,
     weight: u32,
     /// The busiest of its nodes: each has a thread of its own.
     busy: f64,
     disk: f64,
-    /// Whether another one could hold a copy in its place.
+    /// Whether another machine could take over some of its copies.
     can_shed: bool,
 }
 
@@ -107,7 +107,7 @@ impl<'a> Machine<'a> {
         }
     }
 
-    /// Where another one would help it.
+    /// Says where a new machine would relieve this one.
     fn beside(&self) -> &'static str {
         if self.can_shed { "" } else { " in the same zone" }
     }

@@ -15,7 +15,7 @@ use crate::ending::{Ending, Trouble};
 use crate::options::{ADDRESS_DEFAULT, ADDRESS_DEV, Connection};
 use crate::print;
 
-/// How long a whole request may take: longer than any `--timeout`, so that it is the node that speaks.
+/// The timeout of a request. It exceeds any `--timeout`, so that the node's own error arrives first.
 const REQUEST_PATIENCE: Duration = Duration::from_secs(70);
 
 const PORT_OF_MOIM: u16 = 7379;
@@ -30,7 +30,7 @@ pub(crate) enum NoResponse {
     Other(String),
 }
 
-/// A node that answers HTTP.
+/// A client of one node's HTTP API.
 #[derive(Debug)]
 pub(crate) struct Node {
     client: Client,
@@ -38,7 +38,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// The node that the command line names, or the one that is there.
+    /// Returns the node that the command line names, or a default one on this machine.
     pub(crate) fn choose(connection: &Connection) -> Result<Self, Trouble> {
         let password = connection.secret()?;
         let address = match &connection.addr {
@@ -84,7 +84,7 @@ impl Node {
         &self.client
     }
 
-    /// The password with which it is asked.
+    /// The password that requests carry.
     pub(crate) fn password(&self) -> Option<&str> {
         self.client.password()
     }
@@ -94,7 +94,7 @@ impl Node {
         self.client.user()
     }
 
-    /// Where it is.
+    /// The node's HTTP address.
     pub(crate) fn address(&self) -> &str {
         self.client.address()
     }
@@ -104,7 +104,7 @@ impl Node {
         self.json
     }
 
-    /// Asks, whatever the answer is.
+    /// Sends a request, and returns the response whatever its status.
     pub(crate) fn call(&self, call: Call<'_>) -> Result<Reply, Trouble> {
         self.client.call(call).map_err(|error| self.as_asked(self.unreachable(&error)))
     }
@@ -127,12 +127,12 @@ impl Node {
         self.client.call_with_retries(call).map_err(|error| self.as_asked(self.unreachable(&error)))
     }
 
-    /// A trouble of ours, in JSON if that was asked for.
+    /// Formats a local error as JSON if `--json` was given.
     pub(crate) fn as_asked(&self, trouble: Trouble) -> Trouble {
         trouble.for_output(self.json)
     }
 
-    /// Asks for a document.
+    /// Fetches a document.
     pub(crate) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Trouble> {
         self.document(&self.call(Call { path: path.to_owned(), ..Call::default() })?)
     }
@@ -150,7 +150,7 @@ impl Node {
         })
     }
 
-    /// The trouble that a refusal is.
+    /// Converts an error response to the command's failure.
     pub(crate) fn refused(&self, reply: &Reply) -> Trouble {
         let Ok(mut problem) = serde_json::from_slice::<Problem>(&reply.body) else {
             let status = reply.status;
@@ -174,7 +174,7 @@ impl Node {
         }
     }
 
-    /// The node tells programs which header to send; people have flags.
+    /// Returns advice in terms of flags. The node's own advice names an HTTP header.
     fn how_to_log_in(&self) -> &'static str {
         match self.client.password() {
             None => "name a file that holds it with --password-file, or set MOIM_PASSWORD",
@@ -204,7 +204,7 @@ impl Node {
             Error::Timeout(_) => {
                 Trouble::new(Ending::Unavailable, format!("{address} gave no answer ({error})"))
             }
-            // Of the address and the path, the address was looked at before.
+            // The address was validated earlier, so the path is at fault.
             Error::Http(_) => Trouble::usage(format!(
                 "this cannot be asked over HTTP ({error}): keys that are too long for it go over the Redis port"
             )),
@@ -216,7 +216,7 @@ impl Node {
                 Ending::Unavailable,
                 format!("{address} closed the connection before it had the whole request"),
             ),
-            // Redis ports say nothing to those who speak HTTP.
+            // A Redis port closes the connection of an HTTP client without a reply.
             _ => Trouble::new(
                 Ending::Unavailable,
                 format!(

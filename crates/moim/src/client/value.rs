@@ -90,7 +90,7 @@ pub(crate) struct Del {
     connection: Connection,
 }
 
-/// What `get --json` prints.
+/// The output of `get --json`.
 #[derive(Serialize)]
 struct Found<'a> {
     key: String,
@@ -106,7 +106,7 @@ struct FoundCollection<'a> {
     collection: Collection,
 }
 
-/// What `put --json` and `del --json` print.
+/// The output of `put --json` and `del --json`.
 #[derive(Serialize)]
 struct Written<'a> {
     key: String,

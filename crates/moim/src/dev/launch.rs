@@ -19,13 +19,13 @@ use crate::print::{self, Progress};
 /// How often nodes are asked whether they are ready.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// How long a node may take to answer that.
+/// The timeout of that request.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Lines of a log that are shown when a node ends.
 const TAIL_LINES: usize = 12;
 
-/// Bytes of a log that these are looked for in.
+/// The most bytes that are read to find those lines.
 const TAIL_BYTES: u64 = 16 << 10;
 
 /// A node that was just started.
@@ -33,13 +33,13 @@ const TAIL_BYTES: u64 = 16 << 10;
 pub(super) struct Launched {
     pub(super) number: u16,
     pub(super) process: Process,
-    /// To wait for it when it ends; nobody else can.
+    /// The handle for reaping the process.
     pub(super) child: Child,
-    /// Where its part of the log begins.
+    /// The offset in the log at which this run begins.
     log_from: u64,
 }
 
-/// Starts a node. It belongs to no terminal: whoever started it decides when it ends.
+/// Starts a node in its own process group, so that the terminal's signals do not reach it.
 pub(super) fn launch(home: &Home, plan: &Plan, number: u16) -> Result<Launched, Trouble> {
     let directory = home.node(number);
     let fault =
@@ -61,12 +61,12 @@ pub(super) fn launch(home: &Home, plan: &Plan, number: u16) -> Result<Launched, 
     let child = command
         .args(plan.arguments(number, &directory))
         .args(super::tls::server_flags(home, plan))
-        // A moim.toml where the command was given is meant for another server.
+        // A moim.toml in the user's directory is meant for another server.
         .current_dir(&directory)
         .stdin(Stdio::null())
         .stdout(log.try_clone().map_err(fault)?)
         .stderr(log)
-        // Ctrl-C is for the one who waits, who then stops all nodes in order.
+        // Ctrl-C reaches only `moim dev`, which then stops the nodes.
         .process_group(0)
         .spawn()
         .map_err(fault)?;
@@ -74,13 +74,13 @@ pub(super) fn launch(home: &Home, plan: &Plan, number: u16) -> Result<Launched, 
     Ok(Launched { number, process, child, log_from })
 }
 
-/// How a node answers.
+/// A node's readiness.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Answer {
     Ready,
     /// It has started, but reaches too few other nodes to serve. The text says which are missing.
     CutOff(String),
-    /// It is not ready, and why.
+    /// It is not ready for this reason.
     Waits(String),
     Silent,
 }
@@ -98,7 +98,7 @@ pub(super) fn ask(plan: &Plan, number: u16) -> Answer {
     }
 }
 
-/// Waits until all of these nodes are ready. `interrupted` is asked now and then whether to give up.
+/// Waits until these nodes are ready, or until `interrupted` returns true.
 pub(super) fn wait_until_ready(
     home: &Home,
     plan: &Plan,
@@ -156,9 +156,9 @@ fn late(home: &Home, number: u16, reason: &str, patience: Duration) -> Trouble {
     ))
 }
 
-/// A node that has ended will not become ready: the end of its log says why.
+/// Fails with the end of the node's log if its process has exited.
 fn check_alive(home: &Home, node: &mut Launched) -> Result<(), Trouble> {
-    // Waiting for it first: then nothing of it is left.
+    // Reaping comes first, so that no zombie remains.
     let ended = node.child.try_wait().ok().flatten();
     if ended.is_none() && node.process.look() != Seen::Gone {
         return Ok(());
@@ -173,12 +173,12 @@ fn check_alive(home: &Home, node: &mut Launched) -> Result<(), Trouble> {
     )))
 }
 
-/// Whether the last word of a node is that it has left the cluster.
+/// Whether the end of a node's log says that it has left the cluster.
 pub(super) fn says_that_it_left(home: &Home, number: u16) -> bool {
     tail(&home.log(number), 0).is_ok_and(|words| words.contains(moim_server::server::HAS_LEFT))
 }
 
-/// The last lines of a log, of the part from `from` on.
+/// Returns the last lines of a log after the offset `from`.
 fn tail(path: &Path, from: u64) -> io::Result<String> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();

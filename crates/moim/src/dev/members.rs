@@ -15,19 +15,19 @@ use crate::ending::{Ending, Trouble};
 use crate::print;
 use moim_api::document::{Nodes, RingPlan};
 
-/// How long a node may take to be taken in.
+/// The timeout for a new node to join.
 const JOIN_PATIENCE: Duration = Duration::from_mins(1);
 
 /// How long another node may take to answer.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(10);
 
-/// How long a node that has left may take to end: as long as one that is stopped.
+/// The timeout for a node to exit after it has left.
 const END_PATIENCE: Duration = Duration::from_secs(30);
 
 /// How long members may take to agree that a node is down.
 const DOWN_PATIENCE: Duration = Duration::from_secs(30);
 
-/// Between two looks at any of these.
+/// The polling interval of these waits.
 const LOOK: Duration = Duration::from_millis(50);
 
 /// `moim dev add`.
@@ -76,7 +76,7 @@ pub(crate) fn first_address() -> Option<String> {
     Some(state.plan.address("http", first))
 }
 
-/// `moim dev remove`: a node that runs leaves, one that is gone is given up.
+/// `moim dev remove`. A running node leaves, and a dead one is removed.
 pub(super) fn remove(data: &Path, nodes: &[u16]) -> Ended {
     let home = Home::find(data)?;
     nodes.iter().try_for_each(|&number| remove_one(&home, number))?;
@@ -97,7 +97,7 @@ fn remove_one(home: &Home, number: u16) -> Result<(), Trouble> {
     };
     let host = someone(home, &state, Some(number))?;
     let members: Nodes = host.get("/v1/nodes")?;
-    // One that never joined, or has left before somebody looked, is no member.
+    // The node may never have joined, or may have left already.
     if let Ok(target) = find(&members, &state.plan.address("http", number)) {
         let mut change = Change::of(host, &members, target, kind);
         let plan = plan(&mut change, kind)?;
@@ -129,7 +129,7 @@ fn remove_one(home: &Home, number: u16) -> Result<(), Trouble> {
     Ok(())
 }
 
-/// Looks whether the change can be. One that was killed a moment ago is not known to be down yet.
+/// Checks the change. It retries while the members have not yet noticed that a killed node is down.
 fn plan(change: &mut Change, kind: ChangeKind) -> Result<RingPlan, Trouble> {
     let began = Instant::now();
     loop {
@@ -146,7 +146,7 @@ fn plan(change: &mut Change, kind: ChangeKind) -> Result<RingPlan, Trouble> {
     }
 }
 
-/// Whoever watches need not wonder that it ends.
+/// Marks a node as leaving, so that `moim dev` does not report its exit as a failure.
 fn mark_leaving(home: &Home, number: u16) -> Result<(), Trouble> {
     let _lock = home.lock()?;
     let mut state = home.state()?;
@@ -154,7 +154,7 @@ fn mark_leaving(home: &Home, number: u16) -> Result<(), Trouble> {
     home.write(&state)
 }
 
-/// The cluster is without this node from now on.
+/// Removes a node from the state file.
 fn forget(home: &Home, number: u16) -> Result<(), Trouble> {
     let _lock = home.lock()?;
     let mut state = home.state()?;
@@ -162,7 +162,7 @@ fn forget(home: &Home, number: u16) -> Result<(), Trouble> {
     home.write(&state)
 }
 
-/// A node that runs and can be asked, other than this one.
+/// Returns a client of a running node other than `except`.
 fn someone(home: &Home, state: &State, except: Option<u16>) -> Result<Node, Trouble> {
     let mut running = state.plan.numbers().filter(|&it| state.look(it) == Seen::Running);
     let found = running.find(|&it| Some(it) != except && !state.leaving.contains(&it));
@@ -179,7 +179,7 @@ fn someone(home: &Home, state: &State, except: Option<u16>) -> Result<Node, Trou
     super::tls::client(home, &state.plan, found, ANSWER_PATIENCE)
 }
 
-/// Takes nodes out of the plan that have left, told by whomever. Their data says so, and they would refuse to start.
+/// Removes the nodes that have left by any command from the plan. They would refuse to start.
 pub(super) fn forget_who_left(home: &Home, state: &mut State) {
     let has_left = |number: &u16| says_that_it_left(home, *number);
     let left: Vec<u16> = state.plan.numbers().filter(has_left).collect();
@@ -189,7 +189,7 @@ pub(super) fn forget_who_left(home: &Home, state: &mut State) {
 }
 
 impl Plan {
-    /// Makes room for one more node, and says its number. Numbers are not used again: what has left keeps its directory.
+    /// Adds a node, and returns its number. Numbers are not reused, because a node that has left keeps its directory.
     fn grow(&mut self) -> Result<u16, Trouble> {
         let number = self.nodes + 1;
         if number > super::plan::NUMBER_MAX {

@@ -31,7 +31,7 @@ use crate::Ended;
 use crate::ending::Trouble;
 use crate::options::Output;
 
-/// Where a cluster is kept, if nobody says.
+/// The default directory of a cluster.
 const DATA_DEFAULT: &str = "moim-data";
 
 /// `moim dev`.
@@ -98,7 +98,7 @@ fn engines() -> PossibleValuesParser {
     [PossibleValue::new("lsm").alias("rocksdb"), PossibleValue::new(FORGETFUL)].into()
 }
 
-/// What can be done to a running cluster.
+/// The subcommands for an existing cluster.
 #[derive(Debug, Subcommand)]
 enum Play {
     /// Stop the cluster; `moim dev` starts it again.
@@ -138,7 +138,7 @@ enum Play {
     },
 }
 
-/// Which nodes.
+/// One or more nodes.
 #[derive(Debug, Args)]
 struct Numbers {
     /// Numbers of nodes, from 1.
@@ -160,7 +160,7 @@ struct Cuts {
     from: Vec<u16>,
 }
 
-/// Which nodes, or all.
+/// Some nodes, or all if the list is empty.
 #[derive(Debug, Args)]
 struct AnyNumbers {
     /// Numbers of nodes, from 1; none means all.

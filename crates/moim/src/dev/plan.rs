@@ -12,20 +12,20 @@ use serde::{Deserialize, Serialize};
 use super::Wishes;
 use crate::ending::Trouble;
 
-/// Memory of each server, modest: they share one machine. Of several shards, each wants half of that. Less where the machine
-/// or its container has less for all of them.
+/// The memory budget of each server, which is small because they share a machine. With several shards, each gets half
+/// of it. The budget is lower if the machine or container has too little memory.
 const MODEST_BYTES: u64 = 256 << 20;
 
-/// What a server wants at the least for each shard.
+/// The minimum memory for each shard.
 const LEAST_BYTES: u64 = 64 << 20;
 
-/// What a server reads its memory from unless its command line says it.
+/// The variable with which a user sets the memory budget.
 const MEMORY_VARIABLE: &str = "MOIM_NODE_MEMORY_BYTES";
 
 /// The variable with which a user sets a limit on the disk's usage.
 const DISK_LIMIT_VARIABLE: &str = "MOIM_NODE_DISK_USED_PERCENT_MAX";
 
-/// The engine that keeps.
+/// The engine that stores data on disk.
 const ENGINE_DEFAULT: &str = "lsm";
 
 /// Copies in each data centre, if there are several.
@@ -38,14 +38,14 @@ const NAMESPACES_DEFAULT: [&str; 3] = [
     "cache:max_bytes=64MiB,when_full=evict",
 ];
 
-/// The engine that keeps nothing.
+/// The engine that keeps data only in memory.
 pub(super) const FORGETFUL: &str = "memory";
 
-/// Distances of a node's ports from its base, by what listens there.
+/// The offset of each port from the base port.
 const PORTS: [(&str, u16); 5] =
     [("redis", 0), ("cluster", 100), ("memcached", 900), ("http", 1_000), ("peer", 2_000)];
 
-/// The highest number that a node can have: behind its port for Redis come those for cluster clients.
+/// The highest node number. A higher Redis port would collide with the cluster ports.
 pub(super) const NUMBER_MAX: u16 = 99;
 
 /// A cluster on this machine.
@@ -60,13 +60,13 @@ pub(super) struct Plan {
     /// Whether nodes have joined or left since it was founded.
     #[serde(default)]
     pub(super) has_changed: bool,
-    /// Nodes in each server; what is called a node elsewhere here is then a server of so many.
+    /// The number of shards in each process. `moim dev` calls the whole process a node.
     #[serde(default = "one")]
     pub(super) shards: u16,
     pub(super) zones: u16,
     #[serde(default = "one")]
     pub(super) dcs: u16,
-    /// How long a message to another data centre and the answer take together.
+    /// The simulated round-trip time between data centres.
     #[serde(default)]
     pub(super) delay_ms: u64,
     pub(super) base_port: u16,
@@ -83,12 +83,12 @@ pub(super) struct Plan {
     pub(super) manual_repair: bool,
 }
 
-/// What clusters had that were founded before there were several.
+/// The default for fields that older state files lack.
 fn one() -> u16 {
     1
 }
 
-/// What an engine is called now that earlier versions may have founded a cluster with.
+/// Maps an engine name of an earlier version to its current name.
 fn present(engine: &str) -> String {
     if engine == FORGETFUL { engine.to_owned() } else { ENGINE_DEFAULT.to_owned() }
 }
@@ -126,14 +126,14 @@ impl Default for Plan {
 }
 
 impl Plan {
-    /// The cluster as it was `founded`, changed by what is wished. What cannot be changed is refused.
+    /// Applies the flags to the layout of an existing or a new cluster. Rejects changes of fixed properties.
     pub(super) fn settle(founded: Option<&Self>, wishes: &Wishes) -> Result<Self, Trouble> {
         let mut before = founded.cloned().unwrap_or_default();
         before.engine = present(&before.engine);
-        // A memory engine keeps nothing, the cluster's shape included.
+        // The memory engine does not keep the cluster record either, so its layout can change.
         let is_fixed = founded.is_some_and(Self::keeps);
         if !is_fixed {
-            // It was for that one time: whoever does not ask for it again wants to find his data next time.
+            // The memory engine applies to one run only. Without the flag, the user expects data to persist.
             before.engine = Self::default().engine;
             before = Self { nodes: before.count(), ..before };
             before.left.clear();
@@ -163,7 +163,7 @@ impl Plan {
             base_port: wishes.base_port.unwrap_or(before.base_port),
             memcached: wishes.memcached.unwrap_or(before.memcached),
             namespaces: if is_fixed || wishes.namespace.is_empty() {
-                // A namespace that is not named again still has data; of two words on one setting the last counts.
+                // An existing namespace keeps its data, so it stays. If a setting is given twice, the last value wins.
                 let is_new = |wished: &&String| !before.namespaces.contains(wished);
                 let added = wishes.namespace.iter().filter(is_new);
                 before.namespaces.iter().chain(added).cloned().collect()
@@ -207,12 +207,12 @@ impl Plan {
         (1..=self.nodes).filter(move |number| !left.contains(number))
     }
 
-    /// How many there are.
+    /// Returns the number of nodes.
     pub(super) fn count(&self) -> u16 {
         self.nodes - u16::try_from(self.left.len()).unwrap_or(self.nodes)
     }
 
-    /// Checks that a node is there.
+    /// Checks that a node exists.
     pub(super) fn check(&self, number: u16) -> Result<(), Trouble> {
         if self.numbers().any(|known| known == number) {
             return Ok(());
@@ -238,7 +238,7 @@ impl Plan {
         self.memcached.then(|| self.address("memcached", number))
     }
 
-    /// Where a node listens for this.
+    /// Returns the address of the port named `what`.
     pub(super) fn address(&self, what: &str, number: u16) -> String {
         format!("127.0.0.1:{}", self.ports(what, number).start())
     }
@@ -248,7 +248,7 @@ impl Plan {
         format!("{}://{}/", if self.tls { "https" } else { "http" }, self.address("http", number))
     }
 
-    /// All the ports at which a node listens for this: of several shards, some have one each.
+    /// Returns the ports named `what`. Each shard has its own cluster port and peer port.
     fn ports(&self, what: &str, number: u16) -> RangeInclusive<u16> {
         let distance =
             PORTS.iter().find(|(name, _)| *name == what).map_or(0, |&(_, distance)| distance);
@@ -257,7 +257,7 @@ impl Plan {
         first..=first + each - 1
     }
 
-    /// Where a node listens for this, all ports of it, for people.
+    /// Formats those ports as an address with a range.
     pub(super) fn addresses(&self, what: &str, number: u16) -> String {
         let ports = self.ports(what, number);
         let more = if ports.len() > 1 { format!("-{}", ports.end()) } else { String::new() };
@@ -274,13 +274,13 @@ impl Plan {
         format!("zone-{}", (number - 1) / self.dcs % self.zones + 1)
     }
 
-    /// Its zone for people, with the data centre where there are several: they cut some off.
+    /// Formats a node's zone, with its data centre if there are several.
     pub(super) fn place(&self, number: u16) -> String {
         let dc = if self.dcs > 1 { format!("{}, ", self.dc(number)) } else { String::new() };
         format!("{dc}{}", self.zone(number))
     }
 
-    /// Settings of a cluster in several data centres: copies in each, and levels that do not wait for another.
+    /// Returns the settings for several data centres: copies in each, and local levels.
     fn centre_settings(&self) -> Vec<String> {
         let copies: Vec<_> =
             (1..=self.dcs).map(|dc| format!("{}:{COPIES_EACH}", self.dc(dc))).collect();
@@ -299,14 +299,14 @@ impl Plan {
         for what in self.listeners() {
             add(&format!("--listen-{what}"), self.address(what, number));
         }
-        // Passed again when the cluster goes on: nodes that have a record do not read it.
+        // The flag is also passed after a restart. A node with a cluster record ignores it.
         let (how, besides) = if self.has_changed { ("--join", number) } else { ("--found", 0) };
         let others = self.numbers().filter(|&other| other != besides);
         let others: Vec<_> = others.map(|other| self.address("peer", other)).collect();
         if !others.is_empty() {
             add(how, others.join(","));
         }
-        // Said also when it is one: a variable of whoever started this is not meant for it.
+        // The flag is always passed, so that it overrides a variable in the user's environment.
         add("--shards", self.shards.to_string());
         add("--zone", self.zone(number));
         add("--engine", self.engine.clone());
@@ -326,7 +326,7 @@ impl Plan {
         for namespace in &self.namespaces {
             add("--namespace", namespace.clone());
         }
-        // Whoever sets the variable wants more or less than what is modest.
+        // A flag would override the budget that the user has set.
         if std::env::var_os(MEMORY_VARIABLE).is_none() {
             let shards = u64::from(self.shards);
             let share = Allowance::of_this_process().map(|all| all.share(self.count().into()));
@@ -343,7 +343,7 @@ impl Plan {
         arguments
     }
 
-    /// Checks that nobody else listens where a node will.
+    /// Checks that a node's ports are free.
     pub(super) fn check_ports(&self, number: u16) -> Result<(), Trouble> {
         let ports = |what| self.ports(what, number).map(move |port| (what, port));
         for (what, port) in self.listeners().flat_map(ports) {

@@ -23,10 +23,10 @@ const READY_PATIENCE: Duration = Duration::from_secs(30);
 /// How long a node may take to cut or heal its links.
 pub(super) const CUT_PATIENCE: Duration = Duration::from_secs(5);
 
-/// How long the system may take to clear away a killed node: its memory is given back first.
+/// The timeout for a killed process to exit. The kernel first frees its memory.
 const DEATH_PATIENCE: Duration = Duration::from_secs(10);
 
-/// How often it is looked whether a killed node is gone.
+/// The polling interval of that wait.
 const DEATH_LOOK: Duration = Duration::from_millis(5);
 
 /// The request that cuts a node off from other data centres only.
@@ -37,7 +37,7 @@ pub(super) fn stop(data: &Path) -> Ended {
     up::stop(&Home::find(data)?, || false)
 }
 
-/// `moim dev kill`. Returns when nothing is left of them, so that what comes next finds their ports free.
+/// `moim dev kill`. It waits until the processes have exited, so that their ports are free.
 pub(super) fn kill(data: &Path, nodes: &[u16]) -> Ended {
     signal(data, nodes, Signal::KILL, |number| {
         format!(
@@ -185,7 +185,7 @@ pub(super) fn tell(home: &Home, state: &State, number: u16, path: &str) -> Resul
     if reply.status == 204 { Ok(()) } else { Err(node.refused(&reply)) }
 }
 
-/// What `moim dev status --json` prints for each node.
+/// One node in the output of `moim dev status --json`.
 #[derive(Serialize)]
 struct NodeState {
     node: u16,

@@ -22,7 +22,7 @@ pub(super) struct State {
     pub(super) is_founded: bool,
     /// Whether it was stopped on purpose.
     pub(super) is_stopped: bool,
-    /// Processes by the number of their node, living or not.
+    /// The process of each node, which may have exited.
     pub(super) processes: BTreeMap<u16, Process>,
     /// Nodes that were cut off from the others.
     pub(super) cut: BTreeSet<u16>,
@@ -55,7 +55,7 @@ impl Home {
         }
     }
 
-    /// A directory for a cluster, made if need be.
+    /// Opens the directory, and creates it if necessary.
     pub(super) fn make(directory: &Path) -> Result<Self, Trouble> {
         let made = fs::create_dir_all(directory).and_then(|()| directory.canonicalize());
         made.map(|directory| Self { directory })
@@ -70,7 +70,7 @@ impl Home {
         locked.map_err(|error| fault(&path, &error))
     }
 
-    /// What was started, if anything.
+    /// Reads the state, if there is one.
     pub(super) fn read(&self) -> Result<Option<State>, Trouble> {
         let path = self.directory.join(STATE_FILE);
         match fs::read(&path) {
@@ -85,14 +85,14 @@ impl Home {
         }
     }
 
-    /// What was started.
+    /// Reads the state, which must exist.
     pub(super) fn state(&self) -> Result<State, Trouble> {
         self.read()?.ok_or_else(|| {
             Trouble::failed(format!("there is no cluster in {}", self.directory.display()))
         })
     }
 
-    /// Keeps what was started. Other terminals see the old or the new, never a half.
+    /// Replaces the state file atomically.
     pub(super) fn write(&self, state: &State) -> Result<(), Trouble> {
         let path = self.directory.join(STATE_FILE);
         let new = self.directory.join("dev.json.new");
@@ -103,12 +103,12 @@ impl Home {
             .map_err(|error| fault(&path, &error))
     }
 
-    /// Where a node keeps its data.
+    /// Returns a node's data directory.
     pub(super) fn node(&self, number: u16) -> PathBuf {
         self.directory.join(format!("node-{number}"))
     }
 
-    /// Where a node logs.
+    /// Returns the path of a node's log.
     pub(super) fn log(&self, number: u16) -> PathBuf {
         self.node(number).join("log")
     }
@@ -120,7 +120,7 @@ impl Home {
 }
 
 impl State {
-    /// Nothing started yet.
+    /// Returns the state of a cluster that has not started.
     pub(super) fn new(plan: Plan) -> Self {
         Self {
             plan,
@@ -134,7 +134,7 @@ impl State {
         }
     }
 
-    /// The cluster is without this node from now on.
+    /// Removes a node.
     pub(super) fn forget(&mut self, number: u16) {
         self.plan.left.insert(number);
         self.plan.has_changed = true;
@@ -149,12 +149,12 @@ impl State {
         self.cut_links.contains(&(one, other)) || self.cut_links.contains(&(other, one))
     }
 
-    /// How the process of a node is.
+    /// Returns the state of a node's process.
     pub(super) fn look(&self, number: u16) -> Seen {
         self.processes.get(&number).map_or(Seen::Gone, Process::look)
     }
 
-    /// Nodes whose processes live.
+    /// Returns the nodes that are running or paused.
     pub(super) fn living(&self) -> Vec<u16> {
         self.plan.numbers().filter(|&number| self.look(number) != Seen::Gone).collect()
     }

@@ -21,17 +21,17 @@ use crate::{print, version};
 /// How long all nodes together may take to become ready.
 const READY_PATIENCE: Duration = Duration::from_mins(1);
 
-/// How long nodes may take to stop: longer than a server lets requests run on.
+/// The timeout for stopping. It exceeds the time that a server gives its last requests.
 const STOP_PATIENCE: Duration = Duration::from_secs(25);
 
-/// How often it is looked after the nodes.
+/// The interval at which the processes are checked.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// Signals that come together are one: whoever ends `make dev` as a group ends this process twice, once directly and once
-/// by way of make.
+/// Signals within this time count as one. A signal to the process group of `make dev` arrives twice: directly, and from
+/// make.
 const ONE_SIGNAL: Duration = Duration::from_millis(500);
 
-/// Starts a cluster; unless `detach`, stays until it is stopped.
+/// Starts a cluster. Without `detach`, it waits until the cluster stops.
 pub(super) fn run(data: &Path, wishes: &Wishes, detach: bool) -> Ended {
     let home = Home::make(data)?;
     let signals = Signals::listen()?;
@@ -40,14 +40,14 @@ pub(super) fn run(data: &Path, wishes: &Wishes, detach: bool) -> Ended {
     if detach {
         return said.map(|_reader| Ending::Done);
     }
-    // The nodes run, and somebody has to stop them in the end.
+    // The nodes are running, so this process must stay to stop them.
     if let Err(trouble) = said {
         trouble.report();
     }
     watch(&home, state, &mut launched, &signals)
 }
 
-/// The state to begin with: what is in the directory, and what is wished.
+/// Returns the initial state, from the earlier state and the flags.
 fn prepare(home: &Home, earlier: Option<&State>, wishes: &Wishes) -> Result<State, Trouble> {
     if let Some(state) = earlier
         && let [first, ..] = state.living()[..]
@@ -72,7 +72,7 @@ fn prepare(home: &Home, earlier: Option<&State>, wishes: &Wishes) -> Result<Stat
     Ok(State { is_founded: founded.is_some(), ..State::new(plan) })
 }
 
-/// Starts every node and waits until all are ready; if one fails, none is left behind.
+/// Starts every node, and waits until all are ready. If one fails, all are stopped.
 fn start_all(
     home: &Home,
     wishes: &Wishes,
@@ -83,7 +83,7 @@ fn start_all(
     let mut state = prepare(home, earlier.as_ref(), wishes)?;
     let mut launched = Vec::new();
     let started = launch_all(home, &mut state, &mut launched);
-    // Other terminals may play, or stop it all, while the nodes get ready.
+    // Subcommands in other terminals may run while the nodes start.
     drop(lock);
     let ready = started.and_then(|()| {
         wait_until_ready(home, &state.plan, &mut launched, READY_PATIENCE, || signals.heard())
@@ -99,7 +99,7 @@ fn start_all(
     };
     stop_processes(&state, || false)?;
     reap(&mut launched);
-    // What was wished did not work: the next start goes on from what did.
+    // The new flags did not work, so the next start uses the earlier state.
     let before = earlier.unwrap_or_else(|| State::new(Plan::default()));
     let before = State { is_stopped: true, ..before };
     if let Err(another) = home.lock().and_then(|_lock| home.write(&before)) {
@@ -113,14 +113,14 @@ fn launch_all(home: &Home, state: &mut State, launched: &mut Vec<Launched>) -> R
         let node = launch(home, &state.plan, number)?;
         state.processes.insert(number, node.process.clone());
         launched.push(node);
-        // Before the next one starts: whatever happens to this process, what it started is on record.
+        // Each process is recorded at once, so that it can be stopped even if this process dies.
         home.write(state)?;
     }
     Ok(())
 }
 
-/// Waits for the end and leaves no node behind, also when the directory is gone or its disk is full: nobody would find
-/// them there.
+/// Waits until the cluster stops. If the state file becomes unusable, it stops the nodes, because no subcommand could
+/// find them.
 fn watch(home: &Home, mut state: State, launched: &mut [Launched], signals: &Signals) -> Ended {
     let ended = look_after(home, &mut state, launched, signals);
     if ended.is_err() && !state.living().is_empty() {
@@ -133,7 +133,7 @@ fn watch(home: &Home, mut state: State, launched: &mut [Launched], signals: &Sig
     ended
 }
 
-/// Waits for the end, saying what becomes of nodes meanwhile. `state` is what was read last.
+/// Waits until the cluster stops, and reports changes of the processes. `state` is the state that was read last.
 fn look_after(
     home: &Home,
     state: &mut State,
@@ -176,19 +176,19 @@ fn news(number: u16, seen: Seen) -> String {
     }
 }
 
-/// Waits for children that have ended, so that nothing of them is left.
+/// Reaps the children that have exited.
 fn reap(launched: &mut [Launched]) {
     for node in launched {
         node.child.try_wait().ok();
     }
 }
 
-/// Stops a cluster; `hurry` is asked now and then whether to kill at once.
+/// Stops a cluster. The nodes are killed as soon as `hurry` returns true.
 pub(super) fn stop(home: &Home, hurry: impl FnMut() -> bool) -> Ended {
     let _lock = home.lock()?;
     let mut state = home.state()?;
     state.is_stopped = true;
-    // For whoever watches: it is on purpose. Nodes are stopped whether that can be written or not.
+    // This tells a waiting `moim dev` that the stop is intended. The nodes are stopped even if the write fails.
     home.write(&state).ok();
     let killed = stop_processes(&state, hurry)?;
     state.processes.clear();
@@ -212,11 +212,11 @@ pub(super) fn stop(home: &Home, hurry: impl FnMut() -> bool) -> Ended {
     Ok(Ending::Done)
 }
 
-/// Asks all processes to end, and kills those that do not; says which.
+/// Sends SIGTERM to all processes, and kills those that do not exit. Returns the killed nodes.
 fn stop_processes(state: &State, mut hurry: impl FnMut() -> bool) -> Result<Vec<u16>, Trouble> {
     for process in state.processes.values() {
         process.send(Signal::TERM)?;
-        // A paused process hears nothing until it goes on.
+        // A paused process handles the signal only after it resumes.
         process.send(Signal::CONT)?;
     }
     let began = Instant::now();
@@ -235,13 +235,13 @@ fn stop_processes(state: &State, mut hurry: impl FnMut() -> bool) -> Result<Vec<
     Ok(killed)
 }
 
-/// Ctrl-C, and the signals that mean the same.
+/// Receives SIGINT, SIGTERM and SIGHUP.
 struct Signals {
     heard: std::cell::RefCell<mpsc::Receiver<()>>,
 }
 
 impl Signals {
-    /// Listens from now on; until then a signal ends this process, and leaves no node behind since none was started.
+    /// Installs the handlers. It must be called before any node starts.
     fn listen() -> Result<Self, Trouble> {
         let fault =
             |error: std::io::Error| Trouble::failed(format!("signals cannot be caught: {error}"));
@@ -263,7 +263,7 @@ impl Signals {
                         _ = terminate.recv() => {}
                         _ = hangup.recv() => {}
                     }
-                    // More than fits has been heard anyway.
+                    // A full channel already holds a signal.
                     sender.try_send(()).ok();
                 }
             });
@@ -271,20 +271,20 @@ impl Signals {
         Ok(Self { heard: std::cell::RefCell::new(receiver) })
     }
 
-    /// Whether a signal has come since it was last asked.
+    /// Whether a signal has arrived since the last call.
     fn heard(&self) -> bool {
         self.heard.borrow_mut().try_recv().is_ok()
     }
 }
 
-/// The flag that names the directory, where it must be said.
+/// Returns the flag `--data`, unless the directory is the default.
 fn data_flag(home: &Home) -> String {
     let usual =
         Path::new(super::DATA_DEFAULT).canonicalize().is_ok_and(|usual| usual == home.directory());
     if usual { String::new() } else { format!(" --data {}", home.directory().display()) }
 }
 
-/// Where everything is, and what to try first.
+/// Formats the addresses of the nodes, and some commands to try.
 fn welcome(home: &Home, state: &State, detached: bool) -> String {
     let plan = &state.plan;
     let heading = ["node", "zone", "redis", "cluster", "dashboard", "pid"];
@@ -338,7 +338,7 @@ fn welcome(home: &Home, state: &State, detached: bool) -> String {
     } else {
         format!("\nMemcached clients: {}", addresses.join(", "))
     };
-    // With fewer machines a majority of the copies would be gone with one.
+    // In a smaller cluster, killing one node would leave no majority.
     let loss = if plan.numbers().count() >= 3 * usize::from(plan.dcs) {
         format!(
             "moim dev kill {second}{play} && {cli} -p {one} GET greeting && moim dev start {second}{play}\n  "
@@ -378,7 +378,7 @@ mod tests {
         assert!(!welcome(&home, &State::new(pair), false).contains("dev kill"), "reads would fail");
     }
 
-    /// A cluster of one process that would run for long, in a directory of its own.
+    /// Returns a cluster whose only process is `sleep`.
     fn started(directory: &Path) -> (Home, State, Child) {
         let home = Home::make(directory).unwrap();
         let child = Command::new("sleep").arg("60").stdin(Stdio::null()).spawn().unwrap();

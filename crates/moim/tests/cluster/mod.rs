@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 pub(crate) const PATIENCE: Duration = Duration::from_mins(1);
 /// Longer than a node lets a request take.
 const REPLY: Duration = Duration::from_secs(10);
-/// Servers that found a cluster; those behind them join it.
+/// The number of founders. Further servers join.
 pub(crate) const NODES: usize = 3;
 const PORTS: [(&str, u16); 4] =
     [("redis", 16_379), ("cluster", 16_479), ("http", 17_379), ("peer", 18_379)];
@@ -25,7 +25,7 @@ pub(crate) struct Cluster {
     network: [u8; 2],
     /// Nodes in each server.
     shards: u8,
-    /// As `--set` takes them.
+    /// Values for `--set`.
     settings: &'static [&'static str],
     data: tempfile::TempDir,
     running: Vec<Option<Child>>,
@@ -41,11 +41,11 @@ impl Drop for Cluster {
 }
 
 impl Cluster {
-    /// Three servers, each of so many nodes; they and those that join have these settings.
+    /// Starts three servers with this many shards. The settings also apply to servers that join.
     pub(crate) fn start(shards: u8, settings: &'static [&'static str]) -> Self {
         let pid = std::process::id().to_be_bytes();
         let data = tempfile::tempdir().unwrap();
-        // Process and number tell clusters that run at once apart; 127.0.x.x is where others may listen.
+        // The process id and this number give each cluster its own addresses. Other programs may use 127.0.x.x.
         let number = STARTED.fetch_add(1, Ordering::Relaxed);
         let network = [pid[3] | 1, pid[2] ^ (number << 6)];
         let mut cluster = Self { network, shards, settings, data, running: Vec::new() };
@@ -87,7 +87,7 @@ impl Cluster {
             command.args([format!("--listen-{what}"), self.at(node, what).to_string()]);
         }
         command.args(["--set", "node.disk_used_percent_max=100"]);
-        // Modest: it shares the machine with other tests.
+        // The budgets are small, because other tests share the machine.
         let modest = ["node.block_cache_bytes=33554432", "node.memtable_bytes=4194304"];
         for setting in modest.iter().chain(self.settings) {
             command.args(["--set", setting]);
@@ -159,7 +159,7 @@ impl Connection {
         Ok(Self(BufReader::new(stream)))
     }
 
-    /// The first line of a reply, and the value behind it.
+    /// Sends a command, and returns the first line of the reply and its value.
     pub(crate) fn call(&mut self, words: &[&str]) -> io::Result<(String, Vec<u8>)> {
         let mut request = format!("*{}\r\n", words.len());
         for word in words {

@@ -36,7 +36,7 @@ pub(super) struct Add {
     connection: Connection,
 }
 
-/// What `node add --json` prints.
+/// The output of `node add --json`.
 #[derive(Serialize)]
 struct HowToAdd {
     command: String,
@@ -270,7 +270,7 @@ mod tests {
             "--weight 200 --namespace carts:conflict=siblings,sloppy=false,n=3,r=QUORUM,w=QUORUM,max_pair_bytes=1"
         ));
         assert_eq!(place(&nodes), "");
-        // It was made while the cluster served: the new server hears of it from the others.
+        // The namespace was created at run time, so the new server learns it from the members.
         namespaces.configured = Some(Vec::new());
         assert!(command(&nodes, &namespaces, None).ends_with("--listen-peer 127.0.0.1:9004"));
         nodes.nodes[1].zone = "b".to_owned();
