@@ -35,6 +35,7 @@ macro_rules! scenarios {
 
 scenarios!(
     cap,
+    consistency_models,
     consistent_hashing,
     replication,
     quorums,
@@ -44,6 +45,7 @@ scenarios!(
     read_repair,
     merkle_trees,
     write_and_read_paths,
+    hot_keys,
     data_centres,
     session_store,
 );

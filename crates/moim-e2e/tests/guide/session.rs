@@ -1,6 +1,7 @@
 //! Runs the commands of a page in one shell, as a reader does, and compares their output with the page.
 
 use std::env;
+use std::net::TcpListener;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -26,14 +27,8 @@ const PRELUDE: &str = "exec 2>&1 </dev/null; redis-cli() { command redis-cli --n
 /// The beginnings of progress lines. A terminal erases them, so the pages do not show them.
 const PROGRESS: [&str; 3] = ["waiting: ", "[#", "[."];
 
-/// Settings that keep a slow machine from looking like a failure. The pages kill nodes and cut links,
-/// which closes connections, so no page depends on these timeouts.
-const LONG_TIMEOUTS: [(&str, &str); 4] = [
-    ("MOIM_NODE_REQUEST_TIMEOUT_MS", "60000"),
-    ("MOIM_NODE_STAND_IN_AFTER_MS", "30000"),
-    ("MOIM_NODE_READ_RETRY_MS", "30000"),
-    ("MOIM_NODE_SILENCE_MS", "30000"),
-];
+/// Commands prefer a server at this address to the cluster of `moim dev`.
+const DEFAULT_ADDRESS: &str = "127.0.0.1:7379";
 
 /// Pages run one at a time, because recordings all use the same ports.
 static RUNNING: Mutex<()> = Mutex::new(());
@@ -42,6 +37,8 @@ static RUNNING: Mutex<()> = Mutex::new(());
 pub(crate) fn check(name: &str) -> Result<()> {
     ["bash", "curl", "jq", "redis-cli"].into_iter().try_for_each(needs::program)?;
     let _running = RUNNING.lock();
+    let is_free = TcpListener::bind(DEFAULT_ADDRESS).map(drop).context("another server uses it");
+    needs::available("the free port 7379", is_free)?;
     let page = Page::open("en", name)?;
     let is_recording = env::var_os("MOIM_RECORD").is_some();
     let outputs = run_steps(&page.steps, is_recording)?;
@@ -77,8 +74,9 @@ fn run_steps(steps: &[Step], uses_page_ports: bool) -> Result<Vec<String>> {
         script.extend([command, report]);
     }
     let mut shell = cluster.command("bash");
-    shell.args(["-c", &script]).envs(LONG_TIMEOUTS).env("TMPDIR", cluster.root());
-    shell.env("MOIM_ADDR", format!("127.0.0.1:{}", base + 1_001));
+    shell.args(["-c", &script]).env("TMPDIR", cluster.root());
+    // Apart from its ports, the cluster has only the settings that a reader has.
+    shell.env_remove("MOIM_NODE_DISK_USED_PERCENT_MAX");
     let transcript = move_ports(&run(&mut shell, TIMEOUT)?.stdout, base, PAGE_BASE_PORT);
     let (mut outputs, mut rest) = (Vec::new(), transcript.as_str());
     for Step { command, output: shown, .. } in steps {
