@@ -5,6 +5,7 @@
 
 mod command_line;
 mod http;
+mod limits;
 mod metrics;
 mod redis;
 mod servers;
@@ -69,6 +70,7 @@ fn index() -> Page {
         "- [Redis commands](redis-commands.md): every command, and those that Moim rejects.\n\
          - [Command line](command-line.md): every subcommand and flag of `moim`.\n\
          - [Settings](settings.md): defaults, ranges and environment variables.\n\
+         - [Limits](limits.md): the largest keys, commands, scripts and requests.\n\
          - [Metrics](metrics.md): types, labels and meanings.\n\
          - [HTTP](http.md): routes, parameters, status codes and JSON documents.",
     );
@@ -83,6 +85,7 @@ fn the_reference_is_current() {
         ("redis-commands.md", redis::page()),
         ("command-line.md", command_line::page()),
         ("settings.md", settings::page()),
+        ("limits.md", limits::page()),
         ("metrics.md", metrics::page(&served.metrics)),
         ("http.md", http::page(&served.openapi)),
     ];

@@ -46,6 +46,14 @@ pub(super) fn page() -> Page {
             page.add(format!("```text\n{OWN_SYNTAX}\n```"));
         }
     }
+    let mut newer: Vec<_> = CommandReference::all()
+        .iter()
+        .filter(|it| it.needs_upgrade)
+        .map(|it| display_name(it.name))
+        .collect();
+    newer.sort();
+    page.add("## During an upgrade");
+    page.add(format!("A cluster at an older [feature level](../operations/upgrades.md) can reject these commands: {}.", code_list(newer)));
     page.add("## Rejected commands");
     page.add("The error reply to each of these commands gives the reason.");
     let rejected = CommandReference::rejected().iter().map(|(names, reason)| {
@@ -58,15 +66,10 @@ pub(super) fn page() -> Page {
 fn row(command: &CommandReference) -> [String; 4] {
     let count = usize::from(command.arity.unsigned_abs()) - command.name.split('|').count();
     let or_more = if command.arity < 0 { " or more" } else { "" };
-    let upgrade = if command.needs_upgrade {
-        " In an upgraded cluster, it works after `moim upgrade finish`."
-    } else {
-        ""
-    };
     [
         format!("`{}`", display_name(command.name)),
         format!("{count}{or_more}"),
-        sentence(command.summary) + upgrade,
+        sentence(command.summary),
         command.flags.join(", "),
     ]
 }
