@@ -36,7 +36,11 @@ impl<T> Key<T> {
     }
 
     pub(super) fn set(&self, of: &mut T, value: &Value) -> Result<(), String> {
-        (self.set)(of, value).map_err(|expected| format!("{} = {value}: {expected}", self.name))
+        self.assign(of, value).map_err(|expected| format!("{} = {value}: {expected}", self.name))
+    }
+
+    fn assign(&self, of: &mut T, value: &Value) -> Result<(), String> {
+        (self.set)(of, &super::units::convert(self.name, value)?)
     }
 
     /// Sets from a variable or flag, where everything is text.
@@ -57,7 +61,7 @@ impl<T> Key<T> {
             }
         };
         let as_text = || Value::String(text.to_owned());
-        match (self.set)(of, &value) {
+        match self.assign(of, &value) {
             Err(_) if value.is_integer() || value.is_bool() => self.set(of, &as_text()),
             Err(expected) => Err(format!("{} = '{text}': {expected}", self.name)),
             Ok(()) => Ok(()),

@@ -22,6 +22,7 @@ mod shards;
 mod size_limit;
 mod text_file;
 mod tls;
+mod units;
 
 #[cfg(test)]
 mod tests;

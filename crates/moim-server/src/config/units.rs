@@ -1,0 +1,68 @@
+//! Converts values with units, such as `30m` and `2GiB`, to the unit in a setting's name.
+
+use moim_api::duration::parse_ms;
+use toml::Value;
+
+const SIZES: [(&str, u64); 9] = [
+    ("B", 1),
+    ("KB", 1_000),
+    ("MB", 1_000_000),
+    ("GB", 1_000_000_000),
+    ("TB", 1_000_000_000_000),
+    ("KiB", 1 << 10),
+    ("MiB", 1 << 20),
+    ("GiB", 1 << 30),
+    ("TiB", 1 << 40),
+];
+
+/// Returns the number for a duration or a size that has a unit. Any other value is returned unchanged.
+pub(super) fn convert(name: &str, value: &Value) -> Result<Value, String> {
+    let has_unit = |text: &&str| {
+        text.starts_with(|c: char| c.is_ascii_digit()) && text.ends_with(char::is_alphabetic)
+    };
+    let number = match value.as_str().filter(has_unit) {
+        Some(text) if name.ends_with("_ms") => parse_ms(text)?,
+        Some(text) if name.contains("bytes") => parse_bytes(text)?,
+        _ => return Ok(value.clone()),
+    };
+    i64::try_from(number)
+        .map(Value::Integer)
+        .map_err(|_| format!("the largest value is {}", i64::MAX))
+}
+
+fn parse_bytes(text: &str) -> Result<u64, String> {
+    let in_unit = |&(unit, factor): &(&str, u64)| {
+        text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(factor)
+    };
+    let bytes = SIZES.iter().find_map(in_unit);
+    bytes.ok_or_else(|| {
+        "use a whole number with B, KB, MB, GB, TB, KiB, MiB, GiB or TiB, such as 512MiB".to_owned()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::Config;
+
+    #[test]
+    fn durations_and_sizes_take_their_own_units() {
+        let mut config = Config::default();
+        config.add_namespace("a:ttl_ms=30m,max_pair_bytes=2KiB").unwrap();
+        config
+            .read_namespaces(&"b = { ttl_ms = '1s', max_pair_bytes = '2KB' }".parse().unwrap())
+            .unwrap();
+        let read: Vec<_> =
+            config.cluster.namespaces.iter().map(|it| (it.ttl_ms, it.max_pair_bytes)).collect();
+        assert_eq!(read, [(1_800_000, 2_048), (1_000, 2_000)]);
+        for (setting, advice) in [
+            ("ttl_ms=2KiB", "not a duration"),
+            ("max_pair_bytes=30m", "such as 512MiB"),
+            ("max_pair_bytes=99999999TiB", "such as 512MiB"),
+        ] {
+            assert!(
+                config.add_namespace(&format!("a:{setting}")).unwrap_err().contains(advice),
+                "{setting}"
+            );
+        }
+    }
+}
