@@ -131,10 +131,7 @@ fn the_dashboard_explains_keys_nodes_and_splits_in_korean() -> Result<()> {
 
     show(&browser, "key/0")?;
     browser.press("#keys input", &format!("que{ENTER}"))?;
-    wait_until("only the matching key is listed", || {
-        browser.run("if (!document.querySelector('#keys a')) document.querySelector('#keys .more')?.click()", &[])?;
-        Ok(browser.texts("#keys a")? == ["queue"])
-    })?;
+    wait_until("only the matching key is listed", || Ok(browser.texts("#keys a")? == ["queue"]))?;
     show(&browser, "key/0/queue")?;
     browser.press("#elements button", ENTER)?;
     browser.await_text("#elements", &["원소 2,000개", "a-waiting-job"])?;
@@ -146,7 +143,7 @@ fn the_dashboard_explains_keys_nodes_and_splits_in_korean() -> Result<()> {
     cluster.cut(3)?;
     show(&browser, "overview")?;
     browser.await_text(
-        "main > :first-child",
+        "main > section:first-of-type",
         &["네트워크가 분단되었습니다", &short_name(&cluster, 3)?],
     )?;
     browser.await_text("#findings li", &["노드 3개 중 자신을 포함해 1개에만"])?;

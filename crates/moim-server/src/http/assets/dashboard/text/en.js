@@ -204,6 +204,7 @@ export const en = {
     requests: "Requests/s",
     disk: "Disk",
     free: template("{0} free"),
+    tables: "Table files",
     repair: "Repair",
     repaired: template("{0:key} repaired"),
     transfers: {
@@ -302,7 +303,7 @@ export const en = {
     help: "Type \\xff for a byte and \\\\ for a backslash. Inspecting a key causes no read repair.",
     someKeys: "Some keys of this namespace",
     noKeys: "No keys were found.",
-    noKeysYet: "This page has no matching keys.",
+    noKeysYet: "Searching…",
     nextKeys: "Next page",
     prefix: "Type a prefix and press Enter",
     elements: "Elements",

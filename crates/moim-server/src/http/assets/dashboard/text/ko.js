@@ -199,6 +199,7 @@ export const ko = {
     requests: "초당 요청",
     disk: "디스크",
     free: template("{0} 남음"),
+    tables: "테이블 파일",
     repair: "복구",
     repaired: template("키 {0}개 복구"),
     transfers: {
@@ -297,7 +298,7 @@ export const ko = {
     help: "바이트는 \\xff, 역슬래시는 \\\\로 입력합니다. 키를 검사해도 읽기 복구는 일어나지 않습니다.",
     someKeys: "이 네임스페이스의 키 일부",
     noKeys: "키를 찾지 못했습니다.",
-    noKeysYet: "이 페이지에는 일치하는 키가 없습니다.",
+    noKeysYet: "찾는 중…",
     nextKeys: "다음 페이지",
     prefix: "접두사를 입력하고 Enter",
     elements: "원소",

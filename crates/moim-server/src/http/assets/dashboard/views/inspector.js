@@ -144,9 +144,13 @@ function someKeys(namespace) {
   const page = poll(`/v1/keys/${toPercent(toBytes(namespace))}?${query}`, LISTING_MS);
   const list = loaded(page, ({ keys, keys_base64 = [], cursor }) => {
     const all = [...keys.map(toBytes), ...keys_base64.map(fromBase64)];
+    // The server ends a page after a time limit, even if it has found no key yet.
+    if (all.length === 0 && cursor) show(listing.prefix, cursor);
     const items = all.map((key) => h("li", {}, h("a", { href: keyLink(namespace, key) }, keyName(key))));
     const next =
-      cursor && h("button.more", { type: "button", onclick: () => show(listing.prefix, cursor) }, words.nextKeys);
+      cursor &&
+      items.length > 0 &&
+      h("button.more", { type: "button", onclick: () => show(listing.prefix, cursor) }, words.nextKeys);
     return [
       items.length > 0 ? h("ul.keys", {}, items) : h("p.empty", {}, cursor ? words.noKeysYet : words.noKeys),
       next,

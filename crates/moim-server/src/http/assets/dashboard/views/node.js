@@ -66,7 +66,7 @@ function tiles(local, cores) {
     tile("connections", charts.connections, compact(local.connections), charts.series.connections),
     tile("requests", words.requests, compact(reads + writes), words.readsAndWrites(compact(reads), compact(writes))),
     tile("errors", words.errors, compact(failures), words.lastSeconds, failures > 0 && "bad"),
-    tile("disk", nodes.disk, size(local.disk_bytes), nodes.free(size(local.disk_available_bytes))),
+    tile("disk", nodes.tables, size(local.disk_bytes), nodes.free(size(local.disk_available_bytes))),
     tile("hints", words.hints, compact(local.hints), words.hintsNote, local.hints > 0 && "warn"),
   );
 }
