@@ -103,14 +103,11 @@ impl fmt::Display for Obstacle {
                  with --set node.force_join=true"
             ),
             Self::Undecided => f.write_str(
-                "the members have not agreed on the change, and a member with a new or full disk cannot vote: run `moim \
-                 doctor`, or withdraw the change with `moim node cancel`. If half of the members or more have lost their \
-                 disks, run `moim cluster recover`",
+                "the members have not agreed on the change: if this lasts, run `moim doctor`, or withdraw the change with \
+                 `moim node cancel`",
             ),
             Self::NoProgress(unfinished) if unfinished.is_empty() => f.write_str(
-                "all data has moved, but the members have not agreed to end the change, and a member with a new or full \
-                 disk cannot vote: run `moim doctor`. If half of the members or more have lost their disks, run `moim \
-                 cluster recover`",
+                "all data has moved, but the members have not agreed to end the change: if this lasts, run `moim doctor`",
             ),
             Self::NoProgress(unfinished) => write!(
                 f,
