@@ -4,8 +4,9 @@ use std::fs::{self, OpenOptions, TryLockError};
 #[cfg(target_os = "linux")]
 use std::io::IoSliceMut;
 use std::io::{Error, ErrorKind};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+#[cfg(target_os = "linux")]
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -146,6 +147,7 @@ pub struct DiskFile {
     /// The same past the operating system's cache, where the file system has that, and each write durable when it returns.
     through: OnceLock<Option<fs::File>>,
     /// Whether the file system cannot say what it has in memory.
+    #[cfg(target_os = "linux")]
     is_opaque: AtomicBool,
 }
 
@@ -154,17 +156,32 @@ impl DiskFile {
         // Or each read would look at the clock, and some would write. Only a file's owner may ask for it, and nothing depends on it.
         #[cfg(target_os = "linux")]
         rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::NOATIME).ok();
-        Self { file, path, through: OnceLock::new(), is_opaque: AtomicBool::new(false) }
+        Self {
+            file,
+            path,
+            through: OnceLock::new(),
+            #[cfg(target_os = "linux")]
+            is_opaque: AtomicBool::new(false),
+        }
     }
 
     fn through(&self) -> Option<&fs::File> {
-        let open = || {
-            let flags = rustix::fs::OFlags::DIRECT | rustix::fs::OFlags::DSYNC;
-            let flags = i32::try_from(flags.bits()).ok()?;
-            OpenOptions::new().write(true).custom_flags(flags).open(&self.path).ok()
-        };
-        self.through.get_or_init(open).as_ref()
+        self.through.get_or_init(|| open_direct(&self.path)).as_ref()
     }
+}
+
+#[cfg(target_os = "linux")]
+fn open_direct(path: &Path) -> Option<fs::File> {
+    use std::os::unix::fs::OpenOptionsExt as _;
+    let flags = rustix::fs::OFlags::DIRECT | rustix::fs::OFlags::DSYNC;
+    let flags = i32::try_from(flags.bits()).ok()?;
+    OpenOptions::new().write(true).custom_flags(flags).open(path).ok()
+}
+
+/// Other systems write through the page cache and then sync.
+#[cfg(not(target_os = "linux"))]
+fn open_direct(_: &Path) -> Option<fs::File> {
+    None
 }
 
 impl File for DiskFile {
