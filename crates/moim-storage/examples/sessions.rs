@@ -99,7 +99,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     writer.check()
 }
 
-/// What is to be measured.
+/// The parameters of the benchmark.
 struct Wishes {
     engine: String,
     all: BTreeMap<String, String>,
@@ -166,10 +166,10 @@ fn open(wishes: &Wishes, sessions: &Arc<Sessions>) -> Result<Box<dyn Engine>, St
     }
 }
 
-/// What of the sessions is known to all threads.
+/// The state of the sessions that all threads share.
 #[derive(Default)]
 struct Sessions {
-    /// Sessions begun so far; the last [`LIVE`] of them live.
+    /// The number of sessions created so far. The last [`LIVE`] of them have not expired.
     begun: AtomicU64,
 }
 
@@ -256,7 +256,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Every live session is there, in its newest version.
+    /// Checks that every live session has its newest version.
     fn check(&mut self) -> Result<(), Box<dyn std::error::Error>> {
         self.engine.apply(&self.group, self.durability)?;
         let begun = self.sessions.begun.load(Ordering::Relaxed);
@@ -277,7 +277,7 @@ fn slot(id: u64) -> usize {
     usize::try_from(id % LIVE).unwrap_or(0)
 }
 
-/// 24 bytes, in an order that has nothing to do with age.
+/// Returns a key of 24 bytes. The order of the keys is unrelated to their age.
 fn key(id: u64) -> Bytes {
     let mut random = Random(id + 1);
     let mut key = random.next().to_be_bytes().to_vec();
@@ -286,7 +286,7 @@ fn key(id: u64) -> Bytes {
     key.into()
 }
 
-/// What a reader has seen, in microseconds.
+/// The latencies that a reader has measured, in microseconds.
 #[derive(Default)]
 struct Reads {
     cached: Vec<u32>,
@@ -382,7 +382,7 @@ impl Zipf {
         Self(ranks.collect())
     }
 
-    /// A live session; which are popular has nothing to do with their age.
+    /// Picks a live session. Popularity is unrelated to age.
     fn session(&self, begun: u64, random: &mut Random) -> u64 {
         let whole = self.0.last().copied().unwrap_or(1.0);
         let at = whole * (random.next() >> 11) as f64 / (1_u64 << 53) as f64;
@@ -409,7 +409,7 @@ impl Random {
     }
 }
 
-/// What the kernel says that this process has used.
+/// The resources that this process has used, as the kernel reports them.
 #[derive(Clone, Copy)]
 struct Usage {
     cpu_s: f64,

@@ -14,7 +14,7 @@ use crate::{
     Snapshot, StorageError,
 };
 
-/// Any engine, with faults. Without one it does what the engine does, but answers no read from memory.
+/// Wraps an engine and injects faults. It never answers a read from memory.
 #[derive(Debug)]
 pub struct FaultyEngine<E> {
     inner: E,
@@ -25,24 +25,24 @@ pub struct FaultyEngine<E> {
 }
 
 impl<E: Engine> FaultyEngine<E> {
-    /// Without a fault so far.
+    /// Wraps `inner`, with no fault set.
     pub fn new(inner: E) -> Self {
         let (writes, reads) = (Mutex::default(), Mutex::default());
         let (applies, batches) = (AtomicU64::new(0), AtomicU64::new(0));
         Self { inner, writes, reads, applies, batches }
     }
 
-    /// From now on every write and sync fails with this, or none does.
+    /// Makes every later write and sync fail with `fault`. `None` ends the fault.
     pub fn fail_writes(&self, fault: Option<StorageError>) {
         set(&self.writes, fault);
     }
 
-    /// From now on every read fails with this, or none does.
+    /// Makes every later read fail with `fault`. `None` ends the fault.
     pub fn fail_reads(&self, fault: Option<StorageError>) {
         set(&self.reads, fault);
     }
 
-    /// Groups offered so far, refused ones included.
+    /// The number of groups submitted so far, including rejected ones.
     pub fn applies(&self) -> u64 {
         self.applies.load(Ordering::SeqCst)
     }

@@ -13,30 +13,30 @@
 //! A cell is a non-zero integer. The table's user defines its meaning, and may encode it differently for each table
 //! size.
 
-/// See the module's documentation.
+/// A hash table that grows in small steps.
 #[derive(Clone, Debug)]
 pub struct IncrementalHashTable<C> {
-    /// None, or a power of two; one at least is vacant.
+    /// The length is zero or a power of two. At least one cell is vacant.
     cells: Vec<C>,
     before: Option<Before<C>>,
     len: usize,
 }
 
-/// A table that was too small.
+/// The old, smaller table during a resize.
 #[derive(Clone, Debug)]
 struct Before<C> {
     cells: Vec<C>,
-    /// The cell from which on it moves: it was vacant, so that no run lay across it.
+    /// The cell where the migration began. It was vacant, so no probe sequence crosses it.
     start: usize,
-    /// Cells that have moved, from `start` on and around the end. The next is vacant, so whatever has a home among them has
-    /// moved as well, wherever it lay.
+    /// The number of migrated cells, counted from `start` with wrap-around. The next cell is vacant, so every entry
+    /// whose home is among them has migrated too.
     moved: usize,
 }
 
 const CELLS_MIN: usize = 32;
 
-/// Cells that an insertion moves, and the rest of the run that the last is in. With two a table would have moved when it
-/// is full; until then it takes what has not moved, and this way that makes it thirteen sixteenths full.
+/// Each insertion migrates this many cells, and then finishes the current run. The old table still receives entries
+/// during the migration. With a step of two it would fill up completely; with this step it reaches 13/16.
 const STEP_CELLS: usize = 16;
 
 impl<C> Default for IncrementalHashTable<C> {
@@ -46,8 +46,8 @@ impl<C> Default for IncrementalHashTable<C> {
 }
 
 impl<C: Copy + Default + PartialEq> IncrementalHashTable<C> {
-    /// What `pick` makes of a cell with this hash, the first of which it makes something. It is told the number of cells of
-    /// its table as well.
+    /// Probes the cells for this hash, and returns the first result of `pick`. `pick` also receives the size of the
+    /// cell's table.
     pub fn find<P>(&self, hash: usize, pick: impl Fn(C, usize) -> Option<P>) -> Option<P> {
         let cells = self.cells_of(hash);
         let mask = cells.len().wrapping_sub(1);
@@ -64,15 +64,14 @@ impl<C: Copy + Default + PartialEq> IncrementalHashTable<C> {
         }
     }
 
-    /// Reads the cell at which a search for this hash begins. Unlike a search it decides nothing by it, so the processor waits for
-    /// many of these at once.
+    /// Loads the first cell for this hash. No branch depends on the load, so the processor can overlap many of them.
     pub fn prefetch(&self, hash: usize) {
         let cells = self.cells_of(hash);
         std::hint::black_box(cells.get(hash & cells.len().wrapping_sub(1)).copied());
     }
 
-    /// Adds what is not there: a cell for a table of so many. `widened` tells the hash of one that is, in a table of so
-    /// many, and what it is in a table of twice as many.
+    /// Inserts a new entry, whose cell is built for the size of its table. Given an existing cell and its table's size,
+    /// `widened` returns its hash and its form in a table twice as large.
     pub fn insert(
         &mut self,
         hash: usize,
@@ -89,11 +88,11 @@ impl<C: Copy + Default + PartialEq> IncrementalHashTable<C> {
         self.len += 1;
     }
 
-    /// Removes the cell with this hash for which `is_it` holds. `hash_of` tells the hashes of others.
+    /// Removes the cell with this hash for which `is_it` holds. `hash_of` returns the hashes of other cells.
     ///
     /// # Panics
     ///
-    /// If there is none.
+    /// If there is no such cell.
     pub fn remove(
         &mut self,
         hash: usize,
@@ -107,7 +106,7 @@ impl<C: Copy + Default + PartialEq> IncrementalHashTable<C> {
             assert!(cells[gap] != C::default(), "only what is there is taken out");
             gap = (gap + 1) & mask;
         }
-        // Those behind the gap that it would hide from their searches move up (Knuth, algorithm 6.4 R).
+        // Move up the later entries that the gap would hide from searches (Knuth, algorithm 6.4 R).
         let mut at = (gap + 1) & mask;
         while cells[at] != C::default() {
             let home = hash_of(cells[at], cells.len()) & mask;
@@ -126,17 +125,17 @@ impl<C: Copy + Default + PartialEq> IncrementalHashTable<C> {
         self.len
     }
 
-    /// Whether nothing was inserted that was not removed.
+    /// Whether the table has no entries.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Whether a table is on the move.
+    /// Whether a resize is in progress.
     pub fn is_moving(&self) -> bool {
         self.before.is_some()
     }
 
-    /// Where what has this hash belongs.
+    /// Returns the table that holds this hash.
     fn cells_of(&self, hash: usize) -> &[C] {
         match &self.before {
             Some(before) if !before.has_moved(hash) => &before.cells,
@@ -144,7 +143,7 @@ impl<C: Copy + Default + PartialEq> IncrementalHashTable<C> {
         }
     }
 
-    /// The same, to be changed.
+    /// Like [`Self::cells_of`], but mutable.
     fn table_of(&mut self, hash: usize) -> &mut [C] {
         match &mut self.before {
             Some(before) if !before.has_moved(hash) => &mut before.cells,
@@ -154,7 +153,7 @@ impl<C: Copy + Default + PartialEq> IncrementalHashTable<C> {
 
     fn widen(&mut self) {
         assert!(self.before.is_none(), "all have moved by the time that as many have come");
-        // Of zeros, which the system has: nothing is touched here.
+        // The operating system supplies zeroed pages, so this touches no memory.
         let wider = vec![C::default(); (2 * self.cells.len()).max(CELLS_MIN)];
         let cells = std::mem::replace(&mut self.cells, wider);
         if let Some(start) = cells.iter().position(|cell| *cell == C::default()) {
@@ -162,11 +161,11 @@ impl<C: Copy + Default + PartialEq> IncrementalHashTable<C> {
         }
     }
 
-    /// Moves the next cells of the table before, if there is one.
+    /// Migrates the next cells of the old table, if there is one.
     fn move_some(&mut self, widened: impl Fn(C, usize) -> (usize, C)) {
         let Some(before) = &mut self.before else { return };
         let (count, mask) = (before.cells.len(), before.cells.len() - 1);
-        // Hashes first: their keys may lie anywhere, and the processor then waits for all at once.
+        // Compute the hashes first, so that the cache misses for their keys overlap.
         let mut next = [(0, C::default()); STEP_CELLS];
         for (ahead, next) in next.iter_mut().enumerate() {
             let cell = before.cells[(before.start + before.moved + ahead) & mask];
@@ -221,7 +220,7 @@ mod tests {
 
     use proptest::prelude::*;
 
-    /// A table of hashes and names beside one that is surely right.
+    /// The table under test and a reference model.
     #[derive(Default)]
     struct Pair {
         table: IncrementalHashTable<u64>,
@@ -265,7 +264,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
-        /// Few homes, so that runs grow long, wrap around and close up, in tables of many sizes and on the move.
+        /// Uses few distinct hashes, so that runs grow long, wrap around and close up, also during resizes.
         #[test]
         fn it_is_a_map_however_hashes_collide(
             begun in 0_u32..200,
@@ -294,7 +293,7 @@ mod tests {
             if let Some(Before { cells, start, moved }) = &pair.table.before {
                 moving += 1;
                 longest = longest.max(moved.saturating_sub(before));
-                // Beyond both places and the run that each ends in nothing is there.
+                // No entry lies beyond the runs at these two positions.
                 let count = cells.len();
                 let used = |from: usize| {
                     let at = |ahead| pair.table.cells[(from + ahead) & (2 * count - 1)];

@@ -3,16 +3,16 @@
 //! Allocators such as mimalloc and jemalloc round sizes up, with four size classes per doubling: 2,102 bytes take
 //! 2,560. A budget that counted only lengths would be exceeded by up to a quarter.
 
-/// Bytes of the part of a shared buffer that counts its owners, at the most.
+/// An upper bound on the size of a shared buffer's reference count block.
 pub const SHARED_BYTES: usize = 48;
 
 /// Small blocks come in multiples of this.
 const GRAIN_BYTES: usize = 16;
 
-/// Up to here there is a size for each multiple of [`GRAIN_BYTES`].
+/// Up to this size, the allocator has a size class for each multiple of [`GRAIN_BYTES`].
 const FINE_BYTES_MAX: usize = 8 * GRAIN_BYTES;
 
-/// Bytes of the block that an allocator gives for `bytes`.
+/// Returns the size of the block that the allocator uses for `bytes`.
 pub const fn block_bytes(bytes: usize) -> usize {
     if bytes <= FINE_BYTES_MAX {
         return bytes.next_multiple_of(GRAIN_BYTES);

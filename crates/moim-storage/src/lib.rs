@@ -38,7 +38,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-/// What a key belongs to. Each family is a keyspace of its own; a batch may span them.
+/// A separate keyspace within the engine. A batch may span several families.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Family {
     /// Objects.
@@ -47,7 +47,7 @@ pub enum Family {
     Hints,
     /// The node's own records: ring, clock bound.
     Meta,
-    /// Sums over the objects, kept in step with them.
+    /// Digests and counts of the objects, which are updated together with them.
     Trees,
 }
 
@@ -55,7 +55,7 @@ impl Family {
     /// All families.
     pub const ALL: [Self; 4] = [Self::Data, Self::Hints, Self::Meta, Self::Trees];
 
-    /// Its place in [`Family::ALL`].
+    /// The index in [`Family::ALL`].
     pub(crate) const fn index(self) -> usize {
         match self {
             Self::Data => 0,
@@ -71,36 +71,35 @@ impl Family {
 pub enum Write {
     /// Sets a key.
     Put {
-        /// Where.
+        /// The key's family.
         family: Family,
         /// The key.
         key: Bytes,
-        /// Its new value. An engine may share it for as long as it keeps it in memory: it should not be a small part of
-        /// something large.
+        /// The new value. The engine may keep a reference to it, so it should not be a small slice of a large buffer.
         value: Bytes,
     },
     /// Sets several keys.
     PutMany(PutMany),
-    /// Removes a key, if it is there.
+    /// Removes a key if it exists.
     Delete {
-        /// Where.
+        /// The key's family.
         family: Family,
         /// The key.
         key: Bytes,
     },
     /// Removes all keys from `from` up to but not including `to`.
     DeleteRange {
-        /// Where.
+        /// The range's family.
         family: Family,
-        /// The first key to go.
+        /// The start of the range, inclusive.
         from: Bytes,
-        /// The first key to stay.
+        /// The end of the range, exclusive.
         to: Bytes,
     },
 }
 
-/// Short values of one size for keys of one size, in one allocation: a turn of a node writes as many counters as objects,
-/// and to share and count the bytes of each would cost more than to copy them.
+/// Short keys and values of fixed sizes, in one allocation. A node writes as many counters as objects, and copying them
+/// is cheaper than counting references to each.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PutMany {
     family: Family,
@@ -110,18 +109,18 @@ pub struct PutMany {
 }
 
 impl PutMany {
-    /// Sets what `entries` has: a key of the one size, a value of the other, and so on.
+    /// `entries` holds alternating keys and values of the given sizes.
     ///
     /// # Panics
     ///
-    /// If keys have no bytes, or the last entry is not whole.
+    /// If the key size is zero, or the last entry is incomplete.
     pub fn new(family: Family, (key_bytes, value_bytes): (usize, usize), entries: Bytes) -> Self {
         assert!(key_bytes > 0, "two keys without bytes are one");
         assert!(entries.len().is_multiple_of(key_bytes + value_bytes), "entries are whole");
         Self { family, key_bytes, value_bytes, entries }
     }
 
-    /// Where.
+    /// The family of the keys.
     pub fn family(&self) -> Family {
         self.family
     }
@@ -131,7 +130,7 @@ impl PutMany {
         self.entries.len()
     }
 
-    /// How many keys.
+    /// The number of keys.
     pub fn count(&self) -> usize {
         self.entries.len() / (self.key_bytes + self.value_bytes)
     }
@@ -163,53 +162,53 @@ impl Write {
 /// Changes that happen together or not at all.
 pub type Batch = Vec<Write>;
 
-/// When a batch counts as kept.
+/// The point at which a batch counts as stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// After an fsync: it survives the machine.
+    /// After an fsync. The batch survives a power loss.
     Synced,
-    /// After it was handed to the operating system: it survives the process.
+    /// Once the operating system has it. The batch survives a crash of the process.
     Written,
 }
 
-/// Whether a value is known without waiting for the disk.
+/// The result of a read that must not wait for the disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cached {
-    /// It is; `None` means that there is no such key.
+    /// The value, or `None` if the key does not exist.
     Known(Option<Bytes>),
-    /// Only [`Engine::get`] can tell, and it may block.
+    /// The caller must use [`Engine::get`], which may block.
     NeedsDisk,
 }
 
-/// Makes the copy of a value that a read answers with, in memory of the caller's choice.
+/// Copies a value for the result of a read, so that the caller controls the allocation.
 pub type CopyValue = fn(&[u8]) -> Bytes;
 
-/// What may be given back of a stored value.
+/// The decision of a [`ReclaimRule`] about an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reclaim {
-    /// Nothing.
+    /// Keep the entry.
     Keep,
-    /// The whole entry.
+    /// Remove the entry.
     Remove,
-    /// All but these bytes.
+    /// Replace its value with these bytes.
     Replace(Vec<u8>),
 }
 
-/// Judges entries of [`Family::Data`] during compaction: `(key, value)`. Must not panic, and must be pure but for the
-/// time it closes over: an engine may call it from its own threads, on any entry, any number of times.
+/// A compaction filter for [`Family::Data`], called with a key and its value. It must not panic, and may depend only on
+/// its arguments and the time. The engine may call it from any thread, on any entry, any number of times.
 pub type ReclaimRule = Arc<dyn Fn(&[u8], &[u8]) -> Reclaim + Send + Sync>;
 
-/// Asked by compactions each time that they have gone through so many bytes: how long to leave the disk and the
-/// processor to others. Called from the engine's own threads, several at once.
+/// Given the bytes that a compaction has just processed, returns how long it should pause. Several of the engine's
+/// threads may call it at once.
 pub type CompactionThrottle = Arc<dyn Fn(u64) -> Duration + Send + Sync>;
 
-/// Why an engine could not do what it was asked.
+/// The failure of an engine operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StorageError {
     /// Data on disk is damaged. [`salvage::salvage`] keeps the rest.
     #[error("data on disk is damaged: {0}")]
     Corruption(String),
-    /// The disk is full. Reads go on.
+    /// The disk is full. Reads still work.
     #[error("the disk is full: {0}")]
     Full(String),
     /// Any other fault of the disk or the operating system.
@@ -229,7 +228,7 @@ pub struct Page {
     pub more: bool,
 }
 
-/// Bounds of a page; whichever is met first ends it (but a page has at least one entry if there is one).
+/// The limits of a page. The first one reached ends the page, but the first entry is always included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageLimit {
     /// Entries.
@@ -239,8 +238,8 @@ pub struct PageLimit {
 }
 
 impl PageLimit {
-    /// Entries that a page gets room for at once. A list that doubles passes through many sizes, and the allocator keeps half a
-    /// megabyte for each of them in each thread.
+    /// The initial capacity of a page. A growing vector would pass through many size classes, and the allocator keeps
+    /// half a megabyte for each class in each thread.
     pub(crate) fn room(self) -> usize {
         self.entries_max.min(1 << 10)
     }
@@ -251,7 +250,7 @@ impl PageLimit {
     }
 }
 
-/// Stats of an engine for metrics. What an engine does not have stays 0.
+/// An engine's statistics for metrics. Fields that do not apply to it are 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EngineStats {
     /// Syncs of the commit log since the start.
@@ -264,31 +263,31 @@ pub struct EngineStats {
     pub tables: u64,
     /// Bytes of tables now.
     pub tables_bytes: u64,
-    /// Reads that a Bloom filter spared a table since the start.
+    /// Table reads that Bloom filters have avoided since the start.
     pub filter_hits: u64,
-    /// Reads that a Bloom filter let through in vain since the start.
+    /// False positives of Bloom filters since the start.
     pub filter_false_hits: u64,
     /// Bytes of block cache in use now.
     pub cache_bytes: u64,
-    /// Keys, roughly.
+    /// The estimated number of keys.
     pub keys_estimate: u64,
     /// Bytes waiting to be compacted now.
     pub compaction_pending_bytes: u64,
     /// Bytes that compactions and flushes have written since the start.
     pub compaction_written_bytes: u64,
-    /// Bytes of what compaction would leave of the tables now, roughly: the rest is overwritten or deleted.
+    /// The estimated size of the tables after a full compaction.
     pub live_bytes: u64,
-    /// Bytes of all tables on disk now, those included that only readers or snapshots still hold.
+    /// Bytes of all tables on disk now, including those that only readers or snapshots still hold.
     pub files_bytes: u64,
     /// Microseconds that writers were made to wait for flushes and compactions since the start.
     pub stall_micros: u64,
     /// 1 while all writes must wait, 0 otherwise.
     pub writes_stopped: u64,
-    /// Reads and writes since the start that met a checksum which does not hold, or files that do not fit together.
+    /// Reads and writes since the start that found a wrong checksum or inconsistent files.
     pub corruptions: u64,
     /// Reads and writes since the start that failed with an error of the operating system.
     pub io_errors: u64,
-    /// Writes since the start that had no room.
+    /// Writes since the start that failed because the disk was full.
     pub full_errors: u64,
     /// Faults in the background since the start.
     pub background_errors: u64,
@@ -305,16 +304,16 @@ pub trait Snapshot {
     ) -> Result<Page, StorageError>;
 }
 
-/// Ordered keys and values that survive. All calls may block except [`Engine::get_cached`] and [`Engine::get_many_cached`].
+/// A persistent ordered map. All calls may block except [`Engine::get_cached`] and [`Engine::get_many_cached`].
 pub trait Engine: Send + Sync {
     /// The value of a key.
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StorageError>;
 
-    /// The value of a key if that needs no disk.
+    /// Returns the value of a key if that needs no disk access.
     fn get_cached(&self, family: Family, key: &[u8]) -> Result<Cached, StorageError>;
 
-    /// The same of many keys, in their order. An engine may look for them together, so that it waits for memory once and not
-    /// for each, and has `copy` make the values that it cannot share.
+    /// Like [`Self::get_cached`] for many keys, with the results in the same order. The engine may overlap the lookups'
+    /// cache misses. It uses `copy` for values that it cannot share.
     fn get_many_cached(
         &self,
         family: Family,
@@ -334,14 +333,14 @@ pub trait Engine: Send + Sync {
         self.snapshot().scan(family, range, limit)
     }
 
-    /// Applies `batches` in order as one group with, if asked, one sync for all. After [`StorageError::Full`] nothing of
-    /// the group is applied, and the same group may be offered again; after any other error nobody knows how much of it
-    /// is kept, and neither it nor the sync is to be tried again.
+    /// Applies `batches` in order as one group, with at most one sync. After [`StorageError::Full`], nothing is applied
+    /// and the group may be retried. After any other error the outcome is unknown, and neither the group nor the sync
+    /// may be retried.
     fn apply(&self, batches: &[Batch], durability: Durability) -> Result<(), StorageError>;
 
-    /// As [`Self::apply`]. Where it succeeds, an engine may leave in the batches any values instead of theirs: those that they
-    /// replaced in memory, so that they are freed by whoever frees the batches. Memory is freed fastest by the thread that
-    /// allocated it. After [`StorageError::Full`] the batches are as they were.
+    /// Like [`Self::apply`], but on success the engine may swap the batches' values for the values that they replaced.
+    /// The caller can then free those on the thread that allocated them, which is fastest. After
+    /// [`StorageError::Full`], the batches are unchanged.
     fn exchange(&self, batches: &mut [Batch], durability: Durability) -> Result<(), StorageError> {
         self.apply(batches, durability)
     }
@@ -352,18 +351,19 @@ pub trait Engine: Send + Sync {
     /// A view that later batches do not change.
     fn snapshot(&self) -> Box<dyn Snapshot + '_>;
 
-    /// Removes a whole range and gives its space back soon, cheaper than [`Write::DeleteRange`] for much data.
-    /// Durable when it returns. Nothing may write to the range meanwhile, and snapshots need not hold on to it.
+    /// Removes a range durably and frees its space soon. For much data this is cheaper than [`Write::DeleteRange`]. The
+    /// range must not be written meanwhile, and snapshots may lose it too.
     fn drop_range(&self, family: Family, range: Range<&[u8]>) -> Result<(), StorageError>;
 
-    /// A copy of the current state in `directory`, which must not exist yet, by hard links where that can be had.
+    /// Copies the current state to `directory`, which must not exist yet. Uses hard links if possible.
     fn checkpoint(&self, directory: &Path) -> Result<(), StorageError>;
 
-    /// Shows up to `entries_max` entries to the rule, where the engine has no compactions that do it: call it now and then.
+    /// Applies the reclaim rule to up to `entries_max` entries. Call it periodically, because not every engine has
+    /// compactions.
     fn reclaim(&self, entries_max: usize) -> Result<(), StorageError>;
 
-    /// From now on compactions rest as `throttle` says, unless so much waits for them that writers would soon have to wait,
-    /// too. The first throttle stays. An engine that compacts nothing has no use for it.
+    /// Makes compactions pause as `throttle` says, unless their backlog would soon stall writers. Only the first call
+    /// has an effect. An engine without compactions ignores it.
     fn throttle_compactions(&self, throttle: CompactionThrottle) {
         drop(throttle);
     }
@@ -375,12 +375,12 @@ pub trait Engine: Send + Sync {
     /// Stats for metrics.
     fn stats(&self) -> EngineStats;
 
-    /// Bytes that it holds in memory within its budget. Never blocks; 0 if it keeps no account.
+    /// The memory that the engine uses of its budget, or 0 if it does not track that. Never blocks.
     fn memory_bytes(&self) -> u64 {
         0
     }
 
-    /// How much of [`Self::memory_bytes`] is values that it shares with whoever wrote them, as long as those hold them.
+    /// The part of [`Self::memory_bytes`] that consists of values which the caller may also hold.
     fn shared_bytes(&self) -> u64 {
         0
     }

@@ -28,10 +28,10 @@ use crate::{
 /// One family.
 type Table = BTreeMap<Bytes, Bytes>;
 
-/// See the module's documentation.
+/// An engine that keeps all data in memory.
 pub struct MemoryEngine {
     rule: Option<ReclaimRule>,
-    /// A panic cannot leave them half-changed: nothing between two changes of a batch can panic.
+    /// A panic cannot leave this inconsistent, because no code between two changes of a batch can panic.
     contents: RwLock<Contents>,
 }
 
@@ -41,7 +41,7 @@ impl MemoryEngine {
         Self { rule, contents: RwLock::default() }
     }
 
-    /// A second engine that holds the same entries and the same rule and shares no future with this one.
+    /// Returns an independent engine with the same entries and rule.
     #[must_use]
     pub fn contents_clone(&self) -> Self {
         Self { rule: self.rule.clone(), contents: RwLock::new(self.contents.read().clone()) }
@@ -57,7 +57,7 @@ impl Engine for MemoryEngine {
         self.get(family, key).map(Cached::Known)
     }
 
-    // Not through a snapshot: the next write would have to copy the table that it holds.
+    // Avoids a snapshot, which would make the next write copy the table.
     fn scan(
         &self,
         family: Family,
@@ -125,14 +125,14 @@ impl Engine for MemoryEngine {
     }
 }
 
-/// All that an engine holds; a clone shares the tables until one side writes.
+/// The engine's data. Clones share the tables until one of them writes.
 #[derive(Clone, Default)]
 struct Contents {
     tables: [Arc<Table>; Family::ALL.len()],
-    /// The last key of [`Family::Data`] that the rule has judged. Empty at the start: the one entry that this skips
-    /// there, the empty key, is the last of the round.
+    /// The last key of [`Family::Data`] that the rule has seen. It starts empty, so the empty key comes last in the
+    /// first round.
     judged: Bytes,
-    /// Keys and values of all tables.
+    /// The size of all keys and values.
     bytes: u64,
     log_syncs: u64,
     log_bytes: u64,
@@ -186,7 +186,7 @@ impl Contents {
         }
     }
 
-    /// The next `entries_max` entries for the rule, going round, but none of them twice.
+    /// Returns up to `entries_max` distinct entries for the rule, wrapping around at the end.
     fn next_to_judge(&mut self, entries_max: usize) -> Vec<(Bytes, Bytes)> {
         let table = self.table(Family::Data);
         let judged: &[u8] = &self.judged;

@@ -241,7 +241,7 @@ fn cached_reads_never_lie(open: Open) {
     }
 }
 
-/// Judges by the first byte: `x` goes, `r` becomes `short`, `p` panics.
+/// Decides by the first byte: `x` is removed, `r` becomes `short`, and `p` panics.
 fn rule() -> ReclaimRule {
     Arc::new(|_, value| match value.first() {
         Some(b'x') => Reclaim::Remove,
@@ -282,7 +282,7 @@ fn the_rule_judges_what_is_stored_now(open: Open) {
     assert_eq!(it.get(Data, b"a").unwrap(), b"new");
     assert_eq!(it.get(Data, b"b"), None);
     match &it {
-        // What is in a memory table of our own is shown to the rule when it is written out.
+        // The rule sees the entries of a memory table when it is flushed.
         Subject::Lsm { .. } | Subject::Tables { .. } | Subject::DiskLsm { .. } => it.reclaim_all(),
         Subject::Memory(_) => {}
     }
@@ -308,7 +308,7 @@ fn replacing_goes_on_beside_writing(open: Open) {
     });
 }
 
-/// The same where a compaction replaces at once: a write while the rule looks at the older value.
+/// A write arrives while a compaction applies the rule to the older value.
 #[test]
 fn what_a_compaction_replaces_never_hides_a_newer_value() {
     use std::sync::Mutex;
@@ -341,7 +341,7 @@ fn a_panicking_rule_does_no_harm(open: Open) {
     let it = open(Some(rule()));
     it.write(vec![put(Data, b"a", b"k"), put(Data, b"b", b"p")]);
     match &it {
-        // The caller's own thread: the panic is the caller's.
+        // The rule runs on the caller's thread, so the panic reaches the caller.
         Subject::Memory(_) => {}
         Subject::Lsm { .. } => {
             it.reclaim_all();
@@ -361,7 +361,7 @@ fn a_dropped_range_is_gone_and_nothing_else(open: Open) {
     for key in [&b"b"[..], b"b1", b"b\xff\xff", b"c"] {
         it.write(vec![put(Data, key, b"1"), put(Hints, key, b"1")]);
     }
-    // One table, and its last key is the first that is to stay.
+    // There is one table, and its last key is the first after the range.
     it.show_all_to_rule();
     it.put(Data, b"b2", b"in the memory table");
     it.put(Data, b"a", b"1");

@@ -20,11 +20,11 @@ use Family::{Data, Hints, Meta};
 
 /// Tells the child where to write; without it, its test is empty.
 const DIRECTORY: &str = "MOIM_CRASH_TEST_DIRECTORY";
-/// Acknowledged batches before each kill. Enough of them to meet flushes and compactions too.
+/// The acknowledged batches before each kill. They are enough to cause flushes and compactions.
 const KILLS: [u64; 6] = [1, 40, 250, 7, 500, 120];
 
 const PARTS: u64 = 4;
-/// Four of these a batch fill a memory table of 4 MiB every 130 batches.
+/// With four parts in a batch, 130 batches fill a memory table of 4 MiB.
 const PART_BYTES: usize = 8 << 10;
 
 #[test]
@@ -53,7 +53,7 @@ fn child_that_writes_until_it_is_killed() {
     }
 }
 
-/// Starts a writer, kills it after some acknowledgements, and answers the last one that it gave.
+/// Starts a writer, kills it after some acknowledgements, and returns the last one.
 fn kill_a_writer(directory: &Path, acknowledgements: u64) -> u64 {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "child_that_writes_until_it_is_killed", "--nocapture"])
@@ -64,7 +64,7 @@ fn kill_a_writer(directory: &Path, acknowledgements: u64) -> u64 {
     let output = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut last = 0;
     for (count, line) in (0..).zip(output) {
-        // The first line shares its row with the test runner's own words.
+        // The first line also contains output of the test runner.
         let line = line.unwrap();
         if let Some((_, number)) = line.split_once("acknowledged ") {
             last = number.parse().unwrap();
@@ -126,7 +126,7 @@ fn part_of_the_child(number: u64) -> Vec<u8> {
     number.to_be_bytes().repeat(PART_BYTES / 8)
 }
 
-/// How many batches there are. Each must be whole, and none may be missing before the last.
+/// Counts the batches. Each must be complete, and there must be no gaps.
 fn whole_batches(engine: &dyn Engine, part: fn(u64) -> Vec<u8>) -> u64 {
     let get = |family, key: &[u8]| engine.get(family, key).unwrap();
     let last =

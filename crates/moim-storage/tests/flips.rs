@@ -16,7 +16,7 @@ use disk::{copy, open, put, tables};
 
 use Family::{Data, Meta};
 
-/// In tables, and as many again in the log.
+/// The number of keys in the tables. The log holds as many again.
 const KEYS: u64 = 60;
 /// Flips in one file.
 const FLIPS: usize = 90;
@@ -26,7 +26,7 @@ const WHOLE: PageLimit = PageLimit { entries_max: usize::MAX, bytes_max: usize::
 #[test]
 fn in_a_table() {
     let home = filled();
-    // The largest is that of the data.
+    // The largest table belongs to the data family.
     let table = tables(home.path()).into_iter().max_by_key(|path| size(path)).unwrap();
     let seen = flip_all(&home, &table, |seen, _position, engine| match engine {
         Err(_) => seen.refused += 1,
@@ -38,7 +38,7 @@ fn in_a_table() {
     assert!(seen.failed_reads > FLIPS / 2, "{seen:?}: most of a table is data");
 }
 
-/// Its used part, which begins with every head, and its control file.
+/// Flips bits in the used part of the log, in every record's head, and in the control file.
 #[test]
 fn in_the_log() {
     let home = filled();
@@ -56,7 +56,7 @@ fn in_the_log() {
     let bits = (0..FLIPS).map(|flip| (flip * (end - 1) / (FLIPS - 1), 1 << (flip % 8)));
     let heads = (4096..4096 + 32).chain(end - 32..end).map(|at| (at, 1 << (at % 8)));
     flip_each(&home, &segment, bits.chain(heads), refused_or_whole);
-    // Half of those fell between records, each of which begins a block. These do not.
+    // Half of those flips hit the padding between records. The following ones hit records.
     let content = fs::read(&segment).unwrap();
     let used: Vec<usize> = (4096..end - 32).filter(|at| content[*at] != 0).collect();
     let bits =
@@ -81,23 +81,23 @@ fn refused_or_whole(seen: &mut Seen, position: usize, engine: Opened) {
 #[test]
 fn in_the_manifest() {
     let home = filled();
-    // Each of its bytes has its turn in memory.
+    // A unit test in memory covers every byte of the manifest.
     flip_all(&home, &home.path().join("tables/manifest"), refused_or_whole);
 }
 
 type Opened = Result<DiskLsm, StorageError>;
 
-/// What came of the flips in one file.
+/// The outcomes of the flips in one file.
 #[derive(Debug, Default)]
 struct Seen {
     flips: usize,
     /// Opening reported corruption.
     refused: usize,
-    /// A read did.
+    /// A read reported corruption.
     failed_reads: usize,
 }
 
-/// Flips all over a file, its very ends included.
+/// Flips bits throughout a file, including its first and last bytes.
 fn flip_all(
     home: &tempfile::TempDir,
     file: &Path,
@@ -108,7 +108,7 @@ fn flip_all(
     flip_each(home, file, bits, judge)
 }
 
-/// Flips one bit after the other, each in a copy of its own, and judges what opening says.
+/// Flips each bit in a separate copy, and checks the result of opening it.
 fn flip_each(
     home: &tempfile::TempDir,
     file: &Path,
@@ -133,7 +133,7 @@ fn flip_each(
     seen
 }
 
-/// Reads everything, key by key and as a whole. Answers how many keys are there or reported as unreadable.
+/// Reads all keys, singly and by a scan. Returns how many are present or reported as unreadable.
 fn judge_reads(seen: &mut Seen, engine: &dyn Engine) -> u64 {
     let (mut kept, mut failed) = (0, false);
     for number in 0..2 * KEYS {
@@ -186,7 +186,7 @@ fn filled() -> tempfile::TempDir {
     home
 }
 
-/// Of about 2 KB that compression cannot shrink to nothing.
+/// Returns a value of about 2 KB that does not compress much.
 fn value(number: u64) -> Vec<u8> {
     let mut state = number + 1;
     let mut step = || {

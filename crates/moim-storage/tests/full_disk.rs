@@ -36,7 +36,7 @@ fn writes_fail_with_words_and_go_on_by_themselves() {
     let written = fill(&engine, 0);
     assert!(written > 100, "only {written} writes fitted");
     check(&engine, written);
-    // Offered again and again, as whoever commits does, before there is room.
+    // Retry while the disk is still full, as the server does.
     for _ in 0..20 {
         let again = write(&engine, written).unwrap_err();
         assert!(matches!(again, StorageError::Full(_)), "{again}");
@@ -44,7 +44,7 @@ fn writes_fail_with_words_and_go_on_by_themselves() {
     fs::remove_file(ballast).unwrap();
     insist(&engine, written);
     check(&engine, written + 1);
-    // Not once only.
+    // Fill the disk a second time.
     let ballast = disk.ballast_to_the_brim();
     let more = fill(&engine, written + 1);
     fs::remove_file(ballast).unwrap();
@@ -54,7 +54,7 @@ fn writes_fail_with_words_and_go_on_by_themselves() {
     check(&open(&disk.engine()).unwrap(), more + 1);
 }
 
-/// What a crash leaves at each moment: while the disk is full, while a refused batch is offered again, after it fitted.
+/// Simulates crashes while the disk is full, while a rejected batch is retried, and after it was accepted.
 #[test]
 fn a_crash_finds_whole_batches_in_their_order() {
     let Some(disk) = SmallDisk::mount() else { return };
@@ -73,7 +73,7 @@ fn a_crash_finds_whole_batches_in_their_order() {
     crash(&disk, written + 50);
 }
 
-/// An engine that was closed while the disk was full opens when there is room, and has what it had.
+/// An engine that was closed on a full disk opens with all its data once there is space.
 #[test]
 fn a_full_disk_can_be_closed_and_opened() {
     let Some(disk) = SmallDisk::mount() else { return };
@@ -120,8 +120,8 @@ fn the_log_leaves_room_for_flushes_and_compactions() {
     assert_eq!(engine.stats().background_errors, 0);
 }
 
-/// Writes until the disk is full and stays so: a flush or a compaction under way may still give back room. Answers the first
-/// number that did not fit.
+/// Writes until the disk stays full, also after running flushes and compactions. Returns the first number that did not
+/// fit.
 fn fill(engine: &dyn Engine, from: u64) -> u64 {
     let (mut number, mut full_since) = (from, None);
     loop {
@@ -139,7 +139,7 @@ fn fill(engine: &dyn Engine, from: u64) -> u64 {
     }
 }
 
-/// Offers a batch until it fits.
+/// Retries a batch until it fits.
 fn insist(engine: &dyn Engine, number: u64) {
     let begun = Instant::now();
     loop {
@@ -153,7 +153,7 @@ fn insist(engine: &dyn Engine, number: u64) {
     }
 }
 
-/// A value, and which is the last.
+/// Writes a value and records its number as the last.
 fn write(engine: &dyn Engine, number: u64) -> Result<(), StorageError> {
     let batch = vec![
         put(Data, number.to_be_bytes(), noise(number)),
@@ -162,7 +162,7 @@ fn write(engine: &dyn Engine, number: u64) -> Result<(), StorageError> {
     engine.apply(&[batch], Durability::Synced)
 }
 
-/// The numbers below `count` are there, and none at or above it. Reads go on whatever the disk does.
+/// Checks that exactly the numbers below `count` exist. Reads must work on a full disk too.
 fn check(engine: &dyn Engine, count: u64) {
     assert_eq!(last(engine), count - 1);
     for number in 0..count {
@@ -176,8 +176,7 @@ fn last(engine: &dyn Engine) -> u64 {
     u64::from_be_bytes(engine.get(Meta, b"last").unwrap().unwrap()[..].try_into().unwrap())
 }
 
-/// Opens what a crash would leave now. A batch that was refused may be whole in the log, as one whose
-/// acknowledgement was lost.
+/// Opens a copy as after a crash. A rejected batch may be complete in the log, like one whose acknowledgement was lost.
 fn crash(small: &SmallDisk, acknowledged: u64) {
     let copy = disk::copy(&small.engine());
     let engine = open(copy.path()).unwrap();
@@ -186,7 +185,7 @@ fn crash(small: &SmallDisk, acknowledged: u64) {
     check(&engine, kept);
 }
 
-/// What compression cannot shrink, or compactions would keep making room.
+/// Returns incompressible bytes, so that compactions cannot keep freeing space.
 fn noise(number: u64) -> Vec<u8> {
     let mut state = (number << 1) | 1;
     let mut step = || {
@@ -228,10 +227,10 @@ impl SmallDisk {
         path
     }
 
-    /// All of what is left.
+    /// Fills all remaining space.
     fn ballast_to_the_brim(&self) -> PathBuf {
         let path = self.0.path().join("ballast");
-        // It ends with an error: that is the point.
+        // The write fails when the disk is full.
         fs::write(&path, vec![1; DISK_BYTES]).unwrap_err();
         path
     }
@@ -244,7 +243,7 @@ impl Drop for SmallDisk {
 }
 
 fn unmount(path: &Path) {
-    // Lazily: an engine of a test that failed may still be open.
+    // Unmount lazily, because a failed test may still have an engine open.
     let done = Command::new("umount").arg("-l").arg(path).status();
     assert!(done.is_ok_and(|status| status.success()), "{} stays mounted", path.display());
 }

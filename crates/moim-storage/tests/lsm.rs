@@ -33,13 +33,13 @@ fn what_a_flush_writes_is_counted_once() {
     for number in 0..100 {
         engine.apply(&[vec![put(Data, number.to_string(), "v")]], Durability::Written).unwrap();
     }
-    // It has all in tables.
+    // A checkpoint has all its data in tables.
     engine.checkpoint(&home.path().join("copy")).unwrap();
     let stats = engine.stats();
     assert!(stats.tables_bytes > 0 && stats.compaction_written_bytes == stats.tables_bytes);
 }
 
-/// As RocksDB leaves it, without RocksDB.
+/// Imitates the files that RocksDB leaves.
 #[test]
 fn a_directory_of_disk_format_1_is_refused_with_words() {
     let home = tempfile::tempdir().unwrap();
@@ -105,7 +105,7 @@ fn a_checkpoint_is_an_engine_of_its_own() {
     assert!(matches!(again, StorageError::Io(_)), "{again}: the directory is not fresh");
 }
 
-/// Cells that are rewritten with every object, and what expires soon, cost their place in the log and nothing more.
+/// Frequently rewritten cells and short-lived values are written only to the log.
 #[test]
 fn what_is_rewritten_or_expires_never_reaches_tables() {
     const ROUNDS: u64 = 2_000;
@@ -133,7 +133,7 @@ fn what_is_rewritten_or_expires_never_reaches_tables() {
     assert_eq!(engine.scan(Data, b""..b"\xff", WHOLE).unwrap().entries.len(), 1);
 }
 
-/// Whoever sets the throttle hears of what compactions go through, but for the last step of each.
+/// The throttle is called after every step of a compaction except the last.
 #[test]
 fn compactions_ask_how_long_to_rest() {
     const BYTES: u64 = 4_000 * 2_000;
@@ -181,7 +181,7 @@ fn the_log_stays_within_its_bound() {
     assert!(stats.compaction_written_bytes > 0 && stats.background_errors == 0, "{stats:?}");
 }
 
-/// Whoever writes much finds the next segment ready; closing while one is prepared, and opening again, loses nothing.
+/// A busy log has its next segment ready. Closing during a preparation loses nothing.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "it waits for a thread of the engine's")]
 fn the_next_segment_is_made_before_it_is_needed() {
@@ -224,7 +224,7 @@ fn the_next_segment_is_made_before_it_is_needed() {
     }
 }
 
-/// What rests takes little of the disk: in compressed tables, with hardly a log, and found there again.
+/// An idle engine keeps its data in compressed tables and has almost no log.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "it waits for a thread of the engine's")]
 fn what_rests_is_compressed_and_its_log_goes() {
@@ -232,7 +232,7 @@ fn what_rests_is_compressed_and_its_log_goes() {
     let home = tempfile::tempdir().unwrap();
     let options = LsmOptions { idle_after: Duration::ZERO, ..LsmOptions::for_memtable(4 << 20) };
     let engine = open_with(home.path(), options, None).unwrap();
-    // Scattered, as keys of data are, which begin with a hash: tables then overlap, and are not just moved.
+    // Scatter the keys, as their hash prefix does in a server. Tables then overlap and cannot just be moved.
     let key = |number: u64| number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes();
     for number in 0..VALUES {
         let write = put(Data, key(number), [7; 2_000]);
@@ -258,7 +258,7 @@ fn what_rests_is_compressed_and_its_log_goes() {
     }
 }
 
-/// Values that expire when they are in tables already are given back, although nobody asks for it.
+/// Values that expire after their flush are freed without an explicit compaction.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "it waits for a thread of the engine's")]
 fn what_expires_in_tables_leaves_them() {
@@ -279,7 +279,7 @@ fn what_expires_in_tables_leaves_them() {
     }
     engine.compact().unwrap();
     expired.store(true, Ordering::SeqCst);
-    // Finds them, and can but leave them as they are.
+    // The values have not expired yet, so this compaction keeps them.
     engine.compact().unwrap();
     engine.apply(&[vec![put(Data, 0_u64.to_be_bytes(), "newer")]], Durability::Written).unwrap();
     let get = |number: u64| engine.get(Data, &number.to_be_bytes()).unwrap().unwrap();
@@ -295,7 +295,7 @@ fn what_expires_in_tables_leaves_them() {
     assert!(bytes < VALUES * 100, "{bytes} bytes");
 }
 
-/// What compression does not make small.
+/// Returns incompressible bytes.
 fn noise(number: u64) -> Vec<u8> {
     let mut state = number;
     let mut step = || {

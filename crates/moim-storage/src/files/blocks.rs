@@ -1,10 +1,10 @@
 //! Buffers for direct IO, which bypasses the operating system's page cache. They start on a block boundary both in
 //! memory and on disk, and consist of whole blocks.
 
-/// What every disk takes as a block, or as several.
+/// A multiple of the block size of common disks.
 pub(crate) const BLOCK_BYTES: usize = 4 << 10;
 
-/// A buffer that is filled anew for every write.
+/// An aligned buffer that is reused for every write.
 #[derive(Debug, Default)]
 pub(crate) struct Blocks {
     bytes: Vec<u8>,
@@ -13,7 +13,8 @@ pub(crate) struct Blocks {
 }
 
 impl Blocks {
-    /// Empties it, and makes room for so many bytes, which is then not exceeded: what has grown may lie elsewhere.
+    /// Empties the buffer and reserves `bytes_max`. The caller must not add more, because a reallocation would lose the
+    /// alignment.
     pub(crate) fn reset(&mut self, bytes_max: usize) -> &mut Vec<u8> {
         self.bytes.clear();
         self.bytes.reserve(BLOCK_BYTES + bytes_max.next_multiple_of(BLOCK_BYTES));
@@ -22,30 +23,30 @@ impl Blocks {
         &mut self.bytes
     }
 
-    /// What was put in.
+    /// The bytes added since the last reset.
     pub(crate) fn content(&self) -> &[u8] {
         &self.bytes[self.start..]
     }
 
-    /// The bytes with what was put in, and where of that `offset` is.
+    /// Returns the underlying vector, and the position in it of the content's byte at `offset`.
     pub(crate) fn filled(&mut self, offset: usize) -> (&mut Vec<u8>, usize) {
         (&mut self.bytes, self.start + offset)
     }
 
-    /// The same, filled up with zeros to whole blocks.
+    /// Returns the content, padded with zeros to whole blocks.
     pub(crate) fn whole(&mut self) -> &[u8] {
         let bytes = self.content().len().next_multiple_of(BLOCK_BYTES);
         self.bytes.resize(self.start + bytes, 0);
         self.content()
     }
 
-    /// What it takes in memory.
+    /// The allocated size in bytes.
     pub(crate) fn capacity(&self) -> usize {
         self.bytes.capacity()
     }
 }
 
-/// Whether bytes at this offset are blocks of memory and of the disk.
+/// Whether a write consists of whole blocks that are aligned both in memory and on disk.
 pub(super) fn are_whole(offset: u64, bytes: &[u8]) -> bool {
     let is_whole = |number: usize| number.is_multiple_of(BLOCK_BYTES);
     offset.is_multiple_of(BLOCK_BYTES as u64)

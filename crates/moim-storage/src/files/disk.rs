@@ -16,20 +16,20 @@ use super::lock::Lock;
 use super::{File, Files};
 use crate::StorageError;
 
-/// The directory of the log within that of the engine.
+/// The engine's subdirectory for the commit log.
 pub const LOG_DIRECTORY: &str = "commit-log";
 
-/// The directory of sorted tables beside it.
+/// The engine's subdirectory for the sorted tables.
 pub const TABLES_DIRECTORY: &str = "tables";
 
-/// Held by the engine that a directory serves.
+/// The file that an engine locks while it uses the directory.
 const LOCK_NAME: &str = "lock";
 
-/// Zeros that are written at once when the operating system cannot set space aside.
+/// The buffer for filling a file when the operating system cannot preallocate it.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
-/// Given back at once. A file system may tell the disk of what is freed (`discard`), and a sync of the log waits for that: a
-/// millisecond for this much, fifty for a table.
+/// A removed file is truncated in steps of this size. A sync of the log may have to wait while the file system discards
+/// the freed blocks. That takes 1 ms for one step, but 50 ms for a whole table.
 const RELEASE_BYTES: u64 = 1 << 20;
 
 /// A directory on disk.
@@ -40,7 +40,7 @@ pub struct DiskFiles {
 }
 
 impl DiskFiles {
-    /// The files in `directory`, which is made if it is not there.
+    /// Opens `directory`, and creates it if it is missing.
     pub fn open(directory: &Path) -> Result<Self, StorageError> {
         let unnamed = unnamed(directory);
         retried(|| fs::create_dir_all(directory))
@@ -51,7 +51,7 @@ impl DiskFiles {
         Ok(Self { directory: directory.to_owned(), _lock: None })
     }
 
-    /// The same for nobody else, as long as these are there.
+    /// Like [`Self::open`], but also locks the directory until the result is dropped.
     pub fn open_alone(directory: &Path) -> Result<Self, StorageError> {
         let files = Self::open(directory)?;
         let path = files.path(LOCK_NAME);
@@ -90,7 +90,7 @@ impl Files for DiskFiles {
             .map_err(|error| failed("make", &path, &error))?;
         let file = DiskFile::new(file, path);
         if let Err(error) = set_aside(&file, bytes) {
-            // A file without its space is of no use, and the disk may need what it has got.
+            // A partly allocated file is useless, so free its space.
             drop(retried(|| fs::remove_file(&file.path)));
             return Err(error);
         }
@@ -130,7 +130,7 @@ impl Files for DiskFiles {
 
     fn link(&self, name: &str, other: &Self) -> Result<(), StorageError> {
         let (from, to) = (self.path(name), other.path(name));
-        // Another file system takes a copy.
+        // Hard links cannot cross file systems, so fall back to a copy.
         let linked = retried(|| fs::hard_link(&from, &to)).or_else(|_| {
             retried(|| fs::copy(&from, &to))?;
             fs::File::open(&to)?.sync_all()
@@ -144,16 +144,17 @@ impl Files for DiskFiles {
 pub struct DiskFile {
     file: fs::File,
     path: PathBuf,
-    /// The same past the operating system's cache, where the file system has that, and each write durable when it returns.
+    /// A second handle for direct, synchronous writes, if the file system supports them.
     through: OnceLock<Option<fs::File>>,
-    /// Whether the file system cannot say what it has in memory.
+    /// Set if the file system does not support reads from the page cache only.
     #[cfg(target_os = "linux")]
     is_opaque: AtomicBool,
 }
 
 impl DiskFile {
     fn new(file: fs::File, path: PathBuf) -> Self {
-        // Or each read would look at the clock, and some would write. Only a file's owner may ask for it, and nothing depends on it.
+        // Without this flag, each read would check the access time, and some would update it. Only the file's owner may
+        // set the flag, so a failure is ignored.
         #[cfg(target_os = "linux")]
         rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::NOATIME).ok();
         Self {
@@ -214,7 +215,7 @@ impl File for DiskFile {
         let bytes = content.len();
         let mut parts = [IoSliceMut::new(content)];
         match preadv2(&self.file, &mut parts, offset, ReadWriteFlags::NOWAIT) {
-            // Less is what ends where memory does, or the file.
+            // A short read has reached the end of the cached pages or of the file.
             Ok(read) => read == bytes,
             Err(Errno::AGAIN | Errno::INTR) => false,
             Err(_) => {
@@ -239,7 +240,7 @@ impl File for DiskFile {
         {
             match through.write_all_at(bytes, offset) {
                 Ok(()) => return Ok(()),
-                // Its blocks are larger.
+                // The disk needs a larger alignment.
                 Err(error) if error.kind() == ErrorKind::InvalidInput => {}
                 Err(error) => return Err(failed("write through to", &self.path, &error)),
             }
@@ -252,12 +253,12 @@ impl File for DiskFile {
         let nameless =
             retried(|| self.file.metadata()).ok().filter(|metadata| metadata.nlink() == 0);
         let parts = nameless.map_or(0, |metadata| metadata.len().div_ceil(RELEASE_BYTES));
-        // What an error leaves goes when the file is closed.
+        // After an error, the remaining space is freed when the file is closed.
         drop((0..parts).rev().try_for_each(|part| self.file.set_len(part * RELEASE_BYTES)));
     }
 }
 
-/// Space that is the file's from the beginning: later writes to it find room, and their syncs have no size to keep.
+/// Preallocates the file, so that later writes cannot run out of space and their syncs need not update its size.
 fn set_aside(file: &DiskFile, bytes: u64) -> Result<(), StorageError> {
     use rustix::fs::{FallocateFlags, fallocate};
     if bytes == 0 {
@@ -280,7 +281,8 @@ fn fill(file: &DiskFile, bytes: u64) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// This directory, which the last process may have made without a sync, and those above it that are not there yet.
+/// Returns the directories whose entries need a sync: `directory`, which an earlier process may have created without
+/// one, and its missing ancestors.
 fn unnamed(directory: &Path) -> Vec<&Path> {
     let is_missing = |above: &&Path| !above.as_os_str().is_empty() && !exists(above);
     let above = directory.ancestors().skip(1).take_while(is_missing);

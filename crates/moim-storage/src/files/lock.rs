@@ -5,12 +5,12 @@ use std::path::Path;
 
 use super::interrupted::retried;
 
-/// A locked file; free for others when this is dropped.
+/// A locked file. Dropping it releases the lock.
 #[derive(Debug)]
 pub struct Lock(File);
 
 impl Lock {
-    /// Locks the file, which is made if it is not there.
+    /// Locks the file, and creates it if it is missing.
     pub fn take(path: &Path) -> Result<Self, TryLockError> {
         let file = File::options().create(true).truncate(false).write(true).open(path);
         let file = file.map_err(TryLockError::Error)?;
@@ -24,10 +24,10 @@ impl Lock {
 }
 
 impl Drop for Lock {
-    /// Closing the file would do only once nobody has it open, and a process that another thread is just starting has it
-    /// until it runs its own program.
+    /// Unlocks explicitly. Closing is not enough, because a child process that another thread has just forked shares
+    /// the file until its `exec`.
     fn drop(&mut self) {
-        // What cannot be unlocked goes with the process.
+        // If unlocking fails, the lock ends with the process.
         drop(self.0.unlock());
     }
 }

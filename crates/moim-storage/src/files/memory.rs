@@ -21,7 +21,7 @@ use crate::StorageError;
 /// The unit that a disk writes whole or not at all.
 pub const SECTOR_BYTES: usize = 512;
 
-/// A disk; a clone is another handle of it.
+/// A simulated disk. Clones are handles to the same disk.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryFiles {
     disk: Arc<Mutex<Disk>>,
@@ -32,28 +32,28 @@ struct Disk {
     files: BTreeMap<String, Content>,
     /// Files whose removal is not yet durable.
     removed: BTreeMap<String, Content>,
-    /// Files that others have replaced, which is not yet durable.
+    /// Files whose replacement is not yet durable.
     replaced: BTreeMap<String, Content>,
-    /// Bytes of all files together, at most; `None` without a bound.
+    /// The limit on the total size of all files, if any.
     capacity: Option<u64>,
     fails: Option<Fault>,
-    /// Changes that the disk still takes; `None` without a bound.
+    /// The number of changes until the disk stops, if it is set to stop.
     changes_left: Option<u64>,
     /// Writes so far.
     writes: u64,
     syncs: u64,
 }
 
-/// What a faulty disk says no to.
+/// The operations that fail on a faulty disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Writes.
+    /// Writes fail.
     Writes,
-    /// Writes, for want of room: the disk never writes in place.
+    /// Writes fail for lack of space, as on a full copy-on-write file system.
     NoRoom,
-    /// Syncs, of which nothing is kept.
+    /// Syncs fail and make nothing durable.
     Syncs,
-    /// The same, and the operating system forgets that there is something to write: the next sync succeeds without it.
+    /// Syncs fail, and the operating system marks the pages as clean. The next sync succeeds without writing them.
     Writeback,
 }
 
@@ -63,7 +63,7 @@ struct Content {
     durable: Vec<u8>,
     /// Writes since the last sync, in order.
     pending: Vec<Write>,
-    /// Whether the directory is known to name it.
+    /// Whether the file's directory entry is durable.
     named: bool,
 }
 
@@ -73,26 +73,27 @@ struct Write {
     number: u64,
     offset: usize,
     bytes: Vec<u8>,
-    /// Where the first byte lies that was another before; what is in front of it was written again.
+    /// The position of the first byte that the write changes. The bytes before it were rewritten unchanged.
     changes_from: usize,
 }
 
-/// What becomes of the writes that were not synced.
+/// The effect of a crash on unsynced writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
     /// All are lost.
     Lost,
     /// All are kept: the process died and the machine did not.
     Kept,
-    /// Sector by sector, as chance has it.
+    /// Each sector is kept or lost at random.
     Torn,
-    /// Those before the write of this number (see [`MemoryFiles::writes`]) are kept, the first sector that the next one
-    /// changes is lost, and all else is as chance has it.
+    /// The writes before this number (see [`MemoryFiles::writes`]) are kept. The first sector that the next write
+    /// changes is lost. The rest is random.
     TornFrom(u64),
 }
 
 impl MemoryFiles {
-    /// A machine dies: `chance(n)` is asked for numbers below `n`. Handles of files stay, and see what is left.
+    /// Simulates a power loss. `chance(n)` must return a number below `n`. Open files stay valid and see the surviving
+    /// data.
     pub fn crash(&self, fate: Fate, mut chance: impl FnMut(u64) -> u64) {
         let mut disk = self.lock();
         let disk = &mut *disk;
@@ -137,7 +138,7 @@ impl MemoryFiles {
         disk.changes_left = None;
     }
 
-    /// A copy that shares no future with this one, unsynced writes included.
+    /// Returns an independent copy of the disk, including its unsynced writes.
     #[must_use]
     pub fn contents_clone(&self) -> Self {
         let disk = self.lock();
@@ -147,7 +148,7 @@ impl MemoryFiles {
         Self { disk: Arc::new(Mutex::new(disk)) }
     }
 
-    /// Flips one bit of what is on the disk, durably.
+    /// Flips one bit of a file, durably.
     pub fn flip(&self, name: &str, bit: usize) {
         if let Some(content) = self.lock().files.get_mut(name) {
             for bytes in [&mut content.now, &mut content.durable] {
@@ -158,24 +159,24 @@ impl MemoryFiles {
         }
     }
 
-    /// From now on all files together hold so many bytes, or as many as there are.
+    /// Sets or removes the limit on the total size of all files.
     pub fn bound(&self, capacity: Option<u64>) {
         self.lock().capacity = capacity;
     }
 
-    /// From now on this fails, or nothing does.
+    /// Sets or clears the fault.
     pub fn fail(&self, fault: Option<Fault>) {
         self.lock().fails = fault;
     }
 
-    /// Files with their bytes, to look at.
+    /// Returns the name and content of each file.
     pub fn contents(&self) -> Vec<(String, Vec<u8>)> {
         let disk = self.lock();
         disk.files.iter().map(|(name, content)| (name.clone(), content.now.clone())).collect()
     }
 
-    /// The machine dies in the middle of something: after so many changes (writes, syncs, and files made, renamed or removed)
-    /// nothing reaches the disk any more, until [`Self::crash`].
+    /// Stops the disk after this many changes, until [`Self::crash`]. A change is a write, a sync, or the creation,
+    /// renaming or removal of a file.
     pub fn stop_after(&self, changes: u64) {
         self.lock().changes_left = Some(changes);
     }
@@ -185,19 +186,19 @@ impl MemoryFiles {
         self.lock().writes
     }
 
-    /// How many syncs of files there were.
+    /// The number of file syncs so far.
     pub fn syncs(&self) -> u64 {
         self.lock().syncs
     }
 
-    // Nothing that is done under the lock panics half-way.
+    // Ignores poisoning, because no change under the lock can panic halfway.
     fn lock(&self) -> MutexGuard<'_, Disk> {
         self.disk.lock()
     }
 }
 
 impl Disk {
-    /// To be asked before a change.
+    /// Checks that the disk accepts another change, and counts it.
     fn change(&mut self, fault: Option<Fault>) -> Result<(), StorageError> {
         if let Some(left) = &mut self.changes_left {
             let after = left.checked_sub(1);
@@ -252,7 +253,7 @@ impl Content {
             self.durable.resize(end, 0);
         }
         self.durable[last.offset..end].copy_from_slice(&last.bytes);
-        // Whatever of the others is kept later, they do not come over this one.
+        // Earlier writes that become durable later must not overwrite this one.
         for write in &mut self.pending {
             let (from, to) =
                 (write.offset.max(last.offset), end.min(write.offset + write.bytes.len()));
@@ -271,7 +272,8 @@ impl Content {
         }
     }
 
-    /// Keeps of the writes to each sector the first few: all below a number, and not the first change of the lost one.
+    /// Keeps a random prefix of the writes to each sector. The prefix includes all writes below `from`, and excludes
+    /// the first change of the write `lost`.
     fn tear(&mut self, (from, lost): (u64, Option<u64>), chance: &mut impl FnMut(u64) -> u64) {
         let pending = std::mem::take(&mut self.pending);
         self.durable.resize(self.now.len(), 0);
@@ -293,7 +295,7 @@ impl Content {
         self.forget();
     }
 
-    /// Makes durable what a write put into one sector.
+    /// Makes one sector of a write durable.
     fn keep(&mut self, write: &Write, sector: usize) {
         let from = write.offset.max(sector * SECTOR_BYTES);
         let to = (write.offset + write.bytes.len()).min((sector + 1) * SECTOR_BYTES);
@@ -385,7 +387,7 @@ impl Files for MemoryFiles {
     }
 }
 
-/// A file of such a disk.
+/// A file on a simulated disk.
 #[derive(Debug)]
 pub struct MemoryFile {
     disk: MemoryFiles,
@@ -419,7 +421,7 @@ impl File for MemoryFile {
         Ok(content[start..end].to_vec())
     }
 
-    /// It has what begins in every other sector, so that a reader goes both ways.
+    /// Treats every second sector as cached, so that tests cover both read paths.
     fn read_cached(&self, offset: u64, content: &mut [u8]) -> bool {
         let is_cached = (offset / SECTOR_BYTES as u64).is_multiple_of(2);
         let read = self.read(offset, content.len()).ok();

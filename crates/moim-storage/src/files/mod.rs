@@ -29,8 +29,8 @@ pub trait Files: Send + Sync + Sized {
     /// The names of all files, in order.
     fn list(&self) -> Result<Vec<String>, StorageError>;
 
-    /// Makes a file of `bytes` bytes with its space set aside as far as the disk can do that. What is in it is zeros.
-    /// After [`StorageError::Full`] there is no such file.
+    /// Creates a file of `bytes` zeros, and preallocates it if the disk supports that. After [`StorageError::Full`],
+    /// the file does not exist.
     fn create(&self, name: &str, bytes: u64) -> Result<Arc<Self::File>, StorageError>;
 
     /// The free bytes of the file system, if they are known.
@@ -38,28 +38,26 @@ pub trait Files: Send + Sync + Sized {
         None
     }
 
-    /// Opens a file that is there.
+    /// Opens an existing file.
     fn open(&self, name: &str) -> Result<Arc<Self::File>, StorageError>;
 
     /// Removes a file.
     fn remove(&self, name: &str) -> Result<(), StorageError>;
 
-    /// Gives a file another name, in place of the file that has it: after a crash one of the two is there, whole. Which of
-    /// them is certain after [`Self::sync`].
+    /// Renames a file and atomically replaces any file called `to`. The rename is durable after [`Self::sync`].
     fn rename(&self, from: &str, to: &str) -> Result<(), StorageError>;
 
-    /// Makes durable which files there are.
+    /// Makes the directory's entries durable.
     fn sync(&self) -> Result<(), StorageError>;
 
-    /// The files that a copy of the engine in another directory will have: none so far.
+    /// Creates the corresponding empty directory for a copy of the engine in `directory`.
     fn beside(&self, directory: &Path) -> Result<Self, StorageError>;
 
-    /// Gives `other` a file of these by the same name, without a copy of its bytes where the disk can do that. Neither may
-    /// write to it any more.
+    /// Adds a file to `other` under the same name, by a hard link if possible. The file must not be written afterwards.
     fn link(&self, name: &str, other: &Self) -> Result<(), StorageError>;
 }
 
-/// An open file; reads and writes name their place.
+/// An open file with positional reads and writes.
 pub trait File: Send + Sync {
     /// Its length in bytes.
     fn bytes(&self) -> Result<u64, StorageError>;
@@ -67,7 +65,7 @@ pub trait File: Send + Sync {
     /// Reads `bytes` bytes at `offset`, fewer only where the file ends.
     fn read(&self, offset: u64, bytes: usize) -> Result<Vec<u8>, StorageError>;
 
-    /// Fills `content` with what is at `offset`, if the operating system has it all in memory. Answers whether it has.
+    /// Reads at `offset` from the page cache only. Returns whether all of `content` was filled.
     fn read_cached(&self, _offset: u64, _content: &mut [u8]) -> bool {
         false
     }
@@ -75,18 +73,17 @@ pub trait File: Send + Sync {
     /// Writes at `offset`. After an error any part of `bytes` may be in the file.
     fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), StorageError>;
 
-    /// Makes durable what has been written so far.
+    /// Makes all earlier writes durable.
     fn sync(&self) -> Result<(), StorageError>;
 
-    /// Writes at `offset`, durably. What was written before and not synced need not be durable then. Whole blocks that lie
-    /// at a block's beginning in memory too (`Blocks`) cost a disk least. After an error any part of `bytes` may be
-    /// in the file.
+    /// Writes durably at `offset`. Earlier unsynced writes may remain unsynced. Whole blocks that are aligned in memory
+    /// (`Blocks`) are cheapest. After an error, any part of `bytes` may be in the file.
     fn write_through(&self, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
         self.write(offset, bytes)?;
         self.sync()
     }
 
-    /// Gives the disk back the space of a file that was removed and that nobody reads any more, so that others need not wait for
-    /// it long. Does nothing to a file that still has a name anywhere ([`Files::link`]).
+    /// Frees the space of a removed file in small steps, so that other I/O does not stall. The file must have no
+    /// readers. Does nothing if the file still has a link ([`Files::link`]).
     fn release(&self) {}
 }

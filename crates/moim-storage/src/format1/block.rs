@@ -14,18 +14,18 @@ use super::parse::Parser;
 use crate::StorageError;
 use crate::files::File;
 
-/// What stands behind a block.
+/// The size of the trailer after each block.
 pub(super) const TRAILER_BYTES: u64 = 5;
 
 const PLAIN: u8 = 0;
 const LZ4: u8 = 4;
-/// No byte of LZ4 makes more than so many.
+/// An upper bound on LZ4's compression ratio.
 const LZ4_RATIO_MAX: usize = 255;
 
-/// Mixes the last byte of what is summed into the sum of the rest.
+/// The factor that mixes the last byte into the checksum of the other bytes.
 const LAST_BYTE_FACTOR: u32 = 0x6b90_83d9;
 
-/// Where a block lies and how many bytes it has, without what stands behind it.
+/// The position and size of a block, without its trailer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Handle {
     pub(super) offset: u64,
@@ -44,7 +44,7 @@ pub(super) struct Blocks<F> {
     pub(super) file: Arc<F>,
     /// Bytes of the file before its footer.
     pub(super) bytes: u64,
-    /// The table's own number.
+    /// The table's salt for checksums.
     pub(super) seal: u32,
 }
 
@@ -97,7 +97,7 @@ fn unpack(block: &[u8]) -> Option<Bytes> {
     (block.len() == bytes).then(|| block.into())
 }
 
-/// The entries of a block. Each key leaves out what it has in common with the one before.
+/// The entries of a block. Each key omits the prefix that it shares with the previous key.
 #[derive(Debug, Default)]
 pub(super) struct Entries {
     block: Bytes,
@@ -108,7 +108,7 @@ pub(super) struct Entries {
 }
 
 impl Entries {
-    /// Behind the entries stand the places where keys are whole, four bytes each, and how many there are.
+    /// The entries are followed by the restart points, of four bytes each, and by their count.
     pub(super) fn of(block: Bytes) -> Option<Self> {
         let split = block.len().checked_sub(4)?;
         let places = usize::try_from(Parser(&block[split..]).u32()?).ok()?;
@@ -120,7 +120,7 @@ impl Entries {
         self.at == self.end
     }
 
-    /// The next key and value; nothing if they cannot be read.
+    /// Returns the next key and value, or `None` if they cannot be parsed.
     pub(super) fn take(&mut self) -> Option<(&[u8], Bytes)> {
         let mut entry = Parser(&self.block[self.at..self.end]);
         let (shared, own, value) = (entry.varint()?, entry.varint()?, entry.varint()?);
@@ -133,7 +133,7 @@ impl Entries {
         Some((&self.key, value))
     }
 
-    /// The blocks that an index lists. Its keys are whole, and its values do not say how long they are.
+    /// Returns the blocks that an index lists. An index stores whole keys, and values without a length.
     pub(super) fn handles(self) -> Option<Vec<Handle>> {
         let mut entries = Parser(&self.block[..self.end]);
         let mut handles = Vec::new();

@@ -5,8 +5,8 @@
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 const MASK_DELTA: u32 = 0xa282_ead8;
 
-/// `TABLES[zeros][byte]`: what a byte with so many bytes of zeros behind it comes to. Eight bytes at once go four times as
-/// fast as one by one, and a log is read several times.
+/// `TABLES[zeros][byte]` is the checksum of a byte followed by `zeros` zero bytes. Processing eight bytes at once is
+/// four times faster, which matters because a log is read several times.
 static TABLES: [[u32; 256]; 8] = tables();
 
 #[expect(clippy::cast_possible_truncation, reason = "the index of a table of 256")]
@@ -31,7 +31,7 @@ const fn tables() -> [[u32; 256]; 8] {
     tables
 }
 
-/// The checksum of what was added so far.
+/// A running checksum.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Crc(u32);
 
@@ -54,7 +54,7 @@ impl Crc {
         }
     }
 
-    /// As it is stored.
+    /// Returns the checksum in its stored form.
     pub(super) fn masked(self) -> u32 {
         (!self.0).rotate_right(15).wrapping_add(MASK_DELTA)
     }

@@ -20,16 +20,17 @@ use crate::files::{File as _, Files};
 use crate::tables::{TableEngine, TableOptions};
 use crate::{Family, StorageError};
 
-/// Holds what [`CURRENT`] held when the conversion began.
+/// The file with a copy of [`CURRENT`] from the start of the conversion.
 const BEGUN: &str = "converting";
 
 /// Bytes of RocksDB's log that are in memory at once.
 const LOG_BYTES_MAX: usize = 64 << 20;
 
-/// Records between two words about how far it is. In tests so few that it can end nearly anywhere.
+/// The number of records between two progress reports. It is small in tests, so that they can interrupt almost
+/// anywhere.
 const NOTE_EVERY: usize = if cfg!(test) { 7 } else { 10_000 };
 
-/// What RocksDB leaves beside tables and logs, or the beginning of that.
+/// The name prefixes of RocksDB's files other than tables and logs.
 const OTHER_FILES: [&str; 6] = ["MANIFEST-", "OPTIONS-", "IDENTITY", "LOCK", "LOG", "flush"];
 
 /// A directory of disk format 1 that is to be converted.
@@ -40,7 +41,7 @@ pub struct Conversion {
 }
 
 impl Conversion {
-    /// What there is to convert; `None` where there are no tables of RocksDB's.
+    /// Returns `None` if the directory has no RocksDB tables.
     pub fn find(directory: &Path) -> Result<Option<Self>, StorageError> {
         if !exists(directory) {
             return Ok(None);
@@ -50,12 +51,12 @@ impl Conversion {
         Ok(old.map(|old| Self { directory: directory.to_owned(), files, old }))
     }
 
-    /// Bytes of all that is to be converted: the new tables take about as many, while the old ones are there.
+    /// The size of the old files. The new tables need about as much space again until the old ones are removed.
     pub fn bytes(&self) -> Result<u64, StorageError> {
         self.old.bytes()
     }
 
-    /// Bytes of new tables that are there, if the conversion was interrupted.
+    /// The size of the new tables that an interrupted conversion has left.
     pub fn converted_bytes(&self) -> Result<u64, StorageError> {
         if !self.is_begun()? {
             return Ok(0);
@@ -64,8 +65,7 @@ impl Conversion {
         tables.list()?.iter().map(|name| tables.open(name)?.bytes()).sum()
     }
 
-    /// Makes the new tables. They are whole and durable when it returns. Tells `note` now and then how many bytes of
-    /// the old tables lie behind it.
+    /// Writes the new tables durably. Calls `note` periodically with the number of bytes read from the old tables.
     pub fn run(
         &self,
         options: &TableOptions,
@@ -119,8 +119,7 @@ impl Conversion {
     }
 }
 
-/// Removes what RocksDB has left in a directory whose own tables are in force. May be called again after it was interrupted, and
-/// where there is nothing of it.
+/// Removes RocksDB's files from a converted directory. It is safe to call again, also after an interruption.
 pub fn remove_old(directory: &Path) -> Result<(), StorageError> {
     if !exists(directory) {
         return Ok(());
@@ -133,7 +132,7 @@ pub fn remove_old(directory: &Path) -> Result<(), StorageError> {
     };
     let names = files.list()?;
     let old = names.iter().filter(|name| is_old(name));
-    // Without that one nobody looks for the others.
+    // Remove this file last, because the others are found only while it exists.
     let last = names.iter().filter(|name| *name == CURRENT);
     old.chain(last).try_for_each(|name| remove(&directory.join(name)))?;
     files.sync()

@@ -12,7 +12,7 @@ use super::{damage, table_name};
 use crate::StorageError;
 use crate::files::Files;
 
-/// Keys and values in the order of keys. After an error there are no more.
+/// Iterates over keys and values in key order. It ends after an error.
 pub struct LiveRecords<F: Files> {
     from: Vec<u8>,
     sources: Vec<Source<F>>,
@@ -22,7 +22,7 @@ pub struct LiveRecords<F: Files> {
 
 struct Source<F: Files> {
     versions: Versions<F>,
-    /// What it has next.
+    /// The source's next version.
     next: Version,
 }
 
@@ -31,10 +31,10 @@ enum Versions<F: Files> {
     Log(LogPart<F>),
 }
 
-/// Tables whose keys follow each other; in level 0 each table is one by itself.
+/// A sequence of tables that do not overlap. Each table of level 0 is a sequence of its own.
 struct Level<F: Files> {
     files: Arc<F>,
-    /// The next one last.
+    /// The unread tables, in reverse order.
     waiting: Vec<TableFile>,
     open: Option<(u64, Table<F::File>)>,
     last: Option<Place>,
@@ -51,7 +51,7 @@ impl<F: Files> LiveRecords<F> {
         let mut records = Self { from: from.to_vec(), sources, ranges, last: None };
         records.ranges.add(deleted);
         records.add(Versions::Log(log))?;
-        // What a table deletes lies within its bounds.
+        // A table's deleted ranges lie within its bounds.
         let tables = family.tables.values().filter(|table| table.largest.key >= from);
         let mut tables: Vec<_> = tables.cloned().collect();
         tables.sort_by(|a, b| (a.level, &a.smallest).cmp(&(b.level, &b.smallest)));
@@ -116,7 +116,7 @@ impl<F: Files> Versions<F> {
 }
 
 impl<F: Files> Level<F> {
-    /// Opens a table as soon as the one before it is used up: what it deletes begins behind that.
+    /// Opens the next table as soon as the previous one ends, because its deleted ranges may begin there.
     fn next(&mut self, ranges: &mut DeletedRanges) -> Result<Option<Version>, StorageError> {
         loop {
             if let Some((number, table)) = &mut self.open

@@ -19,10 +19,10 @@ use super::table::Version;
 use crate::StorageError;
 use crate::files::Files;
 
-/// What an entry costs besides its bytes.
+/// The memory overhead of an entry.
 const ENTRY_BYTES: usize = 100;
 
-// The first two of the family without a name, the others with its number.
+// The first two tags apply to the default family. The others are followed by a family number.
 const DELETION: u8 = 0;
 const VALUE: u8 = 1;
 const FAMILY_DELETION: u8 = 4;
@@ -45,7 +45,7 @@ enum Change<'a> {
     DeleteUpTo(&'a [u8]),
 }
 
-/// What the logs hold of a family, in the order of keys.
+/// The entries of one family in the logs, in key order.
 pub(super) struct LogPart<F> {
     files: Arc<F>,
     family: u64,
@@ -59,7 +59,7 @@ pub(super) struct LogPart<F> {
 }
 
 impl<F: Files> LogPart<F> {
-    /// Begins at a key, and keeps about `bytes_max` in memory. Answers also with the ranges that the logs delete.
+    /// Starts at a key and keeps about `bytes_max` in memory. Also returns the ranges that the logs delete.
     pub(super) fn open(
         files: &Arc<F>,
         (number, family): (u64, &FamilyFiles),
@@ -151,7 +151,7 @@ fn numbered(name: String) -> Option<(u64, String)> {
     Some((number, name))
 }
 
-/// Shows the writes of a record; nothing if it is broken.
+/// Calls `show` for each write of a record. Returns `None` if the record is malformed.
 fn each_write(record: &[u8], mut show: impl FnMut(Write<'_>)) -> Option<()> {
     let mut fields = Parser(record);
     let first = fields.u64()?;

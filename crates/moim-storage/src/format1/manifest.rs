@@ -15,7 +15,7 @@ use crate::files::{File as _, Files};
 
 pub(super) const CURRENT: &str = "CURRENT";
 
-/// What follows an address in `CURRENT` is never longer.
+/// The size limit of the file `CURRENT`.
 const CURRENT_BYTES_MAX: usize = 100;
 
 const COMPARATOR: u64 = 1;
@@ -30,17 +30,17 @@ const NEW_TABLE: u64 = 103;
 const FAMILY: u64 = 200;
 const NEW_FAMILY: u64 = 201;
 const FAMILY_MAX: u64 = 203;
-/// Set in tags whose fields may be passed over.
+/// This bit is set in the tags of fields that may be skipped.
 const HARMLESS: u64 = 1 << 13;
 
-/// Fields of a table that may *not* be passed over have this in their tags.
+/// This bit is set in the tags of table fields that must not be skipped.
 const TABLE_NEEDED: u64 = 1 << 6;
 const TABLE_LOG_NEEDED: u64 = 3;
 
-/// The order of keys that Moim uses, which is RocksDB's own.
+/// The key order that Moim uses, which is RocksDB's default.
 const BYTEWISE: &[u8] = b"leveldb.BytewiseComparator";
 
-/// The family that RocksDB insists on.
+/// The family that every RocksDB database has.
 pub(super) const UNNAMED: &str = "default";
 
 /// A sorted table.
@@ -56,7 +56,8 @@ pub(super) struct TableFile {
 }
 
 impl TableFile {
-    /// About how many of its bytes lie before a key, as if keys were spread evenly. They begin with a partition and a hash.
+    /// Estimates how many bytes of the table precede a key. Keys are spread evenly, because they begin with a partition
+    /// and a hash.
     pub(super) fn bytes_before(&self, key: &[u8]) -> u64 {
         let place = |key: &[u8]| {
             let mut start = [0; 8];
@@ -75,13 +76,13 @@ impl TableFile {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct FamilyFiles {
     pub(super) name: String,
-    /// What older logs have of it is in tables.
+    /// The family's writes in logs older than this one are already in tables.
     pub(super) log: u64,
     /// By level and number.
     pub(super) tables: BTreeMap<(u64, u64), TableFile>,
 }
 
-/// Where everything is, by RocksDB's number of the family.
+/// The files of each family, by RocksDB's family number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Manifest {
     pub(super) families: BTreeMap<u64, FamilyFiles>,
@@ -99,7 +100,7 @@ struct Change {
 }
 
 impl Manifest {
-    /// Reads the one that is current.
+    /// Reads the current manifest.
     pub(super) fn read<F: Files>(files: &F) -> Result<Self, StorageError> {
         let current = files.open(CURRENT)?.read(0, CURRENT_BYTES_MAX)?;
         let name = std::str::from_utf8(&current).ok().and_then(|name| name.strip_suffix('\n'));

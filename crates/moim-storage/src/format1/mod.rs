@@ -43,7 +43,7 @@ use crate::files::interrupted::exists;
 use crate::files::{File as _, Files};
 use crate::{Family, StorageError};
 
-/// In the unnamed family: that a commit log of Moim's own belongs to the tables.
+/// The key in the default family that marks tables as having a Moim commit log.
 const HAS_LOG: &[u8] = b"commit-log";
 
 /// Whether there are tables of this format in a directory.
@@ -59,8 +59,8 @@ pub struct Format1<F> {
 }
 
 impl<F: Files> Format1<F> {
-    /// Opens a directory; `None` where there is nothing of RocksDB's. Of its log about `log_bytes_max` are kept in memory
-    /// at once: a larger one is read several times.
+    /// Opens a directory, or returns `None` if it has no RocksDB files. A log larger than about `log_bytes_max` is read
+    /// in several passes.
     pub fn open(files: F, log_bytes_max: usize) -> Result<Option<Self>, StorageError> {
         let names = files.list()?;
         if !names.iter().any(|name| name == CURRENT) {
@@ -94,7 +94,7 @@ impl<F: Files> Format1<F> {
         Ok(logs + tables.sum::<u64>())
     }
 
-    /// About how many bytes of its tables lie before this place: how far somebody is who reads all families in order.
+    /// Estimates how many table bytes precede this key when all families are read in order.
     pub fn table_bytes_before(&self, family: Family, key: &[u8]) -> u64 {
         let bytes_before = |other: &FamilyFiles, table: &TableFile| {
             let other = Family::ALL.into_iter().find(|family| name(*family) == other.name);
@@ -110,7 +110,7 @@ impl<F: Files> Format1<F> {
         tables.map(|(files, table)| bytes_before(files, table)).sum()
     }
 
-    /// Whether a commit log of Moim's own belongs to the tables.
+    /// Whether the tables have a Moim commit log.
     pub fn has_log(&self) -> Result<bool, StorageError> {
         for record in self.records_of(UNNAMED, &[])? {
             if record?.0 == HAS_LOG {
@@ -120,7 +120,7 @@ impl<F: Files> Format1<F> {
         Ok(false)
     }
 
-    /// What is live of a family, from this key on.
+    /// Returns the live records of a family, starting at `from`.
     pub fn records(&self, family: Family, from: &[u8]) -> Result<LiveRecords<F>, StorageError> {
         self.records_of(name(family), from)
     }
@@ -128,14 +128,14 @@ impl<F: Files> Format1<F> {
     fn records_of(&self, name: &str, from: &[u8]) -> Result<LiveRecords<F>, StorageError> {
         let nothing = (u64::MAX, &FamilyFiles::default());
         let mut families = self.manifest.families.iter();
-        // A start that was cut short may have left a directory without some of them.
+        // An interrupted first start may not have created all families.
         let found = families.find(|(_, family)| family.name == name);
         let family = found.map_or(nothing, |(number, family)| (*number, family));
         LiveRecords::open(&self.files, family, (from, self.log_bytes_max))
     }
 }
 
-/// What RocksDB calls a family.
+/// The name of a family in RocksDB.
 const fn name(family: Family) -> &'static str {
     match family {
         Family::Data => "data",

@@ -1,6 +1,6 @@
 //! Parses numbers and strings as RocksDB writes them: little-endian integers and LEB128 varints.
 
-/// Takes them off the front of some bytes; `None` where these end too soon.
+/// Parses fields from the front of a slice. Methods return `None` if the slice is too short.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Parser<'a>(pub(super) &'a [u8]);
 
@@ -43,7 +43,7 @@ impl<'a> Parser<'a> {
         None
     }
 
-    /// Bytes behind their number.
+    /// Parses a byte string with a length prefix.
     pub(super) fn prefixed(&mut self) -> Option<&'a [u8]> {
         let count = self.varint()?;
         self.bytes(count)

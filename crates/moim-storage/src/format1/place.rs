@@ -8,7 +8,7 @@ use super::parse::Parser;
 /// The sequence number of bounds that a deleted range has moved.
 const MOVED: u64 = (1 << 56) - 1;
 
-/// The place of a version: keys ascend, and of one key the newest version comes first.
+/// The sort position of a version: by ascending key, then newest first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) key: Bytes,
@@ -17,12 +17,12 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// Before all versions of a key.
+    /// The position before all versions of a key.
     pub(super) fn before(key: Bytes) -> Self {
         Self { key, trailer: u64::MAX }
     }
 
-    /// As tables and manifests have it: the trailer behind the key.
+    /// Parses the stored form: the key followed by the trailer.
     pub(super) fn parse(key: &[u8]) -> Option<Self> {
         let (key, trailer) = key.split_at_checked(key.len().checked_sub(8)?)?;
         let trailer = Parser(trailer).u64()?;
@@ -37,7 +37,7 @@ impl Place {
         self.trailer.to_le_bytes()[0]
     }
 
-    /// Before what has this key and sequence number, of any kind.
+    /// The position before every version with this key and sequence number.
     fn before_sequence(self, sequence: u64) -> Self {
         Self { trailer: sequence << 8 | 0xff, ..self }
     }
@@ -55,7 +55,7 @@ impl PartialOrd for Place {
     }
 }
 
-/// Deletes what lies from the one place up to the other and is older.
+/// A range tombstone. It deletes the older versions between two positions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DeletedRange {
     pub(super) from: Place,
@@ -68,9 +68,9 @@ impl DeletedRange {
         Self { from: Place::before(from), to: Place::before(to), sequence }
     }
 
-    /// What it covers as a part of a table with these bounds. A range that reaches over several tables stands in each of
-    /// them as a whole; it is forgotten first where nothing is left for it to delete, and versions there may be numbered
-    /// anew, as if they were older.
+    /// Clips the range to a table's bounds. A range that spans several tables is stored whole in each. RocksDB may have
+    /// dropped it from one of them and reset the sequence numbers there, so the unclipped range would delete newer
+    /// versions.
     pub(super) fn within(mut self, smallest: &Place, largest: &Place) -> Self {
         let smallest = smallest.clone().before_sequence(smallest.sequence());
         let largest = match largest.sequence() {
@@ -84,10 +84,10 @@ impl DeletedRange {
     }
 }
 
-/// The deleted ranges of a family, asked about places in ascending order.
+/// The deleted ranges of a family. Positions must be queried in ascending order.
 #[derive(Debug, Default)]
 pub(super) struct DeletedRanges {
-    /// Those that begin later, the next one last.
+    /// The ranges that have not begun yet, in reverse order.
     waiting: Vec<DeletedRange>,
     open: Vec<DeletedRange>,
 }

@@ -31,7 +31,7 @@ pub(super) struct Records<F> {
     block: Vec<u8>,
     /// Where the block begins in the file.
     offset: u64,
-    /// What of the block was read.
+    /// The read position in the block.
     at: usize,
     is_torn: bool,
 }
@@ -43,7 +43,7 @@ impl<F: File> Records<F> {
         Ok(Self { name: name.to_owned(), file, block, offset: 0, at: 0, is_torn: false })
     }
 
-    /// Whether a crash has cut its end off. Known once there are no more records.
+    /// Whether a crash truncated the log. This is known only after the last record.
     pub(super) fn is_torn(&self) -> bool {
         self.is_torn
     }
@@ -89,7 +89,7 @@ impl<F: File> Records<F> {
             return Ok(None);
         };
         if (head.kind, head.length) == (0, 0) && self.is_zeros()? {
-            // The file grew, and a crash kept what was written to it.
+            // A crash kept the file's new size, but not the data.
             self.is_torn = true;
             return Ok(None);
         }
@@ -124,7 +124,7 @@ struct Head {
 }
 
 impl Head {
-    /// Of a piece that has a whole one.
+    /// Parses the head of a piece, which must be long enough.
     fn of(piece: &[u8]) -> Self {
         Self {
             checksum: u32::from_le_bytes([piece[0], piece[1], piece[2], piece[3]]),
@@ -153,7 +153,7 @@ fn fits_shorter(rest: &[u8]) -> bool {
     })
 }
 
-/// Whether a piece can begin here: there is a whole one, or nothing more than what a crash leaves.
+/// Whether `rest` begins with a complete piece or holds only the remains of a crash.
 fn is_boundary(rest: &[u8]) -> bool {
     let Some(payload) = rest.get(HEADER_BYTES..) else { return true };
     let head = Head::of(rest);

@@ -17,7 +17,7 @@ use crate::StorageError;
 use crate::files::{File, Files};
 
 const FOOTER_BYTES: usize = 53;
-/// Where in the footer its own checksum stands.
+/// The position of the footer's checksum in the footer.
 const FOOTER_CHECKSUM: usize = 5;
 /// `checksum kind (1) | this (4) | checksum (4) | seal (4) | bytes of the list of parts (4) | zeros (24) | version (4) |
 /// magic (8)`.
@@ -33,7 +33,7 @@ const DICTIONARY: &[u8] = b"rocksdb.compression_dict";
 
 const ENTRIES: &[u8] = b"rocksdb.num.entries";
 const RANGES: &[u8] = b"rocksdb.num.range-deletions";
-/// Only a table that was written aside and then taken over has it.
+/// The property that marks an ingested external table.
 const TAKEN_OVER: &[u8] = b"rocksdb.external_sst_file.version";
 
 const DELETION: u8 = 0;
@@ -50,12 +50,12 @@ pub(super) struct Version {
 /// An open table, read from its beginning to its end.
 pub(super) struct Table<F> {
     blocks: Blocks<F>,
-    /// Blocks to come, the next one last.
+    /// The unread blocks, in reverse order.
     index: Vec<Handle>,
     entries: Entries,
-    /// Entries to come.
+    /// The number of unread entries.
     left: u64,
-    /// The sequence number that all of it has, whatever stands in it.
+    /// The global sequence number, which overrides those of the entries.
     sequence: Option<u64>,
     ranges: Vec<DeletedRange>,
 }
@@ -100,7 +100,7 @@ impl<F: File> Table<F> {
         Ok(opened)
     }
 
-    /// The ranges that it deletes, once.
+    /// Takes the table's deleted ranges.
     pub(super) fn take_ranges(&mut self) -> Vec<DeletedRange> {
         std::mem::take(&mut self.ranges)
     }
@@ -153,7 +153,7 @@ impl<F: File> Table<F> {
     }
 }
 
-/// The table's blocks, and where the list of its parts is.
+/// Returns the table's blocks and the position of its meta index.
 fn footer<F: File>(
     name: String,
     file: Arc<F>,
@@ -202,7 +202,7 @@ fn pairs<F: File>(
     Ok(pairs)
 }
 
-/// The blocks of entries, the first one last.
+/// Returns the data blocks, in reverse order.
 fn handles<F: File>(blocks: &Blocks<F>, index: Handle) -> Result<Vec<Handle>, StorageError> {
     let handles = open(blocks, index)?.handles();
     let mut handles = handles.ok_or_else(|| broken(blocks, index))?;

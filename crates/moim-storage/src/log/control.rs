@@ -19,18 +19,18 @@ use bytes::{Buf as _, BufMut as _};
 use crate::StorageError;
 use crate::files::{File, Files};
 
-/// Its name.
+/// The name of the control file.
 pub(crate) const NAME: &str = "control";
 
 const MAGIC: &[u8; 8] = b"MoimCtl1";
 const SLOT_BYTES: usize = 4 << 10;
 const STATE_BYTES: usize = 44;
 
-/// What it says.
+/// The content of the control file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogState {
     count: u64,
-    /// 0: no segment has begun yet.
+    /// The life of the newest segment, or 0 if there is none yet.
     pub(crate) newest: u64,
     pub(crate) oldest: u64,
     /// All records below this number were durable.
@@ -47,7 +47,7 @@ impl LogState {
         bytes
     }
 
-    /// Where its slot begins.
+    /// The offset of this state's slot.
     fn offset(&self) -> u64 {
         if self.count.is_multiple_of(2) { 0 } else { SLOT_BYTES as u64 }
     }
@@ -73,7 +73,7 @@ impl LogState {
     }
 }
 
-/// The file, open.
+/// The open control file.
 #[derive(Debug)]
 pub(crate) struct Control<F> {
     file: Arc<F>,
@@ -81,7 +81,7 @@ pub(crate) struct Control<F> {
 }
 
 impl<F: File> Control<F> {
-    /// A new one.
+    /// Creates the control file.
     pub(crate) fn create(files: &impl Files<File = F>) -> Result<Self, StorageError> {
         let file = files.create(NAME, 2 * SLOT_BYTES as u64)?;
         let mut control = Self { file, state: LogState::default() };
@@ -90,9 +90,9 @@ impl<F: File> Control<F> {
         Ok(control)
     }
 
-    /// The one that is there. `None` if it says nothing: its making was cut off, or it is damaged. What it says is written once
-    /// more before anybody relies on it: the last process may have died before that was durable, or its sync may have failed,
-    /// and then the segments that are free by this would be needed by what a later crash brings back.
+    /// Opens the control file. Returns `None` if it is incomplete or damaged. The state is rewritten first, because the
+    /// previous process may not have made it durable. Otherwise a later crash could restore an older state that needs
+    /// segments which have been reused.
     pub(crate) fn open(files: &impl Files<File = F>) -> Result<Option<Self>, StorageError> {
         let file = files.open(NAME)?;
         let content = file.read(0, 2 * SLOT_BYTES)?;
@@ -100,7 +100,7 @@ impl<F: File> Control<F> {
         let newest = slots.into_iter().flatten().max_by_key(|state| state.count);
         let Some(state) = newest else { return Ok(None) };
         match file.write(state.offset(), &state.encode()) {
-            // A disk that never writes in place has no room: then what is there has to do.
+            // A full copy-on-write file system rejects the rewrite, so use the file as it is.
             Ok(()) | Err(StorageError::Full(_)) => {}
             Err(error) => return Err(error),
         }
@@ -111,12 +111,12 @@ impl<F: File> Control<F> {
     /// Records that all records below `synced` are durable, without a sync. It uses the older slot, so a torn write is harmless.
     pub(crate) fn note_synced(&self, synced: u64) {
         let state = LogState { count: self.state.count + 1, synced, ..self.state };
-        // Without the note, the next start only knows less.
+        // If this fails, the next start just has a lower bound.
         drop(self.file.write(state.offset(), &state.encode()));
     }
 
-    /// Says it anew, durably. After [`StorageError::Full`] the file says what it said before: a disk that never writes in place has no
-    /// room for that either.
+    /// Writes a new state durably. After [`StorageError::Full`], which a copy-on-write file system can return, the old
+    /// state remains.
     pub(crate) fn set(
         &mut self,
         (newest, oldest): (u64, u64),
@@ -125,7 +125,7 @@ impl<F: File> Control<F> {
         let state = LogState { count: self.state.count + 1, newest, oldest, synced };
         self.file.write(state.offset(), &state.encode())?;
         self.file.sync().map_err(|error| match error {
-            // Nobody knows what it says now.
+            // The file's content is now unknown.
             StorageError::Full(what) => StorageError::Io(what),
             error => error,
         })?;

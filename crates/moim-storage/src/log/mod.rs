@@ -66,7 +66,7 @@ use crate::files::blocks::{BLOCK_BYTES, Blocks};
 use crate::files::{File, Files};
 use crate::{Batch, Durability, StorageError};
 
-/// A buffer that a large group has grown is not kept above this.
+/// The write buffer is freed if a large group has grown it beyond this size.
 const BUFFER_BYTES_MAX: usize = 4 << 20;
 
 /// The size of a segment when the disk has no room for one of the usual size.
@@ -80,13 +80,13 @@ const SHORT_PART: u64 = 16;
 pub(crate) struct LogOptions {
     /// Bytes of a segment. One larger group gets a segment of its own size.
     pub(crate) segment_bytes: u64,
-    /// Bytes of all segments in use.
+    /// The limit on the total size of the segments in use.
     pub(crate) log_bytes_max: u64,
-    /// What the salt of each life is drawn from.
+    /// The seed for the salt of each life.
     pub(crate) seed: u64,
 }
 
-/// See the module's documentation.
+/// The write-ahead log.
 #[derive(Debug)]
 pub(crate) struct CommitLog<F: Files> {
     files: Arc<F>,
@@ -95,59 +95,59 @@ pub(crate) struct CommitLog<F: Files> {
     /// Oldest first; records go to the last one unless it is sealed.
     segments: VecDeque<Segment<F::File>>,
     is_sealed: bool,
-    /// What can be reused.
+    /// The segments that can be reused.
     free: Vec<Segment<F::File>>,
-    /// Whether a segment was begun since the last look.
+    /// Whether a segment was started since the last [`Self::take_has_begun`].
     has_begun: bool,
-    /// The last life during which a segment was prepared, or that was tried in vain.
+    /// The last life during which the log tried to prepare a segment.
     prepared_in: u64,
     /// Bytes of a segment that is being prepared.
     preparing_bytes: u64,
-    /// What a crash has left behind the records that count. The control file still names one of them as the newest, so
-    /// they must stay as they are until it names another.
+    /// Segments that a crash has left after the last valid record. They must stay unchanged while the control file
+    /// names one of them as the newest.
     void: Vec<Segment<F::File>>,
-    /// Numbers for files and lives that were never given.
+    /// The next unused numbers for files and lives.
     next_name: u64,
     next_life: u64,
     /// The number of the next record.
     next: u64,
     /// All records below this number are durable.
     synced: u64,
-    /// Why nothing may be written any more.
+    /// The error that has stopped all writes.
     failed: Option<StorageError>,
     buffer: Blocks,
-    /// What the block holds before the next record: it is written again with it.
+    /// The content of the current block so far. It is rewritten together with the next record.
     block: Vec<u8>,
     written_bytes: u64,
     syncs: u64,
 }
 
-/// Whether the next record has a place.
+/// Whether the log has room for the next record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Room {
-    /// It has.
+    /// The record fits.
     Ready,
-    /// The log has grown to its bound: something must be released first.
+    /// The log has reached its size limit, so segments must be released first.
     Capped,
 }
 
-/// Files to be synced, and what is durable then.
+/// The files to sync, and the records that will be durable afterwards.
 pub(crate) struct Unsynced<F> {
     files: Vec<Arc<F>>,
     through: u64,
 }
 
 impl<F: File> Unsynced<F> {
-    /// Syncs them.
+    /// Syncs the files.
     pub(crate) fn sync(&self) -> Result<(), StorageError> {
         self.files.iter().try_for_each(|file| file.sync())
     }
 }
 
-/// Which of the free segments are meant.
+/// Selects some of the free segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Spare {
-    /// Those that were prepared and never used: nothing says that so many are needed.
+    /// The segments that were prepared but never used, and so may not be needed.
     Blank,
     Any,
 }
@@ -159,7 +159,7 @@ impl Spare {
 }
 
 impl<F: Files> CommitLog<F> {
-    /// Opens the log in `files`, or makes a new one, and shows every group that it holds to `apply`, in order.
+    /// Opens or creates the log in `files`, and passes each of its groups to `apply` in order.
     pub(crate) fn open(
         files: F,
         options: LogOptions,
@@ -168,8 +168,8 @@ impl<F: Files> CommitLog<F> {
         replay::open(files, options, apply)
     }
 
-    /// Finds a place for a record of these batches. After [`StorageError::Full`] there is no room on the disk for
-    /// another segment; if there are segments to release, that makes room.
+    /// Makes room for a record with these batches. Returns [`StorageError::Full`] if the disk has no space for another
+    /// segment. Releasing segments then helps.
     pub(crate) fn make_room(&mut self, batches: &[Batch]) -> Result<Room, StorageError> {
         self.make_room_in(batches, self.options.segment_bytes)
     }
@@ -243,8 +243,9 @@ impl<F: Files> CommitLog<F> {
         self.begin(bytes).map(|()| Room::Ready)
     }
 
-    /// Appends a record. There must be room for it. After [`StorageError::Full`] nothing is appended. A record that is to be
-    /// durable is that at once if all before it is: otherwise they have to be synced anyway, and it waits for that.
+    /// Appends a record, for which there must be room. After [`StorageError::Full`], nothing is appended. A durable
+    /// record is written synchronously if all earlier records are durable. Otherwise it waits for the sync that they
+    /// need anyway.
     pub(crate) fn append(
         &mut self,
         batches: &[Batch],
@@ -266,19 +267,19 @@ impl<F: Files> CommitLog<F> {
         self.synced == self.next
     }
 
-    /// What a sync has to do, so that it can be done while others append.
+    /// Returns the work of a sync, so that it can run while other threads append.
     pub(crate) fn unsynced(&self) -> Result<Unsynced<F::File>, StorageError> {
         self.check()?;
         let dirty = self.segments.iter().filter(|segment| segment.end > self.synced);
         let mut files: Vec<_> = dirty.map(|segment| Arc::clone(&segment.file)).collect();
         if files.is_empty() {
-            // Whoever asks for a sync gets one.
+            // An explicit sync always reaches the disk.
             files.extend(self.segments.back().map(|last| Arc::clone(&last.file)));
         }
         Ok(Unsynced { files, through: self.next })
     }
 
-    /// How that sync went. A failed one is the end of writing.
+    /// Records the result of a sync. A failure stops all writes.
     pub(crate) fn note_synced(
         &mut self,
         unsynced: &Unsynced<F::File>,
@@ -297,13 +298,13 @@ impl<F: Files> CommitLog<F> {
         self.synced = self.synced.max(synced);
     }
 
-    /// Ends the segment, so that what comes next is in another, and answers the last life so far.
+    /// Ends the current segment, so that the next record starts a new one. Returns the last life so far.
     pub(crate) fn seal(&mut self) -> u64 {
         self.is_sealed = true;
         self.segments.back().map_or(0, |last| last.life)
     }
 
-    /// Everything up to and with this life is in tables or in later segments, durably: its segments can be reused.
+    /// Frees the segments up to and including this life. Their data must be durable in tables or in later segments.
     pub(crate) fn release(&mut self, life: u64) -> Result<(), StorageError> {
         self.check()?;
         if self.segments.front().is_none_or(|first| first.life > life) {
@@ -322,18 +323,18 @@ impl<F: Files> CommitLog<F> {
         Ok(())
     }
 
-    /// Whether a segment was begun since this was last asked.
+    /// Whether a segment was started since the last call.
     pub(crate) fn take_has_begun(&mut self) -> bool {
         std::mem::take(&mut self.has_begun)
     }
 
-    /// How many segments wait for their next life, or for their first.
+    /// The number of free segments of this kind.
     pub(crate) fn spare(&self, which: Spare) -> usize {
         self.free.iter().filter(|segment| which.has(segment)).count()
     }
 
-    /// Gives a free segment back to the disk, if there is more than one, which lets a full disk's log go on. Answers
-    /// whether it did. One at a time, because that takes milliseconds and writers wait for it.
+    /// Deletes one free segment, and returns whether it did. The last one is kept, so that the log can continue on a
+    /// full disk. Each deletion blocks writers for milliseconds.
     pub(crate) fn trim(&mut self, which: Spare) -> Result<bool, StorageError> {
         self.check()?;
         let at = self.free.iter().rposition(|segment| which.has(segment));
@@ -343,10 +344,10 @@ impl<F: Files> CommitLog<F> {
         Ok(true)
     }
 
-    /// Writes the mark of a log that was closed in order.
+    /// Writes the mark of a clean shutdown.
     pub(crate) fn close(&mut self) -> Result<(), StorageError> {
         self.sync()?;
-        // After a start without a write since, the log is as it was found.
+        // If nothing was written since the start, leave the log unchanged.
         if !self.segments.back().is_some_and(|last| last.is_clean) {
             return Ok(());
         }
@@ -381,14 +382,14 @@ impl<F: Files> CommitLog<F> {
         self.syncs
     }
 
-    /// Why nothing may be written any more, if so.
+    /// Returns the error that has stopped all writes, if any.
     pub(crate) fn check(&self) -> Result<(), StorageError> {
         self.failed.clone().map_or(Ok(()), Err)
     }
 
-    /// Takes note of a failure after which nobody knows what is on the disk.
+    /// Records a failure that leaves the state on disk unknown.
     pub(crate) fn fail(&mut self, error: StorageError) -> StorageError {
-        // The disk may have dropped what it had no room for, and would not say so twice.
+        // The operating system may have dropped the data that did not fit, and would not report that again.
         let error = match error {
             StorageError::Full(what) => StorageError::Io(what),
             other => other,
@@ -396,7 +397,7 @@ impl<F: Files> CommitLog<F> {
         self.failed.get_or_insert(error).clone()
     }
 
-    /// Writes the next record: through to the disk, or for the operating system to write.
+    /// Writes the next record, either synchronously or into the page cache.
     fn write(
         &mut self,
         kind: Kind,
@@ -419,7 +420,7 @@ impl<F: Files> CommitLog<F> {
         let before = self.block.len();
         record::seal(self.buffer.filled(before), last.checksums(), kind, (self.next, self.synced));
         let bytes = self.buffer.content().len() - before;
-        // Whole blocks both ways: to write a part of one that its cache has not, the operating system would read it first.
+        // Always write whole blocks. For a partial write, the operating system would first read an uncached block.
         let start = last.position - before as u64;
         let written = match durability {
             Durability::Synced => last.file.write_through(start, self.buffer.whole()),
@@ -448,7 +449,7 @@ impl<F: Files> CommitLog<F> {
         Ok(())
     }
 
-    /// Goes on with the next block if a record of so many bytes touches fewer from there, and leaves room for a closing mark.
+    /// Skips to the next block if the record then touches fewer blocks and still leaves room for a closing mark.
     fn spare_block(&mut self, record_bytes: usize) {
         let last = self.segments.back_mut().expect("there is a place for it");
         let blocks = |before: usize| (before + record_bytes).div_ceil(BLOCK_BYTES);
@@ -470,7 +471,7 @@ impl<F: Files> CommitLog<F> {
         let header = Header { life, previous, first, synced, bytes: segment.bytes, salt };
         match segment.file.write(0, &header.encode()) {
             Ok(()) => {}
-            // A disk that never writes in place can be full for that too.
+            // On a copy-on-write file system, even this write needs space.
             Err(StorageError::Full(what)) => {
                 self.free.push(segment);
                 return Err(StorageError::Full(what));
@@ -479,7 +480,7 @@ impl<F: Files> CommitLog<F> {
         }
         segment.file.sync().map_err(|error| self.fail(error))?;
         let oldest = self.segments.front().map_or(life, |first| first.life);
-        // This life is taken, whatever becomes of it: the segment says so.
+        // The segment's header now has this life, so the number must not be reused even after a failure.
         self.next_life += 1;
         if let Err(error) = self.set_control(life, oldest) {
             self.free.push(segment);
@@ -509,7 +510,7 @@ impl<F: Files> CommitLog<F> {
         Ok(Segment::blank(name, file, bytes))
     }
 
-    /// Keeps a segment for its next life, if it has the size that they all have.
+    /// Keeps a segment for reuse if it has the standard size.
     fn set_free(&mut self, mut segment: Segment<F::File>) -> Result<(), StorageError> {
         if segment.bytes == self.options.segment_bytes {
             segment.is_filled |= segment.position >= segment.bytes / 8 * 7;

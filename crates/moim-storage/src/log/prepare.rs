@@ -16,13 +16,13 @@ use crate::StorageError;
 use crate::files::blocks::Blocks;
 use crate::files::{File as _, Files};
 
-/// Bytes that a segment has taken when the next is prepared. Not sooner: most nodes that are started write little.
+/// The next segment is prepared once the current one holds this much. Many nodes never write that much.
 const AFTER_BYTES: u64 = 4 << 20;
 
-/// Zeros that are written and synced at once. The disk has others to serve meanwhile.
+/// The bytes of zeros that one step writes and syncs. Small steps let other I/O through.
 const STEP_BYTES: usize = if cfg!(test) { 3 << 10 } else { 1 << 20 };
 
-/// A segment on its way to being free.
+/// A segment that is being filled with zeros.
 pub(crate) struct Preparation<F: Files> {
     files: Arc<F>,
     name: String,
@@ -32,7 +32,7 @@ pub(crate) struct Preparation<F: Files> {
     zeros: Blocks,
 }
 
-/// How far a segment is.
+/// The progress of a preparation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Prepared {
     /// There is more to fill.
@@ -42,7 +42,7 @@ pub(crate) enum Prepared {
 }
 
 impl<F: Files> Preparation<F> {
-    /// Makes the file, or writes more of its zeros. Not to be gone on with after an error.
+    /// Creates the file, or writes more zeros. Must not be called again after an error.
     pub(crate) fn step(&mut self) -> Result<Prepared, StorageError> {
         let Some(segment) = &mut self.segment else {
             let file = self.files.create(&self.name, self.bytes)?;
@@ -50,7 +50,7 @@ impl<F: Files> Preparation<F> {
             return self.files.sync().map(|()| Prepared::InPart);
         };
         let left = usize::try_from(self.bytes - self.filled_bytes).unwrap_or(usize::MAX);
-        // Past the cache, where they would only take the place of what is needed.
+        // Bypass the page cache, where the zeros would evict useful data.
         let zeros = &self.zeros.content()[..left.min(STEP_BYTES)];
         segment.file.write_through(self.filled_bytes, zeros)?;
         self.filled_bytes += zeros.len() as u64;
@@ -60,7 +60,7 @@ impl<F: Files> Preparation<F> {
 }
 
 impl<F: Files> CommitLog<F> {
-    /// Whether a segment should be prepared: many records come in, and the next one is not ready.
+    /// Whether the log is busy and has no next segment ready.
     pub(crate) fn wants_segment(&self) -> bool {
         let is_due =
             |last: &Segment<_>| last.position >= AFTER_BYTES && last.life != self.prepared_in;
@@ -69,7 +69,7 @@ impl<F: Files> CommitLog<F> {
             && !self.free.iter().any(|segment| segment.is_filled)
     }
 
-    /// A segment to be prepared, unless the log has as many as it may.
+    /// Starts to prepare a segment, unless the log has reached its limit.
     pub(crate) fn begin_preparing(&mut self) -> Result<Option<Preparation<F>>, StorageError> {
         self.check()?;
         assert!(self.preparing_bytes == 0, "one is prepared at a time");
@@ -87,15 +87,14 @@ impl<F: Files> CommitLog<F> {
         self.next_name += u64::from(segment.is_none());
         self.preparing_bytes = bytes;
         let files = Arc::clone(&self.files);
-        // What says that its former life is over stays as it is.
+        // Keep the header, which shows that the segment's previous life has ended.
         let filled_bytes = HEADER_BLOCK_BYTES as u64;
         let mut zeros = Blocks::default();
         zeros.reset(STEP_BYTES).extend(std::iter::repeat_n(0, STEP_BYTES));
         Ok(Some(Preparation { files, name, bytes, segment, filled_bytes, zeros }))
     }
 
-    /// Takes back what was prepared, in whole or in part, and how that went. There may have been no room for it; any
-    /// other failure is the end of writing.
+    /// Takes back a fully or partly prepared segment. Any failure other than a full disk stops all writes.
     pub(crate) fn end_preparing(
         &mut self,
         preparation: Preparation<F>,

@@ -28,9 +28,9 @@ use bytes::{BufMut as _, Bytes};
 use crate::{Batch, Family, StorageError, Write, crc};
 
 pub(crate) const HEAD_BYTES: usize = 32;
-/// Records begin at its multiples: what is looked for in a damaged segment is looked for at fewer places.
+/// The alignment of records. It reduces the positions to search in a damaged segment.
 pub(crate) const ALIGN_BYTES: usize = 32;
-/// Payload bytes of one record: far above any group, far below what its length can say.
+/// The size limit of a payload. It is far above any real group, and far below the range of the length field.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 1 << 30;
 
 const WRITE_HEAD_BYTES: usize = 10;
@@ -38,16 +38,16 @@ const PUT: u8 = 0;
 const DELETE: u8 = 1;
 const DELETE_RANGE: u8 = 2;
 
-/// What a record is.
+/// The type of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// Batches that were applied together.
     Group,
-    /// The log was closed in order: there was nothing after it, and all before it is durable.
+    /// The mark of a clean shutdown. It was the last record, and all earlier records are durable.
     Closed,
 }
 
-/// What makes the checksums of one life its own.
+/// The parameters that make the checksums of each life different.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Checksums {
     pub(crate) life: u64,
@@ -95,7 +95,7 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// The head that begins here, if one with these checksums does.
+    /// Parses the head at the start of `bytes`, if its checksum matches.
     pub(crate) fn parse(checksums: Checksums, bytes: &[u8]) -> Option<Self> {
         let head: &[u8; HEAD_BYTES] = bytes.first_chunk()?;
         let u32_at =
@@ -131,7 +131,7 @@ impl Head {
         payload().is_some_and(|it| !it.is_empty() && u32_at(4) == Some(checksums.of_payload(it)))
     }
 
-    /// The payload that follows the head which begins here, if it is whole.
+    /// Returns the payload of the record at the start of `bytes`, if it is intact.
     pub(crate) fn payload<'bytes>(&self, bytes: &'bytes [u8]) -> Option<&'bytes [u8]> {
         let payload = self.unchecked_payload(bytes)?;
         (self.checksums.of_payload(payload) == self.payload_crc).then_some(payload)
@@ -150,18 +150,18 @@ impl Head {
         (!syndrome.is_power_of_two() && crc::correct(&mut payload, syndrome)).then_some(payload)
     }
 
-    /// What the record takes in its segment.
+    /// The size of the record in its segment.
     pub(crate) fn record_bytes(&self) -> usize {
         record_bytes(self.payload_bytes)
     }
 }
 
-/// What a record with such a payload takes in its segment.
+/// The size in a segment of a record with this much payload.
 pub(crate) fn record_bytes(payload_bytes: usize) -> usize {
     (HEAD_BYTES + payload_bytes).next_multiple_of(ALIGN_BYTES)
 }
 
-/// Makes a record of what is in `bytes` from `start` on: room for a head, and the payload.
+/// Completes the record at `start` in `bytes`, which holds space for the head followed by the payload.
 pub(crate) fn seal(
     (bytes, start): (&mut Vec<u8>, usize),
     checksums: Checksums,
@@ -198,7 +198,7 @@ pub(crate) fn payload_bytes(batches: &[Batch]) -> usize {
 /// Adds room for a head and the payload of `batches` to `record`.
 pub(crate) fn encode(record: &mut Vec<u8>, batches: &[Batch]) {
     record.resize(record.len() + HEAD_BYTES, 0);
-    // Most of it was written by another thread, and lies in its caches: where each value begins is waited for at once.
+    // Most values are in another core's cache. Load their first bytes together, so that the cache misses overlap.
     let firsts = batches.iter().flatten().map(|write| match write {
         Write::Put { key, value, .. } => key.first().unwrap_or(&0) ^ value.first().unwrap_or(&0),
         _ => 0,
@@ -233,7 +233,7 @@ fn put_length(record: &mut Vec<u8>, bytes: &[u8]) {
     record.put_u32(u32::try_from(bytes.len()).expect("a payload's bound is below that of a u32"));
 }
 
-/// Never to be changed: it is on disk.
+/// These codes are stored on disk and must never change.
 const fn family_code(family: Family) -> u8 {
     match family {
         Family::Data => 0,
@@ -243,7 +243,7 @@ const fn family_code(family: Family) -> u8 {
     }
 }
 
-/// The writes of a group. That its checksum holds and its form does not is damage as well.
+/// Decodes the writes of a group. A malformed payload counts as corruption even if its checksum matches.
 pub(crate) fn decode(payload: &[u8]) -> Result<Batch, StorageError> {
     let mut writes = Batch::new();
     let mut rest = payload;

@@ -14,7 +14,7 @@ use crate::{Batch, StorageError};
 
 pub(super) const SEGMENT_PREFIX: &str = "segment-";
 
-/// What is written again at once.
+/// The size of one write in [`write_again`].
 const AGAIN_BYTES: usize = 1 << 20;
 
 /// The name of a segment's file.
@@ -22,7 +22,7 @@ pub(super) fn segment_name(number: u64) -> String {
     format!("{SEGMENT_PREFIX}{number:06}")
 }
 
-/// A segment and what it says of itself.
+/// A segment with its header.
 type Known<F> = (Header, Segment<F>);
 
 pub(super) fn open<F: Files>(
@@ -30,7 +30,7 @@ pub(super) fn open<F: Files>(
     options: LogOptions,
     mut apply: impl FnMut(Batch),
 ) -> Result<CommitLog<F>, StorageError> {
-    // The last process may have made a segment and died before its name was durable. It is taken for one that is.
+    // The previous process may have died before a new segment's directory entry was durable.
     files.sync()?;
     let found = LogDirectory::look(&files)?;
     let control = found.control(&files)?;
@@ -45,7 +45,7 @@ pub(super) fn open<F: Files>(
     free.extend(found.blank);
     let Replayed { segments, void, next, doubtful } =
         replay(chain, control.state.synced, &mut apply)?;
-    // What is taken for durable from here on must be: the process may have died and the machine not yet.
+    // If only the process died, replayed records may still be unsynced. Make them durable before relying on them.
     if let Some(from) = doubtful {
         write_again(&segments, from)?;
     }
@@ -75,7 +75,7 @@ pub(super) fn open<F: Files>(
     };
     if log.synced > log.control.state.synced {
         match log.set_control(newest, oldest) {
-            // Then less is known to have been durable, which is as true.
+            // The control file then keeps a lower bound, which is still correct.
             Ok(()) | Err(StorageError::Full(_)) => {}
             Err(error) => return Err(error),
         }
@@ -84,7 +84,7 @@ pub(super) fn open<F: Files>(
     Ok(log)
 }
 
-/// What is in the directory.
+/// The files in the log's directory.
 struct LogDirectory<F> {
     has_control: bool,
     lives: BTreeMap<u64, Known<F>>,
@@ -127,7 +127,7 @@ impl<F: File> LogDirectory<F> {
         Ok(())
     }
 
-    /// The control file, a new one if there is no log yet.
+    /// Opens the control file, or creates it for a new log.
     fn control(&self, files: &impl Files<File = F>) -> Result<Control<F>, StorageError> {
         let known = if self.has_control { Control::open(files)? } else { None };
         match known {
@@ -164,7 +164,8 @@ fn chain<F>(
     Ok(chain)
 }
 
-/// A segment takes records only when the control file names it: one that has some was named, and the name is lost.
+/// Fails if a segment newer than the control file's newest has records. Records are written only after the control file
+/// names their segment, so the control file must have lost an update.
 fn refuse_records_after<F: File>(
     lives: &BTreeMap<u64, Known<F>>,
     newest: u64,
@@ -180,19 +181,19 @@ fn refuse_records_after<F: File>(
     Ok(())
 }
 
-/// What the chain comes to.
+/// The result of replaying the chain.
 struct Replayed<F> {
-    /// Those that count.
+    /// The valid segments.
     segments: VecDeque<Segment<F>>,
-    /// Those that do not.
+    /// The segments after the last valid record.
     void: Vec<Segment<F>>,
     /// The number of the next record.
     next: u64,
-    /// The first record of which nothing says that it was durable.
+    /// The first record that is not known to be durable.
     doubtful: Option<RecordPosition>,
 }
 
-/// Where a record is: its number, that of its segment in the chain, and where in that it begins.
+/// A record's sequence number, the index of its segment in the chain, and its offset.
 #[derive(Clone, Copy, Debug)]
 struct RecordPosition {
     number: u64,
@@ -200,9 +201,9 @@ struct RecordPosition {
     position: u64,
 }
 
-/// Writes what is there from this record on once more. A sync that failed in the last run may have left it in the operating
-/// system's cache, marked as written: the next sync would find nothing to do and succeed (Rebello et al., *Can Applications
-/// Recover from fsync Failures?*, 2020).
+/// Rewrites the log from this record on. A failed sync in the previous run may have left these pages in the cache
+/// marked as clean, so another sync would succeed without writing them (Rebello et al., *Can Applications Recover from
+/// fsync Failures?*, 2020).
 fn write_again<F: File>(
     segments: &VecDeque<Segment<F>>,
     from: RecordPosition,
@@ -213,11 +214,11 @@ fn write_again<F: File>(
             let bytes = usize::try_from(segment.position - position).unwrap_or(usize::MAX);
             let content = segment.file.read(position, bytes.min(AGAIN_BYTES))?;
             match segment.file.write(position, &content) {
-                // A disk that never writes in place has no room: then what is there has to do.
+                // A full copy-on-write file system rejects the rewrite, so use the data as it is.
                 Ok(()) | Err(StorageError::Full(_)) => {}
                 Err(error) => return Err(error),
             }
-            // At least one, or this would not end; files are as long as their headers say.
+            // Advance by at least one byte, so that the loop ends even if the file is too short.
             position += content.len().max(1) as u64;
         }
         position = HEADER_BLOCK_BYTES as u64;
@@ -232,12 +233,12 @@ fn replay<F: File>(
 ) -> Result<Replayed<F>, StorageError> {
     let mut next = chain.front().map_or(synced, |(header, _)| header.first);
     let mut segments = VecDeque::new();
-    // Those that no record since has said to be durable.
+    // The records that no later record confirms as durable.
     let mut doubtful = VecDeque::new();
     while let Some((_, mut segment)) = chain.pop_front() {
         let follows = chain.front().map(|(header, _)| header.first);
         let mut reader = Reader::new(&segment)?;
-        // Records from the number on with which the next segment begins were dropped by an earlier start.
+        // Stop at the next segment's first number. An earlier start has discarded any further records here.
         while follows != Some(next) {
             let (number, position) = (next, reader.position());
             let NextRecord::Record(head, payload) = reader.next(next) else { break };
@@ -267,7 +268,7 @@ fn replay<F: File>(
     Ok(Replayed { segments, void: Vec::new(), next, doubtful: doubtful.pop_front() })
 }
 
-/// The furthest that any of these segments says to have been synced.
+/// Returns the highest synced number that any of these segments records.
 fn witness<F: File>(chain: &VecDeque<Known<F>>) -> Result<u64, StorageError> {
     let mut synced = 0;
     for (header, segment) in chain {

@@ -18,17 +18,17 @@ use crate::StorageError;
 use crate::files::File;
 use crate::files::blocks::BLOCK_BYTES;
 
-/// Where records begin: a block of its own for the header.
+/// The offset of the first record. The header has a block of its own.
 pub(crate) const HEADER_BLOCK_BYTES: usize = BLOCK_BYTES;
 const MAGIC: &[u8; 8] = b"MoimLog2";
 const HEADER_BYTES: usize = 60;
 const UNSALTED_MAGIC: &[u8; 8] = b"MoimLog1";
 const UNSALTED_HEADER_BYTES: usize = 52;
 
-/// What a life of a segment begins with.
+/// The header that starts each life of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
-    /// Never given twice within a log.
+    /// Unique within a log.
     pub(crate) life: u64,
     pub(crate) previous: u64,
     pub(crate) first: u64,
@@ -81,21 +81,21 @@ pub(crate) struct Segment<F> {
     pub(crate) position: u64,
     /// The number after that of its last record.
     pub(crate) end: u64,
-    /// Nothing lies behind its records but what a former life left. Not so after a crash, or a write that failed:
-    /// what a record is put in front of then might be read as the next.
+    /// Whether only data of earlier lives follows the records. This is false after a crash or a failed write, whose
+    /// leftovers could be mistaken for the successor of a new record.
     pub(crate) is_clean: bool,
-    /// All of its blocks have been written once, by and large: the file system has nothing to note when it syncs them.
+    /// Whether nearly all blocks have been written before, so that syncs need no metadata updates.
     pub(crate) is_filled: bool,
 }
 
 impl<F> Segment<F> {
-    /// One that has no life yet.
+    /// A segment that has never been used.
     pub(crate) fn blank(name: String, file: Arc<F>, bytes: u64) -> Self {
         let (is_clean, is_filled) = (false, false);
         Self { name, file, bytes, life: 0, salt: 0, position: 0, end: 0, is_clean, is_filled }
     }
 
-    /// It has this life, and no record yet.
+    /// Starts a new life with no records.
     pub(crate) fn begin(&mut self, header: &Header) {
         (self.life, self.salt) = (header.life, header.salt);
         self.position = HEADER_BLOCK_BYTES as u64;
@@ -106,7 +106,7 @@ impl<F> Segment<F> {
     }
 }
 
-/// A record that is whole, or where such records end.
+/// An intact record, or the end of the intact records.
 pub(crate) enum NextRecord<'bytes> {
     Record(Head, &'bytes [u8]),
     End,
@@ -131,7 +131,7 @@ impl Reader {
         self.at as u64
     }
 
-    /// The next record, if it is whole and has this number.
+    /// Returns the next record if it is intact and has this number.
     pub(crate) fn next(&mut self, sequence: u64) -> NextRecord<'_> {
         let record_at = |at: usize| {
             let rest = self.content.get(at..)?;
@@ -148,14 +148,14 @@ impl Reader {
         }
     }
 
-    /// The furthest that any record of this life, from here to the end of the file, says to have been synced. Looks at
-    /// every place where one could begin, for what is in between may be damaged.
+    /// Returns the highest synced number in any later record of this life. It checks every aligned position, because
+    /// the bytes in between may be damaged.
     pub(crate) fn witness(&self) -> u64 {
         let mut synced = 0;
         let mut at = self.at;
         while let Some(rest) = self.content.get(at..).filter(|rest| rest.len() >= HEAD_BYTES) {
             let step = match Head::parse(self.checksums, rest) {
-                // A head alone is no witness: its record may be half written.
+                // A head alone proves nothing, because its record may be half written.
                 Some(head) if head.payload(rest).is_some() => {
                     synced = synced.max(head.synced);
                     head.record_bytes()

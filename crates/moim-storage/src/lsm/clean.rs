@@ -27,32 +27,31 @@ use crate::log::Room;
 use crate::memtable::{Stale, StaleCursor};
 use crate::{Durability, StorageError};
 
-/// The part of what the log may hold that it grows by from one mark to the next. Two such parts are then in use, and as
-/// much is left for the time that a flush takes.
+/// The log grows by this fraction of its limit between two marks. Half of the log is then in use, and the other half is
+/// left for writes during a flush.
 const ROUND_PART: u64 = 4;
 
-/// The part of that up to which stale entries are appended again: at the most half as much again is then written. Tables
-/// would be written and compacted instead, several times as much and at more expense. What is in use and what is appended
-/// again come to three quarters of the log.
+/// Stale entries are appended again only if they are at most this fraction of a round. That adds at most 50% to the
+/// log's writes, which is much cheaper than flushing and compacting. The log then reaches three quarters of its limit.
 const STALE_PART: u64 = 2;
 
-/// Bytes that are appended at once: writers wait for it.
+/// The bytes appended in one step, during which writers wait.
 const STEP_BYTES: usize = 128 << 10;
 
-/// Between two steps: writers go first.
+/// The pause between two steps, which lets writers through.
 const STEP_PAUSE: Duration = Duration::from_millis(1);
 
-/// What the log's older part needs.
+/// The action that frees the older part of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Need {
     Nothing,
     Cleaning,
-    /// The active table is to be written out.
+    /// Flush the active table.
     Flush,
 }
 
 impl<F: Files, T: Tables> Inner<F, T> {
-    /// What is to be done before the log and the active table grow further.
+    /// Returns the action that is due before the log and the active table grow further.
     pub(super) fn need(&self, writer: &mut Writer<F>) -> Need {
         let is_full = self.is_memory_full(writer);
         let round_bytes = self.options.log().log_bytes_max / ROUND_PART;
@@ -63,15 +62,15 @@ impl<F: Files, T: Tables> Inner<F, T> {
             () if memtables.frozen.is_some() => Need::Nothing,
             () if is_full => Need::Flush,
             () if !has_grown => Need::Nothing,
-            // A deleted range is in force for older tables too: it has to get there.
+            // A deleted range also applies to older tables, so it must be flushed.
             () if active.has_erased() => Need::Flush,
             () if active.stale_bytes() as u64 > round_bytes / STALE_PART => Need::Flush,
             () => Need::Cleaning,
         }
     }
 
-    /// Cleans the log. Where it has no room for what is stale, or does not take it for another reason, the active table is
-    /// frozen instead; a log that does not go on after that says so to whoever writes next.
+    /// Cleans the log. If the stale entries cannot be appended, the active table is frozen instead. A permanent failure
+    /// of the log is reported to the next writer.
     pub(super) fn clean<'a>(
         &'a self,
         mut writer: MutexGuard<'a, Writer<F>>,
@@ -96,7 +95,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
         writer
     }
 
-    /// A table that is frozen meanwhile is flushed, which does more.
+    /// Cleaning stops if the table is frozen meanwhile, because the flush frees more.
     fn may_clean(&self, writer: &Writer<F>) -> bool {
         self.memtables.read().frozen.is_none()
             && !writer.flushing.is_closing()
@@ -113,13 +112,13 @@ impl<F: Files, T: Tables> Inner<F, T> {
         Ok(())
     }
 
-    /// Nothing of the active table is stale: what lies up to the mark is free, once that is durable.
+    /// Syncs the log and frees its segments up to the mark. The active table must have no stale entries.
     fn release<'a>(&'a self, writer: MutexGuard<'a, Writer<F>>) -> MutexGuard<'a, Writer<F>> {
         let mark = writer.flushing.mark;
         drop(writer);
         let synced = self.sync_if_needed();
         let mut writer = self.writer.lock();
-        // Without a flusher other writers clean as well. What lies up to their mark is not known to be wanted no more.
+        // Without a flusher, another writer may have moved the mark. The segments up to its mark may still be needed.
         let is_mine = writer.flushing.mark == mark;
         if synced.is_ok() && is_mine && self.may_clean(&writer) {
             // The log itself remembers a failure.

@@ -17,8 +17,8 @@ use crate::{ReclaimRule, StorageError, format1};
 pub type DiskLsm = LsmEngine<DiskFiles, TableEngine<DiskFiles>>;
 
 impl DiskLsm {
-    /// Opens the engine in `directory`, which is made if it is not there, and starts its threads: one flushes, one compacts.
-    /// Replays the log: about a second for each 500 MB of it. Flushes and compactions apply `rule`.
+    /// Opens or creates the engine in `directory`, and starts its flush and compaction threads. Replaying the log takes
+    /// about a second for each 500 MB. Flushes and compactions apply `rule`.
     pub fn open_directory(
         directory: &Path,
         tables: &TableOptions,

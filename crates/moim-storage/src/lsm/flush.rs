@@ -24,65 +24,63 @@ use crate::log::{CommitLog, Prepared, Room, Spare};
 use crate::memtable::Memtable;
 use crate::{Batch, Family, StorageError};
 
-/// Between two tries of a flush that had no room: each may write a table in vain.
+/// The delay before retrying a flush on a full disk. Each failed attempt may write a whole table.
 const AGAIN_AFTER: Duration = Duration::from_secs(2);
 
-/// Between two looks at whether the log grows. If it does not, a part of the segments that were prepared in vain goes back
-/// to the disk.
+/// The interval between checks for an idle log. An idle log deletes some of its unused prepared segments at each check.
 const TRIM_EVERY: Duration = Duration::from_secs(2);
 
-/// A log that grows by no more between two looks is idle: a few writes a second.
+/// A log is idle if it grows by at most this much between two checks, which is a few writes a second.
 const TRICKLE_BYTES: u64 = 32 << 10;
 
-/// Looks after which a deleted range is written out: what it covers in the tables goes only then.
+/// A deleted range is flushed after this many checks, because only then is its space in the tables freed.
 const ERASED_LOOKS: u32 = 15;
 
-/// The part that goes each time: a log that goes on soon still has some.
+/// The fraction of spare segments deleted at each check. A log that resumes soon still has some.
 const TRIM_PART: usize = 4;
 
-/// What is worth writing out when the log is idle: this part of what a table may hold, or more segments in use than that. A
-/// start replays less in no time.
+/// An idle log is flushed if its table exceeds this fraction of the limit, or if it uses too many segments. Less than
+/// that replays quickly.
 const IDLE_PART: usize = 16;
 const IDLE_SEGMENTS: u64 = 2;
 
-/// With this part of a table full, the one before it has to get into the tables.
+/// The flush of the frozen table becomes urgent when the active table reaches this fraction of its limit.
 const URGENT_PART: usize = 4;
 
-/// Between two steps of a flush that nobody waits for: with [`Run::STEP_BYTES`] some 50 MB a second.
+/// The pause between two steps of a flush that is not urgent. With [`Run::STEP_BYTES`], that gives about 50 MB/s.
 const FLUSH_PAUSE: Duration = Duration::from_millis(4);
 
-/// Between two steps of filling a segment: at some 80 MB a second it is soon ready, and the syncs of writers, which wait
-/// for the same disk, hardly notice.
+/// The pause between two steps of preparing a segment. At about 80 MB/s, it barely delays the syncs of writers.
 const PREPARE_PAUSE: Duration = Duration::from_millis(10);
 
-/// What the waiting of writers is counted in.
+/// The resolution with which write stalls are measured.
 const TICK: Duration = Duration::from_millis(1);
 
-/// How the frozen table fares, and what else the flusher has to do.
+/// The state of the current flush and of the flusher's other work.
 #[derive(Debug, Default)]
 pub(super) struct Flushing {
     frozen: Option<Frozen>,
-    /// Whatever lies in segments up to this life was written before the mark: see `clean`.
+    /// The segments up to this life were written before the mark. See `clean`.
     pub(super) mark: u64,
     /// The log is to be cleaned, or is being cleaned.
     pub(super) wants_cleaning: bool,
-    /// The last look at whether the tables in memory are full, if they are the same since.
+    /// The last check for full memory tables. It is cleared when the tables are switched.
     pub(super) look: Option<Look>,
-    /// Why the last try failed; `None` again after one that did not.
+    /// The error of the last attempt, if it failed.
     failure: Option<StorageError>,
     tries: u64,
-    /// Looks in a row at a log that was idle.
+    /// The number of consecutive checks that found the log idle.
     idle_looks: u32,
-    /// Looks in a row at an active table that has a deleted range.
+    /// The number of consecutive checks that found a deleted range in the active table.
     erased_looks: u32,
-    /// What the log had written at the last look.
+    /// The log's written bytes at the last check.
     seen_bytes: u64,
-    /// Whether somebody else does it.
+    /// Whether a flusher thread runs. Otherwise writers flush.
     has_flusher: bool,
     is_closing: bool,
 }
 
-/// What a flush is about.
+/// The parameters of a pending flush.
 #[derive(Clone, Copy, Debug)]
 struct Frozen {
     /// The last life of a segment that the frozen table covers.
@@ -93,7 +91,7 @@ struct Frozen {
 /// How long a run is likely to stay the newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stay {
-    /// Until more come, with which they are compacted.
+    /// More runs will follow soon and be compacted with it.
     Brief,
     /// Writers are idle.
     Long,
@@ -112,27 +110,27 @@ impl Flushing {
         self.has_flusher
     }
 
-    /// Why the frozen table is not in the tables although that was tried.
+    /// Returns the error of the last flush attempt, if it failed.
     pub(super) fn check(&self) -> Result<(), StorageError> {
         self.failure.clone().map_or(Ok(()), Err)
     }
 }
 
-/// The thread that flushes. Dropping it waits for its end.
+/// The flush thread. Dropping this joins it.
 pub(super) struct Flusher(Option<JoinHandle<()>>);
 
 impl Drop for Flusher {
     fn drop(&mut self) {
         if let Some(thread) = self.0.take() {
-            // If it died, the log still has everything.
+            // If the thread panicked, the log still has all data.
             drop(thread.join());
         }
     }
 }
 
 impl<F: Files + 'static, T: Tables + 'static> LsmEngine<F, T> {
-    /// From now on a thread of the engine's own flushes, and writers wait only when it lags behind. Not for the simulator,
-    /// which has one thread.
+    /// Starts a flush thread, so that writers wait only when it falls behind. The single-threaded simulator does not
+    /// call this.
     pub fn start_flusher(&mut self) -> Result<(), StorageError> {
         let inner = Arc::clone(&self.inner);
         inner.writer.lock().flushing.has_flusher = true;
@@ -150,7 +148,7 @@ impl<F: Files + 'static, T: Tables + 'static> LsmEngine<F, T> {
     }
 }
 
-/// A flusher that dies would leave its writers waiting for ever.
+/// Reports a panic of the flusher, so that writers do not wait for ever.
 struct PanicGuard<'a, F: Files, T: Tables>(&'a Inner<F, T>);
 
 impl<F: Files, T: Tables> Drop for PanicGuard<'_, F, T> {
@@ -163,7 +161,7 @@ impl<F: Files, T: Tables> Drop for PanicGuard<'_, F, T> {
 }
 
 impl<F: Files, T: Tables> Inner<F, T> {
-    /// The log with room for these batches, and an active table that may grow.
+    /// Locks the writer once the log and the active table have room for these batches.
     pub(super) fn with_room(
         &self,
         batches: &[Batch],
@@ -179,7 +177,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
                         return Ok(writer);
                     }
                     Ok(Room::Capped) => {}
-                    // A flush gives segments back, unless none are in use.
+                    // A flush frees segments, if any are in use.
                     Err(StorageError::Full(_)) if writer.log.in_use_bytes() > 0 => {}
                     Err(full @ StorageError::Full(_)) => {
                         drop(writer);
@@ -227,7 +225,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
         if fits { Ok(writer) } else { Err(full) }
     }
 
-    /// Has the log cleaned or the active table flushed, if that is due: by the flusher, if there is one.
+    /// Cleans the log or flushes the active table if that is due. The flusher does the work if there is one.
     fn meet_need<'a>(
         &'a self,
         mut writer: MutexGuard<'a, Writer<F>>,
@@ -249,7 +247,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
         self.await_flush(writer)
     }
 
-    /// Wakes the flusher if it can prepare a segment. While it flushes it would not listen.
+    /// Wakes the flusher to prepare a segment, unless it is busy with a flush.
     fn ask_for_segment(&self, writer: &Writer<F>) {
         let flushing = &writer.flushing;
         if flushing.has_flusher && flushing.frozen.is_none() && self.wants_segment(writer) {
@@ -257,7 +255,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
         }
     }
 
-    /// Writes everything out that was applied before.
+    /// Flushes all earlier writes.
     pub(super) fn flush(&self) -> Result<(), StorageError> {
         let mut writer = self.writer.lock();
         if writer.flushing.frozen.is_some() {
@@ -270,7 +268,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
         Ok(())
     }
 
-    /// Makes the active table the frozen one, if there is none and anything to write out.
+    /// Freezes the active table, unless a table is already frozen or there is nothing to flush.
     pub(super) fn freeze(&self, writer: &mut Writer<F>, stay: Stay) {
         if writer.flushing.frozen.is_some() {
             return;
@@ -288,7 +286,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
         self.turned.notify_all();
     }
 
-    /// Waits until no table is frozen; not for room that a flush did not find.
+    /// Waits until no table is frozen. It does not wait for disk space after a failed flush.
     fn await_flush<'a>(
         &'a self,
         writer: MutexGuard<'a, Writer<F>>,
@@ -299,7 +297,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
         self.await_try(writer)
     }
 
-    /// Waits until no table is frozen, or a try from now on has failed.
+    /// Waits until no table is frozen, or a new flush attempt has failed.
     fn await_try<'a>(
         &'a self,
         mut writer: MutexGuard<'a, Writer<F>>,
@@ -324,7 +322,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
         writer.flushing.check().map(|()| writer)
     }
 
-    /// Waits for news, and counts how long, to a tick: below the server nothing reads a clock.
+    /// Waits for a notification. It measures the wait in ticks, because this crate does not read clocks.
     fn stall(&self, writer: &mut MutexGuard<'_, Writer<F>>) {
         if self.turned.wait_for(writer, TICK).timed_out() {
             let micros = u64::try_from(TICK.as_micros()).unwrap_or(u64::MAX);
@@ -332,7 +330,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
         }
     }
 
-    /// The flusher's life.
+    /// The flusher's main loop.
     fn flush_for_ever(&self) {
         let mut writer = self.writer.lock();
         while !writer.flushing.is_closing {
@@ -344,7 +342,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
             } else if is_wanted {
                 if self.turned.wait_for(&mut writer, AGAIN_AFTER).timed_out() {
                     let is_full = matches!(writer.flushing.failure, Some(StorageError::Full(_)));
-                    // Segments that the log keeps for later may be the room that was lacking.
+                    // Deleting the log's spare segments may free enough space.
                     while is_full && writer.log.trim(Spare::Any).unwrap_or(false) {}
                     writer.flushing.failure = None;
                 }
@@ -358,7 +356,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
         }
     }
 
-    /// Fills a segment of the log ahead of need, or as much of it as there is time for.
+    /// Prepares the next log segment until it is done or other work is due.
     fn prepare<'a>(&'a self, mut writer: MutexGuard<'a, Writer<F>>) -> MutexGuard<'a, Writer<F>> {
         let Ok(Some(mut preparation)) = writer.log.begin_preparing() else { return writer };
         loop {
@@ -369,7 +367,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
             let is_late =
                 flushing.frozen.is_some() || flushing.wants_cleaning || flushing.is_closing;
             if is_late || prepared != Ok(Prepared::InPart) {
-                // What the log cannot go on after, it says to whoever writes next.
+                // The log reports a permanent failure to the next writer.
                 drop(writer.log.end_preparing(preparation, prepared.map(drop)));
                 return writer;
             }
@@ -377,8 +375,8 @@ impl<F: Files, T: Tables> Inner<F, T> {
         }
     }
 
-    /// Gives segments of the log back when it is idle, and has the active table written out that keeps the others. Should
-    /// that fail, it is tried again.
+    /// Deletes spare segments of an idle log, and flushes the active table to free the others. Failures are retried
+    /// later.
     fn trim<'a>(&'a self, mut writer: MutexGuard<'a, Writer<F>>) -> MutexGuard<'a, Writer<F>> {
         let written_bytes = writer.log.written_bytes();
         let flushing = &mut writer.flushing;
@@ -387,7 +385,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
         flushing.idle_looks =
             if grown_bytes > TRICKLE_BYTES { 0 } else { flushing.idle_looks.saturating_add(1) };
         let is_idle = TRIM_EVERY.saturating_mul(flushing.idle_looks) > self.options.idle_after;
-        // Those of the trees take no room worth a flush, and come with each slice of time that passes.
+        // Ignore deleted ranges in the trees. They occur with every time slice, and free too little for a flush.
         let has_erased = self.memtables.read().active.erased(Family::Data).next().is_some();
         flushing.erased_looks = if has_erased { flushing.erased_looks + 1 } else { 0 };
         let is_overdue = flushing.erased_looks >= ERASED_LOOKS;
@@ -437,12 +435,12 @@ impl<F: Files, T: Tables> Inner<F, T> {
         memtables.frozen.is_none() && is_large && writer.log.check().is_ok()
     }
 
-    /// Flushes the frozen table, and tells how it went.
+    /// Flushes the frozen table and records the result.
     pub(super) fn try_flush(&self) {
-        // From the first look at the table until it is gone: a second flush of the same would bring old values back over
-        // those of the next.
+        // Hold the lock until the table is gone. A second flush of the same table could overwrite newer values.
         let alone = self.changing.lock();
-        // Where writers flush, another may have done it meanwhile; what is frozen since is not this one's.
+        // Another writer may have flushed the table meanwhile. A table frozen after this point belongs to a later
+        // flush.
         let Some(frozen) = self.memtables.read().frozen.clone() else { return };
         let outcome = self.sync_if_needed().and_then(|()| self.ingest(&frozen));
         let mut writer = self.writer.lock();
@@ -468,13 +466,13 @@ impl<F: Files, T: Tables> Inner<F, T> {
             }
         }
         self.turned.notify_all();
-        // To free a large table takes a while: not under the locks, which go first.
+        // Freeing a large table is slow, so release the locks first.
         drop(writer);
         drop(alone);
         drop(frozen);
     }
 
-    /// Pauses a flush, unless somebody waits for it, or will before long: the active table has grown to a part of what it may.
+    /// Pauses the flush, unless a writer waits for it or the active table is filling up.
     fn yield_disk(&self) {
         let is_waited_for = self.counters.stalled.load(Ordering::Relaxed) > 0;
         if is_waited_for
@@ -488,7 +486,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
         }
     }
 
-    /// Tables take only what the log has durably.
+    /// Syncs the log, because tables may hold only writes that are durable in it.
     pub(super) fn sync_if_needed(&self) -> Result<(), StorageError> {
         let is_synced = self.writer.lock().log.is_synced();
         if is_synced { Ok(()) } else { self.sync() }

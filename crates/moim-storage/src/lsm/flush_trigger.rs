@@ -12,19 +12,19 @@ use super::tables::Tables;
 use super::{Inner, Writer};
 use crate::files::Files;
 
-/// Between two looks the log grows by this part of what a table may hold alone.
+/// Between two checks, the log grows by this fraction of a memory table's limit.
 const LOOK_PART: u64 = 64;
 
-/// What came of the last look.
+/// The result of the last check.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Look {
-    /// What the log had written.
+    /// The log's written bytes at that time.
     written_bytes: u64,
     is_full: bool,
 }
 
 impl<F: Files, T: Tables> Inner<F, T> {
-    /// Whether the active table has to be written out; while one is being written out, whether writers have to wait for it.
+    /// Whether the active table must be flushed. During a flush, whether writers must wait.
     pub(super) fn is_memory_full(&self, writer: &mut Writer<F>) -> bool {
         let table_bytes = self.options.memtable_bytes;
         let memtables = self.memtables.read();

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::memtable::{Ranges, Slice};
 use crate::{Family, Page, PageLimit, Snapshot, StorageError};
 
-/// What the memory tables say together about the beginning of a range.
+/// The merged entries of the memory tables at the start of a range.
 struct Overlay {
     entries: Vec<(Bytes, Option<Bytes>)>,
     erased: Ranges,
@@ -15,7 +15,7 @@ struct Overlay {
 }
 
 impl Overlay {
-    /// `slices` are of one range, newest first.
+    /// `slices` must cover the same range, newest first.
     fn of(slices: Vec<Slice>, end: &Bytes) -> Self {
         let until = slices.iter().map(|slice| &slice.until).min().unwrap_or(end).clone();
         let mut slices = slices.into_iter();
@@ -55,7 +55,7 @@ struct PageBuilder {
 }
 
 impl PageBuilder {
-    /// Takes an entry, or says that there was no room for it, and so the page is done.
+    /// Adds an entry. Returns false if the page is full.
     fn take(&mut self, key: Bytes, value: Bytes) -> bool {
         let entry_bytes = key.len() + value.len();
         if !self.limit.admits(self.page.entries.len(), self.bytes, entry_bytes) {
@@ -68,8 +68,8 @@ impl PageBuilder {
     }
 }
 
-/// One page of `range`, or as much of it as the slices know about. If that leaves the page empty and `more`, the range
-/// goes on at the key that is answered.
+/// Returns one page of `range`, as far as the slices reach. If the page is empty but has `more`, the scan continues at
+/// the returned key.
 pub(super) fn page(
     slices: Vec<Slice>,
     tables: &dyn Snapshot,

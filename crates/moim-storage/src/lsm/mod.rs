@@ -59,28 +59,28 @@ use crate::{
     PageLimit, ReclaimRule, Snapshot, StorageError, Write,
 };
 
-/// See the module's documentation.
+/// A log-structured merge tree: a commit log and memory tables above sorted tables.
 pub struct LsmEngine<F: Files, T: Tables> {
     inner: Arc<Inner<F, T>>,
     flusher: Option<Flusher>,
 }
 
-// Nothing that its locks guard is left half-changed by a panic: nothing between two changes of a group can panic.
+// The shared state. A panic cannot leave it inconsistent, because no code between two changes of a group can panic.
 struct Inner<F: Files, T: Tables> {
     options: LsmOptions,
     rule: Option<ReclaimRule>,
     /// Locked before `memtables`, never after.
     writer: Mutex<Writer<F>>,
-    /// A flush or a cleaning has begun to be wanted; a flush has ended, or will not come any more.
+    /// Notified when a flush or a cleaning is requested, and when a flush ends or is abandoned.
     turned: Condvar,
     memtables: RwLock<Memtables>,
     tables: T,
-    /// What the tables have of the frozen table, after a flush that had no room for the rest.
+    /// The families of the frozen table that were flushed before the disk became full.
     taken: Taken,
-    /// Held by whoever changes tables: a flush, the dropping of a range, a reclaiming pass; and by a checkpoint.
+    /// Held during a flush, a range drop, a reclaim pass and a checkpoint.
     changing: Mutex<()>,
-    /// Held by a sync: the kernel tells one caller of a write that failed in the background, and another at the same time
-    /// that all is well. Locked before `writer`.
+    /// Serialises syncs, because the kernel reports a failed writeback to only one of two concurrent callers. Locked
+    /// before `writer`.
     syncing: Mutex<()>,
     /// See [`Engine::set_short_of_space`].
     is_short_of_space: AtomicBool,
@@ -98,19 +98,19 @@ struct Memtables {
 }
 
 impl Memtables {
-    /// All of them, newest first.
+    /// All memory tables, newest first.
     fn layers(&self) -> impl Iterator<Item = &Arc<Memtable>> {
         std::iter::once(&self.active).chain(&self.frozen)
     }
 
-    /// What they know of a key.
+    /// Looks a key up in the memory tables.
     fn find(&self, family: Family, key: &[u8]) -> Lookup {
         let mut known = self.layers().map(|table| table.get(family, key));
         known.find(|found| *found != Lookup::Unknown).unwrap_or(Lookup::Unknown)
     }
 }
 
-/// What only the engine itself can count.
+/// The counters that neither the log nor the tables keep.
 #[derive(Default)]
 struct EngineCounters {
     flushed_bytes: AtomicU64,
@@ -123,7 +123,7 @@ struct EngineCounters {
 }
 
 impl<F: Files, T: Tables> LsmEngine<F, T> {
-    /// Opens the engine over `tables`, whatever they hold, and replays the log in `files`. A flush applies `rule`.
+    /// Opens the engine over `tables`, and replays the log in `files`. Flushes apply `rule`.
     pub fn open(
         files: F,
         tables: T,
@@ -157,13 +157,12 @@ impl<F: Files, T: Tables> LsmEngine<F, T> {
         &self.inner.tables
     }
 
-    /// Writes the memory tables out, and waits for it.
+    /// Flushes the memory tables and waits until that is done.
     pub fn flush(&self) -> Result<(), StorageError> {
         self.inner.flush()
     }
 
-    /// Writes the memory tables out and compacts the tables. For an operator who wants the space back at once, and for
-    /// tests; it may take minutes.
+    /// Flushes the memory tables and compacts all tables, to free space at once. This may take minutes.
     pub fn compact(&self) -> Result<(), StorageError> {
         self.flush()?;
         let _alone = self.inner.changing.lock();
@@ -176,31 +175,32 @@ impl<F: Files, T: Tables> Drop for LsmEngine<F, T> {
         self.inner.writer.lock().flushing.close();
         self.inner.turned.notify_all();
         drop(self.flusher.take());
-        // Without its mark the log is as after a crash, which loses nothing.
+        // If the mark cannot be written, the next start recovers as after a crash.
         drop(self.inner.writer.lock().log.close());
     }
 }
 
 impl<F: Files, T: Tables> Inner<F, T> {
-    /// What the memory tables know of a key. Their lock is not held while the tables are asked.
+    /// Looks a key up in the memory tables, and releases their lock before the caller reads sorted tables.
     fn find(&self, family: Family, key: &[u8]) -> Lookup {
         self.memtables.read().find(family, key)
     }
 
-    /// The same of many.
+    /// Like [`Self::find`] for many keys.
     fn find_many(&self, family: Family, keys: &[&[u8]]) -> Vec<Lookup> {
         let memtables = self.memtables.read();
         memtables.layers().for_each(|table| table.prefetch_keys(family, keys));
         keys.iter().map(|key| memtables.find(family, key)).collect()
     }
 
-    /// Puts a group into the log and the memory table, which keeps its values and leaves in it those that they replace.
+    /// Appends a group to the log and applies it to the memory table. The group's values are swapped for those that
+    /// they replace.
     fn log_and_apply(
         &self,
         batches: &mut [Batch],
         durability: Durability,
     ) -> Result<(), StorageError> {
-        // While the log is locked, the active table is the one that the group belongs to.
+        // The active table cannot be switched while the log is locked.
         let mut writer = self.with_room(batches)?;
         writer.log.append(batches, durability)?;
         self.memtables.read().active.prefetch(batches);
@@ -209,13 +209,13 @@ impl<F: Files, T: Tables> Inner<F, T> {
         batches.iter_mut().flatten().for_each(|write| active.exchange(write));
         drop(memtables);
         let is_done = durability == Durability::Written || writer.log.is_synced();
-        // Not synced under its lock: somebody else may be syncing, and the operating system tells only one of the two of a
-        // write that failed.
+        // Do not sync under the writer's lock. Another thread may be syncing, and only one of the two would see a
+        // failed write.
         drop(writer);
         if is_done { Ok(()) } else { self.sync() }
     }
 
-    /// Makes what was appended so far durable, while others append.
+    /// Makes all earlier records durable without blocking appends.
     fn sync(&self) -> Result<(), StorageError> {
         let _alone = self.syncing.lock();
         let unsynced = self.writer.lock().log.unsynced()?;
@@ -225,8 +225,8 @@ impl<F: Files, T: Tables> Inner<F, T> {
 
     fn drop_range(&self, family: Family, range: Range<&[u8]>) -> Result<(), StorageError> {
         let (from, to) = (Bytes::copy_from_slice(range.start), Bytes::copy_from_slice(range.end));
-        // From here on nobody sees the range, and nothing of it comes back: what a frozen table still brings into the
-        // tables is hidden, and deleted when this memory table follows.
+        // This hides the range for good. It also hides entries that a frozen table has yet to flush, and deletes them
+        // when the active table is flushed.
         self.log_and_apply(
             &mut [vec![Write::DeleteRange { family, from, to }]],
             Durability::Synced,
@@ -245,7 +245,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
         writer.log.create_beside(directory)
     }
 
-    /// Counts what is told to a caller.
+    /// Counts an error before it is returned.
     fn counted<O>(&self, outcome: Result<O, StorageError>) -> Result<O, StorageError> {
         match &outcome {
             Err(StorageError::Full(_)) => self.counters.full.fetch_add(1, Ordering::Relaxed),
@@ -288,7 +288,7 @@ impl<F: Files, T: Tables> Engine for LsmEngine<F, T> {
         lookups.into_iter().map(answer).collect()
     }
 
-    // Not through a snapshot: the next write would have to copy the active table's tree.
+    // Avoids a snapshot, which would make the next write copy the active table.
     fn scan(
         &self,
         family: Family,
@@ -339,7 +339,7 @@ impl<F: Files, T: Tables> Engine for LsmEngine<F, T> {
     }
 
     fn reclaim(&self, entries_max: usize) -> Result<(), StorageError> {
-        // What a pass replaces in the tables is older than anything in memory, and a flush waits for its end.
+        // A pass replaces only entries that are older than the memory tables, because flushes wait for it.
         let _alone = self.inner.changing.lock();
         self.inner.tables.reclaim(entries_max)
     }

@@ -11,24 +11,22 @@ const MIB: usize = 1 << 20;
 /// [`LsmOptions::for_memtable`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LsmOptions {
-    /// Bytes that a memory table holds alone, what its entries cost besides included, at which it is written out as tables.
-    /// Default 256 MiB. Values that whoever wrote them holds as well do not count, up to one and a half times as much. Two
-    /// tables can be there, one that takes writes and one being written out: then writers wait.
+    /// The size at which a memory table is flushed, including the overhead of its entries. Default 256 MiB. Values that
+    /// the caller also holds do not count, up to one and a half times this size. There can be one active table and one
+    /// being flushed; beyond that, writers wait.
     pub memtable_bytes: usize,
     /// Bytes of a segment of the commit log. Default 64 MiB.
     pub segment_bytes: u64,
-    /// Bytes of all segments in use, at which writers wait until some can be reused. Each time that a quarter of that is
-    /// written the log is cleaned of what was overwritten, or the memory table is written out where too little was. Default
-    /// 1 GiB, which takes about 2 s to replay. At least four segments.
+    /// The total size of the segments in use at which writers wait. After each quarter of it, the log is cleaned of
+    /// overwritten entries, or the memory table is flushed if too few were overwritten. Default 1 GiB, which takes
+    /// about 2 s to replay. At least four segments.
     pub log_bytes_max: u64,
-    /// Seeds the hashes of keys in memory tables, and the log's checksums. Default 0: the same in every run. Whoever serves
-    /// strangers draws it, so that none can choose keys whose hashes meet, each of which would make all of them slower to find,
-    /// or values that pass for records of the log.
+    /// The seed for the key hashes in memory tables and for the log's checksums. The default of 0 is deterministic. A
+    /// server must use a random seed, so that clients cannot craft colliding keys or values that look like log records.
     pub hash_seed: u64,
-    /// After so long with hardly a write the memory table is written out and the log's segments go back to the disk, if
-    /// there is a flusher ([`super::LsmEngine::start_flusher`]): what is idle is small, and soon replayed. Default five
-    /// minutes. A log that goes on has to make its segments anew, and its syncs cost half as much again in new ones: so
-    /// longer than a busy store pauses.
+    /// After this long with few writes, the flusher ([`super::LsmEngine::start_flusher`]) flushes the memory table and
+    /// deletes the log's segments. An idle store is then small and starts quickly. Default five minutes. Syncs cost 50%
+    /// more in new segments, so choose a time longer than the usual pauses.
     pub idle_after: Duration,
 }
 
@@ -47,9 +45,9 @@ impl Default for LsmOptions {
 }
 
 impl LsmOptions {
-    /// Sizes that suit a memory table of this size. The log holds eight times as much, so it grows by two tables from one
-    /// cleaning to the next: most of what is rewritten then has been, even in a table that holds the most, with values that
-    /// others hold as well. What that costs is disk, and time to replay it.
+    /// Returns options for a memory table of this size. The log holds eight times as much, so it grows by two tables
+    /// between cleanings. By then most frequently written entries have been overwritten, even in the largest table. The
+    /// price is disk space and replay time.
     #[must_use]
     pub fn for_memtable(memtable_bytes: usize) -> Self {
         let log_bytes_max = 8 * memtable_bytes as u64;
@@ -57,8 +55,8 @@ impl LsmOptions {
         Self { memtable_bytes, segment_bytes, log_bytes_max, hash_seed: 0, idle_after: IDLE_AFTER }
     }
 
-    /// Bytes at which a table is written out whoever else holds its values: the log has to have room for what comes
-    /// meanwhile, and the others may let go of them all.
+    /// The size at which a table is flushed even if its values are shared. The log needs room for writes during the
+    /// flush, and the other holders may drop the values at any time.
     pub(super) fn whole_bytes(&self) -> usize {
         self.memtable_bytes.saturating_mul(5) / 2
     }

@@ -10,17 +10,16 @@ use crate::memory::MemoryEngine;
 use crate::memtable::Memtable;
 use crate::{Batch, Durability, Engine, Family, Reclaim, ReclaimRule, StorageError, Write};
 
-/// An engine that also takes sorted runs. Everything else that it is asked to write is small or a whole range.
+/// An engine that also ingests sorted runs. Its other writes are small or delete whole ranges.
 pub trait Tables: Engine {
-    /// Takes a run, newer than all that the tables hold. Durable when it returns; taken in part if it fails, and the
-    /// same run may then be offered again: it knows which families are taken ([`Run::note_taken`]). Answers how many bytes of
-    /// tables that made.
+    /// Durably ingests a run that is newer than all tables, and returns the bytes written. After a failure, the same
+    /// run may be retried. The run remembers which families are done ([`Run::note_taken`]).
     fn ingest(&self, run: &Run<'_>) -> Result<u64, StorageError>;
 
-    /// Writes whatever is left in memory and compacts everything.
+    /// Flushes any data in memory and compacts all tables.
     fn compact(&self) -> Result<(), StorageError>;
 
-    /// Whether writers are idle from now on, so that nothing need wait for more of its kind to be compacted with.
+    /// Sets whether writers are idle. If they are, compactions do not wait for more runs.
     fn set_idle(&self, _is_idle: bool) {}
 
     /// Whether runs of user data are still waiting for their first compaction.
@@ -29,7 +28,7 @@ pub trait Tables: Engine {
     }
 }
 
-/// A memory table on its way to the tables, without what may be reclaimed.
+/// A memory table that is being flushed, filtered by the reclaim rule.
 pub struct Run<'a> {
     pub(crate) table: &'a Memtable,
     pub(crate) rule: Option<&'a ReclaimRule>,
@@ -50,29 +49,27 @@ impl Taken {
 }
 
 impl<'a> Run<'a> {
-    /// Bytes that are written between two pauses: a whole table at once keeps the disk from the syncs of writers for a tenth
-    /// of a second.
+    /// The bytes written between two pauses. Writing a whole table at once would delay the log's syncs by 100 ms.
     pub const STEP_BYTES: usize = 256 << 10;
 
-    /// Leaves the disk to others for a moment, unless somebody waits for the run to be taken. Whoever takes it calls this each
-    /// time that it has written [`Self::STEP_BYTES`].
+    /// Pauses briefly, unless the flush is urgent. The tables call this after every [`Self::STEP_BYTES`].
     pub fn yield_disk(&self) {
         (self.yield_disk)();
     }
 
-    /// Whether nobody waits for it any more, because the engine closes: the log has it all. Whoever waits before taking it
-    /// asks, and answers [`StorageError::Full`].
+    /// Whether the engine is closing, so that the run can stay in the log. An ingest that is waiting must check this
+    /// and return [`StorageError::Full`].
     pub fn is_given_up(&self) -> bool {
         (self.is_given_up)()
     }
 
-    /// Families that the tables have not taken: of a run that is offered again, those that had no room.
+    /// The families that have not been ingested yet.
     pub fn families(&self) -> impl Iterator<Item = Family> {
         let is_left = |family: &Family| !self.taken.0[family.index()].load(Ordering::Relaxed);
         Family::ALL.into_iter().filter(is_left)
     }
 
-    /// The tables have all of this family, durably: it need not be written again if another does not fit.
+    /// Marks a family as durably ingested, so that a retry skips it.
     pub fn note_taken(&self, family: Family) {
         self.taken.0[family.index()].store(true, Ordering::Relaxed);
     }
@@ -90,10 +87,11 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// What reclaiming leaves of a value. To remove it is to delete it: an older table may hold an older one.
+    /// Applies the reclaim rule to a value. A removal becomes a deletion, because an older table may hold an older
+    /// value.
     fn left_of(&self, family: Family, key: &[u8], value: &'a [u8]) -> Option<Cow<'a, [u8]>> {
         let rule = self.rule.filter(|_| family == Family::Data);
-        // A panic of the rule is not the flush's: the entry is kept, as a compaction keeps it.
+        // If the rule panics, the entry is kept, as in a compaction.
         let verdict = rule.map(|rule| catch_unwind(AssertUnwindSafe(|| rule(key, value))));
         match verdict {
             None | Some(Ok(Reclaim::Keep)) => Some(Cow::Borrowed(value)),

@@ -36,7 +36,7 @@ impl Snapshot for EngineView<'_> {
     }
 }
 
-/// Goes on looking until there is an entry or no more range: `look` answers a page and how far it has looked.
+/// Calls `look` until it finds an entry or the range ends. `look` returns a page and the key that it has reached.
 pub(super) fn first_page(
     range: Range<&[u8]>,
     mut look: impl FnMut(Range<Bytes>) -> Result<(Page, Bytes), StorageError>,

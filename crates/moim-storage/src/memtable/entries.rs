@@ -9,13 +9,13 @@
 use super::key::Key;
 use super::value::Value;
 
-/// Bytes of a piece: what the allocator has blocks of, with room for an entry's alignment.
+/// The size of a piece. It matches an allocator size class and leaves room for alignment.
 const PIECE_BYTES: usize = 64 << 10;
 
 /// Entries in one piece.
 const PIECE_ENTRIES: usize = PIECE_BYTES / size_of::<Entry>() - 1;
 
-/// One key and what is said of it.
+/// A key with its value or deletion.
 #[derive(Clone, Debug)]
 #[repr(align(64))]
 pub(super) struct Entry {
@@ -23,15 +23,15 @@ pub(super) struct Entry {
     pub(super) value: Value,
 }
 
-/// See the module's documentation.
+/// The entries of one family, addressed by position.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Entries {
     pieces: Vec<Vec<Entry>>,
-    /// Positions that were given back.
+    /// The positions that can be reused.
     free: Vec<u32>,
-    /// Positions ever given.
+    /// The number of positions ever allocated.
     given: usize,
-    /// A bit for each position that was given before the mark.
+    /// One bit for each position that was allocated before the mark.
     stale: Vec<u64>,
 }
 
@@ -43,12 +43,12 @@ impl Entries {
         self.given - self.free.len()
     }
 
-    /// Positions ever given.
+    /// The number of positions ever allocated.
     pub(super) fn given(&self) -> usize {
         self.given
     }
 
-    /// What lies at each so many-th position.
+    /// Returns the entry at every `step`-th position.
     pub(super) fn every(&self, step: usize) -> impl Iterator<Item = &Entry> {
         let of_piece = |at: usize| self.pieces[at / PIECE_ENTRIES].get(at % PIECE_ENTRIES);
         (0..self.given).step_by(step).filter_map(of_piece)
@@ -64,13 +64,13 @@ impl Entries {
         &mut self.pieces[position / PIECE_ENTRIES][position % PIECE_ENTRIES]
     }
 
-    /// Gives an entry this value. Answers what it had, and whether it was stale.
+    /// Replaces an entry's value. Returns the old value and whether the entry was stale.
     pub(super) fn replace(&mut self, position: u32, value: Value) -> (Value, bool) {
         let was_stale = self.refresh(position);
         (std::mem::replace(&mut self.get_mut(position).value, value), was_stale)
     }
 
-    /// From now on this one is not stale. Answers whether it was.
+    /// Marks an entry as fresh. Returns whether it was stale.
     pub(super) fn refresh(&mut self, position: u32) -> bool {
         let (word, bit) = (position as usize / WORD_BITS, 1 << (position as usize % WORD_BITS));
         let Some(word) = self.stale.get_mut(word) else { return false };
@@ -79,7 +79,7 @@ impl Entries {
         was_stale
     }
 
-    /// From now on all that are here are stale.
+    /// Marks all current entries as stale.
     pub(super) fn mark(&mut self) {
         self.stale.clear();
         self.stale.resize(self.given / WORD_BITS, u64::MAX);
@@ -89,7 +89,7 @@ impl Entries {
         }
     }
 
-    /// The first stale one from this position on.
+    /// Returns the first stale position at or after `from`.
     pub(super) fn next_stale(&self, from: u32) -> Option<u32> {
         let (first, bit) = (from as usize / WORD_BITS, from as usize % WORD_BITS);
         let rest = self.stale.get(first..)?.iter().enumerate();
@@ -101,7 +101,7 @@ impl Entries {
         u32::try_from(at * WORD_BITS + word.trailing_zeros() as usize).ok()
     }
 
-    /// Keeps an entry and answers where.
+    /// Adds an entry and returns its position.
     pub(super) fn add(&mut self, entry: Entry) -> u32 {
         if let Some(position) = self.free.pop() {
             *self.get_mut(position) = entry;
@@ -109,7 +109,7 @@ impl Entries {
         }
         match self.pieces.last_mut() {
             Some(piece) if piece.len() < PIECE_ENTRIES => piece.push(entry),
-            // Most tables of a family that is hardly used are small.
+            // Start small, because some families are rarely used.
             None => self.pieces.push(vec![entry]),
             Some(_) => {
                 let mut piece = Vec::with_capacity(PIECE_ENTRIES);
@@ -121,7 +121,7 @@ impl Entries {
         u32::try_from(self.given - 1).expect("memory ends long before")
     }
 
-    /// Gives a position back, and what was there. Answers as well whether that was stale.
+    /// Frees a position. Returns its entry and whether that was stale.
     pub(super) fn remove(&mut self, position: u32) -> (Entry, bool) {
         self.free.push(position);
         let was_stale = self.refresh(position);
@@ -130,7 +130,7 @@ impl Entries {
 }
 
 impl Entry {
-    /// What lies at a position that nobody asks for.
+    /// The placeholder for a free position.
     fn nothing() -> Self {
         Self { key: Key::new(&super::key::Sought::new(&[])), value: Value::NONE }
     }

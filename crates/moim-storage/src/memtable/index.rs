@@ -6,7 +6,7 @@
 
 use crate::hash_table::IncrementalHashTable;
 
-/// See the module's documentation.
+/// A hash index from keys to positions.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Index(IncrementalHashTable<u32>);
 
@@ -19,18 +19,17 @@ impl Index {
         })
     }
 
-    /// The position where the key with this hash lies, or one that is hardly ever another's: for whoever wants to see it
-    /// before it is needed.
+    /// Returns the likely position of the key with this hash, for prefetching.
     pub(super) fn guess(&self, hash: u64) -> Option<u32> {
         self.find(hash, |_| true)
     }
 
-    /// This hash is about to be looked for.
+    /// Prefetches the cell for this hash.
     pub(super) fn prefetch(&self, hash: u64) {
         self.0.prefetch(home(hash));
     }
 
-    /// Adds a key that is not there. `hash_of` tells the hash of the key at a position.
+    /// Adds a new key. `hash_of` returns the hash of the key at a position.
     pub(super) fn add(&mut self, hash: u64, position: u32, hash_of: impl Fn(u32) -> u64) {
         let widened = |cell, cells| {
             let position = self::position(cell, cells);
@@ -40,14 +39,14 @@ impl Index {
         self.0.insert(home(hash), |cells| cell(hash, position, cells), widened);
     }
 
-    /// Takes a key out that is there.
+    /// Removes an existing key.
     pub(super) fn remove(&mut self, hash: u64, position: u32, hash_of: impl Fn(u32) -> u64) {
         let is_it = |other, cells| other == cell(hash, position, cells);
         self.0.remove(home(hash), is_it, |cell, cells| home(hash_of(self::position(cell, cells))));
     }
 }
 
-/// Bits of a cell that are the position, in a table of so many cells, which are always more than positions.
+/// The mask of the position bits in a cell. A table always has more cells than positions.
 fn positions(cells: usize) -> u32 {
     u32::try_from(cells - 1).expect("memory ends long before")
 }
@@ -82,7 +81,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
-        /// Few homes, so that what is taken out lies before what was put behind it, around the end as well.
+        /// Uses few distinct hashes, so that removals open gaps in runs, also in runs that wrap around.
         #[test]
         fn what_is_in_is_found_and_what_is_out_is_not(
             steps in prop::collection::vec((any::<bool>(), 0..20_usize, 0..6_u64), 1..300)

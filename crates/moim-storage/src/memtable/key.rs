@@ -14,7 +14,7 @@ use crate::heap::block_bytes;
 
 const PREFIX_BYTES: usize = 16;
 
-/// Bytes after the prefix that lie beside it.
+/// The number of bytes after the prefix that are stored inline.
 const REST_BYTES: usize = 7;
 
 /// A key in a table.
@@ -24,10 +24,10 @@ pub(super) struct Key {
     tail: Tail,
 }
 
-/// What the prefix does not tell.
+/// The part of a key after its prefix.
 #[derive(Clone, Debug)]
 enum Tail {
-    /// The length of the whole key, and what follows the prefix.
+    /// The length of the whole key, and the bytes after the prefix.
     Short {
         length: u8,
         rest: [u8; REST_BYTES],
@@ -35,8 +35,8 @@ enum Tail {
     Long(Box<[u8]>),
 }
 
-/// A key that is looked for. They sort as their bytes do: the prefix is padded with zeros, so of two that are alike in
-/// it the shorter is the beginning of the other.
+/// A search key, which sorts like its bytes. The prefix is padded with zeros, so the length orders two short keys with
+/// equal prefixes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Sought<'a> {
     prefix: u128,
@@ -80,12 +80,12 @@ impl Key {
         [&prefix[..parts.prefix_bytes], parts.rest].concat().into()
     }
 
-    /// Something of what does not lie in its entry, if anything does not: for whoever wants to see it beforehand.
+    /// Loads a byte of the key's heap allocation, if it has one, for prefetching.
     pub(super) fn end(&self) -> u8 {
         self.parts().rest.last().copied().unwrap_or_default()
     }
 
-    /// What it takes beside its entry.
+    /// The size of the key's heap allocation.
     pub(super) fn block_bytes(&self) -> usize {
         match &self.tail {
             Tail::Short { .. } => 0,

@@ -40,35 +40,34 @@ use self::value::Value;
 use crate::heap::block_bytes;
 use crate::{Batch, Family, PageLimit, Write};
 
-/// What an entry costs besides its key and value: its line, its places in the order and in an index half full.
+/// The overhead of an entry: its cache line, its slot in the order, and its cells in a half-full index.
 const ENTRY_OVERHEAD_BYTES: usize = size_of::<Entry>() + PLACE_BYTES + 8;
 
-/// Entries that are looked at before the first of them is needed, where all are walked: as many as the processor's nearest
-/// cache holds with what they point to.
+/// The number of entries prefetched during a full iteration. They and their allocations fit into the L1 cache.
 const ENTRIES_AHEAD: usize = 64;
 
-/// Entries that are asked who shares their values, about: enough to know it to a tenth.
+/// The sample size for estimating how many values are shared, to within about 10%.
 const ENTRIES_ASKED: usize = 256;
 
-/// What is known of a key.
+/// The result of a lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Lookup {
-    /// Its value, or that it is deleted.
+    /// The value, or `None` for a deletion.
     Known(Option<Bytes>),
-    /// Nothing: older tables are to be asked.
+    /// The table has no entry, so older tables must be searched.
     Unknown,
 }
 
-/// See the module's documentation.
+/// The recent writes of all families.
 #[derive(Clone, Debug)]
 pub(crate) struct Memtable {
     families: [FamilyTable; Family::ALL.len()],
     bytes: usize,
-    /// Of which values, which others may hold as well.
+    /// The part of [`Self::bytes`] in values that may be shared.
     shared_bytes: usize,
-    /// Of [`Self::bytes`], those of deleted ranges.
+    /// The part of [`Self::bytes`] in deleted ranges.
     erased_bytes: usize,
-    /// Of [`Self::bytes`], those of stale entries.
+    /// The part of [`Self::bytes`] in stale entries.
     stale_bytes: usize,
 }
 
@@ -96,7 +95,7 @@ impl FamilyTable {
             .find(key.hash(&self.hashes), |position| self.entries.get(position).key.parts() == *key)
     }
 
-    /// Adds a key that is not there. Answers what it takes.
+    /// Adds a new key and returns the entry's size.
     fn add(&mut self, key: &Sought<'_>, value: Value) -> usize {
         let entry = Entry { key: Key::new(key), value };
         let bytes = key_bytes(&entry.key);
@@ -108,7 +107,7 @@ impl FamilyTable {
         bytes
     }
 
-    /// Takes the entries of a range out. Answers with each whether it was stale.
+    /// Removes the entries of a range. Returns each with whether it was stale.
     fn remove(&mut self, from: &[u8], to: &[u8]) -> impl Iterator<Item = (Entry, bool)> {
         let range = (&Sought::new(from), &Sought::new(to));
         let gone = self.order.remove(range, &self.entries);
@@ -121,7 +120,7 @@ impl FamilyTable {
     }
 }
 
-/// Looks at the cells of these hashes, then at the keys that they lead to.
+/// Prefetches the cells of these hashes, and then their keys.
 fn prefetch(hashes: &[(&FamilyTable, u64)]) {
     for (table, hash) in hashes {
         table.index.prefetch(*hash);
@@ -135,13 +134,13 @@ fn prefetch(hashes: &[(&FamilyTable, u64)]) {
 }
 
 impl Memtable {
-    /// An empty one, whose hashes are seeded with this.
+    /// Creates an empty table.
     pub(crate) fn new(hash_seed: u64) -> Self {
         let families = Family::ALL.map(|_| FamilyTable::new(FixedState::with_seed(hash_seed)));
         Self { families, bytes: 0, shared_bytes: 0, erased_bytes: 0, stale_bytes: 0 }
     }
 
-    /// What is known of a key here.
+    /// Looks a key up in this table.
     pub(crate) fn get(&self, family: Family, key: &[u8]) -> Lookup {
         let table = self.table(family);
         match table.find(&Sought::new(key)) {
@@ -151,8 +150,8 @@ impl Memtable {
         }
     }
 
-    /// Looks at what these batches will touch, one kind of memory after the other: the processor then waits for all at
-    /// once, where [`Self::apply`] would wait for one after the other.
+    /// Prefetches the memory that these batches will touch. The cache misses overlap here, while [`Self::apply`] would
+    /// wait for each in turn.
     pub(crate) fn prefetch(&self, batches: &[Batch]) {
         let hashed = |family: Family, key: &[u8]| self.table(family).hashed(key);
         let mut hashes = Vec::with_capacity(2 * batches.iter().map(Vec::len).sum::<usize>());
@@ -170,13 +169,13 @@ impl Memtable {
         prefetch(&hashes);
     }
 
-    /// The same for keys that are about to be read.
+    /// Like [`Self::prefetch`] for keys that are about to be read.
     pub(crate) fn prefetch_keys(&self, family: Family, keys: &[&[u8]]) {
         let table = self.table(family);
         prefetch(&keys.iter().map(|key| table.hashed(key)).collect::<Vec<_>>());
     }
 
-    /// Does what a write says.
+    /// Applies a write.
     pub(crate) fn apply(&mut self, write: &Write) {
         match write {
             Write::Put { family, key, value } => drop(self.set(*family, key, Value::new(value))),
@@ -190,8 +189,8 @@ impl Memtable {
         }
     }
 
-    /// Does what a write says, and leaves in it the value that it has replaced, if any: to be freed by whoever freed the
-    /// write anyway, and most likely made both.
+    /// Applies a write, and leaves the replaced value in it. The thread that frees the write has probably allocated
+    /// both.
     pub(crate) fn exchange(&mut self, write: &mut Write) {
         let Write::Put { family, key, value } = write else { return self.apply(write) };
         let new = Value::take(value);
@@ -200,7 +199,7 @@ impl Memtable {
         }
     }
 
-    /// Gives a key this value. Answers what it had here.
+    /// Sets a key's value, and returns its previous value in this table.
     fn set(&mut self, family: Family, key: &[u8], value: Value) -> Option<Value> {
         let new = value.block_bytes();
         self.shared_bytes += new;
@@ -238,7 +237,7 @@ impl Memtable {
         self.erased_bytes += bytes;
     }
 
-    /// From now on whatever is here is *stale*, each entry until something is said of its key again.
+    /// Marks all entries as *stale*. An entry stays stale until its key is written again.
     pub(crate) fn mark(&mut self) {
         self.families.iter_mut().for_each(|table| table.entries.mark());
         self.stale_bytes = self.bytes - self.erased_bytes;
@@ -249,7 +248,7 @@ impl Memtable {
         self.stale_bytes
     }
 
-    /// The next stale entries of one family, as many as it takes to make this many bytes; `None` when there are no more.
+    /// Returns about `bytes_max` of the next stale entries of one family, or `None` at the end.
     pub(crate) fn stale(&self, from: StaleCursor, bytes_max: usize) -> Option<Stale> {
         let (family, first) = Family::ALL.into_iter().skip(from.family).find_map(|family| {
             let start = if family.index() == from.family { from.position } else { 0 };
@@ -273,7 +272,7 @@ impl Memtable {
         Some(Stale { family, positions, batch, next: cursor })
     }
 
-    /// These entries are not stale any more.
+    /// Marks these entries as fresh.
     pub(crate) fn refresh(&mut self, stale: &Stale) {
         let table = &mut self.families[stale.family.index()];
         for &position in &stale.positions {
@@ -289,8 +288,8 @@ impl Memtable {
         self.families.iter().any(|table| !table.erased.is_empty())
     }
 
-    /// All entries of a family, deletions included, in the order of keys. They lie anywhere in memory, so many are looked at
-    /// before the first is answered: the processor waits for all at once.
+    /// Returns all entries of a family in key order, including deletions. They are scattered in memory, so they are
+    /// prefetched in groups.
     pub(crate) fn entries(&self, family: Family) -> impl Iterator<Item = (Bytes, Option<&[u8]>)> {
         let table = self.table(family);
         let mut all = table.order.all(&table.entries);
@@ -305,7 +304,7 @@ impl Memtable {
         ahead.flatten().map(|entry| (entry.key.to_bytes(), entry.value.bytes()))
     }
 
-    /// The ranges of a family that were deleted, in order and apart from each other.
+    /// The deleted ranges of a family, sorted and disjoint.
     pub(crate) fn erased(&self, family: Family) -> impl Iterator<Item = (&Bytes, &Bytes)> {
         self.table(family).erased.iter()
     }
@@ -320,17 +319,17 @@ impl Memtable {
         self.families.iter().all(|table| table.entries.len() == 0 && table.erased.is_empty())
     }
 
-    /// What it takes in memory, roughly.
+    /// The estimated memory use.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// How much of [`Self::bytes`] is values, which whoever wrote them may hold as well.
+    /// The part of [`Self::bytes`] in values that the caller may also hold.
     pub(crate) fn shared_bytes(&self) -> usize {
         self.shared_bytes
     }
 
-    /// How much of [`Self::bytes`] nobody else holds now, roughly: a few entries are asked who shares their values.
+    /// Estimates from a sample how much of [`Self::bytes`] only this table holds.
     pub(crate) fn alone_bytes(&self) -> usize {
         let given: usize = self.families.iter().map(|table| table.entries.given()).sum();
         let every = (given / ENTRIES_ASKED).max(1);
@@ -347,13 +346,13 @@ impl Memtable {
         &self.families[family.index()]
     }
 
-    /// The beginning of a range: what a page of `limit` can need of it, and perhaps not the whole.
+    /// Returns the start of a range, as far as a page of `limit` can need it.
     pub(crate) fn slice(&self, family: Family, range: &Range<Bytes>, limit: PageLimit) -> Slice {
         let table = self.table(family);
         let entries = Vec::with_capacity(limit.room() + 1);
         let mut slice = Slice { entries, until: range.end.clone(), ..Slice::default() };
         let deletions_max = limit.entries_max.max(DELETIONS_PER_SLICE);
-        // One more than the page takes, so that it is known whether there is more; and the one that is not taken.
+        // Include one entry that shows whether there are more, and one that marks the end of the slice.
         let at_most = limit.entries_max.saturating_add(deletions_max).saturating_add(3);
         let (mut values, mut deletions, mut bytes) = (0_usize, 0_usize, 0);
         let bounds = (&Sought::new(&range.start), &Sought::new(&range.end));
@@ -375,7 +374,7 @@ impl Memtable {
     }
 }
 
-/// Deletions that a slice looks at in a row before it ends early.
+/// A slice ends early after this many deletions.
 const DELETIONS_PER_SLICE: usize = 1 << 10;
 
 /// The beginning of a range in one memory table.
@@ -383,20 +382,20 @@ const DELETIONS_PER_SLICE: usize = 1 << 10;
 pub(crate) struct Slice {
     /// In order; `None` is a deletion.
     pub(crate) entries: Vec<(Bytes, Option<Bytes>)>,
-    /// What of the range is deleted in older tables.
+    /// The deleted ranges, which hide entries of older tables.
     pub(crate) erased: Ranges,
-    /// The slice says all that is known up to this key, exclusive.
+    /// The slice is complete up to this key, exclusive.
     pub(crate) until: Bytes,
 }
 
-/// Where a search for stale entries goes on.
+/// The position of a search for stale entries.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct StaleCursor {
     family: usize,
     position: u32,
 }
 
-/// Some stale entries of a family, as what would write them again.
+/// Some stale entries of a family, as writes that can be logged again.
 #[derive(Clone, Debug)]
 pub(crate) struct Stale {
     family: Family,
@@ -405,7 +404,7 @@ pub(crate) struct Stale {
     pub(crate) next: StaleCursor,
 }
 
-/// An entry with this key and no value.
+/// The size of an entry with this key and no value.
 fn key_bytes(key: &Key) -> usize {
     ENTRY_OVERHEAD_BYTES + key.block_bytes()
 }

@@ -11,14 +11,14 @@ use std::iter::Peekable;
 use super::entries::{Entries, Entry};
 use super::key::Sought;
 
-/// Keys that are sorted in at once, at the least. Tests sort often.
+/// The smallest batch of keys that is merged into the order. It is tiny in tests.
 const RECENT_MIN: usize = if cfg!(test) { 4 } else { 4 << 10 };
 
-/// Of a large table, so that each key is moved a bounded number of times.
+/// In a large table, a batch is this fraction of all keys, so each key moves a bounded number of times.
 const RECENT_SHARE: usize = 16;
 
-/// A key: enough of it to tell it from nearly all others, and where all of it lies. There are as many of them as entries:
-/// aligned as `u128` wants it a third would be nothing.
+/// A key's prefix and the position of its entry. It is packed, because the alignment of `u128` would waste a third of
+/// the space.
 #[derive(Clone, Copy, Debug)]
 #[repr(Rust, packed(4))]
 struct OrderEntry {
@@ -26,14 +26,14 @@ struct OrderEntry {
     position: u32,
 }
 
-/// A large table's order grows by this part of it: each key is copied a few times, and little lies idle.
+/// A large order grows by this fraction, which balances copying against unused capacity.
 const GROWTH_SHARE: usize = 8;
 
-/// What a key costs here, at the most but for small tables.
+/// An upper bound on the memory for each key, except in small tables.
 pub(super) const PLACE_BYTES: usize =
     size_of::<OrderEntry>() + size_of::<OrderEntry>() / GROWTH_SHARE;
 
-/// See the module's documentation.
+/// The sort order of a family's entries.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Order {
     sorted: Vec<OrderEntry>,
@@ -41,7 +41,7 @@ pub(super) struct Order {
 }
 
 impl Order {
-    /// Adds a key that is not there.
+    /// Adds a new key.
     pub(super) fn add(&mut self, prefix: u128, position: u32, entries: &Entries) {
         self.recent.push(OrderEntry { prefix, position });
         if self.recent.len() >= self.recent_max() {
@@ -49,12 +49,12 @@ impl Order {
         }
     }
 
-    /// Keys that are sorted in at once.
+    /// The number of recent keys that triggers a merge.
     fn recent_max(&self) -> usize {
         RECENT_MIN.max(self.sorted.len() / RECENT_SHARE)
     }
 
-    /// Takes out all keys from `from` up to but not including `to`, and answers their positions, in no order.
+    /// Removes the keys in `from..to`, and returns their positions in any order.
     pub(super) fn remove(
         &mut self,
         (from, to): (&Sought<'_>, &Sought<'_>),
@@ -75,14 +75,14 @@ impl Order {
         merged(&self.sorted, recent, entries)
     }
 
-    /// The entries from `from` up to but not including `to`, in order; perhaps not those beyond the first `at_most`.
+    /// Returns the entries in `from..to` in order. Entries after the first `at_most` may be missing.
     pub(super) fn within<'a>(
         &'a self,
         (from, to): (&Sought<'_>, &Sought<'_>),
         at_most: usize,
         entries: &'a Entries,
     ) -> impl Iterator<Item = &'a Entry> {
-        // All room at once, for the reason that `PageLimit::room` gives.
+        // Allocate once, for the reason given at `PageLimit::room`.
         let mut recent = Vec::<OrderEntry>::with_capacity(self.recent.capacity());
         recent.extend(self.recent.iter().filter(|place| place.is_within(from, to, entries)));
         if recent.len() > at_most {
@@ -104,7 +104,7 @@ impl Order {
         start..start + self.sorted[start..].partition_point(below(to))
     }
 
-    /// From the end on, so that nothing is moved before there is room for it.
+    /// Merges in place from the end, so that no key is overwritten before it has moved.
     fn sort_in(&mut self, entries: &Entries) {
         sort(&mut self.recent, entries);
         let mut left = self.sorted.len();
@@ -145,7 +145,7 @@ fn sort(places: &mut [OrderEntry], entries: &Entries) {
     places.sort_unstable_by(|a, b| a.compare(b, entries));
 }
 
-/// Two parts that are in order as one.
+/// Merges two sorted sequences.
 fn merged<'a>(
     sorted: &'a [OrderEntry],
     recent: Vec<OrderEntry>,

@@ -5,14 +5,14 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-/// Ranges of keys, apart from each other: from, to.
+/// Disjoint key ranges, as a map from start to end.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ranges(BTreeMap<Bytes, Bytes>);
 
 impl Ranges {
     /// Adds a range that is not empty.
     pub(crate) fn add(&mut self, mut from: Bytes, mut to: Bytes) {
-        // Those it touches become one with it: all that begin up to its end, from the last on that begins before it.
+        // Merge with every range that touches the new one, starting with the last that begins before it.
         if let Some((start, end)) = self.0.range::<Bytes, _>(..=&from).next_back()
             && *end >= from
         {
@@ -29,36 +29,36 @@ impl Ranges {
         self.0.insert(from, to);
     }
 
-    /// All of them, in order.
+    /// All ranges, in order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
         self.0.iter()
     }
 
-    /// Whether there are none.
+    /// Whether there are no ranges.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether a key is in one of them.
+    /// Whether a range contains the key.
     pub(crate) fn covers(&self, key: &[u8]) -> bool {
         self.end_of(key).is_some()
     }
 
-    /// Where the range ends that a key is in, if it is in one.
+    /// Returns the end of the range that contains the key.
     pub(crate) fn end_of(&self, key: &[u8]) -> Option<&Bytes> {
         let until_key = (Bound::Unbounded, Bound::Included(key));
         let (_, end) = self.0.range::<[u8], _>(until_key).next_back()?;
         (key < &end[..]).then_some(end)
     }
 
-    /// All of another's too.
+    /// Adds all ranges of `other`.
     pub(crate) fn extend(&mut self, other: Self) {
         for (from, to) in other.0 {
             self.add(from, to);
         }
     }
 
-    /// Those that reach into a range, whole.
+    /// Returns the ranges that overlap `from..to`, unclipped.
     pub(super) fn within(&self, from: &Bytes, to: &Bytes) -> Self {
         let mut within = Self::default();
         let before = self.0.range::<Bytes, _>(..from).next_back().filter(|(_, end)| *end > from);

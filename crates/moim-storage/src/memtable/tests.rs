@@ -92,7 +92,7 @@ enum Step {
     Slice(Vec<u8>, Vec<u8>, usize),
 }
 
-/// Few keys, so that they are rewritten, and alike at the beginning, so that their ends decide.
+/// Generates few keys, so that they are rewritten. They share a prefix, so that their tails decide the order.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     let rest = prop::collection::vec(prop::sample::select(&[0_u8, 1, 0xff]), 0..4);
     let start = prop::sample::select(&[0_usize, 1, 14, 16, 22, 30]);
@@ -128,11 +128,11 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What a table must say.
+/// The expected content of a table.
 #[derive(Clone, Default)]
 struct Model {
     entries: BTreeMap<Bytes, Option<Bytes>>,
-    /// What deleted ranges take.
+    /// The size of the deleted ranges.
     erased_bytes: usize,
     stale: BTreeSet<Bytes>,
 }
@@ -168,7 +168,7 @@ impl Model {
         }
     }
 
-    /// All that it takes, and how much of that is shared.
+    /// The total size and its shared part.
     fn bytes(&self) -> (usize, usize) {
         let (mut all, mut shared) = (self.erased_bytes, 0);
         for (key, value) in &self.entries {
@@ -249,7 +249,7 @@ proptest! {
                     let is_long = |value: &Bytes| Value::new(value).is_shared().is_some();
                     match old {
                         Some(old) if is_long(&old) => assert_eq!(left, old),
-                        // A value that was long has gone into the table, another was copied.
+                        // A long value was moved into the table, and a short one was copied.
                         _ => assert!(!is_long(&left)),
                     }
                 }

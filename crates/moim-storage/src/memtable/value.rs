@@ -7,10 +7,11 @@ use bytes::Bytes;
 
 use crate::heap::{SHARED_BYTES, block_bytes};
 
-/// Bytes that fit beside their length without making an entry larger.
+/// The longest value that is stored inline.
 const SHORT_BYTES_MAX: usize = 22;
 
-/// What an entry holds. A deletion is a short one without a length: a third variant would make all entries larger.
+/// An entry's value. A deletion is a short value with an invalid length, because a third variant would enlarge all
+/// entries.
 #[derive(Clone, Debug)]
 pub(super) enum Value {
     Short { length: u8, bytes: [u8; SHORT_BYTES_MAX] },
@@ -18,20 +19,20 @@ pub(super) enum Value {
 }
 
 impl Value {
-    /// A deletion. Its length is beyond all that there is.
+    /// A deletion, marked by an impossible length.
     pub(super) const NONE: Self = Self::Short { length: u8::MAX, bytes: [0; SHORT_BYTES_MAX] };
 
-    /// A copy of what is short; what is longer is shared.
+    /// Copies a short value and shares a long one.
     pub(super) fn new(value: &Bytes) -> Self {
         Self::short(value).unwrap_or_else(|| Self::Long(value.clone()))
     }
 
-    /// The same, but takes what would be shared.
+    /// Like [`Self::new`], but takes a long value.
     pub(super) fn take(value: &mut Bytes) -> Self {
         Self::short(value).unwrap_or_else(|| Self::Long(std::mem::take(value)))
     }
 
-    /// A copy, whatever its size.
+    /// Copies a value of any size.
     pub(super) fn copy(value: &[u8]) -> Self {
         Self::short(value).unwrap_or_else(|| Self::Long(Bytes::copy_from_slice(value)))
     }
@@ -42,7 +43,7 @@ impl Value {
         Some(Self::Short { length: u8::try_from(value.len()).ok()?, bytes })
     }
 
-    /// Something of what does not lie in its entry, if anything does not: for whoever wants to see it beforehand.
+    /// Loads a byte of the value's heap allocation, if it has one, for prefetching.
     pub(super) fn start(&self) -> u8 {
         self.bytes().and_then(|bytes| bytes.first().copied()).unwrap_or_default()
     }
@@ -62,7 +63,7 @@ impl Value {
         }
     }
 
-    /// What it takes beside its entry, all of which others may share.
+    /// The size of the value's heap allocation, which may be shared.
     pub(super) fn block_bytes(&self) -> usize {
         match self {
             Self::Short { .. } => 0,
@@ -70,7 +71,7 @@ impl Value {
         }
     }
 
-    /// Whether others hold it, too, if they can.
+    /// Whether the allocation has other holders. `None` for an inline value.
     pub(super) fn is_shared(&self) -> Option<bool> {
         match self {
             Self::Short { .. } => None,

@@ -16,41 +16,41 @@ use crate::files::{File, Files};
 /// One way to handle the disk wrongly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FileMutation {
-    /// Records count before they are durable.
+    /// Records are acknowledged before they are durable.
     RecordsUnsynced,
     /// A segment of the log is in use before its header is durable.
     HeaderUnsynced,
     /// A segment is in use before its name is durable.
     SegmentNamesUnsynced,
-    /// Segments begin and are reused before the control file's word for it is durable.
+    /// Segments are started and reused before the control file's update is durable.
     ControlUnsynced,
     /// The control file has one slot, which is written over.
     ControlInOneSlot,
-    /// A table counts before its bytes are durable.
+    /// A table is used before its bytes are durable.
     TableUnsynced,
     /// The manifest names tables before their names are durable.
     TableNamesUnsynced,
-    /// The manifest takes its name before its bytes are durable.
+    /// The manifest is renamed before its bytes are durable.
     ManifestUnsynced,
-    /// A change counts before the manifest's new name is durable.
+    /// A change takes effect before the manifest's rename is durable.
     RenameUnsynced,
     /// The manifest has one of its two copies.
     ManifestOnce,
-    /// Tables are removed before the manifest that does without them is in force.
+    /// Tables are removed while the current manifest still lists them.
     RemovedEarly,
-    /// A copy of the engine counts before the names of its files are durable.
+    /// A checkpoint returns before its directory entries are durable.
     CheckpointUnsynced,
     /// Writes to the log lose their last block.
     RecordsCutShort,
     /// Writes to tables lose their last sector.
     TableCutShort,
-    /// A file is as long as it was a block ago.
+    /// A file's reported length is one block too short.
     LengthStale,
-    /// A sync that failed is tried again, and that counts.
+    /// A failed sync is retried, and the retry is trusted.
     SyncTriedAgain,
-    /// A start takes for durable which files it finds.
+    /// A start assumes that the directory entries are durable.
     NamesFoundUnsynced,
-    /// A start takes for durable what it reads in the control file.
+    /// A start assumes that the control file is durable.
     ControlFoundUnsynced,
 }
 
@@ -58,10 +58,10 @@ const BLOCK_BYTES: usize = crate::files::blocks::BLOCK_BYTES;
 const MANIFEST: &str = crate::tables::MANIFEST;
 const NEW_MANIFEST: &str = "manifest.new";
 const CONTROL: &str = crate::log::CONTROL_NAME;
-/// Of one of its slots, all of which matter.
+/// The significant bits in one slot of the control file.
 const CONTROL_BITS: usize = 44 * 8;
 
-/// A machine; a clone is another handle of it.
+/// A simulated machine. Clones are handles to the same machine.
 #[derive(Clone, Default)]
 pub(super) struct Machine {
     state: Arc<Mutex<MachineState>>,
@@ -71,11 +71,11 @@ pub(super) struct Machine {
 #[derive(Default)]
 struct MachineState {
     directories: BTreeMap<String, MemoryFiles>,
-    /// Changes that the disk still takes; `None` without a bound.
+    /// The number of changes until the disk stops, if it is set to stop.
     changes_left: Option<u64>,
     /// Whether the next sync fails.
     fails_sync: bool,
-    /// Where the control file was written to and not synced since.
+    /// The position of an unsynced write to the control file.
     control_write: Option<(String, u64)>,
     crashes: usize,
 }
@@ -96,17 +96,17 @@ impl Machine {
         Directory { machine, path, files, is_synced: Arc::default() }
     }
 
-    /// After so many changes nothing reaches the disk any more, until [`Self::revive`] or [`Self::crash`].
+    /// Stops the disk after this many changes, until [`Self::revive`] or [`Self::crash`].
     pub(super) fn stop_after(&self, changes: u64) {
         self.lock().changes_left = Some(changes);
     }
 
-    /// The next sync fails, and what it was to make durable is forgotten by the operating system.
+    /// Makes the next sync fail and marks its pages as clean.
     pub(super) fn fail_sync(&self) {
         self.lock().fails_sync = true;
     }
 
-    /// Only the process has died: what was written is there, durable or not.
+    /// Restarts only the process, so unsynced writes remain visible.
     pub(super) fn revive(&self) {
         let mut state = self.lock();
         (state.changes_left, state.fails_sync) = (None, false);
@@ -120,7 +120,7 @@ impl Machine {
             files.crash(fate, &mut *chance);
         }
         state.crashes += 1;
-        // The sector that was being written is neither what it was nor what it was to be; nor is it after the next crash.
+        // Corrupt the sector that was being written. The damage survives later crashes.
         if let Some((path, offset)) = state.control_write.take()
             && fate == Fate::Torn
         {
@@ -133,7 +133,7 @@ impl Machine {
         self.state.lock()
     }
 
-    /// To be asked before a change.
+    /// Checks that the disk accepts another change, and counts it.
     fn change(&self) -> Result<(), StorageError> {
         if let Some(left) = &mut self.lock().changes_left {
             let after = left.checked_sub(1);
@@ -225,7 +225,7 @@ impl Files for Directory {
     fn create(&self, name: &str, bytes: u64) -> Result<Arc<MachineFile>, StorageError> {
         self.machine.change()?;
         if name == CONTROL {
-            // Not found, but made.
+            // This process created the directory's files.
             self.is_synced.store(true, Ordering::Relaxed);
         }
         Ok(self.file(name, self.files.create(name, bytes)?))
@@ -319,7 +319,7 @@ impl MachineFile {
         }
     }
 
-    /// What is written as it was is not at risk.
+    /// Notes a write to the control file. A write that changes no bytes cannot tear.
     fn note_control(&self, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
         if self.name == CONTROL && self.file.read(offset, bytes.len())? != bytes {
             let write = (self.directory.path.clone(), offset);

@@ -21,7 +21,7 @@ const HOME: &str = "home";
 
 type Subject = LsmEngine<Directory, TableEngine<Directory>>;
 
-/// So small that a handful of entries fills tables and levels.
+/// Uses tiny sizes, so that a few entries fill tables and levels.
 fn open([tables, log]: [Directory; 2]) -> Result<Subject, StorageError> {
     let options = TableOptions {
         cache_bytes: 64 << 10,
@@ -41,14 +41,14 @@ fn open([tables, log]: [Directory; 2]) -> Result<Subject, StorageError> {
     LsmEngine::open(log, tables, options, None)
 }
 
-/// What the machine may be about when it dies.
+/// An operation that a crash may interrupt.
 #[derive(Clone, Debug)]
 pub(super) enum Deed {
     Apply(Vec<Batch>, Durability),
-    /// The same, and into tables with it.
+    /// A write followed by a flush.
     Flush(Vec<Batch>),
     DropRange(Family, Vec<u8>, Vec<u8>),
-    /// So many steps of compactions.
+    /// This many compaction steps.
     Compact(usize),
     CompactAll,
     Checkpoint,
@@ -57,11 +57,11 @@ pub(super) enum Deed {
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     Do(Deed),
-    /// The machine dies after so many changes to the disk, or when the deed is done.
+    /// The machine crashes after this many disk changes, or at the end of the operation.
     Die(u64, Deed, Fate, u64),
-    /// The process dies, and the machine goes on: what was written is there, durable or not.
+    /// Only the process dies, so unsynced writes remain visible.
     Kill(u64, Deed),
-    /// A sync fails on the way, and somebody ends the process.
+    /// A sync fails during the operation, and the process is then killed.
     FailSync(Deed),
     Reopen,
     /// One bit of the manifest flips while the engine is closed.
@@ -69,7 +69,7 @@ pub(super) enum Step {
 }
 
 pub(super) fn steps() -> impl Strategy<Value = Vec<Step>> {
-    // What a process leaves unsynced is lost only if the machine dies soon after it.
+    // The unsynced writes of a killed process are lost only if the machine crashes soon afterwards.
     let both = (kill(), die()).prop_map(|(process, machine)| vec![process, machine]);
     let steps = prop_oneof![30 => step().prop_map(|step| vec![step]), 2 => both];
     prop::collection::vec(steps, 1..60).prop_map(|steps| steps.concat())
@@ -79,7 +79,7 @@ pub(super) fn deeds() -> impl Strategy<Value = Vec<Deed>> {
     prop::collection::vec(deed(), 1..20)
 }
 
-/// The process dies after so many changes, and the machine after so many more.
+/// The process dies after `process` changes, and the machine after `machine` more.
 pub(super) fn two_deaths(process: u64, machine: u64) -> Vec<Step> {
     let put = |key: u64| {
         let (key, value) = (key.to_be_bytes().to_vec().into(), vec![7; 200].into());
@@ -114,7 +114,7 @@ fn kill() -> impl Strategy<Value = Step> {
     (changes(), deed()).prop_map(|(changes, deed)| Step::Kill(changes, deed))
 }
 
-/// Some deeds make few, and a compaction of everything makes many.
+/// Some operations make few changes, while a full compaction makes many.
 fn changes() -> impl Strategy<Value = u64> {
     prop_oneof![0..12_u64, 0..40_u64]
 }
@@ -146,7 +146,7 @@ fn write() -> impl Strategy<Value = Write> {
     ]
 }
 
-/// One has most of the entries, so that it gets somewhere.
+/// One family gets most entries, so that it fills several levels.
 fn family() -> impl Strategy<Value = Family> {
     prop_oneof![6 => Just(Family::Data), 1 => prop::sample::select(&Family::ALL)]
 }
@@ -173,13 +173,13 @@ fn state(view: &dyn Snapshot, limit: PageLimit) -> State {
     Family::ALL.into_iter().map(family).collect()
 }
 
-/// The engine, what it must hold, and what it may have held since the last sync.
+/// The engine, its expected state, and its states since the last sync.
 struct Play {
     machine: Machine,
     engine: Option<Subject>,
     model: MemoryEngine,
     possible: Vec<State>,
-    /// The last copy, until a crash that it must have survived, and what it holds.
+    /// The last checkpoint and its expected state, which is checked after the next crash.
     copy: Option<(String, State)>,
     copies: u32,
     limit: PageLimit,
@@ -273,7 +273,7 @@ impl Play {
         self.possible.drain(..self.possible.len() - 1);
     }
 
-    /// Whether it was done or not, the state after it is possible.
+    /// Runs an operation until the disk stops. It may have taken effect even if it failed.
     fn act_until(&mut self, changes: u64, deed: Deed) {
         self.machine.stop_after(changes);
         drop(self.act(deed));
@@ -293,7 +293,7 @@ impl Play {
         });
     }
 
-    /// What comes back is one of the states since the last sync, and stays.
+    /// Checks that the recovered state is one of those since the last sync. Later crashes must keep it.
     fn recover(&mut self) {
         self.engine = Some(open(self.machine.engine(HOME)).unwrap());
         let now = state(&*self.engine().snapshot(), WHOLE);
@@ -339,7 +339,7 @@ impl Play {
     }
 }
 
-/// Flips a bit of what is written there: most of it is empty.
+/// Flips a bit in the used part of the manifest.
 fn damage_manifest(tables: &Directory, bit: usize) {
     let files = tables.files.contents();
     let (_, content) = files.iter().find(|(name, _)| name == MANIFEST).unwrap();
@@ -356,7 +356,7 @@ pub(super) fn play(machine: Machine, steps: Vec<Step>, limit: PageLimit) {
     }
 }
 
-/// A snapshot between two series of deeds sees the end of the first.
+/// Checks that a snapshot sees the operations in `before` and none in `after`.
 pub(super) fn look_back(machine: Machine, before: Vec<Deed>, after: Vec<Deed>) {
     let mut play = Play::new(machine, WHOLE);
     for deed in before {
@@ -380,7 +380,7 @@ pub(super) fn look_back(machine: Machine, before: Vec<Deed>, after: Vec<Deed>) {
     }
     drop(snapshot);
     drop(engine);
-    // What nobody reads any more is gone, at the next start at the latest.
+    // Unused files must be gone after the next start.
     let [tables, log] = play.machine.engine(HOME);
     let engine = open([tables.clone(), log]).unwrap();
     let names = tables.list().unwrap();

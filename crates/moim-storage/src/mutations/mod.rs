@@ -22,11 +22,11 @@ use self::history::{WHOLE, deeds, look_back, play, steps, two_deaths};
 use crate::PageLimit;
 use crate::tables::Mutation;
 
-/// Seeds by which each broken rule is noticed. Most are by the first, and all by the first hundred; but that changes with
-/// the history.
+/// Each mutation must be caught within this many seeds. A hundred are enough, but the margin allows for changes to the
+/// generator.
 const SEEDS_MAX: u64 = 1_000;
 
-/// What is left out at a start is noticed where two deaths follow each other.
+/// The mutations of a start need two deaths in a row, and are tested separately.
 const OF_FILES: [FileMutation; 16] = [
     FileMutation::RecordsUnsynced,
     FileMutation::HeaderUnsynced,
@@ -46,7 +46,7 @@ const OF_FILES: [FileMutation; 16] = [
     FileMutation::SyncTriedAgain,
 ];
 
-/// Blocks that are taken unchecked are noticed where bits flip (`tables::tests::bits`).
+/// Unchecked blocks are caught by the bit flip tests in `tables::tests::bits`.
 const OF_TABLES: [Mutation; 4] = [
     Mutation::RemovedUnderReaders,
     Mutation::ErasedForgotten,
@@ -72,7 +72,7 @@ proptest! {
     }
 }
 
-/// The history of a seed: steps, and a snapshot that is looked at.
+/// Plays the steps of a seed, and checks a snapshot.
 fn play_seed(seed: u64, mutation: Option<FileMutation>) {
     let mut seed_bytes = [0; 32];
     seed_bytes[..8].copy_from_slice(&seed.to_be_bytes());
@@ -88,7 +88,7 @@ fn fails(play: impl FnOnce()) -> bool {
     catch_unwind(AssertUnwindSafe(play)).is_err()
 }
 
-/// The first seed whose history goes wrong. Without the mutation it does not.
+/// Returns the first seed that fails with the mutation and passes without it.
 fn noticed_by(mutation: Option<FileMutation>) -> Option<u64> {
     (0..SEEDS_MAX).find(|seed| fails(|| play_seed(*seed, mutation)))
 }
@@ -111,8 +111,8 @@ fn tables_that_are_handled_wrongly_are_noticed() {
     }
 }
 
-/// What a process has written and not synced is there for the next one, and gone when the machine dies after that. So a
-/// start makes durable what it finds before it builds on it.
+/// A new process sees the unsynced writes of the previous one, but a power loss can still remove them. So a start must
+/// sync the files before it relies on them.
 #[test]
 fn what_a_dead_process_left_unsynced_may_still_go() {
     let play_all = |mutation| {

@@ -20,25 +20,25 @@ use crate::{StorageError, crc};
 /// Checksum and unpacked length.
 const HEAD_BYTES: usize = 8;
 
-/// A block that does not become smaller by this part is not worth unpacking.
+/// A block is compressed only if that saves at least this fraction.
 const SAVED_PART: usize = 8;
 
 /// The most bytes that [`find`] reads at once.
 const SEARCH_BYTES: usize = 8 << 10;
 
-/// Which table, and where in it.
+/// A table's number and an offset in it.
 pub(super) type Origin = (u64, u64);
 
-/// An unpacked block; a clone of one in `Bytes` shares it.
+/// An uncompressed block. With `Bytes`, clones share the content.
 #[derive(Clone, Debug)]
 pub(super) struct Block<C = Bytes> {
     content: C,
-    /// Where the list of places begins.
+    /// The start of the list of entry offsets.
     places: usize,
     count: usize,
 }
 
-/// Where key and value lie in a block; without a value the key is deleted.
+/// The positions of a key and its value in a block. A deletion has no value.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BlockEntry {
     key: (usize, usize),
@@ -46,7 +46,7 @@ pub(super) struct BlockEntry {
 }
 
 impl Block {
-    /// Checks and unpacks what a table holds at a place.
+    /// Verifies and decompresses a stored block.
     pub(super) fn unpack(stored: &Bytes, origin: Origin) -> Result<Self, StorageError> {
         let (packed, bytes) = checked(stored, origin)?;
         let content = if bytes == 0 {
@@ -92,7 +92,7 @@ pub(super) fn find(file: &impl File, origin: Origin) -> Option<(Block, u64)> {
 }
 
 impl<'content> Block<&'content [u8]> {
-    /// The same in a buffer that may be used again; what is not packed stays where it is.
+    /// Verifies a block and decompresses it into a reusable buffer. An uncompressed block is not copied.
     pub(super) fn unpack_into(
         buffer: &'content mut Vec<u8>,
         stored: &'content [u8],
@@ -109,14 +109,14 @@ impl<'content> Block<&'content [u8]> {
         Self::of(content).ok_or_else(|| damaged(origin, "a block is malformed"))
     }
 
-    /// The same, to be kept.
+    /// Returns an owned copy.
     pub(super) fn to_shared(&self) -> Block {
         let Self { places, count, .. } = *self;
         Block { content: Bytes::copy_from_slice(self.content), places, count }
     }
 }
 
-/// So many bytes of a buffer, which grows if it must and never shrinks: what is in it is of no use.
+/// Returns `bytes` of scratch space from a buffer that only grows.
 pub(super) fn room(buffer: &mut Vec<u8>, bytes: usize) -> &mut [u8] {
     if buffer.len() < bytes {
         buffer.resize(bytes, 0);
@@ -124,7 +124,7 @@ pub(super) fn room(buffer: &mut Vec<u8>, bytes: usize) -> &mut [u8] {
     &mut buffer[..bytes]
 }
 
-/// Fills all of `content`, so that nothing is left of what it held.
+/// Overwrites all of `content`, so that no earlier data remains.
 fn unpack_exactly(packed: &[u8], content: &mut [u8], origin: Origin) -> Result<(), StorageError> {
     let is_whole = decompress_into(packed, content).is_ok_and(|bytes| bytes == content.len());
     if is_whole { Ok(()) } else { Err(damaged(origin, "a block cannot be unpacked")) }
@@ -134,7 +134,7 @@ fn damaged(origin: Origin, what: &str) -> StorageError {
     StorageError::Corruption(format!("table {}, at {}: {what}", origin.0, origin.1))
 }
 
-/// What follows the head of a block whose checksum is right, and how many bytes that has when unpacked.
+/// Verifies a block's checksum. Returns its body and its uncompressed size.
 fn checked(stored: &[u8], origin: Origin) -> Result<(&[u8], usize), StorageError> {
     let mut fields = Fields(stored);
     let (Some(sum), Some(bytes)) = (fields.u32(), fields.u32()) else {
@@ -155,18 +155,18 @@ impl<C: AsRef<[u8]>> Block<C> {
         (count > 0).then_some(Self { content, places, count })
     }
 
-    /// How many entries it has; at least one.
+    /// The number of entries, which is at least one.
     pub(super) fn count(&self) -> usize {
         self.count
     }
 
-    /// What it takes in memory.
+    /// The size in memory.
     pub(super) fn bytes(&self) -> usize {
         self.content.as_ref().len()
     }
 
-    /// An entry by its number; `None` if the block contradicts itself, which a good checksum rules out but for faults of
-    /// memory.
+    /// Returns an entry by its number, or `None` if the block is malformed. After a valid checksum, only faulty memory
+    /// can cause that.
     pub(super) fn entry(&self, number: usize) -> Option<BlockEntry> {
         let place = self.places + 4 * number;
         let start = Fields(self.content.as_ref().get(place..place + 4)?).u32()? as usize;
@@ -251,7 +251,7 @@ impl BlockBuilder {
         self.content.len() + 4 * self.places.len()
     }
 
-    /// Appends the block as it is stored, compressed if that is worth it, and begins the next.
+    /// Appends the block in its stored form, compressed if that saves enough, and starts the next block.
     pub(super) fn finish(&mut self, origin: Origin, out: &mut Vec<u8>) {
         let count = length(self.places.len());
         self.content.extend(self.places.drain(..).flat_map(u32::to_be_bytes));
@@ -288,7 +288,7 @@ impl Default for Packer {
 }
 
 impl Packer {
-    /// Appends what is left of `content`, if it is worth it.
+    /// Appends the compressed `content` if that saves enough. Returns whether it did.
     fn pack(&mut self, content: &[u8], out: &mut Vec<u8>) -> bool {
         let start = out.len();
         out.resize(start + get_maximum_output_size(content.len()), 0);
@@ -316,12 +316,12 @@ mod tests {
 
     const ORIGIN: Origin = (7, 4_096);
 
-    /// Short ones most of all: each length up to a few words is copied in a way of its own.
+    /// Prefers short lengths, because the decompressor has a special path for each.
     fn span() -> impl Strategy<Value = usize> {
         prop_oneof![4 => 0..40_usize, 2 => 40..300_usize, 1 => 300..3_000_usize]
     }
 
-    /// What LZ4 is made of: new bytes, then so many that repeat what is so far back, which may be themselves.
+    /// Generates LZ4 sequences: literals followed by a match, which may overlap itself.
     fn value() -> impl Strategy<Value = Vec<u8>> {
         let new = span().prop_flat_map(|bytes| vec(any::<u8>(), bytes / 4));
         vec((new, span(), span()), 0..24).prop_map(|sequences| {
@@ -352,7 +352,7 @@ mod tests {
     }
 
     proptest! {
-        /// One library packs and another unpacks, and the checksum is of what lies between the two.
+        /// Different libraries compress and decompress, and the checksum covers only the compressed bytes.
         #[test]
         fn what_was_packed_is_unpacked(values in vec(value(), 1..4)) {
             let (stored, mut used) = (stored(&values), vec![0xaa; 8 << 10]);

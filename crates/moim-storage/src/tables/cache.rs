@@ -8,13 +8,13 @@ use super::block::Block;
 use super::table::Table;
 use crate::files::Files;
 
-/// Parts with a lock each.
+/// The number of separately locked shards.
 const SHARDS: usize = 16;
 
-/// What a block costs in memory besides its bytes.
+/// The memory overhead of a cached block.
 const BLOCK_OVERHEAD_BYTES: u64 = 128;
 
-/// However much indexes and filters take, this part of the budget is for blocks.
+/// Blocks get at least this fraction of the budget, however large the indexes and filters are.
 const BLOCKS_PART_MIN: u64 = 4;
 
 /// A table and one of its blocks.
@@ -29,14 +29,14 @@ impl Weighter<BlockKey, Block> for Weight {
     }
 }
 
-/// See the module's documentation.
+/// A cache of uncompressed blocks.
 pub(super) struct BlockCache {
     blocks: Cache<BlockKey, Block, Weight, FixedState>,
     bytes_max: u64,
 }
 
 impl BlockCache {
-    /// Holds so many bytes, in blocks of about this size.
+    /// Creates a cache of `bytes_max` for blocks of about `block_bytes`.
     pub(super) fn new(bytes_max: u64, block_bytes: usize) -> Self {
         let blocks = usize::try_from(bytes_max).unwrap_or(usize::MAX) / block_bytes.max(1);
         let options = OptionsBuilder::new()
@@ -45,7 +45,7 @@ impl BlockCache {
             .shards(SHARDS)
             .build()
             .expect("all that it needs is given");
-        // Which blocks stay is the same in every run.
+        // A fixed seed makes evictions deterministic.
         let hashes = FixedState::with_seed(0);
         let blocks = Cache::with_options(options, Weight, hashes, DefaultLifecycle::default());
         Self { blocks, bytes_max }
@@ -60,14 +60,14 @@ impl BlockCache {
         self.blocks.insert((table.number, number), block);
     }
 
-    /// Forgets a table that is gone.
+    /// Evicts the blocks of a removed table.
     pub(super) fn forget(&self, table: u64, blocks: usize) {
         for number in 0..blocks {
             self.blocks.remove(&(table, number));
         }
     }
 
-    /// Leaves room for so many bytes of indexes and filters.
+    /// Reserves `bytes` of the budget for indexes and filters.
     pub(super) fn leave(&self, bytes: u64) {
         let left = self.bytes_max.saturating_sub(bytes).max(self.bytes_max / BLOCKS_PART_MIN);
         if left != self.blocks.capacity() {

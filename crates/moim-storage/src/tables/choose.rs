@@ -25,45 +25,45 @@ use crate::files::Files;
 /// Runs in level 0 that are compacted together.
 pub(super) const RUNS: usize = 4;
 
-/// A level gets another above it when it holds so many times what level 0 brings at once. Up to there, to merge level 0 into it
-/// writes less than to pass all through one more level.
+/// A new level is added above the top one when that is this many times larger than a compaction from level 0. Below
+/// this ratio, merging directly writes less.
 const UPPERMOST_FACTOR: u64 = 4;
 
 /// How much larger each level may be than the one above.
 const LEVEL_FACTOR: u64 = 10;
 
-/// What level 0 meets below may be larger than itself by this factor.
+/// The overlapping tables below level 0 may be this many times larger than level 0.
 const DOWN_FACTOR: u64 = 8;
 
-/// The same when writers are idle: then nothing more comes that it could go with, and the space counts.
+/// The factor while writers are idle. No more runs will come then, so freeing space matters more.
 const DOWN_FACTOR_IDLE: u64 = 64;
 
-/// A table of which this part lies in deleted ranges is written anew while there is nothing else to do.
+/// An idle compactor rewrites a table if this fraction of it lies in deleted ranges.
 const ERASED_PART: u64 = 8;
 
-/// The same while the disk is short of space.
+/// The fraction while the disk is short of space.
 const ERASED_PART_SHORT: u64 = 64;
 
-/// The same of what has expired. With less, tables would be written too often, and more would take too much room: half of this
-/// on average, beside the slice of time that has expired and is not yet due.
+/// An idle compactor rewrites a table if this much of it has expired. A lower value rewrites too often. On average,
+/// expired data takes half this much space, plus the time slice that is not yet due.
 const EXPIRED_PERCENT: u8 = 14;
 
-/// The same whatever else there is to do.
+/// At this percentage, even a busy compactor rewrites the table.
 const EXPIRED_PERCENT_URGENT: u8 = 25;
 
-/// Sizes that are aimed at.
+/// Target sizes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
-    /// Of a table.
+    /// The size of a table.
     pub(super) table_bytes: u64,
-    /// Of a level that has another above it, at the least.
+    /// The smallest size of a level that has another above it.
     pub(super) level_bytes: u64,
-    /// Of a run in level 0.
+    /// The size of a run in level 0.
     pub(super) run_bytes: u64,
     pub(super) writers_idle: bool,
 }
 
-/// Some tables of a level that follow each other.
+/// Consecutive tables of a level.
 pub(super) struct Source<F: Files> {
     pub(super) level: Level<F>,
     pub(super) range: Range<usize>,
@@ -79,19 +79,19 @@ impl<F: Files> Source<F> {
     }
 }
 
-/// What is to be compacted.
+/// The plan of a compaction.
 pub(super) struct Plan<F: Files> {
     /// Newest first.
     pub(super) sources: Vec<Source<F>>,
-    /// The level that it goes to.
+    /// The output level.
     pub(super) to: usize,
-    /// A single table that meets nothing there: it need not be written again.
+    /// Whether the input is one table that overlaps nothing, and so can move without a rewrite.
     pub(super) is_move: bool,
-    /// What it writes again there, in hundredths of what it brings.
+    /// The bytes rewritten in the output level, as a percentage of the incoming bytes.
     cost: u64,
 }
 
-/// What is most needed for a family, if anything is.
+/// Returns the most urgent compaction of a family, if any.
 pub(super) fn choose<F: Files>(levels: &Levels<F>, limits: Limits) -> Option<Plan<F>> {
     let runs = from_runs(levels, limits);
     if runs.is_some() && levels.runs().count() >= RUNS_URGENT {
@@ -119,7 +119,7 @@ pub(super) fn choose_for_space<F: Files>(levels: &Levels<F>, limits: Limits) -> 
         .or_else(runs)
 }
 
-/// Everything into the last level.
+/// Plans the compaction of all tables into the last level.
 pub(super) fn all<F: Files>(levels: &Levels<F>) -> Option<Plan<F>> {
     let mut sources = runs(levels, usize::MAX);
     let below = levels.0[1..].iter().filter(|level| !level.is_empty());
@@ -133,7 +133,7 @@ pub(super) fn pending_bytes<F: Files>(levels: &Levels<F>, limits: Limits) -> u64
     runs + overfull_bytes(levels, limits)
 }
 
-/// How much more than it may have each level has, in all.
+/// The total by which the levels exceed their targets.
 fn overfull_bytes<F: Files>(levels: &Levels<F>, limits: Limits) -> u64 {
     let (targets, weights) = (targets(levels, limits), Weights::of(levels));
     let over = |level: usize| weights.all(&levels.0[level]).saturating_sub(targets[level]);
@@ -144,10 +144,9 @@ fn bytes<F: Files>(tables: &[TableRef<F>]) -> u64 {
     tables.iter().map(TableRef::bytes).sum()
 }
 
-/// What tables weigh where it is decided what goes down. A deletion takes hardly any room, but what it deletes does until they
-/// meet.
+/// Weighs tables for choosing compactions. A deletion is small, but its value occupies space until the two are merged.
 struct Weights {
-    /// An entry of the last level, on average.
+    /// The average size of an entry in the last level.
     deletion_bytes: u64,
 }
 
@@ -167,12 +166,12 @@ impl Weights {
     }
 }
 
-/// How much each level may have; nothing in those that there is no need for yet.
+/// Returns the target size of each level, or 0 for levels that are not needed yet.
 fn targets<F: Files>(levels: &Levels<F>, limits: Limits) -> [u64; LEVELS] {
     let mut targets = [0; LEVELS];
     let mut level = LEVELS - 1;
     targets[level] = u64::MAX;
-    // After a time of many writes it is not yet the last that has most.
+    // After a burst of writes, the last level may not be the largest.
     let mut size = levels.0[1..].iter().map(|level| bytes(level)).max().unwrap_or(0);
     let needs_another = |level: usize, size: u64| {
         let held = size.max(bytes(&levels.0[level]));
@@ -186,7 +185,7 @@ fn targets<F: Files>(levels: &Levels<F>, limits: Limits) -> [u64; LEVELS] {
     targets
 }
 
-/// The newest runs of level 0, each for itself.
+/// Returns the newest runs of level 0 as separate sources.
 fn runs<F: Files>(levels: &Levels<F>, count: usize) -> Vec<Source<F>> {
     levels.runs().take(count).map(|run| Source::new(&levels.0[0], run)).collect()
 }
@@ -205,7 +204,7 @@ fn from_runs<F: Files>(levels: &Levels<F>, limits: Limits) -> Option<Plan<F>> {
         return Some(Plan { cost: met_bytes.saturating_mul(100) / own_bytes.max(1), ..down });
     }
     let alike = match count {
-        // Writers wait for these, however unlike they are.
+        // Writers are stalled, so merge the runs even if their sizes differ.
         RUNS_MAX.. => count,
         _ if limits.writers_idle => 0,
         _ => alike(levels),
@@ -226,7 +225,7 @@ fn runs_down<F: Files>(levels: &Levels<F>, limits: Limits) -> Option<Plan<F>> {
     Some(Plan { sources, to, is_move: false, cost: 0 })
 }
 
-/// How many of the newest runs are about as large as those before them together.
+/// Counts the newest runs of which each is about as large as all newer runs together.
 fn alike<F: Files>(levels: &Levels<F>) -> usize {
     let mut sum = 0;
     let is_alike = |run: &u64| {
@@ -237,7 +236,7 @@ fn alike<F: Files>(levels: &Levels<F>) -> usize {
     levels.runs().map(|run| bytes(&levels.0[0][run])).take_while(is_alike).count()
 }
 
-/// Bytes of tables below which nothing older lies: about what compactions would leave.
+/// Estimates the size after a full compaction, from the tables that have no older tables below them.
 pub(super) fn live_bytes<F: Files>(levels: &Levels<F>) -> u64 {
     let is_apart = |level: usize, table: &TableRef<F>| {
         levels.0[level + 1..]
@@ -251,7 +250,7 @@ pub(super) fn live_bytes<F: Files>(levels: &Levels<F>) -> u64 {
     (0..LEVELS).map(of_level).sum()
 }
 
-/// Which tables of a level may hold keys of these.
+/// Returns the tables of a level that overlap the sources.
 fn met<F: Files>(sources: &[Source<F>], level: &Level<F>) -> Range<usize> {
     let tables = || sources.iter().flat_map(Source::tables);
     let first = tables().map(|table| &table.first).min();
@@ -260,14 +259,14 @@ fn met<F: Files>(sources: &[Source<F>], level: &Level<F>) -> Range<usize> {
     within(first, last, level)
 }
 
-/// Which tables of a level may hold keys from one up to another, that one included.
+/// Returns the tables of a level that overlap `first..=last`.
 fn within<F: Files>(first: &Bytes, last: &Bytes, level: &Level<F>) -> Range<usize> {
     let start = level.partition_point(|table| table.last() < first);
     let end = level.partition_point(|table| table.first <= *last);
     start..end.max(start)
 }
 
-/// A table of a level that has too much, down into the next: the one that meets least there for its size.
+/// Plans to move a table down from an overfull level. It picks the table with the least overlap for its size.
 fn from_overfull<F: Files>(levels: &Levels<F>, limits: Limits) -> Option<Plan<F>> {
     let (targets, weights) = (targets(levels, limits), Weights::of(levels));
     let met_by = |level: usize, at: usize| {
@@ -286,8 +285,8 @@ fn from_overfull<F: Files>(levels: &Levels<F>, limits: Limits) -> Option<Plan<F>
     Some(Plan { cost, ..down(levels, level, at..at + 1) })
 }
 
-/// The table of which the most has expired, if that is so much. What lies above it goes with it, or it would soon be written once
-/// more for that; but not a little that lies above many.
+/// Plans to rewrite the most expired table, if it reaches `percent_min`. The tables above it are included, to avoid a
+/// second rewrite soon, unless they are small and overlap many tables.
 fn from_expired<F: Files>(levels: &Levels<F>, percent_min: u8) -> Option<Plan<F>> {
     let below = (1..LEVELS).flat_map(|to| (0..levels.0[to].len()).map(move |at| (to, at)));
     let expired = |(to, at): &(usize, usize)| levels.0[*to][*at].table.expired();
@@ -299,14 +298,14 @@ fn from_expired<F: Files>(levels: &Levels<F>, percent_min: u8) -> Option<Plan<F>
     Some(together.unwrap_or_else(|| anew(levels, to, at)))
 }
 
-/// A table of which much lies in deleted ranges, written anew where it is.
+/// Plans to rewrite a table that lies largely in deleted ranges.
 fn from_erased<F: Files>(levels: &Levels<F>, part: u64) -> Option<Plan<F>> {
     let is_worth_it =
         |table: &TableRef<F>| table.erased_bytes.saturating_mul(part) >= table.table.bytes;
     (1..LEVELS).find_map(|to| Some(anew(levels, to, levels.0[to].iter().position(is_worth_it)?)))
 }
 
-/// Tables of a level other than 0, into what they meet in the next.
+/// Plans to merge tables of a level other than 0 into the next level.
 fn down<F: Files>(levels: &Levels<F>, from: usize, tables: Range<usize>) -> Plan<F> {
     let to = from + 1;
     let mut sources = vec![Source::new(&levels.0[from], tables)];
@@ -319,7 +318,7 @@ fn down<F: Files>(levels: &Levels<F>, from: usize, tables: Range<usize>) -> Plan
     Plan { sources, to, is_move, cost }
 }
 
-/// A table written anew where it is.
+/// Plans to rewrite a table within its level.
 fn anew<F: Files>(levels: &Levels<F>, to: usize, at: usize) -> Plan<F> {
     let sources = vec![Source::new(&levels.0[to], at..at + 1)];
     Plan { sources, to, is_move: false, cost: 0 }

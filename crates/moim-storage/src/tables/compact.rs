@@ -21,29 +21,29 @@ use super::version::{Levels, TableRef};
 use crate::files::Files;
 use crate::{Family, Reclaim, StorageError};
 
-/// What a step goes through: some milliseconds of work. In tests so little that much happens between two steps.
+/// The input of one step, which takes a few milliseconds. It is tiny in tests, so that other operations interleave.
 const STEP_BYTES: u64 = if cfg!(test) { 100 } else { 256 << 10 };
 
-/// Read at once of each source.
+/// The read-ahead for each source.
 const AHEAD_BYTES: usize = 256 << 10;
 
-/// A compaction that has begun.
+/// A running compaction.
 pub(super) struct Compaction<F: Files> {
     family: Family,
     to: usize,
-    /// Numbers of its tables.
+    /// The numbers of the input tables.
     sources: BTreeSet<u64>,
     merge: Merge<F>,
     writer: Option<TableWriter<F>>,
-    /// No other table may hold an older value of any key of it: deletions have nothing left to delete.
+    /// Whether no other table can hold older values of these keys, so that deletions can be dropped.
     is_last: bool,
     table_bytes: u64,
-    /// Last keys of the tables of the next level that are still ahead. A table that ends with one of them meets none there that its
-    /// neighbour meets as well, which would be written again for both.
+    /// The remaining last keys of the tables in the next level. Output tables end there if possible, so that two of
+    /// them do not overlap the same table and cause it to be rewritten twice.
     boundaries: VecDeque<Bytes>,
 }
 
-/// What came of a step.
+/// The result of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct CompactionStep {
     pub(super) bytes: u64,
@@ -51,7 +51,7 @@ pub(super) struct CompactionStep {
 }
 
 impl<F: Files> Store<F> {
-    /// Sizes that are aimed at for a family.
+    /// The target sizes for a family.
     pub(super) fn limits(&self, levels: &Levels<F>) -> Limits {
         let all_bytes: u64 = levels.tables().map(TableRef::bytes).sum();
         let (table_bytes, run_bytes) = (self.options.table_bytes, self.options.run_bytes);
@@ -63,7 +63,7 @@ impl<F: Files> Store<F> {
         }
     }
 
-    /// Begins what is most needed, if anything is.
+    /// Starts the most urgent compaction, if any.
     pub(super) fn begin(&self) -> Result<Option<Compaction<F>>, StorageError> {
         let version = self.version();
         let mut families = Family::ALL;
@@ -89,7 +89,7 @@ impl<F: Files> Store<F> {
         plan.map(|plan| self.compaction(family, &plan, table_bytes)).transpose()
     }
 
-    /// What a plan says of the newest version; ranges that are deleted from now on are noted for it.
+    /// Starts a compaction that is planned on the newest version. Ranges deleted from now on are recorded for it.
     fn plan(
         &self,
         family: Family,
@@ -110,7 +110,7 @@ impl<F: Files> Store<F> {
         let tables = || plan.sources.iter().flat_map(Source::tables);
         let mut cursors = Vec::new();
         for source in &plan.sources {
-            // Its own list, so that tables that it has read can go.
+            // Copy the list, so that each table can be freed once it has been read.
             let tables = source.tables().to_vec();
             let range = 0..tables.len();
             cursors.push(Cursor::new(Arc::new(tables), range, (b"", AHEAD_BYTES))?);
@@ -150,7 +150,7 @@ impl<F: Files> Store<F> {
         })
     }
 
-    /// Goes on with a compaction for a while.
+    /// Runs one step of a compaction.
     pub(super) fn advance(
         &self,
         compaction: &mut Compaction<F>,
@@ -178,7 +178,7 @@ impl<F: Files> Store<F> {
         Ok(CompactionStep { bytes, is_done: false })
     }
 
-    /// What reclaiming leaves of a value. A rule that panics has not judged.
+    /// Applies the reclaim rule to a value. If the rule panics, the value is kept.
     fn left_of<'a>(&self, family: Family, key: &[u8], value: &'a [u8]) -> Option<Cow<'a, [u8]>> {
         let rule = self.rule.as_ref().filter(|_| family == Family::Data);
         match rule.map(|rule| catch_unwind(AssertUnwindSafe(|| rule(key, value)))) {
@@ -192,7 +192,7 @@ impl<F: Files> Store<F> {
         }
     }
 
-    /// Puts in force what was written, in place of all that the sources have below a key, or of all that they have.
+    /// Installs the output. It replaces the sources up to a key, or completely.
     fn put_in_force(
         &self,
         compaction: &mut Compaction<F>,
@@ -219,7 +219,7 @@ impl<F: Files> Store<F> {
         outcome
     }
 
-    /// Ends a compaction where it is.
+    /// Abandons a compaction.
     pub(super) fn abandon(&self, compaction: Option<Compaction<F>>) {
         if let Some(writer) = compaction.and_then(|compaction| compaction.writer) {
             self.changing().discard(writer.number());
@@ -239,7 +239,7 @@ impl<F: Files> Compaction<F> {
         (self.writer.as_ref()?.bytes() >= enough_bytes).then(|| Bytes::copy_from_slice(key))
     }
 
-    /// A table without what was deleted since this began, if anything is left.
+    /// Applies the ranges deleted during the compaction to an output table. Returns `None` if nothing is left.
     fn without_erased(&self, table: Table<F>, erased: &[Erased]) -> Option<TableRef<F>> {
         let erased = erased.iter().filter(|(family, ..)| *family == self.family);
         let erased: Vec<_> = erased.map(|(_, from, to)| (from, to)).collect();

@@ -12,15 +12,15 @@ use super::version::{Level, TableRef};
 use crate::StorageError;
 use crate::files::Files;
 
-/// A key and its value; without one the key is deleted.
+/// A key and its value, or `None` for a deletion.
 pub(super) type Item<'a> = (&'a [u8], Option<&'a [u8]>);
 
-/// Goes through tables that follow each other.
+/// Iterates over consecutive tables.
 pub(super) struct Cursor<F: Files> {
     level: Level<F>,
-    /// Those of the level that are still to be read, the current one first.
+    /// The unread tables of the level, starting with the current one.
     tables: Range<usize>,
-    /// The current block and its number, and the current entry and its.
+    /// The current block and entry, each with its number.
     block: Option<(Block, usize)>,
     entry: Option<(BlockEntry, usize)>,
     ahead: Ahead,
@@ -28,7 +28,7 @@ pub(super) struct Cursor<F: Files> {
 }
 
 impl<F: Files> Cursor<F> {
-    /// At the first entry of these tables from `from` on.
+    /// Creates a cursor at the first entry at or after `from`.
     pub(super) fn new(
         level: Level<F>,
         tables: Range<usize>,
@@ -64,7 +64,7 @@ impl<F: Files> Cursor<F> {
         }
     }
 
-    /// Takes the entry of this number in the current block, or the first after it that is not erased.
+    /// Moves to this entry of the current block, or to the next entry outside the deleted ranges.
     fn settle(&mut self, mut number: usize) -> Result<(), StorageError> {
         loop {
             let (Some(table), Some((block, at))) = (self.table(), &self.block) else {
@@ -86,7 +86,7 @@ impl<F: Files> Cursor<F> {
         }
     }
 
-    /// Reads a block of the current table, or if there are no more what is left of the next.
+    /// Loads a block of the current table. At the table's end, it continues with the next table.
     fn load(&mut self, mut number: usize) -> Result<(), StorageError> {
         self.block = None;
         while let Some(table) = self.level[self.tables.clone()].first() {
@@ -96,7 +96,7 @@ impl<F: Files> Cursor<F> {
                 break;
             }
             self.tables.start += 1;
-            // What only this cursor still holds goes as soon as it is read.
+            // If only this cursor holds the list, free each table once it has been read.
             if let Some(level) = Arc::get_mut(&mut self.level) {
                 drop(level.drain(..self.tables.start));
                 self.tables = 0..self.tables.len();
@@ -112,11 +112,11 @@ fn contradicts() -> StorageError {
     StorageError::Corruption("a block of a table is inconsistent".to_owned())
 }
 
-/// Several cursors as one: each key once, as the newest has it.
+/// Merges several cursors, and returns only the newest entry of each key.
 pub(super) struct Merge<F: Files> {
     /// Newest first; none is at its end.
     cursors: Vec<Cursor<F>>,
-    /// Those that are at the least key.
+    /// The cursors that are at the smallest key.
     least: Vec<usize>,
 }
 

@@ -1,7 +1,7 @@
 //! Encodes and decodes the big-endian integers and the strings in table files. Truncated input yields `None`, never a
 //! panic.
 
-/// What is left to be read.
+/// Parses fields from the front of a slice.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Fields<'a>(pub(super) &'a [u8]);
 
@@ -24,20 +24,20 @@ impl<'a> Fields<'a> {
         Some(u64::from_be_bytes(self.take(8)?.try_into().ok()?))
     }
 
-    /// A length and as many bytes.
+    /// Parses a byte string with a length prefix.
     pub(super) fn text(&mut self) -> Option<&'a [u8]> {
         let bytes = self.u32()?;
         self.take(bytes as usize)
     }
 }
 
-/// Appends a text with its length.
+/// Appends a byte string with a length prefix.
 pub(super) fn put_text(out: &mut Vec<u8>, text: &[u8]) {
     out.extend(length(text.len()).to_be_bytes());
     out.extend_from_slice(text);
 }
 
-/// A length as it is written. Nothing that tables hold comes near the bound: the log refuses larger groups.
+/// Converts a length for storage. It always fits, because the log rejects larger groups.
 pub(super) fn length(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("no key, value or list has 4 GiB")
 }

@@ -5,16 +5,16 @@ use std::hint::black_box;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A line of the cache of nearly every processor.
+/// The cache line size of most processors.
 const LINE_BYTES: usize = 64;
 
-/// Bits a key: of a hundred keys that are not there about one gets through.
+/// Bits for each key. This gives about 1% false positives.
 const KEY_BITS: usize = 10;
 
-/// Bits that are set for a key; each is named by nine of a hash.
+/// The number of bits set for a key. Each is selected by nine bits of the hash.
 const PROBES: u32 = 6;
 
-/// What filters know of a key.
+/// The hash of a key for Bloom filters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct KeyHash(u64);
 
@@ -34,7 +34,7 @@ impl KeyHash {
     }
 }
 
-/// See the module's documentation.
+/// A Bloom filter that keeps each key's bits in one cache line.
 #[derive(Debug)]
 pub(super) struct Filter(Vec<u8>);
 
@@ -51,7 +51,7 @@ impl Filter {
         filter
     }
 
-    /// One that was read; `None` if it cannot be one.
+    /// Parses a stored filter. Returns `None` if it is malformed.
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
         let is_whole = !bytes.is_empty() && bytes.len().is_multiple_of(LINE_BYTES);
         is_whole.then(|| Self(bytes.to_vec()))
@@ -61,15 +61,15 @@ impl Filter {
         &self.0
     }
 
-    /// Whether the table may hold this key. If not, it does not.
+    /// Whether the table may hold this key. There are no false negatives.
     pub(super) fn may_hold(&self, key: KeyHash) -> bool {
         let line = self.line(key);
         key.probes().all(|(byte, bit)| self.0[line + byte] & bit != 0)
     }
 
-    /// This key is about to be asked for.
+    /// Prefetches the key's line.
     pub(super) fn prefetch(&self, key: KeyHash) {
-        // The allocator decides where lines begin: one of the filter may lie in two of the processor.
+        // The allocation is not aligned, so a line of the filter may span two cache lines.
         let line = self.line(key);
         black_box(self.0[line] ^ self.0[line + LINE_BYTES - 1]);
     }

@@ -9,11 +9,11 @@ use std::hint::black_box;
 
 use super::fields::{Fields, length, put_text};
 
-/// Every so many of the heads stand in a list of their own, which stays in the processor's cache. Those between two of them are
-/// all looked at, so that a search waits for memory once, not for each of its steps.
+/// One in this many heads is copied to a short list that stays in the processor's cache. The heads between two
+/// landmarks are scanned linearly, so a search waits for memory only once.
 const LANDMARK_BLOCKS: usize = 32;
 
-/// See the module's documentation.
+/// Maps keys to the blocks of a table.
 #[derive(Debug, Default)]
 pub(super) struct BlockIndex {
     landmarks: Vec<u64>,
@@ -27,10 +27,10 @@ pub(super) struct BlockIndex {
 }
 
 impl BlockIndex {
-    /// Adds a block that begins with `first` at a place; the one before ended with `before`.
+    /// Adds a block at the offset `place`. Its first key is `first`, and the previous block's last key is `before`.
     pub(super) fn push(&mut self, before: &[u8], first: &[u8], place: u64) {
         let same = before.iter().zip(first).take_while(|(before, first)| before == first).count();
-        // Nothing is below the first key of all, so it needs none.
+        // The first block needs no separator key.
         let needed = if self.heads.is_empty() { 0 } else { same + 1 };
         self.push_key(&first[..needed.min(first.len())], place);
     }
@@ -45,7 +45,7 @@ impl BlockIndex {
         self.places.push(place);
     }
 
-    /// Says where the last block ends; none follow.
+    /// Completes the index with the end offset of the last block.
     pub(super) fn end(&mut self, place: u64) {
         self.places.push(place);
         self.heads.shrink_to_fit();
@@ -59,7 +59,7 @@ impl BlockIndex {
         self.heads.len()
     }
 
-    /// Where a block lies: its place and how many bytes it has.
+    /// Returns the offset and size of a block.
     pub(super) fn block(&self, number: usize) -> Option<(u64, usize)> {
         let (start, end) = (*self.places.get(number)?, *self.places.get(number + 1)?);
         Some((start, usize::try_from(end.checked_sub(start)?).ok()?))
@@ -80,24 +80,24 @@ impl BlockIndex {
         low.saturating_sub(1)
     }
 
-    /// This key is about to be sought.
+    /// Prefetches the part of the index that a search for this key needs.
     pub(super) fn prefetch(&self, key: &[u8]) {
         let (start, end) = self.between_landmarks(head(key));
         touch(&self.heads[start..end]);
         touch(&self.places[start..=end]);
     }
 
-    /// The blocks among which a head would be.
+    /// Returns the blocks between the two landmarks around a head.
     fn between_landmarks(&self, wanted: u64) -> (usize, usize) {
         let landmark = self.landmarks.partition_point(|head| *head < wanted);
         let start = landmark.saturating_sub(1) * LANDMARK_BLOCKS;
         (start, (landmark * LANDMARK_BLOCKS).min(self.heads.len()))
     }
 
-    /// The blocks whose keys begin with this head; none are where they would be.
+    /// Returns the blocks whose keys begin with this head, or an empty range at its position.
     fn alike(&self, wanted: u64) -> (usize, usize) {
         let (start, end) = self.between_landmarks(wanted);
-        // The places that may be wanted next come with them.
+        // Also prefetch the offsets that may be needed next.
         touch(&self.places[start..=end]);
         let low = start + self.heads[start..end].iter().filter(|head| **head < wanted).count();
         let rest = &self.heads[low..];
@@ -111,7 +111,7 @@ impl BlockIndex {
         &self.keys[start..self.ends[number] as usize]
     }
 
-    /// What it takes in memory.
+    /// The size in memory.
     pub(super) fn bytes(&self) -> usize {
         8 * self.heads.len() + self.keys.len() + 4 * self.ends.len() + 8 * self.places.len()
     }
@@ -136,12 +136,12 @@ impl BlockIndex {
     }
 }
 
-/// Brings each line of these into the processor's cache.
+/// Loads each cache line of a slice.
 fn touch(numbers: &[u64]) {
     black_box(numbers.iter().step_by(8).chain(numbers.last()).fold(0, |all, number| all ^ number));
 }
 
-/// The order of two keys. Hardly two begin alike, and their heads are compared without a call.
+/// Compares two keys. Their heads almost always differ, which avoids a call to `memcmp`.
 pub(super) fn compare(one: &[u8], other: &[u8]) -> Ordering {
     head(one).cmp(&head(other)).then_with(|| one.cmp(other))
 }
@@ -209,7 +209,7 @@ mod tests {
         assert!(BlockIndex::read(&mut Fields(&written[..written.len() - 1])).is_none());
     }
 
-    /// As many blocks as landmarks matter for, some of whose keys begin alike.
+    /// Uses enough blocks to need landmarks. Some keys have the same head.
     #[test]
     fn many_blocks_are_told_apart() {
         for (count, alike) in

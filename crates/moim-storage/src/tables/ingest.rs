@@ -17,7 +17,7 @@ use crate::{Family, StorageError};
 /// The size of the tables of a run in unit tests, so that even small runs consist of several.
 const TEST_RUN_TABLE_BYTES: u64 = 400;
 
-/// What is written of one family of a run.
+/// The tables written for one family of a run.
 struct Made<F: Files> {
     family: Family,
     tables: Vec<Table<F>>,
@@ -58,7 +58,7 @@ impl<F: Files> Store<F> {
                 }
             }
         }
-        // What fitted need not be written again.
+        // A retry can skip the families that fitted.
         let families: Vec<Family> = made.iter().map(|made| made.family).collect();
         let bytes = made.iter().flat_map(|made| &made.tables).map(|table| table.bytes).sum();
         self.take(run, made)?;
@@ -86,7 +86,7 @@ impl<F: Files> Store<F> {
         builder.finish(written)
     }
 
-    /// Puts tables of a run in force, and what it deletes in older ones.
+    /// Installs the tables of a run, and applies its deleted ranges to older tables.
     fn take(&self, run: &Run<'_>, made: Vec<Made<F>>) -> Result<(), StorageError> {
         let erases = |made: &Made<F>| run.erased(made.family).next().is_some();
         if made.iter().all(|made| made.tables.is_empty() && !erases(made)) {
@@ -172,9 +172,8 @@ impl<'a, F: Files> TablesBuilder<'a, F> {
 }
 
 impl<F: Files + 'static> TableEngine<F> {
-    /// Fills tables that hold nothing else with records of another store, which come in the order of family and key: one
-    /// table after the other, each durable before the next begins. Whoever was interrupted goes on after [`Self::loaded`],
-    /// with what is above that.
+    /// Bulk-loads records into otherwise empty tables. The records must be sorted by family and key. Each table is
+    /// durable before the next begins, so an interrupted load can resume after [`Self::loaded`].
     pub fn load(
         &self,
         records: impl IntoIterator<Item = Result<(Family, Bytes, Bytes), StorageError>>,

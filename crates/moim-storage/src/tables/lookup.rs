@@ -17,13 +17,13 @@ use super::version::TableRef;
 use crate::files::Files;
 use crate::{Cached, CopyValue, Family, StorageError};
 
-/// A block of so many entries is worth keeping.
+/// A block with this many entries is worth caching.
 const MANY_ENTRIES: usize = 8;
 
-/// Buffers that take more are not kept.
+/// Larger buffers are not returned to the pool.
 const BUFFERS_BYTES_MAX: usize = 64 << 10;
 
-/// Buffers for reads, as many as there have been at a time.
+/// Reusable buffers, one for each concurrent read.
 #[derive(Debug, Default)]
 pub(super) struct BufferPool(Mutex<Vec<Buffers>>);
 
@@ -38,16 +38,16 @@ impl BufferPool {
     }
 }
 
-/// What a table says of a key.
+/// The result of a lookup in one table.
 enum TableLookup {
-    /// Its value, or that it is deleted.
+    /// The value, or `None` for a deletion.
     BlockEntry(Option<Bytes>),
     Nothing,
-    /// Only the disk knows.
+    /// The lookup needs a disk read.
     OnDisk,
 }
 
-/// A key that is looked for, and how.
+/// The key and the options of a lookup.
 #[derive(Clone, Copy)]
 struct Query<'key> {
     key: &'key [u8],
@@ -57,7 +57,7 @@ struct Query<'key> {
 }
 
 impl<F: Files> Store<F> {
-    /// What the tables know of a key; without waiting for the disk, if that is asked for.
+    /// Looks a key up in the tables, optionally without waiting for the disk.
     pub(super) fn find(
         &self,
         family: Family,
@@ -70,8 +70,8 @@ impl<F: Files> Store<F> {
             .lend(|buffers| self.find_among(version.of(family).holders(key), query, buffers))
     }
 
-    /// What they know of many without waiting for the disk. Filters and indexes are far larger than the processor's caches: all
-    /// filters are looked at together, then all indexes, then one block after the other is read.
+    /// Looks many keys up without waiting for the disk. Filters and indexes exceed the processor's caches, so it
+    /// prefetches all filters, then all indexes, and then reads the blocks.
     pub(super) fn find_many(
         &self,
         family: Family,
@@ -102,7 +102,7 @@ impl<F: Files> Store<F> {
         })
     }
 
-    /// What the first of these says that knows the key.
+    /// Returns the result of the first table that has the key.
     fn find_among<'table>(
         &self,
         holders: impl Iterator<Item = &'table TableRef<F>>,

@@ -23,18 +23,18 @@ use super::version::{LEVELS, Levels, TableRef, Version};
 use crate::files::{File, Files};
 use crate::{Family, StorageError};
 
-/// What the file is called.
+/// The name of the manifest file.
 pub(crate) const NAME: &str = "manifest";
 
-/// What it is called until it is whole.
+/// The temporary name of a new manifest.
 const NEW_NAME: &str = "manifest.new";
 
 const MAGIC: &[u8; 8] = b"MoimMan1";
 
-/// Each copy has blocks of the disk for itself.
+/// Each copy is padded to a multiple of this, so that the copies share no disk block.
 const COPY_BYTES: usize = 4 << 10;
 
-/// What there is besides tables.
+/// The manifest's fields other than the tables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct About {
     /// No table has this number or one above it.
@@ -46,13 +46,13 @@ pub(super) struct About {
 /// Why a manifest was not replaced.
 #[derive(Debug)]
 pub(super) enum NotReplaced {
-    /// The old one is in force.
+    /// The old manifest is still current.
     Kept(StorageError),
-    /// Nobody knows which is.
+    /// Either manifest may be current.
     Unknown(StorageError),
 }
 
-/// Puts this in force, durably. The tables must be durable but for their names.
+/// Replaces the manifest durably. The tables' contents must already be durable.
 pub(super) fn replace<F: Files>(
     files: &F,
     about: About,
@@ -60,16 +60,16 @@ pub(super) fn replace<F: Files>(
 ) -> Result<(), NotReplaced> {
     let copy = write(about, version);
     let prepare = || {
-        // With its space set aside: a disk that is full says so before anything has changed.
+        // Preallocate, so that a full disk fails before anything has changed.
         let file = files.create(NEW_NAME, 2 * copy.len() as u64)?;
         file.write(0, &copy)?;
         file.write(copy.len() as u64, &copy)?;
         file.sync()?;
-        // Tables have to be found before they are named.
+        // The tables' directory entries must be durable before the manifest lists them.
         files.sync()
     };
     if let Err(error) = prepare() {
-        // It may need the space.
+        // Free the space of the incomplete file.
         drop(files.remove(NEW_NAME));
         return Err(NotReplaced::Kept(error));
     }
@@ -103,15 +103,15 @@ fn write<F: Files>(about: About, version: &Version<F>) -> Vec<u8> {
     copy
 }
 
-/// What is in force.
+/// The content of the current manifest.
 pub(super) struct Current<F: Files> {
     pub(super) about: About,
     pub(super) version: Version<F>,
-    /// Whether both copies are whole. If not, it is to be replaced soon.
+    /// Whether both copies are intact. Otherwise the manifest should be rewritten.
     pub(super) is_whole: bool,
 }
 
-/// Reads what is in force, and opens all tables; `None` where there never was anything.
+/// Reads the manifest and opens all tables. Returns `None` for a new directory.
 pub(super) fn read<F: Files>(files: &F) -> Result<Option<Current<F>>, StorageError> {
     let names = files.list()?;
     if names.binary_search_by(|name| name[..].cmp(NAME)).is_err() {
@@ -191,7 +191,7 @@ fn read_levels<F: Files>(
     Ok(levels)
 }
 
-/// What a copy says, if it is whole.
+/// Returns the content of a copy if it is intact.
 fn check(copy: &[u8]) -> Option<&[u8]> {
     let mut fields = Fields(copy);
     let is_one = fields.take(MAGIC.len())? == MAGIC;

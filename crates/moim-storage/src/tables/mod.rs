@@ -69,14 +69,14 @@ use crate::{
 pub struct TableOptions {
     /// Bytes of memory for blocks, indexes and filters together. Default 256 MiB.
     pub cache_bytes: u64,
-    /// Bytes of a block, the unit of reading, caching and compressing. Default 4 KiB: a read unpacks little in vain.
+    /// Bytes of a block, the unit of reading, caching and compressing. The default of 4 KiB keeps point reads cheap.
     pub block_bytes: usize,
     /// Bytes of one table. Default 64 MiB.
     pub table_bytes: u64,
-    /// How many tables a family lies in, roughly, at the most: of one that is larger they are larger. Each is an open file.
-    /// Default 512.
+    /// The approximate limit on the tables of a family, each of which is an open file. A larger family gets larger
+    /// tables. Default 512.
     pub tables_max: u16,
-    /// Bytes that a memory table brings at once. Default 256 MiB.
+    /// The expected size of a flush. Default 256 MiB.
     pub run_bytes: u64,
 }
 
@@ -92,15 +92,15 @@ impl Default for TableOptions {
     }
 }
 
-/// See the module's documentation.
+/// Sorted tables with levelled compaction.
 pub struct TableEngine<F: Files> {
-    // Dropped first: the thread uses what follows.
+    // Dropped first, because the thread uses the other fields.
     compactor: Option<Compactor>,
     store: Arc<Store<F>>,
 }
 
 impl<F: Files + 'static> TableEngine<F> {
-    /// Opens the tables in `files`, or begins anew where there are none. Compactions apply `rule`.
+    /// Opens or creates the tables in `files`. Compactions apply `rule`.
     pub fn open(
         files: F,
         options: TableOptions,
@@ -110,13 +110,13 @@ impl<F: Files + 'static> TableEngine<F> {
         Ok(Self { compactor: None, store })
     }
 
-    /// From now on a thread of the tables' own compacts. Not for the simulator, which has one thread.
+    /// Starts a compaction thread. The single-threaded simulator does not call this.
     pub fn start_compactor(&mut self) -> Result<(), StorageError> {
         self.compactor = Some(Compactor::start(&self.store)?);
         Ok(())
     }
 
-    /// Compacts a little. Answers how many bytes it went through; `None` if there is nothing to do.
+    /// Runs one compaction step. Returns the bytes processed, or `None` if there is nothing to do.
     pub fn step(&self) -> Result<Option<u64>, StorageError> {
         self.store.step()
     }
@@ -155,7 +155,7 @@ impl<F: Files + 'static> Engine for TableEngine<F> {
         self.store.find_many(family, keys, copy)
     }
 
-    /// Takes nothing but whole runs and ranges: there is no log here.
+    /// The tables have no log, so they accept only whole runs and ranges.
     fn apply(&self, batches: &[Batch], _: Durability) -> Result<(), StorageError> {
         if batches.iter().all(Vec::is_empty) {
             return Ok(());
@@ -186,7 +186,7 @@ impl<F: Files + 'static> Engine for TableEngine<F> {
     }
 
     fn reclaim(&self, _: usize) -> Result<(), StorageError> {
-        // What the rule says is done where it is asked.
+        // Compactions already apply the rule.
         Ok(())
     }
 

@@ -1,18 +1,18 @@
 //! Deliberate bugs that mutation tests (`crate::mutations`) switch on inside the engine, because they cannot be
 //! injected at the file layer. They exist only in test builds.
 
-/// One way to get it wrong.
+/// A deliberate bug that the tests must catch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mutation {
-    /// What was compacted is removed although somebody reads it.
+    /// Compacted tables are removed while they have readers.
     RemovedUnderReaders,
-    /// A compaction brings back what was deleted while it ran.
+    /// A compaction restores ranges that were deleted while it ran.
     ErasedForgotten,
     /// Deletions are dropped although there is something to delete below.
     DeletionsDropped,
     /// A new run counts as the oldest.
     RunsReversed,
-    /// Blocks are taken as they are read.
+    /// The checksums of blocks are not verified.
     BlockUnchecked,
 }
 
@@ -33,7 +33,7 @@ impl Mutation {
         false
     }
 
-    /// Runs something with this fault on this thread.
+    /// Runs `deed` with this mutation active on the current thread.
     #[cfg(test)]
     pub(crate) fn during<O>(self, deed: impl FnOnce() -> O) -> O {
         CURRENT.set(Some(self));

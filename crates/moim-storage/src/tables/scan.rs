@@ -10,13 +10,13 @@ use super::version::Version;
 use crate::files::Files;
 use crate::{Family, Page, PageLimit, Snapshot, StorageError};
 
-/// What an entry is taken to have, in bytes: how far a page of a known number of them may reach.
+/// The assumed size of an entry, for estimating the size of a page.
 const ENTRY_BYTES: usize = 2 << 10;
 
-/// Read at once of a table at the most.
+/// The largest read-ahead for one table.
 const AHEAD_BYTES_MAX: usize = 256 << 10;
 
-/// The tables of one moment, which stay as long as anybody holds them.
+/// A snapshot of the tables, which keeps their files alive.
 pub(super) struct TablesView<F: Files>(pub(super) Arc<Version<F>>);
 
 impl<F: Files> Snapshot for TablesView<F> {
@@ -55,7 +55,7 @@ impl<F: Files> TablesView<F> {
         range: &Range<&[u8]>,
         limit: PageLimit,
     ) -> Result<Merge<F>, StorageError> {
-        // What is read ahead beyond the page is read in vain, and each page begins anew.
+        // Each page starts a new read, so read-ahead beyond the page is wasted.
         let page_bytes = limit.entries_max.saturating_mul(ENTRY_BYTES).min(limit.bytes_max);
         let ahead_bytes = page_bytes.min(AHEAD_BYTES_MAX);
         let mut cursors = Vec::new();

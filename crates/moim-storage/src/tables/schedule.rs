@@ -18,31 +18,31 @@ use crate::files::Files;
 use crate::lsm::Run;
 use crate::{CompactionThrottle, Family, StorageError};
 
-/// Runs in level 0 at which writers wait: each of them may be asked for every key.
+/// Writers wait when level 0 has this many runs, because a read may have to check each run.
 pub(super) const RUNS_MAX: usize = 14;
 
-/// Runs in level 0 from which on compactions do not rest, and nothing else is compacted before them.
+/// With this many runs, level 0 is compacted first and without pauses.
 pub(super) const RUNS_URGENT: usize = 8;
 
-/// Between two tries of a compaction that had no room.
+/// The delay before retrying a compaction on a full disk.
 const AGAIN_AFTER: Duration = Duration::from_secs(2);
 
-/// Between two looks at a table for what has expired, while there is nothing else to do.
+/// The interval at which an idle compactor samples a table for expired entries.
 const PATROL_EVERY: Duration = Duration::from_millis(500);
 
-/// The same while there is, in bytes that are gone through: it costs a part in thirty, and all of 500 tables are looked at within
-/// a minute or two.
+/// A busy compactor samples a table after this many bytes. That costs about 3%, and covers 500 tables in a minute or
+/// two.
 const PATROL_BYTES: u64 = 8 << 20;
 
-/// What the waiting of writers is counted in.
+/// The resolution with which write stalls are measured.
 const TICK: Duration = Duration::from_millis(1);
 
-/// Who compacts, and how that fares.
+/// The state of compaction scheduling.
 pub(super) struct Schedule<F: Files> {
-    /// Held through a step.
+    /// Locked for the duration of a step.
     current: Mutex<Option<Compaction<F>>>,
     state: Mutex<ScheduleState>,
-    /// There is something to compact, less than before, or an end.
+    /// Notified on new work, on progress and on shutdown.
     turned: Condvar,
     throttle: OnceLock<CompactionThrottle>,
 }
@@ -62,29 +62,29 @@ impl<F: Files> Default for Schedule<F> {
 struct ScheduleState {
     has_thread: bool,
     is_closing: bool,
-    /// There is something new to compact, perhaps.
+    /// Whether there may be new work.
     is_wanted: bool,
-    /// How many have everything compacted now: the thread keeps out of their way.
+    /// The number of callers that are running a full compaction. The thread pauses for them.
     takers: u32,
-    /// Why the last step had no room, and how many had none.
+    /// The error if the last step found the disk full, and the number of such steps.
     full: Option<StorageError>,
     fulls: u64,
 }
 
 impl<F: Files> Schedule<F> {
-    /// The first throttle stays.
+    /// Only the first call has an effect.
     pub(super) fn set_throttle(&self, throttle: CompactionThrottle) {
         drop(self.throttle.set(throttle));
     }
 
-    /// There is something new to compact, perhaps.
+    /// Signals that there may be new work.
     pub(super) fn want(&self) {
         self.state.lock().is_wanted = true;
         self.turned.notify_all();
     }
 }
 
-/// The thread that compacts. Dropping it waits for its end.
+/// The compaction thread. Dropping this joins it.
 pub(super) struct Compactor {
     thread: Option<JoinHandle<()>>,
     close: Box<dyn Fn() + Send + Sync>,
@@ -94,7 +94,7 @@ impl Drop for Compactor {
     fn drop(&mut self) {
         (self.close)();
         if let Some(thread) = self.thread.take() {
-            // If it died, the tables are as they were between two steps.
+            // If the thread panicked, the tables are still consistent.
             drop(thread.join());
         }
     }
@@ -119,7 +119,7 @@ impl Compactor {
     }
 }
 
-/// A compactor that dies would leave writers waiting for ever.
+/// Reports a panic of the compactor, so that writers do not wait for ever.
 struct PanicGuard<'a, F: Files>(&'a Store<F>);
 
 impl<F: Files> Drop for PanicGuard<'_, F> {
@@ -132,8 +132,8 @@ impl<F: Files> Drop for PanicGuard<'_, F> {
 }
 
 impl<F: Files> Store<F> {
-    /// Goes on with what is being compacted, or begins what is most needed. Answers how many bytes it went through; `None` if
-    /// there is nothing to do.
+    /// Continues the current compaction, or starts the most urgent one. Returns the bytes processed, or `None` if there
+    /// is nothing to do.
     pub(super) fn step(&self) -> Result<Option<u64>, StorageError> {
         let mut current = self.schedule.current.lock();
         if current.is_none() {
@@ -151,7 +151,7 @@ impl<F: Files> Store<F> {
         step.map(|step| Some(step.bytes))
     }
 
-    /// Remembers what went wrong for those who write.
+    /// Records a step's error for writers.
     fn note_step<O>(&self, outcome: Result<O, StorageError>) -> Result<O, StorageError> {
         match &outcome {
             Ok(_) => self.schedule.state.lock().full = None,
@@ -170,7 +170,7 @@ impl<F: Files> Store<F> {
         outcome
     }
 
-    /// Compacts everything, and shows all entries to the rule.
+    /// Compacts all tables, which applies the rule to every entry.
     pub(super) fn compact_all(&self) -> Result<(), StorageError> {
         self.schedule.state.lock().takers += 1;
         let outcome = self.compact_each();
@@ -197,7 +197,7 @@ impl<F: Files> Store<F> {
         Family::ALL.iter().map(|family| version.of(*family).runs().count()).max().unwrap_or(0)
     }
 
-    /// Leaves disk and processor to others after a step, as long as the owner says.
+    /// Pauses after a step for as long as the throttle says.
     fn pause_after(&self, bytes: u64) {
         let Some(throttle) = self.schedule.throttle.get() else { return };
         let pause = throttle(bytes);
@@ -209,11 +209,11 @@ impl<F: Files> Store<F> {
         }
     }
 
-    /// The compactor's life.
+    /// The compactor's main loop.
     fn compact_for_ever(&self) {
         let (mut patrol, mut since_patrol) = (Patrol::default(), 0);
         loop {
-            // What cannot be mended by waiting is told to whoever writes.
+            // Permanent failures are reported to writers.
             let is_stuck = self.changing().check().is_err();
             let mut state = self.schedule.state.lock();
             if state.is_closing {
@@ -243,7 +243,7 @@ impl<F: Files> Store<F> {
         self.abandon(self.schedule.current.lock().take());
     }
 
-    /// Waits for something to do, and looks for it.
+    /// Waits for work, and samples tables for expired entries meanwhile.
     fn idle(&self, patrol: &mut Patrol) {
         self.sweep();
         let mut state = self.schedule.state.lock();

@@ -15,30 +15,29 @@ use super::table::{Ahead, Table};
 use crate::files::Files;
 use crate::{Family, Reclaim, ReclaimRule, StorageError};
 
-/// Places that are looked at of a table, evenly spread: each is a wait for the disk.
+/// The number of evenly spaced samples in a table. Each is a disk read.
 const PLACES: usize = 16;
 
-/// What is looked at in each, in blocks of the usual size. One holds too few sessions: chance would say which table is written anew,
-/// and those with most that has expired would stay.
+/// The size of a sample in standard blocks. One block holds too few large values for a reliable estimate.
 const PLACE_BLOCKS: usize = 4;
 
-/// How far the round has got.
+/// The position of the search for expired entries.
 #[derive(Debug, Default)]
 pub(super) struct Patrol {
-    /// Tables that were looked at.
+    /// The number of tables sampled so far.
     tables: usize,
     is_finding: bool,
 }
 
 impl Patrol {
-    /// Whether more had expired of the last table than was known.
+    /// Whether the last sample found more expired entries than were known.
     pub(super) fn is_finding(&self) -> bool {
         self.is_finding
     }
 }
 
 impl<F: Files> Store<F> {
-    /// Looks at the next table.
+    /// Samples the next table.
     pub(super) fn patrol(&self, patrol: &mut Patrol) {
         patrol.is_finding = false;
         let Some(rule) = &self.rule else { return };
@@ -49,7 +48,7 @@ impl<F: Files> Store<F> {
             return;
         };
         patrol.tables += 1;
-        // Damage is told to whoever needs the block.
+        // Ignore corruption here. A read that needs the block reports it.
         if let Ok(expired) = expired(&table.table, rule, PLACE_BLOCKS * self.options.block_bytes) {
             patrol.is_finding = expired > table.table.expired();
             table.table.note_expired(expired);
@@ -57,7 +56,7 @@ impl<F: Files> Store<F> {
     }
 }
 
-/// About how much of a table has expired, in hundredths, by so many bytes in each place.
+/// Estimates the expired percentage of a table, from samples of `place_bytes` each.
 fn expired<F: Files>(
     table: &Table<F>,
     rule: &ReclaimRule,
@@ -68,7 +67,7 @@ fn expired<F: Files>(
     for first in (0..table.blocks()).step_by(step) {
         let mut read_bytes = 0;
         for number in first..table.blocks().min(first + step) {
-            // The last block ends beyond what is enough.
+            // The last block may extend beyond the sample.
             let block = table.block_ahead(number, (&mut ahead, place_bytes + place_bytes / 2))?;
             for entry in (0..block.count()).filter_map(|number| block.entry(number)) {
                 let (key, Some(value)) = (block.key(entry), block.value(entry)) else { continue };
@@ -84,7 +83,7 @@ fn expired<F: Files>(
     Ok(u8::try_from(expired * 100 / seen.max(1)).unwrap_or(100))
 }
 
-/// What would go of an entry. A rule that panics has not judged.
+/// Returns the bytes that the rule would free in an entry, or 0 if the rule panics.
 fn expired_bytes(rule: &ReclaimRule, key: &[u8], value: &[u8]) -> usize {
     match catch_unwind(AssertUnwindSafe(|| rule(key, value))) {
         Ok(Reclaim::Remove) => key.len() + value.len(),

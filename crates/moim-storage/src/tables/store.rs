@@ -23,17 +23,17 @@ use crate::{Family, ReclaimRule, StorageError};
 /// A deleted range: from, to.
 pub(super) type Erased = (Family, Bytes, Bytes);
 
-/// See the module's documentation.
+/// The state that readers, flushes and compactions share.
 pub(super) struct Store<F: Files> {
     pub(super) files: F,
     pub(super) options: TableOptions,
     pub(super) rule: Option<ReclaimRule>,
-    /// Locked for moments only, never while anything is read or written.
+    /// Locked only briefly, and never during I/O.
     version: RwLock<Arc<Version<F>>>,
     changing: Mutex<Changing<F>>,
     pub(super) cache: BlockCache,
     pub(super) buffers: BufferPool,
-    /// Of indexes and filters.
+    /// The size of all indexes and filters.
     resident_bytes: AtomicU64,
     /// The number of the next table.
     next: AtomicU64,
@@ -45,31 +45,31 @@ pub(super) struct Store<F: Files> {
     pub(super) counters: TableCounters,
 }
 
-/// What only whoever changes the version needs.
+/// The state that is needed only for changing the version.
 pub(super) struct Changing<F: Files> {
     has_log: bool,
-    /// Ranges that were deleted since the compaction began that runs.
+    /// The ranges deleted since the running compaction began.
     pub(super) erased: Vec<Erased>,
-    /// Tables that no version has any more, but readers may.
+    /// Tables that have left the current version but may still have readers.
     gone: Vec<Arc<Table<F>>>,
-    /// Files of tables that never came in force.
+    /// The numbers of tables that were written but never installed.
     discarded: Vec<u64>,
-    /// Why nothing may be changed any more.
+    /// The error that has stopped all changes.
     failure: Option<StorageError>,
 }
 
 impl<F: Files> Changing<F> {
-    /// Why nothing may be changed any more.
+    /// Returns the error that has stopped all changes, if any.
     pub(super) fn check(&self) -> Result<(), StorageError> {
         self.failure.clone().map_or(Ok(()), Err)
     }
 
-    /// From now on nothing may be changed: what is on disk is not known to be what is in force.
+    /// Stops all changes, because the state on disk may differ from the current version.
     pub(super) fn fail(&mut self, error: StorageError) {
         self.failure.get_or_insert(error);
     }
 
-    /// A table is not to come in force.
+    /// Marks an uninstalled table for removal.
     pub(super) fn discard(&mut self, number: u64) {
         self.discarded.push(number);
     }
@@ -88,7 +88,7 @@ impl<F: Files> Changing<F> {
     }
 }
 
-/// What is counted since the start.
+/// Counters since the start.
 #[derive(Debug, Default)]
 pub(super) struct TableCounters {
     pub(super) filter_hits: AtomicU64,
@@ -104,7 +104,7 @@ pub(super) struct TableCounters {
 }
 
 impl TableCounters {
-    /// Counts tables that a filter has ruled out, and those that it has not and that had nothing.
+    /// Counts the tables that filters have ruled out, and the false positives.
     pub(super) fn note_filters(&self, hits: u64, false_hits: u64) {
         self.filter_hits.fetch_add(hits, Ordering::Relaxed);
         if false_hits > 0 {
@@ -112,7 +112,7 @@ impl TableCounters {
         }
     }
 
-    /// Counts what is told to a caller.
+    /// Counts an error before it is returned.
     pub(super) fn noted<O>(&self, outcome: Result<O, StorageError>) -> Result<O, StorageError> {
         let counter = match &outcome {
             Ok(_) => None,
@@ -128,14 +128,14 @@ impl TableCounters {
 }
 
 impl<F: Files> Store<F> {
-    /// Opens what is there, or begins anew where nothing is.
+    /// Opens or creates the store.
     pub(super) fn open(
         files: F,
         options: TableOptions,
         rule: Option<ReclaimRule>,
     ) -> Result<Self, StorageError> {
-        // The last process may have died before it knew that the manifest's name was durable. With the tables gone that this
-        // one does without, the one before it must not come back.
+        // The previous process may have died before the manifest's rename was durable. Sync before removing unlisted
+        // tables, which the older manifest would need.
         files.sync()?;
         let current = manifest::read(&files)?;
         let is_settled = current.as_ref().is_some_and(|current| current.is_whole);
@@ -151,7 +151,7 @@ impl<F: Files> Store<F> {
             let Some(number) = table::number(&name) else { continue };
             next = next.max(number + 1);
             if !named.contains(&number) {
-                // What an end without warning has left of a flush or a compaction.
+                // A crash during a flush or a compaction has left this file.
                 files.remove(&name)?;
             }
         }
@@ -185,7 +185,7 @@ impl<F: Files> Store<F> {
         Ok(store)
     }
 
-    /// What is in force now.
+    /// The current version.
     pub(super) fn version(&self) -> Arc<Version<F>> {
         Arc::clone(&self.version.read())
     }
@@ -194,7 +194,7 @@ impl<F: Files> Store<F> {
         self.changing.lock()
     }
 
-    /// Puts another version in force, durably, or leaves everything as it is.
+    /// Installs a new version atomically and durably.
     pub(super) fn change(
         &self,
         changing: &mut Changing<F>,
@@ -221,7 +221,7 @@ impl<F: Files> Store<F> {
         Ok(())
     }
 
-    /// Counts indexes and filters, and leaves them room.
+    /// Subtracts the size of indexes and filters from the block cache's budget.
     fn leave_room(&self) {
         let bytes = self.version().tables().map(|table| table.table.memory_bytes()).sum();
         self.resident_bytes.store(bytes, Ordering::Relaxed);
@@ -238,14 +238,14 @@ impl<F: Files> Store<F> {
         self.counters.stalled.load(Ordering::Relaxed) > 0 || self.changing().check().is_err()
     }
 
-    /// Makes a copy of what is in force, by links.
+    /// Copies the current version with hard links.
     pub(super) fn checkpoint(&self, directory: &Path) -> Result<(), StorageError> {
         if exists(directory) {
             let what = format!("copy to {}: it exists already", directory.display());
             return Err(StorageError::Io(what));
         }
         let copy = self.files.beside(directory)?;
-        // As long as this is held, none of its tables go.
+        // Holding the version keeps its tables from being removed.
         let version = self.version();
         for table in version.tables() {
             self.files.link(&table::name(table.table.number), &copy)?;
@@ -257,7 +257,7 @@ impl<F: Files> Store<F> {
         })
     }
 
-    /// Removes files that nobody reads any more. Not where it is not known what is in force on disk.
+    /// Removes the files that have no readers left. Does nothing if the state on disk is unknown.
     pub(super) fn sweep(&self) {
         let mut changing = self.changing();
         if changing.check().is_err() {
@@ -271,7 +271,7 @@ impl<F: Files> Store<F> {
         drop(changing);
         for table in gone {
             self.cache.forget(table.number, table.blocks());
-            // What stays is found and removed at the next start.
+            // If this fails, the next start removes the file.
             drop(self.files.remove(&table::name(table.number)));
             table.release();
         }
@@ -286,7 +286,7 @@ impl<F: Files> Store<F> {
         TableWriter::new(&self.files, number, self.options.block_bytes)
     }
 
-    /// Ends a table; its file goes if that fails.
+    /// Finishes a table. After a failure, its file is removed.
     pub(super) fn end_table(&self, writer: TableWriter<F>) -> Result<Table<F>, StorageError> {
         let number = writer.number();
         let table = writer.finish();
@@ -296,7 +296,7 @@ impl<F: Files> Store<F> {
         table
     }
 
-    /// Deletes a range that is not empty in all that there is.
+    /// Deletes a non-empty range from all tables.
     pub(super) fn erase(
         &self,
         family: Family,

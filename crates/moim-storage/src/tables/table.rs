@@ -16,47 +16,47 @@ use super::index::BlockIndex;
 use crate::StorageError;
 use crate::files::{File, Files};
 
-/// Begins the last bytes of a table.
+/// The start of a table's footer.
 const MAGIC: &[u8] = b"MoimTab1";
 
 /// [`MAGIC`], length and checksum of index and filter.
 const TAIL_BYTES: usize = 16;
 
-/// Written and synced at once. A sync of the log waits for what the disk has been given before it: a millisecond for this much.
+/// The bytes written and synced at once. A sync of the log queues behind them, for about 1 ms.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// What a file of a table is called.
+/// The file name of a table.
 pub(super) fn name(number: u64) -> String {
     format!("{number:08}.table")
 }
 
-/// The number of a table by the name of its file.
+/// Parses a table's number from its file name.
 pub(super) fn number(name: &str) -> Option<u64> {
     name.strip_suffix(".table")?.parse().ok()
 }
 
-/// See the module's documentation.
+/// An immutable sorted table.
 pub(super) struct Table<F: Files> {
-    /// Never given twice.
+    /// Numbers are never reused.
     pub(super) number: u64,
     /// Bytes of its file.
     pub(super) bytes: u64,
     pub(super) first: Bytes,
     pub(super) last: Bytes,
-    /// Deletions included.
+    /// The number of entries, including deletions.
     pub(super) entries: u64,
     pub(super) deletions: u64,
     index: BlockIndex,
     filter: Filter,
     file: Arc<F::File>,
-    /// The part that was found to have expired, in hundredths.
+    /// The estimated percentage that has expired.
     expired: AtomicU8,
-    /// Whether any of its blocks was put into the block cache. Otherwise nobody needs to look there.
+    /// Whether any block was ever cached. If not, reads skip the block cache.
     was_cached: AtomicBool,
 }
 
 impl<F: Files> Table<F> {
-    /// Opens a table that is there.
+    /// Opens an existing table.
     pub(super) fn open(files: &F, number: u64, bytes: u64) -> Result<Self, StorageError> {
         let damaged = |what| StorageError::Corruption(format!("{}: {what}", name(number)));
         let file = files.open(&name(number))?;
@@ -102,7 +102,7 @@ impl<F: Files> Table<F> {
         })
     }
 
-    /// How much of it was found to have expired, in hundredths.
+    /// The estimated percentage that has expired.
     pub(super) fn expired(&self) -> u8 {
         self.expired.load(Ordering::Relaxed)
     }
@@ -120,27 +120,27 @@ impl<F: Files> Table<F> {
         self.was_cached.store(true, Ordering::Relaxed);
     }
 
-    /// Its file was removed, and nobody reads it any more.
+    /// Frees the space of a removed table that has no readers.
     pub(super) fn release(&self) {
         self.file.release();
     }
 
-    /// What it takes in memory, blocks apart.
+    /// The size in memory, without cached blocks.
     pub(super) fn memory_bytes(&self) -> u64 {
         (size_of::<Self>() + self.index.bytes() + self.filter.bytes().len()) as u64
     }
 
-    /// Whether it may hold a key. If not, it does not.
+    /// Whether the table may hold a key. There are no false negatives.
     pub(super) fn may_hold(&self, key: KeyHash) -> bool {
         self.filter.may_hold(key)
     }
 
-    /// It is about to be asked whether it may hold a key.
+    /// Prefetches for [`Self::may_hold`].
     pub(super) fn prefetch_filter(&self, key: KeyHash) {
         self.filter.prefetch(key);
     }
 
-    /// A key is about to be sought.
+    /// Prefetches for [`Self::seek`].
     pub(super) fn prefetch_index(&self, key: &[u8]) {
         self.index.prefetch(key);
     }
@@ -173,7 +173,7 @@ impl<F: Files> Table<F> {
         Block::unpack_into(&mut buffers.unpacked, &buffers.stored, (self.number, place))
     }
 
-    /// The same, if the operating system has it in memory.
+    /// Reads a block only if it is in the page cache.
     pub(super) fn block_at_once<'read>(
         &self,
         number: usize,
@@ -204,7 +204,8 @@ impl<F: Files> Table<F> {
         })
     }
 
-    /// Reads a block out of what was read ahead; if it is not there, reads ahead anew, so many bytes at least.
+    /// Reads a block from the read-ahead buffer. On a miss, it refills the buffer with at least the given number of
+    /// bytes.
     pub(super) fn block_ahead(
         &self,
         number: usize,
@@ -221,14 +222,14 @@ impl<F: Files> Table<F> {
         } else {
             let more = self.file.read(place, ahead_bytes.max(bytes))?;
             *ahead = Ahead { place, bytes: more.into() };
-            // Cut off: the checksum tells.
+            // The file is truncated, which the checksum will report.
             in_it(ahead).unwrap_or_else(|| ahead.bytes.clone())
         };
         Block::unpack(&stored, (self.number, place))
     }
 }
 
-/// What a block is read into, and unpacked. One block after the other takes their place.
+/// Reusable buffers for reading and decompressing a block.
 #[derive(Debug, Default)]
 pub(super) struct Buffers {
     stored: Vec<u8>,
@@ -236,13 +237,13 @@ pub(super) struct Buffers {
 }
 
 impl Buffers {
-    /// What they take in memory.
+    /// The size in memory.
     pub(super) fn bytes(&self) -> usize {
         self.stored.capacity() + self.unpacked.capacity()
     }
 }
 
-/// What was read of a table at once.
+/// A read-ahead buffer.
 #[derive(Debug, Default)]
 pub(super) struct Ahead {
     place: u64,
@@ -336,7 +337,7 @@ impl<F: Files> TableWriter<F> {
         self.file.sync()
     }
 
-    /// Ends the table, which has at least one entry, durably but for its name.
+    /// Finishes a non-empty table and syncs its file, but not the directory.
     pub(super) fn finish(mut self) -> Result<Table<F>, StorageError> {
         self.end_block()?;
         self.index.end(self.written_bytes + self.out.len() as u64);

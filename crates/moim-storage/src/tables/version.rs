@@ -21,11 +21,11 @@ use crate::memtable::Ranges;
 /// Level 0 and six below.
 pub(super) const LEVELS: usize = 7;
 
-/// A table without the ranges that were deleted since it was written, or that have gone on into a lower level.
+/// A table without the ranges that have since been deleted or compacted into a lower level.
 pub(super) struct TableRef<F: Files> {
     pub(super) table: Arc<Table<F>>,
     pub(super) erased: Arc<Ranges>,
-    /// No key that is left is below this one.
+    /// A lower bound on the remaining keys.
     pub(super) first: Bytes,
     /// About how much of the table is erased.
     pub(super) erased_bytes: u64,
@@ -48,7 +48,7 @@ impl<F: Files> TableRef<F> {
         Self { table, erased: Arc::default(), first, erased_bytes: 0 }
     }
 
-    /// Without some ranges, none of which is empty.
+    /// Excludes some non-empty ranges.
     pub(super) fn without(mut self, ranges: &[(&Bytes, &Bytes)]) -> Self {
         let meets =
             |(from, to): &&(&Bytes, &Bytes)| **from <= self.table.last && **to > self.table.first;
@@ -87,13 +87,13 @@ impl<F: Files> TableRef<F> {
         self.bytes() / 100 * u64::from(self.table.expired())
     }
 
-    /// Whether it may hold anything from one key up to another, that one included.
+    /// Whether the table overlaps `first..=last`.
     pub(super) fn meets(&self, first: &[u8], last: &[u8]) -> bool {
         compare(&self.first, last).is_le() && compare(first, self.last()).is_le()
     }
 }
 
-/// Tables that follow each other, or the runs of level 0.
+/// Sorted, disjoint tables, or the runs of level 0.
 pub(super) type Level<F> = Arc<Vec<TableRef<F>>>;
 
 /// The tables of one family.
@@ -117,7 +117,7 @@ impl<F: Files> Levels<F> {
         self.0.iter().flat_map(|level| level.iter())
     }
 
-    /// The runs of level 0, newest first. The tables of one are numbered as their keys go, above those of all runs before it.
+    /// The runs of level 0, newest first. A run's tables are numbered in key order, above those of all older runs.
     pub(super) fn runs(&self) -> impl Iterator<Item = Range<usize>> {
         let tables = &self.0[0][..];
         let mut start = 0;
@@ -132,7 +132,7 @@ impl<F: Files> Levels<F> {
         })
     }
 
-    /// Those that may hold a key, newest first.
+    /// The tables that may hold a key, newest first.
     pub(super) fn holders<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a TableRef<F>> {
         let runs = self.0[0].iter();
         let below = self.0[1..].iter().filter_map(move |level| {
@@ -142,7 +142,7 @@ impl<F: Files> Levels<F> {
         runs.chain(below).filter(move |table| table.meets(key, key))
     }
 
-    /// Adds a table to a level other than 0, where it belongs.
+    /// Inserts a table in key order into a level other than 0.
     pub(super) fn insert(&mut self, level: usize, table: TableRef<F>) {
         let tables = Arc::make_mut(&mut self.0[level]);
         let at = tables.partition_point(|other| other.first < table.first);
@@ -158,7 +158,7 @@ impl<F: Files> Levels<F> {
         })
     }
 
-    /// Without some ranges, none of which is empty.
+    /// Excludes some non-empty ranges from all tables.
     pub(super) fn without(&self, ranges: &[(&Bytes, &Bytes)]) -> Self {
         let left = |level: &Level<F>| {
             let left = level.iter().map(|table| table.clone().without(ranges));

@@ -19,14 +19,13 @@ pub(crate) fn open_with(
     options: LsmOptions,
     rule: Option<ReclaimRule>,
 ) -> Result<DiskLsm, StorageError> {
-    // Small enough that data go past the cache.
+    // The cache is smaller than the data.
     let tables = TableOptions { cache_bytes: 8 << 20, ..TableOptions::default() };
     DiskLsm::open_directory(directory, &tables, options, rule)
 }
 
-/// A copy of a directory and what is beneath it as it is at one moment, which is what a crash leaves: taken again if a
-/// flush or a compaction has changed anything meanwhile. (A list of tables that is newer than the tables beside it is
-/// nothing that a disk could hold.)
+/// Copies a directory tree as a crash would leave it. It retries if a flush or a compaction has changed files
+/// meanwhile, because the manifest might not match the tables.
 pub(crate) fn copy(home: &Path) -> tempfile::TempDir {
     for _ in 0..COPIES_MAX {
         let before = state(home);
@@ -63,7 +62,7 @@ fn copy_into(from: &Path, to: &Path) {
             fs::create_dir(&to).unwrap();
             copy_into(&entry.path(), &to);
         } else if entry.file_name() != "lock" {
-            // Files come and go beneath the feet of who lists them.
+            // A file may be removed after it was listed.
             fs::copy(entry.path(), to).ok();
         }
     }

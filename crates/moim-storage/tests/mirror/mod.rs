@@ -55,7 +55,7 @@ fn write() -> impl Strategy<Value = Write> {
         1 => (family(), 1..3_usize, 0..30_usize, 0..4_usize, any::<u8>()).prop_map(
             |(family, key_bytes, value_bytes, count, seed)| {
                 let bytes = (0..count * (key_bytes + value_bytes)).map(|at| {
-                    // Keys of the few that there are: the others' bytes do not matter.
+                    // Use only the bytes that occur in generated keys.
                     [0, 1, b'a', 0xff][(at * 7 + usize::from(seed)) / 3 % 4]
                 });
                 let entries = bytes.collect::<Vec<_>>().into();
@@ -73,7 +73,7 @@ fn family() -> impl Strategy<Value = Family> {
     prop::sample::select(&Family::ALL)
 }
 
-/// Few keys, so that they meet; with the bytes at which orders go wrong.
+/// Generates few keys, so that they collide, from bytes that expose ordering bugs.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(prop::sample::select(&[0_u8, 1, b'a', 0xff]), 0..4)
 }
@@ -120,7 +120,7 @@ fn compare(open: Open, steps: Vec<Step>, limit: PageLimit) -> Result<(), TestCas
     Ok(())
 }
 
-/// Keys that are asked for together, deleted ones and those of other families among them.
+/// Compares a read of many keys, including deleted keys and keys of other families.
 fn compare_together(
     it: &Subject,
     family: Family,

@@ -14,15 +14,15 @@ pub(crate) const TOP: &[u8] = &[0xff; 40];
 /// Opens a fresh engine.
 pub(crate) type Open = fn(Option<ReclaimRule>) -> Subject;
 
-/// The engine and what belongs to it. An engine is `None` only while it is being reopened.
+/// An engine with its files. The engine is `None` only while it is being reopened.
 pub(crate) enum Subject {
     /// The reference.
     Memory(MemoryEngine),
-    /// Log and memory tables of our own over tables in memory.
+    /// The log and memory tables above the memory engine.
     Lsm { engine: Option<MemoryLsm>, rule: Option<ReclaimRule>, files: MemoryFiles },
-    /// All of our own, in memory and without a thread.
+    /// The full engine on simulated files, without threads.
     Tables { engine: Option<TableLsm>, rule: Option<ReclaimRule>, files: MemoryFiles },
-    /// The same on disk, with its threads.
+    /// The full engine on disk, with its threads.
     DiskLsm {
         engine: Option<Box<DiskLsm>>,
         rule: Option<ReclaimRule>,
@@ -85,7 +85,7 @@ impl Subject {
         }
     }
 
-    /// Shows every entry to the rule.
+    /// Runs the rule on every entry.
     pub(crate) fn show_all_to_rule(&self) {
         match self {
             Self::Memory(_) => {}
@@ -95,7 +95,7 @@ impl Subject {
         }
     }
 
-    /// Shows every entry to the rule and carries out what it says.
+    /// Runs the rule on every entry and applies its decisions.
     pub(crate) fn reclaim_all(&self) {
         self.show_all_to_rule();
         self.engine().reclaim(usize::MAX).unwrap();
@@ -132,7 +132,7 @@ pub(crate) fn delete_range(family: Family, from: &'static [u8], to: &'static [u8
     Write::DeleteRange { family, from: from.into(), to: to.into() }
 }
 
-/// Small enough that some checks fill it, and the write that finds it full writes it out.
+/// The memory table is small, so that some checks fill it and cause a flush.
 fn open_lsm(files: &MemoryFiles, tables: MemoryEngine, rule: Option<ReclaimRule>) -> MemoryLsm {
     LsmEngine::open(files.clone(), tables, small(), rule).unwrap()
 }

@@ -45,7 +45,7 @@ fn new_tables(home: &TempDir) -> Found {
     (tables.has_log(), records.collect())
 }
 
-/// Ends it at the given word about how far it is, as a kill would; answers whether it came to that.
+/// Stops the conversion at the given progress report, as a kill would. Returns whether it got that far.
 fn interrupt(conversion: &Conversion, at_word: usize) -> bool {
     let mut words = 0;
     let run = || {
@@ -92,7 +92,7 @@ fn whoever_is_interrupted_goes_on() {
     }
 }
 
-/// An earlier version may have changed anything meanwhile. It begins a new manifest each time.
+/// An older release may have run between two attempts. It starts a new manifest each time.
 #[test]
 fn what_was_written_since_is_not_left_out() {
     let home = copy("rocksdb");

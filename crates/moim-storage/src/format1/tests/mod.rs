@@ -19,15 +19,15 @@ use crate::files::memory::MemoryFiles;
 
 const ROUNDS: [(&str, usize); 2] = [("rocksdb", 7), ("lsm", 5)];
 
-/// Bytes of an object before its value, if it has one (`docs/disk-format.md`).
+/// The offset of the value in a stored object (`docs/disk-format.md`).
 const VALUE_AT: usize = 54;
-/// Bytes of a key before the user's.
+/// The offset of the user's key in a stored key.
 const KEY_AT: usize = 10;
 
-/// Every byte would take a debug build half a minute.
+/// Testing every byte would take half a minute in a debug build.
 const STEP_BYTES: usize = 5;
 
-/// Whether there is a log of Moim's own, and all that is live.
+/// Whether there is a Moim commit log, and all live records.
 type Found = (bool, Vec<(Family, Bytes, Bytes)>);
 
 fn path(name: &str) -> PathBuf {
@@ -85,7 +85,7 @@ fn every_key_is_there_with_its_newest_value() {
         assert_eq!(has_log, name == "lsm");
         assert!(records.is_sorted_by(|a, b| (a.0, &a.1) < (b.0, &b.1)));
         let text = |bytes: &Bytes, from| String::from_utf8(bytes[from..].to_vec()).unwrap();
-        // The second field is when it expires.
+        // The second field is the expiry time.
         let is_value = |object: &Bytes| object[1] == 1 && object[2..10] == [0; 8];
         let values = records.iter().filter(|(family, ..)| *family == Family::Data);
         let values = values.filter(|(.., object)| is_value(object));
@@ -119,7 +119,7 @@ fn a_log_that_does_not_fit_in_memory_is_read_in_parts() {
     }
 }
 
-/// Wherever a bit flips, what is read is told or as before.
+/// After any bit flip, a read returns an error or the original records.
 #[test]
 fn no_flipped_byte_changes_a_record() {
     for (name, _) in ROUNDS {
@@ -157,7 +157,7 @@ fn files_that_are_gone_or_cut_off_are_told() {
             let damaged = files.contents_clone();
             write(&damaged, &file, &content[..length]);
             match read(&damaged, usize::MAX) {
-                // What a crash may do to the end of a log is forgiven.
+                // A truncated log is accepted, because a crash can cause it.
                 Ok(_) => assert!(kind(&file) != "sst", "{file} of {length} bytes"),
                 Err(error) => assert!(matches!(error, StorageError::Corruption(_)), "{error}"),
             }

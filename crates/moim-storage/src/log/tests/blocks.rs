@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A log with one segment of so many blocks for records, after these groups, each synced alone.
+/// Returns a log with one segment of `blocks` blocks, after appending and syncing each group.
 fn synced_alone(blocks: u64, groups: &[usize]) -> (MemoryFiles, CommitLog<MemoryFiles>) {
     let segment_bytes = (blocks + 1) * BLOCK_BYTES as u64;
     let mut history = History::with(LogOptions { segment_bytes, ..OPTIONS });
@@ -15,7 +15,7 @@ fn synced_alone(blocks: u64, groups: &[usize]) -> (MemoryFiles, CommitLog<Memory
 
 #[test]
 fn a_synced_record_touches_as_few_blocks_as_it_can() {
-    // Of 2,208, 2,208, 160, 4,352 and 3,680 bytes: the second and the last begin a block.
+    // The records have 2,208, 2,208, 160, 4,352 and 3,680 bytes. The second and the last start a new block.
     let groups = [2_150, 2_150, 100, 4_300, 3_600];
     let ends = [2_208, 4_096 + 2_208, 4_096 + 2_368, 4_096 + 6_720, 3 * 4_096 + 3_680];
     for (count, end) in (1..).zip(ends) {

@@ -16,10 +16,10 @@ use crate::{Durability, Family, Write};
 
 const OPTIONS: LogOptions = LogOptions { segment_bytes: 8 << 10, log_bytes_max: 48 << 10, seed: 1 };
 
-/// Segments of several blocks, so that records may begin with the next.
+/// Segments of several blocks, so that a record can skip to the next block.
 const WIDE: LogOptions = LogOptions { segment_bytes: 20 << 10, log_bytes_max: 80 << 10, seed: 1 };
 
-/// A group that can be told from all others.
+/// Returns a group that its number identifies.
 fn group(number: u64, bytes: usize) -> Vec<Batch> {
     let value = [&number.to_be_bytes()[..], &vec![number.to_be_bytes()[7]; bytes]].concat();
     vec![vec![Write::Put { family: Family::Data, key: Bytes::from("k"), value: value.into() }]]
@@ -44,7 +44,7 @@ fn open_with(files: &MemoryFiles, options: LogOptions) -> Opened {
     Ok((log, numbers))
 }
 
-/// xorshift*: what a crash does must be the same when it is looked at again.
+/// xorshift*, so that crashes are reproducible.
 fn chance(seed: u64) -> impl FnMut(u64) -> u64 {
     let mut state = seed | 1;
     move |bound| {
@@ -55,7 +55,7 @@ fn chance(seed: u64) -> impl FnMut(u64) -> u64 {
     }
 }
 
-/// A log, and what must be in it.
+/// A log and its expected content.
 struct History {
     files: MemoryFiles,
     options: LogOptions,
@@ -66,7 +66,7 @@ struct History {
     released: Vec<u64>,
     synced: usize,
     appended: u64,
-    /// How many groups the record before the last, and the last, said to have been synced.
+    /// The number of groups that each of the last two records confirms as synced.
     witnessed: [usize; 2],
 }
 
@@ -103,7 +103,7 @@ impl History {
         self.synced = self.groups.len();
     }
 
-    /// A crash while a group is written through to the disk. Its first block holds others, which are durable.
+    /// Crashes during the synchronous write of a group, whose first block also holds durable groups.
     fn crash_in_append(&mut self, bytes: usize, fate: Fate, seed: u64) {
         self.try_append_synced(bytes, Some(Fault::Syncs)).unwrap_err();
         self.crash(fate, seed);
@@ -131,7 +131,7 @@ impl History {
         self.synced = self.groups.len();
     }
 
-    /// A flush: all is in tables.
+    /// Simulates a flush of all groups.
     fn release(&mut self) {
         self.sync();
         let life = self.log().seal();
@@ -141,12 +141,12 @@ impl History {
         self.witnessed = [0; 2];
     }
 
-    /// As after a while without a write.
+    /// Trims the log as after an idle period.
     fn trim(&mut self) {
         while self.log().trim(Spare::Any).unwrap() {}
     }
 
-    /// A segment is filled in so many steps at the most, while others are appended to if that takes more than one.
+    /// Prepares a segment for at most `steps` steps, and appends groups between them.
     fn prepare(&mut self, steps: usize, bytes: usize) {
         let Some(mut preparation) = self.log().begin_preparing().unwrap() else { return };
         for _ in 0..steps {
@@ -175,7 +175,7 @@ impl History {
         assert!(before.starts_with(&recovered), "{recovered:?} is not the beginning of {before:?}");
         assert!(recovered.len() >= self.synced, "{recovered:?} of {before:?}, {}", self.synced);
         self.groups.truncate(recovered.len());
-        // What is served from now on must not go away either.
+        // The recovered groups must survive later crashes too.
         self.synced = recovered.len();
         self.witnessed = [recovered.len(); 2];
     }
@@ -186,12 +186,12 @@ impl History {
         self.crash(Fate::Lost, 0);
     }
 
-    /// All ways in which one bit can flip, on copies: `at_least` groups are there, or damage is reported.
+    /// Flips one bit in a copy. Opening must recover `at_least` groups or report corruption.
     fn flip(&self, file: usize, bit: usize, at_least: usize) {
         let files = self.files.contents_clone();
         let contents = files.contents();
         let (name, content) = &contents[file % contents.len()];
-        // Most of a segment is not yet written: the beginning is where the bits are that matter.
+        // Most of a segment is unused, so flip a bit in the used part.
         let used = content.iter().rposition(|byte| *byte != 0).unwrap_or(0) + 1;
         files.flip(name, bit % (used * 8));
         match open_with(&files, self.options) {
@@ -199,7 +199,7 @@ impl History {
             Err(other) => panic!("{other}"),
             Ok((_, recovered)) => {
                 let all: Vec<u64> = self.groups.iter().copied().collect();
-                // Until something follows, what is in tables may be replayed over them, to its end.
+                // Until a new group follows, a suffix of the flushed groups may be replayed again.
                 let is_replayed = all.is_empty() && self.released.ends_with(&recovered);
                 assert!(is_replayed || all.starts_with(&recovered), "{recovered:?} of {all:?}");
                 assert!(recovered.len() >= at_least, "{} of {at_least}: {name}", recovered.len());
@@ -295,7 +295,7 @@ proptest! {
         flips in prop::collection::vec((any::<usize>(), any::<usize>()), 40),
     ) {
         let history = play(options, &steps);
-        // The flip may hit the last record, and with it what it says of those before.
+        // The flip may destroy the last record, and with it the confirmation of earlier records.
         let at_least = history.witnessed[0];
         for (file, bit) in flips {
             history.flip(file, bit, at_least);
@@ -347,7 +347,7 @@ fn damage_in_the_middle_is_told_from_a_torn_end() {
     let witnessed = history.files.contents_clone();
     witnessed.flip("segment-000001", second * 8);
     assert!(matches!(open(&witnessed), Err(StorageError::Corruption(_))));
-    // Without it, the second might as well have been torn.
+    // Without the fourth, damage to the second looks like a torn write.
     history.files.crash(Fate::Lost, chance(1));
     history.files.flip("segment-000001", second * 8);
     assert_eq!(open(&history.files).unwrap().1, [1]);
@@ -357,7 +357,7 @@ fn damage_in_the_middle_is_told_from_a_torn_end() {
 fn what_a_failed_sync_has_left_in_the_cache_is_written_again_by_the_next_start() {
     let mut history = History::new();
     history.append_synced(100);
-    // Over the end of a segment: both files are in doubt.
+    // Cross the end of a segment, so that two files have unsynced records.
     (0..6).for_each(|_| history.append(2_000));
     history.files.fail(Some(Fault::Writeback));
     history.log().sync().unwrap_err();
@@ -511,7 +511,7 @@ fn a_full_disk_refuses_a_segment_and_nothing_else() {
         history.append(600);
     };
     assert!(matches!(full, StorageError::Full(_)), "{full}");
-    // What is in tables makes room.
+    // A flush makes room.
     history.release();
     history.append(600);
     history.crash(Fate::Lost, 1);
@@ -535,7 +535,7 @@ fn after_a_failed_sync_nothing_is_written() {
     assert!(history.log().close().is_err());
 }
 
-/// Such a disk needs room for everything, also to write the control file again: the log waits for it, and goes on.
+/// A copy-on-write file system needs space even to rewrite the control file. The log continues once there is space.
 #[test]
 fn a_disk_that_never_writes_in_place_may_be_full_for_a_while() {
     let files = MemoryFiles::default();

@@ -5,7 +5,7 @@ use super::*;
 use crate::log::record::Checksums;
 use crate::salvage::Ending;
 
-/// The first record takes so much, and the value of the second begins so far into it.
+/// The size of the first record, and the offset of the value in the second.
 const FIRST_BYTES: usize = 160;
 const BEFORE_VALUE_BYTES: usize = HEAD_BYTES + 11;
 
@@ -16,7 +16,8 @@ fn checksums(seed: u64) -> Checksums {
     history.log().segments[0].checksums()
 }
 
-/// What is replayed when the second record is torn, and its value has a record with these numbers where the next block begins.
+/// Replays a log whose second record is torn. Its value contains a forged record with these numbers at the next block
+/// boundary.
 fn replayed(checksums: Checksums, numbers: (u64, u64)) -> Result<Vec<u64>, StorageError> {
     let mut inner = Vec::new();
     record::encode(&mut inner, &group(99, 0));
@@ -33,7 +34,7 @@ fn replayed(checksums: Checksums, numbers: (u64, u64)) -> Result<Vec<u64>, Stora
     open_with(&history.files, WIDE).map(|(_, numbers)| numbers)
 }
 
-/// What somebody may try who knows all but the seed.
+/// The checksums that a client could guess without knowing the seed.
 fn guesses() -> [Checksums; 2] {
     [Checksums { salt: 0, ..checksums(WIDE.seed) }, checksums(0)]
 }

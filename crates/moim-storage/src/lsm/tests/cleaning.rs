@@ -35,7 +35,7 @@ fn the_log_is_cleaned_and_what_is_not_rewritten_is_in_it_again() {
     assert!(in_use_bytes <= 48 << 10, "{in_use_bytes}");
     rewritten(&engine, ROUNDS);
     assert!(state(engine.tables(), WHOLE).iter().all(Vec::is_empty), "nothing went to the tables");
-    // As after a crash: nobody closes the log.
+    // Simulate a crash by not closing the log.
     let files = files.contents_clone();
     drop(engine);
     rewritten(&open(&files, MemoryEngine::new(None)), ROUNDS);
@@ -49,13 +49,13 @@ fn a_thread_cleans_the_log_beside_writers() {
     engine.start_flusher().unwrap();
     rewrite(&engine, ROUNDS);
     rewritten(&engine, ROUNDS);
-    // Writers may have outrun it, and had the table flushed. A flush may end between these two.
+    // Writers may have outrun the cleaning and caused a flush, which may end between these two copies.
     let (files, tables) = (files.contents_clone(), engine.tables().inner.contents_clone());
     drop(engine);
     rewritten(&open(&files, tables), ROUNDS);
 }
 
-/// Segments are released only when what is wanted of them is durable elsewhere, even if nobody asks for a sync.
+/// Segments are released only when their live entries are durable elsewhere, even if no writer asks for a sync.
 #[test]
 fn a_crash_after_cleaning_loses_nothing_that_was_durable() {
     let files = MemoryFiles::default();
@@ -74,7 +74,7 @@ fn a_crash_after_cleaning_loses_nothing_that_was_durable() {
     assert_eq!(stats.compaction_written_bytes, 0, "{stats:?}");
 }
 
-/// Without a flusher writers clean, several at a time: none may release what it has not looked at.
+/// Without a flusher, several writers clean at once. Each may release only the segments that it has cleaned.
 #[test]
 fn writers_that_clean_at_once_lose_nothing() {
     let files = MemoryFiles::default();
@@ -90,7 +90,7 @@ fn writers_that_clean_at_once_lose_nothing() {
             });
         }
         for look in 0..300 {
-            // What a process that dies leaves. A flush may end between the two.
+            // Copy the state as a killed process would leave it. A flush may end between the two copies.
             let (left, tables) = (files.contents_clone(), engine.tables().inner.contents_clone());
             let left = open(&left, tables);
             let held = left.get(Family::Data, &1_000_u64.to_be_bytes()).unwrap();
@@ -130,11 +130,11 @@ fn a_deleted_range_goes_to_the_tables() {
     assert_eq!(engine.get(Family::Data, &7_u64.to_be_bytes()).unwrap(), None);
 }
 
-/// What is idle is written out by the thread, and the log's segments go.
+/// The flusher flushes an idle table and deletes the log's segments.
 #[test]
 fn what_rests_goes_to_the_tables() {
     let files = MemoryFiles::default();
-    // So large a log is not cleaned. Otherwise that might come last, and leave too little to be worth writing out.
+    // The log is too large to be cleaned. A final cleaning could leave too little to be worth a flush.
     let options =
         LsmOptions { idle_after: Duration::ZERO, log_bytes_max: 1 << 20, ..open_options() };
     let tables = TornTables::new(MemoryEngine::new(None));
@@ -157,7 +157,7 @@ fn what_rests_goes_to_the_tables() {
     assert!(engine.get(Family::Data, &1_u64.to_be_bytes()).unwrap().is_some());
 }
 
-/// What a deleted range covers in the tables takes room until it gets there.
+/// A deleted range frees space in the tables only after it is flushed.
 #[test]
 fn a_deleted_range_gets_to_the_tables_though_little_is_written() {
     let options = LsmOptions { idle_after: Duration::ZERO, ..open_options() };

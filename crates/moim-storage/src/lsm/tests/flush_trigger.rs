@@ -3,7 +3,7 @@
 
 use super::*;
 
-/// Writes these keys with a value each that it hands over and keeps.
+/// Writes these keys, and returns references to their values.
 fn write_shared(engine: &Subject, keys: Range<u64>) -> Vec<Bytes> {
     let value = |key: u64| Bytes::from(vec![u8::try_from(key % 251).unwrap(); 200]);
     let values: Vec<_> = keys.clone().map(value).collect();

@@ -18,7 +18,7 @@ use crate::memory::MemoryEngine;
 const WHOLE: PageLimit = PageLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
 const TOP: &[u8] = &[0xff; 8];
 
-/// Tables that take some families of a run only, a bit each, and then have no room, as often as they are told to.
+/// Tables that ingest only the families in a bit mask and then report a full disk, a set number of times.
 struct TornTables {
     inner: MemoryEngine,
     torn: AtomicUsize,
@@ -124,7 +124,7 @@ enum Step {
     Apply(Vec<Batch>, Durability),
     Sync,
     Flush,
-    /// A flush of which these families get into the tables, a bit each.
+    /// A flush that ingests only the families in this bit mask.
     Tear(usize),
     DropRange(Family, Vec<u8>, Vec<u8>),
     Crash(Fate, u64),
@@ -186,12 +186,12 @@ fn state(engine: &dyn Engine, limit: PageLimit) -> State {
     Family::ALL.into_iter().map(family).collect()
 }
 
-/// The engine, what it must hold, and what it may have held since the last sync.
+/// The engine, its expected state, and its states since the last sync.
 struct Play {
     files: MemoryFiles,
     engine: Option<Subject>,
     model: MemoryEngine,
-    /// The states after each group since the last sync, that one first.
+    /// The state at the last sync, followed by the state after each later group.
     possible: Vec<State>,
     limit: PageLimit,
 }
@@ -261,10 +261,10 @@ impl Play {
         self.possible.drain(..self.possible.len() - 1);
     }
 
-    /// The machine dies: what comes back is one of the states since the last sync.
+    /// Simulates a power loss. The recovered state must be one of those since the last sync.
     fn crash(&mut self, fate: Fate, mut seed: u64) {
         let tables = self.engine().tables().inner.contents_clone();
-        // Closing writes a mark, which no crash does: it goes to a copy.
+        // Continue with a copy, because closing writes a mark that a crash would not.
         let files = self.files.contents_clone();
         self.engine = None;
         self.files = files;
@@ -396,7 +396,8 @@ fn a_thread_flushes_and_writers_wait_for_it_at_the_bound() {
     }
 }
 
-/// Without a flusher several writers may wait to flush one table. Who comes last finds it gone, and the next one frozen.
+/// Without a flusher, several writers may wait to flush one table. The last one finds it gone and the next table
+/// frozen.
 #[test]
 fn a_flush_that_comes_late_leaves_the_next_table_alone() {
     let engine = open(&MemoryFiles::default(), MemoryEngine::new(None));

@@ -11,7 +11,7 @@ fn value(number: u64) -> Vec<u8> {
     KeyValue(number).flat_map(u64::to_be_bytes).take(30).collect()
 }
 
-/// Numbers that compression does not make small.
+/// Generates incompressible data.
 struct KeyValue(u64);
 
 impl Iterator for KeyValue {
@@ -40,7 +40,7 @@ fn filled() -> MemoryFiles {
     files
 }
 
-/// Reads everything, key by key and as a whole. Answers whether damage was told.
+/// Reads all keys, singly and by a scan. Returns whether corruption was reported.
 fn judge(tables: &TableEngine<MemoryFiles>, what: &str) -> bool {
     let mut is_told = false;
     for key in 0..KEYS {
@@ -132,7 +132,7 @@ fn files_that_are_gone_or_cut_off_are_damage() {
     }
 }
 
-/// Whoever writes hears of damage that a compaction met: nothing more can be written then.
+/// Corruption that a compaction finds stops all writes, and writers get the error.
 #[test]
 fn damage_that_ends_compactions_is_told_to_writers() {
     let files = MemoryFiles::default();

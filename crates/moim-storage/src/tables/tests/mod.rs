@@ -13,7 +13,7 @@ use crate::files::memory::MemoryFiles;
 use crate::lsm::{Run, Tables as _, Taken};
 use crate::memtable::Memtable;
 
-/// So small that a handful of entries fills tables and levels.
+/// Uses tiny sizes, so that a few entries fill tables and levels.
 fn options() -> TableOptions {
     TableOptions {
         cache_bytes: 64 << 10,
@@ -28,7 +28,7 @@ fn open(files: &MemoryFiles) -> TableEngine<MemoryFiles> {
     TableEngine::open(files.clone(), options(), None).unwrap()
 }
 
-/// Brings entries in as a flush does.
+/// Ingests entries as a flush does.
 fn bring<F: Files + 'static>(
     tables: &TableEngine<F>,
     writes: &[Write],

@@ -6,16 +6,16 @@ use super::rules::{files_bytes, noise};
 use super::*;
 use crate::Reclaim;
 
-/// As many as live at a time, in so many runs.
+/// The number of live sessions, and the number of runs that they fill.
 const SESSIONS: u64 = 4_000;
 const RUNS: u64 = 80;
 const SESSION_BYTES: u64 = 216;
 
-/// Bytes that compactions go through for each that is written: fewer while all begin at once.
+/// The compaction budget for each byte written. It is lower during the initial fill.
 const FILLING: u64 = 3;
 const STEADY: u64 = 8;
 
-/// Bytes that compactions go through from one look at a table to the next.
+/// The bytes compacted between two samples of a table.
 const PATROL_BYTES: u64 = SESSIONS * SESSION_BYTES / 2_000;
 
 /// Sessions in a store that compacts a little after each run.
@@ -48,7 +48,7 @@ impl Sessions {
         Self { tables, files, expired, patrol: stale::Patrol::default() }
     }
 
-    /// Writes sessions under these keys, and compacts as long as that allows.
+    /// Writes sessions under these keys, and compacts within the budget.
     fn write(&mut self, sessions: impl Iterator<Item = (u64, u64)>, pace: u64) {
         let put = |(key, number): (u64, u64)| {
             let value = [number.to_be_bytes().to_vec(), noise(number, 200)].concat();
@@ -68,13 +68,13 @@ impl Sessions {
         }
     }
 
-    /// Bytes on disk for a hundred that live.
+    /// The size on disk as a percentage of the live data.
     fn disk(&self) -> u64 {
         files_bytes(&self.files) as u64 * 100 / (SESSIONS * SESSION_BYTES)
     }
 }
 
-/// Each is written in the place of one that has expired, after all were written so fast that upper levels are full.
+/// A fast fill leaves the upper levels full. Each new session then replaces an expired one.
 #[test]
 fn what_expires_takes_little_room() {
     let (mut sessions, each) = (Sessions::in_runs(RUNS), SESSIONS / RUNS);
@@ -87,7 +87,7 @@ fn what_expires_takes_little_room() {
     }
 }
 
-/// The same where sessions are written again.
+/// Like the previous test, but the sessions are overwritten.
 #[test]
 fn what_is_written_again_takes_little_room() {
     let (mut sessions, each) = (Sessions::in_runs(RUNS), SESSIONS / RUNS);
@@ -101,7 +101,7 @@ fn what_is_written_again_takes_little_room() {
     }
 }
 
-/// What is rewritten at random goes through no level that it can do without, and a table that goes down meets few in vain.
+/// Random overwrites pass through no unnecessary level, and tables move down with little overlap.
 #[test]
 fn what_is_written_again_is_compacted_few_times() {
     for (runs, percent_max) in [(10, 300), (80, 780)] {
@@ -121,8 +121,7 @@ fn what_is_written_again_is_compacted_few_times() {
     }
 }
 
-/// Of tables that are alike, none is written anew long before the others, or long after, because of what a look at it happened to
-/// meet.
+/// Sampling errors must not cause one of several similar tables to be rewritten much earlier or later than the others.
 #[test]
 fn what_has_expired_of_large_values_is_known_closely() {
     let is_due = Arc::new(AtomicBool::new(false));
@@ -135,7 +134,7 @@ fn what_has_expired_of_large_values_is_known_closely() {
             Reclaim::Keep
         }
     });
-    // Two values to a block, as of sessions.
+    // Two values fit into a block, as with real sessions.
     let options = TableOptions { block_bytes: 140, table_bytes: 40_000, ..options() };
     let tables = TableEngine::open(MemoryFiles::default(), options, Some(rule)).unwrap();
     bring(&tables, &(0..24_000).map(|key| put(key, noise(key, 60))).collect::<Vec<_>>()).unwrap();

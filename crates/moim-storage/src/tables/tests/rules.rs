@@ -25,7 +25,7 @@ pub(super) fn noise(seed: u64, bytes: usize) -> Vec<u8> {
     (0..bytes.div_ceil(8)).flat_map(|_| step()).take(bytes).collect()
 }
 
-/// Rewritten data takes little more than what is live, and a tenth of the keys is in upper levels.
+/// Overwritten data takes little extra space, and a tenth of the keys is in upper levels.
 #[test]
 fn what_is_overwritten_leaves_the_disk() {
     const KEYS: u64 = 400;
@@ -49,8 +49,8 @@ fn what_is_overwritten_leaves_the_disk() {
     assert!(levels.iter().filter(|level| !level.is_empty()).count() > 1, "levels were needed");
 }
 
-/// Runs are told apart in whichever order their keys come, or level 0 would grow without end. A large one lies in several tables
-/// and is one.
+/// Runs are counted correctly for any key order, or level 0 would grow without limit. A run of several tables counts
+/// once.
 #[test]
 fn runs_count_whatever_their_keys() {
     let tables = open(&MemoryFiles::default());
@@ -64,7 +64,7 @@ fn runs_count_whatever_their_keys() {
     }
 }
 
-/// As when thousands of partitions go to others at once: each table is looked at once, not once for each range.
+/// This happens when thousands of partitions move at once. Each table is visited once, not once for each range.
 #[test]
 fn many_ranges_are_deleted_at_once() {
     const RANGES: u64 = 20_000;
@@ -127,7 +127,7 @@ fn short_of_space_small_deletions_free_space_without_using_much() {
     assert_eq!(lengths, [1, 1_000].repeat(100));
 }
 
-/// On a real disk, where what is given back is cut off for all who have the file open.
+/// Needs a real disk, where releasing a file truncates it for all open handles.
 #[test]
 fn a_table_is_released_when_neither_a_reader_nor_a_checkpoint_has_it() {
     let home = tempfile::tempdir().unwrap();
@@ -149,7 +149,7 @@ fn a_table_is_released_when_neither_a_reader_nor_a_checkpoint_has_it() {
     assert_eq!(copied.unwrap().unwrap(), "old");
 }
 
-/// A range that is deleted while a compaction runs stays deleted in what that makes.
+/// A range that is deleted during a compaction stays deleted in its output.
 #[test]
 fn what_is_deleted_during_a_compaction_does_not_come_back() {
     for steps in 0..6 {
@@ -176,7 +176,7 @@ fn what_is_deleted_during_a_compaction_does_not_come_back() {
     }
 }
 
-/// A compaction that finds no room leaves everything as it was, and goes on when there is some.
+/// A compaction on a full disk changes nothing, and continues once there is space.
 #[test]
 fn a_full_disk_loses_nothing_and_goes_on() {
     let files = MemoryFiles::default();
@@ -218,7 +218,7 @@ fn a_full_disk_loses_nothing_and_goes_on() {
     is_there(&open(&files), all);
 }
 
-/// However early a machine dies that begins, the next start begins as well.
+/// The store opens after a crash at any point of its creation.
 #[test]
 fn a_beginning_can_be_cut_off_anywhere() {
     for changes in 0..12 {
@@ -235,7 +235,7 @@ fn a_beginning_can_be_cut_off_anywhere() {
     }
 }
 
-/// What expires where nobody writes is found, and goes.
+/// Expired entries are removed even from tables that receive no writes.
 #[test]
 fn what_expires_in_tables_at_rest_is_found() {
     let is_expired = Arc::new(AtomicBool::new(false));
@@ -269,7 +269,7 @@ fn what_expires_in_tables_at_rest_is_found() {
     assert_eq!(get(3).unwrap(), "header");
 }
 
-/// The patrol hurries as long as it finds something new, and not where it has looked already.
+/// The patrol does not pause while it keeps finding newly expired entries.
 #[test]
 fn the_patrol_goes_on_at_once_where_more_has_expired() {
     let is_expired = Arc::new(AtomicBool::new(false));
@@ -309,7 +309,7 @@ fn a_run_is_compressed() {
     assert_eq!(tables.get(Family::Data, &7_u64.to_be_bytes()).unwrap().unwrap(), value(7));
 }
 
-/// Records of another store become tables, whoever stops on the way.
+/// A bulk load can resume after an interruption at any point.
 #[test]
 fn a_load_goes_on_where_it_was_cut_off() {
     let records: Vec<(Family, Bytes, Bytes)> = [Family::Data, Family::Meta, Family::Trees]
@@ -373,14 +373,14 @@ fn a_thread_compacts_beside_everything_else() {
     assert!(open(&files).stats().tables <= 2);
 }
 
-/// Writers wait while there are so many runs: something has to be done about them, however unlike they are.
+/// Writers wait at this many runs, so the runs must be compacted even if their sizes differ.
 #[test]
 fn too_many_runs_never_have_to_stay() {
     let options = TableOptions { run_bytes: 1 << 20, ..options() };
     let tables = TableEngine::open(MemoryFiles::default(), options, None).unwrap();
     bring(&tables, &(0..400).map(|key| put(key, noise(key, 1_000))).collect::<Vec<_>>()).unwrap();
     tables.compact().unwrap();
-    // They meet all that lies below, which is so much more, and the newest is much smaller than the one before it.
+    // The runs overlap all of a much larger level, and the newest is much smaller than the previous one.
     for run in 0..13 {
         bring(&tables, &[put(0, noise(run, 500)), put(399, "")]).unwrap();
     }
@@ -388,7 +388,7 @@ fn too_many_runs_never_have_to_stay() {
     assert!(tables.step().unwrap().is_some(), "the next flush waits for it");
 }
 
-/// Deletions are small, and what they delete is not.
+/// Deletions are small, but the deleted values are large.
 #[test]
 fn what_is_deleted_leaves_the_disk() {
     const KEYS: u64 = 200;
