@@ -7,7 +7,7 @@ use super::setting::Setting;
 /// The smallest limit. Every node gets a share of it, which should hold some values.
 const BYTES_MIN: u64 = 1 << 20;
 
-const UNITS: [(&str, u64); 10] = [
+pub(super) const UNITS: [(&str, u64); 10] = [
     ("", 1),
     ("b", 1),
     ("kb", 1_000),

@@ -3,17 +3,7 @@
 use moim_api::duration::parse_ms;
 use toml::Value;
 
-const SIZES: [(&str, u64); 9] = [
-    ("B", 1),
-    ("KB", 1_000),
-    ("MB", 1_000_000),
-    ("GB", 1_000_000_000),
-    ("TB", 1_000_000_000_000),
-    ("KiB", 1 << 10),
-    ("MiB", 1 << 20),
-    ("GiB", 1 << 30),
-    ("TiB", 1 << 40),
-];
+use super::size_limit::{UNITS, parse_size};
 
 /// Returns the number for a duration or a size that has a unit. Any other value is returned unchanged.
 pub(super) fn convert(name: &str, value: &Value) -> Result<Value, String> {
@@ -31,10 +21,7 @@ pub(super) fn convert(name: &str, value: &Value) -> Result<Value, String> {
 }
 
 fn parse_bytes(text: &str) -> Result<u64, String> {
-    let in_unit = |&(unit, factor): &(&str, u64)| {
-        text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(factor)
-    };
-    let bytes = SIZES.iter().find_map(in_unit);
+    let bytes = parse_size(text, &UNITS).and_then(|bytes| u64::try_from(bytes).ok());
     bytes.ok_or_else(|| {
         "use a whole number with B, KB, MB, GB, TB, KiB, MiB, GiB or TiB, such as 512MiB".to_owned()
     })

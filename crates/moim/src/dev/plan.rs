@@ -441,7 +441,7 @@ mod tests {
         let own = vec!["locks:conflict=siblings".to_owned()];
         assert_eq!(
             namespaces(None, Wishes { namespace: own, ..Wishes::default() }),
-            [NAMESPACES_DEFAULT[0], "locks:conflict=siblings"]
+            [NAMESPACES_DEFAULT[0], NAMESPACES_DEFAULT[2], "locks:conflict=siblings"]
         );
     }
 
