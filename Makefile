@@ -26,7 +26,7 @@ CRATES ?= $(foreach crate,$(wildcard crates/*),$(if $(filter $(crate)/%,$(CHANGE
 REFERENCES ?= $(wildcard $(BINARIES)/redis/bin/redis-server $(BINARIES)/valkey/bin/valkey-server)
 RELEASE_MOIM = $(or $(MOIM),$(BINARIES)/release/moim)
 
-.PHONY: help dev check test e2e lint reference sim differential soak bench budgets measure bootstrap static-checks
+.PHONY: help dev dist check test e2e lint reference sim differential soak bench budgets measure bootstrap static-checks
 .NOTPARALLEL:
 
 help:
