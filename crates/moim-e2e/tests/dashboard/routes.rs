@@ -130,7 +130,7 @@ fn the_overview_is_complete_when_clients_need_certificates() -> Result<()> {
 
 #[test]
 fn the_slow_log_and_the_resources_of_another_server_are_reported() -> Result<()> {
-    let cluster = Cluster::start_with(2, moim_e2e::Server::long_timeouts)?;
+    let cluster = Cluster::start_with(2, Server::long_timeouts)?;
     let (id, mut connection) = (cluster.node_id(2)?, cluster.redis(2)?);
     connection.expect(&["CONFIG", "SET", "slowlog-log-slower-than", "0"])?;
     connection.expect(&["STRLEN", "a-secret-key"])?;
@@ -158,7 +158,7 @@ fn the_slow_log_and_the_resources_of_another_server_are_reported() -> Result<()>
 
 #[test]
 fn a_preview_has_the_length_and_the_first_elements_of_each_type() -> Result<()> {
-    let cluster = Cluster::start_with(1, moim_e2e::Server::long_timeouts)?;
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
     let script = "for i = 1, 50 do local text = string.rep('x', 600) .. i
         redis.call('RPUSH', '{k}list', text); redis.call('SADD', '{k}set', text); redis.call('HSET', '{k}hash', i, text)
         redis.call('ZADD', '{k}zset', i, text); redis.call('XADD', '{k}stream', '*', 'field', text) end";

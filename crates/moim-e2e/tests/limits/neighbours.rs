@@ -18,7 +18,7 @@ const QUEUE: &str = "2";
 /// Writes 20 times the limit. No disk may ever hold that much.
 fn flood(cluster: &Cluster, disks: &[SmallDisk]) -> Result<()> {
     let mut command = cluster.command(needs::python(&["django", "django-redis", "pymemcache"])?);
-    command.arg(needs::client_file("limits/flood.py"));
+    command.arg(needs::client_file("size_limits/flood.py"));
     command.arg(format!("redis://{}/{BOUNDED}", cluster.addresses(1).redis));
     command.args([cluster.addresses(2).memcached().to_string(), FLOOD_BYTES.to_string()]);
     let (mut program, mut most_bytes) = (Background::start(&mut command)?, 0);
@@ -48,7 +48,7 @@ fn a_flooded_cache_fails_no_write_of_its_neighbours() -> Result<()> {
     });
     cluster.start_founders()?;
     let mut command = cluster.command("node");
-    command.arg(needs::client_file("limits/jobs.js")).env("NODE_PATH", modules);
+    command.arg(needs::client_file("size_limits/jobs.js")).env("NODE_PATH", modules);
     let mut jobs =
         Background::start(command.args([&cluster.addresses(1).redis.port().to_string(), QUEUE]))?;
     wait_until("a job has run", || Ok(!jobs.stdout()?.is_empty() || !jobs.is_running()?))?;

@@ -17,7 +17,7 @@ pub(super) fn convert(name: &str, value: &Value) -> Result<Value, String> {
     };
     i64::try_from(number)
         .map(Value::Integer)
-        .map_err(|_| format!("the largest value is {}", i64::MAX))
+        .map_err(|_too_large| format!("the largest value is {}", i64::MAX))
 }
 
 fn parse_bytes(text: &str) -> Result<u64, String> {
@@ -40,7 +40,7 @@ mod tests {
             .unwrap();
         let read: Vec<_> =
             config.cluster.namespaces.iter().map(|it| (it.ttl_ms, it.max_pair_bytes)).collect();
-        assert_eq!(read, [(1_800_000, 2_048), (1_000, 2_000)]);
+        assert_eq!(read, [(1_800_000, Some(2_048)), (1_000, Some(2_000))]);
         for (setting, advice) in [
             ("ttl_ms=2KiB", "not a duration"),
             ("max_pair_bytes=30m", "such as 512MiB"),

@@ -41,7 +41,7 @@ impl Links {
         match cut {
             Cut::Peer { node, is_cut: true } => self.cut_peers.borrow_mut().extend([node]),
             Cut::Peer { node, is_cut: false } => {
-                self.cut_peers.borrow_mut().retain(|it| *it != node)
+                self.cut_peers.borrow_mut().retain(|it| *it != node);
             }
             Cut::None => {
                 self.cut.set(cut);
