@@ -106,6 +106,7 @@ impl ScriptEngine for &ScriptRunner {
             Some(Ok(script)) => {
                 let host = &engine.host;
                 keys.count_subscribers(script.may_use_publish_count);
+                keys.set_allows_oom(script.allows_oom);
                 host.begin(keys, call.read_only || script.writes == Writes::Forbidden, seed);
                 let reply = engine.run(&script, call);
                 host.end(keys);
@@ -202,6 +203,7 @@ struct Compiled {
     function: RegistryKey,
     sha: String,
     writes: Writes,
+    allows_oom: bool,
     is_library: bool,
     may_use_publish_count: bool,
 }
@@ -232,7 +234,7 @@ impl Engine {
         let api = api::table(&lua, &host, compiler.clone())?;
         let prelude = lua.load(PRELUDE).set_name(errors::PRELUDE_NAME);
         let (globals, writable_globals, protect, start) = prelude.call((api, libraries))?;
-        let libraries = Runtime::new(&lua, &writable_globals, &protect)?;
+        let libraries = Runtime::new(&lua, &host, &writable_globals, &protect)?;
         host.meter.measure_idle(&lua)?;
         let compiled = HashMap::default();
         Ok(Self {
@@ -343,7 +345,7 @@ impl Engine {
         }
         let (shebang, is_library) = match (Shebang::parse(text), Metadata::parse(text)) {
             (Ok(shebang), _) => (shebang, false),
-            (_, Ok(Metadata { length, .. })) => (Shebang { length, writes: Writes::Unknown }, true),
+            (_, Ok(Metadata { length, .. })) => (Shebang { length, ..Shebang::NONE }, true),
             (Err(refusal), Err(_)) => return Ok(Err(refusal)),
         };
         if self.compiled_bytes > COMPILED_BYTES_MAX {
@@ -371,6 +373,7 @@ impl Engine {
             function,
             sha: sha1_hex(text),
             writes: shebang.writes,
+            allows_oom: shebang.allows_oom,
             is_library,
             may_use_publish_count: publish_count::may_be_used(text),
         };

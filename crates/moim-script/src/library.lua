@@ -3,7 +3,7 @@
 -- A library's code runs again before each call of one of its functions. A function therefore cannot
 -- leave anything for the next call, and it behaves the same on every node.
 
-local globals, protect, FLAGS = ...
+local globals, protect, FLAGS, allow_oom = ...
 
 local error, next, rawget, select, type = error, next, rawget, select, type
 local find, lower = globals.string.find, globals.string.lower
@@ -118,6 +118,7 @@ end
 
 local function call()
   local entry = register()[lower(state.name)] or reject("Function not found")
+  if entry.flags / FLAGS["allow-oom"] % 2 >= 1 then allow_oom() end
   return entry.callback(globals.KEYS, globals.ARGV)
 end
 

@@ -3,13 +3,17 @@
 //! A library travels to the owner of a slot like any script, by its SHA-1 or its text. The last argument of such a call
 //! names the function. `EVAL` rejects the first line of a library, so clients cannot send such a call themselves.
 
+use std::rc::Rc;
+
 use bytes::Bytes;
 use mlua::{Function, Lua, LuaString, RegistryKey, Table};
 use moim_commands::Reply;
 
+use super::host::Host;
+
 const CODE: &str = include_str!("library.lua");
 
-/// The flags that a function may declare, in the order of their bits. Only the first has an effect in Moim.
+/// The flags that a function may declare, in the order of their bits. Only the first two have an effect in Moim.
 pub(super) const FLAGS: [&str; 5] =
     ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
@@ -104,11 +108,22 @@ pub(super) struct Runtime {
 }
 
 impl Runtime {
-    pub(super) fn new(lua: &Lua, script_globals: &Table, protect: &Function) -> mlua::Result<Self> {
+    pub(super) fn new(
+        lua: &Lua,
+        host: &Rc<Host>,
+        script_globals: &Table,
+        protect: &Function,
+    ) -> mlua::Result<Self> {
         let flags =
             lua.create_table_from((0..).zip(FLAGS).map(|(bit, name)| (name, 1_u8 << bit)))?;
+        let host = Rc::clone(host);
+        let allow_oom = lua.create_function(move |_, ()| {
+            host.keys.borrow_mut().set_allows_oom(true);
+            Ok(())
+        })?;
         let code = lua.load(CODE).set_name(super::errors::PRELUDE_NAME);
-        let (globals, state, register, call) = code.call((script_globals, protect, flags))?;
+        let (globals, state, register, call) =
+            code.call((script_globals, protect, flags, allow_oom))?;
         Ok(Self { globals, state, register, call })
     }
 

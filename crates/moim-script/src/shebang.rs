@@ -19,19 +19,21 @@ pub(super) struct Shebang {
     /// The length of the line without its line break. The break stays, so lines keep their numbers.
     pub(super) length: usize,
     pub(super) writes: Writes,
+    pub(super) allows_oom: bool,
 }
 
 impl Shebang {
+    pub(super) const NONE: Self = Self { length: 0, writes: Writes::Unknown, allows_oom: false };
+
     pub(super) fn parse(text: &[u8]) -> Result<Self, Reply> {
-        let mut shebang = Self { length: 0, writes: Writes::Unknown };
         if !text.starts_with(b"#!") {
-            return Ok(shebang);
+            return Ok(Self::NONE);
         }
         let wrong = |why: &str, what: &str| Err(Reply::error(format!("ERR {why}{what}")));
         let Some(length) = text.iter().position(|byte| *byte == b'\n') else {
             return wrong("Invalid script shebang", "");
         };
-        shebang = Self { length, writes: Writes::Declared };
+        let mut shebang = Self { length, writes: Writes::Declared, ..Self::NONE };
         let line = String::from_utf8_lossy(&text[..length]);
         let mut words = line.split_whitespace();
         let engine = words.next().unwrap_or_default();
@@ -45,6 +47,7 @@ impl Shebang {
             for flag in flags.split(',') {
                 match flag {
                     "no-writes" => shebang.writes = Writes::Forbidden,
+                    "allow-oom" => shebang.allows_oom = true,
                     flag if FLAGS.contains(&flag) => {}
                     flag => return wrong("Unexpected flag in script shebang: ", flag),
                 }

@@ -45,13 +45,18 @@ impl Keys {
         }
     }
 
+    /// Sets whether the running script has the flag `allow-oom`, which lets it add data to a full namespace.
+    pub fn set_allows_oom(&mut self, allows_oom: bool) {
+        self.run.allows_oom = allows_oom;
+    }
+
     /// Checks a command of a script. As in Redis, a script that has written something may finish.
     #[inline]
     pub(crate) fn check_room_for_command<F>(&mut self, command: &Command<F>) -> Result<(), Reply> {
+        let is_exempt =
+            || self.run.ignores_limit || self.run.allows_oom || !self.run.undo.is_empty();
         match self.rules.fullness {
-            Some(fullness)
-                if self.run.undo.is_empty() && !self.run.ignores_limit && adds_data(command) =>
-            {
+            Some(fullness) if !is_exempt() && adds_data(command) => {
                 Err(self.refuse(Refusal::Full(fullness)))
             }
             _ => Ok(()),

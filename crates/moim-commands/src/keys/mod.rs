@@ -140,6 +140,7 @@ struct Run {
     script_ns: u64,
     wants_wake_up: bool,
     ignores_limit: bool,
+    allows_oom: bool,
     may_span: bool,
     has_met_lock: bool,
 }
