@@ -2,8 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+use moim_core::NamespaceId;
+use moim_node::api::{Action, ReplicaError};
 use moim_node::membership::Change;
-use moim_node::{Input, Node};
+use moim_node::{Input, Node, Outcome, Request, Survey};
 
 use crate::handle::NodeHandle;
 
@@ -12,6 +15,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// How long a client waits for the members. A node drops a request that is not decided within ten seconds.
 const AGREEMENT_WAIT: Duration = Duration::from_secs(9);
+
+/// How long members have to answer one request for their reports.
+const REPORT_TIMEOUT_MS: u32 = 2_000;
 
 /// Why a change has not taken effect.
 #[derive(Debug, thiserror::Error)]
@@ -47,4 +53,31 @@ pub(crate) async fn agree(
             return Err(NotAgreed::Timeout);
         }
     }
+}
+
+/// Asks all members for the reports that the check of a change needs. An error has the outcome of the request.
+pub(crate) async fn survey(handle: &NodeHandle) -> Result<Survey, Box<Outcome>> {
+    let request = Request {
+        namespace: NamespaceId(0),
+        key: Bytes::new(),
+        action: Action::Heat,
+        r: None,
+        w: None,
+        timeout_ms: Some(REPORT_TIMEOUT_MS),
+    };
+    let reports = match handle.request(request).await {
+        Outcome::Heat(reports) => reports,
+        other => return Err(Box::new(other)),
+    };
+    // A member that hangs keeps its connections, but it counts as unreachable once it has been
+    // declared down.
+    let down = handle.view(Node::down_members);
+    let reports = reports.into_iter().map(|(node, report)| {
+        (
+            node,
+            report
+                .map_err(|why| if down.contains(&node) { ReplicaError::Unreachable } else { why }),
+        )
+    });
+    Ok(Survey { reports: reports.collect(), ..Survey::default() })
 }

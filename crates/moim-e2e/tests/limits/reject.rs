@@ -1,7 +1,7 @@
 //! Full namespaces that reject new data.
 
 use anyhow::{Result, ensure};
-use moim_e2e::{Reply, eventually, wait_until};
+use moim_e2e::{Connection, Reply, eventually, wait_until};
 
 use crate::{BOUNDED, MIB, VALUE_BYTES, connect, figure, memcached, run, start};
 
@@ -11,6 +11,7 @@ const JOBS: usize = 12;
 fn fill_and_drain(settings: &str) -> Result<()> {
     let cluster = start(settings)?;
     let (mut client, job) = (connect(&cluster, 1)?, ".".repeat(10 * VALUE_BYTES));
+    run(&mut client, "CONFIG SET maxmemory 8mb")?;
     for _ in 0..JOBS {
         client.expect(&["RPUSH", "queue", &job])?;
     }
@@ -40,6 +41,7 @@ fn fill_and_drain(settings: &str) -> Result<()> {
     ensure!(run(&mut client, "EXISTS a b")? == Reply::Integer(0));
     ensure!(cluster.call(1, &["SET", "a", "1"])?.is_ok(), "other namespaces accept writes");
     wait_until("the rejections are counted", || Ok(figure(&cluster, 3, "rejections")? >= 7))?;
+    check_allow_oom(&mut client)?;
 
     run(&mut client, "EXPIRE queue 3600")?;
     for _ in 0..JOBS / 4 {
@@ -47,6 +49,40 @@ fn fill_and_drain(settings: &str) -> Result<()> {
         ensure!(run(&mut client, "LPOP working")?.bytes() == Some(job.as_bytes()));
     }
     eventually("the namespace accepts writes again", || run(&mut client, "SET a 1").map(drop))
+}
+
+/// Only scripts and functions with the flag `allow-oom` add data to a full namespace.
+fn check_allow_oom(client: &mut Connection) -> Result<()> {
+    let library = "#!lua name=flags
+        local function add(keys) return redis.call('INCR', keys[1]) end
+        redis.register_function{function_name='with', callback=add, flags={'allow-oom', 'allow-stale'}}
+        redis.register_function{function_name='without', callback=add, flags={'allow-stale'}}";
+    client.expect(&["FUNCTION", "LOAD", library])?;
+    let script = "#!lua flags=allow-oom\nreturn redis.call('INCR', KEYS[1])";
+    client.expect(&["EVAL", script, "1", "count"])?;
+    ensure!(run(client, "FCALL with 1 count")? == Reply::Integer(2));
+    ensure!(client.call(&["FCALL", "without", "1", "count"])?.error_code() == Some("OOM"));
+    Ok(())
+}
+
+#[test]
+fn config_set_does_not_limit_or_evict_the_keys_of_an_unlimited_namespace() -> Result<()> {
+    let cluster = start("when_full=reject")?;
+    let mut client = connect(&cluster, 1)?;
+    run(&mut client, "SET order 1")?;
+    wait_until("the key is counted", || Ok(figure(&cluster, 1, "keys")? == 1))?;
+    for [name, value] in [["maxmemory", "2mb"], ["maxmemory-policy", "allkeys-lru"]] {
+        let reply = client.call(&["CONFIG", "SET", name, value])?.to_string();
+        ensure!(reply.contains("moim namespace set 1 "), "{reply}");
+    }
+    run(&mut client, "CONFIG SET maxmemory 0 maxmemory-policy noeviction")?;
+    run(&mut client, "DEL order")?;
+    eventually("an empty namespace becomes a cache", || {
+        run(&mut client, "CONFIG SET maxmemory 2mb maxmemory-policy allkeys-lru")
+    })?;
+    let reply = client.call(&["CONFIG", "SET", "maxmemory", "9000000gb"])?.to_string();
+    ensure!(reply.contains("whose disk takes"), "{reply}");
+    Ok(())
 }
 
 #[test]

@@ -7,13 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use moim_api::document::RingPlan;
 use moim_core::NamespaceId;
 use moim_core::merkle::Place;
-use moim_node::api::{Action, Intent, ReplicaError};
+use moim_node::api::Intent;
 use moim_node::membership::Change;
-use moim_node::{Assessment, Node, Outcome, Request, Survey, keyspace};
+use moim_node::{Assessment, Node, Outcome, Survey, keyspace};
 use moim_storage::{Engine, Family, PageLimit};
 use tokio::time::{Instant, sleep};
 
@@ -21,9 +20,7 @@ use super::operation::unexpected;
 use super::problem::{Kind, Refusal};
 use super::query::Query;
 use super::site::Site;
-
-/// How long members have to answer one request for their reports.
-const REPORT_TIMEOUT_MS: u32 = 2_000;
+use crate::agreement;
 
 /// How long the survey is repeated while a member has neither answered nor been declared down.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -162,30 +159,10 @@ pub(super) async fn survey(site: &Site) -> Result<Survey, Refusal> {
 }
 
 async fn survey_once(site: &Site) -> Result<Survey, Refusal> {
-    let request = Request {
-        namespace: NamespaceId(0),
-        key: Bytes::new(),
-        action: Action::Heat,
-        r: None,
-        w: None,
-        timeout_ms: Some(REPORT_TIMEOUT_MS),
-    };
-    let reports = match site.context.handle.request(request).await {
-        Outcome::Heat(reports) => reports,
-        Outcome::Failed(failure) => return Err(site.refuse(&failure, Intent::Read)),
-        _ => return Err(unexpected()),
-    };
-    // A member that hangs keeps its connections, but it counts as unreachable once it has been
-    // declared down.
-    let down = site.context.handle.view(Node::down_members);
-    let reports = reports.into_iter().map(|(node, report)| {
-        (
-            node,
-            report
-                .map_err(|why| if down.contains(&node) { ReplicaError::Unreachable } else { why }),
-        )
-    });
-    Ok(Survey { reports: reports.collect(), ..Survey::default() })
+    agreement::survey(&site.context.handle).await.map_err(|outcome| match *outcome {
+        Outcome::Failed(failure) => site.refuse(&failure, Intent::Read),
+        _ => unexpected(),
+    })
 }
 
 /// Samples the mean size of an object in each namespace of which this node holds keys.

@@ -1,18 +1,24 @@
 //! Redis's settings `maxmemory` and `maxmemory-policy`, which are `max_bytes` and `when_full` of the selected namespace.
 
+use std::slice;
+use std::time::Duration;
+
 use moim_core::NamespaceId;
-use moim_node::Node;
 use moim_node::limits::NamespaceUsage;
 use moim_node::membership::Change;
 use moim_node::namespace::{Namespace, WhenFull};
+use moim_node::{Node, Survey};
 use toml::Table;
 
 use super::super::redis_server::RedisServer;
-use crate::agreement::agree;
+use crate::agreement::{agree, survey};
 use crate::config::{parse_size, with_settings};
 
 pub(super) const LIMIT: &str = "maxmemory";
 pub(super) const POLICY: &str = "maxmemory-policy";
+
+/// The age that the figures of a namespace can have.
+const FIGURES_AGE: Duration = Duration::from_millis(1_500);
 
 const REDIS_UNITS: [(&str, u64); 8] = [
     ("", 1),
@@ -101,6 +107,7 @@ pub(super) fn changed_policy(
 
 /// Changes the policy for the cluster, and waits until all connected members have it.
 pub(super) async fn define(server: &RedisServer, policy: Namespace) -> Result<(), String> {
+    check(server, &policy).await?;
     let (id, bound) = (policy.id(), (policy.max_bytes, policy.when_full));
     let is_decided = |node: &Node| {
         node.namespaces().get(id).is_some_and(|it| (it.max_bytes, it.when_full) == bound)
@@ -108,4 +115,43 @@ pub(super) async fn define(server: &RedisServer, policy: Namespace) -> Result<()
     agree(server.store.handle(), &Change::Define(Box::new(policy)), is_decided)
         .await
         .map_err(|error| error.to_string())
+}
+
+/// Checks a policy as `moim namespace set` does, and protects the keys that are stored already.
+///
+/// Some programs send these settings whenever they start, and ignore the error of earlier releases. After an upgrade, they
+/// must not turn their data into a cache, or make their own writes fail.
+async fn check(server: &RedisServer, policy: &Namespace) -> Result<(), String> {
+    let (id, name) = (policy.id(), &policy.name);
+    let has_keys = |survey: Survey| {
+        let reports = survey.reports.into_values().filter_map(|it| it.ok()?.fitness);
+        reports.flat_map(|it| it.keys).any(|(namespace, keys)| namespace == id && keys > 0)
+            || Bound::of(server, id).usage.keys > 0
+    };
+    let (survey, before) = (assess(server, policy).await?, Bound::of(server, id));
+    if before.evicts || (before.max_bytes.is_some() && !policy.evicts()) || !has_keys(survey) {
+        return Ok(());
+    }
+    // The client may have just deleted the keys.
+    tokio::time::sleep(FIGURES_AGE).await;
+    if !has_keys(assess(server, policy).await?) {
+        return Ok(());
+    }
+    Err(format!(
+        "namespace '{name}' holds keys, and only an empty one gets its first limit or starts to evict with CONFIG SET. Run \
+         `moim namespace set {name} max_bytes={} when_full={}`",
+        policy.max_bytes.unwrap_or(0),
+        policy.when_full
+    ))
+}
+
+/// Returns the reports of the members, if they allow this policy.
+async fn assess(server: &RedisServer, policy: &Namespace) -> Result<Survey, String> {
+    let (handle, change) = (server.store.handle(), Change::Define(Box::new(policy.clone())));
+    let survey = survey(handle)
+        .await
+        .or(Err("this node cannot ask the members now: check `moim status`, and try again"))?;
+    let refusals =
+        handle.view(|node| node.assess_changes(slice::from_ref(&change), &survey))?.refusals;
+    if refusals.is_empty() { Ok(survey) } else { Err(refusals.join(". ")) }
 }
