@@ -14,6 +14,9 @@ use crate::namespace::Namespace;
 use crate::rule::EvictionRule;
 use crate::turn::Turn;
 
+/// How long a starting node waits for the reports of the other owners before it evicts, in milliseconds.
+const START_MS: u64 = 2_000;
+
 /// The owners that are behind, as far as this node knows.
 #[derive(Debug)]
 pub(super) struct Evictors {
@@ -75,8 +78,9 @@ impl Evictors {
         let mut candidates: BTreeMap<_, _> =
             peers.iter().map(|it| (*it, self.reported.get(it) != Some(&false))).collect();
         // A node that has just started does not know yet which owners it reaches.
-        if turn.placement.co_owners().iter().all(|it| self.reported.contains_key(it))
-            || turn.uptime_ms() >= 2 * u64::from(turn.options.request_timeout_ms)
+        if self.candidates.contains_key(&turn.own())
+            || turn.placement.co_owners().iter().all(|it| self.reported.contains_key(it))
+            || turn.uptime_ms() >= START_MS
         {
             candidates.insert(turn.own(), is_behind);
         }
