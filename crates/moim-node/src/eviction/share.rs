@@ -60,11 +60,15 @@ impl Share {
         let share = |count: usize| {
             policy.max_bytes.map_or(u64::MAX, |bytes| scaled(bytes, count as u64, total))
         };
-        if share(owned) < self.owned_bytes {
-            self.lowest_bytes = u64::MAX;
-        }
+        let owned_before = self.owned_bytes;
         (self.assigned_bytes, self.owned_bytes) =
             (share(assigned.iter().filter(|it| **it).count()), share(owned));
+        // A node that starts far above its ceiling was stopped while it was shrinking.
+        let was_shrinking = owned_before == 0
+            && turn.store.sizes.of(namespace).stored_bytes > self.threshold(3, &turn.options);
+        if self.owned_bytes < owned_before || was_shrinking {
+            self.lowest_bytes = u64::MAX;
+        }
         turn.store.sizes.assign(namespace, assigned);
     }
 

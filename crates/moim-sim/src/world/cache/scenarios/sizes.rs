@@ -73,6 +73,34 @@ fn a_lower_limit_shrinks_a_cache_while_it_serves() {
 }
 
 #[test]
+fn a_cache_accepts_writes_after_a_restart_in_the_middle_of_shrinking() {
+    check(&[], |act, owners @ [a, b, _]| {
+        act.policy.max_bytes = Some(10 * LIMIT);
+        act.define()?;
+        act.flood_values(a, 400);
+        act.policy.max_bytes = Some(LIMIT);
+        act.define()?;
+        act.world.common.options.sweep_page_keys = 1;
+        for node in owners {
+            act.world.crash_now(node, false);
+            act.world.servers[node].disk_slow_us = 50 * MS;
+        }
+        act.wait(3_000 * MS);
+        for node in owners {
+            act.world.start(node);
+        }
+        act.wait(1_500 * MS);
+        let key = act.new_key(Type::Plain);
+        act.ask(b, key, Call::Set)?;
+        assert!(
+            owners.iter().all(|&it| act.usage(it).stored_bytes > 2 * LIMIT),
+            "it has shrunk too soon"
+        );
+        act.audit()
+    });
+}
+
+#[test]
 fn garbage_goes_below_the_limit_and_eviction_times_go_after_a_switch_to_reject() {
     check(&[], |act, [a, b, _]| {
         act.variant = Variant::NeverFull;
