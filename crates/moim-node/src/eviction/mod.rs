@@ -29,7 +29,7 @@ use self::evictors::Evictors;
 use self::following::Following;
 use self::garbage::Collector;
 use self::hand::{Hand, Visit};
-use self::recency::{ReadBits, WriteTimes};
+use self::recency::{HitReports, ReadBits, WriteTimes};
 use self::share::Share;
 use crate::api::{ListedPage, ReadId};
 use crate::limits::{EvictedPage, EvictionTime, LimitMessage};
@@ -68,6 +68,7 @@ pub(crate) struct Eviction {
 #[derive(Debug, Default)]
 struct Cache {
     share: Share,
+    hits: HitReports,
     reads: ReadBits,
     writes: WriteTimes,
     hand: Hand,
@@ -83,7 +84,7 @@ impl Eviction {
             }
         }
         for (&namespace, cache) in &mut self.caches {
-            recency::send_hits(namespace, 1, turn);
+            cache.hits.send(namespace, turn);
             cache.hand.wake();
             if is_upkeep_due {
                 cache.reads.resize(turn.store.sizes.of(namespace));
@@ -129,7 +130,7 @@ impl Eviction {
         }
         self.following.advance(&self.evictors, steps, turn);
         for (&namespace, cache) in &mut self.caches {
-            recency::send_hits(namespace, recency::HITS_PER_MESSAGE, turn);
+            cache.hits.send_if_due(namespace, cache.share.owned_bytes, turn);
             cache.share.follow_size(namespace, turn);
             cache.writes.note(
                 turn.store.sizes.of(namespace).written_bytes,

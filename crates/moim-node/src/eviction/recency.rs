@@ -8,11 +8,15 @@ use moim_core::ring::Partition;
 use moim_core::{NamespaceId, NodeId};
 
 use crate::limits::LimitMessage;
+use crate::placement::Placement;
 use crate::store::NamespaceSizes;
 use crate::turn::Turn;
 
-/// A coordinator reports its hits when it has this many, and otherwise at the next tick.
-pub(super) const HITS_PER_MESSAGE: usize = 256;
+/// A coordinator reports its hits at each tick, and earlier if it has the larger of these numbers. Each report wakes the
+/// owners, so the smaller number applies only while writes move the hand.
+const HITS_PER_REPORT: RangeInclusive<usize> = 256..=4_096;
+/// That is the case when this fraction of the node's share has been written since the last report.
+const WRITTEN_PART: u64 = 128;
 /// A partition's table has at least 64 bits for this many keys. Fewer bits would protect more unread keys by accident.
 const KEYS_PER_WORD: u64 = 8;
 /// The most words in one table: 128 MiB, for a partition with over 130 million keys.
@@ -23,23 +27,61 @@ const NEW_PART: u64 = 7;
 /// The number of times that are noted while those bytes are written.
 const SAMPLES: u64 = 8;
 
-/// Sends the waiting hits to all owners of their keys, if there are at least `least`. Any owner can become the evictor.
-#[inline]
-pub(super) fn send_hits(namespace: NamespaceId, least: usize, turn: &mut Turn) {
-    let hits = &mut turn.limits.meter(namespace).hits;
-    if hits.len() < least {
-        return;
-    }
-    let Some(policy) = turn.placement.policy(namespace) else { return };
-    let mut by_owner = BTreeMap::<NodeId, Vec<_>>::new();
-    for (partition, hash) in hits.drain(..) {
-        for owner in turn.placement.owners_for(partition, policy).0 {
-            by_owner.entry(owner).or_default().push((partition, hash));
+/// Reports the hits of this node's clients to all owners of their keys. Any owner can become the evictor.
+#[derive(Debug, Default)]
+pub(super) struct HitReports {
+    /// The total of written bytes at the last report.
+    written_bytes: u64,
+}
+
+impl HitReports {
+    #[inline]
+    pub(super) fn send_if_due(
+        &mut self,
+        namespace: NamespaceId,
+        share_bytes: u64,
+        turn: &mut Turn,
+    ) {
+        let count = turn.limits.meter(namespace).hits.len();
+        let new_bytes = || turn.store.sizes.of(namespace).written_bytes - self.written_bytes;
+        if count >= *HITS_PER_REPORT.end()
+            || (count >= *HITS_PER_REPORT.start() && new_bytes() >= share_bytes / WRITTEN_PART)
+        {
+            self.send(namespace, turn);
         }
     }
-    for (owner, hits) in by_owner {
-        turn.send_limits(owner, LimitMessage::Hits(namespace, hits));
+
+    pub(super) fn send(&mut self, namespace: NamespaceId, turn: &mut Turn) {
+        self.written_bytes = turn.store.sizes.of(namespace).written_bytes;
+        let hits = &mut turn.limits.meter(namespace).hits;
+        let reports = by_owner(namespace, hits, &turn.placement);
+        hits.clear();
+        for (owner, hits) in reports {
+            turn.send_limits(owner, LimitMessage::Hits(namespace, hits));
+        }
     }
+}
+
+fn by_owner(
+    namespace: NamespaceId,
+    hits: &[(Partition, u32)],
+    placement: &Placement,
+) -> BTreeMap<NodeId, Vec<(Partition, u32)>> {
+    let mut reports = BTreeMap::<_, Vec<_>>::new();
+    let Some((policy, record)) = placement.policy(namespace).zip(placement.record()) else {
+        return reports;
+    };
+    for &(partition, hash) in hits {
+        let (owners, _) = placement.owners_for(partition, policy);
+        // In a small cluster, every member owns every key.
+        if owners.len() == record.members.len() {
+            return owners.into_iter().map(|owner| (owner, hits.to_vec())).collect();
+        }
+        for owner in owners {
+            reports.entry(owner).or_default().push((partition, hash));
+        }
+    }
+    reports
 }
 
 /// For each partition, a table of bits that is indexed by the leading bits of a key's hash. A read sets a bit, and the
