@@ -19,7 +19,7 @@ mod hand;
 mod recency;
 mod share;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::clock::Hlc;
 use moim_core::merkle::Place;
@@ -108,6 +108,7 @@ impl Eviction {
         turn.limits.record_seen =
             (version, turn.clock.last().max(Hlc::from_millis(turn.now.wall_ms)));
         let ended: Vec<_> = self.caches.extract_if(.., |&id, _| !turn.evicts(id)).collect();
+        note_ended(ended.iter().map(|(id, _)| *id).collect(), turn);
         for (namespace, _) in ended {
             let meter = turn.limits.meter(namespace);
             (meter.ceiling_bytes, meter.hits) = (None, Vec::new());
@@ -192,6 +193,19 @@ impl Eviction {
     pub(crate) fn note_pause(&mut self, gap_ms: u64, turn: &Turn) {
         if gap_ms > u64::from(turn.options.request_timeout_ms) {
             self.evictors.fall_behind(turn);
+        }
+    }
+}
+
+/// Records the time for these former caches, and for those that a restart or a refill has left eviction times of.
+fn note_ended(mut namespaces: BTreeSet<NamespaceId>, turn: &mut Turn) {
+    let known = std::mem::take(&mut turn.limits.ended);
+    namespaces.extend(known.keys());
+    namespaces.extend(turn.store.evicted.all().map(|(place, _)| place.namespace));
+    for id in namespaces {
+        if turn.placement.policy(id).is_some_and(|it| !it.evicts()) {
+            let time = known.get(&id).copied().unwrap_or_else(|| turn.stamp());
+            turn.limits.ended.insert(id, time);
         }
     }
 }

@@ -61,7 +61,7 @@ impl Replica {
             // No other step of the group can run before an entry that may be chosen, not even one that frees space.
             if job.deadline_mono_ms.is_some() {
                 let purpose = if write.frees_room { Purpose::WriteBack } else { Purpose::Ordinary };
-                turn.check_ceiling(namespace)?;
+                turn.check_ceiling(&write.target, &write.stored.header)?;
                 turn.check_room(&write.stored.header, write.stored.encoded.len(), purpose)?;
             }
             Self::check_kind(namespace, &write.stored.header, turn)?;

@@ -296,7 +296,9 @@ impl Replica {
         turn: &mut Turn,
     ) -> Result<(Target, StoredObject), ReplicaError> {
         let target = Self::local_target(namespace, key, turn)?;
-        Ok((target, Self::admit_object(asker.until_mono_ms, namespace, object, purpose, turn)?))
+        let incoming = Self::admit_object(asker.until_mono_ms, namespace, object, purpose, turn)?;
+        turn.check_ceiling(&target, &incoming.header)?;
+        Ok((target, incoming))
     }
 
     /// Handles a write from this node's own coordinator, which has already located the key and
@@ -318,6 +320,7 @@ impl Replica {
         if !own.is_admitted {
             Self::check_behind(until_mono_ms, turn)?;
         }
+        turn.check_ceiling(&own.target, &own.stored.header)?;
         Self::check_object(own.target.namespace, &own.stored, Purpose::Ordinary, turn)
     }
 
@@ -693,7 +696,6 @@ impl Replica {
         if turn.placement.is_switching(namespace) {
             return Err(ReplicaError::NotReady);
         }
-        turn.check_ceiling(namespace)?;
         turn.check_room(&incoming.header, incoming.encoded.len(), purpose)?;
         Self::check_kind(namespace, &incoming.header, turn)?;
         Self::check_skew(incoming.header.written(), turn)

@@ -7,13 +7,14 @@ use moim_commands::Keys;
 use moim_commands::program::Access;
 use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
+use moim_core::hidden::is_hidden;
 use moim_core::merkle::Place;
 use moim_core::object::Header;
-use moim_core::ring::Partition;
+use moim_core::ring::{Partition, Slot};
 
 use super::{NOTHING, Turn};
 use crate::api::{BatchId, Failure, Outcome, ReplicaError};
-use crate::limits::{EvictionTime, Fullness, LimitMessage, Traffic};
+use crate::limits::{EvictionTime, Fullness, LimitMessage, Traffic, is_eviction};
 use crate::membership::FeatureLevel;
 use crate::message::Message;
 use crate::namespace::Namespace;
@@ -47,6 +48,9 @@ pub(crate) struct Limits {
     pub(crate) hidden_garbage: BTreeSet<Place>,
     /// A version of the cluster record, and a time at which this node had it.
     pub(crate) record_seen: (u64, Hlc),
+    /// For each namespace that no longer evicts, a time at which this node knew that. Owners can be left with different
+    /// eviction times, but all of those are earlier.
+    pub(crate) ended: BTreeMap<NamespaceId, Hlc>,
 }
 
 impl Limits {
@@ -151,13 +155,27 @@ impl Turn {
 
     /// Rejects a write while eviction does not keep up.
     #[inline]
-    pub(crate) fn check_ceiling(&self, namespace: NamespaceId) -> Result<(), ReplicaError> {
-        match self.limits.meters.get(&namespace).and_then(|it| it.ceiling_bytes) {
-            Some(bytes_max) if self.store.sizes.of(namespace).stored_bytes > bytes_max => {
-                Err(ReplicaError::Overloaded)
-            }
-            _ => Ok(()),
+    pub(crate) fn check_ceiling(
+        &self,
+        target: &Target,
+        object: &Header,
+    ) -> Result<(), ReplicaError> {
+        let namespace = target.namespace;
+        let ceiling_bytes = self.limits.meters.get(&namespace).and_then(|it| it.ceiling_bytes);
+        let is_above =
+            ceiling_bytes.is_some_and(|it| self.store.sizes.of(namespace).stored_bytes > it);
+        // A read cannot report a miss until it has written the eviction back.
+        if is_above && !is_eviction(object) && !self.may_unlock(target) {
+            return Err(ReplicaError::Overloaded);
         }
+        Ok(())
+    }
+
+    /// Whether a wide step may need this write to release its locks. Its keys cannot be evicted before that.
+    fn may_unlock(&self, target: &Target) -> bool {
+        self.is_locked(target)
+            || (is_hidden(target.key())
+                && self.store.locks.has_locks(target.namespace, Slot::of_key(target.key())))
     }
 
     /// If a key with this stored object counts as evicted, returns the time of its implied tombstone, and the batch that a

@@ -328,10 +328,16 @@ fn base_of(
     {
         return None;
     }
+    let may_be_evicted = |held: &Header| {
+        is_eviction(held)
+            || (Some(held.written()) < eviction_end(place, key, turn)
+                && held.created_ms(turn.now.wall_ms).is_none())
+    };
     match held {
         None => floor_of(place, key, complete, turn),
-        // After eviction has been switched off, another owner may have forgotten a later deletion.
-        Some(held) if is_eviction(held) => held.base().max(floor_of(place, key, complete, turn)),
+        // After eviction has been switched off, another owner may have a later eviction time, or may have forgotten a
+        // later deletion.
+        Some(held) if may_be_evicted(held) => held.base().max(floor_of(place, key, complete, turn)),
         Some(held) => held.base(),
     }
 }
@@ -348,11 +354,17 @@ pub(super) fn floor_of(place: Place, key: &[u8], complete: Hlc, turn: &Turn) -> 
         Some(Mutation::RevisionsOfNothingFirst) => Hlc::ZERO,
         _ => turn.copies.complete_until(partition).max(complete),
     };
+    let written = written.max(eviction_end(place, key, turn).unwrap_or_default());
     // A removed owner may still hand over older values. A base below them would let them replace
     // this write.
     let lost_ms = turn.record().and_then(|record| record.lost_since_ms(partition));
     let is_below = |lost_ms: u64| written.millis() <= lost_ms + turn.options.max_clock_skew_ms;
     (!lost_ms.is_some_and(is_below)).then_some(Stamp { written, dot: Dot::LAST })
+}
+
+/// If the key's namespace has stopped evicting, a time after the eviction times of all owners.
+fn eviction_end(place: Place, key: &[u8], turn: &Turn) -> Option<Hlc> {
+    turn.limits.ended.get(&place.namespace).copied().filter(|_| !moim_core::hidden::is_hidden(key))
 }
 
 /// The mark of a deletion that finds nothing: the time of the last write that changed the key.
