@@ -103,3 +103,38 @@ fn a_returning_server_brings_back_no_old_value_and_no_part_of_a_collection() -> 
     cluster.await_all_up(&[1, 2, 3])?;
     cluster.ensure_repair_converges(3)
 }
+
+#[test]
+#[ignore = "long"]
+fn large_values_stay_whole_in_a_flooded_cache_with_read_leases() -> Result<()> {
+    let cluster = start("max_bytes=6MiB,when_full=evict,read_leases=true")?;
+    let (mut writer, mut reader) = (connect(&cluster, 1)?, connect(&cluster, 2)?);
+    let fields: Vec<_> = (0..110).map(|it| format!("{it} {}", ".".repeat(VALUE_BYTES))).collect();
+    let (mut whole, mut missing) = (0, 0);
+    for round in 0..8 {
+        run(&mut writer, &format!("HSET {{{round}}}a {}", fields.join(" ")))?;
+        run(&mut writer, &format!("BITFIELD bits{round} SET u1 0 1 SET u1 900000 1"))?;
+        // Every second name is in another slot.
+        let name = |round| format!("{{{}}}b{round}", round / 2 * 2);
+        let renamed = writer.call(&["RENAME", &format!("{{{round}}}a"), &name(round)])?;
+        ensure!(renamed.is_ok() || renamed.to_string().contains("no such key"), "{renamed}");
+        run(&mut writer, &format!("SET round {round}"))?;
+        for earlier in 0..=round {
+            for (line, count) in
+                [(format!("HLEN {}", name(earlier)), 110), (format!("BITCOUNT bits{earlier}"), 2)]
+            {
+                match run(&mut reader, &line)? {
+                    Reply::Integer(0) => missing += 1,
+                    Reply::Integer(found) if found == count => whole += 1,
+                    part => bail!("{line}: {part}"),
+                }
+                let seen = run(&mut reader, "GET round")?;
+                ensure!(seen == Reply::Nil || seen.text() == Some(round.to_string()), "{seen}");
+            }
+        }
+        fill(&mut writer, 200 * round..200 * (round + 1))?;
+    }
+    ensure!(whole > 0 && missing > 0, "{whole} values were found, and {missing} were not");
+    await_size(&cluster, 6 * MIB)?;
+    cluster.ensure_repair_converges(3)
+}

@@ -36,13 +36,10 @@ pub(crate) enum Kind {
     #[cfg(test)]
     Elements,
     /// A plain read or write.
-    #[cfg(test)]
     Plain,
     /// A question of anti-entropy.
-    #[cfg(test)]
     Exchange,
     /// A message about sizes or evictions.
-    #[cfg(test)]
     Limits,
     /// A plain write or a write-back.
     Write,
@@ -113,11 +110,8 @@ impl Kind {
                     _ => return false,
                 },
             },
-            #[cfg(test)]
             Message::Read { .. } | Message::Write { .. } => Self::Plain,
-            #[cfg(test)]
             Message::Exchange { .. } => Self::Exchange,
-            #[cfg(test)]
             Message::Limits(_) => Self::Limits,
             Message::Record(_) | Message::Adopted { .. } => Self::Record,
             Message::Vote { .. } => Self::RecordVote,

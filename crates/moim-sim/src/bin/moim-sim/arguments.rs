@@ -37,7 +37,7 @@ Options:
                     across (programs on keys of several slots),
                     consistent (a consistent namespace), fenced (one slot as one Redis) or
                     cache (an evicting namespace) [default: one of
-                    the first three, chosen by the seed; a sweep uses each of the others for every eighth seed].
+                    the first three, chosen by the seed; a sweep uses each of the others for every eighth or sixteenth seed].
   --ring KIND       Whether nodes join and leave: changes or fixed [default: chosen by the seed].
   --recovery        End every run with a lost majority and a forced recovery [default: one in eight].
   --unfenced        Let all steps merge, as below feature level 3 [default: every fifth seed of a sweep].
@@ -195,12 +195,14 @@ impl Arguments {
     /// The run of one seed in a sweep. Unless a workload was asked for, every eighth seed works on collections,
     /// another eighth on a consistent namespace, a third on fenced steps, and a fourth across slots. Unless a profile
     /// was asked for, every fourth of the first two has slow loads and long turns, and so do a few others.
+    /// Every sixteenth seed works on a cache.
     pub(crate) fn settings_in_sweep(&self, seed: u64) -> Settings {
         let workload = match seed % 8 {
             0 => Some(Workload::Collections),
             3 => Some(Workload::Across),
             4 => Some(Workload::Consistent),
             6 => Some(Workload::Fenced),
+            7 if seed % 16 == 7 => Some(Workload::Cache),
             _ => None,
         };
         let profile = matches!(seed % 32, 1 | 8 | 12).then_some(Profile::SlowLoads);

@@ -60,6 +60,7 @@ impl Act<'_> {
             500 * MS
         });
         self.converge()?;
+        self.check_ranks()?;
         self.checked_starts.clear();
         self.check_sizes()?;
         let mut sessions =
@@ -156,8 +157,9 @@ fn recount(disk: &Disk) -> Result<(), String> {
         *surplus.entry(key.slice(9..)).or_default() +=
             if key.starts_with(&[0xff; 8]) { bytes } else { lasting_bytes };
     }
-    for (key, record) in
-        disk.all(Family::Data).filter(|(key, _)| keyspace::place_of_row(key).is_none())
+    for (key, record) in disk
+        .all(Family::Data)
+        .filter(|(key, _)| keyspace::place_of_row(key).is_none() && !keyspace::is_hidden(key))
     {
         let value_bytes = match Object::decode(record.clone()).map_err(|error| error.to_string())? {
             Object::Lww(version) => {

@@ -1,6 +1,5 @@
 //! Sends the requests of a cache's clients, and records their replies.
 
-use bytes::Bytes;
 use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{OwnedArguments, split_array};
 use moim_core::NamespaceId;
@@ -29,6 +28,12 @@ pub(super) enum Type {
     Text,
     Counter,
     Hash,
+    Bitmap,
+    /// A hash that each write renames, between two names of one slot.
+    Renamed,
+    /// A hash and a counter whose writes also change a key of another slot.
+    WideHash,
+    WideCounter,
     /// A string in the namespace without a limit.
     Session,
 }
@@ -46,7 +51,12 @@ impl Type {
                 (1, Call::Delete),
                 (5, Call::Revise),
             ],
-            Self::Counter | Self::Hash => &[(8, Call::Read), (1, Call::Delete), (10, Call::Revise)],
+            Self::Counter
+            | Self::Hash
+            | Self::Bitmap
+            | Self::Renamed
+            | Self::WideHash
+            | Self::WideCounter => &[(8, Call::Read), (1, Call::Delete), (10, Call::Revise)],
         }
     }
 }
@@ -69,13 +79,46 @@ pub(super) struct Key {
     pub(super) history: Vec<Request>,
 }
 
-fn put(value: &[u8], expiry: Expiry) -> Action {
+pub(super) fn put(value: &[u8], expiry: Expiry) -> Action {
     Action::Put { value: Draft::new(value), expiry, context: None }
 }
 
 pub(super) fn transaction(commands: &[String]) -> Action {
     let parse = |line: &String| OwnedArguments::gather(line.split(' ').map(str::as_bytes));
-    Action::Run(Box::new(Program::of(Code::transaction(commands.iter().map(parse).collect()), [])))
+    let code = Code::transaction(commands.iter().map(parse).collect());
+    Action::Run(Box::new(Program::of(Code { may_span: true, ..code }, [])))
+}
+
+/// The commands of the write with this position in the history. The last one returns the value.
+fn revision(name: &str, kind: Type, at: usize) -> Vec<String> {
+    let bit = 1_u64 << at;
+    let mut commands = match kind {
+        Type::Hash | Type::WideHash => {
+            vec![format!("hset {name} {bit} value"), format!("hkeys {name}")]
+        }
+        Type::Counter | Type::WideCounter => vec![format!("incrby {name} {bit}")],
+        Type::Bitmap => {
+            vec![format!("setbit {name} {} 1", 62 - at), format!("bitfield_ro {name} get u63 0")]
+        }
+        Type::Renamed => {
+            let mut names = [name.to_owned(), format!("{name}'")];
+            names.rotate_left(at % 2);
+            let [from, to] = names;
+            vec![
+                format!("rename {from} {to}"),
+                format!("hset {to} {bit} value"),
+                format!("hkeys {to}"),
+            ]
+        }
+        Type::Plain | Type::Text | Type::Session => {
+            vec![format!("append {name} {bit},"), format!("get {name}")]
+        }
+    };
+    if matches!(kind, Type::WideHash | Type::WideCounter) {
+        // The slot of the first key commits the step.
+        commands.insert(at % commands.len(), format!("set other{} 1", at % 3));
+    }
+    commands
 }
 
 /// Returns the writes in a value. Texts and fields list their bits, and a counter is their sum.
@@ -110,7 +153,11 @@ impl Act<'_> {
     ) -> u64 {
         let request = moim_node::Request {
             namespace,
-            key: key.into(),
+            key: if let Action::Run(program) = &action {
+                program.keys[0].clone()
+            } else {
+                key.into()
+            },
             action,
             r: None,
             w: None,
@@ -138,7 +185,14 @@ impl Act<'_> {
         let (at, start_us) = (history.len(), self.world.now_us);
         let bit = 1_u64 << at;
         let action = match (call, *kind) {
-            (Call::Read, Type::Hash) => transaction(&[format!("hkeys {name}")]),
+            (Call::Read, Type::Hash | Type::WideHash) => transaction(&[format!("hkeys {name}")]),
+            (Call::Read, Type::Bitmap) => transaction(&[format!("bitfield_ro {name} get u63 0")]),
+            (Call::Read, Type::Renamed) => {
+                transaction(&[format!("hkeys {name}"), format!("hkeys {name}'")])
+            }
+            (Call::Delete, Type::Renamed) => {
+                transaction(&[format!("del {name} {name}'"), format!("hkeys {name}")])
+            }
             (Call::Read, _) => Action::Get,
             (Call::Set, _) => put(format!("{bit},").as_bytes(), Expiry::Never),
             // Clocks differ, so a value could expire on one node and still be served by another. This one outlives the run.
@@ -146,13 +200,7 @@ impl Act<'_> {
                 put(format!("{bit},").as_bytes(), Expiry::At(self.world.wall_ms(node) + 9_000_000))
             }
             (Call::Delete, _) => Action::Delete { context: None },
-            (Call::Revise, Type::Hash) => {
-                transaction(&[format!("hset {name} {bit} value"), format!("hkeys {name}")])
-            }
-            (Call::Revise, Type::Counter) => transaction(&[format!("incrby {name} {bit}")]),
-            (Call::Revise, _) => {
-                transaction(&[format!("append {name} {bit},"), format!("get {name}")])
-            }
+            (Call::Revise, _) => transaction(&revision(name, *kind, at)),
         };
         history.push(Request { call, start_us, end_us: u64::MAX, end: End::Unknown, version: 0 });
         self.world.trace.line(start_us, format_args!("{name} request {at}: {call:?} at n{node}"));
@@ -215,11 +263,14 @@ impl Act<'_> {
             }
             Outcome::Ran(ProgramResult::Done { reply, .. }) if reply.is_error() => End::Refused,
             Outcome::Ran(ProgramResult::Done { reply, .. }) => {
-                let last: Bytes =
-                    split_array(reply.as_bytes()).and_then(|mut it| it.pop()).unwrap_or_default();
-                let items = split_array(&last).unwrap_or_else(|| vec![last]);
+                let replies = split_array(reply.as_bytes()).unwrap_or_default();
+                let values =
+                    replies.into_iter().rev().take(if request.call == Call::Read { 2 } else { 1 });
+                let items = values.flat_map(|it| split_array(&it).unwrap_or_else(|| vec![it]));
                 End::Saw(
-                    items.iter().filter_map(text_of).fold(0, |writes, it| writes | writes_in(&it)),
+                    items
+                        .filter_map(|it| text_of(&it))
+                        .fold(0, |writes, it| writes | writes_in(&it)),
                 )
             }
             Outcome::Failed(failure) if is_definite(failure) => End::Refused,

@@ -7,15 +7,22 @@
 //! |---|---|
 //! | `clients` | sending requests and recording their replies |
 //! | `audit` | the checks of sizes, counts and convergence |
+//! | `ranks` | the check that no owner goes back to an earlier state of a key |
+//! | `gaps` | making owners miss writes and evictions |
+//! | `endings` | refills, slow clocks and forgotten tombstones after healing |
 
 mod audit;
 mod clients;
+mod endings;
+mod gaps;
+mod ranks;
 #[cfg(test)]
 mod scenarios;
 
 use std::collections::BTreeMap;
 
 use moim_core::NamespaceId;
+use moim_core::clock::Hlc;
 use moim_core::quorum::Level;
 use moim_node::Input;
 use moim_node::membership::Change;
@@ -23,6 +30,7 @@ use moim_node::namespace::{Namespace, WhenFull};
 
 use self::clients::{Flood, Key, Type};
 use super::World;
+use super::server::Server;
 use crate::check::Property;
 use crate::check::cached::{Call, Promise};
 use crate::nemesis::Fault;
@@ -38,6 +46,8 @@ const OPERATIONS_PER_REQUEST: usize = 5;
 const REQUESTS_PER_KEY: usize = 60;
 const LIMITS: [u64; 3] = [3_000, 6_000, 12_000];
 const TYPES: [Type; 5] = [Type::Plain, Type::Text, Type::Counter, Type::Hash, Type::Session];
+/// A run also has a key of one of these types. Their checks need fenced steps.
+const FURTHER_TYPES: [Type; 4] = [Type::Bitmap, Type::Renamed, Type::WideHash, Type::WideCounter];
 
 type Verdict = Result<(), (Property, String)>;
 
@@ -66,6 +76,8 @@ pub(crate) struct Act<'world> {
     failed_floods: usize,
     /// The number of starts of each machine when its counts were last checked.
     checked_starts: BTreeMap<usize, u32>,
+    seen_ranks: BTreeMap<ranks::CopyId, Hlc>,
+    gap: gaps::Gap,
 }
 
 impl<'world> Act<'world> {
@@ -80,8 +92,19 @@ impl<'world> Act<'world> {
         let max_bytes =
             Some(if variant == Variant::NeverFull { 1 << 30 } else { *random.pick(&LIMITS) });
         let policy = Namespace { max_bytes, when_full: WhenFull::Evict, ..usual };
-        let (keys, open, checked_starts) = Default::default();
-        Self { world, random, variant, policy, keys, open, failed_floods: 0, checked_starts }
+        let (keys, open, checked_starts, seen_ranks, gap) = Default::default();
+        Self {
+            world,
+            random,
+            variant,
+            policy,
+            keys,
+            open,
+            failed_floods: 0,
+            checked_starts,
+            seen_ranks,
+            gap,
+        }
     }
 
     pub(crate) fn play(&mut self) -> Verdict {
@@ -94,9 +117,16 @@ impl<'world> Act<'world> {
         }
         self.define()?;
         self.world.begin_faults();
-        let mut current = TYPES.map(|kind| self.new_key(kind));
+        let mut current = TYPES.map(|kind| self.new_key(kind)).to_vec();
+        if self.variant != Variant::Weak {
+            let kind = *self.random.pick(&FURTHER_TYPES);
+            current.push(self.new_key(kind));
+        }
         for _ in 0..self.world.budget / OPERATIONS_PER_REQUEST {
-            let key = &mut current[self.random.index(TYPES.len())];
+            self.vary_gap();
+            let at = self.random.index(current.len());
+            let key = &mut current[at];
+            self.check_rank(*key)?;
             if self.keys[*key].history.len() >= REQUESTS_PER_KEY {
                 *key = self.new_key(self.keys[*key].kind);
             }
@@ -112,8 +142,10 @@ impl<'world> Act<'world> {
             let pause_us = self.random.between(0, longest_us);
             self.wait(pause_us);
             self.check_sizes()?;
+            self.check_rank(*key)?;
         }
-        self.audit()
+        self.audit()?;
+        self.play_ending()
     }
 
     /// Sometimes floods the cache, evicts the key, or changes the settings.
@@ -152,7 +184,8 @@ impl<'world> Act<'world> {
             world.nodes().all(|it| it.namespaces().get(policy.id()) == Some(&policy))
         };
         for _ in 0..10 {
-            self.world.hand(0, Input::ChangeRing(Change::Define(Box::new(policy.clone()))));
+            let node = self.world.servers.iter().position(Server::is_up).unwrap_or(0);
+            self.world.hand(node, Input::ChangeRing(Change::Define(Box::new(policy.clone()))));
             if self.world.run_until_nodes(11_000 * MS, is_adopted) {
                 return Ok(());
             }

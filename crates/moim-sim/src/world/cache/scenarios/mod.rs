@@ -1,6 +1,8 @@
 //! Fixed sequences of requests and faults for size limits and eviction, on three nodes.
 
+mod combinations;
 mod rules;
+mod seeds;
 mod sizes;
 
 use moim_node::namespace::{Namespace, Slots};
@@ -9,13 +11,10 @@ use moim_node::rule::EvictionRule;
 
 use super::clients::Flood;
 use super::{Act, MS, Variant, Verdict};
-use crate::check::Property;
-use crate::check::cached::Call;
 use crate::plan::{Plan, Settings, Workload};
 use crate::profile::Profile;
 use crate::random::Random;
 use crate::world::World;
-use crate::world::kinds::Kind;
 
 /// The limit of the cache. It holds about 50 keys of a flood.
 const LIMIT: u64 = 14_000;
@@ -73,34 +72,6 @@ impl Act<'_> {
         self.define()
     }
 
-    /// Loses all messages of one kind. Returns the number of the filter.
-    fn lose(&mut self, kind: Kind) -> u64 {
-        let links = self.world.all_links();
-        self.world.network.filter(links, kind)
-    }
-
-    /// Makes a request whose plain reads and writes do not reach the nodes in `left_out`.
-    fn ask_without(
-        &mut self,
-        node: usize,
-        left_out: &[usize],
-        key: usize,
-        call: Call,
-    ) -> Result<u64, (Property, String)> {
-        let filter =
-            self.world.network.filter(left_out.iter().map(|&to| (node, to)).collect(), Kind::Plain);
-        let seen = self.ask(node, key, call);
-        self.world.network.unfilter(filter);
-        seen
-    }
-
-    fn expect_hit(&mut self, node: usize, key: usize) -> Verdict {
-        let is_hit = self.ask(node, key, Call::Read)? != 0;
-        is_hit.then_some(()).ok_or_else(|| {
-            (Property::NothingVanishes, format!("{} was evicted", self.keys[key].name))
-        })
-    }
-
     fn evict_at(&mut self, nodes: &[usize], key: usize, age_ms: u32) {
         for &node in nodes {
             self.evict(node, key, age_ms);
@@ -128,16 +99,5 @@ impl Act<'_> {
 
     fn usage(&self, node: usize) -> moim_node::limits::NamespaceUsage {
         self.world.servers[node].node.as_ref().unwrap().namespace_usage(self.policy.id())
-    }
-}
-
-#[test]
-fn random_runs_pass() {
-    for seed in 1..=6 {
-        let report = crate::run::run(Settings {
-            workload: Some(Workload::Cache),
-            ..Settings::of_seed(seed)
-        });
-        assert_eq!(report.violations, [], "{}", report.reproduce());
     }
 }
