@@ -83,6 +83,8 @@ test: static-checks
 		--set=node.experiments=true --set=node.tiny_pages=true --set=node.cache_bytes=1048576
 # The debug build of the simulator has its assertions on.
 	$(or $(SIMULATION),"$(BINARIES)/debug/moim-sim" $(SWEEP))
+	$(if $(SIMULATION),,"$(BINARIES)/debug/moim-sim" sweep --seeds 48 --batched-reads)
+	$(if $(SIMULATION),,"$(BINARIES)/debug/moim-sim" sweep --seeds 48 --batched-reads --workload leases)
 
 e2e: BOOTSTRAP = --clients
 e2e: bootstrap

@@ -7,6 +7,7 @@ use moim_core::{MachineId, NamespaceId, NodeId};
 use moim_node::api::{Action, ListedPage};
 use moim_node::membership::MemberInfo;
 use moim_node::namespace::{Namespace, Namespaces};
+use moim_node::options::Options;
 use moim_node::wire::{self, bundle};
 use moim_node::{Boot, Effect, Input, Node, Now, Outcome, Request, RequestId};
 
@@ -50,6 +51,7 @@ fn machine(node: u64, now: Now, policy: &Namespace) -> Machine {
     let boot = Boot {
         run: node,
         seed: node,
+        options: Options { batches_reads: true, ..Options::default() },
         founding_members: NODES,
         namespaces: Namespaces::new(policy, Vec::new()).expect("the policy is valid"),
         ..Boot::on_empty_disk(info(node))

@@ -28,6 +28,7 @@
 //! | `ring_change` | agreeing on the next cluster record: members, feature level and slots |
 //! | `channels`, [`pubsub`] | pub/sub, and its interface |
 //! | `invalidation`, [`tracking`] | reporting changed keys for client-side caching, and its interface |
+//! | [`digests`] | the messages of batched reads |
 //! | `leases`, [`lease`] | read leases, and their interface |
 //! | `turn` | the state that all parts share: time, limits, timers, the gate and tasks |
 //! | `placement` | which nodes own which partitions |
@@ -54,6 +55,7 @@ mod consensus;
 pub mod consistent;
 mod coordinator;
 mod copies;
+pub mod digests;
 mod drain;
 mod epochs;
 mod eviction;

@@ -416,6 +416,10 @@ pub enum Message {
     Tracking(Box<crate::tracking::TrackingMessage>),
     /// A message about size limits. It is sent from feature level 3.
     Limits(Box<crate::limits::LimitMessage>),
+    /// Asks for the digests of a batch of reads, which has this id.
+    ReadDigests(OpId, Vec<crate::digests::DigestRequest>),
+    /// The digests that were available at once, in the order of the batch. Each other read gets a [`Message::ReadReply`].
+    Digests(OpId, Vec<crate::digests::DigestReply>),
     /// A message about the read lease with this id.
     Lease(u64, Box<crate::lease::LeaseMessage>),
     /// The latest gossip entries of some members. Entries are joined, so order and duplicates do

@@ -19,6 +19,9 @@ pub struct Options {
     /// The shortest that a read waits before it asks another replica, in milliseconds. Must be
     /// below `read_retry_ms`.
     pub read_hedge_ms_min: u32,
+    /// Whether the reads of a turn share one message to each peer. A server always sets this. The simulator's kept seeds
+    /// need runs without it.
+    pub batches_reads: bool,
     /// The interval at which a quiet peer is pinged, in milliseconds.
     pub ping_interval_ms: u32,
     /// The maximum number of pings per second to all peers together. With many peers, each is
@@ -242,6 +245,7 @@ impl Options {
         request_timeout_max_ms: 60_000,
         read_retry_ms: 50,
         read_hedge_ms_min: 3,
+        batches_reads: false,
         ping_interval_ms: 100,
         pings_per_second_max: 1_000,
         silence_ms: 300,

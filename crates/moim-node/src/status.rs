@@ -226,6 +226,8 @@ pub struct NodeStats {
     pub read_repairs: u64,
     /// Reads that shared the quorum read of another request.
     pub reads_shared: u64,
+    /// Reads that this replica has answered within a batch.
+    pub batched_reads: u64,
     /// Reads that this node answered from its cache, without a message.
     pub local_reads: u64,
     /// Those of them that needed read leases.

@@ -192,6 +192,8 @@ pub struct Settings {
     /// Whether requests go round stalled peers, as they do on a server. The fixed scenarios and the kept seeds depend on
     /// runs without that.
     pub late_peers: bool,
+    /// Whether the reads of a turn share messages, as they do on a server. The same tests depend on runs without that.
+    pub batched_reads: bool,
     /// Whether the `lww` namespaces have read leases, whatever the workload.
     pub leases: bool,
     /// A rule of the node that is switched off.
@@ -226,6 +228,7 @@ impl Settings {
             fences: true,
             pages: false,
             late_peers: false,
+            batched_reads: false,
             leases: false,
             mutation: None,
             trace: false,

@@ -89,12 +89,13 @@ impl Report {
         let recovery = if self.settings.recovery == Some(true) { " --recovery" } else { "" };
         let paged = if self.settings.pages { " --paged" } else { "" };
         let late = if self.settings.late_peers { " --late-peers" } else { "" };
+        let batched = if self.settings.batched_reads { " --batched-reads" } else { "" };
         let leases = if self.settings.leases { " --leases" } else { "" };
         let unfenced = if self.settings.fences { "" } else { " --unfenced" };
         let mutation = mutation.map(|mutation| format!(" --mutation {}", mutation_name(mutation)));
         let mutation = mutation.unwrap_or_default();
         format!(
-            "moim-sim --seed {seed} --operations {operations}{profile}{workload}{ring}{recovery}{unfenced}{paged}{late}{leases}{mutation}"
+            "moim-sim --seed {seed} --operations {operations}{profile}{workload}{ring}{recovery}{unfenced}{paged}{late}{batched}{leases}{mutation}"
         )
     }
 }

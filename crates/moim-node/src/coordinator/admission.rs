@@ -159,6 +159,7 @@ impl Coordinator {
     /// Reacts to a ring change since record version `before`. Operations on partitions whose owners
     /// changed start again, and their earlier votes are discarded.
     pub(crate) fn ring_changed(&mut self, before: u64, turn: &mut Turn) {
+        self.dissolve_read_batches(turn);
         let has_moved =
             |target: &Target, turn: &Turn| !turn.placement.is_known_at(before, target.partition);
         self.updates.place_anew(|admitted| {

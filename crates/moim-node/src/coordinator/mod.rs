@@ -20,6 +20,7 @@
 //! | `full_disks` | keeping keys readable while owners have full disks |
 //! | `relay` | sending a write to another data centre only once |
 //! | `read` | quorum reads, write-back and read repair |
+//! | `batched_reads` | the short path of reads whose two copies are cached and equal |
 //! | `holders` | the replies to a read, and the choice of its next step |
 //! | `elements` | letting a read wait for the elements of a large collection |
 //! | `owner_loads` | letting the owners load a large collection before a step changes it |
@@ -41,6 +42,7 @@
 
 mod admission;
 mod attempts;
+mod batched_reads;
 mod counting;
 mod elements;
 mod failed_writes;
@@ -68,6 +70,7 @@ mod wide;
 mod write;
 
 pub(crate) use admission::seen_by;
+pub(crate) use batched_reads::CachedCopy;
 pub(crate) use staleness::Staleness;
 
 use std::collections::BTreeMap;
@@ -110,6 +113,7 @@ pub(crate) struct Coordinator {
     forwarded: RecentForwards,
     hedging: Hedging,
     sharing: Sharing,
+    batched: batched_reads::BatchedReads,
     staleness: Staleness,
     shedding: Shedding,
     lww_counter: u64,
@@ -174,6 +178,7 @@ impl Coordinator {
             forwarded: RecentForwards::default(),
             hedging: Hedging::default(),
             sharing: Sharing::default(),
+            batched: batched_reads::BatchedReads::default(),
             staleness: Staleness::new(seed),
             shedding: Shedding::default(),
             lww_counter: 0,
@@ -184,12 +189,12 @@ impl Coordinator {
 
     /// The start time of the oldest request that may still send objects.
     pub(crate) fn oldest(&self) -> Option<Hlc> {
-        self.operations.oldest()
+        self.operations.oldest().into_iter().chain(self.batched.oldest()).min()
     }
 
     /// The number of requests in progress.
     pub(crate) fn load(&self) -> usize {
-        self.operations.len() + self.sharing.readers()
+        self.operations.len() + self.sharing.readers() + self.batched.len()
     }
 
     /// The share of requests currently rejected by load shedding, in thousandths.
@@ -247,6 +252,7 @@ impl Coordinator {
     /// Called when a turn begins.
     pub(crate) fn begin_turn(&mut self, turn: &mut Turn) {
         self.sharing.begin_turn(turn.last_op());
+        self.open_read_batches(turn);
         turn.heat.advance(turn.now.mono_ms, turn.stats.replica_requests);
         self.shedding.observe(turn.now.mono_ms, turn.queued_ms, &turn.options);
         self.advance_handover(turn);
@@ -500,6 +506,7 @@ impl Coordinator {
 
     /// Ends all operations, because the node has halted.
     pub(crate) fn end_all(&mut self, turn: &mut Turn) {
+        self.dissolve_read_batches(turn);
         for id in self.operations.ids() {
             self.on_deadline(id, turn);
         }
@@ -507,6 +514,7 @@ impl Coordinator {
 
     /// Stops all operations from waiting for `node`, which will send no more replies.
     pub(crate) fn give_up_on(&mut self, node: NodeId, turn: &mut Turn) {
+        self.dissolve_read_batches(turn);
         for id in self.operations.ids() {
             let waits = match self.operations.get(id) {
                 Some(Operation::Write(write)) => write.waits_for(node),

@@ -45,11 +45,6 @@ pub(super) fn repeat_mono_ms(first_mono_ms: u64, turn: &Turn) -> u64 {
 }
 
 impl Coordinator {
-    /// Starts a read at the request's level.
-    pub(crate) fn begin_read(&mut self, job: Job, turn: &mut Turn) {
-        self.begin_read_at(job, None, turn);
-    }
-
     /// Starts a read that asks the `preferred` owner first.
     pub(super) fn begin_read_at(
         &mut self,
@@ -113,7 +108,7 @@ impl Coordinator {
     }
 
     /// Sets the read's hedge timer, using the longest delay among the replicas that were asked.
-    fn look_later(&mut self, id: OpId, turn: &mut Turn) {
+    pub(super) fn look_later(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Read(read)) = self.operations.get_mut(id) else { return };
         let now_ms = turn.now.mono_ms;
         let delays = read.late().map(|(node, _)| {
@@ -142,7 +137,7 @@ impl Coordinator {
     /// 4. Other peers in this data centre, then those of them that lag, then peers in other data centres.
     /// 5. Nodes that were slow recently, then those that are silent or do not hear this node.
     ///    Unreachable nodes come last and are never asked.
-    fn read_order(
+    pub(super) fn read_order(
         &self,
         owners: impl Iterator<Item = NodeId>,
         own_first: bool,
@@ -504,7 +499,7 @@ impl Coordinator {
 
     /// Counts the result of a read as a hit or a miss.
     #[inline]
-    fn note_use(&mut self, job: &Job, found: Option<&StoredObject>, turn: &mut Turn) {
+    pub(super) fn note_use(&mut self, job: &Job, found: Option<&StoredObject>, turn: &mut Turn) {
         let readers = match &job.origin {
             _ if !job.admitted.is_use => return,
             Origin::Nobody => return,

@@ -7,8 +7,8 @@
 //! once, because they all arrived before the turn began.
 //!
 //! The next quorum read begins when the previous one ends or is late (see `hedge`), or when
-//! [`READERS_MAX`] reads are waiting. It also begins before a later write of the key, because
-//! connections rely on that order. A read therefore waits at most `read_retry_ms`, and a read with
+//! [`READERS_MAX`] reads are waiting. It also begins when a write of the key arrives.
+//! A read therefore waits at most `read_retry_ms`, and a read with
 //! less than twice that time left does not wait at all. The deadlines of reads that share are at
 //! most that far apart, and the earliest applies to all of them.
 //!
@@ -98,6 +98,11 @@ impl Sharing {
     fn last(&mut self, target: &Target) -> Option<LatestRead> {
         let hash = target.hash();
         Some(*self.place(hash)).filter(|place| place.hash == hash)
+    }
+
+    /// The id of that read, which may have ended.
+    pub(super) fn latest_op(&mut self, target: &Target) -> Option<OpId> {
+        self.last(target).map(|latest| latest.op)
     }
 
     fn forget(&mut self, target: &Target, op: OpId) {

@@ -74,6 +74,7 @@ impl Node {
         match timer {
             Timer::Deadline(id) => self.on_deadline(id),
             Timer::ReadRetry(id) => self.coordinator.on_read_retry(id, turn),
+            Timer::ReadBatch(id) => self.coordinator.on_late_read_batch(id, turn),
             Timer::ReadAgain(id) => self.coordinator.on_read_again(id, turn),
             Timer::Restamp(id) => self.coordinator.on_restamp(id, turn),
             Timer::SlowLoad(id) => self.coordinator.on_slow_load(id, turn),
@@ -212,6 +213,8 @@ impl Node {
             Message::ReadReply { op, result, from_disk, complete } => {
                 self.coordinator.on_read_reply(from, op, (result, from_disk, complete), turn);
             }
+            Message::ReadDigests(id, requests) => self.on_read_digests(from, id, requests),
+            Message::Digests(id, replies) => self.coordinator.on_digests(from, id, replies, turn),
             Message::Forward { op, request, budget_ms, pair_bytes_max } => {
                 self.coordinator.on_forward((from, op), *request, budget_ms, pair_bytes_max, turn);
             }

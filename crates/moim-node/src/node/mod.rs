@@ -15,6 +15,7 @@
 //! | `limits` | dispatching the work of metering and eviction |
 //! | `leases` | dispatching the messages of read leases |
 //! | `local_reads` | answering reads from the cache, without a message |
+//! | `batched_reads` | taking the copies for a batch of reads from the cache |
 //! | `meeting` | admitting peers, founding a cluster, and persisting the record |
 //! | `settings` | comparing cluster settings with peers, and adopting them when joining |
 //! | `records` | reacting to a new cluster record |
@@ -28,6 +29,7 @@
 //! | `redundancy`, `availability` | how many copies are live, and whether the node can serve |
 
 pub mod availability;
+mod batched_reads;
 mod changes;
 mod fences;
 mod gossip;
@@ -207,6 +209,7 @@ impl Node {
             || self.fence.advance(&mut self.turn)
             || self.consensus.advance(scripts, &mut self.turn)
             || self.coordinator.advance_wide(scripts, &mut self.turn)
+            || self.send_read_batches()
         {
             self.run_local();
         }

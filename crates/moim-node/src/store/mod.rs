@@ -255,8 +255,12 @@ impl Store {
         key: &Bytes,
         stats: &mut NodeStats,
     ) -> Option<(Option<Header>, BatchId)> {
+        self.used_header(key).inspect(|_| stats.cache_hits += 1)
+    }
+
+    /// Like [`Self::header`], but leaves the statistics to the caller.
+    pub(crate) fn used_header(&mut self, key: &Bytes) -> Option<(Option<Header>, BatchId)> {
         let at = self.find(key)?;
-        stats.cache_hits += 1;
         self.cache.note_header_use(at);
         let entry = self.cache.get(at);
         Some((entry.object.header(), entry.batch))

@@ -15,6 +15,8 @@ pub(crate) enum Timer {
     Deadline(OpId),
     /// A read should consider asking another replica.
     ReadRetry(OpId),
+    /// The same for a batch of reads.
+    ReadBatch(OpId),
     /// A read that has not trusted its fallbacks should start again.
     ReadAgain(OpId),
     /// A superseded write has waited long enough for the other owners.

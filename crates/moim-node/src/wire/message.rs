@@ -63,6 +63,8 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
         Message::CatchUp(message) => super::catch_up::put(out, message),
         Message::Limits(message) => super::limits::put(out, message),
         Message::Tracking(message) => super::tracking::put(out, message),
+        Message::ReadDigests(id, reads) => super::digests::put_requests(out, *id, reads),
+        Message::Digests(id, replies) => super::digests::put_replies(out, *id, replies),
         Message::Lease(id, message) => super::lease::put(out, *id, message),
         Message::Channels(message) => super::channels::put(out, message),
         Message::Exchange { .. } | Message::ExchangeReply { .. } => put_exchange(out, message),

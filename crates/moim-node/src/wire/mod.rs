@@ -20,6 +20,7 @@ pub(crate) mod consensus;
 #[cfg(test)]
 mod consensus_samples;
 mod count;
+mod digests;
 mod exchange;
 pub(crate) mod fence;
 #[cfg(test)]
@@ -150,6 +151,8 @@ mod kind {
     pub(super) const TRACKING: u8 = 0xd4;
     pub(super) const LIMITS: u8 = 0xd8;
     pub(super) const LEASE: u8 = 0xdc;
+    pub(super) const READ_DIGESTS: u8 = 0xdd;
+    pub(super) const DIGESTS: u8 = 0xde;
 }
 
 /// Appends a whole frame, or nothing if it would be longer than peers accept. The limits on a
@@ -311,6 +314,8 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
             .map_or(Message::Unknown { op: None }, |it| Message::Channels(Box::new(it)))),
         kind::TRACKING => Ok(Message::Tracking(Box::new(tracking::take(&mut reader)?))),
         kind::LIMITS => Ok(Message::Limits(Box::new(limits::take(&mut reader)?))),
+        kind::READ_DIGESTS => digests::requests(&mut reader),
+        kind::DIGESTS => digests::replies(&mut reader),
         kind::LEASE => lease::take(&mut reader),
         kind::VOTE => vote::take(reader),
         kind::RECOVERY => Ok(Message::Recovery(Box::new(recovery::take(&mut reader)?))),

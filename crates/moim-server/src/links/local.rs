@@ -80,6 +80,10 @@ fn bytes(message: &Message) -> usize {
             key.len() + object.len()
         }
         Message::Read { key, .. } => key.len(),
+        Message::ReadDigests(_, reads) => {
+            reads.iter().map(|it| size_of_val(it) + it.data_key.len()).sum()
+        }
+        Message::Digests(_, replies) => size_of_val(&replies[..]),
         Message::ReadReply { result: ReadResult::Object(Some(object)), .. } => object.len(),
         Message::Ping | Message::Pong | Message::WriteReply { .. } | Message::ReadReply { .. } => 0,
         Message::Channels(message)

@@ -50,6 +50,7 @@ node_metrics! {
     read_mismatches => counter("moim_read_mismatches_total", "Reads whose replicas disagreed.");
     read_repairs => counter("moim_read_repairs_total", "Replicas that read repair brought up to date.");
     reads_shared => counter("moim_reads_shared_total", "Reads that shared the quorum read of another request.");
+    batched_reads => counter("moim_batched_reads_total", "Reads that this replica answered from its cache as part of a batch.");
     local_reads => counter("moim_local_reads_total", "Reads that this node answered from its cache, without a message.");
     leased_reads => counter("moim_leased_reads_total", "Local reads that relied on read leases.");
     lease_recalls => counter("moim_lease_recalls_total", "Promises under read leases that this node has recalled because their keys changed.");

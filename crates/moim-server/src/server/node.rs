@@ -251,6 +251,7 @@ fn options(config: &Config) -> Options {
         background_bytes_per_second_min: node.background_bytes_per_second_min,
         background_bytes_per_second_max: node.background_bytes_per_second_max,
         refill_bytes_per_second_min: node.refill_bytes_per_second_min,
+        batches_reads: true,
         stand_in_after_ms: node.stand_in_after_ms,
         ..Options::default()
     }

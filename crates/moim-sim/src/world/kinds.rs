@@ -110,7 +110,7 @@ impl Kind {
                     _ => return false,
                 },
             },
-            Message::Read { .. } | Message::Write { .. } => Self::Plain,
+            Message::Read { .. } | Message::ReadDigests(..) | Message::Write { .. } => Self::Plain,
             Message::Exchange { .. } => Self::Exchange,
             Message::Limits(_) => Self::Limits,
             Message::Record(_) | Message::Adopted { .. } => Self::Record,

@@ -44,6 +44,8 @@ Options:
   --paged           Store collections of a few elements in tiny pages [default: in a sweep, every third seed of
                     the workloads that have collections].
   --late-peers      Let requests go round stalled peers, as on a server [default: four seeds in seven of a sweep].
+  --batched-reads   Let the reads of a turn share messages, as on a server [default: in a sweep, eight seeds
+                    in eleven above 1000].
   --leases          Turn read leases on [default: in a sweep, every seventh seed above 1000].
                     `--workload leases` makes short runs in which most requests are such reads.
   --mutation NAME   A deliberate bug to enable in the nodes.
@@ -92,6 +94,7 @@ pub(crate) struct Arguments {
     pub(crate) fences: bool,
     pub(crate) pages: bool,
     pub(crate) late_peers: bool,
+    pub(crate) batched_reads: bool,
     pub(crate) leases: bool,
     pub(crate) mutation: Option<Mutation>,
     pub(crate) keep_going: bool,
@@ -117,6 +120,7 @@ impl Arguments {
             fences: true,
             pages: false,
             late_peers: false,
+            batched_reads: false,
             leases: false,
             mutation: None,
             keep_going: false,
@@ -159,6 +163,7 @@ impl Arguments {
             "--unfenced" => self.fences = false,
             "--paged" => self.pages = true,
             "--late-peers" => self.late_peers = true,
+            "--batched-reads" => self.batched_reads = true,
             "--leases" => self.leases = true,
             "--ring" => self.ring_changes = Some(ring(&value()?)?),
             "--mutation" => self.mutation = Some(mutation(&value()?)?),
@@ -186,6 +191,7 @@ impl Arguments {
             fences,
             pages: self.pages,
             late_peers: self.late_peers,
+            batched_reads: self.batched_reads,
             leases: self.leases,
             mutation,
             trace,
@@ -211,6 +217,7 @@ impl Arguments {
             profile: self.profile.or(profile),
             pages: self.pages || (workload.is_some() && seed.is_multiple_of(3)),
             late_peers: self.late_peers || seed % 7 < 4,
+            batched_reads: self.batched_reads || (seed > 1_000 && seed % 11 < 8),
             leases: self.leases || (seed > 1_000 && seed % 7 == 3),
             fences: self.fences
                 && (self.workload.or(workload) == Some(Workload::Fenced)

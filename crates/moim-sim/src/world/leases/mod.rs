@@ -4,6 +4,8 @@
 //! acknowledged or returned before the read began. A register whose write has failed gets no further write.
 
 #[cfg(test)]
+mod batched_reads;
+#[cfg(test)]
 mod scenarios;
 
 use std::collections::BTreeMap;

@@ -30,16 +30,17 @@ const MOMENT_US: u64 = 25 * MS;
 
 type Scenario<const N: usize> = fn(&mut Act<'_>, [usize; N]);
 
-/// Returns the first wrong read.
-fn play<const N: usize>(
-    scenario: Scenario<N>,
+/// Founds a cluster without faults, and returns it with its nodes in the order of their ids.
+pub(super) fn founded<const N: usize>(
     seed: u64,
     without: Option<LeaseRule>,
-) -> Option<String> {
+    leases: bool,
+) -> (World, [usize; N]) {
     let settings = Settings {
         profile: Some(if N == 5 { Profile::N5W3R3 } else { Profile::Calm }),
         workload: Some(Workload::Leases),
         ring_changes: Some(false),
+        batched_reads: !leases,
         mutation: without.map(Mutation::Lease),
         ..Settings::of_seed(seed)
     };
@@ -51,12 +52,23 @@ fn play<const N: usize>(
         sync_us: (150, 500),
         cache_bytes: 1 << 20,
         tight: false,
+        leases,
         ..Plan::draw(&settings, &mut Random::new(seed))
     };
     let mut world = World::with_plan(&settings, plan);
     assert!(world.run_until(20_000 * MS, World::is_ready));
     let mut nodes = std::array::from_fn(|node| node);
     nodes.sort_by_key(|&node| world.servers[node].id());
+    (world, nodes)
+}
+
+/// Returns the first wrong read.
+fn play<const N: usize>(
+    scenario: Scenario<N>,
+    seed: u64,
+    without: Option<LeaseRule>,
+) -> Option<String> {
+    let (mut world, mut nodes) = founded(seed, without, true);
     let mut act = Act::new(&mut world);
     act.wait(1_500 * MS);
     act.ask(nodes[0], Call::SetInStep);
@@ -84,12 +96,12 @@ fn check<const N: usize>(rules: &[LeaseRule], scenario: Scenario<N>) {
 }
 
 impl Act<'_> {
-    fn stats(&self, node: usize) -> NodeStats {
+    pub(super) fn stats(&self, node: usize) -> NodeStats {
         self.world.servers[node].node.as_ref().unwrap().stats()
     }
 
     /// Returns the milliseconds that a request took.
-    fn await_end(&mut self, look: u64) -> u64 {
+    pub(super) fn await_end(&mut self, look: u64) -> u64 {
         let has_ended = |_: &u64| {
             self.wait(MS);
             !self.open.contains_key(&look)
@@ -97,13 +109,13 @@ impl Act<'_> {
         (1..5_000).find(has_ended).expect("the request ends")
     }
 
-    fn ask(&mut self, node: usize, call: Call) -> u64 {
+    pub(super) fn ask(&mut self, node: usize, call: Call) -> u64 {
         let look = self.begin(node, 0, call);
         self.await_end(look)
     }
 
     /// Starts a request, and lets it get as far as it can.
-    fn start(&mut self, node: usize, call: Call) {
+    pub(super) fn start(&mut self, node: usize, call: Call) {
         self.begin(node, 0, call);
         self.wait(MOMENT_US);
     }
