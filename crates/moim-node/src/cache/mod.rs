@@ -17,6 +17,7 @@ mod indexed;
 mod large;
 mod lengths;
 mod object;
+mod packing;
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
@@ -119,6 +120,8 @@ pub(crate) struct Cache {
     index: Index,
     chunks: Vec<Vec<Option<CacheEntry>>>,
     free: Vec<u32>,
+    /// The positions at which small collections were decoded, oldest first.
+    unpacked: std::collections::VecDeque<CachePosition>,
     len: usize,
     bytes: u64,
     hand: u32,
@@ -137,6 +140,7 @@ impl Cache {
             index: Index::default(),
             chunks: Vec::new(),
             free: Vec::new(),
+            unpacked: std::collections::VecDeque::new(),
             len: 0,
             bytes: 0,
             hand: 0,
@@ -204,11 +208,13 @@ impl Cache {
 
     /// Records that the whole entry was used.
     pub(crate) fn note_use(&mut self, at: CachePosition) {
+        self.unpack(at);
         self.get_mut(at).note_use();
     }
 
     /// Records that only the header was used. This does not protect a large value from eviction.
     pub(crate) fn note_header_use(&mut self, at: CachePosition) {
+        self.unpack(at);
         self.used_last = at;
         let large_bytes = self.large_bytes;
         let entry = self.get_mut(at);
@@ -219,10 +225,16 @@ impl Cache {
 
     /// Replaces an entry's object, marks the entry as unused, and returns the old object.
     pub(crate) fn replace(&mut self, at: CachePosition, object: CachedObject) -> CachedObject {
+        if object.packable().is_some() && self.get(at).object.packable().is_none() {
+            self.note_unpacked(at);
+        }
+        self.get_mut(at).rounds = 0;
+        self.swap(at, object)
+    }
+
+    fn swap(&mut self, at: CachePosition, object: CachedObject) -> CachedObject {
         let new = object.heap_bytes();
-        let entry = self.get_mut(at);
-        entry.rounds = 0;
-        let old = std::mem::replace(&mut entry.object, object);
+        let old = std::mem::replace(&mut self.get_mut(at).object, object);
         self.bytes = self.bytes + new - old.heap_bytes();
         old
     }
@@ -257,6 +269,9 @@ impl Cache {
         entry.note_use();
         self.bytes += entry.bytes();
         let at = self.take_place();
+        if entry.object.packable().is_some() {
+            self.note_unpacked(CachePosition(at));
+        }
         *self.place_mut(at).expect("the position was just allocated") = Some(entry);
         self.index.insert(tag, at);
         self.len += 1;
@@ -385,7 +400,10 @@ impl Cache {
         for (number, place) in places.into_iter().enumerate() {
             let Some(entry) = place.and_then(|at| self.place(at)) else { continue };
             ends = ends.wrapping_add(entry.key.bytes().last().copied().unwrap_or_default());
-            if let CachedObject::Encoded(bytes) | CachedObject::Header(bytes, _) = &entry.object {
+            if let CachedObject::Encoded(bytes)
+            | CachedObject::Packed(bytes)
+            | CachedObject::Header(bytes, _) = &entry.object
+            {
                 encoded.push((number, bytes));
             }
         }

@@ -2,7 +2,8 @@
 //!
 //! A last-writer-wins object is stored only as its encoded bytes, in the same allocation that the log and the memory
 //! table use. Reading its fields from the start of those bytes is as fast as copying them. Siblings are stored decoded,
-//! because decoding them takes several allocations. So is the head of a collection.
+//! because decoding them takes several allocations. So is the head of a collection. That head takes more memory than a
+//! counter or a small hash, so the cache *packs* all but the latest of those: it keeps only their bytes.
 //!
 //! The header of a large value is worth caching on its own. It takes a tenth of the memory, and it is all that a write
 //! needs, or a read whose value comes from another replica.
@@ -11,6 +12,9 @@ use moim_core::object::{Header, OBJECT_BYTES_MAX};
 use moim_storage::heap::{SHARED_BYTES, block_bytes};
 
 use crate::stored::StoredObject;
+
+/// A longer collection is not packed, because decoding it again would take too long. In bytes.
+const PACKED_BYTES_MAX: usize = 1 << 10;
 
 /// A cached object. See the module's documentation.
 #[derive(Debug)]
@@ -23,6 +27,8 @@ pub(crate) enum CachedObject {
     Header(bytes::Bytes, u32),
     /// The decoded object, together with its bytes.
     Decoded(Box<StoredObject>),
+    /// A small collection that is decoded again at its next use.
+    Packed(bytes::Bytes),
 }
 
 impl CachedObject {
@@ -39,6 +45,13 @@ impl CachedObject {
             }
             Some(stored) => Self::Decoded(Box::new(stored)),
         }
+    }
+
+    /// Returns the bytes of a decoded collection that can be packed.
+    pub(super) fn packable(&self) -> Option<&bytes::Bytes> {
+        let Self::Decoded(stored) = self else { return None };
+        let is_whole = matches!(&stored.header, Header::Collection(it) if !it.is_large());
+        (is_whole && stored.encoded.len() <= PACKED_BYTES_MAX).then_some(&stored.encoded)
     }
 
     /// Whether only the header is cached, so that the value would have to be read from disk.
@@ -72,6 +85,7 @@ impl CachedObject {
                 Some(StoredObject { header: header(encoded), encoded: encoded.clone() })
             }
             Self::Decoded(stored) => Some((**stored).clone()),
+            Self::Packed(encoded) => Some(unpack(encoded)),
         }
     }
 
@@ -80,6 +94,7 @@ impl CachedObject {
             Self::Nothing => None,
             Self::Encoded(encoded) | Self::Header(encoded, _) => Some(header(encoded)),
             Self::Decoded(stored) => Some(stored.header.clone()),
+            Self::Packed(encoded) => Some(unpack(encoded).header),
         }
     }
 
@@ -87,7 +102,7 @@ impl CachedObject {
     pub(crate) fn record_bytes(&self) -> usize {
         match self {
             Self::Nothing => 0,
-            Self::Encoded(encoded) => encoded.len(),
+            Self::Encoded(encoded) | Self::Packed(encoded) => encoded.len(),
             Self::Header(_, bytes) => *bytes as usize,
             Self::Decoded(stored) => stored.encoded.len(),
         }
@@ -97,7 +112,9 @@ impl CachedObject {
     pub(crate) fn heap_bytes(&self) -> u64 {
         let bytes = match self {
             Self::Nothing => 0,
-            Self::Encoded(encoded) => block_bytes(encoded.len()) + SHARED_BYTES,
+            Self::Encoded(encoded) | Self::Packed(encoded) => {
+                block_bytes(encoded.len()) + SHARED_BYTES
+            }
             Self::Header(front, _) => block_bytes(front.len()),
             Self::Decoded(stored) => {
                 let decoded = size_of::<StoredObject>() + decoded_bytes(&stored.header);
@@ -106,6 +123,10 @@ impl CachedObject {
         };
         bytes as u64
     }
+}
+
+fn unpack(encoded: &bytes::Bytes) -> StoredObject {
+    StoredObject::decode(encoded.clone()).expect("the collection was decoded before")
 }
 
 fn header(encoded: &[u8]) -> Header {
