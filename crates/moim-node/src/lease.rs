@@ -9,9 +9,12 @@ use crate::api::{Action, Now, Request};
 /// A holder uses a lease for this many milliseconds after it has asked for it.
 pub const LEASE_MS: u64 = 200;
 
-/// A grantor honours a lease for this many milliseconds. That allows each clock to run 10 % fast or slow. The time is
-/// below the default of `stand_in_after_ms`, so that a waiting write does not turn to fallbacks.
+/// A grantor honours a lease for this many milliseconds. That allows each clock to run 10 % fast or slow.
 pub const GRANT_MS: u64 = 250;
+
+/// With leases, a request waits at least this many milliseconds before a fallback replaces a reachable owner. That owner
+/// may be waiting for a holder that still returns the old value.
+pub(crate) const STAND_IN_MS_MIN: u64 = GRANT_MS + 50;
 
 /// The parameters of [`Node::read_locally`](crate::Node::read_locally).
 #[derive(Clone, Copy, Debug)]

@@ -260,6 +260,8 @@ rules! {
     FromAsking "lease-from-asking",
     /// A grantor waits longer than the lease lasts, by the largest drift.
     Margin "lease-margin",
+    /// No fallback replaces an owner that may be waiting for a recall.
+    Fallbacks "lease-fallbacks",
     /// A node that has started waits for the leases of its previous run.
     Restart "lease-restart",
     /// A node stores a later cluster record only after its granted leases have ended.

@@ -305,7 +305,7 @@ impl Coordinator {
     ) -> OpId {
         let BatchedRead { op, job, own } = read;
         if Self::may_seek_fallbacks(&job.admitted, turn) {
-            Self::watch_owners(op, turn);
+            Self::watch_owners(op, job.admitted.target.namespace, turn);
         }
         let owners = self.read_order(job.admitted.read_owners(), true, turn);
         let mut read = Box::new(ReadOp::new(job, owners.into_iter().map(|(_, it)| it), None, None));

@@ -11,7 +11,7 @@
 //! key counts only together with a current owner or a node that has the key. A key is therefore
 //! never reported as missing just because all nodes that could know it were away.
 
-use moim_core::NodeId;
+use moim_core::{NamespaceId, NodeId};
 
 use super::failed_writes::OwnCopy;
 use super::holders::{CopyState, Holder, HolderReply, ReadOp};
@@ -20,9 +20,10 @@ use super::write::WriteOp;
 use super::{Coordinator, Operation};
 use crate::admitted::AdmittedRequest;
 use crate::api::ReplicaError;
+use crate::lease::STAND_IN_MS_MIN;
 use crate::message::{Message, OpId, ReadPart};
 use crate::options::Mutation;
-use crate::rule::FenceRule;
+use crate::rule::{FenceRule, LeaseRule};
 use crate::turn::Timer;
 use crate::turn::Turn;
 
@@ -98,20 +99,24 @@ impl Coordinator {
     }
 
     /// Sets the timer after which a request treats silent owners as late.
-    pub(super) fn watch_owners(id: OpId, turn: &mut Turn) {
-        turn.timers.set(Self::late_mono_ms(turn), Timer::OwnersLate(id));
+    pub(super) fn watch_owners(id: OpId, namespace: NamespaceId, turn: &mut Turn) {
+        turn.timers.set(Self::late_mono_ms(namespace, turn), Timer::OwnersLate(id));
     }
 
     /// Whether a request that starts now could use a fallback if an owner is late.
     pub(super) fn may_seek_fallbacks(admitted: &AdmittedRequest, turn: &Turn) -> bool {
         admitted.sloppy
-            && Self::late_mono_ms(turn) < admitted.deadline_mono_ms
+            && Self::late_mono_ms(admitted.target.namespace, turn) < admitted.deadline_mono_ms
             && Self::next_fallback(admitted, |_| false, turn).is_some()
     }
 
     /// The time at which owners that are asked now count as late.
-    fn late_mono_ms(turn: &Turn) -> u64 {
-        turn.now.mono_ms + u64::from(turn.options.stand_in_after_ms)
+    fn late_mono_ms(namespace: NamespaceId, turn: &Turn) -> u64 {
+        let usual_ms = u64::from(turn.options.stand_in_after_ms);
+        let awaits_recalls = usual_ms < STAND_IN_MS_MIN
+            && turn.has_leases(namespace)
+            && turn.keeps_lease(LeaseRule::Fallbacks);
+        turn.now.mono_ms + if awaits_recalls { STAND_IN_MS_MIN } else { usual_ms }
     }
 
     /// Asks fallbacks in place of the owners, and of the earlier fallbacks, that have not answered
@@ -141,7 +146,7 @@ impl Coordinator {
             _ => return,
         };
         if Self::may_seek_fallbacks(waiting, turn) {
-            Self::watch_owners(id, turn);
+            Self::watch_owners(id, waiting.target.namespace, turn);
         }
     }
 

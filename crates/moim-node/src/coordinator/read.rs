@@ -61,6 +61,7 @@ impl Coordinator {
             owners.sort_by_key(|&(_, owner)| (Some(owner) != own, Some(owner) != preferred));
         }
         let watched = Self::may_seek_fallbacks(&job.admitted, turn);
+        let namespace = job.admitted.target.namespace;
         let sampled_wall_ms = self.sample_staleness(&job.origin, turn);
         let owners = owners.into_iter().map(|(_, owner)| owner);
         // The operation is large, so build it directly on the heap.
@@ -76,7 +77,7 @@ impl Coordinator {
         let is_asked = Self::ask_first(id, &mut read, turn);
         self.operations.insert(id, Operation::Read(read));
         if watched {
-            Self::watch_owners(id, turn);
+            Self::watch_owners(id, namespace, turn);
         }
         self.hedging.earn();
         if turn.options.late_ms > 0 {

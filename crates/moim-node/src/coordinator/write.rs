@@ -316,11 +316,12 @@ impl Coordinator {
     fn register_round(&mut self, op: Box<WriteOp>, turn: &mut Turn) -> OpId {
         let (deadline_ms, watched) =
             (op.admitted.deadline_mono_ms, Self::may_seek_fallbacks(&op.admitted, turn));
+        let namespace = op.admitted.target.namespace;
         let is_repeated = op.admitted.is_fenced && op.intent == Intent::Read;
         let repeat_ms = is_repeated.then(|| op.repeat_mono_ms(turn));
         let id = self.register(deadline_ms, Operation::Write(op), turn);
         if watched {
-            Self::watch_owners(id, turn);
+            Self::watch_owners(id, namespace, turn);
         }
         if let Some(repeat_ms) = repeat_ms {
             turn.timers.set(repeat_ms, Timer::ReadRetry(id));
