@@ -165,9 +165,12 @@ impl Leases {
         let promised: usize = self.granted.values().map(|lease| lease.promised.len()).sum();
         let (now_ms, is_full) = (turn.now.mono_ms, promised > 2 * promises_max(turn));
         self.granted.retain(|&id, lease| {
-            turn.stats.lease_timeouts +=
-                lease.close_recalls(&mut self.recalls, |it| it.until_mono_ms <= now_ms);
-            if (!may_lease || is_full) && !std::mem::replace(&mut lease.is_revoked, true) {
+            let timeouts = lease.close_recalls(&mut self.recalls, |it| it.until_mono_ms <= now_ms);
+            turn.stats.lease_timeouts += timeouts;
+            // A holder that renews its lease but hears no recall would delay the next write of every promised key.
+            let is_deaf = timeouts > 0 && now_ms < lease.until_mono_ms;
+            if (!may_lease || is_full || is_deaf) && !std::mem::replace(&mut lease.is_revoked, true)
+            {
                 lease.wanted.clear();
                 send(id, LeaseMessage::Revoke, turn);
             }

@@ -431,6 +431,22 @@ fn a_fallback_does_not_replace_a_grantor_that_waits_for_its_holder() {
 }
 
 #[test]
+fn a_holder_that_hears_no_recall_loses_its_lease() {
+    check(&[], |act, [holder, _, other]| {
+        for register in [1, 2, 1, 2] {
+            act.begin(holder, register, Call::Get);
+            act.wait(MOMENT_US);
+        }
+        act.deafen(holder);
+        let took_ms = [0, 1, 2].map(|register| {
+            let look = act.begin(other, register, Call::Set);
+            act.await_end(look)
+        });
+        assert!(took_ms[0] > 100 && took_ms[2] < 30, "{took_ms:?}");
+    });
+}
+
+#[test]
 fn a_failed_holder_delays_one_write_and_only_of_a_promised_key() {
     check(&[], |act, [holder, grantor, other]| {
         assert!(act.ask(other, Call::Set) < 30);
