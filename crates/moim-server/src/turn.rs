@@ -202,8 +202,8 @@ impl TurnTask {
         self.disk.turned(heard);
         for _ in 0..ROUNDS_MAX {
             shared.inbox.take(&mut self.inputs);
-            // Another thread may have added a request during a slow turn, after a lease has run out.
-            if handle.view(Node::has_leases) {
+            // Another thread may have added inputs since the clock was read.
+            if handle.view(|node| node.needs_current_time(&self.inputs)) {
                 self.now = shared.clock.now();
             }
             self.resume_gate.filter(&mut self.inputs, self.now.mono_ms);
@@ -219,7 +219,10 @@ impl TurnTask {
                 mark.raise(handle.view(Node::stored_level), self.now.mono_ms);
             }
             self.act();
-            if shared.inbox.is_empty() {
+            // After a slow script, the links must be read before the node sees a later time.
+            if shared.inbox.is_empty()
+                || (self.busy_pings.has_pinged() && handle.view(Node::has_leases))
+            {
                 break;
             }
         }

@@ -3,14 +3,22 @@
 use moim_core::NodeId;
 
 use super::Node;
+use crate::api::Input;
 use crate::lease::LeaseMessage;
-use crate::message::ReadPart;
+use crate::message::{Message, ReadPart};
 use crate::rule::LeaseRule;
 
 impl Node {
-    /// Whether this node holds or has granted a lease. The time of each turn must then be read after its inputs have arrived.
+    /// Whether this node holds or has granted a lease.
     pub fn has_leases(&self) -> bool {
         !self.leases.is_idle()
+    }
+
+    /// Whether the time of a turn must be read after these inputs have arrived. With an earlier time, a holder could use a
+    /// lease for too long, and a grantor could honour one too briefly.
+    pub fn needs_current_time(&self, inputs: &[Input]) -> bool {
+        self.has_leases()
+            || inputs.iter().any(|it| matches!(it, Input::Peer(_, Message::Lease(..))))
     }
 
     /// Whether this node has all its data, is not stopping, and is not about to adopt another record.

@@ -83,6 +83,11 @@ impl BusyPings {
     pub(crate) fn take_pinged(&self) -> bool {
         self.has_pinged.take()
     }
+
+    /// Like [`Self::take_pinged`], but changes nothing.
+    pub(crate) fn has_pinged(&self) -> bool {
+        self.has_pinged.get()
+    }
 }
 
 impl Links {

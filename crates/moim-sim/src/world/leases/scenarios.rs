@@ -9,7 +9,7 @@ use moim_core::quorum::Level;
 use moim_node::Input;
 use moim_node::api::Action;
 use moim_node::fenced::{FenceMessage, GroupMessage};
-use moim_node::lease::{GRANT_MS, LEASE_MS};
+use moim_node::lease::{Ask, GRANT_MS, LEASE_MS, LeaseMessage};
 use moim_node::message::Message;
 use moim_node::options::Mutation;
 use moim_node::program::Program;
@@ -444,6 +444,18 @@ fn a_holder_that_hears_no_recall_loses_its_lease() {
         });
         assert!(took_ms[0] > 100 && took_ms[2] < 30, "{took_ms:?}");
     });
+}
+
+#[test]
+fn the_first_request_for_a_lease_needs_the_current_time() {
+    let (world, [grantor, holder, _]) = founded(1, None, true);
+    let ask = Ask { record: 1, applied: None, renewal: None, keys: Vec::new() };
+    let needs_time = |message| {
+        let inputs = [Input::Peer(world.servers[holder].id(), message)];
+        world.servers[grantor].node.as_ref().unwrap().needs_current_time(&inputs)
+    };
+    assert!(needs_time(Message::Lease(1, Box::new(LeaseMessage::Ask(ask)))));
+    assert!(!needs_time(Message::Ping));
 }
 
 #[test]
