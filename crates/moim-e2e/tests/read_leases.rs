@@ -101,6 +101,66 @@ fn local_reads_keep_the_order_and_the_rules_of_their_connection() -> Result<()> 
     Ok(())
 }
 
+#[test]
+fn leased_reads_are_monitored_and_see_every_kind_of_change() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    switch(&cluster, true)?;
+    let (client, mut writer) = (&mut cluster.redis(1)?, cluster.redis_at(2, "ALL")?);
+    for (change, reply) in [
+        (&["MSET", "a", "2", "b", "2"][..], r#""2""#),
+        (&["INCR", "a"], r#""2""#),
+        (&["RENAME", "a", "b"], "(nil)"),
+        (&["PEXPIREAT", "a", "1"], "(nil)"),
+        (&["FLUSHDB"], "(nil)"),
+    ] {
+        writer.expect(&["SET", "a", "1"])?;
+        await_counted(&cluster, LEASED, || check(client, "GET a", r#""1""#))?;
+        cluster.call(3, change)?;
+        check(client, "GET a; MGET a", &format!("{reply}; [{reply}]"))?;
+    }
+
+    let mut monitor = cluster.redis(1)?;
+    monitor.expect(&["MONITOR"])?;
+    let mut reads = 0;
+    await_counted(&cluster, LEASED, || {
+        reads += 1;
+        check(client, "GET c", "(nil)")
+    })?;
+    for _ in 0..reads {
+        let line = monitor.receive()?.to_string();
+        ensure!(line.contains("GET"), "{line}");
+    }
+    Ok(())
+}
+
+/// The servers wait half a minute before they give up on a silent peer, so a `SET` that needed the peer would take that long.
+#[test]
+fn without_leases_no_plain_set_waits_for_a_paused_or_killed_owner() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let keys: Vec<String> = (0..20).map(|number| format!("key{number}")).collect();
+    for is_killed in [false, true] {
+        let mut reader = cluster.redis(1)?;
+        await_counted(&cluster, "moim_batched_reads_total", || {
+            keys.iter().try_for_each(|key| reader.expect(&["GET", key]).map(drop))
+        })?;
+        if is_killed { cluster.kill(&[1]) } else { cluster.pause(1) }?;
+        for server in [2, 3] {
+            let mut writer = cluster.redis(server)?;
+            for key in &keys {
+                let start = Instant::now();
+                writer.expect(&["SET", key, "value"])?;
+                ensure!(start.elapsed() < Duration::from_secs(25), "SET {key} has waited");
+            }
+            ensure!(cluster.metric(server, "moim_lease_recalls_total")? < 1.0);
+        }
+        if !is_killed {
+            cluster.resume(1)?;
+            cluster.await_all_up(&[1, 2, 3])?;
+        }
+    }
+    Ok(())
+}
+
 /// A lease lasts at least 150 ms after its holder fails. A busy machine can delay any request, so one quick `SET` is enough.
 #[test]
 #[ignore = "long"]

@@ -34,6 +34,9 @@ const MS: u64 = 1_000;
 
 const NAMESPACE: NamespaceId = NamespaceId(0);
 
+/// The entry of the tally that counts the reads of two keys under leases.
+const LEASED_PAIRS: &str = "pairs read under leases";
+
 /// The number of registers that are in use at a time.
 const REGISTERS: usize = 3;
 
@@ -65,6 +68,8 @@ struct Register {
     written_us: u64,
     acknowledged: u64,
     is_deleted: bool,
+    /// The values that steps have written, to the register and to its twin.
+    paired: Vec<u64>,
     /// The highest value that was acknowledged or returned.
     floor: u64,
 }
@@ -144,12 +149,39 @@ impl<'world> Act<'world> {
             } else {
                 Call::Get
             };
+            self.read_pair(node, in_use[at]);
             self.begin(node, in_use[at], call);
             self.wait(random.between(0, 10 * MS));
         }
         self.world.heal_all();
         self.wait(500 * MS);
         self.first_wrong.take().map_or(Ok(()), |what| Err((Property::ReadsSeeWrites, what)))
+    }
+
+    /// Reads a register and its twin at one moment, as `MGET` does under leases. The result may have no part of a step.
+    fn read_pair(&mut self, node: usize, register: usize) {
+        let (server, state) = (&mut self.world.servers[node], &self.registers[register]);
+        let keys = [Self::key(register), Self::key(register) + "twin"];
+        let read = LocalRead { namespace: NAMESPACE, r: None, is_use: true };
+        if !server.paused
+            && !state.is_deleted
+            && let (now, Some(running)) = (server.now(self.world.now_us), &mut server.node)
+            && let Some(found) =
+                running.read_all_locally(read, &mut keys.iter().map(String::as_bytes), now)
+        {
+            let [value, twin] = [0, 1].map(|at| {
+                let text = found[at].versions.first().and_then(|it| it.value());
+                text.map_or(0, |it| String::from_utf8_lossy(it).parse().unwrap_or(u64::MAX))
+            });
+            let expected = state.paired.iter().copied().rfind(|&it| it <= value).unwrap_or(0);
+            *self.world.tally.entry(LEASED_PAIRS).or_default() += 1;
+            if value < state.floor || twin != expected {
+                let at_us = self.world.now_us;
+                self.first_wrong.get_or_insert_with(|| {
+                    format!("n{node} read {keys:?} as {value} and {twin} at {at_us} us: {state:?}")
+                });
+            }
+        }
     }
 
     /// Changes the speed of a clock, and lets one node miss writes, so that only recalls keep its reads fresh.
@@ -197,6 +229,7 @@ impl<'world> Act<'world> {
         if !matches!(call, Call::Get | Call::GetInStep) {
             (state.written, state.written_us) = (state.written + 1, self.world.now_us);
             state.is_deleted = call == Call::Delete;
+            state.paired.extend((call == Call::SetInStep).then_some(state.written));
         }
         let value = state.written.to_string();
         let step = |line: String| {

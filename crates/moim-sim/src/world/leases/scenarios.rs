@@ -515,6 +515,7 @@ fn random_runs_answer_many_reads_alone_and_none_wrongly() {
     let leased_reads = |seed| {
         let report = run(Settings { workload: Some(Workload::Leases), ..Settings::of_seed(seed) });
         assert!(report.violations.is_empty(), "{}: {}", report.reproduce(), report.violations[0]);
+        assert!(report.tally.contains_key(super::LEASED_PAIRS), "seed {seed}");
         report.tally.get(LEASED_READS).copied().unwrap_or(0)
     };
     let total: u64 = (1..=8).map(leased_reads).sum();

@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{Keys, Reply};
+use moim_node::api::Found;
 use moim_node::consistent::Token;
+use moim_node::lease::LocalRead;
 use moim_node::pubsub::ChannelRequest;
 use moim_node::{Input, Node, Now, Outcome, Request, RequestId};
 use moim_router::{Callback, Host, LocalFuture};
@@ -134,6 +136,13 @@ impl Host for SimulatedHost {
 
     fn submit_to_channels(&self, request: ChannelRequest) {
         self.inputs.borrow_mut().push(Input::Channels(Box::new(request)));
+    }
+
+    fn read_locally(&self, read: LocalRead, key: &[u8]) -> Option<Found> {
+        let mut lent = self.lent.borrow_mut();
+        let (node, now) = lent.as_mut()?;
+        node.namespaces().get(read.namespace).filter(|policy| policy.read_leases)?;
+        node.read_locally(read, key, || *now)
     }
 
     fn reply_token(&self) -> Option<Token> {
