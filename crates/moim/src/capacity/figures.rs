@@ -28,6 +28,11 @@ pub(super) fn price_us(name: &str) -> f64 {
     lines::<1>(name).next().expect("the manual has a price for each command")[0]
 }
 
+/// The CPU time of a `GET` under a read lease, relative to one without.
+pub(super) fn leased_read_cost() -> Option<f64> {
+    lines("leased_us").next().map(|[usual_us, leased_us]| leased_us / usual_us)
+}
+
 /// Rates of one node in ascending order, each with the cost of a request relative to a saturated node.
 pub(super) fn cost_by_rate() -> Vec<(f64, f64)> {
     let saturated_us = (5.0 * price_us("get_us") + price_us("set_us")) / 6.0;
@@ -74,7 +79,10 @@ pub(super) mod tests {
         let names =
             [("get", "GET P1"), ("set", "SET P1"), ("hgetall", "HGETALL"), ("hset", "HSET")];
         let price = |load| rows(page, &[&format!("{load}: Moim")])[0][0];
-        names.map(|(name, load)| format!("{name}_us {}", price(load))).to_vec()
+        let prices = names.map(|(name, load)| format!("{name}_us {}", price(load)));
+        let costs = rows(page.split("<!-- costs: ").nth(1).unwrap(), &["GET"]);
+        let leased = costs.first().map(|row| format!("leased_us {} {}", row[0], row[1]));
+        prices.into_iter().chain(leased).collect()
     }
 
     fn large_clusters(page: &str) -> Vec<String> {

@@ -7,6 +7,7 @@ pub(crate) mod amount;
 mod availability;
 mod figures;
 mod growth;
+mod leases;
 mod measured;
 mod memory;
 mod model;
@@ -75,6 +76,9 @@ pub(crate) struct Arguments {
     /// Assume that clients are not Redis Cluster clients, and send each request to any node.
     #[arg(long)]
     plain_clients: bool,
+    /// Assume read leases, and that they answer this share of the reads. Use --measured only with runs without leases.
+    #[arg(long, value_name = "SHARE", value_parser = amount::share)]
+    leased_reads: Option<f64>,
     /// The target for the 99th percentile of latency.
     #[arg(long, value_name = "DURATION", value_parser = amount::duration)]
     p99: Option<u64>,
@@ -243,7 +247,8 @@ impl Arguments {
             },
             zones: self.failures.zones,
             data_centres: self.data_centres,
-            costs: measured::costs(self.copies, self.hashes, reports),
+            costs: measured::costs(self.copies, self.hashes, reports)
+                .with_leases(self.leased_reads, self.copies),
         })
     }
 }
@@ -290,6 +295,14 @@ mod tests {
         let words = std::iter::once("plan").chain(line.split(' '));
         let plan = Line::try_parse_from(words).map_err(|error| error.to_string())?.plan;
         plan.answer(&[]).map_err(|trouble| trouble.words().to_owned())
+    }
+
+    #[test]
+    fn leases_lower_the_price_only_if_they_answer_most_reads() {
+        let read_us =
+            |flag| plan(&format!("--reads 1M --keys 1M{flag}")).unwrap().model.costs.read_us;
+        assert!(read_us(" --leased-reads 100%") < read_us(""));
+        assert!(read_us(" --leased-reads 30%") > read_us(""));
     }
 
     #[test]
