@@ -36,10 +36,10 @@ const HSET: &str = "hset key:# f0 # f1 # f2 # f3 # f4 # f5 # f6 # f7 # f8 # f9 #
 const ZADD: &str = "zadd key:# 0 m0 1 m1 2 m2 3 m3 4 m4 5 m5 6 m6 7 m7 8 m8 9 m9";
 
 pub(crate) const LOADS: &[Load] = &[
-    Load::new("get", [SET, "get key:#"], 11, 17_500),
-    Load::new("get-alone", [SET, "get key:#"], 14, 24_500).alone(),
-    Load::new("get-counter", [INCR, "get key:#"], 16, 19_000),
-    Load::new("hget", [HSET, "hget key:# f5"], 20, 24_000),
+    Load::new("get", [SET, "get key:#"], 6, 17_500),
+    Load::new("get-alone", [SET, "get key:#"], 15, 24_500).alone(),
+    Load::new("get-counter", [INCR, "get key:#"], 10, 19_000),
+    Load::new("hget", [HSET, "hget key:# f5"], 15, 24_000),
     Load::new("set", [SET, SET], 21, 37_000),
     Load::new("set-alone", [SET, SET], 41, 58_000).alone(),
     Load::new("incr", [INCR, INCR], 230, 160_000),
