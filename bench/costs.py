@@ -41,9 +41,11 @@ LAST_VOTE_S = 0.25
 READMES = {
     "README.md": ("Values have 16 to 32 bytes, and a pipeline has 16 requests.", ["Request", "Moim", "Moim with read leases"], {}),
     "README.ko.md": ("값은 16~32바이트이고, 파이프라인 하나에는 요청 16개가 들어갑니다.", ["요청", "Moim", "Moim (읽기 리스)"],
-                     {"pipelined": "파이프라인", " of 100 keys": ", 키 100개", "job": "작업"}),
+                     {"pipelined": "파이프라인", " of 100 keys": ", 키 100개", "job": "작업", "one client": "클라이언트 하나",
+                      " of one key": ", 키 하나", " of ten fields": ", 필드 10개", "one small set": "작은 집합 하나",
+                      "one large set": "큰 집합 하나", "one small stream": "작은 스트림 하나", "one list": "리스트 하나",
+                      "a small script": "작은 스크립트"}),
 }
-README_LOADS = ["GET", "GET, pipelined", "MGET of 100 keys", "SET", "SET, pipelined", "INCR", "INCR, pipelined", "HSET", JOBS]
 
 
 @dataclasses.dataclass
@@ -148,7 +150,7 @@ def readme_section(runs: Runs, name: str) -> str:
     sentence, headings, words = READMES[name]
     rows = [[functools.reduce(lambda text, pair: text.replace(*pair), words.items(), load),
              *(cell if cell == "–" else f"{cell} µs" for cell in medians(runs[load], "cpu_us", 1))]
-            for load in README_LOADS if load in runs]
+            for load in runs]
     return f"{sentence}\n\n{report.table([*headings, VALKEY, KVROCKS], rows)}"
 
 
