@@ -487,13 +487,17 @@ impl Connection {
         let mut batch = batch.into_iter();
         while let Some(Queued { job: Job { request, shape, role }, to }) = batch.next() {
             let reply = match &shape {
-                Shape::Read(command) => self.read(command, request, outcome.clone()),
+                Shape::Read(command) => self
+                    .read(command, request, outcome.clone())
+                    .map_err(|program| Job { request: *program, shape: Shape::Program, role }),
+                _ if matches!(outcome, Outcome::Found(found) if found.is_bitmap()) => {
+                    Err(self.bitmap_read(Job { request, shape, role }))
+                }
                 _ => Ok(self.answer(&shape, outcome.clone(), lane.0)),
             };
             match reply {
                 Ok(reply) => self.deliver(role, to, reply),
-                Err(program) => {
-                    let job = Job { request: *program, shape: Shape::Program, role };
+                Err(job) => {
                     self.order
                         .borrow_mut()
                         .put_back(lane, std::iter::once(Queued { job, to }).chain(batch));

@@ -157,3 +157,24 @@ fn waiting_reads_of_a_large_collection_get_its_elements() {
         assert_eq!(at_once(&ports, &commands[1..]).await, ["+list", ":3", "\"a\"", "\"z\""]);
     });
 }
+
+#[test]
+fn every_read_of_a_large_bitmap_returns_its_string() {
+    on_loop(async {
+        let staged = Ports::of_staged_anew(RespSettings::default()).await;
+        let plain = Ports::of_node(RespSettings::default()).await;
+        for (ports, choice) in
+            [(&staged, "SELECT 0"), (&staged, "SELECT 14"), (&plain, "MOIM.LEVEL READ ONE")]
+        {
+            one_by_one(ports, &[choice, "SET k «20000»", "SETBIT k 159999 1"]).await;
+            let value = format!("\"{}y\"", "x".repeat(19_999));
+            for read in
+                ["GET k", "MGET k", "MGET k {k}2", "MGET k other", "GETRANGE k 0 -1", "MOIM.GET k"]
+            {
+                for reply in &at_once(ports, &[choice, read, read, read]).await[1..] {
+                    assert!(reply.contains(&value), "{choice}, {read}: {reply:.80}");
+                }
+            }
+        }
+    });
+}
