@@ -4,9 +4,10 @@
 //! texts that it has seen. It also stores each new text in a hidden namespace, where the other nodes find it, because a
 //! client that has sent a script once expects every node to know it.
 
+pub(crate) mod turns;
 mod well_known;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -45,6 +46,8 @@ pub struct Scripts {
     bytes: usize,
     /// Whether this node has served `SCRIPT FLUSH`, which also removes the well-known scripts.
     is_flushed: bool,
+    /// The hashes of the scripts that have left the slot of their named keys.
+    leaving: BTreeSet<u64>,
 }
 
 impl Scripts {
@@ -54,6 +57,18 @@ impl Scripts {
         let well_known = WELL_KNOWN.iter().find(|(known, _)| *known == sha && !self.is_flushed);
         let well_known = well_known.map(|(_, text)| Bytes::from_static(text.as_bytes()));
         well_known.or_else(|| self.texts.get(&sha).cloned())
+    }
+
+    /// Whether a call of the script with this hash has left the slot of its named keys.
+    pub(crate) fn is_leaving(&self, hash: u64) -> bool {
+        self.leaving.contains(&hash)
+    }
+
+    fn note_leaving(&mut self, hash: u64) {
+        if self.leaving.len() >= TEXTS_MAX {
+            self.leaving.clear();
+        }
+        self.leaving.insert(hash);
     }
 
     /// How many there are, and their bytes.

@@ -178,3 +178,18 @@ fn every_read_of_a_large_bitmap_returns_its_string() {
         }
     });
 }
+
+#[test]
+fn calls_of_a_script_keep_their_order_on_keys_that_they_do_not_name() {
+    const APPEND: &str = "EVAL 'return redis.call(\"append\", \"log\", \"x\")'";
+    on_loop(async {
+        let ports = Ports::of_staged_anew(RespSettings::default()).await;
+        at_once(&ports, &[&format!("{APPEND} 0")]).await;
+        for keys in [["1 a", "1 a", "1 b", "1 c"], ["1 a", "1 log", "2 b c", "1 log"]] {
+            at_once(&ports, &["DEL log"]).await;
+            let calls = keys.map(|keys| format!("{APPEND} {keys}"));
+            let replies = at_once(&ports, &calls.each_ref().map(String::as_str)).await;
+            assert_eq!(replies, [":1", ":2", ":3", ":4"], "{keys:?}");
+        }
+    });
+}
