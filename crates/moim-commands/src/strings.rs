@@ -34,7 +34,7 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
         events: Events::Of(events::of_getex), misses: Misses::Always;
     "mget" -2 [READONLY FAST PER_KEY] (1 -1 1 [RO access]) {MULTI_SHARD} String "1.0.0" mget, "Returns the values of several keys.",
         together: Together::List;
-    "mset" -3 [WRITE DENYOOM OVERWRITES PER_KEY] (1 -1 2 [OW update]) {MULTI_SHARD ALL_SUCCEEDED} String "1.0.1" mset, "Sets several keys; atomic if they share a slot.",
+    "mset" -3 [WRITE DENYOOM OVERWRITES PER_KEY] (1 -1 2 [OW update]) {MULTI_SHARD ALL_SUCCEEDED} String "1.0.1" mset, "Sets several keys.",
         events: Events::Sets { expires: false }, together: Together::Ok;
     "msetnx" -3 [WRITE DENYOOM] (1 -1 2 [OW insert]) {MULTI_SHARD AGG_MIN} String "1.0.1" msetnx, "Sets several keys if none of them exists.",
         events: Events::Sets { expires: false }, lock: Lock::Acquires;

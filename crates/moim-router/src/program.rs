@@ -86,7 +86,7 @@ impl Plan {
         command: OwnedArguments,
     ) -> Self {
         let code = code_of(connection, template.namespace, vec![command], false);
-        Self::new(template, Program::of(code, []))
+        Self::new(connection, template, Program::of(code, []))
     }
 
     /// Lets the program add data to a full namespace. Below feature level 3 no namespace has a limit.
@@ -104,10 +104,14 @@ impl Plan {
         watched: Vec<(Bytes, Watched)>,
     ) -> Self {
         let code = code_of(connection, template.namespace, commands, true);
-        Self::new(template, Program::of(code, watched))
+        Self::new(connection, template, Program::of(code, watched))
     }
 
-    fn new(template: &Request, program: Program) -> Self {
+    fn new(connection: &Connection, template: &Request, mut program: Program) -> Self {
+        // As in Redis Cluster, a script must stay in its slot.
+        if connection.client.is_on_cluster_port() && program.has_script() {
+            program.code.may_span = program.spans_slots();
+        }
         let template = Request { key: Bytes::new(), action: Action::Get, ..*template };
         Self { template, program, texts: Vec::new(), deferred: Vec::new() }
     }

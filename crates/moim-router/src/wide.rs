@@ -1,6 +1,7 @@
 //! Decides which commands may use keys of several slots in one program. The node runs such a program in a wide step.
 
-use moim_commands::Flag;
+use moim_commands::program::keys_of;
+use moim_commands::{Arguments, Flag};
 use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, Slot};
@@ -13,10 +14,22 @@ use crate::{Call, Connection, Job};
 
 impl Connection {
     /// Whether this connection's programs may use any keys of a namespace that has several slots.
+    ///
+    /// The cluster port rejects commands across slots in a consistent namespace. It serves them in an available one.
     pub(crate) fn may_span(&self, namespace: NamespaceId) -> bool {
         let (node, level) = (&self.router.node, self.router.node.feature_level());
-        !self.client.is_on_cluster_port()
-            && node.namespaces(|all| all.get(namespace).is_some_and(|it| it.has_wide_steps(level)))
+        let allows = |policy: &Namespace| {
+            policy.has_wide_steps(level)
+                && !(policy.is_consistent() && self.client.is_on_cluster_port())
+        };
+        node.namespaces(|all| all.get(namespace).is_some_and(allows))
+    }
+
+    /// Whether a script may name these keys together. On the cluster port they must share a slot.
+    pub(crate) fn allows_script(&self, namespace: NamespaceId, call: Arguments<'_>) -> bool {
+        let mut lanes = keys_of(call).map(|key| self.lane_of(namespace, key));
+        (!self.client.is_on_cluster_port() && self.may_span(namespace))
+            || lanes.next().is_none_or(|first| lanes.all(|lane| lane == first))
     }
 
     /// Returns the scope of a key. One program may use keys together if they have the same scope.

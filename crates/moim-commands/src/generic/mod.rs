@@ -10,16 +10,16 @@ use crate::{Arguments, Expiry, KeyType, Keys, Kind, Reply, syntax_error};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
-    "del" -2 [WRITE PER_KEY] (1 -1 1 [RM delete]) {MULTI_SHARD AGG_SUM} Generic "1.0.0" del, "Deletes keys; atomic if they share a slot.",
+    "del" -2 [WRITE PER_KEY] (1 -1 1 [RM delete]) {MULTI_SHARD AGG_SUM} Generic "1.0.0" del, "Deletes keys.",
         events: Events::Deletes, lock: Lock::Deletes;
-    "unlink" -2 [WRITE FAST PER_KEY] (1 -1 1 [RM delete]) {MULTI_SHARD AGG_SUM} Generic "4.0.0" del, "Deletes keys; atomic if they share a slot.",
+    "unlink" -2 [WRITE FAST PER_KEY] (1 -1 1 [RM delete]) {MULTI_SHARD AGG_SUM} Generic "4.0.0" del, "Deletes keys.",
         events: Events::Deletes, lock: Lock::Deletes;
     "exists" -2 [READONLY FAST PER_KEY] (1 -1 1 [RO]) {MULTI_SHARD AGG_SUM} Generic "1.0.0" exists, "Counts how many of the keys exist.",
         peeks: true;
     "touch" -2 [READONLY FAST PER_KEY] (1 -1 1 [RO]) {MULTI_SHARD AGG_SUM} Generic "3.2.1" exists, "Counts how many of the keys exist.";
     "type" 2 [READONLY FAST] (1 1 1 [RO]) Generic "1.0.0" kind, "Returns the type of a value.",
         peeks: true;
-    "rename" 3 [WRITE] (1 2 1 [RW access delete] [OW update]) Generic "1.0.0" rename, "Renames a key; atomic if both names share a slot.",
+    "rename" 3 [WRITE] (1 2 1 [RW access delete] [OW update]) Generic "1.0.0" rename, "Renames a key.",
         events: Events::Renames;
     "renamenx" 3 [WRITE FAST] (1 2 1 [RW access delete] [OW insert]) Generic "1.0.0" renamenx, "Renames a key unless the new name exists.",
         events: Events::Renames, lock: Lock::Acquires;

@@ -23,9 +23,9 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
     "rpop" -2 [WRITE FAST SINCE_STEPS] (1 1 1 [RW access delete]) List "1.0.0" ends::rpop, "Removes and returns items at the right end of a list.";
     "lmpop" -4 [WRITE MOVABLEKEYS SINCE_STEPS] (0 0 0 [RW access delete]) + Counted(1) List "7.0.0" ends::lmpop, "Pops items from the first of several lists that has any.",
         events: Events::Of(events::of_pop);
-    "lmove" 5 [WRITE DENYOOM SINCE_STEPS] (1 2 1 [RW access delete] [RW insert]) List "6.2.0" ends::lmove, "Pops an item and pushes it to a list; atomic if both keys share a slot.",
+    "lmove" 5 [WRITE DENYOOM SINCE_STEPS] (1 2 1 [RW access delete] [RW insert]) List "6.2.0" ends::lmove, "Pops an item and pushes it to a list.",
         events: Events::Of(events::of_move);
-    "rpoplpush" 3 [WRITE DENYOOM SINCE_STEPS] (1 2 1 [RW access delete] [RW insert]) List "1.2.0" ends::rpoplpush, "Moves the rightmost item to the left end of a list; atomic if both keys share a slot.",
+    "rpoplpush" 3 [WRITE DENYOOM SINCE_STEPS] (1 2 1 [RW access delete] [RW insert]) List "1.2.0" ends::rpoplpush, "Moves the rightmost item to the left end of a list.",
         events: Events::MovesItem { pop: "rpop", push: "lpush" };
     "blpop" -3 [WRITE BLOCKING SINCE_STEPS] (1 -2 1 [RW access delete]) List "2.0.0" ends::blpop, "Pops the leftmost item of the first list that has any, or waits for one.",
         events: Events::Changes("lpop");

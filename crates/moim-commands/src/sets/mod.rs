@@ -16,7 +16,7 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
     "sadd" -3 [WRITE DENYOOM FAST SINCE_STEPS] (1 1 1 [RW insert]) Set "1.0.0" sadd, "Adds members to a set, and returns how many are new.";
     "srem" -3 [WRITE FAST SINCE_STEPS] (1 1 1 [RW delete]) Set "1.0.0" srem, "Removes members from a set.";
     "spop" -2 [WRITE FAST SINCE_STEPS] (1 1 1 [RW access delete]) {VARIES} Set "1.0.0" spop, "Removes and returns random members of a set.";
-    "smove" 4 [WRITE FAST SINCE_STEPS] (1 2 1 [RW access delete] [RW insert]) Set "1.0.0" smove, "Moves a member to another set; atomic if both keys share a slot.",
+    "smove" 4 [WRITE FAST SINCE_STEPS] (1 2 1 [RW access delete] [RW insert]) Set "1.0.0" smove, "Moves a member to another set.",
         events: Events::MovesMember;
     "scard" 2 [READONLY FAST SINCE_STEPS] (1 1 1 [RO]) Set "1.0.0" scard, "Counts the members of a set.";
     "sismember" 3 [READONLY FAST SINCE_STEPS] (1 1 1 [RO]) Set "1.0.0" sismember, "Returns whether a set has a member.";

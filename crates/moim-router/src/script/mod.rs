@@ -252,11 +252,10 @@ fn plan(
     text: (String, Bytes),
 ) -> Result<Plan, Reply> {
     let template = connection.request(&[], Action::Get);
-    let plan = Plan::command(connection, &template, command);
-    let mut lanes = plan.keys().iter().map(|key| connection.scope_of(template.namespace, key));
-    if lanes.next().is_some_and(|first| !lanes.all(|lane| lane == first)) {
+    if !connection.allows_script(template.namespace, command.borrow()) {
         return Err(cross_slot(connection, template.namespace));
     }
+    let plan = Plan::command(connection, &template, command);
     let limit = keys_max(&connection.router.node);
     if plan.keys().len() > limit {
         return Err(Reply::error(format!(

@@ -162,7 +162,7 @@ impl Single {
                 let known = script::known(&connection.router, &ScriptCall::parse(arguments).ok()?)?;
                 let role = script::role_of(&known.0);
                 script::add_text(&mut single.texts, known);
-                role
+                connection.allows_script(namespace, arguments).then_some(role)?
             } else {
                 let command = connection.client.find(arguments).ok()?;
                 let is_simple = command.has_keys() || matches!(command.name, "ping" | "echo");

@@ -262,10 +262,12 @@ impl Execution<'_> {
                     Kind::Connection
                 }
                 None => Kind::Keyless,
-                Some(first) if lanes.all(|lane| lane == first) => Kind::Slot(first),
-                Some(_) if is_script => {
+                Some(_)
+                    if is_script && !connection.allows_script(template.namespace, arguments) =>
+                {
                     return Err(script::cross_slot(connection, template.namespace));
                 }
+                Some(first) if lanes.all(|lane| lane == first) => Kind::Slot(first),
                 Some(_) => Kind::Wide,
             }
         };
