@@ -15,7 +15,7 @@ const COPY_NS: u64 = 100;
 pub(super) const STORE_NS: u64 = 1_000;
 
 /// The most elements that one program may write. Its replicas must store them within the timeout of a request.
-const WRITTEN_ELEMENTS_MAX: u64 = 1 << 17;
+pub const WRITTEN_ELEMENTS_MAX: u64 = 1 << 17;
 
 /// A collection as a command sees it: a [`Hash`](struct@Hash), [`Set`], [`SortedSet`], [`List`], or [`Contents`] of any type.
 pub trait View {

@@ -39,7 +39,7 @@ mod types;
 mod unfinished;
 
 pub(crate) use bitmaps::{Bits, PartWrite};
-pub use collections::View;
+pub use collections::{View, WRITTEN_ELEMENTS_MAX};
 pub use full::Fullness;
 pub use hash::Hash;
 pub use list::List;

@@ -39,7 +39,7 @@ pub(crate) fn members(
 }
 
 /// Whether a command that has yet to run may read or write keys.
-fn uses_keys(item: &Item) -> bool {
+pub(crate) fn uses_keys(item: &Item) -> bool {
     let names_keys = item.row.has_keys() && !item.row.has(Flag::PUBSUB);
     item.reply.is_none() && (names_keys || item.text.is_some() || is_listing(item))
 }

@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use moim_commands::program::{ScriptCall, keys_of};
-use moim_commands::{Arguments, OwnedArguments, Reply};
+use moim_commands::table::Group;
+use moim_commands::{Arguments, Flag, OwnedArguments, Reply, WRITTEN_ELEMENTS_MAX};
 use moim_node::api::Action;
 use moim_node::program;
 use moim_node::{Outcome, Request};
@@ -18,6 +19,7 @@ use moim_node::{Outcome, Request};
 use crate::answer::mismatch;
 use crate::program::keys_max;
 use crate::session::{WATCHED_MAX, Watched};
+use crate::table::Command;
 use crate::{
     Call, Connection, Decided, Job, PipelineOrder, Plan, Role, Routing, Step, Transaction, failure,
     route, script,
@@ -135,6 +137,19 @@ pub(crate) fn exec(call: &Call<'_>) -> Decided {
     })))
 }
 
+/// Estimates from its arguments how many elements a command adds to a collection.
+fn added_elements(command: &Command, arguments: Arguments<'_>) -> u64 {
+    let words = arguments.len().saturating_sub(2) as u64;
+    match command.group {
+        _ if !command.has(Flag::DENYOOM) => 0,
+        Group::List | Group::Set => words,
+        Group::Hash | Group::SortedSet => words / 2,
+        Group::Geo => words / 3,
+        Group::Stream => 1,
+        _ => 0,
+    }
+}
+
 /// A transaction that is one program as it stands, so that it needs no other request before or after it.
 struct Single {
     role: Role,
@@ -152,7 +167,7 @@ impl Single {
             PipelineOrder::Slot => Role::Plain,
             PipelineOrder::Transaction | PipelineOrder::Full => Role::Ordered,
         };
-        let mut single = Self { role, texts: Vec::new() };
+        let (mut single, mut elements) = (Self { role, texts: Vec::new() }, 0);
         let mut lanes: Vec<_> =
             watched.iter().map(|it| connection.scope_of(it.namespace, &it.key)).collect();
         for arguments in commands.iter().map(OwnedArguments::borrow) {
@@ -165,6 +180,7 @@ impl Single {
                 connection.allows_script(namespace, arguments).then_some(role)?
             } else {
                 let command = connection.client.find(arguments).ok()?;
+                elements += added_elements(command, arguments);
                 let is_simple = command.has_keys() || matches!(command.name, "ping" | "echo");
                 (is_simple && steps::is_for_programs(arguments))
                     .then(|| route::role_of(command, arguments))?
@@ -173,7 +189,8 @@ impl Single {
             lanes.extend(keys_of(arguments).map(|key| connection.scope_of(namespace, key)));
         }
         let first = lanes.first().filter(|lane| lane.0 == namespace)?;
-        let fits = lanes.len() <= keys_max(&connection.router.node);
+        let fits =
+            lanes.len() <= keys_max(&connection.router.node) && elements <= WRITTEN_ELEMENTS_MAX;
         (fits && lanes.iter().all(|lane| lane == first)).then_some(single)
     }
 

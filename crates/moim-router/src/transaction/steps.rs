@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use moim_commands::program::{NoScripts, ScriptCall, Unfinished, keys_of, reply_too_large};
-use moim_commands::{Arguments, EncodedReply, Flag, Held, Keys, OwnedArguments, Refusal, Reply};
+use moim_commands::{
+    Arguments, EncodedReply, Flag, Held, Keys, OwnedArguments, Refusal, Reply, WRITTEN_ELEMENTS_MAX,
+};
 use moim_core::NamespaceId;
 use moim_node::Request;
 use moim_node::api::Action;
@@ -69,6 +71,16 @@ impl Item {
             }
             _ => keys_of(arguments).collect(),
         }
+    }
+
+    fn added_elements(&self) -> u64 {
+        super::added_elements(self.row, self.command.borrow())
+    }
+
+    /// Whether a step in this namespace may run before the command without changing any result.
+    fn is_independent_of(&self, namespace: NamespaceId) -> bool {
+        !atomic::uses_keys(self)
+            || (self.kind != Kind::Connection && self.template.namespace != namespace)
     }
 
     fn writes(&self) -> bool {
@@ -261,6 +273,12 @@ impl Execution<'_> {
                 _ if reply.is_some() || !(is_script || is_for_programs(arguments)) => {
                     Kind::Connection
                 }
+                None if is_script
+                    && !connection.client.is_on_cluster_port()
+                    && connection.may_span(template.namespace) =>
+                {
+                    Kind::Slot(LaneId(template.namespace, None))
+                }
                 None => Kind::Keyless,
                 Some(_)
                     if is_script && !connection.allows_script(template.namespace, arguments) =>
@@ -283,11 +301,21 @@ impl Execution<'_> {
         });
         if watched.is_empty() {
             let first = used.next()?;
-            return first.filter(|_| used.all(|lane| lane == first));
+            return first.filter(|_| used.all(|lane| lane == first) && !self.is_bulk_load());
         }
         let used: BTreeSet<LaneId> = used.flatten().collect();
         let lanes = || watched.iter().map(|it| self.connection.scope_of(it.namespace, &it.key));
         lanes().find(|lane| used.contains(lane)).or_else(|| lanes().next())
+    }
+
+    /// Whether the transaction adds too many elements for one step, and uses several slots. It is then divided instead of
+    /// rejected, because libraries such as redis-py wrap every pipeline in a transaction.
+    fn is_bulk_load(&self) -> bool {
+        let mut lanes = self.items.iter().flat_map(|item| {
+            item.keys().into_iter().map(|key| self.connection.lane_of(item.template.namespace, key))
+        });
+        self.items.iter().map(Item::added_elements).sum::<u64>() > WRITTEN_ELEMENTS_MAX
+            && lanes.next().is_some_and(|first| lanes.any(|lane| lane != first))
     }
 
     /// The commands of the main step, each with its division if only some of its keys belong there. Also returns whether
@@ -311,7 +339,9 @@ impl Execution<'_> {
             let keys = item.keys();
             let is_here = item.template.namespace == home.0;
             let touches = is_here
-                && (keys.iter().any(|key| belongs(key)) || item.kind == Kind::Keyless && is_local);
+                && (keys.iter().any(|key| belongs(key))
+                    || item.kind == Kind::Slot(home)
+                    || item.kind == Kind::Keyless && is_local);
             let is_script = item.text.is_some();
             let is_listing = matches!(item.row.name, "keys" | "dbsize");
             let must_wait = is_all_blocked
@@ -425,7 +455,6 @@ impl Execution<'_> {
             self.take_turns().await;
             let neighbours = self.neighbours(at, end);
             if neighbours.len() > 1 {
-                at = neighbours.last().map_or(at, |(last, _)| *last);
                 self.run_together(neighbours).await;
             } else if self.items[at].reply.is_none() {
                 let item = &self.items[at];
@@ -440,23 +469,26 @@ impl Execution<'_> {
         }
     }
 
-    /// The unanswered commands from this position on that can be one step, because they use the same slot.
+    /// The unanswered commands from this position on that can be one step, because they use the same slot. A wide step
+    /// passes over the commands of other namespaces, so that a transaction is atomic in each.
     fn neighbours(&self, from: usize, end: usize) -> Vec<(usize, Option<Split>)> {
         let first = &self.items[from];
         if first.reply.is_some() || !matches!(first.kind, Kind::Slot(_)) {
             return Vec::new();
         }
-        let mut room = keys_max(&self.connection.router.node);
-        let fits = |item: &Item| {
-            let is_alike = item.kind == first.kind
-                && (item.template.r, item.template.w) == (first.template.r, first.template.w);
-            room.checked_sub(item.keys().len())
-                .filter(|_| is_alike)
-                .map(|left| room = left)
-                .is_some()
+        let is_wide = matches!(first.kind, Kind::Slot(LaneId(_, None)));
+        let (limit, mut keys, mut elements) = (keys_max(&self.connection.router.node), 0, 0);
+        let mut fits = |item: &Item| {
+            (keys, elements) = (keys + item.keys().len(), elements + item.added_elements());
+            item.kind == first.kind
+                && (item.template.r, item.template.w) == (first.template.r, first.template.w)
+                && keys <= limit
+                && (!is_wide || elements <= WRITTEN_ELEMENTS_MAX)
         };
-        let mut fits = fits;
-        let open = (from..end).filter(|at| self.items[*at].reply.is_none());
+        let is_passed = |item: &Item| {
+            item.reply.is_some() || (is_wide && item.is_independent_of(first.template.namespace))
+        };
+        let open = (from..end).filter(|at| !is_passed(&self.items[*at]));
         open.take_while(|at| fits(&self.items[*at])).map(|at| (at, None)).collect()
     }
 
