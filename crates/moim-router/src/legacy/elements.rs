@@ -11,7 +11,7 @@ use moim_node::api::Action;
 
 use crate::answer::mismatch;
 use crate::blocking::pop::{lacks_end, with_one_key};
-use crate::sync::oneshot;
+use crate::legacy::uninterrupted;
 use crate::{Call, Connection, Decided, Job, Plan, Role, Step};
 
 /// Runs commands on single keys, with the namespace and levels that the connection had when the command arrived.
@@ -117,14 +117,7 @@ pub(crate) fn move_member(call: &Call<'_>) -> Step {
 impl Move {
     fn start(self, call: &Call<'_>) -> Step {
         let runner = Runner::new(call);
-        // The move has a task of its own, so that it ends even if the client disconnects.
-        Step::Task(Box::pin(async move {
-            let (node, (send, reply)) = (runner.connection.router.node.clone(), oneshot());
-            node.spawn(Box::pin(async move {
-                send(self.run(&runner).await.unwrap_or_else(|error| error));
-            }));
-            reply.await
-        }))
+        uninterrupted(call, async move { self.run(&runner).await.unwrap_or_else(|error| error) })
     }
 
     async fn run(&self, runner: &Runner) -> Result<Reply, Reply> {

@@ -18,7 +18,20 @@ pub(crate) mod elements;
 pub(crate) mod moves;
 pub(crate) mod split;
 
-use crate::{Call, Decided};
+use moim_commands::Reply;
+
+use crate::sync::oneshot;
+use crate::{Call, Decided, Step};
+
+/// Runs a command in a task of its own, so that it finishes even if its connection is closed.
+fn uninterrupted(call: &Call<'_>, command: impl Future<Output = Reply> + 'static) -> Step {
+    let (node, command) = (call.router().node.clone(), Box::pin(command));
+    Step::Task(Box::pin(async move {
+        let (send, reply) = oneshot();
+        node.spawn(Box::pin(async move { send(command.await) }));
+        reply.await
+    }))
+}
 
 /// Routes a command of an available namespace that cannot run as one program.
 pub(crate) fn route(call: &Call<'_>) -> Decided {

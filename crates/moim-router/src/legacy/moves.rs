@@ -6,16 +6,17 @@ use bytes::Bytes;
 use moim_commands::events::Class;
 use moim_commands::memcached::{self, Answer};
 use moim_commands::program::ProgramResult;
-use moim_commands::{OwnedArguments, Reply, syntax_error};
+use moim_commands::{Content, OwnedArguments, Reply, payload, syntax_error};
 use moim_core::NamespaceId;
 use moim_core::object::{Collection, Context, Draft, Version};
 use moim_node::api::{Action, Expiry};
+use moim_node::membership::FeatureLevel;
 use moim_node::program::{Program, Watched};
 use moim_node::update::{self, Condition, Update};
 use moim_node::{Outcome, Request};
 
 use crate::answer::{mismatch, single};
-use crate::legacy::across;
+use crate::legacy::{across, uninterrupted};
 use crate::{Call, Connection, Decided, LocalNode, Step, code_of, consistent, failure, route};
 
 /// Copies that one rename makes before it gives up: each but the first means that somebody has written the source since.
@@ -40,7 +41,7 @@ pub(crate) fn rename(call: &Call<'_>) -> Decided {
     let same = from.key == to.key;
     let plan = Move { from, to, if_missing };
     let connection = call.connection.clone();
-    Ok(Step::Task(Box::pin(async move {
+    Ok(uninterrupted(call, async move {
         let moved =
             if same { plan.stay(&connection).await } else { plan.rename(&connection).await };
         plan.announce(&moved, Some("rename_from"), "rename_to", &connection.router.node);
@@ -51,7 +52,7 @@ pub(crate) fn rename(call: &Call<'_>) -> Decided {
             Ok(Moved::TargetTaken) if if_missing => Reply::Integer(0),
             Ok(Moved::Done | Moved::TargetTaken) => Reply::OK,
         }
-    })))
+    }))
 }
 
 pub(crate) fn copy_across(call: &Call<'_>) -> Decided {
@@ -102,7 +103,7 @@ pub(crate) fn move_away(call: &Call<'_>) -> Decided {
     let plan = Move { from, to, if_missing: true };
     plan.check_modes(&call.router().node)?;
     let connection = call.connection.clone();
-    Ok(Step::Task(Box::pin(async move {
+    Ok(uninterrupted(call, async move {
         let moved = plan.rename(&connection).await;
         plan.announce(&moved, Some("move_from"), "move_to", &connection.router.node);
         match moved {
@@ -110,7 +111,7 @@ pub(crate) fn move_away(call: &Call<'_>) -> Decided {
             Ok(Moved::Done) => Reply::Integer(1),
             Ok(Moved::NoSource | Moved::TargetTaken) => Reply::Integer(0),
         }
-    })))
+    }))
 }
 
 /// What became of a [`Move`].
@@ -187,18 +188,31 @@ impl Move {
             if !self.write(&source, &mut context, connection).await? {
                 return Ok(Moved::TargetTaken);
             }
-            let copy = if self.if_missing { read(&self.to, connection).await? } else { None };
-            // The deletion of a string compares only values, so a changed expiry is detected here.
-            let is_unchanged =
-                read(&self.from, connection).await?.is_some_and(|now| now.is_like(&source));
-            if is_unchanged && delete_if_equal(&self.from, &source, connection).await? {
-                return Ok(Moved::Done);
-            }
-            if self.if_missing && !self.remove_copy(copy, &source, connection).await? {
-                return Ok(Moved::TargetTaken);
+            match self.remove_source(&source, connection).await {
+                Ok(Some(moved)) => return Ok(moved),
+                Ok(None) => {}
+                Err(error) if failure::is_in_doubt(&error) => return Err(error),
+                // Other codes would promise that nothing was changed.
+                Err(error) => return Err(failure::done_in_part(&error)),
             }
         }
         Err(self.gave_up())
+    }
+
+    /// Deletes the source after it was copied. Returns `None` if it has changed, and must be copied again.
+    async fn remove_source(
+        &self,
+        source: &Source,
+        connection: &Connection,
+    ) -> Result<Option<Moved>, Reply> {
+        let copy = if self.if_missing { read(&self.to, connection).await? } else { None };
+        if let Some(now) = read(&self.from, connection).await?.filter(|now| now.is_like(source))
+            && delete_if_equal(&self.from, &now, connection).await?
+        {
+            return Ok(Some(Moved::Done));
+        }
+        let is_taken = self.if_missing && !self.remove_copy(copy, source, connection).await?;
+        Ok(is_taken.then_some(Moved::TargetTaken))
     }
 
     /// Deletes an outdated copy, because the next one may only be made on a missing key. Returns false if the target
@@ -212,8 +226,10 @@ impl Move {
         let (Some(copy), Some(now)) = (copy, read(&self.to, connection).await?) else {
             return Ok(false);
         };
+        // The items of a copied list have other positions, so the dumps are compared.
+        let dump = |it: &Collection| payload::encode(&Content::of(&it.contents()));
         let is_own = match (&copy.collection, &source.collection) {
-            (Some(copy), Some(source)) => copy.contents() == source.contents(),
+            (Some(copy), Some(source)) => dump(copy) == dump(source),
             (None, None) => copy.version.value() == source.version.value(),
             _ => false,
         };
@@ -323,7 +339,8 @@ async fn delete_if_equal(
     connection: &Connection,
 ) -> Result<bool, Reply> {
     let node = &connection.router.node;
-    let action = if source.collection.is_some() {
+    // The update that older nodes need compares only the bytes, so it misses a change of the expiry.
+    let action = if source.collection.is_some() || node.feature_level() >= FeatureLevel::STEPS {
         let delete = OwnedArguments::of(&[b"del", &*request.key]);
         let code = code_of(connection, request.namespace, vec![delete], false);
         Action::Run(Box::new(Program::of(code, [(request.key.clone(), source.watched.clone())])))
