@@ -26,6 +26,9 @@ impl Keys {
         if !self.admit(key)? {
             self.note_unread(key);
         }
+        if self.run.guesses.is_some() {
+            self.guess(key)?;
+        }
         Ok(self.entries.get_mut(key))
     }
 

@@ -16,6 +16,7 @@
 //! | `unfinished` | collections that an import has written only in part |
 //! | `full` | rejecting new data in a full namespace |
 //! | `locked` | keys that a wide step has locked, and the writes that it delivers |
+//! | `look_ahead` | finding further keys of a script that fails on an unread key |
 //! | `counters` | recording the increments of a string |
 //! | `hash`, `set`, `sorted_set`, `list`, `stream` | the view of each type of collection |
 
@@ -28,6 +29,7 @@ mod generic;
 mod hash;
 mod list;
 mod locked;
+mod look_ahead;
 mod set;
 mod sorted_set;
 mod stream;
@@ -124,6 +126,8 @@ struct Run {
     /// Why the run could not get a page.
     miss: Option<moim_core::object::paged::Miss>,
     refusal: Option<Refusal>,
+    /// Set if the run only looks for further keys.
+    guesses: Option<Box<look_ahead::Guesses>>,
     listings: Option<Listings>,
     /// The state of [`Keys::draw`].
     random: u64,

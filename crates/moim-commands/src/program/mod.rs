@@ -154,12 +154,13 @@ impl Code {
         keys.trace.begin(self.caller);
         keys.guard = Guard::new(self.permissions.clone());
         keys.check_room_for_program(self);
-        let mut out = Vec::new();
+        let (mut out, mut has_failed_script) = (Vec::new(), false);
         if self.is_transaction {
             Reply::put_array_header(&mut out, self.commands.len());
         }
         for (command, index) in self.commands.iter().zip(0..) {
             let reply = run_command(command.borrow(), keys, scripts, self.seed.wrapping_add(index));
+            has_failed_script |= reply.is_error() && ScriptCall::is_script(command.borrow());
             // A reply shares the values that it shows, so it is weighed before they are copied.
             if out.len() + reply.weight() > self.reply_bytes_max {
                 keys.refuse(Refusal::Other(reply_too_large(self.reply_bytes_max)));
@@ -171,6 +172,9 @@ impl Code {
                 break;
             }
             reply.encode(self.protocol, &mut out);
+        }
+        if has_failed_script {
+            keys.look_ahead(|copy| drop(self.run(copy, scripts)));
         }
         keys.trace.omit_declared(&self.commands);
         let (published, denied) = (keys.outbox.take(), keys.guard.take_denial().map(Box::new));

@@ -1,0 +1,108 @@
+//! Finds further keys of a script that has failed because an unread key looked empty.
+//!
+//! A loop that adds up the values of many keys fails at its first unread key, so each run would find only one key. Such a
+//! script runs once more on a copy of the keys. There an unread key gets the value of a key with a similar name. Only the
+//! names of the unread keys are kept from that run, so a wrong guess costs reads and never changes a result.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
+
+use bytes::Bytes;
+
+use super::{Entry, Held, KEYS_MAX, Keys};
+use crate::Reply;
+
+/// A script that has used fewer loaded keys probably has no long loop, and gets no second run.
+const KNOWN_KEYS_MIN: usize = 24;
+
+/// The most guessed keys for each loaded key that the script has used.
+const GUESSES_PER_KEY: usize = 8;
+
+/// The most reads between one guess and the next. A guess can make a loop endless.
+const READS_PER_GUESS: usize = 256;
+
+/// The number of names that are compared on each side of an unread key.
+const NEIGHBOURS: usize = 8;
+
+/// The state of the second run.
+#[derive(Debug)]
+pub(super) struct Guesses {
+    /// The values that the first run has used, as they were before it.
+    models: BTreeMap<Bytes, Held>,
+    keys_max: usize,
+    reads_left: usize,
+}
+
+impl Guesses {
+    fn value_for(&self, key: &[u8]) -> Held {
+        let before = self.models.range::<[u8], _>((Unbounded, Excluded(key))).rev();
+        let after = self.models.range::<[u8], _>((Excluded(key), Unbounded));
+        // Neighbours differ little in their beginnings, so the end counts more: `user:7:age` resembles `user:1:age`.
+        let likeness = |name: &[u8]| {
+            let is_same = |(one, other): &(&u8, &u8)| one == other && !one.is_ascii_digit();
+            name.iter().zip(key).take_while(is_same).count()
+                + 2 * name.iter().rev().zip(key.iter().rev()).take_while(is_same).count()
+        };
+        let near = before.take(NEIGHBOURS).chain(after.take(NEIGHBOURS));
+        near.max_by_key(|(name, _)| likeness(name)).map_or(Held::Missing, |(_, held)| held.clone())
+    }
+}
+
+impl Keys {
+    /// Adds to the unread keys of a run whose script has failed. `run` must run the same program again.
+    pub(crate) fn look_ahead(&mut self, run: impl FnOnce(&mut Self)) {
+        let known = self.run.keys.saturating_sub(self.run.unread.len());
+        if known < KNOWN_KEYS_MIN
+            || self.run.unread.is_empty()
+            || self.is_refused()
+            || self.run.guesses.is_some()
+        {
+            return;
+        }
+        let mut copy = Self {
+            locked: self.locked.clone(),
+            fencing_number: self.fencing_number,
+            ..Self::new(self.rules)
+        };
+        let written: BTreeMap<_, _> =
+            self.run.undo.iter().map(|(key, old)| (key, old.as_ref())).collect();
+        let mut models = BTreeMap::new();
+        for (key, entry) in &self.entries {
+            let Some(Entry { held, .. }) = written.get(key).copied().unwrap_or(Some(entry)) else {
+                continue;
+            };
+            copy.load(key.clone(), held.clone());
+            if entry.used_in == self.run.number && held.is_live(self.now_ms()) {
+                models.insert(key.clone(), held.clone());
+            }
+        }
+        let room = KEYS_MAX.saturating_sub(self.entries.len() + self.run.unread.len());
+        let keys_max = room.min(GUESSES_PER_KEY * known);
+        copy.allow_publishing(true);
+        copy.begin(self.now_ms());
+        copy.run.guesses = Some(Box::new(Guesses { models, keys_max, reads_left: usize::MAX }));
+        run(&mut copy);
+        self.note_script_time(copy.spent_ns());
+        copy.run.unread.keys().take(keys_max).for_each(|key| self.note_unread(key));
+    }
+
+    /// Counts a read of the second run, and gives the key a value if it has no entry.
+    #[cold]
+    pub(super) fn guess(&mut self, key: &[u8]) -> Result<(), Reply> {
+        let Some(guesses) = &mut self.run.guesses else { return Ok(()) };
+        if guesses.reads_left == 0 || self.run.unread.len() >= guesses.keys_max {
+            return Err(self.refuse_with("ERR the run has made enough guesses"));
+        }
+        guesses.reads_left -= 1;
+        if !self.entries.contains_key(key) {
+            guesses.reads_left = READS_PER_GUESS;
+            let entry = Entry {
+                held: guesses.value_for(key),
+                used_in: self.run.number,
+                ..Entry::default()
+            };
+            self.entries.insert(Bytes::copy_from_slice(key), entry);
+        }
+        Ok(())
+    }
+}
