@@ -125,6 +125,9 @@ pub trait Client {
     /// Called after `SELECT`.
     fn note_selected(&self) {}
 
+    /// Called when a script may write keys of another database than the connection's.
+    fn note_unnamed_writes(&self) {}
+
     /// Counts the hit or miss of a read.
     fn count_read(&self, _is_hit: bool) {}
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use moim_commands::program::{
-    Answers, Code, Need, ProgramResult, ScriptCall, Unfinished, is_cross_slot,
+    Answers, Code, DatabaseQuestion, Need, ProgramResult, ScriptCall, Unfinished, is_cross_slot,
 };
 use moim_commands::{
-    EncodedReply, KEYS_MAX, Keys, Listings, OwnedArguments, Refusal, Reply, Rules,
+    EncodedReply, KEYS_MAX, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, Rules,
 };
 use moim_core::NamespaceId;
 use moim_node::api::Action;
@@ -262,6 +262,21 @@ impl Plan {
             }
             Need::Key(key) => self.program.keys.push(key),
             Need::ScriptText => self.spell_out(false, &connection.router)?,
+            Need::Reply(ref words)
+                if let Some(question) = DatabaseQuestion::parse(words.borrow()) =>
+            {
+                match question {
+                    DatabaseQuestion::RunsIn(name) => {
+                        let is_here = |named| Reply::count(named == self.template.namespace);
+                        let reply =
+                            connection.namespace_named(name).map_or_else(|error| error, is_here);
+                        self.answers()
+                            .replies
+                            .push((words.clone(), EncodedReply::of(&reply, Protocol::Resp3)));
+                    }
+                    DatabaseQuestion::SwitchTo(name) => self.switch_to(connection, name)?,
+                }
+            }
             need @ (Need::Reply(_) | Need::Subscribers(_)) => {
                 let client = Rc::clone(&connection.client);
                 client.answer_script(self.template.namespace, need, self.answers()).await?;
@@ -295,6 +310,25 @@ impl Plan {
             }
         }
         Ok(true)
+    }
+
+    /// Starts a script again in the database that it has selected. The script has checked the user's rights.
+    fn switch_to(&mut self, connection: &Connection, name: &[u8]) -> Result<(), Reply> {
+        let (code, namespace) = (&mut self.program.code, connection.namespace_named(name)?);
+        if code.is_transaction || connection.client.is_on_cluster_port() {
+            return Err(Reply::error(DatabaseQuestion::REFUSAL));
+        }
+        if connection.router.node.is_consistent(namespace) {
+            consistent::check_level(self.template.r)?;
+            consistent::check_level(self.template.w)?;
+        }
+        let answers = Some(Arc::new(Answers::after_switch()));
+        code.listings = Some(Listings { answers, ..Listings::default() });
+        (code.may_span, self.template.namespace) = (connection.may_span(namespace), namespace);
+        // The script's first key decides where it runs, because this database may have other rules for slots.
+        self.program.keys.clear();
+        connection.client.note_unnamed_writes();
+        Ok(())
     }
 
     fn answers(&mut self) -> &mut Answers {

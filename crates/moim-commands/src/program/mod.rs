@@ -5,6 +5,7 @@
 //! the whole program.
 
 mod answers;
+mod databases;
 mod encoding;
 mod result;
 mod script_names;
@@ -14,6 +15,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use self::answers::{Answers, Channel, SubscriberCounts};
+pub use self::databases::DatabaseQuestion;
+pub(crate) use self::databases::Selected;
 pub use self::result::ProgramResult;
 pub use self::script_names::{no_script, sha1_hex};
 use crate::acl::{Guard, Permissions};
@@ -189,6 +192,7 @@ fn run_command(
     seed: u64,
 ) -> Reply {
     if ScriptCall::is_script(arguments) {
+        keys.reset_selection();
         return match ScriptCall::parse(arguments) {
             Ok(call) => scripts.run(&call, keys, seed),
             Err(error) => error,

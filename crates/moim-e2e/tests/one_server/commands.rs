@@ -93,7 +93,7 @@ fn commands_in_scripts(cluster: &Cluster) -> Result<()> {
         }
         check(
             &mut client,
-            "EVAL redis.call('incr','n')redis.call('select',1) 0",
+            "EVAL redis.call('incr','n')redis.call('select',1)redis.call('incr','n') 0",
             "nothing was changed",
         )?;
         check(

@@ -152,6 +152,10 @@ impl Client for Connection {
         self.expect_replies();
     }
 
+    fn note_unnamed_writes(&self) {
+        self.session.borrow_mut().written.note_unlisted();
+    }
+
     fn count_read(&self, is_hit: bool) {
         self.server.count(|stats| *(if is_hit { &mut stats.hits } else { &mut stats.misses }) += 1);
     }

@@ -55,20 +55,12 @@ pub(crate) async fn add_reply(
         _ => question.clone(),
     };
     let call = Call { command, arguments: to_run.borrow(), connection };
-    let reply = if command.name == "select" {
-        match connection.routing.namespace_named(call.get(1)) {
-            Ok(selected) if selected == namespace => Reply::OK,
-            Ok(_) => return Err(Reply::error(not_in_step(command))),
-            Err(error) => error,
-        }
-    } else {
-        // A later command of the pipeline may have selected another namespace.
-        let selected =
-            std::mem::replace(&mut connection.routing.session.borrow_mut().namespace, namespace);
-        let step = call.run();
-        connection.routing.session.borrow_mut().namespace = selected;
-        moim_router::finish(&connection.routed(), step).await
-    };
+    // A later command of the pipeline may have selected another namespace.
+    let selected =
+        std::mem::replace(&mut connection.routing.session.borrow_mut().namespace, namespace);
+    let step = call.run();
+    connection.routing.session.borrow_mut().namespace = selected;
+    let reply = moim_router::finish(&connection.routed(), step).await;
     answers.replies.push((question, EncodedReply::of(&reply, Protocol::Resp3)));
     let bytes =
         answers.replies.iter().map(|(command, reply)| command.weight() + reply.as_bytes().len());

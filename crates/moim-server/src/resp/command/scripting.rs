@@ -50,8 +50,13 @@ fn call_from_script(keys: &mut Keys, arguments: Arguments<'_>, read_only: bool) 
     if read_only && (command.has(Flag::WRITE) || counts_as_write) {
         return Reply::error("ERR Write commands are not allowed from read-only scripts.");
     }
+    let uses_data = command.has(Flag::WRITE) || command.has(Flag::READONLY);
+    if uses_data && let Err(error) = keys.require_selected_database() {
+        return error;
+    }
     match moim_commands::table::find(arguments) {
         Some(command) => command.call(keys, arguments),
+        None if command.name == "select" => keys.select(arguments),
         None if script_needs::is_answerable(command) => keys.ask_client_node(arguments),
         None => keys.refuse_with(script_needs::not_in_step(command)),
     }

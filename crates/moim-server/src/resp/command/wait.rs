@@ -66,8 +66,13 @@ impl WrittenKeys {
             self.encoded.put_length_prefixed(key);
         }
         if !is_listed {
-            *self = Self { is_incomplete: true, ..Self::default() };
+            self.note_unlisted();
         }
+    }
+
+    /// Records that the connection has written keys which this list cannot name.
+    pub(crate) fn note_unlisted(&mut self) {
+        *self = Self { is_incomplete: true, ..Self::default() };
     }
 
     /// Returns whether a wait can count the copies, because all keys are listed.
