@@ -1,0 +1,117 @@
+//! Commands, scripts and transactions on keys of several slots, on database 0 with the default settings.
+
+use std::thread;
+
+use anyhow::{Result, bail, ensure};
+use moim_e2e::redis::command;
+use moim_e2e::{Cluster, Connection, Reply, Server, step, wait_until};
+
+fn items(client: &mut Connection, list: &str) -> Result<Vec<usize>> {
+    let Reply::Array(items) = client.expect(&["LRANGE", list, "0", "-1"])? else {
+        bail!("LRANGE returned no array")
+    };
+    items.iter().map(|item| Ok(item.text().unwrap_or_default().parse()?)).collect()
+}
+
+fn ensure_each_once(mut items: Vec<usize>, count: usize) -> Result<()> {
+    items.sort_unstable();
+    ensure!(items.iter().copied().eq(0..count), "expected {count} distinct items, found {items:?}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_killed_server_leaves_each_job_in_exactly_one_list() -> Result<()> {
+    const JOBS: usize = 2_000;
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    for (server, words) in [
+        (1, "BRPOPLPUSH wait active 1"),
+        (2, "BLMOVE wait active RIGHT LEFT 1"),
+        (3, "RPOPLPUSH wait active"),
+    ] {
+        step!("server {server} is killed during {words}");
+        let mut observer = cluster.redis(server % 3 + 1)?;
+        let fill = "redis.call('del', 'wait', 'active') for i = 1, ARGV[1] do redis.call('rpush', 'wait', i - 1) end";
+        observer.expect(&["EVAL", fill, "0", &JOBS.to_string()])?;
+        let addresses = cluster.addresses(server);
+        let mut workers = Vec::new();
+        for address in [addresses.redis, addresses.cluster].repeat(10) {
+            let (mut client, words) =
+                (Connection::open(address)?, words.split(' ').collect::<Vec<_>>());
+            workers.push(thread::spawn(move || while client.call(&words).is_ok() {}));
+        }
+        wait_until("jobs are moving", || Ok(items(&mut observer, "active")?.len() >= 40))?;
+        cluster.kill(&[server])?;
+        ensure!(workers.into_iter().all(|worker| worker.join().is_ok()));
+        cluster.restart(&[server])?;
+        cluster.await_all_up(&[1, 2, 3])?;
+        ensure_each_once(
+            [items(&mut observer, "wait")?, items(&mut observer, "active")?].concat(),
+            JOBS,
+        )?;
+    }
+    Ok(())
+}
+
+#[test]
+fn renaming_a_busy_list_keeps_each_item_once() -> Result<()> {
+    const PUSHES: usize = 40;
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let mut pushers = Vec::new();
+    for (server, first) in (1..=3).zip((0..).step_by(PUSHES)) {
+        let mut client = cluster.redis(server)?;
+        let push =
+            move |item: usize| client.expect(&["RPUSH", "inbox", &item.to_string()]).map(drop);
+        pushers.push(thread::spawn(move || (first..first + PUSHES).try_for_each(push)));
+    }
+    let (mut client, mut taken, mut is_last) = (cluster.redis(1)?, Vec::new(), false);
+    while !is_last {
+        is_last = pushers.iter().all(thread::JoinHandle::is_finished);
+        match client.call(&["RENAME", "inbox", "batch"])?.error() {
+            None => taken.extend(items(&mut client, "batch")?),
+            Some(error) => ensure!(error == "ERR no such key", "{error}"),
+        }
+    }
+    pushers
+        .into_iter()
+        .try_for_each(|pusher| pusher.join().expect("a pusher returns its errors"))?;
+    ensure_each_once(taken, 3 * PUSHES)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_script_discovers_thousands_of_keys() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let fill = "for i = 1, 2000 do redis.call('set', 'item:' .. i, i) redis.call('sadd', KEYS[1], 'item:' .. i) end";
+    cluster.call(1, &["EVAL", fill, "1", "index"])?;
+    // This script fails if it sees a key as missing.
+    let drain = "local sum = 0 for _, key in ipairs(redis.call('smembers', KEYS[1])) do \
+                 sum = sum + redis.call('get', key) redis.call('del', key) end return sum";
+    let sum = cluster.call(2, &["EVAL", drain, "1", "index"])?;
+    ensure!(sum == Reply::Integer(2_001_000), "{sum}");
+    let left = cluster.call(3, &["KEYS", "*"])?;
+    ensure!(left.to_string() == "[\"index\"]", "{left}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_bulk_load_in_a_transaction_is_divided_unless_it_has_one_slot() -> Result<()> {
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    let mut client = cluster.redis(1)?;
+    for (tag, error) in [("", None), ("{one}", Some("TOOLARGE"))] {
+        client.expect(&["MULTI"])?;
+        for list in 0..33 {
+            let key = format!("{tag}{list}");
+            client.send(&command(&[vec!["RPUSH", &key], vec!["x"; 4_000]].concat()))?;
+            client.receive()?;
+        }
+        let reply = client.call(&["EXEC"])?;
+        ensure!(reply.error_code() == error, "{reply}");
+        ensure!(
+            error.is_some() || reply == Reply::Array(vec![Reply::Integer(4_000); 33]),
+            "{reply}"
+        );
+    }
+    Ok(())
+}
