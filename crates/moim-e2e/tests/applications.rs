@@ -1,34 +1,60 @@
-//! Unmodified applications, on database 0 with the default settings. Each runs
-//! on three servers, and again while each of the servers is killed. The programs in
-//! `clients/applications` hold the assertions.
+//! Unmodified applications, on database 0 with the default settings. Each runs on three and on six servers, and again
+//! while a server is down. The programs in `clients` hold the assertions.
+//!
+//! `MOIM_E2E_SERVERS` selects one size of cluster. `MOIM_E2E_KILLS` sets the number of runs with a killed server.
 
 use std::process::Command;
 
 use anyhow::{Result, ensure};
 use moim_e2e::process::{Finished, run};
-use moim_e2e::{Cluster, TIMEOUT, needs, step};
+use moim_e2e::{Cluster, Reply, TIMEOUT, needs, step, wait_until};
 
-/// Runs the command that `make` returns with all servers, and then without each of them in turn.
-fn run_with_each_server_killed(make: impl Fn(&Cluster) -> Command) -> Result<()> {
-    let cluster = Cluster::start_with(3, moim_e2e::Server::long_timeouts)?;
-    for killed in [&[][..], &[1], &[2], &[3]] {
-        step!("killed servers: {killed:?}");
-        cluster.kill(killed)?;
-        let running = cluster.running();
-        cluster.await_connected(&running, running.len() as u64)?;
-        let finished = run(&mut make(&cluster), 10 * TIMEOUT)?.successful()?;
-        ensure!(!finished.output().contains("ResponseError"), "{}", finished.output());
-        cluster.call(running[0], &["FLUSHALL"])?;
-        cluster.restart(killed)?;
-        cluster.await_all_up(&[1, 2, 3])?;
+const DOWNLOAD_JARS: &str =
+    "mvn --batch-mode --quiet dependency:copy-dependencies -DoutputDirectory=jars";
+
+fn variable(name: &str) -> Result<Option<u16>> {
+    Ok(std::env::var(name).ok().map(|value| value.parse()).transpose()?)
+}
+
+/// Runs the command that `make` returns with all servers, and then without single servers in turn.
+fn run_on_clusters(make: impl Fn(&Cluster) -> Command) -> Result<()> {
+    for servers in variable("MOIM_E2E_SERVERS")?.map_or(vec![3, 6], |only| vec![only]) {
+        step!("{servers} servers");
+        let cluster = Cluster::start_with(servers, moim_e2e::Server::long_timeouts)?;
+        run_once(&cluster, &make)?;
+        let kills = variable("MOIM_E2E_KILLS")?.unwrap_or(if servers == 3 { 3 } else { 1 });
+        for killed in 1..=kills {
+            cluster.kill(&[killed])?;
+            run_once(&cluster, &make)?;
+            cluster.restart(&[killed])?;
+            cluster.await_all_up(&cluster.founders())?;
+        }
     }
     Ok(())
+}
+
+/// Runs the command, and then removes its keys and its setting for notifications.
+fn run_once(cluster: &Cluster, make: impl Fn(&Cluster) -> Command) -> Result<()> {
+    let running = cluster.running();
+    step!("running servers: {running:?}");
+    cluster.await_connected(&running, running.len() as u64)?;
+    let finished = run(&mut make(cluster), 10 * TIMEOUT)?.successful()?;
+    ensure!(!finished.output().contains("ResponseError"), "{}", finished.output());
+    wait_until("the subscribers have gone", || {
+        Ok(cluster.call(running[0], &["PUBSUB", "CHANNELS"])? == Reply::Array(Vec::new()))
+    })?;
+    cluster.call(running[0], &["CONFIG", "SET", "notify-keyspace-events", ""])?;
+    cluster.call(running[0], &["FLUSHALL"]).map(drop)
+}
+
+fn ports(cluster: &Cluster) -> impl Iterator<Item = String> {
+    cluster.running().into_iter().map(|server| cluster.addresses(server).redis.port().to_string())
 }
 
 /// Runs a program with these arguments, followed by the URL of each running server.
 fn run_python(packages: &[&str], arguments: &[&str]) -> Result<()> {
     let (python, directory) = (needs::python(packages)?, needs::client_file("applications"));
-    run_with_each_server_killed(|cluster| {
+    run_on_clusters(|cluster| {
         let url = |server| format!("redis://{}/0", cluster.addresses(server).redis);
         let mut command = cluster.command(&python);
         command.env("PYTHONPATH", &directory).env("PYTHONDONTWRITEBYTECODE", "1");
@@ -69,7 +95,7 @@ fn asynq_runs_schedules_retries_and_cancels_tasks() -> Result<()> {
     let download = "go mod init tasks && go get github.com/hibiken/asynq@v0.26.0";
     let directory = needs::install("asynq", &[source], download)?;
     needs::build(&directory, "go build -o tasks main.go")?;
-    run_with_each_server_killed(|cluster| {
+    run_on_clusters(|cluster| {
         let mut command = cluster.command(directory.join("tasks"));
         command
             .args(cluster.running().into_iter().map(|it| cluster.addresses(it).redis.to_string()));
@@ -82,9 +108,8 @@ fn asynq_runs_schedules_retries_and_cancels_tasks() -> Result<()> {
 fn redisson_announces_every_expired_entry() -> Result<()> {
     needs::program("javac")?;
     let pom = ("pom.xml", include_str!("../clients/consistent/pom.xml"));
-    let download = "mvn --batch-mode --quiet dependency:copy-dependencies -DoutputDirectory=jars";
-    let libraries = needs::install("redisson", &[pom], download)?;
-    run_with_each_server_killed(|cluster| {
+    let libraries = needs::install("redisson", &[pom], DOWNLOAD_JARS)?;
+    run_on_clusters(|cluster| {
         let url = |server| format!("redis://{}", cluster.addresses(server).redis);
         let mut command = cluster.command("java");
         command.args(["-XX:TieredStopAtLevel=1", "-cp"]).arg(libraries.join("jars/*"));
@@ -94,24 +119,99 @@ fn redisson_announces_every_expired_entry() -> Result<()> {
     })
 }
 
+fn run_spring_session(repository: &str) -> Result<()> {
+    needs::program("javac")?;
+    let pom = ("pom.xml", include_str!("../clients/spring_session/pom.xml"));
+    let libraries = needs::install("spring-session", &[pom], DOWNLOAD_JARS)?;
+    run_on_clusters(|cluster| {
+        let mut command = cluster.command("java");
+        command.args(["-XX:TieredStopAtLevel=1", "-cp"]).arg(libraries.join("jars/*"));
+        command
+            .arg(needs::client_file("spring_session/Sessions.java"))
+            .arg(repository)
+            .args(ports(cluster));
+        command
+    })
+}
+
 #[test]
 #[ignore = "long"]
-fn bullmq_runs_jobs_and_flows_and_reports_their_events() -> Result<()> {
-    let modules = needs::node_modules(&["bullmq", "ioredis"])?;
-    run_with_each_server_killed(|cluster| {
+fn spring_session_shares_renames_and_expires_sessions() -> Result<()> {
+    run_spring_session("default")
+}
+
+#[test]
+#[ignore = "long"]
+fn spring_session_finds_indexed_sessions_and_reports_their_end() -> Result<()> {
+    run_spring_session("indexed")
+}
+
+#[test]
+#[ignore = "long"]
+fn socket_io_reaches_the_clients_of_all_servers() -> Result<()> {
+    let script = "npm install --no-fund --no-audit socket.io socket.io-client @socket.io/redis-adapter redis";
+    let directory = needs::install("node-socket-io", &[("package.json", "{}")], script)?;
+    run_on_clusters(|cluster| {
+        let mut command = cluster.command("node");
+        command.env("NODE_PATH", directory.join("node_modules"));
+        command.arg(needs::client_file("socket_io.js")).args(ports(cluster));
+        command
+    })
+}
+
+fn run_node(packages: &[&str], file: &str) -> Result<()> {
+    let modules = needs::node_modules(packages)?;
+    run_on_clusters(|cluster| {
         let url = |server| format!("redis://{}/0", cluster.addresses(server).redis);
         let mut command = cluster.command("node");
-        command.env("NODE_PATH", &modules).arg(needs::client_file("applications/with_bullmq.js"));
+        command.env("NODE_PATH", &modules).arg(needs::client_file("applications").join(file));
         command.args(cluster.running().into_iter().map(url));
         command
     })
+}
+
+#[test]
+#[ignore = "long"]
+fn bullmq_runs_jobs_and_flows_and_reports_their_events() -> Result<()> {
+    run_node(&["bullmq", "ioredis"], "with_bullmq.js")
+}
+
+#[test]
+#[ignore = "long"]
+fn bull_runs_jobs_with_priorities_delays_and_retries() -> Result<()> {
+    run_node(&["bull@4.16.5"], "with_bull.js")
+}
+
+#[test]
+#[ignore = "long"]
+fn bee_queue_runs_jobs_with_delays_and_retries() -> Result<()> {
+    run_node(&["bee-queue@2.0.0"], "with_bee_queue.js")
+}
+
+#[test]
+#[ignore = "long"]
+fn node_resque_runs_queues_schedules_and_failures() -> Result<()> {
+    run_node(&["node-resque@9.7.1"], "with_node_resque.js")
+}
+
+#[test]
+#[ignore = "long"]
+fn saq_runs_unique_scheduled_and_retried_jobs() -> Result<()> {
+    // SAQ imports `typing_extensions` without declaring it.
+    run_python(&["saq==0.26.4", "redis==6.4.0", "typing-extensions"], &["with_saq"])
+}
+
+#[test]
+#[ignore = "long"]
+fn django_cacheops_invalidates_the_queries_of_a_changed_row() -> Result<()> {
+    run_python(&["django-cacheops==7.2", "django==5.2.20"], &["with_cacheops"])
 }
 
 /// Runs a program of `clients/applications` with these arguments, followed by the URL of each
 /// running server.
 fn run_script(interpreter: &str, file: &str, arguments: &[&str]) -> Result<()> {
     let file = needs::client_file("applications").join(file);
-    run_with_each_server_killed(|cluster| {
+    run_on_clusters(|cluster| {
         let url = |server| format!("redis://{}/0", cluster.addresses(server).redis);
         let mut command = cluster.command(interpreter);
         command.arg(&file).args(arguments).args(cluster.running().into_iter().map(url));
@@ -126,10 +226,25 @@ fn sidekiq_runs_jobs_schedules_retries_and_remote_control() -> Result<()> {
     run_script("ruby", "with_sidekiq.rb", &[])
 }
 
+fn require_php(library: &str) -> Result<()> {
+    let probe = format!("require '{library}/autoload.php'; new Redis();");
+    let found = run(Command::new("php").args(["-r", &probe]), TIMEOUT);
+    needs::available(
+        &format!("PHP with {library} and phpredis"),
+        found.and_then(Finished::successful),
+    )
+    .map(drop)
+}
+
+#[test]
+#[ignore = "long"]
+fn symfony_invalidates_its_cache_by_tag() -> Result<()> {
+    require_php("Symfony/Component/Cache")?;
+    run_script("php", "with_symfony.php", &[])
+}
+
 fn run_laravel(part: &str) -> Result<()> {
-    let probe = "require 'Illuminate/autoload.php'; new Redis();";
-    let found = run(Command::new("php").args(["-r", probe]), TIMEOUT);
-    needs::available("PHP with Laravel and phpredis", found.and_then(Finished::successful))?;
+    require_php("Illuminate")?;
     run_script("php", "with_laravel.php", &[part])
 }
 
@@ -163,7 +278,7 @@ fn the_moving_window_of_limits_admits_exactly_its_limit() -> Result<()> {
 #[ignore = "long"]
 fn redis_benchmark_runs_all_its_tests() -> Result<()> {
     needs::program("redis-benchmark")?;
-    run_with_each_server_killed(|cluster| {
+    run_on_clusters(|cluster| {
         let port = cluster.addresses(cluster.running()[0]).redis.port();
         let mut command = cluster.command("redis-benchmark");
         // It exits with an error at the first error reply.

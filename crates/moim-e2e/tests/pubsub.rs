@@ -78,7 +78,7 @@ fn a_message_reaches_the_subscribers_of_every_shard() -> Result<()> {
 }
 
 /// Runs a client program against three servers, and again after one was killed.
-fn run_with_three_and_two(interpreter: &Path, file: &str, modules: &Path) -> Result<()> {
+fn run_with_three_and_two(interpreter: &Path, file: &str) -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     for killed in [&[][..], &[2]] {
         cluster.kill(killed)?;
@@ -89,7 +89,7 @@ fn run_with_three_and_two(interpreter: &Path, file: &str, modules: &Path) -> Res
         let port = |server| cluster.addresses(server).redis.port().to_string();
         let mut command = cluster.command(interpreter);
         command.arg(needs::client_file(file)).args(cluster.running().into_iter().map(port));
-        run(command.env("NODE_PATH", modules), 5 * TIMEOUT)?.successful()?;
+        run(&mut command, 5 * TIMEOUT)?.successful()?;
     }
     Ok(())
 }
@@ -97,13 +97,5 @@ fn run_with_three_and_two(interpreter: &Path, file: &str, modules: &Path) -> Res
 #[test]
 #[ignore = "long"]
 fn redis_py_publishes_and_subscribes_with_three_servers_and_with_two() -> Result<()> {
-    run_with_three_and_two(&needs::python(&["redis"])?, "pubsub.py", Path::new(""))
-}
-
-#[test]
-#[ignore = "long"]
-fn the_socket_io_adapter_works_with_three_servers_and_with_two() -> Result<()> {
-    let script = "npm install --no-fund --no-audit socket.io socket.io-client @socket.io/redis-adapter redis";
-    let directory = needs::install("node-socket-io", &[("package.json", "{}")], script)?;
-    run_with_three_and_two(Path::new("node"), "socket_io.js", &directory.join("node_modules"))
+    run_with_three_and_two(&needs::python(&["redis"])?, "pubsub.py")
 }
