@@ -256,6 +256,10 @@ impl Keys {
         use crate::program::Unfinished;
         let unread = std::mem::take(&mut self.run.unread);
         let keeps_writes = self.is_trial && !self.is_refused();
+        if keeps_writes || (unread.is_empty() && !self.is_refused()) {
+            self.written_bytes =
+                self.written_bytes + self.run.written_bytes - self.run.rewritten_bytes;
+        }
         // A run that took unread keys for empty may have gone wrong for that reason alone.
         let unfinished = match self.run.refusal.take() {
             _ if !unread.is_empty() && self.run.keys <= KEYS_MAX => {
@@ -265,8 +269,6 @@ impl Keys {
             }
             Some(refusal) => Unfinished::Refused(refusal),
             None => {
-                self.written_bytes =
-                    self.written_bytes + self.run.written_bytes - self.run.rewritten_bytes;
                 self.has_edits |= !self.run.undo.is_empty();
                 let written = self.run.undo.iter();
                 self.trace.note_writes(
