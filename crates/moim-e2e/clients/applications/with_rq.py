@@ -37,6 +37,6 @@ if __name__ == "__main__":
     command = [sys.executable, "-m", "rq.cli", "worker", "--with-scheduler", "--quiet", "--url", sys.argv[-1]]
     with subprocess.Popen(command) as worker:
         try:
-            check(Queue(connection=Redis.from_url(sys.argv[1])))
+            check(Queue(connection=Redis.from_url(sys.argv[1], socket_timeout=TIMEOUT_SECONDS)))
         finally:
             worker.terminate()
