@@ -66,6 +66,9 @@ pub use self::spread::GossipMessage;
 /// with less, about one heartbeat in ten thousand was late enough to raise a suspicion.
 const SPREAD_PER_PERIOD: u32 = 10;
 
+/// Repeated pauses suspend verdicts for at most this many periods of running time. A starved node pauses all the time.
+const FROZEN_PERIODS_MAX: u64 = 3;
+
 /// The state of this node's own connection to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
@@ -131,6 +134,8 @@ pub struct Gossip {
     /// Whether verdicts are suspended because this node has just been paused.
     is_frozen: bool,
     frozen_until_mono_ms: u64,
+    /// The latest end of the suspension. Each further pause moves it by its own length.
+    thaws_by_mono_ms: u64,
     /// A deliberate bug for the simulator: one reporter is enough, whichever heartbeat it suspects.
     is_credulous: bool,
 }
@@ -167,6 +172,7 @@ impl Gossip {
             rotation: 0,
             is_frozen: false,
             frozen_until_mono_ms: 0,
+            thaws_by_mono_ms: 0,
             is_credulous: options.mutation == Some(Mutation::OneReporter),
         }
     }
@@ -258,8 +264,13 @@ impl Gossip {
         for member in self.members.values_mut() {
             member.grown_mono_ms = (member.grown_mono_ms + gap_ms).min(mono_ms);
         }
-        self.is_frozen = true;
-        self.frozen_until_mono_ms = mono_ms + u64::from(self.thresholds.period_ms);
+        let period_ms = u64::from(self.thresholds.period_ms);
+        self.thaws_by_mono_ms = if std::mem::replace(&mut self.is_frozen, true) {
+            self.thaws_by_mono_ms + gap_ms
+        } else {
+            mono_ms + FROZEN_PERIODS_MAX * period_ms
+        };
+        self.frozen_until_mono_ms = self.thaws_by_mono_ms.min(mono_ms + period_ms);
     }
 
     /// Returns the heartbeat that this node last published.

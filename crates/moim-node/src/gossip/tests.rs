@@ -133,6 +133,19 @@ fn a_local_pause_does_not_count_as_silence() {
 }
 
 #[test]
+fn a_node_that_pauses_all_the_time_still_declares_a_member_down() {
+    let mut gossip = gossip(1, &[1, 2]);
+    beat(&mut gossip, &[2], 0..20);
+    let is_down = |&round: &u64| {
+        let now_ms = START_MS + 19_000 + 500 * round;
+        gossip.pause(400, now_ms);
+        gossip.judge(now_ms, []);
+        gossip.state(NodeId(2)) == MemberState::Down
+    };
+    assert_eq!((1..1_000).find(is_down), Some(31), "three seconds of running time");
+}
+
+#[test]
 fn a_lost_connection_speeds_up_suspicion_but_does_not_cause_it() {
     let mut gossip = gossip(1, &[1, 2, 3]);
     beat(&mut gossip, &[2, 3], 0..20);
