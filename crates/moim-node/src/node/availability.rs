@@ -234,13 +234,15 @@ impl Reach<'_> {
 ///
 /// A peer's low watermark arrives by gossip and is never ahead of its clock, but may be far behind
 /// it. So it proves that this node is behind. That this node is ahead must be confirmed by the time
-/// that the peer reported in a comparison.
+/// that the peer reported in a comparison. Only co-owners compare, so the other members count
+/// without that confirmation if most co-owners give it.
 fn wrong_clock(record: &Record, turn: &Turn) -> Option<Outage> {
     let options = &turn.options;
     let skew_ms = options.max_clock_skew_ms;
     // An idle peer advances its timestamps only once per tick, and its report takes time to arrive.
     let lead_ms_max = skew_ms + u64::from(options.stability_tick_ms) + REPORT_DELAY_MS;
     let (mut ahead_ms, mut behind_ms) = (Vec::new(), Vec::new());
+    let (co_owners, mut unconfirmed) = (turn.placement.co_owners(), 0);
     let members = record.members.iter().map(|info| info.member.node);
     // A peer does not advance its timestamps while it refills.
     for peer in members.filter(|&node| turn.peers.is_up(node) && !turn.gossip.is_refilling(node)) {
@@ -248,13 +250,16 @@ fn wrong_clock(record: &Record, turn: &Turn) -> Option<Outage> {
         if !turn.is_plausible(watermark) {
             behind_ms.push(watermark.millis().saturating_sub(turn.now.wall_ms));
         } else if turn.now.wall_ms.saturating_sub(watermark.millis()) > skew_ms {
-            ahead_ms.extend(turn.clock_lead_ms(peer).filter(|&lead_ms| lead_ms > lead_ms_max));
+            let lead_ms = turn.clock_lead_ms(peer);
+            ahead_ms.extend(lead_ms.filter(|&lead_ms| lead_ms > lead_ms_max));
+            unconfirmed += usize::from(lead_ms.is_none() && !co_owners.contains(&peer));
         }
     }
-    let of_most = |differences: Vec<u64>| {
-        let is_most = 2 * differences.len() > record.members.len();
+    let others = if 2 * ahead_ms.len() > co_owners.len() + 1 { unconfirmed } else { 0 };
+    let of_most = |differences: Vec<u64>, others: usize| {
+        let is_most = 2 * (differences.len() + others) > record.members.len();
         differences.into_iter().min().filter(|_| is_most)
     };
-    let ahead = of_most(ahead_ms).map(|by_ms| Outage::ClockAhead { by_ms });
-    ahead.or_else(|| of_most(behind_ms).map(|by_ms| Outage::ClockBehind { by_ms }))
+    let ahead = of_most(ahead_ms, others).map(|by_ms| Outage::ClockAhead { by_ms });
+    ahead.or_else(|| of_most(behind_ms, 0).map(|by_ms| Outage::ClockBehind { by_ms }))
 }
