@@ -491,7 +491,12 @@ impl Message {
             | Self::Moving { .. }
             | Self::Join
             | Self::DiskFull(_)
+            | Self::Tracking(_)
+            | Self::Limits(_)
             | Self::Channels(_) => true,
+            Self::Consensus(message) => {
+                matches!(**message, crate::group::ConsensusMessage::Progress(_))
+            }
             Self::Fence(message) => message.is_about_sender(),
             _ => false,
         }

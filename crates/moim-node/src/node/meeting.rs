@@ -137,8 +137,11 @@ impl Node {
             self.turn.effects.push(Effect::Disconnect(node, reason));
             self.give_up_on(node);
         }
+        // Without pulses, no peer would tell this node that a member has fallen silent.
+        let all = (self.turn.adopted && !self.turn.fences()).then(|| self.turn.peers.connected());
         let Turn { placement, peers, now, options, .. } = &mut self.turn;
-        for node in peers.tick(placement.co_owners(), now.mono_ms, options) {
+        let watched = all.as_deref().unwrap_or_else(|| placement.co_owners());
+        for node in peers.tick(watched, now.mono_ms, options) {
             self.turn.send_plain(node, Message::Ping);
         }
         if self.turn.review_delays() {

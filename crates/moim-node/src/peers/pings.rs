@@ -40,10 +40,10 @@ impl Peers {
         if self.is_large() { UNWATCHED_INTERVAL_MS } else { 0 }
     }
 
-    /// Updates the state of every peer, and returns the connected peers that should be pinged. `co_owners` is sorted.
+    /// Updates the state of every peer, and returns the connected peers that should be pinged. `always_watched` is sorted.
     pub(crate) fn tick(
         &mut self,
-        co_owners: &[NodeId],
+        always_watched: &[NodeId],
         mono_ms: u64,
         options: &Options,
     ) -> Vec<NodeId> {
@@ -53,7 +53,7 @@ impl Peers {
                 || peer.pinged_mono_ms.is_some()
                 || peer.state != PeerState::Up
                 || peer.used_mono_ms.is_some_and(|used_ms| mono_ms <= used_ms + watched_ms)
-                || co_owners.binary_search(node).is_ok()
+                || always_watched.binary_search(node).is_ok()
         };
         let watched = self.by_id.iter().filter(|(node, it)| it.connected && is_watched(node, it));
         let least_ms =
