@@ -105,7 +105,7 @@ impl AttemptOp {
         let owners = &self.job.admitted.owners;
         let is_candidate =
             |it: &NodeId| !self.declined.contains(it) && !turn.placement.is_gone(*it);
-        let is_bypassed = |it: &&NodeId| turn.is_bypassed_in(self.request.namespace, **it);
+        let is_bypassed = |it: &&NodeId| turn.is_bypassed_in(self.request.namespace, owners, **it);
         let in_order =
             owners.iter().filter(|it| !is_bypassed(it)).chain(owners.iter().filter(is_bypassed));
         in_order.copied().filter(is_candidate).find_map(|owner| {
@@ -133,20 +133,10 @@ impl AttemptOp {
             <= SMALL_BYTES
     }
 
-    /// The owner that must agree before `leader` is bypassed. `None` if the other owners could not do without it.
-    fn witness_against(&self, leader: NodeId, turn: &Turn) -> Option<NodeId> {
-        let (namespace, AdmittedRequest { owners, sets, .. }) =
-            (self.request.namespace, &self.job.admitted);
-        let is_other = |it: NodeId| it != leader && turn.is_linked(it);
-        let may_bypass = turn.may_bypass_in(namespace)
-            && !owners.iter().any(|&it| turn.is_bypassed_in(namespace, it))
-            && sets.voters().is_reached(Level::Quorum, owners, is_other);
-        owners.iter().copied().find(|&it| may_bypass && is_other(it) && turn.is_near(it))
-    }
-
     /// Whether the current attempt should be given up, because its route is closed or its leader is bypassed.
     fn needs_other_route(&self, turn: &Turn) -> bool {
-        let is_bypassed = |it: Sent| turn.is_bypassed_in(self.request.namespace, it.owner);
+        let owners = &self.job.admitted.owners;
+        let is_bypassed = |it: Sent| turn.is_bypassed_in(self.request.namespace, owners, it.owner);
         self.sent.is_some_and(|sent| {
             !sent.is_open(turn)
                 || (is_bypassed(sent)
@@ -266,13 +256,15 @@ impl Coordinator {
         if !op.is_small() || now_ms >= sent.mono_ms + POLL_MS {
             return;
         }
+        let AdmittedRequest { owners, sets, .. } = &op.job.admitted;
         if sent.via != sent.owner {
             // The relay may have lost the leader since. In a large cluster its pulse takes a while to say so.
             if turn.peers.is_large() {
                 sent.call(id, CallBody::Poll(op.job.admitted.target.place(), op.id), turn);
             }
         } else if turn.peers.is_silent_since(sent.owner, now_ms.saturating_sub(wait_ms / 2))
-            && let Some(witness) = op.witness_against(sent.owner, turn)
+            && let Some(witness) =
+                turn.witness_against(sent.owner, op.request.namespace, owners, *sets)
         {
             turn.probe(sent.owner, Some(witness));
         }

@@ -157,8 +157,9 @@ impl Group {
             return caller.answer(self.no_majority(failure), cx.turn);
         }
         // The owners would reject this node's timestamps, or it has stalled.
-        let yields = cx.turn.is_bypassed_in(self.place.namespace, cx.turn.own())
-            && self.may_pass_on(&attempt, cx.turn);
+        let yields =
+            cx.turn.is_bypassed_in(self.place.namespace, &self.voters.owners, cx.turn.own())
+                && self.may_pass_on(&attempt, cx.turn);
         if (cx.turn.is_ahead() && !attempt.insists) || yields {
             return caller.answer(Answer::Declined(Failure::NotReady(NotReady::Stopping)), cx.turn);
         }

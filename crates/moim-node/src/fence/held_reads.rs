@@ -94,6 +94,22 @@ impl Group {
             && turn.keeps_fence(FenceRule::Hold)
     }
 
+    /// Probes the leader if reads wait for its entry and it has gone quiet. Returns whether it is bypassed, so that another
+    /// owner should settle the vote.
+    pub(super) fn probe_leader_for_reads(&self, turn: &mut Turn) -> bool {
+        let (leader, namespace, owners) =
+            (self.promised.node, self.place.namespace, &self.voters.owners);
+        let is_quiet =
+            |wait_ms| turn.peers.is_silent_since(leader, turn.now.mono_ms.saturating_sub(wait_ms));
+        if self.held_reads.is_empty() || !turn.probe_after_ms().is_some_and(is_quiet) {
+            return false;
+        }
+        if let Some(witness) = turn.witness_against(leader, namespace, owners, self.voters.sets) {
+            turn.probe(leader, Some(witness));
+        }
+        turn.is_bypassed_in(namespace, owners, leader)
+    }
+
     pub(super) fn watch_reads(&mut self, cx: &mut Context<'_>) {
         if !self.held_reads.is_empty() && !self.will_settle(cx) {
             self.answer_reads(cx);

@@ -46,6 +46,7 @@ impl Group {
     /// Asks an owner to settle this owner's vote, if the vote is overdue.
     pub(super) fn watch_vote(&mut self, cx: &mut Context<'_>) {
         let turn = &mut *cx.turn;
+        let is_bypassed = self.probe_leader_for_reads(turn);
         let Some(vote) = &mut self.vote else { return };
         let (now_ms, leader) = (turn.now.mono_ms, self.promised.node);
         let age_ms = now_ms - vote.since_mono_ms;
@@ -53,7 +54,7 @@ impl Group {
         let is_cut_off = || self.voters.is_partly_cut_off(turn);
         let is_overdue = age_ms >= STORED_MS
             || (!vote.is_stored()
-                && (age_ms >= OPEN_MS || !(turn.can_ask(leader) || is_cut_off())));
+                && (age_ms >= OPEN_MS || is_bypassed || !(turn.can_ask(leader) || is_cut_off())));
         let is_awaited = |(asked, next_ms)| now_ms < next_ms && turn.is_linked(asked);
         if !is_overdue
             || vote.settling.asked.is_some_and(is_awaited)
@@ -63,7 +64,9 @@ impl Group {
             return;
         }
         let mut owners: Owners = self.voters.all().filter(|&it| turn.is_linked(it)).collect();
-        owners.sort_by_key(|&owner| (owner == turn.own() && is_cut_off(), owner != leader));
+        owners.sort_by_key(|&owner| {
+            (owner == turn.own() && is_cut_off(), (owner == leader) == is_bypassed)
+        });
         let Some(&owner) = owners.get(vote.settling.refusals % owners.len().max(1)) else { return };
         vote.settling.asked = Some((owner, now_ms + (age_ms / 4).clamp(OPEN_MS, STORED_MS)));
         turn.send_plain(owner, envelope(self.place, self.voted, GroupMessage::Settle));

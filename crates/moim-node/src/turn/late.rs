@@ -11,11 +11,13 @@
 //! Lateness changes only the order in which owners are asked. A late peer still counts towards every majority, so it never
 //! makes a step merge or a request use a fallback. Peers in other data centres are never late.
 
+use moim_core::quorum::Level;
 use moim_core::{NamespaceId, NodeId};
 
 use super::{Timer, Turn};
 use crate::fenced::{FenceMessage, LateMessage};
 use crate::message::Message;
+use crate::owners::OwnerSets;
 use crate::peers::{LongestDelay, Probe, Witness};
 
 /// A peer is late only after this many times the longest delay that is usual here.
@@ -64,15 +66,38 @@ impl Turn {
         self.peers.get(node).is_some_and(|peer| peer.lateness.is_lagging(self.now.mono_ms))
     }
 
-    /// Whether the other owners should lead the groups of a namespace instead of this node or peer.
+    /// Whether the other owners should lead a group instead of this node or peer.
     #[inline]
-    pub(crate) fn is_bypassed_in(&self, namespace: NamespaceId, node: NodeId) -> bool {
-        self.is_bypassed(node) && self.may_bypass_in(namespace)
+    pub(crate) fn is_bypassed_in(
+        &self,
+        namespace: NamespaceId,
+        owners: &[NodeId],
+        node: NodeId,
+    ) -> bool {
+        self.is_bypassed(node) && self.may_bypass_in(namespace, owners)
     }
 
-    /// A change of the leader could lose or repeat an `expired` event, and a short stall must not cause that.
-    pub(crate) fn may_bypass_in(&self, namespace: NamespaceId) -> bool {
+    /// A change of the leader could lose or repeat an `expired` event, and a short stall must not cause that. Across data
+    /// centres, a takeover takes longer than most stalls.
+    fn may_bypass_in(&self, namespace: NamespaceId, owners: &[NodeId]) -> bool {
+        let centre = |node| &self.peers.info_of(node).unwrap_or(&self.info).member.dc;
         !self.announces_expiry_in(namespace)
+            && owners.windows(2).all(|pair| centre(pair[0]) == centre(pair[1]))
+    }
+
+    /// The owner that must agree before a group's `leader` is bypassed. `None` if the group must keep its leader.
+    pub(crate) fn witness_against(
+        &self,
+        leader: NodeId,
+        namespace: NamespaceId,
+        owners: &[NodeId],
+        sets: OwnerSets,
+    ) -> Option<NodeId> {
+        let is_other = |it: NodeId| it != leader && self.is_linked(it);
+        let may_bypass = self.may_bypass_in(namespace, owners)
+            && !owners.iter().any(|&it| self.is_bypassed(it))
+            && sets.voters().is_reached(Level::Quorum, owners, is_other);
+        owners.iter().copied().find(|&it| may_bypass && is_other(it) && self.is_near(it))
     }
 
     #[inline]
