@@ -208,6 +208,15 @@ impl Turn {
         self.can_ask(node) && (self.peer_reaches(node, self.own()) || self.is_stopping())
     }
 
+    /// Whether this node of a large cluster and a co-owner have both lost a member. The peers that do not watch the
+    /// member take over a second to agree.
+    pub(crate) fn is_lost_with_witness(&self, node: NodeId) -> bool {
+        let agrees = |peer| peer != node && self.is_linked(peer) && !self.peer_reaches(peer, node);
+        self.peers.is_large()
+            && !self.is_linked(node)
+            && self.placement.co_owners().iter().copied().any(agrees)
+    }
+
     /// Replaces the budget of an outgoing write by its deadline on the receiver's clock, if that clock is known.
     pub(super) fn date_deadline(&self, to: NodeId, message: &mut Message) {
         if let Some(budget_ms) = message.write_budget_ms_mut()

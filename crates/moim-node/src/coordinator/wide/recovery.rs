@@ -91,7 +91,8 @@ impl Watch {
             turn.send_wide(executor, WideMessage::Probe(id));
         }
         let is_silent = self.probes * PROBE_MS > u64::from(turn.options.request_timeout_ms);
-        let is_abandoned = self.ended.is_some() || is_silent || turn.is_cut_off(executor);
+        let is_lost = turn.is_lost_with_witness(executor) || turn.is_cut_off(executor);
+        let is_abandoned = self.ended.is_some() || is_silent || is_lost;
         is_abandoned.then(|| now_ms - *self.abandoned_mono_ms.get_or_insert(now_ms))
     }
 
