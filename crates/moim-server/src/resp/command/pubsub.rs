@@ -63,11 +63,14 @@ pub(super) fn subscribe(call: &Call<'_>) -> Decided {
     if !call.server().store.subscriptions(Subscriptions::is_muted) {
         return add_subscriptions(call.connection, names, confirmations).map(Step::Done);
     }
-    let names: Vec<Bytes> = names.map(Bytes::copy_from_slice).collect();
+    let command = moim_commands::OwnedArguments::of(&call.arguments.skip(0).collect::<Vec<_>>());
     let connection = Rc::clone(call.connection);
     Ok(Step::Task(Box::pin(async move {
         let listening = connection.server.listen().await;
-        let names = names.iter().map(|name| &**name);
+        if let Some(denial) = connection.recheck_blocked(command.borrow()) {
+            return denial;
+        }
+        let names = command.borrow().skip(1);
         let added = listening.and_then(|()| add_subscriptions(&connection, names, confirmations));
         added.unwrap_or_else(|error| error)
     })))
