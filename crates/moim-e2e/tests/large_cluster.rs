@@ -1,13 +1,20 @@
 //! Clusters of more than eight nodes, which limit their background work.
 
 use std::env;
+use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use moim_e2e::{Cluster, Reply, Workload, Writer, redis, step};
+use moim_e2e::{Cluster, Reply, Workload, Writer, moim_binary, needs, redis, step};
 
 fn start(servers: u16, shards: u16) -> Result<Cluster> {
+    start_program(&moim_binary()?, servers, shards)
+}
+
+fn start_program(program: &Path, servers: u16, shards: u16) -> Result<Cluster> {
     let cluster = Cluster::with_shards(servers, shards)?;
     cluster.configure_all(|server| {
+        server.program = program.into();
         // All nodes share a few cores.
         server.set("node.request_timeout_ms", 10_000);
         server.set("node.stand_in_after_ms", 5_000);
@@ -35,7 +42,7 @@ fn ninety_six_nodes_lose_no_write_through_a_pause_a_kill_a_join_and_a_leave() ->
     let filling = Workload { prefix: "filled", keys: 50 * u32::from(nodes), ..Workload::default() };
     let filled = Writer::fill(&cluster, &[1, 2], filling)?;
     // No key is written twice, so a later write cannot hide a lost one.
-    let pause = std::time::Duration::from_millis(500);
+    let pause = Duration::from_millis(500);
     let workload = Workload { keys: 1_000_000, clients: 2, pause, ..Workload::default() };
     let writer = Writer::start(&cluster, &[1, 2], workload);
 
@@ -87,4 +94,60 @@ fn a_new_subscriber_on_a_node_that_was_left_out_gets_the_next_message() -> Resul
         subscribers.push(subscriber);
     }
     Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_user_who_loses_a_channel_while_subscribing_gets_none_of_its_messages() -> Result<()> {
+    let cluster = start(3, 3)?;
+    cluster.call(2, &["ACL", "SETUSER", "reader", "on", ">a long password", "+@all", "&news"])?;
+    let mut subscriber = cluster.redis(2)?;
+    subscriber.expect(&["AUTH", "reader", "a long password"])?;
+    // The subscriber's node mutes the publisher, and then waits for it to confirm the end of the mute.
+    cluster.call(1, &["PUBLISH", "news", "early"])?;
+    cluster.pause(1)?;
+    subscriber.send(&redis::command(&["SUBSCRIBE", "news"]))?;
+    let changed = cluster.redis(2)?.call(&["ACL", "SETUSER", "reader", "resetchannels"])?;
+    ensure!(changed.error().is_none_or(|it| it.contains("has taken effect")), "{changed}");
+    cluster.resume(1)?;
+    // On a slow machine the subscription comes first, and the server closes the connection.
+    step!("the reply is {:?}", subscriber.receive());
+    ensure!(cluster.call(2, &["PUBLISH", "news", "secret"])? == Reply::Integer(0));
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_cluster_of_two_releases_publishes_changes_its_ring_and_finishes_its_upgrade() -> Result<()> {
+    let (cluster, new) = (start_program(&needs::release(3)?, 3, 3)?, moim_binary()?);
+    let pause = Duration::from_secs(1);
+    let workload = Workload { keys: 1_000_000, clients: 1, pause, ..Workload::default() };
+    let (writer, mut rounds) = (Writer::start(&cluster, &[1, 2, 3], workload), 0);
+    let mut check = || -> Result<()> {
+        cluster.await_all_up(&cluster.running())?;
+        for (from, to) in [(1, 3), (3, 1)] {
+            rounds += 1;
+            let (channel, mut subscriber) = (format!("news:{rounds}"), cluster.redis(to)?);
+            subscriber.expect(&["SUBSCRIBE", &channel])?;
+            ensure!(cluster.call(from, &["PUBLISH", &channel, "next"])? == Reply::Integer(1));
+            for counter in 0..10 {
+                let count = cluster.call(from, &["INCR", &format!("counter:{counter}")])?;
+                ensure!(count == Reply::Integer(rounds), "{count} in round {rounds}");
+            }
+        }
+        writer.await_writes(16)
+    };
+    cluster.configure_all(|server| server.program.clone_from(&new));
+    for server in cluster.founders() {
+        cluster.stop(server)?;
+        cluster.restart(&[server])?;
+        check()?;
+        if server == 1 {
+            cluster.join(&[4])?;
+            check()?;
+        }
+    }
+    cluster.moim(&["upgrade", "finish"])?.successful()?;
+    check()?;
+    writer.stop()?.verify(&cluster, &[4])
 }

@@ -10,6 +10,7 @@ use moim_commands::program::NoScripts;
 use moim_core::ring::{Member, PartitionCount};
 use moim_core::{MachineId, NodeId};
 use moim_node::api::Effect;
+use moim_node::lease::LocalRead;
 use moim_node::membership::MemberInfo;
 use moim_node::message::Message;
 use moim_node::status::NodeStats;
@@ -86,6 +87,8 @@ pub(super) struct Shard {
     inbox: VecDeque<(u64, Input)>,
     /// Shifts the node's clock, so that the timers of all nodes do not fire together.
     clock_us: u64,
+    /// The error of the node's wall clock.
+    pub(super) ahead_ms: u64,
     /// The time of the next turn in the queue of events.
     planned_us: u64,
     /// The node begins no turn before this time.
@@ -109,6 +112,8 @@ pub(super) struct Cluster {
     pub(super) layout: Layout,
     pub(super) costs: Costs,
     pub(super) now_us: u64,
+    /// The further time that a message takes between data centres.
+    pub(super) far_us: u64,
     pub(super) shards: Vec<Shard>,
     /// The replies that the clients have not taken, with the times of their arrival.
     pub(super) replies: Vec<(u64, RequestId, Outcome)>,
@@ -132,30 +137,19 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Starts all nodes, and runs them until they have founded their cluster and are at rest.
     pub(super) fn found(layout: Layout, costs: Costs, seed: u64) -> Self {
-        let mut random = Random::new(seed).fork("cluster");
-        let start = |index| {
-            let boot = Boot {
-                run: random.bits(),
-                seed: random.bits(),
-                founding_members: layout.nodes(),
-                partitions: layout.partitions,
-                ..Boot::on_empty_disk(layout.info(index))
-            };
-            let clock_us = random.between(MS, 2 * MS);
-            Shard {
-                node: Node::new(now_at(clock_us), boot).expect("an empty disk is valid"),
-                disk: Disk::default(),
-                inbox: VecDeque::new(),
-                clock_us,
-                planned_us: u64::MAX,
-                busy_until_us: random.between(0, 100 * MS),
-                period_us: 1,
-                extra_sync_us: 0,
-                is_dead: false,
-            }
-        };
+        Self::found_with(layout, costs, seed, |_| {})
+    }
+
+    /// The same, after `configure` has changed the settings of each node.
+    pub(super) fn found_with(
+        layout: Layout,
+        costs: Costs,
+        seed: u64,
+        configure: impl Fn(&mut Boot),
+    ) -> Self {
         let mut cluster = Self {
-            shards: (0..layout.nodes()).map(start).collect(),
+            shards: Vec::new(),
+            far_us: 0,
             layout,
             costs,
             now_us: 0,
@@ -168,22 +162,54 @@ impl Cluster {
             events: BinaryHeap::new(),
             serial: 0,
             cores_us: vec![0; layout.shared_cores],
-            random,
+            random: Random::new(seed).fork("cluster"),
             inputs: Vec::new(),
             effects: Vec::new(),
             frame: Vec::new(),
         };
-        for from in 0..layout.nodes() {
-            let hello = Box::new(cluster.shards[from].node.hello());
-            for to in (0..layout.nodes()).filter(|&to| to != from) {
-                cluster.deliver(to, 0, Input::PeerUp(hello.clone()));
-            }
+        cluster.start_nodes(configure);
+        while cluster.shards.iter().any(|shard| shard.node.readiness().is_err()) {
+            assert!(cluster.now_us < 600 * SECOND, "the founding has not ended");
+            cluster.run_for(100 * MS);
         }
         // The nodes remember the delays of the founding for five seconds.
         cluster.run_for(5 * SECOND);
-        let is_ready = cluster.shards.iter().all(|shard| shard.node.readiness().is_ok());
-        assert!(is_ready, "the founding has not ended");
         cluster
+    }
+
+    /// Starts the nodes of the layout that do not run yet, and connects them. They join if others run already.
+    pub(super) fn start_nodes(&mut self, configure: impl Fn(&mut Boot)) {
+        let (layout, first) = (self.layout, self.shards.len());
+        for index in first..layout.nodes() {
+            let mut boot = Boot {
+                run: self.random.bits(),
+                seed: self.random.bits(),
+                founding_members: if first == 0 { layout.nodes() } else { 0 },
+                partitions: layout.partitions,
+                ..Boot::on_empty_disk(layout.info(index))
+            };
+            configure(&mut boot);
+            let clock_us = self.random.between(MS, 2 * MS);
+            self.shards.push(Shard {
+                node: Node::new(now_at(self.now_us + clock_us), boot)
+                    .expect("an empty disk is valid"),
+                disk: Disk::default(),
+                inbox: VecDeque::new(),
+                clock_us,
+                ahead_ms: 0,
+                planned_us: u64::MAX,
+                busy_until_us: self.now_us + self.random.between(0, 100 * MS),
+                period_us: 1,
+                extra_sync_us: 0,
+                is_dead: false,
+            });
+        }
+        for from in 0..layout.nodes() {
+            let hello = Box::new(self.shards[from].node.hello());
+            for to in (0..layout.nodes()).filter(|&to| to != from && to.max(from) >= first) {
+                self.deliver(to, self.now_us, Input::PeerUp(hello.clone()));
+            }
+        }
     }
 
     pub(super) fn wall_ms(&self) -> u64 {
@@ -259,7 +285,9 @@ impl Cluster {
             self.inputs.push(input);
         }
         let mut effects = std::mem::take(&mut self.effects);
-        let now = now_at(self.now_us + shard.clock_us);
+        let mut now = now_at(self.now_us + shard.clock_us);
+        now.wall_ms += shard.ahead_ms;
+        answer_locally(&mut shard.node, now, &mut self.inputs, &mut effects);
         shard.node.turn(now, &mut self.inputs, &mut effects, &mut NoScripts);
         self.charge(&effects);
         let end_us = self.now_us + whole(self.costs.cpu_us(self.work.amounts()) - before_us).max(1);
@@ -318,6 +346,9 @@ impl Cluster {
             }
             Effect::Send(to, message) => {
                 let to = index_of(to);
+                let centre = |at: usize| &self.shards[at].node.info().member.dc;
+                let is_far = self.far_us > 0 && centre(index) != centre(to);
+                let arrival_us = arrival_us + if is_far { self.far_us } else { 0 };
                 if self.filter.as_mut().is_none_or(|passes| passes(index, to, &message)) {
                     self.deliver(to, arrival_us, Input::Peer(id_of(index), message));
                 }
@@ -337,6 +368,18 @@ impl Cluster {
             self.plan(at_us + wait_us, Event::Synced(index));
         }
     }
+}
+
+/// Answers the reads that need no turn, as a server does under read leases.
+fn answer_locally(node: &mut Node, now: Now, inputs: &mut Vec<Input>, effects: &mut Vec<Effect>) {
+    inputs.retain(|input| {
+        let Input::Request(id, request) = input else { return true };
+        let found =
+            LocalRead::of(request).and_then(|it| node.read_locally(it, &request.key, || now));
+        let Some(found) = found else { return true };
+        effects.push(Effect::Reply(*id, Outcome::Found(found)));
+        false
+    });
 }
 
 fn now_at(clock_us: u64) -> Now {

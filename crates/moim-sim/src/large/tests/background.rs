@@ -11,9 +11,11 @@ use moim_node::pubsub::{ChannelEvent, ChannelRequest, Kind, Publication, Subscri
 use moim_node::{Input, RequestId};
 
 use super::{costs, founded, layout};
+use crate::large::clients::Clients;
 use crate::large::cluster::{Cluster, id_of};
-use crate::large::{MS, SECOND, idle_messages_per_second};
+use crate::large::{Failure, Load, MS, SECOND, idle_messages_per_second};
 use crate::random::Random;
+use moim_node::availability::Outage;
 
 /// Counts some of the messages from now on.
 fn count(cluster: &mut Cluster, is_counted: fn(&Message) -> bool) -> Rc<Cell<u64>> {
@@ -30,6 +32,40 @@ fn count(cluster: &mut Cluster, is_counted: fn(&Message) -> bool) -> Rc<Cell<u64
 fn an_idle_node_sends_no_more_with_four_times_the_shards() {
     let [small, large] = [2, 8].map(|it| idle_messages_per_second(layout(6, it), &costs()));
     assert!(large.0 <= small.0 * 5 / 4 && large.1 <= 100, "{small:?} and {large:?}");
+}
+
+#[test]
+fn reports_of_sizes_cause_no_pings() {
+    let mut cluster = founded(6, 4);
+    let load =
+        Load { rate: 200, mix: [1, 0, 0], keys_per_node: 5, value_bytes: 16, is_plain: false };
+    let pings = count(&mut cluster, |message| matches!(message, Message::Ping));
+    cluster.run_for(2 * SECOND);
+    let (idle, mut clients) = (pings.take(), Clients::fill(&mut cluster, load, 1));
+    clients.run_for(&mut cluster, 2 * SECOND);
+    assert!(pings.get() <= idle * 5 / 4, "{idle} and {}", pings.get());
+}
+
+#[test]
+fn every_node_notices_a_pause_within_two_seconds_with_or_without_pulses() {
+    for fences in [true, false] {
+        let mut cluster =
+            Cluster::found_with(layout(6, 3), costs(), 1, |it| it.options.fences = fences);
+        Failure::Pause.begin(&mut cluster);
+        cluster.run_for(2 * SECOND);
+        for shard in &cluster.shards[3..] {
+            assert_eq!(shard.node.peers()[0].state, moim_node::status::PeerState::Silent);
+        }
+    }
+}
+
+#[test]
+fn a_node_with_few_co_owners_notices_that_its_clock_is_ahead() {
+    let mut cluster = founded(6, 2);
+    cluster.shards[0].ahead_ms = 60_000;
+    cluster.run_for(15 * SECOND);
+    assert!(matches!(cluster.shards[0].node.outage(), Some(Outage::ClockAhead { .. })));
+    assert!(cluster.shards[1..].iter().all(|shard| shard.node.outage().is_none()));
 }
 
 #[test]

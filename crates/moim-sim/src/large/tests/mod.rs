@@ -1,6 +1,8 @@
 //! Tests of the nodes' behaviour in a cluster whose turns take time.
 
 mod background;
+mod commands;
+mod growth;
 mod stalls;
 
 use moim_core::ring::PartitionCount;

@@ -1,7 +1,9 @@
 //! Requests go round a server that fails, and a healthy cluster keeps its leaders.
 
+use moim_node::namespace::{Namespace, Namespaces};
+
 use super::{costs, founded, layout};
-use crate::large::clients::{Clients, Command, Latencies};
+use crate::large::clients::{Call, Clients, Command, Latencies};
 use crate::large::cluster::Cluster;
 use crate::large::{Costs, Failure, Layout, Load, MS, SECOND, Scenario, table};
 use crate::random::Random;
@@ -110,4 +112,24 @@ fn an_isolated_server_of_a_large_cluster_merges_no_step() {
 
 fn is_up(peer: &moim_node::status::PeerView) -> bool {
     peer.state == moim_node::status::PeerState::Up
+}
+
+#[test]
+fn with_read_leases_a_pause_delays_requests_by_one_lease_at_most() {
+    let policy = Namespace { read_leases: true, ..Namespace::new("0") };
+    let mut cluster = Cluster::found_with(layout(5, 2), costs(), 1, |boot| {
+        boot.namespaces = Namespaces::new(&policy, Vec::new()).unwrap();
+    });
+    let load = Load { rate: 3_000, keys_per_node: 20, is_plain: false, ..LOAD };
+    let mut clients = Clients::fill(&mut cluster, load, 1);
+    clients.run_for(&mut cluster, 300 * MS);
+    assert!(cluster.total(|stats| stats.leased_reads) > 0);
+    Failure::Pause.begin(&mut cluster);
+    clients.retry = true;
+    clients.run_for(&mut cluster, 600 * MS);
+    clients.finish(&mut cluster);
+    let is_served = |it: &&Call| !it.is_to_victim || it.command != Command::Set;
+    let latencies = Latencies::of(clients.calls.iter().filter(is_served));
+    assert_eq!((latencies.failed, cluster.total(|stats| stats.unfenced_requests)), (0, 0));
+    assert!(latencies.ms(1_000).unwrap() < 300.0, "{:?}", latencies.ms(1_000));
 }

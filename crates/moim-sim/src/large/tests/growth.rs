@@ -1,0 +1,29 @@
+//! Servers that join together get their data at the rate that `moim plan` expects.
+
+use moim_core::ring::PartitionCount;
+use moim_node::Boot;
+
+use super::{costs, layout};
+use crate::large::clients::{Clients, Latencies};
+use crate::large::cluster::Cluster;
+use crate::large::{Layout, Load, SECOND};
+
+#[test]
+fn growth_from_five_servers_to_ten_takes_about_the_planned_time() {
+    let limit = |boot: &mut Boot| boot.options.background_bytes_per_second_max = 1 << 20;
+    let layout = Layout { partitions: PartitionCount::DEFAULT, ..layout(5, 1) };
+    let mut cluster = Cluster::found_with(layout, costs(), 1, limit);
+    let load =
+        Load { rate: 20, mix: [1, 1, 0], keys_per_node: 400, value_bytes: 50_000, is_plain: false };
+    let mut clients = Clients::fill(&mut cluster, load, 1);
+    cluster.layout.servers = 10;
+    cluster.start_nodes(limit);
+    let seconds = (1..100).find(|_| {
+        clients.run_for(&mut cluster, SECOND);
+        cluster.shards[0].node.record().unwrap().ring.members().len() == 10
+    });
+    clients.finish(&mut cluster);
+    assert_eq!(Latencies::of(clients.calls.iter()).failed, 0);
+    // The plan for these 300 MB is 55 seconds.
+    assert!(matches!(seconds, Some(38..=72)), "{seconds:?}");
+}
