@@ -2,8 +2,9 @@
 
 use serde::Serialize;
 
-/// A transfer moves this many times the bytes of its data, because it also compares the copies.
-const OVERHEAD: f64 = 1.2;
+/// A move takes this many times as long as its data alone would. Periodic repairs send some copies twice, and the old
+/// servers do not send equal shares.
+const OVERHEAD: f64 = 1.5;
 
 /// What the rate limiter charges for moving all copies of 4,096 empty partitions. Each takes about three questions.
 const EMPTY_CLUSTER_BYTES: f64 = 3.0 * 4_096.0 * 2_000.0;
@@ -57,6 +58,6 @@ mod tests {
     #[test]
     fn few_senders_slow_down_many_receivers() {
         let seconds = |from, to| Growth::new(from, to, 1e12, 1e8).seconds.round();
-        assert_eq!((seconds(5, 10), seconds(9, 10), seconds(2, 10)), (1_210.0, 1_210.0, 4_810.0));
+        assert_eq!((seconds(5, 10), seconds(9, 10), seconds(2, 10)), (1_510.0, 1_510.0, 6_010.0));
     }
 }
