@@ -9,6 +9,7 @@ use moim_e2e::Cluster;
 
 use crate::cpu::total_cpu_seconds;
 use crate::gigabytes;
+use crate::pages::Table;
 use crate::report::Report;
 
 const VALUE_BYTES: u64 = 2_000;
@@ -27,9 +28,12 @@ pub(crate) struct Options {
     /// How long the load lasts
     #[arg(long, default_value_t = 20)]
     seconds: u64,
+    /// Write the results into the manual and the guide
+    #[arg(long)]
+    document: bool,
 }
 
-pub(crate) fn measure(&Options { keys, memory, rate, seconds }: &Options) -> Result<()> {
+pub(crate) fn measure(&Options { keys, memory, rate, seconds, document }: &Options) -> Result<()> {
     let cluster = Cluster::start_with(3, |server| {
         server.set("node.memory_bytes", memory);
         // Three nodes share one disk here, so the fill can stall.
@@ -41,8 +45,8 @@ pub(crate) fn measure(&Options { keys, memory, rate, seconds }: &Options) -> Res
     let fill = format!("{values} --fill --duration 0s --connections 12 --pipeline 16");
     cluster.bench(keys, &fill.split(' ').collect::<Vec<_>>())?;
     let data_gb = gigabytes(keys * VALUE_BYTES);
-    println!("| measured | |\n|---|---|");
-    println!("| sessions | {keys}, {data_gb:.2} GB, written in {:.0?} |", began.elapsed());
+    let mut table = Table::new();
+    table.add("sessions", format!("{keys}, {data_gb:.2} GB, written in {:.0?}", began.elapsed()));
 
     let (cpu_before, misses_before) =
         (total_cpu_seconds(&cluster)?, sum("moim_cache_misses_total")?);
@@ -51,8 +55,10 @@ pub(crate) fn measure(&Options { keys, memory, rate, seconds }: &Options) -> Res
     let requests = report.figure("/requests_answered")?;
     let cpu_us = (total_cpu_seconds(&cluster)? - cpu_before) * 1e6 / requests;
     let misses = sum("moim_cache_misses_total")? - misses_before;
-    println!("| load | {:.0} requests/s, {report} |", report.figure("/requests_per_second")?);
-    println!("| CPU time of a request | {cpu_us:.0} µs |\n| cache misses | {misses} |");
+    let reached = report.figure("/requests_per_second")?;
+    table.add("load", format!("{reached:.0} requests/s, {report}"));
+    table.add("CPU time of a request", format!("{cpu_us:.0} µs"));
+    table.add("cache misses", misses);
 
     let resident = (1..=3).map(|server| cluster.resident_bytes(server)).sum::<Result<u64>>()?;
     for (name, gb) in [
@@ -60,15 +66,28 @@ pub(crate) fn measure(&Options { keys, memory, rate, seconds }: &Options) -> Res
         ("resident memory", gigabytes(resident)),
         ("memory budgets", gigabytes(3 * memory)),
     ] {
-        println!("| {name} | {gb:.2} GB, {:.2} times the data |", gb / data_gb);
+        table.add(name, format!("{gb:.2} GB, {:.2} times the data", gb / data_gb));
     }
     let log = sum("moim_storage_log_bytes_total")?;
     let amplification = 1.0 + sum("moim_storage_compaction_written_bytes_total")? / log;
-    println!("| disk writes so far | {amplification:.1} times the commit log |");
+    table.add("disk writes so far", format!("{amplification:.1} times the commit log"));
     cluster.kill(&[3])?;
     let began = Instant::now();
     cluster.restart(&[3])?;
-    println!("| ready after a kill, with an empty cache | {:.1?} |", began.elapsed());
+    table.add("ready after a kill, with an empty cache", format!("{:.1?}", began.elapsed()));
+    if document {
+        let [used, budget] = [resident, 3 * memory].map(|bytes| gigabytes(bytes) / data_gb);
+        let (p99_ms, cores) = (report.latency_ms("p99"), std::thread::available_parallelism()?);
+        let english = format!(
+            "With {data_gb:.2} GB of sessions, they used {used:.1} times that much memory, within budgets of {budget:.1} times.\n\
+             They served {reached:.0} requests a second with a p99 of {p99_ms:.1} ms, on {cores} cores that they shared with the clients."
+        );
+        let korean = format!(
+            "세션 {data_gb:.2} GB를 담는 데 그 {used:.1}배의 메모리를 썼고, 메모리 예산은 {budget:.1}배였습니다.\n\
+             클라이언트와 코어 {cores}개를 나눠 쓰면서 초당 {reached:.0}건을 처리했고, p99는 {p99_ms:.1} ms였습니다."
+        );
+        table.document("full-size", &english, &korean)?;
+    }
     ensure!(report.failed() == 0, "{} requests failed", report.failed());
     ensure!(misses < requests / 1e3, "the caches do not hold all sessions; raise --memory");
     Ok(())

@@ -17,6 +17,7 @@ mod latencies;
 mod many_sessions;
 mod more_than_memory;
 mod outages;
+mod pages;
 mod plain_disk;
 mod refill;
 mod report;

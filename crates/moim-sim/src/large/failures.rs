@@ -170,6 +170,22 @@ pub fn table(runs: &[Run]) -> String {
     lines.join("\n") + "\n"
 }
 
+/// The rows of a Markdown table with the p99.9 of each command at the other servers, and the number of failed requests.
+/// `labels` names the healthy cluster, and then each of [`Failure::ALL`].
+pub fn summary(runs: &[Run], labels: [&str; 5]) -> String {
+    let row = |label: &str, all: [Latencies; 3]| {
+        let failed: usize = all.iter().map(|it| it.failed).sum();
+        let cells =
+            all.map(|it| it.ms(999).map_or_else(|| "–".to_owned(), |ms| format!("{ms:.1} ms")));
+        format!("| {label} | {} | {failed} |\n", cells.join(" | "))
+    };
+    let healthy = runs.first().map(|run| row(labels[0], Command::ALL.map(|it| run.healthy(it))));
+    let failing = |run: &Run| {
+        row(labels[1 + run.failure as usize], Command::ALL.map(|it| run.during(it, false)))
+    };
+    healthy.into_iter().chain(runs.iter().map(failing)).collect()
+}
+
 /// The mean and the highest number of messages that a node of an idle cluster sends in a second.
 pub fn idle_messages_per_second(layout: Layout, costs: &Costs) -> (u64, u64) {
     const SECONDS: u64 = 10;

@@ -26,7 +26,7 @@ mod tests;
 pub use clients::Load;
 pub use cluster::Layout;
 pub use costs::Costs;
-pub use failures::{Failure, Run, Scenario, idle_messages_per_second, table};
+pub use failures::{Failure, Run, Scenario, idle_messages_per_second, summary, table};
 pub use fit::RealRuns;
 pub use plot::plot;
 

@@ -319,16 +319,25 @@ mod tests {
 
     #[test]
     fn the_reference_example_is_what_is_printed() {
-        let file = "docs/operations/planning.md";
+        keep_example("docs/operations/planning.md", "$ moim plan ", |text| text);
+        for language in ["en", "ko"] {
+            keep_example(&format!("docs/guide/{language}/session-store.md"), "$ plan ", |text| {
+                text.split_once("\nCalculated from").unwrap().0
+            });
+        }
+    }
+
+    /// Checks the first example of a page, which shows a `part` of the answer.
+    fn keep_example(file: &str, prompt: &str, part: fn(&str) -> &str) {
         let page = figures::tests::read(file);
-        let (before, example) = page.split_once("$ moim plan ").unwrap();
+        let (before, example) = page.split_once(prompt).unwrap();
         let (command, shown) = example.split_once("GB\n").unwrap();
         let (_, after) = shown.split_once("```").unwrap();
         let words: Vec<_> = command.split_whitespace().filter(|word| *word != "\\").collect();
         let text = plan(&format!("{}GB", words.join(" "))).unwrap().text();
         figures::tests::keep_current(
             file,
-            &format!("{before}$ moim plan {command}GB\n{text}```{after}"),
+            &format!("{before}{prompt}{command}GB\n{}```{after}", part(&text)),
         );
     }
 

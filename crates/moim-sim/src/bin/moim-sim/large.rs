@@ -28,7 +28,7 @@ Options:
   --seed S           The seed [default: 1].
   --costs FILE       Use this cost model instead of the built-in one.
   --fit FILE         First fit the cost model to this output of `make measure ARGS=costs`.
-  --document         Write the results into docs/large-clusters.md, and make a fitted model the built-in one.
+  --document         Write the results into the manual and the guide, and make a fitted model the built-in one.
                      Run it in the root of the checkout.";
 
 const PAGE: &str = "docs/large-clusters.md";
@@ -112,7 +112,7 @@ impl Options {
             say!("{costs}\n{table}");
             if self.documents {
                 write(Costs::PATH, &costs.to_string())?;
-                write_section("costs", &table)?;
+                write_section(PAGE, "costs", &table)?;
             }
             self.scenario.costs = costs;
         }
@@ -136,7 +136,8 @@ impl Options {
         if self.documents {
             write(PLOT, &large::plot(&runs))?;
             let image = "![The p99.9 of each command through each failure](large-clusters.svg)";
-            write_section("failures", &format!("{results}\n{image}\n\n{idle}\n"))?;
+            write_section(PAGE, "failures", &format!("{results}\n{image}\n\n{idle}\n"))?;
+            self.write_guide(&runs)?;
         }
         match runs.iter().map(|run| run.errors() as u64 + run.unfenced).sum() {
             0_u64 => Ok(()),
@@ -144,6 +145,49 @@ impl Options {
                 Err(format!("{count} requests to healthy servers failed, or ran without a leader"))
             }
         }
+    }
+
+    /// Writes the summary and the plot into both languages of the guide.
+    fn write_guide(&self, runs: &[Run]) -> Result<(), String> {
+        let Scenario { layout: Layout { servers, shards, .. }, load, failure_ms, .. } =
+            &self.scenario;
+        let rate = grouped(load.rate);
+        let columns = "`GET` | `SET` | `GETEX`";
+        let english = format!(
+            "These are {servers} servers of {shards} nodes at {rate} requests a second. The table has the p99.9 in the first \
+             {failure_ms} ms of a failure,\nfor the requests to the other servers.\n\n| One server is | {columns} | Failed requests |"
+        );
+        let korean = format!(
+            "노드가 {shards}개씩인 서버 {servers}대가 초당 {rate}건을 처리합니다. 표는 장애 직후 {failure_ms} ms 동안 나머지 서버로 \
+             보낸 요청의\np99.9입니다.\n\n| 서버 한 대의 상태 | {columns} | 실패한 요청 |"
+        );
+        for (language, head, labels, image) in [
+            (
+                "en",
+                english,
+                ["healthy", "killed", "paused", "slow", "slow to sync"],
+                "The p99.9 of each command through each failure",
+            ),
+            (
+                "ko",
+                korean,
+                [
+                    "정상",
+                    "강제 종료(kill)",
+                    "일시 정지(pause)",
+                    "느린 서버(slow)",
+                    "느린 디스크(slow-disk)",
+                ],
+                "장애가 이어지는 동안의 명령별 p99.9",
+            ),
+        ] {
+            let rows = large::summary(runs, labels);
+            let text = format!(
+                "{head}\n|---|---:|---:|---:|---:|\n{rows}\n![{image}](../../large-clusters.svg)\n"
+            );
+            write_section(&format!("docs/guide/{language}/session-store.md"), "failures", &text)?;
+        }
+        Ok(())
     }
 
     fn setting(&self, run: &Run) -> String {
@@ -158,6 +202,14 @@ impl Options {
             costs.source,
             run.cores_used * 100.0,
         )
+    }
+}
+
+/// Writes a number with commas between its thousands.
+fn grouped(number: u64) -> String {
+    match number / 1_000 {
+        0 => number.to_string(),
+        thousands => format!("{},{:03}", grouped(thousands), number % 1_000),
     }
 }
 
@@ -194,14 +246,14 @@ fn write(path: &str, text: &str) -> Result<(), String> {
     fs::write(path, text).map_err(|error| format!("{path}: {error}"))
 }
 
-/// Replaces the text between two markers in the manual's page.
-fn write_section(name: &str, text: &str) -> Result<(), String> {
-    let page: String = read(PAGE)?;
+/// Replaces the text between two markers in a page.
+fn write_section(path: &str, name: &str, text: &str) -> Result<(), String> {
+    let page: String = read(path)?;
     let [begin, end] = ["begin", "end"].map(|side| format!("<!-- {name}: {side} -->"));
     let parts = page.split_once(&begin).zip(page.split_once(&end));
     let ((before, _), (_, after)) =
-        parts.ok_or_else(|| format!("{PAGE} lacks {begin} or {end}"))?;
-    write(PAGE, &format!("{before}{begin}\n\n{text}\n{end}{after}"))
+        parts.ok_or_else(|| format!("{path} lacks {begin} or {end}"))?;
+    write(path, &format!("{before}{begin}\n\n{text}\n{end}{after}"))
 }
 
 #[cfg(test)]
