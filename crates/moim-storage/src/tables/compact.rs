@@ -27,6 +27,10 @@ const STEP_BYTES: u64 = if cfg!(test) { 100 } else { 256 << 10 };
 /// The read-ahead for each source.
 const AHEAD_BYTES: usize = 256 << 10;
 
+/// An output table ends at this many times its usual number of blocks. Otherwise data that compresses well would fill one
+/// table, and a compaction would hold several copies of the whole index in memory.
+const BLOCKS_FACTOR_MAX: u64 = 8;
+
 /// A running compaction.
 pub(super) struct Compaction<F: Files> {
     family: Family,
@@ -236,7 +240,9 @@ impl<F: Files> Compaction<F> {
         while self.boundaries.pop_front_if(|last| last[..] < *key).is_some() {
             enough_bytes = self.table_bytes / 2;
         }
-        (self.writer.as_ref()?.bytes() >= enough_bytes).then(|| Bytes::copy_from_slice(key))
+        let writer = self.writer.as_ref()?;
+        (writer.bytes().max(writer.nominal_bytes() / BLOCKS_FACTOR_MAX) >= enough_bytes)
+            .then(|| Bytes::copy_from_slice(key))
     }
 
     /// Applies the ranges deleted during the compaction to an output table. Returns `None` if nothing is left.

@@ -303,6 +303,11 @@ impl<F: Files> TableWriter<F> {
         self.written_bytes + (self.out.len() + self.block.bytes()) as u64
     }
 
+    /// The bytes that its blocks so far would take at their standard size, without compression.
+    pub(super) fn nominal_bytes(&self) -> u64 {
+        (self.index.count() * self.block_bytes) as u64
+    }
+
     /// Adds an entry whose key is above all others; without a value it is a deletion.
     pub(super) fn add(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), StorageError> {
         assert!(self.first.is_none() || key > &self.last[..], "a table is in the order of keys");

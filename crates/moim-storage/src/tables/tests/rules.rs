@@ -411,3 +411,12 @@ fn what_is_deleted_leaves_the_disk() {
     let after = files_bytes(&files);
     assert!(after < before / 3, "{after} of {before} bytes are left");
 }
+
+#[test]
+fn data_that_compresses_well_does_not_fill_one_table() {
+    let options = TableOptions { block_bytes: 4_000, table_bytes: 20_000, ..options() };
+    let tables = TableEngine::open(MemoryFiles::default(), options, None).unwrap();
+    bring(&tables, &(0..200).map(|key| put(key, vec![0; 4_000])).collect::<Vec<_>>()).unwrap();
+    tables.store.compact_all().unwrap();
+    assert_eq!(tables.store.version().tables().map(|it| it.table.blocks()).max(), Some(40));
+}
