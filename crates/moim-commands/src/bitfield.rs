@@ -1,7 +1,7 @@
 //! `BITFIELD`: integers of any width at any bit offset of a string.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use crate::behaviour::{Events, Misses};
 use crate::bits::{byte_index, parse_offset};
@@ -160,6 +160,8 @@ fn parse_operations(arguments: Arguments<'_>) -> Result<Vec<Operation>, Reply> {
 struct Overlay {
     value: Bits,
     changes: BTreeMap<usize, u8>,
+    /// The changed fields, except single bits that were set. Those merge like the bits of `SETBIT`.
+    assigned: Vec<Range<u64>>,
 }
 
 impl Overlay {
@@ -187,6 +189,7 @@ impl Overlay {
         let Some(new) = overflow.fit(field, wanted) else { return Reply::Null };
         if new != old {
             self.write(field, new);
+            self.assigned.extend((field.width > 1 || new == 0).then(|| field.offset..field.end()));
         }
         let shown = if matches!(action, Action::Set(_)) { old } else { new };
         Reply::Integer(i64::try_from(shown).expect("every field fits into 64 signed bits"))
@@ -197,7 +200,7 @@ fn execute(keys: &mut Keys, key: &[u8], operations: &[Operation]) -> Result<Repl
     keys.spend(operations.len() as u64 * OPERATION_NS)?;
     let value = keys.bits(key)?.unwrap_or_default();
     let held_length = value.len();
-    let mut overlay = Overlay { value, changes: BTreeMap::new() };
+    let mut overlay = Overlay { value, changes: BTreeMap::new(), assigned: Vec::new() };
     let replies: Vec<_> = operations.iter().map(|operation| overlay.run(*operation)).collect();
     // `Keys::edit` would have to copy a string that is still shared.
     drop(overlay.value);
@@ -215,7 +218,12 @@ fn execute(keys: &mut Keys, key: &[u8], operations: &[Operation]) -> Result<Repl
         let (runs, mut rest) = (indexes.chunk_by(|a, b| a + 1 == *b), &bytes[..]);
         let parts: Vec<_> =
             runs.filter_map(|run| Some((run[0], rest.split_off(..run.len())?))).collect();
-        keys.write_parts(key, length, &parts, PartWrite::ChangesBits)?;
+        let write = if overlay.assigned.is_empty() {
+            PartWrite::SetsBits
+        } else {
+            PartWrite::ChangesBits(&overlay.assigned)
+        };
+        keys.write_parts(key, length, &parts, write)?;
     }
     Ok(Reply::Array(replies))
 }

@@ -65,7 +65,12 @@ fn setbit(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
     let previous = byte & mask != 0;
     if previous != bit || index >= length {
         // A union would bring a cleared bit back.
-        let write = if previous { PartWrite::ChangesBits } else { PartWrite::SetsBits };
+        let cleared = offset..offset + 1;
+        let write = if previous {
+            PartWrite::ChangesBits(std::slice::from_ref(&cleared))
+        } else {
+            PartWrite::SetsBits
+        };
         let byte = if bit { byte | mask } else { byte & !mask };
         keys.write_parts(key, index + 1, &[(index, &[byte])], write)?;
     }

@@ -24,11 +24,11 @@ pub(crate) enum Bits {
 
 /// The kind of command that changes a part of a string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PartWrite {
+pub(crate) enum PartWrite<'a> {
     /// A bit command that clears no bit. It merges with concurrent ones.
     SetsBits,
-    /// Any other bit command.
-    ChangesBits,
+    /// Any other bit command, with the ranges of bits that it assigns.
+    ChangesBits(&'a [Range<u64>]),
     /// `APPEND` or `SETRANGE`. They do not change the form of the string.
     ChangesBytes,
 }
@@ -154,7 +154,7 @@ impl Keys {
         key: &[u8],
         length: usize,
         parts: &[(usize, &[u8])],
-        write: PartWrite,
+        write: PartWrite<'_>,
     ) -> Result<(), Reply> {
         let Some(mut bitmap) = self.blocks_to_write(key, length, write)? else {
             let edit = |keys: &mut Self| {
@@ -177,12 +177,19 @@ impl Keys {
                  nothing was changed. Use several keys, or an available namespace"
             )));
         }
-        let write =
-            if write == PartWrite::SetsBits { BlockWrite::Unites } else { BlockWrite::Replaces };
+
         for &(offset, bytes) in parts {
             self.check_pair((key.len() + bytes.len()) as u64)?;
             charge_bytes(self, (bytes.len() + 8 * Bitmap::BLOCK_BYTES) as u64)?;
-            bitmap.write(offset, bytes, write);
+            bitmap.write(offset, bytes, BlockWrite::Unites);
+            if write == PartWrite::ChangesBytes {
+                bitmap.note_overwritten(8 * offset as u64..8 * (offset + bytes.len()) as u64);
+            }
+        }
+        if let PartWrite::ChangesBits(ranges) = write {
+            for bits in ranges {
+                bitmap.note_overwritten(bits.clone());
+            }
         }
         bitmap.pad(length);
         self.put_collection(key, bitmap.into_contents())
@@ -193,7 +200,7 @@ impl Keys {
         &mut self,
         key: &[u8],
         length: usize,
-        write: PartWrite,
+        write: PartWrite<'_>,
     ) -> Result<Option<Bitmap>, Reply> {
         let (bytes, expires_ms) = match self.look(key)? {
             held if held.is_bitmap() => return self.blocks_of(key, held).map(Some),

@@ -201,7 +201,8 @@ impl Keys {
         }
         Err(self.refuse_with(format!(
             "TOOLARGE a command, script or transaction may write {WRITTEN_ELEMENTS_MAX} elements, and this one writes \
-             more; nothing was changed. Add or copy the elements in smaller batches"
+             more; nothing was changed. Add or copy the elements in smaller batches. RENAME has no limit if both names \
+             are in one slot, as {{name}}:new and name are"
         )))
     }
 

@@ -3,8 +3,8 @@
 //! The name of a block is its index. Missing blocks, and the missing end of a short block, are zeros. The string ends with
 //! its last block.
 //!
-//! Concurrent blocks are united if their writes only set bits. Any other write starts a new [origin](Sum::origin) of its
-//! block, and the latest origin wins.
+//! The module [`overwrite`] merges concurrent blocks. A write of the whole bitmap starts a new
+//! [origin](Sum::origin) of each block, and the latest origin wins.
 
 use std::ops::Range;
 
@@ -12,9 +12,9 @@ use bytes::Bytes;
 
 use super::contents::{Elements, ranks_with};
 use super::element::{Body, Key};
+use super::overwrite::{self, BLOCK_BITS};
 use super::sum::{MISSING, Sum, origin_of};
 use super::{Collection, Contents, Element, Kind, Merge, union};
-use crate::clock::Hlc;
 use crate::object::Stamp;
 
 const BLOCK_BYTES: usize = Bitmap::BLOCK_BYTES;
@@ -26,7 +26,7 @@ pub struct Bitmap(Contents);
 /// How a write of a block combines with concurrent ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BlockWrite {
-    /// It only sets bits, and keeps the bits that other such writes set.
+    /// It keeps the bits that other such writes set, outside the ranges of [`Bitmap::note_overwritten`].
     Unites,
     /// It replaces the block.
     Replaces,
@@ -70,9 +70,12 @@ pub(super) fn reconcile(contents: Contents, current: &Elements) -> Contents {
     let small =
         union::of_bitmaps(counters.filter(|it| it.merge() == Merge::Bitmap).map(|it| it.value()));
     for (index, bytes) in small.chunks(BLOCK_BYTES).enumerate() {
-        if bitmap.0.get(&name_of(index)).is_none_or(|block| origin_of(block) == MISSING) {
-            let both = [bitmap.block(index), small.slice_ref(bytes)];
-            bitmap.put(index, union::of_bitmaps(both.iter()), BlockWrite::Unites);
+        let own = bitmap.0.get(&name_of(index));
+        if own.is_none_or(|block| origin_of(block) == MISSING) {
+            let sum = own.and_then(|it| it.sum.as_deref());
+            let (both, _) =
+                overwrite::merge(&[(&bitmap.block(index), sum), (&small.slice_ref(bytes), None)]);
+            bitmap.put(index, both, BlockWrite::Unites);
         }
     }
     bitmap.0.count_as_unchanged();
@@ -209,6 +212,17 @@ impl Bitmap {
         }
     }
 
+    /// Lets these bits, which the caller has just written, keep their values in a merge with writes that set them.
+    pub fn note_overwritten(&mut self, bits: Range<u64>) {
+        let [start, end] =
+            [bits.start, bits.end].map(|it| usize::try_from(it).unwrap_or(usize::MAX));
+        for index in start / BLOCK_BITS..end.div_ceil(BLOCK_BITS) {
+            let first = index * BLOCK_BITS;
+            let own = start.saturating_sub(first)..BLOCK_BITS.min(end - first);
+            self.0.change_pending_sum(Key::Block(&name_of(index)), |sum| sum.add_overwrite(own));
+        }
+    }
+
     /// Appends zeros until the string has at least this length.
     pub fn pad(&mut self, length: usize) {
         if length > self.len() {
@@ -224,9 +238,7 @@ impl Bitmap {
         self.0.put_with_sum(Body::Block { name, value }, |old| match (write, old) {
             (BlockWrite::Replaces, _) => None,
             (BlockWrite::Unites, Some(old)) => Sum::unchanged(old),
-            (BlockWrite::Unites, None) => {
-                Some(Box::new(Sum { origin: MISSING, folded: Hlc::ZERO, shares: Vec::new() }))
-            }
+            (BlockWrite::Unites, None) => Some(Box::new(Sum::new(MISSING))),
         });
     }
 }
@@ -240,6 +252,7 @@ fn padded(block: &[u8], length: usize) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::testing::Cluster;
     use super::super::testing::Write::{self, Assign, ClearBit, Set, SetBit, SetBits};
     use super::super::tests::cluster_after;
     use super::*;
@@ -251,6 +264,10 @@ mod tests {
         for &(at, write) in writes {
             cluster.write(at, write);
         }
+        healed_string(cluster)
+    }
+
+    fn healed_string(mut cluster: Cluster) -> Vec<u8> {
         cluster.heal();
         match cluster.replicas[2].object.as_ref().unwrap() {
             Object::Collection(it) => {
@@ -282,9 +299,60 @@ mod tests {
     }
 
     #[test]
-    fn a_cleared_bit_replaces_only_its_block() {
-        let writes = [(0, ClearBit(3)), (1, SetBit(4)), (1, SetBit(70_000))];
-        assert_eq!(set_bits(&merged(&[SetBit(2), SetBit(3)], &writes)), [2, 70_000]);
+    fn a_cleared_bit_keeps_the_changes_of_its_neighbours() {
+        let writes = [(0, ClearBit(3)), (1, SetBit(4)), (1, ClearBit(1)), (1, SetBit(70_000))];
+        assert_eq!(set_bits(&merged(&[SetBit(1), SetBit(2), SetBit(3)], &writes)), [2, 4, 70_000]);
+        assert_eq!(set_bits(&merged(&[SetBits(1)], &[(0, ClearBit(7)), (1, SetBits(2))])), [6]);
+    }
+
+    #[test]
+    fn a_side_that_has_dropped_a_stable_overwrite_still_includes_it() {
+        let mut cluster = cluster_after(&[SetBit(3), ClearBit(3)]);
+        cluster.settle(&[0, 1, 2]);
+        cluster.write(0, SetBit(3));
+        let Some(Object::Collection(state)) = &cluster.replicas[0].object else {
+            panic!("no bitmap")
+        };
+        let contents = state.contents();
+        let (block, sum) =
+            contents.at(0).map(|it| (it.value(), it.sum.as_deref().unwrap())).unwrap();
+        assert!(sum.overwrites.is_empty());
+        let Some(Object::Collection(old)) = &cluster.replicas[1].object else {
+            panic!("no bitmap")
+        };
+        let old = old.contents().at(0).cloned().unwrap();
+        assert_eq!(
+            set_bits(&overwrite::merge(&[(block, Some(sum)), (old.value(), old.sum.as_deref())]).0),
+            [3]
+        );
+    }
+
+    #[test]
+    fn too_many_overwrites_replace_their_block() {
+        let before: Vec<_> = (0..40).map(SetBit).collect();
+        let writes =
+            (0..39).map(|bit| (0, ClearBit(bit))).chain([(1, SetBit(50)), (1, SetBit(70_000))]);
+        assert_eq!(set_bits(&merged(&before, &writes.collect::<Vec<_>>())), [39, 70_000]);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn replicas_that_change_different_bits_of_a_block_lose_nothing(
+            writes in proptest::collection::vec((0..24_u8, proptest::bool::ANY, 0..8), 1..60),
+        ) {
+            let (mut cluster, mut expected) = (cluster_after(&[SetBit(30)]), std::collections::BTreeSet::from([30]));
+            for (bit, is_set, then) in writes {
+                cluster.write(usize::from(bit % 3), if is_set { SetBit(bit.into()) } else { ClearBit(bit.into()) });
+                expected.remove(&bit.into());
+                expected.extend(is_set.then_some(usize::from(bit)));
+                match then {
+                    0 => cluster.heal(),
+                    1 => cluster.settle(&[0, 1, 2]),
+                    _ => {}
+                }
+            }
+            assert_eq!(set_bits(&healed_string(cluster)), Vec::from_iter(expected));
+        }
     }
 
     #[test]

@@ -323,7 +323,7 @@ impl Element {
             | Body::Restart { .. }
             | Body::Deadline { .. } => 0,
         };
-        let sum = if self.sum.is_some() { Sum::TYPICAL_BYTES } else { 0 };
+        let sum = self.sum.as_deref().map_or(0, Sum::bytes);
         OVERHEAD_BYTES + sum + (self.name().len() + self.value().len() + extra) as u64
     }
 }

@@ -9,6 +9,7 @@ use bytes::{BufMut, Bytes};
 use super::contents::Elements;
 use super::element::{Body, Float, WriteId};
 use super::head::{Head, Rank, Writer};
+use super::overwrite::{BLOCK_BITS, Overwrite};
 use super::place::{Level, Place};
 use super::sum::{Moment, Share, Sum};
 use super::{Collection, Element, Kind, Merge, Outline, Storage};
@@ -292,7 +293,7 @@ pub(super) fn put_element(bytes: &mut Vec<u8>, head: &Head, element: &Element) {
         Body::Deadline { expires_ms } => bytes.put_varint(*expires_ms),
     }
     if let Some(sum) = &element.sum {
-        put_sum(bytes, sum, element.id.time);
+        put_sum(bytes, sum, &element.body, element.id.time);
     }
 }
 
@@ -350,7 +351,7 @@ pub(super) fn element(reader: &mut Reader, head: &Head) -> Result<(usize, Elemen
         (TAG_DEADLINE, false) => Body::Deadline { expires_ms: reader.varint("deadline")? },
         _ => return Err(DecodeError::Invalid("element tag")),
     };
-    let sum = has_sum.then(|| sum(reader, id.time).map(Box::new)).transpose()?;
+    let sum = has_sum.then(|| sum(reader, &body, id.time).map(Box::new)).transpose()?;
     Ok((at, Element { id, body, sum }))
 }
 
@@ -399,9 +400,18 @@ fn moment(reader: &mut Reader, later: Hlc) -> Result<Moment, DecodeError> {
     Ok((earlier(reader, later, "time in a sum")?, NodeId(reader.varint("node in a sum")?)))
 }
 
-pub(super) fn put_sum(bytes: &mut Vec<u8>, sum: &Sum, written: Hlc) {
+pub(super) fn put_sum(bytes: &mut Vec<u8>, sum: &Sum, body: &Body, written: Hlc) {
     put_moment(bytes, sum.origin, written);
     bytes.put_varint(sum.folded.as_u64());
+    if let Body::Block { .. } = body {
+        bytes.put_varint(sum.overwrites.len() as u64);
+        for overwrite in &sum.overwrites {
+            put_moment(bytes, overwrite.write, written);
+            bytes.put_varint(overwrite.start as u64);
+            bytes.put_varint((overwrite.end - overwrite.start) as u64);
+        }
+        return;
+    }
     bytes.put_varint(sum.shares.len() as u64);
     for share in &sum.shares {
         put_earlier(bytes, share.newest, written);
@@ -412,9 +422,17 @@ pub(super) fn put_sum(bytes: &mut Vec<u8>, sum: &Sum, written: Hlc) {
     }
 }
 
-pub(super) fn sum(reader: &mut Reader, written: Hlc) -> Result<Sum, DecodeError> {
+pub(super) fn sum(reader: &mut Reader, body: &Body, written: Hlc) -> Result<Sum, DecodeError> {
     let origin = moment(reader, written)?;
     let folded = Hlc::from_u64(reader.varint("folded time")?);
+    if let Body::Block { .. } = body {
+        let overwrites = (0..reader.varint("overwrite count")?).map(|_| overwrite(reader, written));
+        return Ok(Sum {
+            folded,
+            overwrites: overwrites.collect::<Result<_, _>>()?,
+            ..Sum::new(origin)
+        });
+    }
     let mut shares: Vec<Share> = Vec::new();
     for _ in 0..reader.varint("share count")? {
         let newest = earlier(reader, written, "share time")?;
@@ -423,5 +441,15 @@ pub(super) fn sum(reader: &mut Reader, written: Hlc) -> Result<Sum, DecodeError>
         check(float.is_finite() && shares.last().is_none_or(|last| last.first < first), "share")?;
         shares.push(Share { first, newest, integer, float: Float(float) });
     }
-    Ok(Sum { origin, folded, shares })
+    Ok(Sum { folded, shares, ..Sum::new(origin) })
+}
+
+fn overwrite(reader: &mut Reader, written: Hlc) -> Result<Overwrite, DecodeError> {
+    let (write, start) =
+        (moment(reader, written)?, reader.count("first overwritten bit", BLOCK_BITS)?);
+    Ok(Overwrite {
+        write,
+        start,
+        end: start + reader.count("overwritten bits", BLOCK_BITS - start)?,
+    })
 }

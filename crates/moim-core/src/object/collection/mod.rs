@@ -22,6 +22,7 @@
 //! | `contents`, `tree` | the indexed form that commands read and change |
 //! | `counter`, `union` | strings that merge: numbers, bitmaps and sketches |
 //! | `bitmap` | large bitmaps, which are stored in blocks |
+//! | `overwrite` | merging concurrent blocks |
 //! | `receipt` | the increments that a removal has taken |
 //! | `restart` | hiding the elements of an expired key that was written again |
 //! | `field_expiry` | the deadlines of single fields of a hash |
@@ -44,6 +45,7 @@ mod head;
 mod indexed;
 mod join;
 mod large;
+mod overwrite;
 pub mod paged;
 mod place;
 mod receipt;

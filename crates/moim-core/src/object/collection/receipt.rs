@@ -116,7 +116,7 @@ impl<'a> Receipts<'a> {
                 true
             }
         });
-        let sum = Some(Box::new(Sum { origin: MISSING, folded: Hlc::ZERO, shares }));
+        let sum = Some(Box::new(Sum { shares, ..Sum::new(MISSING) }));
         Arc::new(Element { id: latest.id, body: with_total(latest.body.clone(), &total), sum })
     }
 }
@@ -167,7 +167,7 @@ pub(super) fn covering(removed: &[Arc<Element>], earlier: &[Arc<Element>], write
     shares.sort_by_key(|share| Reverse(share.newest));
     shares.truncate(SHARES_MAX);
     shares.sort_by_key(|share| share.first);
-    Sum { origin: (writer.first, writer.actor.node), folded, shares }
+    Sum { folded, shares, ..Sum::new((writer.first, writer.actor.node)) }
 }
 
 /// Returns the ranks of the receipts that are stable or beyond `bytes_max`. The receipts of one key are dropped

@@ -1,7 +1,9 @@
 //! Writes: turns the contents that commands have changed into the next state of the collection.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -147,6 +149,11 @@ fn restart<V>(held: Option<&Object<V>>, kind: Kind, author: &Author) -> (Head, S
         }
     };
     (head, held_base.map_or(author.floor, |base| base.max(author.floor)))
+}
+
+/// Iterates over the first and the last element of each cut.
+fn pairs(cuts: &Elements) -> impl Iterator<Item = (&Arc<Element>, &Arc<Element>)> {
+    cuts.iter().zip(cuts.iter().skip(1)).step_by(2)
 }
 
 /// A write in progress.
@@ -324,7 +331,9 @@ impl Revision {
             self.cut(0..start);
         }
         if let Some(cuts) = &delta.cuts {
+            let incremented = self.incremented_within(cuts);
             self.apply_cuts(cuts, contents.len());
+            self.add_receipts(&incremented, contents);
         }
         let removed = self.remove_ranks(&self.ranks_of(&delta.touched, contents.is_paged()));
         self.add_receipts(&removed, contents);
@@ -335,11 +344,44 @@ impl Revision {
         }
     }
 
+    /// Returns the incremented members between these pairs of elements, as far as their receipts fit. This reads only
+    /// the pages that have such members.
+    fn incremented_within(&self, cuts: &Elements) -> Vec<Arc<Element>> {
+        let elements = &self.elements;
+        let wants_any = self.stable.is_some() && elements.summary().has_incremented();
+        let (left_bytes, mut ranks) =
+            (Cell::new(if wants_any { receipt::BYTES_MAX } else { 0 }), BTreeSet::new());
+        for (first, last) in pairs(cuts).take_while(|_| left_bytes.get() > 0) {
+            let cut = find(elements, first.key()).0..elements.rank_after(last.key());
+            elements.search(
+                cut,
+                |it| left_bytes.get() == 0 || !it.has_incremented(),
+                |rank, member| {
+                    if member.is_incremented() && !ranks.contains(&rank) {
+                        ranks.extend(ranks_with(elements, member.key()));
+                        // A receipt has no score.
+                        left_bytes.set(
+                            left_bytes
+                                .get()
+                                .saturating_sub(member.bytes() - size_of::<f64>() as u64),
+                        );
+                    }
+                },
+            );
+        }
+        ranks
+            .into_iter()
+            .filter_map(|rank| elements.get(rank))
+            .filter(|it| !self.restarts.hides(it))
+            .cloned()
+            .collect()
+    }
+
     /// Removes the ranges between these pairs of elements. About `kept` elements remain.
     fn apply_cuts(&mut self, cuts: &Elements, kept: usize) {
         // Counting reads the pages that have several writers, so the smaller part is counted.
         let counts_rest = self.restarts.latest.is_none() && keeps_few(self.elements.len(), kept);
-        for (first, last) in cuts.iter().zip(cuts.iter().skip(1)).step_by(2) {
+        for (first, last) in pairs(cuts) {
             let ranks = find(&self.elements, first.key()).0..self.elements.rank_after(last.key());
             if counts_rest {
                 self.elements.cut(ranks);
@@ -429,6 +471,10 @@ impl Revision {
                 self.id,
                 writer.first,
                 if receipts.is_empty() { writer.complete } else { Hlc::ZERO },
+            );
+            sum.settle_overwrites(
+                self.id,
+                self.stable.unwrap_or(self.id.time).min(writer.complete),
             );
             element.sum = Some(sum);
         }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::counter::Merge;
 use super::element::{Body, Element, Float, WriteId};
+use super::overwrite::{self, Overwrite};
 use super::union;
 use crate::NodeId;
 use crate::clock::Hlc;
@@ -62,15 +63,26 @@ impl Share {
 pub(super) struct Sum {
     /// The write that last set the value. Of concurrent elements, only those with the latest origin count.
     pub(super) origin: Moment,
-    /// The value includes every increment up to this time, even if its share is no longer listed.
+    /// The value includes every increment or overwrite up to this time, even if it is no longer listed.
     pub(super) folded: Hlc,
     /// Sorted by their first increment.
     pub(super) shares: Vec<Share>,
+    /// The recent overwrites of a block. Other elements have none.
+    pub(super) overwrites: Vec<Overwrite>,
 }
 
 impl Sum {
     /// The encoded size of a sum with one share.
     pub(super) const TYPICAL_BYTES: u64 = 48;
+
+    pub(super) fn new(origin: Moment) -> Self {
+        Self { origin, folded: Hlc::ZERO, shares: Vec::new(), overwrites: Vec::new() }
+    }
+
+    /// Returns the bytes that it adds to its element.
+    pub(super) fn bytes(&self) -> u64 {
+        Self::TYPICAL_BYTES + overwrite::BYTES * self.overwrites.len() as u64
+    }
 
     /// Returns the sum of the element that results from adding `amount` to `old`. Returns `None` for an infinite amount,
     /// which sets the value.
@@ -82,7 +94,7 @@ impl Sum {
         };
         let mut sum = old.and_then(|old| old.sum.clone()).unwrap_or_else(|| {
             let origin = old.map_or(MISSING, origin_of);
-            Box::new(Self { origin, folded: Hlc::ZERO, shares: Vec::new() })
+            Box::new(Self::new(origin))
         });
         let pending = moment(WriteId::pending());
         let mut share = sum.take_pending().unwrap_or_else(|| Share::new(pending));
@@ -94,7 +106,7 @@ impl Sum {
     /// Returns the sum of an element that replaces `old` and keeps its value. It keeps the origin, so that a concurrent
     /// write of the value wins against it, and concurrent increments add to it.
     pub(super) fn unchanged(old: &Element) -> Option<Box<Self>> {
-        let first = || Self { origin: origin_of(old), folded: Hlc::ZERO, shares: Vec::new() };
+        let first = || Self::new(origin_of(old));
         old.sum.clone().or_else(|| (old.id != WriteId::pending()).then(|| Box::new(first())))
     }
 
@@ -184,10 +196,15 @@ pub(super) fn resolve(concurrent: &[Arc<Element>]) -> Arc<Element> {
     for other in related.clone().filter_map(|element| element.sum.as_deref()) {
         sum.absorb(other, &mut gain);
     }
-    let values = related.map(|element| element.value());
+    let values = related.clone().map(|element| element.value());
     let mut body = winner.body.clone();
     match &mut body {
-        Body::Counter { value, merge: Merge::Bitmap, .. } | Body::Block { value, .. } => {
+        Body::Block { value, .. } => {
+            (*value, sum.overwrites) = overwrite::merge(
+                &related.map(|it| (it.value(), it.sum.as_deref())).collect::<Vec<_>>(),
+            );
+        }
+        Body::Counter { value, merge: Merge::Bitmap, .. } => {
             *value = union::of_bitmaps(values);
         }
         Body::Counter { value, merge: Merge::Sketch, .. } => {

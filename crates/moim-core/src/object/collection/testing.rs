@@ -219,11 +219,11 @@ impl Cluster {
         }
         let (bytes, mask) = (bit / 8..bit / 8 + 1, 0x80 >> (bit % 8));
         let byte = bitmap.read(bytes.clone())[0];
-        match write {
-            Write::SetBit(_) => {
-                bitmap.write(bytes.start, &[byte | mask], super::BlockWrite::Unites);
-            }
-            _ => bitmap.write(bytes.start, &[byte & !mask], super::BlockWrite::Replaces),
+        if let Write::SetBit(_) = write {
+            bitmap.write(bytes.start, &[byte | mask], super::BlockWrite::Unites);
+        } else {
+            bitmap.write(bytes.start, &[byte & !mask], super::BlockWrite::Unites);
+            bitmap.note_overwritten(bit as u64..bit as u64 + 1);
         }
         bitmap.pad(bytes.end);
         Some(bitmap.into_contents())

@@ -419,6 +419,17 @@ impl Contents {
         old
     }
 
+    /// Changes the sum of an element that was just put and is in no index. This does not count as another write.
+    pub(super) fn change_pending_sum(&mut self, key: Key<'_>, change: impl FnOnce(&mut Sum)) {
+        let (rank, Some(old)) = find(&self.elements, key) else { return };
+        let mut new = Element::clone(old);
+        if let Some(sum) = new.sum.as_mut().filter(|_| old.is_pending()) {
+            change(sum);
+            self.bytes = (self.bytes + new.bytes()).saturating_sub(old.bytes());
+            self.elements.replace(rank, Arc::new(new));
+        }
+    }
+
     /// Updates the size, the delta and the index after one element has changed.
     fn record(&mut self, old: Option<&Arc<Element>>, new: Option<&Arc<Element>>) {
         let bytes = |element: Option<&Arc<Element>>| element.map_or(0, |element| element.bytes());

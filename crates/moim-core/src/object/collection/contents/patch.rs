@@ -13,7 +13,7 @@ use crate::codec::{DecodeError, Put, Reader};
 use crate::object::collection::element::{Body, Element, Float, Kind, WriteId};
 use crate::object::collection::place::{Level, Place};
 use crate::object::collection::sum::{self, Amount};
-use crate::object::collection::{bitmap, encoding, stream, union};
+use crate::object::collection::{bitmap, encoding, stream};
 
 /// A patch names its type by the position in this list.
 const KINDS: [Kind; 6] =
@@ -101,10 +101,19 @@ impl Contents {
     fn remove_between(&mut self, first: &Element, last: &Element, diverged: Option<Diverged>) {
         let (start, (end, found)) =
             (find(&self.elements, first.key()).0, find(&self.elements, last.key()));
-        let ranks = start..start.max(end + usize::from(found.is_some()));
-        let Some(Diverged { read, .. }) = diverged else { return self.remove_range(ranks) };
-        let was_read = |&rank: &usize| self.at(rank).is_some_and(|it| it.id.time <= read);
-        self.remove_ranks(&ranks.filter(was_read).collect::<Vec<_>>());
+        let (mut end, mut later) = (start.max(end + usize::from(found.is_some())), Vec::new());
+        if let Some(Diverged { read, .. }) = diverged {
+            self.elements.search(
+                start..end,
+                |it| it.newest <= read,
+                |rank, it| later.extend((it.id.time > read).then_some(rank)),
+            );
+        }
+        for rank in later.into_iter().rev() {
+            self.repeat_cut(rank + 1..end);
+            end = rank;
+        }
+        self.repeat_cut(start..end);
     }
 
     fn put_pending(&mut self, element: Element) {
@@ -127,11 +136,15 @@ impl Contents {
             place.assign(WriteId { time: ran, ..element.id }.tiebreak());
         }
         let old = find(&self.elements, element.key()).1.cloned();
-        if let (Body::Block { value, .. }, Some(sum)) = (&mut element.body, &element.sum)
+        if let (Body::Block { .. }, Some(sum)) = (&element.body, &mut element.sum)
             && old.as_ref().is_none_or(|old| sum::origin_of(old) == sum.origin)
         {
-            *value = union::of_bitmaps(old.iter().map(|old| old.value()).chain([&*value]));
-            return self.put_pending(element);
+            sum.date_overwrites((ran, element.id.actor.node));
+            let both: Vec<_> = old.into_iter().chain([Arc::new(element)]).collect();
+            return self.put_pending(Element {
+                id: WriteId::pending(),
+                ..Element::clone(&sum::resolve(&both))
+            });
         }
         let continued = element.sum.take().filter(|it| it.origin != sum::moment(element.id));
         let Some(gain) = continued.and_then(|mut it| it.take_pending()) else {
@@ -204,7 +217,7 @@ fn put_value(out: &mut Vec<u8>, element: &Element) {
     }
     out.put_u8(element.sum.is_some().into());
     if let Some(sum) = &element.sum {
-        encoding::put_sum(out, sum, WriteId::pending().time);
+        encoding::put_sum(out, sum, &element.body, WriteId::pending().time);
     }
 }
 
@@ -233,7 +246,8 @@ fn take_value(reader: &mut Reader, element: &mut Element) -> Result<(), DecodeEr
         _ => return Ok(()),
     }
     if reader.count("sum flag", 1)? == 1 {
-        element.sum = Some(Box::new(encoding::sum(reader, WriteId::pending().time)?));
+        element.sum =
+            Some(Box::new(encoding::sum(reader, &element.body, WriteId::pending().time)?));
     }
     Ok(())
 }

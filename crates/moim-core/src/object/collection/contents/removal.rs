@@ -43,6 +43,17 @@ impl Contents {
         self.elements.cut(ranks);
     }
 
+    /// Removes a range that a command on another node has cut. A sorted set then keeps few members, so its index is
+    /// built again from those.
+    pub(super) fn repeat_cut(&mut self, ranks: Range<usize>) {
+        if self.is_paged() && self.kind == Kind::SortedSet {
+            self.cut(ranks);
+            self.by_score = Arc::default();
+        } else {
+            self.remove_range(ranks);
+        }
+    }
+
     /// Removes a range of scores from a paged sorted set, by cutting out the gaps between the other members.
     fn cut_by_score(&mut self, score_ranks: Range<usize>) {
         let mut index = self.score_index().clone();

@@ -24,7 +24,7 @@ pub(crate) struct Summary {
     /// The same sum for their keys alone. An element's hash is the product of a hash of its key and one of its write, so this
     /// gives the sum after a rename.
     key_sum: u64,
-    /// The number of set bits in the blocks of a bitmap.
+    /// The number of set bits in the blocks of a bitmap, or of incremented members in a sorted set.
     ones: u64,
     /// The times of the first and the last write.
     pub(crate) oldest: Hlc,
@@ -71,7 +71,8 @@ impl Summary {
             bytes: element.bytes(),
             sum: key_sum.wrapping_mul(write_hash(writer, element.id.time)),
             key_sum,
-            ones: element.ones(),
+            ones: element.ones()
+                + u64::from(element.kind() == Some(Kind::SortedSet) && element.is_incremented()),
             oldest: element.id.time,
             newest: element.id.time,
             writer,
@@ -123,6 +124,11 @@ impl Summary {
     /// Whether an element is also in an index.
     pub(crate) fn has_indexed(&self) -> bool {
         self.types & INDEXED != 0
+    }
+
+    /// Whether a member of a sorted set may have increments.
+    pub(crate) fn has_incremented(&self) -> bool {
+        self.ones > 0 && self.has_kind(Kind::SortedSet)
     }
 
     /// Whether an element is a field or a member.
