@@ -144,6 +144,11 @@ impl Refill {
         self.bytes
     }
 
+    /// Counts bytes that have arrived outside an exchange.
+    pub(crate) fn add_bytes(&mut self, bytes: u64) {
+        self.bytes = self.bytes.saturating_add(bytes);
+    }
+
     pub(crate) fn view(&self) -> RefillView {
         let left = self.pending.len() as u64;
         debug_assert!(left <= self.partitions, "more partitions are missing than were lost");

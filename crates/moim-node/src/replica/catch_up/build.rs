@@ -252,6 +252,7 @@ impl Replica {
             return Ok(None);
         }
         let position = if let Goal::Fetch(it) = &build.goal {
+            it.report_progress(&catch_up.target, self.catch_ups.progress.furthest(key), turn);
             it.mirror.confirmed()
         } else {
             build.draft().work_bytes

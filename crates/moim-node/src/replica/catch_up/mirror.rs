@@ -83,6 +83,16 @@ impl Mirroring {
         self.mirror.add_answer(answer.elements).ok()
     }
 
+    /// Counts the elements beyond the rank `furthest` as progress of the refill or move that waits for this key.
+    pub(super) fn report_progress(&self, target: &Target, furthest: u64, turn: &mut Turn) {
+        let (size, copies) = (self.mirror.stub().size(), &mut turn.copies);
+        let bytes =
+            self.mirror.confirmed().saturating_sub(furthest) * (size.bytes / size.elements.max(1));
+        if copies.is_receiving(target.partition) {
+            copies.refill.iter_mut().chain(&mut copies.moving).for_each(|it| it.add_bytes(bytes));
+        }
+    }
+
     pub(super) fn finish(&self) -> Result<Collection, ReplicaError> {
         attempt(|| self.mirror.finish()).or(Err(ReplicaError::Disk))?.ok_or(ReplicaError::CatchUp)
     }

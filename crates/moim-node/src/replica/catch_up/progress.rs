@@ -47,6 +47,11 @@ impl Progress {
         }
     }
 
+    /// Returns the most elements that a transfer from a peer has had.
+    pub(super) fn furthest(&self, key: &Bytes) -> u64 {
+        self.0.get(&(key.clone(), Source::Peer)).map_or(0, |it| it.furthest)
+    }
+
     pub(super) fn fail(&mut self, key: &Bytes, source: Source, now_ms: u64) {
         if let Some(attempts) = self.0.get_mut(&(key.clone(), source)) {
             attempts.failed_mono_ms = Some(now_ms);
