@@ -23,6 +23,9 @@ use crate::{Error, ErrorKind, Job, Result, text};
 /// A collection with more bytes is sent in parts, if its namespace accepts them.
 pub(super) const WHOLE_BYTES_MAX: usize = 32 << 20;
 
+/// How often a value is sent if other clients write its key meanwhile.
+const ATTEMPTS_MAX: usize = 3;
+
 /// The size at which a part is full.
 const FULL: Size = Size { elements: 2_048, bytes: 1 << 20 };
 
@@ -168,7 +171,25 @@ impl LargeValue {
                  namespace set {namespace} max_pair_bytes={pair_bytes}`"
             ))));
         }
-        let (token, mut index, mut written) = (hash.digest(), 0, RecordsWritten::default());
+        let send = || self.send_parts(hash.digest(), target, namespace, job);
+        for _ in 1..ATTEMPTS_MAX {
+            match send()? {
+                Some(written)
+                    if written.rejected.iter().any(|it| it.reason == RejectionReason::Other) => {}
+                ended => return Ok(ended),
+            }
+        }
+        send()
+    }
+
+    fn send_parts(
+        &self,
+        token: u64,
+        target: &dyn Target,
+        namespace: &str,
+        job: &Job,
+    ) -> Result<Option<RecordsWritten>> {
+        let (mut index, mut written) = (0, RecordsWritten::default());
         let mut send = |elements: Bytes, is_last| -> Result<()> {
             if written.rejected.is_empty() {
                 // The bytes of a record in memory have been counted already.

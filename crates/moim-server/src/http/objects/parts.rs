@@ -199,7 +199,7 @@ pub(super) async fn answer(site: &Site, caller: &Caller, scope: &Scope, part: &s
 }
 
 impl KeyWriter<'_> {
-    /// Writes one part. It has no effect if the key already has that part, or has a complete value and the part is a later one.
+    /// Writes one part. It has no effect if the key already has that part.
     pub(super) async fn put_part(
         &self,
         Part { token, index, is_last }: Part,
@@ -234,8 +234,10 @@ impl KeyWriter<'_> {
             return Ok(());
         }
         let (found, _) = self.watch().await?;
-        let is_complete = found.unfinished().is_none() && !found.versions.is_empty();
-        is_complete.then_some(()).ok_or_else(|| rejected("an earlier part of the key is missing"))
+        // Only a restore excludes other writers. Otherwise a complete value may be that of a client, without the parts.
+        let is_complete =
+            self.scope.is_restoring && found.unfinished().is_none() && !found.versions.is_empty();
+        is_complete.then_some(()).ok_or_else(|| rejected("an earlier part of the key is missing, or another client has written the key; send it again"))
     }
 }
 
