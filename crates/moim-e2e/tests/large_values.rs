@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use moim_e2e::{Cluster, Connection, Reply, Server, step};
+use moim_e2e::{Cluster, Connection, Reply, Server, http, step, wait_until};
 
 const PATIENCE: Duration = Duration::from_mins(10);
 
@@ -130,4 +130,62 @@ fn collections_above_the_memory_limit_are_exported_and_imported() -> Result<()> 
         ensure!(describe(client)? == expected, "{format}");
     }
     Ok(())
+}
+
+fn push_jobs(client: &mut Connection, count: usize) -> Result<()> {
+    let job = "j".repeat(500_000);
+    (0..count).try_for_each(|_| client.expect(&["RPUSH", "jobs", &job]).map(drop))
+}
+
+#[test]
+#[ignore = "long"]
+fn an_import_in_parts_is_complete_although_a_client_writes_its_key() -> Result<()> {
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    let client = &mut cluster.redis(1)?;
+    push_jobs(client, 70)?;
+    moim(&cluster, "export -n 0 --to jobs.rdb")?;
+    check(client, &[("DEL jobs", 1)])?;
+    cluster.slow_disks("commit=500ms")?;
+    let import =
+        cluster.spawn_moim(1, &["import", "--state-dir", "state", "--from", "jobs.rdb"])?;
+    wait_until("the first part is written", || Ok(call(client, "DBSIZE")? == Reply::Integer(1)))?;
+    check(client, &[("RPUSH jobs early", 1)])?;
+    cluster.slow_disks("")?;
+    import.wait(PATIENCE)?.successful()?;
+    check(client, &[("LLEN jobs", 70)])
+}
+
+#[test]
+#[ignore = "long"]
+fn a_backup_waits_while_its_server_fetches_a_key_of_other_owners() -> Result<()> {
+    let cluster = Cluster::start_with(2, |server| {
+        server.long_timeouts();
+        server.set("cluster.n", 1);
+        server.set("node.dc", server.number);
+        server.set("node.far_delay_ms", 300);
+    })?;
+    let owner = cluster.owners("jobs")?[0];
+    push_jobs(&mut cluster.redis(owner)?, 50)?;
+    // The fetch takes half a minute, which is longer than one request for a page may take.
+    let address = cluster.addresses(3 - owner).http;
+    let mut from = "0".to_owned();
+    wait_until("a page has the key", || {
+        let page = http::request(
+            address,
+            "GET",
+            &format!("/v1/objects/0?from={from}"),
+            &[("X-Moim-Parts", "true")],
+            &[],
+        )?;
+        ensure!(page.status == 200, "{}", page.text());
+        page.header("x-moim-next").unwrap_or_default().clone_into(&mut from);
+        Ok(!page.body.is_empty())
+    })?;
+    cluster.moim_at(3 - owner, &["backup", "create", "--to", "backup", "-n", "0"])?.successful()?;
+    let target = Cluster::start_with(1, Server::long_timeouts)?;
+    moim(
+        &target,
+        &format!("backup restore --from {} -n 0", cluster.root().join("backup").display()),
+    )?;
+    check(&mut target.redis(1)?, &[("LLEN jobs", 50)])
 }

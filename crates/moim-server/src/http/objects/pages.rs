@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use moim_api::record::Cursor;
 use moim_core::quorum::Level;
-use moim_node::api::{Action, Failure, Found, Intent};
+use moim_node::api::{Action, Failure, Found, Intent, ReplicaError};
 use moim_node::objects::{Coverage, Objects, Query, Summary};
+use moim_node::status::TransferReason;
 use moim_node::{Outcome, Request};
 
 use super::{Scope, TIMEOUT_MS};
@@ -63,6 +64,8 @@ pub(super) struct Pages<'a> {
     read: (u64, u64),
     /// The coverage of everything that was read or skipped so far.
     pub(super) coverage: Coverage,
+    /// Whether the last step has failed only because this node is still fetching a large collection.
+    pub(super) is_fetching: bool,
 }
 
 impl<'a> Pages<'a> {
@@ -82,6 +85,7 @@ impl<'a> Pages<'a> {
             ahead: VecDeque::new(),
             read: (0, 0),
             coverage: Coverage::default(),
+            is_fetching: false,
         }
     }
 
@@ -145,7 +149,11 @@ impl<'a> Pages<'a> {
         }
         let mut entries = Vec::new();
         for reply in replies {
-            let Objects::Page(page) = reply.await? else { return Err(unexpected()) };
+            let outcome = reply.await;
+            self.is_fetching = is_fetching(self.site, &outcome);
+            let Objects::Page(page) = objects_of(self.site, outcome)? else {
+                return Err(unexpected());
+            };
             self.coverage = self.coverage.and(page.coverage);
             self.read.0 += page.entries.len() as u64;
             self.read.1 +=
@@ -179,7 +187,7 @@ pub(super) async fn read_whole(
     let Some(partition) = slot.map(|slot| scope.partitions.of(slot)) else { return Ok(None) };
     let query = Query::Page { partition, from_hash: moim_node::keyspace::key_hash(key), limit: 1 };
     let selection = Selection { prefix: key.clone(), w: None, allow_incomplete };
-    let Objects::Page(page) = ask(site, scope, &selection, query).await? else {
+    let Objects::Page(page) = objects_of(site, ask(site, scope, &selection, query).await)? else {
         return Err(unexpected());
     };
     Ok(page.entries.into_iter().find(|(name, _)| name == key).map(|(_, found)| found))
@@ -194,7 +202,7 @@ pub(super) async fn survey(
 ) -> Result<Vec<Summary>, Refusal> {
     let partition = |number| scope.partitions.partition(number).ok_or_else(unexpected);
     let query = Query::Survey { first: partition(range.start)?, last: partition(range.end - 1)? };
-    match ask(site, scope, selection, query).await? {
+    match objects_of(site, ask(site, scope, selection, query).await)? {
         Objects::Survey(summaries) => Ok(summaries),
         Objects::Page(_) | Objects::Delta(_) => Err(unexpected()),
     }
@@ -206,19 +214,31 @@ fn ask<'a>(
     scope: &Scope,
     selection: &Selection,
     query: Query,
-) -> impl Future<Output = Result<Objects, Refusal>> + use<'a> {
+) -> impl Future<Output = Outcome> + use<'a> {
     let Selection { prefix, w, allow_incomplete } = selection.clone();
     let action = Action::Objects { query, allow_incomplete };
     let timeout_ms = Some(TIMEOUT_MS);
     let request = Request { namespace: scope.id, key: prefix, action, r: None, w, timeout_ms };
-    let outcome = site.context.handle.transfer(request);
-    async move {
-        match outcome.await {
-            Outcome::Objects(objects) => Ok(*objects),
-            Outcome::Failed(failure) => Err(refusal(site, &failure)),
-            _ => Err(unexpected()),
-        }
+    site.context.handle.transfer(request)
+}
+
+fn objects_of(site: &Site, outcome: Outcome) -> Result<Objects, Refusal> {
+    match outcome {
+        Outcome::Objects(objects) => Ok(*objects),
+        Outcome::Failed(failure) => Err(refusal(site, &failure)),
+        _ => Err(unexpected()),
     }
+}
+
+/// Whether a query has failed while it waited for a collection, and the node's fetches are making progress.
+fn is_fetching(site: &Site, outcome: &Outcome) -> bool {
+    let Outcome::Failed(Failure::Unavailable { missing, .. }) = outcome else { return false };
+    let (now_ms, transfers) =
+        (site.context.handle.now().mono_ms, site.context.handle.view(moim_node::Node::transfers));
+    matches!(&missing[..], [(_, ReplicaError::CatchUp)])
+        && transfers
+            .iter()
+            .any(|it| it.reason == TransferReason::Collections && !it.is_stalled(now_ms))
 }
 
 /// The problem of a failed query. The usual text about read levels does not apply to it.

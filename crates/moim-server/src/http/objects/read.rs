@@ -62,12 +62,23 @@ pub(super) async fn page(
     let mut pages = Pages::new(site, scope, selection, range(&query, scope)?);
     let (room, began, mut out) = (site.gather()?, Instant::now(), Vec::new());
     let (start, mut replacing) = (pages.next(), None);
-    // A page must move the cursor, however long that takes.
+    // A page must move the cursor, unless it waits for the fetch of a key in parts.
     while pages.next().is_some()
         && out.len() < page_bytes
         && (began.elapsed() < PAGE_TIME || pages.next() == start)
     {
-        for entry in pages.step((page_bytes - out.len()) as u64).await? {
+        let entries = match pages.step((page_bytes - out.len()) as u64).await {
+            // The fetch may take longer than a client retries an error. The next page starts at that key.
+            Err(_)
+                if pages.is_fetching
+                    && began.elapsed() >= PAGE_TIME
+                    && request.headers.contains_key(record::PARTS_HEADER) =>
+            {
+                break;
+            }
+            entries => entries?,
+        };
+        for entry in entries {
             // Leaving the key out would make a backup incomplete without anybody noticing.
             if scope.id != SCRIPTS {
                 let check = |it: &Permissions| it.check_key(&entry.0, Rights::READ);
