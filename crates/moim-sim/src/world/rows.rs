@@ -69,7 +69,9 @@ impl Disk {
         let (rows, objects): (Vec<_>, Vec<_>) =
             self.all(Family::Data).partition(|(key, _)| keyspace::place_of_row(key).is_some());
         let named = objects.iter().filter_map(|(key, _)| Some(self.rows(key, &self.stub(key)?)));
-        rows.len() - named.map(|rows| rows.len()).sum::<usize>()
+        // The rows with the id 0 are the deadlines of a consistent group.
+        let deadlines = rows.iter().filter(|(key, _)| key.get(8..24) == Some(&[0; 16])).count();
+        rows.len() - deadlines - named.map(|rows| rows.len()).sum::<usize>()
     }
 }
 

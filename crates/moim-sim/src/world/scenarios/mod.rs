@@ -10,6 +10,7 @@ mod large_cluster;
 mod loads;
 mod long_transfers;
 mod named;
+mod paged;
 mod routers;
 
 use moim_node::options::Mutation;
