@@ -1,0 +1,182 @@
+//! Runs the same jobs on a sorted set and a stream of two sizes. It compares the bytes that the jobs log, and prints their
+//! processor time. `MOIM_E2E_ELEMENTS` sets the larger size, which is 500,000 by default.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+use std::{fs, thread};
+
+use anyhow::{Result, ensure};
+use moim_e2e::{Cluster, Reply, step};
+
+const ALL: [u16; 3] = [1, 2, 3];
+
+/// The processor time of each thread of the running servers, by its directory.
+struct Times(BTreeMap<std::path::PathBuf, Duration>);
+
+impl Times {
+    fn of(cluster: &Cluster, servers: &[u16]) -> Result<Self> {
+        let mut times = BTreeMap::new();
+        for &server in servers {
+            for task in fs::read_dir(format!("/proc/{}/task", cluster.pid(server)?))?.flatten() {
+                let text = fs::read_to_string(task.path().join("schedstat")).unwrap_or_default();
+                let ns = text.split(' ').next().and_then(|it| it.parse().ok());
+                times.extend(ns.map(|ns| (task.path(), Duration::from_nanos(ns))));
+            }
+        }
+        Ok(Self(times))
+    }
+
+    fn since(self, before: &Self) -> impl Iterator<Item = Duration> {
+        self.0.into_iter().map(|(task, time)| {
+            time.saturating_sub(before.0.get(&task).copied().unwrap_or_default())
+        })
+    }
+}
+
+struct Jobs {
+    cluster: Cluster,
+    size: usize,
+    /// The bytes that each job on a few elements has logged.
+    logged: Vec<(&'static str, f64)>,
+}
+
+impl Jobs {
+    fn call(&self, line: &str) -> Result<Reply> {
+        self.cluster.call(1, &line.split(' ').collect::<Vec<_>>())
+    }
+
+    fn filled(size: usize) -> Result<Self> {
+        let cluster = Cluster::start_with(3, |server| {
+            server.long_timeouts();
+            server.set("node.memory_bytes", 1 << 30);
+        })?;
+        let add =
+            "for it = ARGV[1], ARGV[1] + 999 do redis.call('XADD', KEYS[1], '*', 'job', it) end";
+        let jobs = Self { cluster, size, logged: Vec::new() };
+        for first in (0..size).step_by(5_000) {
+            let pairs: Vec<_> =
+                (first..size.min(first + 5_000)).map(|it| format!("{it} m{it:012}")).collect();
+            jobs.call(&format!("ZADD board {}", pairs.join(" ")))?;
+        }
+        for first in (0..size / 10 * 3).step_by(1_000) {
+            jobs.cluster.call(1, &["EVAL", add, "1", "stream", &first.to_string()])?;
+        }
+        jobs.call("XGROUP CREATE stream workers 0")?;
+        for _ in 0..size / 10_000 {
+            jobs.call("XREADGROUP GROUP workers one COUNT 1000 STREAMS stream >")?;
+        }
+        jobs.cluster.await_equal_replicas(&["board", "stream"])?;
+        Ok(jobs)
+    }
+
+    fn restart(&self) -> Result<()> {
+        ALL.into_iter().try_for_each(|server| self.cluster.stop(server))?;
+        self.cluster.start_founders()
+    }
+
+    /// Runs commands one after the other. `N` stands for the number of a member.
+    fn small(&mut self, what: &'static str, count: u16, line: &str) -> Result<()> {
+        let logged = || self.cluster.metric(1, "moim_storage_log_bytes_total");
+        let (mut client, logged_before) = (self.cluster.redis(1)?, logged()?);
+        let before = Times::of(&self.cluster, &ALL)?;
+        for at in 1..=usize::from(count) {
+            let line = line.replace('N', &format!("{:012}", at * 7_919 % self.size));
+            client.expect(&line.split(' ').collect::<Vec<_>>())?;
+        }
+        let time = Times::of(&self.cluster, &ALL)?.since(&before).sum::<Duration>() / count.into();
+        let bytes = (logged()? - logged_before) / f64::from(count);
+        step!(
+            "cost at {}: {what}: {time:.2?} on all servers, {bytes:.0} bytes logged on one",
+            self.size
+        );
+        self.logged.push((what, bytes * f64::from(count)));
+        Ok(())
+    }
+
+    /// Prints the most processor time that a thread of a server has used while a `PING` waited there.
+    fn stall<T>(&self, what: &str, job: impl FnOnce() -> Result<T>) -> Result<T> {
+        let (is_done, cluster) = (&std::sync::OnceLock::new(), &self.cluster);
+        let probe = |server| -> Result<Duration> {
+            let (mut client, mut longest) = (cluster.redis(server)?, Duration::ZERO);
+            let mut before = Times::of(cluster, &[server])?;
+            while is_done.get().is_none() {
+                thread::sleep(Duration::from_millis(5));
+                client.expect(&["PING"])?;
+                longest =
+                    Times::of(cluster, &[server])?.since(&before).fold(longest, Duration::max);
+                before = Times::of(cluster, &[server])?;
+            }
+            Ok(longest)
+        };
+        thread::scope(|scope| {
+            let probes = ALL.map(|server| scope.spawn(move || probe(server)));
+            let result = job();
+            let equal = cluster.await_equal_replicas(&["board", "stream"]);
+            is_done.get_or_init(|| ());
+            let stalls = probes.into_iter().map(|it| it.join().expect("a probe does not panic"));
+            step!(
+                "cost at {}: {what}: stalls of {:.0?}",
+                self.size,
+                stalls.collect::<Result<Vec<_>>>()?
+            );
+            equal.and(result)
+        })
+    }
+
+    fn large(&self, line: &str, expected: usize) -> Result<()> {
+        let reply = self.stall(line, || self.call(line))?;
+        ensure!(reply == Reply::Integer(expected.try_into()?), "{line} returned {reply}");
+        Ok(())
+    }
+
+    fn merge(&self) -> Result<()> {
+        self.cluster.cut(3)?;
+        self.cluster.await_connected(&[1, 2], 2)?;
+        self.cluster.await_connected(&[3], 1)?;
+        (0..10).try_for_each(|at| {
+            self.call(&format!("ZINCRBY board 1 m{:012}", at * self.size / 10)).map(drop)
+        })?;
+        self.cluster.redis_at(3, "ONE")?.expect(&["ZINCRBY", "board", "1", "m000000000000"])?;
+        self.stall("merging ten writes with one", || self.cluster.heal())?;
+        ensure!(self.call("ZSCORE board m000000000000")?.text().as_deref() == Some("2"));
+        Ok(())
+    }
+}
+
+fn run_jobs(size: usize) -> Result<Vec<(&'static str, f64)>> {
+    let mut jobs = Jobs::filled(size)?;
+    jobs.merge()?;
+    jobs.restart()?;
+    jobs.small("the first ZADD after a restart", 1, "zadd board N.5 mN")?;
+    jobs.small("the first XPENDING", 1, "xpending stream workers")?;
+    jobs.small("a cold ZRANK", 50, "zrank board mN")?;
+    jobs.small("a cold ZSCAN", 50, "zscan board N000000000 count 10")?;
+    jobs.small("a cold ZADD", 300, "zadd board N.1 mN")?;
+    jobs.small("a warm ZADD", 300, "zadd board N.2 mN")?;
+    jobs.small("a warm ZRANK", 300, "zrank board mN")?;
+    jobs.small("EXPIRE", 10, "expire board 1N")?;
+    jobs.small("RENAME", 1, "rename board {board}:old")?;
+    jobs.call("RENAME {board}:old board")?;
+    if size > 1 << 17 {
+        let union =
+            || Ok(jobs.cluster.redis(1)?.call(&["ZUNIONSTORE", "{board}:copy", "1", "board"])?);
+        ensure!(jobs.stall("a rejected ZUNIONSTORE", union)?.error_code() == Some("TOOLARGE"));
+    }
+    jobs.large("XTRIM stream MAXLEN 10", (size / 10 * 3).next_multiple_of(1_000) - 10)?;
+    let removed = size / 5 * 3;
+    jobs.large(&format!("ZREMRANGEBYRANK board 0 {}", removed - 1), removed)?;
+    jobs.large("ZREMRANGEBYRANK board 0 -101", size - removed - 100)?;
+    Ok(jobs.logged)
+}
+
+#[test]
+#[ignore = "long"]
+fn small_jobs_log_at_most_three_times_as_much_at_ten_times_the_size() -> Result<()> {
+    /// The log is written in whole sectors, and background jobs write to it too.
+    const NOISE_BYTES: f64 = 65_536.0;
+    let size = std::env::var("MOIM_E2E_ELEMENTS").map_or(Ok(500_000), |text| text.parse())?;
+    for ((what, small), (_, large)) in run_jobs(size / 10)?.into_iter().zip(run_jobs(size)?) {
+        ensure!(large <= 3.0 * small + NOISE_BYTES, "{what} has logged {small} and {large} bytes");
+    }
+    Ok(())
+}
