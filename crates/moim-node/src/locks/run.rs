@@ -82,6 +82,11 @@ impl LockRequest {
             Verb::Finish { writes, .. } => {
                 if is(State::Held) || !keeps(WideRule::Grant) {
                     write(writes, keys, host)?;
+                } else if let Some(header_of) = host.headers.filter(|_| self.lock.is_merging) {
+                    // A lost disk may have had the only copy of the lock, or of the writes that removed it.
+                    let mut missing = writes.clone();
+                    missing.writes.retain(|it| it.is_missing_from(keys, header_of(&it.key)));
+                    write(&missing, keys, host)?;
                 }
                 if !is(State::Committed) {
                     table::remove(keys, host.table, id);
@@ -141,7 +146,7 @@ fn write(slot: &SlotWrites, keys: &mut Keys, host: &Host<'_>) -> Result<(), Repl
     for write in &slot.writes {
         let applied = match host.headers {
             Some(header_of) => write.merge(keys, header_of(&write.key), slot.begun, host.options),
-            None => write.apply(keys, None),
+            None => write.apply(keys),
         };
         result = result.and(applied);
     }

@@ -87,11 +87,28 @@ impl Increments {
         self.merge == Some(Merge::Sum)
     }
 
-    /// Returns the number that results from adding the increments to another number than the one that was read.
-    pub fn added_to(self, text: &Bytes) -> Bytes {
-        let mut gain = sum::Share::new(sum::MISSING);
-        gain.add(self.integer, self.float());
-        sum::add_to_text(text, &gain).unwrap_or_else(|| text.clone())
+    /// Returns the increments that subtract this number.
+    pub fn subtracting(number: &[u8]) -> Option<Self> {
+        let text = std::str::from_utf8(number).ok()?;
+        Self::default().plus(match text.parse::<i64>() {
+            Ok(integer) => Amount::Integer(integer.checked_neg()?),
+            Err(_) => Amount::Float(-text.parse::<f64>().ok()?),
+        })
+    }
+
+    /// Applies the increments to another string than the one that was read. `result` is the string that they gave at first.
+    /// Returns `None` if they do not apply to the other string.
+    pub fn applied_to(self, other: &Bytes, result: &Bytes) -> Option<Bytes> {
+        match self.merge {
+            None => Some(other.clone()),
+            Some(Merge::Bitmap) => Some(union::of_bitmaps([other, result].into_iter())),
+            Some(Merge::Sketch) => union::of_sketches([other, result].into_iter()),
+            Some(Merge::Sum) => {
+                let mut gain = sum::Share::new(sum::MISSING);
+                gain.add(self.integer, self.float());
+                sum::add_to_text(other, &gain)
+            }
+        }
     }
 
     /// Appends the bytes that [`Self::decode`] reads.

@@ -22,7 +22,7 @@ const KINDS: [Kind; 6] =
 /// Describes a patch whose collection has been written since the commands read it.
 #[derive(Clone, Copy, Debug)]
 pub struct Diverged {
-    /// The newest write that the commands have read. A removed range has no later element.
+    /// The newest write that the commands have read. A removal leaves later elements.
     pub read: Hlc,
     /// When the commands ran. A later element stays, although an increment still adds to it.
     pub ran: Hlc,
@@ -68,6 +68,9 @@ impl Contents {
         let mut reader = Reader::new(patch.clone());
         let kind = KINDS[reader.count("type of a patch", KINDS.len() - 1)?];
         let mut contents = base.filter(|it| it.kind == kind).unwrap_or_else(|| Self::new(kind));
+        let mut stream_records = diverged
+            .filter(|_| kind == Kind::Stream)
+            .map(|_| stream::positions(&contents.elements));
         let (sets_deadline, expires_ms) =
             (reader.count("deadline flag", 1)? == 1, reader.varint("deadline")?);
         if sets_deadline || contents.is_new() {
@@ -81,7 +84,7 @@ impl Contents {
         for _ in 0..reader.varint("removed elements")? {
             let (rank, old) = find(&contents.elements, take_key(&mut reader, kind)?.key());
             ranks.extend(
-                old.filter(|old| diverged.is_none_or(|it| old.id.time <= it.ran)).map(|_| rank),
+                old.filter(|old| diverged.is_none_or(|it| old.id.time <= it.read)).map(|_| rank),
             );
         }
         ranks.sort_unstable();
@@ -90,12 +93,24 @@ impl Contents {
         for _ in 0..reader.varint("added elements")? {
             let mut element = take_key(&mut reader, kind)?;
             take_value(&mut reader, &mut element)?;
+            if let Some(records) = &mut stream_records {
+                records.push(Arc::new(element.clone()));
+            }
             match diverged {
                 Some(diverged) => contents.put_late(element, diverged.ran),
                 None => contents.put_pending(element),
             }
         }
+        if let Some(records) = stream_records {
+            contents = stream::reconcile_patch(contents, records);
+        }
         reader.finish().map(|()| contents)
+    }
+
+    /// Removes the elements that were last written at or before this time.
+    pub fn remove_written_until(&mut self, time: Hlc) {
+        let is_old = |&rank: &usize| self.at(rank).is_some_and(|it| it.id.time <= time);
+        self.remove_ranks(&(0..self.len()).filter(is_old).collect::<Vec<_>>());
     }
 
     fn remove_between(&mut self, first: &Element, last: &Element, diverged: Option<Diverged>) {

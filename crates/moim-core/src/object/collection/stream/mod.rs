@@ -21,7 +21,7 @@ mod tests;
 
 pub use groups::{Consumer, Cursor, Pending};
 pub use id::{IdLane, StreamId};
-pub(super) use reconcile::reconcile;
+pub(super) use reconcile::{positions, reconcile, reconcile_patch};
 pub(super) use record::{is_pending, is_valid, owner_key, owner_order, separator_value};
 
 use std::ops::{Range, RangeInclusive};

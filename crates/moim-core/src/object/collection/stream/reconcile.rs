@@ -29,10 +29,33 @@ type Records = [Arc<Element>];
 
 /// Returns the contents of a stream. `latest` has the latest record of each name, and `all` has the concurrent ones too.
 pub(in crate::object::collection) fn reconcile(latest: Contents, all: &Elements) -> Contents {
+    let mut contents = merge(latest, &positions(all));
+    contents.count_as_unchanged();
+    contents
+}
+
+/// Returns the states, groups and cursors among the records of a stream.
+pub(in crate::object::collection) fn positions(all: &Elements) -> Vec<Arc<Element>> {
     let start_of = |kind| all.partition_point(|record| record.name()[0] < kind);
-    let records =
-        all.range(0..start_of(ENTRY)).chain(all.range(start_of(GROUP)..start_of(CONSUMER)));
-    let (records, mut stream) = (&records.cloned().collect::<Vec<_>>(), Stream(latest));
+    all.range(0..start_of(ENTRY))
+        .chain(all.range(start_of(GROUP)..start_of(CONSUMER)))
+        .cloned()
+        .collect()
+}
+
+/// Reconciles a stream with a patch that was made from an earlier state. `records` has the [`positions`] before the patch,
+/// and the records of the patch. They count as concurrent.
+pub(in crate::object::collection) fn reconcile_patch(
+    patched: Contents,
+    mut records: Vec<Arc<Element>>,
+) -> Contents {
+    records.retain(|it| it.name()[0] != GROUP || patched.get(it.name()).is_some());
+    records.sort_by(|one, other| one.name().cmp(other.name()));
+    merge(patched, &records)
+}
+
+fn merge(latest: Contents, records: &Records) -> Contents {
+    let mut stream = Stream(latest);
     stream.remove_orphans(records);
     stream.restore_consumers();
     let states: Vec<_> = named(records, &[STATE]).iter().map(|it| State::of(it)).collect();
@@ -47,7 +70,6 @@ pub(in crate::object::collection) fn reconcile(latest: Contents, all: &Elements)
         let cursors = named(records, &record::name(CURSOR, group));
         stream.rewind(group, (starts, cursors), &histories);
     }
-    stream.0.count_as_unchanged();
     stream.0
 }
 

@@ -2,7 +2,9 @@
 //!
 //! A write is an edit, not a stored object. The slot's owner stamps it like the edit of any other command. A locked key
 //! normally has the state that the executor has read. It differs after a plain write, which needs no lock, and after a
-//! split.
+//! split (`merge`).
+
+mod merge;
 
 use std::collections::BTreeMap;
 
@@ -10,14 +12,12 @@ use bytes::{BufMut, Bytes};
 use moim_commands::trace::Caller;
 use moim_commands::{Contents, Edit, Held, Keys, NewValue, Reply, Value};
 use moim_core::NodeId;
-use moim_core::clock::{Dot, Hlc};
+use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::object::{Diverged, Header, Increments, ItemMeta, Stamp};
 use moim_core::ring::Slot;
 
 use super::table;
-use crate::options::Options;
-use crate::rule::WideRule;
 use crate::wire::consensus::{flag, list, option, put_option};
 use crate::wire::wide::{put_list, put_stamp, stamp, time};
 
@@ -36,11 +36,13 @@ struct Seen {
     digest: u128,
     base: Stamp,
     written: Hlc,
+    expires_ms: u64,
 }
 
 impl Seen {
     fn of(header: &Header) -> Option<Self> {
-        Some(Self { digest: header.digest(), base: header.base()?, written: header.written() })
+        let expires_ms = header.version_headers().next().map_or(0, |it| it.expires_ms);
+Some(Self { digest: header.digest(), base: header.base()?, written: header.written(), expires_ms })
     }
 }
 
@@ -53,6 +55,8 @@ pub(crate) struct KeyWrite {
     changed: bool,
     author: Option<Caller>,
     seen: Option<Seen>,
+    /// The count that `GETDEL` or `GETSET key 0` has taken, as a subtraction, and the creation time of its counter.
+    taken: Option<(Increments, u64)>,
 }
 
 impl KeyWrite {
@@ -66,7 +70,10 @@ impl KeyWrite {
                 Change::Collection(contents.to_patch(), contents.is_new())
             }
         };
-        Self { key, change, independent, changed, author, seen: read.and_then(Seen::of) }
+        let resets = change == Change::Delete || matches!(&change, Change::String(it, None) if it.bytes == "0");
+        let counter = read.filter(|_| resets && !independent).and_then(merge::counter_of);
+        let taken = counter.and_then(|it| Some((Increments::subtracting(it.value()?)?, it.created_ms)));
+        Self { key, change, independent, changed, author, seen: read.and_then(Seen::of), taken }
     }
 
     /// The approximate size of the encoding.
@@ -83,82 +90,30 @@ impl KeyWrite {
         self.seen.map_or(begun, |seen| begun.max(seen.written.next()))
     }
 
-    /// Writes the key of an available namespace, which now has the object `current`.
-    pub(super) fn merge(
-        &self,
-        keys: &mut Keys,
-        current: Option<&Header>,
-        begun: Hlc,
-        options: &Options,
-    ) -> Result<(), Reply> {
-        let (now, ran) = (current.and_then(Seen::of), self.time(begun));
-        let is_edited = keys.is_changed(&self.key);
-        if (now == self.seen && !is_edited) || !options.keeps_wide(WideRule::Merge) {
-            return self.apply(keys, None);
-        }
-        if let Some(evicted) = current.filter(|it| crate::limits::is_eviction(it)) {
-            // The key stays evicted if the write needs its old value, or if a later write may have been evicted.
-            let stays = evicted.written().millis() + options.max_clock_skew_ms >= ran.millis()
-                || matches!(self.change, Change::Collection(_, false));
-            return if stays { Ok(()) } else { self.apply(keys, None) };
-        }
-        let is_sum = matches!(&self.change, Change::String(_, Some(it)) if it.is_sum());
-        let merges = is_sum || matches!(self.change, Change::Collection(..));
-        let has_later_revision = is_edited || now.is_some_and(|now| now.written > ran);
-        match () {
-            () if now.is_some_and(|now| self.is_replaced_by(now.base, ran, options)) => Ok(()),
-            () if self.independent => self.apply(keys, None),
-            () if has_later_revision && !merges => Ok(()),
-            () => self.apply(
-                keys,
-                Some(Diverged { read: self.seen.map_or(Hlc::ZERO, |it| it.written), ran }),
-            ),
-        }
-    }
-
-    /// Whether `base` is an independent write that the executor has not seen, and that is ordered after its step. An
-    /// old deletion may be unseen only because some replicas have forgotten it.
-    fn is_replaced_by(&self, base: Stamp, ran: Hlc, options: &Options) -> bool {
-        let is_recent = base.written.millis() + options.max_clock_skew_ms >= ran.millis();
-        let is_unseen = base.dot != Dot::LAST && self.seen.is_none_or(|seen| seen.base < base);
-        is_unseen && (is_recent || (self.seen.is_some() && !self.independent))
-    }
-
-    pub(super) fn apply(&self, keys: &mut Keys, diverged: Option<Diverged>) -> Result<(), Reply> {
-        let Self { key, independent, changed, author, .. } = self.clone();
-        let (value, increments) = match (self.change.clone(), diverged) {
-            (Change::Delete, _) => (NewValue::Deleted, None),
-            (Change::String(value, increments), None) => (NewValue::String(value), increments),
-            (Change::String(value, Some(mut increments)), Some(it)) if increments.is_sum() => {
-                let held = keys.stored_value(&key, it.ran.millis())?;
-                increments.from_zero = !matches!(held, Held::Value(_));
-                let start = if let Held::Value(held) = held { held.bytes } else { "0".into() };
-                (
-                    NewValue::String(Value { bytes: increments.added_to(&start), ..value }),
-                    Some(increments),
-                )
+    /// Writes a key that has the state which the executor has read.
+    pub(super) fn apply(&self, keys: &mut Keys) -> Result<(), Reply> {
+        match &self.change {
+            Change::Delete => self.store(keys, NewValue::Deleted, None),
+            Change::String(value, increments) => self.store(keys, NewValue::String(value.clone()), *increments),
+            Change::Collection(patch, is_new) => {
+                // The key may have expired since the programs ran, and they may have moved its deadline.
+                let held = if *is_new { Held::Missing } else { keys.stored_value(&self.key, 0)? };
+                return self.store_patched(keys, held, patch, None);
             }
-            (Change::String(value, _), Some(_)) => (NewValue::String(value), None),
-            (Change::Collection(patch, is_new), _) => {
-                let held = match diverged {
-                    // The key may have expired since the programs ran, and they may have moved its deadline.
-                    _ if !is_new => keys.stored_value(&key, 0)?,
-                    Some(it) => keys.stored_value(&key, it.ran.millis())?,
-                    None => Held::Missing,
-                };
-                let base =
-                    if let Held::Collection(contents) = held { Some(contents) } else { None };
-                let contents = Contents::patched(base, &patch, diverged);
-                (
-                    NewValue::Collection(
-                        contents.map_err(|error| keys.refuse_with(format!("ERR {error}")))?,
-                    ),
-                    None,
-                )
-            }
-        };
-        keys.apply(Edit { author, key, value, independent, changed, increments });
+        }
         Ok(())
+    }
+
+    fn store_patched(&self, keys: &mut Keys, held: Held, patch: &Bytes, diverged: Option<Diverged>) -> Result<(), Reply> {
+        let base = if let Held::Collection(contents) = held { Some(contents) } else { None };
+        let contents = Contents::patched(base, patch, diverged).map_err(|error| keys.refuse_with(format!("ERR {error}")))?;
+        self.store(keys, NewValue::Collection(contents), None);
+        Ok(())
+    }
+
+    fn store(&self, keys: &mut Keys, value: NewValue, increments: Option<Increments>) {
+        let Self { independent, changed, author, .. } = *self;
+        keys.apply(Edit { author, key: self.key.clone(), value, independent, changed, increments });
     }
 
     fn put(out: &mut Vec<u8>, write: &Self) {
@@ -184,6 +139,11 @@ impl KeyWrite {
             out.put_u128(seen.digest);
             put_stamp(out, seen.base);
             out.put_u64(seen.written.as_u64());
+            out.put_varint(seen.expires_ms);
+        });
+        put_option(out, write.taken, |out, (count, created_ms)| {
+            count.encode(out);
+            out.put_varint(created_ms);
         });
     }
 
@@ -205,9 +165,11 @@ impl KeyWrite {
                 digest: reader.u128("digest")?,
                 base: stamp(reader)?,
                 written: time(reader)?,
+expires_ms: reader.varint("deadline")?,
             })
         })?;
-        Ok(Self { key, change, independent, changed, author, seen })
+let taken = option(reader, |it| Ok((Increments::decode(it)?, it.varint("creation time")?)))?;
+Ok(Self { key, change, independent, changed, author, seen, taken })
     }
 }
 
