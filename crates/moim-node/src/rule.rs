@@ -181,6 +181,8 @@ rules! {
     GetWaits "wide-get-waits",
     /// A plain write of a locked key is acknowledged only when the key has been unlocked.
     SetWaits "wide-set-waits",
+    /// That write is repeated if the step has outranked it without seeing it.
+    SetAgain "wide-set-again",
     /// A write respects the changes of its key since the executor read it.
     Merge "wide-merge",
     /// The executor reads a key only after it has locked it.

@@ -10,9 +10,11 @@
 //! | `request` | the requests about a table, and their replies |
 //! | `run` | the effect of each request |
 //! | `writes` | the writes that a wide step delivers, and its commit record |
+//! | `overwrite` | the rank of a value that a wide step has replaced |
 //! | `index` | the tables that this node's replica holds |
 
 mod index;
+pub(crate) mod overwrite;
 mod request;
 mod run;
 mod table;

@@ -7,19 +7,20 @@
 //! writes twice. Its superseded write gets a later timestamp.
 
 use bytes::Bytes;
-use moim_commands::{Edit, NewValue};
+use moim_commands::{Contents, Edit, NewValue};
 use moim_core::clock::{Dot, Hlc};
 use moim_core::merkle::Place;
 use moim_core::object::paged::attempt;
-use moim_core::object::{Header, Object, Stamp, Version};
+use moim_core::object::{Content, Header, Object, Stamp, Version};
 
 use super::collection;
-use super::step::Step;
+use super::step::{Part, Step};
 use crate::admitted::{AdmittedRequest, NewVersion, unavailable};
 use crate::api::{Failure, Intent, Outcome, ReplicaError};
 use crate::coordinator::sibling_write::seen_in;
 use crate::coordinator::{Coordinator, Job, Origin};
 use crate::limits::is_eviction;
+use crate::locks::overwrite;
 use crate::membership::{FeatureLevel, REVISIONS_SINCE};
 use crate::namespace::Conflict;
 use crate::options::Mutation;
@@ -107,10 +108,21 @@ impl Step {
         edit
     }
 
+    /// Whether a wide step has replaced the key with a new collection, whose write needs no pages.
+    fn is_replaced_by_wide_step(&self, edit: &Edit, contents: &Contents) -> bool {
+        edit.independent
+            && self.locks.overwritten.contains_key(&edit.key)
+            && contents.is_new()
+            && !contents.is_paged()
+    }
+
     /// Makes the next states of the paged collections. Returns the failure if a page cannot be read.
     fn revise_paged(&mut self, edits: &[Edit], turn: &mut Turn) -> Option<Outcome> {
         for edit in edits {
             let NewValue::Collection(contents) = &edit.value else { continue };
+            if self.is_replaced_by_wide_step(edit, contents) {
+                continue;
+            }
             let part = &mut self.parts[self.positions[&edit.key]];
             if contents.is_paged()
                 || part
@@ -251,6 +263,16 @@ impl Coordinator {
             && !(contents.is_empty() && turn.options.mutation == Some(Mutation::EmptiedIsDeleted))
         {
             let part = step.part(&edit.key).expect("a collection is read before it is written");
+            if step.is_replaced_by_wide_step(&edit, contents)
+                && let Some(base) = self.wide_base(step, &edit, held.and_then(Header::base), turn)
+            {
+                // The collection follows a deletion with that base.
+                let deletion =
+                    NewVersion { base: Some(base), ..NewVersion::independent(Content::Deleted, 0) };
+                let held = Some(Header::Lww(self.new_version(target, deletion, turn)));
+                let part = Part { target: target.clone(), held, revised: None, ..*part };
+                return collection::revised(&part, contents, false, turn);
+            }
             return part
                 .revised
                 .clone()
@@ -259,18 +281,26 @@ impl Coordinator {
         let complete = step.complete(&edit.key);
         turn.clock.observe(complete);
         let base = base_of(target.place(), &edit.key, held, complete, turn);
-        // The write of a wide step ranks at the time of that step, below the plain writes that it has not read.
-        let base = match step.locks.overwritten.get(&edit.key) {
-            Some(&time) => base
-                .max(Some(Stamp { written: time.min(turn.stamp()), dot: self.next_lww_dot(turn) })),
-            None => base.filter(|_| !edit.independent),
-        };
+        let base =
+            self.wide_base(step, &edit, base, turn).or_else(|| base.filter(|_| !edit.independent));
         let new = NewVersion {
             base,
             unchanged_since: unchanged_since(held, turn).filter(|_| !edit.changed),
             ..version_of(edit.value)
         };
         StoredObject::new(Object::Lww(self.new_version(target, new, turn)))
+    }
+
+    /// The base for a key that a wide step overwrites. It ranks at the time of that step.
+    fn wide_base(
+        &self,
+        step: &Step,
+        edit: &Edit,
+        replaced: Option<Stamp>,
+        turn: &mut Turn,
+    ) -> Option<Stamp> {
+        let time = *step.locks.overwritten.get(&edit.key).filter(|_| edit.independent)?;
+        Some(overwrite::base(time.min(turn.stamp()), replaced, self.next_lww_dot(turn)))
     }
 
     /// The failure for edits that cannot be written now.

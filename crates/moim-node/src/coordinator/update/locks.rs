@@ -84,11 +84,13 @@ impl Step {
             self.show_locks(turn);
             self.fencing.iter_mut().for_each(|it| it.work_ns += self.keys.spent_ns());
             if let Some(slot) = request.writes() {
-                let overwrites =
-                    slot.writes.iter().filter(|it| it.independent && !self.locks.has_commands);
+                // A command of this step may overwrite the key again, and must then rank at the present.
+                let begun =
+                    if self.locks.has_commands { Hlc::from_u64(u64::MAX) } else { slot.begun };
+                let overwrites = slot.writes.iter().filter(|it| it.independent);
                 self.locks
                     .overwritten
-                    .extend(overwrites.map(|it| (it.key.clone(), it.time(slot.begun))));
+                    .extend(overwrites.map(|it| (it.key.clone(), it.time(begun))));
                 self.locks.awaited.extend_from_slice(&slot.awaited);
             }
         }

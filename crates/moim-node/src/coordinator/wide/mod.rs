@@ -42,7 +42,7 @@ pub(super) use self::queue::is_special;
 use self::queue::{Queue, Work};
 use self::recovery::Recovery;
 use self::step::Step;
-use super::{Coordinator, Job, Origin};
+use super::{Coordinator, Job};
 use crate::api::{Outcome, ReplicaError};
 use crate::group::RequestKey;
 use crate::locks::WideMessage;
@@ -82,9 +82,7 @@ pub(crate) enum Receiver {
     /// A plain read that has waited for a lock.
     Read(Job),
     /// A plain write that has met a lock.
-    Write(Job),
-    /// A plain write that has waited for that lock, with its outcome.
-    Written(Origin, Outcome),
+    Write(Box<plain::LockedWrite>),
 }
 
 /// An answer for a [`Receiver`].
@@ -171,12 +169,7 @@ impl Coordinator {
             }
             (Receiver::Work(work), _) => self.queue_work(work, turn),
             (Receiver::Read(job), Event::Ended(waited)) => self.resume_read(job, waited, turn),
-            (Receiver::Write(job), Event::Ended(written)) => {
-                self.acknowledge_after_lock(job, written, turn);
-            }
-            (Receiver::Written(origin, written), Event::Ended(waited)) => {
-                self.finish(origin, plain::outcome_of_write(written, &waited, turn), turn);
-            }
+            (Receiver::Write(write), event) => self.advance_locked_write(write, event, turn),
             (receiver, event) => unreachable!("{receiver:?} does not ask for {event:?}"),
         }
     }

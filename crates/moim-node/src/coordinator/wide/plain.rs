@@ -2,20 +2,33 @@
 //!
 //! They do not go through a slot's queue, so a replica marks its reply if the key is locked. The coordinator then waits
 //! in that queue until the key has been unlocked once. A read starts again afterwards. A write is stored already, and
-//! only its acknowledgement waits. The wide step's own write of that key does not replace it (`locks/writes`).
+//! only its acknowledgement waits. The wide step's own write of that key does not replace it (`locks/writes`). If the
+//! step has missed the write and outranks it, the write is repeated (`locks/overwrite`).
 
 use moim_commands::KeySet;
+use moim_core::object::{Object, Version};
 use moim_core::ring::Slot;
 
-use super::Receiver;
 use super::calls::Terms;
+use super::{Event, Receiver};
 use crate::admitted::{AdmittedRequest, LockState};
 use crate::api::{Failure, Intent, Outcome};
 use crate::coordinator::write::WriteOp;
 use crate::coordinator::{Coordinator, Job, Operation, Origin};
+use crate::locks::overwrite;
 use crate::message::Message;
 use crate::rule::WideRule;
+use crate::stored::StoredObject;
 use crate::turn::Turn;
+
+/// A plain write that is stored, and has met a lock.
+#[derive(Debug)]
+pub(crate) struct LockedWrite {
+    job: Job,
+    stored: StoredObject,
+    outcome: Outcome,
+    has_waited: bool,
+}
 
 impl Origin {
     fn is_plain(&self) -> bool {
@@ -37,7 +50,10 @@ impl WriteOp {
             && matches!(outcome, Outcome::Written { .. })
             && origin.is_plain();
         if waits {
-            Origin::Wide(Box::new(Receiver::Write(Job { origin, admitted: self.admitted.clone() })))
+            let (job, stored) =
+                (Job { origin, admitted: self.admitted.clone() }, self.stored.clone());
+            let write = LockedWrite { job, stored, outcome: outcome.clone(), has_waited: false };
+            Origin::Wide(Box::new(Receiver::Write(Box::new(write))))
         } else {
             origin
         }
@@ -78,21 +94,52 @@ impl Coordinator {
         self.begin_read(job, turn);
     }
 
-    pub(super) fn acknowledge_after_lock(
+    /// Continues a write that has met a lock. It waits for the lock, and then reads its key.
+    pub(super) fn advance_locked_write(
         &mut self,
-        Job { origin, admitted }: Job,
-        written: Outcome,
+        mut write: Box<LockedWrite>,
+        event: Event,
         turn: &mut Turn,
     ) {
-        if !turn.keeps_wide(WideRule::SetWaits) {
-            return self.finish(origin, written, turn);
-        }
         // The write's level decides how many owners must be reachable.
-        self.await_key(
-            &AdmittedRequest { r: admitted.w, ..admitted },
-            Receiver::Written(origin, written),
-            turn,
-        );
+        let first = &write.job.admitted;
+        let admitted = AdmittedRequest { r: first.w, is_use: false, ..restarted(first, turn) };
+        match event {
+            // Other failures would claim that nothing was written.
+            Event::Ended(Outcome::Failed(_)) => {
+                let failure = Failure::Timeout {
+                    node: turn.own(),
+                    waited_ms: first.waited_ms(turn.now.mono_ms),
+                };
+                self.finish(write.job.origin, Outcome::Failed(failure), turn);
+            }
+            Event::Ended(_) if write.has_waited => {
+                let origin = Origin::Wide(Box::new(Receiver::Write(write)));
+                self.begin_read(Job { origin, admitted }, turn);
+            }
+            Event::Ended(_) if turn.keeps_wide(WideRule::SetWaits) => {
+                write.has_waited = true;
+                self.await_key(&admitted, Receiver::Write(write), turn);
+            }
+            Event::Read(Some(current)) => self.repeat_if_hidden(*write, &current, turn),
+            _ => self.finish(write.job.origin, write.outcome, turn),
+        }
+    }
+
+    fn repeat_if_hidden(&mut self, write: LockedWrite, current: &StoredObject, turn: &mut Turn) {
+        let LockedWrite { job: Job { origin, admitted }, stored, outcome, .. } = write;
+        if let (Object::Lww(version), Some(base)) = (stored.whole(), current.header.base())
+            && overwrite::hides(base, version.stamp())
+            && turn.is_plausible(base.written)
+            && turn.keeps_wide(WideRule::SetAgain)
+        {
+            turn.clock.observe(base.written);
+            turn.stats.restamped += 1;
+            let job = Job { origin, admitted: restarted(&admitted, turn) };
+            let again = Object::Lww(Version { written: turn.stamp(), ..version });
+            return self.begin_write(job, StoredObject::new(again), None, turn);
+        }
+        self.finish(origin, outcome, turn);
     }
 
     /// Waits until a key is unlocked. That may take a recovery and a takeover, so the wait has two timeouts of its own.
@@ -115,12 +162,14 @@ impl Coordinator {
     }
 }
 
-/// The outcome of a stored write after its wait for a lock.
-pub(super) fn outcome_of_write(written: Outcome, waited: &Outcome, turn: &Turn) -> Outcome {
-    match waited {
-        Outcome::Failed(Failure::Timeout { .. }) => waited.clone(),
-        // Other failures would claim that nothing was written.
-        Outcome::Failed(_) => Outcome::Failed(Failure::Timeout { node: turn.own(), waited_ms: 0 }),
-        _ => written,
+/// Returns the same request with its whole timeout, as if it had just arrived.
+fn restarted(admitted: &AdmittedRequest, turn: &Turn) -> AdmittedRequest {
+    AdmittedRequest {
+        started_mono_ms: turn.now.mono_ms,
+        deadline_mono_ms: turn.now.mono_ms
+            + u64::from(admitted.waited_ms(admitted.deadline_mono_ms)),
+        begun: turn.clock.last(),
+        lock: LockState::Unseen,
+        ..admitted.clone()
     }
 }

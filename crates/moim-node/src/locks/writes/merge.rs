@@ -16,11 +16,20 @@ pub(super) fn counter_of(header: &Header) -> Option<Version> {
 impl KeyWrite {
     /// Whether the key still has the object that this write replaces, which proves that it lacks the write.
     pub(in crate::locks) fn is_missing_from(&self, keys: &Keys, current: Option<&Header>) -> bool {
-        self.changed && self.seen.is_some() && current.and_then(Seen::of) == self.seen && !keys.is_changed(&self.key)
+        self.changed
+            && self.seen.is_some()
+            && current.and_then(Seen::of) == self.seen
+            && !keys.is_changed(&self.key)
     }
 
     /// Writes the key of an available namespace, which now has the object `current`.
-    pub(in crate::locks) fn merge(&self, keys: &mut Keys, current: Option<&Header>, begun: Hlc, options: &Options) -> Result<(), Reply> {
+    pub(in crate::locks) fn merge(
+        &self,
+        keys: &mut Keys,
+        current: Option<&Header>,
+        begun: Hlc,
+        options: &Options,
+    ) -> Result<(), Reply> {
         let (now, ran) = (current.and_then(Seen::of), self.time(begun));
         let is_edited = keys.is_changed(&self.key);
         if (now == self.seen && !is_edited) || !options.keeps_wide(WideRule::Merge) {
@@ -52,29 +61,47 @@ impl KeyWrite {
     }
 
     /// Combines the write with other revisions of the same value. If they cannot be combined, the last one wins.
-    fn merge_revision(&self, keys: &mut Keys, current: Option<&Header>, diverged: Diverged, is_last: bool) -> Result<(), Reply> {
+    fn merge_revision(
+        &self,
+        keys: &mut Keys,
+        current: Option<&Header>,
+        diverged: Diverged,
+        is_last: bool,
+    ) -> Result<(), Reply> {
         let continues = matches!(self.change, Change::Collection(_, false));
-        let held = keys.stored_value(&self.key, if continues { 0 } else { diverged.ran.millis() })?;
+        let held =
+            keys.stored_value(&self.key, if continues { 0 } else { diverged.ran.millis() })?;
         if let Some((value, increments)) = self.merged_string(&held, current, is_last) {
             self.store(keys, NewValue::String(value), Some(increments));
             return Ok(());
         }
         match (&self.change, held) {
             (Change::Collection(..), Held::Value(_)) if !is_last => {}
-            (Change::Collection(patch, _), held) => return self.store_patched(keys, held, patch, Some(diverged)),
-            (Change::Delete, Held::Collection(mut contents)) if !is_last && contents.kind() <= Kind::List && !contents.is_paged() => {
+            (Change::Collection(patch, _), held) => {
+                return self.store_patched(keys, held, patch, Some(diverged));
+            }
+            (Change::Delete, Held::Collection(mut contents))
+                if !is_last && contents.kind() <= Kind::List && !contents.is_paged() =>
+            {
                 contents.remove_written_until(diverged.read);
                 self.store(keys, NewValue::Collection(contents), None);
             }
             _ if !is_last => {}
             (Change::Delete, _) => self.store(keys, NewValue::Deleted, None),
-            (Change::String(value, _), _) => self.store(keys, NewValue::String(value.clone()), None),
+            (Change::String(value, _), _) => {
+                self.store(keys, NewValue::String(value.clone()), None)
+            }
         }
         Ok(())
     }
 
     /// Returns the string that has both the changes in `held` and those of this write, if there is one.
-    fn merged_string(&self, held: &Held, current: Option<&Header>, is_last: bool) -> Option<(Value, Increments)> {
+    fn merged_string(
+        &self,
+        held: &Held,
+        current: Option<&Header>,
+        is_last: bool,
+    ) -> Option<(Value, Increments)> {
         if let (Some((taken, created_ms)), Held::Value(held)) = (self.taken, held) {
             // If the counter has started again, another command has taken the same count.
             let is_same = current.and_then(counter_of)?.created_ms == created_ms;

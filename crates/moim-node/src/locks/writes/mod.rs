@@ -42,7 +42,12 @@ struct Seen {
 impl Seen {
     fn of(header: &Header) -> Option<Self> {
         let expires_ms = header.version_headers().next().map_or(0, |it| it.expires_ms);
-Some(Self { digest: header.digest(), base: header.base()?, written: header.written(), expires_ms })
+        Some(Self {
+            digest: header.digest(),
+            base: header.base()?,
+            written: header.written(),
+            expires_ms,
+        })
     }
 }
 
@@ -70,9 +75,11 @@ impl KeyWrite {
                 Change::Collection(contents.to_patch(), contents.is_new())
             }
         };
-        let resets = change == Change::Delete || matches!(&change, Change::String(it, None) if it.bytes == "0");
+        let resets = change == Change::Delete
+            || matches!(&change, Change::String(it, None) if it.bytes == "0");
         let counter = read.filter(|_| resets && !independent).and_then(merge::counter_of);
-        let taken = counter.and_then(|it| Some((Increments::subtracting(it.value()?)?, it.created_ms)));
+        let taken =
+            counter.and_then(|it| Some((Increments::subtracting(it.value()?)?, it.created_ms)));
         Self { key, change, independent, changed, author, seen: read.and_then(Seen::of), taken }
     }
 
@@ -94,7 +101,9 @@ impl KeyWrite {
     pub(super) fn apply(&self, keys: &mut Keys) -> Result<(), Reply> {
         match &self.change {
             Change::Delete => self.store(keys, NewValue::Deleted, None),
-            Change::String(value, increments) => self.store(keys, NewValue::String(value.clone()), *increments),
+            Change::String(value, increments) => {
+                self.store(keys, NewValue::String(value.clone()), *increments)
+            }
             Change::Collection(patch, is_new) => {
                 // The key may have expired since the programs ran, and they may have moved its deadline.
                 let held = if *is_new { Held::Missing } else { keys.stored_value(&self.key, 0)? };
@@ -104,9 +113,16 @@ impl KeyWrite {
         Ok(())
     }
 
-    fn store_patched(&self, keys: &mut Keys, held: Held, patch: &Bytes, diverged: Option<Diverged>) -> Result<(), Reply> {
+    fn store_patched(
+        &self,
+        keys: &mut Keys,
+        held: Held,
+        patch: &Bytes,
+        diverged: Option<Diverged>,
+    ) -> Result<(), Reply> {
         let base = if let Held::Collection(contents) = held { Some(contents) } else { None };
-        let contents = Contents::patched(base, patch, diverged).map_err(|error| keys.refuse_with(format!("ERR {error}")))?;
+        let contents = Contents::patched(base, patch, diverged)
+            .map_err(|error| keys.refuse_with(format!("ERR {error}")))?;
         self.store(keys, NewValue::Collection(contents), None);
         Ok(())
     }
@@ -165,11 +181,12 @@ impl KeyWrite {
                 digest: reader.u128("digest")?,
                 base: stamp(reader)?,
                 written: time(reader)?,
-expires_ms: reader.varint("deadline")?,
+                expires_ms: reader.varint("deadline")?,
             })
         })?;
-let taken = option(reader, |it| Ok((Increments::decode(it)?, it.varint("creation time")?)))?;
-Ok(Self { key, change, independent, changed, author, seen, taken })
+        let taken =
+            option(reader, |it| Ok((Increments::decode(it)?, it.varint("creation time")?)))?;
+        Ok(Self { key, change, independent, changed, author, seen, taken })
     }
 }
 
