@@ -193,6 +193,8 @@ rules! {
     WaitDie "wide-wait-die",
     /// Requests that have waited for a key run before it is locked again.
     Turns "wide-turns",
+    /// Younger steps do not lock the other keys of a waiting request.
+    Claims "wide-claims",
     /// Competing requests go to one executor.
     Delegate "wide-delegate",
     /// A delegated request stores its outcome in a receipt.

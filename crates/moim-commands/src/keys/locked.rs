@@ -105,6 +105,11 @@ impl Keys {
         self.refuse_with("ERR a key is locked")
     }
 
+    /// The keys that the last run had used when it met a lock, including the locked one.
+    pub fn needed_keys(&self) -> &KeySet {
+        &self.run.needed
+    }
+
     /// Whether the last run was refused because it must wait for a lock.
     pub fn has_met_lock(&self) -> bool {
         self.run.has_met_lock
@@ -116,6 +121,9 @@ impl Keys {
             return Err(self.refuse_with(
                 "ERR the name of this key is reserved; nothing was changed. Use another name",
             ));
+        }
+        if !self.locked.is_empty() && self.run.needed.hashes.len() <= LISTED_KEYS_MAX {
+            self.run.needed.hashes.insert(fingerprint(key));
         }
         if self.is_locked(key) { Err(self.wait_for_lock()) } else { Ok(()) }
     }

@@ -148,6 +148,8 @@ struct Run {
     allows_oom: bool,
     may_span: bool,
     has_met_lock: bool,
+    /// The keys that the run has used while its slot had locks.
+    needed: KeySet,
 }
 
 /// Methods for the caller that loads the keys and stores the edits.

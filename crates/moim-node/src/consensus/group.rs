@@ -47,6 +47,8 @@ pub(super) struct Group {
     pub(super) queue: VecDeque<Waiter>,
     /// The requests that wait for the locks of wide steps.
     pub(super) parked: Vec<Waiter>,
+    /// The keys that they need.
+    pub(super) claimed: moim_commands::KeySet,
     pub(super) wants: Wants,
     pub(super) loads: Loads,
     /// The reads with a token that wait for the disk.
@@ -84,6 +86,7 @@ impl Group {
             round: 0,
             queue: VecDeque::new(),
             parked: Vec::new(),
+            claimed: moim_commands::KeySet::default(),
             wants: Wants::default(),
             loads: Loads::default(),
             local: None,

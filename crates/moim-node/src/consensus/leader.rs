@@ -96,7 +96,9 @@ impl Group {
             }
             let Some(lead) = &mut self.lead else { return self.prepare(0, cx) };
             let mut batch = Batch::new(self.place, self.hard.applied, cx);
-            batch.locks.has_parked = !self.parked.is_empty();
+            if !self.parked.is_empty() {
+                (batch.locks.has_parked, batch.locks.claimed) = (true, self.claimed.clone());
+            }
             batch.take(&mut self.queue, cx);
             batch.serve(std::mem::take(&mut self.wants), &lead.voters, cx);
             (lead.phase, lead.since_mono_ms) =

@@ -25,7 +25,7 @@ use moim_core::NodeId;
 
 pub(crate) use self::index::LockIndex;
 pub(crate) use self::request::{
-    KeyValue, LockReply, LockRequest, Values, Verb, access_of, turn_of,
+    KeyValue, LockReply, LockRequest, Values, Verb, access_of, claim_of, turn_of,
 };
 pub(crate) use self::run::Host;
 pub(crate) use self::table::{Lock, State, Table, hidden_edit, key_with_id, table_key};

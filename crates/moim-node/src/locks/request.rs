@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes};
 use moim_commands::program::{Access, Code, ProgramResult};
-use moim_commands::{KeySet, OwnedArguments};
+use moim_commands::{KeySet, Keys, OwnedArguments};
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Put, Reader};
@@ -35,7 +35,7 @@ pub(crate) struct LockRequest {
 pub(crate) enum Verb {
     /// Locks keys. Only the step's first request to a slot may create its entry.
     Lock { is_first: bool },
-    /// Waits until keys are not locked.
+    /// Waits until no step of this age or older holds the keys.
     Wait,
     /// Reads the program's keys in a consistent namespace, and looks for their deletions after `since`.
     Read { since: Option<Hlc> },
@@ -67,6 +67,19 @@ pub(crate) fn access_of(code: &Code) -> Option<Access> {
 pub(crate) fn turn_of(programs: &[Program]) -> Option<u64> {
     let request = LockRequest::of(programs.first()?)?;
     matches!(request.verb, Verb::Lock { .. }).then_some(request.lock.age_ms)
+}
+
+/// Returns the keys that a program needs all at once, after its run on `keys` has met a lock.
+pub(crate) fn claim_of(program: &Program, keys: &Keys) -> KeySet {
+    match LockRequest::of(program) {
+        Some(LockRequest { lock, verb: Verb::Lock { .. } }) => lock.keys,
+        Some(_) => KeySet::default(),
+        None => {
+            let mut claim = KeySet::of(&program.keys);
+            claim.add(keys.needed_keys());
+            claim
+        }
+    }
 }
 
 impl LockRequest {

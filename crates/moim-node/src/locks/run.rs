@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use moim_commands::program::ProgramResult;
-use moim_commands::{Held, Keys, NewValue, Reply, Value};
+use moim_commands::{Held, KeySet, Keys, NewValue, Reply, Value};
 use moim_core::object::Header;
 
 use super::{Lock, LockReply, LockRequest, SlotWrites, State, Table, Verb, hidden_edit, table};
@@ -20,6 +20,8 @@ pub(crate) struct Host<'a> {
     pub(crate) lacks_majority: bool,
     /// Whether keys have just been unlocked for requests that were waiting.
     pub(crate) has_earlier_waiters: bool,
+    /// The keys that waiting requests need.
+    pub(crate) claimed: &'a KeySet,
     pub(crate) is_first_owner: bool,
     /// A consistent namespace needs no headers, because nothing can change its locked keys.
     pub(crate) headers: Option<Headers<'a>>,
@@ -43,9 +45,9 @@ impl LockRequest {
         let keeps = |rule| host.options.keeps_wide(rule);
         match &self.verb {
             Verb::Wait
-                if table
-                    .blocking(host.lacks_majority)
-                    .any(|it| it.keys.intersects(&self.lock.keys)) =>
+                if table.blocking(host.lacks_majority).any(|it| {
+                    it.age_ms <= self.lock.age_ms && it.keys.intersects(&self.lock.keys)
+                }) =>
             {
                 return Err(keys.wait_for_lock());
             }
@@ -124,8 +126,16 @@ impl LockRequest {
         let mut lock = held.cloned().unwrap_or_else(|| self.lock.in_state(State::Held));
         lock.keys.add(&self.lock.keys);
         let age = |it: &&Lock| (it.age_ms, it.id);
+        // A request that needs several keys would starve if new steps could lock them in turn.
+        let yields = held.is_none()
+            && host.claimed.intersects(&lock.keys)
+            && host.options.keeps_wide(WideRule::Claims);
+        let conflicts = |it: &&Lock| {
+            it.keys.intersects(&lock.keys)
+                || (yields && age(it) < age(&&lock) && it.keys.intersects(host.claimed))
+        };
         let others = table.blocking(host.lacks_majority).filter(|it| it.id != lock.id);
-        match others.filter(|it| it.keys.intersects(&lock.keys)).min_by_key(age) {
+        match others.filter(conflicts).min_by_key(age) {
             Some(holder)
                 if age(&holder) < age(&&lock) && host.options.keeps_wide(WideRule::WaitDie) =>
             {

@@ -78,6 +78,7 @@ impl Runner {
         context: (&mut Wanted, NodeId, &Options),
     ) -> Run {
         if matches!(work, Work::Program(it) if it.watched_keys().any(|key| keys.is_locked(key))) {
+            keys.begin(self.now_ms);
             return Run::Locked;
         }
         let run = |keys: &mut Keys| match work {

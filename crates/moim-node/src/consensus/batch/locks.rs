@@ -21,7 +21,7 @@ use crate::consensus::shared::Context;
 use crate::consistent::STAMP_STEP;
 use crate::group::Answer;
 use crate::locks::{self, Host, KeyValue, LockRequest, Table, Values};
-use crate::program::runner::{Edits, Run, Runner};
+use crate::program::runner::{Edits, Run, Runner, Work};
 use crate::rule::WideRule;
 use crate::turn::Turn;
 
@@ -37,8 +37,20 @@ pub(in crate::consensus) struct BatchLocks {
     pub(super) is_met: bool,
     /// Whether an earlier batch has parked a request.
     pub(in crate::consensus) has_parked: bool,
+    /// The keys that the parked requests need.
+    pub(in crate::consensus) claimed: KeySet,
     has_released: bool,
     pub(super) parked: Vec<Waiter>,
+}
+
+impl BatchLocks {
+    /// Records that the current request has met a lock in its run on `keys`.
+    pub(super) fn note_met(&mut self, work: Work<'_>, keys: &Keys) {
+        self.is_met = true;
+        if let Work::Program(program) = work {
+            self.claimed.add(&locks::claim_of(program, keys));
+        }
+    }
 }
 
 impl Batch {
@@ -83,6 +95,7 @@ impl Batch {
             table,
             lacks_majority: false,
             has_earlier_waiters: self.locks.has_released && has_waiters,
+            claimed: &self.locks.claimed,
             is_first_owner: true,
             headers: None,
             own: turn.own(),
@@ -168,6 +181,7 @@ impl Group {
     /// Takes the requests that a batch has parked. All parked requests run again if it has unlocked keys.
     pub(in crate::consensus) fn take_parked(&mut self, batch: &mut Batch, cx: &mut Context<'_>) {
         self.parked.append(&mut batch.locks.parked);
+        self.claimed = std::mem::take(&mut batch.locks.claimed);
         if batch.locks.has_released {
             self.unpark(cx);
         } else if !self.parked.is_empty() {
@@ -184,6 +198,7 @@ impl Group {
     }
 
     fn unpark(&mut self, cx: &mut Context<'_>) {
+        self.claimed = KeySet::default();
         self.parked.sort_by_cached_key(|waiter| locks::turn_of(waiter.action()?.programs()));
         while let Some(waiter) = self.parked.pop() {
             if self.lead.is_some() {

@@ -429,7 +429,7 @@ impl Batch {
             }
             match self.run_once(work, &mut keys, (&scope.request.key, round), scripts, cx) {
                 Run::Locked => {
-                    self.locks.is_met = true;
+                    self.locks.note_met(work, &keys);
                     return None;
                 }
                 // The executor of a wide step has checked the room for its writes.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use moim_commands::Keys;
+use moim_commands::{KeySet, Keys};
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 
@@ -27,12 +27,28 @@ pub(super) struct StepLocks {
     /// Whether the step has a request that is not a lock request.
     pub(super) has_commands: bool,
     /// Whether a request of the slot is parked.
-    pub(super) has_parked: bool,
+    has_parked: bool,
+    /// The keys that the parked requests need.
+    claimed: KeySet,
     has_released: bool,
     /// The keys that wide steps have overwritten, each with the time at which that write ranks.
     pub(super) overwritten: BTreeMap<Bytes, Hlc>,
     /// The keys for which wide steps have asked for wake-ups.
     pub(super) awaited: Vec<(Bytes, NodeId)>,
+}
+
+/// The requests of one slot that wait for locks, and the keys that they need.
+#[derive(Debug, Default)]
+pub(super) struct Parked {
+    pub(super) waiters: Vec<Waiter>,
+    claimed: KeySet,
+}
+
+impl StepLocks {
+    pub(super) fn note_parked(&mut self, parked: &Parked) {
+        self.has_parked = true;
+        self.claimed.add(&parked.claimed);
+    }
 }
 
 impl Step {
@@ -70,6 +86,7 @@ impl Step {
             table: &waiter.admitted.target.shared_key(),
             lacks_majority: self.lacks_majority(turn),
             has_earlier_waiters: self.locks.has_released && self.locks.has_parked,
+            claimed: &self.locks.claimed,
             is_first_owner: turn.placement.is_first_of(self.admitted.target.partition),
             headers: Some(&|key| self.parts[*self.positions.get(key)?].held.as_ref()),
             own: turn.own(),
@@ -98,12 +115,20 @@ impl Step {
     }
 }
 
-impl Updates {
+impl Coordinator {
+    /// Sets a request aside whose last run has met a lock.
     pub(super) fn park(&mut self, step: &mut Step, waiter: Waiter) {
+        let claim =
+            waiter.programs().first().map(|it| locks::claim_of(it, &step.keys)).unwrap_or_default();
         step.locks.has_parked = true;
-        self.parked.entry(step.queue).or_default().push(waiter);
+        step.locks.claimed.add(&claim);
+        let parked = self.updates.parked.entry(step.queue).or_default();
+        parked.claimed.add(&claim);
+        parked.waiters.push(waiter);
     }
+}
 
+impl Updates {
     /// Lets the parked requests of a slot run again if a step that has ended may have unlocked their keys.
     pub(super) fn unpark_after(&mut self, step: &Step, turn: &Turn) {
         if step.locks.has_released {
@@ -125,10 +150,10 @@ impl Updates {
 
     fn unpark(&mut self, id: QueueId, turn: &Turn) {
         let Some(mut parked) = self.parked.remove(&id) else { return };
-        parked.sort_by_cached_key(|waiter| locks::turn_of(waiter.programs()));
+        parked.waiters.sort_by_cached_key(|waiter| locks::turn_of(waiter.programs()));
         let queue = self.queues.entry(id).or_default();
-        queue.step.iter_mut().for_each(|step| step.locks.has_parked = true);
-        for mut waiter in parked.into_iter().rev() {
+        queue.step.iter_mut().for_each(|step| step.locks.note_parked(&parked));
+        for mut waiter in parked.waiters.into_iter().rev() {
             Coordinator::follow_ring(&mut waiter.admitted, turn);
             queue.waiting.push_front(waiter);
         }

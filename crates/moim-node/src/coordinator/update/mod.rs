@@ -181,7 +181,7 @@ pub(crate) struct Updates {
     events: VecDeque<(StepPart, Event)>,
     last_step: u32,
     /// The requests that wait for the locks of wide steps.
-    parked: BTreeMap<QueueId, Vec<Waiter>>,
+    parked: BTreeMap<QueueId, locks::Parked>,
     /// The steps that wait for their groups.
     proposed: BTreeMap<OpId, StepPart>,
     /// Queues whose steps wait for a new budget.
@@ -246,7 +246,10 @@ impl Updates {
 
     /// Whether any slot whose owners match `is_such` has a waiting or running request.
     fn has_any(&self, is_such: impl Fn(&[NodeId]) -> bool) -> bool {
-        self.parked.values().flatten().any(|waiter| is_such(&waiter.admitted.owners))
+        self.parked
+            .values()
+            .flat_map(|it| &it.waiters)
+            .any(|waiter| is_such(&waiter.admitted.owners))
             || self.queues.values().any(|queue| {
                 let step = queue.step.as_ref().or_else(|| Some(&queue.aside.first()?.step));
                 let running = step.map(|step| &step.admitted);

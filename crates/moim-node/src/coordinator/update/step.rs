@@ -683,7 +683,9 @@ impl Coordinator {
         scripts: &mut dyn ScriptEngine,
         turn: &mut Turn,
     ) -> Option<Stop> {
-        step.locks.has_parked |= self.updates.parked.contains_key(&step.queue);
+        if let Some(parked) = self.updates.parked.get(&step.queue) {
+            step.locks.note_parked(parked);
+        }
         step.show_locks(turn);
         step.pass_deadlines(turn);
         while let Some(mut waiter) = step.pending.pop_front() {
@@ -710,7 +712,7 @@ impl Coordinator {
                 self.updates.wake_ups.note((node, step.queue.0), program, outcome, turn);
             }
             if waiter.results.is_empty() && stop.is_none() {
-                self.updates.park(step, waiter);
+                self.park(step, waiter);
             } else if waiter.results.is_empty() || matches!(stop, Some(Stop::Read)) {
                 step.pending.push_front(waiter);
             } else if step.keys.has_edits() {

@@ -119,17 +119,18 @@ impl Coordinator {
         );
     }
 
-    /// Tells `receiver` when none of these keys is locked.
+    /// Tells `receiver` when no step that began at or before `age_ms` holds any of these keys.
     pub(super) fn await_unlocked(
         &mut self,
         terms: Terms,
         slot: Slot,
         keys: KeySet,
+        age_ms: u64,
         receiver: Receiver,
         turn: &mut Turn,
     ) {
         let id = RequestKey { origin: (turn.own(), turn.run), number: 0 };
-        let lock = Lock { id, home: slot, age_ms: 0, is_merging: true, state: State::Held, keys };
+        let lock = Lock { id, home: slot, age_ms, is_merging: true, state: State::Held, keys };
         let request = LockRequest { lock, verb: Verb::Wait };
         self.send_lock_request(
             terms,

@@ -156,6 +156,7 @@ impl Coordinator {
             terms,
             Slot::of_key(target.key()),
             KeySet::of(&[target.shared_key()]),
+            u64::MAX,
             receiver,
             turn,
         );

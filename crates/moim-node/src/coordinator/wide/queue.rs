@@ -311,6 +311,7 @@ impl Coordinator {
                     Terms { timeout_ms, ..work.terms(turn) },
                     slot,
                     keys,
+                    work.age_ms,
                     Receiver::Work(work),
                     turn,
                 );
