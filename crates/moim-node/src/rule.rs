@@ -195,6 +195,8 @@ rules! {
     Turns "wide-turns",
     /// Younger steps do not lock the other keys of a waiting request.
     Claims "wide-claims",
+    /// A request does not time out while it waits for steps that are working.
+    Patience "wide-patience",
     /// Competing requests go to one executor.
     Delegate "wide-delegate",
     /// A delegated request stores its outcome in a receipt.

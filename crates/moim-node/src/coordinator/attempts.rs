@@ -331,6 +331,14 @@ impl Coordinator {
                 }
                 return self.send_attempt(op, turn);
             }
+            Answer::Locked => {
+                let waited_ms = op.job.admitted.waited_ms(turn.now.mono_ms);
+                op.failure =
+                    op.sent.take().map(|it| Failure::Timeout { node: it.owner, waited_ms });
+                op.job.admitted.wait_longer(&op.request, turn);
+                op.declined.clear();
+                return self.send_attempt(op, turn);
+            }
             Answer::Unknown => op.doubt(),
             Answer::Again => op.sent = None,
         }

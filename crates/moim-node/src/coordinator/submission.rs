@@ -279,6 +279,12 @@ impl Coordinator {
                     op.asked.pop();
                 }
             }
+            Answer::Locked => {
+                if let Some(request) = &op.submission.request {
+                    op.job.admitted.wait_longer(request, turn);
+                }
+                op.asked.pop();
+            }
             Answer::Gap => {
                 // Another owner may have a longer log.
                 (op.has_gap, op.submission.route) = (true, Route::Local(Hlc::ZERO));

@@ -79,6 +79,7 @@ impl Fence {
         let lead = group.lead.as_mut().filter(|lead| lead.ballot() == ticket.ballot);
         let Some(pending) = lead.and_then(|lead| lead.pending.remove(&ticket.id)) else { return };
         let answer = match outcome {
+            _ if ticket.needs_more_time => Answer::Locked,
             Outcome::Failed(failure) if !ticket.has_run && pending.is_proposed => {
                 Answer::Failed(failure)
             }
@@ -226,6 +227,7 @@ impl Group {
         // The rest of the grace is for storing the step and for the answer.
         let overtime_ms =
             if request.has_grace() { turn.options.request_timeout_ms / 4 * 3 } else { 0 };
+        let is_patient = request.is_patient(turn) && !checks_expiry;
         request.timeout_ms = Some(left_ms.saturating_add(turn.queued_ms));
         let (place, ballot, is_retry) = (self.place, lead.ballot(), attempt.doubt.is_some());
         let ticket = Ticket {
@@ -237,6 +239,8 @@ impl Group {
             may_pass_on,
             overtime_ms,
             has_run: false,
+            is_patient,
+            needs_more_time: false,
         };
         turn.queue_fence(FenceTask::Run(Admitted { ticket, request, pair_bytes_max }));
     }

@@ -142,6 +142,8 @@ pub enum Answer {
     NoMajority(Failure),
     /// Like [`Self::NoMajority`], and the owner has voted for an entry that may be unfinished.
     Unsettled(Failure),
+    /// Like [`Self::Again`]. The request needs more time, because a wide step has locked one of its keys.
+    Locked,
 }
 
 /// Identifies a round of a leader. Later rounds compare as greater.

@@ -51,6 +51,9 @@ pub(crate) struct Ticket {
     pub(crate) overtime_ms: u32,
     /// Whether the outcome is the request's own result, as opposed to the failure of its step.
     pub(crate) has_run: bool,
+    /// Whether the client's node would give the request more time to wait for a lock, and whether it needs that.
+    pub(crate) is_patient: bool,
+    pub(crate) needs_more_time: bool,
 }
 
 impl Request {

@@ -102,6 +102,8 @@ pub enum Answer {
     Unknown,
     /// This owner's log does not reach back to the position of a watch.
     Gap,
+    /// Like [`Self::Refused`]. The request needs more time here, because a wide step has locked one of its keys.
+    Locked,
 }
 
 /// The result of a request that has run.

@@ -3,7 +3,7 @@
 //! The index is only a hint: a request that finds a lock here reads the table in a step. Each table is copied to a meta
 //! key in the batch that writes it, so the index is complete when the node starts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use moim_core::NamespaceId;
@@ -17,9 +17,14 @@ use moim_storage::{Family, Write};
 use super::{Lock, Table, table_key};
 use crate::keyspace::{self, META_FENCE_LOCKS};
 
-/// The tables that are not empty.
+/// See the module's documentation.
 #[derive(Debug, Default)]
-pub(crate) struct LockIndex(BTreeMap<(NamespaceId, Slot), (Place, Table)>);
+pub(crate) struct LockIndex {
+    /// The tables that are not empty.
+    tables: BTreeMap<(NamespaceId, Slot), (Place, Table)>,
+    /// The slots with a lock that has had no executor for a whole timeout, and whose outcome is still unknown.
+    pub(crate) stuck: BTreeSet<(NamespaceId, Slot)>,
+}
 
 impl LockIndex {
     /// Takes the copies of the tables out of the meta keys that a starting node has read.
@@ -31,22 +36,24 @@ impl LockIndex {
             let table = Table(std::iter::from_fn(|| Lock::take(&mut reader).ok()).collect());
             Some(((place.namespace, Slot::of_key(name)), (place, table)))
         };
-        Self(copies.filter_map(decode).collect())
+        Self { tables: copies.filter_map(decode).collect(), stuck: BTreeSet::new() }
     }
 
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.tables.is_empty()
     }
 
     pub(crate) fn tables(&self) -> impl Iterator<Item = (Place, Slot, &Table)> {
-        self.0.iter().map(|(&(_, slot), (place, table))| (*place, slot, table))
+        self.tables.iter().map(|(&(_, slot), (place, table))| (*place, slot, table))
     }
 
     /// Whether any key of the slot is locked.
     #[inline]
     pub(crate) fn has_locks(&self, namespace: NamespaceId, slot: Slot) -> bool {
-        self.0.get(&(namespace, slot)).is_some_and(|(_, it)| it.blocking(false).next().is_some())
+        self.tables
+            .get(&(namespace, slot))
+            .is_some_and(|(_, it)| it.blocking(false).next().is_some())
     }
 
     /// Whether a client's key is locked.
@@ -56,7 +63,7 @@ impl LockIndex {
             |(_, it): &(Place, Table)| it.blocking(false).any(|it| it.keys.contains(key));
         !self.is_empty()
             && !is_hidden(key)
-            && self.0.get(&(namespace, Slot::of_key(key))).is_some_and(locks_key)
+            && self.tables.get(&(namespace, Slot::of_key(key))).is_some_and(locks_key)
     }
 
     /// Records the state of a table. Returns the write of its copy, if that has changed.
@@ -65,18 +72,18 @@ impl LockIndex {
         let (id, table) = ((place.namespace, Slot::of_key(name)), Table::of_header(header));
         let (family, key) = (Family::Meta, copy_key(place, id.1));
         if table.0.is_empty() {
-            return self.0.remove(&id).map(|_| Write::Delete { family, key });
+            return self.tables.remove(&id).map(|_| Write::Delete { family, key });
         }
         let mut value = Vec::new();
         table.0.iter().for_each(|lock| lock.put(&mut value));
-        let is_changed = self.0.get(&id).is_none_or(|(_, known)| *known != table);
-        self.0.insert(id, (place, table));
+        let is_changed = self.tables.get(&id).is_none_or(|(_, known)| *known != table);
+        self.tables.insert(id, (place, table));
         is_changed.then(|| Write::Put { family, key, value: value.into() })
     }
 
     /// Removes the tables whose data is dropped. Returns the deletions of their copies.
     pub(crate) fn drop_places(&mut self, is_dropped: impl Fn(Place) -> bool) -> Vec<Write> {
-        let dropped = self.0.extract_if(.., |_, (place, _)| is_dropped(*place));
+        let dropped = self.tables.extract_if(.., |_, (place, _)| is_dropped(*place));
         dropped
             .map(|((_, slot), (place, _))| Write::Delete {
                 family: Family::Meta,

@@ -48,8 +48,8 @@ pub enum WideMessage {
     Probed(RequestKey, bool),
     /// Asks the receiver to be the executor of a request.
     Delegate(OpId, Box<Delegation>),
-    /// Asks for [`Self::Unknown`] if the receiver is not working on that request.
-    Poll(OpId),
+    /// Asks for [`Self::Unknown`] if the receiver is not working on that request. It has the request's current deadline.
+    Poll(OpId, ClockReading),
     /// The request has run.
     Done(OpId, Box<Outcome>),
     /// The sender has not run the request and never will. It may name a better executor.

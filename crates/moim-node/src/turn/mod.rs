@@ -36,6 +36,7 @@ mod lease_gate;
 mod limits;
 mod locks;
 mod paging;
+pub(crate) mod patience;
 mod peer_clocks;
 mod prefetch;
 mod pulses;

@@ -91,6 +91,7 @@ fn answers(outcomes: Vec<Outcome>) -> impl Iterator<Item = Answer> {
         Answer::Restamp(time()),
         Answer::Unknown,
         Answer::Gap,
+        Answer::Locked,
     ])
 }
 

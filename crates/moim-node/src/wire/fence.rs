@@ -178,6 +178,7 @@ fn put_answer(out: &mut Vec<u8>, answer: &Answer) {
         Answer::Declined(failure) => (4, failure),
         Answer::NoMajority(failure) => (5, failure),
         Answer::Unsettled(failure) => (6, failure),
+        Answer::Locked => return out.put_u8(7),
     };
     out.put_u8(tag);
     outcome::put_failure(out, failure);
@@ -192,6 +193,7 @@ fn answer(reader: &mut Reader) -> Result<Answer, DecodeError> {
         4 => Answer::Declined(outcome::failure(reader)?),
         5 => Answer::NoMajority(outcome::failure(reader)?),
         6 => Answer::Unsettled(outcome::failure(reader)?),
+        7 => Answer::Locked,
         _ => return Err(DecodeError::Invalid("answer")),
     })
 }

@@ -62,6 +62,7 @@ fn call_bodies(place: Place) -> impl Iterator<Item = CallBody> {
         Answer::Declined(failure.clone()),
         Answer::NoMajority(failure.clone()),
         Answer::Unsettled(failure),
+        Answer::Locked,
     ];
     let others =
         [CallBody::Attempt(Box::new(attempt)), CallBody::Poll(place, ID), CallBody::Undeliverable];

@@ -137,6 +137,7 @@ pub(super) fn put_answer(out: &mut Vec<u8>, answer: &Answer) {
         }
         Answer::Unknown => out.put_u8(4),
         Answer::Gap => out.put_u8(5),
+        Answer::Locked => out.put_u8(6),
     }
 }
 
@@ -148,6 +149,7 @@ pub(super) fn answer(reader: &mut Reader) -> Result<Answer, DecodeError> {
         3 => Answer::Restamp(stamp(reader)?),
         4 => Answer::Unknown,
         5 => Answer::Gap,
+        6 => Answer::Locked,
         _ => return Err(DecodeError::Invalid("answer")),
     })
 }

@@ -41,7 +41,10 @@ pub(super) fn put(out: &mut Vec<u8>, message: &WideMessage) {
             fence::put_clock(out, it.deadline);
             request::put(out, &it.request);
         }
-        WideMessage::Poll(op) => put_head(out, 4, op),
+        WideMessage::Poll(op, deadline) => {
+            put_head(out, 4, op);
+            fence::put_clock(out, *deadline);
+        }
         WideMessage::Done(op, outcome) => {
             put_head(out, 5, op);
             out.put_length_prefixed(&encode_outcome(outcome));
@@ -72,7 +75,7 @@ pub(super) fn take(reader: &mut Reader) -> Result<WideMessage, DecodeError> {
         1 => WideMessage::Probe(RequestKey::take(reader)?),
         2 => WideMessage::Probed(RequestKey::take(reader)?, flag(reader)?),
         3 => WideMessage::Delegate(op(reader)?, Box::new(delegation(reader)?)),
-        4 => WideMessage::Poll(op(reader)?),
+        4 => WideMessage::Poll(op(reader)?, fence::clock(reader)?),
         5 => WideMessage::Done(op(reader)?, Box::new(decode_outcome(reader.slice("outcome")?)?)),
         6 => WideMessage::Declined(op(reader)?, option(reader, |it| it.u64("node").map(NodeId))?),
         7 => WideMessage::Unknown(op(reader)?),

@@ -12,6 +12,7 @@ use moim_commands::program::{ProgramResult, ScriptEngine};
 use moim_commands::{Edit, Keys, NewValue, Refusal, Rules, Value};
 use moim_core::object::stream::IdLane;
 use moim_core::object::{Context as VersionContext, Draft, Header, Object};
+use moim_core::ring::Slot;
 
 use super::Batch;
 use crate::api::{Action, Expiry, Failure, NotReady, Outcome, Request};
@@ -107,8 +108,16 @@ impl Batch {
     /// Sets a request aside that has met a lock. A read with a token goes to the leader.
     fn park(&mut self, waiter: Waiter, turn: &mut Turn) {
         (self.rounds, self.wanted) = (0, Wanted::default());
+        let waited_ms =
+            waiter.submission.budget_ms.saturating_sub(turn.budget_ms(waiter.asker.until_mono_ms));
+        let needs_more_time = |it: &Request| {
+            it.is_patient(turn)
+                && turn.needs_more_time(it.namespace, Slot::of_key(&it.key), waited_ms)
+        };
         if self.is_local {
             waiter.refuse(Answer::Refused, turn);
+        } else if waiter.submission.request.as_deref().is_some_and(needs_more_time) {
+            waiter.refuse(Answer::Locked, turn);
         } else {
             self.locks.parked.push(waiter);
         }

@@ -13,7 +13,8 @@ use moim_core::clock::Hlc;
 use super::step::{Step, Waiter};
 use super::{QueueId, Updates, wake};
 use crate::admitted::AdmittedRequest;
-use crate::coordinator::Coordinator;
+use crate::api::{Failure, Outcome};
+use crate::coordinator::{Coordinator, Origin};
 use crate::locks::{self, Host, LockRequest, Table};
 use crate::program::runner::{Edits, Run, Runner};
 use crate::rule::WideRule;
@@ -117,11 +118,20 @@ impl Step {
 
 impl Coordinator {
     /// Sets a request aside whose last run has met a lock.
-    pub(super) fn park(&mut self, step: &mut Step, waiter: Waiter) {
+    pub(super) fn park(&mut self, step: &mut Step, mut waiter: Waiter, turn: &mut Turn) {
         let claim =
             waiter.programs().first().map(|it| locks::claim_of(it, &step.keys)).unwrap_or_default();
         step.locks.has_parked = true;
         step.locks.claimed.add(&claim);
+        let waited_ms = waiter.admitted.waited_ms(turn.now.mono_ms);
+        if let Origin::Fenced(ticket) = &mut waiter.origin
+            && ticket.is_patient
+            && turn.needs_more_time(step.queue.0, step.queue.1, waited_ms)
+        {
+            ticket.needs_more_time = true;
+            let timeout = Failure::Timeout { node: turn.own(), waited_ms };
+            return self.answer_waiter(waiter, Outcome::Failed(timeout), turn);
+        }
         let parked = self.updates.parked.entry(step.queue).or_default();
         parked.claimed.add(&claim);
         parked.waiters.push(waiter);

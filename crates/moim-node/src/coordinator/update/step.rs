@@ -712,7 +712,7 @@ impl Coordinator {
                 self.updates.wake_ups.note((node, step.queue.0), program, outcome, turn);
             }
             if waiter.results.is_empty() && stop.is_none() {
-                self.park(step, waiter);
+                self.park(step, waiter, turn);
             } else if waiter.results.is_empty() || matches!(stop, Some(Stop::Read)) {
                 step.pending.push_front(waiter);
             } else if step.keys.has_edits() {

@@ -6,7 +6,7 @@
 //! A delegated request stores its outcome in a *receipt*, which its step locks and writes like any other key. If the
 //! executor is lost, the client's node runs the request itself, and finds the receipt if it has run already.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use moim_core::NodeId;
@@ -43,7 +43,8 @@ pub(super) struct Delegations {
     /// The executor of each contended key by its hash, with the time at which the hint ends.
     hints: BTreeMap<u64, (NodeId, u64)>,
     sent: BTreeMap<OpId, Sent>,
-    accepted: BTreeSet<(NodeId, OpId)>,
+    /// The requests of other nodes, each with the latest deadline that its node has sent.
+    accepted: BTreeMap<(NodeId, OpId), u64>,
 }
 
 #[derive(Debug)]
@@ -56,6 +57,15 @@ struct Sent {
 /// Orders the executors of a namespace. Each namespace has its own order, which spreads the load.
 fn rank(node: NodeId, work: &Work) -> u64 {
     moim_core::fingerprint(&(node.0 ^ u64::from(work.request.namespace.0)).to_be_bytes())
+}
+
+/// The deadline of a request on the clock of its executor.
+fn deadline_at(executor: NodeId, work: &Work, turn: &Turn) -> ClockReading {
+    let (heard, clock_ms) = turn.clock_of(executor);
+    ClockReading {
+        mono_ms: (clock_ms + work.deadline_mono_ms).saturating_sub(turn.now.mono_ms),
+        ..heard
+    }
 }
 
 impl Delegations {
@@ -85,9 +95,24 @@ impl Delegations {
         usable.map(|&(node, _)| node).min_by_key(|&node| rank(node, work))
     }
 
-    pub(super) fn on_poll(&self, from: NodeId, op: OpId, turn: &mut Turn) {
-        if !self.accepted.contains(&(from, op)) {
-            turn.send_wide(from, WideMessage::Unknown(op));
+    pub(super) fn on_poll(
+        &mut self,
+        from: NodeId,
+        op: OpId,
+        deadline: ClockReading,
+        turn: &mut Turn,
+    ) {
+        match self.accepted.get_mut(&(from, op)) {
+            Some(until_ms) if deadline.run == turn.run => *until_ms = deadline.mono_ms,
+            _ => turn.send_wide(from, WideMessage::Unknown(op)),
+        }
+    }
+
+    /// The time up to which this node may move the deadline of a request.
+    pub(super) fn latest_deadline(&self, work: &Work) -> u64 {
+        match work.sender {
+            Sender::Client(_) => u64::MAX,
+            Sender::Node(node, op) => self.accepted.get(&(node, op)).copied().unwrap_or(0),
         }
     }
 
@@ -112,16 +137,13 @@ impl Coordinator {
         }
         let receipt =
             key_with_id(Hidden::Receipt, Slot::of_key(&work.keys[0]), self.wide.next_id(turn));
-        let ((heard, clock_ms), op) = (turn.clock_of(executor), turn.next_op());
+        let op = turn.next_op();
         let delegation = Delegation {
             request: work.request.clone(),
             receipt: work.receipt.insert(receipt).clone(),
             pair_bytes_max: work.pair_bytes_max,
             age_ms: work.age_ms,
-            deadline: ClockReading {
-                mono_ms: clock_ms + u64::from(turn.budget_ms(work.deadline_mono_ms)),
-                ..heard
-            },
+            deadline: deadline_at(executor, &work, turn),
         };
         work.delegations_left -= 1;
         turn.stats.wide_delegations += 1;
@@ -156,7 +178,7 @@ impl Coordinator {
         if turn.keeps_wide(WideRule::Deadline) {
             work.deadline_mono_ms = work.deadline_mono_ms.min(deadline.mono_ms);
         }
-        self.wide.delegations.accepted.insert((from, op));
+        self.wide.delegations.accepted.insert((from, op), deadline.mono_ms);
         self.queue_work(Work { receipt: Some(receipt), age_ms, mode: Mode::Fenced, ..work }, turn);
     }
 
@@ -188,7 +210,7 @@ impl Coordinator {
     /// Runs a request here whose executor may have run it.
     pub(super) fn on_delegation_lost(&mut self, op: OpId, turn: &mut Turn) {
         if let Some(sent) = self.wide.delegations.sent.remove(&op) {
-            self.queue_work(Work { delegations_left: 0, ..sent.work }, turn);
+            self.queue_work(Work { delegations_left: 0, is_patient: false, ..sent.work }, turn);
         }
     }
 
@@ -203,7 +225,11 @@ impl Coordinator {
                 lost.push(op);
             } else if now_ms >= *poll_mono_ms {
                 *poll_mono_ms = now_ms + POLL_MS;
-                turn.send_wide(*executor, WideMessage::Poll(op));
+                work.extend(u64::MAX, turn);
+                turn.send_wide(
+                    *executor,
+                    WideMessage::Poll(op, deadline_at(*executor, work, turn)),
+                );
             }
         }
         for op in lost {

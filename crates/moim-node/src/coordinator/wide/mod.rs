@@ -38,8 +38,8 @@ use moim_core::object::Collection;
 
 use self::calls::Call;
 use self::delegation::Delegations;
+use self::queue::Queue;
 pub(super) use self::queue::is_special;
-use self::queue::{Queue, Work};
 use self::recovery::Recovery;
 use self::step::Step;
 use super::{Coordinator, Job};
@@ -77,8 +77,8 @@ pub(crate) struct Wide {
 pub(crate) enum Receiver {
     /// The step with this number.
     Step(u64, Call),
-    /// A request across slots that has waited for an older step.
-    Work(Work),
+    /// The number of a request across slots that has waited for an older step.
+    Work(u64),
     /// A plain read that has waited for a lock.
     Read(Job),
     /// A plain write that has met a lock.
@@ -164,10 +164,9 @@ impl Coordinator {
                     self.wide.ready.insert(number);
                 }
             }
-            (Receiver::Work(work), Event::Ended(failed @ Outcome::Failed(_))) => {
-                self.retry_work(work, failed, turn);
+            (Receiver::Work(number), Event::Ended(waited)) => {
+                self.resume_work(number, waited, turn)
             }
-            (Receiver::Work(work), _) => self.queue_work(work, turn),
             (Receiver::Read(job), Event::Ended(waited)) => self.resume_read(job, waited, turn),
             (Receiver::Write(write), event) => self.advance_locked_write(write, event, turn),
             (receiver, event) => unreachable!("{receiver:?} does not ask for {event:?}"),
@@ -197,7 +196,9 @@ impl Coordinator {
                 self.wide.recovery.on_probed(id, is_running, turn);
             }
             WideMessage::Delegate(op, delegation) => self.on_delegate(from, op, *delegation, turn),
-            WideMessage::Poll(op) => self.wide.delegations.on_poll(from, op, turn),
+            WideMessage::Poll(op, deadline) => {
+                self.wide.delegations.on_poll(from, op, deadline, turn)
+            }
             WideMessage::Done(op, outcome) => self.on_delegation_done(op, *outcome, turn),
             WideMessage::Declined(op, better) => self.on_declined(op, better, turn),
             WideMessage::Unknown(op) => self.on_delegation_lost(op, turn),

@@ -3,7 +3,7 @@
 //! A node runs several wide steps at once, but never two that name the same key. Requests for a hot key therefore wait
 //! here, and then share one step.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use moim_core::NodeId;
@@ -19,7 +19,9 @@ use crate::coordinator::{Coordinator, Job, Origin};
 use crate::locks::WideMessage;
 use crate::message::OpId;
 use crate::program::Program;
+use crate::rule::WideRule;
 use crate::turn::Turn;
+use crate::turn::patience::PATIENCE_MS_MAX;
 
 /// The most wide steps that one node runs at once.
 const STEPS_MAX: usize = 1_024;
@@ -63,6 +65,8 @@ pub(crate) struct Work {
     pub(super) age_ms: u64,
     pub(super) started_mono_ms: u64,
     pub(super) deadline_mono_ms: u64,
+    /// Whether the deadline moves while the request waits or runs. That ends with its first failure.
+    pub(super) is_patient: bool,
     pub(super) mode: Mode,
     /// The mode in which it locks keys.
     pub(super) locking: Mode,
@@ -99,6 +103,7 @@ impl Work {
         let extra_timeouts = if request.timeout_ms.is_none() { EXTRA_TIMEOUTS } else { 0 };
         Self {
             sender,
+            is_patient: request.timeout_ms.is_none() && turn.keeps_wide(WideRule::Patience),
             request,
             pair_bytes_max: admitted.pair_bytes_max,
             keys,
@@ -113,6 +118,16 @@ impl Work {
             delegations_left: super::delegation::DELEGATIONS_MAX,
             failures: 0,
             outcome: None,
+        }
+    }
+
+    /// Moves the deadline of a patient request, at most to `limit_mono_ms`. Each call of its step has a timeout of its own.
+    pub(super) fn extend(&mut self, limit_mono_ms: u64, turn: &Turn) {
+        let now_ms = turn.now.mono_ms;
+        if self.is_patient && now_ms < self.deadline_mono_ms {
+            let until_ms = now_ms + EXTRA_TIMEOUTS * u64::from(turn.options.request_timeout_ms);
+            let limit_ms = limit_mono_ms.min(self.started_mono_ms + PATIENCE_MS_MAX);
+            self.deadline_mono_ms = self.deadline_mono_ms.max(until_ms.min(limit_ms));
         }
     }
 
@@ -171,6 +186,8 @@ pub(super) struct Queue {
     new: VecDeque<Work>,
     /// The requests that name a key of a running step, or of an earlier request in this list.
     blocked: Vec<Work>,
+    /// The requests that wait for the step of another executor, by number.
+    waiting: BTreeMap<u64, Work>,
     /// The requests that start again at the next tick.
     failed: Vec<Work>,
     /// The hashes of the keys of running steps, and of blocked requests.
@@ -180,7 +197,7 @@ pub(super) struct Queue {
 
 impl Queue {
     pub(super) fn len(&self) -> usize {
-        self.new.len() + self.blocked.len() + self.failed.len()
+        self.new.len() + self.blocked.len() + self.waiting.len() + self.failed.len()
     }
 
     /// Lets other steps use the keys that a step has named.
@@ -306,15 +323,16 @@ impl Coordinator {
                     work.keys.push(key);
                 }
                 let Some(work) = self.delegate(work, turn) else { return };
-                let timeout_ms = Some(turn.budget_ms(work.deadline_mono_ms).max(1));
+                let number = self.wide.next_id(turn).number;
                 self.await_unlocked(
-                    Terms { timeout_ms, ..work.terms(turn) },
+                    work.terms(turn),
                     slot,
                     keys,
                     work.age_ms,
-                    Receiver::Work(work),
+                    Receiver::Work(number),
                     turn,
                 );
+                self.wide.queue.waiting.insert(number, work);
             }
             // A merging step may not see the receipt.
             Denial::NoMajority if work.receipt.is_some() => {
@@ -327,8 +345,17 @@ impl Coordinator {
             Denial::Changed if work.mode == Mode::Optimistic => {
                 self.queue_work(Work { mode: work.locking, ..work }, turn);
             }
-            Denial::Changed => self.wide.queue.failed.push(work),
+            Denial::Changed => self.wide.queue.failed.push(Work { is_patient: false, ..work }),
             Denial::Failed(failed) => self.retry_work(work, *failed, turn),
+        }
+    }
+
+    /// Continues a request that has waited for the step of another executor.
+    pub(super) fn resume_work(&mut self, number: u64, waited: Outcome, turn: &mut Turn) {
+        match (self.wide.queue.waiting.remove(&number), waited) {
+            (Some(work), failed @ Outcome::Failed(_)) => self.retry_work(work, failed, turn),
+            (Some(work), _) => self.queue_work(work, turn),
+            (None, _) => {}
         }
     }
 
@@ -342,6 +369,7 @@ impl Coordinator {
         }
         let is_timeout =
             matches!(failed, Outcome::Failed(Failure::Timeout { .. } | Failure::Undecided { .. }));
+        work.is_patient = false;
         work.failures = work.failures.saturating_add(u8::from(!is_timeout));
         if work.failures < FAILURES_MAX {
             self.wide.queue.failed.push(work);
@@ -383,6 +411,11 @@ impl Coordinator {
     /// Ends the requests whose time is over, and retries those that have failed.
     pub(super) fn watch_deadlines(&mut self, turn: &mut Turn) {
         let queue = &mut self.wide.queue;
+        let queued =
+            queue.new.iter_mut().chain(&mut queue.blocked).chain(queue.waiting.values_mut());
+        for work in queued.chain(self.wide.steps.values_mut().flat_map(|it| &mut it.works)) {
+            work.extend(self.wide.delegations.latest_deadline(work), turn);
+        }
         let is_late = |work: &Work| work.deadline_mono_ms <= turn.now.mono_ms;
         if queue.blocked.iter().any(is_late) {
             queue.unblock();
@@ -390,6 +423,7 @@ impl Coordinator {
         let (late, waiting): (VecDeque<_>, _) = queue.new.drain(..).partition(is_late);
         queue.new = waiting;
         let (mut due, mut unknown) = (std::mem::take(&mut queue.failed), Vec::new());
+        due.extend(queue.waiting.extract_if(.., |_, work| is_late(work)).map(|(_, work)| work));
         for step in self.wide.steps.values_mut() {
             let list = if step.may_have_committed() { &mut unknown } else { &mut due };
             list.append(&mut step.take_late(turn));

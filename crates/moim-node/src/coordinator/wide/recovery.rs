@@ -156,6 +156,7 @@ impl Coordinator {
         let (steps, now_ms) = (entries_by_step(turn), turn.now.mono_ms);
         let mut known = std::mem::take(&mut self.wide.recovery.0);
         let may_recover = turn.admission().is_ok() && turn.keeps_wide(WideRule::Resolve);
+        turn.store.locks.stuck.clear();
         for (id, entries) in steps {
             let first = || Watch {
                 since_mono_ms: now_ms,
@@ -171,6 +172,16 @@ impl Coordinator {
                     watch.next_mono_ms += (abandoned_ms / 4).min(longest_ms);
                     self.recover(&entries, &mut watch, abandoned_ms, turn);
                 }
+            }
+            let timeout_ms = u64::from(turn.options.request_timeout_ms);
+            let is_overdue = watch.abandoned_mono_ms.is_some_and(|it| it + timeout_ms <= now_ms);
+            let is_ending =
+                self.wide.steps.get(&watch.step).is_some_and(|it| it.phase == Phase::Finishing);
+            if is_overdue && !is_ending {
+                turn.store
+                    .locks
+                    .stuck
+                    .extend(entries.blocking.iter().map(|&it| (entries.namespace, it)));
             }
             self.wide.recovery.0.insert(id, watch);
         }
