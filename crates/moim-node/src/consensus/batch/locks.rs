@@ -146,14 +146,8 @@ impl Batch {
             let object = slot.encoded_for_peer(turn);
             bytes += object.as_ref().map_or(0, Bytes::len);
             let deleted = || changes.get(key).copied().unwrap_or_else(|| log.start());
-            // The pages of a changed collection are not stored yet.
-            let is_unstored = slot.is_changed && slot.header().and_then(Header::large).is_some();
             let last_change = slot.header().map_or_else(deleted, Header::written);
-            values.push(KeyValue {
-                object,
-                last_change,
-                is_locked: is_unstored || locked.contains(key),
-            });
+            values.push(KeyValue { object, last_change, is_locked: locked.contains(key) });
         }
         self.bytes += bytes as u64 / 4;
         Values { time: self.time, next_stamp: self.next_stamp(turn), keys: values }

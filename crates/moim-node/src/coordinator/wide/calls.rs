@@ -6,14 +6,14 @@ use bytes::Bytes;
 use moim_commands::KeySet;
 use moim_core::clock::Hlc;
 use moim_core::hidden::is_hidden;
-use moim_core::object::Header;
+use moim_core::object::{Collection, Header};
 use moim_core::quorum::Level;
 use moim_core::ring::Slot;
 use moim_core::{NamespaceId, NodeId};
 
 use super::queue::Mode;
 use super::recovery::HOME_MS_MAX;
-use super::step::{Denial, Key, Phase, Step, by_slot};
+use super::step::{Denial, Key, Step, by_slot};
 use super::{Event, Receiver};
 use crate::admitted::LockState;
 use crate::api::{Action, Failure, Outcome, Request};
@@ -53,6 +53,11 @@ pub(crate) enum Call {
     Read(KeyRead),
     /// A read from the leader of a consistent group.
     Values(Slot, Vec<Bytes>),
+    /// A wait until a key is unlocked.
+    Wait {
+        key: Bytes,
+        reads_again: bool,
+    },
     /// All elements of a key.
     Elements(Bytes),
     /// These rows of a key's paged collection.
@@ -163,6 +168,10 @@ impl Coordinator {
                 let read = keys.iter().filter_map(|key| Some(step.keys.get(key)?.complete)).min();
                 (*slot, &keys[..], Verb::Read { since: read.or(step.watched_since) })
             }
+            Call::Wait { key, .. } => {
+                (lock.keys, lock.age_ms) = (KeySet::of(std::slice::from_ref(key)), u64::MAX);
+                (Slot::of_key(key), &[][..], Verb::Wait)
+            }
             Call::Home(verb) => (lock.home, &[][..], verb.clone()),
             Call::Finish(slot, _) => (*slot, &[][..], step.finish_of(*slot)),
         };
@@ -254,6 +263,12 @@ impl Step {
                 Ok(LockReply::Values(values)) => self.take_values(slot, &keys, values, turn),
                 other => keys.iter().for_each(|key| self.deny(key, denial_of(other.clone()))),
             },
+            (Call::Wait { key, reads_again }, Event::Ended(outcome)) => {
+                match LockReply::of(outcome) {
+                    Ok(_) => self.read(reads_again.then_some(key).into_iter().collect()),
+                    Err(failed) => self.deny(&key, Denial::Failed(failed)),
+                }
+            }
             (Call::Elements(key), Event::Fetched(whole)) => {
                 self.take_elements(&key, whole.ok(), turn);
             }
@@ -301,8 +316,9 @@ impl Step {
         let digest = stored.as_ref().map(|it| it.header.digest());
         let is_same =
             self.keys.get(&key).map(|it| it.header.as_ref().map(Header::digest) == digest);
-        if self.mode == Mode::Optimistic && (is_locked || is_same == Some(false)) {
-            return self.deny(&key, Denial::Changed);
+        if self.mode == Mode::Optimistic && !self.check_read(&key, is_same != Some(true), is_locked)
+        {
+            return;
         }
         // A replica without the lock acknowledges plain writes at once. Such a write must not precede the step's next locks
         // unseen, so the key is read again after them.
@@ -326,16 +342,20 @@ impl Step {
             rest.chunks(values.keys.len().max(1)).map(|keys| Call::Values(slot, keys.to_vec())),
         );
         for (key, value) in keys.iter().zip(values.keys) {
-            let is_changed = self.keys.get(key).is_some_and(|it| value.last_change > it.complete);
+            let is_new = self.keys.get(key).is_none_or(|it| value.last_change > it.complete);
+            let is_optimistic = self.mode == Mode::Optimistic;
+            if is_optimistic && !self.check_read(key, is_new, value.is_locked) {
+                continue;
+            }
+            // The leader had not stored the pages of such a collection.
+            let is_unstored = |it: &StoredObject| {
+                it.header.large().and_then(Collection::location).is_some_and(|it| it.rows == 0)
+            };
             match value.object.map(StoredObject::decode).transpose() {
-                Ok(_) if self.mode == Mode::Optimistic && (value.is_locked || is_changed) => {
-                    self.deny(key, Denial::Changed);
-                }
-                Ok(_) if self.phase == Phase::Verifying => {}
-                Ok(stored) => {
+                Ok(stored) if !(is_optimistic && stored.as_ref().is_some_and(is_unstored)) => {
                     self.load(key, stored, (values.time, value.last_change), turn);
                 }
-                Err(_) => self.deny(key, Denial::Changed),
+                _ => self.deny(key, Denial::Changed),
             }
         }
     }
@@ -353,6 +373,8 @@ impl Step {
             *large = large.to_stub(location);
         }
         let wall_ms = if self.is_consistent { 0 } else { turn.now.wall_ms };
+        self.kept_bytes -= self.keys.get(key).map_or(0, |it| it.bytes);
+        let before = self.kept_bytes;
         let held = turn.store.held(
             stored.as_ref(),
             wall_ms,
@@ -360,7 +382,17 @@ impl Step {
             turn.options.kept_bytes_max_of(key),
         );
         let header = stored.map(|it| it.header);
-        self.keys.insert(key.clone(), Key { header, held, complete, last_change, elements: None });
+        self.keys.insert(
+            key.clone(),
+            Key {
+                header,
+                held,
+                bytes: self.kept_bytes - before,
+                complete,
+                last_change,
+                elements: None,
+            },
+        );
         self.use_cached_elements(key, turn);
     }
 }

@@ -198,24 +198,6 @@ impl Coordinator {
         }
     }
 
-    /// Ends an optimistic step that has read its keys again.
-    pub(super) fn end_verification(&mut self, step: &mut Step, turn: &mut Turn) {
-        if let Some((key, denial)) = step.denied.pop_first() {
-            for work in std::mem::take(&mut step.works) {
-                self.on_denied(work, key.clone(), denial.clone(), turn);
-            }
-        }
-        turn.stats.wide_reads += step.works.len() as u64;
-        for key in step.keys.values().filter(|_| !step.works.is_empty()) {
-            turn.limits.count_reads(
-                step.terms.namespace,
-                !matches!(key.held, moim_commands::Held::Missing),
-                1,
-            );
-        }
-        self.end_delivery(step, turn);
-    }
-
     /// Unlocks the keys of a step that has not committed. Its requests start again.
     pub(super) fn cancel(&mut self, step: &mut Step, turn: &mut Turn) {
         for work in std::mem::take(&mut step.works) {

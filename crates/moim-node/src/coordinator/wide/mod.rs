@@ -15,6 +15,7 @@
 //! | `calls` | the requests of a step, and their answers |
 //! | `elements` | getting the elements and pages of large collections |
 //! | `trial` | running the programs on the keys that were read |
+//! | `optimistic` | checking the reads of a step that takes no locks |
 //! | `commit` | committing a step, and delivering its writes |
 //! | `recovery` | finishing or cancelling the steps of executors that are gone |
 //! | `plain` | plain reads and writes that meet a lock |
@@ -23,6 +24,7 @@ mod calls;
 mod commit;
 mod delegation;
 mod elements;
+mod optimistic;
 mod plain;
 mod queue;
 mod recovery;

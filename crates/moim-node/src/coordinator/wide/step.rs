@@ -13,6 +13,7 @@ use moim_core::ring::Slot;
 use super::calls::{Call, Terms};
 use super::commit::Delivery;
 use super::elements::Elements;
+use super::optimistic::Verification;
 use super::queue::{Mode, Sender, Work};
 use crate::api::Outcome;
 use crate::coordinator::Coordinator;
@@ -77,6 +78,8 @@ pub(super) struct SlotLocks {
 pub(super) struct Key {
     pub(super) header: Option<Header>,
     pub(super) held: Held,
+    /// The key's part of [`Step::kept_bytes`].
+    pub(super) bytes: u64,
     /// The time up to which the read includes every write.
     pub(super) complete: Hlc,
     /// In a consistent namespace, a bound of the time of the key's last write.
@@ -123,6 +126,7 @@ pub(super) struct Step {
     pub(super) now_ms: Option<u64>,
     pub(super) started_mono_ms: u64,
     pub(super) progress_mono_ms: u64,
+    pub(super) verification: Verification,
     pub(super) delivery: Delivery,
 }
 
@@ -158,6 +162,7 @@ impl Step {
             now_ms: None,
             started_mono_ms: turn.now.mono_ms,
             progress_mono_ms: turn.now.mono_ms,
+            verification: Verification::default(),
             delivery: Delivery::default(),
         }
     }

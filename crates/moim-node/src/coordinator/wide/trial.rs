@@ -258,11 +258,7 @@ impl Coordinator {
         if step.mode != Mode::Optimistic {
             return self.begin_commit(step, trial, turn);
         }
-        step.phase = Phase::Verifying;
-        step.denied.clear();
-        if turn.keeps_wide(WideRule::ReadTwice) {
-            step.read(step.keys.keys().cloned().collect());
-        }
+        step.begin_verification(turn);
     }
 
     /// Runs at most `limit` programs. Returns `None` if a request has had to leave the step.
