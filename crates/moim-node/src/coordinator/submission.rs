@@ -338,6 +338,7 @@ impl Coordinator {
     fn fetch_elements(&mut self, op: Box<SubmissionOp>, stub: Collection, turn: &mut Turn) {
         let (target, deadline_ms) =
             (op.job.admitted.target.apart(), op.job.admitted.deadline_mono_ms);
+        let stub = turn.with_reachable_source(&target, stub, turn.last_op().0);
         let holder = stub.location().map_or_else(|| turn.own(), |location| location.node);
         let id = self.register(deadline_ms, Operation::Submission(op), turn);
         turn.tasks.push_back(Task::Fetch(id, holder, Box::new((target, stub, deadline_ms))));

@@ -42,10 +42,11 @@ use crate::rule::WideRule;
 pub enum WideMessage {
     /// A replica's reply to a read or a write of a key that is locked.
     Locked(Box<Message>),
-    /// Asks the executor whether it is still working on this step.
-    Probe(RequestKey),
-    /// Answers [`Self::Probe`].
-    Probed(RequestKey, bool),
+    /// Asks the executor whether it is still working on this step. The node is the one that asks. Any other
+    /// receiver passes the message on.
+    Probe(RequestKey, NodeId),
+    /// Answers [`Self::Probe`] on the same route.
+    Probed(RequestKey, NodeId, bool),
     /// Asks the receiver to be the executor of a request.
     Delegate(OpId, Box<Delegation>),
     /// Asks for [`Self::Unknown`] if the receiver is not working on that request. It has the request's current deadline.

@@ -24,13 +24,15 @@ pub(super) fn put(out: &mut Vec<u8>, message: &WideMessage) {
             out.put_u8(0);
             super::message::put_message(out, reply);
         }
-        WideMessage::Probe(id) => {
+        WideMessage::Probe(id, asker) => {
             out.put_u8(1);
             id.put(out);
+            out.put_u64(asker.0);
         }
-        WideMessage::Probed(id, is_running) => {
+        WideMessage::Probed(id, asker, is_running) => {
             out.put_u8(2);
             id.put(out);
+            out.put_u64(asker.0);
             out.put_u8(u8::from(*is_running));
         }
         WideMessage::Delegate(op, it) => {
@@ -72,8 +74,12 @@ pub(super) fn take(reader: &mut Reader) -> Result<WideMessage, DecodeError> {
             }
             WideMessage::Locked(Box::new(super::decode_said(reply)?))
         }
-        1 => WideMessage::Probe(RequestKey::take(reader)?),
-        2 => WideMessage::Probed(RequestKey::take(reader)?, flag(reader)?),
+        1 => WideMessage::Probe(RequestKey::take(reader)?, NodeId(reader.u64("node")?)),
+        2 => WideMessage::Probed(
+            RequestKey::take(reader)?,
+            NodeId(reader.u64("node")?),
+            flag(reader)?,
+        ),
         3 => WideMessage::Delegate(op(reader)?, Box::new(delegation(reader)?)),
         4 => WideMessage::Poll(op(reader)?, fence::clock(reader)?),
         5 => WideMessage::Done(op(reader)?, Box::new(decode_outcome(reader.slice("outcome")?)?)),

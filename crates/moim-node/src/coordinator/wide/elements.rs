@@ -196,6 +196,7 @@ impl Coordinator {
             u64::from(step.terms.timeout_ms.unwrap_or(turn.options.request_timeout_ms));
         let (op, mut until_ms) = (turn.next_op(), turn.now.mono_ms + timeout_ms / 2);
         if let Some((target, stub)) = step.stub(key, turn) {
+            let stub = turn.with_reachable_source(&target, stub, step.number);
             let source = stub.location().map_or_else(|| turn.own(), |it| it.node);
             if let Call::Pages(_, names) = &call {
                 turn.send_wide(source, WideMessage::WantPages(op, names.clone()));

@@ -186,15 +186,21 @@ impl Coordinator {
 
     pub(crate) fn on_wide_message(&mut self, from: NodeId, message: WideMessage, turn: &mut Turn) {
         match message {
-            WideMessage::Probe(id) => {
+            WideMessage::Probe(RequestKey { origin: (to, _), .. }, _)
+            | WideMessage::Probed(_, to, _)
+                if to != turn.own() =>
+            {
+                turn.send_wide(to, message)
+            }
+            WideMessage::Probe(id, asker) => {
                 let is_running = self
                     .wide
                     .steps
                     .get(&id.number)
                     .is_some_and(|step| step.lock.id == id && step.is_own());
-                turn.send_wide(from, WideMessage::Probed(id, is_running));
+                turn.send_wide(from, WideMessage::Probed(id, asker, is_running));
             }
-            WideMessage::Probed(id, is_running) => {
+            WideMessage::Probed(id, _, is_running) => {
                 self.wide.recovery.on_probed(id, is_running, turn);
             }
             WideMessage::Delegate(op, delegation) => self.on_delegate(from, op, *delegation, turn),

@@ -88,7 +88,10 @@ impl Watch {
         }
         if self.ended.is_none() {
             self.probes += 1;
-            turn.send_wide(executor, WideMessage::Probe(id));
+            turn.send_wide(
+                turn.next_hop(executor).unwrap_or(executor),
+                WideMessage::Probe(id, turn.own()),
+            );
         }
         let is_silent = self.probes * PROBE_MS > u64::from(turn.options.request_timeout_ms);
         let is_lost = turn.is_lost_with_witness(executor) || turn.is_cut_off(executor);
