@@ -709,6 +709,8 @@ pub enum Effect {
     Learned(Box<Settings>),
     /// This cluster record has been adopted and is durable. It lists the peers and their addresses.
     Adopted(Box<Record>),
+    /// Log this warning for the operator.
+    Warning(String),
     /// The node can no longer serve, because its disk failed or another process has its identity.
     /// It answers requests with [`Failure::Stopped`]. Close the connections to peers, since it must
     /// send them nothing more.

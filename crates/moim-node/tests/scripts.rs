@@ -314,6 +314,7 @@ impl World {
                     writeln!(self.out, "{id} has left").unwrap();
                 }
             }
+            Effect::Warning(text) => writeln!(self.out, "{id} warns: {text}").unwrap(),
             Effect::Halted(why) => writeln!(self.out, "{id} halts: {why}").unwrap(),
         }
     }

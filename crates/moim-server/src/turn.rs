@@ -13,7 +13,7 @@ use moim_node::membership::{FeatureLevel, Settings};
 use moim_node::pubsub::ChannelEvent;
 use moim_node::{Effect, Input, Node, Now, Outcome};
 use tokio::time::Instant;
-use tracing::error;
+use tracing::{error, warn};
 
 use crate::disk::Disk;
 use crate::handle::{NodeHandle, ReplyCallback};
@@ -281,6 +281,7 @@ impl TurnTask {
                     self.ended.push(Ended(waiter.reply, outcome, waiter.token));
                 }
                 Effect::Channels(event) => self.channel_events.push(*event),
+                Effect::Warning(text) => warn!("{text}"),
                 Effect::Halted(why) => {
                     error!("this node no longer serves: {why}");
                     self.links.retire();

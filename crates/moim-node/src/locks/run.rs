@@ -125,6 +125,7 @@ impl LockRequest {
         let held = table.find(self.lock.id, State::Held);
         let mut lock = held.cloned().unwrap_or_else(|| self.lock.in_state(State::Held));
         lock.keys.add(&self.lock.keys);
+        lock.add_names(std::slice::from_ref(&self.lock.names));
         let age = |it: &&Lock| (it.age_ms, it.id);
         // A request that needs several keys would starve if new steps could lock them in turn.
         let yields = held.is_none()

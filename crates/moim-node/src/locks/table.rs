@@ -3,11 +3,14 @@
 use bytes::{BufMut, Bytes};
 use moim_commands::{Contents, Edit, Held, KeySet, Keys, Kind, NewValue};
 use moim_core::codec::{DecodeError, Put, Reader};
-use moim_core::hidden::Hidden;
+use moim_core::hidden::{Hidden, is_hidden};
 use moim_core::object::Header;
 use moim_core::ring::Slot;
 
 use crate::group::RequestKey;
+
+/// The most bytes of key names in one lock.
+const NAMES_BYTES_MAX: usize = 256;
 
 /// The state of a wide step in one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,15 +39,38 @@ pub(crate) struct Lock {
     pub(crate) is_merging: bool,
     pub(crate) state: State,
     pub(crate) keys: KeySet,
+    /// The names of the first keys, for the operator.
+    pub(crate) names: Bytes,
+    /// The number of forced recoveries before the step.
+    pub(crate) recoveries: u64,
 }
 
 impl Lock {
+    /// Returns the lock of a step that has no keys yet.
+    pub(crate) fn new(id: RequestKey, home: Slot, age_ms: u64, is_merging: bool) -> Self {
+        let (keys, names) = Default::default();
+        Self { id, home, age_ms, is_merging, state: State::Held, keys, names, recoveries: 0 }
+    }
+
+    /// Appends names as far as they fit.
+    pub(crate) fn add_names(&mut self, names: &[Bytes]) {
+        let mut all = self.names.to_vec();
+        for name in names.iter().filter(|it| !is_hidden(it)) {
+            let separator = (!all.is_empty()).then_some(&b' ');
+            let room = NAMES_BYTES_MAX.saturating_sub(all.len());
+            all.extend(separator.into_iter().chain(name).take(room));
+        }
+        self.names = all.into();
+    }
+
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         self.id.put(out);
         out.put_u16(self.home.get());
         out.put_varint(self.age_ms);
         out.extend([self.is_merging.into(), self.state as u8]);
         self.keys.encode(out);
+        out.put_length_prefixed(&self.names);
+        out.put_varint(self.recoveries);
     }
 
     pub(super) fn take(reader: &mut Reader) -> Result<Self, DecodeError> {
@@ -56,12 +82,14 @@ impl Lock {
             is_merging: reader.count("kind of a lock", 1)? == 1,
             state: states[reader.count("state of a lock", states.len() - 1)?],
             keys: KeySet::decode(reader)?,
+            names: reader.slice("names of keys")?,
+            recoveries: reader.varint("recoveries")?,
         })
     }
 
     /// The same step in another state, without keys.
     pub(crate) fn in_state(&self, state: State) -> Self {
-        Self { state, keys: KeySet::default(), ..*self }
+        Self { state, keys: KeySet::default(), names: Bytes::new(), ..*self }
     }
 }
 

@@ -271,6 +271,7 @@ impl Cluster {
             | Effect::Introduced(_)
             | Effect::Learned(_)
             | Effect::Adopted(_)
+            | Effect::Warning(_)
             | Effect::Halted(_) => {}
         }
     }

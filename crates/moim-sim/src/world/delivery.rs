@@ -168,6 +168,7 @@ impl World {
                     self.leaves(node);
                 }
             }
+            Effect::Warning(text) => self.warnings.push(text),
             Effect::Halted(_) => {
                 self.count("nodes halted");
                 self.restart_cancelled_joiner(node);

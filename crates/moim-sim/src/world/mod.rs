@@ -204,6 +204,8 @@ pub(crate) struct World {
     pub(crate) routers: routers::Routers,
     /// The events of pub/sub that the clients have not taken yet.
     channel_events: Vec<moim_node::pubsub::ChannelEvent>,
+    /// The warnings that nodes have logged.
+    warnings: Vec<String>,
     /// Acknowledged writes that too few owners held at that moment: the request, how many held it, and how many must.
     pub(crate) unheld: Vec<(u64, u8, u8)>,
     /// Requests that failed although enough owners could be reached.
@@ -309,6 +311,7 @@ impl World {
             tokens: std::collections::BTreeMap::new(),
             routers: routers::Routers::default(),
             channel_events: Vec::new(),
+            warnings: Vec::new(),
             unheld: Vec::new(),
             unserved: Vec::new(),
             stirred_us: 0,

@@ -20,7 +20,7 @@ use crate::api::{Action, Failure, Outcome, Request};
 use crate::coordinator::update::use_majority;
 use crate::coordinator::{Coordinator, Job, Origin};
 use crate::group::RequestKey;
-use crate::locks::{Lock, LockReply, LockRequest, State, Values, Verb};
+use crate::locks::{Lock, LockReply, LockRequest, Values, Verb};
 use crate::namespace::PAIR_BYTES_MAX;
 use crate::rule::WideRule;
 use crate::stored::StoredObject;
@@ -135,7 +135,7 @@ impl Coordinator {
         turn: &mut Turn,
     ) {
         let id = RequestKey { origin: (turn.own(), turn.run), number: 0 };
-        let lock = Lock { id, home: slot, age_ms, is_merging: true, state: State::Held, keys };
+        let lock = Lock { keys, ..Lock::new(id, slot, age_ms, true) };
         let request = LockRequest { lock, verb: Verb::Wait };
         self.send_lock_request(
             terms,
@@ -154,6 +154,7 @@ impl Coordinator {
             Call::Elements(_) | Call::Pages(..) => return self.begin_transfer(step, call, turn),
             Call::Lock(slot, keys) => {
                 lock.keys = KeySet::of(keys);
+                lock.add_names(keys);
                 // A slot deletes or announces the named keys that have expired, before it locks them.
                 let expires = step.is_consistent
                     || turn.notifier(terms.namespace).is_some_and(|it| it.classes.need_reads());

@@ -12,14 +12,17 @@ use std::collections::BTreeMap;
 
 use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
+use moim_core::merkle::Place;
 use moim_core::quorum::Level;
 use moim_core::ring::Slot;
 
 use super::calls::{Call, Terms};
 use super::step::{Phase, SlotLocks, Step};
+use crate::api::Effect;
 use crate::coordinator::{Coordinator, Origin};
 use crate::group::RequestKey;
 use crate::locks::{Lock, LockReply, LockRequest, Record, State, Verb, WideMessage};
+use crate::membership::recoveries;
 use crate::owners::{Owners, majority};
 use crate::rule::WideRule;
 use crate::turn::Turn;
@@ -254,10 +257,29 @@ impl Coordinator {
 }
 
 impl Step {
+    /// Lists the keys of a step that is cancelled although lost owners may have had its commit record.
+    fn warn_if_record_is_lost(&self, turn: &mut Turn) {
+        let namespace = self.terms.namespace;
+        let home = Place { partition: turn.partitions_in_force().of(self.lock.home), namespace };
+        let may_be_lost = turn
+            .record()
+            .is_some_and(|it| recoveries(it.version) > self.lock.recoveries || it.is_lost(home));
+        let Some(policy) = turn.placement.policy(namespace).filter(|_| may_be_lost) else { return };
+        let warnings = turn.store.locks.tables().filter_map(|(_, slot, table)| {
+            let lock = table.find(self.lock.id, State::Held).filter(|_| self.slots.contains_key(&slot))?;
+            Some(Effect::Warning(format!(
+                "the outcome of a command across slots was lost, so these keys may lack its writes; check them: \
+                 namespace {}, slot {}: {}",
+                policy.name, slot.get(), lock.names.escape_ascii()
+            )))
+        });
+        turn.effects.extend(warnings);
+    }
+
     /// Continues a recovery with the answer of the home.
     pub(super) fn end_closing(&mut self, turn: &mut Turn) {
         match self.delivery.home_reply.take() {
-            Some(Ok(LockReply::Closed)) => {}
+            Some(Ok(LockReply::Closed)) => self.warn_if_record_is_lost(turn),
             Some(Ok(LockReply::Record(encoded)))
                 if let Ok(record) = Record::decode(encoded.clone()) =>
             {

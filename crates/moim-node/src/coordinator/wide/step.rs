@@ -18,7 +18,7 @@ use super::queue::{Mode, Sender, Work};
 use crate::api::Outcome;
 use crate::coordinator::Coordinator;
 use crate::group::RequestKey;
-use crate::locks::{Lock, State};
+use crate::locks::Lock;
 use crate::rule::WideRule;
 use crate::turn::Turn;
 
@@ -170,14 +170,8 @@ impl Step {
     /// Returns an empty step whose home is the slot of this request's first key.
     pub(super) fn for_work(id: RequestKey, work: &Work, turn: &Turn) -> Self {
         let (home, is_merging) = (Slot::of_key(&work.keys[0]), work.mode == Mode::Merging);
-        let lock = Lock {
-            id,
-            home,
-            age_ms: work.age_ms,
-            is_merging,
-            state: State::Held,
-            keys: KeySet::default(),
-        };
+        let recoveries = crate::membership::recoveries(turn.placement.version());
+        let lock = Lock { recoveries, ..Lock::new(id, home, work.age_ms, is_merging) };
         Self { mode: work.mode, ..Self::new(id.number, lock, work.terms(turn), turn) }
     }
 
