@@ -153,6 +153,7 @@ impl Coordinator {
             Call::Read(read) => return self.read_for(step, read.key.clone(), origin(), turn),
             Call::Elements(_) | Call::Pages(..) => return self.begin_transfer(step, call, turn),
             Call::Lock(slot, keys) => {
+                self.wide.forget_in(terms.namespace, *slot);
                 lock.keys = KeySet::of(keys);
                 lock.add_names(keys);
                 // A slot deletes or announces the named keys that have expired, before it locks them.

@@ -1,5 +1,6 @@
 //! Commits a wide step at its home, and delivers its writes to the other slots.
 
+use moim_commands::{Edit, Kind, NewValue};
 use moim_core::clock::Hlc;
 use moim_core::hidden::is_hidden;
 use moim_core::object::paged::{Allowance, Miss};
@@ -27,6 +28,12 @@ const SLOT_WRITES_MAX: usize = moim_commands::KEYS_MAX - 2;
 /// How often a delivery to one slot may fail before it is left to recovery.
 const FAILURES_MAX: u8 = 3;
 
+/// The same for a slot that is only overloaded. There is one attempt in each tick.
+const OVERLOADS_MAX: u8 = 40;
+
+/// The most bytes that a step's writes may add to the log of a consistent group, by estimate.
+const LOGGED_BYTES_MAX: u64 = 64 << 20;
+
 /// The writes of a step on their way to its slots.
 #[derive(Debug, Default)]
 pub(super) struct Delivery {
@@ -52,6 +59,25 @@ fn has_had_no_effect(failed: &Outcome) -> bool {
     )
 }
 
+fn failures_max(failed: &Outcome) -> u8 {
+    if matches!(failed, Outcome::Failed(Failure::Overloaded { .. })) {
+        OVERLOADS_MAX
+    } else {
+        FAILURES_MAX
+    }
+}
+
+/// Estimates the pages that an edit changes, in bytes. A sorted set stores each name three times.
+fn page_bytes(edit: &Edit, turn: &Turn) -> u64 {
+    match &edit.value {
+        NewValue::Collection(it) if it.is_paged() && it.kind() < Kind::List => {
+            let scattered = it.changes() * turn.options.pages.page_bytes + 3 * it.written().bytes;
+            scattered.min(it.size().memory_bytes() + 2 * it.size().bytes)
+        }
+        _ => 0,
+    }
+}
+
 impl Step {
     pub(super) fn finish_of(&self, slot: Slot) -> Verb {
         let writes = self.delivery.record.0.get(&slot).cloned().unwrap_or_default();
@@ -74,10 +100,10 @@ impl Step {
             Ok(LockReply::Done) => {}
             Err(failed)
                 if has_writes
-                    && failures + 1 < FAILURES_MAX
+                    && failures + 1 < failures_max(&failed)
                     && (self.mode == Mode::Fenced || has_had_no_effect(&failed)) =>
             {
-                self.calls.push_back(Call::Finish(slot, failures + 1));
+                self.delayed.push(Call::Finish(slot, failures + 1));
             }
             _ => self.delivery.is_incomplete |= has_writes,
         }
@@ -95,23 +121,38 @@ impl Step {
 }
 
 impl Coordinator {
+    /// The failure for edits that a slot could not store. After the commit, their keys would stay locked.
+    fn lack_of_room_for(
+        &mut self,
+        step: &Step,
+        edits: &[Edit],
+        turn: &mut Turn,
+    ) -> Option<Outcome> {
+        // The home can still reject its own writes.
+        let logged =
+            edits.iter().filter(|it| step.is_consistent && Slot::of_key(&it.key) != step.lock.home);
+        let pair_bytes = logged.map(|it| page_bytes(it, turn)).sum();
+        if pair_bytes > LOGGED_BYTES_MAX {
+            return Some(Outcome::Failed(Failure::TooLarge {
+                pair_bytes,
+                limit_bytes: LOGGED_BYTES_MAX,
+            }));
+        }
+        let is_any_full = turn.is_any_full();
+        edits.iter().filter(|it| is_any_full && adds_data(it) && !is_hidden(&it.key)).find_map(
+            |edit| {
+                let request = step.terms.request(edit.key.clone(), Action::Peek);
+                Self::lack_of_room(&self.admit(&request, PAIR_BYTES_MAX, turn).ok()?, turn)
+            },
+        )
+    }
+
     pub(super) fn begin_commit(&mut self, step: &mut Step, trial: Trial, turn: &mut Turn) {
         let edits: Vec<_> = trial.keys.into_edits().collect();
-        for edit in &edits {
-            if turn.is_any_full()
-                && adds_data(edit)
-                && !is_hidden(&edit.key)
-                && let Ok(admitted) = self.admit(
-                    &step.terms.request(edit.key.clone(), Action::Peek),
-                    PAIR_BYTES_MAX,
-                    turn,
-                )
-                && let Some(failed) = Self::lack_of_room(&admitted, turn)
-            {
-                return self.reject_step(step, failed, turn);
-            }
+        if let Some(failed) = self.lack_of_room_for(step, &edits, turn) {
+            return self.reject_step(step, failed, turn);
         }
-        let write = |edit: moim_commands::Edit| {
+        let write = |edit: Edit| {
             let read = step.keys.get(&edit.key).and_then(|it| it.header.as_ref());
             KeyWrite::of(edit, read)
         };
@@ -194,7 +235,9 @@ impl Coordinator {
         self.wide.queue.release(step);
         step.phase = Phase::Ending;
         if needs_forget && !(is_incomplete && turn.keeps_wide(WideRule::KeepRecord)) {
-            step.calls.push_back(Call::Home(Verb::Forget));
+            step.delayed.push(Call::Home(Verb::Forget));
+            self.wide.forget_in(step.terms.namespace, step.lock.home);
+            self.wide.forgetting.insert((step.terms.namespace, step.lock.home), step.number);
         }
     }
 

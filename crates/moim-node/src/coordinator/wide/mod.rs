@@ -35,8 +35,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use moim_commands::program::ScriptEngine;
-use moim_core::NodeId;
 use moim_core::object::Collection;
+use moim_core::ring::Slot;
+use moim_core::{NamespaceId, NodeId};
 
 use self::calls::Call;
 use self::delegation::Delegations;
@@ -69,6 +70,9 @@ pub(crate) struct Wide {
     paused: (Vec<u64>, u64),
     /// The calls that wait for elements or pages, each with its step and its deadline.
     transfers: BTreeMap<OpId, (u64, Call, u64)>,
+    /// The steps that only have to remove their records, by home. That shares a step with the home's next lock, or a
+    /// sync with the other removals of this tick.
+    forgetting: BTreeMap<(NamespaceId, Slot), u64>,
     delegations: Delegations,
     recovery: Recovery,
     is_tick_set: bool,
@@ -117,6 +121,23 @@ impl Wide {
     fn next_id(&mut self, turn: &Turn) -> RequestKey {
         self.last_number += 1;
         RequestKey { origin: (turn.own(), turn.run), number: self.last_number }
+    }
+
+    /// Removes the record that this node's last step has left in a slot.
+    fn forget_in(&mut self, namespace: NamespaceId, slot: Slot) {
+        let number = self.forgetting.remove(&(namespace, slot));
+        if let Some(step) = number.and_then(|it| self.steps.get_mut(&it)) {
+            step.calls.extend(step.delayed.drain(..));
+            self.ready.insert(step.number);
+        }
+    }
+
+    fn send_delayed_calls(&mut self) {
+        self.forgetting.clear();
+        for step in self.steps.values_mut().filter(|it| !it.delayed.is_empty()) {
+            step.calls.extend(step.delayed.drain(..));
+            self.ready.insert(step.number);
+        }
     }
 
     fn add_step(&mut self, step: Step) {
@@ -177,6 +198,7 @@ impl Coordinator {
 
     pub(crate) fn on_wide_tick(&mut self, turn: &mut Turn) {
         self.wide.is_tick_set = false;
+        self.wide.send_delayed_calls();
         self.updates.unpark_all(turn);
         self.watch_transfers(turn);
         self.watch_delegations(turn);

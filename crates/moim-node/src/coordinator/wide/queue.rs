@@ -274,7 +274,7 @@ impl Coordinator {
 
     pub(super) fn start_wide_steps(&mut self, turn: &mut Turn) {
         let (wide, mut steps) = (&mut self.wide, Vec::<Step>::new());
-        while wide.steps.len() + steps.len() < STEPS_MAX
+        while wide.steps.len() + steps.len() < STEPS_MAX + wide.forgetting.len()
             && let Some(work) = wide.queue.new.pop_front()
         {
             if work.mode == Mode::Optimistic {
@@ -284,7 +284,7 @@ impl Coordinator {
                 continue;
             }
             let hashes: Vec<u64> = work.keys.iter().map(|key| work.key_hash(key)).collect();
-            let open = steps.iter().rposition(|step| step.has_room_for(&work, turn));
+            let open = steps.iter().rposition(|step| step.has_room_for(&work, &hashes, turn));
             let Queue { running_keys, blocked_keys, .. } = &mut wide.queue;
             let is_shared = |hash| open.is_some_and(|at| steps[at].named.contains(hash));
             if hashes.iter().any(|it| {

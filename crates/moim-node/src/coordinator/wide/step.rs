@@ -25,11 +25,18 @@ use crate::turn::Turn;
 /// A step takes no further request once it has this many named keys or programs.
 const STEP_KEYS: usize = 1_024;
 
+/// Up to this many keys, it still takes a request if it has at least half of that request's keys.
+const SHARED_STEP_KEYS: usize = 4 * STEP_KEYS;
+
 /// A step takes no further request once its commands, writes or replies have this many bytes.
 pub(super) const STEP_BYTES: usize = 4 << 20;
 
 /// The most calls of one step that are in flight.
 const CALLS_MAX: usize = 128;
+
+/// The steps of a node share this many calls in flight, but each may have [`CALLS_MIN`].
+const NODE_CALLS: usize = 1_024;
+const CALLS_MIN: usize = 4;
 
 /// A step with more calls or runs than these gets more time for as long as its calls succeed.
 const SHORT_CALLS: usize = 128;
@@ -118,6 +125,10 @@ pub(super) struct Step {
     pub(super) calls: VecDeque<Call>,
     pub(super) awaited: usize,
     pub(super) answered: usize,
+    /// The calls that wait for the next tick.
+    pub(super) delayed: Vec<Call>,
+    /// The number of denied keys when the requests were last checked for them.
+    known_denials: usize,
     pub(super) rounds: u32,
     pub(super) runs: u32,
     /// See [`SlotWrites::begun`](crate::locks::SlotWrites).
@@ -156,6 +167,8 @@ impl Step {
             calls: VecDeque::new(),
             awaited: 0,
             answered: 0,
+            delayed: Vec::new(),
+            known_denials: 0,
             rounds: 0,
             runs: 0,
             begun: if is_consistent { Hlc::ZERO } else { own_time },
@@ -185,11 +198,17 @@ impl Step {
         self.programs == 1
     }
 
-    pub(super) fn has_room_for(&self, work: &Work, turn: &Turn) -> bool {
+    pub(super) fn has_room_for(&self, work: &Work, hashes: &[u64], turn: &Turn) -> bool {
+        let has_room_for_keys = || {
+            let new = hashes.iter().filter(|it| !self.named.contains(it)).count();
+            self.named.len() + new
+                <= if 2 * new <= hashes.len() { SHARED_STEP_KEYS } else { STEP_KEYS }
+        };
         (self.terms, self.mode) == (work.terms(turn), work.mode)
             && !work.is_alone
             && !self.works[0].is_alone
-            && self.programs.max(self.named.len() + work.keys.len()) <= STEP_KEYS
+            && self.programs <= STEP_KEYS
+            && has_room_for_keys()
             && self.weight + work.weight() <= STEP_BYTES
     }
 
@@ -266,17 +285,30 @@ impl Coordinator {
         scripts: &mut dyn ScriptEngine,
         turn: &mut Turn,
     ) -> bool {
+        let others = self.wide.steps.len().saturating_sub(self.wide.forgetting.len());
+        let calls_max = (NODE_CALLS / (others + 1)).clamp(CALLS_MIN, CALLS_MAX);
+        // A large step stops at its first conflict, instead of locking keys that it would only unlock again.
+        if step.phase == Phase::Locking
+            && !step.calls.is_empty()
+            && step.denied.len() > step.known_denials
+        {
+            step.known_denials = step.denied.len();
+            self.keeps_works(step, turn);
+        }
         loop {
             if step.works.is_empty() && matches!(step.phase, Phase::Locking | Phase::Reading) {
                 step.drop_unsent_calls();
             }
-            while step.awaited < CALLS_MAX
+            while step.awaited < calls_max
                 && let Some(call) = step.calls.pop_front()
             {
                 step.awaited += 1;
                 self.send_call(step, call, turn);
             }
-            if step.awaited > 0 || self.wide.paused.0.contains(&step.number) {
+            if step.awaited > 0
+                || !step.delayed.is_empty()
+                || self.wide.paused.0.contains(&step.number)
+            {
                 return true;
             }
             let is_open = matches!(step.phase, Phase::Locking | Phase::Reading | Phase::Verifying);
