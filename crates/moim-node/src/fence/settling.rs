@@ -64,9 +64,9 @@ impl Group {
             return;
         }
         let mut owners: Owners = self.voters.all().filter(|&it| turn.is_linked(it)).collect();
-        owners.sort_by_key(|&owner| {
-            (owner == turn.own() && is_cut_off(), (owner == leader) == is_bypassed)
-        });
+        // A leader whose round is only slow must not ask another owner to depose it.
+        let is_last = |owner| owner == turn.own() && self.lead.is_none() && is_cut_off();
+        owners.sort_by_key(|&owner| (is_last(owner), (owner == leader) == is_bypassed));
         let Some(&owner) = owners.get(vote.settling.refusals % owners.len().max(1)) else { return };
         vote.settling.asked = Some((owner, now_ms + (age_ms / 4).clamp(OPEN_MS, STORED_MS)));
         turn.send_plain(owner, envelope(self.place, self.voted, GroupMessage::Settle));
