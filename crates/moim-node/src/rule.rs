@@ -227,6 +227,8 @@ rules! {
     Suspend "wide-suspend",
     /// A merging wide step is recovered only when all its writes have reached their owners.
     Settle "wide-settle",
+    /// That recovery also writes the keys that are unchanged, although their slot has no lock.
+    Redeliver "wide-redeliver",
 }
 
 rules! {

@@ -22,6 +22,9 @@ const WRITES: &[u8] = b"\0write locks";
 /// The first byte of a reply. It is that of a bulk string, so that the reply is not mistaken for another result.
 const REPLY_TAG: u8 = b'$';
 
+/// A record up to this size is stored in the lock table. That saves a read from disk, two writes and a tombstone.
+const INLINE_RECORD_BYTES_MAX: usize = 512;
+
 /// A request of a wide step to one slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LockRequest {
@@ -46,10 +49,22 @@ pub(crate) enum Verb {
     /// At the home: returns the record, or makes sure that the step never commits. `has_ended` says that the executor
     /// will send no further `Commit`.
     Close { has_ended: bool },
-    /// Removes the step's entry and its record.
-    Forget,
+    /// Removes the step's entry and its record, which may have a key of its own.
+    Forget { has_key: bool },
     /// Lets other requests use the step's keys, although its writes may still arrive.
     Suspend,
+}
+
+impl Verb {
+    /// The request that removes this record.
+    pub(crate) fn forget(record: &[u8]) -> Self {
+        Self::Forget { has_key: needs_key(record) }
+    }
+}
+
+/// Whether a record is stored in a key of its own, instead of in its step's entry.
+pub(super) fn needs_key(record: &[u8]) -> bool {
+    record.len() > INLINE_RECORD_BYTES_MAX
 }
 
 /// Returns how a program uses its keys, if it carries a lock request.
@@ -92,7 +107,10 @@ impl LockRequest {
 
     /// Whether the request may unlock keys.
     pub(crate) fn releases(&self) -> bool {
-        !matches!(self.verb, Verb::Lock { .. } | Verb::Wait | Verb::Read { .. } | Verb::Forget)
+        !matches!(
+            self.verb,
+            Verb::Lock { .. } | Verb::Wait | Verb::Read { .. } | Verb::Forget { .. }
+        )
     }
 
     pub(super) fn record_key(&self) -> Bytes {
@@ -105,8 +123,8 @@ impl LockRequest {
         keys.extend_from_slice(named);
         keys.extend(self.writes().into_iter().flat_map(|it| &it.writes).map(|it| it.key.clone()));
         let uses_record = match &self.verb {
-            Verb::Commit { record, .. } => !record.is_empty(),
-            verb => matches!(verb, Verb::Close { .. } | Verb::Forget),
+            Verb::Commit { record, .. } => needs_key(record),
+            verb => matches!(verb, Verb::Close { .. } | Verb::Forget { has_key: true }),
         };
         keys.extend(uses_record.then(|| self.record_key()));
         let name = if matches!(self.verb, Verb::Wait | Verb::Read { .. }) { READS } else { WRITES };
@@ -129,7 +147,7 @@ impl LockRequest {
             }
             Verb::Finish { is_forced, .. } => out.extend([4, u8::from(*is_forced)]),
             Verb::Close { has_ended } => out.extend([5, u8::from(*has_ended)]),
-            Verb::Forget => out.put_u8(6),
+            Verb::Forget { has_key } => out.extend([6, u8::from(*has_key)]),
             Verb::Suspend => out.put_u8(7),
         }
         if let Some(writes) = self.writes() {
@@ -156,7 +174,7 @@ impl LockRequest {
             }
             4 => Verb::Finish { is_forced: flag(reader)?, writes: SlotWrites::take(reader)? },
             5 => Verb::Close { has_ended: flag(reader)? },
-            6 => Verb::Forget,
+            6 => Verb::Forget { has_key: flag(reader)? },
             _ => Verb::Suspend,
         };
         Ok(Self { lock, verb })

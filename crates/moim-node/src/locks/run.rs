@@ -5,6 +5,7 @@ use moim_commands::program::ProgramResult;
 use moim_commands::{Held, KeySet, Keys, NewValue, Reply, Value};
 use moim_core::object::Header;
 
+use super::request::needs_key;
 use super::{Lock, LockReply, LockRequest, SlotWrites, State, Table, Verb, hidden_edit, table};
 use crate::api::Outcome;
 use crate::options::Options;
@@ -66,15 +67,7 @@ impl LockRequest {
             }
             Verb::Commit { writes, record } => {
                 write(writes, keys, host)?;
-                if record.is_empty() || !keeps(WideRule::Record) {
-                    table::remove(keys, host.table, id);
-                } else {
-                    keys.apply(hidden_edit(
-                        self.record_key(),
-                        NewValue::String(Value::new(record.clone(), 0)),
-                    ));
-                    enter(keys, State::Committed);
-                }
+                self.store_record(record, keys, host);
             }
             Verb::Finish { writes, is_forced: true } if !is(State::Held) => {
                 // The lock may be on replicas that this step has not read. The newer entry replaces it.
@@ -84,17 +77,16 @@ impl LockRequest {
             Verb::Finish { writes, .. } => {
                 if is(State::Held) || !keeps(WideRule::Grant) {
                     write(writes, keys, host)?;
-                } else if let Some(header_of) = host.headers.filter(|_| self.lock.is_merging) {
-                    // A lost disk may have had the only copy of the lock, or of the writes that removed it.
-                    let mut missing = writes.clone();
-                    missing.writes.retain(|it| it.is_missing_from(keys, header_of(&it.key)));
-                    write(&missing, keys, host)?;
+                } else if self.lock.is_merging && keeps(WideRule::Redeliver) {
+                    write_missing(writes.clone(), keys, host)?;
                 }
                 if !is(State::Committed) {
                     table::remove(keys, host.table, id);
                 }
             }
-            Verb::Close { .. } if is(State::Committed) => return self.record(keys),
+            Verb::Close { .. } if let Some(it) = table.find(id, State::Committed) => {
+                return self.record(it, keys);
+            }
             Verb::Close { has_ended } => {
                 if *has_ended || !keeps(WideRule::ClosedMark) {
                     table::remove(keys, host.table, id);
@@ -103,8 +95,10 @@ impl LockRequest {
                 }
                 return Ok(LockReply::Closed);
             }
-            Verb::Forget => {
-                keys.apply(hidden_edit(self.record_key(), NewValue::Deleted));
+            Verb::Forget { has_key } => {
+                if *has_key {
+                    keys.apply(hidden_edit(self.record_key(), NewValue::Deleted));
+                }
                 table::remove(keys, host.table, id);
             }
             Verb::Suspend if is(State::Held) && !is(State::Suspended) => {
@@ -115,7 +109,27 @@ impl LockRequest {
         Ok(LockReply::Done)
     }
 
-    fn record(&self, keys: &mut Keys) -> Result<LockReply, Reply> {
+    /// Replaces the step's lock in its home with the record, if there is one.
+    fn store_record(&self, record: &Bytes, keys: &mut Keys, host: &Host<'_>) {
+        if record.is_empty() || !host.options.keeps_wide(WideRule::Record) {
+            return table::remove(keys, host.table, self.lock.id);
+        }
+        let mut entry = self.lock.in_state(State::Committed);
+        if needs_key(record) {
+            keys.apply(hidden_edit(
+                self.record_key(),
+                NewValue::String(Value::new(record.clone(), 0)),
+            ));
+        } else {
+            entry.record = record.clone();
+        }
+        table::store(keys, host.table, &entry);
+    }
+
+    fn record(&self, entry: &Lock, keys: &mut Keys) -> Result<LockReply, Reply> {
+        if !entry.record.is_empty() {
+            return Ok(LockReply::Record(entry.record.clone()));
+        }
         let held = keys.stored_value(&self.record_key(), 0)?;
         Ok(LockReply::Record(if let Held::Value(it) = held { it.bytes } else { Bytes::new() }))
     }
@@ -162,4 +176,12 @@ fn write(slot: &SlotWrites, keys: &mut Keys, host: &Host<'_>) -> Result<(), Repl
         result = result.and(applied);
     }
     result
+}
+
+/// Applies the writes that are known to be missing. A lost disk may have had the only copy of them or of their lock.
+fn write_missing(mut slot: SlotWrites, keys: &mut Keys, host: &Host<'_>) -> Result<(), Reply> {
+    slot.writes.retain(|it| {
+        it.is_missing_from(keys, host.headers.and_then(|header_of| header_of(&it.key)))
+    });
+    write(&slot, keys, host)
 }

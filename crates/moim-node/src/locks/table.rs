@@ -43,13 +43,25 @@ pub(crate) struct Lock {
     pub(crate) names: Bytes,
     /// The number of forced recoveries before the step.
     pub(crate) recoveries: u64,
+    /// The commit record, if it is small.
+    pub(crate) record: Bytes,
 }
 
 impl Lock {
     /// Returns the lock of a step that has no keys yet.
     pub(crate) fn new(id: RequestKey, home: Slot, age_ms: u64, is_merging: bool) -> Self {
-        let (keys, names) = Default::default();
-        Self { id, home, age_ms, is_merging, state: State::Held, keys, names, recoveries: 0 }
+        let (keys, names, record) = Default::default();
+        Self {
+            id,
+            home,
+            age_ms,
+            is_merging,
+            state: State::Held,
+            keys,
+            names,
+            recoveries: 0,
+            record,
+        }
     }
 
     /// Appends names as far as they fit.
@@ -71,6 +83,7 @@ impl Lock {
         self.keys.encode(out);
         out.put_length_prefixed(&self.names);
         out.put_varint(self.recoveries);
+        out.put_length_prefixed(&self.record);
     }
 
     pub(super) fn take(reader: &mut Reader) -> Result<Self, DecodeError> {
@@ -84,12 +97,13 @@ impl Lock {
             keys: KeySet::decode(reader)?,
             names: reader.slice("names of keys")?,
             recoveries: reader.varint("recoveries")?,
+            record: reader.slice("record")?,
         })
     }
 
     /// The same step in another state, without keys.
     pub(crate) fn in_state(&self, state: State) -> Self {
-        Self { state, keys: KeySet::default(), names: Bytes::new(), ..*self }
+        Self { state, keys: KeySet::default(), names: Bytes::new(), record: Bytes::new(), ..*self }
     }
 }
 

@@ -34,8 +34,8 @@ impl AdmittedRequest {
     pub(crate) fn wait_longer(&mut self, request: &Request, turn: &Turn) {
         let (now_ms, default_ms) = (turn.now.mono_ms, turn.options.request_timeout_ms);
         let extra = request.action.programs().iter().map(Program::extra_time_ms);
-        let timeout_ms =
-            request.timeout_ms.unwrap_or_else(|| extra.fold(default_ms, u32::saturating_add));
+        // The request may have to wait for the step that unlocks its key before it gets its own.
+        let timeout_ms = extra.fold(default_ms.saturating_mul(2), u32::saturating_add);
         if now_ms < self.deadline_mono_ms + u64::from(default_ms) {
             let until_ms =
                 (now_ms + u64::from(timeout_ms)).min(self.started_mono_ms + PATIENCE_MS_MAX);
@@ -45,6 +45,11 @@ impl AdmittedRequest {
 }
 
 impl Turn {
+    /// How long a request waits for a lock before the leader returns it, in milliseconds.
+    pub(crate) fn parked_ms(&self) -> u32 {
+        PARKED_MS.min(self.options.request_timeout_ms / 4)
+    }
+
     /// Whether a patient request that has waited so long for a lock in this slot should get more time.
     pub(crate) fn needs_more_time(
         &self,
@@ -52,7 +57,7 @@ impl Turn {
         slot: Slot,
         waited_ms: u32,
     ) -> bool {
-        waited_ms >= PARKED_MS.min(self.options.request_timeout_ms / 4)
+        waited_ms >= self.parked_ms()
             && !self.store.locks.stuck.contains(&(namespace, slot))
             && self.keeps_wide(WideRule::Patience)
     }

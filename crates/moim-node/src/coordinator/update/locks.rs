@@ -42,6 +42,8 @@ pub(super) struct StepLocks {
 #[derive(Debug, Default)]
 pub(super) struct Parked {
     pub(super) waiters: Vec<Waiter>,
+    /// When the first of them must get more time or fail.
+    due_mono_ms: Option<u64>,
     claimed: KeySet,
 }
 
@@ -134,6 +136,9 @@ impl Coordinator {
         }
         let parked = self.updates.parked.entry(step.queue).or_default();
         parked.claimed.add(&claim);
+        let due_ms =
+            waiter.admitted.deadline_mono_ms.min(turn.now.mono_ms + u64::from(turn.parked_ms()));
+        parked.due_mono_ms = Some(parked.due_mono_ms.map_or(due_ms, |it| it.min(due_ms)));
         parked.waiters.push(waiter);
     }
 }
@@ -150,9 +155,12 @@ impl Updates {
         !self.parked.is_empty()
     }
 
-    /// Lets all parked requests run again. Their time may be over, or another node may have unlocked their keys.
-    pub(in crate::coordinator) fn unpark_all(&mut self, turn: &Turn) {
-        while let Some((&id, _)) = self.parked.first_key_value() {
+    /// Lets parked requests run again if they are due, or if another node has unlocked their slot.
+    pub(in crate::coordinator) fn unpark_due(&mut self, turn: &Turn) {
+        let due = self.parked.iter().filter(|(id, it)| {
+            it.due_mono_ms <= Some(turn.now.mono_ms) || !turn.store.locks.has_locks(id.0, id.1)
+        });
+        for id in due.map(|(&id, _)| id).collect::<Vec<_>>() {
             self.unpark(id, turn);
             self.events.push_back(wake(id));
         }

@@ -38,8 +38,8 @@ const LOGGED_BYTES_MAX: u64 = 64 << 20;
 #[derive(Debug, Default)]
 pub(super) struct Delivery {
     pub(super) record: Record,
-    /// Whether the home has an entry that must be removed after the delivery.
-    pub(super) needs_forget: bool,
+    /// The request that removes the record after the delivery, if the home has one.
+    pub(super) forget: Option<Verb>,
     pub(super) home_reply: Option<Result<LockReply, Box<Outcome>>>,
     /// Whether a slot may still lack its writes.
     is_incomplete: bool,
@@ -188,7 +188,8 @@ impl Coordinator {
         }
         let (writes, encoded) =
             (record.0.remove(&step.lock.home).unwrap_or_default(), record.encode());
-        (step.delivery.needs_forget, step.delivery.record) = (!encoded.is_empty(), record);
+        step.delivery.forget = (!encoded.is_empty()).then(|| Verb::forget(&encoded));
+        step.delivery.record = record;
         step.phase = Phase::Committing;
         step.calls.push_back(Call::Home(Verb::Commit { writes, record: encoded }));
     }
@@ -223,7 +224,7 @@ impl Coordinator {
 
     /// Answers the requests, and removes the record if all slots have their writes.
     pub(super) fn end_delivery(&mut self, step: &mut Step, turn: &mut Turn) {
-        let Delivery { needs_forget, is_incomplete, .. } = std::mem::take(&mut step.delivery);
+        let Delivery { forget, is_incomplete, .. } = std::mem::take(&mut step.delivery);
         for mut work in std::mem::take(&mut step.works) {
             if let Some(outcome) = work.outcome.take().filter(|_| !is_incomplete) {
                 self.end_work(work, outcome, WideMessage::Done, turn);
@@ -234,8 +235,10 @@ impl Coordinator {
         }
         self.wide.queue.release(step);
         step.phase = Phase::Ending;
-        if needs_forget && !(is_incomplete && turn.keeps_wide(WideRule::KeepRecord)) {
-            step.delayed.push(Call::Home(Verb::Forget));
+        if let Some(forget) = forget
+            && !(is_incomplete && turn.keeps_wide(WideRule::KeepRecord))
+        {
+            step.delayed.push(Call::Home(forget));
             self.wide.forget_in(step.terms.namespace, step.lock.home);
             self.wide.forgetting.insert((step.terms.namespace, step.lock.home), step.number);
         }

@@ -210,7 +210,7 @@ impl Coordinator {
     /// Runs a request here whose executor may have run it.
     pub(super) fn on_delegation_lost(&mut self, op: OpId, turn: &mut Turn) {
         if let Some(sent) = self.wide.delegations.sent.remove(&op) {
-            self.queue_work(Work { delegations_left: 0, is_patient: false, ..sent.work }, turn);
+            self.queue_work(Work { delegations_left: 0, patience: 0, ..sent.work }, turn);
         }
     }
 

@@ -199,7 +199,7 @@ impl Coordinator {
     pub(crate) fn on_wide_tick(&mut self, turn: &mut Turn) {
         self.wide.is_tick_set = false;
         self.wide.send_delayed_calls();
-        self.updates.unpark_all(turn);
+        self.updates.unpark_due(turn);
         self.watch_transfers(turn);
         self.watch_delegations(turn);
         self.watch_deadlines(turn);

@@ -65,8 +65,8 @@ pub(crate) struct Work {
     pub(super) age_ms: u64,
     pub(super) started_mono_ms: u64,
     pub(super) deadline_mono_ms: u64,
-    /// Whether the deadline moves while the request waits or runs. That ends with its first failure.
-    pub(super) is_patient: bool,
+    /// The deadline moves while the request waits or runs, until it has had this many more failures.
+    pub(super) patience: u8,
     pub(super) mode: Mode,
     /// The mode in which it locks keys.
     pub(super) locking: Mode,
@@ -103,7 +103,11 @@ impl Work {
         let extra_timeouts = if request.timeout_ms.is_none() { EXTRA_TIMEOUTS } else { 0 };
         Self {
             sender,
-            is_patient: request.timeout_ms.is_none() && turn.keeps_wide(WideRule::Patience),
+            patience: if extra_timeouts > 0 && turn.keeps_wide(WideRule::Patience) {
+                FAILURES_MAX
+            } else {
+                0
+            },
             request,
             pair_bytes_max: admitted.pair_bytes_max,
             keys,
@@ -124,7 +128,7 @@ impl Work {
     /// Moves the deadline of a patient request, at most to `limit_mono_ms`. Each call of its step has a timeout of its own.
     pub(super) fn extend(&mut self, limit_mono_ms: u64, turn: &Turn) {
         let now_ms = turn.now.mono_ms;
-        if self.is_patient && now_ms < self.deadline_mono_ms {
+        if self.patience > 0 && now_ms < self.deadline_mono_ms {
             let until_ms = now_ms + EXTRA_TIMEOUTS * u64::from(turn.options.request_timeout_ms);
             let limit_ms = limit_mono_ms.min(self.started_mono_ms + PATIENCE_MS_MAX);
             self.deadline_mono_ms = self.deadline_mono_ms.max(until_ms.min(limit_ms));
@@ -345,7 +349,11 @@ impl Coordinator {
             Denial::Changed if work.mode == Mode::Optimistic => {
                 self.queue_work(Work { mode: work.locking, ..work }, turn);
             }
-            Denial::Changed => self.wide.queue.failed.push(Work { is_patient: false, ..work }),
+            Denial::Changed => self
+                .wide
+                .queue
+                .failed
+                .push(Work { patience: work.patience.saturating_sub(1), ..work }),
             Denial::Failed(failed) => self.retry_work(work, *failed, turn),
         }
     }
@@ -369,7 +377,7 @@ impl Coordinator {
         }
         let is_timeout =
             matches!(failed, Outcome::Failed(Failure::Timeout { .. } | Failure::Undecided { .. }));
-        work.is_patient = false;
+        work.patience = work.patience.saturating_sub(1);
         work.failures = work.failures.saturating_add(u8::from(!is_timeout));
         if work.failures < FAILURES_MAX {
             self.wide.queue.failed.push(work);

@@ -21,7 +21,7 @@ use super::step::{Phase, SlotLocks, Step};
 use crate::api::Effect;
 use crate::coordinator::{Coordinator, Origin};
 use crate::group::RequestKey;
-use crate::locks::{Lock, LockReply, LockRequest, Record, State, Verb, WideMessage};
+use crate::locks::{Lock, LockReply, LockRequest, Record, State, Verb, WideMessage, table_key};
 use crate::membership::recoveries;
 use crate::owners::{Owners, majority};
 use crate::rule::WideRule;
@@ -38,6 +38,9 @@ const SECOND_MS: u64 = 300;
 
 /// The longest interval between two recoveries of a step that holds no keys, in milliseconds.
 const RETRY_MS_MAX: u64 = 5_000;
+
+/// The most lock tables that one recovery repairs.
+const REPAIRS_MAX: usize = 256;
 
 /// The steps of which this node's replica holds an entry.
 #[derive(Debug, Default)]
@@ -193,6 +196,18 @@ impl Coordinator {
         }
     }
 
+    /// Reads the tables that a recovery has not changed here. This owner may be cut off from their leaders.
+    fn repair_tables(&mut self, entries: &Entries, turn: &mut Turn) {
+        if turn.placement.is_consistent(entries.namespace) {
+            return;
+        }
+        for &slot in entries.owned.iter().take(REPAIRS_MAX) {
+            if let Some(target) = turn.placement.locate(entries.namespace, &table_key(slot)) {
+                self.repair_orphan(&target, turn);
+            }
+        }
+    }
+
     fn recover(
         &mut self,
         entries: &Entries,
@@ -231,6 +246,9 @@ impl Coordinator {
         }
         if self.wide.steps.contains_key(&watch.step) {
             return;
+        }
+        if watch.step > 0 {
+            self.repair_tables(entries, turn);
         }
         if lock.is_merging && turn.keeps_wide(WideRule::Settle) {
             (terms.r, terms.w) = (Some(Level::All), Some(Level::All));
@@ -284,7 +302,8 @@ impl Step {
                 if let Ok(record) = Record::decode(encoded.clone()) =>
             {
                 self.slots.extend(record.0.keys().map(|&slot| (slot, SlotLocks::default())));
-                (self.delivery.record, self.delivery.needs_forget) = (record, true);
+                (self.delivery.record, self.delivery.forget) =
+                    (record, Some(Verb::Forget { has_key: true }));
             }
             _ => self.slots.clear(),
         }
