@@ -65,7 +65,7 @@ pub(crate) fn is_wide(action: &Action) -> bool {
 
 /// Whether `MGET`, `MSET`, `DEL` or a relative takes its keys of several slots separately.
 ///
-/// It does if its namespace says so. It also does at levels that need no majority,
+/// It does if its namespace says so, or if it has too many slots. It also does at levels that need no majority,
 /// because a wide step would cost more there and still not be isolated.
 pub(crate) fn goes_key_by_key(call: &Call<'_>) -> bool {
     let session = call.connection.session.borrow();
@@ -77,5 +77,17 @@ pub(crate) fn goes_key_by_key(call: &Call<'_>) -> bool {
         policy.goes_key_by_key()
             || (!policy.is_consistent() && (is_weak(policy.w) || chosen.is_some_and(is_weak)))
     };
-    call.policy(is_separate).unwrap_or(true)
+    call.policy(is_separate).unwrap_or(true) || has_too_many_slots(call)
+}
+
+/// The most slots in which such a command is atomic. A larger step would hold its keys for seconds, which is longer than the
+/// timeouts of many clients. A transaction has no such limit.
+const ATOMIC_SLOTS_MAX: usize = 1_024;
+
+fn has_too_many_slots(call: &Call<'_>) -> bool {
+    let (mut places, mut slots) =
+        (call.command.key_places(call.arguments), std::collections::BTreeSet::new());
+    places.len() > ATOMIC_SLOTS_MAX
+        && places
+            .any(|at| slots.insert(Slot::of_key(call.get(at))) && slots.len() > ATOMIC_SLOTS_MAX)
 }

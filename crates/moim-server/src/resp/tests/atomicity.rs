@@ -265,3 +265,21 @@ fn a_namespace_or_a_low_level_makes_commands_go_key_by_key() {
         });
     }
 }
+
+#[test]
+fn a_command_on_very_many_slots_is_atomic_only_in_a_transaction() {
+    on_loop(async {
+        let staged = StagedNode::start().await;
+        let ports = Ports::of_staged(&staged, RespSettings::default()).await;
+        let exists = |tags: usize| {
+            let keys: Vec<_> = (0..1_500).map(|it| format!("{{{}}}{it}", it % tags)).collect();
+            format!("EXISTS {}", keys.join(" "))
+        };
+        assert_eq!(ask(&ports, &[&exists(1_500)]).await, [":0"]);
+        assert_eq!(staged.programs_run.get(), 0);
+        assert_eq!(ask(&ports, &[&exists(1_024)]).await, [":0"]);
+        assert_eq!(staged.programs_run.get(), 1);
+        ask(&ports, &["MULTI", &exists(1_500), "EXEC"]).await;
+        assert_eq!(staged.programs_run.get(), 2);
+    });
+}

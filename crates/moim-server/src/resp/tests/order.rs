@@ -90,8 +90,6 @@ fn a_scan_meets_every_key_whatever_its_pages() {
             let settings = RespSettings { output_bytes_max, ..RespSettings::default() };
             let ports = Ports::of_node(settings).await;
             let mut client = Client::connect(ports.plain).await;
-            // At this level the keys are written one by one, which is faster.
-            client.ask(&["MOIM.LEVEL WRITE ONE"]).await;
             for begin in (0..2_000).step_by(100) {
                 let pairs: Vec<_> = (begin..begin + 100).map(|n| format!("key:{n} {n}")).collect();
                 assert_eq!(client.ask(&[&format!("MSET {}", pairs.join(" "))]).await, ["+OK"]);

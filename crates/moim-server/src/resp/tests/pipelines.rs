@@ -153,11 +153,10 @@ fn a_command_of_too_many_bytes_is_refused_and_the_connection_goes_on() {
 
 /// More than are read or asked for at once.
 #[test]
-fn a_command_that_goes_key_by_key_may_have_any_number_of_keys() {
+fn a_command_may_have_any_number_of_keys() {
     let settings = RespSettings { buffers_bytes_max: 64 << 20, ..RespSettings::default() };
     with(settings, |ports| async move {
         let mut client = Client::connect(ports.plain).await;
-        client.ask(&["SELECT 14"]).await;
         let pairs: Vec<String> = (0..5_000).map(|number| format!("{number} v{number}")).collect();
         assert_eq!(client.ask(&[&format!("MSET {}", pairs.join(" "))]).await, ["+OK"]);
         assert_eq!(client.ask(&["GET 0", "GET 4999"]).await, ["\"v0\"", "\"v4999\""]);
