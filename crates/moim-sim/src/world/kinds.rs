@@ -37,6 +37,9 @@ pub(crate) enum Kind {
     Elements,
     /// A plain read or write.
     Plain,
+    /// A request on its way to a merging step.
+    #[cfg(test)]
+    Forward,
     /// A question of anti-entropy.
     Exchange,
     /// A message about sizes or evictions.
@@ -113,6 +116,8 @@ impl Kind {
             Message::Read { .. } | Message::ReadDigests(..) | Message::Write { .. } => Self::Plain,
             Message::Exchange { .. } => Self::Exchange,
             Message::Limits(_) => Self::Limits,
+            #[cfg(test)]
+            Message::Forward { .. } => Self::Forward,
             Message::Record(_) | Message::Adopted { .. } => Self::Record,
             Message::Vote { .. } => Self::RecordVote,
             Message::Moving { .. } => Self::Moving,

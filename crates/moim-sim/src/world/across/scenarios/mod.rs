@@ -3,6 +3,9 @@
 //! The key `HOME` is owned by A, B and C, in this order. The key `SECOND` is led by D, and E owns it too. C is the
 //! executor, unless a scenario says otherwise.
 
+mod load;
+mod losses;
+
 use moim_core::hidden::Hidden;
 use moim_core::object::Draft;
 use moim_core::object::paged::Shape;
@@ -80,7 +83,7 @@ fn play(scenario: Scenario, is_consistent: bool, without: Option<WideRule>) -> V
     (scene.nodes, scene.second) = (nodes, second);
     scene.wait(NOTICE_US);
     scene.expect(nodes[2], "del HOME SECOND", "0")?;
-    scene.wait(MOMENT_US);
+    scene.wait(2 * MOMENT_US);
     scenario(&mut scene, nodes)
 }
 
@@ -141,6 +144,23 @@ impl Scene<'_> {
     fn expect(&mut self, node: usize, commands: &str, expected: &str) -> Verdict {
         let look = self.begin(node, commands);
         self.ends_as(look, expected)
+    }
+
+    fn ends_well(&mut self, look: u64) -> Verdict {
+        let outcome = self.act.outcome(look);
+        outcome.as_ref().and_then(texts).map(drop).ok_or_else(|| format!("{outcome:?}"))
+    }
+
+    fn succeed(&mut self, node: usize, commands: &str) -> Verdict {
+        let look = self.begin(node, commands);
+        self.ends_well(look)
+    }
+
+    /// Goes on in a new namespace.
+    fn define(&mut self, policy: Namespace) {
+        self.act.namespace = policy.id();
+        self.act.world.hand(self.nodes[0], Input::ChangeRing(Change::Define(Box::new(policy))));
+        self.wait(NOTICE_US);
     }
 
     /// Checks both keys once everything has healed and no lock is left.
@@ -486,7 +506,7 @@ fn a_step_that_has_committed_on_one_side_of_a_split_arrives_whole() {
     let scenario: Scenario = |it, [a, b, c, d, _]| {
         it.split(&[a, b], Cut::Lose);
         it.wait(NOTICE_US);
-        it.begin(c, BOTH);
+        it.begin(c, "incr HOME;incr SECOND;incr SECONDnew");
         it.await_lock(c, "HOME");
         it.await_lock(d, "SECOND");
         it.lose(Kind::Submit, &[(c, d)]);
@@ -501,7 +521,8 @@ fn a_step_that_has_committed_on_one_side_of_a_split_arrives_whole() {
         it.wait(2 * NOTICE_US);
         it.act.world.crash_now(c, true);
         it.act.world.network.delay_by(|_| 0);
-        it.ends_with("1;1")
+        it.ends_with("1;1")?;
+        it.expect(a, "get SECONDnew", "1")
     };
     check_available(scenario, &[WideRule::Settle]);
 }
@@ -591,9 +612,7 @@ fn nearly_full_disks_accept_steps_that_only_remove() {
 fn an_owner_that_lacks_a_lock_does_not_evict_it() {
     let scenario: Scenario = |it, [a, _, _, d, e]| {
         let policy = Namespace { when_full: WhenFull::Evict, sloppy: false, ..Namespace::new("1") };
-        it.act.namespace = policy.id();
-        it.act.world.hand(a, Input::ChangeRing(Change::Define(Box::new(policy))));
-        it.wait(NOTICE_US);
+        it.define(policy);
         it.expect(a, "mset HOME 5 SECOND 5", "OK")?;
         it.wait(MOMENT_US);
         it.split(&[e], Cut::Lose);

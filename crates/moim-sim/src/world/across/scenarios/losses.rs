@@ -1,0 +1,150 @@
+//! Writes that arrive late, and locks or records that are lost.
+
+use moim_core::object::Draft;
+use moim_core::quorum::Level;
+use moim_node::Input;
+use moim_node::api::{Action, Expiry};
+use moim_node::namespace::Namespace;
+use moim_node::recovery::RecoveryRequest;
+use moim_node::rule::WideRule;
+
+use super::{
+    BOTH, Cut, Kind, MOMENT_US, MS, NOTICE_US, Scenario, Scene, Verdict, check, check_available,
+    ensure,
+};
+
+/// Commits `late`, and splits the network before the slot of `SECOND` has its writes. That side then runs `meanwhile`.
+fn deliver_late(it: &mut Scene<'_>, [before, late, meanwhile]: [&str; 3]) -> Verdict {
+    let [a, b, c, d, e] = it.nodes;
+    it.succeed(e, before)?;
+    it.stall(&format!("{BOTH};{late}"), d, "SECOND");
+    it.split(&[a, b, c], Cut::Lose);
+    it.act.world.crash_now(c, true);
+    it.wait(NOTICE_US);
+    it.succeed(e, meanwhile)?;
+    it.ends_with("1;1")
+}
+
+#[test]
+fn a_consumer_group_gets_an_entry_that_arrives_late() {
+    let scenario: Scenario = |it, [a, ..]| {
+        deliver_late(
+            it,
+            [
+                "xgroup create SECONDx old 0 mkstream;xgroup create SECONDx gone 0",
+                "xadd SECONDx 1-1 f late",
+                "xadd SECONDx 2-1 f v;xgroup create SECONDx new 0;xgroup destroy SECONDx gone;\
+             xreadgroup group old c streams SECONDx >;xreadgroup group new c streams SECONDx >",
+            ],
+        )?;
+        for group in ["old", "new"] {
+            let read = format!("xreadgroup group {group} c count 1 streams SECONDx >");
+            it.expect(a, &read, &it.named("SECONDx 1-1 f late"))?;
+        }
+        it.expect(a, "xgroup destroy SECONDx gone;xadd SECONDx 2-* f v", "0;2-2")
+    };
+    check_available(scenario, &[]);
+}
+
+#[test]
+fn late_changes_and_deletions_merge_with_newer_changes() {
+    let scenario: Scenario = |it, [a, ..]| {
+        deliver_late(
+            it,
+            [
+                "incrby SECONDn 10;incrby SECONDz 10;incrby SECONDt 10;incr SECONDe;rpush SECONDl old",
+                "getdel SECONDn;getset SECONDz 0;getdel SECONDt;expire SECONDe 9000;setbit SECONDb 1 1;\
+             pfadd SECONDp x;rename SECONDl HOMEl",
+                "incrby SECONDn 5;incrby SECONDz 5;getdel SECONDt;incrby SECONDt 5;incr SECONDe;\
+             setbit SECONDb 2 1;pfadd SECONDp y;rpush SECONDl new",
+            ],
+        )?;
+        it.expect(a, "mget SECONDn SECONDz SECONDt SECONDe;persist SECONDe", "5 5 5 2;1")?;
+        it.expect(a, "bitcount SECONDb;pfcount SECONDp", "2;2")?;
+        it.expect(a, "lrange HOMEl 0 -1;lrange SECONDl 0 -1", "old;new")
+    };
+    check_available(scenario, &[]);
+}
+
+/// A client sees the step's write of `HOME`. It then sets `SECOND`, whose leader has already read that key for the step.
+fn set_during_delivery(it: &mut Scene<'_>, commands: &str) -> Verdict {
+    let [a, b, c, d, e] = it.nodes;
+    let advance_clock = |it: &mut Scene<'_>, node: usize| {
+        it.act.world.servers[node].clock.set(it.act.world.now_us, 2_000)
+    };
+    advance_clock(it, c);
+    let (_, requests) = it.stall(commands, d, "SECOND");
+    it.expect(b, "get HOME", "1")?;
+    advance_clock(it, d);
+    let votes = it.lose(Kind::Accept, &[(d, a), (d, b), (d, c), (d, e)]);
+    it.restore(requests);
+    it.wait(300 * MS);
+    let put = Action::Put { value: Draft::new(b"7"), expiry: Expiry::Never, context: None };
+    let set = it.plain(b, "SECOND", put);
+    it.wait(MOMENT_US);
+    it.restore(votes);
+    it.ends_as(set, "")?;
+    it.ends_with("1;7")
+}
+
+#[test]
+fn a_plain_write_from_a_slow_clock_replaces_a_committed_write() {
+    check_available(|it, _| set_during_delivery(it, "mset HOME 1 SECOND 1"), &[WideRule::SetAgain]);
+    check_available(
+        |it, _| set_during_delivery(it, "incr HOME;del SECOND;sadd SECOND x"),
+        &[WideRule::SetAgain],
+    );
+}
+
+#[test]
+fn a_merging_step_arrives_whole_although_its_executor_and_a_lock_are_lost() {
+    let scenario: Scenario = |it, [a, b, c, d, e]| {
+        it.define(Namespace { w: Level::Count(1), ..Namespace::new("1") });
+        it.expect(a, "mset HOME 5 SECOND 5", "OK")?;
+        it.wait(NOTICE_US);
+        // Only D gets the lock.
+        it.lose(Kind::Write, &[(d, a), (d, b), (d, c), (d, e)]);
+        it.begin(c, BOTH);
+        it.await_lock(d, "SECOND");
+        it.lose(Kind::Forward, &[(c, d)]);
+        it.wait(MOMENT_US);
+        it.expect(a, "get HOME", "6")?;
+        it.act.world.crash_now(c, true);
+        it.act.world.crash_now(d, true);
+        it.act.world.servers[d].disk.replace(crate::world::disk::Disk::default());
+        it.ends_with("6;6")
+    };
+    check_available(scenario, &[WideRule::Redeliver]);
+}
+
+#[test]
+fn a_forced_recovery_lists_the_keys_of_a_step_whose_record_is_lost() {
+    let scenario: Scenario = |it, [a, b, c, d, _]| {
+        it.stall("incr HOME;incr SECONDx;incr SECONDy", d, "SECOND");
+        for node in [a, b, c] {
+            it.act.world.crash_now(node, true);
+        }
+        it.wait(20 * NOTICE_US);
+        ensure(it.act.world.warnings.is_empty())?;
+        it.act
+            .world
+            .hand(d, Input::Recover(RecoveryRequest { id: 1, is_dry_run: false, lost: None }));
+        ensure(it.act.world.run_until(60_000 * MS, |world| !world.warnings.is_empty()))?;
+        ensure(it.act.world.warnings[0].ends_with(&it.named(": SECONDx SECONDy")))?;
+        it.expect(d, "incr SECONDx", "1")
+    };
+    check(scenario, &[]);
+}
+
+#[test]
+fn the_owners_deliver_and_remove_a_large_record() {
+    let scenario: Scenario = |it, [a, _, c, d, _]| {
+        let value = "x".repeat(2_000);
+        it.expect(a, &format!("mset HOME 0 SECONDx {value}"), "OK")?;
+        it.wait(NOTICE_US);
+        it.stall(&format!("mset HOME 1 SECOND {value}"), d, "SECOND");
+        it.act.world.crash_now(c, true);
+        it.ends_with(&format!("1;{value}"))
+    };
+    check_available(scenario, &[]);
+}
