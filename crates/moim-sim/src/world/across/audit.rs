@@ -83,6 +83,7 @@ impl Act<'_> {
         }
         let is_calm = self.world.plan.profile == Profile::Calm
             && self.world.faults.is_empty()
+            && self.faulty_until_us.is_empty()
             && self.world.plan.spares == 0;
         if is_calm && self.world.tally["wide recoveries"] > 0 {
             return Err((
