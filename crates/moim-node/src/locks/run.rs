@@ -26,6 +26,8 @@ pub(crate) struct Host<'a> {
     pub(crate) is_first_owner: bool,
     /// A consistent namespace needs no headers, because nothing can change its locked keys.
     pub(crate) headers: Option<Headers<'a>>,
+    /// If the namespace has stopped evicting, a time after its last eviction.
+    pub(crate) eviction_end: Option<moim_core::clock::Hlc>,
     pub(crate) own: moim_core::NodeId,
     pub(crate) options: &'a Options,
 }
@@ -170,7 +172,7 @@ fn write(slot: &SlotWrites, keys: &mut Keys, host: &Host<'_>) -> Result<(), Repl
     let mut result = Ok(());
     for write in &slot.writes {
         let applied = match host.headers {
-            Some(header_of) => write.merge(keys, header_of(&write.key), slot.begun, host.options),
+            Some(header_of) => write.merge(keys, header_of(&write.key), slot.begun, host),
             None => write.apply(keys),
         };
         result = result.and(applied);

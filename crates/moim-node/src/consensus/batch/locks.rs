@@ -98,6 +98,7 @@ impl Batch {
             claimed: &self.locks.claimed,
             is_first_owner: true,
             headers: None,
+            eviction_end: None,
             own: turn.own(),
             options: &turn.options,
         };

@@ -92,6 +92,7 @@ impl Step {
             claimed: &self.locks.claimed,
             is_first_owner: turn.placement.is_first_of(self.admitted.target.partition),
             headers: Some(&|key| self.parts[*self.positions.get(key)?].held.as_ref()),
+            eviction_end: turn.limits.ended.get(&self.queue.0).copied(),
             own: turn.own(),
             options: &turn.options,
         };

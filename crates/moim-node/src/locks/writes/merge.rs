@@ -5,6 +5,7 @@ use moim_core::clock::{Dot, Hlc};
 use moim_core::object::{Diverged, Header, Increments, Stamp, Version};
 
 use super::{Change, KeyWrite, Seen};
+use crate::locks::Host;
 use crate::options::Options;
 use crate::rule::WideRule;
 
@@ -28,8 +29,9 @@ impl KeyWrite {
         keys: &mut Keys,
         current: Option<&Header>,
         begun: Hlc,
-        options: &Options,
+        host: &Host<'_>,
     ) -> Result<(), Reply> {
+        let options = host.options;
         let (now, ran) = (current.and_then(Seen::of), self.time(begun));
         let is_edited = keys.is_changed(&self.key);
         if (now == self.seen && !is_edited) || !options.keeps_wide(WideRule::Merge) {
@@ -37,7 +39,8 @@ impl KeyWrite {
         }
         if let Some(evicted) = current.filter(|it| crate::limits::is_eviction(it)) {
             // The key stays evicted if the write needs its old value, or if a later write may have been evicted.
-            let stays = evicted.written().millis() + options.max_clock_skew_ms >= ran.millis()
+            let is_recent = evicted.written().millis() + options.max_clock_skew_ms >= ran.millis();
+            let stays = (is_recent && host.eviction_end.is_none_or(|end| end >= ran))
                 || matches!(self.change, Change::Collection(_, false));
             return if stays { Ok(()) } else { self.apply(keys) };
         }
@@ -89,7 +92,7 @@ impl KeyWrite {
             _ if !is_last => {}
             (Change::Delete, _) => self.store(keys, NewValue::Deleted, None),
             (Change::String(value, _), _) => {
-                self.store(keys, NewValue::String(value.clone()), None)
+                self.store(keys, NewValue::String(value.clone()), None);
             }
         }
         Ok(())
@@ -121,5 +124,41 @@ impl KeyWrite {
         let expires_ms = if sets_deadline { value.expires_ms } else { held.expires_ms };
         let bytes = increments.applied_to(&held.bytes, &value.bytes)?;
         Some((Value { bytes, expires_ms, ..held }, increments))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use moim_core::NodeId;
+
+    use super::*;
+    use crate::limits::tombstone;
+    use crate::locks::{KeySet, table};
+
+    #[test]
+    fn a_later_eviction_time_drops_a_write_only_if_its_step_ran_in_a_cache() {
+        let [read, current] = [1_000, 2_000].map(|ms| Header::Lww(tombstone(Hlc::from_millis(ms))));
+        let (key, value) = (Bytes::from("k"), NewValue::String(Value::new("v".into(), 0)));
+        let write = KeyWrite::of(table::hidden_edit(key.clone(), value), Some(&read));
+        let claimed = KeySet::default();
+        for (end_ms, is_written) in [(None, false), (Some(5_000), false), (Some(3_000), true)] {
+            let host = Host {
+                table: &key,
+                lacks_majority: false,
+                has_earlier_waiters: false,
+                claimed: &claimed,
+                is_first_owner: true,
+                headers: None,
+                eviction_end: end_ms.map(Hlc::from_millis),
+                own: NodeId(1),
+                options: &Options::default(),
+            };
+            let mut keys = Keys::default();
+            keys.load(key.clone(), Held::Missing);
+            keys.begin(4_000);
+            write.merge(&mut keys, Some(&current), Hlc::from_millis(4_000), &host).unwrap();
+            assert_eq!(keys.has_value(&key), is_written, "{end_ms:?}");
+        }
     }
 }

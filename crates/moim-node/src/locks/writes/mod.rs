@@ -102,7 +102,7 @@ impl KeyWrite {
         match &self.change {
             Change::Delete => self.store(keys, NewValue::Deleted, None),
             Change::String(value, increments) => {
-                self.store(keys, NewValue::String(value.clone()), *increments)
+                self.store(keys, NewValue::String(value.clone()), *increments);
             }
             Change::Collection(patch, is_new) => {
                 // The key may have expired since the programs ran, and they may have moved its deadline.
