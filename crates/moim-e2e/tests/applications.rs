@@ -18,7 +18,7 @@ fn variable(name: &str) -> Result<Option<u16>> {
 
 /// Runs the command that `make` returns with all servers, and then without single servers in turn.
 fn run_on_clusters(make: impl Fn(&Cluster) -> Command) -> Result<()> {
-    for servers in variable("MOIM_E2E_SERVERS")?.map_or(vec![3, 6], |only| vec![only]) {
+    for servers in variable("MOIM_E2E_SERVERS")?.map_or_else(|| vec![3, 6], |only| vec![only]) {
         step!("{servers} servers");
         let cluster = Cluster::start_with(servers, moim_e2e::Server::long_timeouts)?;
         run_once(&cluster, &make)?;

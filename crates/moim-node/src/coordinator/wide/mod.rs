@@ -188,7 +188,7 @@ impl Coordinator {
                 }
             }
             (Receiver::Work(number), Event::Ended(waited)) => {
-                self.resume_work(number, waited, turn)
+                self.resume_work(number, waited, turn);
             }
             (Receiver::Read(job), Event::Ended(waited)) => self.resume_read(job, waited, turn),
             (Receiver::Write(write), event) => self.advance_locked_write(write, event, turn),
@@ -212,7 +212,7 @@ impl Coordinator {
             | WideMessage::Probed(_, to, _)
                 if to != turn.own() =>
             {
-                turn.send_wide(to, message)
+                turn.send_wide(to, message);
             }
             WideMessage::Probe(id, asker) => {
                 let is_running = self
@@ -227,7 +227,7 @@ impl Coordinator {
             }
             WideMessage::Delegate(op, delegation) => self.on_delegate(from, op, *delegation, turn),
             WideMessage::Poll(op, deadline) => {
-                self.wide.delegations.on_poll(from, op, deadline, turn)
+                self.wide.delegations.on_poll(from, op, deadline, turn);
             }
             WideMessage::Done(op, outcome) => self.on_delegation_done(op, *outcome, turn),
             WideMessage::Declined(op, better) => self.on_declined(op, better, turn),

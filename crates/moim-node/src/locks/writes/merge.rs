@@ -130,11 +130,12 @@ impl KeyWrite {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use moim_commands::KeySet;
     use moim_core::NodeId;
 
     use super::*;
     use crate::limits::tombstone;
-    use crate::locks::{KeySet, table};
+    use crate::locks::table;
 
     #[test]
     fn a_later_eviction_time_drops_a_write_only_if_its_step_ran_in_a_cache() {

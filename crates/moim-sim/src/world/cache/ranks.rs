@@ -27,7 +27,10 @@ impl Act<'_> {
             let disk = &self.world.servers[node].disk;
             let base = disk.object(&data_key).and_then(|it| it.base()).map(|it| it.written);
             let row = disk.get(Family::Trees, &[TIME_PREFIX, &data_key[..6]].concat());
-            (node, base.or(row.map(|mut it| Hlc::from_u64(it.get_u64()))).unwrap_or_default())
+            (
+                node,
+                base.or_else(|| row.map(|mut it| Hlc::from_u64(it.get_u64()))).unwrap_or_default(),
+            )
         };
         record
             .ring

@@ -15,13 +15,13 @@ use super::{
 
 /// Commits `late`, and splits the network before the slot of `SECOND` has its writes. That side then runs `meanwhile`.
 fn deliver_late(it: &mut Scene<'_>, [before, late, meanwhile]: [&str; 3]) -> Verdict {
-    let [a, b, c, d, e] = it.nodes;
-    it.succeed(e, before)?;
+    let [a, b, c, d, last] = it.nodes;
+    it.succeed(last, before)?;
     it.stall(&format!("{BOTH};{late}"), d, "SECOND");
     it.split(&[a, b, c], Cut::Lose);
     it.act.world.crash_now(c, true);
     it.wait(NOTICE_US);
-    it.succeed(e, meanwhile)?;
+    it.succeed(last, meanwhile)?;
     it.ends_with("1;1")
 }
 
@@ -68,15 +68,15 @@ fn late_changes_and_deletions_merge_with_newer_changes() {
 
 /// A client sees the step's write of `HOME`. It then sets `SECOND`, whose leader has already read that key for the step.
 fn set_during_delivery(it: &mut Scene<'_>, commands: &str) -> Verdict {
-    let [a, b, c, d, e] = it.nodes;
+    let [a, b, c, d, last] = it.nodes;
     let advance_clock = |it: &mut Scene<'_>, node: usize| {
-        it.act.world.servers[node].clock.set(it.act.world.now_us, 2_000)
+        it.act.world.servers[node].clock.set(it.act.world.now_us, 2_000);
     };
     advance_clock(it, c);
     let (_, requests) = it.stall(commands, d, "SECOND");
     it.expect(b, "get HOME", "1")?;
     advance_clock(it, d);
-    let votes = it.lose(Kind::Accept, &[(d, a), (d, b), (d, c), (d, e)]);
+    let votes = it.lose(Kind::Accept, &[(d, a), (d, b), (d, c), (d, last)]);
     it.restore(requests);
     it.wait(300 * MS);
     let put = Action::Put { value: Draft::new(b"7"), expiry: Expiry::Never, context: None };

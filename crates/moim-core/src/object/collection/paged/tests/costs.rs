@@ -89,7 +89,7 @@ fn a_large_trim_takes_the_counts_that_it_has_seen() {
     let reads = disk.take_reads();
     assert!(reads < 40, "{reads} of 1,900 pages");
     let other = changed(&mut cluster, 1, &start, |it| {
-        _ = it.put_score("015007".into(), 15_008.0, Some(1.0))
+        _ = it.put_score("015007".into(), 15_008.0, Some(1.0));
     });
     let merged = disk.merge(&Header::Collection(other)).contents();
     assert_eq!(
