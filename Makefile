@@ -22,7 +22,7 @@ CASES ?= 20000
 SWEEP = sweep --seeds $(SEEDS) --operations $(OPERATIONS)
 CHANGED_FILES = $(shell git diff --name-only $$(git merge-base HEAD main 2>/dev/null || echo HEAD); git ls-files --others --exclude-standard)
 CRATES ?= $(foreach crate,$(wildcard crates/*),$(if $(filter $(crate)/%,$(CHANGED_FILES)),$(notdir $(crate))))
-# Current servers that `make test` also compares Moim with, if they are installed. See docs/differential-testing.md.
+# Current servers that `make test` also compares Moim with, if they are installed. See docs/internals/differential-testing.md.
 REFERENCES ?= $(wildcard $(BINARIES)/redis/bin/redis-server $(BINARIES)/valkey/bin/valkey-server)
 RELEASE_MOIM = $(or $(MOIM),$(BINARIES)/release/moim)
 

@@ -1,6 +1,6 @@
 """Turns the table that `moim-sim gossip` prints into an SVG plot.
 
-moim-sim gossip --nodes 30,100,300,600,1000 | python3 bench/plot_gossip.py > docs/gossip.svg
+moim-sim gossip --nodes 30,100,300,600,1000 | python3 bench/plot_gossip.py > docs/internals/gossip.svg
 """
 
 import sys

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-PAGE = ROOT / "docs/test-suites.md"
+PAGE = ROOT / "docs/internals/test-suites.md"
 
 
 def work_directory(suite: str) -> Path:

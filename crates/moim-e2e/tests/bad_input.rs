@@ -206,7 +206,7 @@ fn read_hello(stream: &mut TcpStream) -> Result<Vec<u8>> {
     Ok(body.split_off(4))
 }
 
-/// Rewrites a hello in the format of release 1 (docs/peer-protocol.md), optionally with another id.
+/// Rewrites a hello in the format of release 1 (docs/internals/peer-protocol.md), optionally with another id.
 fn as_release_1(hello: &[u8], node: Option<u64>) -> Result<Vec<u8>> {
     // Kind, protocol, cluster, settings and run; then node, machine, weight and six strings.
     const NODE_OFFSET: usize = 1 + 2 + 9 + 8 + 8;

@@ -77,7 +77,7 @@ fn expired_sessions_never_come_back_in_two_simulated_hours() -> Result<()> {
     Ok(())
 }
 
-/// Both programs exit with an error if a node exceeds the bounds in docs/simulation.md.
+/// Both programs exit with an error if a node exceeds the bounds in docs/internals/simulation.md.
 #[test]
 #[ignore = "long"]
 fn gossip_traffic_and_ring_memory_stay_bounded_at_a_thousand_nodes() -> Result<()> {

@@ -1,4 +1,4 @@
-//! The bytes of operations and answers between nodes. `docs/peer-protocol.md` describes them.
+//! The bytes of operations and answers between nodes. `docs/internals/peer-protocol.md` describes them.
 
 use bytes::{BufMut as _, Bytes};
 use moim_core::codec::{DecodeError, Put as _, Reader};

@@ -1,4 +1,4 @@
-//! The binary encoding of objects, used both on disk and between nodes. `docs/disk-format.md` describes it.
+//! The binary encoding of objects, used both on disk and between nodes. `docs/internals/disk-format.md` describes it.
 //!
 //! The format, kind, expiry and timestamp are at fixed offsets at the start, so a compaction filter can read 18 bytes
 //! instead of decoding the object. The value comes last, and decoding slices it instead of copying it.

@@ -1,5 +1,5 @@
 //! Builds and parses the keys under which a node stores data. No other module does.
-//! `docs/disk-format.md` describes them.
+//! `docs/internals/disk-format.md` describes them.
 //!
 //! A data key is `partition (u16) | namespace (u32) | hash of the key (u32) | key`, in big-endian
 //! order. The hash spreads keys uniformly within a partition, whatever the users' keys look like.

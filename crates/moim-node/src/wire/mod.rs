@@ -1,5 +1,5 @@
 //! The binary encoding of peer messages. No other module builds or parses frames.
-//! `docs/peer-protocol.md` describes the format.
+//! `docs/internals/peer-protocol.md` describes the format.
 //!
 //! A frame is `length (u32) | checksum (u32) | kind (u8) | fields`. The length counts the bytes
 //! after it. The checksum is the CRC-32 of the bytes after the checksum. TCP's own checksum is too

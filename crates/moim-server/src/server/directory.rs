@@ -32,7 +32,7 @@ const FORMAT_FILE: &str = "format.toml";
 /// Version of the identity file.
 const IDENTITY_FORMAT: i64 = 1;
 
-/// Version of what the engine's directory holds: its files, keys and values (`docs/disk-format.md`). Raised when a
+/// Version of what the engine's directory holds: its files, keys and values (`docs/internals/disk-format.md`). Raised when a
 /// program that knows only the version before could not read what this one writes.
 pub const DISK_FORMAT: u32 = disk_format_of(FeatureLevel::LATEST);
 

@@ -1,4 +1,4 @@
-//! The binary encoding of collections. `docs/disk-format.md` describes it.
+//! The binary encoding of collections. `docs/internals/disk-format.md` describes it.
 //!
 //! Decoding checks every invariant that later code relies on (INV-9), and allocates only for bytes that are present.
 

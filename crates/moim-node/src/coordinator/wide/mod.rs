@@ -2,7 +2,7 @@
 //!
 //! One node, the *executor*, takes its waiting programs as one step. It locks their keys, reads them, and runs the
 //! programs. It then commits in one slot, the *home*, and delivers the writes to the others. Each of those actions is an
-//! ordinary request to a slot ([`crate::locks`]). `docs/algorithms.md` explains the protocol, and
+//! ordinary request to a slot ([`crate::locks`]). `docs/internals/algorithms.md` explains the protocol, and
 //! [`crate::rule::WideRule`] lists its rules.
 //!
 //! An answer only queues an [`Event`]. [`Coordinator::advance_wide`] handles the events at the end of the turn.

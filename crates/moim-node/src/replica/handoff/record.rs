@@ -1,5 +1,5 @@
 //! The on-disk encoding of a hint, which is stored under the same key as its object. See
-//! `docs/disk-format.md`.
+//! `docs/internals/disk-format.md`.
 
 use bytes::{BufMut, Bytes};
 use moim_core::NodeId;

@@ -148,7 +148,7 @@ fn is_counted(disk: &Disk) -> bool {
     disk.get(Family::Trees, b"counted").is_some_and(|mut it| it.get_u64() == 0xffff << 32)
 }
 
-/// Compares the stored sizes with the objects, as `docs/disk-format.md` describes both. Compaction may have dropped any value
+/// Compares the stored sizes with the objects, as `docs/internals/disk-format.md` describes both. Compaction may have dropped any value
 /// with a deadline, so only the keys of those values count.
 fn recount(disk: &Disk) -> Result<(), String> {
     let mut surplus = BTreeMap::<_, i64>::new();

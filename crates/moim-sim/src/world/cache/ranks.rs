@@ -10,7 +10,7 @@ use super::clients::Type;
 use super::{Act, Variant, Verdict};
 use crate::check::Property;
 
-/// The start of the rows with eviction times, as in `docs/disk-format.md`.
+/// The start of the rows with eviction times, as in `docs/internals/disk-format.md`.
 const TIME_PREFIX: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01";
 
 /// A node, the number of its starts, the version of its record, and a key. A crash or a move may lower a rank.

@@ -19,7 +19,7 @@ use crate::files::memory::MemoryFiles;
 
 const ROUNDS: [(&str, usize); 2] = [("rocksdb", 7), ("lsm", 5)];
 
-/// The offset of the value in a stored object (`docs/disk-format.md`).
+/// The offset of the value in a stored object (`docs/internals/disk-format.md`).
 const VALUE_AT: usize = 54;
 /// The offset of the user's key in a stored key.
 const KEY_AT: usize = 10;

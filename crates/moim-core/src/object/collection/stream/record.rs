@@ -1,5 +1,5 @@
 //! The records of a stream. Each is one element with a name and a value, and the first byte of the
-//! name is the record's type. `docs/disk-format.md` describes the layouts.
+//! name is the record's type. `docs/internals/disk-format.md` describes the layouts.
 
 use std::cmp::Ordering;
 
