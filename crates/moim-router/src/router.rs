@@ -8,7 +8,7 @@ use crate::blocking::Waits;
 use crate::script::Scripts;
 use crate::sync::FairLock;
 
-/// Which commands of one connection keep their order (`docs/consistency.md`).
+/// Which commands of one connection keep their order (`docs/pipelines.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PipelineOrder {
     /// Those within a slot, and those that locks depend on.

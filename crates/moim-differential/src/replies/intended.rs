@@ -145,7 +145,7 @@ const INTENDED: &[Intended] = &[
     },
     Intended {
         name: "SWAPDB is rejected",
-        section: ("redis-compatibility.md", "Redis's own tests"),
+        section: ("redis-compatibility.md", "Differences in results"),
         rule: Rule::Rejection(|command, error| command.is("SWAPDB") && error.starts_with("ERR")),
     },
     Intended {
@@ -175,7 +175,7 @@ const INTENDED: &[Intended] = &[
     },
     Intended {
         name: "a database may have a name, so one that is not a number gets another error",
-        section: ("redis-compatibility.md", "Redis's own tests"),
+        section: ("redis-compatibility.md", "Differences in results"),
         rule: Rule::OtherReply(|command, reference, subject| {
             reaches_another_database(command)
                 && reference.as_error().is_some_and(|error| error.contains("not an integer"))
@@ -184,7 +184,7 @@ const INTENDED: &[Intended] = &[
     },
     Intended {
         name: "XREAD words its error for a missing id as Redis 7.2 does",
-        section: ("data-types.md", "Streams"),
+        section: ("streams.md", "Differences from Redis"),
         rule: Rule::OtherReply(|_, reference, subject| {
             let has = |reply: &Reply, text| reply.as_error().is_some_and(|it| it.contains(text));
             has(reference, "ERR Unbalanced XREAD list") && has(subject, "ERR Unbalanced 'xread")
@@ -192,14 +192,14 @@ const INTENDED: &[Intended] = &[
     },
     Intended {
         name: "removed entries do not count as the lag of a group, as in Redis 7.2",
-        section: ("data-types.md", "Differences from Redis"),
+        section: ("streams.md", "Differences from Redis"),
         rule: Rule::OtherReply(|command, reference, subject| {
             command.is("XINFO") && streams::differ_only_in_progress(command, reference, subject)
         }),
     },
     Intended {
         name: "XSETID rejects an id below a deleted one, as Redis 7.2 does",
-        section: ("data-types.md", "Streams"),
+        section: ("streams.md", "Differences from Redis"),
         rule: Rule::Rejection(|command, error| {
             command.is("XSETID") && error.ends_with("smaller than current max_deleted_entry_id")
         }),
@@ -218,7 +218,7 @@ const INTENDED: &[Intended] = &[
     },
     Intended {
         name: "the error for an oversized value names max_pair_bytes",
-        section: ("redis-compatibility.md", "Redis's own tests"),
+        section: ("redis-compatibility.md", "Differences in results"),
         rule: Rule::OtherReply(|_, reference, subject| {
             reference.as_error().is_some_and(|error| error.contains("exceeds maximum allowed size"))
                 && subject.as_error().is_some_and(|error| error.contains("max_pair_bytes"))

@@ -13,7 +13,7 @@ pub(super) fn page(api: &Value) -> Page {
     page.add(
         "Every `GET` route also takes `HEAD`, which returns the same headers without a body. If the \
          server has a password, send it as `Authorization: Bearer PASSWORD`, or use basic \
-         authentication with the name and password of a [user](../operations/passwords.md). `GET /openapi.json` returns this page as an OpenAPI \
+         authentication with the name and password of a [user](../operations/users.md). `GET /openapi.json` returns this page as an OpenAPI \
          document.",
     );
     page.add("## Routes");

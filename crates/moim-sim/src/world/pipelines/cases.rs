@@ -45,7 +45,7 @@ pub(super) enum Change {
     Transaction,
 }
 
-/// The pairs of changes on different slots whose order `docs/consistency.md` promises.
+/// The pairs of changes on different slots whose order `docs/pipelines.md` promises.
 pub(super) const ORDERED: [(Change, Change); 11] = {
     use Change::{Acquire, Increment, Release, Script, Set, Transaction};
     [
