@@ -38,8 +38,8 @@ const SYNCS_PER_SECOND_MAX: f64 = 1_000.0;
 const READ_COST_BY_MISSES: [(f64, f64); 4] =
     [(0.0, 1.0), (0.2, 45.0 / 36.0), (0.75, 58.0 / 36.0), (1.0, 64.0 / 36.0)];
 
-/// What clients cost that ask any node, an owner or not, relative to those that ask an owner (docs/performance.md, Rules of
-/// thumb: two to three times as much).
+/// What clients cost that ask any node, an owner or not, relative to those that ask an owner (docs/performance.md, Tuning:
+/// two to three times as much).
 const ANY_NODE_COST: f64 = 3.0;
 
 /// What is asked of the cluster.
