@@ -1,7 +1,7 @@
 //! Full namespaces that reject new data.
 
 use anyhow::{Result, ensure};
-use moim_e2e::{Connection, Reply, eventually, wait_until};
+use moim_e2e::{Cluster, Connection, Reply, eventually, wait_until};
 
 use crate::{BOUNDED, MIB, VALUE_BYTES, connect, figure, memcached, run, start};
 
@@ -97,7 +97,10 @@ fn a_consistent_namespace_has_a_limit_too() -> Result<()> {
 
 #[test]
 fn impossible_limits_are_rejected() -> Result<()> {
-    let cluster = start("conflict=siblings")?;
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.flag("--namespace", format!("{BOUNDED}:conflict=siblings"));
+    })?;
     for settings in [
         ["when_full=evict", "mode=consistent"],
         ["when_full=evict", "conflict=siblings"],

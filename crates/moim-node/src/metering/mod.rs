@@ -52,8 +52,19 @@ pub(crate) struct Metering {
 }
 
 impl Metering {
-    pub(crate) fn on_report(&mut self, from: NodeId, reports: Vec<(NamespaceId, UsageReport)>) {
+    /// Stores a peer's report. A namespace rejects writes as soon as its figures show that it is full.
+    pub(crate) fn on_report(
+        &mut self,
+        from: NodeId,
+        reports: Vec<(NamespaceId, UsageReport)>,
+        turn: &mut Turn,
+    ) {
         self.peers.insert(from, reports.into_iter().collect());
+        for &id in self.own.keys() {
+            if turn.placement.policy(id).is_some_and(|it| it.max_bytes.is_some() && !it.evicts()) {
+                turn.limits.meter(id).bytes = self.usage(id, turn).bytes;
+            }
+        }
     }
 
     /// Continues the recounts. If a report is due, sends it and updates the estimates.

@@ -99,7 +99,7 @@ impl Node {
 
     pub(super) fn on_limits(&mut self, from: NodeId, message: LimitMessage) {
         match message {
-            LimitMessage::Usage(reports) => self.metering.on_report(from, reports),
+            LimitMessage::Usage(reports) => self.metering.on_report(from, reports, &mut self.turn),
             message => self.eviction.on_message(from, message, &mut self.turn),
         }
     }
