@@ -450,3 +450,11 @@ fn a_slow_fetch_of_pages_fails_no_request() {
     let report = run(Settings { workload, pages: true, ..Settings::of_seed(935_556) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
+
+/// The peers learned late that a node yields, so they still chose another leader when the node had stopped yielding.
+#[test]
+fn a_delayed_announcement_does_not_leave_a_group_with_two_leaders() {
+    let settings = Settings { workload: Some(Workload::Across), ..Settings::of_seed(1_500_011) };
+    let report = run(Settings { late_peers: true, batched_reads: true, ..settings });
+    assert_eq!(report.violations, [], "{}", report.reproduce());
+}

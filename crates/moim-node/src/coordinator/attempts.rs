@@ -306,6 +306,8 @@ impl Coordinator {
     pub(crate) fn on_attempt_answer(&mut self, id: OpId, answer: Answer, turn: &mut Turn) {
         let Some(mut op) = self.take_attempt(id) else { return };
         op.has_able_owner |= matches!(answer, Answer::Declined(_));
+        // A new leader rejects the attempt that began its takeover. During another pause, a rival could depose it.
+        let skips_pause = matches!(answer, Answer::Again) && op.retries % 2 == 1;
         if matches!(answer, Answer::NoMajority(_)) {
             let owner = op.sent.map(|sent| sent.owner).filter(|it| !op.settled.contains(it));
             op.settled.extend(owner);
@@ -343,7 +345,7 @@ impl Coordinator {
             Answer::Again => op.sent = None,
         }
         op.retries += 1;
-        if op.retries <= QUICK_RETRIES {
+        if op.retries <= QUICK_RETRIES || skips_pause {
             return self.send_attempt(op, turn);
         }
         // An earlier owner may have returned, and would keep taking the group back.

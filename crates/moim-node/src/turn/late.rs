@@ -112,6 +112,11 @@ impl Turn {
 
     /// Updates the usual delay. Returns whether a bypass has begun or ended in this node's groups since the last call.
     pub(crate) fn review_delays(&mut self) -> bool {
+        // A peer that got the first announcement late would go on choosing another leader.
+        if (1..=self.now.mono_ms).contains(&self.late.yields_until_mono_ms) {
+            self.late.yields_until_mono_ms = 0;
+            self.announce_yield(0);
+        }
         let co_owners = self.placement.co_owners().iter().copied();
         let near = co_owners.clone().filter(|&it| self.is_near(it));
         let mut delays: Vec<u64> = near
@@ -229,8 +234,12 @@ impl Turn {
             return;
         }
         self.late.yields_until_mono_ms = self.now.mono_ms + u64::from(YIELD_MS);
+        self.announce_yield(YIELD_MS);
+    }
+
+    fn announce_yield(&mut self, ms: u32) {
         for peer in self.peers.connected() {
-            self.send_fence(peer, FenceMessage::Late(LateMessage::Yields(YIELD_MS)));
+            self.send_fence(peer, FenceMessage::Late(LateMessage::Yields(ms)));
         }
     }
 }
