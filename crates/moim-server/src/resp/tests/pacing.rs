@@ -295,12 +295,15 @@ fn one_reply_may_be_larger_than_all_buffers() {
 #[test]
 fn replies_that_find_no_memory_become_errors_and_the_connection_stays() {
     let settings = RespSettings { buffers_bytes_max: MIB, output_bytes_max: 4 * MIB, ..small().0 };
-    with((settings, small().1), |ports, _| async move {
+    // No key may be cached. A lone node would answer each GET before it starts the next one.
+    with((settings, Options { cache_bytes: 100_000, ..small().1 }), |ports, _| async move {
         let mut client = Client::connect(ports.plain).await;
         exchange(&mut client, &sets("a", 1, 500_000), &oks(1)).await;
         // Nothing warns the connection of the large values that follow.
-        for _ in 0..5 {
-            exchange(&mut client, &encode("GET b").repeat(100), &b"$-1\r\n".repeat(100)).await;
+        for round in 0..5 {
+            let gets: Vec<u8> =
+                (0..100).flat_map(|at| encode(&format!("GET b{round}:{at}"))).collect();
+            exchange(&mut client, &gets, &b"$-1\r\n".repeat(100)).await;
         }
         let replies = client.ask(&["GET a0"; 16]).await;
         let (dropped, values): (Vec<_>, Vec<_>) = replies
