@@ -254,72 +254,8 @@ pub enum Message {
         /// The outcome for the client.
         outcome: Outcome,
     },
-    /// Asks a replica for a page of the keys of a partition.
-    Keys {
-        /// The id to reply with.
-        op: OpId,
-        /// The namespace to list.
-        namespace: NamespaceId,
-        /// The partition to list.
-        partition: Partition,
-        /// The first key hash to list.
-        from_hash: u32,
-        /// The approximate number of keys to return.
-        limit: u16,
-        /// The time left until the sender's deadline, in milliseconds.
-        budget_ms: u32,
-    },
-    /// The reply to a [`Message::Keys`].
-    KeysReply {
-        /// The request's id.
-        op: OpId,
-        /// The page.
-        result: Result<KeyEntries, ReplicaError>,
-    },
-    /// Asks a replica how many values it holds.
-    Count {
-        /// The id to reply with.
-        op: OpId,
-        /// The namespace to count.
-        namespace: NamespaceId,
-        /// The first partition to count.
-        from: Partition,
-        /// The time left until the sender's deadline, in milliseconds.
-        budget_ms: u32,
-    },
-    /// The reply to a [`Message::Count`].
-    CountReply {
-        /// The request's id.
-        op: OpId,
-        /// The page.
-        result: Result<ValueSums, ReplicaError>,
-    },
-    /// Asks a node for objects, hints or the roots of its trees, for a backup.
-    Objects {
-        /// The id to reply with.
-        op: OpId,
-        /// The question.
-        question: Box<objects::Question>,
-    },
-    /// The reply to a [`Message::Objects`].
-    ObjectsReply {
-        /// The question's id.
-        op: OpId,
-        /// The answer.
-        result: Box<Result<objects::Answer, ReplicaError>>,
-    },
-    /// Asks a node for its load and its hottest keys.
-    Heat {
-        /// The id to reply with.
-        op: OpId,
-    },
-    /// The reply to a [`Message::Heat`].
-    HeatReply {
-        /// The request's id.
-        op: OpId,
-        /// The node's load report.
-        report: Box<HeatReport>,
-    },
+    /// A request about many keys or about a node's load, or the reply to one.
+    Overview(OverviewMessage),
     /// A question in an anti-entropy exchange.
     Exchange {
         /// The id to reply with.
@@ -348,11 +284,8 @@ pub enum Message {
         /// The request's id.
         op: OpId,
     },
-    /// Announces that the sender has connected to all founding members.
-    Founding {
-        /// The hash of the founding record that the sender computed.
-        digest: u64,
-    },
+    /// A message about the cluster's members or its record.
+    Membership(MembershipMessage),
     /// Announces that the sender's partitions are complete up to a time: it holds every version
     /// stamped up to then that any owner held, or a newer one. Zero withdraws earlier
     /// announcements.
@@ -360,56 +293,6 @@ pub enum Message {
         /// The time up to which the partitions are complete.
         until: Hlc,
     },
-    /// The sender's cluster settings, sent when the hashes in the two hellos differ.
-    Settings(Box<Settings>),
-    /// Rejects a new connection, because an earlier process with the receiver's id is alive.
-    Duplicate {
-        /// The peer address of the earlier process.
-        peer_address: String,
-        /// How long the sender has known that process.
-        known_ms: u64,
-    },
-    /// Asks to join the receiver's cluster. The sender has no cluster and has connected to the
-    /// members.
-    Join,
-    /// An operator has cancelled all changes of the ring. The receiver drops those that it has queued.
-    Withdraw,
-    /// Announces that the sender has adopted a version of the cluster record.
-    Adopted {
-        /// The version.
-        version: u64,
-    },
-    /// Reports the sender's progress in a ring change: the partitions that it has yet to receive
-    /// or, if it is leaving, the objects that it has yet to deliver.
-    Moving {
-        /// The version of the cluster record that describes the move.
-        version: u64,
-        /// The sender's progress.
-        progress: MoveProgress,
-    },
-    /// The sender has checked a namespace that this version of the record switches to one slot.
-    Checked {
-        /// The version.
-        version: u64,
-        /// The namespace.
-        namespace: NamespaceId,
-        /// Whether the sender holds no live value of the namespace, and has none to deliver to
-        /// another node.
-        is_empty: bool,
-    },
-    /// A vote on the next version of the cluster record.
-    Vote {
-        /// The version being voted on.
-        version: u64,
-        /// Identifies the attempt.
-        ballot: Ballot,
-        /// The step of the vote.
-        vote: Box<Vote>,
-    },
-    /// The cluster record, for a node that has none or an older one.
-    Record(Box<Record>),
-    /// A question or an answer between the survivors of a forced recovery.
-    Recovery(Box<RecoveryMessage>),
     /// A message of pub/sub.
     Channels(Box<crate::pubsub::ChannelMessage>),
     /// A message about client-side caching.
@@ -425,12 +308,6 @@ pub enum Message {
     /// The latest gossip entries of some members. Entries are joined, so order and duplicates do
     /// not matter.
     Gossip(Vec<GossipEntry>),
-    /// Announces that the sender is stopping and accepts no more requests. The reply is
-    /// [`Message::DrainHeard`].
-    Draining,
-    /// Acknowledges that the receiver is draining. Every later message from the sender was sent
-    /// with that knowledge.
-    DrainHeard,
     /// A message from a newer protocol version. If it carries an operation id, the reply is
     /// [`Message::Unsupported`].
     Unknown {
@@ -452,9 +329,12 @@ impl Message {
             Self::Write { budget_ms, .. }
             | Self::Read { budget_ms, .. }
             | Self::Forward { budget_ms, .. }
-            | Self::Keys { budget_ms, .. }
-            | Self::Count { budget_ms, .. } => Some(budget_ms),
-            Self::Objects { question, .. } => Some(&mut question.budget_ms),
+            | Self::Overview(
+                OverviewMessage::Keys { budget_ms, .. } | OverviewMessage::Count { budget_ms, .. },
+            ) => Some(budget_ms),
+            Self::Overview(OverviewMessage::Objects { question, .. }) => {
+                Some(&mut question.budget_ms)
+            }
             Self::WriteGroup(group) => Some(&mut group.budget_ms),
             Self::WriteBack { write, .. } => Some(&mut write.budget_ms),
             Self::Fence(_) => self.write_budget_ms_mut(),
@@ -486,10 +366,12 @@ impl Message {
             Self::Ping
             | Self::Pong
             | Self::Gossip(_)
-            | Self::Founding { .. }
-            | Self::Adopted { .. }
-            | Self::Moving { .. }
-            | Self::Join
+            | Self::Membership(
+                MembershipMessage::Founding { .. }
+                | MembershipMessage::Adopted { .. }
+                | MembershipMessage::Moving { .. }
+                | MembershipMessage::Join,
+            )
             | Self::DiskFull(_)
             | Self::Tracking(_)
             | Self::Limits(_)
@@ -608,4 +490,141 @@ impl ValueSums {
         let held = &self.sums[begin..];
         &held[..held.partition_point(|(other, ..)| *other == partition)]
     }
+}
+
+/// A message about the cluster's members or its record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MembershipMessage {
+    /// Announces that the sender has connected to all founding members.
+    Founding {
+        /// The hash of the founding record that the sender computed.
+        digest: u64,
+    },
+    /// The cluster record, for a node that has none or an older one.
+    Record(Box<Record>),
+    /// The sender's cluster settings, sent when the hashes in the two hellos differ.
+    Settings(Box<Settings>),
+    /// Rejects a new connection, because an earlier process with the receiver's id is alive.
+    Duplicate {
+        /// The peer address of the earlier process.
+        peer_address: String,
+        /// How long the sender has known that process.
+        known_ms: u64,
+    },
+    /// Asks to join the receiver's cluster. The sender has no cluster and has connected to the
+    /// members.
+    Join,
+    /// An operator has cancelled all changes of the ring. The receiver drops those that it has queued.
+    Withdraw,
+    /// Announces that the sender has adopted a version of the cluster record.
+    Adopted {
+        /// The version.
+        version: u64,
+    },
+    /// Reports the sender's progress in a ring change: the partitions that it has yet to receive
+    /// or, if it is leaving, the objects that it has yet to deliver.
+    Moving {
+        /// The version of the cluster record that describes the move.
+        version: u64,
+        /// The sender's progress.
+        progress: MoveProgress,
+    },
+    /// The sender has checked a namespace that this version of the record switches to one slot.
+    Checked {
+        /// The version.
+        version: u64,
+        /// The namespace.
+        namespace: NamespaceId,
+        /// Whether the sender holds no live value of the namespace, and has none to deliver to
+        /// another node.
+        is_empty: bool,
+    },
+    /// A vote on the next version of the cluster record.
+    Vote {
+        /// The version being voted on.
+        version: u64,
+        /// Identifies the attempt.
+        ballot: Ballot,
+        /// The step of the vote.
+        vote: Box<Vote>,
+    },
+    /// A question or an answer between the survivors of a forced recovery.
+    Recovery(Box<RecoveryMessage>),
+    /// Announces that the sender is stopping and accepts no more requests. The reply is
+    /// [`Self::DrainHeard`].
+    Draining,
+    /// Acknowledges that the receiver is draining. Every later message from the sender was sent
+    /// with that knowledge.
+    DrainHeard,
+}
+
+/// A request about many keys or about a node's load, or the reply to one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum OverviewMessage {
+    /// Asks a replica for a page of the keys of a partition.
+    Keys {
+        /// The id to reply with.
+        op: OpId,
+        /// The namespace to list.
+        namespace: NamespaceId,
+        /// The partition to list.
+        partition: Partition,
+        /// The first key hash to list.
+        from_hash: u32,
+        /// The approximate number of keys to return.
+        limit: u16,
+        /// The time left until the sender's deadline, in milliseconds.
+        budget_ms: u32,
+    },
+    /// The reply to a [`Self::Keys`].
+    KeysReply {
+        /// The request's id.
+        op: OpId,
+        /// The page.
+        result: Result<KeyEntries, ReplicaError>,
+    },
+    /// Asks a replica how many values it holds.
+    Count {
+        /// The id to reply with.
+        op: OpId,
+        /// The namespace to count.
+        namespace: NamespaceId,
+        /// The first partition to count.
+        from: Partition,
+        /// The time left until the sender's deadline, in milliseconds.
+        budget_ms: u32,
+    },
+    /// The reply to a [`Self::Count`].
+    CountReply {
+        /// The request's id.
+        op: OpId,
+        /// The page.
+        result: Result<ValueSums, ReplicaError>,
+    },
+    /// Asks a node for objects, hints or the roots of its trees, for a backup.
+    Objects {
+        /// The id to reply with.
+        op: OpId,
+        /// The question.
+        question: Box<objects::Question>,
+    },
+    /// The reply to a [`Self::Objects`].
+    ObjectsReply {
+        /// The question's id.
+        op: OpId,
+        /// The answer.
+        result: Box<Result<objects::Answer, ReplicaError>>,
+    },
+    /// Asks a node for its load and its hottest keys.
+    Heat {
+        /// The id to reply with.
+        op: OpId,
+    },
+    /// The reply to a [`Self::Heat`].
+    HeatReply {
+        /// The request's id.
+        op: OpId,
+        /// The node's load report.
+        report: Box<HeatReport>,
+    },
 }

@@ -929,7 +929,11 @@ fn heat(members: Vec<(NodeId, HeatAnswer)>) -> String {
 }
 
 fn name(message: &Message) -> String {
-    let text = format!("{message:?}");
+    let text = match message {
+        Message::Membership(message) => format!("{message:?}"),
+        Message::Overview(message) => format!("{message:?}"),
+        _ => format!("{message:?}"),
+    };
     let end = text.find([' ', '{', '(']).unwrap_or(text.len());
     let detail = match message {
         Message::WriteReply { result, .. } => {

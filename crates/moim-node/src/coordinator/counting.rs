@@ -15,7 +15,7 @@ use moim_core::{MachineId, NodeId};
 use super::{Coordinator, Job, Operation};
 use crate::admitted::unavailable;
 use crate::api::{CountsPage, Intent, Outcome, PartitionValues, ReplicaError};
-use crate::message::{Message, OpId, ValueSums};
+use crate::message::{Message, OpId, OverviewMessage, ValueSums};
 use crate::turn::Turn;
 
 /// A count in progress.
@@ -71,7 +71,8 @@ impl Coordinator {
         let budget_ms = turn.budget_ms(deadline);
         for member in members {
             if turn.can_ask(member) {
-                turn.send_plain(member, Message::Count { op: id, namespace, from, budget_ms });
+                let message = OverviewMessage::Count { op: id, namespace, from, budget_ms };
+                turn.send_plain(member, Message::Overview(message));
             } else {
                 self.on_count_reply(member, id, Err(turn.why_not(member)), turn);
             }

@@ -7,7 +7,7 @@ use moim_core::NodeId;
 use super::{Coordinator, Operation, Origin};
 use crate::api::{HeatAnswer, Outcome, ReplicaError};
 use crate::heat::{Fitness, HeatReport};
-use crate::message::{Message, OpId};
+use crate::message::{Message, OpId, OverviewMessage};
 use crate::turn::Turn;
 
 /// A request for the load reports of all members.
@@ -40,7 +40,7 @@ impl Coordinator {
         let id = self.register(deadline, Operation::Heat(Box::new(op)), turn);
         for member in members {
             if turn.can_ask(member) {
-                turn.send_plain(member, Message::Heat { op: id });
+                turn.send_plain(member, Message::Overview(OverviewMessage::Heat { op: id }));
             } else {
                 self.on_heat_reply(member, id, Err(turn.why_not(member)), turn);
             }
@@ -55,7 +55,8 @@ impl Coordinator {
             shed_per_mille: self.shed_per_mille(),
             ..turn.heat.report(turn.now.mono_ms)
         };
-        turn.send_plain(from, Message::HeatReply { op, report: Box::new(report) });
+        let reply = OverviewMessage::HeatReply { op, report: Box::new(report) };
+        turn.send_plain(from, Message::Overview(reply));
     }
 
     /// Records a member's load report, or the reason why there is none.

@@ -16,7 +16,9 @@ use super::{Coordinator, Job, Operation};
 use crate::admitted::unavailable;
 use crate::api::{Inspection, Intent, KeysPage, Outcome, ReplicaCopy, ReplicaError};
 use crate::keyspace;
-use crate::message::{KeyEntries, Message, OpId, ReadPart, ReadResult, clamp_limit};
+use crate::message::{
+    KeyEntries, Message, OpId, OverviewMessage, ReadPart, ReadResult, clamp_limit,
+};
 use crate::namespace::Namespace;
 use crate::owners::Owners;
 use crate::stored::without_bytes;
@@ -63,8 +65,14 @@ impl Coordinator {
         let budget_ms = turn.budget_ms(deadline);
         for owner in owners {
             if turn.can_ask(owner) {
-                let page =
-                    Message::Keys { op: id, namespace, partition, from_hash, limit, budget_ms };
+                let page = Message::Overview(OverviewMessage::Keys {
+                    op: id,
+                    namespace,
+                    partition,
+                    from_hash,
+                    limit,
+                    budget_ms,
+                });
                 turn.send_plain(owner, page);
             } else {
                 self.on_keys_reply(owner, id, Err(turn.why_not(owner)), turn);

@@ -10,7 +10,7 @@ use moim_storage::Family;
 use super::ANSWER_MS;
 use crate::api::{Effect, ListedPage, ReadId};
 use crate::keyspace;
-use crate::message::{Message, OpId};
+use crate::message::{MembershipMessage, Message, OpId};
 use crate::recovery::{GroupCopy, RawPage, RawRead, RawRecords, RecoveryMessage};
 use crate::turn::Turn;
 
@@ -76,7 +76,10 @@ impl Round {
         for Read { owner, op, range, page } in &self.reads {
             if page.is_none() && turn.can_ask(*owner) {
                 let read = RecoveryMessage::Read(*op, range.clone());
-                turn.send_plain(*owner, Message::Recovery(Box::new(read)));
+                turn.send_plain(
+                    *owner,
+                    Message::Membership(MembershipMessage::Recovery(Box::new(read))),
+                );
             }
         }
     }
@@ -158,6 +161,10 @@ impl Supplier {
         listed.more |= listed.entries.len() < count;
         let copy = records.group().and_then(own_copy);
         let page = RecoveryMessage::Page(op, RawPage { listed, copy, progress: self.progress });
-        turn.send(asker, turn.store.last_batch(), Message::Recovery(Box::new(page)));
+        turn.send(
+            asker,
+            turn.store.last_batch(),
+            Message::Membership(MembershipMessage::Recovery(Box::new(page))),
+        );
     }
 }

@@ -6,7 +6,7 @@ use moim_core::merkle::Place;
 use super::Node;
 use crate::api::ReplicaError;
 use crate::group::ConsensusMessage;
-use crate::message::Message;
+use crate::message::OverviewMessage;
 use crate::objects::{Answer, Part};
 
 impl Node {
@@ -48,23 +48,25 @@ impl Node {
     }
 
     /// Returns the reply to a question about many keys, if the groups give it instead of the replica.
-    pub(super) fn overview_of_groups(&self, message: &Message) -> Option<Message> {
+    pub(super) fn overview_of_groups(&self, message: &OverviewMessage) -> Option<OverviewMessage> {
         let (turn, consensus) = (&self.turn, &self.consensus);
         let is_consistent = |namespace| turn.placement.is_consistent(namespace);
         let lacks_keys = |partition, namespace| {
             is_consistent(namespace) && !consensus.has_keys(Place { partition, namespace }, turn)
         };
         match *message {
-            Message::Count { op, namespace, from, .. } if is_consistent(namespace) => {
-                Some(Message::CountReply {
+            OverviewMessage::Count { op, namespace, from, .. } if is_consistent(namespace) => {
+                Some(OverviewMessage::CountReply {
                     op,
                     result: consensus.value_sums(namespace, from, turn),
                 })
             }
-            Message::Keys { op, namespace, partition, .. } if lacks_keys(partition, namespace) => {
-                Some(Message::KeysReply { op, result: Err(ReplicaError::NotReady) })
+            OverviewMessage::Keys { op, namespace, partition, .. }
+                if lacks_keys(partition, namespace) =>
+            {
+                Some(OverviewMessage::KeysReply { op, result: Err(ReplicaError::NotReady) })
             }
-            Message::Objects { op, ref question } => {
+            OverviewMessage::Objects { op, ref question } => {
                 let (namespace, first) = (question.namespace, question.first);
                 let result = match question.part {
                     Part::Roots if is_consistent(namespace) => Ok(Answer::Partitions(
@@ -75,7 +77,7 @@ impl Node {
                     }
                     _ => return None,
                 };
-                Some(Message::ObjectsReply { op, result: Box::new(result) })
+                Some(OverviewMessage::ObjectsReply { op, result: Box::new(result) })
             }
             _ => None,
         }

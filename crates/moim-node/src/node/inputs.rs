@@ -8,7 +8,10 @@ use super::Node;
 use crate::anti_entropy::check_terms;
 use crate::api::{Input, ListedPage, ReadId, ReplicaError};
 use crate::exchange::{ExchangeQuestion, Terms};
-use crate::message::{CatchUpMessage, Message, OpId, ReadPart, RelayedWrite, WriteResult};
+use crate::message::{
+    CatchUpMessage, MembershipMessage, Message, OpId, OverviewMessage, ReadPart, RelayedWrite,
+    WriteResult,
+};
 use crate::overload::prefers_waiting;
 use crate::pubsub::ChannelRequest;
 use crate::replica::{HintRequest, LoadResult, Replica, Work};
@@ -183,7 +186,6 @@ impl Node {
         }
     }
 
-    #[expect(clippy::too_many_lines, reason = "one arm for each kind of message")]
     pub(super) fn on_message(&mut self, from: NodeId, message: Message) {
         let turn = &mut self.turn;
         match message {
@@ -219,14 +221,7 @@ impl Node {
                 self.coordinator.on_forward((from, op), *request, budget_ms, pair_bytes_max, turn);
             }
             Message::ForwardReply { op, outcome } => self.on_forward_reply(from, op, outcome),
-            Message::Keys { .. }
-            | Message::KeysReply { .. }
-            | Message::Count { .. }
-            | Message::CountReply { .. }
-            | Message::Objects { .. }
-            | Message::ObjectsReply { .. }
-            | Message::Heat { .. }
-            | Message::HeatReply { .. } => self.on_overview(from, message),
+            Message::Overview(message) => self.on_overview(from, message),
             Message::Exchange { op, terms, ask } => {
                 let asker = turn.asker(from, op, turn.options.exchange_answer_ms);
                 self.on_exchange(asker, &terms, *ask);
@@ -237,19 +232,7 @@ impl Node {
             }
             Message::Handover { op } => self.coordinator.on_handover(from, op),
             Message::HandedOver { op } => self.coordinator.on_handed_over(from, op, turn),
-            Message::Founding { .. }
-            | Message::Record(_)
-            | Message::Settings(_)
-            | Message::Duplicate { .. }
-            | Message::Join
-            | Message::Withdraw
-            | Message::Adopted { .. }
-            | Message::Moving { .. }
-            | Message::Checked { .. }
-            | Message::Vote { .. }
-            | Message::Draining
-            | Message::DrainHeard
-            | Message::Recovery(_) => self.on_membership(from, message),
+            Message::Membership(message) => self.on_membership(from, message),
             Message::Channels(message) => self.channels.on_message(from, *message, turn),
             Message::Limits(message) => self.on_limits(from, *message),
             Message::Tracking(message) => self.invalidation.on_message(from, *message, turn),
@@ -284,72 +267,72 @@ impl Node {
     }
 
     /// Dispatches the messages about the cluster's members and its record.
-    fn on_membership(&mut self, from: NodeId, message: Message) {
+    fn on_membership(&mut self, from: NodeId, message: MembershipMessage) {
         let turn = &mut self.turn;
         match message {
-            Message::Founding { digest } => self.on_founding(from, digest),
-            Message::Record(record) => self.on_record(from, *record),
-            Message::Settings(settings) => self.on_settings(from, *settings),
-            Message::Duplicate { peer_address, .. } => self.on_duplicate(peer_address),
-            Message::Join => self.ring_change.on_join(from, turn),
-            Message::Withdraw => self.on_withdraw(),
-            Message::Adopted { version } => self.on_adopted(from, version),
-            Message::Moving { version, progress } => {
+            MembershipMessage::Founding { digest } => self.on_founding(from, digest),
+            MembershipMessage::Record(record) => self.on_record(from, *record),
+            MembershipMessage::Settings(settings) => self.on_settings(from, *settings),
+            MembershipMessage::Duplicate { peer_address, .. } => self.on_duplicate(peer_address),
+            MembershipMessage::Join => self.ring_change.on_join(from, turn),
+            MembershipMessage::Withdraw => self.on_withdraw(),
+            MembershipMessage::Adopted { version } => self.on_adopted(from, version),
+            MembershipMessage::Moving { version, progress } => {
                 self.ring_change.on_moving(from, version, progress, turn);
             }
-            Message::Checked { version, namespace, is_empty } => {
+            MembershipMessage::Checked { version, namespace, is_empty } => {
                 self.ring_change.on_checked(from, (version, namespace), is_empty, turn);
             }
-            Message::Vote { version, ballot, vote } => self.on_vote(from, version, ballot, *vote),
-            Message::Recovery(message) => self.on_recovery(from, *message),
-            Message::Draining => {
-                turn.peers.leaves(from);
-                turn.send_plain(from, Message::DrainHeard);
+            MembershipMessage::Vote { version, ballot, vote } => {
+                self.on_vote(from, version, ballot, *vote);
             }
-            Message::DrainHeard => turn.drain.heard_by(from),
-            _ => unreachable!("on_message handles all other messages"),
+            MembershipMessage::Recovery(message) => self.on_recovery(from, *message),
+            MembershipMessage::Draining => {
+                turn.peers.leaves(from);
+                turn.send_plain(from, Message::Membership(MembershipMessage::DrainHeard));
+            }
+            MembershipMessage::DrainHeard => turn.drain.heard_by(from),
         }
     }
 
     /// Dispatches the requests and replies that are not about a single key.
-    fn on_overview(&mut self, from: NodeId, message: Message) {
+    fn on_overview(&mut self, from: NodeId, message: OverviewMessage) {
         if let Some(reply) = self.overview_of_groups(&message) {
-            return self.turn.send_plain(from, reply);
+            return self.turn.send_plain(from, Message::Overview(reply));
         }
         let turn = &mut self.turn;
         match message {
-            Message::Keys { op, namespace, partition, from_hash, limit, budget_ms } => {
+            OverviewMessage::Keys { op, namespace, partition, from_hash, limit, budget_ms } => {
                 let asker = turn.asker(from, op, budget_ms);
                 self.replica.on_keys(asker, namespace, (partition, from_hash, limit), turn);
             }
-            Message::KeysReply { op, result } => {
+            OverviewMessage::KeysReply { op, result } => {
                 self.coordinator.on_keys_reply(from, op, result, turn);
             }
-            Message::Count { op, namespace, from: first, budget_ms } => {
+            OverviewMessage::Count { op, namespace, from: first, budget_ms } => {
                 let asker = turn.asker(from, op, budget_ms);
                 Replica::on_count(asker, namespace, first, turn);
             }
-            Message::CountReply { op, result } => {
+            OverviewMessage::CountReply { op, result } => {
                 self.coordinator.on_count_reply(from, op, result, turn);
             }
-            Message::Objects { op, question } => {
+            OverviewMessage::Objects { op, question } => {
                 let asker = turn.asker(from, op, question.budget_ms);
                 self.replica.on_objects(asker, *question, turn);
             }
-            Message::ObjectsReply { op, result } => {
+            OverviewMessage::ObjectsReply { op, result } => {
                 self.coordinator.on_objects_reply(from, op, *result, turn);
             }
-            Message::Heat { op } => {
+            OverviewMessage::Heat { op } => {
                 let fitness = self.consensus.add_to(self.ring_change.fitness(turn), turn);
                 self.coordinator.on_heat(from, op, fitness, turn);
             }
-            Message::HeatReply { report, .. } if turn.joins() => {
+            OverviewMessage::HeatReply { report, .. } if turn.joins() => {
                 self.ring_change.on_report(from, report);
             }
-            Message::HeatReply { op, report } => {
+            OverviewMessage::HeatReply { op, report } => {
                 self.coordinator.on_heat_reply(from, op, Ok(report), turn);
             }
-            _ => unreachable!("single-key messages are dispatched by on_message"),
         }
     }
 

@@ -11,7 +11,7 @@ use crate::keyspace;
 use crate::membership::{
     FoundingStep, Hello, HelloRejection, MemberInfo, PROTOCOL, Record, SETTINGS_SINCE,
 };
-use crate::message::Message;
+use crate::message::{MembershipMessage, Message};
 use crate::stability::Stability;
 use crate::turn::{KeptRecord, Timer, Turn};
 use crate::wire;
@@ -31,7 +31,8 @@ impl Node {
             {
                 // The peer was removed while it was away. Send it the record, so that it finds out.
                 let record = self.record().cloned();
-                let record = record.map(|record| Message::Record(Box::new(record)));
+                let record = record
+                    .map(|record| Message::Membership(MembershipMessage::Record(Box::new(record))));
                 self.turn.effects.extend(record.map(|record| Effect::Send(node, record)));
             }
             self.turn.effects.push(Effect::Disconnect(node, refused.to_string()));
@@ -174,7 +175,8 @@ impl Node {
         }
         let record = self.turn.placement.record().filter(|record| record.member(from).is_some());
         if let Some(record) = record.cloned() {
-            self.turn.send_plain(from, Message::Record(Box::new(record)));
+            let message = MembershipMessage::Record(Box::new(record));
+            self.turn.send_plain(from, Message::Membership(message));
         }
     }
 
@@ -183,14 +185,16 @@ impl Node {
             FoundingStep::Wait => {}
             FoundingStep::Announce(digest) => {
                 for node in self.turn.peers.connected() {
-                    self.turn.send_plain(node, Message::Founding { digest });
+                    let message = MembershipMessage::Founding { digest };
+                    self.turn.send_plain(node, Message::Membership(message));
                 }
             }
             FoundingStep::Adopt(record) => {
                 // The others may have missed this node's announcement, and from now on it replies
                 // with the record.
                 for node in self.turn.peers.connected() {
-                    self.turn.send_plain(node, Message::Founding { digest: record.cluster });
+                    let message = MembershipMessage::Founding { digest: record.cluster };
+                    self.turn.send_plain(node, Message::Membership(message));
                 }
                 self.keep_record(*record);
             }
@@ -220,7 +224,7 @@ impl Node {
             self.keep_later_record(record);
         } else if self.turn.record().is_some() {
             // The peer may have missed this node's announcement of its version.
-            self.turn.send_plain(from, Message::Adopted { version });
+            self.turn.send_plain(from, Message::Membership(MembershipMessage::Adopted { version }));
         }
     }
 
@@ -324,7 +328,7 @@ impl Node {
         }
         let peers = self.turn.peers.connected();
         for &peer in &peers {
-            self.turn.send_plain(peer, Message::Draining);
+            self.turn.send_plain(peer, Message::Membership(MembershipMessage::Draining));
         }
         self.turn.drain.said_to(peers);
     }

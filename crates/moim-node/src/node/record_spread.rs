@@ -9,7 +9,7 @@ use moim_core::NodeId;
 
 use super::Node;
 use crate::membership::FeatureLevel;
-use crate::message::Message;
+use crate::message::{MembershipMessage, Message};
 use crate::peers::Rotation;
 
 /// A node asks another peer if the record has not arrived after this many milliseconds.
@@ -32,7 +32,7 @@ impl Node {
         let version = self.turn.placement.version();
         self.record_fetch.behind.clear();
         for peer in self.turn.peers.connected() {
-            self.turn.send_plain(peer, Message::Adopted { version });
+            self.turn.send_plain(peer, Message::Membership(MembershipMessage::Adopted { version }));
         }
     }
 
@@ -56,7 +56,7 @@ impl Node {
         let version = self.own_record();
         // This node may have adopted a record since it sent its hello.
         if self.waits_for_fetches() && version >= self.turn.peers.record_of(peer).max(1) {
-            self.turn.send_plain(peer, Message::Adopted { version });
+            self.turn.send_plain(peer, Message::Membership(MembershipMessage::Adopted { version }));
         }
         self.compare_records(peer);
     }
@@ -73,7 +73,8 @@ impl Node {
                 self.fetch_record(peer);
             }
         } else if self.turn.founding.is_none() {
-            self.turn.send_plain(peer, Message::Adopted { version: own });
+            let message = MembershipMessage::Adopted { version: own };
+            self.turn.send_plain(peer, Message::Membership(message));
         }
     }
 
@@ -113,7 +114,7 @@ impl Node {
         let wanted = self.record_fetch.asked.0.max(self.turn.peers.record_of(peer));
         self.record_fetch.asked = (wanted, self.turn.now.mono_ms);
         let version = self.own_record();
-        self.turn.send_plain(peer, Message::Adopted { version });
+        self.turn.send_plain(peer, Message::Membership(MembershipMessage::Adopted { version }));
     }
 
     /// Sends the record to a peer with an older one, unless it may still be in flight.

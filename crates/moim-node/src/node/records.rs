@@ -15,7 +15,7 @@ use crate::api::{Effect, ReplicaError};
 use crate::fenced::FenceMessage;
 use crate::keyspace;
 use crate::membership::{Change, Record};
-use crate::message::{Message, Vote};
+use crate::message::{Message, OverviewMessage, Vote};
 use crate::options::Mutation;
 use crate::placement::OwnershipChange;
 use crate::ring_change::{PendingWork, RingChange};
@@ -170,19 +170,20 @@ impl Node {
         }
         self.compare_records(from);
         // The coordinator restarts reads and writes under the later record.
+        let Message::Overview(message) = message else { return None };
         let refusal = match message {
-            Message::Keys { op, .. } => {
-                Message::KeysReply { op, result: Err(ReplicaError::NotReady) }
+            OverviewMessage::Keys { op, .. } => {
+                OverviewMessage::KeysReply { op, result: Err(ReplicaError::NotReady) }
             }
-            Message::Count { op, .. } => {
-                Message::CountReply { op, result: Err(ReplicaError::NotReady) }
+            OverviewMessage::Count { op, .. } => {
+                OverviewMessage::CountReply { op, result: Err(ReplicaError::NotReady) }
             }
-            Message::Objects { op, .. } => {
-                Message::ObjectsReply { op, result: Box::new(Err(ReplicaError::NotReady)) }
+            OverviewMessage::Objects { op, .. } => {
+                OverviewMessage::ObjectsReply { op, result: Box::new(Err(ReplicaError::NotReady)) }
             }
             _ => return None,
         };
-        self.turn.send_plain(from, refusal);
+        self.turn.send_plain(from, Message::Overview(refusal));
         None
     }
 
@@ -203,12 +204,12 @@ impl Node {
             Message::WriteGroup(group) => {
                 group.writes.first().is_none_or(|write| is_key_right(group.namespace, &write.key))
             }
-            Message::Keys { partition, .. } => is_right(*partition),
-            Message::Objects { question, .. } => {
+            Message::Overview(OverviewMessage::Keys { partition, .. }) => is_right(*partition),
+            Message::Overview(OverviewMessage::Objects { question, .. }) => {
                 let asked = question.first..=question.last;
                 ring.partitions().all().filter(|at| asked.contains(at)).all(is_right)
             }
-            Message::Count { from, .. } => {
+            Message::Overview(OverviewMessage::Count { from, .. }) => {
                 ring.partitions().all().skip_while(|at| at < from).all(is_right)
             }
             _ => true,
@@ -293,9 +294,11 @@ fn depends_on_owners(message: &Message) -> bool {
             | Message::Hint { .. }
             | Message::Forward { .. }
             | Message::Handover { .. }
-            | Message::Keys { .. }
-            | Message::Count { .. }
-            | Message::Objects { .. }
+            | Message::Overview(
+                OverviewMessage::Keys { .. }
+                    | OverviewMessage::Count { .. }
+                    | OverviewMessage::Objects { .. }
+            )
             | Message::Exchange { .. }
             | Message::Consensus(_)
     )

@@ -13,7 +13,7 @@ use crate::membership::{
     Hello, HelloRejection, RING_CHANGES_SINCE, Record, are_recovered_apart, recoveries,
 };
 use crate::mending::{self, Action};
-use crate::message::Message;
+use crate::message::{MembershipMessage, Message};
 use crate::recovery::{RawRecords, RecoveryMessage, RecoveryOutcome, RemovalView};
 use crate::stability::Stability;
 use crate::turn::Turn;
@@ -135,7 +135,8 @@ impl Node {
         let has_fenced = |record: &&Record| record.gone.iter().any(|&node| record.is_fenced(node));
         let Some(record) = self.turn.record().filter(has_fenced).cloned() else { return };
         for node in self.turn.peers.connected().into_iter().filter(|&it| record.is_fenced(it)) {
-            self.turn.send_plain(node, Message::Record(Box::new(record.clone())));
+            let message = MembershipMessage::Record(Box::new(record.clone()));
+            self.turn.send_plain(node, Message::Membership(message));
             self.turn.effects.push(Effect::Disconnect(node, HelloRejection::Fenced.to_string()));
             self.on_peer_down(node);
         }

@@ -20,7 +20,7 @@ use super::Node;
 use crate::api::Effect;
 use crate::keyspace;
 use crate::membership::{Difference, Hello, HelloRejection, SETTINGS_SINCE, Settings};
-use crate::message::Message;
+use crate::message::{MembershipMessage, Message};
 use crate::placement::Placement;
 
 /// What this node knows about the settings of its connected peers.
@@ -74,7 +74,7 @@ impl Node {
     /// Sends this node's settings to a peer.
     pub(super) fn send_settings(&mut self, peer: NodeId) {
         let settings = Box::new(self.settings());
-        self.turn.send_plain(peer, Message::Settings(settings));
+        self.turn.send_plain(peer, Message::Membership(MembershipMessage::Settings(settings)));
     }
 
     /// Sends the adopted record to a peer. A joiner with other settings gets the cluster's first.
@@ -89,7 +89,8 @@ impl Node {
         if theirs.is_some_and(|theirs| theirs != (Some(self.agreed_hash()), self.full_hash())) {
             self.send_settings(peer);
         }
-        self.turn.send_plain(peer, Message::Record(Box::new(record)));
+        let message = MembershipMessage::Record(Box::new(record));
+        self.turn.send_plain(peer, Message::Membership(message));
     }
 
     /// Whether this node, which has no record yet, may use a record from this peer. If so, its

@@ -14,7 +14,7 @@ use super::Replica;
 use crate::api::{ListedPage, ReadId, ReplicaError};
 use crate::exchange::last_whole_hash;
 use crate::keyspace;
-use crate::message::{KeyEntries, Message, ValueSums, clamp_limit};
+use crate::message::{KeyEntries, Message, OverviewMessage, ValueSums, clamp_limit};
 use crate::target::Asker;
 use crate::turn::Turn;
 
@@ -47,7 +47,8 @@ impl Replica {
             () => None,
         };
         if let Some(why) = refusal {
-            let reply = Message::KeysReply { op: asker.op, result: Err(why) };
+            let reply =
+                Message::Overview(OverviewMessage::KeysReply { op: asker.op, result: Err(why) });
             return turn.send_plain(asker.node, reply);
         }
         let range = keyspace::data_range(partition, namespace, from_hash);
@@ -71,7 +72,8 @@ impl Replica {
         let result = page
             .map(|page| Self::key_entries(page, turn))
             .map_err(|_unreadable| ReplicaError::Disk);
-        turn.send_plain(asker.node, Message::KeysReply { op: asker.op, result });
+        let reply = OverviewMessage::KeysReply { op: asker.op, result };
+        turn.send_plain(asker.node, Message::Overview(reply));
         true
     }
 
@@ -107,7 +109,8 @@ impl Replica {
             () => Ok(Self::value_sums(namespace, from, turn)),
         };
         let reveals = turn.store.last_batch();
-        turn.send(asker.node, reveals, Message::CountReply { op: asker.op, result });
+        let reply = OverviewMessage::CountReply { op: asker.op, result };
+        turn.send(asker.node, reveals, Message::Overview(reply));
     }
 
     fn value_sums(namespace: NamespaceId, from: Partition, turn: &Turn) -> ValueSums {

@@ -11,7 +11,7 @@ use moim_core::ring::Partition;
 use super::Replica;
 use crate::api::{ListedPage, ReadId, ReplicaError};
 use crate::keyspace;
-use crate::message::{Message, clamp_limit};
+use crate::message::{Message, OverviewMessage, clamp_limit};
 use crate::objects::{Answer, Listed, Listing, Part, Question, Span};
 use crate::stored::StoredObject;
 use crate::target::Asker;
@@ -184,7 +184,8 @@ impl Replica {
 }
 
 fn reply(asker: Asker, result: Result<Answer, ReplicaError>, turn: &mut Turn) {
-    turn.send_plain(asker.node, Message::ObjectsReply { op: asker.op, result: Box::new(result) });
+    let reply = OverviewMessage::ObjectsReply { op: asker.op, result: Box::new(result) };
+    turn.send_plain(asker.node, Message::Overview(reply));
 }
 
 fn without_root(partition: Partition) -> (Partition, Cell) {

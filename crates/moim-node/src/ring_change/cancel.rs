@@ -10,7 +10,7 @@
 
 use super::{RingChange, plan, waiting};
 use crate::membership::{Change, FeatureLevel};
-use crate::message::Message;
+use crate::message::{MembershipMessage, Message};
 use crate::turn::Turn;
 
 impl RingChange {
@@ -20,7 +20,7 @@ impl RingChange {
         self.withdraw(turn);
         for peer in turn.peers.connected() {
             if turn.peers.speaks(peer, FeatureLevel::STEPS.protocol()) {
-                turn.send_plain(peer, Message::Withdraw);
+                turn.send_plain(peer, Message::Membership(MembershipMessage::Withdraw));
             }
         }
         if waiting::can_vote(turn) {

@@ -11,7 +11,7 @@ use super::{RingChange, Survey, assess};
 use crate::api::Effect;
 use crate::heat::HeatReport;
 use crate::membership::{Change, Record};
-use crate::message::{Message, OpId};
+use crate::message::{MembershipMessage, Message, OpId, OverviewMessage};
 use crate::turn::Turn;
 
 /// After this long, the node asks to join even if it could not connect to every member.
@@ -74,7 +74,7 @@ impl RingChange {
         let (members, others): (Vec<_>, Vec<_>) =
             turn.peers.connected().into_iter().partition(is_member);
         for &member in &members {
-            turn.send_plain(member, Message::Heat { op: OpId(0) });
+            turn.send_plain(member, Message::Overview(OverviewMessage::Heat { op: OpId(0) }));
         }
         let usage = turn.heat.usage;
         let has_figures = usage.disk_size_bytes > 0
@@ -115,7 +115,7 @@ impl RingChange {
         let has_met_all = { members }.all(|node| turn.peers.is_connected(node));
         if has_met_all || turn.now.mono_ms >= joining.since_mono_ms + MEET_MS {
             for peer in turn.peers.connected() {
-                turn.send_plain(peer, Message::Join);
+                turn.send_plain(peer, Message::Membership(MembershipMessage::Join));
             }
         }
     }

@@ -49,7 +49,7 @@ use moim_core::{NamespaceId, NodeId};
 use crate::api::{DiskRoom, ListedPage, ReadId};
 use crate::copies::Refill;
 use crate::membership::{Change, FeatureLevel, RING_CHANGES_SINCE, Record};
-use crate::message::Message;
+use crate::message::{MembershipMessage, Message};
 use crate::options::Mutation;
 use crate::peers::Rotation;
 use crate::status::{MemberState, MoveProgress, RingChangeView};
@@ -391,7 +391,8 @@ impl RingChange {
             peers.extend(proposers);
         }
         for peer in peers {
-            turn.send_plain(peer, Message::Moving { version, progress });
+            let message = MembershipMessage::Moving { version, progress };
+            turn.send_plain(peer, Message::Membership(message));
         }
     }
 

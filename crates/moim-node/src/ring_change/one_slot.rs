@@ -30,7 +30,7 @@ use super::plan;
 use crate::api::{BatchId, ListedPage, ReadId};
 use crate::keyspace;
 use crate::membership::Record;
-use crate::message::Message;
+use crate::message::{MembershipMessage, Message};
 use crate::turn::Turn;
 
 /// A switch that is not decided within this many milliseconds is cancelled, because the namespace
@@ -99,7 +99,8 @@ impl Switches {
             let Check::Done(is_empty) = switch.check else { continue };
             switch.reports.insert(turn.own(), is_empty);
             for peer in turn.peers.connected() {
-                turn.send_plain(peer, Message::Checked { version, namespace, is_empty });
+                let message = MembershipMessage::Checked { version, namespace, is_empty };
+                turn.send_plain(peer, Message::Membership(message));
             }
         }
     }

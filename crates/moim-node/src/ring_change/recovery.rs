@@ -24,7 +24,7 @@ use moim_core::ring::Partition;
 
 use super::forced::Survey;
 use crate::membership::{BLOCKED_REFILLS_SINCE, RECOVERY_SINCE, Record, recovered_version};
-use crate::message::{Message, OpId};
+use crate::message::{MembershipMessage, Message, OpId};
 use crate::recovery::{
     BlockedRefill, LOST_AFTER_MS, RecoveryMessage, RecoveryOutcome, RecoveryRefused,
     RecoveryRequest, Standing,
@@ -95,7 +95,7 @@ impl Recovery {
         let Some(Attempt { request, op, survey, .. }) = &self.attempt else { return };
         for &node in &survey.awaited {
             let ask = RecoveryMessage::Ask { op: *op, holds: !request.is_dry_run };
-            turn.send_plain(node, Message::Recovery(Box::new(ask)));
+            turn.send_plain(node, Message::Membership(MembershipMessage::Recovery(Box::new(ask))));
         }
     }
 
@@ -139,7 +139,10 @@ impl Recovery {
         };
         turn.send_plain(
             leader,
-            Message::Recovery(Box::new(RecoveryMessage::Answer { op, standing })),
+            Message::Membership(MembershipMessage::Recovery(Box::new(RecoveryMessage::Answer {
+                op,
+                standing,
+            }))),
         );
     }
 
@@ -164,7 +167,9 @@ impl Recovery {
         if let Err(refused) = survey.check(record, namespaces, request.lost.as_ref()) {
             let asked = survey.standings.keys().chain(&survey.awaited);
             for &node in asked.filter(|_| !request.is_dry_run) {
-                turn.send_plain(node, Message::Recovery(Box::new(RecoveryMessage::Release { op })));
+                let message =
+                    MembershipMessage::Recovery(Box::new(RecoveryMessage::Release { op }));
+                turn.send_plain(node, Message::Membership(message));
             }
             self.end(request.id, Err(refused));
             return None;

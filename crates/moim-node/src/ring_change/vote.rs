@@ -13,7 +13,7 @@ use super::{RingChange, level};
 use crate::api::BatchId;
 use crate::keyspace;
 use crate::membership::{Change, FeatureLevel, Record};
-use crate::message::{Message, Vote};
+use crate::message::{MembershipMessage, Message, Vote};
 use crate::turn::{NOTHING, Turn};
 use crate::wire;
 
@@ -163,12 +163,14 @@ impl RingChange {
         let Some(vote) = answer else {
             // One of the two nodes may have a later record.
             let version = turn.placement.version();
-            return turn.send_plain(to, Message::Adopted { version });
+            return turn
+                .send_plain(to, Message::Membership(MembershipMessage::Adopted { version }));
         };
         let reveals =
             if matches!(vote, Vote::Refused(_)) { NOTHING } else { self.keep_votes(turn) };
         let vote = Box::new(vote);
-        turn.send(to, reveals, Message::Vote { version, ballot, vote });
+        let message = MembershipMessage::Vote { version, ballot, vote };
+        turn.send(to, reveals, Message::Membership(message));
     }
 
     fn keep_votes(&self, turn: &mut Turn) -> BatchId {
@@ -220,7 +222,8 @@ fn say_to_all(proposer: &Proposer<Bytes>, version: u64, vote: &Vote, turn: &mut 
     for acceptor in proposer.acceptors().collect::<Vec<_>>() {
         if turn.can_ask(acceptor) && turn.peers.speaks(acceptor, level.protocol()) {
             let vote = Box::new(vote.clone());
-            turn.send_plain(acceptor, Message::Vote { version, ballot, vote });
+            let message = MembershipMessage::Vote { version, ballot, vote };
+            turn.send_plain(acceptor, Message::Membership(message));
         }
     }
 }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use crate::api::{BatchId, Effect, ReplicaError};
 use crate::fenced::FenceMessage;
-use crate::message::{Message, ReadResult, WriteResult};
+use crate::message::{MembershipMessage, Message, ReadResult, WriteResult};
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 
@@ -197,7 +197,7 @@ impl Turn {
             // older ring.
             let version = self.placement.version();
             for peer in self.peers.connected() {
-                self.send_plain(peer, Message::Adopted { version });
+                self.send_plain(peer, Message::Membership(MembershipMessage::Adopted { version }));
             }
             self.tasks.push_back(Task::TakeEarly);
         }
@@ -297,7 +297,10 @@ mod tests {
     #[test]
     fn a_request_that_expires_at_the_gate_is_dropped() {
         let mut gate = Gate::new(false, NOTHING);
-        let founding = Outgoing::Message(NodeId(1), Message::Founding { digest: 1 });
+        let founding = Outgoing::Message(
+            NodeId(1),
+            Message::Membership(MembershipMessage::Founding { digest: 1 }),
+        );
         let read = |budget_ms| {
             let (op, key) = (crate::message::OpId(1), bytes::Bytes::new());
             let (namespace, want) = (moim_core::NamespaceId(0), crate::message::ReadPart::Digest);

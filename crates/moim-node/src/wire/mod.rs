@@ -31,10 +31,12 @@ mod group;
 mod heat;
 mod lease;
 mod limits;
+mod membership;
 mod message;
 mod namespace;
 mod objects;
 mod outcome;
+mod overview;
 mod recovery;
 mod relay;
 pub mod report;
@@ -282,29 +284,8 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
         kind::PING => Ok(Message::Ping),
         kind::PONG => Ok(Message::Pong),
         kind::DISK_FULL => Ok(Message::DiskFull(reader.u8("is full")? == 1)),
-        kind::DRAINING => Ok(Message::Draining),
-        kind::DRAIN_HEARD => Ok(Message::DrainHeard),
-        kind::JOIN => Ok(Message::Join),
-        kind::WITHDRAW => Ok(Message::Withdraw),
-        kind::FOUNDING => Ok(Message::Founding { digest: reader.u64("digest")? }),
-        kind::RECORD => Ok(Message::Record(Box::new(cluster::record(&mut reader)?))),
-        kind::SETTINGS => Ok(Message::Settings(Box::new(namespace::settings(&mut reader)?))),
-        kind::DUPLICATE => Ok(Message::Duplicate {
-            peer_address: reader.text("peer address")?,
-            known_ms: reader.u64("known since")?,
-        }),
         kind::GOSSIP => Ok(Message::Gossip(gossip::entries(&mut reader)?)),
         kind::COMPLETE => Ok(Message::Complete { until: Hlc::from_u64(reader.u64("time")?) }),
-        kind::ADOPTED => Ok(Message::Adopted { version: reader.u64("version")? }),
-        kind::MOVING => {
-            let version = reader.u64("version")?;
-            Ok(Message::Moving { version, progress: vote::progress(&mut reader)? })
-        }
-        kind::CHECKED => Ok(Message::Checked {
-            version: reader.u64("version")?,
-            namespace: NamespaceId(reader.u32("namespace")?),
-            is_empty: reader.u8("is empty")? == 1,
-        }),
         kind::WRITE_GROUP => Ok(Message::WriteGroup(Box::new(group::take(&mut reader)?))),
         kind::WRITE_GROUP_REPLY => Ok(Message::WriteGroupReply(group::results(&mut reader)?)),
         kind::CONSENSUS => Ok(Message::Consensus(Box::new(consensus::take(&mut reader)?))),
@@ -317,9 +298,8 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
         kind::READ_DIGESTS => digests::requests(&mut reader),
         kind::DIGESTS => digests::replies(&mut reader),
         kind::LEASE => lease::take(&mut reader),
-        kind::VOTE => vote::take(reader),
-        kind::RECOVERY => Ok(Message::Recovery(Box::new(recovery::take(&mut reader)?))),
-        _ => Ok(Message::Unknown { op: None }),
+        _ => Ok(membership::take(kind, reader)?
+            .map_or(Message::Unknown { op: None }, Message::Membership)),
     }
 }
 

@@ -21,8 +21,8 @@ use crate::gossip::entry::{GossipEntry, Heartbeat, PublishedState, Suspicion};
 use crate::heat::{HeatReport, HotKey, Usage};
 use crate::membership::{FeatureLevel, Founding, FoundingStep, Loss, MemberInfo, PROTOCOL, Record};
 use crate::message::{
-    CatchUpMessage, ElementPage, GroupedWrite, KeyEntries, LoadRequest, PageRequest, ReadPart,
-    RelayedWrite, ValueSums, WriteGroup,
+    CatchUpMessage, ElementPage, GroupedWrite, KeyEntries, LoadRequest, MembershipMessage,
+    OverviewMessage, PageRequest, ReadPart, RelayedWrite, ValueSums, WriteGroup,
 };
 use crate::namespace::{Conflict, Namespace, NamespaceEntry};
 use crate::program::{Program, Watched};
@@ -169,19 +169,33 @@ fn write_back(op: OpId) -> Message {
 
 /// Returns the messages that open, maintain and end a connection.
 fn of_connections() -> [Message; 7] {
-    let duplicate = Message::Duplicate { peer_address: "a:1".to_owned(), known_ms: 7 };
-    let (join, draining) = (Message::Join, Message::Draining);
-    [settings(), duplicate, join, Message::Ping, Message::Pong, draining, Message::DrainHeard]
+    let duplicate = Message::Membership(MembershipMessage::Duplicate {
+        peer_address: "a:1".to_owned(),
+        known_ms: 7,
+    });
+    let (join, draining) = (
+        Message::Membership(MembershipMessage::Join),
+        Message::Membership(MembershipMessage::Draining),
+    );
+    [
+        settings(),
+        duplicate,
+        join,
+        Message::Ping,
+        Message::Pong,
+        draining,
+        Message::Membership(MembershipMessage::DrainHeard),
+    ]
 }
 
 fn settings() -> Message {
     use crate::namespace::{Namespace, Namespaces};
     let carts = Namespace { ttl_ms: Some(7), n: 2.into(), ..Namespace::new("carts") };
-    Message::Settings(Box::new(crate::membership::Settings {
+    Message::Membership(MembershipMessage::Settings(Box::new(crate::membership::Settings {
         partitions: PartitionCount::DEFAULT,
         max_clock_skew_ms: 9,
         namespaces: Namespaces::new(&Namespace::new("0"), vec![carts]).unwrap(),
-    }))
+    })))
 }
 
 fn hint(op: OpId) -> Message {
@@ -270,7 +284,8 @@ fn records() -> [Message; 4] {
         ..later.clone()
     };
     let first = Record { level: FeatureLevel::BASE, ..(*record).clone() };
-    [later, first, raised, *record].map(|record| Message::Record(Box::new(record)))
+    [later, first, raised, *record]
+        .map(|record| Message::Membership(MembershipMessage::Record(Box::new(record))))
 }
 
 fn of_backups(op: OpId, last: Partition) -> Vec<Message> {
@@ -280,7 +295,7 @@ fn of_backups(op: OpId, last: Partition) -> Vec<Message> {
     let questions = listings.into_iter().chain([Part::HintedPartitions, Part::Roots]).map(|part| {
         let question =
             Question { namespace: NamespaceId(3), first: last, last, part, budget_ms: 7 };
-        Message::Objects { op, question: Box::new(question) }
+        Message::Overview(OverviewMessage::Objects { op, question: Box::new(question) })
     });
     let listing = Listing {
         entries: vec![("a".into(), Listed::Digest(7)), ("b".into(), Listed::Object("o".into()))],
@@ -289,7 +304,9 @@ fn of_backups(op: OpId, last: Partition) -> Vec<Message> {
     };
     let roots = Answer::Partitions(vec![(last, Cell { sum: u64::MAX, count: 300 })]);
     let results = [Ok(Answer::Listing(listing)), Ok(roots), Err(ReplicaError::NotReady)];
-    let replies = results.map(|result| Message::ObjectsReply { op, result: Box::new(result) });
+    let replies = results.map(|result| {
+        Message::Overview(OverviewMessage::ObjectsReply { op, result: Box::new(result) })
+    });
     questions.chain(replies).collect()
 }
 
@@ -324,7 +341,7 @@ fn recovery(op: OpId) -> [Message; 10] {
         RecoveryMessage::Answer { op, standing },
         RecoveryMessage::Release { op },
     ]
-    .map(|message| Message::Recovery(Box::new(message)))
+    .map(|message| Message::Membership(MembershipMessage::Recovery(Box::new(message))))
 }
 
 fn superseded() -> WriteResult {
@@ -345,14 +362,8 @@ pub(super) fn messages() -> Vec<Message> {
         w: Some(Level::TWO),
         timeout_ms: Some(9),
     };
-    let entries = KeyEntries {
-        keys: vec![(key.clone(), Hlc::from_millis(1), true)],
-        complete_below: Some(9),
-    };
-    let cell = Cell { sum: u64::MAX, count: 300 };
-    let sums = vec![(partition, Slice::of_life(1, 90_000), cell), (partition, Slice::NEVER, cell)];
     let mut all = vec![
-        Message::Checked { version: 3, namespace, is_empty: true },
+        Message::Membership(MembershipMessage::Checked { version: 3, namespace, is_empty: true }),
         Message::Write { op, namespace, key: key.clone(), object: object.clone(), budget_ms: 1 },
         hint(op),
         write_back(op),
@@ -369,24 +380,17 @@ pub(super) fn messages() -> Vec<Message> {
         Message::WriteReply { op, result: superseded() },
         Message::WriteReply { op, result: WriteResult::Refused(ReplicaError::Overloaded) },
         Message::WriteReply { op, result: WriteResult::Refused(ReplicaError::HintsFull(1 << 40)) },
-        Message::Keys { op, namespace, partition, from_hash: 1, limit: 10, budget_ms: 7 },
-        Message::KeysReply { op, result: Ok(entries) },
-        Message::KeysReply { op, result: Err(ReplicaError::Namespace) },
-        Message::Count { op, namespace, from: partition, budget_ms: 7 },
-        Message::CountReply { op, result: Ok(ValueSums { sums, next: Some(partition) }) },
-        Message::CountReply { op, result: Ok(ValueSums::default()) },
-        Message::CountReply { op, result: Err(ReplicaError::NotReady) },
-        Message::Heat { op },
-        Message::HeatReply { op, report: Box::default() },
-        Message::HeatReply { op, report: Box::new(heat_report(partition)) },
-        Message::Founding { digest: 8 },
+    ];
+    all.extend(overviews(op, namespace, partition, &key).map(Message::Overview));
+    all.extend([
+        Message::Membership(MembershipMessage::Founding { digest: 8 }),
         Message::Complete { until: Hlc::from_millis(1 << 40) },
         Message::Gossip(vec![]),
         Message::Gossip(gossip_entries()),
         Message::Handover { op },
         Message::HandedOver { op },
         Message::Unsupported { op },
-    ];
+    ]);
     all.extend(of_connections());
     all.extend(of_backups(op, partition));
     all.extend(recovery(op));
@@ -402,6 +406,32 @@ pub(super) fn messages() -> Vec<Message> {
     all.extend(records().into_iter().chain(exchanges()));
     all.extend(outcomes(&key).into_iter().map(|outcome| Message::ForwardReply { op, outcome }));
     all
+}
+
+fn overviews(
+    op: OpId,
+    namespace: NamespaceId,
+    partition: Partition,
+    key: &Bytes,
+) -> [OverviewMessage; 10] {
+    let entries = KeyEntries {
+        keys: vec![(key.clone(), Hlc::from_millis(1), true)],
+        complete_below: Some(9),
+    };
+    let cell = Cell { sum: u64::MAX, count: 300 };
+    let sums = vec![(partition, Slice::of_life(1, 90_000), cell), (partition, Slice::NEVER, cell)];
+    [
+        OverviewMessage::Keys { op, namespace, partition, from_hash: 1, limit: 10, budget_ms: 7 },
+        OverviewMessage::KeysReply { op, result: Ok(entries) },
+        OverviewMessage::KeysReply { op, result: Err(ReplicaError::Namespace) },
+        OverviewMessage::Count { op, namespace, from: partition, budget_ms: 7 },
+        OverviewMessage::CountReply { op, result: Ok(ValueSums { sums, next: Some(partition) }) },
+        OverviewMessage::CountReply { op, result: Ok(ValueSums::default()) },
+        OverviewMessage::CountReply { op, result: Err(ReplicaError::NotReady) },
+        OverviewMessage::Heat { op },
+        OverviewMessage::HeatReply { op, report: Box::default() },
+        OverviewMessage::HeatReply { op, report: Box::new(heat_report(partition)) },
+    ]
 }
 
 fn reads(op: OpId, namespace: NamespaceId, key: &Bytes, object: Bytes) -> Vec<Message> {
@@ -443,12 +473,15 @@ fn ring_change_messages_round_trip_and_release_2_progress_is_read() {
         put_message(&mut out, message);
         Bytes::from(out)
     };
-    let moving = Message::Moving { version: 3, progress };
-    for message in [&moving, &Message::Withdraw] {
+    let moving = Message::Membership(MembershipMessage::Moving { version: 3, progress });
+    for message in [&moving, &Message::Membership(MembershipMessage::Withdraw)] {
         assert_eq!(decode_said(said(message)).as_ref(), Ok(message));
     }
     let of_release_2 = said(&moving).slice(..25);
-    assert_eq!(decode_said(of_release_2), Ok(Message::Moving { version: 3, progress: short }));
+    assert_eq!(
+        decode_said(of_release_2),
+        Ok(Message::Membership(MembershipMessage::Moving { version: 3, progress: short }))
+    );
 }
 
 fn heat_report(partition: Partition) -> HeatReport {
@@ -687,12 +720,14 @@ fn every_message_round_trips() {
 #[test]
 fn an_inconsistent_record_is_rejected() {
     let [changed, ..] = records();
-    let Message::Record(changed) = changed else { panic!("it is a record") };
+    let Message::Membership(MembershipMessage::Record(changed)) = changed else {
+        panic!("it is a record")
+    };
     // The next ring has version 4.
     for (version, is_taken) in [(0, false), (3, false), (4, true), (5, true)] {
         let record = Record { version, ..(*changed).clone() };
         let mut frame = Vec::new();
-        encode(&Message::Record(Box::new(record)), &mut frame);
+        encode(&Message::Membership(MembershipMessage::Record(Box::new(record))), &mut frame);
         assert_eq!(decode(&body(&frame)).is_ok(), is_taken, "version {version}");
     }
 }

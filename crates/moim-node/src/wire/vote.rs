@@ -5,7 +5,7 @@ use moim_core::NodeId;
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::register::{Acceptor, Ballot};
 
-use crate::message::{Message, Vote};
+use crate::message::{MembershipMessage, Vote};
 use crate::status::MoveProgress;
 
 /// A member's promise and accepted record, and the disk with which it votes.
@@ -64,7 +64,7 @@ pub(super) fn put(out: &mut Vec<u8>, version: u64, ballot: Ballot, vote: &Vote) 
     }
 }
 
-pub(super) fn take(mut reader: Reader) -> Result<Message, DecodeError> {
+pub(super) fn take(mut reader: Reader) -> Result<MembershipMessage, DecodeError> {
     let version = reader.u64("version")?;
     let attempt = ballot(&mut reader)?;
     let vote = match reader.u8("vote")? {
@@ -75,7 +75,7 @@ pub(super) fn take(mut reader: Reader) -> Result<Message, DecodeError> {
         4 => Vote::Refused(ballot(&mut reader)?),
         _ => return Err(DecodeError::Invalid("vote")),
     };
-    Ok(Message::Vote { version, ballot: attempt, vote: Box::new(vote) })
+    Ok(MembershipMessage::Vote { version, ballot: attempt, vote: Box::new(vote) })
 }
 
 pub(super) fn put_progress(out: &mut Vec<u8>, progress: MoveProgress) {

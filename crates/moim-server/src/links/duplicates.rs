@@ -3,7 +3,7 @@
 //! Both arrive as a new process with a known node id. The difference is whether the earlier process
 //! is still alive. So before a new process replaces a link, the accepting node pings over that
 //! link. If the earlier process keeps answering, the link stays and the newcomer receives
-//! [`Message::Duplicate`]. The accepting node's state machine never learns of the newcomer.
+//! [`MembershipMessage::Duplicate`]. The accepting node's state machine never learns of the newcomer.
 //!
 //! A node that receives the message stops serving, unless it may be the earlier of the two
 //! processes. At most one of the two stops. If each has links to some members, gossip decides
@@ -20,7 +20,7 @@ use moim_core::NodeId;
 use moim_node::Input;
 use moim_node::gossip::Duplicate;
 use moim_node::membership::Hello;
-use moim_node::message::Message;
+use moim_node::message::{MembershipMessage, Message};
 use tokio::time::{Instant, sleep};
 
 use super::Links;
@@ -96,7 +96,10 @@ impl Links {
             if link.heard() >= claimed + ALIVE_AFTER {
                 let known_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
                 let peer_address = link.advertised.clone();
-                return Some(Message::Duplicate { peer_address, known_ms });
+                return Some(Message::Membership(MembershipMessage::Duplicate {
+                    peer_address,
+                    known_ms,
+                }));
             }
             let heard = link.heard();
             // If the process has ended and its machine is up, this makes the connection fail.
@@ -117,7 +120,10 @@ impl Links {
             let node = self.own;
             self.duplicate
                 .replace(Some(Duplicate { node, peer_address: Some(peer_address.clone()) }));
-            self.inbox.push(Input::Peer(from, Message::Duplicate { peer_address, known_ms }));
+            self.inbox.push(Input::Peer(
+                from,
+                Message::Membership(MembershipMessage::Duplicate { peer_address, known_ms }),
+            ));
         } else {
             let problem = format!("{why}: a data directory was copied; stop the copy");
             self.report(&format!("node {from}"), &problem);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use moim_core::NodeId;
 use moim_node::Input;
 use moim_node::membership::Hello;
-use moim_node::message::Message;
+use moim_node::message::{MembershipMessage, Message};
 use moim_node::wire::bundle::Bundling;
 use moim_node::wire::{self, report};
 use tokio::sync::Notify;
@@ -318,8 +318,10 @@ impl Link {
                 Err(error) => return error.to_string(),
             }
             let malformed = frames.take(self.peer, &mut inputs).err();
-            if let Some(Input::Peer(_, Message::Duplicate { peer_address, known_ms })) =
-                inputs.first()
+            if let Some(Input::Peer(
+                _,
+                Message::Membership(MembershipMessage::Duplicate { peer_address, known_ms }),
+            )) = inputs.first()
             {
                 return links.on_duplicate(self.peer, peer_address.clone(), *known_ms);
             }

@@ -5,7 +5,7 @@ use moim_node::fenced::{CallBody, FenceMessage, GroupMessage as Fenced};
 use moim_node::group::{ConsensusMessage, GroupMessage};
 use moim_node::lease::LeaseMessage;
 use moim_node::locks::WideMessage;
-use moim_node::message::Message;
+use moim_node::message::{MembershipMessage, Message};
 
 /// A kind of message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,9 +118,11 @@ impl Kind {
             Message::Limits(_) => Self::Limits,
             #[cfg(test)]
             Message::Forward { .. } => Self::Forward,
-            Message::Record(_) | Message::Adopted { .. } => Self::Record,
-            Message::Vote { .. } => Self::RecordVote,
-            Message::Moving { .. } => Self::Moving,
+            Message::Membership(
+                MembershipMessage::Record(_) | MembershipMessage::Adopted { .. },
+            ) => Self::Record,
+            Message::Membership(MembershipMessage::Vote { .. }) => Self::RecordVote,
+            Message::Membership(MembershipMessage::Moving { .. }) => Self::Moving,
             Message::Lease(_, it) if matches!(**it, LeaseMessage::Grant(_)) => Self::Grant,
             Message::Lease(_, it) if matches!(**it, LeaseMessage::Revoke) => Self::Revoke,
             #[cfg(test)]

@@ -33,7 +33,7 @@ use self::survey::SurveyRead;
 use super::{Coordinator, Job, Operation};
 use crate::admitted::unavailable;
 use crate::api::{Intent, Outcome, ReplicaError};
-use crate::message::{Message, OpId};
+use crate::message::{Message, OpId, OverviewMessage};
 use crate::objects::{Answer, Part, Query, Question};
 use crate::options::Mutation;
 use crate::target::Target;
@@ -158,7 +158,8 @@ impl Coordinator {
             let budget_ms = turn.budget_ms(deadline);
             for (node, part) in questions {
                 let question = Box::new(Question { namespace, first, last, part, budget_ms });
-                turn.send_plain(node, Message::Objects { op: id, question });
+                let message = OverviewMessage::Objects { op: id, question };
+                turn.send_plain(node, Message::Overview(message));
             }
             return watch_late(id, turn);
         }

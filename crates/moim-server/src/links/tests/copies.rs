@@ -1,6 +1,7 @@
 //! Tests of a second process with the id of a linked peer.
 
 use super::*;
+use moim_node::message::MembershipMessage;
 
 /// Sends data from one end to another until the task is aborted, as a live node does.
 fn keep_talking(from: &Rc<End>, to: u64) -> AbortHandle {
@@ -17,7 +18,9 @@ fn keep_talking(from: &Rc<End>, to: u64) -> AbortHandle {
 
 fn is_told_to_stop(end: &End) -> bool {
     end.take();
-    end.seen.borrow().iter().any(|input| matches!(input, Input::Peer(_, Message::Duplicate { .. })))
+    end.seen.borrow().iter().any(|input| {
+        matches!(input, Input::Peer(_, Message::Membership(MembershipMessage::Duplicate { .. })))
+    })
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Tests of two nodes that dial each other at the same time. They try every possible order of events.
 
-use moim_node::message::OpId;
+use moim_node::message::{MembershipMessage, OpId};
 
 use super::*;
 
@@ -170,7 +170,7 @@ fn a_connection_that_was_dialed_is_not_used_before_it_was_taken() {
         stream.write_all(&frame(&Message::Pong)).await.unwrap();
         until("it stands", || a.linked(2)).await;
         assert_eq!((a.count(2), a.links.stats().links), ((1, 0, 0), 1));
-        let heard = Message::DrainHeard;
+        let heard = Message::Membership(MembershipMessage::DrainHeard);
         a.say(2, &heard);
         a.links.flush();
         assert_eq!(hear_frame(&mut stream).await, frame(&heard), "nothing was said before");

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use moim_core::ring::Copies;
 use moim_node::membership::Change;
-use moim_node::message::Message;
+use moim_node::message::{MembershipMessage, Message};
 use moim_node::pubsub::{ChannelEvent, ChannelRequest, Kind, Publication, SubscriberId};
 use moim_node::{Input, RequestId};
 
@@ -72,7 +72,9 @@ fn a_node_with_few_co_owners_notices_that_its_clock_is_ahead() {
 fn each_node_gets_one_copy_of_each_record_even_if_its_disk_is_slow() {
     let mut cluster = founded(6, 3);
     cluster.shards[7].extra_sync_us = 700 * MS;
-    let records = count(&mut cluster, |message| matches!(message, Message::Record(_)));
+    let records = count(&mut cluster, |message| {
+        matches!(message, Message::Membership(MembershipMessage::Record(_)))
+    });
     cluster.deliver(0, cluster.now_us, Input::ChangeRing(Change::Weight(id_of(1), 2)));
     cluster.run_for(30 * SECOND);
     assert!(cluster.shards.iter().all(|shard| shard.node.record().unwrap().version == 3));
@@ -82,7 +84,9 @@ fn each_node_gets_one_copy_of_each_record_even_if_its_disk_is_slow() {
 #[test]
 fn a_node_that_misses_the_announcements_still_gets_the_record() {
     let mut cluster = founded(5, 2);
-    cluster.filter = Some(Box::new(|_, to, it| to != 7 || !matches!(it, Message::Adopted { .. })));
+    cluster.filter = Some(Box::new(|_, to, it| {
+        to != 7 || !matches!(it, Message::Membership(MembershipMessage::Adopted { .. }))
+    }));
     cluster.deliver(0, cluster.now_us, Input::ChangeRing(Change::Weight(id_of(1), 2)));
     cluster.run_for(8 * SECOND);
     assert!(cluster.shards[7].node.record().unwrap().version > 1);

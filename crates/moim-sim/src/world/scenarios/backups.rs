@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use moim_node::Outcome;
 use moim_node::api::{Action, Expiry};
-use moim_node::message::Message;
+use moim_node::message::{Message, OverviewMessage};
 use moim_node::objects::{Objects, Part, Query};
 use moim_node::options::Mutation;
 
@@ -108,7 +108,11 @@ impl Scene {
 }
 
 fn part_of(message: &Message) -> Option<&Part> {
-    if let Message::Objects { question, .. } = message { Some(&question.part) } else { None }
+    if let Message::Overview(OverviewMessage::Objects { question, .. }) = message {
+        Some(&question.part)
+    } else {
+        None
+    }
 }
 
 #[test]
