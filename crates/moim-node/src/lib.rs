@@ -43,6 +43,7 @@
 //! | [`heat`] | a node's load, and its hottest keys and partitions |
 //! | [`rate_limiter`], `overload` | throttling background work, and shedding load |
 //! | [`redundancy`], [`availability`] | how many copies are live, and whether the node can serve |
+//! | [`mutations`] | deliberate bugs that test the simulator |
 //! | [`status`] | snapshots of the node's state |
 
 mod admitted;
@@ -77,6 +78,7 @@ pub mod membership;
 mod mending;
 pub mod message;
 mod metering;
+pub mod mutations;
 pub mod namespace;
 mod node;
 pub mod objects;

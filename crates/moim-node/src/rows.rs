@@ -14,7 +14,7 @@ use moim_core::object::{Collection, Row};
 use moim_storage::{Family, Write};
 
 use crate::keyspace;
-use crate::options::Mutation;
+use crate::mutations::Mutation;
 
 /// The rows of a collection up to this length are deleted one by one. Deleting a range makes the engine flush sooner.
 const DELETED_SINGLY_MAX: u64 = 1_024;

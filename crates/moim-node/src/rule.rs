@@ -24,7 +24,7 @@ macro_rules! rules {
 }
 
 rules! {
-    /// A rule of consistent groups. [`Mutation::Without`](crate::options::Mutation) switches it off.
+    /// A rule of consistent groups. [`Mutation::Without`](crate::mutations::Mutation) switches it off.
     Rule:
     /// An owner accepts no entry under a ballot below the one that it has promised.
     Promise "promise",
@@ -89,7 +89,7 @@ rules! {
 }
 
 rules! {
-    /// A rule of fenced steps. [`Mutation::Unfenced`](crate::options::Mutation) switches it off.
+    /// A rule of fenced steps. [`Mutation::Unfenced`](crate::mutations::Mutation) switches it off.
     FenceRule:
     /// A step goes through its group whenever an owner has a majority.
     Fence "fence",
@@ -136,7 +136,7 @@ rules! {
 }
 
 rules! {
-    /// A rule of eviction. [`Mutation::Evicting`](crate::options::Mutation) switches it off.
+    /// A rule of eviction. [`Mutation::Evicting`](crate::mutations::Mutation) switches it off.
     EvictionRule:
     /// A replica that lacks a key answers a read with the implied tombstone.
     Read "evict-read",
@@ -173,7 +173,7 @@ rules! {
 }
 
 rules! {
-    /// A rule of wide steps. [`Mutation::Unlocked`](crate::options::Mutation) switches it off.
+    /// A rule of wide steps. [`Mutation::Unlocked`](crate::mutations::Mutation) switches it off.
     WideRule:
     /// A program within one slot waits for a locked key.
     StepsWait "wide-steps-wait",
@@ -232,7 +232,7 @@ rules! {
 }
 
 rules! {
-    /// A rule of read leases. [`Mutation::Lease`](crate::options::Mutation) switches it off.
+    /// A rule of read leases. [`Mutation::Lease`](crate::mutations::Mutation) switches it off.
     LeaseRule:
     /// A holder answers alone only if the promised copy equals its own.
     SameCopy "lease-same-copy",

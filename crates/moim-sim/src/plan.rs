@@ -12,7 +12,8 @@ use crate::random::Random;
 use moim_core::object::paged::Shape as PageShape;
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;
-use moim_node::options::{Mutation, Options};
+use moim_node::mutations::Mutation;
+use moim_node::options::Options;
 
 /// Runs of a thousand whose disks are shadowed by the storage engine: it costs time and changes nothing else.
 const LOGGED: u32 = 250;

@@ -102,8 +102,8 @@ impl Report {
 
 /// The name of a mutation on the command line.
 #[expect(clippy::too_many_lines, reason = "one arm for each mutation")]
-pub fn mutation_name(mutation: moim_node::options::Mutation) -> &'static str {
-    use moim_node::options::Mutation;
+pub fn mutation_name(mutation: moim_node::mutations::Mutation) -> &'static str {
+    use moim_node::mutations::Mutation;
     match mutation {
         Mutation::AckBeforeSync => "ack-before-sync",
         Mutation::ReuseEpoch => "reuse-epoch",

@@ -1,7 +1,7 @@
 //! Tests the simulation of consistent namespaces: each rule of the protocol is missed when it is switched off, and the
 //! seeds that once found a bug pass.
 
-use moim_node::options::Mutation;
+use moim_node::mutations::Mutation;
 use moim_node::rule::Rule;
 use moim_sim::plan::{Settings, Workload};
 use moim_sim::run::run;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use moim_node::options::{MUTATIONS, Mutation};
+use moim_node::mutations::{MUTATIONS, Mutation};
 use moim_sim::check::Property;
 use moim_sim::plan::{Settings, Workload};
 use moim_sim::profile::{PROFILES, Profile};

@@ -19,7 +19,7 @@ use crate::api::DiskRoom;
 use crate::copies::Refill;
 use crate::exchange::{ExchangeQuestion, RUN_PARTITIONS, Repair, Terms};
 use crate::membership::FeatureLevel;
-use crate::options::Mutation;
+use crate::mutations::Mutation;
 use crate::status::{ComparisonView, ExchangeReason, ExchangeView};
 use crate::turn::Timer;
 use crate::turn::Turn;

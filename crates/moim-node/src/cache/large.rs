@@ -15,7 +15,8 @@ use moim_core::object::paged::{Allowance, Miss, PagedVersion, Pager, attempt};
 use moim_core::object::{Assembly, Collection, Header, Object, WeakCollection};
 
 use super::lengths::Lengths;
-use crate::options::{Mutation, Options};
+use crate::mutations::Mutation;
+use crate::options::Options;
 use crate::stored::StoredObject;
 
 /// The index by digest is cleaned when it has twice its live entries, and at least this many.

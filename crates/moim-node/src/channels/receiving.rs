@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use moim_core::NodeId;
 
 use super::{emit, send};
-use crate::options::Mutation;
+use crate::mutations::Mutation;
 use crate::pubsub::{
     ChannelEvent, ChannelMessage, Publication, SURVEY_ENTRY_BYTES, Selection, Subscriptions, Survey,
 };

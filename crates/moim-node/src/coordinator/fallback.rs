@@ -22,7 +22,7 @@ use crate::admitted::AdmittedRequest;
 use crate::api::ReplicaError;
 use crate::lease::STAND_IN_MS_MIN;
 use crate::message::{Message, OpId, ReadPart};
-use crate::options::Mutation;
+use crate::mutations::Mutation;
 use crate::rule::{FenceRule, LeaseRule};
 use crate::turn::Timer;
 use crate::turn::Turn;

@@ -27,7 +27,7 @@ use crate::admitted::unavailable;
 use crate::api::{Intent, ReplicaError};
 use crate::limits::is_eviction;
 use crate::message::{Message, OpId, ReadPart, ReadResult};
-use crate::options::Mutation;
+use crate::mutations::Mutation;
 use crate::owners::{Owners, Voters};
 use crate::peers::Peer;
 use crate::rule::EvictionRule;

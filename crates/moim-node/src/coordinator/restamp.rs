@@ -23,7 +23,7 @@ use super::write::{WriteOp, slots_of};
 use super::{Coordinator, Job, Operation, Origin};
 use crate::api::{Intent, ReplicaError};
 use crate::message::OpId;
-use crate::options::Mutation;
+use crate::mutations::Mutation;
 use crate::stored::StoredObject;
 use crate::turn::{Timer, Turn};
 

@@ -19,7 +19,7 @@ use super::{Coordinator, Job, Operation, Origin};
 use crate::admitted::AdmittedRequest;
 use crate::api::{Failure, Outcome};
 use crate::message::OpId;
-use crate::options::Mutation;
+use crate::mutations::Mutation;
 use crate::target::Target;
 use crate::turn::Turn;
 

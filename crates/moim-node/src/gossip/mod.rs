@@ -57,7 +57,8 @@ use self::phi::Thresholds;
 use self::random::SplitMix64;
 use crate::api::BatchId;
 use crate::membership::MemberInfo;
-use crate::options::{Mutation, Options};
+use crate::mutations::Mutation;
+use crate::options::Options;
 
 pub use self::duplicate::Duplicate;
 pub use self::spread::GossipMessage;

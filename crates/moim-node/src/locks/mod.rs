@@ -34,7 +34,8 @@ use crate::api::{Outcome, Request};
 use crate::fenced::{ClockReading, FenceMessage};
 use crate::group::RequestKey;
 use crate::message::{Message, OpId};
-use crate::options::{Mutation, Options};
+use crate::mutations::Mutation;
+use crate::options::Options;
 use crate::rule::WideRule;
 
 /// A message about wide steps.

@@ -16,7 +16,7 @@ use crate::fenced::FenceMessage;
 use crate::keyspace;
 use crate::membership::{Change, Record};
 use crate::message::{Message, OverviewMessage, Vote};
-use crate::options::Mutation;
+use crate::mutations::Mutation;
 use crate::placement::OwnershipChange;
 use crate::ring_change::{PendingWork, RingChange};
 use crate::turn::KeptRecord;

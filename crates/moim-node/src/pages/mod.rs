@@ -11,7 +11,6 @@
 //!
 //! The volumes of a consistent group change only through its entries, and have no staged versions.
 
-mod mutation;
 #[cfg(test)]
 pub(crate) mod tests;
 mod unsynced;
@@ -26,10 +25,10 @@ use moim_core::object::paged::{
 };
 use moim_storage::{Family, Write};
 
-pub use self::mutation::PageMutation;
 use self::unsynced::Unsynced;
 use crate::api::BatchId;
-use crate::options::{Mutation, Options};
+use crate::mutations::{Mutation, PageMutation};
+use crate::options::Options;
 use crate::{keyspace, rows};
 
 /// How long staged versions wait for a write or a transfer that uses them, in milliseconds.

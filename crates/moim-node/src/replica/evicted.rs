@@ -11,7 +11,7 @@ use moim_core::object::{Header, Object};
 use super::{Replica, Work};
 use crate::api::BatchId;
 use crate::limits::{latest_time, tombstone};
-use crate::options::Mutation;
+use crate::mutations::Mutation;
 use crate::rule::EvictionRule;
 use crate::stored::StoredObject;
 use crate::target::Target;

@@ -9,8 +9,8 @@ use moim_core::object::{Content, Header, Object, Reclaim};
 
 use super::Replica;
 use crate::limits::{is_eviction, latest_time};
+use crate::mutations::Mutation;
 use crate::namespace::Namespace;
-use crate::options::Mutation;
 use crate::rule::EvictionRule;
 use crate::stored::StoredObject;
 use crate::target::Target;

@@ -11,7 +11,7 @@ use super::refusal::Admission;
 use crate::api::{BatchId, ReplicaError};
 use crate::limits::tombstone;
 use crate::message::{LONG_HELD, WriteResult};
-use crate::options::Mutation;
+use crate::mutations::Mutation;
 use crate::rule::EvictionRule;
 use crate::stored::StoredObject;
 use crate::target::Target;

@@ -4,14 +4,15 @@
 //! then. An incoming version that is this old and unknown must have been replaced and forgotten, so
 //! the replica rejects it.
 
-use moim_core::clock::{Dot, Hlc};
-use moim_core::object::{Author, Collection, Contents, Header, JoinResult, Kind, Object};
+use moim_core::clock::Hlc;
+use moim_core::object::{Header, Object};
 
 use super::Replica;
 use crate::api::ReplicaError;
 use crate::limits::is_eviction;
 use crate::membership::FeatureLevel;
-use crate::options::Mutation;
+use crate::mutations::Mutation;
+use crate::mutations::collections::without_elements_until;
 use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::Turn;
@@ -119,26 +120,5 @@ impl Replica {
     fn refuse_forgotten(turn: &mut Turn) -> Admission {
         turn.stats.forgotten_refused += 1;
         Admission::Refuse(ReplicaError::Forgotten)
-    }
-}
-
-/// The deliberate bug [`Mutation::ForgottenByElement`]. It joins a collection with an empty one that has seen all writes
-/// up to `complete`.
-fn without_elements_until(collection: &Collection, complete: Hlc) -> Object {
-    let author = Author {
-        time: collection.written().next(),
-        wall_ms: 0,
-        complete,
-        floor: collection.base(),
-        independent: false,
-        kept: None,
-        fresh: Dot::LAST.actor,
-    };
-    let empty = Collection::revise(None::<&Header>, &Contents::new(Kind::Hash), &author);
-    let (whole, empty) = (Object::Collection(collection.clone()), Object::Collection(empty));
-    match whole.join(&empty) {
-        Ok(JoinResult::Merged(rest)) => rest,
-        Ok(JoinResult::Incoming) => empty,
-        Ok(JoinResult::Unchanged) | Err(_) => whole,
     }
 }

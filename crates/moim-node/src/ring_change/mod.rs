@@ -50,7 +50,7 @@ use crate::api::{DiskRoom, ListedPage, ReadId};
 use crate::copies::Refill;
 use crate::membership::{Change, FeatureLevel, RING_CHANGES_SINCE, Record};
 use crate::message::{MembershipMessage, Message};
-use crate::options::Mutation;
+use crate::mutations::Mutation;
 use crate::peers::Rotation;
 use crate::status::{MemberState, MoveProgress, RingChangeView};
 use crate::turn::{Timer, Turn};

@@ -6,7 +6,7 @@ use moim_core::{NamespaceId, NodeId};
 use super::{Task, Turn};
 use crate::api::BatchId;
 use crate::message::Message;
-use crate::options::Mutation;
+use crate::mutations::Mutation;
 use crate::rule::LeaseRule;
 
 /// A reply that counts towards a quorum.

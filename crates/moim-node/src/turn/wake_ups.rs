@@ -16,7 +16,7 @@ use moim_core::{NamespaceId, NodeId};
 use super::Turn;
 use crate::api::Outcome;
 use crate::message::Message;
-use crate::options::Mutation;
+use crate::mutations::Mutation;
 use crate::program::Program;
 use crate::pubsub::{ChannelMessage, WaitedKeyHash};
 

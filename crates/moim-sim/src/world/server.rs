@@ -10,8 +10,9 @@ use moim_node::keyspace::{
     META_GENERATION, META_LEFTOVERS, META_RECORD, META_REFILL, META_VOTES, StoredTrees,
 };
 use moim_node::membership::{MemberInfo, Record};
+use moim_node::mutations::Mutation;
 use moim_node::namespace::Namespaces;
-use moim_node::options::{Mutation, Options};
+use moim_node::options::Options;
 use moim_node::{Boot, BootError, Input, Node, Now};
 use moim_storage::Family;
 

@@ -34,8 +34,8 @@ use super::{Coordinator, Job, Operation};
 use crate::admitted::unavailable;
 use crate::api::{Intent, Outcome, ReplicaError};
 use crate::message::{Message, OpId, OverviewMessage};
+use crate::mutations::Mutation;
 use crate::objects::{Answer, Part, Query, Question};
-use crate::options::Mutation;
 use crate::target::Target;
 use crate::turn::{Task, Timer, Turn};
 

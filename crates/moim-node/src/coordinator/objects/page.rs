@@ -11,8 +11,8 @@ use super::{Silence, Step, members};
 use crate::admitted::AdmittedRequest;
 use crate::api::{Found, Outcome, ReplicaError};
 use crate::keyspace;
+use crate::mutations::Mutation;
 use crate::objects::{Listed, Listing, Objects, Page, Part, Span, found};
-use crate::options::Mutation;
 use crate::target::Target;
 use crate::turn::Turn;
 

@@ -9,8 +9,8 @@ use moim_core::NodeId;
 
 use crate::admitted::{AdmittedRequest, unavailable};
 use crate::api::{Intent, Outcome, ReplicaError};
+use crate::mutations::Mutation;
 use crate::objects::Coverage;
-use crate::options::Mutation;
 use crate::turn::Turn;
 
 /// The nodes that have failed in an operation, and the number that it tolerates.

@@ -6,15 +6,14 @@
 use moim_commands::{Edit, NewValue};
 use moim_core::clock::{Actor, Dot, Hlc};
 use moim_core::object::{
-    Amount, Author, Collection, Content, Contents, Header, Increments, ItemMeta, JoinResult, Kind,
-    Object, Stamp, Version,
+    Amount, Author, Collection, Contents, Header, Increments, ItemMeta, Kind, Object, Stamp,
 };
 
 use super::commit::floor_of;
 use super::step::Part;
 use crate::membership::FeatureLevel;
-use crate::options::Mutation;
-use crate::rule::EvictionRule;
+use crate::mutations::Mutation;
+use crate::mutations::collections::revised_wrongly;
 use crate::stored::StoredObject;
 use crate::turn::Turn;
 
@@ -94,52 +93,4 @@ pub(super) fn revised(
         turn.store.indexed.note_write(read, &collection, contents.clone());
     }
     StoredObject::new(Object::Collection(collection))
-}
-
-/// Like [`Collection::revise`], but with a deliberate bug that the simulator must notice.
-fn revised_wrongly(
-    mutation: Mutation,
-    held: Option<&Header>,
-    contents: &Contents,
-    mut author: Author,
-    mut stable: Option<Hlc>,
-) -> Collection {
-    match (mutation, held) {
-        (Mutation::CollectionsOutrank, _) => author.independent |= contents.is_new(),
-        (Mutation::Evicting(EvictionRule::Mark), Some(Header::Lww(held))) if held.is_eviction() => {
-            return Collection::revise_with_history(None::<&Header>, contents, &author, stable);
-        }
-        (Mutation::HistoryUnrecorded, _) => stable = None,
-        (Mutation::CompleteUnrecorded, _) => author.complete = Hlc::ZERO,
-        (Mutation::SharesUndated | Mutation::SharesAlwaysContinued, _) => {
-            let first = if mutation == Mutation::SharesUndated { Hlc::ZERO } else { author.time };
-            let mut contents = contents.clone();
-            contents.continue_any_share(author.fresh.node, first, author.time);
-            return Collection::revise_with_history(held, &contents, &author, stable);
-        }
-        (Mutation::ExpiredElementsRemoved, Some(Header::Collection(_))) => author.wall_ms = 0,
-        (Mutation::RestartStampedLate, Some(Header::Collection(held)))
-            if held.summary().is_expired(author.wall_ms) =>
-        {
-            let deletion =
-                Version { written: author.time, content: Content::Deleted, ..held.summary() };
-            return Collection::revise(Some(&Header::Lww(deletion)), contents, &author);
-        }
-        (Mutation::EpochAlwaysContinued, Some(Header::Collection(held))) => {
-            let own = held.writers().filter(|(actor, _)| actor.node == author.fresh.node);
-            author.kept = own.max_by_key(|&(_, newest)| newest).map(|(actor, _)| actor);
-        }
-        (Mutation::ElementsRankedByTime, Some(held)) => {
-            // A write without elements raises the base to the present, and the real write inherits that base.
-            let floor = Stamp { written: author.time, dot: Dot::LAST };
-            let raise = Author { floor, complete: Hlc::ZERO, independent: false, ..author };
-            let empty =
-                Collection::revise(None::<&Header>, &Contents::new(contents.kind()), &raise);
-            if let Ok(JoinResult::Merged(raised)) = held.join(&Header::Collection(empty)) {
-                return Collection::revise_with_history(Some(&raised), contents, &author, stable);
-            }
-        }
-        _ => {}
-    }
-    Collection::revise_with_history(held, contents, &author, stable)
 }

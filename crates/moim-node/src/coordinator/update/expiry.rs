@@ -15,8 +15,8 @@ use crate::api::{Action, Request};
 use crate::coordinator::notifying::{Notifying, probe_of};
 use crate::coordinator::{Coordinator, Job, Origin};
 use crate::keyspace;
+use crate::mutations::Mutation;
 use crate::namespace::PAIR_BYTES_MAX;
-use crate::options::Mutation;
 use crate::pubsub::Publication;
 use crate::turn::{Task, Turn, field_deadline_ms, key_deadline_ms};
 

@@ -17,7 +17,7 @@ use moim_core::NodeId;
 
 use crate::coordinator::Coordinator;
 use crate::message::{Message, OpId};
-use crate::options::Mutation;
+use crate::mutations::Mutation;
 use crate::turn::Turn;
 
 /// The state of handovers to this node and from it.

@@ -21,7 +21,7 @@ use crate::api::{Intent, Outcome, ReplicaError};
 use crate::coordinator::owner_loads::SLOW_MS;
 use crate::coordinator::{Coordinator, Origin};
 use crate::message::OpId;
-use crate::options::Mutation;
+use crate::mutations::Mutation;
 use crate::turn::{Timer, Turn};
 
 /// A request that may write a large collection needs this part of its timeout for the write.

@@ -7,8 +7,8 @@ use crate::admitted::AdmittedRequest;
 use crate::api::{Action, Failure, NotReady};
 use crate::coordinator::{Coordinator, Job, Origin};
 use crate::membership::REVISIONS_SINCE;
+use crate::mutations::Mutation;
 use crate::namespace::Conflict;
-use crate::options::Mutation;
 use crate::turn::Turn;
 
 impl Coordinator {

@@ -15,7 +15,7 @@ use super::room::Reservation;
 use super::{Transfer, encode, stub_of};
 use crate::api::ReplicaError;
 use crate::message::{CatchUpMessage, ElementPage, Message, OpId, PageRequest};
-use crate::options::Mutation;
+use crate::mutations::Mutation;
 use crate::replica::Replica;
 use crate::target::Target;
 use crate::turn::Turn;

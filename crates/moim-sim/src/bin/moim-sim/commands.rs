@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
 use std::time::Instant;
 
-use moim_node::options::{Mutation, Options};
+use moim_node::mutations::Mutation;
+use moim_node::options::Options;
 use moim_sim::check::{Property, Violation};
 use moim_sim::freshness::{Failures, Met, Mix, measure};
 use moim_sim::gossip::SENT_BYTES_PER_SECOND_MAX;

@@ -7,8 +7,8 @@ use moim_core::ring::Copies;
 use moim_node::Input;
 use moim_node::membership::Change;
 use moim_node::message::Message;
+use moim_node::mutations::Mutation;
 use moim_node::namespace::Namespace;
-use moim_node::options::Mutation;
 use moim_node::rule::Rule;
 
 use super::{Act, namespace};

@@ -6,7 +6,7 @@
 use moim_core::object::Draft;
 use moim_node::Outcome;
 use moim_node::api::{Action, Expiry};
-use moim_node::options::Mutation;
+use moim_node::mutations::Mutation;
 use moim_node::rule::FenceRule;
 
 use super::{Act, MS, PATIENCE_US, replies};

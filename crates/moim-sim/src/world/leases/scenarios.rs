@@ -11,7 +11,7 @@ use moim_node::api::Action;
 use moim_node::fenced::{FenceMessage, GroupMessage};
 use moim_node::lease::{Ask, GRANT_MS, LEASE_MS, LeaseMessage};
 use moim_node::message::Message;
-use moim_node::options::Mutation;
+use moim_node::mutations::Mutation;
 use moim_node::program::Program;
 use moim_node::rule::LeaseRule;
 use moim_node::status::NodeStats;

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use moim_node::Outcome;
 use moim_node::api::{Action, Expiry};
 use moim_node::message::{Message, OverviewMessage};
+use moim_node::mutations::Mutation;
 use moim_node::objects::{Objects, Part, Query};
-use moim_node::options::Mutation;
 
 use super::{SECOND_US, founded_with, wait};
 use crate::history::{Key, Use};

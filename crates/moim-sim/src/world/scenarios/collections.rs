@@ -3,7 +3,7 @@
 
 use moim_core::object::{JoinResult, Object};
 use moim_core::quorum::Level;
-use moim_node::options::Mutation;
+use moim_node::mutations::Mutation;
 
 use super::{SECOND_US, founded_unfenced, founded_with, wait};
 use crate::collection::{Change, Layout};

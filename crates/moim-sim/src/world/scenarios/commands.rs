@@ -6,7 +6,7 @@ use moim_commands::program::{Code, ProgramResult};
 use moim_core::quorum::Level;
 use moim_node::Outcome;
 use moim_node::api::Action;
-use moim_node::options::Mutation;
+use moim_node::mutations::Mutation;
 use moim_node::program::Program;
 
 use super::{SECOND_US, founded_unfenced, founded_with, wait};

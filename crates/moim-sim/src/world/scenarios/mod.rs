@@ -13,7 +13,7 @@ mod named;
 mod paged;
 mod routers;
 
-use moim_node::options::Mutation;
+use moim_node::mutations::Mutation;
 
 use super::World;
 use super::clock::Clock;

@@ -14,8 +14,8 @@ use moim_node::Input;
 use moim_node::api::{Action, Expiry};
 use moim_node::membership::Change;
 use moim_node::message::Message;
+use moim_node::mutations::Mutation;
 use moim_node::namespace::{Namespace, WhenFull};
-use moim_node::options::Mutation;
 use moim_node::rule::WideRule;
 use moim_node::{Outcome, keyspace};
 

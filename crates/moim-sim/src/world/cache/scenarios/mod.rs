@@ -5,8 +5,8 @@ mod rules;
 mod seeds;
 mod sizes;
 
+use moim_node::mutations::Mutation;
 use moim_node::namespace::{Namespace, Slots};
-use moim_node::options::Mutation;
 use moim_node::rule::EvictionRule;
 
 use super::clients::Flood;

@@ -1,6 +1,6 @@
 //! Shows that random runs notice the absence of each safety rule.
 
-use moim_node::options::Mutation;
+use moim_node::mutations::Mutation;
 use moim_node::rule::EvictionRule as Rule;
 
 use crate::check::Property;

@@ -1,4 +1,4 @@
-//! Deliberate bugs in the life cycle of volumes. Each fails a scenario in `tests`.
+//! Deliberate bugs in the life cycle of volumes. Each fails a scenario in `pages/tests.rs`.
 
 /// A rule of volumes that is switched off. Random runs rarely depend on these rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
