@@ -14,7 +14,7 @@ use moim_core::object::{Collection, Row};
 use moim_storage::{Family, Write};
 
 use crate::keyspace;
-use crate::mutations::Mutation;
+use crate::mutations::{Bugs, Mutation};
 
 /// The rows of a collection up to this length are deleted one by one. Deleting a range makes the engine flush sooner.
 const DELETED_SINGLY_MAX: u64 = 1_024;
@@ -31,7 +31,7 @@ pub(crate) struct Rows {
     /// The last id that was issued. Its upper half is the run of the node.
     last: u128,
     staged: BTreeMap<Bytes, Staged>,
-    mutation: Option<Mutation>,
+    bugs: Bugs,
 }
 
 #[derive(Debug)]
@@ -57,8 +57,8 @@ pub(crate) struct StoredRows {
 }
 
 impl Rows {
-    pub(crate) fn new(run: u64, mutation: Option<Mutation>) -> Self {
-        Self { last: u128::from(run) << u64::BITS, staged: BTreeMap::new(), mutation }
+    pub(crate) fn new(run: u64, bugs: Bugs) -> Self {
+        Self { last: u128::from(run) << u64::BITS, staged: BTreeMap::new(), bugs }
     }
 
     /// Issues an id for a volume of pages.
@@ -116,7 +116,7 @@ impl Rows {
             return self.last;
         };
         let prefix = keyspace::rows_prefix(key, id);
-        if self.mutation == Some(Mutation::RowsLeftBehind) {
+        if self.bugs.has(Mutation::RowsLeftBehind) {
             changes.removed.clear();
         }
         writes.extend(changes.removed.iter().map(|name| delete(&prefix, name)));
@@ -261,7 +261,7 @@ mod tests {
         old: Option<&Collection>,
         new: &Collection,
     ) -> (u128, Vec<Write>) {
-        let (mut rows, mut writes) = (Rows::new(0, None), Vec::new());
+        let (mut rows, mut writes) = (Rows::new(0, Bugs::default()), Vec::new());
         rows.begin_staging(&key(), staged.clone(), &mut Vec::new());
         assert!(rows.stage(&key(), (u64::MAX, 0), &mut Vec::new()));
         let old = old.map(|old| StoredRows { id: STORED, state: Some(old.clone()) });

@@ -202,9 +202,7 @@ impl Exchange {
         }
         let is_compared =
             self.work.is_none() && self.frontier.is_empty() && self.differing.is_empty();
-        if self.needs_eviction_times
-            && (turn.keeps_eviction(EvictionRule::InheritFirst) || is_compared)
-        {
+        if self.needs_eviction_times && (turn.keeps(EvictionRule::InheritFirst) || is_compared) {
             return ExchangeStep::EvictionTimes;
         }
         match &mut self.work {

@@ -54,11 +54,8 @@ impl AntiEntropy {
         exchange.needs_eviction_times = false;
         for &(place, time) in times {
             let is_wanted = turn.copies.is_receiving(place.partition)
-                || !turn.keeps_eviction(EvictionRule::InheritFirst);
-            if is_wanted
-                && turn.placement.repairs(place)
-                && turn.keeps_eviction(EvictionRule::Inherit)
-            {
+                || !turn.keeps(EvictionRule::InheritFirst);
+            if is_wanted && turn.placement.repairs(place) && turn.keeps(EvictionRule::Inherit) {
                 let horizon_ms = time.horizon_ms.min(exchange.terms.horizon_ms);
                 turn.raise_eviction_time(place, EvictionTime { horizon_ms, ..time });
                 turn.limits.hidden_garbage.insert(place);

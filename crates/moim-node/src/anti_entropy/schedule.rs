@@ -265,7 +265,7 @@ impl AntiEntropy {
             no_room: turn.disk_room != DiskRoom::Enough && reason != ExchangeReason::Fill,
             inherits: reason == ExchangeReason::Fill
                 && turn.feature_level() >= FeatureLevel::STEPS
-                && turn.options.mutation != Some(Mutation::CompleteNotInherited),
+                && !turn.has_bug(Mutation::CompleteNotInherited),
         };
         assert_ne!(peer, turn.own(), "a node started an exchange with itself");
         let run = first / RUN_PARTITIONS;
@@ -383,5 +383,5 @@ impl Partner {
 
 /// Whether the simulator has switched on the deliberate bug that keeps expired values in the trees.
 pub(super) fn keeps_passed_slices(turn: &Turn) -> bool {
-    turn.options.mutation == Some(Mutation::ExpiryStaysInTrees)
+    turn.has_bug(Mutation::ExpiryStaysInTrees)
 }

@@ -15,7 +15,7 @@ use moim_core::object::paged::{Allowance, Miss, PagedVersion, Pager, attempt};
 use moim_core::object::{Assembly, Collection, Header, Object, WeakCollection};
 
 use super::lengths::Lengths;
-use crate::mutations::Mutation;
+use crate::mutations::{Bugs, Mutation};
 use crate::options::Options;
 use crate::stored::StoredObject;
 
@@ -52,7 +52,7 @@ pub(crate) struct LargeCollections {
     pub(crate) node: NodeId,
     pub(crate) pager: Arc<Pager>,
     eviction_mono_ms: u64,
-    mutation: Option<Mutation>,
+    bugs: Bugs,
 }
 
 #[derive(Debug, Default)]
@@ -91,7 +91,7 @@ impl LargeCollections {
             node: NodeId(0),
             pager,
             eviction_mono_ms: 0,
-            mutation: options.mutation,
+            bugs: options.bugs(),
         }
     }
 
@@ -171,7 +171,7 @@ impl LargeCollections {
         if let Some(whole) = self.find(stub.digest()) {
             return Ok(Some(whole));
         }
-        let is_careless = self.mutation == Some(Mutation::DeltaOnAnyState);
+        let is_careless = self.bugs.has(Mutation::DeltaOnAnyState);
         let kept =
             base.take().filter(|it| !it.base_version().is_some_and(PagedVersion::is_revoked));
         let before = |digest: u128| {
@@ -185,10 +185,9 @@ impl LargeCollections {
 
     /// Returns the assembled collection, unless its elements do not match its stub.
     pub(crate) fn finish(&self, assembly: Assembly) -> Option<Collection> {
-        let is_unchecked = matches!(
-            self.mutation,
-            Some(Mutation::DeltaOnAnyState | Mutation::PagesUnaccounted | Mutation::RowsLeftBehind)
-        );
+        let is_unchecked = self.bugs.has(Mutation::DeltaOnAnyState)
+            || self.bugs.has(Mutation::PagesUnaccounted)
+            || self.bugs.has(Mutation::RowsLeftBehind);
         let elements = assembly.stub().size().elements;
         let whole = assembly.finish(self.node).ok()?;
         (whole.size().elements == elements || is_unchecked).then_some(whole)

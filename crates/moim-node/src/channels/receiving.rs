@@ -198,7 +198,7 @@ impl Work {
 /// Ends the subscriptions that existed at this time, at or before which the lost messages were
 /// published. The channels of those messages are unknown, so every subscriber is affected.
 fn report_gap(mono_ms: u64, subscriptions: &mut Subscriptions, turn: &mut Turn) {
-    if turn.options.mutation == Some(Mutation::GapsIgnored) {
+    if turn.has_bug(Mutation::GapsIgnored) {
         return;
     }
     let lost = subscriptions.remove_since(mono_ms);

@@ -150,10 +150,7 @@ impl Coordinator {
     fn lasting(admitted: &AdmittedRequest, copies: u8, turn: &Turn) -> u8 {
         let least_r = Self::least_r(admitted, copies);
         let readers = copies.saturating_sub(least_r) + 1;
-        match turn.options.mutation {
-            Some(Mutation::WriteBackFew) => readers,
-            _ => readers.max(majority(copies)),
-        }
+        if turn.has_bug(Mutation::WriteBackFew) { readers } else { readers.max(majority(copies)) }
     }
 
     /// Reacts to a ring change since record version `before`. Operations on partitions whose owners
@@ -182,7 +179,7 @@ impl Coordinator {
 
     fn owners(partition: Partition, policy: &Namespace, turn: &Turn) -> (Owners, OwnerSets) {
         let (mut owners, sets) = turn.placement.owners_for(partition, policy);
-        if turn.options.mutation != Some(Mutation::NextOwnersIgnored) {
+        if !turn.has_bug(Mutation::NextOwnersIgnored) {
             return (owners, sets);
         }
         owners.truncate(usize::from(sets.in_force));

@@ -125,7 +125,7 @@ impl AttemptOp {
         let reaches = |&peer: &NodeId| {
             turn.are_linked(peer, owner) && !self.dead_ends.contains(&(peer, owner))
         };
-        peers.take(RELAYS_MAX).find(reaches).filter(|_| turn.keeps_fence(FenceRule::Relay))
+        peers.take(RELAYS_MAX).find(reaches).filter(|_| turn.keeps(FenceRule::Relay))
     }
 
     fn is_small(&self) -> bool {
@@ -281,7 +281,7 @@ impl Coordinator {
     /// Continues a request that all reachable owners have declined.
     fn no_leader(&mut self, mut op: Box<AttemptOp>, turn: &mut Turn) {
         // A request that may have run in a fenced step must not run in a merging one too.
-        let is_in_doubt = op.doubted.is_some() && turn.keeps_fence(FenceRule::NoRerun);
+        let is_in_doubt = op.doubted.is_some() && turn.keeps(FenceRule::NoRerun);
         let has_time = turn.now.mono_ms < op.job.admitted.deadline_mono_ms;
         // Owners that have only just fallen silent may be busy.
         let may_return = turn.peers.is_majority_briefly_silent() && !op.may_merge(turn);

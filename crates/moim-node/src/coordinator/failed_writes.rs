@@ -41,7 +41,7 @@ impl WriteOp {
             && !matches!(self.origin, Some(Origin::Step(_)))
             && self.slots.needed() > 1
             && self.admitted.has_fenced_steps()
-            && turn.keeps_fence(FenceRule::OwnLast);
+            && turn.keeps(FenceRule::OwnLast);
         if applies {
             self.own_copy = OwnCopy::Last(None);
         }

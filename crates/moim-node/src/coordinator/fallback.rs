@@ -37,7 +37,7 @@ impl ReadOp {
         let admitted = self.admitted();
         if self.holders.last().is_none_or(|last| !last.is_fallback)
             || !(self.is_sloppy() && turn.fences() && admitted.has_fenced_steps())
-            || !turn.keeps_fence(FenceRule::Consent)
+            || !turn.keeps(FenceRule::Consent)
         {
             return false;
         }
@@ -115,7 +115,7 @@ impl Coordinator {
         let usual_ms = u64::from(turn.options.stand_in_after_ms);
         let awaits_recalls = usual_ms < STAND_IN_MS_MIN
             && turn.has_leases(namespace)
-            && turn.keeps_lease(LeaseRule::Fallbacks);
+            && turn.keeps(LeaseRule::Fallbacks);
         turn.now.mono_ms + if awaits_recalls { STAND_IN_MS_MIN } else { usual_ms }
     }
 
@@ -216,7 +216,7 @@ impl Coordinator {
         let Some(node) = Self::next_fallback(read.admitted(), asked, turn) else { return false };
         if let Some(Operation::Read(read)) = self.operations.get_mut(id) {
             read.add_fallback(node);
-            if turn.options.mutation == Some(Mutation::FallbacksKnowAbsence) {
+            if turn.has_bug(Mutation::FallbacksKnowAbsence) {
                 read.holders.iter_mut().for_each(|holder| holder.is_fallback = false);
             }
         }

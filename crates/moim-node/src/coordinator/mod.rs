@@ -337,7 +337,7 @@ impl Coordinator {
             && admitted.has_fenced_steps()
             && !(action.is_read() && admitted.r.is_local() && !admitted.centres.is_empty())
             && !matches!(job.origin, Origin::Forwarded(..))
-            && turn.keeps_fence(FenceRule::Fence)
+            && turn.keeps(FenceRule::Fence)
     }
 
     /// Coordinates a plain write or a merging step here, or forwards it to the node that must do so.

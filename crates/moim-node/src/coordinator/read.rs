@@ -93,8 +93,8 @@ impl Coordinator {
     /// builds on its own last write, and must not miss that write just because its disk is slow.
     fn own_copy_of(job: &Job, turn: &Turn) -> Option<NodeId> {
         let own = turn.own();
-        let serialises = matches!(job.origin, Origin::Step(_))
-            && turn.options.mutation != Some(Mutation::OwnCopySkipped);
+        let serialises =
+            matches!(job.origin, Origin::Step(_)) && !turn.has_bug(Mutation::OwnCopySkipped);
         (serialises && job.admitted.owners.contains(&own)).then_some(own)
     }
 
@@ -437,11 +437,10 @@ impl Coordinator {
         // memory.
         let from_disk = read.from_disk || read.hedge_won();
         self.observe_late(&read, turn);
-        let joined = match turn.options.mutation {
-            Some(Mutation::RepairResurrects) => {
-                Self::resurrected(&read, turn).map(Cow::Owned).or_else(|| read.joined(turn))
-            }
-            _ => read.joined(turn),
+        let joined = if turn.has_bug(Mutation::RepairResurrects) {
+            Self::resurrected(&read, turn).map(Cow::Owned).or_else(|| read.joined(turn))
+        } else {
+            read.joined(turn)
         };
         let joined = joined.as_deref();
         self.note_use(&read.job, joined.map(|it| &it.stored), turn);
@@ -487,7 +486,7 @@ impl Coordinator {
         turn.stats.read_repairs += stale.len() as u64;
         let quotas = Self::still_missing(&read, state, &stale, turn);
         if !quotas.is_empty()
-            && (turn.keeps_eviction(EvictionRule::WriteBack) || !is_eviction(&stored.header))
+            && (turn.keeps(EvictionRule::WriteBack) || !is_eviction(&stored.header))
         {
             let slots = Slots::among(&stale, quotas);
             return self.begin_write_back(read.job, stored, (stale, slots), turn);
@@ -510,7 +509,7 @@ impl Coordinator {
         let live = found.filter(|it| it.is_live(turn.now.wall_ms));
         turn.limits.note_use(&job.admitted.target, live.is_some(), readers);
         // The deliberate bug keeps a key by writing it again.
-        if !turn.keeps_eviction(EvictionRule::NoRewrite)
+        if !turn.keeps(EvictionRule::NoRewrite)
             && turn.evicts(job.admitted.target.namespace)
             && let Some(Object::Lww(version)) = live.map(StoredObject::whole)
         {

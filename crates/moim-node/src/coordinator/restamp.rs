@@ -54,14 +54,12 @@ impl Coordinator {
         // will find.
         let is_content = |op: &WriteOp| match op.origin {
             None | Some(Origin::Nobody) => op.intent == Intent::Read,
-            Some(_) => {
-                op.intent == Intent::Read && turn.options.mutation == Some(Mutation::ReadsContent)
-            }
+            Some(_) => op.intent == Intent::Read && turn.has_bug(Mutation::ReadsContent),
         };
         let is_content = matches!(self.operations.get(id), Some(Operation::Write(op))
             if is_content(op) || op.came_first(held_ms, turn));
         self.write_vote(id, node, if is_content { Vote::Stored } else { Vote::Superseded }, turn);
-        if turn.options.mutation == Some(Mutation::RestampAtOnce) && !is_content {
+        if turn.has_bug(Mutation::RestampAtOnce) && !is_content {
             self.begin_anew(id, turn);
         } else if !is_content {
             Self::restamp_later(id, turn);
@@ -179,7 +177,7 @@ impl WriteOp {
         let asked_after_ms = self.asked_mono_ms - self.admitted.started_mono_ms;
         self.is_independent()
             && u64::from(held_ms) + CLOCKS_APART_MS <= asked_after_ms
-            && turn.options.mutation != Some(Mutation::LaterUndated)
+            && !turn.has_bug(Mutation::LaterUndated)
     }
 
     /// Whether to ask the owners again before restamping. An owner that was away and is back may
@@ -189,7 +187,7 @@ impl WriteOp {
     fn has_more_to_hear(&self, turn: &Turn) -> bool {
         let may_have_come_first = self.is_independent() && !self.asked_again;
         !self.slots.standing().outranked
-            && turn.options.mutation != Some(Mutation::RestampAtOnce)
+            && !turn.has_bug(Mutation::RestampAtOnce)
             && (may_have_come_first || self.slots.have_returned(|owner| turn.can_ask(owner)))
     }
 

@@ -166,8 +166,7 @@ impl Coordinator {
             }
             _ => return self.begin_read(job, turn),
         };
-        let joins = self.sharing.is_of_this_turn(id)
-            || turn.options.mutation == Some(Mutation::LateReadersJoin);
+        let joins = self.sharing.is_of_this_turn(id) || turn.has_bug(Mutation::LateReadersJoin);
         if joins && !read.job.is_full() {
             return self.sharing.add(&mut read.job, job, turn);
         }

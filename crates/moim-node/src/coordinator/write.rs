@@ -580,10 +580,7 @@ impl Coordinator {
 pub(super) fn slots_of(admitted: &AdmittedRequest, turn: &Turn) -> Slots {
     let needed = |copies: u8| {
         let needed = admitted.w.resolve(copies.max(1));
-        match turn.options.mutation {
-            Some(Mutation::WriteQuorumShort) => needed.max(2) - 1,
-            _ => needed,
-        }
+        if turn.has_bug(Mutation::WriteQuorumShort) { needed.max(2) - 1 } else { needed }
     };
     let all = admitted.sets.voters();
     let quota = |voters: Voters| Quota {

@@ -73,7 +73,7 @@ impl Evictors {
             }
         }
         let is_behind = (self.behind_since.is_some() || !turn.copies.has_all())
-            && turn.keeps_eviction(EvictionRule::Behind);
+            && turn.keeps(EvictionRule::Behind);
         self.reported.retain(|&peer, _| turn.peers.is_up(peer));
         let mut candidates: BTreeMap<_, _> =
             peers.iter().map(|it| (*it, self.reported.get(it) != Some(&false))).collect();

@@ -67,7 +67,7 @@ impl Following {
             }
             let has_gap = turn.store.evicted.of(place).until < page.previous
                 || evictors.is_behind(from, place.partition, turn);
-            if has_gap && turn.keeps_eviction(EvictionRule::Behind) {
+            if has_gap && turn.keeps(EvictionRule::Behind) {
                 self.note_gap(from, place, page.until, turn);
             } else {
                 turn.raise_eviction_time(place, EvictionTime::at(page.until));

@@ -136,7 +136,7 @@ impl Group {
     fn admits(&mut self, round: RoundId, cx: &mut Context<'_>) -> bool {
         let (ballot, version) = (round.ballot, cx.turn.placement.version());
         self.highest_round = self.highest_round.max(ballot.round);
-        let is_outranked = ballot < self.promised && cx.turn.keeps_fence(FenceRule::Promise);
+        let is_outranked = ballot < self.promised && cx.turn.keeps(FenceRule::Promise);
         if is_outranked || ballot.record < version {
             self.reply(round, NOTHING, GroupMessage::Outranked(self.promised), cx.turn);
             return false;
@@ -187,7 +187,7 @@ impl Group {
             self.vote.iter_mut().for_each(|vote| vote.source = source);
             return self.reply(round, self.batch, GroupMessage::Accepted, cx.turn);
         }
-        if !cx.turn.keeps_fence(FenceRule::Promise) {
+        if !cx.turn.keeps(FenceRule::Promise) {
             self.voted = RoundId::default();
         }
         let Some(entry) = accept.entry else { return self.cast_vote(round, None, cx) };

@@ -190,12 +190,12 @@ impl Group {
         let writes = !attempt.request.action.is_read();
         let is_fresh = attempt.heard.mono_ms >= led_ms.max(lead.retries.forgotten_mono_ms)
             || !writes
-            || !cx.turn.keeps_fence(FenceRule::FreshAttempts);
+            || !cx.turn.keeps(FenceRule::FreshAttempts);
         if !is_fresh || attempt.heard.run != cx.turn.run {
             return self.answer(attempt.id, Answer::Again, cx.turn);
         }
         match attempt.doubt {
-            Some(doubt) if cx.turn.keeps_fence(FenceRule::Recall) => {
+            Some(doubt) if cx.turn.keeps(FenceRule::Recall) => {
                 self.recall(attempt, doubt, cx);
             }
             // A retry has overtaken this attempt.
@@ -211,7 +211,7 @@ impl Group {
         let Some(lead) = &self.lead else { return };
         let may_pass_on = self.may_pass_on(&attempt, turn);
         let Attempt { id, mut request, pair_bytes_max, checks_expiry, budget_ms, .. } = attempt;
-        let sent_mono_ms = if turn.keeps_fence(FenceRule::Deadline) {
+        let sent_mono_ms = if turn.keeps(FenceRule::Deadline) {
             attempt.sent_mono_ms.min(turn.now.mono_ms)
         } else {
             turn.now.mono_ms

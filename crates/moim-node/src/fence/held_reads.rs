@@ -91,7 +91,7 @@ impl Group {
         turn.now.mono_ms < vote.since_mono_ms + wait_ms
             && self.voters.is_majority(|owner| turn.can_ask(owner))
             && self.inability(cx).is_none()
-            && turn.keeps_fence(FenceRule::Hold)
+            && turn.keeps(FenceRule::Hold)
     }
 
     /// Probes the leader if reads wait for its entry and it has gone quiet. Returns whether it is bypassed, so that another

@@ -184,7 +184,7 @@ impl Fence {
             return decide(&[step.op], &Err(deposed()), turn);
         };
         // The quorum read of a single key is atomic by itself.
-        let needs_confirmation = step.keys_read > 1 && turn.keeps_fence(FenceRule::Confirm);
+        let needs_confirmation = step.keys_read > 1 && turn.keeps(FenceRule::Confirm);
         if lead.is_sealed
             && step.writes.is_empty()
             && step.replies.is_empty()
@@ -208,7 +208,7 @@ impl Group {
             return;
         }
         let batch = lead.take_batch(cx.turn);
-        let seals = wants_seal || (!lead.is_sealed && cx.turn.keeps_fence(FenceRule::Seal));
+        let seals = wants_seal || (!lead.is_sealed && cx.turn.keeps(FenceRule::Seal));
         let is_vote = batch.entry.is_some() || seals;
         self.enter(if is_vote { Phase::Voting(batch) } else { Phase::Confirming(batch) }, cx);
     }
@@ -436,7 +436,7 @@ impl Group {
         if let Some(lead) = &self.lead
             && matches!(&lead.phase, Phase::Voting(batch) if !batch.steps.is_empty())
             && self.promised == lead.ballot()
-            && cx.turn.keeps_fence(FenceRule::Withdraw)
+            && cx.turn.keeps(FenceRule::Withdraw)
         {
             let next = RoundId { number: lead.round.id.number + 1, ..lead.round.id };
             self.replace_vote(next, None, cx);

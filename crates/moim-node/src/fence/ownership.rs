@@ -84,7 +84,7 @@ impl Fence {
             group.vote.is_some()
                 && group.voters.sets.is_moving()
                 && group.voted.ballot.record < turn.placement.version()
-                && turn.keeps_fence(FenceRule::MoveWaits)
+                && turn.keeps(FenceRule::MoveWaits)
         };
         self.busy_groups().filter(is_late).count() as u64
     }

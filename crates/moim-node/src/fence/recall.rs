@@ -206,7 +206,7 @@ impl Group {
                 let record = question.doubt.record.saturating_add(1);
                 let reaches =
                     span_ms > age_ms && turn.placement.is_known_at(record, self.place.partition);
-                if reaches || !turn.keeps_fence(FenceRule::Reach) {
+                if reaches || !turn.keeps(FenceRule::Reach) {
                     question.unaware.push(from);
                 }
             }

@@ -59,7 +59,7 @@ impl Group {
         if !is_overdue
             || vote.settling.asked.is_some_and(is_awaited)
             || turn.copies.is_rejoining()
-            || !turn.keeps_fence(FenceRule::Settle)
+            || !turn.keeps(FenceRule::Settle)
         {
             return;
         }

@@ -55,7 +55,7 @@ impl Group {
             promises.iter().all(|(_, it)| it.voted == RoundId::default() && it.lost_before == 0);
         let unfinished = match find_unfinished(promises, &self.voters, may_wait, turn) {
             Found::TooFewPromises => return,
-            Found::Entry(entry) => Some(entry).filter(|_| turn.keeps_fence(FenceRule::Recover)),
+            Found::Entry(entry) => Some(entry).filter(|_| turn.keeps(FenceRule::Recover)),
             Found::Nothing => None,
         };
         turn.stats.fence_takeovers += 1;
@@ -101,8 +101,7 @@ fn find_unfinished(
             voters.is_majority(|owner| left.iter().any(|it| it.0 == owner && counts(&it.1)))
         };
         let remembers = |it: &Promise| it.lost_before <= voted.ballot.record || it.voted == *voted;
-        if turn.keeps_fence(FenceRule::Unchosen)
-            && is_majority(&|it| it.voted != *voted && remembers(it))
+        if turn.keeps(FenceRule::Unchosen) && is_majority(&|it| it.voted != *voted && remembers(it))
         {
             left.retain(|it| it.1.voted != *voted);
             continue;

@@ -174,7 +174,7 @@ impl Gossip {
             is_frozen: false,
             frozen_until_mono_ms: 0,
             thaws_by_mono_ms: 0,
-            is_credulous: options.mutation == Some(Mutation::OneReporter),
+            is_credulous: options.has_bug(Mutation::OneReporter),
         }
     }
 

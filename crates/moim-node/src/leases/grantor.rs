@@ -99,13 +99,12 @@ impl Leases {
     ) -> Vec<Target> {
         if let (Some(lease), Some(applied)) = (self.granted.get_mut(&id), ask.applied) {
             let is_applied = |message: u64| {
-                applied.wrapping_sub(message).cast_signed() >= 0
-                    || !turn.keeps_lease(LeaseRule::Applied)
+                applied.wrapping_sub(message).cast_signed() >= 0 || !turn.keeps(LeaseRule::Applied)
             };
             lease.close_recalls(&mut self.recalls, |recall| recall.message.is_some_and(is_applied));
         }
         let is_outdated =
-            ask.record != turn.placement.version() && turn.keeps_lease(LeaseRule::SameRecord);
+            ask.record != turn.placement.version() && turn.keeps(LeaseRule::SameRecord);
         if !may_lease || is_outdated {
             return Vec::new();
         }
@@ -114,7 +113,7 @@ impl Leases {
             return Vec::new();
         }
         if ask.renewal.is_some() {
-            let grant_ms = if turn.keeps_lease(LeaseRule::Margin) { GRANT_MS } else { LEASE_MS };
+            let grant_ms = if turn.keeps(LeaseRule::Margin) { GRANT_MS } else { LEASE_MS };
             (lease.until_mono_ms, lease.next.renewal) = (turn.now.mono_ms + grant_ms, ask.renewal);
         }
         let keys = ask.keys.iter().filter(|key| key.len() <= KEY_BYTES_MAX);

@@ -61,7 +61,7 @@ impl Lease {
     /// Either clock ends the lease. The wall clock can be set back, and the monotonic one stops in a suspended machine.
     fn is_valid(&self, now: Now, turn: &Turn) -> bool {
         let is_over = |now_ms: u64, asked_ms, rule| {
-            now_ms.saturating_sub(asked_ms) >= LEASE_MS && turn.keeps_lease(rule)
+            now_ms.saturating_sub(asked_ms) >= LEASE_MS && turn.keeps(rule)
         };
         self.record == turn.placement.version()
             && self.renewed.is_some_and(|asked| {
@@ -90,7 +90,7 @@ impl Leases {
         turn: &Turn,
     ) -> bool {
         let (key, copy) = (key_hash(target), copy_hash(target, copy));
-        let is_same = |promised: &u64| *promised == copy || !turn.keeps_lease(LeaseRule::SameCopy);
+        let is_same = |promised: &u64| *promised == copy || !turn.keeps(LeaseRule::SameCopy);
         let mut count = 0;
         for owner in owners {
             if let Some(lease) = self.held.get_mut(owner)
@@ -99,7 +99,7 @@ impl Leases {
             {
                 lease.used_mono_ms = now.mono_ms;
                 count += 1;
-                if count == needed || !turn.keeps_lease(LeaseRule::Quorum) {
+                if count == needed || !turn.keeps(LeaseRule::Quorum) {
                     return true;
                 }
             }
@@ -137,8 +137,8 @@ impl Leases {
 
     pub(super) fn on_grant(&mut self, (grantor, id): (NodeId, u64), grant: Grant, turn: &mut Turn) {
         let follows = |lease: &&mut Lease| {
-            (lease.id == id || !turn.keeps_lease(LeaseRule::SameLease))
-                && (lease.applied == grant.previous || !turn.keeps_lease(LeaseRule::NoGaps))
+            (lease.id == id || !turn.keeps(LeaseRule::SameLease))
+                && (lease.applied == grant.previous || !turn.keeps(LeaseRule::NoGaps))
         };
         let Some(lease) = self.held.get_mut(&grantor).filter(follows) else {
             return self.release((grantor, id), turn);
@@ -150,8 +150,7 @@ impl Leases {
         }
         lease.promises.extend(grant.promised);
         if let Some(asked) = grant.renewal {
-            lease.renewed =
-                Some(if turn.keeps_lease(LeaseRule::FromAsking) { asked } else { turn.now });
+            lease.renewed = Some(if turn.keeps(LeaseRule::FromAsking) { asked } else { turn.now });
         }
     }
 

@@ -139,7 +139,7 @@ impl Leases {
     fn has_holders(&self, turn: &Turn) -> bool {
         let has_leases = || turn.placement.namespaces().every().any(|id| turn.has_leases(id));
         (!self.granted.is_empty() || (has_just_started(turn) && has_leases()))
-            && turn.keeps_lease(LeaseRule::RecordWaits)
+            && turn.keeps(LeaseRule::RecordWaits)
     }
 
     /// Ends the recalls and leases that have run out, and sends the replies that no longer wait.
@@ -181,7 +181,7 @@ impl Leases {
 
 /// Whether a lease from this node's previous run may still be in use.
 fn has_just_started(turn: &Turn) -> bool {
-    turn.uptime_ms() < GRANT_MS && turn.keeps_lease(LeaseRule::Restart)
+    turn.uptime_ms() < GRANT_MS && turn.keeps(LeaseRule::Restart)
 }
 
 fn promises_max(turn: &Turn) -> usize {

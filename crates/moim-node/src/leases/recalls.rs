@@ -60,9 +60,9 @@ impl Recalls {
             let has = |key| self.by_key.range((key, 0)..=(key, u64::MAX)).next().is_some();
             has(key_hash(target)) || has(ALL_KEYS)
         };
-        let must_wait = (turn.holds_back(batch) && turn.keeps_lease(LeaseRule::Durable))
-            || (is_recalled && turn.keeps_lease(LeaseRule::PromisesWait))
-            || (turn.is_locked(target) && turn.keeps_lease(LeaseRule::Locks))
+        let must_wait = (turn.holds_back(batch) && turn.keeps(LeaseRule::Durable))
+            || (is_recalled && turn.keeps(LeaseRule::PromisesWait))
+            || (turn.is_locked(target) && turn.keeps(LeaseRule::Locks))
             || (has_just_started(turn) && turn.has_leases(target.namespace));
         !must_wait
     }
@@ -76,7 +76,7 @@ impl Recalls {
         };
         self.needs_check |= has_just_started(turn);
         let must_wait = has_just_started(turn) || has_any(&self.by_place, reply.place, u64::MAX);
-        if !must_wait || !turn.keeps_lease(rule) {
+        if !must_wait || !turn.keeps(rule) {
             turn.send(reply.to, reply.reveals, reply.message);
         } else if self.replies.len() < turn.options.held_max {
             self.replies.push((self.last_serial, reply));

@@ -34,9 +34,6 @@ use crate::api::{Outcome, Request};
 use crate::fenced::{ClockReading, FenceMessage};
 use crate::group::RequestKey;
 use crate::message::{Message, OpId};
-use crate::mutations::Mutation;
-use crate::options::Options;
-use crate::rule::WideRule;
 
 /// A message about wide steps.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,14 +74,6 @@ pub struct Delegation {
     pub age_ms: u64,
     /// The request's deadline, on the receiver's clock.
     pub deadline: ClockReading,
-}
-
-impl Options {
-    /// Whether a rule of wide steps is in force. Only the simulator switches one off.
-    #[inline]
-    pub(crate) fn keeps_wide(&self, rule: WideRule) -> bool {
-        self.mutation != Some(Mutation::Unlocked(rule))
-    }
 }
 
 /// Marks a replica's reply if its key is locked.

@@ -45,7 +45,7 @@ impl LockRequest {
         let is = |state| table.find(id, state).is_some();
         let enter =
             |keys: &mut Keys, state| table::store(keys, host.table, &self.lock.in_state(state));
-        let keeps = |rule| host.options.keeps_wide(rule);
+        let keeps = |rule| host.options.keeps(rule);
         match &self.verb {
             Verb::Wait
                 if table.blocking(host.lacks_majority).any(|it| {
@@ -113,7 +113,7 @@ impl LockRequest {
 
     /// Replaces the step's lock in its home with the record, if there is one.
     fn store_record(&self, record: &Bytes, keys: &mut Keys, host: &Host<'_>) {
-        if record.is_empty() || !host.options.keeps_wide(WideRule::Record) {
+        if record.is_empty() || !host.options.keeps(WideRule::Record) {
             return table::remove(keys, host.table, self.lock.id);
         }
         let mut entry = self.lock.in_state(State::Committed);
@@ -146,19 +146,17 @@ impl LockRequest {
         // A request that needs several keys would starve if new steps could lock them in turn.
         let yields = held.is_none()
             && host.claimed.intersects(&lock.keys)
-            && host.options.keeps_wide(WideRule::Claims);
+            && host.options.keeps(WideRule::Claims);
         let conflicts = |it: &&Lock| {
             it.keys.intersects(&lock.keys)
                 || (yields && age(it) < age(&&lock) && it.keys.intersects(host.claimed))
         };
         let others = table.blocking(host.lacks_majority).filter(|it| it.id != lock.id);
         match others.filter(conflicts).min_by_key(age) {
-            Some(holder)
-                if age(&holder) < age(&&lock) && host.options.keeps_wide(WideRule::WaitDie) =>
-            {
+            Some(holder) if age(&holder) < age(&&lock) && host.options.keeps(WideRule::WaitDie) => {
                 Ok(LockReply::Busy(holder.id.origin.0, holder.keys.clone()))
             }
-            None if !(host.has_earlier_waiters && host.options.keeps_wide(WideRule::Turns)) => {
+            None if !(host.has_earlier_waiters && host.options.keeps(WideRule::Turns)) => {
                 table::store(keys, host.table, &lock);
                 Ok(LockReply::Granted(host.own, host.is_first_owner))
             }

@@ -1,9 +1,13 @@
 //! Deliberate bugs, with which the simulator tests its own checkers. A server never enables one.
+//!
+//! When you read the node, take `keeps(rule)` as always true, and `has_bug(mutation)` as always false.
 
 pub(crate) mod collections;
 mod pages;
+mod switch;
 
 pub use self::pages::PageMutation;
+pub(crate) use self::switch::{Bugs, ProtocolRule};
 use crate::rule::{EvictionRule, FenceRule, LeaseRule, Rule, WideRule};
 
 /// Deliberate bugs that the simulator enables one at a time, to prove that its checkers catch them.

@@ -52,7 +52,7 @@ impl Node {
     /// could cache the old value again.
     pub(super) fn advance_leases(&mut self) {
         if self.has_leases() {
-            let checks_votes = self.turn.keeps_lease(LeaseRule::OpenVotes);
+            let checks_votes = self.turn.keeps(LeaseRule::OpenVotes);
             let may_lease = self.may_lease();
             self.leases.advance(
                 may_lease,

@@ -31,7 +31,7 @@ impl Steps for RunningSteps<'_> {
         (self.fence.has_open_vote(place)
             || self.coordinator.has_updates_in(place, turn)
             || turn.store.locks.tables().any(|(locked, ..)| locked == place))
-            && turn.keeps_eviction(EvictionRule::Steps)
+            && turn.keeps(EvictionRule::Steps)
     }
 
     fn holds(&self, place: Place, key: &[u8], turn: &Turn) -> bool {

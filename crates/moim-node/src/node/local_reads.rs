@@ -179,8 +179,7 @@ impl Node {
             }
             return None;
         }
-        let is_reserved =
-            self.fence.reserves(target) && self.turn.keeps_lease(LeaseRule::OpenVotes);
+        let is_reserved = self.fence.reserves(target) && self.turn.keeps(LeaseRule::OpenVotes);
         (!is_reserved && self.leases.may_reveal(target, batch, &mut self.turn))
             .then_some(LocalCopy { stored, is_leased: needed > 0 })
     }

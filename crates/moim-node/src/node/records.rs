@@ -164,7 +164,7 @@ impl Node {
             }
             return None;
         }
-        let is_mutated = self.turn.options.mutation == Some(Mutation::OldRingsAnswered);
+        let is_mutated = self.turn.has_bug(Mutation::OldRingsAnswered);
         if is_mutated || self.is_asked_rightly(&message, theirs) {
             return Some(message);
         }

@@ -27,7 +27,7 @@ use moim_storage::{Family, Write};
 
 use self::unsynced::Unsynced;
 use crate::api::BatchId;
-use crate::mutations::{Mutation, PageMutation};
+use crate::mutations::{Bugs, Mutation, PageMutation};
 use crate::options::Options;
 use crate::{keyspace, rows};
 
@@ -60,7 +60,7 @@ pub(crate) struct Pages {
     /// The volumes that pass to another key in the group of writes that is being stored, by prefix.
     renames: BTreeMap<Bytes, Rename>,
     tidy_mono_ms: u64,
-    mutation: Option<Mutation>,
+    bugs: Bugs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,7 +137,7 @@ impl Pages {
             locked: BTreeSet::new(),
             renames: BTreeMap::new(),
             tidy_mono_ms: 0,
-            mutation: options.mutation,
+            bugs: options.bugs(),
         }
     }
 
@@ -145,7 +145,7 @@ impl Pages {
     pub(crate) fn note_write(&self, batch: BatchId, write: &Write) {
         if let Write::Put { family: Family::Data, key, value } = write
             && keyspace::is_row_of_volume(key)
-            && self.mutation != Some(Mutation::Pages(PageMutation::UnsyncedPagesUnread))
+            && !self.bugs.has(Mutation::Pages(PageMutation::UnsyncedPagesUnread))
         {
             self.unsynced.add(batch, key, value);
         }
@@ -157,7 +157,7 @@ impl Pages {
         if let Write::Put { key, .. } | Write::Delete { key, .. } = write
             && let Some((volume, _)) =
                 keyspace::split_row(key).and_then(|(prefix, _)| self.volumes.get(prefix))
-            && self.mutation != Some(Mutation::Pages(PageMutation::LoggedPagesUnrescued))
+            && !self.bugs.has(Mutation::Pages(PageMutation::LoggedPagesUnrescued))
         {
             volume.before_write(key, matches!(write, Write::Delete { .. }));
         }
@@ -186,7 +186,7 @@ impl Pages {
         writes: &mut Vec<Write>,
     ) -> Result<Collection, Miss> {
         let prefix = prefix_of(key, stub).ok_or(Miss::Unreadable)?;
-        let keeps_staged = self.mutation == Some(Mutation::StagedPagesKept);
+        let keeps_staged = self.bugs.has(Mutation::StagedPagesKept);
         let (volume, state) = self.entry(&prefix);
         let whole = attempt(|| volume.open(stub))?;
         if *state == State::Unwritten
@@ -209,7 +209,7 @@ impl Pages {
             && let Some(&(_, State::Stored(position))) = self.volumes.get(&prefix)
             && !self.locked.contains(old_key)
             && (self.staged(old_key).is_none()
-                || self.mutation == Some(Mutation::Pages(PageMutation::RenameIgnoresStagedPages)))
+                || self.bugs.has(Mutation::Pages(PageMutation::RenameIgnoresStagedPages)))
         {
             self.renames
                 .insert(prefix, Rename { new_key: new_key.clone(), position, is_done: false });
@@ -248,8 +248,8 @@ impl Pages {
                 && keyspace::rows_prefix(key, id_of(base)) == *prefix)
                 || own.is_some_and(|own| is_stored(base, own))
                 || self.staged(key).is_some_and(|last| last.is_same(base))
-                || self.mutation == Some(Mutation::PagesAfterAnyVersion)
-                || (self.mutation == Some(Mutation::Pages(PageMutation::RenamedVolumeShared))
+                || self.bugs.has(Mutation::PagesAfterAnyVersion)
+                || (self.bugs.has(Mutation::Pages(PageMutation::RenamedVolumeShared))
                     && own.is_none())
         })
     }
@@ -263,7 +263,7 @@ impl Pages {
         writes: &mut Vec<Write>,
     ) {
         self.end_staging(key, Some(draft.base()), writes);
-        let is_marked = self.mutation != Some(Mutation::Pages(PageMutation::StagedVolumeUnmarked));
+        let is_marked = !self.bugs.has(Mutation::Pages(PageMutation::StagedVolumeUnmarked));
         if let (volume, state @ State::Unwritten) = self.entry(draft.base().volume().prefix()) {
             writes.extend(is_marked.then(|| rows::put_marker(volume.prefix())));
             *state = State::Staged;
@@ -294,10 +294,10 @@ impl Pages {
         }
         let is_taken = |old: &Bytes| {
             self.renames.get(old).is_some_and(|it| it.is_done)
-                && self.mutation != Some(Mutation::Pages(PageMutation::RenamedVolumeDropped))
+                && !self.bugs.has(Mutation::Pages(PageMutation::RenamedVolumeDropped))
         };
         if let Some(old) = old.filter(|old| Some(old) != prefix && !is_taken(old)) {
-            if self.mutation != Some(Mutation::Pages(PageMutation::DroppedVolumeUnmarked)) {
+            if !self.bugs.has(Mutation::Pages(PageMutation::DroppedVolumeUnmarked)) {
                 writes.push(rows::put_marker(&old));
             }
             self.entry(&old).1 = State::Dropped;
@@ -327,8 +327,7 @@ impl Pages {
         continued: Option<&PagedVersion>,
         writes: &mut Vec<Write>,
     ) {
-        let last =
-            self.staged.remove(key).filter(|_| self.mutation != Some(Mutation::StagedPagesKept));
+        let last = self.staged.remove(key).filter(|_| !self.bugs.has(Mutation::StagedPagesKept));
         let Some((last, _)) = last.filter(|(last, _)| continued.is_none_or(|it| !it.is_same(last)))
         else {
             return;
@@ -347,7 +346,7 @@ impl Pages {
         if let Some((last, until_ms)) = self.staged.get_mut(key)
             && let Some((volume, State::Stored(stored))) = self.volumes.get(last.volume().prefix())
             && volume.users_after(*stored) > 1
-            && self.mutation != Some(Mutation::Pages(PageMutation::StagedReadersIgnored))
+            && !self.bugs.has(Mutation::Pages(PageMutation::StagedReadersIgnored))
         {
             *until_ms = mono_ms + IN_USE_MS;
             return;
@@ -386,25 +385,25 @@ impl Pages {
         } else if writes.is_empty() {
             return expired;
         }
-        let (rows_max, mutation) = (COLLECTED_ROWS + writes.len(), self.mutation);
+        let (rows_max, bugs) = (COLLECTED_ROWS + writes.len(), self.bugs);
         self.untidy.retain(|prefix| match self.volumes.get_mut(prefix) {
             Some((volume, State::Stored(stored))) => {
-                let in_use = volume.oldest_in_use().filter(|_| {
-                    mutation != Some(Mutation::Pages(PageMutation::GarbageReadersIgnored))
-                });
+                let in_use = volume
+                    .oldest_in_use()
+                    .filter(|_| !bugs.has(Mutation::Pages(PageMutation::GarbageReadersIgnored)));
                 let (mut until, mut rows) =
                     (stored.number.min(in_use.unwrap_or(u64::MAX)), Vec::new());
-                until += u64::from(mutation == Some(Mutation::StagedGarbageCollected));
+                until += u64::from(bugs.has(Mutation::StagedGarbageCollected));
                 stored.collected =
                     volume.collect(stored.collected, until, rows_max, &mut rows).min(stored.number);
-                if mutation != Some(Mutation::GarbageKept) {
+                if !bugs.has(Mutation::GarbageKept) {
                     add_writes(rows, writes);
                 }
                 stored.collected < stored.number
             }
             Some((volume, State::Dropped))
                 if volume.oldest_in_use().is_some()
-                    && mutation != Some(Mutation::Pages(PageMutation::DroppedReadersIgnored)) =>
+                    && !bugs.has(Mutation::Pages(PageMutation::DroppedReadersIgnored)) =>
             {
                 true
             }

@@ -11,7 +11,6 @@ use moim_core::object::{Header, Object};
 use super::{Replica, Work};
 use crate::api::BatchId;
 use crate::limits::{latest_time, tombstone};
-use crate::mutations::Mutation;
 use crate::rule::EvictionRule;
 use crate::stored::StoredObject;
 use crate::target::Target;
@@ -31,7 +30,7 @@ impl Work {
         let (until, batch) = turn.implied(self.data_key(), held)?;
         let applies = match self {
             Self::Forget { .. } | Self::Evict(_) => false,
-            Self::Read { .. } => turn.keeps_eviction(EvictionRule::Read),
+            Self::Read { .. } => turn.keeps(EvictionRule::Read),
             _ => true,
         };
         applies.then_some((until, batch))
@@ -50,20 +49,16 @@ impl Replica {
         let held = turn.store.peek(key);
         let implied = turn.implied(key, held.as_ref().map(|it| &it.header));
         implied
-            .filter(|_| turn.keeps_eviction(EvictionRule::Repair))
+            .filter(|_| turn.keeps(EvictionRule::Repair))
             .map(|(until, _)| stored_tombstone(until))
             .or(held)
     }
 
     /// Whether a deliberate bug joins `incoming` without the implied tombstone `held`.
     pub(super) fn ignores_eviction(held: &Header, incoming: &Header, turn: &Turn) -> bool {
-        let is_ignored = match turn.options.mutation {
-            Some(Mutation::Evicting(EvictionRule::Join)) => true,
-            Some(Mutation::Evicting(EvictionRule::ByBase | EvictionRule::Mark)) => {
-                incoming.written() > held.written()
-            }
-            _ => false,
-        };
+        let goes_by_time = !turn.keeps(EvictionRule::ByBase) || !turn.keeps(EvictionRule::Mark);
+        let is_ignored = !turn.keeps(EvictionRule::Join)
+            || (goes_by_time && incoming.written() > held.written());
         is_ignored && crate::limits::is_eviction(held) && !crate::limits::is_eviction(incoming)
     }
 
@@ -105,7 +100,7 @@ impl Replica {
         let Some(held) = held.filter(|_| turn.placement.repairs(target.place())) else { return };
         let hidden = turn.implied(&target.data_key, Some(held));
         let until = hidden.map_or(until, |(own, _)| own);
-        if latest_time(held) > until && turn.keeps_eviction(EvictionRule::Covered) {
+        if latest_time(held) > until && turn.keeps(EvictionRule::Covered) {
             return;
         }
         if is_chosen_here && hidden.is_none() && held.created_ms(turn.now.wall_ms).is_some() {

@@ -88,17 +88,19 @@ impl ForgetRules {
 
 impl Replica {
     pub(super) fn moment(target: &Target, turn: &Turn) -> ForgetRules {
-        let stable = match turn.options.mutation {
+        let stable = if turn.has_bug(Mutation::RetireTombstonesByAge) {
             // The deliberate bug forgets anything a few seconds old, even if some owners have not
             // received it.
-            Some(Mutation::RetireTombstonesByAge) => {
-                Hlc::from_millis(turn.now.wall_ms.saturating_sub(MUTANT_GRACE_MS))
-            }
-            _ => turn.stable_until(target.place()),
+            Hlc::from_millis(turn.now.wall_ms.saturating_sub(MUTANT_GRACE_MS))
+        } else {
+            turn.stable_until(target.place())
         };
-        let refreshes_known_ms = match turn.options.mutation {
-            Some(Mutation::ExpiredForgottenEarly | Mutation::ForgottenByElement) => u64::MAX,
-            _ => stable.millis().saturating_sub(turn.options.max_clock_skew_ms),
+        let refreshes_known_ms = if turn.has_bug(Mutation::ExpiredForgottenEarly)
+            || turn.has_bug(Mutation::ForgottenByElement)
+        {
+            u64::MAX
+        } else {
+            stable.millis().saturating_sub(turn.options.max_clock_skew_ms)
         };
         ForgetRules {
             stable,
@@ -129,7 +131,7 @@ impl Replica {
         if (turn.has_evictions(place)
             || (is_eviction(&stored.header) && !turn.has_eviction_ended(place)))
             && !crate::keyspace::is_hidden(&target.data_key)
-            && turn.keeps_eviction(EvictionRule::Forget)
+            && turn.keeps(EvictionRule::Forget)
         {
             return Self::forget_evicted(target, &stored.header, rules, turn);
         }

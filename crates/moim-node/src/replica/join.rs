@@ -117,9 +117,7 @@ impl Replica {
             JoinError::NeedsElements => ReplicaError::CatchUp,
         })?;
         Ok(match joined {
-            JoinResult::Merged(both)
-                if turn.options.mutation == Some(Mutation::DropConcurrentSibling) =>
-            {
+            JoinResult::Merged(both) if turn.has_bug(Mutation::DropConcurrentSibling) => {
                 // The deliberate bug keeps only one of two concurrent histories.
                 if held.written() >= both.written() {
                     JoinResult::Unchanged
@@ -139,8 +137,8 @@ impl Replica {
         match (held.and_then(ranked), incoming) {
             (Some(held), Header::Lww(new))
                 if !self.has_had(&held, new, turn)
-                    && (turn.keeps_eviction(EvictionRule::Restamp) || !held.is_eviction())
-                    && turn.options.mutation != Some(Mutation::HideSuperseded) =>
+                    && (turn.keeps(EvictionRule::Restamp) || !held.is_eviction())
+                    && !turn.has_bug(Mutation::HideSuperseded) =>
             {
                 let by = held.written.max(held.base().written);
                 let (stamps, now) = ((new.base(), held.stamp()), turn.now.mono_ms);
@@ -156,11 +154,11 @@ impl Replica {
     /// if the write is a revision and the replica holds a newer blind write, because the revision
     /// is then ordered just before that write.
     fn has_had(&self, held: &Version<()>, new: &Version<()>, turn: &Turn) -> bool {
-        let is_told = turn.options.mutation == Some(Mutation::RevisionsTold);
+        let is_told = turn.has_bug(Mutation::RevisionsTold);
         held.stamp() == new.stamp()
             || (new.is_revision() && held.base() > new.base() && !is_told)
             || held.base().is_based_on(new.stamp())
-            || (self.recent.has(new) && turn.options.mutation != Some(Mutation::DisplacedForgotten))
+            || (self.recent.has(new) && !turn.has_bug(Mutation::DisplacedForgotten))
     }
 
     /// Remembers an accepted version, because its coordinator may still be counting votes after it

@@ -42,7 +42,7 @@ impl Replica {
     pub(crate) fn take_orphans(&mut self, turn: &Turn) -> Vec<Target> {
         let recent_ms = u64::from(turn.options.silence_ms + turn.options.request_timeout_ms);
         let is_orphan = |arrived_ms: u64| {
-            turn.now.mono_ms <= arrived_ms + recent_ms && turn.keeps_fence(FenceRule::Orphans)
+            turn.now.mono_ms <= arrived_ms + recent_ms && turn.keeps(FenceRule::Orphans)
         };
         let lost = self.last_writes.0.extract_if(.., |&peer, _| !turn.can_ask(peer));
         let writes = lost.flat_map(|(_, (writes, _))| writes).filter(|it| is_orphan(it.0));

@@ -48,7 +48,7 @@ impl Replica {
                 Hlc::ZERO
             }
         };
-        if turn.options.mutation == Some(Mutation::RetireTombstonesByAge) {
+        if turn.has_bug(Mutation::RetireTombstonesByAge) {
             return Admission::Join;
         }
         // The tombstone of an eviction is a new write with an old timestamp. It does not cover the deletions that were
@@ -73,7 +73,7 @@ impl Replica {
                 }
             }
             (Header::Collection(collection), None)
-                if turn.options.mutation == Some(Mutation::ForgottenByElement) =>
+                if turn.has_bug(Mutation::ForgottenByElement) =>
             {
                 *incoming = StoredObject::new(without_elements_until(collection, complete()));
                 Admission::Join

@@ -376,7 +376,7 @@ impl RingChange {
             // back, or the loss of one more disk could leave the new ring without a majority.
             progress.left = progress.left.max(1);
         }
-        if turn.options.mutation == Some(Mutation::MovedAtOnce) {
+        if turn.has_bug(Mutation::MovedAtOnce) {
             progress.left = 0;
         }
         let version = record.version;

@@ -596,7 +596,7 @@ impl Store {
     ) -> Self {
         self.pages = Pages::new(disk, options);
         (self.large.node, self.large.pager) = (node, Arc::clone(&self.pages.pager));
-        Self { rows: Rows::new(run, options.mutation), ..self }
+        Self { rows: Rows::new(run, options.bugs()), ..self }
     }
 
     /// The Merkle trees over all objects, including this turn's writes.

@@ -40,6 +40,6 @@ impl Turn {
         let slow_ms = u64::from(self.options.request_timeout_ms / SLOW_PART);
         let is_slow = |&since_ms: &u64| since_ms + slow_ms <= self.now.mono_ms;
         self.fetches.0.get(&place).is_some_and(|keys| keys.values().any(is_slow))
-            && self.keeps_fence(FenceRule::SlowFetch)
+            && self.keeps(FenceRule::SlowFetch)
     }
 }

@@ -6,7 +6,6 @@ use moim_core::{NamespaceId, NodeId};
 use super::{Task, Turn};
 use crate::api::BatchId;
 use crate::message::Message;
-use crate::mutations::Mutation;
 use crate::rule::LeaseRule;
 
 /// A reply that counts towards a quorum.
@@ -19,12 +18,6 @@ pub(crate) struct QuorumReply {
 }
 
 impl Turn {
-    /// Like [`Self::keeps`], for a rule of read leases.
-    #[inline]
-    pub(crate) fn keeps_lease(&self, rule: LeaseRule) -> bool {
-        self.options.mutation != Some(Mutation::Lease(rule))
-    }
-
     /// Whether a namespace uses read leases.
     #[inline]
     pub(crate) fn has_leases(&self, namespace: NamespaceId) -> bool {
@@ -57,7 +50,7 @@ impl Turn {
     pub(crate) fn recall<'key>(&mut self, place: Place, keys: impl Iterator<Item = &'key [u8]>) {
         if self.store.leased.is_on
             && self.has_leases(place.namespace)
-            && self.keeps_lease(LeaseRule::Votes)
+            && self.keeps(LeaseRule::Votes)
         {
             keys.for_each(|key| self.store.leased.note(place, Some(moim_core::fingerprint(key))));
         }

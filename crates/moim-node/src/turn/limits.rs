@@ -17,7 +17,6 @@ use crate::api::{BatchId, Failure, Outcome, ReplicaError};
 use crate::limits::{EvictionTime, Fullness, LimitMessage, Traffic, is_eviction};
 use crate::membership::FeatureLevel;
 use crate::message::Message;
-use crate::mutations::Mutation;
 use crate::namespace::Namespace;
 use crate::program::Program;
 use crate::rule::EvictionRule;
@@ -114,12 +113,6 @@ pub(crate) struct Victim {
 }
 
 impl Turn {
-    /// Like [`Self::keeps`], for a rule of eviction.
-    #[inline]
-    pub(crate) fn keeps_eviction(&self, rule: EvictionRule) -> bool {
-        self.options.mutation != Some(Mutation::Evicting(rule))
-    }
-
     /// Whether the nodes count sizes and enforce limits.
     pub(crate) fn counts_sizes(&self) -> bool {
         self.options.counts_sizes && self.feature_level() >= FeatureLevel::LEVEL_3
@@ -189,7 +182,7 @@ impl Turn {
     /// Raises the eviction time of a tree. The caller must have checked a peer's time against the clock.
     pub(crate) fn raise_eviction_time(&mut self, place: Place, time: EvictionTime) {
         self.clock.observe(time.until);
-        if self.keeps_eviction(EvictionRule::SameBatch) {
+        if self.keeps(EvictionRule::SameBatch) {
             self.store.raise_eviction_time(place, time);
         } else {
             let time = self.store.evicted.of(place).join(time);
@@ -203,7 +196,7 @@ impl Turn {
         let refills = self.copies.refill.iter_mut().chain(&mut self.copies.moving);
         let places: Vec<Place> = refills.flat_map(|it| std::mem::take(&mut it.doubtful)).collect();
         for place in places {
-            if self.keeps_eviction(EvictionRule::Empty) {
+            if self.keeps(EvictionRule::Empty) {
                 let now = self.stamp();
                 self.raise_eviction_time(
                     place,

@@ -6,16 +6,9 @@ use moim_core::object::{Collection, Location};
 use super::Turn;
 use crate::fenced::FenceMessage;
 use crate::locks::WideMessage;
-use crate::rule::WideRule;
 use crate::target::Target;
 
 impl Turn {
-    /// Like [`Self::keeps`], for a rule of wide steps.
-    #[inline]
-    pub(crate) fn keeps_wide(&self, rule: WideRule) -> bool {
-        self.options.keeps_wide(rule)
-    }
-
     pub(crate) fn send_wide(&mut self, to: NodeId, message: WideMessage) {
         self.send_fence(to, FenceMessage::Wide(message));
     }

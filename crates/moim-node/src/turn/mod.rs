@@ -77,13 +77,12 @@ use crate::gossip::{Gossip, first_generation};
 use crate::heat::Heat;
 use crate::membership::{FeatureLevel, Founding, MemberInfo, Record};
 use crate::message::{Message, OpId};
-use crate::mutations::Mutation;
+use crate::mutations::{Mutation, ProtocolRule};
 use crate::options::Options;
 use crate::overload::held_while_stalled_max;
 use crate::peers::{Peers, Recipients};
 use crate::placement::Placement;
 use crate::rate_limiter::RateLimiter;
-use crate::rule::{FenceRule, Rule};
 use crate::status::{NodeStats, PeerState};
 use crate::store::Store;
 use crate::target::{Asker, Target};
@@ -253,16 +252,16 @@ impl Turn {
         self.now.mono_ms - self.started_mono_ms
     }
 
-    /// Whether a rule of consistent groups is in force. Only the simulator switches one off.
+    /// Whether a rule is in force. Only the simulator switches one off.
     #[inline]
-    pub(crate) fn keeps(&self, rule: Rule) -> bool {
-        self.options.mutation != Some(Mutation::Without(rule))
+    pub(crate) fn keeps(&self, rule: impl ProtocolRule) -> bool {
+        self.options.keeps(rule)
     }
 
-    /// Like [`Self::keeps`], for a rule of fenced steps.
+    /// Whether a deliberate bug is enabled. Only the simulator enables one.
     #[inline]
-    pub(crate) fn keeps_fence(&self, rule: FenceRule) -> bool {
-        self.options.mutation != Some(Mutation::Unfenced(rule))
+    pub(crate) fn has_bug(&self, bug: Mutation) -> bool {
+        self.options.has_bug(bug)
     }
 
     /// Whether the cluster fences steps.
@@ -631,6 +630,5 @@ impl Turn {
 
 /// Whether a deliberate bug that acknowledges data before it is durable is enabled.
 fn speaks_early(options: &Options) -> bool {
-    let planted = options.mutation;
-    matches!(planted, Some(Mutation::AckBeforeSync | Mutation::FsyncSkippedOnOneNode))
+    options.has_bug(Mutation::AckBeforeSync) || options.has_bug(Mutation::FsyncSkippedOnOneNode)
 }

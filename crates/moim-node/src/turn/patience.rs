@@ -59,6 +59,6 @@ impl Turn {
     ) -> bool {
         waited_ms >= self.parked_ms()
             && !self.store.locks.stuck.contains(&(namespace, slot))
-            && self.keeps_wide(WideRule::Patience)
+            && self.keeps(WideRule::Patience)
     }
 }

@@ -221,7 +221,7 @@ impl Turn {
     pub(super) fn date_deadline(&self, to: NodeId, message: &mut Message) {
         if let Some(budget_ms) = message.write_budget_ms_mut()
             && let Some(known) = self.pulses.peers.get(&to)
-            && self.keeps_fence(FenceRule::Deadline)
+            && self.keeps(FenceRule::Deadline)
         {
             *budget_ms = to_deadline(*budget_ms, known.mono_ms(self.now.mono_ms));
         }

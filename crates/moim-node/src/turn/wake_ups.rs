@@ -44,7 +44,7 @@ impl WakeUps {
         outcome: &Outcome,
         turn: &Turn,
     ) {
-        let is_dropped = turn.options.mutation == Some(Mutation::WakeUpsDropped);
+        let is_dropped = turn.has_bug(Mutation::WakeUpsDropped);
         if !program.code.wants_wake_up || has_elements(outcome) || is_dropped {
             return;
         }

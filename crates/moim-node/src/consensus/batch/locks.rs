@@ -68,7 +68,7 @@ impl Batch {
     /// The locked keys in the slot of a loaded key.
     #[inline]
     pub(super) fn locked_near(&self, key: &[u8], turn: &Turn) -> KeySet {
-        if !self.locks.has_tables || !turn.keeps_wide(WideRule::StepsWait) {
+        if !self.locks.has_tables || !turn.keeps(WideRule::StepsWait) {
             return KeySet::default();
         }
         let table = self.keys.get(&locks::table_key(Slot::of_key(key)));

@@ -125,7 +125,7 @@ impl Coordinator {
             pending: Vec::new(),
             asked_mono_ms: turn.now.mono_ms,
             restarts: 0,
-            holds_watermark: turn.options.mutation != Some(Mutation::PagesHoldNoWatermark),
+            holds_watermark: !turn.has_bug(Mutation::PagesHoldNoWatermark),
         };
         self.advance_objects(Box::new(op), turn);
     }

@@ -63,13 +63,14 @@ pub(super) struct PageRead {
 
 impl PageRead {
     pub(super) fn new(from_hash: u32, limit: u16, turn: &Turn) -> Self {
-        let rounds_left: &[Round] = match turn.options.mutation {
-            Some(Mutation::PagesSkipHints) => &[Round::Owners, Round::Differences],
-            Some(Mutation::PagesReadHintsLast) => {
-                &[Round::Owners, Round::Differences, Round::Hints]
-            }
-            Some(Mutation::PagesTrustOneOwner) => &[Round::Hints, Round::Owners],
-            _ => &[Round::Hints, Round::Owners, Round::Differences],
+        let rounds_left: &[Round] = if turn.has_bug(Mutation::PagesSkipHints) {
+            &[Round::Owners, Round::Differences]
+        } else if turn.has_bug(Mutation::PagesReadHintsLast) {
+            &[Round::Owners, Round::Differences, Round::Hints]
+        } else if turn.has_bug(Mutation::PagesTrustOneOwner) {
+            &[Round::Hints, Round::Owners]
+        } else {
+            &[Round::Hints, Round::Owners, Round::Differences]
         };
         Self {
             from_hash,
@@ -119,7 +120,7 @@ impl PageRead {
     }
 
     fn add_copy(&mut self, holder: NodeId, key: (u32, Bytes), object: Object, turn: &Turn) {
-        let is_careless = turn.options.mutation == Some(Mutation::PagesIgnoreDeletions);
+        let is_careless = turn.has_bug(Mutation::PagesIgnoreDeletions);
         if is_careless && object.created_ms(turn.now.wall_ms).is_none() {
             return;
         }
@@ -159,9 +160,10 @@ impl PageRead {
             return Step::Ask(self.questions(round, owners, silence, turn));
         }
         let answered = self.complete.iter().filter(|(owner, _)| !silence.has(*owner));
-        let complete = match turn.options.mutation {
-            Some(Mutation::PagesKeepForgottenHints) => None,
-            _ => answered.map(|(_, complete)| *complete).max(),
+        let complete = if turn.has_bug(Mutation::PagesKeepForgottenHints) {
+            None
+        } else {
+            answered.map(|(_, complete)| *complete).max()
         };
         if let Some((key, copy)) = self.join_keys(complete.unwrap_or(Hlc::ZERO), turn.now.wall_ms) {
             let Some(copy) = copy else {

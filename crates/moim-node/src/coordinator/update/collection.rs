@@ -71,7 +71,7 @@ pub(super) fn revised(
         Some(mutation) => revised_wrongly(mutation, held, contents, author, stable),
     };
     turn.epochs.note_write((key, node), &collection);
-    if turn.options.mutation == Some(Mutation::OwnCopyAssumed) {
+    if turn.has_bug(Mutation::OwnCopyAssumed) {
         turn.epochs.confirm((key, node), &collection);
     }
     // Hidden elements count too. Their size takes O(n), so it is computed only if the visible elements are few.

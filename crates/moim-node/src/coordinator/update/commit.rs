@@ -204,7 +204,7 @@ impl Coordinator {
     fn write_edits(&mut self, step: &mut Step, edits: Vec<Edit>, turn: &mut Turn) {
         let is_grouped = edits.len() > 1
             && turn.feature_level() >= FeatureLevel::STEPS
-            && turn.options.mutation != Some(Mutation::StepsKeyByKey);
+            && !turn.has_bug(Mutation::StepsKeyByKey);
         let group = is_grouped.then(|| self.outbox.next_group());
         let frees_room = step.frees_room(&edits, turn);
         step.awaited = edits.len();
@@ -260,7 +260,7 @@ impl Coordinator {
         let held = step.held(&edit.key);
         observe(held, turn);
         if let NewValue::Collection(contents) = &edit.value
-            && !(contents.is_empty() && turn.options.mutation == Some(Mutation::EmptiedIsDeleted))
+            && !(contents.is_empty() && turn.has_bug(Mutation::EmptiedIsDeleted))
         {
             let part = step.part(&edit.key).expect("a collection is read before it is written");
             if step.is_replaced_by_wide_step(&edit, contents)
@@ -353,9 +353,7 @@ fn base_of(
     complete: Hlc,
     turn: &Turn,
 ) -> Option<Stamp> {
-    if !turn.peers.speak_since(REVISIONS_SINCE)
-        || turn.options.mutation == Some(Mutation::RevisionsAsWrites)
-    {
+    if !turn.peers.speak_since(REVISIONS_SINCE) || turn.has_bug(Mutation::RevisionsAsWrites) {
         return None;
     }
     let may_be_evicted = |held: &Header| {
@@ -380,9 +378,10 @@ pub(super) fn floor_of(place: Place, key: &[u8], complete: Hlc, turn: &Turn) -> 
         return Some(Stamp { written: Hlc::ZERO, dot: Dot::LAST });
     }
     let partition = place.partition;
-    let written = match turn.options.mutation {
-        Some(Mutation::RevisionsOfNothingFirst) => Hlc::ZERO,
-        _ => turn.copies.complete_until(partition).max(complete),
+    let written = if turn.has_bug(Mutation::RevisionsOfNothingFirst) {
+        Hlc::ZERO
+    } else {
+        turn.copies.complete_until(partition).max(complete)
     };
     let written = written.max(eviction_end(place, key, turn).unwrap_or_default());
     // A removed owner may still hand over older values. A base below them would let them replace

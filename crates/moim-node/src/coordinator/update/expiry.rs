@@ -72,11 +72,10 @@ impl Origin {
 impl Step {
     /// Handles the deadlines that have passed, before requests run at this time.
     pub(super) fn pass_deadlines(&mut self, turn: &mut Turn) {
-        let (wall_ms, mutation) = (turn.now.wall_ms, turn.options.mutation);
+        let wall_ms = turn.now.wall_ms;
         while let Some((deadline_ms, at)) = pop_due(&mut self.expiries.of_keys, wall_ms) {
             let target = self.target_at(at);
-            let is_skipped =
-                mutation == Some(Mutation::OverwriteHidesExpiry) && self.serves_clients();
+            let is_skipped = turn.has_bug(Mutation::OverwriteHidesExpiry) && self.serves_clients();
             // A request of this step may have changed the key before its deadline.
             if !self.keys.is_changed(target.key())
                 && !self.keys.is_locked(target.key())
@@ -86,7 +85,7 @@ impl Step {
             }
         }
         while self.expiries.removes_fields
-            && mutation != Some(Mutation::ExpiredFieldsKept)
+            && !turn.has_bug(Mutation::ExpiredFieldsKept)
             && let Some((_, at)) = pop_due(&mut self.expiries.of_fields, wall_ms)
         {
             let target = self.target_at(at);
@@ -116,12 +115,12 @@ impl Coordinator {
         let (deadline_ms, data_key) = keyspace::split_deadline_row(&row);
         let is_first = |target: &_| {
             let first = turn.placement.owners_of(target).into_iter().find(|&it| turn.can_ask(it));
-            first == Some(turn.own()) || turn.options.mutation == Some(Mutation::ExpiryByEveryOwner)
+            first == Some(turn.own()) || turn.has_bug(Mutation::ExpiryByEveryOwner)
         };
         let Some(target) = turn.placement.target_of(&data_key).filter(is_first) else {
             return turn.end_check(row, false);
         };
-        if turn.options.mutation == Some(Mutation::ExpiryUnread) {
+        if turn.has_bug(Mutation::ExpiryUnread) {
             turn.announce_expiry(&target, deadline_ms);
         }
         let (namespace, key, action) =

@@ -97,7 +97,7 @@ impl Coordinator {
         let op = turn.next_op();
         // A peer without a record has accepted no updates, and would not reply until it has one.
         peers.retain(|&peer| turn.peers.record_of(peer) > 0);
-        if turn.options.mutation == Some(Mutation::SerialiseAtOnce) {
+        if turn.has_bug(Mutation::SerialiseAtOnce) {
             peers.clear();
         }
         for &peer in &peers {

@@ -195,7 +195,7 @@ impl Coordinator {
 
     fn load_at_owners(&mut self, step: &mut Step, at: usize, wanted: &Collection, turn: &mut Turn) {
         let is_asked = step.loads.asked.iter().any(|it| (it.0, it.1) == (at, wanted.digest()));
-        if is_asked || turn.options.mutation == Some(Mutation::OwnersLoadLate) {
+        if is_asked || turn.has_bug(Mutation::OwnersLoadLate) {
             return;
         }
         let admitted = AdmittedRequest { target: step.target_at(at), ..step.admitted.clone() };

@@ -72,9 +72,7 @@ impl Step {
 
     /// Tells the commands which keys are locked.
     pub(super) fn show_locks(&mut self, turn: &Turn) {
-        if let Some(key) =
-            self.locks.table.as_ref().filter(|_| turn.keeps_wide(WideRule::StepsWait))
-        {
+        if let Some(key) = self.locks.table.as_ref().filter(|_| turn.keeps(WideRule::StepsWait)) {
             self.keys.set_locked(Table::read(&self.keys, key).locked(self.lacks_majority(turn)));
         }
     }

@@ -79,7 +79,7 @@ impl Waiter {
     /// The reply for the entry. A request that has changed nothing needs one only if another attempt could still run it.
     fn kept_reply(&self, has_edits: bool, turn: &Turn) -> Option<(RequestKey, Bytes)> {
         let Origin::Fenced(ticket) = &self.origin else { return None };
-        let is_retry = ticket.is_retry && turn.keeps_fence(FenceRule::KeepRetries);
+        let is_retry = ticket.is_retry && turn.keeps(FenceRule::KeepRetries);
         (self.may_write() && (has_edits || is_retry))
             .then(|| (ticket.id, encode_outcome(&self.outcome())))
     }

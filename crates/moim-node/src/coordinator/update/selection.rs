@@ -84,8 +84,7 @@ impl Coordinator {
             };
             is_able && !refused.contains(&node)
         };
-        let serialised =
-            action.is_serialised() && turn.options.mutation != Some(Mutation::UpdatesAnywhere);
+        let serialised = action.is_serialised() && !turn.has_bug(Mutation::UpdatesAnywhere);
         let here = admitted.conflict == Conflict::Lww || admitted.owners.contains(&own);
         if !serialised && here && is_able(own) {
             return Some(own);

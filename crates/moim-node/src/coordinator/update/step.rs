@@ -269,7 +269,7 @@ impl Step {
             ..rules
         };
         let id_lane = if turn.placement.is_first_of(admitted.target.partition)
-            || turn.options.mutation == Some(Mutation::IdsShareLane)
+            || turn.has_bug(Mutation::IdsShareLane)
         {
             IdLane::FIRST_OWNER
         } else {
@@ -515,7 +515,7 @@ impl Step {
     }
 
     fn is_as_watched(&self, program: &Program, turn: &Turn) -> bool {
-        turn.options.mutation == Some(Mutation::WatchedIgnored)
+        turn.has_bug(Mutation::WatchedIgnored)
             || program.watched.iter().zip(program.watched_keys()).all(|(watched, key)| {
                 let is_unchanged = |part: &Part| {
                     watch::is_unchanged(

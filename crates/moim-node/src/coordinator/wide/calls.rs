@@ -305,7 +305,7 @@ impl Step {
             self.has_first_owners &= is_first;
             return self
                 .unread
-                .extend(keys.into_iter().filter(|_| turn.keeps_wide(WideRule::LockThenRead)));
+                .extend(keys.into_iter().filter(|_| turn.keeps(WideRule::LockThenRead)));
         }
         let denial = locks.denial.insert(denial_of(reply)).clone();
         for key in &keys {
@@ -327,7 +327,7 @@ impl Step {
         if self.mode == Mode::Fenced
             && !is_guarded
             && !is_hidden(&key)
-            && turn.keeps_wide(WideRule::LockThenRead)
+            && turn.keeps(WideRule::LockThenRead)
         {
             self.unread.insert(key.clone());
         }

@@ -206,7 +206,7 @@ impl Coordinator {
             }
             Err(failed) if !has_had_no_effect(&failed) => {
                 // Only the home knows whether the step has committed.
-                if turn.keeps_wide(WideRule::Doubt) {
+                if turn.keeps(WideRule::Doubt) {
                     step.slots.clear();
                 }
                 step.delivery = Delivery { is_incomplete: true, ..Delivery::default() };
@@ -236,7 +236,7 @@ impl Coordinator {
         self.wide.queue.release(step);
         step.phase = Phase::Ending;
         if let Some(forget) = forget
-            && !(is_incomplete && turn.keeps_wide(WideRule::KeepRecord))
+            && !(is_incomplete && turn.keeps(WideRule::KeepRecord))
         {
             step.delayed.push(Call::Home(forget));
             self.wide.forget_in(step.terms.namespace, step.lock.home);

@@ -76,7 +76,7 @@ impl Delegations {
     /// Records that another executor uses a key that this request needs.
     pub(super) fn note_rival(&mut self, work: &Work, key: &Bytes, rival: NodeId, turn: &Turn) {
         let best = self.executor_of(work, turn).unwrap_or_else(|| turn.own());
-        if rank(rival, work) >= rank(best, work) || !turn.keeps_wide(WideRule::Delegate) {
+        if rank(rival, work) >= rank(best, work) || !turn.keeps(WideRule::Delegate) {
             return;
         }
         if self.hints.len() >= HINTS_MAX {
@@ -175,7 +175,7 @@ impl Coordinator {
         let Some(mut work) = work.filter(|work| work.locking == Mode::Fenced) else {
             return turn.send_wide(from, WideMessage::Declined(op, None));
         };
-        if turn.keeps_wide(WideRule::Deadline) {
+        if turn.keeps(WideRule::Deadline) {
             work.deadline_mono_ms = work.deadline_mono_ms.min(deadline.mono_ms);
         }
         self.wide.delegations.accepted.insert((from, op), deadline.mono_ms);

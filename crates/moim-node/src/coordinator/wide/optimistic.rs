@@ -41,7 +41,7 @@ impl Step {
         let is_hot = |key: &Bytes| {
             last.keys == self.keys.len() && matches!(&last.changed[..], [it] if it == key)
         };
-        if turn.keeps_wide(WideRule::ReadTwice) {
+        if turn.keeps(WideRule::ReadTwice) {
             let keys = self.keys.keys().filter(|key| !is_hot(key)).cloned().collect();
             self.read(keys);
         }

@@ -37,7 +37,7 @@ impl Origin {
 
     /// Whether the origin's read must wait if its key is locked.
     pub(in crate::coordinator) fn waits_for_locks(&self, rule: WideRule, turn: &Turn) -> bool {
-        self.is_plain() && turn.keeps_wide(rule)
+        self.is_plain() && turn.keeps(rule)
     }
 }
 
@@ -117,7 +117,7 @@ impl Coordinator {
                 let origin = Origin::Wide(Box::new(Receiver::Write(write)));
                 self.begin_read(Job { origin, admitted }, turn);
             }
-            Event::Ended(_) if turn.keeps_wide(WideRule::SetWaits) => {
+            Event::Ended(_) if turn.keeps(WideRule::SetWaits) => {
                 write.has_waited = true;
                 self.await_key(&admitted, Receiver::Write(write), turn);
             }
@@ -131,7 +131,7 @@ impl Coordinator {
         if let (Object::Lww(version), Some(base)) = (stored.whole(), current.header.base())
             && overwrite::hides(base, version.stamp())
             && turn.is_plausible(base.written)
-            && turn.keeps_wide(WideRule::SetAgain)
+            && turn.keeps(WideRule::SetAgain)
         {
             turn.clock.observe(base.written);
             turn.stats.restamped += 1;

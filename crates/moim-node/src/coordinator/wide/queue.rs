@@ -103,7 +103,7 @@ impl Work {
         let extra_timeouts = if request.timeout_ms.is_none() { EXTRA_TIMEOUTS } else { 0 };
         Self {
             sender,
-            patience: if extra_timeouts > 0 && turn.keeps_wide(WideRule::Patience) {
+            patience: if extra_timeouts > 0 && turn.keeps(WideRule::Patience) {
                 FAILURES_MAX
             } else {
                 0

@@ -164,7 +164,7 @@ impl Coordinator {
     pub(super) fn watch_locks(&mut self, turn: &mut Turn) {
         let (steps, now_ms) = (entries_by_step(turn), turn.now.mono_ms);
         let mut known = std::mem::take(&mut self.wide.recovery.0);
-        let may_recover = turn.admission().is_ok() && turn.keeps_wide(WideRule::Resolve);
+        let may_recover = turn.admission().is_ok() && turn.keeps(WideRule::Resolve);
         turn.store.locks.stuck.clear();
         for (id, entries) in steps {
             let first = || Watch {
@@ -227,7 +227,7 @@ impl Coordinator {
         let mut terms = Terms { namespace, r: level, w: level, timeout_ms: None };
         let is_sloppy = turn.placement.policy(namespace).is_some_and(|it| it.sloppy);
         let must_wait = if lock.is_merging {
-            !watch.is_settled(entries, turn) && turn.keeps_wide(WideRule::Settle)
+            !watch.is_settled(entries, turn) && turn.keeps(WideRule::Settle)
         } else {
             !has_majority(namespace, lock.home, turn)
         };
@@ -235,7 +235,7 @@ impl Coordinator {
             let is_split = must_wait
                 && is_sloppy
                 && abandoned_ms >= SECOND_MS
-                && turn.keeps_wide(WideRule::Suspend);
+                && turn.keeps(WideRule::Suspend);
             for &slot in &entries.blocking {
                 if lock.is_merging || (is_split && has_majority(namespace, slot, turn)) {
                     let request = LockRequest { lock: lock.clone(), verb: Verb::Suspend };
@@ -250,7 +250,7 @@ impl Coordinator {
         if watch.step > 0 {
             self.repair_tables(entries, turn);
         }
-        if lock.is_merging && turn.keeps_wide(WideRule::Settle) {
+        if lock.is_merging && turn.keeps(WideRule::Settle) {
             (terms.r, terms.w) = (Some(Level::All), Some(Level::All));
         }
         watch.step = self.wide.next_id(turn).number;
@@ -262,7 +262,7 @@ impl Coordinator {
                 .filter(|&&it| it != lock.home)
                 .map(|&it| (it, SlotLocks::default())),
         );
-        if turn.keeps_wide(WideRule::AskHome) || step.slots.is_empty() {
+        if turn.keeps(WideRule::AskHome) || step.slots.is_empty() {
             let has_ended =
                 watch.ended.is_some() || turn.now.mono_ms > watch.since_mono_ms + 2 * HOME_MS_MAX;
             step.phase = Phase::Closing;

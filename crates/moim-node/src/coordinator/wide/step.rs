@@ -257,7 +257,7 @@ impl Step {
         if self.mode == Mode::Optimistic {
             return self.unread.append(&mut keys);
         }
-        if !turn.keeps_wide(WideRule::LockThenRead) {
+        if !turn.keeps(WideRule::LockThenRead) {
             self.read(keys.clone());
         }
         for (slot, keys) in by_slot(keys) {

@@ -142,10 +142,8 @@ impl Step {
             results.push(outcome);
         }
         let outcome = work.outcome_of(results)?;
-        if let Some(key) = work
-            .receipt
-            .clone()
-            .filter(|_| trial.complete.is_none() && turn.keeps_wide(WideRule::Once))
+        if let Some(key) =
+            work.receipt.clone().filter(|_| trial.complete.is_none() && turn.keeps(WideRule::Once))
         {
             let expires_ms = trial.now_ms
                 + work.deadline_mono_ms.saturating_sub(self.started_mono_ms)
@@ -191,7 +189,7 @@ impl Step {
                 turn.store.observed.note_script_reads(&mut trial.keys);
                 return Some(outcome);
             }
-            Run::Load(_) if self.rounds > 1 && !turn.keeps_wide(WideRule::RunAgain) => {
+            Run::Load(_) if self.rounds > 1 && !turn.keeps(WideRule::RunAgain) => {
                 return Some(Outcome::Ran(ProgramResult::of("$-1\r\n")));
             }
             Run::Load(unread) => {

@@ -34,7 +34,7 @@ impl KeyWrite {
         let options = host.options;
         let (now, ran) = (current.and_then(Seen::of), self.time(begun));
         let is_edited = keys.is_changed(&self.key);
-        if (now == self.seen && !is_edited) || !options.keeps_wide(WideRule::Merge) {
+        if (now == self.seen && !is_edited) || !options.keeps(WideRule::Merge) {
             return self.apply(keys);
         }
         if let Some(evicted) = current.filter(|it| crate::limits::is_eviction(it)) {

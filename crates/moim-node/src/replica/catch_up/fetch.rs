@@ -274,7 +274,7 @@ impl Replica {
             }
             return self.interrupt_fetch(key, turn);
         };
-        let stops_early = turn.options.mutation == Some(Mutation::PagesUnaccounted);
+        let stops_early = turn.has_bug(Mutation::PagesUnaccounted);
         match fetch.add(page) {
             None => return self.fail_transfer(key, ReplicaError::CatchUp, turn),
             Some(PageResult::More) if stops_early => {}

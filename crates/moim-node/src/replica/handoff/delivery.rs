@@ -61,7 +61,7 @@ impl Replica {
             }
             self.hints.take_off(owner);
             let handoff = HintTransfer { owner, target, generation: next.generation };
-            if turn.options.mutation == Some(Mutation::DropHints) {
+            if turn.has_bug(Mutation::DropHints) {
                 // The deliberate bug drops the hint without sending it.
                 self.hints.land(owner);
                 self.work(Work::Release { target: handoff.target }, turn);
@@ -154,7 +154,7 @@ impl Replica {
             turn.placement.owners_of(target),
             turn.placement.handoff_targets(target),
         );
-        let dropped = turn.options.mutation == Some(Mutation::DropHints);
+        let dropped = turn.has_bug(Mutation::DropHints);
         // A namespace that is no longer defined has no owners. Keep its data.
         if owners.is_empty() || !(dropped || self.hints.is_discharged(key, &handoff_targets)) {
             return;

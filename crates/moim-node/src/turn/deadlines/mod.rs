@@ -74,7 +74,7 @@ struct Scan {
 
 impl Deadlines {
     pub(super) fn new(stored: &StoredTrees, options: &Options) -> Self {
-        let has_rows = stored.has_deadlines() && options.mutation != Some(Mutation::DeadlinesLost);
+        let has_rows = stored.has_deadlines() && !options.has_bug(Mutation::DeadlinesLost);
         Self {
             window: Window::new(has_rows, WINDOW_BYTES_MAX),
             checking: BTreeSet::new(),
@@ -199,7 +199,7 @@ impl Turn {
         };
         let old = self.store.peek_header(&target.data_key).as_ref().map(deadlines_of);
         let (old, new) = (old.unwrap_or_default(), deadlines_of(new));
-        if self.options.mutation != Some(Mutation::ExpiryUnread) {
+        if !self.has_bug(Mutation::ExpiryUnread) {
             for deadline_ms in old.into_iter().filter(|it| !new.contains(it)).flatten() {
                 self.remove_row(keyspace::deadline_row(deadline_ms, &target.data_key));
             }

@@ -1,0 +1,76 @@
+//! Tells the node's code whether a deliberate bug is enabled.
+
+use super::Mutation;
+use crate::options::Options;
+use crate::rule::{EvictionRule, FenceRule, LeaseRule, Rule, WideRule};
+
+/// A copy of [`Options::mutation`], for the types that have no access to the options.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Bugs(Option<Mutation>);
+
+impl Bugs {
+    #[inline]
+    pub(crate) fn has(self, bug: Mutation) -> bool {
+        self.0 == Some(bug)
+    }
+}
+
+impl Options {
+    #[inline]
+    pub(crate) fn bugs(&self) -> Bugs {
+        Bugs(self.mutation)
+    }
+
+    /// Whether a deliberate bug is enabled.
+    #[inline]
+    pub(crate) fn has_bug(&self, bug: Mutation) -> bool {
+        self.bugs().has(bug)
+    }
+
+    /// Whether a rule is in force.
+    #[inline]
+    pub(crate) fn keeps(&self, rule: impl ProtocolRule) -> bool {
+        !self.has_bug(rule.broken())
+    }
+}
+
+/// A rule from [`crate::rule`].
+pub(crate) trait ProtocolRule {
+    /// Returns the mutation that switches this rule off.
+    fn broken(self) -> Mutation;
+}
+
+impl ProtocolRule for Rule {
+    #[inline]
+    fn broken(self) -> Mutation {
+        Mutation::Without(self)
+    }
+}
+
+impl ProtocolRule for FenceRule {
+    #[inline]
+    fn broken(self) -> Mutation {
+        Mutation::Unfenced(self)
+    }
+}
+
+impl ProtocolRule for WideRule {
+    #[inline]
+    fn broken(self) -> Mutation {
+        Mutation::Unlocked(self)
+    }
+}
+
+impl ProtocolRule for EvictionRule {
+    #[inline]
+    fn broken(self) -> Mutation {
+        Mutation::Evicting(self)
+    }
+}
+
+impl ProtocolRule for LeaseRule {
+    #[inline]
+    fn broken(self) -> Mutation {
+        Mutation::Lease(self)
+    }
+}
