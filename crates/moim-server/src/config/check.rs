@@ -126,7 +126,7 @@ fn check_node(node: &NodeConfig) -> Result<(), ConfigError> {
             "node.found is set too, but a node either founds a cluster or joins one: leave one of them out",
         );
     }
-    if !(1..=100).contains(&node.disk_used_percent_max) {
+    if !(1..=100).contains(&node.options.disk_used_percent_max) {
         return fail("node.disk_used_percent_max", "must be 1 to 100");
     }
     let limits = [
@@ -148,22 +148,22 @@ fn check_times(node: &NodeConfig) -> Result<(), ConfigError> {
     if node.log_rest_ms < LOG_REST_MS_MIN {
         return fail("node.log_rest_ms", format!("must be at least {LOG_REST_MS_MIN}"));
     }
-    if node.read_retry_ms >= node.request_timeout_ms {
+    if node.options.read_retry_ms >= node.options.request_timeout_ms {
         return fail(
             "node.read_retry_ms",
             "must be below request_timeout_ms, or no read would ever be retried",
         );
     }
-    if node.stand_in_after_ms >= node.request_timeout_ms {
+    if node.options.stand_in_after_ms >= node.options.request_timeout_ms {
         return fail(
             "node.stand_in_after_ms",
             "must be below request_timeout_ms, or requests would time out before a fallback is used",
         );
     }
-    if node.ping_interval_ms == 0 || node.ping_interval_ms > PING_INTERVAL_MS_MAX {
+    if node.options.ping_interval_ms == 0 || node.options.ping_interval_ms > PING_INTERVAL_MS_MAX {
         return fail("node.ping_interval_ms", format!("must be 1 to {PING_INTERVAL_MS_MAX}"));
     }
-    if node.silence_ms / 2 < node.ping_interval_ms {
+    if node.options.silence_ms / 2 < node.options.ping_interval_ms {
         return fail(
             "node.silence_ms",
             "must be at least twice ping_interval_ms, or every peer would seem unresponsive",

@@ -20,7 +20,10 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
         ("durability", node.durability != default.durability),
         ("log_rest_ms", node.log_rest_ms != default.log_rest_ms),
         ("memtable_bytes", node.memtable_bytes != default.memtable_bytes),
-        ("disk_used_percent_max", node.disk_used_percent_max != default.disk_used_percent_max),
+        (
+            "disk_used_percent_max",
+            node.options.disk_used_percent_max != default.options.disk_used_percent_max,
+        ),
     ];
     let unused = of_disk.iter().filter(|(_, is_set)| *is_set && node.engine == EngineKind::Memory);
     warnings.extend(unused.map(|(name, _)| {

@@ -69,14 +69,21 @@ impl<T> Key<T> {
     }
 }
 
+/// Declares a key by the path of its field. The field `node.options.NAME` is the key `node.NAME`.
 macro_rules! key {
+    (node.options.$name:ident, $comment:literal) => {
+        key!(node, $name, node.options, $comment)
+    };
     ($table:ident.$name:ident, $comment:literal) => {
+        key!($table, $name, $table, $comment)
+    };
+    ($table:ident, $name:ident, $($holder:ident).+, $comment:literal) => {
         Key {
             table: stringify!($table),
             name: stringify!($name),
             comment: $comment,
-            show: |config| Setting::show(&config.$table.$name),
-            set: |config, value| Setting::read(value).map(|read| config.$table.$name = read),
+            show: |config| Setting::show(&config.$($holder).+.$name),
+            set: |config, value| Setting::read(value).map(|read| config.$($holder).+.$name = read),
         }
     };
     ($name:ident, $comment:literal) => {
@@ -273,23 +280,23 @@ pub(super) const KEYS: &[Key<Config>] = &[
         "Joins a cluster even if this server's share of the data does not fit on its disk."
     ),
     key!(
-        node.disk_used_percent_max,
+        node.options.disk_used_percent_max,
         "The disk usage, including other programs' files, above which this node rejects new values. Reads and deletions continue. Compactions need the remaining space. With 100, the node accepts values until the disk is full."
     ),
     key!(
-        node.hints_bytes_max,
+        node.options.hints_bytes_max,
         "The size limit for hints, which are writes that this node stores for unreachable nodes. Above it, new hints are rejected as overload. Stored hints are never dropped."
     ),
     key!(
-        node.background_bytes_per_second_min,
+        node.options.background_bytes_per_second_min,
         "The rate that hints, repair, refill and sweeps may always use together, so that they make progress. Above it, they slow down when the p99 latency of client requests rises."
     ),
     key!(
-        node.background_bytes_per_second_max,
+        node.options.background_bytes_per_second_max,
         "The highest rate that hints, repair, refill and sweeps may use together."
     ),
     key!(
-        node.refill_bytes_per_second_min,
+        node.options.refill_bytes_per_second_min,
         "Like background_bytes_per_second_min, but for refilling a node that has lost its disk. Its keys lack one replica until the refill ends."
     ),
     key!(
@@ -316,18 +323,21 @@ pub(super) const KEYS: &[Key<Config>] = &[
         node.script_steps_max,
         "Lua instructions that a script may execute before it is stopped and its writes are undone. The node does nothing else while a script runs. A script is also stopped after 800 ms of processor time; above 100,000,000 steps, that time grows in proportion."
     ),
-    key!(node.request_timeout_ms, "The timeout for a request, unless the client sets one."),
+    key!(node.options.request_timeout_ms, "The timeout for a request, unless the client sets one."),
     key!(
-        node.stand_in_after_ms,
+        node.options.stand_in_after_ms,
         "How long a request to a sloppy namespace waits for unresponsive owners before it uses fallback nodes. It must be below request_timeout_ms."
     ),
     key!(
-        node.read_retry_ms,
+        node.options.read_retry_ms,
         "How long a read waits for a replica before it also asks the next one. It must be below request_timeout_ms."
     ),
-    key!(node.ping_interval_ms, "The interval between pings to a silent peer. At most 1000."),
     key!(
-        node.silence_ms,
+        node.options.ping_interval_ms,
+        "The interval between pings to a silent peer. At most 1000."
+    ),
+    key!(
+        node.options.silence_ms,
         "How long a ping may go unanswered before requests skip that peer. Requests prefer other owners after a 25th of this time. At least twice ping_interval_ms."
     ),
     key!(

@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 
 use moim_core::ring::MEMBERS_MAX;
+use moim_node::options::Options;
 
 use super::{ConfigError, NodeConfig};
 
@@ -33,10 +34,17 @@ impl NodeConfig {
             memtable_bytes: bytes(self.memtable_bytes),
             unsynced_bytes_max: bytes(self.unsynced_bytes_max),
             tasks_bytes_max: bytes(self.tasks_bytes_max),
-            hints_bytes_max: bytes(self.hints_bytes_max),
-            background_bytes_per_second_min: bytes(self.background_bytes_per_second_min),
-            background_bytes_per_second_max: bytes(self.background_bytes_per_second_max),
-            refill_bytes_per_second_min: bytes(self.refill_bytes_per_second_min),
+            options: Options {
+                hints_bytes_max: bytes(self.options.hints_bytes_max),
+                background_bytes_per_second_min: bytes(
+                    self.options.background_bytes_per_second_min,
+                ),
+                background_bytes_per_second_max: bytes(
+                    self.options.background_bytes_per_second_max,
+                ),
+                refill_bytes_per_second_min: bytes(self.options.refill_bytes_per_second_min),
+                ..self.options
+            },
             operations_max: of(self.operations_max),
             redis_connections_max: of(self.redis_connections_max),
             ..self.clone()

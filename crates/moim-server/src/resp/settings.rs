@@ -155,7 +155,7 @@ impl From<&Config> for RespSettings {
             loaded_bytes_max: defaults.loaded_bytes_max.min(memory.total_bytes / 2),
             query_bytes_max: defaults.query_bytes_max.min(size(memory.clients_bytes)),
             in_progress_bytes_max: size(memory.unsynced_bytes / IN_PROGRESS_DIVISOR),
-            long_timeout_ms: node.request_timeout_ms.saturating_mul(LONG_TIMEOUT_FACTOR),
+            long_timeout_ms: node.options.request_timeout_ms.saturating_mul(LONG_TIMEOUT_FACTOR),
             appendfsync: match node.durability {
                 DurabilityKind::Sync => "always",
                 DurabilityKind::Interval => "everysec",

@@ -218,11 +218,7 @@ fn options(config: &Config) -> Options {
     };
     let collection_bytes_max = Options::large_cache_bytes(memory.working_bytes);
     Options {
-        request_timeout_ms: node.request_timeout_ms,
-        read_retry_ms: node.read_retry_ms,
-        ping_interval_ms: node.ping_interval_ms,
-        silence_ms: node.silence_ms,
-        late_ms: Options::late_ms_for(node.silence_ms),
+        late_ms: Options::late_ms_for(node.options.silence_ms),
         log_bytes_max: Some(memory.working_bytes / 4),
         cache_bytes: memory.objects_bytes,
         large_collection_bytes: if node.tiny_pages {
@@ -238,7 +234,6 @@ fn options(config: &Config) -> Options {
         collection_bytes_max,
         step_bytes_max: (2 * collection_bytes_max).max(memory.total_bytes / 2),
         catch_up_waiting_bytes_max: memory.unsynced_bytes / 2,
-        disk_used_percent_max: node.disk_used_percent_max,
         checks_join_room: node.engine == EngineKind::Lsm && !node.force_join,
         syncs_every_batch: node.engine == EngineKind::Memory
             || node.durability == DurabilityKind::Sync,
@@ -247,12 +242,7 @@ fn options(config: &Config) -> Options {
         operations_max: usize::try_from(node.operations_max).unwrap_or(usize::MAX),
         tasks_bytes_max,
         exchange_interval_ms,
-        hints_bytes_max: node.hints_bytes_max,
-        background_bytes_per_second_min: node.background_bytes_per_second_min,
-        background_bytes_per_second_max: node.background_bytes_per_second_max,
-        refill_bytes_per_second_min: node.refill_bytes_per_second_min,
         batches_reads: true,
-        stand_in_after_ms: node.stand_in_after_ms,
-        ..Options::default()
+        ..node.options
     }
 }

@@ -102,7 +102,7 @@ pub(super) async fn watch(
     room: Arc<Room>,
     watched: SpaceReading,
 ) {
-    let limit_percent = node.disk_used_percent_max;
+    let limit_percent = node.options.disk_used_percent_max;
     let reserve = Reserve::new(node.shards);
     let mut probe = Probe { directory: node.data_dir, limit_percent, engine, reserve, errors: 0 };
     let mut has_warned = false;

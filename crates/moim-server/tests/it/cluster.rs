@@ -41,7 +41,7 @@ impl Cluster {
             config.cluster.partitions = moim_core::ring::PartitionCount::new(256).unwrap();
             config.add_namespace("carts:conflict=siblings").unwrap();
             config.node.engine = EngineKind::Memory;
-            config.node.disk_used_percent_max = 100;
+            config.node.options.disk_used_percent_max = 100;
             config.node.data_dir = directory.path().join(number.to_string());
             for listen in [
                 &mut config.node.listen_redis,

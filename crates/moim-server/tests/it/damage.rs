@@ -165,7 +165,7 @@ fn above_the_limit_values_are_for_others() {
         config.node.engine = EngineKind::Lsm;
         if number == 0 {
             // Any disk exceeds this limit, even an almost empty one.
-            config.node.disk_used_percent_max = 0;
+            config.node.options.disk_used_percent_max = 0;
         }
     });
     until("it is seen", || metric(&cluster, 0, "moim_disk_low") > 0.5);
@@ -186,7 +186,7 @@ fn above_the_limit_a_node_alone_refuses_values_with_words() {
     let cluster = Cluster::start_with(1, |_, config| {
         config.node.engine = EngineKind::Lsm;
         // Any disk exceeds this limit, even an almost empty one.
-        config.node.disk_used_percent_max = 0;
+        config.node.options.disk_used_percent_max = 0;
     });
     until("it is refused", || cluster.call(0, "PUT", "/v1/kv/0/k", b"v").status == 507);
     let siblings = cluster.call(0, "PUT", "/v1/kv/carts/c", b"apple");

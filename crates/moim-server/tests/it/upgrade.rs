@@ -38,7 +38,7 @@ fn old_directory(home: &Path) -> PathBuf {
 fn config(home: &Path) -> Config {
     let mut config = Config::default();
     let node = &mut config.node;
-    node.disk_used_percent_max = 100;
+    node.options.disk_used_percent_max = 100;
     home.clone_into(&mut node.data_dir);
     for listen in [
         &mut node.listen_redis,
