@@ -96,7 +96,7 @@ pub enum Action {
     /// Runs commands on keys of one slot in a step of that slot's queue. Returns [`Outcome::Ran`].
     Run(Box<Program>),
     /// Runs one or more programs of one slot in order, each as [`Self::Run`] would. Returns
-    /// [`Outcome::Pipeline`]. Requires [`crate::membership::FeatureLevel::STEPS`].
+    /// [`Outcome::Pipeline`]. Requires [`crate::membership::FeatureLevel::LEVEL_2`].
     Pipeline(Vec<Program>),
     /// Reads each owner's copy, for diagnostics. Returns [`Outcome::Inspected`].
     Inspect,
@@ -117,7 +117,7 @@ pub enum Action {
         from: Partition,
     },
     /// Reads objects for a backup, including the writes that only fallbacks hold. The request's write level says which
-    /// writes the result must contain. Returns [`Outcome::Objects`]. Requires [`crate::membership::FeatureLevel::STEPS`].
+    /// writes the result must contain. Returns [`Outcome::Objects`]. Requires [`crate::membership::FeatureLevel::LEVEL_2`].
     Objects {
         /// The page or survey to read.
         query: Query,

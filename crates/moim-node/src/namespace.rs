@@ -287,7 +287,7 @@ impl Namespace {
             reads_before_writes: self.conflict == Conflict::Siblings,
             collections: match self.conflict {
                 Conflict::Siblings => Collections::Siblings,
-                Conflict::Lww if level < FeatureLevel::STEPS => Collections::NeedsUpgrade,
+                Conflict::Lww if level < FeatureLevel::LEVEL_2 => Collections::NeedsUpgrade,
                 Conflict::Lww => Collections::Allowed,
             },
             whole_bitmap_bytes_max: (self.conflict == Conflict::Lww

@@ -1,6 +1,6 @@
 //! The arguments and the result of a command's handler.
 //!
-//! A handler examines the arguments and returns a [`Step`]; it never waits. Most steps consist of one request and the
+//! A handler examines the arguments and returns a [`Route`]; it never waits. Most routes consist of one request and the
 //! shape of its reply. A command that needs several requests in sequence is a [`Task`]. No other command of the
 //! connection runs beside a task.
 
@@ -17,20 +17,20 @@ use crate::table::{Command, Handler};
 use crate::{Connection, Job, LocalFuture, Router};
 
 /// What a handler has decided.
-pub type Decided = Result<Step, Reply>;
+pub type Decided = Result<Route, Reply>;
 
 /// A command that needs several requests in turn.
 pub type Task = LocalFuture<'static, Reply>;
 
-/// What a command has its connection do.
-pub enum Step {
-    /// Nothing: this is the reply.
+/// A handler's decision on how to run a command.
+pub enum Route {
+    /// The reply, which needs no request.
     Done(Reply),
     /// A request.
     One(Job),
     /// Requests that may run at once.
     Many(Vec<Job>, Together),
-    /// More than that.
+    /// Requests that depend on each other.
     Task(Task),
     /// A message for all nodes.
     Publish(Publication),
@@ -50,9 +50,9 @@ pub struct Call<'a> {
 impl<'a> Call<'a> {
     /// Runs the command's handler.
     #[inline]
-    pub fn run(&self) -> Step {
+    pub fn run(&self) -> Route {
         match self.command.run {
-            Handler::Router(handler) => handler(self).unwrap_or_else(Step::Done),
+            Handler::Router(handler) => handler(self).unwrap_or_else(Route::Done),
             Handler::Client(_) => {
                 Rc::clone(&self.connection.client).run(self.command, self.arguments)
             }
@@ -102,21 +102,21 @@ impl<'a> Call<'a> {
 
 /// Runs a command that was checked when it was queued, and waits for its end.
 pub(crate) async fn run_at_once(connection: &Connection, arguments: Arguments<'_>) -> Reply {
-    let step = match connection.client.find(arguments) {
+    let route = match connection.client.find(arguments) {
         Ok(command) => Call { command, arguments, connection }.run(),
-        Err(reply) => Step::Done(reply),
+        Err(reply) => Route::Done(reply),
     };
-    finish(connection, step).await
+    finish(connection, route).await
 }
 
-/// Runs a step outside the lanes, for a command that has the connection to itself.
-pub async fn finish(connection: &Connection, step: Step) -> Reply {
-    match step {
-        Step::Done(reply) => reply,
-        Step::One(job) => job.run(connection).await,
-        Step::Many(jobs, together) => in_windows(connection, jobs.into_iter(), together).await,
-        Step::Task(task) => task.await,
-        Step::Publish(publication) => {
+/// Runs a route outside the lanes, for a command that has the connection to itself.
+pub async fn finish(connection: &Connection, route: Route) -> Reply {
+    match route {
+        Route::Done(reply) => reply,
+        Route::One(job) => job.run(connection).await,
+        Route::Many(jobs, together) => in_windows(connection, jobs.into_iter(), together).await,
+        Route::Task(task) => task.await,
+        Route::Publish(publication) => {
             let (send, reply) = oneshot();
             connection.client.publish(publication, Box::new(send));
             reply.await

@@ -13,7 +13,7 @@ use moim_node::pubsub::Publication;
 use moim_node::tracking::Caller;
 
 use crate::table::Command;
-use crate::{LocalFuture, Routing, Step, table};
+use crate::{LocalFuture, Route, Routing, table};
 
 /// Names a command of a connection: they are counted from 0.
 pub type CommandNumber = u64;
@@ -28,7 +28,7 @@ pub trait Client {
     /// Takes the reply to a command. Replies can arrive in any order.
     fn fill(&self, number: CommandNumber, reply: Reply);
 
-    /// Makes the connection retry the step that could not start, and poll its task.
+    /// Makes the connection retry the route that could not start, and poll its task.
     fn wake(&self);
 
     /// Whether the connection is ending. A blocking command then starts no further attempt.
@@ -40,8 +40,8 @@ pub trait Client {
     }
 
     /// Runs a command whose row has a [`Handler::Client`](crate::table::Handler::Client).
-    fn run(self: Rc<Self>, _command: &'static Command, _arguments: Arguments<'_>) -> Step {
-        Step::Done(unsupported())
+    fn run(self: Rc<Self>, _command: &'static Command, _arguments: Arguments<'_>) -> Route {
+        Route::Done(unsupported())
     }
 
     /// Publishes a message, and calls `reply` with the reply to `PUBLISH`.

@@ -149,7 +149,7 @@ fn check_feature_level(
     let (needed, subject) = if command.needs_level_3(arguments) {
         (FeatureLevel::LEVEL_3, "this use of ")
     } else if command.has(Flag::SINCE_STEPS) {
-        (FeatureLevel::STEPS, "")
+        (FeatureLevel::LEVEL_2, "")
     } else {
         return Ok(());
     };

@@ -16,7 +16,7 @@ use moim_node::{Outcome, Request};
 
 use crate::answer::Shape;
 use crate::order::LaneId;
-use crate::{CommandNumber, Connection, PipelineOrder, Role, Step, Task, answer, code_of};
+use crate::{CommandNumber, Connection, PipelineOrder, Role, Route, Task, answer, code_of};
 
 /// Waiting requests of a lane travel together until they have this many keys.
 const BATCH_KEYS: usize = 1_024;
@@ -129,28 +129,28 @@ pub enum Started {
     Yes,
     /// The client must poll this task for the reply, and start nothing else meanwhile.
     Task(Task),
-    /// The step waits for earlier commands. The client must try it again when it is woken.
-    NotYet(Step),
+    /// The route waits for earlier commands. The client must try it again when it is woken.
+    NotYet(Route),
 }
 
 impl Connection {
-    /// Starts the step of a command if the order allows that. `is_in_run` says whether the next command is a deletion.
+    /// Starts the route of a command if the order allows that. `is_in_run` says whether the next command is a deletion.
     #[inline]
     pub fn start(
         &self,
         number: CommandNumber,
-        step: Step,
+        route: Route,
         is_in_run: impl FnOnce() -> bool,
     ) -> Started {
-        if !self.may_start(&step, is_in_run) {
-            return Started::NotYet(step);
+        if !self.may_start(&route, is_in_run) {
+            return Started::NotYet(route);
         }
-        match step {
-            Step::Done(reply) => self.client.fill(number, reply),
-            Step::One(job) => self.submit(number, job),
-            Step::Many(jobs, together) => self.submit_all(number, jobs, together),
-            Step::Task(task) => return Started::Task(task),
-            Step::Publish(publication) => {
+        match route {
+            Route::Done(reply) => self.client.fill(number, reply),
+            Route::One(job) => self.submit(number, job),
+            Route::Many(jobs, together) => self.submit_all(number, jobs, together),
+            Route::Task(task) => return Started::Task(task),
+            Route::Publish(publication) => {
                 let client = Rc::clone(&self.client);
                 self.client.publish(publication, Box::new(move |reply| client.fill(number, reply)));
             }
@@ -158,7 +158,7 @@ impl Connection {
         Started::Yes
     }
 
-    fn may_start(&self, step: &Step, is_in_run: impl FnOnce() -> bool) -> bool {
+    fn may_start(&self, route: &Route, is_in_run: impl FnOnce() -> bool) -> bool {
         let order = self.order.borrow();
         let admits = |role| {
             self.router.settings.pipeline_order != PipelineOrder::Full
@@ -166,10 +166,10 @@ impl Connection {
         };
         let lane = |job: &Job| self.lane_of(job.request.namespace, &job.request.key);
         let is_free = |job: &Job| !order.is_spanned(|| lane(job));
-        match step {
-            Step::Done(_) => true,
+        match route {
+            Route::Done(_) => true,
             _ if order.is_idle() => true,
-            Step::One(job) => match job.spanned_lanes() {
+            Route::One(job) => match job.spanned_lanes() {
                 Some(mut lanes) => {
                     order.is_only(LaneId(job.request.namespace, None))
                         || (admits(self.role_across_slots(job))
@@ -179,11 +179,11 @@ impl Connection {
                     (admits(self.role_in_slot(job)) && is_free(job)) || order.is_only(lane(job))
                 }
             },
-            Step::Many(jobs, _) => {
+            Route::Many(jobs, _) => {
                 jobs.first().is_none_or(|job| admits(job.role)) && jobs.iter().all(is_free)
             }
             // A subscriber that reacts to a message must see the writes that were sent before it.
-            Step::Task(_) | Step::Publish(_) => false,
+            Route::Task(_) | Route::Publish(_) => false,
         }
     }
 
@@ -457,7 +457,7 @@ impl Connection {
             return (waiting.drain(..).collect(), Vec::new());
         }
         let (mut programs, mut keys, mut bytes) = (Vec::new(), 0, 0);
-        if waiting.len() > 1 && self.router.node.feature_level() >= FeatureLevel::STEPS {
+        if waiting.len() > 1 && self.router.node.feature_level() >= FeatureLevel::LEVEL_2 {
             let levels = |queued: &Queued| (queued.job.request.r, queued.job.request.w);
             for queued in waiting.iter().take_while(|queued| levels(queued) == levels(&waiting[0]))
             {

@@ -6,8 +6,8 @@
 //!
 //! 1. look it up in the [`table`], and check it with [`Routing::check_levels`] and [`Routing::must_queue`];
 //! 2. wait for all earlier replies if it has the flag `ALONE`;
-//! 3. call [`Call::run`], which returns a [`Step`] and never waits; and
-//! 4. pass the step to [`Connection::start`]. The next command waits until the step has started, and its task has ended.
+//! 3. call [`Call::run`], which returns a [`Route`] and never waits; and
+//! 4. pass the route to [`Connection::start`]. The next command waits until the route has started, and its task has ended.
 //!
 //! | module | contents |
 //! |---|---|
@@ -57,7 +57,7 @@ mod tokens;
 pub mod transaction;
 mod wide;
 
-pub use call::{Call, Decided, Step, Task, finish};
+pub use call::{Call, Decided, Route, Task, finish};
 pub use client::{Client, CommandNumber};
 pub use connection::{Connection, Routing};
 pub use dispatch::{Job, Started};

@@ -7,7 +7,7 @@ use moim_commands::{Arguments, OwnedArguments};
 use moim_node::api::Action;
 
 use crate::node::WINDOW;
-use crate::{Call, Connection, Job, Step, Task};
+use crate::{Call, Connection, Job, Route, Task};
 
 /// The window for programs that return values. Each reply is a copy, even if all of them name the same key.
 pub(crate) const COPYING_WINDOW: usize = 64;
@@ -36,17 +36,17 @@ impl Drop for Executing {
 }
 
 /// A job for each key of a command, which `make` makes of the arguments and the key's position.
-pub(crate) fn step(
+pub(crate) fn route(
     call: &Call<'_>,
     make: impl Fn(Arguments<'_>, usize) -> Job + 'static,
     together: Together,
-) -> Step {
+) -> Route {
     let mut places = call.command.key_places(call.arguments);
     if places.len() == 1
         && together != Together::List
         && let Some(at) = places.next()
     {
-        return Step::One(make(call.arguments, at));
+        return Route::One(make(call.arguments, at));
     }
     job_for_each(call.connection, call.arguments, places, make, together)
 }
@@ -58,13 +58,13 @@ pub fn job_for_each(
     places: impl ExactSizeIterator<Item = usize> + 'static,
     make: impl Fn(Arguments<'_>, usize) -> Job + 'static,
     together: Together,
-) -> Step {
+) -> Route {
     if places.len() <= WINDOW {
-        return Step::Many(places.map(|at| make(arguments, at)).collect(), together);
+        return Route::Many(places.map(|at| make(arguments, at)).collect(), together);
     }
     let executing = Executing::new(connection, arguments);
     let jobs = places.map(move |at| make(executing.arguments.borrow(), at));
-    Step::Task(in_windows(connection, jobs, together))
+    Route::Task(in_windows(connection, jobs, together))
 }
 
 /// Runs many jobs, a window at a time, and stops when the reply gets too large to be sent.

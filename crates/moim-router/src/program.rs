@@ -34,7 +34,7 @@ const LOCAL_WORK_NS_MAX: u64 = 5_000_000;
 
 /// The most keys that one program may name in this cluster.
 pub(crate) fn keys_max(node: &LocalNode) -> usize {
-    if node.feature_level() >= FeatureLevel::STEPS { KEYS_MAX } else { BASE_KEYS_MAX }
+    if node.feature_level() >= FeatureLevel::LEVEL_2 { KEYS_MAX } else { BASE_KEYS_MAX }
 }
 
 /// The code for commands of this connection.
@@ -123,7 +123,7 @@ impl Plan {
         router: &Router,
     ) -> Result<Self, Reply> {
         self.texts = texts;
-        if router.node.feature_level() < FeatureLevel::STEPS {
+        if router.node.feature_level() < FeatureLevel::LEVEL_2 {
             self.spell_out(true, router)?;
         }
         Ok(self)
@@ -396,7 +396,7 @@ pub(crate) async fn run_here(
     keys: &mut Keys,
 ) -> Result<ProgramResult, Unfinished> {
     let (_turn, spent_ns) = (router.local_work.lock().await, &router.local_work_ns);
-    keys.allow_publishing(router.node.feature_level() >= FeatureLevel::STEPS);
+    keys.allow_publishing(router.node.feature_level() >= FeatureLevel::LEVEL_2);
     keys.begin(router.node.now().wall_ms);
     let result = router.node.run_code(code, keys);
     spent_ns.set(spent_ns.get() + keys.spent_ns());

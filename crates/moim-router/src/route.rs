@@ -28,16 +28,16 @@ use crate::legacy::moves;
 use crate::program::keys_max;
 use crate::table::Command;
 use crate::{
-    Call, Connection, Decided, Job, Plan, Role, Routing, Step, consistent, failure, first_release,
+    Call, Connection, Decided, Job, Plan, Role, Route, Routing, consistent, failure, first_release,
     legacy, many, table, wide,
 };
 
 pub(crate) fn get(call: &Call<'_>) -> Decided {
     let request = call.connection.request(call.get(1), Action::Get);
     if reports_misses(call.connection, &request) {
-        return Ok(Step::One(get_as_program(call.connection, &request, Shape::Value)));
+        return Ok(Route::One(get_as_program(call.connection, &request, Shape::Value)));
     }
-    Ok(Step::One(Job::plain(request, Shape::Value)))
+    Ok(Route::One(Job::plain(request, Shape::Value)))
 }
 
 /// Whether reads cause the event `keymiss`. They then run as programs, which report it.
@@ -74,10 +74,10 @@ pub(crate) fn set_with_ttl(call: &Call<'_>) -> Decided {
     Ok(put(call, 3, unit.positive(call.arguments, 2, call.router().node.now().wall_ms)?))
 }
 
-fn put(call: &Call<'_>, value_at: usize, expiry: Expiry) -> Step {
+fn put(call: &Call<'_>, value_at: usize, expiry: Expiry) -> Route {
     let action =
         Action::Put { value: call.router().node.draft(call.get(value_at)), expiry, context: None };
-    Step::One(Job::plain(call.connection.request(call.get(1), action), Shape::Ok))
+    Route::One(Job::plain(call.connection.request(call.get(1), action), Shape::Ok))
 }
 
 /// Any command that has no path of its own.
@@ -98,13 +98,13 @@ pub(crate) fn run(call: &Call<'_>) -> Decided {
         !is_consistent && !command.has(Flag::WRITE) && !reports_misses(connection, &template);
     if count == 1 && pattern_keys.is_empty() && is_plain_read && !returns_values(command) {
         let request = Request { action: read_of(command), ..template };
-        return Ok(Step::One(Job::plain(request, Shape::Read(OwnedArguments::copy(arguments)))));
+        return Ok(Route::One(Job::plain(request, Shape::Read(OwnedArguments::copy(arguments)))));
     }
     if is_plain_read
         && returns_values(command)
         && let Some(reply) = crate::local_reads::values(call, &template)
     {
-        return Ok(Step::Done(reply));
+        return Ok(Route::Done(reply));
     }
     let lane = connection.lane_of(template.namespace, first);
     let is_one_slot = keys()
@@ -115,7 +115,7 @@ pub(crate) fn run(call: &Call<'_>) -> Decided {
         let job = program_job(connection, &template, command, OwnedArguments::copy(arguments));
         // The order of the connection knows only the slots of named keys.
         let role = if pattern_keys.is_empty() { job.role } else { Role::Ordered };
-        return Ok(Step::One(Job { role, ..job }));
+        return Ok(Route::One(Job { role, ..job }));
     }
     if is_consistent && count > 0 {
         return consistent::route(call, template, is_one_slot);
@@ -127,13 +127,13 @@ pub(crate) fn run(call: &Call<'_>) -> Decided {
         return per_key(call, template);
     }
     if is_old && let Some(job) = first_release::job(connection, &template, command, arguments)? {
-        return Ok(Step::One(job));
+        return Ok(Route::One(job));
     }
     // A command whose number of keys is invalid has no keys, so this node answers it.
     if count == 0 || !is_one_slot || is_old || count > keys_max(&connection.router.node) {
         return legacy::route(call);
     }
-    Ok(Step::One(program_job(connection, &template, command, OwnedArguments::copy(arguments))))
+    Ok(Route::One(program_job(connection, &template, command, OwnedArguments::copy(arguments))))
 }
 
 /// The read for a command.
@@ -227,7 +227,7 @@ fn per_key(call: &Call<'_>, template: Request) -> Decided {
             Together::Sum => program_job(&connection, &template, command, alone()),
         }
     };
-    Ok(many::step(call, make, together))
+    Ok(many::route(call, make, together))
 }
 
 /// How the replies to the parts of a divided command are combined. Refuses an `MSET` that would fail in part.
@@ -257,7 +257,7 @@ pub(crate) fn check_pairs(call: &Call<'_>) -> Result<(), Reply> {
 
 /// `PUBLISH` and `SPUBLISH`.
 pub(crate) fn publish(call: &Call<'_>) -> Decided {
-    Publication::parse(call.arguments).map(Step::Publish)
+    Publication::parse(call.arguments).map(Route::Publish)
 }
 
 pub(crate) fn copy(call: &Call<'_>) -> Decided {

@@ -7,7 +7,7 @@ use moim_core::quorum::Level;
 use moim_node::program;
 
 use crate::tokens::Tokens;
-use crate::{Call, Decided, Routing, Step};
+use crate::{Call, Decided, Route, Routing};
 
 /// Keys that one connection may watch.
 pub(crate) const WATCHED_MAX: usize = 10_000;
@@ -127,7 +127,7 @@ pub(crate) fn select(call: &Call<'_>) -> Decided {
     (session.namespace, session.tokens.after) = (namespace, None);
     drop(session);
     call.connection.client.note_selected();
-    Ok(Step::Done(Reply::OK))
+    Ok(Route::Done(Reply::OK))
 }
 
 impl Routing {

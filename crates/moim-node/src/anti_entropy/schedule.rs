@@ -264,7 +264,7 @@ impl AntiEntropy {
             filled: turn.copies.has_all(),
             no_room: turn.disk_room != DiskRoom::Enough && reason != ExchangeReason::Fill,
             inherits: reason == ExchangeReason::Fill
-                && turn.feature_level() >= FeatureLevel::STEPS
+                && turn.feature_level() >= FeatureLevel::LEVEL_2
                 && !turn.has_bug(Mutation::CompleteNotInherited),
         };
         assert_ne!(peer, turn.own(), "a node started an exchange with itself");

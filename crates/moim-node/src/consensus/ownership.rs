@@ -65,7 +65,7 @@ impl Consensus {
         let is_named = record.disks.get(&turn.own()).copied().unwrap_or(0) == disk;
         self.ownership.has_unmarked_loss |= !is_named;
         self.shared.is_disk_named = false;
-        let is_used = record.level >= FeatureLevel::STEPS && turn.placement.has_groups();
+        let is_used = record.level >= FeatureLevel::LEVEL_2 && turn.placement.has_groups();
         match self.ownership.loading {
             Loading::Unused if is_used => {
                 self.ownership.loading = Loading::Reading(Vec::new());

@@ -65,7 +65,7 @@ impl WriteOp {
         self.intent == Intent::Read
             && !self.uses_margin
             && !matches!(self.origin, None | Some(Origin::Nobody))
-            && turn.feature_level() >= FeatureLevel::STEPS
+            && turn.feature_level() >= FeatureLevel::LEVEL_2
             && self.slots.missing().any(|(_, why)| why == ReplicaError::DiskFull)
     }
 }

@@ -146,7 +146,7 @@ impl Coordinator {
 
     /// Starts a request in a consistent namespace.
     pub(super) fn submit(&mut self, job: Job, request: Request, turn: &mut Turn) {
-        if turn.feature_level() < FeatureLevel::STEPS {
+        if turn.feature_level() < FeatureLevel::LEVEL_2 {
             let failure = Failure::NotReady(NotReady::NeedsUpgrade);
             return self.finish(job.origin, Outcome::Failed(failure), turn);
         }

@@ -162,7 +162,7 @@ impl Founding {
         let mut text = format!("{:?} {members:?}", self.partitions);
         let mut one_slot = BTreeSet::new();
         // The terms are part of the digest, so all founders agree on them. Older versions compute the digest without terms.
-        if level >= FeatureLevel::STEPS {
+        if level >= FeatureLevel::LEVEL_2 {
             one_slot.extend(self.terms.values().flat_map(|terms| &terms.one_slot));
             let ids: Vec<u32> = one_slot.iter().map(|id: &NamespaceId| id.0).collect();
             text = format!("{text} {level} {ids:?}");
@@ -225,7 +225,7 @@ mod tests {
         assert_eq!(old.cluster, moim_core::fingerprint(as_release_2.as_bytes()));
 
         founding.meet(&Hello { protocol: 0x0106, ..hello(2, "b") });
-        assert_eq!(founding.record().unwrap().level, FeatureLevel::STEPS);
+        assert_eq!(founding.record().unwrap().level, FeatureLevel::LEVEL_2);
 
         founding.meet(&Hello { one_slot: [NamespaceId(2)].into(), ..hello(2, "b") });
         let new = founding.record().unwrap();

@@ -22,7 +22,7 @@ impl FeatureLevel {
     pub const BASE: Self = Self(1);
 
     /// Adds steps, collections, users, and namespaces with one slot.
-    pub const STEPS: Self = Self(2);
+    pub const LEVEL_2: Self = Self(2);
 
     /// Adds the formats and messages that release 3 cannot read.
     pub const LEVEL_3: Self = Self(3);

@@ -345,7 +345,8 @@ impl Node {
 
     /// Whether no member is known to run release 1, which does not support programs.
     pub fn do_all_run_programs(&self) -> bool {
-        self.feature_level() >= FeatureLevel::STEPS || self.turn.peers.speak_since(REVISIONS_SINCE)
+        self.feature_level() >= FeatureLevel::LEVEL_2
+            || self.turn.peers.speak_since(REVISIONS_SINCE)
     }
 
     /// The highest feature level of a record that this node has handed to its disk, as the cluster's record or as a vote. It rises

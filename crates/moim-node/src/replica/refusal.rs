@@ -110,7 +110,8 @@ impl Replica {
             Some(Header::Siblings(_)) => false,
             Some(Header::Collection(_)) | None => true,
         };
-        if is_needed && turn.feature_level() >= FeatureLevel::STEPS && turn.placement.owns(target) {
+        if is_needed && turn.feature_level() >= FeatureLevel::LEVEL_2 && turn.placement.owns(target)
+        {
             turn.copies.seen_until(target.partition)
         } else {
             Hlc::ZERO

@@ -19,7 +19,7 @@ impl RingChange {
     pub(super) fn cancel(&mut self, version: u64, turn: &mut Turn) {
         self.withdraw(turn);
         for peer in turn.peers.connected() {
-            if turn.peers.speaks(peer, FeatureLevel::STEPS.protocol()) {
+            if turn.peers.speaks(peer, FeatureLevel::LEVEL_2.protocol()) {
                 turn.send_plain(peer, Message::Membership(MembershipMessage::Withdraw));
             }
         }

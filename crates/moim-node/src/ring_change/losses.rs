@@ -16,7 +16,7 @@ use crate::turn::Turn;
 /// Returns `ended`, the record that ends the change in `before`, with the partitions whose owners
 /// were all removed.
 pub(super) fn listed(before: &Record, mut ended: Record, turn: &Turn) -> Record {
-    if before.gone.is_empty() || before.level < FeatureLevel::STEPS {
+    if before.gone.is_empty() || before.level < FeatureLevel::LEVEL_2 {
         return ended;
     }
     let namespaces = turn.placement.namespaces();

@@ -163,12 +163,12 @@ fn check_one_slot(record: &Record) -> Result<(), String> {
 }
 
 fn check_level(record: &Record, feature: &str) -> Result<(), String> {
-    if record.level >= FeatureLevel::STEPS {
+    if record.level >= FeatureLevel::LEVEL_2 {
         return Ok(());
     }
     Err(format!(
         "{feature} needs feature level {}, and this cluster is at level {}: upgrade every node, then run `moim upgrade finish`",
-        FeatureLevel::STEPS,
+        FeatureLevel::LEVEL_2,
         record.level
     ))
 }

@@ -97,7 +97,7 @@ impl Turn {
 
     fn announce_room(&mut self) {
         self.full_disks.announce_mono_ms = self.now.mono_ms + ANNOUNCE_MS;
-        if self.feature_level() >= FeatureLevel::STEPS {
+        if self.feature_level() >= FeatureLevel::LEVEL_2 {
             let is_full = self.is_full(self.own());
             for peer in self.peers.connected() {
                 self.send_plain(peer, Message::DiskFull(is_full));

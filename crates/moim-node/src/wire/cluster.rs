@@ -134,7 +134,7 @@ pub(super) fn put_record(out: &mut Vec<u8>, record: &Record) {
         out.put_u64(node.0);
     }
     namespace::put_agreed(out, &record.namespaces);
-    if record.level >= FeatureLevel::STEPS {
+    if record.level >= FeatureLevel::LEVEL_2 {
         namespace::put_ids(out, &record.one_slot);
         namespace::put_ids(out, &record.switching);
         recovery::put_losses(out, &record.losses);
@@ -228,7 +228,7 @@ pub(super) fn record(reader: &mut Reader) -> Result<Record, DecodeError> {
     let namespaces = namespace::agreed(reader)?;
     let first = Record::new(cluster, current, members);
     let mut record = Record { version, next, disks, gone, namespaces, level, ..first };
-    if level >= FeatureLevel::STEPS {
+    if level >= FeatureLevel::LEVEL_2 {
         (record.one_slot, record.switching) = (namespace::ids(reader)?, namespace::ids(reader)?);
         record.losses = recovery::losses(reader)?;
         record.users = users(reader)?;

@@ -266,7 +266,7 @@ fn records() -> [Message; 4] {
     let user = crate::membership::UserEntry { created: 3, rules: "on nopass ~a:* +get".into() };
     let users = [("app".to_owned(), user)].into_iter().collect();
     let raised = Record {
-        level: FeatureLevel::STEPS,
+        level: FeatureLevel::LEVEL_2,
         one_slot,
         switching,
         losses,

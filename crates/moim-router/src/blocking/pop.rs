@@ -15,7 +15,7 @@ use moim_node::api::Action;
 use crate::blocking::{Finding, Wait, WaitedKey, probe};
 use crate::failure::is_transient;
 use crate::table::Command;
-use crate::{Call, Connection, Decided, Plan, Step, consistent, finish, route};
+use crate::{Call, Connection, Decided, Plan, Route, consistent, finish, route};
 
 /// The most keys of one blocking command.
 const KEYS_MAX: usize = 10_000;
@@ -62,7 +62,7 @@ pub(crate) fn pop(call: &Call<'_>) -> Decided {
     };
     consistent::check_one_slot(call, pop.is_one_program)?;
     let deadline = call.router().node.deadline(timeout_ms);
-    Ok(Step::Task(Box::pin(async move { pop.run(deadline).await.unwrap_or_else(|reply| reply) })))
+    Ok(Route::Task(Box::pin(async move { pop.run(deadline).await.unwrap_or_else(|reply| reply) })))
 }
 
 pub(crate) fn check_key_count(count: usize) -> Result<(), Reply> {
@@ -145,7 +145,7 @@ impl Pop {
         // A move between slots is not a single program, so a probe has to ask for the wake-up.
         let call = Call { command: self.row, arguments, connection: &self.connection };
         let reply =
-            found(finish(&self.connection, route::run(&call).unwrap_or_else(Step::Done)).await);
+            found(finish(&self.connection, route::run(&call).unwrap_or_else(Route::Done)).await);
         if reply.is_none() {
             probe(&self.connection.router, source);
         }

@@ -17,7 +17,7 @@ use moim_node::api::Action;
 use crate::blocking::pop::check_key_count;
 use crate::blocking::{Finding, Wait, WaitedKey};
 use crate::failure::is_transient;
-use crate::{Call, Connection, Decided, Plan, Step, consistent, route};
+use crate::{Call, Connection, Decided, Plan, Route, consistent, route};
 
 /// Once a reply has this many bytes, streams of further slots are left for the client's next call.
 const GATHERED_BYTES_MAX: usize = 16 << 20;
@@ -63,7 +63,7 @@ pub(crate) fn read(call: &Call<'_>) -> Decided {
         may_wait: timeout_ms.is_some(),
     };
     let deadline = timeout_ms.and_then(|timeout_ms| call.router().node.deadline(timeout_ms));
-    Ok(Step::Task(Box::pin(async move { reading.run(deadline).await.unwrap_or_else(|end| end) })))
+    Ok(Route::Task(Box::pin(async move { reading.run(deadline).await.unwrap_or_else(|end| end) })))
 }
 
 impl Reading {

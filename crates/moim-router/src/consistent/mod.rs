@@ -15,7 +15,7 @@ use moim_node::{Outcome, Request};
 
 use crate::legacy::by_slot;
 use crate::table::Command;
-use crate::{Call, Decided, LocalNode, Session, Step, failure, route};
+use crate::{Call, Decided, LocalNode, Route, Session, failure, route};
 
 /// Routes a command that has keys.
 pub(crate) fn route(call: &Call<'_>, template: Request, is_one_slot: bool) -> Decided {
@@ -23,7 +23,7 @@ pub(crate) fn route(call: &Call<'_>, template: Request, is_one_slot: bool) -> De
     if is_one_slot {
         check_key_count(command.key_places(arguments).len())?;
         let arguments = OwnedArguments::copy(arguments);
-        return Ok(Step::One(route::program_job(connection, &template, command, arguments)));
+        return Ok(Route::One(route::program_job(connection, &template, command, arguments)));
     }
     if command.has(Flag::PER_KEY) {
         return by_slot::run(call, template);
@@ -120,7 +120,7 @@ pub(crate) fn lock(call: &Call<'_>) -> Decided {
 /// `MOIM.TOKEN`.
 pub(crate) fn token(call: &Call<'_>) -> Decided {
     let connection = call.connection.clone();
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         let pending = connection.session.borrow().tokens.pending.clone();
         if let Some(read) = pending
             && let Outcome::Failed(why) = connection.ask((*read).clone()).await
@@ -141,5 +141,5 @@ pub(crate) fn after(call: &Call<'_>) -> Decided {
     let token = (!call.is(1, "OFF")).then(|| call.text(1).parse::<Token>()).transpose();
     let token = token.map_err(|why| Reply::error(format!("ERR {why}")))?;
     call.connection.session.borrow_mut().tokens.after = token;
-    Ok(Step::Done(Reply::OK))
+    Ok(Route::Done(Reply::OK))
 }

@@ -13,7 +13,7 @@ use moim_node::{Outcome, Request};
 
 use crate::answer::mismatch;
 use crate::blocking::Wait;
-use crate::{Call, Connection, Decided, Step, failure};
+use crate::{Call, Connection, Decided, Route, failure};
 
 /// The options behind the key.
 #[derive(Default)]
@@ -78,7 +78,7 @@ pub(crate) fn watch(call: &Call<'_>) -> Decided {
     }
     let (connection, command) = (call.connection.clone(), OwnedArguments::copy(call.arguments));
     let watcher = Watcher { connection, command, template, is_prefix };
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         watcher.run(after, block_ms).await.map_or_else(|error| error, reply)
     })))
 }

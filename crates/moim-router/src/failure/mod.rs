@@ -134,7 +134,7 @@ pub fn not_ready(node: &LocalNode) -> Reply {
 /// The commands that give a namespace one slot on a running cluster, for the end of an error message. The text is one line.
 fn one_slot_remedy(namespace: &Namespace, level: FeatureLevel) -> String {
     let name = &namespace.name;
-    let raise = if level < FeatureLevel::STEPS {
+    let raise = if level < FeatureLevel::LEVEL_2 {
         "`moim upgrade finish` once every node runs this version, and then "
     } else {
         ""

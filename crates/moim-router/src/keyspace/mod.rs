@@ -21,7 +21,7 @@ use moim_node::api::{Action, KeysPage};
 use moim_node::{Outcome, Request};
 
 use crate::answer::mismatch;
-use crate::{Call, Connection, Decided, LocalNode, Router, Step, failure};
+use crate::{Call, Connection, Decided, LocalNode, Route, Router, failure};
 
 /// Partitions asked at once.
 const PARTITIONS_AT_ONCE: usize = 64;
@@ -273,7 +273,7 @@ impl Sieve {
 pub(crate) fn keys(call: &Call<'_>) -> Decided {
     let (pattern, walk) = (call.get(1).to_vec(), Walk::narrow(call.connection)?);
     let bytes_max = call.router().settings.output_bytes_max;
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         // The keys are encoded as they arrive, after some room for the header. They have the same bytes in both protocols.
         let (mut encoded, mut count) = (vec![0; HEADER_BYTES_MAX], 0);
         let encode = |key| {
@@ -293,7 +293,7 @@ pub(crate) fn keys(call: &Call<'_>) -> Decided {
 
 pub(crate) fn dbsize(call: &Call<'_>) -> Decided {
     let walk = Walk::narrow(call.connection)?;
-    Ok(Step::Task(Box::pin(
+    Ok(Route::Task(Box::pin(
         async move { walk.size().await.map_or_else(|error| error, Reply::count) },
     )))
 }
@@ -310,7 +310,7 @@ pub(crate) fn scan(call: &Call<'_>) -> Decided {
     let cursor = cursor(call.get(1)).ok_or_else(|| Reply::error("ERR invalid cursor"))?;
     let mut options = scan_options(call)?;
     let walk = Walk::narrow(call.connection)?;
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         let (next, mut keys) = match walk.scan(cursor, options.count).await {
             Err(error) => return error,
             Ok(found) => found,

@@ -21,7 +21,7 @@ use moim_node::{Outcome, Request};
 
 use crate::order::LaneId;
 use crate::program::{rules_of, run_here};
-use crate::{Call, Connection, LocalNode, Plan, Step, code_of, failure};
+use crate::{Call, Connection, LocalNode, Plan, Route, code_of, failure};
 
 /// How often a program starts again because other clients wrote its home slot's keys.
 const ATTEMPTS_MAX: usize = 64;
@@ -39,7 +39,7 @@ pub(crate) enum Writes {
 }
 
 /// One command whose first key is the one that it writes, if it writes any.
-pub(crate) fn command(call: &Call<'_>) -> Step {
+pub(crate) fn command(call: &Call<'_>) -> Route {
     let connection = call.connection.clone();
     let mut places = call.command.key_places(call.arguments);
     let place = match call.command.more_keys {
@@ -56,7 +56,7 @@ pub(crate) fn command(call: &Call<'_>) -> Step {
         Writes::Deletions
     };
     let plan = Plan::command(&connection, &template, OwnedArguments::copy(call.arguments));
-    Step::Task(Box::pin(async move { plan.run_across(&connection, writes).await }))
+    Route::Task(Box::pin(async move { plan.run_across(&connection, writes).await }))
 }
 
 /// What one run has read, answered and changed.

@@ -12,7 +12,7 @@ use crate::answer::mismatch;
 use crate::many::{COPYING_WINDOW, Executing};
 use crate::node::WINDOW;
 use crate::table::Command;
-use crate::{Call, Decided, Step, consistent, failure, route};
+use crate::{Call, Decided, Route, consistent, failure, route};
 
 /// A command in progress.
 struct Divided {
@@ -38,7 +38,7 @@ pub(crate) fn run(call: &Call<'_>, template: Request) -> Decided {
         together,
         slots: slots.into_values().collect(),
     };
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         match together {
             Together::List => divided.list().await.unwrap_or_else(|error| error),
             Together::Ok | Together::Sum => divided.total().await,

@@ -12,7 +12,7 @@ use moim_node::api::Action;
 use crate::answer::mismatch;
 use crate::blocking::pop::{lacks_end, with_one_key};
 use crate::legacy::uninterrupted;
-use crate::{Call, Connection, Decided, Job, Plan, Role, Step};
+use crate::{Call, Connection, Decided, Job, Plan, Role, Route};
 
 /// Runs commands on single keys, with the namespace and levels that the connection had when the command arrived.
 struct Runner {
@@ -58,13 +58,13 @@ fn encoded(reply: Reply) -> Result<EncodedReply, Reply> {
 }
 
 /// `LMPOP`, `BLPOP` and their relatives, without waiting: tries one key after the other.
-pub(crate) fn pop_first(call: &Call<'_>) -> Step {
+pub(crate) fn pop_first(call: &Call<'_>) -> Route {
     if lacks_end(call) {
-        return Step::Done(syntax_error());
+        return Route::Done(syntax_error());
     }
     let (runner, row, command) =
         (Runner::new(call), call.command, OwnedArguments::copy(call.arguments));
-    Step::Task(Box::pin(async move {
+    Route::Task(Box::pin(async move {
         let (arguments, mut reply) = (command.borrow(), Reply::NullArray);
         for at in row.key_places(arguments) {
             match runner.run(with_one_key(row, arguments, arguments.get(at))).await {
@@ -108,14 +108,14 @@ pub(crate) fn move_item(call: &Call<'_>) -> Decided {
 }
 
 /// `SMOVE`.
-pub(crate) fn move_member(call: &Call<'_>) -> Step {
+pub(crate) fn move_member(call: &Call<'_>) -> Route {
     let [source, target, member] = [1, 2, 3].map(|at| call.arguments.bytes(at));
     let (take, give) = (b"srem", b"sadd");
     Move { source, target, member: Some(member), take, give, give_back: give }.start(call)
 }
 
 impl Move {
-    fn start(self, call: &Call<'_>) -> Step {
+    fn start(self, call: &Call<'_>) -> Route {
         let runner = Runner::new(call);
         uninterrupted(call, async move { self.run(&runner).await.unwrap_or_else(|error| error) })
     }

@@ -21,12 +21,12 @@ pub(crate) mod split;
 use moim_commands::Reply;
 
 use crate::sync::oneshot;
-use crate::{Call, Decided, Step};
+use crate::{Call, Decided, Route};
 
 /// Runs a command in a task of its own, so that it finishes even if its connection is closed.
-fn uninterrupted(call: &Call<'_>, command: impl Future<Output = Reply> + 'static) -> Step {
+fn uninterrupted(call: &Call<'_>, command: impl Future<Output = Reply> + 'static) -> Route {
     let (node, command) = (call.router().node.clone(), Box::pin(command));
-    Step::Task(Box::pin(async move {
+    Route::Task(Box::pin(async move {
         let (send, reply) = oneshot();
         node.spawn(Box::pin(async move { send(command.await) }));
         reply.await

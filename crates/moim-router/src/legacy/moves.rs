@@ -17,7 +17,7 @@ use moim_node::{Outcome, Request};
 
 use crate::answer::{mismatch, single};
 use crate::legacy::{across, uninterrupted};
-use crate::{Call, Connection, Decided, LocalNode, Step, code_of, consistent, failure, route};
+use crate::{Call, Connection, Decided, LocalNode, Route, code_of, consistent, failure, route};
 
 /// Copies that one rename makes before it gives up: each but the first means that somebody has written the source since.
 const COPIES_PER_RENAME_MAX: usize = 16;
@@ -78,7 +78,7 @@ pub(crate) fn copy_across(call: &Call<'_>) -> Decided {
     let plan = Move { from, to, if_missing };
     plan.check_modes(&call.router().node)?;
     let connection = call.connection.clone();
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         let (copied, node) = (plan.copy(&connection).await, &connection.router.node);
         plan.announce(&copied, None, "copy_to", node);
         if matches!(copied, Ok(Moved::NoSource)) {
@@ -340,7 +340,7 @@ async fn delete_if_equal(
 ) -> Result<bool, Reply> {
     let node = &connection.router.node;
     // The update that older nodes need compares only the bytes, so it misses a change of the expiry.
-    let action = if source.collection.is_some() || node.feature_level() >= FeatureLevel::STEPS {
+    let action = if source.collection.is_some() || node.feature_level() >= FeatureLevel::LEVEL_2 {
         let delete = OwnedArguments::of(&[b"del", &*request.key]);
         let code = code_of(connection, request.namespace, vec![delete], false);
         Action::Run(Box::new(Program::of(code, [(request.key.clone(), source.watched.clone())])))
@@ -376,7 +376,7 @@ pub(crate) fn msetnx(call: &Call<'_>) -> Decided {
     };
     let others: Vec<_> = pairs.into_iter().map(put).collect();
     let (namespace, router) = (claim.namespace, call.router().clone());
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         let node = &router.node;
         let check = |outcome| goes_on(outcome, namespace, node);
         let written = async {

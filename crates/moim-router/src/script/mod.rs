@@ -21,7 +21,7 @@ use moim_node::{Outcome, Request};
 use self::well_known::WELL_KNOWN;
 use crate::keyspace::Walk;
 use crate::program::keys_max;
-use crate::{Call, Connection, Decided, Plan, Role, Router, Step, failure};
+use crate::{Call, Connection, Decided, Plan, Role, Route, Router, failure};
 
 /// Texts that a node remembers; beyond it the oldest are forgotten, and sent again.
 const TEXTS_MAX: usize = 2_000;
@@ -216,7 +216,7 @@ pub(crate) fn eval(call: &Call<'_>) -> Decided {
     if let Some(text) = script.and_then(|script| known(&connection.router, &script)) {
         return start(&connection, command, text);
     }
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         match learn(&connection.router, command.borrow()).await {
             Ok(text) => run(&connection, command, text).await,
             Err(error) => error,
@@ -229,9 +229,9 @@ pub fn start(connection: &Connection, command: OwnedArguments, text: (String, By
     let role = role_of(&text.0);
     let (plan, connection) = (plan(connection, command, text)?, connection.clone());
     if plan.keys().is_empty() {
-        return Ok(Step::Task(Box::pin(async move { plan.run(&connection).await })));
+        return Ok(Route::Task(Box::pin(async move { plan.run(&connection).await })));
     }
-    Ok(Step::One(plan.into_job(role)))
+    Ok(Route::One(plan.into_job(role)))
 }
 
 /// Runs a script whose text is known, and waits for its reply.

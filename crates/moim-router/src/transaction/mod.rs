@@ -21,8 +21,8 @@ use crate::program::keys_max;
 use crate::session::{WATCHED_MAX, Watched};
 use crate::table::Command;
 use crate::{
-    Call, Connection, Decided, Job, PipelineOrder, Plan, Role, Routing, Step, Transaction, failure,
-    route, script,
+    Call, Connection, Decided, Job, PipelineOrder, Plan, Role, Route, Routing, Transaction,
+    failure, route, script,
 };
 
 pub(crate) fn multi(call: &Call<'_>) -> Decided {
@@ -31,7 +31,7 @@ pub(crate) fn multi(call: &Call<'_>) -> Decided {
         return Err(Reply::error("ERR MULTI calls can not be nested"));
     }
     *transaction = Some(Transaction::default());
-    Ok(Step::Done(Reply::OK))
+    Ok(Route::Done(Reply::OK))
 }
 
 /// Queues a command behind `MULTI`.
@@ -52,12 +52,12 @@ pub(crate) fn discard(call: &Call<'_>) -> Decided {
         return Err(Reply::error("ERR DISCARD without MULTI"));
     }
     session.watched.clear();
-    Ok(Step::Done(Reply::OK))
+    Ok(Route::Done(Reply::OK))
 }
 
 pub(crate) fn unwatch(call: &Call<'_>) -> Decided {
     call.connection.session.borrow_mut().watched.clear();
-    Ok(Step::Done(Reply::OK))
+    Ok(Route::Done(Reply::OK))
 }
 
 pub(crate) fn watch(call: &Call<'_>) -> Decided {
@@ -74,7 +74,7 @@ pub(crate) fn watch(call: &Call<'_>) -> Decided {
     let keys = call.arguments.skip(1).filter(|key| known.insert(key));
     let reads: Vec<Request> = keys.map(|key| call.connection.request(key, Action::Get)).collect();
     let connection = call.connection.clone();
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         match look(&connection, reads).await {
             Err(error) => error,
             Ok(mut seen) => {
@@ -127,10 +127,10 @@ pub(crate) fn exec(call: &Call<'_>) -> Decided {
         for command in &commands {
             connection.client.track_queued(command.borrow());
         }
-        return single.into_job(&connection, commands, watched).map(Step::One);
+        return single.into_job(&connection, commands, watched).map(Route::One);
     }
     connection.executing_bytes.set(kept_bytes);
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         let reply = steps::run(&connection, commands, watched).await;
         connection.executing_bytes.set(0);
         reply

@@ -14,7 +14,7 @@ use moim_node::pubsub::Publication;
 use moim_node::tracking::Caller;
 use moim_router::answer::mismatch;
 use moim_router::blocking::Blocked;
-use moim_router::{Client, CommandNumber, LocalFuture, Routing, Step};
+use moim_router::{Client, CommandNumber, LocalFuture, Route, Routing};
 
 use super::command::{Call, Command, access, cluster, function, script_needs, table};
 use super::connection::{Closing, Connection};
@@ -41,7 +41,7 @@ impl Client for Connection {
         table::find(arguments).map(|(_, command)| command)
     }
 
-    fn run(self: Rc<Self>, command: &'static Command, arguments: Arguments<'_>) -> Step {
+    fn run(self: Rc<Self>, command: &'static Command, arguments: Arguments<'_>) -> Route {
         Call { command, arguments, connection: &self }.run()
     }
 

@@ -43,7 +43,7 @@ pub(super) const BASE_DISK_FORMAT: u32 = disk_format_of(FeatureLevel::BASE);
 const fn disk_format_of(level: FeatureLevel) -> u32 {
     match level {
         FeatureLevel::BASE => 2,
-        FeatureLevel::STEPS => 3,
+        FeatureLevel::LEVEL_2 => 3,
         _ => 4,
     }
 }
@@ -512,7 +512,7 @@ mod tests {
         let directory = Directory::open(parent.path()).unwrap();
         directory.notes().has_level(FeatureLevel::BASE).unwrap();
         assert_eq!(directory.disk_format().unwrap(), 2);
-        directory.notes().has_level(FeatureLevel::STEPS).unwrap();
+        directory.notes().has_level(FeatureLevel::LEVEL_2).unwrap();
         directory.notes().has_level(FeatureLevel::BASE).unwrap();
         directory.note_disk_format().unwrap();
         directory.note(true).unwrap();

@@ -175,7 +175,7 @@ pub(super) async fn serve(
 
 /// Refuses a configuration that needs a higher feature level than the node's cluster has.
 fn check_level(node: &Node) -> Result<(), ServerError> {
-    let is_below = node.record().is_some_and(|record| record.level < FeatureLevel::STEPS);
+    let is_below = node.record().is_some_and(|record| record.level < FeatureLevel::LEVEL_2);
     match one_slot::unmet(node).pop().filter(|_| is_below) {
         Some(policy) => Err(ServerError::OneSlotBelowLevel { namespace: policy.name }),
         None => Ok(()),

@@ -151,7 +151,7 @@ impl World {
     /// Counts the form of an action. Below the feature level for pipelines, only the first program of one is sent.
     fn sendable(&mut self, action: Action, coordinator: usize) -> Action {
         let node = self.servers[coordinator].node.as_ref();
-        let has_pipelines = node.is_some_and(|node| node.feature_level() >= FeatureLevel::STEPS);
+        let has_pipelines = node.is_some_and(|node| node.feature_level() >= FeatureLevel::LEVEL_2);
         match action {
             Action::Pipeline(mut programs) if !has_pipelines || programs.len() == 1 => {
                 return self.sendable(Action::Run(Box::new(programs.swap_remove(0))), coordinator);

@@ -83,7 +83,7 @@ impl World {
         if !is_strong
             || !has_room
             || 2 * voters <= self.members().len()
-            || self.nodes().any(|it| it.feature_level() < FeatureLevel::STEPS)
+            || self.nodes().any(|it| it.feature_level() < FeatureLevel::LEVEL_2)
         {
             return Ok(());
         }

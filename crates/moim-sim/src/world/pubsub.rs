@@ -71,7 +71,7 @@ impl World {
 
     /// Plays the act on a cluster that is at rest, if its feature level has pub/sub.
     pub(crate) fn play_pubsub(&mut self, mut random: Random) -> Result<(), (Property, String)> {
-        if self.nodes().any(|node| node.feature_level() < FeatureLevel::STEPS) {
+        if self.nodes().any(|node| node.feature_level() < FeatureLevel::LEVEL_2) {
             return Ok(());
         }
         self.plan.nemesis.faults = FAULTS.into_iter().filter(|_| random.chance(600)).collect();

@@ -203,7 +203,7 @@ impl Coordinator {
     /// Sends the edits of a merging step to the replicas.
     fn write_edits(&mut self, step: &mut Step, edits: Vec<Edit>, turn: &mut Turn) {
         let is_grouped = edits.len() > 1
-            && turn.feature_level() >= FeatureLevel::STEPS
+            && turn.feature_level() >= FeatureLevel::LEVEL_2
             && !turn.has_bug(Mutation::StepsKeyByKey);
         let group = is_grouped.then(|| self.outbox.next_group());
         let frees_room = step.frees_room(&edits, turn);
@@ -398,7 +398,7 @@ fn eviction_end(place: Place, key: &[u8], turn: &Turn) -> Option<Hlc> {
 
 /// The mark of a deletion that finds nothing: the time of the last write that changed the key.
 fn unchanged_since(held: Option<&Header>, turn: &Turn) -> Option<Hlc> {
-    (turn.feature_level() >= FeatureLevel::STEPS)
+    (turn.feature_level() >= FeatureLevel::LEVEL_2)
         .then(|| held.map_or(Hlc::ZERO, Header::last_change))
 }
 

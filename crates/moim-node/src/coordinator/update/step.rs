@@ -481,7 +481,8 @@ impl Step {
             _ => return Run::Rejected(Outcome::Ran(ProgramResult::WatchedKeyChanged)),
         };
         self.keys.limit_pairs(waiter.admitted.pair_bytes_max);
-        self.keys.allow_publishing(turn.feature_level() >= crate::membership::FeatureLevel::STEPS);
+        self.keys
+            .allow_publishing(turn.feature_level() >= crate::membership::FeatureLevel::LEVEL_2);
         let runner = Runner {
             now_ms: turn.now.wall_ms,
             rounds: self.rounds,

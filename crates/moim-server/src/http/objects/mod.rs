@@ -118,7 +118,7 @@ pub(super) async fn answer(
 /// raising the level.
 fn check_level(site: &Site, only_reads: bool) -> Result<(), Refusal> {
     site.context.handle.view(|node| {
-        let (level, needed) = (node.feature_level(), FeatureLevel::STEPS);
+        let (level, needed) = (node.feature_level(), FeatureLevel::LEVEL_2);
         let members = node.record().into_iter().flat_map(|record| &record.members);
         let mut protocols = members.filter_map(|info| node.peer_protocol(info.member.node));
         if level >= needed || (only_reads && protocols.all(|it| it >= needed.protocol())) {

@@ -186,7 +186,7 @@ fn a_peer_of_release_2_is_linked_with_a_direct_proof() {
 fn older_versions_get_neither_a_link_nor_a_proof_once_the_level_is_raised() {
     run(async {
         let a = exposed(1, "s").await;
-        in_cluster_at(&a, FeatureLevel::STEPS);
+        in_cluster_at(&a, FeatureLevel::LEVEL_2);
         for old in [of_old(2), of_release_2(2, Some([7; 32]))] {
             assert!(answer_to(&a, |_| old.frame.to_vec()).await.is_empty());
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

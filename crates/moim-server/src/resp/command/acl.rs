@@ -7,7 +7,7 @@ use moim_router::failure;
 
 use super::super::connection::Connection;
 use super::super::encode::Reply;
-use super::{Call, Decided, Step, command_kind, table, wrong_arity};
+use super::{Call, Decided, Route, command_kind, table, wrong_arity};
 use crate::identity::{ChangeError, DEFAULT_USER, Edit, Editor, Passwords, User, random_password};
 
 /// The bits of `ACL GENPASS` by default, and at most.
@@ -18,14 +18,14 @@ const PASSWORD_BITS_MAX: usize = 4_096;
 const LOG_ENTRIES_DEFAULT: usize = 10;
 
 pub(super) fn whoami(call: &Call<'_>) -> Decided {
-    Ok(Step::Done(Reply::text(call.connection.session.borrow().user.name.clone())))
+    Ok(Route::Done(Reply::text(call.connection.session.borrow().user.name.clone())))
 }
 
 pub(super) fn cat(call: &Call<'_>) -> Decided {
     let words =
         |words: Vec<&'static str>| Reply::Array(words.into_iter().map(Reply::word).collect());
     match call.len() {
-        2 => Ok(Step::Done(words(CATEGORIES.to_vec()))),
+        2 => Ok(Route::Done(words(CATEGORIES.to_vec()))),
         3 => {
             let wanted = call.text(2).to_ascii_lowercase();
             if !CATEGORIES.contains(&wanted.as_str()) {
@@ -33,7 +33,7 @@ pub(super) fn cat(call: &Call<'_>) -> Decided {
             }
             let within =
                 table::listed().filter(|command| command.categories().contains(&wanted.as_str()));
-            Ok(Step::Done(words(within.map(|command| command.name).collect())))
+            Ok(Route::Done(words(within.map(|command| command.name).collect())))
         }
         _ => Err(wrong_arity(call.command.name)),
     }
@@ -42,7 +42,7 @@ pub(super) fn cat(call: &Call<'_>) -> Decided {
 fn each_user(call: &Call<'_>, show: impl Fn(&User) -> Vec<u8>) -> Decided {
     let server = call.server();
     let users = server.store.record(|record| server.identity.all(record));
-    Ok(Step::Done(Reply::Array(users.iter().map(|user| Reply::Bulk(show(user).into())).collect())))
+    Ok(Route::Done(Reply::Array(users.iter().map(|user| Reply::Bulk(show(user).into())).collect())))
 }
 
 pub(super) fn list(call: &Call<'_>) -> Decided {
@@ -54,7 +54,7 @@ pub(super) fn users(call: &Call<'_>) -> Decided {
 }
 
 pub(super) fn getuser(call: &Call<'_>) -> Decided {
-    let Some(user) = call.server().user(call.get(2)) else { return Ok(Step::Done(Reply::Null)) };
+    let Some(user) = call.server().user(call.get(2)) else { return Ok(Route::Done(Reply::Null)) };
     let mut flags = vec![Reply::word(if user.is_enabled { "on" } else { "off" })];
     flags.extend((user.passwords == Passwords::NotNeeded).then(|| Reply::word("nopass")));
     let digests = user.digests().iter().filter(|_| !user.is_default());
@@ -69,7 +69,7 @@ pub(super) fn getuser(call: &Call<'_>) -> Decided {
         ("selectors", Some(Reply::Array(Vec::new()))),
     ];
     let fields = fields.into_iter().filter_map(|(name, value)| Some((Reply::word(name), value?)));
-    Ok(Step::Done(Reply::Map(fields.collect())))
+    Ok(Route::Done(Reply::Map(fields.collect())))
 }
 
 pub(super) fn setuser(call: &Call<'_>) -> Decided {
@@ -77,7 +77,7 @@ pub(super) fn setuser(call: &Call<'_>) -> Decided {
     // One rule more than the limit is enough for the error.
     let rules: Vec<_> =
         call.arguments.skip(3).take(Edit::RULES_MAX + 1).map(<[u8]>::to_vec).collect();
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         edit(&connection, &name, Edit::Set(&rules)).await.map_or_else(|error| error, |_| Reply::OK)
     })))
 }
@@ -88,7 +88,7 @@ pub(super) fn deluser(call: &Call<'_>) -> Decided {
     }
     let connection = Rc::clone(call.connection);
     let arguments = moim_commands::OwnedArguments::copy(call.arguments);
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         let mut deleted = 0;
         for name in arguments.borrow().skip(2) {
             match edit(&connection, name, Edit::Delete).await {
@@ -139,11 +139,11 @@ pub(super) fn dryrun(call: &Call<'_>) -> Decided {
     }
     let namespace = call.policy(|policy| policy.name.clone());
     let Err(denial) = user.permissions.check(command, arguments, namespace.as_deref()) else {
-        return Ok(Step::Done(Reply::OK));
+        return Ok(Route::Done(Reply::OK));
     };
     let object = String::from_utf8_lossy(&denial.object);
     let lacks = |what: String| format!("This user has no permissions to {what}");
-    Ok(Step::Done(Reply::text(match denial.reason {
+    Ok(Route::Done(Reply::text(match denial.reason {
         Reason::Command => lacks(format!("run the '{object}' command")),
         Reason::Key => lacks(format!("access the '{object}' key")),
         Reason::Channel => lacks(format!("access the '{object}' channel")),
@@ -174,7 +174,7 @@ pub(super) fn genpass(call: &Call<'_>) -> Decided {
         ))
     })?;
     let password = random_password(bits).map_err(|why| Reply::error(format!("ERR {why}")))?;
-    Ok(Step::Done(Reply::text(password)))
+    Ok(Route::Done(Reply::text(password)))
 }
 
 pub(super) fn log(call: &Call<'_>) -> Decided {
@@ -183,7 +183,7 @@ pub(super) fn log(call: &Call<'_>) -> Decided {
         2 => LOG_ENTRIES_DEFAULT,
         3 if call.is(2, "RESET") => {
             audit.clear_entries();
-            return Ok(Step::Done(Reply::OK));
+            return Ok(Route::Done(Reply::OK));
         }
         3 => usize::try_from(call.integer(2)?).unwrap_or(0),
         _ => return Err(too_many_arguments(call)),
@@ -199,7 +199,7 @@ pub(super) fn log(call: &Call<'_>) -> Decided {
             ("client-info", Reply::text(entry.client)),
         ])
     });
-    Ok(Step::Done(Reply::Array(entries.collect())))
+    Ok(Route::Done(Reply::Array(entries.collect())))
 }
 
 pub(super) fn load(_call: &Call<'_>) -> Decided {

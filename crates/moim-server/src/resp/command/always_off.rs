@@ -5,12 +5,12 @@
 
 use super::super::encode::Reply;
 use super::refused::{self, REPLICATION};
-use super::{Call, Decided, Step};
+use super::{Call, Decided, Route};
 
 /// `REPLICAOF` and `SLAVEOF`.
 pub(super) fn replicaof(call: &Call<'_>) -> Decided {
     if call.is(1, "NO") && call.is(2, "ONE") {
-        return Ok(Step::Done(Reply::OK));
+        return Ok(Route::Done(Reply::OK));
     }
     Err(refused::because(call.command, REPLICATION))
 }

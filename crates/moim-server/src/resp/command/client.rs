@@ -17,22 +17,22 @@ use super::super::store::Store;
 use super::client_filter::Filter;
 use super::conversation::client_name;
 use super::everywhere::Broadcast;
-use super::{Call, Decided, Step, reply_too_large, syntax_error};
+use super::{Call, Decided, Route, reply_too_large, syntax_error};
 use crate::resp::command::tracking;
 
 pub(super) fn id(call: &Call<'_>) -> Decided {
-    Ok(Step::Done(Reply::count(call.connection.id)))
+    Ok(Route::Done(Reply::count(call.connection.id)))
 }
 
 pub(super) fn getname(call: &Call<'_>) -> Decided {
     let session = call.connection.session.borrow();
     let name = (!session.name.is_empty()).then(|| session.name.clone());
-    Ok(Step::Done(name.map_or(Reply::Null, Reply::text)))
+    Ok(Route::Done(name.map_or(Reply::Null, Reply::text)))
 }
 
 pub(super) fn setname(call: &Call<'_>) -> Decided {
     call.connection.session.borrow_mut().name = client_name(call.get(2))?;
-    Ok(Step::Done(Reply::OK))
+    Ok(Route::Done(Reply::OK))
 }
 
 pub(super) fn setinfo(call: &Call<'_>) -> Decided {
@@ -48,7 +48,7 @@ pub(super) fn setinfo(call: &Call<'_>) -> Decided {
     } else {
         return Err(Reply::error(format!("ERR Unrecognized option '{text}'")));
     }
-    Ok(Step::Done(Reply::OK))
+    Ok(Route::Done(Reply::OK))
 }
 
 fn on_or_off(call: &Call<'_>) -> Result<bool, Reply> {
@@ -61,12 +61,12 @@ fn on_or_off(call: &Call<'_>) -> Result<bool, Reply> {
 
 pub(super) fn no_evict(call: &Call<'_>) -> Decided {
     call.connection.session.borrow_mut().marks.no_evict = on_or_off(call)?;
-    Ok(Step::Done(Reply::OK))
+    Ok(Route::Done(Reply::OK))
 }
 
 pub(super) fn no_touch(call: &Call<'_>) -> Decided {
     call.connection.session.borrow_mut().marks.no_touch = on_or_off(call)?;
-    Ok(Step::Done(Reply::OK))
+    Ok(Route::Done(Reply::OK))
 }
 
 pub(super) fn reply(call: &Call<'_>) -> Decided {
@@ -74,7 +74,7 @@ pub(super) fn reply(call: &Call<'_>) -> Decided {
     match () {
         () if call.is(2, "ON") => {
             *replies = Replies::On;
-            return Ok(Step::Done(Reply::OK));
+            return Ok(Route::Done(Reply::OK));
         }
         () if call.is(2, "OFF") => *replies = Replies::Off,
         // As in Redis, skipping adds nothing when there are no replies anyway.
@@ -85,14 +85,14 @@ pub(super) fn reply(call: &Call<'_>) -> Decided {
         }
         () => return Err(syntax_error()),
     }
-    Ok(Step::Done(Reply::Silence))
+    Ok(Route::Done(Reply::Silence))
 }
 
 /// `CLIENT CAPA`. As in Valkey, unknown capabilities are ignored.
 pub(super) fn capa(call: &Call<'_>) -> Decided {
     call.connection.session.borrow_mut().marks.accepts_redirects |=
         (2..call.len()).any(|at| call.is(at, "REDIRECT"));
-    Ok(Step::Done(Reply::OK))
+    Ok(Route::Done(Reply::OK))
 }
 
 pub(super) fn unblock(call: &Call<'_>) -> Decided {
@@ -124,7 +124,7 @@ pub(super) fn unblock_here(server: &RedisServer, arguments: Arguments<'_>) -> Re
 pub(super) fn info(call: &Call<'_>) -> Decided {
     let mut text = String::new();
     describe(call.connection, Instant::now(), &mut text);
-    Ok(Step::Done(Reply::Verbatim(text)))
+    Ok(Route::Done(Reply::Verbatim(text)))
 }
 
 /// Checks a command's filter, and finds the peers whose connections it can select.

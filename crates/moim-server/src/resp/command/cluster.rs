@@ -12,7 +12,7 @@ use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
 use super::super::store::Store;
 use super::super::topology::{SlotTable, host_and_port, is_name};
-use super::{Call, Decided, Step};
+use super::{Call, Decided, Route};
 
 /// The names that rueidis and valkey-go give in `CLIENT SETINFO`. These libraries ask every server for its slot table,
 /// and become cluster clients if they get one. Other libraries send the same commands because they are configured as
@@ -95,7 +95,7 @@ pub(super) fn slots(call: &Call<'_>) -> Decided {
         let (first, last) = (i64::from(lead.first), i64::from(lead.last));
         Reply::Array(vec![Reply::Integer(first), Reply::Integer(last), Reply::Array(node)])
     };
-    Ok(Step::Done(Reply::Array(leads(&table).iter().map(row).collect())))
+    Ok(Route::Done(Reply::Array(leads(&table).iter().map(row).collect())))
 }
 
 /// The members of the table, and the slots each leads.
@@ -131,7 +131,7 @@ pub(super) fn shards(call: &Call<'_>) -> Decided {
             ("nodes", Reply::Array(vec![Reply::Map(node)])),
         ])
     };
-    Ok(Step::Done(Reply::Array(members.into_iter().map(shard).collect())))
+    Ok(Route::Done(Reply::Array(members.into_iter().map(shard).collect())))
 }
 
 pub(super) fn nodes(call: &Call<'_>) -> Decided {
@@ -154,7 +154,7 @@ pub(super) fn nodes(call: &Call<'_>) -> Decided {
             slots.collect::<String>()
         )
     };
-    Ok(Step::Done(Reply::Verbatim(members.into_iter().map(line).collect())))
+    Ok(Route::Done(Reply::Verbatim(members.into_iter().map(line).collect())))
 }
 
 pub(super) fn info(call: &Call<'_>) -> Decided {
@@ -176,17 +176,17 @@ pub(super) fn info(call: &Call<'_>) -> Decided {
          total_cluster_links_buffer_limit_exceeded:0\r\n",
         table.members.len()
     );
-    Ok(Step::Done(Reply::Verbatim(text)))
+    Ok(Route::Done(Reply::Verbatim(text)))
 }
 
 pub(super) fn myid(call: &Call<'_>) -> Decided {
-    Ok(Step::Done(Reply::text(node_name(call.server().store.own().member.node))))
+    Ok(Route::Done(Reply::text(node_name(call.server().store.own().member.node))))
 }
 
 pub(super) fn keyslot(call: &Call<'_>) -> Decided {
     let only_slot = call.server().store.only_slot(call.connection.namespace());
     let slot = only_slot.unwrap_or_else(|| Slot::of_key(call.get(2)));
-    Ok(Step::Done(Reply::Integer(i64::from(slot.get()))))
+    Ok(Route::Done(Reply::Integer(i64::from(slot.get()))))
 }
 
 /// The slot that an argument names.
@@ -206,7 +206,7 @@ fn walk_of(call: &Call<'_>, slot: Slot) -> Result<Walk, Reply> {
 pub(super) fn countkeysinslot(call: &Call<'_>) -> Decided {
     let slot = slot(call)?;
     let walk = walk_of(call, slot)?;
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         let keys = keys_of_slot(walk, slot.get(), usize::MAX).await;
         keys.map_or_else(|error| error, |keys| Reply::count(keys.len()))
     })))
@@ -216,7 +216,7 @@ pub(super) fn getkeysinslot(call: &Call<'_>) -> Decided {
     let slot = slot(call)?;
     let limit = call.count(3)?;
     let walk = walk_of(call, slot)?;
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         let keys = keys_of_slot(walk, slot.get(), limit).await;
         let list =
             |keys: Vec<bytes::Bytes>| Reply::Array(keys.into_iter().map(Reply::Bulk).collect());

@@ -19,7 +19,7 @@ use super::super::redis_server::RedisServer;
 use super::super::settings::RespSettings;
 use super::everywhere::{Broadcast, Gathered};
 use super::maxmemory::{self, Bound};
-use super::{Call, Decided, Step, syntax_error, wrong_arity};
+use super::{Call, Decided, Route, syntax_error, wrong_arity};
 
 /// How a setting may be changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -221,7 +221,7 @@ pub(super) fn get(call: &Call<'_>) -> Decided {
     }
     let pairs = found.into_iter();
     let pairs = pairs.map(|(name, value)| (Reply::word(name), shown(name, value, call)));
-    Ok(Step::Done(Reply::Map(pairs.collect())))
+    Ok(Route::Done(Reply::Map(pairs.collect())))
 }
 
 /// The current value of a setting.
@@ -255,7 +255,7 @@ pub(super) fn set(call: &Call<'_>) -> Decided {
     if classes.is_none() && policy.is_none() {
         return Ok(broadcast.into_step(apply(&server, changes), Gathered::confirmed));
     }
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         if let Some(policy) = policy
             && let Err(why) = maxmemory::define(&server, policy).await
         {

@@ -10,7 +10,7 @@ use super::super::connection::Closing;
 use super::super::encode::{Protocol, Reply};
 use super::super::number;
 use super::super::session::{Replies, Session};
-use super::{Call, Decided, Step, syntax_error, wrong_arity};
+use super::{Call, Decided, Route, syntax_error, wrong_arity};
 use crate::identity::{DEFAULT_USER, LoginError};
 
 /// The latest version of Redis whose core commands Moim has.
@@ -24,16 +24,16 @@ const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user i
 pub(super) fn ping(call: &Call<'_>) -> Decided {
     match call.len() {
         1 | 2 if super::pubsub::is_in_subscriber_mode(call.connection) => {
-            Ok(Step::Done(Reply::Array(vec![Reply::word("pong"), Reply::copy(call.get(1))])))
+            Ok(Route::Done(Reply::Array(vec![Reply::word("pong"), Reply::copy(call.get(1))])))
         }
-        1 => Ok(Step::Done(Reply::Simple("PONG".into()))),
+        1 => Ok(Route::Done(Reply::Simple("PONG".into()))),
         2 => echo(call),
         _ => Err(wrong_arity(call.command.name)),
     }
 }
 
 pub(super) fn echo(call: &Call<'_>) -> Decided {
-    Ok(Step::Done(Reply::copy(call.get(1))))
+    Ok(Route::Done(Reply::copy(call.get(1))))
 }
 
 pub(super) fn auth(call: &Call<'_>) -> Decided {
@@ -49,11 +49,11 @@ pub(super) fn auth(call: &Call<'_>) -> Decided {
         _ => return Err(syntax_error()),
     };
     let login = call.connection.log_in(user, password);
-    Ok(login.map_or_else(|error| failed_login(call, &error), |()| Step::Done(Reply::OK)))
+    Ok(login.map_or_else(|error| failed_login(call, &error), |()| Route::Done(Reply::OK)))
 }
 
 /// Answers after a delay, which makes guessing slow and does not hold up other clients.
-fn failed_login(call: &Call<'_>, error: &LoginError) -> Step {
+fn failed_login(call: &Call<'_>, error: &LoginError) -> Route {
     let (server, store) = (call.server(), &call.server().store);
     // Clients give up after `WRONGPASS`, but retry while a node starts.
     let reply = match (error, store.admission()) {
@@ -61,7 +61,7 @@ fn failed_login(call: &Call<'_>, error: &LoginError) -> Step {
         _ => Reply::error(WRONG_PASSWORD),
     };
     let delay = Duration::from_millis(server.settings.login_delay_ms);
-    Step::Task(Box::pin(async move {
+    Route::Task(Box::pin(async move {
         tokio::time::sleep(delay).await;
         reply
     }))
@@ -100,7 +100,7 @@ pub(super) fn hello(call: &Call<'_>) -> Decided {
     if let Some(protocol) = protocol {
         call.connection.routing.session.borrow_mut().protocol = protocol;
     }
-    Ok(Step::Done(greeting(call)))
+    Ok(Route::Done(greeting(call)))
 }
 
 /// What stands behind the version of `HELLO`.
@@ -163,7 +163,7 @@ pub(super) fn client_name(name: &[u8]) -> Result<String, Reply> {
 
 pub(super) fn quit(call: &Call<'_>) -> Decided {
     call.connection.close(Closing::AfterReplies);
-    Ok(Step::Done(Reply::OK))
+    Ok(Route::Done(Reply::OK))
 }
 
 pub(super) fn reset(call: &Call<'_>) -> Decided {
@@ -181,5 +181,5 @@ pub(super) fn reset(call: &Call<'_>) -> Decided {
     }
     *session = fresh;
     call.connection.routing.session.take();
-    Ok(Step::Done(Reply::Simple("RESET".into())))
+    Ok(Route::Done(Reply::Simple("RESET".into())))
 }

@@ -13,7 +13,7 @@ use super::super::encode::Reply;
 use super::super::peer_calls::PeerReplies;
 use super::super::redis_server::RedisServer;
 use super::super::settings::Port;
-use super::{Call, Step, client, command_log, config, info, scripting, table};
+use super::{Call, Route, client, command_log, config, info, scripting, table};
 
 /// Runs this node's part of a command that a client has sent to a peer.
 pub(crate) fn run_for_peer(server: &RedisServer, arguments: Arguments<'_>) -> Reply {
@@ -75,20 +75,20 @@ impl Broadcast {
         self.run().await.and_then(Gathered::confirmed).unwrap_or_else(|error| error)
     }
 
-    /// The step that runs the command on the peers, and combines their replies with this node's.
+    /// The route that runs the command on the peers, and combines their replies with this node's.
     pub(super) fn into_step(
         self,
         own: Reply,
         combine: impl FnOnce(Gathered) -> Result<Reply, Reply> + 'static,
-    ) -> Step {
+    ) -> Route {
         let finish = |mut gathered: Gathered| {
             gathered.replies.insert(0, own);
             combine(gathered).unwrap_or_else(|error| error)
         };
         if self.peers.is_empty() {
-            return Step::Done(finish(Gathered::default()));
+            return Route::Done(finish(Gathered::default()));
         }
-        Step::Task(Box::pin(async move { self.run().await.map_or_else(|error| error, finish) }))
+        Route::Task(Box::pin(async move { self.run().await.map_or_else(|error| error, finish) }))
     }
 }
 

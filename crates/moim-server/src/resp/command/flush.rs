@@ -19,7 +19,7 @@ use moim_router::keyspace::Walk;
 
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
-use super::{Call, Decided, Step};
+use super::{Call, Decided, Route};
 
 /// The pauses before the retries of one page, in milliseconds. A flush fails when they are used up.
 const RETRY_PAUSES_MS: [u64; 8] = [50, 100, 250, 500, 1_000, 2_000, 3_000, 3_000];
@@ -29,7 +29,7 @@ pub(super) fn flushdb(call: &Call<'_>) -> Decided {
     check_flush(call.arguments)?;
     let mut walk = Walk::narrow(&call.connection.routed())?;
     let server = Rc::clone(call.server());
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         walk.pass_over_empty().await;
         let reply = delete_all(&server, &walk).await.map_or_else(|error| error, |()| Reply::OK);
         server.drop_client_caches();
@@ -44,7 +44,7 @@ pub(super) fn flushall(call: &Call<'_>) -> Decided {
     let ids = |all: &Namespaces| all.all().map(Namespace::id).collect::<Vec<NamespaceId>>();
     let namespaces = call.server().store.namespaces(ids);
     let server = Rc::clone(call.server());
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         let counts = walk.current_counts(&namespaces).await;
         let mut has_deleted = false;
         for (namespace, counts) in namespaces.into_iter().zip(counts) {

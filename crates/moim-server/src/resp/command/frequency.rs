@@ -14,7 +14,7 @@ use moim_router::failure;
 
 use super::super::encode::Reply;
 use super::super::store::Store;
-use super::{Call, Decided, Step};
+use super::{Call, Decided, Route};
 
 /// How long the rates are reused. Collecting them sends a request to every node.
 const REUSED_FOR: Duration = Duration::from_secs(1);
@@ -54,7 +54,7 @@ impl HotKeys {
 pub(super) fn freq(call: &Call<'_>) -> Decided {
     let request = call.connection.routing.request(call.get(2), Action::Peek);
     let server = Rc::clone(call.server());
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         let (store, namespace) = (&server.store, request.namespace);
         let failed = match store.request(request.clone()).await {
             Outcome::Found(found) if found.key_type().is_none() => return Reply::Null,

@@ -11,7 +11,7 @@ use moim_script::Library;
 use super::super::arguments::{Arguments, OwnedArguments};
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
-use super::{Call, Decided, Step, scripting};
+use super::{Call, Decided, Route, scripting};
 use crate::agreement::NotAgreed;
 use crate::functions::{self, Catalog, Existing, FunctionError};
 use crate::handle::NodeHandle;
@@ -77,7 +77,7 @@ fn changing(
     let server = Rc::clone(call.server());
     let namespace = call.connection.namespace();
     server.store.admission().map_err(|why| failure::reply(&why, namespace, &server.store))?;
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         change(server.store.handle()).await.unwrap_or_else(|error| match error {
             FunctionError::NotAgreed(NotAgreed::Timeout) => {
                 Reply::error(format!("TIMEOUT {error}"))
@@ -124,7 +124,7 @@ pub(super) fn delete(call: &Call<'_>) -> Decided {
 pub(super) fn flush(call: &Call<'_>) -> Decided {
     scripting::check_flush(call)?;
     if catalog(call.server()).libraries().len() == 0 {
-        return Ok(Step::Done(Reply::OK));
+        return Ok(Route::Done(Reply::OK));
     }
     changing(call, async |handle| {
         let edit = |catalog: &mut Catalog, _| {
@@ -136,7 +136,7 @@ pub(super) fn flush(call: &Call<'_>) -> Decided {
 }
 
 pub(super) fn dump(call: &Call<'_>) -> Decided {
-    Ok(Step::Done(Reply::Bulk(catalog(call.server()).dump())))
+    Ok(Route::Done(Reply::Bulk(catalog(call.server()).dump())))
 }
 
 pub(super) fn restore(call: &Call<'_>) -> Decided {
@@ -187,7 +187,7 @@ pub(super) fn list(call: &Call<'_>) -> Decided {
     }
     let (catalog, mut glob) = (catalog(call.server()), Glob::new(&pattern.to_ascii_lowercase()));
     let listed = catalog.libraries().filter(|it| glob.matches(it.name.to_lowercase().as_bytes()));
-    Ok(Step::Done(Reply::Array(listed.map(|library| describe(library, with_code)).collect())))
+    Ok(Route::Done(Reply::Array(listed.map(|library| describe(library, with_code)).collect())))
 }
 
 fn describe(library: &Library, with_code: bool) -> Reply {
@@ -218,7 +218,7 @@ pub(super) fn stats(call: &Call<'_>) -> Decided {
         ("functions_count", Reply::count(catalog.function_count())),
     ]);
     let engines = Reply::map([("LUA", counts)]);
-    Ok(Step::Done(Reply::map([("running_script", Reply::Null), ("engines", engines)])))
+    Ok(Route::Done(Reply::map([("running_script", Reply::Null), ("engines", engines)])))
 }
 
 fn unknown(what: &str, word: &[u8]) -> Reply {

@@ -18,7 +18,7 @@ use super::super::settings::Port;
 use super::everywhere::Broadcast;
 use super::maxmemory::Bound;
 use super::memory::{human, mebibytes};
-use super::{Call, Decided, Step, memory};
+use super::{Call, Decided, Route, memory};
 
 /// A section: its name and what writes it.
 type Section = (&'static str, fn(&RedisServer, Asker, &mut Lines));
@@ -91,7 +91,7 @@ pub(super) fn info(call: &Call<'_>) -> Decided {
     }
     broadcast.timeout = PEER_TIMEOUT;
     let connection = Rc::clone(call.connection);
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         let routed = connection.routed();
         match tokio::join!(moim_router::finish(&routed, own), broadcast.run()) {
             (Reply::Verbatim(text), Ok(peers)) => Reply::Verbatim(add_up(&text, &peers.replies)),
@@ -159,14 +159,14 @@ fn own_info(call: &Call<'_>) -> Decided {
         && let Some(kept) = call.server().keyspace_lines.reuse(port, now)
     {
         lines.0.insert_str(at, &kept);
-        return Ok(Step::Done(Reply::Verbatim(lines.0)));
+        return Ok(Route::Done(Reply::Verbatim(lines.0)));
     }
     // A node without a ring knows of no keys.
     let (Some(at), Ok(walk)) = (keyspace_at, Walk::new(&call.connection.routed())) else {
-        return Ok(Step::Done(Reply::Verbatim(lines.0)));
+        return Ok(Route::Done(Reply::Verbatim(lines.0)));
     };
     let (Lines(mut text), server) = (lines, Rc::clone(call.server()));
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         let (section, partitions) = keyspace(&walk).await;
         server.keyspace_lines.note(port, &section, partitions, now);
         text.insert_str(at, &section);

@@ -6,14 +6,14 @@ use super::super::encode::Reply;
 use super::super::glob::{Glob, PATTERN_BYTES_MAX};
 use super::Flag;
 use super::table::Command;
-use super::{Call, Decided, Step, syntax_error, table};
+use super::{Call, Decided, Route, syntax_error, table};
 
 pub(super) fn command(_call: &Call<'_>) -> Decided {
-    Ok(Step::Done(Reply::Array(table::top_level().map(describe).collect())))
+    Ok(Route::Done(Reply::Array(table::top_level().map(describe).collect())))
 }
 
 pub(super) fn count(_call: &Call<'_>) -> Decided {
-    Ok(Step::Done(Reply::count(table::top_level().count())))
+    Ok(Route::Done(Reply::count(table::top_level().count())))
 }
 
 pub(super) fn info(call: &Call<'_>) -> Decided {
@@ -22,7 +22,7 @@ pub(super) fn info(call: &Call<'_>) -> Decided {
     }
     check_names(call)?;
     let named = call.arguments.skip(2).map(|name| table::named(name).map_or(Reply::Null, describe));
-    Ok(Step::Done(Reply::Array(named.collect())))
+    Ok(Route::Done(Reply::Array(named.collect())))
 }
 
 /// Whoever names more commands than there are names some twice, and a description is a thousand times as long as a name.
@@ -121,7 +121,7 @@ pub(super) fn docs(call: &Call<'_>) -> Decided {
     } else {
         call.arguments.skip(2).filter_map(table::named).map(document).collect()
     };
-    Ok(Step::Done(Reply::Map(documents)))
+    Ok(Route::Done(Reply::Map(documents)))
 }
 
 fn document(command: &'static Command) -> Reply {
@@ -143,7 +143,7 @@ fn document(command: &'static Command) -> Reply {
 pub(super) fn list(call: &Call<'_>) -> Decided {
     let names = |wanted: &mut dyn FnMut(&Command) -> bool| {
         let names = table::listed().filter(|command| wanted(command));
-        Ok(Step::Done(Reply::Array(names.map(|command| Reply::word(command.name)).collect())))
+        Ok(Route::Done(Reply::Array(names.map(|command| Reply::word(command.name)).collect())))
     };
     match call.len() {
         2 => names(&mut |_| true),
@@ -167,7 +167,7 @@ pub(super) fn list(call: &Call<'_>) -> Decided {
 pub(super) fn getkeys(call: &Call<'_>) -> Decided {
     let (_, places) = keys_of(call)?;
     let keys = places.into_iter().map(|place| Reply::copy(call.get(place + 2)));
-    Ok(Step::Done(Reply::Array(keys.collect())))
+    Ok(Route::Done(Reply::Array(keys.collect())))
 }
 
 pub(super) fn getkeysandflags(call: &Call<'_>) -> Decided {
@@ -177,7 +177,7 @@ pub(super) fn getkeysandflags(call: &Call<'_>) -> Decided {
         let uses = Reply::Set(uses.iter().map(|word| simple(word)).collect());
         Reply::Array(vec![Reply::copy(call.get(place + 2)), uses])
     });
-    Ok(Step::Done(Reply::Array(keys.collect())))
+    Ok(Route::Done(Reply::Array(keys.collect())))
 }
 
 /// The command that is asked about, and where its keys are among its arguments.
@@ -218,5 +218,5 @@ pub(super) fn help(call: &Call<'_>) -> Decided {
         lines.push(Reply::Simple(name.to_ascii_uppercase().into()));
         lines.push(Reply::Simple(format!("    {}", command.summary).into()));
     }
-    Ok(Step::Done(Reply::Array(lines)))
+    Ok(Route::Done(Reply::Array(lines)))
 }

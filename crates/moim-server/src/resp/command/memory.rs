@@ -4,7 +4,7 @@ use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
 use super::info::{Asker, Lines};
 use super::maxmemory::Bound;
-use super::{Call, Decided, Step};
+use super::{Call, Decided, Route};
 use crate::memory::Used;
 use moim_script::ScriptRunner;
 
@@ -128,12 +128,12 @@ pub(super) fn stats(call: &Call<'_>) -> Decided {
     let parts = used.parts().map(|(part, bytes)| (format!("moim.{part}"), Reply::count(bytes)));
     facts.extend(parts);
     let facts = facts.into_iter().map(|(name, fact)| (Reply::text(name), fact));
-    Ok(Step::Done(Reply::Map(facts.collect())))
+    Ok(Route::Done(Reply::Map(facts.collect())))
 }
 
 /// `MEMORY MALLOC-STATS`: the reply of a Redis that was built without jemalloc.
 pub(super) fn malloc_stats(_call: &Call<'_>) -> Decided {
-    Ok(Step::Done(Reply::word("Stats not supported for the current allocator")))
+    Ok(Route::Done(Reply::word("Stats not supported for the current allocator")))
 }
 
 /// `MEMORY DOCTOR`: whether the node keeps to its budget.
@@ -147,5 +147,5 @@ pub(super) fn doctor(call: &Call<'_>) -> Decided {
         human(used),
         human(budget)
     );
-    Ok(Step::Done(Reply::Verbatim(text)))
+    Ok(Route::Done(Reply::Verbatim(text)))
 }

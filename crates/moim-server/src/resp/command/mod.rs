@@ -51,7 +51,7 @@ use moim_commands::{not_an_integer, syntax_error, wrong_arity};
 use moim_node::namespace::Namespace;
 use moim_router::table::Handler;
 use moim_router::transaction;
-pub(crate) use moim_router::{Decided, Step};
+pub(crate) use moim_router::{Decided, Route};
 
 use super::arguments::Arguments;
 use super::connection::Connection;
@@ -147,7 +147,7 @@ pub(crate) fn execute(
     number: CommandNumber,
     found: Found,
     arguments: Arguments<'_>,
-) -> Step {
+) -> Route {
     connection.session.borrow_mut().begin_command();
     connection.begin_tracked_command(found.command);
     let verdict = match found.verdict {
@@ -162,25 +162,25 @@ pub(crate) fn execute(
     if matches!(verdict, Verdict::Run) {
         connection.track_reads(found.command, arguments);
     }
-    let step = match verdict {
+    let route = match verdict {
         Verdict::Run => Call { command: found.command, arguments, connection }.run(),
-        Verdict::Deny(denial) => Step::Done(access::deny(connection, found.command, &denial)),
-        Verdict::Queue => Step::Done(transaction::queue(&connection.routing, arguments)),
+        Verdict::Deny(denial) => Route::Done(access::deny(connection, found.command, &denial)),
+        Verdict::Queue => Route::Done(transaction::queue(&connection.routing, arguments)),
         Verdict::Refuse(reply) => {
             connection.routing.session.borrow_mut().break_transaction();
-            Step::Done(reply)
+            Route::Done(reply)
         }
     };
     let muted = connection.session.borrow_mut().end_command();
     // As in Redis, `CLIENT REPLY` does not suppress the confirmations of subscriptions.
     let is_confirmation = || {
         pubsub::changes_subscriptions(found.command)
-            && matches!(step, Step::Done(Reply::Encoded(_)))
+            && matches!(route, Route::Done(Reply::Encoded(_)))
     };
     if muted && !is_confirmation() {
         connection.flow.borrow_mut().mute(number);
     }
-    step
+    route
 }
 
 /// Records a command that is about to run or to be queued: for `MONITOR`, for `WAIT`, and for the reply to `EXEC`.
@@ -202,13 +202,13 @@ pub(crate) fn refuse_unseen(
     connection: &Rc<Connection>,
     number: CommandNumber,
     reply: Reply,
-) -> Step {
+) -> Route {
     execute(connection, number, refuse(UNKNOWN, reply), Arguments::new(&[], &[]))
 }
 
 impl<'a> Call<'a> {
     /// Runs the command's handler.
-    pub(super) fn run(&self) -> Step {
+    pub(super) fn run(&self) -> Route {
         let Self { command, arguments, connection } = *self;
         let Handler::Client(number) = command.run else {
             return moim_router::Call { command, arguments, connection: &connection.routed() }
@@ -219,7 +219,7 @@ impl<'a> Call<'a> {
         if self.command.keys.0 == 0 && decided.is_ok() {
             access::note_action(self);
         }
-        decided.unwrap_or_else(Step::Done)
+        decided.unwrap_or_else(Route::Done)
     }
 
     /// An argument; the command's name is the first.

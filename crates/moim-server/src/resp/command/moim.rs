@@ -13,7 +13,7 @@ use moim_router::failure;
 use super::super::encode::Reply;
 use super::super::store::Store;
 use super::siblings::{hybrid_time, with_context};
-use super::{Call, Decided, Step, syntax_error, wrong_arity};
+use super::{Call, Decided, Route, syntax_error, wrong_arity};
 use crate::buffer_pool;
 use crate::context_text;
 
@@ -96,7 +96,7 @@ pub(super) fn del(call: &Call<'_>) -> Decided {
     Ok(write(call, Action::Delete { context: options.context }, options.level))
 }
 
-fn write(call: &Call<'_>, action: Action, level: Option<Level>) -> Step {
+fn write(call: &Call<'_>, action: Action, level: Option<Level>) -> Route {
     let mut request = call.connection.routing.request(call.get(1), action);
     request.w = level.or(request.w);
     with_context(request)
@@ -105,7 +105,7 @@ fn write(call: &Call<'_>, action: Action, level: Option<Level>) -> Step {
 /// `MOIM.LEVEL [READ level] [WRITE level]`, where `DEFAULT` goes back to the namespace's. Without arguments, shows both.
 pub(super) fn level_command(call: &Call<'_>) -> Decided {
     if call.len() == 1 {
-        return Ok(Step::Done(levels(call)));
+        return Ok(Route::Done(levels(call)));
     }
     let (mut read, mut write) = {
         let session = call.connection.routing.session.borrow();
@@ -128,7 +128,7 @@ pub(super) fn level_command(call: &Call<'_>) -> Decided {
     }
     let mut session = call.connection.routing.session.borrow_mut();
     (session.read, session.write) = (read, write);
-    Ok(Step::Done(Reply::OK))
+    Ok(Route::Done(Reply::OK))
 }
 
 fn levels(call: &Call<'_>) -> Reply {
@@ -180,14 +180,14 @@ fn ring_summary(call: &Call<'_>) -> Decided {
             ("members", Reply::Array(members.collect())),
         ]))
     });
-    summary.map(Step::Done).ok_or_else(|| failure::not_ready(store))
+    summary.map(Route::Done).ok_or_else(|| failure::not_ready(store))
 }
 
 /// Where a key lies, and what each of its replicas holds.
 fn ring_of_key(call: &Call<'_>) -> Decided {
     let request = call.connection.routing.request(call.get(1), Action::Inspect);
     let server = call.server().clone();
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         let namespace = request.namespace;
         match server.store.request(request).await {
             Outcome::Inspected(inspection) => inspected(&inspection, &server.store),
@@ -276,7 +276,7 @@ pub(super) fn nodes(call: &Call<'_>) -> Decided {
     let peer = |peer: &PeerView| node(&peer.info, state(peer.state), (peer.tasks, peer.hints));
     let peers = store.peers();
     let all = std::iter::once(node(&own, "self", (0, 0))).chain(peers.iter().map(peer));
-    Ok(Step::Done(Reply::Array(all.collect())))
+    Ok(Route::Done(Reply::Array(all.collect())))
 }
 
 fn agreed(state: MemberState) -> &'static str {
@@ -341,5 +341,5 @@ pub(super) fn info(call: &Call<'_>) -> Decided {
             (Reply::word("max_pair_bytes"), Reply::count(policy.pair_bytes_max())),
         ]);
     }
-    Ok(Step::Done(Reply::Map(facts)))
+    Ok(Route::Done(Reply::Map(facts)))
 }

@@ -17,7 +17,7 @@ use super::super::arguments::{Arguments, OwnedArguments};
 use super::super::connection::{Closing, Connection};
 use super::super::encode::{Protocol, Reply};
 use super::super::settings::Port;
-use super::{Call, Command, Decided, Flag, Step, access, client};
+use super::{Call, Command, Decided, Flag, Route, access, client};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -183,10 +183,10 @@ pub(super) fn monitor(call: &Call<'_>) -> Decided {
         ));
     }
     if call.connection.session.borrow().monitor.is_some() {
-        return Ok(Step::Done(Reply::Silence));
+        return Ok(Route::Done(Reply::Silence));
     }
     let (connection, monitor) = (Rc::clone(call.connection), Rc::new(Monitor::default()));
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         // The first poll makes all nodes record before the client gets its reply.
         monitor.poll(&connection).await;
         tokio::task::spawn_local(keep_polling(Rc::downgrade(&connection), Rc::downgrade(&monitor)));

@@ -9,7 +9,7 @@ use moim_router::answer::{mismatch, single};
 use moim_router::failure;
 
 use super::super::encode::Reply;
-use super::{Call, Decided, Step};
+use super::{Call, Decided, Route};
 
 /// `OBJECT ENCODING`, by the thresholds that `CONFIG SET` has given this node. Scripts and transactions run on other
 /// nodes, so they use the default thresholds.
@@ -17,7 +17,7 @@ pub(super) fn encoding(call: &Call<'_>) -> Decided {
     let request = call.connection.routing.request(call.get(2), Action::Peek);
     let (namespace, server) = (request.namespace, Rc::clone(call.server()));
     let thresholds = server.configuration.borrow().thresholds();
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         let failed = |why| failure::reply(&why, namespace, &server.store);
         let mut outcome = server.store.request(request.clone()).await;
         if matches!(&outcome, Outcome::Found(found) if found.lacks_elements()) {
@@ -46,7 +46,7 @@ pub(super) fn idletime(call: &Call<'_>) -> Decided {
     let requests = [Action::Peek, Action::Idle]
         .map(|action| call.connection.routing.request(call.get(2), action));
     let (namespace, server) = (requests[0].namespace, Rc::clone(call.server()));
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         match &server.store.all(requests.into()).await[..] {
             [Outcome::Found(found), Outcome::Idle { seconds: unread_s }] => {
                 let written_ms =

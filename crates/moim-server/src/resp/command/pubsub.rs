@@ -12,7 +12,7 @@ use moim_node::pubsub::{
 
 use super::super::connection::Connection;
 use super::super::encode::{Protocol, Reply};
-use super::{Call, Command, Decided, Flag, Step, reply_too_large};
+use super::{Call, Command, Decided, Flag, Route, reply_too_large};
 
 /// The bytes of a confirmation apart from its name, at most.
 const CONFIRMATION_BYTES: usize = 48;
@@ -61,11 +61,11 @@ pub(super) fn subscribe(call: &Call<'_>) -> Decided {
     names.clone().try_for_each(check_name)?;
     let confirmations = Confirmations::for_arguments(call)?;
     if !call.server().store.subscriptions(Subscriptions::is_muted) {
-        return add_subscriptions(call.connection, names, confirmations).map(Step::Done);
+        return add_subscriptions(call.connection, names, confirmations).map(Route::Done);
     }
     let command = moim_commands::OwnedArguments::of(&call.arguments.skip(0).collect::<Vec<_>>());
     let connection = Rc::clone(call.connection);
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         let listening = connection.server.listen().await;
         if let Some(denial) = connection.recheck_blocked(command.borrow()) {
             return denial;
@@ -125,7 +125,7 @@ pub(super) fn unsubscribe(call: &Call<'_>) -> Decided {
             confirmations.add(Reply::copy(name), subscriptions, id);
         }
     });
-    Ok(Step::Done(confirmations.into_reply()))
+    Ok(Route::Done(confirmations.into_reply()))
 }
 
 /// The reply to a command that changes subscriptions: one confirmation for each name.
@@ -211,9 +211,9 @@ fn survey(
     call: &Call<'_>,
     survey: Survey,
     answer: impl FnOnce(Vec<(Bytes, u64)>) -> Reply + 'static,
-) -> Step {
+) -> Route {
     let (server, is_local) = (Rc::clone(call.server()), call.on_cluster_port());
-    Step::Task(Box::pin(async move {
+    Route::Task(Box::pin(async move {
         match server.survey(survey, is_local).await {
             Ok(result) => result.map_or_else(survey_too_large, answer),
             Err(error) => error,

@@ -17,7 +17,7 @@ use moim_router::keyspace::{PAGE_KEYS_MIN, Walk};
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
 use super::super::settings::Port;
-use super::{Call, Decided, Step};
+use super::{Call, Decided, Route};
 
 /// The number of random partitions that are listed before the nodes are asked which partitions have keys.
 const GUESSES: usize = 2;
@@ -70,7 +70,7 @@ fn pick<T: Clone>(items: &[T], drawn: u64) -> Option<T> {
 pub(super) fn randomkey(call: &Call<'_>) -> Decided {
     let (walk, port) = (Walk::narrow(&call.connection.routed())?, call.connection.port);
     let server = Rc::clone(call.server());
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         find(&server, walk, port).await.map_or_else(|error| error, Reply::value)
     })))
 }

@@ -58,9 +58,9 @@ pub(crate) async fn add_reply(
     // A later command of the pipeline may have selected another namespace.
     let selected =
         std::mem::replace(&mut connection.routing.session.borrow_mut().namespace, namespace);
-    let step = call.run();
+    let route = call.run();
     connection.routing.session.borrow_mut().namespace = selected;
-    let reply = moim_router::finish(&connection.routed(), step).await;
+    let reply = moim_router::finish(&connection.routed(), route).await;
     answers.replies.push((question, EncodedReply::of(&reply, Protocol::Resp3)));
     let bytes =
         answers.replies.iter().map(|(command, reply)| command.weight() + reply.as_bytes().len());

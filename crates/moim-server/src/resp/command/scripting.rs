@@ -9,7 +9,7 @@ use moim_script::{Environment, Limits, ScriptRunner};
 
 use super::super::redis_server::RedisServer;
 use super::everywhere::Broadcast;
-use super::{Call, Decided, Flag, Step, refused, script_needs, table};
+use super::{Call, Decided, Flag, Route, refused, script_needs, table};
 
 /// Whether a script's user may run a command, if there is such a command.
 fn permits(keys: &Keys, arguments: Arguments<'_>) -> Option<bool> {
@@ -64,7 +64,7 @@ fn call_from_script(keys: &mut Keys, arguments: Arguments<'_>, read_only: bool) 
 
 pub(super) fn load(call: &Call<'_>) -> Decided {
     let (text, server) = (call.get(2).to_vec(), Rc::clone(call.server()));
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         script::save(&server.router, &text).await.map_or_else(|error| error, Reply::text)
     })))
 }
@@ -72,7 +72,7 @@ pub(super) fn load(call: &Call<'_>) -> Decided {
 pub(super) fn exists(call: &Call<'_>) -> Decided {
     let names: Vec<Vec<u8>> = call.arguments.skip(2).map(<[u8]>::to_vec).collect();
     let server = Rc::clone(call.server());
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         let mut known = Vec::with_capacity(names.len());
         for sha in names {
             known.push(Reply::Integer(script::find(&server.router, &sha).await.is_some().into()));
@@ -83,7 +83,7 @@ pub(super) fn exists(call: &Call<'_>) -> Decided {
 
 pub(super) fn show(call: &Call<'_>) -> Decided {
     let (sha, server) = (call.arguments.bytes(2), Rc::clone(call.server()));
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         script::find(&server.router, &sha).await.map_or_else(no_script, Reply::Bulk)
     })))
 }
@@ -113,7 +113,7 @@ pub(super) fn flush(call: &Call<'_>) -> Decided {
     let broadcast = Broadcast::of(call);
     let mut walk = script::walk(&call.server().router)?;
     let server = Rc::clone(call.server());
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         walk.pass_over_empty().await;
         let deleted = super::flush::delete_all(&server, &walk).await;
         // This comes last, because another client may fetch a stored script until it is deleted.

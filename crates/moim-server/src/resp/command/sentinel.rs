@@ -16,7 +16,7 @@ use moim_router::failure;
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
 use super::super::topology::host_and_port;
-use super::{Call, Decided, Step};
+use super::{Call, Decided, Route};
 
 /// The channel on which a Sentinel announces a new master.
 const SWITCH_CHANNEL: &str = "+switch-master";
@@ -111,19 +111,19 @@ pub(super) fn master_address(call: &Call<'_>) -> Decided {
     master_name(call)?;
     let candidates = Candidates::of(call.server());
     let address = candidates.master_for(call.connection.peer.ip()).map(host_and_port);
-    Ok(Step::Done(address.map_or(Reply::NullArray, |(host, port)| {
+    Ok(Route::Done(address.map_or(Reply::NullArray, |(host, port)| {
         Reply::Array(vec![Reply::text(host), Reply::text(port.to_string())])
     })))
 }
 
 pub(super) fn master(call: &Call<'_>) -> Decided {
     let description = describe_master(call, &master_name(call)?);
-    description.map(Step::Done).ok_or_else(|| failure::not_ready(&call.server().store))
+    description.map(Route::Done).ok_or_else(|| failure::not_ready(&call.server().store))
 }
 
 pub(super) fn masters(call: &Call<'_>) -> Decided {
     let names = call.server().settings.sentinel_names.iter();
-    Ok(Step::Done(Reply::Array(names.filter_map(|name| describe_master(call, name)).collect())))
+    Ok(Route::Done(Reply::Array(names.filter_map(|name| describe_master(call, name)).collect())))
 }
 
 fn describe_master(call: &Call<'_>, name: &str) -> Option<Reply> {
@@ -150,7 +150,9 @@ pub(super) fn sentinels(call: &Call<'_>) -> Decided {
         let flags = if is_up { "sentinel" } else { "s_down,sentinel,disconnected" };
         describe(&id_of(&address), &address, &[("flags", flags)])
     };
-    Ok(Step::Done(Reply::Array(other_sentinels(call.server()).into_iter().map(sentinel).collect())))
+    Ok(Route::Done(Reply::Array(
+        other_sentinels(call.server()).into_iter().map(sentinel).collect(),
+    )))
 }
 
 /// Describes a server. A Sentinel sends every value as a string.
@@ -168,7 +170,7 @@ fn id_of(address: &str) -> String {
 }
 
 pub(super) fn myid(call: &Call<'_>) -> Decided {
-    Ok(Step::Done(Reply::text(id_of(&call.server().store.own().redis_address))))
+    Ok(Route::Done(Reply::text(id_of(&call.server().store.own().redis_address))))
 }
 
 pub(super) fn ckquorum(call: &Call<'_>) -> Decided {
@@ -176,7 +178,7 @@ pub(super) fn ckquorum(call: &Call<'_>) -> Decided {
     if is_guess || addresses.is_empty() {
         return Err(Reply::error("NOQUORUM this node reaches too few servers; see `moim status`"));
     }
-    Ok(Step::Done(Reply::Simple(format!("OK {} usable Sentinels", addresses.len()).into())))
+    Ok(Route::Done(Reply::Simple(format!("OK {} usable Sentinels", addresses.len()).into())))
 }
 
 impl RedisServer {

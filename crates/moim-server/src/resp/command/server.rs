@@ -2,29 +2,29 @@
 
 use super::super::encode::Reply;
 use super::super::stats::{CommandStats, LATENCY_BOUNDS_MICROS};
-use super::{Call, Decided, Step, introspect, syntax_error, table};
+use super::{Call, Decided, Route, introspect, syntax_error, table};
 
 pub(super) fn ok(_call: &Call<'_>) -> Decided {
-    Ok(Step::Done(Reply::OK))
+    Ok(Route::Done(Reply::OK))
 }
 
 pub(super) fn none(_call: &Call<'_>) -> Decided {
-    Ok(Step::Done(Reply::Integer(0)))
+    Ok(Route::Done(Reply::Integer(0)))
 }
 
 pub(super) fn nothing(_call: &Call<'_>) -> Decided {
-    Ok(Step::Done(Reply::Array(Vec::new())))
+    Ok(Route::Done(Reply::Array(Vec::new())))
 }
 
 pub(super) fn time(_call: &Call<'_>) -> Decided {
     let micros = crate::clock::wall_micros();
     let parts = [(micros / 1_000_000).to_string(), (micros % 1_000_000).to_string()];
-    Ok(Step::Done(Reply::Array(parts.into_iter().map(Reply::text).collect())))
+    Ok(Route::Done(Reply::Array(parts.into_iter().map(Reply::text).collect())))
 }
 
 pub(super) fn role(_call: &Call<'_>) -> Decided {
     let parts = [Reply::word("master"), Reply::Integer(0), Reply::Array(Vec::new())];
-    Ok(Step::Done(Reply::Array(parts.into())))
+    Ok(Route::Done(Reply::Array(parts.into())))
 }
 
 pub(super) fn lolwut(_call: &Call<'_>) -> Decided {
@@ -33,11 +33,11 @@ pub(super) fn lolwut(_call: &Call<'_>) -> Decided {
         env!("CARGO_PKG_VERSION"),
         super::conversation::REDIS_VERSION
     );
-    Ok(Step::Done(Reply::Verbatim(text)))
+    Ok(Route::Done(Reply::Verbatim(text)))
 }
 
 pub(super) fn save(_call: &Call<'_>) -> Decided {
-    Ok(Step::Done(Reply::OK))
+    Ok(Route::Done(Reply::OK))
 }
 
 pub(super) fn bgsave(call: &Call<'_>) -> Decided {
@@ -51,12 +51,12 @@ pub(super) fn bgsave(call: &Call<'_>) -> Decided {
 }
 
 pub(super) fn lastsave(call: &Call<'_>) -> Decided {
-    Ok(Step::Done(Reply::count(call.server().store.last_backup_s())))
+    Ok(Route::Done(Reply::count(call.server().store.last_backup_s())))
 }
 
 pub(super) fn doctor(_call: &Call<'_>) -> Decided {
     let text = "Latency is measured for every command: see LATENCY HISTOGRAM and /metrics.\n";
-    Ok(Step::Done(Reply::Verbatim(text.to_owned())))
+    Ok(Route::Done(Reply::Verbatim(text.to_owned())))
 }
 
 /// `LATENCY HISTOGRAM [command …]`: of each, how many calls took at most so many microseconds.
@@ -71,7 +71,7 @@ pub(super) fn histogram(call: &Call<'_>) -> Decided {
     };
     let counted = call.server().counted();
     let called = counted.commands.iter().filter(|stats| stats.calls > 0).filter(asked);
-    Ok(Step::Done(Reply::Map(
+    Ok(Route::Done(Reply::Map(
         called.map(|stats| (Reply::word(stats.name), distribution(stats))).collect(),
     )))
 }

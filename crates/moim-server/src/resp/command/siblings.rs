@@ -8,14 +8,14 @@ use moim_core::object::Version;
 use moim_node::api::Found;
 use moim_node::{Outcome, Request};
 use moim_router::answer::{CustomShape, Shape, mismatch};
-use moim_router::{Job, LocalNode, Step, failure};
+use moim_router::{Job, LocalNode, Route, failure};
 
 use crate::context_text;
 
 /// Sends a request whose reply has the key's context. The reply to a read also has the siblings.
-pub(super) fn with_context(request: Request) -> Step {
+pub(super) fn with_context(request: Request) -> Route {
     let shape = ContextShape { key: request.key.clone() };
-    Step::One(Job::plain(request, Shape::Custom(Box::new(shape))))
+    Route::One(Job::plain(request, Shape::Custom(Box::new(shape))))
 }
 
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use moim_node::membership::FeatureLevel;
 use moim_router::failure;
 
-use super::{Call, Decided, Step, syntax_error};
+use super::{Call, Decided, Route, syntax_error};
 use crate::resp::connection::Connection;
 use crate::resp::encode::Reply;
 use crate::resp::tracking::{Mode, Options};
@@ -128,7 +128,7 @@ pub(super) fn tracking(call: &Call<'_>) -> Decided {
     let (given, connection) = (Given::parse(call)?, Rc::clone(call.connection));
     if call.is(2, "OFF") {
         connection.stop_tracking();
-        return Ok(Step::Done(Reply::OK));
+        return Ok(Route::Done(Reply::OK));
     }
     if !call.is(2, "ON") {
         return Err(syntax_error());
@@ -142,7 +142,7 @@ pub(super) fn tracking(call: &Call<'_>) -> Decided {
              node runs this version",
         ));
     }
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         connection.start_tracking(options).await.err().unwrap_or(Reply::OK)
     })))
 }
@@ -163,7 +163,7 @@ pub(super) fn caching(call: &Call<'_>) -> Decided {
         )));
     }
     tracker.has_caching_flag = true;
-    Ok(Step::Done(Reply::OK))
+    Ok(Route::Done(Reply::OK))
 }
 
 pub(super) fn trackinginfo(call: &Call<'_>) -> Decided {
@@ -183,7 +183,7 @@ pub(super) fn trackinginfo(call: &Call<'_>) -> Decided {
         flags = all.into_iter().filter(|it| it.1).map(|it| Reply::word(it.0)).collect();
         prefixes = tracker.options.prefixes.iter().cloned().map(Reply::Bulk).collect();
     }
-    Ok(Step::Done(Reply::map([
+    Ok(Route::Done(Reply::map([
         ("flags", Reply::Set(flags)),
         ("redirect", Reply::Integer(redirection(call.connection))),
         ("prefixes", Reply::Array(prefixes)),
@@ -191,7 +191,7 @@ pub(super) fn trackinginfo(call: &Call<'_>) -> Decided {
 }
 
 pub(super) fn getredir(call: &Call<'_>) -> Decided {
-    Ok(Step::Done(Reply::Integer(redirection(call.connection))))
+    Ok(Route::Done(Reply::Integer(redirection(call.connection))))
 }
 
 /// The id to which a connection redirects. It is 0 without redirection, and -1 without tracking.

@@ -19,7 +19,7 @@ use super::super::connection::Connection;
 use super::super::encode::Reply;
 use super::super::number;
 use super::super::store::Store;
-use super::{Call, Command, Decided, Flag, Step};
+use super::{Call, Command, Decided, Flag, Route};
 
 /// The most bytes of keys that a connection remembers.
 const WRITTEN_BYTES_MAX: usize = 4 << 10;
@@ -121,12 +121,12 @@ fn count_replicas(call: &Call<'_>, at: usize, reply: fn(usize) -> Reply) -> Deci
     let (certain, all) = certain_and_all_copies(call);
     let wanted = all.min(replicas.saturating_add(1));
     if wanted <= certain || call.connection.routing.is_executing_transaction() {
-        return Ok(Step::Done(reply(certain - 1)));
+        return Ok(Route::Done(reply(certain - 1)));
     }
     let longest_ms = u64::from(call.server().settings.long_timeout_ms);
     let timeout_ms = if timeout_ms == 0 { longest_ms } else { timeout_ms.min(longest_ms) };
     let connection = Rc::clone(call.connection);
-    Ok(Step::Task(Box::pin(async move {
+    Ok(Route::Task(Box::pin(async move {
         let counting = count_copies(&connection, certain, wanted);
         let copies = tokio::time::timeout(Duration::from_millis(timeout_ms), counting).await;
         reply(copies.unwrap_or(0).max(certain) - 1)

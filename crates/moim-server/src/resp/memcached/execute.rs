@@ -30,7 +30,7 @@ use super::reply::{ItemShape, Style, TOO_LARGE};
 use super::request::{Data, ItemRequest, Request, StatsGroup, Verb};
 use super::{MEMCACHED_VERSION, login, stats, text};
 use crate::buffer_pool;
-use crate::resp::command::{self, Decided, Step};
+use crate::resp::command::{self, Decided, Route};
 use crate::resp::connection::{Closing, Connection};
 use crate::resp::encode::Reply;
 use crate::resp::flow::CommandNumber;
@@ -42,7 +42,7 @@ pub(crate) fn execute(
     verb: Verb,
     line: Arguments<'_>,
     data: Data<'_>,
-) -> Step {
+) -> Route {
     if !connection.session.borrow().admitted {
         return login::log_in(connection, verb, line, data);
     }
@@ -50,11 +50,11 @@ pub(crate) fn execute(
         connection.flow.borrow_mut().mute(number);
     }
     let request = verb.parse(line).map_err(Reply::error);
-    request.and_then(|request| decide(connection, request, data)).unwrap_or_else(Step::Done)
+    request.and_then(|request| decide(connection, request, data)).unwrap_or_else(Route::Done)
 }
 
 pub(super) fn decide(connection: &Rc<Connection>, request: Request<'_>, data: Data<'_>) -> Decided {
-    let line = |text: String| Ok(Step::Done(Reply::Simple(text.into())));
+    let line = |text: String| Ok(Route::Done(Reply::Simple(text.into())));
     match request {
         Request::Item(request) => item(connection, request, data),
         Request::Retrieve(operation, keys) => retrieve(connection, operation, keys),
@@ -68,13 +68,13 @@ pub(super) fn decide(connection: &Rc<Connection>, request: Request<'_>, data: Da
         }
         Request::Stats(group) => {
             command::check_for_memcached(connection, &[b"info"])?;
-            Ok(Step::Done(stats::reply(&connection.server, group)))
+            Ok(Route::Done(stats::reply(&connection.server, group)))
         }
         Request::Version => line(format!("VERSION {MEMCACHED_VERSION}")),
         Request::Constant(text) => line(text.to_owned()),
         Request::Quit => {
             connection.close(Closing::AfterReplies);
-            Ok(Step::Done(Reply::Silence))
+            Ok(Route::Done(Reply::Silence))
         }
     }
 }
@@ -87,7 +87,7 @@ fn select_namespace(connection: &Connection) -> Result<u64, Reply> {
         all.by_name(name).map(|policy| (policy.id(), policy.conflict, policy.pair_bytes_max()))
     };
     let error = match store.namespaces(look_up) {
-        _ if store.feature_level() < FeatureLevel::STEPS => {
+        _ if store.feature_level() < FeatureLevel::LEVEL_2 => {
             "the Memcached port needs a higher feature level of the cluster; run `moim upgrade finish` once every node \
              runs this version"
                 .to_owned()
@@ -138,13 +138,13 @@ pub(super) fn item(
     }
     match data {
         Data::Block(data) if (key.len() + data.len()) as u64 <= pair_bytes_max => {
-            Ok(Step::One(job(connection, (&key, data), operation, style)))
+            Ok(Route::One(job(connection, (&key, data), operation, style)))
         }
         Data::Unterminated => Err(Reply::error("CLIENT_ERROR bad data chunk")),
         // As in memcached, the old value must not outlive a failed attempt to overwrite it. Django relies on that.
         Data::Block(_) | Data::Skipped if operation.access() == Access::Overwrite => {
             let delete = Operation::new(Kind::Delete);
-            Ok(Step::One(job(connection, (&key, b""), delete, Style::TooLarge)))
+            Ok(Route::One(job(connection, (&key, b""), delete, Style::TooLarge)))
         }
         Data::Block(_) | Data::Skipped => Err(Reply::error(TOO_LARGE)),
     }
@@ -159,8 +159,8 @@ fn retrieve(connection: &Rc<Connection>, operation: Operation, keys: Arguments<'
         job(connection, (key, b""), operation, style)
     };
     Ok(match keys.len() {
-        0 => Step::Done(Reply::Simple("END".into())),
-        1 => Step::One(job_at(connection, keys, 0)),
+        0 => Route::Done(Reply::Simple("END".into())),
+        1 => Route::One(job_at(connection, keys, 0)),
         count => {
             let shared = Rc::clone(connection);
             let make = move |keys: Arguments<'_>, at| job_at(&shared, keys, at);

@@ -12,7 +12,7 @@ use moim_router::failure;
 
 use super::request::{Data, Verb};
 use crate::identity::{LoginError, User};
-use crate::resp::command::Step;
+use crate::resp::command::Route;
 use crate::resp::connection::Connection;
 use crate::resp::encode::Reply;
 use crate::resp::redis_server::RedisServer;
@@ -37,8 +37,8 @@ pub(super) fn log_in(
     verb: Verb,
     line: Arguments<'_>,
     data: Data<'_>,
-) -> Step {
-    let reject = |text: &'static str| Step::Done(Reply::error(text));
+) -> Route {
+    let reject = |text: &'static str| Route::Done(Reply::error(text));
     if verb != Verb::Set || verb.data_bytes(line).is_none() {
         return reject("CLIENT_ERROR unauthenticated");
     }
@@ -60,8 +60,8 @@ pub(super) fn attempt(
     password: &[u8],
     success: Reply,
     failure: Reply,
-) -> Step {
-    let Err(error) = connection.log_in(name, password) else { return Step::Done(success) };
+) -> Route {
+    let Err(error) = connection.log_in(name, password) else { return Route::Done(success) };
     let server = &connection.server;
     let reply = match (error, server.store.admission()) {
         (LoginError::NoRecord, Err(why)) => failure::reply(&why, NamespaceId(0), &server.store),
@@ -69,7 +69,7 @@ pub(super) fn attempt(
     };
     // The delay makes guessing slow, and does not hold up other clients.
     let delay = Duration::from_millis(server.settings.login_delay_ms);
-    Step::Task(Box::pin(async move {
+    Route::Task(Box::pin(async move {
         tokio::time::sleep(delay).await;
         reply
     }))

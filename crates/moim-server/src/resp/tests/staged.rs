@@ -269,7 +269,7 @@ impl Host for StagedNode {
         if self.has_first_release.get() {
             FeatureLevel::BASE
         } else if self.has_level_2.get() {
-            FeatureLevel::STEPS
+            FeatureLevel::LEVEL_2
         } else {
             self.handle.feature_level()
         }

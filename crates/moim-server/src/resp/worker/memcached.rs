@@ -31,8 +31,8 @@ impl Worker {
         let number = self.open_command(demand.index, verb.name());
         let input = &self.input[self.begin..];
         let (line, data) = (self.parser.arguments(input), self.parser.memcached_data(input));
-        let step = memcached::execute(&self.connection, number, verb, line, data);
-        self.finish_command(number, load, step)
+        let route = memcached::execute(&self.connection, number, verb, line, data);
+        self.finish_command(number, load, route)
     }
 
     fn execute_binary(&mut self) -> bool {
@@ -42,8 +42,8 @@ impl Worker {
         let number = self.open_command(demand.index, frame.verb().name());
         self.connection.flow.borrow_mut().set_frame(number, frame);
         let (header, head, data) = self.parser.binary_request(&self.input[self.begin..]);
-        let step = binary::execute(&self.connection, header, head, data);
-        self.finish_command(number, load, step)
+        let route = binary::execute(&self.connection, header, head, data);
+        self.finish_command(number, load, route)
     }
 
     /// Returns the syntax for a reply that is about to be sent. Ends the connection if no other reply may follow it.

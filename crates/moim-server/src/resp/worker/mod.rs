@@ -36,7 +36,7 @@ use tokio::time::Sleep;
 
 use crate::net::Stream;
 use crate::out::Out;
-use crate::resp::command::{self, Step};
+use crate::resp::command::{self, Route};
 use crate::resp::connection::{Closing, Connection};
 use crate::resp::encode::{Reply, Syntax};
 use crate::resp::flow::{CommandNumber, Load};
@@ -88,7 +88,7 @@ struct Worker {
     /// Whether a Memcached client speaks the binary protocol. Its first byte decides that.
     is_binary: Option<bool>,
     /// A command whose requests must wait for earlier ones; the parser stands still meanwhile.
-    stalled: Option<(CommandNumber, Step)>,
+    stalled: Option<(CommandNumber, Route)>,
     running: Option<(CommandNumber, Task)>,
     window: Window,
     pacing: Pacing,
@@ -283,10 +283,10 @@ impl Worker {
         true
     }
 
-    /// Tries the step that waits. Says whether there is none (any more).
+    /// Tries the route that waits. Says whether there is none (any more).
     fn retry(&mut self) -> bool {
         match self.stalled.take() {
-            Some((number, step)) => self.start(number, step),
+            Some((number, route)) => self.start(number, route),
             None => true,
         }
     }
@@ -321,8 +321,8 @@ impl Worker {
         let large_requests = &self.connection.server.logs.large_requests;
         large_requests.note(&self.connection, found.index, self.parser.command_bytes());
         let arguments = self.parser.arguments(&self.input[self.begin..]);
-        let step = command::execute(&self.connection, number, found, arguments);
-        self.finish_command(number, load, step)
+        let route = command::execute(&self.connection, number, found, arguments);
+        self.finish_command(number, load, route)
     }
 
     /// Reserves the place for the reply of the command at which the parser stands.
@@ -333,12 +333,12 @@ impl Worker {
         self.connection.flow.borrow_mut().open(index, self.now)
     }
 
-    /// Moves the parser past its command, and starts that command's step. Returns whether to go on.
-    fn finish_command(&mut self, number: CommandNumber, load: Load, step: Step) -> bool {
-        let step = self.count_in(number, load, step);
+    /// Moves the parser past its command, and starts that command's route. Returns whether to go on.
+    fn finish_command(&mut self, number: CommandNumber, load: Load, route: Route) -> bool {
+        let route = self.count_in(number, load, route);
         self.begin += self.parser.finish();
         self.end_large_command();
-        self.start(number, step)
+        self.start(number, route)
     }
 
     /// Whether a command has arrived whole: the parser stands at it. Empty ones are passed over.
@@ -406,18 +406,18 @@ impl Worker {
         }
     }
 
-    /// Begins a step, or keeps it until it may begin. Says whether to go on.
-    fn start(&mut self, number: CommandNumber, step: Step) -> bool {
+    /// Begins a route, or keeps it until it may begin. Says whether to go on.
+    fn start(&mut self, number: CommandNumber, route: Route) -> bool {
         let connection = &self.connection;
         let is_next_a_deletion = || match connection.port {
             Port::Plain | Port::Cluster => begins_with_deletion(&self.input[self.begin..]),
             Port::Memcached => memcached::begins_with_deletion(&self.input[self.begin..]),
         };
-        match self.routed.start(number, step, is_next_a_deletion) {
+        match self.routed.start(number, route, is_next_a_deletion) {
             Started::Yes => {}
             Started::Task(task) => self.running = Some((number, task)),
-            Started::NotYet(step) => {
-                self.stalled = Some((number, step));
+            Started::NotYet(route) => {
+                self.stalled = Some((number, route));
                 return false;
             }
         }
@@ -430,9 +430,9 @@ impl Worker {
         let Some(spoiled) = self.parser.spoiled() else { return true };
         let reply = Reply::error(spoiled.to_string());
         let number = connection.flow.borrow_mut().open(command::UNKNOWN, self.now);
-        let step = command::refuse_unseen(connection, number, reply);
+        let route = command::refuse_unseen(connection, number, reply);
         self.begin += self.parser.finish();
-        self.start(number, step)
+        self.start(number, route)
     }
 
     /// Tells a client that it does not speak the protocol, and ends the conversation.

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use moim_router::{BATCH_BYTES, DISK_PAUSE_PERCENT, many};
 
 use super::Worker;
-use crate::resp::command::{Flag, Found, Step};
+use crate::resp::command::{Flag, Found, Route};
 use crate::resp::flow::{CommandNumber, Load};
 use crate::resp::redis_server::SHARE_BYTES;
 use crate::resp::store::{DISK_BUSY_PERCENT, DISK_FULL_PERCENT};
@@ -142,24 +142,29 @@ impl Worker {
 
     /// Counts a command that was admitted as in progress. A large command of many keys is turned into a task, which submits
     /// its requests in batches.
-    pub(super) fn count_in(&mut self, number: CommandNumber, mut load: Load, step: Step) -> Step {
-        let step = match step {
-            Step::Done(_) => return step,
-            Step::Many(jobs, together) if self.parser.command_bytes() > BATCH_BYTES => {
-                Step::Task(many::in_windows(&self.routed, jobs.into_iter(), together))
+    pub(super) fn count_in(
+        &mut self,
+        number: CommandNumber,
+        mut load: Load,
+        route: Route,
+    ) -> Route {
+        let route = match route {
+            Route::Done(_) => return route,
+            Route::Many(jobs, together) if self.parser.command_bytes() > BATCH_BYTES => {
+                Route::Task(many::in_windows(&self.routed, jobs.into_iter(), together))
             }
-            step => step,
+            route => route,
         };
         // `EXEC` is a few bytes long, but it carries all queued commands.
-        if let Step::One(job) = &step {
+        if let Route::One(job) = &route {
             load.cost += job.transaction_bytes();
         }
-        if matches!(step, Step::Task(_)) && load.keys > 1 {
+        if matches!(route, Route::Task(_)) && load.keys > 1 {
             load.cost /= TASK_DIVISOR;
         }
         self.connection.count_in(number, load, self.now);
         self.window.note_in_progress(self.connection.flow.borrow().unanswered());
-        step
+        route
     }
 
     /// Whether to wait for the disk, for memory or for peers. After the long timeout, commands go on to succeed or fail.

@@ -73,7 +73,7 @@ impl World {
         // Full disks stay full, and a clock that was an hour ahead has expired the values of the next hour.
         if self.plan.profile == Profile::FullDisks
             || self.hour_off.is_some()
-            || self.nodes().any(|it| it.feature_level() < FeatureLevel::STEPS)
+            || self.nodes().any(|it| it.feature_level() < FeatureLevel::LEVEL_2)
         {
             return Ok(());
         }

@@ -274,7 +274,7 @@ impl Disaster<'_> {
                 self.world.start(node);
             }
             let own = self.world.servers[node].node.as_ref().and_then(Node::record).cloned();
-            let Some(own) = own.filter(|_| forced.level >= FeatureLevel::STEPS) else { continue };
+            let Some(own) = own.filter(|_| forced.level >= FeatureLevel::LEVEL_2) else { continue };
             for key in self.keys.clone() {
                 let was_owner = |record| self.owners(record, &key).contains(&node);
                 if self.is_lost(forced, &key) && was_owner(forced) && was_owner(&own) {

@@ -14,7 +14,7 @@ impl World {
     pub(in crate::world) fn hello_of(&self, node: usize) -> Option<Hello> {
         let hello = self.servers[node].node.as_ref()?.hello();
         let protocol =
-            if self.is_old(node) { FeatureLevel::STEPS.protocol() - 1 } else { hello.protocol };
+            if self.is_old(node) { FeatureLevel::LEVEL_2.protocol() - 1 } else { hello.protocol };
         Some(Hello { protocol, ..hello })
     }
 

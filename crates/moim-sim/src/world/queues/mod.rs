@@ -75,7 +75,7 @@ struct Act<'world> {
 impl World {
     /// Plays the act on a cluster that is at rest, if its feature level has collections.
     pub(crate) fn play_queues(&mut self, mut random: Random) -> Verdict {
-        if self.nodes().any(|node| node.feature_level() < FeatureLevel::STEPS) {
+        if self.nodes().any(|node| node.feature_level() < FeatureLevel::LEVEL_2) {
             return Ok(());
         }
         self.plan.nemesis.faults = FAULTS.into_iter().filter(|_| random.chance(600)).collect();

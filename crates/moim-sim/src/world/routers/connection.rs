@@ -9,7 +9,7 @@ use std::task::{Poll, Waker};
 use moim_commands::{Arguments, EncodedReply, Flag, OwnedArguments, Protocol, Reply, wrong_arity};
 use moim_core::quorum::Level;
 use moim_router::{
-    Call, Client, CommandNumber, Decided, Routing, Started, Step, failure, route, transaction,
+    Call, Client, CommandNumber, Decided, Route, Routing, Started, failure, route, transaction,
 };
 
 /// The next thing that a client reads from its connection.
@@ -105,14 +105,15 @@ impl RedisConnection {
             self.until(|| !self.commands.borrow().is_empty() || self.is_closing()).await;
             let Some(command) = self.commands.borrow_mut().pop_front() else { break };
             let decided = self.decide(&routed, number, command.borrow()).await;
-            let (mut step, mut task) = (Some(decided.unwrap_or_else(Step::Done)), None);
+            let (mut route, mut task) = (Some(decided.unwrap_or_else(Route::Done)), None);
             self.until(|| {
-                match step.take().map(|step| routed.start(number, step, || self.deletes_next())) {
-                    Some(Started::NotYet(waiting)) => step = Some(waiting),
+                match route.take().map(|route| routed.start(number, route, || self.deletes_next()))
+                {
+                    Some(Started::NotYet(waiting)) => route = Some(waiting),
                     Some(Started::Task(started)) => task = Some(started),
                     Some(Started::Yes) | None => {}
                 }
-                step.is_none()
+                route.is_none()
             })
             .await;
             if let Some(task) = task {
@@ -141,7 +142,7 @@ impl RedisConnection {
         let (command, queues) =
             checked.inspect_err(|_| session.borrow_mut().break_transaction())?;
         if queues {
-            return Ok(Step::Done(transaction::queue(&self.routing, arguments)));
+            return Ok(Route::Done(transaction::queue(&self.routing, arguments)));
         }
         self.until(|| !command.has(Flag::ALONE) || self.answered.get() == number).await;
         if let ("exec", Some(open)) = (command.name, &session.borrow().transaction) {

@@ -8,7 +8,7 @@ use moim_commands::memcached::{Kind, Operation};
 use super::response::{self, ItemResponse, Status};
 use super::{HEADER_BYTES, Header};
 use crate::buffer_pool;
-use crate::resp::command::{self, Decided, Step};
+use crate::resp::command::{self, Decided, Route};
 use crate::resp::connection::{Closing, Connection};
 use crate::resp::encode::Reply;
 use crate::resp::memcached::execute::{decide, item};
@@ -39,10 +39,10 @@ pub(crate) fn execute(
     header: Header,
     head: &[u8],
     data: Data<'_>,
-) -> Step {
+) -> Route {
     let reject = |status: Status| {
         connection.close(Closing::AfterReplies);
-        Step::Done(status.error())
+        Route::Done(status.error())
     };
     let verb = header.frame.verb();
     if !connection.session.borrow().admitted && !matches!(verb, Verb::Sasl | Verb::Version) {
@@ -52,7 +52,7 @@ pub(crate) fn execute(
     if request::key(key).is_err() || !has_valid_lengths(&header) {
         return reject(Status::InvalidArguments);
     }
-    Packet { header, extras, key, data }.run(connection).unwrap_or_else(Step::Done)
+    Packet { header, extras, key, data }.run(connection).unwrap_or_else(Route::Done)
 }
 
 fn has_valid_lengths(header: &Header) -> bool {
@@ -94,11 +94,11 @@ impl Packet<'_> {
             }
             Verb::FlushAll => decide(connection, Request::Flush, self.data),
             Verb::Stats => self.stats(connection),
-            Verb::Version => Ok(Step::Done(frame.success(MEMCACHED_VERSION.as_bytes()))),
-            Verb::MetaNoop => Ok(Step::Done(Reply::OK)),
+            Verb::Version => Ok(Route::Done(frame.success(MEMCACHED_VERSION.as_bytes()))),
+            Verb::MetaNoop => Ok(Route::Done(Reply::OK)),
             Verb::Quit => {
                 connection.close(Closing::AfterReplies);
-                Ok(Step::Done(Reply::OK))
+                Ok(Route::Done(Reply::OK))
             }
             Verb::Sasl => self.sasl(connection),
             _ => Err(Status::UnknownCommand.error()),
@@ -160,7 +160,10 @@ impl Packet<'_> {
             Ok(group @ StatsGroup::Reset) => decide(connection, Request::Stats(group), self.data),
             Ok(group) => {
                 command::check_for_memcached(connection, &[b"info"])?;
-                Ok(Step::Done(response::figures(frame, &stats::figures(&connection.server, group))))
+                Ok(Route::Done(response::figures(
+                    frame,
+                    &stats::figures(&connection.server, group),
+                )))
             }
             Err(_unknown) => Err(Status::NotFound.error()),
         }
@@ -169,7 +172,7 @@ impl Packet<'_> {
     fn sasl(&self, connection: &Connection) -> Decided {
         let frame = self.header.frame;
         let credentials = match (frame.opcode, self.key, self.data) {
-            (SASL_LIST_MECHANISMS, ..) => return Ok(Step::Done(frame.success(PLAIN))),
+            (SASL_LIST_MECHANISMS, ..) => return Ok(Route::Done(frame.success(PLAIN))),
             (SASL_AUTHENTICATE, PLAIN, Data::Block(message)) => plain_credentials(message),
             _ => None,
         };
