@@ -155,7 +155,7 @@ impl Part {
 
 /// A key with its live values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Record {
+pub struct KeyRecord {
     /// The key.
     pub key: Bytes,
     /// The type of its values.
@@ -166,7 +166,7 @@ pub struct Record {
     pub part: Option<Part>,
 }
 
-impl Record {
+impl KeyRecord {
     /// A record with one value and no flags.
     pub fn new(key: Bytes, value_type: ValueType, value: Bytes, expires_ms: u64) -> Self {
         Self {
@@ -287,24 +287,24 @@ mod tests {
 
     use super::*;
 
-    fn decoded(bytes: &[u8]) -> Result<Vec<Record>, DecodeError> {
-        Record::decode_all(Bytes::copy_from_slice(bytes)).collect()
+    fn decoded(bytes: &[u8]) -> Result<Vec<KeyRecord>, DecodeError> {
+        KeyRecord::decode_all(Bytes::copy_from_slice(bytes)).collect()
     }
 
     #[test]
     fn the_encoding_that_backups_contain_does_not_change() {
         let version = Version { value: "v".into(), written_ms: 300, expires_ms: 2, flags: 3 };
         let records = [
-            Record {
+            KeyRecord {
                 key: "k".into(),
                 value_type: ValueType::Hash,
                 versions: vec![version],
                 part: None,
             },
-            Record::deletion("gone".into()),
+            KeyRecord::deletion("gone".into()),
         ];
         let bytes = b"\x04\x01k\x01\xac\x02\x02\x03\x01v\x00\x04gone\x00";
-        assert_eq!(Record::encode_all(&records), bytes);
+        assert_eq!(KeyRecord::encode_all(&records), bytes);
         assert_eq!(decoded(bytes).unwrap(), records);
         assert_eq!(decoded(&bytes[..9]), Err(DecodeError::Truncated("value")));
         assert_eq!(decoded(b"\x06\x00\x00"), Err(DecodeError::Invalid("type")));
@@ -328,8 +328,8 @@ mod tests {
                 Version { value: value.into(), written_ms, expires_ms, flags }
             };
             let versions = versions.into_iter().map(version).collect();
-            let records = [Record { key: key.into(), value_type: ValueType::String, versions, part: None }];
-            prop_assert_eq!(decoded(&Record::encode_all(&records)), Ok(records.to_vec()));
+            let records = [KeyRecord { key: key.into(), value_type: ValueType::String, versions, part: None }];
+            prop_assert_eq!(decoded(&KeyRecord::encode_all(&records)), Ok(records.to_vec()));
         }
 
         #[test]

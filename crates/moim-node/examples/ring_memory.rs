@@ -4,7 +4,7 @@
 
 use moim_core::ring::{Member, PartitionCount, Ring};
 use moim_core::{MachineId, NodeId};
-use moim_node::membership::{MemberInfo, Record};
+use moim_node::membership::{ClusterRecord, MemberInfo};
 use moim_node::namespace::{Namespace, Namespaces};
 use moim_node::{Boot, Node, Now, wire};
 
@@ -50,7 +50,7 @@ fn main() {
         let infos: Vec<_> = (1..=members).map(info).collect();
         let placed = infos.iter().map(|info| info.member.clone()).collect();
         let ring = Ring::found(PartitionCount::DEFAULT, placed, 3).expect("a ring");
-        let record = wire::encode_record(&Record::new(7, ring, infos.clone()));
+        let record = wire::encode_record(&ClusterRecord::new(7, ring, infos.clone()));
         let boot = || {
             let boot = Boot {
                 run: 1,

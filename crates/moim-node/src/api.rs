@@ -17,7 +17,7 @@ use moim_storage::{Batch, Family};
 
 use crate::consistent::{Changes, Operation, Token, Watch};
 use crate::heat::{HeatReport, Usage};
-use crate::membership::{Change, Hello, Record, Settings};
+use crate::membership::{Change, ClusterRecord, Hello, Settings};
 use crate::message::Message;
 use crate::objects::{Objects, Query};
 use crate::program::Program;
@@ -703,12 +703,12 @@ pub enum Effect {
     Disconnect(NodeId, String),
     /// Connect to the members of this record, which describes the cluster that this node is
     /// joining.
-    Introduced(Box<Record>),
+    Introduced(Box<ClusterRecord>),
     /// This joining node has adopted the settings of its cluster. Store them durably before the
     /// next commit, and start the node with them in future.
     Learned(Box<Settings>),
     /// This cluster record has been adopted and is durable. It lists the peers and their addresses.
-    Adopted(Box<Record>),
+    Adopted(Box<ClusterRecord>),
     /// Log this warning for the operator.
     Warning(String),
     /// The node can no longer serve, because its disk failed or another process has its identity.

@@ -8,7 +8,7 @@ use moim_core::ring::PartitionCount;
 
 use crate::api::BatchId;
 use crate::keyspace::StoredTrees;
-use crate::membership::{MemberInfo, Record};
+use crate::membership::{ClusterRecord, MemberInfo};
 use crate::namespace::Namespaces;
 use crate::options::Options;
 use crate::wire::{self, StoredVotes};
@@ -93,7 +93,7 @@ impl Boot {
     }
 
     /// The stored cluster record, if there is one.
-    pub(crate) fn record(&self) -> Result<Option<Record>, BootError> {
+    pub(crate) fn record(&self) -> Result<Option<ClusterRecord>, BootError> {
         let Some(bytes) = self.stored_record.clone() else { return Ok(None) };
         let record = wire::decode_record(bytes).map_err(|error| {
             BootError(format!("the stored cluster record cannot be read: {error}"))
@@ -109,7 +109,7 @@ impl Boot {
     }
 
     /// Returns the last record in which this node was a member, if it kept one when it was removed.
-    pub(crate) fn former_record(&self) -> Result<Option<Record>, BootError> {
+    pub(crate) fn former_record(&self) -> Result<Option<ClusterRecord>, BootError> {
         let record = self.stored_former_record.clone().map(wire::decode_record).transpose();
         record.map_err(|error| {
             BootError(format!("the former cluster record cannot be read: {error}"))

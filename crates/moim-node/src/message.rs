@@ -16,7 +16,7 @@ use crate::exchange::{Answer, ExchangeQuestion, Terms};
 use crate::fenced::{FenceMessage, GroupMessage};
 use crate::gossip::entry::GossipEntry;
 use crate::heat::HeatReport;
-use crate::membership::{Record, Settings};
+use crate::membership::{ClusterRecord, Settings};
 use crate::objects;
 use crate::recovery::RecoveryMessage;
 use crate::status::MoveProgress;
@@ -501,7 +501,7 @@ pub enum MembershipMessage {
         digest: u64,
     },
     /// The cluster record, for a node that has none or an older one.
-    Record(Box<Record>),
+    Record(Box<ClusterRecord>),
     /// The sender's cluster settings, sent when the hashes in the two hellos differ.
     Settings(Box<Settings>),
     /// Rejects a new connection, because an earlier process with the receiver's id is alive.

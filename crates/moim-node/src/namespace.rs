@@ -12,8 +12,8 @@ use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, Slot};
 
+use crate::membership::ClusterRecord;
 use crate::membership::FeatureLevel;
-use crate::membership::Record;
 
 /// How concurrent versions are resolved. This is fixed when the namespace is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -509,7 +509,7 @@ impl Namespaces {
     }
 
     /// The namespaces of a cluster with this record.
-    pub(crate) fn in_record(&self, record: &Record) -> Self {
+    pub(crate) fn in_record(&self, record: &ClusterRecord) -> Self {
         let mut all = self.with(&record.namespaces);
         for (id, policy) in &mut all.by_id {
             policy.slots = if record.one_slot.contains(id) { Slots::One } else { Slots::ByKey };

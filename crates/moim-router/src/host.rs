@@ -11,7 +11,7 @@ use moim_core::object::Draft;
 use moim_node::api::{Failure, Found};
 use moim_node::consistent::Token;
 use moim_node::lease::LocalRead;
-use moim_node::membership::{FeatureLevel, Record};
+use moim_node::membership::{ClusterRecord, FeatureLevel};
 use moim_node::pubsub::ChannelRequest;
 use moim_node::{Node, Now, Outcome, Request};
 
@@ -87,7 +87,7 @@ pub trait Host: std::fmt::Debug {
     }
 
     /// The cluster record, once the node has one.
-    fn borrow_record(&self) -> Option<Ref<'_, Record>> {
+    fn borrow_record(&self) -> Option<Ref<'_, ClusterRecord>> {
         Ref::filter_map(self.borrow_node(), Node::record).ok()
     }
 

@@ -12,7 +12,7 @@ use moim_commands::program::ProgramResult;
 use moim_core::NamespaceId;
 use moim_core::ring::Slot;
 use moim_node::api::Action;
-use moim_node::membership::Record;
+use moim_node::membership::ClusterRecord;
 use moim_node::namespace::{Namespace, Namespaces};
 use moim_node::pubsub::ChannelRequest;
 use moim_node::{Outcome, Request};
@@ -191,7 +191,7 @@ impl LocalNode {
     }
 
     /// Looks at the cluster record.
-    pub fn record<T>(&self, look: impl FnOnce(Option<&Record>) -> T) -> T {
+    pub fn record<T>(&self, look: impl FnOnce(Option<&ClusterRecord>) -> T) -> T {
         look(self.borrow_record().as_deref())
     }
 

@@ -1,6 +1,6 @@
 //! Reads the value of a record in [pieces](PartReader), so that it need not fit into memory.
 
-use moim_api::record::{Part, Record, ValueType};
+use moim_api::record::{KeyRecord, Part, ValueType};
 use moim_commands::transfer::PartReader;
 use moim_commands::{Content, Kind};
 
@@ -11,19 +11,20 @@ use crate::{Error, Result, value};
 pub(crate) type Visit<'a> = &'a mut dyn FnMut(Content) -> Result<()>;
 
 /// Returns the part of a key with this token and index.
-pub(crate) type ReadPart<'a> = &'a dyn Fn((u64, u64)) -> Result<Record>;
+pub(crate) type ReadPart<'a> = &'a dyn Fn((u64, u64)) -> Result<KeyRecord>;
 
 /// Visits the pieces of a record with one value. It leaves out the fields of a key in parts that have expired at `now_ms`.
 pub(crate) fn for_each(
-    first: &Record,
+    first: &KeyRecord,
     read_part: ReadPart<'_>,
     now_ms: u64,
     visit: Visit<'_>,
 ) -> Result<()> {
     let malformed =
         || Error::failed(format!("cannot decode the value of the key {}", excerpt(&first.key)));
-    let value_of =
-        |record: &Record| record.versions.first().map(|it| it.value.clone()).ok_or_else(malformed);
+    let value_of = |record: &KeyRecord| {
+        record.versions.first().map(|it| it.value.clone()).ok_or_else(malformed)
+    };
     if first.part.is_none() {
         return visit(
             value::content(first.value_type, &value_of(first)?).map_err(|_invalid| malformed())?,

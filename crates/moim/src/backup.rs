@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
-use moim_api::record::Record;
+use moim_api::record::KeyRecord;
 use moim_transfer::backup::{
     self, CreateOptions, Identities, KeyFilter, KeysOptions, Place, Recipients, RestoreOptions,
     Restored, Retention, Summary, VerifyOptions,
@@ -348,7 +348,7 @@ impl Keys {
         Ok(Ending::Done)
     }
 
-    fn line(&self, namespace: &str, record: &Record) -> String {
+    fn line(&self, namespace: &str, record: &KeyRecord) -> String {
         let kind = record.value_type.name();
         if !self.output.json {
             let (namespace, key) =

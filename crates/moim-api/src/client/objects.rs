@@ -18,7 +18,7 @@ use crate::document::{
 };
 use crate::percent;
 use crate::record::{
-    COMPLETE_FOR_HEADER, Cursor, INCOMPLETE_HEADER, NEXT_HEADER, REPLACING_HEADER, Record,
+    COMPLETE_FOR_HEADER, Cursor, INCOMPLETE_HEADER, KeyRecord, NEXT_HEADER, REPLACING_HEADER,
 };
 
 /// Why a request failed.
@@ -88,7 +88,7 @@ pub struct PageRequest<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
     /// The keys that have a live value. A page can be empty although more pages follow.
-    pub records: Vec<Record>,
+    pub records: Vec<KeyRecord>,
     /// The position of the next page, or `None` after the last page of the range.
     pub next: Option<Cursor>,
     /// The page contains every write that at least this many nodes acknowledged. It is 1 if all nodes answered.
@@ -105,7 +105,7 @@ pub struct GroupDelta {
     /// The position for the next request, or `None` if there is no use in asking again.
     pub position: Option<String>,
     /// The current values of the keys. A record without a value stands for a deleted key.
-    pub records: Vec<Record>,
+    pub records: Vec<KeyRecord>,
 }
 
 impl Client {
@@ -144,7 +144,7 @@ impl Client {
             return Err(being_replaced(key));
         }
         let is_incomplete = reply.header(INCOMPLETE_HEADER) == Some("true") || replacing.is_some();
-        let records = Record::decode_all(reply.body.into()).collect::<Result<_, _>>();
+        let records = KeyRecord::decode_all(reply.body.into()).collect::<Result<_, _>>();
         Ok(Page { records: records.map_err(malformed)?, next, complete_for_w, is_incomplete })
     }
 
@@ -153,17 +153,17 @@ impl Client {
         &self,
         namespace: &str,
         (token, index): (u64, u64),
-    ) -> Result<Record, RequestError> {
+    ) -> Result<KeyRecord, RequestError> {
         let path = path(
             &[b"objects", namespace.as_bytes()],
             &[("part", Some(&format!("{token}.{index}")))],
         );
-        let record = Record::decode_all(self.send(Method::GET, path, Vec::new())?.body.into())
+        let record = KeyRecord::decode_all(self.send(Method::GET, path, Vec::new())?.body.into())
             .next()
             .transpose()
             .map_err(malformed)?;
         let is_wanted =
-            |it: &Record| it.part.is_some_and(|part| (part.token, part.index) == (token, index));
+            |it: &KeyRecord| it.part.is_some_and(|part| (part.token, part.index) == (token, index));
         record.filter(is_wanted).ok_or_else(|| malformed("it is not the requested part"))
     }
 
@@ -201,7 +201,7 @@ impl Client {
             };
         let decoded = document::<Deltas>(&reply)?.groups.into_iter().map(|delta| {
             let records =
-                Record::decode_all(STANDARD.decode(delta.records).map_err(malformed)?.into());
+                KeyRecord::decode_all(STANDARD.decode(delta.records).map_err(malformed)?.into());
             let records = records.collect::<Result<_, _>>().map_err(malformed)?;
             Ok(GroupDelta { state: delta.state, position: delta.position, records })
         });
@@ -213,7 +213,7 @@ impl Client {
     pub fn write_records(
         &self,
         namespace: &str,
-        records: &[Record],
+        records: &[KeyRecord],
     ) -> Result<RecordsWritten, RequestError> {
         self.restore_records(namespace, records, None)
     }
@@ -222,7 +222,7 @@ impl Client {
     pub fn restore_records(
         &self,
         namespace: &str,
-        records: &[Record],
+        records: &[KeyRecord],
         expected: Option<u64>,
     ) -> Result<RecordsWritten, RequestError> {
         let path = path(&[b"objects", namespace.as_bytes()], &[]);
@@ -231,7 +231,7 @@ impl Client {
             path,
             restore_position: expected,
             has_deadline: true,
-            body: Record::encode_all(records),
+            body: KeyRecord::encode_all(records),
             ..Call::default()
         })?)
     }

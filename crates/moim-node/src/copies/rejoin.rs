@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use moim_core::NodeId;
 
-use crate::membership::Record;
+use crate::membership::ClusterRecord;
 
 /// How long to wait for members that do not report.
 const REJOIN_CHECK_MS: u64 = 1_000;
@@ -28,7 +28,7 @@ pub(crate) struct RejoinCheck {
 
 impl RejoinCheck {
     /// Starts the check. Returns `None` if the node has no peers.
-    pub(crate) fn new(own: NodeId, record: Option<&Record>, mono_ms: u64) -> Option<Self> {
+    pub(crate) fn new(own: NodeId, record: Option<&ClusterRecord>, mono_ms: u64) -> Option<Self> {
         let members = record?.members.iter().map(|info| info.member.node);
         let awaited: BTreeSet<_> = members.filter(|&node| node != own).collect();
         (!awaited.is_empty()).then_some(Self { awaited, until_mono_ms: mono_ms + REJOIN_CHECK_MS })

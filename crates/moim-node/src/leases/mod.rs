@@ -29,7 +29,7 @@ use self::holder::Lease;
 use self::recalls::Recalls;
 use crate::api::BatchId;
 use crate::lease::{GRANT_MS, LeaseMessage};
-use crate::membership::Record;
+use crate::membership::ClusterRecord;
 use crate::message::Message;
 use crate::rule::LeaseRule;
 use crate::target::Target;
@@ -68,7 +68,7 @@ pub(crate) struct Leases {
     granted: BTreeMap<(NodeId, u64), Granted>,
     recalls: Recalls,
     /// The cluster records that wait until the granted leases have ended, by version.
-    records: BTreeMap<u64, Record>,
+    records: BTreeMap<u64, ClusterRecord>,
     /// The time of the earliest timer that is set.
     timer_mono_ms: u64,
 }
@@ -119,7 +119,11 @@ impl Leases {
     }
 
     /// Returns a later record if the node may store it now. Otherwise [`Self::take_records`] returns it later.
-    pub(crate) fn admit_record(&mut self, record: Record, turn: &Turn) -> Option<Record> {
+    pub(crate) fn admit_record(
+        &mut self,
+        record: ClusterRecord,
+        turn: &Turn,
+    ) -> Option<ClusterRecord> {
         if self.records.is_empty() && !self.has_holders(turn) {
             return Some(record);
         }
@@ -128,7 +132,7 @@ impl Leases {
     }
 
     /// Returns the records that have waited, if all granted leases have ended.
-    pub(crate) fn take_records(&mut self, turn: &Turn) -> BTreeMap<u64, Record> {
+    pub(crate) fn take_records(&mut self, turn: &Turn) -> BTreeMap<u64, ClusterRecord> {
         if self.records.is_empty() || self.has_holders(turn) {
             return BTreeMap::new();
         }

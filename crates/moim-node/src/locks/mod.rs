@@ -29,7 +29,7 @@ pub(crate) use self::request::{
 };
 pub(crate) use self::run::Host;
 pub(crate) use self::table::{Lock, State, Table, hidden_edit, key_with_id, table_key};
-pub(crate) use self::writes::{KeyWrite, Record, SlotWrites};
+pub(crate) use self::writes::{CommitRecord, KeyWrite, SlotWrites};
 use crate::api::{Outcome, Request};
 use crate::fenced::{ClockReading, FenceMessage};
 use crate::group::RequestKey;

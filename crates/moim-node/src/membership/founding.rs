@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_core::ring::{PartitionCount, Ring, RingError};
 use moim_core::{NamespaceId, NodeId};
 
-use super::{FeatureLevel, Hello, MemberInfo, Record};
+use super::{ClusterRecord, FeatureLevel, Hello, MemberInfo};
 
 /// A founder's progress towards the first record.
 #[derive(Clone, Debug)]
@@ -28,7 +28,7 @@ pub struct Founding {
     digests: BTreeMap<NodeId, u64>,
     /// The record computed from the founders met so far. It is cached because computing it takes
     /// milliseconds.
-    record: Option<Record>,
+    record: Option<ClusterRecord>,
 }
 
 /// The feature level that a founder supports, and the namespaces for which it requests one slot.
@@ -48,7 +48,7 @@ pub enum FoundingStep {
     /// All founders have connected. Announce this digest to them.
     Announce(u64),
     /// All founders agree, so adopt this record.
-    Adopt(Box<Record>),
+    Adopt(Box<ClusterRecord>),
     /// The founders' descriptions do not form a valid ring.
     Impossible(RingError),
 }
@@ -150,7 +150,7 @@ impl Founding {
         }
     }
 
-    fn record(&mut self) -> Result<Record, RingError> {
+    fn record(&mut self) -> Result<ClusterRecord, RingError> {
         if let Some(record) = &self.record {
             return Ok(record.clone());
         }
@@ -168,7 +168,8 @@ impl Founding {
             text = format!("{text} {level} {ids:?}");
         }
         let cluster = moim_core::fingerprint(text.as_bytes());
-        let record = Record { level, one_slot, ..Record::new(cluster, ring, members) };
+        let record =
+            ClusterRecord { level, one_slot, ..ClusterRecord::new(cluster, ring, members) };
         debug_assert!(record.is_in_force(self.own), "the founder is missing from its own ring");
         self.record = Some(record.clone());
         Ok(record)

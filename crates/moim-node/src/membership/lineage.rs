@@ -17,7 +17,7 @@
 
 use moim_core::NodeId;
 
-use super::Record;
+use super::ClusterRecord;
 
 /// The versions that one lineage of records can use.
 const LINEAGE_VERSIONS: u64 = 100_000_000;
@@ -41,7 +41,7 @@ pub(crate) fn are_recovered_apart(one: u64, other: u64) -> bool {
     recoveries(one) == recoveries(other) && one / LINEAGE_VERSIONS != other / LINEAGE_VERSIONS
 }
 
-impl Record {
+impl ClusterRecord {
     /// Whether the ring in force is still the one from before a recovery.
     fn has_unrecovered_ring(&self) -> bool {
         recoveries(self.ring.version()) < recoveries(self.version)

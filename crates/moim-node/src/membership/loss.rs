@@ -11,7 +11,7 @@ use moim_core::merkle::Place;
 use moim_core::ring::{Copies, Partition, Ring};
 use moim_core::{NamespaceId, NodeId};
 
-use super::Record;
+use super::ClusterRecord;
 use crate::namespace::Namespace;
 
 /// How long the cluster waits for the only copy of a partition to return: a week, in milliseconds.
@@ -39,7 +39,7 @@ impl Loss {
     }
 }
 
-impl Record {
+impl ClusterRecord {
     /// Whether the cluster waits for the only copy of a tree to return.
     #[inline]
     pub fn is_lost(&self, place: Place) -> bool {

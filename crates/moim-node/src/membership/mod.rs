@@ -134,7 +134,7 @@ impl MemberInfo {
 
 /// The cluster record: everything that all members agree on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct ClusterRecord {
     /// The cluster's identity: a hash of the founding members.
     pub cluster: u64,
     /// The version, which starts at 1 and grows with each change. See also [`recoveries`].
@@ -165,13 +165,13 @@ pub struct Record {
     pub backups: Backups,
     /// The users, except for `default` as long as it is unrestricted.
     pub users: Users,
-    /// The values of `notify-keyspace-events` that are not empty, by [`Record::events_entry`].
+    /// The values of `notify-keyspace-events` that are not empty, by [`ClusterRecord::events_entry`].
     pub events: BTreeMap<NamespaceId, Classes>,
     /// The function libraries.
     pub libraries: Libraries,
 }
 
-impl Record {
+impl ClusterRecord {
     /// Returns the first record of a cluster, at the lowest feature level.
     pub fn new(cluster: u64, ring: Ring, members: Vec<MemberInfo>) -> Self {
         let version = ring.version();
@@ -251,7 +251,7 @@ pub enum Change {
     Backup(BackupChange),
     /// Creates, changes or deletes a user.
     User(Box<UserChange>),
-    /// Sets an entry of [`Record::events`].
+    /// Sets an entry of [`ClusterRecord::events`].
     Events(NamespaceId, Classes),
     /// Replaces the function libraries with their next revision.
     Libraries(Libraries),

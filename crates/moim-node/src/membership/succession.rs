@@ -7,10 +7,10 @@
 use moim_core::NodeId;
 use moim_core::ring::{Copies, Partition};
 
-use super::{FeatureLevel, Record};
+use super::{ClusterRecord, FeatureLevel};
 use crate::peers::SMALL_CLUSTER_NODES_MAX;
 
-impl Record {
+impl ClusterRecord {
     /// Turns the start of a partition's preference list into the order in which its owners lead.
     pub fn order_successors(&self, partition: Partition, copies: &Copies, owners: &mut [NodeId]) {
         if self.ring.members().len() > SMALL_CLUSTER_NODES_MAX

@@ -27,7 +27,7 @@ use moim_core::ring::Partition;
 
 use super::redundancy::partitions_of;
 use crate::api::Intent;
-use crate::membership::Record;
+use crate::membership::ClusterRecord;
 use crate::namespace::Namespace;
 use crate::turn::Turn;
 
@@ -104,7 +104,7 @@ pub(crate) fn outage(turn: &Turn) -> Option<Outage> {
     too_few_members(record, turn).or_else(|| wrong_clock(record, turn))
 }
 
-fn too_few_members(record: &Record, turn: &Turn) -> Option<Outage> {
+fn too_few_members(record: &ClusterRecord, turn: &Turn) -> Option<Outage> {
     let members = || record.members.iter();
     let is_up = |node: &NodeId| *node == turn.own() || turn.peers.is_up(*node);
     let up: BTreeSet<_> = members().map(|info| info.member.node).filter(is_up).collect();
@@ -121,7 +121,7 @@ fn too_few_members(record: &Record, turn: &Turn) -> Option<Outage> {
 
 /// The members that this node reaches.
 struct Reach<'a> {
-    record: &'a Record,
+    record: &'a ClusterRecord,
     up: &'a BTreeSet<NodeId>,
     turn: &'a Turn,
 }
@@ -236,7 +236,7 @@ impl Reach<'_> {
 /// it. So it proves that this node is behind. That this node is ahead must be confirmed by the time
 /// that the peer reported in a comparison. Only co-owners compare, so the other members count
 /// without that confirmation if most co-owners give it.
-fn wrong_clock(record: &Record, turn: &Turn) -> Option<Outage> {
+fn wrong_clock(record: &ClusterRecord, turn: &Turn) -> Option<Outage> {
     let options = &turn.options;
     let skew_ms = options.max_clock_skew_ms;
     // An idle peer advances its timestamps only once per tick, and its report takes time to arrive.

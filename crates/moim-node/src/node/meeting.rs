@@ -9,7 +9,7 @@ use super::Node;
 use crate::api::Effect;
 use crate::keyspace;
 use crate::membership::{
-    FoundingStep, Hello, HelloRejection, MemberInfo, PROTOCOL, Record, SETTINGS_SINCE,
+    ClusterRecord, FoundingStep, Hello, HelloRejection, MemberInfo, PROTOCOL, SETTINGS_SINCE,
 };
 use crate::message::{MembershipMessage, Message};
 use crate::stability::Stability;
@@ -204,7 +204,7 @@ impl Node {
         }
     }
 
-    pub(crate) fn on_record(&mut self, from: NodeId, record: Record) {
+    pub(crate) fn on_record(&mut self, from: NodeId, record: ClusterRecord) {
         let Some(known) = self.turn.placement.record() else {
             if !self.confirm_settings_by(from) {
                 return;
@@ -229,7 +229,7 @@ impl Node {
     }
 
     /// Stores the node's first record, which takes effect once it is durable.
-    fn keep_record(&mut self, record: Record) {
+    fn keep_record(&mut self, record: ClusterRecord) {
         assert!(self.turn.placement.record().is_none(), "the node already has a record");
         let (key, value) =
             (Bytes::from_static(keyspace::META_RECORD), wire::encode_record(&record));

@@ -65,7 +65,9 @@ use crate::eviction::Eviction;
 use crate::fence::Fence;
 use crate::invalidation::Invalidation;
 use crate::leases::Leases;
-use crate::membership::{FeatureLevel, Hello, MemberInfo, PROTOCOL, REVISIONS_SINCE, Record};
+use crate::membership::{
+    ClusterRecord, FeatureLevel, Hello, MemberInfo, PROTOCOL, REVISIONS_SINCE,
+};
 use crate::mending::Mending;
 use crate::message::Message;
 use crate::metering::Metering;
@@ -334,7 +336,7 @@ impl Node {
     }
 
     /// The adopted cluster record.
-    pub fn record(&self) -> Option<&Record> {
+    pub fn record(&self) -> Option<&ClusterRecord> {
         self.turn.record()
     }
 

@@ -14,7 +14,7 @@ use super::Node;
 use crate::api::{Effect, ReplicaError};
 use crate::fenced::FenceMessage;
 use crate::keyspace;
-use crate::membership::{Change, Record};
+use crate::membership::{Change, ClusterRecord};
 use crate::message::{Message, OverviewMessage, Vote};
 use crate::mutations::Mutation;
 use crate::placement::OwnershipChange;
@@ -56,7 +56,7 @@ impl Node {
     }
 
     /// Stores a later record. The node adopts it when it is durable.
-    pub(super) fn keep_later_record(&mut self, record: Record) {
+    pub(super) fn keep_later_record(&mut self, record: ClusterRecord) {
         if record.version <= self.kept_record || !self.may_adopt(&record) {
             return;
         }
@@ -74,7 +74,7 @@ impl Node {
     }
 
     /// Adopts a later record that has become durable.
-    pub(super) fn adopt_record(&mut self, record: Record) {
+    pub(super) fn adopt_record(&mut self, record: ClusterRecord) {
         let before = self.turn.placement.version();
         if record.version <= before {
             return;
@@ -269,7 +269,7 @@ impl Node {
 
 /// Whether `later` directly follows `previous`, and gives all data the same owners and quorums. A skipped version could
 /// have cancelled a move that `later` has begun again.
-fn has_same_owners(previous: &Record, later: &Record) -> bool {
+fn has_same_owners(previous: &ClusterRecord, later: &ClusterRecord) -> bool {
     later.version == previous.version + 1
         && later.ring == previous.ring
         && later.next == previous.next

@@ -10,7 +10,7 @@ use super::Node;
 use crate::api::Effect;
 use crate::keyspace;
 use crate::membership::{
-    Hello, HelloRejection, RING_CHANGES_SINCE, Record, are_recovered_apart, recoveries,
+    ClusterRecord, Hello, HelloRejection, RING_CHANGES_SINCE, are_recovered_apart, recoveries,
 };
 use crate::mending::{self, Action};
 use crate::message::{MembershipMessage, Message};
@@ -84,14 +84,14 @@ impl Node {
     }
 
     /// Whether this node may adopt a record with a higher version than its own.
-    pub(super) fn may_adopt(&self, record: &Record) -> bool {
+    pub(super) fn may_adopt(&self, record: &ClusterRecord) -> bool {
         let is_forced = recoveries(record.version) > recoveries(self.kept_record);
         let is_held = self.recovery.held_by(&self.turn).is_some();
         is_forced || !(is_held || are_recovered_apart(record.version, self.kept_record))
     }
 
     /// Lets a blocked refill finish if this record comes from a recovery that has seen this node's disk.
-    pub(super) fn accept_loss_if_forced(&mut self, record: &Record) {
+    pub(super) fn accept_loss_if_forced(&mut self, record: &ClusterRecord) {
         let named = record.disks.get(&self.turn.own()).copied().unwrap_or(0);
         if recoveries(record.version) > recoveries(self.kept_record)
             && named == self.ring_change.disk()
@@ -132,7 +132,8 @@ impl Node {
 
     /// Sends the record to connected peers that it fences, and disconnects them.
     pub(super) fn disconnect_fenced(&mut self) {
-        let has_fenced = |record: &&Record| record.gone.iter().any(|&node| record.is_fenced(node));
+        let has_fenced =
+            |record: &&ClusterRecord| record.gone.iter().any(|&node| record.is_fenced(node));
         let Some(record) = self.turn.record().filter(has_fenced).cloned() else { return };
         for node in self.turn.peers.connected().into_iter().filter(|&it| record.is_fenced(it)) {
             let message = MembershipMessage::Record(Box::new(record.clone()));
@@ -148,7 +149,7 @@ impl Node {
     /// Whether this node is a survivor in a forced record, but has meanwhile adopted another ring
     /// from the old members. That can happen if the leader of the recovery crashed before it had
     /// sent the record.
-    pub(super) fn has_strayed_from(&self, record: &Record) -> bool {
+    pub(super) fn has_strayed_from(&self, record: &ClusterRecord) -> bool {
         self.turn.record().is_some_and(|ours| {
             recoveries(ours.version) < recoveries(record.version)
                 && !record.excludes(self.turn.own())

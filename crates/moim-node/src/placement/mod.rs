@@ -26,7 +26,7 @@ use smallvec::SmallVec;
 use self::moved::{Ownership, have_moved, moved};
 use self::owner_table::OwnerTable;
 use crate::keyspace;
-use crate::membership::{MemberInfo, Record};
+use crate::membership::{ClusterRecord, MemberInfo};
 use crate::namespace::{Namespace, NamespaceEntry, Namespaces};
 use crate::owners::{Centres, OwnerSets, Owners, nearest_first};
 use crate::target::Target;
@@ -37,7 +37,7 @@ pub(crate) use self::moved::OwnershipChange;
 #[derive(Debug)]
 pub(crate) struct Placement {
     own: NodeId,
-    record: Option<Arc<Record>>,
+    record: Option<Arc<ClusterRecord>>,
     configured: Namespaces,
     /// The configured namespaces, with the changes in the cluster record applied.
     namespaces: Namespaces,
@@ -56,7 +56,7 @@ pub(crate) struct Placement {
 }
 
 impl Placement {
-    pub(crate) fn new(own: NodeId, record: Option<Record>, namespaces: Namespaces) -> Self {
+    pub(crate) fn new(own: NodeId, record: Option<ClusterRecord>, namespaces: Namespaces) -> Self {
         let (tables, since, homes) = (Vec::new(), Vec::new(), BTreeMap::new());
         let configured = namespaces.clone();
         let mut placement = Self {
@@ -77,12 +77,12 @@ impl Placement {
     }
 
     /// The cluster record, which may not be durable yet.
-    pub(crate) fn record(&self) -> Option<&Record> {
+    pub(crate) fn record(&self) -> Option<&ClusterRecord> {
         self.record.as_deref()
     }
 
     /// The same record, for a caller that changes the turn while it reads it.
-    pub(crate) fn shared_record(&self) -> Option<Arc<Record>> {
+    pub(crate) fn shared_record(&self) -> Option<Arc<ClusterRecord>> {
         self.record.clone()
     }
 
@@ -93,7 +93,7 @@ impl Placement {
 
     /// Switches to a newer record. Returns the partitions that this node gains and the trees that
     /// it loses.
-    pub(crate) fn set_record(&mut self, record: Record) -> OwnershipChange {
+    pub(crate) fn set_record(&mut self, record: ClusterRecord) -> OwnershipChange {
         assert!(record.version > self.version(), "the record version must increase");
         let version = record.version;
         let namespaces = self.configured.in_record(&record);
@@ -153,7 +153,7 @@ impl Placement {
     }
 
     /// Updates the addresses of members in the record. Returns the record if it changed.
-    pub(crate) fn move_members(&mut self, moved: &[MemberInfo]) -> Option<&Record> {
+    pub(crate) fn move_members(&mut self, moved: &[MemberInfo]) -> Option<&ClusterRecord> {
         let record = Arc::make_mut(self.record.as_mut()?);
         let mut changed = false;
         for info in moved {

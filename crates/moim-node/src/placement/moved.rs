@@ -11,7 +11,7 @@ use moim_core::ring::Partition;
 use moim_core::{NamespaceId, NodeId};
 
 use super::owner_table::OwnerTable;
-use crate::membership::Record;
+use crate::membership::ClusterRecord;
 use crate::namespace::{Namespace, Namespaces};
 
 /// The data that this node gains and loses with a newer record.
@@ -46,7 +46,7 @@ impl<'placement> Ownership<'placement> {
 /// current namespace.
 pub(super) fn have_moved<'held>(
     own: NodeId,
-    before: &Record,
+    before: &ClusterRecord,
     held: &Ownership<'held>,
     now: &Ownership<'held>,
 ) -> impl Fn(Partition) -> bool + use<'held> {
@@ -140,14 +140,18 @@ mod tests {
         let grown = ring.with_members(2, members(5), 3).unwrap();
         let few = Namespace { n: "2".parse().unwrap(), ..Namespace::new("few") };
         let id = few.id();
-        let first = Record::new(7, ring.clone(), infos[..4].to_vec());
-        let moving =
-            Record { version: 2, next: Some(grown.clone()), members: infos, ..first.clone() };
-        let moved = Record { version: 3, ring: grown, next: None, ..moving.clone() };
+        let first = ClusterRecord::new(7, ring.clone(), infos[..4].to_vec());
+        let moving = ClusterRecord {
+            version: 2,
+            next: Some(grown.clone()),
+            members: infos,
+            ..first.clone()
+        };
+        let moved = ClusterRecord { version: 3, ring: grown, next: None, ..moving.clone() };
         let made = NamespaceEntry::Defined(few);
-        let made = Record { version: 4, namespaces: [(id, made)].into(), ..moved.clone() };
+        let made = ClusterRecord { version: 4, namespaces: [(id, made)].into(), ..moved.clone() };
         let gone = [(id, NamespaceEntry::Deleted(5))].into();
-        let gone = Record { version: 5, namespaces: gone, ..made.clone() };
+        let gone = ClusterRecord { version: 5, namespaces: gone, ..made.clone() };
         // Check an existing node and a joining node.
         for (own, takes, brings) in [(1, 2, 0), (5, 0, 1)] {
             let mut placement =

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use moim_core::NodeId;
 use moim_core::ring::{Copies, Partition};
 
-use crate::membership::Record;
+use crate::membership::ClusterRecord;
 use crate::namespace::Factors;
 use crate::owners::{OwnerSets, Owners};
 
@@ -26,7 +26,7 @@ pub(super) struct OwnerTable {
 }
 
 impl OwnerTable {
-    pub(super) fn new(own: NodeId, record: &Record, factors: Factors<'_>) -> Self {
+    pub(super) fn new(own: NodeId, record: &ClusterRecord, factors: Factors<'_>) -> Self {
         let mut lists = Vec::new();
         let mut known: BTreeMap<_, u16> = BTreeMap::new();
         let mut list_of = |partition| {
@@ -93,7 +93,11 @@ impl OwnerTable {
     }
 }
 
-fn owners_by(record: &Record, partition: Partition, factors: Factors<'_>) -> (Owners, OwnerSets) {
+fn owners_by(
+    record: &ClusterRecord,
+    partition: Partition,
+    factors: Factors<'_>,
+) -> (Owners, OwnerSets) {
     let mut owners: Owners = record.ring.holders_of(partition, factors.in_force).collect();
     assert!(!owners.is_empty(), "a partition has no owner");
     record.order_successors(partition, factors.in_force, &mut owners);

@@ -26,7 +26,7 @@ use moim_storage::{Family, Write};
 
 use super::Replica;
 use crate::api::{Effect, ListedPage, ReadId, ReplicaError};
-use crate::membership::{Damage, Record, recoveries};
+use crate::membership::{ClusterRecord, Damage, recoveries};
 use crate::message::{Message, OpId, WriteResult};
 use crate::namespace::Namespaces;
 use crate::recovery::{RemovalView, RemovalWait};
@@ -46,7 +46,7 @@ const RETRY_MS: u64 = 1_000;
 #[derive(Debug)]
 pub(super) struct Removal {
     /// The last record in which this node was a member, and the namespaces that it had then.
-    former: Record,
+    former: ClusterRecord,
     namespaces: Namespaces,
     /// The version of the record by which `lost` and the kept partitions were judged.
     judged: u64,
@@ -77,7 +77,7 @@ struct SentPage {
 }
 
 impl Removal {
-    pub(super) fn new(former: Record, turn: &Turn) -> Self {
+    pub(super) fn new(former: ClusterRecord, turn: &Turn) -> Self {
         Self {
             namespaces: turn.placement.configured().in_record(&former),
             former,
@@ -90,7 +90,7 @@ impl Removal {
     }
 
     /// Returns what the cluster with record `now` may lack of this node's copy of a tree.
-    fn damage(&self, place: Place, now: &Record, own: NodeId) -> Damage {
+    fn damage(&self, place: Place, now: &ClusterRecord, own: NodeId) -> Damage {
         let Some(policy) = self.namespaces.get(place.namespace) else { return Damage::None };
         let factors = policy.factors();
         let next = self.former.next.as_ref().map(|ring| (ring, factors.next));
@@ -115,7 +115,7 @@ impl Removal {
 
     /// Decides by the current record which trees are handed over, and counts the partitions that
     /// are kept.
-    fn judge(&mut self, now: &Record, turn: &Turn) {
+    fn judge(&mut self, now: &ClusterRecord, turn: &Turn) {
         let own = turn.own();
         let is_awaited =
             |place| now.losses.iter().any(|it| it.holders.contains(&own) && it.covers(place));
@@ -236,7 +236,7 @@ impl Removal {
 impl Replica {
     /// Stores the current record as the former one, if `later` excludes this node and the cluster
     /// may lack some of its data. Must be called before `later` is stored.
-    pub(crate) fn prepare_removal(&mut self, later: &Record, turn: &mut Turn) {
+    pub(crate) fn prepare_removal(&mut self, later: &ClusterRecord, turn: &mut Turn) {
         let own = turn.own();
         let is_excluded = later.excludes(own) && !turn.has_left() && self.removal.is_none();
         let Some(former) = turn.record().filter(|_| is_excluded) else { return };
@@ -255,7 +255,7 @@ impl Replica {
     }
 
     /// Resumes the hand-over of an earlier run.
-    pub(crate) fn resume_removal(&mut self, former: Option<Record>, turn: &Turn) {
+    pub(crate) fn resume_removal(&mut self, former: Option<ClusterRecord>, turn: &Turn) {
         let former = former.filter(|_| turn.has_left());
         self.removal = former.map(|former| Box::new(Removal::new(former, turn)));
     }
@@ -302,7 +302,7 @@ impl Replica {
 }
 
 impl Removal {
-    fn is_fenced_by(&self, record: &Record) -> bool {
+    fn is_fenced_by(&self, record: &ClusterRecord) -> bool {
         recoveries(record.version) > recoveries(self.former.version)
     }
 }

@@ -11,7 +11,7 @@ use moim_core::merkle::Place;
 use moim_core::ring::{Member, Partition};
 
 use super::plan::layout_copies;
-use crate::membership::{Damage, MemberInfo, Record};
+use crate::membership::{ClusterRecord, Damage, MemberInfo};
 use crate::namespace::{Namespace, NamespaceEntry, Namespaces};
 use crate::recovery::{BlockedRefill, NamespaceRisk, RecoveryPlan, RecoveryRefused, Standing};
 
@@ -30,7 +30,7 @@ impl Survey {
     /// Refuses a recovery that is not needed, or in which a running member does not take part.
     pub(super) fn check(
         &self,
-        record: &Record,
+        record: &ClusterRecord,
         namespaces: &Namespaces,
         named: Option<&BTreeSet<NodeId>>,
     ) -> Result<(), RecoveryRefused> {
@@ -72,7 +72,7 @@ impl Survey {
     }
 
     /// Whether a group of a consistent namespace lacks a majority of its owners.
-    fn has_closed_group(&self, record: &Record, policy: &Namespace) -> bool {
+    fn has_closed_group(&self, record: &ClusterRecord, policy: &Namespace) -> bool {
         let is_closed = |partition| {
             let owners = record.ring.holders_of(partition, &policy.n);
             let owners = owners.filter(|&owner| !record.is_fenced(owner));
@@ -84,7 +84,7 @@ impl Survey {
     }
 
     /// Whether an owner is lost, or has lost the keys or the votes that it had in a place.
-    fn lacks(&self, record: &Record, owner: NodeId, place: Place) -> bool {
+    fn lacks(&self, record: &ClusterRecord, owner: NodeId, place: Place) -> bool {
         let standing = self.standings.get(&owner);
         !self.survives(record, owner)
             || !self.has_disk(record, owner)
@@ -98,19 +98,24 @@ impl Survey {
     }
 
     /// Whether a member has answered, and has not been removed before.
-    fn survives(&self, record: &Record, node: NodeId) -> bool {
+    fn survives(&self, record: &ClusterRecord, node: NodeId) -> bool {
         self.standings.contains_key(&node) && !record.gone.contains(&node)
     }
 
     /// Whether a member has answered, and still has the disk that the record names.
-    fn has_disk(&self, record: &Record, node: NodeId) -> bool {
+    fn has_disk(&self, record: &ClusterRecord, node: NodeId) -> bool {
         let named = record.disks.get(&node).copied().unwrap_or(0);
         self.standings.get(&node).is_some_and(|standing| standing.disk == named)
     }
 
     /// Returns the record in which the survivors are the cluster. A survivor that was leaving
     /// stays, and one that was joining goes on.
-    pub(super) fn forced(&self, record: &Record, namespaces: &Namespaces, version: u64) -> Record {
+    pub(super) fn forced(
+        &self,
+        record: &ClusterRecord,
+        namespaces: &Namespaces,
+        version: u64,
+    ) -> ClusterRecord {
         let survives = |node: NodeId| self.survives(record, node);
         let latest = |info: &MemberInfo| {
             let mut rings = record.next.iter().chain([&record.ring]);
@@ -132,7 +137,7 @@ impl Survey {
         let gone = in_force.filter(|&node| !survives(node)).collect();
         let disks = self.standings.iter().filter(|&(&node, it)| survives(node) && it.disk != 0);
         let disks = disks.map(|(&node, standing)| (node, standing.disk)).collect();
-        let mut forced = Record { version, next, disks, gone, ..record.clone() };
+        let mut forced = ClusterRecord { version, next, disks, gone, ..record.clone() };
         let is_next = |node| forced.next.as_ref().is_some_and(|ring| ring.member(node).is_some());
         let is_listed =
             |info: &&MemberInfo| record.is_in_force(info.member.node) || is_next(info.member.node);
@@ -145,7 +150,7 @@ impl Survey {
     /// Describes the recovery for the operator.
     pub(super) fn plan(
         &self,
-        record: &Record,
+        record: &ClusterRecord,
         namespaces: &Namespaces,
         version: u64,
     ) -> RecoveryPlan {
@@ -157,7 +162,7 @@ impl Survey {
         RecoveryPlan { version, survivors, emptied, lost, namespaces }
     }
 
-    fn risk(&self, record: &Record, policy: &Namespace) -> NamespaceRisk {
+    fn risk(&self, record: &ClusterRecord, policy: &Namespace) -> NamespaceRisk {
         let (name, is_consistent) = (policy.name.clone(), policy.is_consistent());
         let mut risk = NamespaceRisk {
             name,
@@ -184,7 +189,7 @@ impl Survey {
 }
 
 /// The partitions in which a namespace can have keys.
-fn partitions(record: &Record, policy: &Namespace) -> impl Iterator<Item = Partition> {
+fn partitions(record: &ClusterRecord, policy: &Namespace) -> impl Iterator<Item = Partition> {
     let home = policy.only_slot().map(|slot| record.ring.partitions().of(slot));
     record.ring.partitions().all().filter(move |&at| home.is_none_or(|home| home == at))
 }

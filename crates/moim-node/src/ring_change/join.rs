@@ -10,7 +10,7 @@ use moim_core::NodeId;
 use super::{RingChange, Survey, assess};
 use crate::api::Effect;
 use crate::heat::HeatReport;
-use crate::membership::{Change, Record};
+use crate::membership::{Change, ClusterRecord};
 use crate::message::{MembershipMessage, Message, OpId, OverviewMessage};
 use crate::turn::Turn;
 
@@ -23,7 +23,7 @@ const RECHECK_MS: u64 = 5_000;
 /// The cluster that this node joins, as a member has described it.
 #[derive(Debug)]
 pub(super) struct JoinState {
-    pub(super) record: Box<Record>,
+    pub(super) record: Box<ClusterRecord>,
     pub(super) since_mono_ms: u64,
     /// The members' reports of how much data they hold.
     survey: Survey,
@@ -41,7 +41,7 @@ pub(super) enum Room {
 
 impl RingChange {
     /// Handles the record that a member has sent to describe the cluster.
-    pub(crate) fn on_description(&mut self, record: Record, turn: &mut Turn) {
+    pub(crate) fn on_description(&mut self, record: ClusterRecord, turn: &mut Turn) {
         let known = self.joining.as_ref();
         if known.is_some_and(|known| known.record.version >= record.version) {
             return;

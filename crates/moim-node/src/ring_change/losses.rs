@@ -10,12 +10,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_core::NamespaceId;
 use moim_core::ring::Copies;
 
-use crate::membership::{FeatureLevel, LOSS_WAIT_MS, LOSSES_MAX, Loss, Record};
+use crate::membership::{ClusterRecord, FeatureLevel, LOSS_WAIT_MS, LOSSES_MAX, Loss};
 use crate::turn::Turn;
 
 /// Returns `ended`, the record that ends the change in `before`, with the partitions whose owners
 /// were all removed.
-pub(super) fn listed(before: &Record, mut ended: Record, turn: &Turn) -> Record {
+pub(super) fn listed(
+    before: &ClusterRecord,
+    mut ended: ClusterRecord,
+    turn: &Turn,
+) -> ClusterRecord {
     if before.gone.is_empty() || before.level < FeatureLevel::LEVEL_2 {
         return ended;
     }
@@ -42,13 +46,13 @@ pub(super) fn listed(before: &Record, mut ended: Record, turn: &Turn) -> Record 
 }
 
 /// Returns the next record if the time of a loss is over by most clocks.
-pub(super) fn expired(record: &Record, turn: &Turn) -> Option<Record> {
+pub(super) fn expired(record: &ClusterRecord, turn: &Turn) -> Option<ClusterRecord> {
     let is_over = |loss: &Loss| loss.since_ms.saturating_add(LOSS_WAIT_MS) <= turn.passed_ms();
     // Another version would make a running change start its comparisons again.
     if record.next.is_some() || !record.losses.iter().any(is_over) {
         return None;
     }
-    let mut next = Record { version: record.version + 1, ..record.clone() };
+    let mut next = ClusterRecord { version: record.version + 1, ..record.clone() };
     next.losses.retain(|loss| !is_over(loss));
     Some(next)
 }

@@ -48,7 +48,7 @@ use moim_core::{NamespaceId, NodeId};
 
 use crate::api::{DiskRoom, ListedPage, ReadId};
 use crate::copies::Refill;
-use crate::membership::{Change, FeatureLevel, RING_CHANGES_SINCE, Record};
+use crate::membership::{Change, ClusterRecord, FeatureLevel, RING_CHANGES_SINCE};
 use crate::message::{MembershipMessage, Message};
 use crate::mutations::Mutation;
 use crate::peers::Rotation;
@@ -313,7 +313,7 @@ impl RingChange {
     }
 
     /// Returns the next record, if this node should propose it now.
-    fn next_record(&mut self, record: &Record, turn: &Turn) -> Option<Record> {
+    fn next_record(&mut self, record: &ClusterRecord, turn: &Turn) -> Option<ClusterRecord> {
         let now = turn.now.mono_ms;
         // An impossible request, such as one member too many, must not block the end of the running
         // change.
@@ -342,7 +342,7 @@ impl RingChange {
 
     /// Returns the record with all queued changes. If they conflict, it applies only the first
     /// valid one.
-    fn begun(&self, record: &Record, turn: &Turn) -> Option<Record> {
+    fn begun(&self, record: &ClusterRecord, turn: &Turn) -> Option<ClusterRecord> {
         let begun = |changes: &[Change]| plan::begun(record, turn.placement.configured(), changes);
         // A cancellation is decided alone, so that it does not also cancel a change that was
         // requested after it.
@@ -355,7 +355,7 @@ impl RingChange {
 
     /// Sends this node's progress to its peers. It is repeated every tick, because messages can be
     /// lost.
-    fn tell_progress(&mut self, record: &Record, owed: u64, bytes: u64, turn: &mut Turn) {
+    fn tell_progress(&mut self, record: &ClusterRecord, owed: u64, bytes: u64, turn: &mut Turn) {
         let Some(next) = &record.next else { return };
         let moving = turn.copies.moving.as_ref().map(Refill::view);
         let (left, total) = match next.member(turn.own()) {
@@ -409,7 +409,7 @@ impl RingChange {
         }
     }
 
-    fn note_joiners(&mut self, record: &Record, turn: &Turn) {
+    fn note_joiners(&mut self, record: &ClusterRecord, turn: &Turn) {
         let mono_ms = turn.now.mono_ms;
         self.joiners.retain(|_, named_ms| mono_ms < *named_ms + REJOIN_MS);
         let next = record.next.iter().flat_map(Ring::members).map(|member| member.node);
@@ -417,7 +417,7 @@ impl RingChange {
     }
 
     /// Removes joining nodes that have died, because they would block the change.
-    fn leave_out_the_dead(&mut self, record: &Record, turn: &Turn) {
+    fn leave_out_the_dead(&mut self, record: &ClusterRecord, turn: &Turn) {
         let Some(next) = &record.next else { return };
         let views = std::cell::LazyCell::new(|| turn.gossip.views(turn.now.mono_ms));
         let is_lost = |node: NodeId| {
@@ -435,7 +435,7 @@ impl RingChange {
     }
 
     /// Drops the queued changes that are in the record by now, or are no longer wanted.
-    fn drop_what_is_done(&mut self, record: &Record, turn: &Turn) {
+    fn drop_what_is_done(&mut self, record: &ClusterRecord, turn: &Turn) {
         let configured = turn.placement.configured();
         let is_wanted = |change: &Change| plan::is_wanted(record, configured, change);
         // An invalid change is dropped, so that it cannot take effect by surprise later.

@@ -29,7 +29,7 @@ use moim_core::{NamespaceId, NodeId};
 use super::plan;
 use crate::api::{BatchId, ListedPage, ReadId};
 use crate::keyspace;
-use crate::membership::Record;
+use crate::membership::ClusterRecord;
 use crate::message::{MembershipMessage, Message};
 use crate::turn::Turn;
 
@@ -121,7 +121,8 @@ impl Switches {
         is_empty: bool,
         turn: &mut Turn,
     ) -> bool {
-        let is_current = |it: &Record| it.version == version && it.switching.contains(&namespace);
+        let is_current =
+            |it: &ClusterRecord| it.version == version && it.switching.contains(&namespace);
         turn.record().is_some_and(is_current)
             && self.switch(namespace, turn).reports.insert(from, is_empty) != Some(is_empty)
     }
@@ -159,7 +160,7 @@ impl Switches {
     }
 
     /// The record that completes or cancels the switches that are decided, if any is.
-    pub(super) fn decided(&self, record: &Record, turn: &Turn) -> Option<Record> {
+    pub(super) fn decided(&self, record: &ClusterRecord, turn: &Turn) -> Option<ClusterRecord> {
         if self.0.is_empty() {
             return None;
         }
@@ -168,7 +169,7 @@ impl Switches {
             "a report belongs to another record"
         );
         let members = plan::awaited(record);
-        let mut next = Record { version: record.version + 1, ..record.clone() };
+        let mut next = ClusterRecord { version: record.version + 1, ..record.clone() };
         for (namespace, switch) in &self.0 {
             let report = |member: &NodeId| switch.reports.get(member).copied();
             let cancels = |member: &NodeId| match report(member) {

@@ -6,18 +6,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_core::ring::{Copies, MEMBERS_MAX, Member, Ring, RingError};
 use moim_core::{NamespaceId, NodeId};
 
-use crate::membership::{BackupChange, Change, FeatureLevel, Record};
+use crate::membership::{BackupChange, Change, ClusterRecord, FeatureLevel};
 use crate::namespace::{Factors, Namespace, NamespaceEntry, Namespaces, Slots, forget_deleted};
 use crate::status::MovePlan;
 
 /// Returns the members that the ring will have when the running change is done.
-fn wanted_members(record: &Record) -> Vec<Member> {
+fn wanted_members(record: &ClusterRecord) -> Vec<Member> {
     record.next.as_ref().unwrap_or(&record.ring).members().to_vec()
 }
 
 /// Whether a requested change would have any effect. A namespace that the record does not list is
 /// taken from `configured`.
-pub(super) fn is_wanted(record: &Record, configured: &Namespaces, change: &Change) -> bool {
+pub(super) fn is_wanted(record: &ClusterRecord, configured: &Namespaces, change: &Change) -> bool {
     let members = wanted_members(record);
     let find = |node: NodeId| members.iter().find(|member| member.node == node);
     match change {
@@ -66,13 +66,13 @@ pub(super) fn is_wanted(record: &Record, configured: &Namespaces, change: &Chang
 /// Returns the members that remain if the running change is cancelled. A removal cannot be taken
 /// back: other members have stopped waiting for the removed member, so they may have forgotten
 /// deletions that it has not seen.
-fn members_after_cancel(record: &Record) -> Vec<Member> {
+fn members_after_cancel(record: &ClusterRecord) -> Vec<Member> {
     let members = record.ring.members().iter();
     members.filter(|member| !record.gone.contains(&member.node)).cloned().collect()
 }
 
 /// Whether a running change includes anything other than removals.
-pub(super) fn is_cancellable(record: &Record) -> bool {
+pub(super) fn is_cancellable(record: &ClusterRecord) -> bool {
     let Some(next) = &record.next else { return false };
     next.members() != members_after_cancel(record) || record.namespaces.values().any(changes_copies)
 }
@@ -93,7 +93,7 @@ fn is_taken(
 }
 
 fn namespace<'policy>(
-    record: &'policy Record,
+    record: &'policy ClusterRecord,
     configured: &'policy Namespaces,
     id: NamespaceId,
 ) -> Option<&'policy Namespace> {
@@ -106,14 +106,14 @@ fn namespace<'policy>(
 
 /// Whether a member is leaving and the change waits for it. It may die before it has handed over
 /// its data.
-fn is_leaving(record: &Record, node: NodeId) -> bool {
+fn is_leaving(record: &ClusterRecord, node: NodeId) -> bool {
     let stays = record.next.as_ref().is_none_or(|next| next.member(node).is_some());
     record.is_in_force(node) && !stays && !record.gone.contains(&node)
 }
 
 /// Returns the reason if a change is invalid.
 pub(super) fn check(
-    record: &Record,
+    record: &ClusterRecord,
     configured: &Namespaces,
     change: &Change,
 ) -> Result<(), String> {
@@ -158,11 +158,11 @@ pub(super) fn check(
     }
 }
 
-fn check_one_slot(record: &Record) -> Result<(), String> {
+fn check_one_slot(record: &ClusterRecord) -> Result<(), String> {
     check_level(record, "slots = 'one'")
 }
 
-fn check_level(record: &Record, feature: &str) -> Result<(), String> {
+fn check_level(record: &ClusterRecord, feature: &str) -> Result<(), String> {
     if record.level >= FeatureLevel::LEVEL_2 {
         return Ok(());
     }
@@ -174,7 +174,7 @@ fn check_level(record: &Record, feature: &str) -> Result<(), String> {
 }
 
 fn check_namespace(
-    record: &Record,
+    record: &ClusterRecord,
     configured: &Namespaces,
     policy: &Namespace,
 ) -> Result<(), String> {
@@ -238,10 +238,10 @@ fn check_namespace(
 /// Returns the record that starts these changes, with the resulting ring as the next ring. Returns
 /// `None` if they change nothing.
 pub(super) fn begun(
-    record: &Record,
+    record: &ClusterRecord,
     configured: &Namespaces,
     changes: &[Change],
-) -> Option<Record> {
+) -> Option<ClusterRecord> {
     let version = record.version + 1;
     let mut next = record.clone();
     let mut members = wanted_members(record);
@@ -309,7 +309,7 @@ pub(super) fn begun(
     let settles =
         |it: &Change| matches!(it, Change::Cancel(_)) && is_wanted(record, configured, it);
     (next != *record || changes.iter().any(settles))
-        .then(|| only_members(Record { version, ..next }))
+        .then(|| only_members(ClusterRecord { version, ..next }))
 }
 
 /// Cancels all changes of replication factors.
@@ -323,8 +323,8 @@ fn keep_current_copies(namespaces: &mut BTreeMap<NamespaceId, NamespaceEntry>) {
 
 /// Returns the next ring, or `None` if no data has to move.
 fn next_ring(
-    record: &Record,
-    next: &Record,
+    record: &ClusterRecord,
+    next: &ClusterRecord,
     configured: &Namespaces,
     members: Vec<Member>,
 ) -> Result<Option<Ring>, RingError> {
@@ -386,7 +386,11 @@ fn define(
 
 /// Counts the copies that move if `after` follows `record`. A node that owns a partition in one
 /// namespace may still have to receive it in another.
-pub(super) fn moves(record: &Record, after: &Record, configured: &Namespaces) -> MovePlan {
+pub(super) fn moves(
+    record: &ClusterRecord,
+    after: &ClusterRecord,
+    configured: &Namespaces,
+) -> MovePlan {
     let namespaces = configured.with(&after.namespaces);
     let next = after.next.as_ref().unwrap_or(&after.ring);
     let mut plan = MovePlan::default();
@@ -406,14 +410,14 @@ pub(super) fn moves(record: &Record, after: &Record, configured: &Namespaces) ->
 
 /// Returns the record that ends the running change, or `None` until all awaited members have
 /// finished.
-pub(super) fn ended(record: &Record, moved: &BTreeSet<NodeId>) -> Option<Record> {
+pub(super) fn ended(record: &ClusterRecord, moved: &BTreeSet<NodeId>) -> Option<ClusterRecord> {
     let ring = record.next.as_ref()?;
     let awaited = awaited(record);
     if awaited.iter().any(|node| !moved.contains(node)) {
         return None;
     }
     let version = record.version + 1;
-    let mut ended = Record { version, ring: ring.clone(), next: None, ..record.clone() };
+    let mut ended = ClusterRecord { version, ring: ring.clone(), next: None, ..record.clone() };
     for agreed in ended.namespaces.values_mut() {
         if let NamespaceEntry::Defined(policy) = agreed {
             *policy = policy.wanted();
@@ -424,14 +428,14 @@ pub(super) fn ended(record: &Record, moved: &BTreeSet<NodeId>) -> Option<Record>
 
 /// Returns the members that must report that they have received their data or, if they leave,
 /// handed it over.
-pub(super) fn awaited(record: &Record) -> BTreeSet<NodeId> {
+pub(super) fn awaited(record: &ClusterRecord) -> BTreeSet<NodeId> {
     let rings = [Some(&record.ring), record.next.as_ref()].into_iter().flatten();
     let members = rings.flat_map(Ring::members).map(|member| member.node);
     members.filter(|node| !record.gone.contains(node)).collect()
 }
 
 /// Drops the entries of nodes that are in neither ring.
-fn only_members(mut record: Record) -> Record {
+fn only_members(mut record: ClusterRecord) -> ClusterRecord {
     let is_member = |node: &NodeId| {
         let next = record.next.as_ref();
         record.ring.member(*node).is_some() || next.is_some_and(|ring| ring.member(*node).is_some())
@@ -470,21 +474,21 @@ mod tests {
         }
     }
 
-    fn record(nodes: std::ops::RangeInclusive<u64>) -> Record {
+    fn record(nodes: std::ops::RangeInclusive<u64>) -> ClusterRecord {
         let members: Vec<_> = nodes.map(info).collect();
         let placed = members.iter().map(|info| info.member.clone()).collect();
-        Record::new(7, Ring::found(PartitionCount::DEFAULT, placed, 3).unwrap(), members)
+        ClusterRecord::new(7, Ring::found(PartitionCount::DEFAULT, placed, 3).unwrap(), members)
     }
 
-    fn begun(record: &Record, changes: &[Change]) -> Option<Record> {
+    fn begun(record: &ClusterRecord, changes: &[Change]) -> Option<ClusterRecord> {
         super::begun(record, &Namespaces::default(), changes)
     }
 
-    fn check(record: &Record, change: &Change) -> Result<(), String> {
+    fn check(record: &ClusterRecord, change: &Change) -> Result<(), String> {
         super::check(record, &Namespaces::default(), change)
     }
 
-    fn ids(record: &Record) -> Vec<u64> {
+    fn ids(record: &ClusterRecord) -> Vec<u64> {
         record.members.iter().map(|info| info.member.node.0).collect()
     }
 
@@ -578,7 +582,7 @@ mod tests {
     fn cancelling_a_queued_change_uses_up_the_version_it_may_have_votes_for() {
         let first = record(1..=3);
         let settled = begun(&first, &[Change::Cancel(1)]).unwrap();
-        assert_eq!(settled, Record { version: 2, ..first });
+        assert_eq!(settled, ClusterRecord { version: 2, ..first });
     }
 
     #[test]

@@ -23,7 +23,7 @@ use moim_core::merkle::Place;
 use moim_core::ring::Partition;
 
 use super::forced::Survey;
-use crate::membership::{BLOCKED_REFILLS_SINCE, RECOVERY_SINCE, Record, recovered_version};
+use crate::membership::{BLOCKED_REFILLS_SINCE, ClusterRecord, RECOVERY_SINCE, recovered_version};
 use crate::message::{MembershipMessage, Message, OpId};
 use crate::recovery::{
     BlockedRefill, LOST_AFTER_MS, RecoveryMessage, RecoveryOutcome, RecoveryRefused,
@@ -72,7 +72,8 @@ impl Recovery {
     /// Starts to lead a recovery.
     pub(crate) fn begin(&mut self, request: RecoveryRequest, turn: &mut Turn) {
         let own = turn.own();
-        let is_member = |record: &&Record| !record.excludes(own) && !record.gone.contains(&own);
+        let is_member =
+            |record: &&ClusterRecord| !record.excludes(own) && !record.gone.contains(&own);
         let Some(record) = turn.record().filter(is_member).filter(|_| turn.admission().is_ok())
         else {
             return self.end(request.id, Err(RecoveryRefused::NotMember));
@@ -159,7 +160,7 @@ impl Recovery {
 
     /// Ends the attempt if all members have answered or its time is over. Returns the forced record
     /// if the node is to store it.
-    pub(crate) fn decide(&mut self, turn: &mut Turn) -> Option<Record> {
+    pub(crate) fn decide(&mut self, turn: &mut Turn) -> Option<ClusterRecord> {
         let is_over =
             |it: &mut Attempt| it.survey.awaited.is_empty() || it.until_mono_ms <= turn.now.mono_ms;
         let Attempt { request, op, survey, .. } = self.attempt.take_if(is_over)?;
@@ -217,7 +218,7 @@ fn blocked_refill(turn: &Turn) -> Option<BlockedRefill> {
 
 /// Returns the members that this node is connected to, or has missed for too short a time to call
 /// them lost.
-fn in_contact(record: &Record, turn: &Turn) -> BTreeSet<NodeId> {
+fn in_contact(record: &ClusterRecord, turn: &Turn) -> BTreeSet<NodeId> {
     let seen = turn.peers.iter().filter(|(node, peer)| {
         let is_lost = peer.state() == PeerState::Unreachable
             && turn.now.mono_ms >= peer.since_mono_ms + LOST_AFTER_MS;

@@ -1,5 +1,5 @@
 //! Voting on the next version of the cluster record. Each version is one Paxos register, and its
-//! acceptors are the voters of the version before ([`Record::voters`]).
+//! acceptors are the voters of the version before ([`ClusterRecord::voters`]).
 //!
 //! A vote is durable before it is sent. A member whose disk was lost, or is an old copy, may have
 //! forgotten its promises. It votes again only when a record names the disk that it has now.
@@ -12,7 +12,7 @@ use moim_storage::{Family, Write};
 use super::{RingChange, level};
 use crate::api::BatchId;
 use crate::keyspace;
-use crate::membership::{Change, FeatureLevel, Record};
+use crate::membership::{Change, ClusterRecord, FeatureLevel};
 use crate::message::{MembershipMessage, Message, Vote};
 use crate::turn::{NOTHING, Turn};
 use crate::wire;
@@ -42,7 +42,12 @@ impl Attempt {
 
 impl RingChange {
     /// Proposes the record that comes after `current`.
-    pub(super) fn propose(&mut self, next: &Record, current: &Record, turn: &mut Turn) {
+    pub(super) fn propose(
+        &mut self,
+        next: &ClusterRecord,
+        current: &ClusterRecord,
+        turn: &mut Turn,
+    ) {
         assert_eq!(next.version, current.version + 1, "versions must be decided in order");
         assert!(self.attempt.is_none(), "a node proposes one record at a time");
         self.round += 1;
@@ -117,7 +122,7 @@ impl RingChange {
     /// names its current disk.
     pub(crate) fn has_vote(&self, turn: &Turn) -> bool {
         let own = turn.own();
-        let is_voter = |record: &&Record| record.is_in_force(own) && !record.is_fenced(own);
+        let is_voter = |record: &&ClusterRecord| record.is_in_force(own) && !record.is_fenced(own);
         turn.record().filter(is_voter).is_some_and(|record| self.is_disk_named(record, own))
     }
 
@@ -127,7 +132,7 @@ impl RingChange {
     }
 
     /// Whether the record names the disk that this node has now.
-    pub(super) fn is_disk_named(&self, record: &Record, own: NodeId) -> bool {
+    pub(super) fn is_disk_named(&self, record: &ClusterRecord, own: NodeId) -> bool {
         record.disks.get(&own).copied().unwrap_or(0) == self.votes.disk
     }
 
@@ -192,7 +197,7 @@ impl RingChange {
     }
 
     /// Asks for a record that names this node's current disk, if the record names another.
-    pub(super) fn notice_lost_disk(&mut self, record: &Record, turn: &Turn) {
+    pub(super) fn notice_lost_disk(&mut self, record: &ClusterRecord, turn: &Turn) {
         let (own, disk) = (turn.own(), self.votes.disk);
         if !self.is_disk_named(record, own) {
             self.ask(Change::Disk(own, disk), turn);

@@ -11,7 +11,7 @@ use moim_core::NodeId;
 
 use super::join::Room;
 use super::{RingChange, plan};
-use crate::membership::{Change, MemberInfo, RING_CHANGES_SINCE, Record};
+use crate::membership::{Change, ClusterRecord, MemberInfo, RING_CHANGES_SINCE};
 use crate::status::{MemberState, MoveProgress, PeerState, STALLED_MS};
 use crate::turn::Turn;
 
@@ -173,7 +173,7 @@ pub(super) fn can_vote(turn: &Turn) -> bool {
 
 /// Returns the obstacle if the voters that are not missing are no majority.
 pub(super) fn no_majority(
-    record: &Record,
+    record: &ClusterRecord,
     is_missing: impl Fn(NodeId) -> bool,
 ) -> Option<Obstacle> {
     let all = record.voters();
@@ -241,7 +241,7 @@ impl RingChange {
 
     /// Returns the record that a queued or running change applies to. A joiner uses the one that it
     /// was sent.
-    fn pending_record<'a>(&'a self, turn: &'a Turn) -> Option<&'a Record> {
+    fn pending_record<'a>(&'a self, turn: &'a Turn) -> Option<&'a ClusterRecord> {
         if turn.halted.is_some() || turn.has_left() {
             return None;
         }
@@ -305,7 +305,7 @@ impl RingChange {
     fn reported_obstacle(
         &self,
         info: &MemberInfo,
-        record: &Record,
+        record: &ClusterRecord,
         mono_ms: u64,
     ) -> Option<Obstacle> {
         let is_stuck = |(progress, finished_ms): &(MoveProgress, u64)| {

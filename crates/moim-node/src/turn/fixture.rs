@@ -6,7 +6,7 @@ use moim_core::{MachineId, NodeId};
 use super::Turn;
 use crate::api::Now;
 use crate::boot::Boot;
-use crate::membership::{Hello, MemberInfo, PROTOCOL, Record};
+use crate::membership::{ClusterRecord, Hello, MemberInfo, PROTOCOL};
 
 fn info(number: u64) -> MemberInfo {
     let (zone, dc) = ("z".to_owned(), "dc".to_owned());
@@ -25,7 +25,7 @@ impl Turn {
         let members: Vec<_> = (1..=3).map(info).collect();
         let placed = members.iter().map(|info| info.member.clone()).collect();
         let ring = Ring::found(PartitionCount::DEFAULT, placed, 3).unwrap();
-        let stored_record = Some(crate::wire::encode_record(&Record::new(7, ring, members)));
+        let stored_record = Some(crate::wire::encode_record(&ClusterRecord::new(7, ring, members)));
         let boot = Boot { stored_record, founding_members: 3, ..Boot::on_empty_disk(info(1)) };
         let mut turn = Self::new(Now { mono_ms: 5_000, wall_ms: 1 << 40 }, boot).unwrap();
         for number in [2, 3] {

@@ -17,7 +17,7 @@ use moim_core::NodeId;
 use moim_core::clock::Hlc;
 
 use super::{Task, Turn};
-use crate::membership::Record;
+use crate::membership::ClusterRecord;
 
 /// A cluster record that must be durable before the node adopts it.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub(crate) enum KeptRecord {
     /// The node's first record, or the current one with updated addresses.
     Current,
     /// A newer record.
-    Later(Box<Record>),
+    Later(Box<ClusterRecord>),
 }
 
 /// A message or record that the gate holds back.

@@ -75,7 +75,7 @@ use crate::epochs::Epochs;
 use crate::fenced::FenceTask;
 use crate::gossip::{Gossip, first_generation};
 use crate::heat::Heat;
-use crate::membership::{FeatureLevel, Founding, MemberInfo, Record};
+use crate::membership::{ClusterRecord, FeatureLevel, Founding, MemberInfo};
 use crate::message::{Message, OpId};
 use crate::mutations::{Mutation, ProtocolRule};
 use crate::options::Options;
@@ -163,7 +163,7 @@ pub(crate) struct Turn {
 }
 
 /// The stored record. The node may have been restarted with other addresses than those in it.
-fn record_with_own_addresses(boot: &Boot) -> Result<Option<Record>, BootError> {
+fn record_with_own_addresses(boot: &Boot) -> Result<Option<ClusterRecord>, BootError> {
     let mut record = boot.record()?;
     for member in record.iter_mut().flat_map(|record| &mut record.members) {
         if member.member.node == boot.info.member.node {
@@ -280,7 +280,7 @@ impl Turn {
     }
 
     /// The adopted cluster record.
-    pub(crate) fn record(&self) -> Option<&Record> {
+    pub(crate) fn record(&self) -> Option<&ClusterRecord> {
         self.placement.record().filter(|_| self.adopted)
     }
 

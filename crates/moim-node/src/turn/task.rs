@@ -7,7 +7,7 @@ use moim_core::object::{Collection, Context};
 
 use crate::admitted::{AdmittedRequest, NewVersion};
 use crate::api::{BatchId, Outcome, ReplicaError};
-use crate::membership::Record;
+use crate::membership::ClusterRecord;
 use crate::message::OpId;
 use crate::stored::StoredObject;
 use crate::target::Target;
@@ -42,7 +42,7 @@ pub(crate) enum Task {
     /// Asks `leases` to get promises for reads of these keys at this level.
     AskForPromises(Vec<Target>, moim_core::quorum::Level),
     /// Tells all parts to adopt a newer cluster record, which is now durable.
-    Adopt(Box<Record>),
+    Adopt(Box<ClusterRecord>),
     /// The first record is durable, so handle the requests from peers that had it earlier.
     TakeEarly,
 }

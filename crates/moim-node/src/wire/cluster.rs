@@ -9,7 +9,7 @@ use moim_core::{MachineId, NodeId};
 
 use super::{namespace, recovery};
 use crate::membership::{
-    FeatureLevel, Hello, MemberInfo, Proof, Record, SECRETS_MAX, USERS_MAX, UserEntry, Users,
+    ClusterRecord, FeatureLevel, Hello, MemberInfo, Proof, SECRETS_MAX, USERS_MAX, UserEntry, Users,
 };
 
 /// The format of a record that has never changed. Release 1 knows no other.
@@ -97,7 +97,7 @@ fn code(reader: &mut Reader, field: &'static str) -> Result<[u8; 32], DecodeErro
     bytes[..].try_into().or(Err(DecodeError::Invalid(field)))
 }
 
-pub(super) fn put_record(out: &mut Vec<u8>, record: &Record) {
+pub(super) fn put_record(out: &mut Vec<u8>, record: &ClusterRecord) {
     let is_first = record.level == FeatureLevel::BASE
         && record.next.is_none()
         && record.disks.is_empty()
@@ -189,7 +189,7 @@ fn put_ring(out: &mut Vec<u8>, ring: &Ring, members: &[MemberInfo]) {
     }
 }
 
-pub(super) fn record(reader: &mut Reader) -> Result<Record, DecodeError> {
+pub(super) fn record(reader: &mut Reader) -> Result<ClusterRecord, DecodeError> {
     let format = reader.u8("record format")?;
     let level = match format {
         RECORD_FORMAT | RECORD_FORMAT_CHANGED => FeatureLevel::BASE,
@@ -212,7 +212,7 @@ pub(super) fn record(reader: &mut Reader) -> Result<Record, DecodeError> {
         let placed = members.iter().map(|info| info.member.clone()).collect();
         let ring = owners(reader, (version, partitions), placed)?;
         let ring = ring.as_founded().or(Err(DecodeError::Invalid("ring")))?;
-        return Ok(Record { version, ..Record::new(cluster, ring, members) });
+        return Ok(ClusterRecord { version, ..ClusterRecord::new(cluster, ring, members) });
     }
     let current = ring(reader, partitions, &members)?;
     let next = reader.u8("next ring")? != 0;
@@ -226,8 +226,8 @@ pub(super) fn record(reader: &mut Reader) -> Result<Record, DecodeError> {
     let count = reader.count("members that are gone", MEMBERS_MAX)?;
     let gone = (0..count).map(|_| reader.u64("node id").map(NodeId)).collect::<Result<_, _>>()?;
     let namespaces = namespace::agreed(reader)?;
-    let first = Record::new(cluster, current, members);
-    let mut record = Record { version, next, disks, gone, namespaces, level, ..first };
+    let first = ClusterRecord::new(cluster, current, members);
+    let mut record = ClusterRecord { version, next, disks, gone, namespaces, level, ..first };
     if level >= FeatureLevel::LEVEL_2 {
         (record.one_slot, record.switching) = (namespace::ids(reader)?, namespace::ids(reader)?);
         record.losses = recovery::losses(reader)?;

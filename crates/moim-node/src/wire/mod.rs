@@ -345,14 +345,14 @@ pub fn decode_proof(body: &Bytes) -> Result<Proof, DecodeError> {
 }
 
 /// Encodes a cluster record as it is stored on disk.
-pub fn encode_record(record: &crate::membership::Record) -> Bytes {
+pub fn encode_record(record: &crate::membership::ClusterRecord) -> Bytes {
     let mut bytes = Vec::new();
     cluster::put_record(&mut bytes, record);
     bytes.into()
 }
 
 /// The counterpart of [`encode_record`].
-pub fn decode_record(bytes: Bytes) -> Result<crate::membership::Record, DecodeError> {
+pub fn decode_record(bytes: Bytes) -> Result<crate::membership::ClusterRecord, DecodeError> {
     cluster::record(&mut Reader::new(bytes))
 }
 

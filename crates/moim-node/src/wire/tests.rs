@@ -19,7 +19,9 @@ use crate::exchange::{
 };
 use crate::gossip::entry::{GossipEntry, Heartbeat, PublishedState, Suspicion};
 use crate::heat::{HeatReport, HotKey, Usage};
-use crate::membership::{FeatureLevel, Founding, FoundingStep, Loss, MemberInfo, PROTOCOL, Record};
+use crate::membership::{
+    ClusterRecord, FeatureLevel, Founding, FoundingStep, Loss, MemberInfo, PROTOCOL,
+};
 use crate::message::{
     CatchUpMessage, ElementPage, GroupedWrite, KeyEntries, LoadRequest, MembershipMessage,
     OverviewMessage, PageRequest, ReadPart, RelayedWrite, ValueSums, WriteGroup,
@@ -224,7 +226,7 @@ fn relay(op: OpId) -> Message {
 
 /// A record with two data centres, a ring change in progress, and namespaces that were changed at
 /// run time.
-fn changed(founded: &Record) -> Record {
+fn changed(founded: &ClusterRecord) -> ClusterRecord {
     let mut far = founded.members[0].clone();
     (far.member.node, far.member.dc) = (NodeId(100), "oregon".to_owned());
     let members = vec![founded.members[0].clone(), far];
@@ -245,7 +247,7 @@ fn changed(founded: &Record) -> Record {
     ];
     let next = Some(next);
     let (namespaces, level) = (namespaces.into(), FeatureLevel::BASE);
-    Record { version: 4, next, members, namespaces, level, ..founded.clone() }
+    ClusterRecord { version: 4, next, members, namespaces, level, ..founded.clone() }
 }
 
 /// A cluster's first record and a later one, in each format.
@@ -265,7 +267,7 @@ fn records() -> [Message; 4] {
     }];
     let user = crate::membership::UserEntry { created: 3, rules: "on nopass ~a:* +get".into() };
     let users = [("app".to_owned(), user)].into_iter().collect();
-    let raised = Record {
+    let raised = ClusterRecord {
         level: FeatureLevel::LEVEL_2,
         one_slot,
         switching,
@@ -283,7 +285,7 @@ fn records() -> [Message; 4] {
         libraries: crate::membership::Libraries::default().followed_by("code".into()),
         ..later.clone()
     };
-    let first = Record { level: FeatureLevel::BASE, ..(*record).clone() };
+    let first = ClusterRecord { level: FeatureLevel::BASE, ..(*record).clone() };
     [later, first, raised, *record]
         .map(|record| Message::Membership(MembershipMessage::Record(Box::new(record))))
 }
@@ -725,7 +727,7 @@ fn an_inconsistent_record_is_rejected() {
     };
     // The next ring has version 4.
     for (version, is_taken) in [(0, false), (3, false), (4, true), (5, true)] {
-        let record = Record { version, ..(*changed).clone() };
+        let record = ClusterRecord { version, ..(*changed).clone() };
         let mut frame = Vec::new();
         encode(&Message::Membership(MembershipMessage::Record(Box::new(record))), &mut frame);
         assert_eq!(decode(&body(&frame)).is_ok(), is_taken, "version {version}");

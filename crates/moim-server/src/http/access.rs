@@ -12,7 +12,7 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use moim_commands::acl::{Denial, Permissions, Reason, Rights};
 use moim_core::object::Collection;
-use moim_node::membership::Record;
+use moim_node::membership::ClusterRecord;
 
 use super::document::Verb;
 use super::problem::{Kind, Refusal};
@@ -171,7 +171,7 @@ fn client_info(actor: Actor<'_>) -> String {
 /// Finds the user for an `Authorization` header. A name that is no user's means `default`, as it did before there were users.
 fn log_in(
     identity: &Identity,
-    record: Option<&Record>,
+    record: Option<&ClusterRecord>,
     header: Option<&[u8]>,
 ) -> Result<Rc<User>, LoginError> {
     let Some((name, password)) = header.and_then(credentials) else {

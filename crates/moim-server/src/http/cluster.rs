@@ -13,7 +13,7 @@ use moim_core::ring::Copies;
 use moim_node::Node;
 use moim_node::api::{Failure, NotReady};
 use moim_node::consistent::GroupsView;
-use moim_node::membership::{LOSS_WAIT_MS, Loss, MemberInfo, PROTOCOL, Record};
+use moim_node::membership::{ClusterRecord, LOSS_WAIT_MS, Loss, MemberInfo, PROTOCOL};
 use moim_node::redundancy::CopyCounts;
 use moim_node::status::{
     MemberState, MemberView, PeerState, PeerView, TransferView, WriteRetryView,
@@ -358,7 +358,11 @@ pub(super) fn copies(node: &Node) -> Copies {
 
 /// The cluster's members. Before there is a cluster, these are this node and the nodes that it has
 /// met.
-fn known_members(record: Option<&Record>, own: &MemberInfo, peers: &[PeerView]) -> Vec<MemberInfo> {
+fn known_members(
+    record: Option<&ClusterRecord>,
+    own: &MemberInfo,
+    peers: &[PeerView],
+) -> Vec<MemberInfo> {
     match record {
         Some(record) => record.members.clone(),
         None => [own].into_iter().chain(peers.iter().map(|peer| &peer.info)).cloned().collect(),

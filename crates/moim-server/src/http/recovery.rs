@@ -7,7 +7,7 @@ use std::time::Duration;
 use hyper::http::request::Parts;
 use moim_core::NodeId;
 use moim_node::api::Intent;
-use moim_node::membership::{MemberInfo, Record};
+use moim_node::membership::{ClusterRecord, MemberInfo};
 use moim_node::recovery::{LOST_AFTER_MS, RecoveryOutcome, RecoveryPlan, RecoveryRequest};
 use moim_node::{Input, Node};
 use tokio::time::{Instant, sleep};
@@ -62,7 +62,7 @@ pub(super) async fn recover(site: &Site, request: &Parts) -> HttpResult {
 }
 
 /// Parses a list of node ids. Each stands for all nodes of its server.
-fn lost_nodes(record: &Record, list: &str) -> Result<BTreeSet<NodeId>, Refusal> {
+fn lost_nodes(record: &ClusterRecord, list: &str) -> Result<BTreeSet<NodeId>, Refusal> {
     let mut lost = BTreeSet::new();
     for named in list.split(',').filter(|named| !named.is_empty()) {
         let id = u64::from_str_radix(named, 16).ok().map(NodeId);

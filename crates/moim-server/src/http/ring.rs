@@ -13,7 +13,7 @@ use moim_core::NodeId;
 use moim_core::object::{Collection, Content, Context, Version};
 use moim_core::ring::{self, Copies};
 use moim_node::api::{Action, Intent, ReplicaCopy};
-use moim_node::membership::Record;
+use moim_node::membership::ClusterRecord;
 use moim_node::{Outcome, Request};
 
 use super::access::Caller;
@@ -80,7 +80,7 @@ pub(super) fn table(site: &Site, request: &Parts) -> HttpResult {
     })
 }
 
-fn document(record: &Record, n: &Copies) -> Ring {
+fn document(record: &ClusterRecord, n: &Copies) -> Ring {
     let ring = &record.ring;
     let next =
         |next: &ring::Ring| NextRing { members: members(next, n), owner_runs: runs(next.owners()) };

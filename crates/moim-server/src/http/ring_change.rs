@@ -13,7 +13,7 @@ use hyper::{Method, StatusCode};
 use moim_core::ring::{Member, Ring};
 use moim_core::{MachineId, NodeId};
 use moim_node::api::Intent;
-use moim_node::membership::{Change, MemberInfo, Record};
+use moim_node::membership::{Change, ClusterRecord, MemberInfo};
 use moim_node::status::MoveProgress;
 use moim_node::{Input, Node};
 use tokio::time::{Instant, sleep};
@@ -192,7 +192,7 @@ pub(super) fn has_begun(node: &Node, change: &Change) -> bool {
 /// A snapshot of the cluster as this node knows it.
 struct View<'a> {
     node: &'a Node,
-    record: &'a Record,
+    record: &'a ClusterRecord,
     down: BTreeSet<NodeId>,
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use moim_api::document::SECRET_BYTES_MIN;
 use moim_node::api::{Failure, NotReady};
-use moim_node::membership::{Change, Record, UserChange, UserEntry};
+use moim_node::membership::{Change, ClusterRecord, UserChange, UserEntry};
 use moim_node::{Input, Node};
 use tokio::time::{Instant, sleep};
 use tracing::warn;
@@ -106,7 +106,7 @@ impl Editor<'_> {
     /// Computes the new user, and the change of the record if one is needed.
     fn plan(
         &self,
-        record: Option<&Record>,
+        record: Option<&ClusterRecord>,
         name: &[u8],
         edit: Edit<'_>,
     ) -> Result<(Changed, Option<UserChange>), ChangeError> {
@@ -140,7 +140,7 @@ impl Editor<'_> {
     /// Returns another administrator with its entry, if the change takes an administrator away.
     fn remaining_administrator(
         &self,
-        record: Option<&Record>,
+        record: Option<&ClusterRecord>,
         before: Option<&User>,
         after: Option<&User>,
     ) -> Result<Option<(String, Option<UserEntry>)>, ChangeError> {

@@ -17,7 +17,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use moim_node::membership::{Record, UserEntry};
+use moim_node::membership::{ClusterRecord, UserEntry};
 
 pub(crate) use change::{ChangeError, Edit, Editor};
 pub use password::PasswordDigest;
@@ -64,7 +64,7 @@ impl Identity {
     }
 
     /// The user with this name, with the rules that this node applies.
-    pub(crate) fn find(&self, record: Option<&Record>, name: &[u8]) -> Option<Rc<User>> {
+    pub(crate) fn find(&self, record: Option<&ClusterRecord>, name: &[u8]) -> Option<Rc<User>> {
         if self.recovers_access && name == DEFAULT_USER.as_bytes() {
             return Some(Rc::clone(&self.default));
         }
@@ -72,7 +72,7 @@ impl Identity {
     }
 
     /// Whether some user of the cluster can log in and change users.
-    pub(crate) fn has_administrator(&self, record: Option<&Record>) -> bool {
+    pub(crate) fn has_administrator(&self, record: Option<&ClusterRecord>) -> bool {
         let is_administrator = |name: &str| {
             self.stored(record, name.as_bytes()).is_some_and(|user| user.is_administrator())
         };
@@ -81,7 +81,7 @@ impl Identity {
     }
 
     /// The user with this name, as the cluster has it.
-    pub(crate) fn stored(&self, record: Option<&Record>, name: &[u8]) -> Option<Rc<User>> {
+    pub(crate) fn stored(&self, record: Option<&ClusterRecord>, name: &[u8]) -> Option<Rc<User>> {
         let name = str::from_utf8(name).ok()?;
         let Some((users, entry)) = record.and_then(|it| Some((&it.users, it.users.get(name)?)))
         else {
@@ -104,12 +104,12 @@ impl Identity {
     }
 
     /// The user `default`.
-    pub(crate) fn default_user(&self, record: Option<&Record>) -> Rc<User> {
+    pub(crate) fn default_user(&self, record: Option<&ClusterRecord>) -> Rc<User> {
         self.find(record, DEFAULT_USER.as_bytes()).expect("the user default always exists")
     }
 
     /// All users as the cluster has them, sorted by name.
-    pub(crate) fn all(&self, record: Option<&Record>) -> Vec<Rc<User>> {
+    pub(crate) fn all(&self, record: Option<&ClusterRecord>) -> Vec<Rc<User>> {
         let stored = record.into_iter().flat_map(|record| record.users.all());
         let mut names: Vec<&str> = stored.map(|(name, _)| name).chain([DEFAULT_USER]).collect();
         names.sort_unstable();
@@ -120,7 +120,7 @@ impl Identity {
     /// Checks a name and a password.
     pub(crate) fn log_in(
         &self,
-        record: Option<&Record>,
+        record: Option<&ClusterRecord>,
         name: &[u8],
         password: &[u8],
     ) -> Result<Rc<User>, LoginError> {

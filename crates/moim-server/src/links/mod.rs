@@ -65,7 +65,7 @@ use std::time::Duration;
 use moim_core::NodeId;
 use moim_node::Input;
 use moim_node::gossip::Duplicate;
-use moim_node::membership::{Hello, MemberInfo, Record};
+use moim_node::membership::{ClusterRecord, Hello, MemberInfo};
 use moim_node::message::Message;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
@@ -315,7 +315,7 @@ impl Links {
     }
 
     /// Dials the members of this record from now on, and nobody else of those that were members before.
-    pub(crate) fn adopt(self: &Rc<Self>, record: &Record) {
+    pub(crate) fn adopt(self: &Rc<Self>, record: &ClusterRecord) {
         if let Some(local) = self.local.get() {
             local.shard.introduce((self.hello)());
         }

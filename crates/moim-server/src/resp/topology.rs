@@ -14,7 +14,7 @@ use std::rc::Rc;
 use moim_core::NodeId;
 use moim_core::quorum::COPIES_MAX;
 use moim_core::ring::{Copies, Partition, PartitionCount, Slot};
-use moim_node::membership::{MemberInfo, Record};
+use moim_node::membership::{ClusterRecord, MemberInfo};
 use moim_node::namespace::Namespace;
 
 use super::store::Store;
@@ -83,7 +83,7 @@ pub(crate) struct SlotTable {
 
 impl SlotTable {
     /// Where copies are counted by data centre, only nodes of this data centre lead slots, so that clients stay in it.
-    fn new(store: &Store, record: &Record, source: Source, previous: Option<&Self>) -> Self {
+    fn new(store: &Store, record: &ClusterRecord, source: Source, previous: Option<&Self>) -> Self {
         let own = source.present[0];
         let is_by_centre = |policy: &Namespace| matches!(policy.n, Copies::Within(_));
         let by_centre = store.namespaces(|all| all.by_name("0").is_some_and(is_by_centre));

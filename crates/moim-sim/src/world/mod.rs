@@ -77,7 +77,7 @@ mod watch;
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_node::api::ReadId;
-use moim_node::membership::{Hello, Record};
+use moim_node::membership::{ClusterRecord, Hello};
 use moim_node::message::Message;
 use moim_node::namespace::{Conflict, Namespace, Namespaces, Slots};
 use moim_node::options::Options;
@@ -495,7 +495,7 @@ impl World {
     }
 
     /// The latest cluster record that anybody goes by.
-    fn latest_record(&self) -> Option<&Record> {
+    fn latest_record(&self) -> Option<&ClusterRecord> {
         self.nodes().filter_map(moim_node::Node::record).max_by_key(|record| record.version)
     }
 

@@ -9,7 +9,7 @@ use moim_node::keyspace::{
     META_BATCH, META_BOOKMARKS, META_CLOCK_BOUND, META_COMPLETE, META_FORMER_RECORD,
     META_GENERATION, META_LEFTOVERS, META_RECORD, META_REFILL, META_VOTES, StoredTrees,
 };
-use moim_node::membership::{MemberInfo, Record};
+use moim_node::membership::{ClusterRecord, MemberInfo};
 use moim_node::mutations::Mutation;
 use moim_node::namespace::Namespaces;
 use moim_node::options::Options;
@@ -253,7 +253,7 @@ impl Server {
     /// Whether it serves everything that it owns.
     pub(crate) fn is_whole(&self) -> bool {
         // One that only joins has no vote to lose.
-        let is_voter = |record: &Record| record.ring.member(self.id()).is_some();
+        let is_voter = |record: &ClusterRecord| record.ring.member(self.id()).is_some();
         let votes = |node: &Node| node.has_vote() || !node.record().is_some_and(is_voter);
         let whole = |node: &Node| {
             let is_filled = node.stats().unfilled_partitions == 0;

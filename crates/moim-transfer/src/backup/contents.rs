@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use moim_api::record::{Bytes, Record};
+use moim_api::record::{Bytes, KeyRecord};
 
 use super::choice::choose;
 use super::data_file::{self, DataFile};
@@ -48,13 +48,13 @@ pub(super) struct Reader<'a> {
 impl Reader<'_> {
     /// Returns all records of a file. The inner error means that the file is missing or damaged, and
     /// the outer one that the place cannot be read.
-    pub(super) fn records(self, file: &DataFile) -> Result<Result<Vec<Record>>> {
+    pub(super) fn records(self, file: &DataFile) -> Result<Result<Vec<KeyRecord>>> {
         Ok(file.fetch(self.place)?.and_then(|bytes| {
             self.decode(file, bytes).map_err(|cause| file.damaged(self.place, cause))
         }))
     }
 
-    fn decode(self, file: &DataFile, mut bytes: Bytes) -> Result<Vec<Record>, &'static str> {
+    fn decode(self, file: &DataFile, mut bytes: Bytes) -> Result<Vec<KeyRecord>, &'static str> {
         if let Some(identities) = self.identities {
             bytes = identities.decrypt(&bytes).ok_or("it cannot be decrypted")?.into();
         }
@@ -94,7 +94,7 @@ impl<'a> Contents<'a> {
 
     /// Returns the records of a file that no other file replaces or deletes. The errors are those of
     /// [`Reader::records`].
-    pub(super) fn records(&self, index: usize) -> Result<Result<Vec<Record>>> {
+    pub(super) fn records(&self, index: usize) -> Result<Result<Vec<KeyRecord>>> {
         Ok(self.reader.records(self.files[index])?.map(|mut records| {
             records.retain(|record| {
                 let is_last = self.patched.get(&record.key[..]).is_none_or(|last| *last == index);
@@ -124,7 +124,7 @@ pub fn keys(
     place: &Place,
     options: &KeysOptions,
     job: &Job,
-    mut each: impl FnMut(&str, &[Record]) -> Result<()>,
+    mut each: impl FnMut(&str, &[KeyRecord]) -> Result<()>,
 ) -> Result<()> {
     let mut manifest = choose(place, options.id.as_deref(), options.namespace.as_deref())?;
     let reader = manifest.unlock(place, &options.identities)?;

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use moim_api::record::{Bytes, Record};
+use moim_api::record::{Bytes, KeyRecord};
 use serde::{Deserialize, Serialize};
 
 use super::place::{Folder, Place};
@@ -67,7 +67,7 @@ pub(super) struct Builder {
 }
 
 impl Builder {
-    pub(super) fn add(&mut self, record: &Record) {
+    pub(super) fn add(&mut self, record: &KeyRecord) {
         let before = self.block.len();
         record.encode(&mut self.block);
         self.keys += u64::from(record.starts_key());
@@ -130,7 +130,7 @@ impl DataFile {
 }
 
 /// Decodes a file block by block. An error is the last item.
-pub(super) fn blocks(file: &[u8]) -> impl Iterator<Item = Result<Vec<Record>, &'static str>> {
+pub(super) fn blocks(file: &[u8]) -> impl Iterator<Item = Result<Vec<KeyRecord>, &'static str>> {
     let mut rest = Some(file.strip_prefix(MAGIC).ok_or("it is not a data file"));
     std::iter::from_fn(move || match rest.take()? {
         Ok([]) => None,
@@ -142,7 +142,7 @@ pub(super) fn blocks(file: &[u8]) -> impl Iterator<Item = Result<Vec<Record>, &'
 }
 
 /// Returns the records of the first block, and the bytes after it.
-fn decode_block(bytes: &[u8]) -> Result<(Vec<Record>, &[u8]), &'static str> {
+fn decode_block(bytes: &[u8]) -> Result<(Vec<KeyRecord>, &[u8]), &'static str> {
     const TRUNCATED: &str = "it ends within a block";
     let (stored, bytes) = bytes.split_first_chunk().ok_or(TRUNCATED)?;
     let (length, bytes) = bytes.split_first_chunk().ok_or(TRUNCATED)?;
@@ -155,7 +155,7 @@ fn decode_block(bytes: &[u8]) -> Result<(Vec<Record>, &[u8]), &'static str> {
         return Err("a block has an impossible length");
     }
     let block = lz4_flex::block::decompress(stored, length).ok().filter(|it| it.len() == length);
-    let records = Record::decode_all(block.ok_or("a block cannot be decompressed")?.into());
+    let records = KeyRecord::decode_all(block.ok_or("a block cannot be decompressed")?.into());
     let records = records.collect::<Result<_, _>>().or(Err("a record cannot be decoded"))?;
     Ok((records, rest))
 }
@@ -166,11 +166,11 @@ mod tests {
 
     use super::*;
 
-    fn file_of(sizes: &[usize]) -> (Vec<Record>, Vec<u8>) {
+    fn file_of(sizes: &[usize]) -> (Vec<KeyRecord>, Vec<u8>) {
         let record = |size: &usize| {
-            Record::new(size.to_string().into(), ValueType::String, vec![0; *size].into(), 7)
+            KeyRecord::new(size.to_string().into(), ValueType::String, vec![0; *size].into(), 7)
         };
-        let records: Vec<Record> = sizes.iter().map(record).collect();
+        let records: Vec<KeyRecord> = sizes.iter().map(record).collect();
         let mut builder = Builder::default();
         for record in &records {
             builder.add(record);
@@ -182,7 +182,7 @@ mod tests {
     fn records_survive_several_blocks_and_padding() {
         let (records, mut file) = file_of(&[0, 1, 8 * BLOCK_BYTES, 2]);
         make_unique(&mut file);
-        let decoded: Vec<Vec<Record>> = blocks(&file).map(Result::unwrap).collect();
+        let decoded: Vec<Vec<KeyRecord>> = blocks(&file).map(Result::unwrap).collect();
         assert_eq!(decoded.iter().map(Vec::len).collect::<Vec<_>>(), [3, 1, 0]);
         assert_eq!(decoded.concat(), records);
     }

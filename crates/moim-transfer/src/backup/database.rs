@@ -6,7 +6,7 @@ use moim_api::client::{Client, GroupDelta, Page, PageRequest};
 use moim_api::document::{
     Fingerprint, GroupPosition, Namespace, RecordsWritten, Restore, SavedUser,
 };
-use moim_api::record::Record;
+use moim_api::record::KeyRecord;
 
 use crate::{Cluster, Error, Result};
 
@@ -24,7 +24,7 @@ pub trait Database {
     /// Reads a page of records.
     fn read_page(&self, namespace: &str, request: &PageRequest<'_>) -> Result<Page>;
     /// Reads the part of a very large key that has this token and index.
-    fn read_part(&self, namespace: &str, part: (u64, u64)) -> Result<Record>;
+    fn read_part(&self, namespace: &str, part: (u64, u64)) -> Result<KeyRecord>;
     /// Summarises a range of partitions, or all of them.
     fn fingerprint(&self, namespace: &str, partitions: Option<Range<u16>>) -> Result<Fingerprint>;
     /// Reads the changes of the first few of these consistent groups. Returns `None` if the cluster
@@ -38,7 +38,7 @@ pub trait Database {
     fn write_records(
         &self,
         namespace: &str,
-        records: &[Record],
+        records: &[KeyRecord],
         expected: Option<u64>,
     ) -> Result<RecordsWritten>;
     /// The restore mark of a namespace.
@@ -87,7 +87,7 @@ impl Database for Cluster {
         self.retry(|client| client.read_page(namespace, request))
     }
 
-    fn read_part(&self, namespace: &str, part: (u64, u64)) -> Result<Record> {
+    fn read_part(&self, namespace: &str, part: (u64, u64)) -> Result<KeyRecord> {
         self.retry(|client| client.read_part(namespace, part))
     }
 
@@ -106,7 +106,7 @@ impl Database for Cluster {
     fn write_records(
         &self,
         namespace: &str,
-        records: &[Record],
+        records: &[KeyRecord],
         expected: Option<u64>,
     ) -> Result<RecordsWritten> {
         self.write_restored(namespace, records, expected)

@@ -2,7 +2,7 @@
 
 use moim_api::client::RequestError;
 use moim_api::document::{BatchProgress, RecordsWritten, RejectedRecord};
-use moim_api::record::Record;
+use moim_api::record::KeyRecord;
 
 use super::Cluster;
 use crate::text::visible;
@@ -14,7 +14,7 @@ const REQUESTS_PER_KEY_MAX: u32 = 100;
 impl Cluster {
     /// Replaces or deletes the keys of these records. The time limit on retries begins again whenever a request has made
     /// progress, and the next request continues that work.
-    pub fn write_batch(&self, namespace: &str, records: &[Record]) -> Result<RecordsWritten> {
+    pub fn write_batch(&self, namespace: &str, records: &[KeyRecord]) -> Result<RecordsWritten> {
         self.write_restored(namespace, records, None)
     }
 
@@ -22,7 +22,7 @@ impl Cluster {
     pub(crate) fn write_restored(
         &self,
         namespace: &str,
-        records: &[Record],
+        records: &[KeyRecord],
         expected: Option<u64>,
     ) -> Result<RecordsWritten> {
         let (mut total, mut requests) = (BatchProgress::default(), 0);

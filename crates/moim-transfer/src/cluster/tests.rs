@@ -119,7 +119,7 @@ fn an_interrupt_ends_the_retries() {
 fn a_batch_that_makes_progress_has_no_time_limit() {
     let script =
         &[(503, "unfinished"), (504, "timeout"), (503, "unfinished"), (504, "timeout"), OK];
-    let batch = [moim_api::record::Record::deletion("k".into())];
+    let batch = [moim_api::record::KeyRecord::deletion("k".into())];
     let mut cluster = connect(&node("a", &[], script), &Job::default());
     // This limit allows one retry after each request that has made progress.
     cluster.limits.failing_max = Duration::from_millis(200);

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 
 use moim_api::client::PageRequest;
 use moim_api::document::Fingerprint;
-use moim_api::record::{Cursor, Record};
+use moim_api::record::{Cursor, KeyRecord};
 use serde::{Deserialize, Serialize};
 
 use self::output::Output;
@@ -233,7 +233,7 @@ fn copy(
             next.namespaces.remove(0);
         }
         output.append(&encoded, next)?;
-        let bytes: usize = page.records.iter().map(Record::bytes).sum();
+        let bytes: usize = page.records.iter().map(KeyRecord::bytes).sum();
         job.advance(page.records.len() as u64, bytes as u64)?;
     }
     Ok(())
@@ -243,7 +243,7 @@ fn copy(
 fn copy_parts(
     cluster: &Cluster,
     job: &Job,
-    (namespace, first): (&str, &Record),
+    (namespace, first): (&str, &KeyRecord),
     Position { request, report, .. }: &mut Position,
     output: &mut Output,
 ) -> Result<()> {
@@ -275,7 +275,7 @@ fn header(format: Format) -> &'static [u8] {
 fn encode(
     request: &Request,
     namespace: &str,
-    records: &[Record],
+    records: &[KeyRecord],
     report: &mut Report,
 ) -> Result<Vec<u8>> {
     if request.format == Format::Rdb {

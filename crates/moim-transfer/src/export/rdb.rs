@@ -6,7 +6,7 @@
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, Write as _};
 
-use moim_api::record::{Record, ValueType, Version};
+use moim_api::record::{KeyRecord, ValueType, Version};
 use moim_commands::payload::{Checksum, FIRST_VALKEY_VERSION, PieceWriter, snapshot};
 
 use super::{Report, Request, tally};
@@ -56,7 +56,7 @@ fn database_of(request: &Request, namespace: &str) -> Option<u8> {
 /// Writes the entry of a value that arrives in pieces.
 pub(super) fn write_large(
     request: &Request,
-    (namespace, record): (&str, &Record),
+    (namespace, record): (&str, &KeyRecord),
     pieces: Pieces<'_>,
     report: &mut Report,
     out: &mut dyn FnMut(&[u8]) -> Result<()>,
@@ -90,7 +90,7 @@ pub(super) fn write_large(
 pub(super) fn encode(
     request: &Request,
     namespace: &str,
-    records: &[Record],
+    records: &[KeyRecord],
     report: &mut Report,
 ) -> Result<Vec<u8>> {
     let database = database_of(request, namespace);
@@ -112,7 +112,7 @@ pub(super) fn encode(
 
 fn put(
     out: &mut Vec<u8>,
-    (record, value): (&Record, &Version),
+    (record, value): (&KeyRecord, &Version),
     rdb_version: Option<u16>,
     report: &mut Report,
 ) -> Result<()> {
@@ -130,7 +130,7 @@ fn put(
 /// Counts a key and writes its deadline. Returns the version for its entry, or `None` if the key is left out.
 fn begin(
     out: &mut Vec<u8>,
-    (record, value): (&Record, &Version),
+    (record, value): (&KeyRecord, &Version),
     (rdb_version, needed): (Option<u16>, u16),
     report: &mut Report,
 ) -> Option<u16> {

@@ -7,8 +7,8 @@ use moim_commands::{Content, Stream, payload};
 
 use super::*;
 
-fn string(key: &str, value: &str) -> Record {
-    Record::new(key.to_owned().into(), ValueType::String, value.to_owned().into(), 0)
+fn string(key: &str, value: &str) -> KeyRecord {
+    KeyRecord::new(key.to_owned().into(), ValueType::String, value.to_owned().into(), 0)
 }
 
 fn request(format: Format) -> Request {
@@ -24,14 +24,14 @@ fn open(path: &Path, request: &Request) -> Result<Output> {
     Output::open(Some(path.to_owned()), start, Consent::default(), &Job::default())
 }
 
-fn append(output: &mut Output, namespace: &str, records: &[Record]) {
+fn append(output: &mut Output, namespace: &str, records: &[KeyRecord]) {
     let mut next = output.position().clone();
     let page = encode(&next.request, namespace, records, &mut next.report).unwrap();
     output.append(&page, next).unwrap();
 }
 
 /// Exports one page, and returns the file and the report.
-fn exported(request: &Request, namespace: &str, records: &[Record]) -> (Vec<u8>, Report) {
+fn exported(request: &Request, namespace: &str, records: &[KeyRecord]) -> (Vec<u8>, Report) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("file");
     let mut output = open(&path, request).unwrap();
@@ -98,7 +98,7 @@ fn another_request_or_a_deleted_partial_file_starts_the_export_again() {
 
 #[test]
 fn an_rdb_file_has_its_database_its_deadlines_and_a_checksum() {
-    let record = Record::new("k".into(), ValueType::String, "v".into(), 0x0102);
+    let record = KeyRecord::new("k".into(), ValueType::String, "v".into(), 0x0102);
     let (file, _) = exported(&request(Format::Rdb), "3", &[record]);
     let (body, checksum) = file.split_last_chunk::<8>().unwrap();
     assert_eq!(body, b"REDIS0009\xfe\x03\xfc\x02\x01\0\0\0\0\0\0\x00\x01k\x01v\xff");
@@ -110,12 +110,14 @@ fn an_rdb_file_has_its_database_its_deadlines_and_a_checksum() {
 #[test]
 fn an_rdb_file_has_the_lowest_version_that_holds_its_keys_and_reports_what_it_lacks() {
     let of =
-        |value_type, content| Record::new("c".into(), value_type, payload::encode(&content), 0);
+        |value_type, content| KeyRecord::new("c".into(), value_type, payload::encode(&content), 0);
     let stream = of(ValueType::Stream, Content::Stream(Stream::default()));
     let fields = of(ValueType::Hash, Content::ExpiringHash(vec![("f".into(), "v".into(), 9)]));
-    let siblings = Record { versions: vec![Version::default(); 2], ..string("s", "") };
-    let flagged =
-        Record { versions: vec![Version { flags: 1, ..Version::default() }], ..siblings.clone() };
+    let siblings = KeyRecord { versions: vec![Version::default(); 2], ..string("s", "") };
+    let flagged = KeyRecord {
+        versions: vec![Version { flags: 1, ..Version::default() }],
+        ..siblings.clone()
+    };
     let count =
         |tallies: &BTreeMap<String, Tally>| tallies.values().map(|it| it.count).sum::<u64>();
     for (records, rdb_version, header, counts) in [
@@ -146,7 +148,7 @@ fn a_parquet_file_has_the_columns_and_values_of_the_rows() {
     use ::parquet::file::reader::{FileReader as _, SerializedFileReader};
 
     let version = Version { value: vec![0xff].into(), written_ms: 5, expires_ms: 7, flags: 3 };
-    let binary = Record { versions: vec![version], ..string("b", "") };
+    let binary = KeyRecord { versions: vec![version], ..string("b", "") };
     let (file, _) = exported(&request(Format::Parquet), "0", &[string("é\n", "v"), binary]);
     let reader = SerializedFileReader::new(bytes::Bytes::from(file)).unwrap();
     let rows: Vec<_> =

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use moim_api::record::{Cursor, Record, Version};
+use moim_api::record::{Cursor, KeyRecord, Version};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::digest::Digest;
@@ -207,7 +207,7 @@ impl Sides {
 }
 
 impl Summary {
-    fn of(record: &Record) -> Self {
+    fn of(record: &KeyRecord) -> Self {
         Self::of_digests(record, |version| {
             let mut digest = Digest::default();
             if let Ok(content) = value::content(record.value_type, &version.value) {
@@ -217,7 +217,7 @@ impl Summary {
         })
     }
 
-    fn of_pieces(record: &Record, pieces: impl FnOnce(Visit<'_>) -> Result<()>) -> Result<Self> {
+    fn of_pieces(record: &KeyRecord, pieces: impl FnOnce(Visit<'_>) -> Result<()>) -> Result<Self> {
         let mut digest = Digest::default();
         pieces(&mut |piece| {
             digest.add(piece);
@@ -226,7 +226,7 @@ impl Summary {
         Ok(Self::of_digests(record, |_| std::mem::take(&mut digest)))
     }
 
-    fn of_digests(record: &Record, mut digest_of: impl FnMut(&Version) -> Digest) -> Self {
+    fn of_digests(record: &KeyRecord, mut digest_of: impl FnMut(&Version) -> Digest) -> Self {
         let (mut digest, mut summary) = (Xxh3::new(), Self::default());
         digest.update(&[record.value_type as u8]);
         let mut versions: Vec<_> = record.versions.iter().collect();
@@ -280,7 +280,7 @@ mod tests {
         ] {
             let record = |(members, expires_ms): (&str, u64)| {
                 let set = Content::Set(members.bytes().map(|it| vec![it].into()).collect());
-                Record::new(key.into(), ValueType::Set, value::encode(&set), expires_ms)
+                KeyRecord::new(key.into(), ValueType::Set, value::encode(&set), expires_ms)
             };
             if let Some(source) = source {
                 comparison.add_source(namespace, &Item::Record(record(source))).unwrap();
@@ -289,7 +289,7 @@ mod tests {
             expected.insert(id(namespace, key.as_bytes()), difference);
         }
         let fields = Content::ExpiringHash(vec![("f".into(), "v".into(), 100)]);
-        let hash = Record::new("fields".into(), ValueType::Hash, value::encode(&fields), 0);
+        let hash = KeyRecord::new("fields".into(), ValueType::Hash, value::encode(&fields), 0);
         comparison.add_source("0", &Item::Record(hash)).unwrap();
         expected.insert(id("0", b"fields"), Some(ExpiredField));
         ["0", "3"].iter().try_for_each(|namespace| comparison.add_cluster(namespace)).unwrap();

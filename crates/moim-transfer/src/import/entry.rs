@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use moim_api::record::{Bytes, Record};
+use moim_api::record::{Bytes, KeyRecord};
 use moim_commands::Content;
 
 use super::large::LargeValue;
@@ -22,7 +22,7 @@ pub(super) struct Entry {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Item {
     /// A key to write or to delete.
-    Record(Record),
+    Record(KeyRecord),
     /// A collection in a temporary file.
     Large(LargeValue),
     /// A key whose deadline has passed.
@@ -56,11 +56,11 @@ impl Item {
             return Self::Expired(key);
         };
         let bytes = value::encode(&content);
-        Self::of_record(Record::new(key, value::type_of(&content), bytes, expires_ms))
+        Self::of_record(KeyRecord::new(key, value::type_of(&content), bytes, expires_ms))
     }
 
     /// A record, unless it is too large to be sent.
-    pub(super) fn of_record(record: Record) -> Self {
+    pub(super) fn of_record(record: KeyRecord) -> Self {
         if record.bytes() > VALUE_BYTES_MAX {
             Self::too_large(record.key)
         } else {
@@ -80,8 +80,8 @@ impl Item {
 
     pub(super) fn key(&self) -> Option<&Bytes> {
         match self {
-            Self::Record(Record { key, .. })
-            | Self::Large(LargeValue { record: Record { key, .. }, .. })
+            Self::Record(KeyRecord { key, .. })
+            | Self::Large(LargeValue { record: KeyRecord { key, .. }, .. })
             | Self::Expired(key)
             | Self::Unsupported { key, .. } => Some(key),
             Self::Library(_) => None,

@@ -8,7 +8,7 @@ use std::io::{BufReader, Read, Seek as _};
 use std::sync::Arc;
 
 use moim_api::document::{RecordsWritten, RejectedRecord, RejectionReason};
-use moim_api::record::{Bytes, Part, Record, ValueType};
+use moim_api::record::{Bytes, KeyRecord, Part, ValueType};
 use moim_commands::payload::{self, DumpError, PieceReader};
 use moim_commands::transfer::Elements;
 use moim_core::object::Size;
@@ -33,7 +33,7 @@ const FULL: Size = Size { elements: 2_048, bytes: 1 << 20 };
 #[derive(Clone, Debug)]
 pub(super) struct LargeValue {
     /// The key, the type and the deadline. It has the payload of the value unless there is a file.
-    pub(super) record: Record,
+    pub(super) record: KeyRecord,
     /// A type byte and a value.
     file: Option<Arc<File>>,
     /// The version of the value's format.
@@ -64,12 +64,12 @@ impl LargeValue {
             value_type = Some(value::type_of(&piece));
         }
         let record =
-            Record::new(key, value_type.ok_or(DumpError::Content)?, Bytes::new(), expires_ms);
+            KeyRecord::new(key, value_type.ok_or(DumpError::Content)?, Bytes::new(), expires_ms);
         Ok(Self { record, file: Some(Arc::new(file)), version })
     }
 
     /// Returns the value of a record, if it is a collection.
-    pub(super) fn of_record(record: &Record) -> Option<Self> {
+    pub(super) fn of_record(record: &KeyRecord) -> Option<Self> {
         let [only] = &record.versions[..] else { return None };
         // A payload ends with its version and a checksum.
         let &[low, high, ..] = only.value.last_chunk::<10>()?;
@@ -117,9 +117,12 @@ impl LargeValue {
         Ok(largest_bytes)
     }
 
-    fn record_with(&self, value: Bytes, part: Option<Part>) -> [Record; 1] {
-        let Record { key, value_type, versions, .. } = &self.record;
-        [Record { part, ..Record::new(key.clone(), *value_type, value, versions[0].expires_ms) }]
+    fn record_with(&self, value: Bytes, part: Option<Part>) -> [KeyRecord; 1] {
+        let KeyRecord { key, value_type, versions, .. } = &self.record;
+        [KeyRecord {
+            part,
+            ..KeyRecord::new(key.clone(), *value_type, value, versions[0].expires_ms)
+        }]
     }
 
     /// Writes the value in parts if its namespace accepts them, and otherwise whole.

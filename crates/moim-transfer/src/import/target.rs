@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use moim_api::client::{PageRequest, RequestError};
 use moim_api::document::RecordsWritten;
-use moim_api::record::{Bytes, Cursor, Record};
+use moim_api::record::{Bytes, Cursor, KeyRecord};
 use moim_commands::payload::decode_libraries;
 
 use crate::{Cluster, Error, Result};
@@ -21,13 +21,13 @@ pub trait Target: Send + Sync {
     fn shortening_namespaces(&self) -> Result<BTreeSet<String>>;
 
     /// Replaces or deletes keys.
-    fn write(&self, namespace: &str, records: &[Record]) -> Result<RecordsWritten>;
+    fn write(&self, namespace: &str, records: &[KeyRecord]) -> Result<RecordsWritten>;
 
     /// Reads a page of keys, and returns it with the cursor of the next page.
-    fn read(&self, namespace: &str, from: Cursor) -> Result<(Vec<Record>, Option<Cursor>)>;
+    fn read(&self, namespace: &str, from: Cursor) -> Result<(Vec<KeyRecord>, Option<Cursor>)>;
 
     /// Reads a later part of a key of which a page has the first.
-    fn read_part(&self, namespace: &str, part: (u64, u64)) -> Result<Record>;
+    fn read_part(&self, namespace: &str, part: (u64, u64)) -> Result<KeyRecord>;
 
     /// The most bytes of a key with one element, if the namespace may have collections of any size.
     fn pair_limit_of_parts(&self, namespace: &str) -> Result<Option<u64>>;
@@ -49,7 +49,7 @@ impl Target for Cluster {
         Ok(namespaces.into_iter().map(|namespace| namespace.name).collect())
     }
 
-    fn write(&self, namespace: &str, records: &[Record]) -> Result<RecordsWritten> {
+    fn write(&self, namespace: &str, records: &[KeyRecord]) -> Result<RecordsWritten> {
         self.write_batch(namespace, records)
     }
 
@@ -67,7 +67,7 @@ impl Target for Cluster {
             .map_err(|_malformed| Error::failed("the node's function libraries cannot be read"))
     }
 
-    fn read(&self, namespace: &str, from: Cursor) -> Result<(Vec<Record>, Option<Cursor>)> {
+    fn read(&self, namespace: &str, from: Cursor) -> Result<(Vec<KeyRecord>, Option<Cursor>)> {
         let request = PageRequest {
             from,
             skips_replacing: true,
@@ -78,7 +78,7 @@ impl Target for Cluster {
         Ok((page.records, page.next))
     }
 
-    fn read_part(&self, namespace: &str, part: (u64, u64)) -> Result<Record> {
+    fn read_part(&self, namespace: &str, part: (u64, u64)) -> Result<KeyRecord> {
         self.retry(|client| client.read_part(namespace, part))
     }
 

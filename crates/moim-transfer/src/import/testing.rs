@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use moim_api::document::{RecordsWritten, RejectedRecord, RejectionReason};
-use moim_api::record::{Bytes, Cursor, Record};
+use moim_api::record::{Bytes, Cursor, KeyRecord};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
@@ -16,7 +16,7 @@ pub(super) const RECORD_BYTES_MAX: usize = 100_000;
 
 #[derive(Default)]
 pub(super) struct Memory {
-    pub(super) keys: Mutex<BTreeMap<(String, Bytes), Record>>,
+    pub(super) keys: Mutex<BTreeMap<(String, Bytes), KeyRecord>>,
     pub(super) libraries: Mutex<Vec<Vec<u8>>>,
     /// A batch with this key fails.
     pub(super) failing_key: Mutex<Option<Bytes>>,
@@ -33,7 +33,7 @@ impl Target for Memory {
         Ok(["0", "3", "carts"].map(str::to_owned).into())
     }
 
-    fn write(&self, namespace: &str, records: &[Record]) -> Result<RecordsWritten> {
+    fn write(&self, namespace: &str, records: &[KeyRecord]) -> Result<RecordsWritten> {
         let failing_key = self.failing_key.lock().clone();
         if records.iter().any(|record| Some(&record.key) == failing_key.as_ref()) {
             return Err(Error::unavailable("the cluster is down"));
@@ -62,11 +62,11 @@ impl Target for Memory {
         Ok(self.libraries.lock().iter().cloned().map(Bytes::from).collect())
     }
 
-    fn read(&self, namespace: &str, _from: Cursor) -> Result<(Vec<Record>, Option<Cursor>)> {
+    fn read(&self, namespace: &str, _from: Cursor) -> Result<(Vec<KeyRecord>, Option<Cursor>)> {
         Ok((self.records(namespace), None))
     }
 
-    fn read_part(&self, _namespace: &str, _part: (u64, u64)) -> Result<Record> {
+    fn read_part(&self, _namespace: &str, _part: (u64, u64)) -> Result<KeyRecord> {
         unreachable!("its pages have only whole keys")
     }
 
@@ -82,7 +82,7 @@ impl Target for Memory {
 
 impl Memory {
     /// The records of a namespace, in the order of their keys.
-    pub(super) fn records(&self, namespace: &str) -> Vec<Record> {
+    pub(super) fn records(&self, namespace: &str) -> Vec<KeyRecord> {
         let keys = self.keys.lock();
         keys.iter().filter(|((name, _), _)| name == namespace).map(|(_, it)| it.clone()).collect()
     }

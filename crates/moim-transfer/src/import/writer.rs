@@ -10,7 +10,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use moim_api::document::{RecordsWritten, RejectionReason};
-use moim_api::record::{BATCH_BYTES, Record};
+use moim_api::record::{BATCH_BYTES, KeyRecord};
 
 use super::entry::{Entry, Item};
 use super::large::{LargeValue, WHOLE_BYTES_MAX};
@@ -160,7 +160,7 @@ impl Writer {
 /// Writes a batch, with one request for each namespace and library.
 fn write(target: &dyn Target, batch: Vec<Entry>, whole_bytes_max: usize, job: &Job) -> Sent {
     let (mut rejections, mut shortened) = (Rejections::new(), 0);
-    let mut namespaces = BTreeMap::<&str, (Vec<usize>, Vec<Record>)>::new();
+    let mut namespaces = BTreeMap::<&str, (Vec<usize>, Vec<KeyRecord>)>::new();
     for (index, entry) in batch.iter().enumerate() {
         match &entry.item {
             Item::Large(value) => {

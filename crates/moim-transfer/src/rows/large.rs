@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use moim_api::record::{Record, ValueType};
+use moim_api::record::{KeyRecord, ValueType};
 use moim_commands::Content;
 
 use super::{Base64, Row, Spelling, collection, json};
@@ -21,7 +21,7 @@ pub(crate) type Pieces<'a> = &'a dyn Fn(Visit<'_>) -> Result<()>;
 
 /// Writes the row, and returns false if the value has no pieces.
 pub(crate) fn write(
-    (namespace, record): (&str, &Record),
+    (namespace, record): (&str, &KeyRecord),
     pieces: Pieces<'_>,
     is_csv: bool,
     out: &mut dyn FnMut(&[u8]) -> Result<()>,
@@ -63,7 +63,7 @@ pub(crate) fn write(
     out(after.as_bytes()).map(|()| true)
 }
 
-fn choose_spelling(record: &Record, pieces: Pieces<'_>) -> Result<Option<Spelling>> {
+fn choose_spelling(record: &KeyRecord, pieces: Pieces<'_>) -> Result<Option<Spelling>> {
     // Only a bitmap is a string in pieces.
     if record.value_type == ValueType::String {
         return Ok(Some(Spelling::Base64));

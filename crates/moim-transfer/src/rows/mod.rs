@@ -22,7 +22,7 @@ pub(crate) mod tests;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use moim_api::record::{Bytes, Record, ValueType, Version};
+use moim_api::record::{Bytes, KeyRecord, ValueType, Version};
 use moim_commands::Content;
 
 use crate::text::visible;
@@ -93,7 +93,7 @@ impl Base64 {
 
 impl Row {
     /// The rows of a record.
-    pub fn of(namespace: &str, record: &Record) -> Result<Vec<Self>> {
+    pub fn of(namespace: &str, record: &KeyRecord) -> Result<Vec<Self>> {
         let (key, key_spelling) = Spelling::choose(|spelling| spelling.write(&record.key));
         let row = |version: &Version| -> Result<Self> {
             let content = value::content(record.value_type, &version.value).map_err(|error| {

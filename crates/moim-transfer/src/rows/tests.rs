@@ -52,12 +52,12 @@ pub(crate) fn content() -> impl Strategy<Value = Content> {
 }
 
 /// Records of all types with distinct keys. Some strings have siblings and flags.
-pub(crate) fn records() -> impl Strategy<Value = Vec<Record>> {
+pub(crate) fn records() -> impl Strategy<Value = Vec<KeyRecord>> {
     let value = (content(), deadline(), vec((bytes(), any::<u32>()), 0..2));
     btree_map(bytes(), value, 1..6).prop_map(|keys| {
         let record = |(key, (content, expires_ms, siblings)): (_, (_, _, Vec<_>))| {
             let value_type = value::type_of(&content);
-            let mut record = Record::new(key, value_type, value::encode(&content), expires_ms);
+            let mut record = KeyRecord::new(key, value_type, value::encode(&content), expires_ms);
             for (value, flags) in siblings.into_iter().filter(|_| value_type == ValueType::String) {
                 record.versions.push(Version { value, flags, ..Version::default() });
             }
@@ -68,7 +68,7 @@ pub(crate) fn records() -> impl Strategy<Value = Vec<Record>> {
 }
 
 fn row(key: &'static [u8], content: &Content) -> Row {
-    let record = Record::new(key.into(), value::type_of(content), value::encode(content), 9);
+    let record = KeyRecord::new(key.into(), value::type_of(content), value::encode(content), 9);
     Row::of("carts", &record).unwrap().remove(0)
 }
 

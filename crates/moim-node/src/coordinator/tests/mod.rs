@@ -11,7 +11,7 @@ use moim_core::{MachineId, NamespaceId};
 use super::*;
 use crate::api::Now;
 use crate::boot::Boot;
-use crate::membership::{Hello, MemberInfo, PROTOCOL, Record};
+use crate::membership::{ClusterRecord, Hello, MemberInfo, PROTOCOL};
 use crate::namespace::{Conflict, Namespace, Namespaces};
 use crate::turn::Task;
 use crate::wire;
@@ -40,7 +40,7 @@ fn turn_of(count: u64, namespaces: Namespaces) -> Turn {
     let members: Vec<_> = (1..=count).map(info).collect();
     let placed = members.iter().map(|info| info.member.clone()).collect();
     let ring = Ring::found(PartitionCount::DEFAULT, placed, 3).expect("a few members");
-    let record = Record::new(7, ring, members.clone());
+    let record = ClusterRecord::new(7, ring, members.clone());
     let now = Now { mono_ms: 5_000, wall_ms: 1_700_000_000_000 };
     let boot = Boot {
         stored_record: Some(wire::encode_record(&record)),

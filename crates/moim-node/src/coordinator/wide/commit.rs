@@ -13,7 +13,7 @@ use super::trial::Trial;
 use crate::api::{Action, Failure, Intent, Outcome};
 use crate::consistent::STAMP_STEP;
 use crate::coordinator::Coordinator;
-use crate::locks::{KeyWrite, LockReply, Record, Verb, WideMessage};
+use crate::locks::{CommitRecord, KeyWrite, LockReply, Verb, WideMessage};
 use crate::namespace::PAIR_BYTES_MAX;
 use crate::program::runner::{adds_data, outcome_of_miss};
 use crate::rule::WideRule;
@@ -37,7 +37,7 @@ const LOGGED_BYTES_MAX: u64 = 64 << 20;
 /// The writes of a step on their way to its slots.
 #[derive(Debug, Default)]
 pub(super) struct Delivery {
-    pub(super) record: Record,
+    pub(super) record: CommitRecord,
     /// The request that removes the record after the delivery, if the home has one.
     pub(super) forget: Option<Verb>,
     pub(super) home_reply: Option<Result<LockReply, Box<Outcome>>>,
@@ -169,7 +169,8 @@ impl Coordinator {
                 );
             }
         };
-        let (bytes, mut record) = (writes.iter().map(KeyWrite::bytes).sum(), Record::default());
+        let (bytes, mut record) =
+            (writes.iter().map(KeyWrite::bytes).sum(), CommitRecord::default());
         for write in writes {
             record.0.entry(Slot::of_key(&write.key)).or_default().writes.push(write);
         }

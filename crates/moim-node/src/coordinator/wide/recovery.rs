@@ -21,7 +21,9 @@ use super::step::{Phase, SlotLocks, Step};
 use crate::api::Effect;
 use crate::coordinator::{Coordinator, Origin};
 use crate::group::RequestKey;
-use crate::locks::{Lock, LockReply, LockRequest, Record, State, Verb, WideMessage, table_key};
+use crate::locks::{
+    CommitRecord, Lock, LockReply, LockRequest, State, Verb, WideMessage, table_key,
+};
 use crate::membership::recoveries;
 use crate::owners::{Owners, majority};
 use crate::rule::WideRule;
@@ -299,7 +301,7 @@ impl Step {
         match self.delivery.home_reply.take() {
             Some(Ok(LockReply::Closed)) => self.warn_if_record_is_lost(turn),
             Some(Ok(LockReply::Record(encoded)))
-                if let Ok(record) = Record::decode(encoded.clone()) =>
+                if let Ok(record) = CommitRecord::decode(encoded.clone()) =>
             {
                 self.slots.extend(record.0.keys().map(|&slot| (slot, SlotLocks::default())));
                 (self.delivery.record, self.delivery.forget) =

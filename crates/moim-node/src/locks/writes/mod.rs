@@ -219,9 +219,9 @@ impl SlotWrites {
 
 /// The writes of a wide step, by slot.
 #[derive(Debug, Default)]
-pub(crate) struct Record(pub(crate) BTreeMap<Slot, SlotWrites>);
+pub(crate) struct CommitRecord(pub(crate) BTreeMap<Slot, SlotWrites>);
 
-impl Record {
+impl CommitRecord {
     /// Encodes the slots that have writes. The result is empty if there are none.
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Vec::new();

@@ -29,7 +29,7 @@ use super::waiting::{self, Obstacle};
 use super::{RingChange, plan};
 use crate::api::{HeatAnswer, ReplicaError};
 use crate::heat::HeatReport;
-use crate::membership::{Change, Record};
+use crate::membership::{Change, ClusterRecord};
 use crate::namespace::{Namespace, Namespaces};
 use crate::status::{MovePlan, MoveProgress};
 use crate::turn::Turn;
@@ -79,8 +79,8 @@ pub struct Assessment {
 struct Proposal<'a> {
     changes: &'a [Change],
     /// The current record, and the one that would start the change.
-    before: &'a Record,
-    after: &'a Record,
+    before: &'a ClusterRecord,
+    after: &'a ClusterRecord,
     namespaces_before: Namespaces,
     namespaces_after: Namespaces,
     survey: &'a Survey,
@@ -122,7 +122,7 @@ impl RingChange {
 }
 
 fn assess(
-    (before, after): (&Record, Option<&Record>),
+    (before, after): (&ClusterRecord, Option<&ClusterRecord>),
     configured: &Namespaces,
     changes: &[Change],
     survey: &Survey,
@@ -146,7 +146,7 @@ fn assess(
 
 /// Returns the reason if the joining server's share does not fit on its disk.
 pub(super) fn joiner_lacks_room(
-    record: &Record,
+    record: &ClusterRecord,
     configured: &Namespaces,
     joins: &[Change],
     survey: &Survey,
@@ -156,7 +156,7 @@ pub(super) fn joiner_lacks_room(
 }
 
 /// Returns the ring that a record leads to.
-fn final_ring(record: &Record) -> &Ring {
+fn final_ring(record: &ClusterRecord) -> &Ring {
     record.next.as_ref().unwrap_or(&record.ring)
 }
 

@@ -11,7 +11,7 @@ const MIB: u64 = 1 << 20;
 /// A cluster whose members are all up and filled, with 45 MiB of namespace `0` on a half-empty disk
 /// of 200 MiB.
 struct Cluster {
-    record: Record,
+    record: ClusterRecord,
     configured: Namespaces,
     survey: Survey,
 }
@@ -58,7 +58,7 @@ impl Cluster {
         let reports =
             infos.iter().map(|it| (it.member.node, Ok(Box::new(report.clone())))).collect();
         Self {
-            record: Record::new(7, ring, infos),
+            record: ClusterRecord::new(7, ring, infos),
             configured: Namespaces::new(&Namespace::new("0"), namespaces).unwrap(),
             survey: Survey { reports, ..Survey::default() },
         }

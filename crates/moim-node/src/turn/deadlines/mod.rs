@@ -22,7 +22,7 @@ use moim_storage::{Family, Write};
 use super::{Task, Timer, Turn};
 use crate::api::{BatchId, Effect, ListedPage, ReadId};
 use crate::keyspace::{self, StoredTrees};
-use crate::membership::Record;
+use crate::membership::ClusterRecord;
 use crate::mutations::Mutation;
 use crate::options::Options;
 use crate::stored::StoredObject;
@@ -170,7 +170,7 @@ impl Turn {
     }
 
     /// Starts the scan if `expired` has been switched on since the record `before`.
-    pub(crate) fn events_changed(&mut self, before: Option<&Record>) {
+    pub(crate) fn events_changed(&mut self, before: Option<&ClusterRecord>) {
         let was_on = |id| before.is_some_and(|record| announces_expiry(record.events_of(id)));
         let mut entries = self.placement.record().into_iter().flat_map(|record| &record.events);
         if entries.any(|(&id, &classes)| announces_expiry(classes) && !was_on(id)) {

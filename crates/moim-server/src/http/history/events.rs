@@ -7,7 +7,7 @@ use moim_core::NodeId;
 use moim_core::ring::Ring;
 use moim_node::Node;
 use moim_node::api::{DiskRoom, Failure};
-use moim_node::membership::{FeatureLevel, Record};
+use moim_node::membership::{ClusterRecord, FeatureLevel};
 use moim_node::namespace::Namespace;
 use moim_node::status::{MemberState, NodeStats};
 
@@ -146,7 +146,7 @@ struct Layout {
 }
 
 impl Layout {
-    fn of(node: &Node, record: &Record) -> Self {
+    fn of(node: &Node, record: &ClusterRecord) -> Self {
         let ids = |ring: &Ring| ring.members().iter().map(|it| it.node).collect::<BTreeSet<_>>();
         let members = ids(&record.ring);
         let next = ids(record.next.as_ref().unwrap_or(&record.ring));

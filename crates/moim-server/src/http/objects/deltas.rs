@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
-use moim_api::record::Record;
+use moim_api::record::KeyRecord;
 use moim_commands::acl::{Permissions, Rights};
 use moim_core::clock::Hlc;
 use moim_core::object::Collection;
@@ -198,7 +198,7 @@ fn encode(keys: Vec<(Bytes, KeyState, Option<Found>)>, wall_ms: u64) -> Result<S
             )));
         }
         let record = found.map_or(Ok(None), |found| record_of((key.clone(), found), wall_ms))?;
-        record.unwrap_or_else(|| Record::deletion(key)).encode(&mut out);
+        record.unwrap_or_else(|| KeyRecord::deletion(key)).encode(&mut out);
     }
     Ok(STANDARD.encode(out))
 }

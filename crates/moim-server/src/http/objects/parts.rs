@@ -9,7 +9,7 @@ use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use moim_api::record::{self, Part, Record, ValueType, Version};
+use moim_api::record::{self, KeyRecord, Part, ValueType, Version};
 use moim_commands::acl::Rights;
 use moim_commands::transfer::{SavedPart, encode_part};
 use moim_core::NamespaceId;
@@ -95,7 +95,7 @@ impl Readings {
         scope: &Scope,
         key: &[u8],
         collection: &Collection,
-    ) -> Result<Record, Refusal> {
+    ) -> Result<KeyRecord, Refusal> {
         let id = (scope.id, (collection.digest() >> 64) as u64);
         self.keep(id, key, collection);
         self.read(id, 0).await
@@ -126,7 +126,7 @@ impl Readings {
         }
     }
 
-    async fn read(&self, id: (NamespaceId, u64), index: usize) -> Result<Record, Refusal> {
+    async fn read(&self, id: (NamespaceId, u64), index: usize) -> Result<KeyRecord, Refusal> {
         let start =
             |it: &State| Some((it.key.clone(), it.collection.clone(), *it.starts.get(index)?));
         let (key, collection, from) = self.0.borrow().get(&id).and_then(start).ok_or_else(gone)?;
@@ -153,7 +153,7 @@ impl Readings {
             self.renew_waiting(id.0);
         }
         let part = Some(Part { token: id.1, index: index as u64, is_last: next.is_none() });
-        Ok(Record {
+        Ok(KeyRecord {
             key,
             value_type,
             versions: vec![Version { value, written_ms, expires_ms, flags: 0 }],
@@ -194,7 +194,7 @@ pub(super) async fn answer(site: &Site, caller: &Caller, scope: &Scope, part: &s
     Ok(reply::body_in(
         room,
         record::MEDIA_TYPE,
-        Record::encode_all(&[readings.read(id, index).await?]),
+        KeyRecord::encode_all(&[readings.read(id, index).await?]),
     ))
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use hyper::header::HeaderName;
 use hyper::http::request::Parts;
-use moim_api::record::{self, Cursor, Record, ValueType, Version};
+use moim_api::record::{self, Cursor, KeyRecord, ValueType, Version};
 use moim_commands::acl::{Permissions, Rights};
 use moim_commands::{Content, payload};
 use moim_core::object::paged::{Miss, attempt};
@@ -113,7 +113,7 @@ async fn first_record(
     site: &Site,
     (scope, request): (&Scope, &Parts),
     entry: (Bytes, Found),
-) -> Result<Option<Record>, Refusal> {
+) -> Result<Option<KeyRecord>, Refusal> {
     let (key, found) = &entry;
     if let Some(large) = found
         .collection
@@ -194,11 +194,11 @@ fn range(query: &Query, scope: &Scope) -> Result<(Cursor, u16), Refusal> {
 }
 
 /// The record of a key, unless all its fields have expired or an import has not finished writing it.
-pub(super) fn record_of(entry: (Bytes, Found), wall_ms: u64) -> Result<Option<Record>, Refusal> {
+pub(super) fn record_of(entry: (Bytes, Found), wall_ms: u64) -> Result<Option<KeyRecord>, Refusal> {
     attempt(|| whole_record(entry, wall_ms)).map_err(unreadable)
 }
 
-fn whole_record((key, found): (Bytes, Found), wall_ms: u64) -> Option<Record> {
+fn whole_record((key, found): (Bytes, Found), wall_ms: u64) -> Option<KeyRecord> {
     if found.unfinished().is_some() {
         return None;
     }
@@ -210,7 +210,7 @@ fn whole_record((key, found): (Bytes, Found), wall_ms: u64) -> Option<Record> {
     };
     let mut versions: Vec<_> = found.versions.iter().map(version).collect();
     let Some(collection) = found.collection else {
-        return Some(Record { key, value_type: ValueType::String, versions, part: None });
+        return Some(KeyRecord { key, value_type: ValueType::String, versions, part: None });
     };
     let mut contents = collection.unloaded().resident().contents();
     contents.remove_expired_fields(wall_ms, usize::MAX);
@@ -228,5 +228,5 @@ fn whole_record((key, found): (Bytes, Found), wall_ms: u64) -> Option<Record> {
     } else {
         payload::encode_exactly(&content)
     };
-    Some(Record { key, value_type, versions, part: None })
+    Some(KeyRecord { key, value_type, versions, part: None })
 }

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use moim_api::record::{Record, ValueType, Version};
+use moim_api::record::{KeyRecord, ValueType, Version};
 use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{EncodedReply, OwnedArguments};
 use moim_core::object::{Context, ItemMeta, SIBLINGS_MAX};
@@ -46,7 +46,7 @@ impl NotWritten {
 pub(super) async fn replace(
     site: &Rc<Site>,
     scope: &Scope,
-    record: &Record,
+    record: &KeyRecord,
 ) -> Result<(), NotWritten> {
     let writer = KeyWriter { site, scope, record };
     for wait in RETRY_WAITS {
@@ -61,12 +61,12 @@ pub(super) async fn replace(
 pub(super) struct KeyWriter<'a> {
     pub(super) site: &'a Rc<Site>,
     pub(super) scope: &'a Scope,
-    pub(super) record: &'a Record,
+    pub(super) record: &'a KeyRecord,
 }
 
 impl KeyWriter<'_> {
     async fn attempt(&self) -> Result<(), NotWritten> {
-        let Record { value_type, versions, .. } = self.record;
+        let KeyRecord { value_type, versions, .. } = self.record;
         match (self.scope.conflict, value_type, &versions[..]) {
             (_, _, []) => self.send(Action::Delete { context: None }).await.map(drop),
 
@@ -113,7 +113,7 @@ impl KeyWriter<'_> {
 
     /// Writes each sibling with the context of one read. They replace what that read has found, but not each other.
     async fn put_siblings(&self) -> Result<(), NotWritten> {
-        let Record { key, versions, .. } = self.record;
+        let KeyRecord { key, versions, .. } = self.record;
         if versions.len() > SIBLINGS_MAX {
             let why =
                 format!("the key has {} siblings, the limit is {SIBLINGS_MAX}", versions.len());

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use moim_api::record::Record;
+use moim_api::record::KeyRecord;
 use moim_commands::transfer::{Elements, Parts};
 use moim_core::NamespaceId;
 use tokio::task::{JoinHandle, spawn_local};
@@ -46,7 +46,7 @@ impl KeyWriter<'_> {
         }
         // The key is copied, so that the map does not keep the request's body in memory.
         let key = Bytes::copy_from_slice(&self.record.key);
-        let (site, record) = (Rc::clone(self.site), Record::deletion(key.clone()));
+        let (site, record) = (Rc::clone(self.site), KeyRecord::deletion(key.clone()));
         let scope =
             Scope { work_until: None, deadline_ms: None, client: None, ..self.scope.clone() };
         let task = spawn_local(async move {

@@ -15,7 +15,9 @@ use bytes::Bytes;
 use hyper::body::{Body as _, Incoming};
 use hyper::header::HeaderName;
 use hyper::http::request::Parts;
-use moim_api::record::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, DEADLINE_HEADER, Record, TIME_HEADER};
+use moim_api::record::{
+    BATCH_BYTES_MAX, BATCH_RECORDS_MAX, DEADLINE_HEADER, KeyRecord, TIME_HEADER,
+};
 use moim_commands::Expiry;
 use moim_commands::acl::{self, Rights};
 use moim_node::namespace::{Namespace, SCRIPTS};
@@ -115,7 +117,7 @@ fn check_rights(
     site: &Site,
     caller: &Caller,
     scope: &Scope,
-    record: &Record,
+    record: &KeyRecord,
 ) -> Result<(), Refusal> {
     caller.check(site, "a record", |permissions| {
         if scope.id == SCRIPTS {
@@ -147,9 +149,9 @@ fn mebibytes(bytes: u64) -> u32 {
     u32::try_from(bytes >> 20).unwrap_or(u32::MAX)
 }
 
-fn decode(body: Bytes) -> Result<Vec<Record>, Refusal> {
+fn decode(body: Bytes) -> Result<Vec<KeyRecord>, Refusal> {
     let mut records = Vec::new();
-    for record in Record::decode_all(body) {
+    for record in KeyRecord::decode_all(body) {
         let index = records.len();
         if index == BATCH_RECORDS_MAX {
             let why = format!("a batch is limited to {BATCH_RECORDS_MAX} records; split it");
@@ -249,7 +251,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Waits for room in the window, and starts to write a record. Returns false if the request has to end.
-    async fn start(&mut self, index: usize, effect: Effect, record: Record) -> bool {
+    async fn start(&mut self, index: usize, effect: Effect, record: KeyRecord) -> bool {
         let places = 1 + record.bytes() / BYTES_PER_PLACE;
         while self.site.transfers.writing.get() + places > self.window() && self.await_one().await {
         }

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use bytes::Bytes;
-use moim_api::record::{Record, ValueType};
+use moim_api::record::{KeyRecord, ValueType};
 use moim_commands::Content;
 use serde_json::{Value, json};
 
@@ -13,7 +13,7 @@ use super::objects::{collection, collections, content_of, post, read, string};
 use crate::http::Settings;
 
 /// A list of numbers. A part has 128 items, and one write has up to 256.
-fn list(numbers: impl Iterator<Item = u32>) -> Record {
+fn list(numbers: impl Iterator<Item = u32>) -> KeyRecord {
     let items = numbers.map(|number| Bytes::from(number.to_string())).collect();
     collection("k", ValueType::List, &Content::List(items))
 }
@@ -33,8 +33,8 @@ fn in_short_requests(test: impl AsyncFn(&Server, &str)) {
 }
 
 /// Sends one request, and returns whether it has finished the record.
-async fn send(server: &Server, namespace: &str, record: &Record) -> bool {
-    let body = Record::encode_all(std::slice::from_ref(record));
+async fn send(server: &Server, namespace: &str, record: &KeyRecord) -> bool {
+    let body = KeyRecord::encode_all(std::slice::from_ref(record));
     let reply = server.ask(&format!("POST /v1/objects/{namespace}"), "", body).await;
     if reply.status == 200 {
         assert_eq!(reply.json()["written"], 1, "{}", reply.text());
@@ -45,7 +45,7 @@ async fn send(server: &Server, namespace: &str, record: &Record) -> bool {
 }
 
 /// Repeats a request until the record is written, and returns the number of requests.
-async fn finish(server: &Server, namespace: &str, record: &Record) -> u32 {
+async fn finish(server: &Server, namespace: &str, record: &KeyRecord) -> u32 {
     let mut requests = 1;
     while !send(server, namespace, record).await {
         requests += 1;
@@ -56,14 +56,14 @@ async fn finish(server: &Server, namespace: &str, record: &Record) -> u32 {
 }
 
 /// Reads only the key's partition, because a survey of all partitions is slow.
-async fn read_key(server: &Server, namespace: &str, key: &[u8]) -> Option<Record> {
+async fn read_key(server: &Server, namespace: &str, key: &[u8]) -> Option<KeyRecord> {
     let partition = server.handle.view(|node| node.record().unwrap().ring.partition_of(key).get());
     let mut from = partition.to_string();
     loop {
         let path = format!("/v1/objects/{namespace}?from={from}&to={}", partition + 1);
         let page = server.get(&path).await;
         assert_eq!(page.status, 200);
-        let mut records = Record::decode_all(page.body.clone().into()).map(Result::unwrap);
+        let mut records = KeyRecord::decode_all(page.body.clone().into()).map(Result::unwrap);
         if let Some(record) = records.find(|record| record.key == key) {
             return Some(record);
         }
@@ -124,8 +124,8 @@ fn a_delta_does_not_report_a_key_as_deleted_while_an_import_replaces_it() {
             server.ask("POST /v1/deltas/c", "", body).await
         };
         // This key is in partition 242.
-        let old = Record { key: "{a}".into(), ..list(0..640) };
-        let new = Record { key: "{a}".into(), ..list(1_000..1_640) };
+        let old = KeyRecord { key: "{a}".into(), ..list(0..640) };
+        let new = KeyRecord { key: "{a}".into(), ..list(1_000..1_640) };
         finish(&server, "c", &old).await;
         let position = delta(&Value::Null).await.json()["groups"][0]["position"].clone();
         assert!(!send(&server, "c", &new).await);
@@ -140,7 +140,9 @@ fn a_batch_writes_nothing_after_its_deadline() {
     with_server(|server| async move {
         let ask = async |deadline_ms: u64| {
             let header = format!("X-Moim-Deadline: {deadline_ms}\r\n");
-            server.ask("POST /v1/objects/0", &header, Record::encode_all(&[string("k", "v")])).await
+            server
+                .ask("POST /v1/objects/0", &header, KeyRecord::encode_all(&[string("k", "v")]))
+                .await
         };
         let late = ask(1).await;
         late.problem(503, "unfinished");
@@ -153,7 +155,7 @@ fn a_batch_writes_nothing_after_its_deadline() {
 #[test]
 fn a_batch_with_a_deadline_writes_nothing_after_its_client_has_closed_the_connection() {
     with_server(|server| async move {
-        let body = Record::encode_all(&[string("k", "v")]);
+        let body = KeyRecord::encode_all(&[string("k", "v")]);
         let head =
             format!("POST /v1/objects/0 HTTP/1.1\r\nHost: x\r\nContent-Length: {}", body.len());
         for (header, expected) in [("X-Moim-Deadline", (503, 404)), ("X-Other", (200, 200))] {
@@ -198,7 +200,7 @@ fn only_the_owner_of_a_restore_writes_to_its_namespace() {
     with_server(|server| async move {
         let mark = r#"{"backup": "b@2", "position": 7}"#;
         assert_eq!(server.ask("PUT /v1/restores/0", "", mark).await.status, 200);
-        let batch = || Record::encode_all(&[string("k", "v")]);
+        let batch = || KeyRecord::encode_all(&[string("k", "v")]);
         server.ask("POST /v1/objects/0", "", batch()).await.problem(409, "namespace-refused");
         let owned = server.ask("POST /v1/objects/0", "X-Moim-Restore: 7\r\n", batch()).await;
         assert_eq!(owned.json()["written"], 1);
@@ -212,7 +214,7 @@ fn overlapping_requests_leave_exactly_one_of_their_values() {
         let (first, second) = (list(0..2_000), list(5_000..7_000));
         for namespace in ["0", "c"] {
             for other in [&first, &second] {
-                post(&server, namespace, &[Record::deletion("k".into())]).await;
+                post(&server, namespace, &[KeyRecord::deletion("k".into())]).await;
                 let both =
                     tokio::join!(send(&server, namespace, &first), send(&server, namespace, other));
                 let winner = if both.1 { other } else { &first };
@@ -227,7 +229,7 @@ fn overlapping_requests_leave_exactly_one_of_their_values() {
 #[test]
 fn a_batch_that_runs_out_of_time_says_where_to_continue() {
     in_short_requests(async |server, namespace| {
-        let batch = Record::encode_all(&[string("a", "1"), string("b", "2")]);
+        let batch = KeyRecord::encode_all(&[string("a", "1"), string("b", "2")]);
         let reply = server.ask(&format!("POST /v1/objects/{namespace}"), "", batch).await;
         let progress = &reply.problem(503, "unfinished")["progress"];
         assert_eq!([&progress["records"], &progress["result"]["written"]], [1, 1]);
@@ -256,7 +258,7 @@ fn records_that_the_maximum_ttl_shortens_are_counted() {
         let created = server.ask("PUT /v1/namespaces/brief", "", policy).await;
         assert!(created.status < 300, "{}", created.text());
         let soon_ms = server.handle.now().wall_ms + 300_000;
-        let soon = Record::new("soon".into(), ValueType::String, "v".into(), soon_ms);
+        let soon = KeyRecord::new("soon".into(), ValueType::String, "v".into(), soon_ms);
         let result: Value = post(&server, "brief", &[string("a", "1"), soon, list(0..640)]).await;
         assert_eq!([&result["written"], &result["shortened"]], [3, 2]);
     });
@@ -272,11 +274,11 @@ fn in_random_sequences_of_abandoned_writes_a_reader_sees_the_last_finished_value
             for _ in 0..=draw / 64 {
                 let finished = send(server, namespace, record).await.then_some(record);
                 let found = read_key(server, namespace, b"k").await;
-                let value = |record: &Record| record.versions[0].value.clone();
+                let value = |record: &KeyRecord| record.versions[0].value.clone();
                 assert!(found.as_ref().map(value) == finished.map(value), "step {step}");
             }
             if draw.is_multiple_of(7) {
-                post(server, namespace, &[Record::deletion("k".into())]).await;
+                post(server, namespace, &[KeyRecord::deletion("k".into())]).await;
             }
         }
     });

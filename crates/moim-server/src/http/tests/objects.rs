@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use moim_api::record::{Record, ValueType, Version};
+use moim_api::record::{KeyRecord, ValueType, Version};
 use moim_commands::{Content, Stream, payload};
 use moim_core::object::stream::{Consumer, Counters, Cursor, Pending, StreamId};
 use serde_json::{Value, json};
@@ -17,28 +17,32 @@ use crate::http::Settings;
 /// A deadline in the year 2100.
 const LATER_MS: u64 = 4_102_444_800_000;
 
-pub(super) fn string(key: &str, value: &str) -> Record {
-    Record::new(key.to_owned().into(), ValueType::String, value.to_owned().into(), 0)
+pub(super) fn string(key: &str, value: &str) -> KeyRecord {
+    KeyRecord::new(key.to_owned().into(), ValueType::String, value.to_owned().into(), 0)
 }
 
-pub(super) fn collection(key: &'static str, value_type: ValueType, content: &Content) -> Record {
-    Record::new(key.into(), value_type, payload::encode_exactly(content), LATER_MS)
+pub(super) fn collection(key: &'static str, value_type: ValueType, content: &Content) -> KeyRecord {
+    KeyRecord::new(key.into(), value_type, payload::encode_exactly(content), LATER_MS)
 }
 
-pub(super) async fn post(server: &Server, namespace: &str, records: &[Record]) -> Value {
+pub(super) async fn post(server: &Server, namespace: &str, records: &[KeyRecord]) -> Value {
     let line = format!("POST /v1/objects/{namespace}");
-    let reply = server.ask(&line, "", Record::encode_all(records)).await;
+    let reply = server.ask(&line, "", KeyRecord::encode_all(records)).await;
     assert_eq!(reply.status, 200, "{}", reply.text());
     reply.json()
 }
 
-fn records_of(reply: &Reply) -> Vec<Record> {
+fn records_of(reply: &Reply) -> Vec<KeyRecord> {
     assert_eq!(reply.status, 200, "{}", reply.text());
-    Record::decode_all(reply.body.clone().into()).map(Result::unwrap).collect()
+    KeyRecord::decode_all(reply.body.clone().into()).map(Result::unwrap).collect()
 }
 
 /// Reads all pages. The write times are checked and then removed, and siblings are sorted.
-pub(super) async fn read(server: &Server, namespace: &str, query: &str) -> BTreeMap<Bytes, Record> {
+pub(super) async fn read(
+    server: &Server,
+    namespace: &str,
+    query: &str,
+) -> BTreeMap<Bytes, KeyRecord> {
     let (mut all, mut from) = (BTreeMap::new(), Some("0".to_owned()));
     while let Some(cursor) = from {
         let page = server.get(&format!("/v1/objects/{namespace}?from={cursor}&{query}")).await;
@@ -55,12 +59,12 @@ pub(super) async fn read(server: &Server, namespace: &str, query: &str) -> BTree
     all
 }
 
-fn by_key(records: &[Record]) -> BTreeMap<Bytes, Record> {
+fn by_key(records: &[KeyRecord]) -> BTreeMap<Bytes, KeyRecord> {
     records.iter().map(|record| (record.key.clone(), record.clone())).collect()
 }
 
 /// A collection of each type with this many elements, in the order in which a page returns them.
-pub(super) fn collections(count: u32) -> Vec<Record> {
+pub(super) fn collections(count: u32) -> Vec<KeyRecord> {
     let names = || (0..count).map(|number| Bytes::from(format!("{number:06}")));
     let scored = names().zip(0..).map(|(name, at)| (name, f64::from(at) / 3.0 - 1e-300));
     let deadlines = [0, LATER_MS - 1].into_iter().cycle();
@@ -92,7 +96,7 @@ pub(super) fn collections(count: u32) -> Vec<Record> {
 }
 
 /// The value of a record. Sets and hashes are sorted, because their order is not defined.
-pub(super) fn content_of(record: &Record) -> (ValueType, u64, Content) {
+pub(super) fn content_of(record: &KeyRecord) -> (ValueType, u64, Content) {
     let mut content = payload::decode(&record.versions[0].value, 1 << 30).content.unwrap();
     match &mut content {
         Content::Set(members) => members.sort(),
@@ -172,16 +176,16 @@ fn a_batch_deletes_expires_and_rejects_record_by_record() {
     with_server(|server| async move {
         post(&server, "0", &[string("deleted", "v"), string("expired", "v")]).await;
         let value = |value: &'static str| Version { value: value.into(), ..Version::default() };
-        let siblings = Record { versions: vec![value("a"), value("b")], ..string("two", "") };
+        let siblings = KeyRecord { versions: vec![value("a"), value("b")], ..string("two", "") };
         let mut items = vec![Bytes::from("x"); 500];
         items.push(vec![b'x'; 20_000].into());
         let batch = [
             string("twice", "first"),
-            Record::deletion("deleted".into()),
-            Record::new("expired".into(), ValueType::String, "v".into(), 1),
+            KeyRecord::deletion("deleted".into()),
+            KeyRecord::new("expired".into(), ValueType::String, "v".into(), 1),
             string("large", &"x".repeat(20_000)),
             siblings,
-            Record::new("damaged".into(), ValueType::Hash, "no payload".into(), 0),
+            KeyRecord::new("damaged".into(), ValueType::Hash, "no payload".into(), 0),
             collection("large item", ValueType::List, &Content::List(items)),
             string("twice", "last"),
         ];
@@ -194,10 +198,10 @@ fn a_batch_deletes_expires_and_rejects_record_by_record() {
         assert_eq!(json!(reasons), expected);
         assert_eq!(read(&server, "0", "").await, by_key(&batch[7..]));
 
-        let cut = Record::encode_all(&[string("a", "1"), string("b", "2")]);
+        let cut = KeyRecord::encode_all(&[string("a", "1"), string("b", "2")]);
         let reply = server.ask("POST /v1/objects/0", "", &cut[..cut.len() - 1]).await;
         reply.problem(400, "bad-request");
-        let many = Record::encode_all(&vec![string("a", "1"); 10_001]);
+        let many = KeyRecord::encode_all(&vec![string("a", "1"); 10_001]);
         server.ask("POST /v1/objects/0", "", many).await.problem(413, "too-large");
         assert_eq!(server.get("/v1/kv/0/a").await.status, 404);
     });
@@ -213,7 +217,7 @@ fn siblings_keep_their_deadlines_and_do_not_double() {
             ..Version::default()
         };
         let versions = [("a", 0), ("b", LATER_MS), ("c", 0)].map(version).to_vec();
-        let batch = [Record { versions, ..string("k", "") }];
+        let batch = [KeyRecord { versions, ..string("k", "") }];
         for _ in 0..2 {
             assert_eq!(post(&server, "carts", &batch).await["written"], 1);
             assert_eq!(read(&server, "carts", "").await, by_key(&batch));
@@ -222,7 +226,7 @@ fn siblings_keep_their_deadlines_and_do_not_double() {
             post(&server, "carts", &collections(3)[..1]).await["rejected"][0]["reason"],
             "type"
         );
-        post(&server, "carts", &[Record::deletion("k".into())]).await;
+        post(&server, "carts", &[KeyRecord::deletion("k".into())]).await;
         assert_eq!(read(&server, "carts", "").await.len(), 0);
     });
 }
@@ -252,7 +256,7 @@ fn a_namespace_rejects_clients_while_it_is_restored() {
         };
         post(&server, "0", &[string("k", "v")]).await;
         begin("a").await.problem(409, "namespace-refused");
-        post(&server, "0", &[Record::deletion("k".into())]).await;
+        post(&server, "0", &[KeyRecord::deletion("k".into())]).await;
         begin("").await.problem(400, "bad-request");
         assert_eq!(begin("a").await.json(), json!({ "backup": "a", "position": 0 }));
         post(&server, "0", &[string("k", "restored")]).await;
@@ -283,7 +287,7 @@ fn a_restore_that_was_taken_over_or_has_ended_changes_nothing() {
         };
         let mark =
             |position: u64| json!({ "backup": "a", "position": position }).to_string().into_bytes();
-        let batch = || Record::encode_all(&[string("k", "restored")]);
+        let batch = || KeyRecord::encode_all(&[string("k", "restored")]);
         assert_eq!(ask("PUT /v1/restores/0", 1, mark(2)).await, 409, "a late request sets no mark");
         assert_eq!(server.ask("PUT /v1/restores/0", "", mark(1)).await.status, 200);
         for _ in 0..2 {
@@ -309,19 +313,20 @@ fn a_delta_has_the_current_values_of_the_changed_keys() {
             server.ask("POST /v1/deltas/c", "", body).await.json()["groups"][0].clone()
         };
         // These keys are in partition 242.
-        let tagged = |it: Record| Record { key: [b"{a}", &it.key[..]].concat().into(), ..it };
+        let tagged = |it: KeyRecord| KeyRecord { key: [b"{a}", &it.key[..]].concat().into(), ..it };
         post(&server, "c", &[string("{a}same", "v"), string("{a}gone", "v")]).await;
         let position = delta(Value::Null).await["position"].clone();
         let mut changed: Vec<_> = collections(3_000).into_iter().map(tagged).collect();
         post(&server, "c", &changed).await;
-        post(&server, "c", &[Record::deletion("{a}gone".into()), string("elsewhere", "v")]).await;
+        post(&server, "c", &[KeyRecord::deletion("{a}gone".into()), string("elsewhere", "v")])
+            .await;
 
         let first = delta(position).await;
         assert_eq!(first["state"], "current");
         let records = STANDARD.decode(first["records"].as_str().unwrap()).unwrap();
         let mut found =
-            by_key(&Record::decode_all(records.into()).map(Result::unwrap).collect::<Vec<_>>());
-        assert_eq!(found.remove(&b"{a}gone"[..]), Some(Record::deletion("{a}gone".into())));
+            by_key(&KeyRecord::decode_all(records.into()).map(Result::unwrap).collect::<Vec<_>>());
+        assert_eq!(found.remove(&b"{a}gone"[..]), Some(KeyRecord::deletion("{a}gone".into())));
         changed.sort_by_key(|record| record.key.clone());
         assert!(found.values().map(content_of).eq(changed.iter().map(content_of)));
         assert_eq!(delta(first["position"].clone()).await["records"], "");
@@ -363,8 +368,9 @@ fn records_follow_the_rules_of_their_user_and_users_can_be_restored() {
         assert_eq!(ask(admin, "PUT /v1/backup/users", saved.clone()).await.status, 204);
         assert_eq!(ask(admin, "GET /v1/backup/users", Vec::new()).await.body, saved);
 
-        let batch = [string("app:1", "v"), string("secret", "v"), Record::deletion("app:2".into())];
-        let result = ask(app, "POST /v1/objects/0", Record::encode_all(&batch)).await.json();
+        let batch =
+            [string("app:1", "v"), string("secret", "v"), KeyRecord::deletion("app:2".into())];
+        let result = ask(app, "POST /v1/objects/0", KeyRecord::encode_all(&batch)).await.json();
         assert_eq!(result["written"], 1);
         assert_eq!(
             [&result["rejected"][0]["reason"], &result["rejected"][1]["reason"]],
@@ -372,7 +378,7 @@ fn records_follow_the_rules_of_their_user_and_users_can_be_restored() {
         );
         // Both keys are in partition 242.
         let batch = [string("app:{a}", "v"), string("secret{a}", "v")];
-        ask(admin, "POST /v1/objects/0", Record::encode_all(&batch)).await;
+        ask(admin, "POST /v1/objects/0", KeyRecord::encode_all(&batch)).await;
         let own = ask(app, "GET /v1/objects/0?from=242&to=243&prefix=app:%7B", Vec::new()).await;
         assert_eq!(own.status, 200);
         for line in [

@@ -306,7 +306,7 @@ fn founders_are_dialed_whatever_addresses_a_record_has() {
         let ring = members.iter().map(|info| info.member.clone()).collect();
         let ring = Ring::found(PartitionCount::DEFAULT, ring, 2).unwrap();
         a.links.dial_configured(vec![b.address.clone()]);
-        a.links.adopt(&Record::new(1, ring, members));
+        a.links.adopt(&ClusterRecord::new(1, ring, members));
         until("they are linked", || a.linked(2) && b.linked(1)).await;
         assert_talking(&a, &b).await;
     });
@@ -323,7 +323,7 @@ fn who_is_no_member_any_more_is_not_dialed() {
         let members = vec![info(&a, 1), info(&b, 2), info(&c, 3)];
         let ring = members.iter().map(|info| info.member.clone()).collect();
         let ring = Ring::found(PartitionCount::DEFAULT, ring, 2).unwrap();
-        let record = Record::new(1, ring, members);
+        let record = ClusterRecord::new(1, ring, members);
         a.links.dial_configured(vec![b.address.clone(), c.address.clone()]);
         a.links.adopt(&record);
         until("they are linked", || a.linked(2) && a.linked(3)).await;

@@ -40,7 +40,7 @@ fn in_cluster_at(end: &End, level: FeatureLevel) {
     let members: Vec<_> = (1..=3).map(|id| hello(id, id).info).collect();
     let ring = members.iter().map(|info| info.member.clone()).collect();
     let ring = Ring::found(PartitionCount::DEFAULT, ring, 2).unwrap();
-    end.links.adopt(&Record { level, ..Record::new(1, ring, members) });
+    end.links.adopt(&ClusterRecord { level, ..ClusterRecord::new(1, ring, members) });
     // Nobody is at those addresses.
     end.links.dial(&[]);
 }

@@ -3,7 +3,7 @@
 use moim_commands::events::Classes;
 use moim_core::NamespaceId;
 use moim_node::Node;
-use moim_node::membership::{Change, Record};
+use moim_node::membership::{Change, ClusterRecord};
 
 use crate::agreement::agree;
 use crate::handle::NodeHandle;
@@ -15,7 +15,7 @@ impl NodeHandle {
         namespace: NamespaceId,
         classes: Classes,
     ) -> Result<(), String> {
-        let change = Change::Events(Record::events_entry(namespace), classes);
+        let change = Change::Events(ClusterRecord::events_entry(namespace), classes);
         let version = |node: &Node| node.record().map_or(0, |record| record.version);
         let asked_at = self.view(version);
         // Another client may have replaced the value by the time that this node looks.

@@ -18,7 +18,7 @@ use moim_core::ring::{Member, PartitionCount, Ring};
 use moim_core::{MachineId, NodeId};
 use moim_node::api::{Action, Failure, Intent, NotReady, Queue, ReplicaCopy, ReplicaError};
 use moim_node::consistent::Token;
-use moim_node::membership::{FeatureLevel, MemberInfo, Record};
+use moim_node::membership::{ClusterRecord, FeatureLevel, MemberInfo};
 use moim_node::namespace::{Conflict, Namespace, Namespaces, Slots};
 use moim_node::options::Options;
 use moim_node::pubsub::ChannelRequest;
@@ -47,7 +47,7 @@ pub(crate) struct StagedNode {
     handle: NodeHandle,
     this: Weak<Self>,
     delayed: RefCell<Vec<Submission>>,
-    record: RefCell<Record>,
+    record: RefCell<ClusterRecord>,
     peers: RefCell<Vec<PeerState>>,
     ready: Cell<bool>,
     filling: Cell<bool>,
@@ -261,7 +261,7 @@ impl Host for StagedNode {
         self.handle.run_code(code, keys)
     }
 
-    fn borrow_record(&self) -> Option<Ref<'_, Record>> {
+    fn borrow_record(&self) -> Option<Ref<'_, ClusterRecord>> {
         self.ready.get().then(|| self.record.borrow())
     }
 
@@ -385,12 +385,12 @@ fn member(number: u64) -> MemberInfo {
     }
 }
 
-fn record(version: u64) -> Record {
+fn record(version: u64) -> ClusterRecord {
     let members: Vec<_> = (1..=3).map(member).collect();
     let placed = members.iter().map(|info| info.member.clone()).collect();
     let partitions = PartitionCount::new(PARTITIONS).unwrap();
     let first = Ring::found(partitions, placed, 3).unwrap();
     let (placed, owners) = (first.members().to_vec(), first.owners().to_vec());
     let ring = Ring::from_parts(version, partitions, placed, owners).unwrap();
-    Record::new(1, ring, members)
+    ClusterRecord::new(1, ring, members)
 }

@@ -4,7 +4,7 @@ use moim_core::clock::{Hlc, VersionVector};
 use moim_core::object::{Context, Object, Version};
 use moim_core::quorum::Level;
 use moim_node::api::{Action, Expiry};
-use moim_node::membership::Record;
+use moim_node::membership::ClusterRecord;
 use moim_node::{Outcome, keyspace};
 use moim_storage::Family;
 
@@ -65,7 +65,7 @@ impl Disaster<'_> {
     }
 
     /// Returns the machines of a key's owners in the ring that is in force by this record.
-    pub(super) fn owners(&self, record: &Record, key: &Key) -> Vec<usize> {
+    pub(super) fn owners(&self, record: &ClusterRecord, key: &Key) -> Vec<usize> {
         let partition =
             record.partition_of(namespace(&self.world.key_now(key)), key.name.as_bytes());
         let copies = self.world.plan.copies();
@@ -74,7 +74,7 @@ impl Disaster<'_> {
     }
 
     /// Protects the acknowledged writes of a key that a machine has synced.
-    pub(super) fn protect_held(&mut self, record: &Record, key: &Key, node: usize) {
+    pub(super) fn protect_held(&mut self, record: &ClusterRecord, key: &Key, node: usize) {
         let (namespace, name) = (namespace(&self.world.key_now(key)), key.name.as_bytes());
         let data_key = keyspace::data_key(record.partition_of(namespace, name), namespace, name);
         let held = self.world.servers[node].disk.get_synced(Family::Data, &data_key);

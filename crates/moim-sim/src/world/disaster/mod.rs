@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 
 use moim_core::NodeId;
 use moim_core::quorum::Level;
-use moim_node::membership::{Change, FeatureLevel, Record, recoveries};
+use moim_node::membership::{Change, ClusterRecord, FeatureLevel, recoveries};
 use moim_node::recovery::{RecoveryOutcome, RecoveryRefused, RecoveryRequest};
 use moim_node::{Input, Node};
 
@@ -176,7 +176,7 @@ impl Disaster<'_> {
 
     /// Repeats the recovery until every survivor has adopted it. Protects the writes that surviving
     /// owners hold when the first one does, and returns the forced record.
-    fn recover(&mut self) -> Result<Record, Failed> {
+    fn recover(&mut self) -> Result<ClusterRecord, Failed> {
         let mut last = None;
         for attempt in 1..=ATTEMPTS_MAX {
             if attempt == ATTEMPTS_IN_FAULTS {
@@ -225,7 +225,7 @@ impl Disaster<'_> {
 
     /// Both sides go on. The old members decide newer records and take writes if they are running,
     /// and successors join the survivors.
-    fn go_on_apart(&mut self, forced: &Record) -> Result<(), Failed> {
+    fn go_on_apart(&mut self, forced: &ClusterRecord) -> Result<(), Failed> {
         self.world.begin_faults();
         if self.random.chance(300) {
             // The lost members return while the survivors are still moving partitions.
@@ -253,7 +253,7 @@ impl Disaster<'_> {
         let lost = self.lost.clone();
         self.until("the lost members are out of the ring", |world| {
             let is_at_rest =
-                |it: &Record| it.next.is_none() && lost.iter().all(|&id| it.excludes(id));
+                |it: &ClusterRecord| it.next.is_none() && lost.iter().all(|&id| it.excludes(id));
             let is_done = |it: &Node| it.record().is_some_and(is_at_rest) && it.readiness().is_ok();
             survivors.iter().all(|&it| world.servers[it].node.as_ref().is_some_and(is_done))
         })?;
@@ -266,7 +266,7 @@ impl Disaster<'_> {
     }
 
     /// Lets the lost members meet the survivors. Protects the writes that they must hand over.
-    fn bring_back(&mut self, forced: &Record) {
+    fn bring_back(&mut self, forced: &ClusterRecord) {
         self.world.heal_all();
         for node in std::mem::take(&mut self.world.walled_off) {
             if self.world.servers[node].part == Part::Lost {
@@ -297,8 +297,9 @@ impl Disaster<'_> {
         if let Some(node) = { founders }.find(has_left) {
             return Err(fork(format!("the survivor n{node} was fenced")));
         }
-        let is_recovered =
-            |it: &Record| recoveries(it.version) == 1 && lost.iter().all(|&id| it.excludes(id));
+        let is_recovered = |it: &ClusterRecord| {
+            recoveries(it.version) == 1 && lost.iter().all(|&id| it.excludes(id))
+        };
         let rings: Vec<_> = self.world.nodes().filter_map(Node::record).collect();
         if !rings.iter().all(|record| is_recovered(record) && record.ring == rings[0].ring) {
             return Err(fork(format!(
@@ -319,7 +320,7 @@ impl Disaster<'_> {
     }
 
     /// Whether all owners of a key are fenced.
-    fn is_lost(&self, forced: &Record, key: &Key) -> bool {
+    fn is_lost(&self, forced: &ClusterRecord, key: &Key) -> bool {
         let mut owners = self.owners(forced, key).into_iter();
         owners.all(|owner| self.lost.contains(&self.world.servers[owner].id()))
     }
@@ -347,7 +348,7 @@ impl Disaster<'_> {
 }
 
 /// Returns a record that a recovery has made, if a running node has adopted one.
-fn forced_record(world: &World) -> Option<&Record> {
+fn forced_record(world: &World) -> Option<&ClusterRecord> {
     world.nodes().filter_map(Node::record).find(|record| recoveries(record.version) > 0)
 }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use moim_api::client::{Page, PageRequest};
 use moim_api::document::Fingerprint;
-use moim_api::record::{Cursor, Part, Record, SCRIPTS};
+use moim_api::record::{Cursor, KeyRecord, Part, SCRIPTS};
 use moim_core::backup::Choice;
 
 use super::CreateOptions;
@@ -285,7 +285,7 @@ impl<'a> Copier<'a> {
                 }
             }
             entry.next = page.next.map(|cursor| cursor.to_string());
-            let bytes: usize = page.records.iter().map(Record::bytes).sum();
+            let bytes: usize = page.records.iter().map(KeyRecord::bytes).sum();
             self.job.advance(page.records.len() as u64, bytes as u64)?;
             after_page(entry, &page)?;
         }
@@ -293,7 +293,12 @@ impl<'a> Copier<'a> {
     }
 
     /// Reads the parts that follow a record, and uploads each file that they fill.
-    fn read_parts(&self, entry: &mut Entry, builder: &mut Builder, first: &Record) -> Result<()> {
+    fn read_parts(
+        &self,
+        entry: &mut Entry,
+        builder: &mut Builder,
+        first: &KeyRecord,
+    ) -> Result<()> {
         let mut part = first.part;
         while let Some(next) = part.and_then(Part::next) {
             if builder.record_bytes >= self.options.file_bytes {

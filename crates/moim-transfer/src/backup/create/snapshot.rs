@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use moim_api::client::GroupDelta;
 use moim_api::document::{DeltaState, GroupPosition};
-use moim_api::record::{Bytes, Record};
+use moim_api::record::{Bytes, KeyRecord};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::CreateOptions;
@@ -43,7 +43,7 @@ pub(super) struct Snapshot<'a> {
     has_gap: bool,
     next_round: Instant,
     /// The patches that are not saved yet, and their size.
-    patches: BTreeMap<Bytes, Record>,
+    patches: BTreeMap<Bytes, KeyRecord>,
     patch_bytes: usize,
     /// The hashes of the keys in the pages. They serve only to count the keys.
     paged: Vec<u64>,
@@ -83,7 +83,7 @@ impl<'a> Snapshot<'a> {
     }
 
     /// Notes the keys of a page. From time to time it reads the logs, because they are short.
-    pub(super) fn follow(&mut self, page: &[Record], save: Save<'_>) -> Result<()> {
+    pub(super) fn follow(&mut self, page: &[KeyRecord], save: Save<'_>) -> Result<()> {
         self.paged.extend(page.iter().map(|record| xxh3_64(&record.key)));
         let began = Instant::now();
         if began >= self.next_round {
@@ -171,7 +171,7 @@ impl<'a> Snapshot<'a> {
         if delta.state == DeltaState::Gone {
             (self.is_exact, self.has_gap) = (false, true);
         }
-        let bytes: usize = delta.records.iter().map(Record::bytes).sum();
+        let bytes: usize = delta.records.iter().map(KeyRecord::bytes).sum();
         self.patch_bytes += bytes;
         for record in delta.records {
             self.patched.insert(xxh3_64(&record.key), !record.versions.is_empty());

@@ -1,7 +1,7 @@
 //! Stores a [`RangeRead`] in the journal. It decides whether a later backup may reuse a range.
 
 use moim_api::document::Fingerprint;
-use moim_api::record::Record;
+use moim_api::record::KeyRecord;
 use moim_core::backup::{RangeRead, RangeSurvey};
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +20,7 @@ impl Observation {
         Self { before, began_ms, values_read: 0, has_new_value: false }
     }
 
-    pub(super) fn add(&mut self, record: &Record) {
+    pub(super) fn add(&mut self, record: &KeyRecord) {
         let mut read = self.read();
         read.add(record.versions.iter().map(|it| it.written_ms));
         (self.values_read, self.has_new_value) = (read.values_read, read.has_new_value);

@@ -1,7 +1,7 @@
 //! Restores selected keys into a namespace that stays open to clients.
 
 use moim_api::document::Namespace;
-use moim_api::record::Record;
+use moim_api::record::KeyRecord;
 
 use super::targets::find_key;
 use super::writer::Writer;
@@ -48,7 +48,7 @@ pub(super) fn restore(
     for index in wanted {
         // The server deletes a key whose record has expired, and clients may have written it anew.
         let (now_ms, mut keys, mut expired) = (writer.reader.place.now_ms(), 0, 0);
-        let select = |record: &Record| {
+        let select = |record: &KeyRecord| {
             if record.starts_key() {
                 key_ms = now_ms;
             }

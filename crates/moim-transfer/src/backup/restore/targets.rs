@@ -2,7 +2,7 @@
 
 use moim_api::client::PageRequest;
 use moim_api::document::{Namespace, Restore};
-use moim_api::record::{Bytes, Cursor, Record};
+use moim_api::record::{Bytes, Cursor, KeyRecord};
 
 use super::HOW_TO_CONTINUE;
 use super::mark::{Claim, Stage};
@@ -110,7 +110,7 @@ impl<'a> Target<'a> {
         let (contents, mut lasting) = (Contents::open(writer.reader, &self.files)?, 0);
         let now_ms = writer.reader.place.now_ms();
         let is_live =
-            |it: &&Record| it.versions.iter().any(|it| !(1..=now_ms).contains(&it.expires_ms));
+            |it: &&KeyRecord| it.versions.iter().any(|it| !(1..=now_ms).contains(&it.expires_ms));
         for index in 0..written {
             lasting += contents.records(index)?.unwrap_or_default().iter().filter(is_live).count();
             writer.job.throttle(self.files[index].bytes)?;

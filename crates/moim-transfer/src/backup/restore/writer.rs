@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use moim_api::document::SavedUser;
-use moim_api::record::{BATCH_BYTES, BATCH_RECORDS_MAX, Record, SCRIPTS};
+use moim_api::record::{BATCH_BYTES, BATCH_RECORDS_MAX, KeyRecord, SCRIPTS};
 use serde::Serialize;
 
 use super::{RestoreOptions, Restored};
@@ -45,7 +45,7 @@ impl Writer<'_> {
         &mut self,
         (namespace, position): (&str, Option<u64>),
         (contents, index): (&Contents<'_>, usize),
-        mut select: impl FnMut(&Record) -> bool,
+        mut select: impl FnMut(&KeyRecord) -> bool,
     ) -> Result<bool> {
         let mut records = match contents.records(index)? {
             Ok(records) => records,
@@ -68,7 +68,7 @@ impl Writer<'_> {
     fn write_batch(
         &mut self,
         (namespace, position): (&str, Option<u64>),
-        batch: &[Record],
+        batch: &[KeyRecord],
     ) -> Result<bool> {
         if let [record] = batch
             && !record.starts_key()
@@ -100,7 +100,7 @@ impl Writer<'_> {
         let shortened = if namespace == SCRIPTS { 0 } else { written.shortened };
         self.result.expired += written.expired;
         self.result.shortened += shortened;
-        let bytes: usize = batch.iter().map(Record::bytes).sum();
+        let bytes: usize = batch.iter().map(KeyRecord::bytes).sum();
         self.job.advance(batch.len() as u64, bytes as u64)?;
         Ok(written.rejected.is_empty() && shortened == 0)
     }
@@ -155,7 +155,7 @@ impl Writer<'_> {
 }
 
 /// The number of records at the start of a list that fill a batch. A large record or a part goes alone.
-fn batch_length(records: &[Record]) -> usize {
+fn batch_length(records: &[KeyRecord]) -> usize {
     let mut bytes = 0;
     let fitting = records.iter().take(BATCH_RECORDS_MAX).take_while(|record| {
         bytes += record.bytes();

@@ -68,7 +68,7 @@ fn a_backup_of_one_namespace_is_taken_only_for_that_namespace() {
 #[test]
 fn the_newest_of_ordinary_backups_is_taken() {
     let world = with_one_backup();
-    world.source.write("0", Record::deletion("0".into()));
+    world.source.write("0", KeyRecord::deletion("0".into()));
     let newest = world.create().unwrap().backup.id;
     assert_eq!(world.restore(&everything()).unwrap().id, newest);
 }

@@ -37,7 +37,7 @@ fn a_continued_backup_has_the_writes_since_the_interruption() {
         drop(world.create());
         let was_killed = world.gate.reset();
         world.source.set("0", 0, "new");
-        world.source.write("0", Record::deletion("7".into()));
+        world.source.write("0", KeyRecord::deletion("7".into()));
         world.create().unwrap();
         world.assert_backup_equals_source();
         was_killed
@@ -123,7 +123,7 @@ fn the_keys_of_a_backup_are_listed_without_a_cluster() {
     world.create().unwrap();
     let (options, mut listed) =
         (KeysOptions { prefix: b"2".to_vec(), ..KeysOptions::default() }, Vec::new());
-    let each = |namespace: &str, records: &[Record]| {
+    let each = |namespace: &str, records: &[KeyRecord]| {
         listed.extend(records.iter().map(|it| format!("{namespace}/{}", it.key.escape_ascii())));
         Ok(())
     };

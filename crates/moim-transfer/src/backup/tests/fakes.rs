@@ -9,7 +9,7 @@ use moim_api::document::{
     DeltaState, Fingerprint, GroupPosition, Namespace, RecordsWritten, RejectedRecord,
     RejectionReason, Restore, SavedUser,
 };
-use moim_api::record::{Bytes, Cursor, Record, SCRIPTS, ValueType};
+use moim_api::record::{Bytes, Cursor, KeyRecord, SCRIPTS, ValueType};
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -96,7 +96,7 @@ impl Store for MemoryStore {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Contents {
     pub(super) policies: BTreeMap<String, Namespace>,
-    pub(super) records: BTreeMap<(String, Cursor), Record>,
+    pub(super) records: BTreeMap<(String, Cursor), KeyRecord>,
     pub(super) marks: BTreeMap<String, Restore>,
     pub(super) users: Vec<SavedUser>,
     pub(super) functions: Vec<u8>,
@@ -158,12 +158,12 @@ impl MemoryCluster {
 
     pub(super) fn set(&self, namespace: &str, key: u16, value: &str) {
         let record =
-            Record::new(key.to_string().into(), ValueType::String, value.to_owned().into(), 0);
+            KeyRecord::new(key.to_string().into(), ValueType::String, value.to_owned().into(), 0);
         self.write(namespace, record);
     }
 
     /// Stores a record as a client would. A record without a value deletes the key.
-    pub(super) fn write(&self, namespace: &str, record: Record) {
+    pub(super) fn write(&self, namespace: &str, record: KeyRecord) {
         let at = (namespace.to_owned(), position(&record.key));
         self.log.lock().push(at.clone());
         if record.versions.is_empty() {
@@ -192,7 +192,7 @@ impl MemoryCluster {
             None => (self.forced_state.get().unwrap_or(DeltaState::Current), log.len()),
         };
         let current = |at: &(String, Cursor)| {
-            let deletion = || Record::deletion(at.1.hash.to_string().into());
+            let deletion = || KeyRecord::deletion(at.1.hash.to_string().into());
             contents.records.get(at).cloned().unwrap_or_else(deletion)
         };
         let records = keys.into_iter().map(current).collect();
@@ -212,7 +212,7 @@ impl MemoryCluster {
         self.contents.lock().clone()
     }
 
-    fn records(&self, namespace: &str, from: Cursor, to: u16) -> Vec<Record> {
+    fn records(&self, namespace: &str, from: Cursor, to: u16) -> Vec<KeyRecord> {
         let range = (namespace.to_owned(), from)..(namespace.to_owned(), Cursor::start_of(to));
         self.contents.lock().records.range(range).map(|(_, record)| record.clone()).collect()
     }
@@ -225,10 +225,10 @@ impl MemoryCluster {
 
 impl Database for MemoryCluster {
     /// The token of a key in parts is its number, and the key has three parts.
-    fn read_part(&self, namespace: &str, (token, index): (u64, u64)) -> Result<Record> {
+    fn read_part(&self, namespace: &str, (token, index): (u64, u64)) -> Result<KeyRecord> {
         let at = (namespace.to_owned(), position(token.to_string().as_bytes()));
         let part = Some(moim_api::record::Part { token, index, is_last: index == 2 });
-        let mut record = self.with(|it| Record { part, ..it.records[&at].clone() })?;
+        let mut record = self.with(|it| KeyRecord { part, ..it.records[&at].clone() })?;
         record.versions[0].value.truncate(1);
         Ok(record)
     }
@@ -269,7 +269,8 @@ impl Database for MemoryCluster {
         let range = partitions.unwrap_or(0..PARTITIONS);
         let records = self.records(namespace, Cursor::start_of(range.start), range.end);
         Ok(Fingerprint {
-            fingerprint: (!self.lacks_quorum.get()).then(|| sha256(&Record::encode_all(&records))),
+            fingerprint: (!self.lacks_quorum.get())
+                .then(|| sha256(&KeyRecord::encode_all(&records))),
             values: records.len() as u64 + self.expired_values.get(),
             partitions: PARTITIONS,
             complete_for_w: 1,
@@ -289,7 +290,7 @@ impl Database for MemoryCluster {
     fn write_records(
         &self,
         namespace: &str,
-        records: &[Record],
+        records: &[KeyRecord],
         expected: Option<u64>,
     ) -> Result<RecordsWritten> {
         self.with(|it| {

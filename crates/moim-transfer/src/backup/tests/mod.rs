@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use moim_api::document::{Restore, SavedUser};
-use moim_api::record::{Record, SCRIPTS};
+use moim_api::record::{KeyRecord, SCRIPTS};
 
 use self::fakes::{Contents, MemoryCluster, MemoryStore, policy};
 use self::gate::Gate;

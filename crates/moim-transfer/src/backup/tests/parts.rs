@@ -5,9 +5,10 @@ use moim_api::record::{Part, ValueType};
 use super::*;
 
 fn back_up_parts(world: &World, part_bytes: usize, expires_ms: u64) {
-    let first = Record::new("77".into(), ValueType::List, vec![0; part_bytes].into(), expires_ms);
+    let first =
+        KeyRecord::new("77".into(), ValueType::List, vec![0; part_bytes].into(), expires_ms);
     let part = Some(Part { token: 77, index: 0, is_last: false });
-    world.source.write("0", Record { part, ..first });
+    world.source.write("0", KeyRecord { part, ..first });
     world.create().unwrap();
 }
 

@@ -17,7 +17,7 @@ use crate::backup::manifest::{self, Manifest};
 const STEPS: usize = 1_500;
 const COMMANDS_MAX: usize = 4;
 
-type Records = BTreeMap<(String, Cursor), Record>;
+type Records = BTreeMap<(String, Cursor), KeyRecord>;
 
 enum Goal {
     /// The backup must not be older than this state of the source.
@@ -174,10 +174,10 @@ impl Simulation {
         self.history.push(self.world.source.snapshot().records);
     }
 
-    fn new_record(&self, key: u16) -> Record {
+    fn new_record(&self, key: u16) -> KeyRecord {
         let now_ms = self.world.gate.now_ms();
         let mut record =
-            Record::new(key.to_string().into(), ValueType::String, now_ms.to_string().into(), 0);
+            KeyRecord::new(key.to_string().into(), ValueType::String, now_ms.to_string().into(), 0);
         record.versions[0].written_ms = now_ms;
         record
     }

@@ -14,7 +14,7 @@ fn transaction(source: &MemoryCluster) {
     for key in [0, 56, 64, 72] {
         source.set("carts", key, "new");
     }
-    source.write("carts", Record::deletion("8".into()));
+    source.write("carts", KeyRecord::deletion("8".into()));
 }
 
 #[test]

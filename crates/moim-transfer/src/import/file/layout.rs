@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use moim_api::record::{Bytes, Record, ValueType};
+use moim_api::record::{Bytes, KeyRecord, ValueType};
 use moim_commands::Content;
 use moim_core::object::SIBLINGS_MAX;
 
@@ -191,7 +191,7 @@ fn json_object(fields: &Fields) -> String {
 /// Joins two rows of one key.
 fn with_sibling(first: Item, second: Item) -> Item {
     match (first, second) {
-        (Item::Record(mut record), Item::Record(Record { versions, .. })) => {
+        (Item::Record(mut record), Item::Record(KeyRecord { versions, .. })) => {
             record.versions.extend(versions);
             if record.versions.len() <= ROWS_OF_KEY_MAX {
                 return Item::of_record(record);

@@ -1,7 +1,7 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use moim_api::record::Record;
+use moim_api::record::KeyRecord;
 use proptest::prelude::*;
 
 use super::*;
@@ -205,7 +205,7 @@ fn an_import_begins_again_if_the_keys_that_it_would_skip_have_changed() {
     assert_eq!((report.keys, memory.records("0").len()), (2_500, 2_500));
 }
 
-fn exported(records: &[Record], is_csv: bool) -> Vec<u8> {
+fn exported(records: &[KeyRecord], is_csv: bool) -> Vec<u8> {
     let mut out = Vec::from(if is_csv { rows::CSV_HEADER } else { "" });
     for row in records.iter().flat_map(|record| Row::of("carts", record).unwrap()) {
         if is_csv { row.write_csv(&mut out) } else { row.write_json(&mut out) }

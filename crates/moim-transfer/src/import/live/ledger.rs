@@ -114,7 +114,7 @@ impl Ledger {
 
 #[cfg(test)]
 mod tests {
-    use moim_api::record::{Record, ValueType};
+    use moim_api::record::{KeyRecord, ValueType};
 
     use super::*;
 
@@ -123,8 +123,8 @@ mod tests {
         let entry =
             |record| Entry { namespace: "0".into(), place: None, item: Item::Record(record) };
         let put =
-            |key: &'static str| entry(Record::new(key.into(), ValueType::String, "".into(), 0));
-        let delete = |key: &'static str| entry(Record::deletion(key.into()));
+            |key: &'static str| entry(KeyRecord::new(key.into(), ValueType::String, "".into(), 0));
+        let delete = |key: &'static str| entry(KeyRecord::deletion(key.into()));
         let directory = tempfile::tempdir().unwrap();
         let mut ledger = Ledger::open(directory.path()).unwrap();
         for batch in [[put("a"), put("b"), put("c")], [delete("a"), delete("b"), put("c")]] {

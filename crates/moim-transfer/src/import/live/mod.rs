@@ -29,7 +29,7 @@ mod verify;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use moim_api::record::{Bytes, Record};
+use moim_api::record::{Bytes, KeyRecord};
 
 pub use self::address::{Access, Url};
 use self::history::History;
@@ -394,7 +394,7 @@ impl Copier<'_> {
         }
         self.source.fetch(self.databases.database(namespace)?, keys, &mut |item| {
             let item = if let Item::Expired(key) = item {
-                Item::Record(Record::deletion(key))
+                Item::Record(KeyRecord::deletion(key))
             } else {
                 item
             };

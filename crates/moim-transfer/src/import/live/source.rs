@@ -3,7 +3,7 @@
 use std::collections::btree_map::Entry as MapEntry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use moim_api::record::{BATCH_BYTES, BATCH_BYTES_MAX, Bytes, Record};
+use moim_api::record::{BATCH_BYTES, BATCH_BYTES_MAX, Bytes, KeyRecord};
 use moim_commands::payload::{self, DumpError};
 use moim_core::ring::Slot;
 
@@ -283,7 +283,7 @@ impl Source {
                     }
                 }
                 (Reply::Null, _) | (_, Reply::Integer(-2)) => {
-                    emit(Item::Record(Record::deletion(key)))?;
+                    emit(Item::Record(KeyRecord::deletion(key)))?;
                 }
                 (Reply::TooLong, _) => emit(Item::too_large(key))?,
                 (Reply::Text(dump), Reply::Integer(time)) => {

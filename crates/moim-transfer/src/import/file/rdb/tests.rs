@@ -1,4 +1,4 @@
-use moim_api::record::Record;
+use moim_api::record::KeyRecord;
 use moim_commands::payload::Checksum;
 use moim_core::object::stream::StreamId;
 use proptest::collection::vec;
@@ -43,7 +43,7 @@ fn items(file: &[u8]) -> Vec<Item> {
 }
 
 fn record(key: &'static str, content: &Content, expires_ms: u64) -> Item {
-    Item::Record(Record::new(
+    Item::Record(KeyRecord::new(
         key.into(),
         value::type_of(content),
         value::encode(content),
