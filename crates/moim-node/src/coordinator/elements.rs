@@ -167,7 +167,7 @@ impl WriteOp {
     pub(super) fn needs_reread(&self) -> bool {
         self.reread.is_some()
             && self.origin.is_some()
-            && self.slots.missing().any(|(_, why)| why == ReplicaError::CatchUp)
+            && self.votes.missing().any(|(_, why)| why == ReplicaError::CatchUp)
     }
 }
 

@@ -6,7 +6,7 @@
 
 use moim_core::quorum::Level;
 
-use super::slots::Vote;
+use super::votes::Vote;
 use super::write::WriteOp;
 use super::{Coordinator, Job, Operation, Origin};
 use crate::api::{Action, Intent, ReplicaError, Request};
@@ -39,7 +39,7 @@ impl WriteOp {
         let applies = turn.fences()
             && self.intent == Intent::Write
             && !matches!(self.origin, Some(Origin::Step(_)))
-            && self.slots.needed() > 1
+            && self.votes.needed() > 1
             && self.admitted.has_fenced_steps()
             && turn.keeps(FenceRule::OwnLast);
         if applies {
@@ -50,7 +50,7 @@ impl WriteOp {
     /// Sends the waiting write to this node's replica once another node has answered.
     pub(super) fn advance_own_copy(&mut self, turn: &mut Turn) {
         let OwnCopy::Last(waiting) = &mut self.own_copy else { return };
-        if self.slots.got() > 0 || self.slots.is_contested() {
+        if self.votes.got() > 0 || self.votes.is_contested() {
             if let Some(message) = waiting.take() {
                 turn.send(turn.own(), self.reveals(turn), message);
             }
@@ -61,12 +61,12 @@ impl WriteOp {
     /// Drops the waiting write if no other node will answer. Returns whether it has done so.
     pub(super) fn drop_own_copy(&mut self, turn: &Turn) -> bool {
         let OwnCopy::Last(waiting @ Some(_)) = &mut self.own_copy else { return false };
-        let fallbacks = self.slots.awaited_fallbacks().map(|(node, _)| node);
-        if self.slots.awaited().chain(fallbacks).any(|node| node != turn.own()) {
+        let fallbacks = self.votes.awaited_fallbacks().map(|(node, _)| node);
+        if self.votes.awaited().chain(fallbacks).any(|node| node != turn.own()) {
             return false;
         }
         *waiting = None;
-        self.slots.vote(turn.own(), Vote::Failed(ReplicaError::Alone))
+        self.votes.vote(turn.own(), Vote::Failed(ReplicaError::Alone))
     }
 }
 

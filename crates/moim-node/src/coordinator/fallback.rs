@@ -15,7 +15,7 @@ use moim_core::{NamespaceId, NodeId};
 
 use super::failed_writes::OwnCopy;
 use super::holders::{CopyState, Holder, HolderReply, ReadOp};
-use super::slots::{Vote, VoteSummary};
+use super::votes::{Vote, VoteSummary};
 use super::write::WriteOp;
 use super::{Coordinator, Operation};
 use crate::admitted::AdmittedRequest;
@@ -124,11 +124,11 @@ impl Coordinator {
     pub(crate) fn on_owners_late(&mut self, id: OpId, turn: &mut Turn) {
         match self.operations.get_mut(id) {
             // An owner holds a later version, so restamp the write before asking any fallback.
-            Some(Operation::Write(op)) if op.is_open() && op.slots.is_contested() => {
+            Some(Operation::Write(op)) if op.is_open() && op.votes.is_contested() => {
                 self.begin_anew(id, turn);
             }
             Some(Operation::Write(op)) if op.is_open() => {
-                op.slots.owners_are_late();
+                op.votes.owners_are_late();
                 self.replace_silent_fallbacks(id, turn);
                 self.seek_fallbacks(id, turn);
             }
@@ -154,7 +154,7 @@ impl Coordinator {
     fn write_fallback(op: &WriteOp, owner: NodeId, turn: &Turn) -> Option<NodeId> {
         let target = &op.admitted.target;
         let asked =
-            |node| op.slots.has_asked(node) || !turn.placement.may_be_fallback(node, owner, target);
+            |node| op.votes.has_asked(node) || !turn.placement.may_be_fallback(node, owner, target);
         Self::next_fallback(&op.admitted, asked, turn)
     }
 
@@ -162,14 +162,14 @@ impl Coordinator {
     pub(super) fn seek_fallbacks(&mut self, id: OpId, turn: &mut Turn) {
         loop {
             let Some(Operation::Write(op)) = self.operations.get(id) else { return };
-            let VoteSummary { shortage, short, .. } = op.slots.standing();
+            let VoteSummary { shortage, short, .. } = op.votes.standing();
             if shortage == 0 {
                 return;
             }
             // Some owners may have no fallback, for example if all nodes of their data centre are
             // owners.
             let fallback = |owner| Some((Self::write_fallback(op, owner, turn)?, owner));
-            let Some((node, owner)) = op.slots.vacant(short).find_map(fallback) else { return };
+            let Some((node, owner)) = op.votes.vacant(short).find_map(fallback) else { return };
             self.ask_write_fallback(id, node, owner, turn);
         }
     }
@@ -178,19 +178,19 @@ impl Coordinator {
     /// fallback that is merely slow is kept, because it will probably answer sooner than a new one.
     fn replace_silent_fallbacks(&mut self, id: OpId, turn: &mut Turn) {
         while let Some(Operation::Write(op)) = self.operations.get_mut(id) {
-            let replacement = op.slots.awaited_fallbacks().find_map(|(node, owner)| {
+            let replacement = op.votes.awaited_fallbacks().find_map(|(node, owner)| {
                 let next = Self::write_fallback(op, owner, turn).filter(|_| !turn.can_ask(node))?;
                 Some((node, next, owner))
             });
             let Some((silent, next, owner)) = replacement else { return };
-            op.slots.vote(silent, Vote::Failed(turn.why_not(silent)));
+            op.votes.vote(silent, Vote::Failed(turn.why_not(silent)));
             self.ask_write_fallback(id, next, owner, turn);
         }
     }
 
     fn ask_write_fallback(&mut self, id: OpId, node: NodeId, owner: NodeId, turn: &mut Turn) {
         let Some(Operation::Write(op)) = self.operations.get_mut(id) else { return };
-        op.slots.appoint(node, owner);
+        op.votes.appoint(node, owner);
         if let Some(group) = op.admitted.group {
             return self.outbox.add((id, op), (group, node, Some(owner)), turn);
         }

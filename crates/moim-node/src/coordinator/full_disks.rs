@@ -8,7 +8,7 @@
 //! - If a write-back fails for lack of room, the coordinator repeats it as a `WriteBack` message, which a replica may
 //!   store in the margin of its disk. The first round does not use the margin, because other owners often suffice.
 //!
-//! No fallback stands in for a full owner (`slots`). That owner still answers reads, so they would miss the write.
+//! No fallback stands in for a full owner (`votes`). That owner still answers reads, so they would miss the write.
 
 use moim_core::NodeId;
 
@@ -66,7 +66,7 @@ impl WriteOp {
             && !self.uses_margin
             && !matches!(self.origin, None | Some(Origin::Nobody))
             && turn.feature_level() >= FeatureLevel::LEVEL_2
-            && self.slots.missing().any(|(_, why)| why == ReplicaError::DiskFull)
+            && self.votes.missing().any(|(_, why)| why == ReplicaError::DiskFull)
     }
 }
 
@@ -75,7 +75,7 @@ impl Coordinator {
     pub(super) fn write_back_into_margin(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Write(mut op)) = self.operations.remove(id) else { return };
         op.uses_margin = true;
-        op.slots = op.slots.again(&op.admitted.owners);
+        op.votes = op.votes.again(&op.admitted.owners);
         self.send_round(op, None, turn);
     }
 }

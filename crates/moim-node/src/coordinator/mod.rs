@@ -15,7 +15,7 @@
 //! | `write` | sending a write to all owners and acknowledging it at W |
 //! | `restamp` | resending a write that was superseded or whose owners changed |
 //! | `failed_writes` | keeping a write that has failed from taking effect much later |
-//! | `slots` | counting the votes on a write |
+//! | `votes` | counting the votes on a write |
 //! | `fallback` | asking fallbacks in place of unreachable owners |
 //! | `full_disks` | keeping keys readable while owners have full disks |
 //! | `relay` | sending a write to another data centre only once |
@@ -62,10 +62,10 @@ mod relay;
 mod restamp;
 mod sharing;
 mod sibling_write;
-mod slots;
 mod staleness;
 mod submission;
 mod update;
+mod votes;
 mod wide;
 mod write;
 

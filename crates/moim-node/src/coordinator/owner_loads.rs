@@ -13,9 +13,9 @@ use moim_core::clock::Hlc;
 use moim_core::object::{Collection, Object};
 use moim_core::quorum::Verdict;
 
-use super::slots::{Slots, Vote};
 use super::update::{Event, StepPart};
-use super::write::slots_of;
+use super::votes::{Vote, Votes};
+use super::write::votes_of;
 use super::{Coordinator, Operation, Origin};
 use crate::admitted::{AdmittedRequest, unavailable};
 use crate::api::{Intent, ReplicaError};
@@ -35,7 +35,7 @@ pub(crate) struct LoadOp {
     part: StepPart,
     admitted: AdmittedRequest,
     wanted: bytes::Bytes,
-    slots: Slots,
+    votes: Votes,
     /// Whether the peers understand [`LoadRequest`].
     has_level_3: bool,
     /// When the request is repeated, in case that it was lost.
@@ -48,7 +48,7 @@ impl LoadOp {
     }
 
     pub(super) fn waits_for(&self, node: NodeId) -> bool {
-        self.slots.waits_for(node)
+        self.votes.waits_for(node)
     }
 
     fn ask(&self, id: OpId, node: NodeId, turn: &mut Turn) {
@@ -70,25 +70,25 @@ impl LoadOp {
     /// Asks the fallbacks that the write would ask, because too few owners can take it.
     fn ask_fallbacks(&mut self, id: OpId, turn: &mut Turn) {
         while self.has_level_3 {
-            let standing = self.slots.standing();
+            let standing = self.votes.standing();
             let fallback = |owner| {
                 let is_out = |node| {
-                    self.slots.has_asked(node)
+                    self.votes.has_asked(node)
                         || !turn.placement.may_be_fallback(node, owner, &self.admitted.target)
                 };
                 Some((Coordinator::next_fallback(&self.admitted, is_out, turn)?, owner))
             };
-            let found = self.slots.vacant(standing.short).find_map(fallback);
+            let found = self.votes.vacant(standing.short).find_map(fallback);
             let Some((node, owner)) = found.filter(|_| standing.shortage > 0) else { return };
-            self.slots.appoint(node, owner);
+            self.votes.appoint(node, owner);
             self.ask(id, node, turn);
         }
     }
 
     /// The event of a step whose owners are not ready. The step has not run, so the failure is that of a read.
     fn failure(&self) -> Event {
-        let counts = (self.slots.needed(), self.slots.got());
-        Event::Ended(unavailable(Intent::Read, self.admitted.w, counts, self.slots.missing()))
+        let counts = (self.votes.needed(), self.votes.got());
+        Event::Ended(unavailable(Intent::Read, self.admitted.w, counts, self.votes.missing()))
     }
 }
 
@@ -109,17 +109,17 @@ impl Coordinator {
             return None;
         }
         Self::follow_ring(&mut admitted, turn);
-        let (slots, wanted) =
-            (slots_of(&admitted, turn), Object::Collection(wanted.clone()).encode());
+        let (votes, wanted) =
+            (votes_of(&admitted, turn), Object::Collection(wanted.clone()).encode());
         let repeat_mono_ms = admitted
             .is_fenced
             .then(|| turn.now.mono_ms + u64::from(turn.options.stand_in_after_ms));
-        let mut op = LoadOp { part, admitted, wanted, slots, has_level_3, repeat_mono_ms };
+        let mut op = LoadOp { part, admitted, wanted, votes, has_level_3, repeat_mono_ms };
         let (id, groups) =
             (turn.next_op(), op.admitted.sets.voters_for(op.admitted.w, &op.admitted.centres));
         for (at, &owner) in op.admitted.owners.iter().enumerate() {
             if !turn.can_ask(owner) {
-                op.slots.skip(owner, turn.why_not(owner));
+                op.votes.skip(owner, turn.why_not(owner));
             } else if op.admitted.centres.is_empty() || groups.iter().any(|voters| voters.has(at)) {
                 op.ask(id, owner, turn);
             }
@@ -170,7 +170,7 @@ impl Coordinator {
         let Some(Operation::Load(op)) = self.operations.get_mut(id) else { return };
         let vote =
             if let WriteResult::Refused(why) = result { Vote::Failed(why) } else { Vote::Stored };
-        if op.slots.vote(from, vote) {
+        if op.votes.vote(from, vote) {
             self.judge_loads(id, turn);
         }
     }
@@ -178,7 +178,7 @@ impl Coordinator {
     fn judge_loads(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Load(op)) = self.operations.get_mut(id) else { return };
         op.ask_fallbacks(id, turn);
-        let event = match op.slots.standing().verdict {
+        let event = match op.votes.standing().verdict {
             Verdict::Pending => return,
             Verdict::Reached => {
                 turn.store.large.note_shared(&op.admitted.target.data_key);
@@ -201,15 +201,15 @@ impl Coordinator {
                 }
             }
             Some(Operation::Load(op)) => {
-                let fallbacks = op.slots.awaited_fallbacks().map(|(node, _)| node);
-                let awaited: Vec<NodeId> = op.slots.awaited().chain(fallbacks).collect();
+                let fallbacks = op.votes.awaited_fallbacks().map(|(node, _)| node);
+                let awaited: Vec<NodeId> = op.votes.awaited().chain(fallbacks).collect();
                 for node in awaited.into_iter().filter(|&node| !turn.can_ask(node)) {
-                    op.slots.vote(node, Vote::Failed(turn.why_not(node)));
+                    op.votes.vote(node, Vote::Failed(turn.why_not(node)));
                 }
                 if op.repeat_mono_ms.is_some_and(|at_ms| at_ms <= turn.now.mono_ms) {
                     let waited_ms = u64::from(op.admitted.waited_ms(turn.now.mono_ms));
                     op.repeat_mono_ms = Some(turn.now.mono_ms + waited_ms / 4);
-                    op.slots.awaited().for_each(|owner| op.ask(id, owner, turn));
+                    op.votes.awaited().for_each(|owner| op.ask(id, owner, turn));
                 }
                 self.updates.note(op.part, Event::Slow);
                 Self::check_load_at(id, CHECK_MS, op, turn);
@@ -221,7 +221,7 @@ impl Coordinator {
 
     /// Fails the step. An owner that is loading has not failed, so the timeout does not count against it.
     pub(super) fn load_deadline(&mut self, mut op: LoadOp) {
-        op.slots.close(&ReplicaError::CatchUp);
+        op.votes.close(&ReplicaError::CatchUp);
         self.updates.note(op.part, op.failure());
     }
 }

@@ -19,8 +19,8 @@ use super::holders::{
     CopyState, DigestedObject, Holder, HolderReply, ReadOp, ReadQuestion, ReadStep, agreed_object,
     reply_of,
 };
-use super::slots::{Quota, Slots};
 use super::staleness::StalenessOp;
+use super::votes::{Quota, Votes};
 use super::{Coordinator, Job, Operation, Origin};
 use crate::admitted::LockState;
 use crate::admitted::unavailable;
@@ -488,13 +488,13 @@ impl Coordinator {
         if !quotas.is_empty()
             && (turn.keeps(EvictionRule::WriteBack) || !is_eviction(&stored.header))
         {
-            let slots = Slots::among(&stale, quotas);
-            return self.begin_write_back(read.job, stored, (stale, slots), turn);
+            let votes = Votes::among(&stale, quotas);
+            return self.begin_write_back(read.job, stored, (stale, votes), turn);
         }
         let repair = Job { origin: Origin::Nobody, admitted: read.job.admitted.clone() };
         self.finish_read(read.job.origin, Some(&stored), from_disk, turn);
-        let slots = Slots::new(&stale, 1, 1);
-        self.begin_write_back(repair, stored, (stale, slots), turn);
+        let votes = Votes::new(&stale, 1, 1);
+        self.begin_write_back(repair, stored, (stale, votes), turn);
     }
 
     /// Counts the result of a read as a hit or a miss.

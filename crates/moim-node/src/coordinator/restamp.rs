@@ -4,7 +4,7 @@
 //! is acknowledged. That is safe only if no read has returned the write yet, so the coordinator
 //! first waits for all reachable owners. If a read may have returned it, the write keeps its
 //! timestamp, and owners with a later version count as if they had stored the write first
-//! (`slots`).
+//! (`votes`).
 //!
 //! An owner also counts that way if its later version arrived after the write began. To find that
 //! out, the owners are asked once more with the same timestamp if an owner that may have served the
@@ -17,9 +17,9 @@ use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::object::{Header, Object, Version};
 
-use super::slots::Vote;
 use super::update::Event;
-use super::write::{WriteOp, slots_of};
+use super::votes::Vote;
+use super::write::{WriteOp, votes_of};
 use super::{Coordinator, Job, Operation, Origin};
 use crate::api::{Intent, ReplicaError};
 use crate::message::OpId;
@@ -75,7 +75,7 @@ impl Coordinator {
     /// because they may have served it to a read. It does not wait for unreachable ones.
     pub(crate) fn on_restamp(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Write(op)) = self.operations.get(id) else { return };
-        if op.is_open() && op.slots.awaited().any(|owner| turn.can_ask(owner)) {
+        if op.is_open() && op.votes.awaited().any(|owner| turn.can_ask(owner)) {
             return Self::restamp_later(id, turn);
         }
         self.begin_anew(id, turn);
@@ -95,8 +95,8 @@ impl Coordinator {
         let Some(Operation::Write(op)) = self.operations.get(id) else { return false };
         let least = Self::least_read(&op.admitted);
         matches!(op.origin, Some(Origin::Step(part)) if part.runs_again)
-            && op.slots.got() < least
-            && op.slots.may_hold() >= least
+            && op.votes.got() < least
+            && op.votes.may_hold() >= least
     }
 
     /// Handles a write that too few owners stored because they hold later versions. A blind write
@@ -107,13 +107,13 @@ impl Coordinator {
         debug_assert!(op.is_open(), "an answered write must not be restamped");
         if op.has_more_to_hear(turn) {
             op.asked_again = true;
-            op.slots = op.slots.again(&op.admitted.owners);
+            op.votes = op.votes.again(&op.admitted.owners);
             return self.send_round(op, None, turn);
         }
         match op.origin.take() {
             Some(origin) if op.intent == Intent::Read => return self.read_again(origin, *op, turn),
             Some(Origin::Step(part)) if part.runs_again => {
-                let may_be_read = op.slots.may_hold() >= Self::least_read(&op.admitted);
+                let may_be_read = op.votes.may_hold() >= Self::least_read(&op.admitted);
                 return self.updates.note(part, Event::Outranked { may_be_read });
             }
             origin => op.origin = origin,
@@ -121,7 +121,7 @@ impl Coordinator {
         let Object::Lww(version) = op.stored.whole() else {
             // A fallback rejects a whole group if one of its strings is too old. The group's
             // collections travel again with those strings, and keep their timestamps.
-            op.slots = op.slots.again(&op.admitted.owners);
+            op.votes = op.votes.again(&op.admitted.owners);
             return self.send_round(op, None, turn);
         };
         turn.stats.restamped += 1;
@@ -133,7 +133,7 @@ impl Coordinator {
         let object = Object::Lww(Version { written, created_ms, ..version });
         op.context = object.context();
         op.stored = StoredObject::new(object);
-        op.slots = op.slots.again(&op.admitted.owners);
+        op.votes = op.votes.again(&op.admitted.owners);
         op.asked_again = false;
         self.send_round(op, None, turn);
     }
@@ -143,7 +143,7 @@ impl Coordinator {
     /// through anti-entropy.
     pub(super) fn write_anew(&mut self, mut op: Box<WriteOp>, turn: &mut Turn) {
         let Some(origin) = op.origin.take() else {
-            op.slots.close(&ReplicaError::Unreachable);
+            op.votes.close(&ReplicaError::Unreachable);
             return Self::write_complete(&op, turn);
         };
         if op.intent == Intent::Read {
@@ -151,7 +151,7 @@ impl Coordinator {
         }
         op.origin = Some(origin);
         Self::place_anew(&mut op.admitted, turn);
-        op.slots = op.slots.again_among(slots_of(&op.admitted, turn));
+        op.votes = op.votes.again_among(votes_of(&op.admitted, turn));
         self.send_round(op, None, turn);
     }
 
@@ -163,7 +163,7 @@ impl Coordinator {
         let policy = turn.placement.policy(admitted.target.namespace);
         admitted.sloppy = policy.is_some_and(|policy| policy.sloppy);
         // Repair cannot bring the later version to full owners, so asking them again would never find it.
-        self.begin_read_at(Job { origin, admitted }, op.slots.later_than_full(), turn);
+        self.begin_read_at(Job { origin, admitted }, op.votes.later_than_full(), turn);
     }
 }
 
@@ -186,9 +186,9 @@ impl WriteOp {
     /// owners hold a later version that no read can have returned the write.
     fn has_more_to_hear(&self, turn: &Turn) -> bool {
         let may_have_come_first = self.is_independent() && !self.asked_again;
-        !self.slots.standing().outranked
+        !self.votes.standing().outranked
             && !turn.has_bug(Mutation::RestampAtOnce)
-            && (may_have_come_first || self.slots.have_returned(|owner| turn.can_ask(owner)))
+            && (may_have_come_first || self.votes.have_returned(|owner| turn.can_ask(owner)))
     }
 
     /// Whether this is a blind write in a namespace with strict quorums, where every acknowledged

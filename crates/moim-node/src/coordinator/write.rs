@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 
 use super::failed_writes::OwnCopy;
 use super::read::repeat_mono_ms;
-use super::slots::{Quota, Slots, Vote, VoteSummary};
+use super::votes::{Quota, Vote, VoteSummary, Votes};
 use super::{Coordinator, Job, Operation, Origin};
 use crate::admitted::{AdmittedRequest, NewVersion, unavailable};
 use crate::api::{BatchId, Expiry, Failure, Intent, Outcome, Queue, ReplicaError};
@@ -40,7 +40,7 @@ pub(crate) struct WriteOp {
     pub(super) stored: StoredObject,
     /// The context that the client gets back, with which it can replace exactly this version.
     pub(super) context: Context,
-    pub(super) slots: Slots,
+    pub(super) votes: Votes,
     pub(super) intent: Intent,
     /// When the latest round was sent, on the monotonic clock.
     pub(super) asked_mono_ms: u64,
@@ -63,7 +63,7 @@ struct ClientAnswer {
 }
 
 impl WriteOp {
-    fn new(job: Job, stored: StoredObject, context: Context, slots: Slots) -> Self {
+    fn new(job: Job, stored: StoredObject, context: Context, votes: Votes) -> Self {
         let Job { origin, admitted } = job;
         let (origin, intent, asked_mono_ms) = (Some(origin), Intent::Write, 0);
         let (asked_again, uses_margin) = (false, admitted.frees_room);
@@ -72,7 +72,7 @@ impl WriteOp {
             admitted,
             stored,
             context,
-            slots,
+            votes,
             intent,
             asked_mono_ms,
             asked_again,
@@ -88,11 +88,11 @@ impl WriteOp {
 
     /// Loads the data that counting a vote needs into the CPU cache.
     pub(super) fn prefetch(&self) -> usize {
-        usize::from(self.origin.is_some()) + self.slots.prefetch()
+        usize::from(self.origin.is_some()) + self.votes.prefetch()
     }
 
     pub(crate) fn waits_for(&self, node: NodeId) -> bool {
-        self.slots.waits_for(node)
+        self.votes.waits_for(node)
     }
 
     /// The batch that must be durable before other nodes may see the version. A write-back waits
@@ -131,12 +131,12 @@ impl WriteOp {
     }
 
     fn failure(&self) -> Outcome {
-        if let Some(limit) = self.slots.hints_full() {
+        if let Some(limit) = self.votes.hints_full() {
             return Outcome::Failed(Failure::Overloaded { queue: Queue::HintStore, limit });
         }
         let level = if self.intent == Intent::Read { self.admitted.r } else { self.admitted.w };
-        let counts = (self.slots.needed(), self.slots.got());
-        unavailable(self.intent, level, counts, self.slots.missing())
+        let counts = (self.votes.needed(), self.votes.got());
+        unavailable(self.intent, level, counts, self.votes.missing())
     }
 }
 
@@ -268,19 +268,19 @@ impl Coordinator {
             None => (stored.header.context(), None),
         };
         Self::follow_ring(&mut job.admitted, turn);
-        let slots = slots_of(&job.admitted, turn);
-        let mut op = Box::write(Box::new_uninit(), WriteOp::new(job, stored, context, slots));
+        let votes = votes_of(&job.admitted, turn);
+        let mut op = Box::write(Box::new_uninit(), WriteOp::new(job, stored, context, votes));
         op.store_own_copy_last(turn);
         self.send_round(op, local_batch, turn);
     }
 
     /// Writes a joined object back to the `stale` owners, and answers the read once the quotas in
-    /// `slots` are met.
+    /// `votes` are met.
     pub(crate) fn begin_write_back(
         &mut self,
         mut job: Job,
         stored: StoredObject,
-        (stale, slots): (Owners, Slots),
+        (stale, votes): (Owners, Votes),
         turn: &mut Turn,
     ) {
         let reread = super::elements::reread_of(&job, &stored);
@@ -288,7 +288,7 @@ impl Coordinator {
         job.admitted.sloppy = false;
         let context = stored.header.context();
         let op =
-            WriteOp { intent: Intent::Read, reread, ..WriteOp::new(job, stored, context, slots) };
+            WriteOp { intent: Intent::Read, reread, ..WriteOp::new(job, stored, context, votes) };
         self.send_round(Box::new(op), None, turn);
     }
 
@@ -300,7 +300,7 @@ impl Coordinator {
         turn.timers.set(op.repeat_mono_ms(turn), Timer::ReadRetry(id));
         let AdmittedRequest { target, deadline_mono_ms, .. } = &op.admitted;
         let (namespace, budget_ms) = (target.namespace, turn.budget_ms(*deadline_mono_ms));
-        for owner in op.slots.awaited() {
+        for owner in op.votes.awaited() {
             if owner != turn.own() && turn.can_ask(owner) {
                 let (key, object) = (target.shared_key(), op.stored.encoded.clone());
                 turn.send(
@@ -341,7 +341,7 @@ impl Coordinator {
         op.asked_mono_ms = turn.now.mono_ms;
         if local_batch.is_some() {
             let away = op.admitted.owners.iter().copied().find(|&owner| !turn.can_ask(owner));
-            op.slots.is_kept_by(turn.own(), away);
+            op.votes.is_kept_by(turn.own(), away);
         }
         let owners = op.admitted.owners.clone();
         let own = turn.own();
@@ -355,7 +355,7 @@ impl Coordinator {
         let relays = Self::relays(&op.admitted, turn);
         let (group, uses_margin) = (op.admitted.group, op.uses_margin);
         // Such a write fails without waiting for any vote.
-        let asks_too_much = op.slots.ask_too_much();
+        let asks_too_much = op.votes.ask_too_much();
         let id = self.register_round(op, turn);
         for (&owner, (key, object)) in owners.iter().zip(parts) {
             match local_batch {
@@ -418,7 +418,7 @@ impl Coordinator {
     ) -> Option<WriteResult> {
         match (self.operations.get_mut(id), result) {
             (Some(Operation::Write(op)), WriteResult::Stored) => {
-                let counts = op.slots.vote(from, Vote::Stored);
+                let counts = op.votes.vote(from, Vote::Stored);
                 if counts {
                     self.judge_write(id, turn);
                 }
@@ -439,7 +439,7 @@ impl Coordinator {
     fn write_skipped(&mut self, id: OpId, owner: NodeId, turn: &mut Turn) {
         let why = turn.why_not(owner);
         if let Some(Operation::Write(op)) = self.operations.get_mut(id) {
-            op.slots.skip(owner, why);
+            op.votes.skip(owner, why);
             self.judge_write(id, turn);
         }
     }
@@ -465,7 +465,7 @@ impl Coordinator {
 
     pub(super) fn write_vote(&mut self, id: OpId, node: NodeId, vote: Vote, turn: &mut Turn) {
         if let Some(Operation::Write(op)) = self.operations.get_mut(id)
-            && op.slots.vote(node, vote)
+            && op.votes.vote(node, vote)
         {
             self.judge_write(id, turn);
         }
@@ -475,12 +475,12 @@ impl Coordinator {
     fn judge_write(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Write(op)) = self.operations.get_mut(id) else { return };
         op.advance_own_copy(turn);
-        let mut standing = op.slots.standing();
+        let mut standing = op.votes.standing();
         let mut op = op;
         if standing.shortage > 0 && op.is_open() && !standing.contested {
             self.seek_fallbacks(id, turn);
             let Some(Operation::Write(again)) = self.operations.get_mut(id) else { return };
-            standing = again.slots.standing();
+            standing = again.votes.standing();
             op = again;
         }
         if op.drop_own_copy(turn) {
@@ -509,7 +509,7 @@ impl Coordinator {
             Verdict::Impossible => op.take_answer(WriteOp::failure),
         };
         if verdict == Verdict::Reached && answer.is_some() {
-            turn.stats.sloppy_writes += u64::from(op.slots.is_sloppy());
+            turn.stats.sloppy_writes += u64::from(op.votes.is_sloppy());
         }
         // Remove the operation first, because delivering the answer may start other operations.
         let ended = if complete { self.operations.remove(id) } else { None };
@@ -536,13 +536,13 @@ impl Coordinator {
         debug_assert!(!op.is_open(), "a write ended without an answer");
         if op.origin.is_none()
             && op.intent == Intent::Write
-            && op.slots.is_contested()
-            && op.slots.standing().verdict == Verdict::Reached
+            && op.votes.is_contested()
+            && op.votes.standing().verdict == Verdict::Reached
         {
             turn.stats.lww_discarded += 1;
         }
         // The client was told that the write was rejected, so it must not be retried.
-        if op.slots.hints_full().is_some() {
+        if op.votes.hints_full().is_some() {
             return;
         }
         // No node is known to have the write, so a retry would make it take effect late.
@@ -550,12 +550,12 @@ impl Coordinator {
             return;
         }
         // Retries travel key by key. If no replica has the whole group, a crash of this node would leave a part of it.
-        if op.admitted.group.is_some() && op.slots.got() == 0 {
+        if op.admitted.group.is_some() && op.votes.got() == 0 {
             return;
         }
         let is_owner =
             |owner: &NodeId| turn.placement.owners_to_have(&op.admitted.target).contains(owner);
-        let lacking: Owners = op.slots.lacking().into_iter().filter(is_owner).collect();
+        let lacking: Owners = op.votes.lacking().into_iter().filter(is_owner).collect();
         for owner in lacking {
             let lacking = (op.admitted.target.clone(), op.stored.clone(), op.admitted.begun);
             turn.tasks.push_back(Task::RetryWrite(owner, Box::new(lacking)));
@@ -564,7 +564,7 @@ impl Coordinator {
 
     pub(crate) fn write_deadline(&mut self, mut op: Box<WriteOp>, turn: &mut Turn) {
         let waited_ms = op.admitted.waited_ms(turn.now.mono_ms);
-        for node in op.slots.close(&ReplicaError::NoAnswer(waited_ms)) {
+        for node in op.votes.close(&ReplicaError::NoAnswer(waited_ms)) {
             if op.admitted.counts_misses {
                 turn.missed_deadline(node);
             }
@@ -576,8 +576,8 @@ impl Coordinator {
     }
 }
 
-/// Creates the empty slots of a write, with the quotas that its level requires.
-pub(super) fn slots_of(admitted: &AdmittedRequest, turn: &Turn) -> Slots {
+/// Starts counting the votes on a write, with the quotas that its level requires.
+pub(super) fn votes_of(admitted: &AdmittedRequest, turn: &Turn) -> Votes {
     let needed = |copies: u8| {
         let needed = admitted.w.resolve(copies.max(1));
         if turn.has_bug(Mutation::WriteQuorumShort) { needed.max(2) - 1 } else { needed }
@@ -590,13 +590,13 @@ pub(super) fn slots_of(admitted: &AdmittedRequest, turn: &Turn) -> Slots {
         shown: if voters == all { Coordinator::shown(admitted, turn) } else { voters.shown() },
     };
     if admitted.centres.is_empty() {
-        return Slots::among(&admitted.owners, SmallVec::from_buf([quota(all)]));
+        return Votes::among(&admitted.owners, SmallVec::from_buf([quota(all)]));
     }
     let groups = admitted.sets.voters_for(admitted.w, &admitted.centres);
-    let slots = Slots::among(&admitted.owners, groups.into_iter().map(quota).collect());
+    let votes = Votes::among(&admitted.owners, groups.into_iter().map(quota).collect());
     if admitted.is_strong(admitted.sets.in_force) {
-        slots.shown_globally_at(all, Coordinator::shown(admitted, turn))
+        votes.shown_globally_at(all, Coordinator::shown(admitted, turn))
     } else {
-        slots
+        votes
     }
 }

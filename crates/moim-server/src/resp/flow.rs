@@ -22,7 +22,7 @@ pub(crate) struct Load {
 
 /// A command whose reply has not been sent.
 #[derive(Debug)]
-pub(crate) struct Slot {
+pub(crate) struct PendingReply {
     /// Its place in the table of commands.
     pub(crate) command: usize,
     /// When it was executed.
@@ -42,7 +42,7 @@ pub(crate) struct Slot {
 #[derive(Debug, Default)]
 pub(crate) struct Flow {
     first: CommandNumber,
-    slots: VecDeque<Slot>,
+    replies: VecDeque<PendingReply>,
     /// Commands that have not ended.
     unanswered: usize,
     held_bytes: usize,
@@ -55,12 +55,12 @@ pub(crate) struct Flow {
 impl Flow {
     /// Commands whose replies have not been sent.
     pub(crate) fn len(&self) -> usize {
-        self.slots.len()
+        self.replies.len()
     }
 
     /// The number of commands that have begun.
     pub(crate) fn opened(&self) -> u64 {
-        self.first + self.slots.len() as u64
+        self.first + self.replies.len() as u64
     }
 
     /// The number of commands whose replies have moved to the output.
@@ -101,7 +101,7 @@ impl Flow {
     /// A command begins.
     pub(crate) fn open(&mut self, command: usize, started: Instant) -> CommandNumber {
         let load = Load::default();
-        self.slots.push_back(Slot {
+        self.replies.push_back(PendingReply {
             command,
             started,
             muted: false,
@@ -111,13 +111,13 @@ impl Flow {
             load,
         });
         self.unanswered += 1;
-        self.first + (self.slots.len() as CommandNumber) - 1
+        self.first + (self.replies.len() as CommandNumber) - 1
     }
 
     /// Counts the load of a command until it ends.
     pub(crate) fn count_in(&mut self, number: CommandNumber, load: Load) {
-        if let Some(slot) = self.slot(number).filter(|slot| slot.reply.is_none()) {
-            slot.load = load;
+        if let Some(pending) = self.pending(number).filter(|pending| pending.reply.is_none()) {
+            pending.load = load;
             self.cost += load.cost;
             self.expected_bytes += load.reply_bytes;
         }
@@ -125,8 +125,8 @@ impl Flow {
 
     /// Stops counting the load of the last command, and returns its cost.
     pub(crate) fn release_last(&mut self) -> usize {
-        let last = self.slots.back_mut().filter(|slot| slot.reply.is_none());
-        let load = last.map(|slot| std::mem::take(&mut slot.load)).unwrap_or_default();
+        let last = self.replies.back_mut().filter(|pending| pending.reply.is_none());
+        let load = last.map(|pending| std::mem::take(&mut pending.load)).unwrap_or_default();
         self.cost -= load.cost;
         self.expected_bytes -= load.reply_bytes;
         load.cost
@@ -134,39 +134,39 @@ impl Flow {
 
     /// Measures the latency of the last command from now on.
     pub(crate) fn restart_clock(&mut self, now: Instant) {
-        if let Some(slot) = self.slots.back_mut() {
-            slot.started = now;
+        if let Some(pending) = self.replies.back_mut() {
+            pending.started = now;
         }
     }
 
     /// The reply to a command is to be swallowed.
     pub(crate) fn mute(&mut self, number: CommandNumber) {
-        if let Some(slot) = self.slot(number) {
-            slot.muted = true;
+        if let Some(pending) = self.pending(number) {
+            pending.muted = true;
         }
     }
 
     /// Notes that a command is the `EXEC` of this many commands.
     pub(crate) fn set_queued(&mut self, number: CommandNumber, queued: usize) {
-        if let Some(slot) = self.slot(number) {
-            slot.queued = u32::try_from(queued).ok();
+        if let Some(pending) = self.pending(number) {
+            pending.queued = u32::try_from(queued).ok();
         }
     }
 
     /// Keeps the frame of a request in Memcached's binary protocol for its reply.
     pub(crate) fn set_frame(&mut self, number: CommandNumber, frame: Frame) {
-        if let Some(slot) = self.slot(number) {
-            slot.frame = frame;
+        if let Some(pending) = self.pending(number) {
+            pending.frame = frame;
         }
     }
 
     /// A command has ended. Says whether its reply is the next to be sent.
     pub(crate) fn fill(&mut self, number: CommandNumber, reply: Reply) -> bool {
-        let Some(slot) = self.slot(number) else { return false };
-        assert!(slot.reply.is_none(), "a command ends once");
+        let Some(pending) = self.pending(number) else { return false };
+        assert!(pending.reply.is_none(), "a command ends once");
         let weight = reply.weight();
-        slot.reply = Some(reply);
-        let (command, load) = (slot.command, slot.load);
+        pending.reply = Some(reply);
+        let (command, load) = (pending.command, pending.load);
         self.unanswered -= 1;
         self.held_bytes += weight;
         self.cost -= load.cost;
@@ -179,31 +179,31 @@ impl Flow {
 
     /// Whether the next command in order has ended.
     pub(crate) fn is_ready(&self) -> bool {
-        self.slots.front().is_some_and(|slot| slot.reply.is_some())
+        self.replies.front().is_some_and(|pending| pending.reply.is_some())
     }
 
     /// The next command in order, if it has ended.
-    pub(crate) fn pop(&mut self) -> Option<Slot> {
-        self.slots.front()?.reply.as_ref()?;
-        let slot = self.slots.pop_front()?;
+    pub(crate) fn pop(&mut self) -> Option<PendingReply> {
+        self.replies.front()?.reply.as_ref()?;
+        let pending = self.replies.pop_front()?;
         self.first += 1;
-        let weight = slot.reply.as_ref().map_or(0, Reply::weight);
+        let weight = pending.reply.as_ref().map_or(0, Reply::weight);
         assert!(weight <= self.held_bytes, "a reply weighs the same when it leaves");
         self.held_bytes -= weight;
-        Some(slot)
+        Some(pending)
     }
 
     /// Forgets all commands: their replies, now or later, have nobody to go to.
     pub(crate) fn abandon(&mut self) {
-        self.first += self.slots.len() as CommandNumber;
-        self.slots = VecDeque::new();
+        self.first += self.replies.len() as CommandNumber;
+        self.replies = VecDeque::new();
         self.unanswered = 0;
         (self.held_bytes, self.cost, self.expected_bytes) = (0, 0, 0);
     }
 
-    fn slot(&mut self, number: CommandNumber) -> Option<&mut Slot> {
+    fn pending(&mut self, number: CommandNumber) -> Option<&mut PendingReply> {
         let at = number.checked_sub(self.first)?;
-        self.slots.get_mut(usize::try_from(at).ok()?)
+        self.replies.get_mut(usize::try_from(at).ok()?)
     }
 }
 

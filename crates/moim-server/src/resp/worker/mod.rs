@@ -206,27 +206,27 @@ impl Worker {
         let soft = connection.server.settings.output_bytes_soft;
         let mut ended = None;
         loop {
-            let Some(slot) = connection.flow.borrow_mut().pop() else { break };
+            let Some(pending) = connection.flow.borrow_mut().pop() else { break };
             let ended = *ended.get_or_insert_with(Instant::now);
             connection.seen.active.set(ended);
-            let mut reply = slot.reply.unwrap_or(Reply::Silence);
-            let took = ended.saturating_duration_since(slot.started);
+            let mut reply = pending.reply.unwrap_or(Reply::Silence);
+            let took = ended.saturating_duration_since(pending.started);
             self.window.note_ended(took, connection.flow.borrow().len());
             if let Reply::Error(text) = &mut reply
                 && let Some(word) = known_word(text, connection.port, &connection.server.store)
             {
                 *text = [word.as_bytes(), b" ", text].concat().into();
             }
-            connection.server.ended(&connection, slot.command, took, &reply);
-            if let Some(queued) = slot.queued {
+            connection.server.ended(&connection, pending.command, took, &reply);
+            if let Some(queued) = pending.queued {
                 reply = failure::shaped_for_exec(reply, queued);
             }
-            if slot.muted {
+            if pending.muted {
                 continue;
             }
             let syntax = match connection.port {
                 Port::Plain | Port::Cluster => Syntax::Resp(connection.protocol()),
-                Port::Memcached => self.memcached_syntax(slot.frame, &reply),
+                Port::Memcached => self.memcached_syntax(pending.frame, &reply),
             };
             if self.output.bytes() >= soft || self.backlog.has_replies() {
                 self.backlog.push_reply(&reply, syntax, &connection.server);

@@ -1,6 +1,5 @@
-//! Counts the votes on a write. Each owner has one *slot*, which is unrelated to the hash slots of
-//! Redis. The slot is filled by the owner or, in a sloppy namespace, by a fallback for that owner.
-//! A slot counts once, even if both store the write.
+//! Counts the votes on a write. In a sloppy namespace, a fallback may vote in place of an owner. The
+//! two count once, even if both store the write.
 //!
 //! While a partition moves, a write must reach its level among the current owners and also among
 //! the next owners. A node that is in both sets counts in both.
@@ -23,14 +22,14 @@ pub(crate) enum Vote {
 
 /// The votes of one owner and its fallback.
 #[derive(Debug)]
-struct Slot {
+struct OwnerVote {
     owner: NodeId,
     vote: Vote,
     /// The current fallback. One that fails is removed, so that the next can take its place.
     fallback: Option<(NodeId, Vote)>,
 }
 
-impl Slot {
+impl OwnerVote {
     /// Whether the vote of the owner or of its fallback matches `wanted`.
     fn has(&self, wanted: impl Fn(&Vote) -> bool) -> bool {
         wanted(&self.vote) || matches!(&self.fallback, Some((_, vote)) if wanted(vote))
@@ -83,8 +82,8 @@ pub(crate) struct Quota {
 
 /// The votes on one round of a write.
 #[derive(Debug)]
-pub(crate) struct Slots {
-    by_owner: SmallVec<[Slot; 3]>,
+pub(crate) struct Votes {
+    by_owner: SmallVec<[OwnerVote; 3]>,
     /// The quotas, all of which must be met. There is only one unless the level counts each data
     /// centre.
     quotas: SmallVec<[Quota; 1]>,
@@ -123,8 +122,8 @@ impl SetVotes {
     }
 }
 
-impl Slots {
-    /// Creates slots without votes. If `needed` exceeds the number of owners, the verdict is
+impl Votes {
+    /// Starts a round without votes. If `needed` exceeds the number of owners, the verdict is
     /// `Impossible` from the start.
     pub(crate) fn new(owners: &[NodeId], needed: u8, shown: u8) -> Self {
         let voters = OwnerSets::at_rest(owners.len()).voters();
@@ -132,13 +131,13 @@ impl Slots {
         Self::among(owners, SmallVec::from_iter([quota]))
     }
 
-    /// Creates slots without votes, with quotas for subsets of the owners.
+    /// Starts a round without votes, with quotas for subsets of the owners.
     pub(crate) fn among(owners: &[NodeId], quotas: SmallVec<[Quota; 1]>) -> Self {
         assert!(!quotas.is_empty(), "a write needs at least one quota");
         let is_new = |(at, owner): (usize, &NodeId)| !owners[..at].contains(owner);
         debug_assert!(owners.iter().enumerate().all(is_new), "one owner's copy would count twice");
-        let slot = |&owner: &NodeId| Slot { owner, vote: Vote::Waiting, fallback: None };
-        let by_owner = owners.iter().map(slot).collect();
+        let entry = |&owner: &NodeId| OwnerVote { owner, vote: Vote::Waiting, fallback: None };
+        let by_owner = owners.iter().map(entry).collect();
         let (shown_globally, refused, late, doubtful) = (None, Vec::new(), false, false);
         Self { by_owner, quotas, shown_globally, refused, late, doubtful }
     }
@@ -148,21 +147,21 @@ impl Slots {
         Self { shown_globally: Some((owners.in_force, shown)), ..self }
     }
 
-    /// The slots for the next round. They have no votes, but remember whether the write may have
+    /// Starts the next round. It has no votes, but remembers whether the write may have
     /// been stored.
     pub(crate) fn again(&self, owners: &[NodeId]) -> Self {
         let Self { doubtful, shown_globally, .. } = *self;
         Self { shown_globally, doubtful, ..Self::among(owners, self.quotas.clone()) }
     }
 
-    /// Like [`Self::again`], but with the `slots` of different owners.
-    pub(crate) fn again_among(&self, slots: Self) -> Self {
-        Self { doubtful: self.doubtful, ..slots }
+    /// Like [`Self::again`], but with the `votes` of different owners.
+    pub(crate) fn again_among(&self, votes: Self) -> Self {
+        Self { doubtful: self.doubtful, ..votes }
     }
 
     /// Loads the data that counting a vote needs into the CPU cache.
     pub(super) fn prefetch(&self) -> usize {
-        let last = self.by_owner.last().is_some_and(|slot| matches!(slot.vote, Vote::Waiting));
+        let last = self.by_owner.last().is_some_and(|entry| matches!(entry.vote, Vote::Waiting));
         self.quotas.len() + usize::from(last)
     }
 
@@ -178,23 +177,23 @@ impl Slots {
         self.quotas.iter().map(|quota| quota.needed).sum()
     }
 
-    fn count(&self, wanted: impl Fn(&Slot) -> bool) -> u8 {
-        let count = self.by_owner.iter().filter(|slot| wanted(slot)).count();
+    fn count(&self, wanted: impl Fn(&OwnerVote) -> bool) -> u8 {
+        let count = self.by_owner.iter().filter(|entry| wanted(entry)).count();
         u8::try_from(count).expect("owners are at most COPIES_MAX")
     }
 
-    /// How many slots have a copy.
+    /// The number of owners that have a copy, themselves or on a fallback.
     pub(crate) fn got(&self) -> u8 {
-        self.count(Slot::has_copy)
+        self.count(OwnerVote::has_copy)
     }
 
     /// Whether the level was reached only with fallbacks, among either the current or the next
     /// owners.
     pub(crate) fn is_sloppy(&self) -> bool {
         let is_short = |set: u32, needed: u8| {
-            let slots = self.by_owner.iter().enumerate().filter(|(at, _)| set >> at & 1 == 1);
+            let votes = self.by_owner.iter().enumerate().filter(|(at, _)| set >> at & 1 == 1);
             let own =
-                slots.filter(|(_, slot)| matches!(slot.vote, Vote::Stored | Vote::Superseded));
+                votes.filter(|(_, entry)| matches!(entry.vote, Vote::Stored | Vote::Superseded));
             own.count() < usize::from(needed)
         };
         self.quotas.iter().any(|&Quota { voters, needed, needed_next, .. }| {
@@ -205,33 +204,33 @@ impl Slots {
 
     /// Whether any node holds a later version.
     pub(crate) fn is_contested(&self) -> bool {
-        self.by_owner.iter().any(|slot| slot.has(|vote| matches!(vote, Vote::Superseded)))
+        self.by_owner.iter().any(|entry| entry.has(|vote| matches!(vote, Vote::Superseded)))
     }
 
     fn is_complete(&self) -> bool {
-        !self.by_owner.iter().any(Slot::is_waiting)
+        !self.by_owner.iter().any(OwnerVote::is_waiting)
     }
 
     /// Counts the votes of a set of owners. A fallback cannot know of later versions, so its copy
     /// does not count once any node has reported one.
     fn votes_of(&self, set: u32, contested: bool) -> SetVotes {
         let mut votes = SetVotes::default();
-        for (_, slot) in self.by_owner.iter().enumerate().filter(|(at, _)| set >> at & 1 == 1) {
+        for (_, entry) in self.by_owner.iter().enumerate().filter(|(at, _)| set >> at & 1 == 1) {
             votes.owners += 1;
-            match &slot.vote {
+            match &entry.vote {
                 Vote::Stored => {
                     votes.stored += 1;
                     votes.counted += 1;
                 }
-                _ if !contested && slot.has_copy() => {
+                _ if !contested && entry.has_copy() => {
                     votes.stored += 1;
                     votes.counted += 1;
                 }
-                _ if slot.is_waiting() => {
+                _ if entry.is_waiting() => {
                     votes.waiting += 1;
-                    votes.counted += u8::from(slot.is_hopeful(self.late));
+                    votes.counted += u8::from(entry.is_hopeful(self.late));
                 }
-                _ => votes.later += u8::from(slot.has(|vote| matches!(vote, Vote::Superseded))),
+                _ => votes.later += u8::from(entry.has(|vote| matches!(vote, Vote::Superseded))),
             }
         }
         votes
@@ -255,8 +254,8 @@ impl Slots {
             return None;
         }
         let mut stored = 0;
-        for slot in &self.by_owner {
-            match (&slot.vote, &slot.fallback) {
+        for entry in &self.by_owner {
+            match (&entry.vote, &entry.fallback) {
                 (Vote::Stored, None) => stored += 1,
                 (Vote::Waiting, None) if !self.late => {}
                 _ => return None,
@@ -316,9 +315,9 @@ impl Slots {
     }
 
     pub(crate) fn waits_for(&self, node: NodeId) -> bool {
-        self.by_owner.iter().any(|slot| match &slot.fallback {
+        self.by_owner.iter().any(|entry| match &entry.fallback {
             Some((fallback, Vote::Waiting)) if *fallback == node => true,
-            _ => slot.owner == node && matches!(slot.vote, Vote::Waiting),
+            _ => entry.owner == node && matches!(entry.vote, Vote::Waiting),
         })
     }
 
@@ -344,16 +343,16 @@ impl Slots {
     }
 
     fn fill(&mut self, node: NodeId, vote: Vote) -> bool {
-        for slot in &mut self.by_owner {
-            if slot.owner == node && matches!(slot.vote, Vote::Waiting) {
-                slot.vote = vote;
+        for entry in &mut self.by_owner {
+            if entry.owner == node && matches!(entry.vote, Vote::Waiting) {
+                entry.vote = vote;
                 return true;
             }
-            match &mut slot.fallback {
+            match &mut entry.fallback {
                 Some((fallback, known)) if *fallback == node && matches!(known, Vote::Waiting) => {
                     if let Vote::Failed(why) = vote {
                         self.refused.push((node, why));
-                        slot.fallback = None;
+                        entry.fallback = None;
                     } else {
                         *known = vote;
                     }
@@ -370,24 +369,24 @@ impl Slots {
         let was_away = |vote: &Vote| {
             matches!(vote, Vote::Failed(ReplicaError::Unreachable | ReplicaError::NoAnswer(_)))
         };
-        self.by_owner.iter().any(|slot| was_away(&slot.vote) && can_ask(slot.owner))
+        self.by_owner.iter().any(|entry| was_away(&entry.vote) && can_ask(entry.owner))
     }
 
-    /// The number of slots that have the write or have not answered yet.
+    /// The number of owners, or their fallbacks, that have the write or have not answered yet.
     pub(crate) fn may_hold(&self) -> u8 {
-        self.count(|slot| slot.has_copy() || slot.is_waiting())
+        self.count(|entry| entry.has_copy() || entry.is_waiting())
     }
 
     /// The owners that have not answered yet.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = NodeId> {
-        let owners = self.by_owner.iter().filter(|slot| matches!(slot.vote, Vote::Waiting));
-        owners.map(|slot| slot.owner)
+        let owners = self.by_owner.iter().filter(|entry| matches!(entry.vote, Vote::Waiting));
+        owners.map(|entry| entry.owner)
     }
 
     /// Fallbacks that have not answered yet, each with the owner that it stands in for.
     pub(crate) fn awaited_fallbacks(&self) -> impl Iterator<Item = (NodeId, NodeId)> {
-        self.by_owner.iter().filter_map(|slot| match slot.fallback {
-            Some((node, Vote::Waiting)) => Some((node, slot.owner)),
+        self.by_owner.iter().filter_map(|entry| match entry.fallback {
+            Some((node, Vote::Waiting)) => Some((node, entry.owner)),
             _ => None,
         })
     }
@@ -410,31 +409,32 @@ impl Slots {
 
     /// The owners in `short` that need a fallback, because they failed or are late.
     pub(crate) fn vacant(&self, short: u32) -> impl Iterator<Item = NodeId> {
-        let away = |slot: &Slot| match slot.vote {
+        let away = |entry: &OwnerVote| match entry.vote {
             // An owner with a full disk still answers reads, which would miss a write that a fallback holds for it.
             Vote::Stored | Vote::Superseded | Vote::Failed(ReplicaError::DiskFull) => false,
             Vote::Failed(_) => true,
             Vote::Waiting => self.late,
         };
         let short = self.by_owner.iter().enumerate().filter(move |(at, _)| short >> at & 1 == 1);
-        let vacant = short.filter(move |(_, slot)| slot.fallback.is_none() && away(slot));
-        vacant.map(|(_, slot)| slot.owner)
+        let vacant = short.filter(move |(_, entry)| entry.fallback.is_none() && away(entry));
+        vacant.map(|(_, entry)| entry.owner)
     }
 
     /// Whether `node` has already been asked as a fallback in this round.
     pub(crate) fn has_asked(&self, node: NodeId) -> bool {
-        let stands = |slot: &Slot| slot.fallback.as_ref().is_some_and(|(known, _)| *known == node);
+        let stands =
+            |entry: &OwnerVote| entry.fallback.as_ref().is_some_and(|(known, _)| *known == node);
         self.by_owner.iter().any(stands) || self.refused.iter().any(|(known, _)| *known == node)
     }
 
     /// Records that `node` was asked to stand in for `owner`.
     pub(crate) fn appoint(&mut self, node: NodeId, owner: NodeId) {
         assert!(!self.has_asked(node), "the fallback was already asked in this round");
-        let is_other = |slot: &Slot| slot.owner != node;
+        let is_other = |entry: &OwnerVote| entry.owner != node;
         debug_assert!(self.by_owner.iter().all(is_other), "an owner cannot be a fallback");
-        if let Some(slot) = self.by_owner.iter_mut().find(|slot| slot.owner == owner) {
-            debug_assert!(slot.fallback.is_none(), "the vote of one fallback would be lost");
-            slot.fallback = Some((node, Vote::Waiting));
+        if let Some(entry) = self.by_owner.iter_mut().find(|entry| entry.owner == owner) {
+            debug_assert!(entry.fallback.is_none(), "the vote of one fallback would be lost");
+            entry.fallback = Some((node, Vote::Waiting));
         }
     }
 
@@ -443,7 +443,7 @@ impl Slots {
     pub(crate) fn is_kept_by(&mut self, node: NodeId, away: Option<NodeId>) {
         self.doubtful = true;
         if let Some(owner) = away
-            && self.by_owner.iter().all(|slot| slot.owner != node)
+            && self.by_owner.iter().all(|entry| entry.owner != node)
         {
             self.appoint(node, owner);
         }
@@ -451,14 +451,14 @@ impl Slots {
 
     /// Returns an owner that holds a later version, if another owner has no room for any version.
     pub(crate) fn later_than_full(&self) -> Option<NodeId> {
-        let later = self.by_owner.iter().find(|slot| matches!(slot.vote, Vote::Superseded))?;
+        let later = self.by_owner.iter().find(|entry| matches!(entry.vote, Vote::Superseded))?;
         self.missing().any(|(_, why)| why == ReplicaError::DiskFull).then_some(later.owner)
     }
 
     /// The nodes that failed, with the reasons. Owners come first.
     pub(crate) fn missing(&self) -> impl Iterator<Item = (NodeId, ReplicaError)> {
-        let owners = self.by_owner.iter().filter_map(|slot| match &slot.vote {
-            Vote::Failed(why) => Some((slot.owner, why.clone())),
+        let owners = self.by_owner.iter().filter_map(|entry| match &entry.vote {
+            Vote::Failed(why) => Some((entry.owner, why.clone())),
             Vote::Waiting | Vote::Stored | Vote::Superseded => None,
         });
         owners.chain(self.refused.iter().cloned())
@@ -478,14 +478,14 @@ impl Slots {
 
     /// The owners that lack the write and have no fallback that stored it.
     pub(crate) fn lacking(&self) -> Vec<NodeId> {
-        let lacks = |slot: &&Slot| match slot.vote {
+        let lacks = |entry: &&OwnerVote| match entry.vote {
             // An owner that rejects the version as forgotten knows that it was replaced.
             Vote::Stored | Vote::Superseded | Vote::Failed(ReplicaError::Forgotten) => false,
             Vote::Failed(_) | Vote::Waiting => true,
         };
-        let kept = |slot: &&Slot| matches!(slot.fallback, Some((_, Vote::Stored)));
-        let lacking = self.by_owner.iter().filter(lacks).filter(|slot| !kept(slot));
-        lacking.map(|slot| slot.owner).collect()
+        let kept = |entry: &&OwnerVote| matches!(entry.fallback, Some((_, Vote::Stored)));
+        let lacking = self.by_owner.iter().filter(lacks).filter(|entry| !kept(entry));
+        lacking.map(|entry| entry.owner).collect()
     }
 }
 
@@ -502,56 +502,56 @@ fn both(one: Verdict, other: Verdict) -> Verdict {
 mod tests {
     use super::*;
 
-    fn slots(needed: u8) -> Slots {
-        Slots::new(&[NodeId(1), NodeId(2), NodeId(3)], needed, 2)
+    fn votes(needed: u8) -> Votes {
+        Votes::new(&[NodeId(1), NodeId(2), NodeId(3)], needed, 2)
     }
 
     #[test]
-    fn a_slot_counts_once_for_its_owner_and_fallback() {
-        let mut slots = slots(2);
-        slots.owners_are_late();
-        assert_eq!(slots.vacant(u32::MAX).count(), 3);
-        slots.appoint(NodeId(4), NodeId(1));
-        assert!(slots.vote(NodeId(4), Vote::Stored));
-        assert!(slots.vote(NodeId(1), Vote::Stored), "a late vote still counts");
-        assert_eq!((slots.got(), slots.standing().verdict), (1, Verdict::Pending));
-        assert!(slots.vote(NodeId(2), Vote::Stored));
-        assert_eq!((slots.got(), slots.standing().verdict), (2, Verdict::Reached));
-        assert!(!slots.is_sloppy(), "owners alone suffice");
+    fn an_owner_and_its_fallback_count_once() {
+        let mut votes = votes(2);
+        votes.owners_are_late();
+        assert_eq!(votes.vacant(u32::MAX).count(), 3);
+        votes.appoint(NodeId(4), NodeId(1));
+        assert!(votes.vote(NodeId(4), Vote::Stored));
+        assert!(votes.vote(NodeId(1), Vote::Stored), "a late vote still counts");
+        assert_eq!((votes.got(), votes.standing().verdict), (1, Verdict::Pending));
+        assert!(votes.vote(NodeId(2), Vote::Stored));
+        assert_eq!((votes.got(), votes.standing().verdict), (2, Verdict::Reached));
+        assert!(!votes.is_sloppy(), "owners alone suffice");
     }
 
     #[test]
     fn fallbacks_are_wanted_only_when_owners_do_not_suffice() {
-        let mut slots = slots(2);
-        slots.skip(NodeId(1), ReplicaError::Unreachable);
-        assert_eq!(slots.standing().shortage, 0, "two owners are waited for");
-        slots.skip(NodeId(2), ReplicaError::Unreachable);
-        assert_eq!(slots.standing().shortage, 1);
-        assert_eq!(slots.vacant(u32::MAX).collect::<Vec<_>>(), [NodeId(1), NodeId(2)]);
-        slots.appoint(NodeId(4), NodeId(1));
-        assert_eq!(slots.standing().shortage, 0);
-        assert!(slots.vote(NodeId(4), Vote::Failed(ReplicaError::HintsFull(9))));
-        assert_eq!(slots.standing().shortage, 1);
-        assert!(slots.has_asked(NodeId(4)), "a failed fallback is not asked again");
-        slots.appoint(NodeId(5), NodeId(1));
-        assert!(slots.vote(NodeId(5), Vote::Stored));
-        assert!(slots.vote(NodeId(3), Vote::Stored));
-        assert_eq!(slots.standing().verdict, Verdict::Reached);
-        assert!(slots.is_sloppy());
-        assert_eq!(slots.lacking(), [NodeId(2)], "a hint replaces the retry for node 1");
+        let mut votes = votes(2);
+        votes.skip(NodeId(1), ReplicaError::Unreachable);
+        assert_eq!(votes.standing().shortage, 0, "two owners are waited for");
+        votes.skip(NodeId(2), ReplicaError::Unreachable);
+        assert_eq!(votes.standing().shortage, 1);
+        assert_eq!(votes.vacant(u32::MAX).collect::<Vec<_>>(), [NodeId(1), NodeId(2)]);
+        votes.appoint(NodeId(4), NodeId(1));
+        assert_eq!(votes.standing().shortage, 0);
+        assert!(votes.vote(NodeId(4), Vote::Failed(ReplicaError::HintsFull(9))));
+        assert_eq!(votes.standing().shortage, 1);
+        assert!(votes.has_asked(NodeId(4)), "a failed fallback is not asked again");
+        votes.appoint(NodeId(5), NodeId(1));
+        assert!(votes.vote(NodeId(5), Vote::Stored));
+        assert!(votes.vote(NodeId(3), Vote::Stored));
+        assert_eq!(votes.standing().verdict, Verdict::Reached);
+        assert!(votes.is_sloppy());
+        assert_eq!(votes.lacking(), [NodeId(2)], "a hint replaces the retry for node 1");
     }
 
     #[test]
     fn a_full_hint_store_is_reported_only_if_no_node_can_have_the_write() {
-        let full = |votes: &[Vote]| {
-            let mut slots = Slots::new(&[NodeId(1), NodeId(2)], 1, 2);
-            slots.skip(NodeId(1), ReplicaError::Unreachable);
-            slots.appoint(NodeId(4), NodeId(1));
-            assert!(slots.vote(NodeId(4), Vote::Failed(ReplicaError::HintsFull(9))));
-            for vote in votes {
-                assert!(slots.vote(NodeId(2), vote.clone()));
+        let full = |answers: &[Vote]| {
+            let mut votes = Votes::new(&[NodeId(1), NodeId(2)], 1, 2);
+            votes.skip(NodeId(1), ReplicaError::Unreachable);
+            votes.appoint(NodeId(4), NodeId(1));
+            assert!(votes.vote(NodeId(4), Vote::Failed(ReplicaError::HintsFull(9))));
+            for vote in answers {
+                assert!(votes.vote(NodeId(2), vote.clone()));
             }
-            slots.hints_full()
+            votes.hints_full()
         };
         assert_eq!(full(&[]), None, "an owner may still take it");
         assert_eq!(full(&[Vote::Failed(ReplicaError::Overloaded)]), Some(9));
@@ -574,12 +574,12 @@ mod tests {
     #[test]
     fn a_write_that_may_have_been_read_is_not_restamped() {
         use Vote::{Stored, Superseded, Waiting};
-        let after = |needed, votes: [Vote; 3]| {
-            let mut slots = slots(needed);
-            for (node, vote) in (1..).map(NodeId).zip(votes) {
-                assert!(vote == Waiting || slots.vote(node, vote));
+        let after = |needed, answers: [Vote; 3]| {
+            let mut votes = votes(needed);
+            for (node, vote) in (1..).map(NodeId).zip(answers) {
+                assert!(vote == Waiting || votes.vote(node, vote));
             }
-            let standing = slots.standing();
+            let standing = votes.standing();
             (standing.verdict, standing.outranked)
         };
         let failed = || Vote::Failed(ReplicaError::Unreachable);
@@ -596,30 +596,30 @@ mod tests {
     /// slow.
     #[test]
     fn fallbacks_do_not_count_once_an_owner_holds_a_later_version() {
-        let mut slots = slots(2);
-        assert!(slots.vote(NodeId(1), Vote::Superseded));
-        slots.owners_are_late();
+        let mut votes = votes(2);
+        assert!(votes.vote(NodeId(1), Vote::Superseded));
+        votes.owners_are_late();
         for (fallback, owner) in [(4, 2), (5, 3)] {
-            slots.appoint(NodeId(fallback), NodeId(owner));
-            assert!(slots.vote(NodeId(fallback), Vote::Stored));
+            votes.appoint(NodeId(fallback), NodeId(owner));
+            assert!(votes.vote(NodeId(fallback), Vote::Stored));
         }
-        let VoteSummary { verdict, contested, .. } = slots.standing();
+        let VoteSummary { verdict, contested, .. } = votes.standing();
         assert_eq!((verdict, contested), (Verdict::Pending, true));
-        assert!(slots.vote(NodeId(2), Vote::Stored) && slots.vote(NodeId(3), Vote::Stored));
-        assert_eq!(slots.standing().verdict, Verdict::Reached);
+        assert!(votes.vote(NodeId(2), Vote::Stored) && votes.vote(NodeId(3), Vote::Stored));
+        assert_eq!(votes.standing().verdict, Verdict::Reached);
     }
 
     #[test]
     fn closing_a_round_fails_the_pending_votes() {
-        let mut slots = slots(3);
-        slots.owners_are_late();
-        slots.appoint(NodeId(4), NodeId(2));
+        let mut votes = votes(3);
+        votes.owners_are_late();
+        votes.appoint(NodeId(4), NodeId(2));
         assert_eq!(
-            slots.close(&ReplicaError::NoAnswer(5)),
+            votes.close(&ReplicaError::NoAnswer(5)),
             [NodeId(1), NodeId(2), NodeId(3), NodeId(4)]
         );
-        assert_eq!(slots.standing().verdict, Verdict::Impossible);
-        assert_eq!(slots.missing().count(), 4);
+        assert_eq!(votes.standing().verdict, Verdict::Impossible);
+        assert_eq!(votes.missing().count(), 4);
     }
 
     /// Nodes 1, 2 and 3 are the current owners, and node 4 replaces node 3.
@@ -628,14 +628,14 @@ mod tests {
         let sets = OwnerSets { in_force: 3, next: 0b1011 };
         let after = |stored: &[u64], failed: &[u64]| {
             let quota = Quota { voters: sets.voters(), needed: 2, needed_next: 2, shown: 2 };
-            let mut slots = Slots::among(&[1, 2, 3, 4].map(NodeId), SmallVec::from_iter([quota]));
+            let mut votes = Votes::among(&[1, 2, 3, 4].map(NodeId), SmallVec::from_iter([quota]));
             for &node in stored {
-                assert!(slots.vote(NodeId(node), Vote::Stored));
+                assert!(votes.vote(NodeId(node), Vote::Stored));
             }
             for &node in failed {
-                assert!(slots.vote(NodeId(node), Vote::Failed(ReplicaError::Unreachable)));
+                assert!(votes.vote(NodeId(node), Vote::Failed(ReplicaError::Unreachable)));
             }
-            slots.standing().verdict
+            votes.standing().verdict
         };
         assert_eq!(after(&[1, 2], &[]), Verdict::Reached, "both nodes are in both sets");
         assert_eq!(after(&[1, 3], &[]), Verdict::Pending, "only one next owner has it");
@@ -651,14 +651,14 @@ mod tests {
         let sets = OwnerSets { in_force: 3, next: 0b1011 };
         let is_sloppy = |stored: &[u64], away: u64| {
             let quota = Quota { voters: sets.voters(), needed: 2, needed_next: 2, shown: 2 };
-            let mut slots = Slots::among(&[1, 2, 3, 4].map(NodeId), SmallVec::from_iter([quota]));
-            slots.skip(NodeId(away), ReplicaError::Unreachable);
-            slots.appoint(NodeId(5), NodeId(away));
+            let mut votes = Votes::among(&[1, 2, 3, 4].map(NodeId), SmallVec::from_iter([quota]));
+            votes.skip(NodeId(away), ReplicaError::Unreachable);
+            votes.appoint(NodeId(5), NodeId(away));
             for &node in stored.iter().chain(&[5]) {
-                assert!(slots.vote(NodeId(node), Vote::Stored));
+                assert!(votes.vote(NodeId(node), Vote::Stored));
             }
-            assert_eq!(slots.standing().verdict, Verdict::Reached);
-            slots.is_sloppy()
+            assert_eq!(votes.standing().verdict, Verdict::Reached);
+            votes.is_sloppy()
         };
         assert!(is_sloppy(&[1, 4], 2), "only one current owner has it");
         assert!(is_sloppy(&[1, 3], 2), "only one next owner has it");
@@ -667,11 +667,11 @@ mod tests {
 
     #[test]
     fn superseded_votes_do_not_make_a_write_sloppy() {
-        let mut slots = Slots::new(&[1, 2, 3].map(NodeId), 3, 2);
+        let mut votes = Votes::new(&[1, 2, 3].map(NodeId), 3, 2);
         for (node, vote) in [(1, Vote::Stored), (2, Vote::Stored), (3, Vote::Superseded)] {
-            assert!(slots.vote(NodeId(node), vote));
+            assert!(votes.vote(NodeId(node), vote));
         }
-        assert_eq!((slots.standing().verdict, slots.is_sloppy()), (Verdict::Reached, false));
+        assert_eq!((votes.standing().verdict, votes.is_sloppy()), (Verdict::Reached, false));
     }
 
     /// Nodes 1, 2 and 3 are in this data centre, and nodes 4 and 5 are in another.
@@ -684,15 +684,15 @@ mod tests {
             shown: 2,
         };
         let after = |quotas: &[Quota], stored: &[u64], later: &[u64]| {
-            let mut slots =
-                Slots::among(&[1, 2, 3, 4, 5].map(NodeId), quotas.iter().copied().collect());
+            let mut votes =
+                Votes::among(&[1, 2, 3, 4, 5].map(NodeId), quotas.iter().copied().collect());
             for &node in stored {
-                assert!(slots.vote(NodeId(node), Vote::Stored));
+                assert!(votes.vote(NodeId(node), Vote::Stored));
             }
             for &node in later {
-                assert!(slots.vote(NodeId(node), Vote::Superseded));
+                assert!(votes.vote(NodeId(node), Vote::Superseded));
             }
-            let standing = slots.standing();
+            let standing = votes.standing();
             (standing.verdict, standing.outranked)
         };
         let (here, there) = (quota(0b00111, 2), quota(0b11000, 2));
@@ -711,12 +711,12 @@ mod tests {
             let voters = Voters { in_force: 0b011, next: 0 };
             let here = Quota { voters, needed: 2, needed_next: 2, shown: 2 };
             let owners = [1, 2, 3].map(NodeId);
-            let mut slots = Slots::among(&owners, SmallVec::from_iter([here]))
+            let mut votes = Votes::among(&owners, SmallVec::from_iter([here]))
                 .shown_globally_at(Voters { in_force: 0b111, next: 0 }, 2)
                 .again(&owners);
-            assert!(slots.vote(NodeId(1), Vote::Stored) && slots.vote(NodeId(2), Vote::Superseded));
-            assert!(remote.is_none_or(|vote| slots.vote(NodeId(3), vote)));
-            let standing = slots.standing();
+            assert!(votes.vote(NodeId(1), Vote::Stored) && votes.vote(NodeId(2), Vote::Superseded));
+            assert!(remote.is_none_or(|vote| votes.vote(NodeId(3), vote)));
+            let standing = votes.standing();
             (standing.verdict, standing.outranked)
         };
         assert_eq!(after(None), (Verdict::Pending, false));
