@@ -48,7 +48,7 @@ pub(crate) struct AdmittedRequest {
     /// Whether a read brings the elements of a large collection to this node.
     pub(crate) wants_elements: bool,
     /// Set for a write that replicas must store together with the other writes of its step.
-    pub(crate) group: Option<GroupId>,
+    pub(crate) atomic: Option<AtomicWriteId>,
     /// Whether the write only removes data, so that replicas may store it in the margin of a full disk.
     pub(crate) frees_room: bool,
     /// Whether a timeout counts against the peer. Among the keys that a step reads or writes
@@ -74,7 +74,7 @@ pub(crate) enum LockState {
 
 /// Identifies the writes of one step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct GroupId(pub(crate) NonZeroU64);
+pub(crate) struct AtomicWriteId(pub(crate) NonZeroU64);
 
 impl AdmittedRequest {
     /// The number of owners that must answer a read.

@@ -45,7 +45,7 @@ pub struct RelayedWrite {
 
 /// The writes of one step, which a replica stores in one batch or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WriteGroup {
+pub struct AtomicWrite {
     /// The namespace of the keys.
     pub namespace: NamespaceId,
     /// The owner that the receiver stands in for, if it is a fallback.
@@ -54,14 +54,14 @@ pub struct WriteGroup {
     /// on space.
     pub uses_margin: bool,
     /// The writes. All their keys are in one slot.
-    pub writes: Vec<GroupedWrite>,
+    pub writes: Vec<KeyWrite>,
     /// The time left until the sender's deadline, in milliseconds.
     pub budget_ms: u32,
 }
 
-/// One write of a [`WriteGroup`].
+/// The write of one key in an [`AtomicWrite`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupedWrite {
+pub struct KeyWrite {
     /// The operation that counts this key's votes.
     pub op: OpId,
     /// The key.
@@ -188,7 +188,7 @@ pub enum Message {
         result: WriteResult,
     },
     /// Asks a replica to join all of these objects into its copies, or none of them.
-    WriteGroup(Box<WriteGroup>),
+    AtomicWrite(Box<AtomicWrite>),
     /// A write that a read waits for, or that only removes elements of a collection. The replica stores it even if its
     /// disk is low on space, and answers with a [`Message::WriteReply`].
     WriteBack {
@@ -199,8 +199,8 @@ pub enum Message {
     },
     /// Whether the sender's disk is too full for new values. A full node repeats this message.
     DiskFull(bool),
-    /// The result of each write of a [`Message::WriteGroup`].
-    WriteGroupReply(Vec<(OpId, WriteResult)>),
+    /// The result of each write of a [`Message::AtomicWrite`].
+    AtomicWriteReply(Vec<(OpId, WriteResult)>),
     /// A message about the elements of a large collection.
     CatchUp(Box<CatchUpMessage>),
     /// A message about consistent groups.
@@ -335,7 +335,7 @@ impl Message {
             Self::Overview(OverviewMessage::Objects { question, .. }) => {
                 Some(&mut question.budget_ms)
             }
-            Self::WriteGroup(group) => Some(&mut group.budget_ms),
+            Self::AtomicWrite(atomic) => Some(&mut atomic.budget_ms),
             Self::WriteBack { write, .. } => Some(&mut write.budget_ms),
             Self::Fence(_) => self.write_budget_ms_mut(),
             _ => None,
@@ -349,7 +349,7 @@ impl Message {
             Self::Write { budget_ms, .. }
             | Self::Hint { budget_ms, .. }
             | Self::Forward { budget_ms, .. } => Some(budget_ms),
-            Self::WriteGroup(group) => Some(&mut group.budget_ms),
+            Self::AtomicWrite(atomic) => Some(&mut atomic.budget_ms),
             Self::WriteBack { write, .. } => Some(&mut write.budget_ms),
             Self::Relay { write, .. } => Some(&mut write.budget_ms),
             Self::Fence(message) => match &mut **message {

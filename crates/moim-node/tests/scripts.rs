@@ -939,8 +939,8 @@ fn name(message: &Message) -> String {
         Message::WriteReply { result, .. } => {
             format!(" {}", format!("{result:?}").split(['(', ' ']).next().unwrap_or(""))
         }
-        Message::WriteGroup(group) => format!(" of {}", group.writes.len()),
-        Message::WriteGroupReply(results) => {
+        Message::AtomicWrite(atomic) => format!(" of {}", atomic.writes.len()),
+        Message::AtomicWriteReply(results) => {
             format!(" {:?}", results.iter().map(|(_, result)| result).collect::<Vec<_>>())
         }
         Message::Read { want, .. } => format!(" {want:?}"),

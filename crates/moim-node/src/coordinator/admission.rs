@@ -87,7 +87,7 @@ impl Coordinator {
             begun: turn.clock.last(),
             is_use: !matches!(request.action, Action::Peek),
             wants_elements: matches!(request.action, Action::Fetch),
-            group: None,
+            atomic: None,
             frees_room: false,
             counts_misses: true,
             is_fenced: false,

@@ -191,8 +191,8 @@ impl Coordinator {
     fn ask_write_fallback(&mut self, id: OpId, node: NodeId, owner: NodeId, turn: &mut Turn) {
         let Some(Operation::Write(op)) = self.operations.get_mut(id) else { return };
         op.votes.appoint(node, owner);
-        if let Some(group) = op.admitted.group {
-            return self.outbox.add((id, op), (group, node, Some(owner)), turn);
+        if let Some(atomic) = op.admitted.atomic {
+            return self.outbox.add((id, op), (atomic, node, Some(owner)), turn);
         }
         let (target, object) = (op.admitted.target.clone(), op.stored.encoded.clone());
         let (deadline, written) = (op.admitted.deadline_mono_ms, op.stored.header.written());

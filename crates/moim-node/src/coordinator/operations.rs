@@ -53,8 +53,8 @@ impl Operation {
         self.written().map(|(target, _)| target).or_else(|| self.read())
     }
 
-    fn is_grouped(&self) -> bool {
-        matches!(self, Self::Write(write) if write.admitted.group.is_some())
+    fn is_atomic(&self) -> bool {
+        matches!(self, Self::Write(write) if write.admitted.atomic.is_some())
     }
 
     /// When the operation began, if it may send objects or compares copies that it reads at different times.
@@ -96,14 +96,14 @@ impl Operations {
     }
 
     pub(crate) fn insert(&mut self, id: OpId, operation: Operation) {
-        self.grouped += usize::from(operation.is_grouped());
+        self.grouped += usize::from(operation.is_atomic());
         let replaced = self.by_id.insert(id, operation);
         assert!(replaced.is_none(), "an operation id was used twice");
     }
 
     pub(crate) fn remove(&mut self, id: OpId) -> Option<Operation> {
         let operation = self.by_id.remove(&id)?;
-        self.grouped -= usize::from(operation.is_grouped());
+        self.grouped -= usize::from(operation.is_atomic());
         Some(operation)
     }
 

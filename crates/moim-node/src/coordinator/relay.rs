@@ -20,11 +20,11 @@ impl Coordinator {
     /// Chooses one relay for each data centre that does not count towards the level and has several
     /// reachable owners.
     pub(super) fn relays(admitted: &AdmittedRequest, turn: &Turn) -> Relays {
-        if admitted.centres.is_empty() || admitted.group.is_some() {
+        if admitted.centres.is_empty() || admitted.atomic.is_some() {
             return Relays::new();
         }
         let groups = admitted.sets.voters_for(admitted.w, &admitted.centres);
-        let counted = groups.iter().fold(0, |all, group| all | group.in_force | group.next);
+        let counted = groups.iter().fold(0, |all, atomic| all | atomic.in_force | atomic.next);
         let owners = admitted.owners.iter().enumerate();
         let can_relay = |node| turn.can_ask(node) && turn.peers.speaks(node, RELAYS_SINCE);
         let of_centre = |&centre: &u32| {

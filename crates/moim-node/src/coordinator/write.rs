@@ -353,7 +353,7 @@ impl Coordinator {
         let parts = std::iter::repeat_n(parts, owners.len());
         let budget_ms = turn.budget_ms(op.admitted.deadline_mono_ms);
         let relays = Self::relays(&op.admitted, turn);
-        let (group, uses_margin) = (op.admitted.group, op.uses_margin);
+        let (atomic, uses_margin) = (op.admitted.atomic, op.uses_margin);
         // Such a write fails without waiting for any vote.
         let asks_too_much = op.votes.ask_too_much();
         let id = self.register_round(op, turn);
@@ -365,9 +365,9 @@ impl Coordinator {
                 Some(batch) if owner == own => Self::vote(id, WriteResult::Stored, batch, turn),
                 _ if relays.iter().any(|(_, others)| others.contains(&owner)) => {}
                 _ if turn.can_ask(owner) => {
-                    if let Some(group) = group {
+                    if let Some(atomic) = atomic {
                         if let Some(Operation::Write(op)) = self.operations.get(id) {
-                            self.outbox.add((id, op), (group, owner, None), turn);
+                            self.outbox.add((id, op), (atomic, owner, None), turn);
                         }
                         continue;
                     }
@@ -549,8 +549,8 @@ impl Coordinator {
         if let OwnCopy::Last(_) = op.own_copy {
             return;
         }
-        // Retries travel key by key. If no replica has the whole group, a crash of this node would leave a part of it.
-        if op.admitted.group.is_some() && op.votes.got() == 0 {
+        // Retries travel key by key. If no replica has the whole atomic write, a crash of this node would leave a part of it.
+        if op.admitted.atomic.is_some() && op.votes.got() == 0 {
             return;
         }
         let is_owner =

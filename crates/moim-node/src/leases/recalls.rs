@@ -71,7 +71,7 @@ impl Recalls {
     pub(super) fn send(&mut self, reply: QuorumReply, turn: &mut Turn) {
         let rule = match reply.message {
             Message::WriteReply { .. } => LeaseRule::WritesWait,
-            Message::WriteGroupReply(_) | Message::Fence(_) => LeaseRule::StepsWait,
+            Message::AtomicWriteReply(_) | Message::Fence(_) => LeaseRule::StepsWait,
             _ => LeaseRule::ReadsWait,
         };
         self.needs_check |= has_just_started(turn);

@@ -140,7 +140,7 @@ impl Node {
         let turn = &mut self.turn;
         match task {
             Task::MakeSibling(write) => self.replica.work(Work::MakeSibling(write), turn),
-            Task::MakeSiblings(writes) => self.replica.on_sibling_group(writes, turn),
+            Task::MakeSiblings(writes) => self.replica.on_atomic_siblings(writes, turn),
             Task::SiblingMade(number, made) => {
                 self.coordinator.on_sibling_made(number, made, turn);
             }
@@ -203,8 +203,8 @@ impl Node {
                 self.replica.on_hint(asker, HintRequest { namespace, key, owner, object }, turn);
             }
             Message::WriteReply { op, result } => self.on_write_reply(from, op, result),
-            Message::WriteGroup(group) => self.replica.on_write_group(from, &group, turn),
-            Message::WriteGroupReply(results) => self.on_write_group_reply(from, results),
+            Message::AtomicWrite(atomic) => self.replica.on_atomic_write(from, &atomic, turn),
+            Message::AtomicWriteReply(results) => self.on_atomic_write_reply(from, results),
             Message::Consensus(message) => self.on_consensus(from, *message),
             Message::Fence(message) => self.on_fence(from, *message),
             Message::CatchUp(message) => self.on_catch_up(from, *message),
@@ -260,7 +260,7 @@ impl Node {
         self.coordinator.on_forward_reply(from, op, outcome, &mut self.turn);
     }
 
-    fn on_write_group_reply(&mut self, from: NodeId, results: Vec<(OpId, WriteResult)>) {
+    fn on_atomic_write_reply(&mut self, from: NodeId, results: Vec<(OpId, WriteResult)>) {
         for (op, result) in results {
             self.on_write_reply(from, op, result);
         }

@@ -201,8 +201,8 @@ impl Node {
             | Message::Hint { namespace, key, .. } => is_key_right(*namespace, key),
             Message::WriteBack { write, .. } => is_key_right(write.namespace, &write.key),
             Message::Relay { write, .. } => is_key_right(write.namespace, &write.key),
-            Message::WriteGroup(group) => {
-                group.writes.first().is_none_or(|write| is_key_right(group.namespace, &write.key))
+            Message::AtomicWrite(atomic) => {
+                atomic.writes.first().is_none_or(|write| is_key_right(atomic.namespace, &write.key))
             }
             Message::Overview(OverviewMessage::Keys { partition, .. }) => is_right(*partition),
             Message::Overview(OverviewMessage::Objects { question, .. }) => {
@@ -288,7 +288,7 @@ fn depends_on_owners(message: &Message) -> bool {
         message,
         Message::Write { .. }
             | Message::WriteBack { .. }
-            | Message::WriteGroup(_)
+            | Message::AtomicWrite(_)
             | Message::Relay { .. }
             | Message::Read { .. }
             | Message::Hint { .. }

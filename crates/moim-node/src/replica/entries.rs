@@ -1,7 +1,7 @@
-//! Checks and stores the entries of fenced steps. They wait for keys and elements like any other `group` of writes.
+//! Checks and stores the entries of fenced steps. They wait for keys and elements like any other atomic write.
 
 use super::Replica;
-use super::group::{Sender, Writes};
+use super::atomic_write::{Sender, Writes};
 use crate::api::ReplicaError;
 use crate::fenced::{FenceTask, ReplicaJob, StepWrite};
 use crate::message::{OpId, WriteResult};
@@ -74,6 +74,6 @@ impl Replica {
         let longest_ms = turn.now.mono_ms + u64::from(turn.options.request_timeout_max_ms);
         let objects = writes.into_iter().map(|it| (OpId(0), it.target, it.stored)).collect();
         let writes = Writes::Sent { sender: Sender::Fence { vote, source, is_chosen }, objects };
-        self.begin_group(writes, deadline_mono_ms.unwrap_or(longest_ms), turn);
+        self.begin_atomic(writes, deadline_mono_ms.unwrap_or(longest_ms), turn);
     }
 }

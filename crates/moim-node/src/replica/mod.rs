@@ -7,7 +7,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `join` | joining an incoming object into the local copy |
-//! | `group` | storing the writes of one step together |
+//! | `atomic_write` | storing the writes of one step together |
 //! | `entries` | checking and storing the entries of fenced steps |
 //! | `orphans` | the last keys that each peer has written |
 //! | `refusal` | rejecting versions that were deleted and forgotten |
@@ -23,11 +23,11 @@
 //! | `removal` | handing over the data of a node that was removed while it was away |
 //! | `handoff` | hints and write retries for owners that missed writes |
 
+mod atomic_write;
 mod catch_up;
 mod entries;
 mod evicted;
 mod forget;
-mod group;
 mod handoff;
 mod join;
 mod leftovers;
@@ -62,8 +62,8 @@ use crate::stored::StoredObject;
 use crate::target::{Asker, Target};
 use crate::turn::Turn;
 use crate::turn::{NOTHING, NewSibling, Purpose, Victim};
+use atomic_write::AtomicWrites;
 use catch_up::CatchUps;
-use group::Groups;
 use handoff::{Delivery, HintTransfer, Ledger, WriteRetries};
 use leftovers::Leftovers;
 use loads::{Loads, WaitingWork};
@@ -77,7 +77,7 @@ use removal::Removal;
 #[derive(Debug)]
 pub(crate) struct Replica {
     loads: Loads,
-    groups: Groups,
+    atomic_writes: AtomicWrites,
     catch_ups: CatchUps,
     recent: RecentVersions,
     last_writes: LastWrites,
@@ -112,8 +112,8 @@ pub(crate) enum Work {
     Confirm { asker: Asker, target: Target, digest: u128 },
     /// Join an object from anti-entropy into the copy, and return the result if the copy had more.
     Merge { asker: Asker, target: Target, incoming: StoredObject },
-    /// Tell a group of writes that this key's header is in memory.
-    GroupKey { number: u64, target: Target },
+    /// Tell an atomic write that this key's header is in memory.
+    AtomicKey { number: u64, target: Target },
     /// Send the copy, or its digest, to `asker`.
     Read { asker: Asker, target: Target, want: ReadPart, is_use: bool, from_disk: bool },
     /// Run the work that waits for the elements of a large collection.
@@ -139,7 +139,7 @@ impl Work {
             | Self::Confirm { target, .. }
             | Self::Merge { target, .. }
             | Self::Read { target, .. }
-            | Self::GroupKey { target, .. }
+            | Self::AtomicKey { target, .. }
             | Self::Supply { target, .. }
             | Self::CatchUp { target }
             | Self::Release { target }
@@ -163,7 +163,7 @@ impl Work {
             self,
             Self::Join { .. }
                 | Self::Confirm { .. }
-                | Self::GroupKey { .. }
+                | Self::AtomicKey { .. }
                 | Self::CatchUp { .. }
                 | Self::Supply { .. }
                 | Self::Evict(_)
@@ -180,13 +180,13 @@ impl Work {
             | Self::Supply { asker, .. }
             | Self::Read { asker, .. } => asker.until_mono_ms,
             Self::MakeSibling(write) => write.admitted.deadline_mono_ms,
-            // Background work has no deadline, and a group checks its own.
+            // Background work has no deadline, and an atomic write checks its own.
             Self::HandOff(_)
             | Self::Release { .. }
             | Self::Forget { .. }
             | Self::Evict(_)
             | Self::CatchUp { .. }
-            | Self::GroupKey { .. } => u64::MAX,
+            | Self::AtomicKey { .. } => u64::MAX,
         }
     }
 }
@@ -196,7 +196,7 @@ impl Replica {
     pub(crate) fn new(seed: u64, none_left: u64) -> Self {
         Self {
             loads: Loads::new(seed),
-            groups: Groups::default(),
+            atomic_writes: AtomicWrites::default(),
             catch_ups: CatchUps::default(),
             recent: RecentVersions::default(),
             last_writes: LastWrites::default(),
@@ -219,7 +219,7 @@ impl Replica {
 
     /// The start time of the oldest disk read or transfer that work is waiting for.
     pub(crate) fn oldest_load(&self) -> Option<Hlc> {
-        [self.loads.oldest(), self.groups.oldest(), self.catch_ups.oldest()]
+        [self.loads.oldest(), self.atomic_writes.oldest(), self.catch_ups.oldest()]
             .into_iter()
             .flatten()
             .min()
@@ -493,7 +493,7 @@ impl Replica {
             Work::Confirm { asker, .. } => Self::refuse_write(asker, ReplicaError::DiskFull, turn),
             Work::Merge { asker, .. } => Self::answer_exchange(asker, Err(why), NOTHING, turn),
             Work::Read { asker, .. } => Self::refuse_read(asker, why, turn),
-            Work::GroupKey { number, .. } => self.refuse_group(number, &why, turn),
+            Work::AtomicKey { number, .. } => self.refuse_atomic(number, &why, turn),
             Work::CatchUp { target } => self.refuse_catch_up(&target.data_key, &why, turn),
             Work::Supply { asker, .. } => Self::send_page(asker, None, NOTHING, turn),
             Work::MakeSibling(write) => Self::not_made(&write, why, turn),
@@ -560,7 +560,7 @@ impl Replica {
                 );
             }
             Work::Confirm { asker, .. } => Self::refuse_write(asker, ReplicaError::DiskFull, turn),
-            Work::GroupKey { number, .. } => self.on_group_key(number, turn),
+            Work::AtomicKey { number, .. } => self.on_atomic_key(number, turn),
             Work::CatchUp { target } => self.advance_catch_up(&target.data_key, turn),
             Work::Supply { asker, target, request } => {
                 self.supply_own((asker, target, request), (held, batch), turn);
@@ -605,7 +605,7 @@ impl Replica {
         match work {
             Work::Join { .. }
             | Work::Confirm { .. }
-            | Work::GroupKey { .. }
+            | Work::AtomicKey { .. }
             | Work::CatchUp { .. }
             | Work::Supply { .. }
             | Work::Evict(_)

@@ -7,7 +7,8 @@ use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::{NamespaceId, NodeId};
 
 use super::{
-    NO_OPERATION, exchange, gossip, group, kind, membership, outcome, overview, relay, request,
+    NO_OPERATION, atomic_write, exchange, gossip, kind, membership, outcome, overview, relay,
+    request,
 };
 use crate::api::ReplicaError;
 use crate::exchange::Answer;
@@ -83,13 +84,13 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
             out.put_u8(kind::GOSSIP);
             gossip::put_entries(out, entries);
         }
-        Message::WriteGroup(writes) => {
-            out.put_u8(kind::WRITE_GROUP);
-            group::put(out, writes);
+        Message::AtomicWrite(writes) => {
+            out.put_u8(kind::ATOMIC_WRITE);
+            atomic_write::put(out, writes);
         }
-        Message::WriteGroupReply(results) => {
-            out.put_u8(kind::WRITE_GROUP_REPLY);
-            group::put_results(out, results);
+        Message::AtomicWriteReply(results) => {
+            out.put_u8(kind::ATOMIC_WRITE_REPLY);
+            atomic_write::put_results(out, results);
         }
         Message::Handover { op } => put_head(out, kind::HANDOVER, *op),
         Message::HandedOver { op } => put_head(out, kind::HANDED_OVER, *op),

@@ -12,6 +12,7 @@
 //! The codec is written by hand for two reasons. Values are sliced out of the frame without
 //! copying, and new fields go at the end, where older nodes ignore them.
 
+mod atomic_write;
 pub mod bundle;
 mod catch_up;
 mod channels;
@@ -27,7 +28,6 @@ pub(crate) mod fence;
 mod fence_samples;
 mod gossip;
 mod greeting;
-mod group;
 mod heat;
 mod lease;
 mod limits;
@@ -142,8 +142,8 @@ mod kind {
     pub(super) const WITHDRAW: u8 = 0x9c;
     pub(super) const SETTINGS: u8 = 0xa8;
     pub(super) const DUPLICATE: u8 = 0xa9;
-    pub(super) const WRITE_GROUP: u8 = 0xa0;
-    pub(super) const WRITE_GROUP_REPLY: u8 = 0xa1;
+    pub(super) const ATOMIC_WRITE: u8 = 0xa0;
+    pub(super) const ATOMIC_WRITE_REPLY: u8 = 0xa1;
     pub(super) const CATCH_UP: u8 = 0xa2;
     pub(super) const CONSENSUS: u8 = 0xa4;
     pub(super) const FENCE: u8 = 0xa5;
@@ -286,8 +286,10 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
         kind::DISK_FULL => Ok(Message::DiskFull(reader.u8("is full")? == 1)),
         kind::GOSSIP => Ok(Message::Gossip(gossip::entries(&mut reader)?)),
         kind::COMPLETE => Ok(Message::Complete { until: Hlc::from_u64(reader.u64("time")?) }),
-        kind::WRITE_GROUP => Ok(Message::WriteGroup(Box::new(group::take(&mut reader)?))),
-        kind::WRITE_GROUP_REPLY => Ok(Message::WriteGroupReply(group::results(&mut reader)?)),
+        kind::ATOMIC_WRITE => Ok(Message::AtomicWrite(Box::new(atomic_write::take(&mut reader)?))),
+        kind::ATOMIC_WRITE_REPLY => {
+            Ok(Message::AtomicWriteReply(atomic_write::results(&mut reader)?))
+        }
         kind::CONSENSUS => Ok(Message::Consensus(Box::new(consensus::take(&mut reader)?))),
         kind::FENCE => Ok(Message::Fence(Box::new(fence::take(&mut reader)?))),
         kind::CATCH_UP => Ok(Message::CatchUp(Box::new(catch_up::take(&mut reader)?))),

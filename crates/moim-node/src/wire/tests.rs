@@ -23,8 +23,8 @@ use crate::membership::{
     ClusterRecord, FeatureLevel, Founding, FoundingStep, Loss, MemberInfo, PROTOCOL,
 };
 use crate::message::{
-    CatchUpMessage, ElementPage, GroupedWrite, KeyEntries, LoadRequest, MembershipMessage,
-    OverviewMessage, PageRequest, ReadPart, RelayedWrite, ValueSums, WriteGroup,
+    AtomicWrite, CatchUpMessage, ElementPage, KeyEntries, KeyWrite, LoadRequest, MembershipMessage,
+    OverviewMessage, PageRequest, ReadPart, RelayedWrite, ValueSums,
 };
 use crate::namespace::{Conflict, Namespace, NamespaceEntry};
 use crate::program::{Program, Watched};
@@ -205,9 +205,9 @@ fn hint(op: OpId) -> Message {
     Message::Hint { op, namespace: NamespaceId(3), key, owner: NodeId(7), object, budget_ms: 1 }
 }
 
-fn write_group(op: OpId, fallback_for: Option<NodeId>) -> Message {
-    let writes = vec![GroupedWrite { op, key: "key".into(), object: "object".into() }; 2];
-    Message::WriteGroup(Box::new(WriteGroup {
+fn atomic_write(op: OpId, fallback_for: Option<NodeId>) -> Message {
+    let writes = vec![KeyWrite { op, key: "key".into(), object: "object".into() }; 2];
+    Message::AtomicWrite(Box::new(AtomicWrite {
         namespace: NamespaceId(3),
         fallback_for,
         uses_margin: fallback_for.is_none(),
@@ -372,9 +372,9 @@ pub(super) fn messages() -> Vec<Message> {
         Message::DiskFull(true),
         Message::DiskFull(false),
         relay(op),
-        write_group(op, None),
-        write_group(op, Some(NodeId(7))),
-        Message::WriteGroupReply(vec![
+        atomic_write(op, None),
+        atomic_write(op, Some(NodeId(7))),
+        Message::AtomicWriteReply(vec![
             (op, WriteResult::Superseded { by: Hlc::from_millis(3), held_ms: 4 }),
             (op, WriteResult::Stored),
         ]),

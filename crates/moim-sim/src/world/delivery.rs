@@ -263,7 +263,7 @@ impl World {
         let Some(peer) = self.index_of(to) else { return };
         let Some(&connection) = self.servers[node].peers.get(&peer) else { return };
         self.count("messages sent");
-        if let Message::WriteGroup(group) = &message {
+        if let Message::AtomicWrite(group) = &message {
             let is_hint = group.fallback_for.is_some();
             self.count(if is_hint { "groups sent to fallbacks" } else { "groups sent to owners" });
         }

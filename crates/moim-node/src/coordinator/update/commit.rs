@@ -202,17 +202,17 @@ impl Coordinator {
 
     /// Sends the edits of a merging step to the replicas.
     fn write_edits(&mut self, step: &mut Step, edits: Vec<Edit>, turn: &mut Turn) {
-        let is_grouped = edits.len() > 1
+        let is_atomic = edits.len() > 1
             && turn.feature_level() >= FeatureLevel::LEVEL_2
             && !turn.has_bug(Mutation::StepsKeyByKey);
-        let group = is_grouped.then(|| self.outbox.next_group());
+        let atomic = is_atomic.then(|| self.outbox.next_id());
         let frees_room = step.frees_room(&edits, turn);
         step.awaited = edits.len();
         let (is_alone, mut siblings) = (edits.len() == 1, Vec::new());
         for (at, edit) in edits.into_iter().enumerate() {
             let runs_again = is_alone && !edit.independent && !is_collection(&edit);
             let mut job = step.job(&edit.key, runs_again);
-            (job.admitted.group, job.admitted.counts_misses) = (group, at == 0);
+            (job.admitted.atomic, job.admitted.counts_misses) = (atomic, at == 0);
             job.admitted.frees_room = frees_room;
             if step.admitted.conflict == Conflict::Lww {
                 let dot = self.next_lww_dot(turn);
@@ -223,7 +223,7 @@ impl Coordinator {
             }
             let (held, new) = (step.held(&edit.key), version_of(edit.value));
             observe(held, turn);
-            if is_grouped {
+            if is_atomic {
                 siblings.push(self.want_sibling(job, new, seen_in(held), turn));
             } else {
                 self.begin_sibling_write(job, new, held.map(Header::context), turn);

@@ -29,13 +29,13 @@
 //! | `commit` | writing the changes of a step |
 //! | `proposal` | proposing them to the slot's group instead, if the step is fenced |
 //! | `collection` | making the next state of a hash, set, sorted set or list |
-//! | `group` | sending all writes of a step to each replica in one message |
+//! | `atomic_write` | sending all writes of a step to each replica in one message |
 
+mod atomic_write;
 mod collection;
 mod commit;
 mod expiry;
 mod forward;
-mod group;
 mod handover;
 mod leased;
 mod loading;
@@ -47,8 +47,8 @@ mod selection;
 mod step;
 mod watch;
 
+pub(super) use atomic_write::Outbox;
 pub(super) use forward::{ForwardOp, RecentForwards};
-pub(super) use group::Outbox;
 pub(super) use handover::Handover;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -209,14 +209,14 @@ impl Coordinator {
         {
             return false;
         }
-        let group = (fencing.writes.len() > 1).then(|| self.outbox.next_group());
+        let atomic = (fencing.writes.len() > 1).then(|| self.outbox.next_id());
         step.awaited = fencing.writes.len();
         for (at, StepWrite { target, stored, frees_room }) in fencing.writes.into_iter().enumerate()
         {
             let counts_misses = at == 0;
             let admitted = AdmittedRequest {
                 target,
-                group,
+                atomic,
                 frees_room,
                 counts_misses,
                 ..step.admitted.clone()

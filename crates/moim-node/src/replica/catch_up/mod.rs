@@ -118,8 +118,8 @@ struct Job {
 #[derive(Debug)]
 pub(super) enum Waiter {
     Work(Box<Work>),
-    /// The write at this position in the group with this number.
-    Group(u64, usize),
+    /// The key at this position in the atomic write with this number.
+    Atomic(u64, usize),
     /// A read of this node's coordinator, which has got a stub from this holder.
     Read(OpId, NodeId),
     /// A coordinator that will write the collection once it is in memory.
@@ -288,7 +288,7 @@ impl Replica {
         let wanted = if let Need::Incoming(stub) = &job.need { Some(stub.clone()) } else { None };
         let named = wanted.as_ref().and_then(Collection::location).map_or(own, |it| it.node);
         let source = match job.waiter {
-            Waiter::Group(number, _) => self.groups.source_of(number).unwrap_or(named),
+            Waiter::Atomic(number, _) => self.atomic_writes.source_of(number).unwrap_or(named),
             _ => named,
         };
         let is_expired = job.until_mono_ms <= turn.now.mono_ms;

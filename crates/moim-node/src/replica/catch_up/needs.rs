@@ -151,9 +151,9 @@ impl Replica {
                 }
                 (Err(why), _) => Self::refuse_write(asker, why, turn),
             },
-            Waiter::Group(number, at) => match checked(result, turn) {
-                Ok(whole) => self.resume_group(number, whole.map(|whole| (at, whole)), turn),
-                Err(why) => self.refuse_group(number, &why, turn),
+            Waiter::Atomic(number, at) => match checked(result, turn) {
+                Ok(whole) => self.resume_atomic(number, whole.map(|whole| (at, whole)), turn),
+                Err(why) => self.refuse_atomic(number, &why, turn),
             },
             Waiter::Work(mut work) => match checked(result, turn) {
                 Ok(whole) => {

@@ -1,26 +1,26 @@
-//! Encodes and decodes a group of writes that a replica stores together, and the reply to it.
+//! Encodes and decodes an atomic write and the reply to it.
 
 use bytes::BufMut;
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::{NamespaceId, NodeId};
 
 use super::message::{put_write_result, write_result};
-use crate::message::{GroupedWrite, OpId, WriteGroup, WriteResult};
+use crate::message::{AtomicWrite, KeyWrite, OpId, WriteResult};
 
-pub(super) fn put(out: &mut Vec<u8>, group: &WriteGroup) {
-    out.put_u32(group.namespace.0);
-    out.put_u32(group.budget_ms);
-    out.put_u8(u8::from(group.fallback_for.is_some()) | u8::from(group.uses_margin) << 1);
-    out.put_u64(group.fallback_for.map_or(0, |owner| owner.0));
-    out.put_varint(group.writes.len() as u64);
-    for write in &group.writes {
+pub(super) fn put(out: &mut Vec<u8>, atomic: &AtomicWrite) {
+    out.put_u32(atomic.namespace.0);
+    out.put_u32(atomic.budget_ms);
+    out.put_u8(u8::from(atomic.fallback_for.is_some()) | u8::from(atomic.uses_margin) << 1);
+    out.put_u64(atomic.fallback_for.map_or(0, |owner| owner.0));
+    out.put_varint(atomic.writes.len() as u64);
+    for write in &atomic.writes {
         out.put_u64(write.op.0);
         out.put_length_prefixed(&write.key);
         out.put_length_prefixed(&write.object);
     }
 }
 
-pub(super) fn take(reader: &mut Reader) -> Result<WriteGroup, DecodeError> {
+pub(super) fn take(reader: &mut Reader) -> Result<AtomicWrite, DecodeError> {
     let (namespace, budget_ms) = (NamespaceId(reader.u32("namespace")?), reader.u32("budget")?);
     let flags = reader.u8("flags")?;
     let (is_fallback, uses_margin) = (flags & 1 != 0, flags & 2 != 0);
@@ -28,9 +28,9 @@ pub(super) fn take(reader: &mut Reader) -> Result<WriteGroup, DecodeError> {
     let mut writes = Vec::new();
     for _ in 0..reader.count("number of writes", reader.remaining())? {
         let (op, key) = (OpId(reader.u64("operation")?), reader.slice("key")?);
-        writes.push(GroupedWrite { op, key, object: reader.slice("object")? });
+        writes.push(KeyWrite { op, key, object: reader.slice("object")? });
     }
-    Ok(WriteGroup { namespace, fallback_for, uses_margin, writes, budget_ms })
+    Ok(AtomicWrite { namespace, fallback_for, uses_margin, writes, budget_ms })
 }
 
 pub(super) fn put_results(out: &mut Vec<u8>, results: &[(OpId, WriteResult)]) {

@@ -1,10 +1,10 @@
 //! Stores the writes of one step in one batch, or rejects them all. A step is a batch of
 //! read-modify-write requests (see `coordinator/update`).
 //!
-//! Joining a write needs the header of the replica's copy. A group therefore waits until the
+//! Joining a write needs the header of the replica's copy. An atomic write therefore waits until the
 //! headers of all its keys are in memory, and pins them there meanwhile. In a `siblings` namespace,
 //! the coordinator's own replica first creates the new versions, and it waits for the headers in
-//! the same way. A group also waits for the elements of large collections (`catch_up`).
+//! the same way. An atomic write also waits for the elements of large collections (`catch_up`).
 
 use std::collections::BTreeMap;
 
@@ -18,20 +18,20 @@ use super::{HintRequest, Replica, Work};
 use crate::api::{BatchId, ReplicaError};
 use crate::fenced::{FenceTask, StepWrite, VoteRef};
 use crate::limits::tombstone;
-use crate::message::{GroupedWrite, Message, OpId, WriteGroup, WriteResult};
+use crate::message::{AtomicWrite, KeyWrite, Message, OpId, WriteResult};
 use crate::stored::StoredObject;
 use crate::target::{Asker, Target};
 use crate::turn::{NOTHING, NewSibling, Purpose, Turn};
 
-/// Groups that wait for keys to be read from disk, by number.
+/// Atomic writes that wait for keys to be read from disk, by number.
 #[derive(Debug, Default)]
-pub(super) struct Groups {
-    waiting: BTreeMap<u64, Group>,
+pub(super) struct AtomicWrites {
+    waiting: BTreeMap<u64, WaitingWrite>,
     last: u64,
 }
 
-impl Groups {
-    /// The node that supplies the elements for a group, if it is not the one that the stubs name.
+impl AtomicWrites {
+    /// The node that supplies the elements for an atomic write, if it is not the one that the stubs name.
     pub(super) fn source_of(&self, number: u64) -> Option<NodeId> {
         match self.waiting.get(&number)?.writes {
             Writes::Sent { sender: Sender::Fence { source, .. }, .. } => Some(source),
@@ -39,21 +39,21 @@ impl Groups {
         }
     }
 
-    /// When the oldest group arrived.
+    /// When the oldest atomic write arrived.
     pub(super) fn oldest(&self) -> Option<Hlc> {
-        self.waiting.first_key_value().map(|(_, group)| group.arrived)
+        self.waiting.first_key_value().map(|(_, atomic)| atomic.arrived)
     }
 }
 
 #[derive(Debug)]
-struct Group {
+struct WaitingWrite {
     writes: Writes,
-    /// The group's deadline, on the monotonic clock.
+    /// The atomic write's deadline, on the monotonic clock.
     until_mono_ms: u64,
     arrived: Hlc,
     /// The number of keys that are being read.
     awaited: usize,
-    /// The copies that are large collections. The group keeps their elements in memory until it is stored.
+    /// The copies that are large collections. The atomic write keeps their elements in memory until it is stored.
     kept: BTreeMap<usize, Header>,
 }
 
@@ -65,7 +65,7 @@ pub(super) enum Writes {
     Wanted(Vec<NewSibling>),
 }
 
-/// The sender of a group's objects.
+/// The sender of an atomic write's objects.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Sender {
     /// The coordinator of a merging step.
@@ -87,15 +87,15 @@ impl Writes {
 
 impl Replica {
     /// Handles the writes of one step from a coordinator.
-    pub(crate) fn on_write_group(&mut self, from: NodeId, group: &WriteGroup, turn: &mut Turn) {
-        turn.stats.replica_requests += group.writes.len() as u64;
-        let Some(first) = group.writes.first() else { return };
-        let asker = turn.asker(from, first.op, group.budget_ms);
-        let ops = group.writes.iter().map(|write| write.op);
+    pub(crate) fn on_atomic_write(&mut self, from: NodeId, atomic: &AtomicWrite, turn: &mut Turn) {
+        turn.stats.replica_requests += atomic.writes.len() as u64;
+        let Some(first) = atomic.writes.first() else { return };
+        let asker = turn.asker(from, first.op, atomic.budget_ms);
+        let ops = atomic.writes.iter().map(|write| write.op);
         let mut bytes = 0;
-        let writes = group.writes.iter().map(|write| {
+        let writes = atomic.writes.iter().map(|write| {
             bytes += write.object.len();
-            self.admit_grouped(asker, (group, write), bytes, turn)
+            self.admit_key_write(asker, (atomic, write), bytes, turn)
         });
         let writes = match writes.collect::<Result<Vec<_>, _>>() {
             Ok(writes) => writes,
@@ -104,41 +104,42 @@ impl Replica {
                 return answer(from, ops.map(|op| (op, result.clone())), reveals, turn);
             }
         };
-        let sender = Sender::Coordinator { node: from, fallback_for: group.fallback_for };
+        let sender = Sender::Coordinator { node: from, fallback_for: atomic.fallback_for };
         let writes = Writes::Sent { sender, objects: writes };
-        self.begin_group(writes, asker.until_mono_ms, turn);
+        self.begin_atomic(writes, asker.until_mono_ms, turn);
     }
 
     /// Creates the sibling versions of one step for this node's coordinator.
-    pub(crate) fn on_sibling_group(&mut self, wanted: Vec<NewSibling>, turn: &mut Turn) {
+    pub(crate) fn on_atomic_siblings(&mut self, wanted: Vec<NewSibling>, turn: &mut Turn) {
         let Some(first) = wanted.first() else { return };
         let until_mono_ms = first.admitted.deadline_mono_ms;
-        self.begin_group(Writes::Wanted(wanted), until_mono_ms, turn);
+        self.begin_atomic(Writes::Wanted(wanted), until_mono_ms, turn);
     }
 
-    pub(super) fn begin_group(&mut self, writes: Writes, until_mono_ms: u64, turn: &mut Turn) {
+    pub(super) fn begin_atomic(&mut self, writes: Writes, until_mono_ms: u64, turn: &mut Turn) {
         writes.targets().for_each(|target| turn.store.pin(&target.data_key));
-        self.groups.last += 1;
-        let (number, arrived) = (self.groups.last, turn.clock.last());
-        let group = Group { writes, until_mono_ms, arrived, awaited: 0, kept: BTreeMap::new() };
-        self.groups.waiting.insert(number, group);
-        self.advance_group(number, turn);
+        self.atomic_writes.last += 1;
+        let (number, arrived) = (self.atomic_writes.last, turn.clock.last());
+        let atomic =
+            WaitingWrite { writes, until_mono_ms, arrived, awaited: 0, kept: BTreeMap::new() };
+        self.atomic_writes.waiting.insert(number, atomic);
+        self.advance_atomic(number, turn);
     }
 
-    /// Checks one write of a group. `bytes` counts its object and those before it.
-    fn admit_grouped(
+    /// Checks one key of an atomic write. `bytes` counts its object and those before it.
+    fn admit_key_write(
         &mut self,
         asker: Asker,
-        (group, write): (&WriteGroup, &GroupedWrite),
+        (atomic, write): (&AtomicWrite, &KeyWrite),
         bytes: usize,
         turn: &mut Turn,
     ) -> Result<(OpId, Target, StoredObject), WriteResult> {
-        let GroupedWrite { op, key, object } = write.clone();
-        let namespace = group.namespace;
+        let KeyWrite { op, key, object } = write.clone();
+        let namespace = atomic.namespace;
         // A copy, so that a small value in the cache does not keep the whole message in memory.
         let object = if asker.node == turn.own() { object } else { object.to_vec().into() };
-        let purpose = if group.uses_margin { Purpose::WriteBack } else { Purpose::Ordinary };
-        let (target, incoming) = match group.fallback_for {
+        let purpose = if atomic.uses_margin { Purpose::WriteBack } else { Purpose::Ordinary };
+        let (target, incoming) = match atomic.fallback_for {
             Some(owner) => {
                 let request = HintRequest { namespace, key, owner, object };
                 self.admit_fallback(asker.until_mono_ms, request, bytes, turn)?
@@ -159,25 +160,25 @@ impl Replica {
         Ok((op, target, incoming))
     }
 
-    /// One key of a group has been read from disk.
-    pub(super) fn on_group_key(&mut self, number: u64, turn: &mut Turn) {
-        let Some(group) = self.groups.waiting.get_mut(&number) else { return };
-        group.awaited -= 1;
-        if group.awaited == 0 {
-            self.advance_group(number, turn);
+    /// One key of an atomic write has been read from disk.
+    pub(super) fn on_atomic_key(&mut self, number: u64, turn: &mut Turn) {
+        let Some(atomic) = self.atomic_writes.waiting.get_mut(&number) else { return };
+        atomic.awaited -= 1;
+        if atomic.awaited == 0 {
+            self.advance_atomic(number, turn);
         }
     }
 
-    /// Stores a group if all its keys are in memory, and otherwise waits for those that are not.
-    fn advance_group(&mut self, number: u64, turn: &mut Turn) {
-        let Some(group) = self.groups.waiting.get_mut(&number) else { return };
-        if group.until_mono_ms <= turn.now.mono_ms {
+    /// Stores an atomic write if all its keys are in memory, and otherwise waits for those that are not.
+    fn advance_atomic(&mut self, number: u64, turn: &mut Turn) {
+        let Some(atomic) = self.atomic_writes.waiting.get_mut(&number) else { return };
+        if atomic.until_mono_ms <= turn.now.mono_ms {
             turn.stats.expired += 1;
-            if self.groups.source_of(number).is_some() {
-                return self.refuse_group(number, &ReplicaError::Overloaded, turn);
+            if self.atomic_writes.source_of(number).is_some() {
+                return self.refuse_atomic(number, &ReplicaError::Overloaded, turn);
             }
             // A coordinator that sent objects has its own deadline and needs no reply.
-            if let Some(Writes::Wanted(wanted)) = self.remove_group(number, turn) {
+            if let Some(Writes::Wanted(wanted)) = self.remove_atomic(number, turn) {
                 for write in wanted {
                     let waited_ms = write.admitted.waited_ms(turn.now.mono_ms);
                     Self::not_made(&write, ReplicaError::NoAnswer(waited_ms), turn);
@@ -185,53 +186,53 @@ impl Replica {
             }
             return;
         }
-        if let Writes::Sent { sender: Sender::Fence { vote, .. }, .. } = group.writes
+        if let Writes::Sent { sender: Sender::Fence { vote, .. }, .. } = atomic.writes
             && !turn.placement.owns_place(vote.place)
         {
-            return self.refuse_group(number, &ReplicaError::NotReady, turn);
+            return self.refuse_atomic(number, &ReplicaError::NotReady, turn);
         }
         let is_absent = |target: &&Target| {
             self.loads.has(&target.data_key) || !turn.store.knows(&target.data_key)
         };
-        let absent: Vec<Target> = group.writes.targets().filter(is_absent).cloned().collect();
-        group.awaited = absent.len();
+        let absent: Vec<Target> = atomic.writes.targets().filter(is_absent).cloned().collect();
+        atomic.awaited = absent.len();
         if absent.is_empty() {
-            self.store_group(number, turn);
+            self.store_atomic(number, turn);
             return turn.store.pages.end_renames();
         }
         for target in absent {
-            if self.groups.waiting.contains_key(&number) {
-                self.work(Work::GroupKey { number, target }, turn);
+            if self.atomic_writes.waiting.contains_key(&number) {
+                self.work(Work::AtomicKey { number, target }, turn);
             }
         }
     }
 
-    /// Continues a group that has waited for elements. They may be those of the write at a position.
-    pub(super) fn resume_group(
+    /// Continues an atomic write that has waited for elements. They may be those of the write at a position.
+    pub(super) fn resume_atomic(
         &mut self,
         number: u64,
         fetched: Option<(usize, Collection)>,
         turn: &mut Turn,
     ) {
-        let writes = self.groups.waiting.get_mut(&number).map(|group| &mut group.writes);
+        let writes = self.atomic_writes.waiting.get_mut(&number).map(|atomic| &mut atomic.writes);
         if let (Some(Writes::Sent { objects, .. }), Some((at, whole))) = (writes, fetched) {
             objects[at].2.header = Header::Collection(whole);
         }
-        self.advance_group(number, turn);
+        self.advance_atomic(number, turn);
     }
 
-    /// Returns the first write of a group that has to wait for elements. The deltas of all writes are applied at once,
-    /// because the deltas of later groups depend on them.
+    /// Returns the first key of an atomic write that has to wait for elements. The deltas of all writes are applied at once,
+    /// because the deltas of later atomic writes depend on them.
     fn first_need(
         &self,
-        group: &mut Group,
+        atomic: &mut WaitingWrite,
         turn: &mut Turn,
     ) -> Option<(usize, Target, Need, usize)> {
-        let Writes::Sent { objects, .. } = &mut group.writes else { return None };
+        let Writes::Sent { objects, .. } = &mut atomic.writes else { return None };
         if objects.iter().any(|(.., it)| it.header.large().is_some_and(Collection::is_renamed)) {
             let writes = objects.iter_mut().map(|(_, target, write)| (&target.data_key, write));
             turn.store.begin_renames(&mut writes.collect::<Vec<_>>());
-            let first = self.first_need_of(objects, &mut group.kept, turn)?;
+            let first = self.first_need_of(objects, &mut atomic.kept, turn)?;
             turn.store.pages.end_renames();
             // A job runs without the renames. If the write needs nothing then, its job would end at once and start again.
             // That write uses the old volume, so the renamed collections are copied instead.
@@ -242,7 +243,7 @@ impl Replica {
                 return Some(first);
             }
         }
-        self.first_need_of(objects, &mut group.kept, turn)
+        self.first_need_of(objects, &mut atomic.kept, turn)
     }
 
     fn first_need_of(
@@ -265,14 +266,14 @@ impl Replica {
         first.map(|(at, target, need)| (at, target, need, bytes))
     }
 
-    fn store_group(&mut self, number: u64, turn: &mut Turn) {
-        let Some(mut group) = self.groups.waiting.remove(&number) else { return };
-        if let Some((at, target, need, bytes)) = self.first_need(&mut group, turn) {
-            let limits = (group.until_mono_ms, bytes);
-            self.groups.waiting.insert(number, group);
-            return self.await_elements(&target, (need, Waiter::Group(number, at)), limits, turn);
+    fn store_atomic(&mut self, number: u64, turn: &mut Turn) {
+        let Some(mut atomic) = self.atomic_writes.waiting.remove(&number) else { return };
+        if let Some((at, target, need, bytes)) = self.first_need(&mut atomic, turn) {
+            let limits = (atomic.until_mono_ms, bytes);
+            self.atomic_writes.waiting.insert(number, atomic);
+            return self.await_elements(&target, (need, Waiter::Atomic(number, at)), limits, turn);
         }
-        let (sender, objects) = match group.writes {
+        let (sender, objects) = match atomic.writes {
             Writes::Sent { sender: Sender::Fence { vote, is_chosen: false, .. }, objects } => {
                 let checked = objects.into_iter().map(|(_, target, stored)| {
                     turn.store.unpin(&target.data_key);
@@ -310,7 +311,7 @@ impl Replica {
         match sender {
             Sender::Coordinator { node, .. } => {
                 if let Some(place) = place {
-                    turn.send_about(place, node, reveals, Message::WriteGroupReply(results));
+                    turn.send_about(place, node, reveals, Message::AtomicWriteReply(results));
                 }
             }
             Sender::Fence { vote, .. } => {
@@ -339,9 +340,9 @@ impl Replica {
         }
     }
 
-    /// Rejects a group because one of its keys could not be read.
-    pub(super) fn refuse_group(&mut self, number: u64, why: &ReplicaError, turn: &mut Turn) {
-        match self.remove_group(number, turn) {
+    /// Rejects an atomic write because one of its keys could not be read.
+    pub(super) fn refuse_atomic(&mut self, number: u64, why: &ReplicaError, turn: &mut Turn) {
+        match self.remove_atomic(number, turn) {
             Some(Writes::Sent { sender: Sender::Fence { vote, is_chosen, .. }, .. }) => {
                 turn.queue_fence(if is_chosen {
                     FenceTask::Stored(vote, Err(why.clone()))
@@ -362,8 +363,8 @@ impl Replica {
         }
     }
 
-    fn remove_group(&mut self, number: u64, turn: &mut Turn) -> Option<Writes> {
-        let writes = self.groups.waiting.remove(&number)?.writes;
+    fn remove_atomic(&mut self, number: u64, turn: &mut Turn) -> Option<Writes> {
+        let writes = self.atomic_writes.waiting.remove(&number)?.writes;
         writes.targets().for_each(|target| turn.store.unpin(&target.data_key));
         Some(writes)
     }
@@ -375,5 +376,5 @@ fn answer(
     reveals: BatchId,
     turn: &mut Turn,
 ) {
-    turn.send(to, reveals, Message::WriteGroupReply(results.collect()));
+    turn.send(to, reveals, Message::AtomicWriteReply(results.collect()));
 }

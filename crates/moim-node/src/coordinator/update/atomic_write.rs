@@ -1,34 +1,36 @@
 //! Sends all writes of a step to each replica in one message.
 //!
 //! Each key of a step is an ordinary write with its own quorum, stamp and retries. Only the messages are combined. The
-//! writes of a group have the same owners and the same deadline, and a replica answers them together. So they all ask
+//! keys of an atomic write have the same owners and the same deadline, and a replica answers them together. So they all ask
 //! the same owners and fallbacks in the same turn, and every node that gets one of them gets all. Once a replica has
-//! stored the group, single keys may travel alone, because repair will bring the others from that replica.
+//! stored the atomic write, single keys may travel alone, because repair will bring the others from that replica.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use moim_core::NodeId;
 
-use crate::admitted::GroupId;
+use crate::admitted::AtomicWriteId;
 use crate::api::BatchId;
 use crate::coordinator::write::WriteOp;
-use crate::message::{GroupedWrite, Message, OpId, WriteGroup};
+use crate::message::{AtomicWrite, KeyWrite, Message, OpId};
 use crate::turn::Turn;
 
-/// The grouped writes of this turn that have not been sent yet.
+/// The atomic writes of this turn that have not been sent yet.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    /// The messages by group, receiver, and the owner that the receiver stands in for. Each has the
+    /// The messages by atomic write, receiver, and the owner that the receiver stands in for. Each has the
     /// batch that must be durable before it is sent.
-    messages: BTreeMap<(GroupId, NodeId, Option<NodeId>), (BatchId, WriteGroup)>,
-    groups: u64,
+    messages: BTreeMap<(AtomicWriteId, NodeId, Option<NodeId>), (BatchId, AtomicWrite)>,
+    atomic_writes: u64,
 }
 
 impl Outbox {
-    pub(super) fn next_group(&mut self) -> GroupId {
-        self.groups += 1;
-        GroupId(NonZeroU64::new(self.groups).expect("groups are counted from 1"))
+    pub(super) fn next_id(&mut self) -> AtomicWriteId {
+        self.atomic_writes += 1;
+        AtomicWriteId(
+            NonZeroU64::new(self.atomic_writes).expect("atomic writes are counted from 1"),
+        )
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -39,22 +41,22 @@ impl Outbox {
     pub(crate) fn add(
         &mut self,
         (id, op): (OpId, &WriteOp),
-        (group, node, fallback_for): (GroupId, NodeId, Option<NodeId>),
+        (atomic, node, fallback_for): (AtomicWriteId, NodeId, Option<NodeId>),
         turn: &Turn,
     ) {
         let target = &op.admitted.target;
         let (reveals, message) =
-            self.messages.entry((group, node, fallback_for)).or_insert_with(|| {
+            self.messages.entry((atomic, node, fallback_for)).or_insert_with(|| {
                 let (namespace, writes) = (target.namespace, Vec::new());
                 let budget_ms = turn.budget_ms(op.admitted.deadline_mono_ms);
                 let uses_margin = op.uses_margin;
                 (
                     BatchId::default(),
-                    WriteGroup { namespace, fallback_for, uses_margin, writes, budget_ms },
+                    AtomicWrite { namespace, fallback_for, uses_margin, writes, budget_ms },
                 )
             });
         *reveals = op.reveals(turn).max(*reveals);
-        message.writes.push(GroupedWrite {
+        message.writes.push(KeyWrite {
             op: id,
             key: target.shared_key(),
             object: op.stored.encoded.clone(),
@@ -62,8 +64,8 @@ impl Outbox {
     }
 
     pub(super) fn flush(&mut self, turn: &mut Turn) {
-        while let Some(((_, node, _), (reveals, group))) = self.messages.pop_first() {
-            turn.send(node, reveals, Message::WriteGroup(Box::new(group)));
+        while let Some(((_, node, _), (reveals, atomic))) = self.messages.pop_first() {
+            turn.send(node, reveals, Message::AtomicWrite(Box::new(atomic)));
         }
     }
 }
