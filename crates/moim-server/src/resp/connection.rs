@@ -147,7 +147,7 @@ impl Connection {
         let limit = |namespaces: &Namespaces| {
             namespaces.get(namespace).map_or(0, Namespace::pair_bytes_max)
         };
-        let bytes = self.server.store.namespaces(limit);
+        let bytes = self.server.node.namespaces(limit);
         self.flow.borrow_mut().expect(usize::try_from(bytes).unwrap_or(usize::MAX));
     }
 

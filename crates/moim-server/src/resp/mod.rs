@@ -28,7 +28,7 @@
 //! | `command` | the commands about connections, the server and the cluster |
 //! | `memcached` | the Memcached port, which is another syntax on the same connections |
 //! | `peer_calls` | calls to the other nodes, for commands that cover the cluster |
-//! | `store` | the interface to the node |
+//! | `node` | the interface to the node |
 //! | `stats`, `rate`, `command_log` | counters, their rates, and the logs of slow or large commands |
 //! | `settings` | limits and policies |
 
@@ -40,6 +40,7 @@ mod encode;
 mod flow;
 mod keyspace_lines;
 mod memcached;
+mod node;
 mod parse;
 mod peer_calls;
 mod pubsub;
@@ -54,7 +55,6 @@ mod service;
 mod session;
 mod settings;
 mod stats;
-mod store;
 #[cfg(test)]
 mod tests;
 mod throttle;

@@ -77,7 +77,7 @@ impl RedisServer {
             result.silent.push(peer);
         }
         let started = Instant::now();
-        while started.elapsed() < timeout && result.silent.iter().any(|it| self.store.is_up(*it)) {
+        while started.elapsed() < timeout && result.silent.iter().any(|it| self.node.is_up(*it)) {
             let next = tokio::time::timeout(CHECK_INTERVAL, receiver.recv()).await;
             if let Ok(Some((peer, reply))) = next {
                 result.silent.retain(|silent| *silent != peer);
@@ -119,7 +119,7 @@ impl RedisServer {
         let mut bytes = vec![kind];
         bytes.put_varint(id);
         bytes.extend_from_slice(body);
-        self.store.submit_to_channels(ChannelRequest::Relay { to, bytes: bytes.into() });
+        self.node.submit_to_channels(ChannelRequest::Relay { to, bytes: bytes.into() });
     }
 }
 

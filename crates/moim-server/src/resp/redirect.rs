@@ -175,7 +175,7 @@ impl Redirects {
         let slot = redirected.or_else(|| self.begin(connection, &table, session, slots))?;
         self.batch.watch_rejected |= command.name == "watch";
         if slots == Slots::Several {
-            let waited_ms = server.store.now().mono_ms.saturating_sub(self.last_begun_ms);
+            let waited_ms = server.node.now().mono_ms.saturating_sub(self.last_begun_ms);
             self.wants_close |= waited_ms >= CROSS_SLOT_CLOSE_AFTER_MS;
             return Some(cross_slot(slot));
         }
@@ -203,17 +203,17 @@ impl Redirects {
                 return None;
             }
         };
-        let (leader, store) = (table.other_leader(slot)?.member.node, &connection.server.store);
+        let (leader, node) = (table.other_leader(slot)?.member.node, &connection.server.node);
         // The client must read the reply, and must not leave watched keys behind.
         let can_follow =
             connection.session.borrow().replies == Replies::On && !session.is_watching();
-        if !(can_follow && store.is_record_everywhere() && store.reachable().contains(&leader)) {
+        if !(can_follow && node.is_record_everywhere() && node.reachable().contains(&leader)) {
             self.batch.served_for_others = true;
             return None;
         }
         self.allowance -= 1;
         self.slots.insert(slot, table.serial);
-        self.last_begun_ms = store.now().mono_ms;
+        self.last_begun_ms = node.now().mono_ms;
         Some(slot)
     }
 }

@@ -20,13 +20,13 @@ use super::connection::{Closing, Connection};
 use super::encode::Reply;
 use super::keyspace_lines::KeyspaceLines;
 use super::memcached;
+use super::node::ServerNode;
 use super::peer_calls::PeerCalls;
 use super::pubsub::PubSub;
 use super::rate::Rate;
 use super::retry_codes::known_word;
 use super::settings::{Port, RespSettings};
 use super::stats::{CommandStats, RespStats};
-use super::store::Store;
 use super::throttle::Throttle;
 use super::topology::{SlotTable, Topology};
 use super::tracking::Tracking;
@@ -77,7 +77,7 @@ pub(crate) struct Rates {
 /// The server behind the Redis ports of one node: settings, connections and stats. Stays on the node's thread.
 #[derive(Debug)]
 pub struct RedisServer {
-    pub(crate) store: Store,
+    pub(crate) node: ServerNode,
     pub(crate) router: Rc<Router>,
     pub(crate) settings: RespSettings,
     pub(crate) identity: Identity,
@@ -120,20 +120,20 @@ pub struct RedisServer {
 impl RedisServer {
     /// The Redis ports of the node behind `handle`.
     pub fn new(handle: NodeHandle, settings: RespSettings) -> Rc<Self> {
-        Self::over(Store::new(Rc::new(handle)), settings)
+        Self::over(ServerNode::new(Rc::new(handle)), settings)
     }
 
-    pub(crate) fn over(store: Store, settings: RespSettings) -> Rc<Self> {
+    pub(crate) fn over(node: ServerNode, settings: RespSettings) -> Rc<Self> {
         // A hasher's keys are drawn at random for each process.
         let chance = std::hash::RandomState::new().build_hasher().finish();
         let commands = command::all().map(|command| CommandStats::new(command.name)).collect();
         let server = Rc::new(Self {
             identity: Identity::new(settings.password.clone(), settings.has_peer_secret)
                 .recovering(settings.recovers_access),
-            has_record: Cell::new(store.record(|record| record.is_some())),
+            has_record: Cell::new(node.record(|record| record.is_some())),
             own_audit: Audit::default(),
-            router: Router::new(LocalNode::clone(&store), settings.for_router(), chance),
-            store,
+            router: Router::new(LocalNode::clone(&node), settings.for_router(), chance),
+            node,
             pubsub: PubSub::default(),
             tracking: Tracking::default(),
             keyspace_lines: KeyspaceLines::default(),
@@ -166,13 +166,13 @@ impl RedisServer {
             reclaimed: Cell::default(),
         });
         let listener = Rc::downgrade(&server);
-        server.store.channel_listener().set(move |events| {
+        server.node.channel_listener().set(move |events| {
             if let Some(server) = listener.upgrade() {
                 server.on_channel_events(events);
             }
         });
         let listener = Rc::downgrade(&server);
-        server.store.handle().shared().record_listener.set(move |()| {
+        server.node.handle().shared().record_listener.set(move |()| {
             if let Some(server) = listener.upgrade() {
                 server.refresh_users();
             }
@@ -182,7 +182,7 @@ impl RedisServer {
 
     /// Makes the ids of later connections unique in the cluster. Without this call they count from 1.
     pub(crate) fn use_unique_client_ids(&self) {
-        self.client_ids.start(self.store.own().member.node, self.router.draw());
+        self.client_ids.start(self.node.own().member.node, self.router.draw());
     }
 
     /// Serves a connection until it ends. Dropping the future ends it too.
@@ -191,7 +191,7 @@ impl RedisServer {
         match guard {
             Ok(guard) => worker::run(&guard.connection, stream).await,
             Err(refusal) => {
-                let word = known_word(refusal.as_bytes(), port, &self.store);
+                let word = known_word(refusal.as_bytes(), port, &self.node);
                 let refusal = match word {
                     Some(word) => format!("{word} {refusal}"),
                     None => refusal,
@@ -211,7 +211,7 @@ impl RedisServer {
         stats.buffers_bytes = self.buffers_bytes();
         stats.tracking = stats.tracking.with_gauges(&self.tracking);
         stats.blocked = self.router.waits.blocked() as u64;
-        self.store.subscriptions(|subscriptions| {
+        self.node.subscriptions(|subscriptions| {
             stats.subscribers = subscriptions.subscribers() as u64;
             stats.subscribed_names = Kind::ALL.map(|kind| subscriptions.names(kind) as u64);
         });
@@ -244,12 +244,12 @@ impl RedisServer {
 
     /// The slot table as it is now; `None` before there is a ring.
     pub(crate) fn slot_table(&self) -> Option<Rc<SlotTable>> {
-        self.topology.table(&self.store)
+        self.topology.table(&self.node)
     }
 
     /// The version of the slot table, 0 before there is one.
     pub(crate) fn table_version(&self) -> u64 {
-        self.topology.version(&self.store)
+        self.topology.version(&self.node)
     }
 
     /// How many connections there are.
@@ -340,7 +340,7 @@ impl RedisServer {
 
     /// How full the queue of the node's disk is, in percent.
     pub(crate) fn disk_backlog_percent(&self) -> u64 {
-        self.store.disk_backlog_percent(self.settings.long_timeout_ms)
+        self.node.disk_backlog_percent(self.settings.long_timeout_ms)
     }
 
     /// Counts a transaction whose watched keys are not compared in the step that writes them, and logs the first one.
@@ -350,7 +350,7 @@ impl RedisServer {
             tracing::warn!(
                 "a transaction watches keys of several slots, so two competing transactions can both succeed; \
                  moim_redis_watches_across_slots_total counts such transactions. {}",
-                failure::slot_remedy(namespace, &self.store)
+                failure::slot_remedy(namespace, &self.node)
             );
         }
     }
@@ -451,7 +451,7 @@ impl RedisServer {
     fn refusal(&self, peer: SocketAddr) -> Option<String> {
         let open = self.settings.password.is_none() && !peer.ip().to_canonical().is_loopback();
         match () {
-            () if self.is_draining() => Some(failure::leaving(&self.store)),
+            () if self.is_draining() => Some(failure::leaving(&self.node)),
             () if self.settings.protected && open => Some(DENIED.to_owned()),
             () if self.connections() >= self.settings.clients_max => Some(FULL.to_owned()),
             () => None,

@@ -2,15 +2,15 @@
 
 use moim_node::api::{Failure, NotReady};
 
+use super::node::ServerNode;
 use super::settings::Port;
-use super::store::Store;
 
 /// The Redis error code that makes clients retry, to be put in front of Moim's own code. There is
 /// one only if the command was not executed. `docs/errors.md` lists which clients retry.
-pub(crate) fn known_word(text: &[u8], port: Port, store: &Store) -> Option<&'static str> {
+pub(crate) fn known_word(text: &[u8], port: Port, node: &ServerNode) -> Option<&'static str> {
     let starts = || {
         matches!(
-            store.readiness(),
+            node.readiness(),
             Err(Failure::NotReady(
                 NotReady::Founding { .. }
                     | NotReady::Joining

@@ -17,7 +17,7 @@ use moim_core::ring::{Copies, Partition, PartitionCount, Slot};
 use moim_node::membership::{ClusterRecord, MemberInfo};
 use moim_node::namespace::Namespace;
 
-use super::store::Store;
+use super::node::ServerNode;
 
 /// The newest slot table of a node.
 #[derive(Debug, Default)]
@@ -27,14 +27,14 @@ pub(crate) struct Topology {
 
 impl Topology {
     /// The table as it is now; `None` before there is a ring.
-    pub(crate) fn table(&self, store: &Store) -> Option<Rc<SlotTable>> {
-        let present = store.present();
-        store.record(|record| {
+    pub(crate) fn table(&self, node: &ServerNode) -> Option<Rc<SlotTable>> {
+        let present = node.present();
+        node.record(|record| {
             let record = record?;
             let source = Source { record: record.version, ring: record.ring.version(), present };
             let mut newest = self.newest.borrow_mut();
             if newest.as_ref().is_none_or(|table| table.source != source) {
-                *newest = Some(Rc::new(SlotTable::new(store, record, source, newest.as_deref())));
+                *newest = Some(Rc::new(SlotTable::new(node, record, source, newest.as_deref())));
             }
             newest.clone()
         })
@@ -42,9 +42,9 @@ impl Topology {
 
     /// [`SlotTable::version`], or 0 before there is a ring. This is cheaper than [`Self::table`], but counts a node that has
     /// come back only after the next call of that.
-    pub(crate) fn version(&self, store: &Store) -> u64 {
+    pub(crate) fn version(&self, node: &ServerNode) -> u64 {
         let arrivals = self.newest.borrow().as_ref().map_or(0, |table| table.arrivals);
-        match store.ring_version() {
+        match node.ring_version() {
             0 => 0,
             ring => ring + arrivals,
         }
@@ -83,10 +83,15 @@ pub(crate) struct SlotTable {
 
 impl SlotTable {
     /// Where copies are counted by data centre, only nodes of this data centre lead slots, so that clients stay in it.
-    fn new(store: &Store, record: &ClusterRecord, source: Source, previous: Option<&Self>) -> Self {
+    fn new(
+        local: &ServerNode,
+        record: &ClusterRecord,
+        source: Source,
+        previous: Option<&Self>,
+    ) -> Self {
         let own = source.present[0];
         let is_by_centre = |policy: &Namespace| matches!(policy.n, Copies::Within(_));
-        let by_centre = store.namespaces(|all| all.by_name("0").is_some_and(is_by_centre));
+        let by_centre = local.namespaces(|all| all.by_name("0").is_some_and(is_by_centre));
         let centre = record.member(own).filter(|_| by_centre).map(|info| &info.member.dc);
         let ring = centre.and_then(|centre| record.ring.within(centre)).unwrap_or(&record.ring);
         let is_listed = |info: &&MemberInfo| {
@@ -95,7 +100,7 @@ impl SlotTable {
         };
         let members: Vec<_> = record.members.iter().filter(is_listed).cloned().collect();
         let listed: BTreeSet<NodeId> = members.iter().map(|info| info.member.node).collect();
-        let copies = store.namespaces(|all| Some(all.by_name("0")?.n.clone()));
+        let copies = local.namespaces(|all| Some(all.by_name("0")?.n.clone()));
         let leader = |partition| {
             let mut owners: Vec<NodeId> = ring.owners_of(partition, COPIES_MAX).collect();
             if let Some(copies) = &copies {
@@ -116,7 +121,7 @@ impl SlotTable {
             let is_new = |node| !table.source.present.contains(node);
             table.arrivals + u64::from(source.present.iter().any(is_new))
         });
-        let epoch = (store.now().wall_ms / 1_000).max(previous.map_or(1, |table| table.epoch + 1));
+        let epoch = (local.now().wall_ms / 1_000).max(previous.map_or(1, |table| table.epoch + 1));
         let node_epochs = node_epochs(&members, &leaders, epoch, previous);
         Self {
             source,

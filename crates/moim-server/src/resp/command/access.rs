@@ -22,7 +22,7 @@ pub(super) fn check(
     arguments: Arguments<'_>,
 ) -> Result<(), Denial> {
     let known = connection.routing.session.borrow().known_namespace();
-    connection.server.store.namespaces(|all| {
+    connection.server.node.namespaces(|all| {
         let namespace = known.and_then(|id| all.get(id)).map(|it| it.name.as_str());
         connection.session.borrow().user.permissions.check(command, arguments, namespace)
     })
@@ -94,7 +94,7 @@ pub(super) fn note_action(call: &Call<'_>) {
     let name = call.command.name;
     let action = match name {
         "flushdb" => {
-            let namespace = namespace_name(call.connection.namespace(), &call.server().store);
+            let namespace = namespace_name(call.connection.namespace(), &call.server().node);
             format!("runs FLUSHDB in namespace '{namespace}'")
         }
         "acl|log" if call.is(2, "RESET") => "runs ACL LOG RESET".to_owned(),
@@ -127,7 +127,7 @@ impl Connection {
     /// Makes the connection a user's, if the password is right.
     pub(crate) fn log_in(&self, name: &[u8], password: &[u8]) -> Result<(), LoginError> {
         let server = &self.server;
-        match server.store.record(|record| server.identity.log_in(record, name, password)) {
+        match server.node.record(|record| server.identity.log_in(record, name, password)) {
             Ok(user) => {
                 self.session.borrow_mut().admitted = true;
                 self.set_user(user, Closing::AfterReplies);
@@ -149,7 +149,7 @@ impl Connection {
     fn set_user(&self, user: Rc<User>, closing: Closing) {
         let is_forbidden = |kind| {
             let id = SubscriberId(self.id);
-            let names = self.server.store.subscriptions(|all| all.names_of(id, kind));
+            let names = self.server.node.subscriptions(|all| all.names_of(id, kind));
             let check = |name| user.permissions.check_channel(name, kind == Kind::Pattern);
             names.iter().any(|name| check(name).is_err())
         };
@@ -185,12 +185,12 @@ impl Connection {
 impl RedisServer {
     /// The user of a connection that has not logged in.
     pub(crate) fn default_user(&self) -> Rc<User> {
-        self.store.record(|record| self.identity.default_user(record))
+        self.node.record(|record| self.identity.default_user(record))
     }
 
     /// The user with this name.
     pub(super) fn user(&self, name: &[u8]) -> Option<Rc<User>> {
-        self.store.record(|record| self.identity.find(record, name))
+        self.node.record(|record| self.identity.find(record, name))
     }
 
     /// Gives all connections their users' current rules, and closes those of deleted users. Called for each new record.

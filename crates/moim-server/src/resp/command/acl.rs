@@ -41,7 +41,7 @@ pub(super) fn cat(call: &Call<'_>) -> Decided {
 
 fn each_user(call: &Call<'_>, show: impl Fn(&User) -> Vec<u8>) -> Decided {
     let server = call.server();
-    let users = server.store.record(|record| server.identity.all(record));
+    let users = server.node.record(|record| server.identity.all(record));
     Ok(Route::Done(Reply::Array(users.iter().map(|user| Reply::Bulk(show(user).into())).collect())))
 }
 
@@ -110,7 +110,7 @@ async fn edit(connection: &Connection, name: &[u8], edit: Edit<'_>) -> Result<bo
     };
     let editor = Editor {
         identity: &server.identity,
-        handle: server.store.handle(),
+        handle: server.node.handle(),
         commands: command_kind,
         audit: server.audit(),
         actor: connection.actor(&user, "toplevel"),
@@ -122,7 +122,7 @@ async fn edit(connection: &Connection, name: &[u8], edit: Edit<'_>) -> Result<bo
         Err(ChangeError::Invalid(why) | ChangeError::Refused(why) | ChangeError::Lockout(why)) => {
             Err(Reply::error(format!("ERR {why}")))
         }
-        Err(ChangeError::NotReady(why)) => Err(failure::reply(&why, namespace, &server.store)),
+        Err(ChangeError::NotReady(why)) => Err(failure::reply(&why, namespace, &server.node)),
         Err(ChangeError::Timeout(why)) => Err(Reply::error(format!("TIMEOUT {why}"))),
     }
 }

@@ -11,9 +11,9 @@ use super::super::arguments::Arguments;
 use super::super::client_ids::is_of_node;
 use super::super::connection::{Closing, Connection};
 use super::super::encode::Reply;
+use super::super::node::ServerNode;
 use super::super::redis_server::RedisServer;
 use super::super::session::Replies;
-use super::super::store::Store;
 use super::client_filter::Filter;
 use super::conversation::client_name;
 use super::everywhere::Broadcast;
@@ -167,8 +167,8 @@ pub(super) fn list_here(
 
 /// Clients parse `db=` as an integer, some as a signed one of 32 bits. A namespace with a name gets a number from its id,
 /// above those of the numbered databases.
-pub(super) fn database_number(namespace: NamespaceId, store: &Store) -> u32 {
-    let number = namespace_name(namespace, store).parse().ok();
+pub(super) fn database_number(namespace: NamespaceId, node: &ServerNode) -> u32 {
+    let number = namespace_name(namespace, node).parse().ok();
     let number = number.filter(|number| *number < NamespaceId::NUMBERED);
     number.unwrap_or_else(|| (namespace.0 >> 1).max(NamespaceId::NUMBERED))
 }
@@ -211,7 +211,7 @@ fn describe(connection: &Connection, now: Instant, text: &mut String) {
     flags.push_str(tracking::flags(connection));
     let redirection = tracking::redirection(connection);
     let flags = if flags.is_empty() { "N".to_owned() } else { flags };
-    let database = database_number(connection.namespace(), &connection.server.store);
+    let database = database_number(connection.namespace(), &connection.server.node);
     let (library, version) = &session.library;
     let user = if session.admitted { &session.user.name } else { "(none)" };
     writeln!(

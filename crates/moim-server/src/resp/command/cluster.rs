@@ -9,8 +9,8 @@ use moim_router::failure;
 use moim_router::keyspace::{Walk, keys_of_slot};
 
 use super::super::encode::Reply;
+use super::super::node::ServerNode;
 use super::super::redis_server::RedisServer;
-use super::super::store::Store;
 use super::super::topology::{SlotTable, host_and_port, is_name};
 use super::{Call, Decided, Route};
 
@@ -51,8 +51,8 @@ pub(crate) fn led_partitions(server: &RedisServer) -> Option<Vec<Partition>> {
 }
 
 /// The same for whoever asks for the table: cluster clients know Redis's word for it, and ask again.
-fn loading(store: &Store) -> Reply {
-    match failure::not_ready(store) {
+fn loading(node: &ServerNode) -> Reply {
+    match failure::not_ready(node) {
         Reply::Error(text) => {
             Reply::error(String::from_utf8_lossy(&text).replacen("NOTREADY", "LOADING", 1))
         }
@@ -70,10 +70,10 @@ fn table(call: &Call<'_>) -> Result<Rc<SlotTable>, Reply> {
         return Err(Reply::error(format!(
             "ERR This instance has cluster support disabled on this port; give the client only one address, or use \
              the cluster port at {}",
-            call.server().store.own().cluster_address
+            call.server().node.own().cluster_address
         )));
     }
-    call.server().slot_table().ok_or_else(|| loading(&call.server().store))
+    call.server().slot_table().ok_or_else(|| loading(&call.server().node))
 }
 
 /// A node's name in Redis Cluster: forty hexadecimal digits, of which ours are the first sixteen.
@@ -136,7 +136,7 @@ pub(super) fn shards(call: &Call<'_>) -> Decided {
 
 pub(super) fn nodes(call: &Call<'_>) -> Decided {
     let table = table(call)?;
-    let wall_ms = call.server().store.now().wall_ms;
+    let wall_ms = call.server().node.now().wall_ms;
     let members = led_by(&table);
     let line = |(info, slots): (MemberInfo, Vec<(u16, u16)>)| {
         let (host, port) = host_and_port(&info.cluster_address);
@@ -161,10 +161,10 @@ pub(super) fn info(call: &Call<'_>) -> Decided {
     let table = table(call)?;
     let leading = led_by(&table).iter().filter(|(_, slots)| !slots.is_empty()).count();
     let (epoch, own_epoch) = (table.epoch, table.epoch_of(table.own()));
-    let store = &call.server().store;
-    let state = if store.outage().is_some() { "fail" } else { "ok" };
+    let node = &call.server().node;
+    let state = if node.outage().is_some() { "fail" } else { "ok" };
     // A slot has failed if its partition has no live copy in namespace 0.
-    let failed = store
+    let failed = node
         .copy_counts("0")
         .map_or(0, |counts| counts.without_copy() * u32::from(SLOTS) / counts.partitions().max(1));
     let ok = u32::from(SLOTS) - failed;
@@ -180,11 +180,11 @@ pub(super) fn info(call: &Call<'_>) -> Decided {
 }
 
 pub(super) fn myid(call: &Call<'_>) -> Decided {
-    Ok(Route::Done(Reply::text(node_name(call.server().store.own().member.node))))
+    Ok(Route::Done(Reply::text(node_name(call.server().node.own().member.node))))
 }
 
 pub(super) fn keyslot(call: &Call<'_>) -> Decided {
-    let only_slot = call.server().store.only_slot(call.connection.namespace());
+    let only_slot = call.server().node.only_slot(call.connection.namespace());
     let slot = only_slot.unwrap_or_else(|| Slot::of_key(call.get(2)));
     Ok(Route::Done(Reply::Integer(i64::from(slot.get()))))
 }

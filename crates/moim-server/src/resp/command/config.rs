@@ -228,7 +228,7 @@ pub(super) fn get(call: &Call<'_>) -> Decided {
 fn shown(name: &str, value: &str, call: &Call<'_>) -> Reply {
     let (server, namespace) = (call.server(), call.connection.namespace());
     match name {
-        EVENTS => Reply::text(server.store.events_of(namespace).to_string()),
+        EVENTS => Reply::text(server.node.events_of(namespace).to_string()),
         maxmemory::LIMIT => Reply::text(Bound::of(server, namespace).maxmemory(server).to_string()),
         maxmemory::POLICY => Reply::text(Bound::of(server, namespace).policy()),
         _ => Reply::text(value),
@@ -249,7 +249,7 @@ pub(super) fn set(call: &Call<'_>) -> Decided {
     let (server, namespace) = (Rc::clone(call.server()), call.connection.namespace());
     let events = changes.iter().find(|(name, _)| *name == EVENTS);
     let classes = events.and_then(|(_, letters)| Classes::parse(letters));
-    let classes = classes.filter(|it| *it != server.store.events_of(namespace));
+    let classes = classes.filter(|it| *it != server.node.events_of(namespace));
     let policy = maxmemory::changed_policy(&server, namespace, &changes)
         .map_err(|(name, why)| failed(name, &why))?;
     if classes.is_none() && policy.is_none() {
@@ -262,7 +262,7 @@ pub(super) fn set(call: &Call<'_>) -> Decided {
             return failed(maxmemory::LIMIT, &why);
         }
         if let Some(classes) = classes
-            && let Err(why) = server.store.handle().set_events(namespace, classes).await
+            && let Err(why) = server.node.handle().set_events(namespace, classes).await
         {
             return failed(EVENTS, &why);
         }

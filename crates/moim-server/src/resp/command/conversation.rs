@@ -54,10 +54,10 @@ pub(super) fn auth(call: &Call<'_>) -> Decided {
 
 /// Answers after a delay, which makes guessing slow and does not hold up other clients.
 fn failed_login(call: &Call<'_>, error: &LoginError) -> Route {
-    let (server, store) = (call.server(), &call.server().store);
+    let (server, node) = (call.server(), &call.server().node);
     // Clients give up after `WRONGPASS`, but retry while a node starts.
-    let reply = match (error, store.admission()) {
-        (LoginError::NoRecord, Err(why)) => failure::reply(&why, NamespaceId(0), store),
+    let reply = match (error, node.admission()) {
+        (LoginError::NoRecord, Err(why)) => failure::reply(&why, NamespaceId(0), node),
         _ => Reply::error(WRONG_PASSWORD),
     };
     let delay = Duration::from_millis(server.settings.login_delay_ms);
@@ -135,7 +135,7 @@ fn greeting(call: &Call<'_>) -> Reply {
     let mode = if call.on_cluster_port() { "cluster" } else { "standalone" };
     Reply::map([
         ("server", Reply::word("redis")),
-        ("version", Reply::word(super::version::reported(&call.server().store))),
+        ("version", Reply::word(super::version::reported(&call.server().node))),
         ("proto", Reply::Integer(call.connection.protocol().number())),
         ("id", Reply::count(call.connection.id)),
         ("mode", Reply::word(mode)),

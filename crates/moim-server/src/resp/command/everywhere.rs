@@ -50,7 +50,7 @@ impl Broadcast {
         let is_plain = call.connection.port == Port::Plain;
         Self {
             command: OwnedArguments::copy(call.arguments),
-            peers: if is_plain { server.store.callable_peers() } else { Vec::new() },
+            peers: if is_plain { server.node.callable_peers() } else { Vec::new() },
             timeout: Duration::from_millis(server.settings.long_timeout_ms.into()),
             server,
         }
@@ -65,7 +65,7 @@ impl Broadcast {
             return Err(error.clone());
         }
         // A peer that has disconnected meanwhile is down, and is left out.
-        let connected = if silent.is_empty() { Vec::new() } else { server.store.callable_peers() };
+        let connected = if silent.is_empty() { Vec::new() } else { server.node.callable_peers() };
         let silent = silent.into_iter().find(|peer| connected.contains(peer));
         Ok(Gathered { replies: replies.into_values().collect(), silent })
     }

@@ -42,7 +42,7 @@ pub(super) fn flushall(call: &Call<'_>) -> Decided {
     check_flush(call.arguments)?;
     let walk = Walk::new(&call.connection.routed())?;
     let ids = |all: &Namespaces| all.all().map(Namespace::id).collect::<Vec<NamespaceId>>();
-    let namespaces = call.server().store.namespaces(ids);
+    let namespaces = call.server().node.namespaces(ids);
     let server = Rc::clone(call.server());
     Ok(Route::Task(Box::pin(async move {
         let counts = walk.current_counts(&namespaces).await;
@@ -99,16 +99,16 @@ async fn delete_page(
     keys: Vec<Bytes>,
     has_deleted: &mut bool,
 ) -> Result<ControlFlow<()>, Reply> {
-    let (namespace, store) = (walk.template.namespace, &walk.router.node);
+    let (namespace, node) = (walk.template.namespace, &walk.router.node);
     let delete =
         |key| Request { key, action: Action::Delete { context: None }, ..walk.template.clone() };
     let mut first_error = None;
-    for outcome in store.all_silently(keys.into_iter().map(delete).collect()).await {
+    for outcome in node.all_silently(keys.into_iter().map(delete).collect()).await {
         let Outcome::Failed(failure) = outcome else {
             *has_deleted = true;
             continue;
         };
-        let error = failure::reply(&failure, namespace, store);
+        let error = failure::reply(&failure, namespace, node);
         *has_deleted |= failure::is_in_doubt(&error);
         first_error.get_or_insert(error);
     }

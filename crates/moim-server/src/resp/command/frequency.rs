@@ -13,7 +13,7 @@ use moim_router::answer::mismatch;
 use moim_router::failure;
 
 use super::super::encode::Reply;
-use super::super::store::Store;
+use super::super::node::ServerNode;
 use super::{Call, Decided, Route};
 
 /// How long the rates are reused. Collecting them sends a request to every node.
@@ -29,11 +29,11 @@ pub(crate) struct HotKeys {
 
 impl HotKeys {
     /// Collects the rates if they are too old. A node that does not answer is left out.
-    async fn refresh(&mut self, store: &Store, template: Request) -> Result<(), Outcome> {
+    async fn refresh(&mut self, node: &ServerNode, template: Request) -> Result<(), Outcome> {
         if self.collected.is_some_and(|at| at.elapsed() < REUSED_FOR) {
             return Ok(());
         }
-        let outcome = store.request(Request { action: Action::Heat, ..template }).await;
+        let outcome = node.request(Request { action: Action::Heat, ..template }).await;
         let Outcome::Heat(reports) = outcome else { return Err(outcome) };
         *self = Self { collected: Some(Instant::now()), rates: BTreeMap::new() };
         for key in reports.into_iter().filter_map(|(_, report)| report.ok()).flat_map(|it| it.keys)
@@ -55,12 +55,12 @@ pub(super) fn freq(call: &Call<'_>) -> Decided {
     let request = call.connection.routing.request(call.get(2), Action::Peek);
     let server = Rc::clone(call.server());
     Ok(Route::Task(Box::pin(async move {
-        let (store, namespace) = (&server.store, request.namespace);
-        let failed = match store.request(request.clone()).await {
+        let (node, namespace) = (&server.node, request.namespace);
+        let failed = match node.request(request.clone()).await {
             Outcome::Found(found) if found.key_type().is_none() => return Reply::Null,
             Outcome::Found(_) => {
                 let mut hot_keys = server.hot_keys.lock().await;
-                match hot_keys.refresh(store, request.clone()).await {
+                match hot_keys.refresh(node, request.clone()).await {
                     Ok(()) => return Reply::count(hot_keys.frequency(namespace, &request.key)),
                     Err(outcome) => outcome,
                 }
@@ -68,7 +68,7 @@ pub(super) fn freq(call: &Call<'_>) -> Decided {
             other => other,
         };
         match failed {
-            Outcome::Failed(why) => failure::reply(&why, namespace, store),
+            Outcome::Failed(why) => failure::reply(&why, namespace, node),
             _ => mismatch(),
         }
     })))

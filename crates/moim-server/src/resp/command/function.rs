@@ -28,7 +28,7 @@ pub(crate) struct CachedCatalog {
 
 fn catalog(server: &RedisServer) -> Rc<Catalog> {
     let mut cached = server.functions.borrow_mut();
-    server.store.record(|record| {
+    server.node.record(|record| {
         if let Some(record) = record.filter(|record| record.version != cached.version) {
             let catalog = Rc::new(Catalog::decode(&record.libraries.encoded));
             *cached = CachedCatalog { version: record.version, catalog };
@@ -76,9 +76,9 @@ fn changing(
 ) -> Decided {
     let server = Rc::clone(call.server());
     let namespace = call.connection.namespace();
-    server.store.admission().map_err(|why| failure::reply(&why, namespace, &server.store))?;
+    server.node.admission().map_err(|why| failure::reply(&why, namespace, &server.node))?;
     Ok(Route::Task(Box::pin(async move {
-        change(server.store.handle()).await.unwrap_or_else(|error| match error {
+        change(server.node.handle()).await.unwrap_or_else(|error| match error {
             FunctionError::NotAgreed(NotAgreed::Timeout) => {
                 Reply::error(format!("TIMEOUT {error}"))
             }

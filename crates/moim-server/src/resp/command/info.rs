@@ -177,12 +177,12 @@ fn own_info(call: &Call<'_>) -> Decided {
 /// Databases that have keys: of the whole cluster on the plain port, of the partitions that this node leads on the
 /// cluster port. A database is left out if too few nodes answer. Also returns the number of partitions with keys.
 async fn keyspace(walk: &Walk) -> (String, usize) {
-    let store = &walk.router.node;
-    let databases = databases(store);
+    let node = &walk.router.node;
+    let databases = databases(node);
     let namespaces: Vec<_> = databases.iter().map(|(_, namespace)| *namespace).collect();
     let counts = walk.counts(&namespaces).await;
     let partitions = counts.iter().flatten().map(Counts::len).sum();
-    let now_ms = store.now().wall_ms;
+    let now_ms = node.now().wall_ms;
     let mut lines = Lines(String::new());
     for ((name, _), counts) in databases.iter().zip(counts) {
         let Population { keys, expires, ttl_ms } =
@@ -196,12 +196,12 @@ async fn keyspace(walk: &Walk) -> (String, usize) {
 
 fn server(server: &RedisServer, Asker { port, .. }: Asker, lines: &mut Lines) {
     let uptime = server.started.elapsed().as_secs();
-    let own = server.store.own();
+    let own = server.node.own();
     let (mode, address) = match port {
         Port::Plain | Port::Memcached => ("standalone", &own.redis_address),
         Port::Cluster => ("cluster", &own.cluster_address),
     };
-    lines.put("redis_version", super::version::reported(&server.store));
+    lines.put("redis_version", super::version::reported(&server.node));
     lines.put("redis_git_sha1", "00000000");
     lines.put("redis_git_dirty", 0);
     lines.put("redis_mode", mode);
@@ -228,7 +228,7 @@ fn server(server: &RedisServer, Asker { port, .. }: Asker, lines: &mut Lines) {
 
 fn clients(server: &RedisServer, _asker: Asker, lines: &mut Lines) {
     lines.put("connected_clients", server.connections());
-    let peers = server.store.peers();
+    let peers = server.node.peers();
     let connected = peers.iter().filter(|peer| peer.state != PeerState::Unreachable);
     lines.put("cluster_connections", connected.count());
     lines.put("maxclients", server.settings.clients_max);
@@ -245,31 +245,31 @@ fn clients(server: &RedisServer, _asker: Asker, lines: &mut Lines) {
     lines.put("tracking_clients", tracking.clients);
     lines.put("tracking_total_items", tracking.keys);
     lines.put("tracking_total_prefixes", tracking.prefixes);
-    lines.put("pubsub_clients", server.store.subscriptions(Subscriptions::subscribers));
+    lines.put("pubsub_clients", server.node.subscriptions(Subscriptions::subscribers));
 }
 
 fn persistence(server: &RedisServer, _asker: Asker, lines: &mut Lines) {
     // A client that waits for loading:0 (as ioredis does) sends nothing before. A node that is being filled has to be left
     // alone by nobody: it asks those that have what it lacks.
-    lines.put("loading", u8::from(server.store.admission().is_err()));
+    lines.put("loading", u8::from(server.node.admission().is_err()));
     lines.put("async_loading", 0);
     lines.put("rdb_changes_since_last_save", 0);
     lines.put("rdb_bgsave_in_progress", 0);
-    let last_backup_s = server.store.last_backup_s();
+    let last_backup_s = server.node.last_backup_s();
     lines.put("rdb_last_save_time", last_backup_s);
     lines.put("rdb_last_bgsave_status", if last_backup_s == 0 { "err" } else { "ok" });
     lines.put("aof_enabled", 1);
     lines.put("aof_rewrite_in_progress", 0);
-    let room = server.store.disk_room();
+    let room = server.node.disk_room();
     let taken = if room == DiskRoom::Exhausted { "err" } else { "ok" };
     lines.put("aof_last_write_status", taken);
     lines.put("moim_disk_room", room);
-    lines.put("moim_commits", server.store.stats().commits);
+    lines.put("moim_commits", server.node.stats().commits);
 }
 
 fn stats(server: &RedisServer, asker: Asker, lines: &mut Lines) {
     let counted = server.counted();
-    let stats = server.store.stats();
+    let stats = server.node.stats();
     lines.put(
         "total_connections_received",
         counted.connections_accepted + counted.connections_refused,
@@ -301,7 +301,7 @@ fn stats(server: &RedisServer, asker: Asker, lines: &mut Lines) {
     lines.put("acl_access_denied_db", counted.denials.namespaces);
     lines.put("moim_reads", stats.reads);
     lines.put("moim_writes", stats.writes);
-    server.store.reads(|reads| {
+    server.node.reads(|reads| {
         for (from, latencies) in [("memory", &reads.memory), ("disk", &reads.disk)] {
             lines.put(&format!("moim_reads_from_{from}"), latencies.count());
             // Upper bounds in microseconds, and how many reads are in each bucket: two of these lines, the one from the
@@ -324,7 +324,7 @@ fn stats(server: &RedisServer, asker: Asker, lines: &mut Lines) {
 }
 
 fn subscriptions(server: &RedisServer, lines: &mut Lines) {
-    server.store.subscriptions(|subscriptions| {
+    server.node.subscriptions(|subscriptions| {
         lines.put("pubsub_channels", subscriptions.names(Kind::Channel));
         lines.put("pubsub_patterns", subscriptions.names(Kind::Pattern));
         lines.put("pubsubshard_channels", subscriptions.names(Kind::Shard));
@@ -346,8 +346,8 @@ fn replication(server: &RedisServer, _asker: Asker, lines: &mut Lines) {
     lines.put("master_repl_offset", 0);
     lines.put("second_repl_offset", -1);
     lines.put("repl_backlog_active", 0);
-    lines.put("moim_peers", server.store.peers().len());
-    lines.put("moim_peers_reachable", server.store.reachable().len() - 1);
+    lines.put("moim_peers", server.node.peers().len());
+    lines.put("moim_peers_reachable", server.node.reachable().len() - 1);
 }
 
 fn cpu(_front: &RedisServer, _asker: Asker, lines: &mut Lines) {

@@ -41,7 +41,7 @@ pub(crate) struct Bound {
 
 impl Bound {
     pub(crate) fn of(server: &RedisServer, id: NamespaceId) -> Self {
-        server.store.handle().view(|node| {
+        server.node.handle().view(|node| {
             let of = |policy: &Namespace| Self {
                 max_bytes: policy.max_bytes,
                 evicts: policy.evicts(),
@@ -81,7 +81,7 @@ pub(super) fn changed_policy(
     id: NamespaceId,
     changes: &[(&'static str, String)],
 ) -> Result<Option<Namespace>, (&'static str, String)> {
-    let Some(known) = server.store.namespaces(|all| all.get(id).map(Namespace::wanted)) else {
+    let Some(known) = server.node.namespaces(|all| all.get(id).map(Namespace::wanted)) else {
         return Ok(None);
     };
     let mut wanted = known.clone();
@@ -112,7 +112,7 @@ pub(super) async fn define(server: &RedisServer, policy: Namespace) -> Result<()
     let is_decided = |node: &Node| {
         node.namespaces().get(id).is_some_and(|it| (it.max_bytes, it.when_full) == bound)
     };
-    agree(server.store.handle(), &Change::Define(Box::new(policy)), is_decided)
+    agree(server.node.handle(), &Change::Define(Box::new(policy)), is_decided)
         .await
         .map_err(|error| error.to_string())
 }
@@ -147,7 +147,7 @@ async fn check(server: &RedisServer, policy: &Namespace) -> Result<(), String> {
 
 /// Returns the reports of the members, if they allow this policy.
 async fn assess(server: &RedisServer, policy: &Namespace) -> Result<Survey, String> {
-    let (handle, change) = (server.store.handle(), Change::Define(Box::new(policy.clone())));
+    let (handle, change) = (server.node.handle(), Change::Define(Box::new(policy.clone())));
     let survey = survey(handle)
         .await
         .or(Err("this node cannot ask the members now: check `moim status`, and try again"))?;

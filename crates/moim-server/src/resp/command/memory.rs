@@ -23,7 +23,7 @@ impl MemoryNow {
         let (used, budget_bytes) = if let Some(ledger) = server.memory.get() {
             (ledger.used(clients), ledger.budget.total_bytes)
         } else {
-            let objects = server.store.stats().cache_bytes;
+            let objects = server.node.stats().cache_bytes;
             (Used { objects, clients, ..Used::default() }, 0)
         };
         // The system tells the most that the process has had, not the parts that made it up.
@@ -63,7 +63,7 @@ pub(super) fn info(server: &RedisServer, asker: Asker, lines: &mut Lines) {
     if let Some(total) = proc_kibibytes("/proc/meminfo", "MemTotal:") {
         lines.bytes("total_system_memory", total << 10);
     }
-    let lua = server.store.scripts(ScriptRunner::memory_bytes);
+    let lua = server.node.scripts(ScriptRunner::memory_bytes);
     lines.bytes("used_memory_lua", lua as u64);
     let (scripts, bytes) = server.router.scripts.borrow().held();
     lines.put("used_memory_scripts_eval", bytes);
@@ -73,7 +73,7 @@ pub(super) fn info(server: &RedisServer, asker: Asker, lines: &mut Lines) {
     lines.put("mem_cluster_links", used.peers);
     lines.put("maxmemory_policy", bound.policy());
     lines.put("mem_allocator", "mimalloc");
-    lines.put("moim_cache_objects", server.store.stats().cache_objects);
+    lines.put("moim_cache_objects", server.node.stats().cache_objects);
     for (part, bytes) in used.parts() {
         lines.put(&format!("moim_memory_{part}"), bytes);
     }

@@ -269,6 +269,6 @@ impl<'a> Call<'a> {
     /// Looks at the policy of the connection's namespace, if it still exists.
     fn policy<T>(&self, look: impl FnOnce(&Namespace) -> T) -> Option<T> {
         let namespace = self.connection.namespace();
-        self.server().store.namespaces(|all| all.get(namespace).map(look))
+        self.server().node.namespaces(|all| all.get(namespace).map(look))
     }
 }

@@ -11,7 +11,7 @@ use moim_router::consistent;
 use moim_router::failure;
 
 use super::super::encode::Reply;
-use super::super::store::Store;
+use super::super::node::ServerNode;
 use super::siblings::{hybrid_time, with_context};
 use super::{Call, Decided, Route, syntax_error, wrong_arity};
 use crate::buffer_pool;
@@ -62,7 +62,7 @@ fn context(call: &Call<'_>, index: usize) -> Result<Context, Reply> {
 
 fn expiry(call: &Call<'_>, index: usize) -> Result<Expiry, Reply> {
     let ms = u64::try_from(call.integer(index)?).ok().filter(|ms| *ms > 0);
-    let now_ms = call.server().store.now().wall_ms;
+    let now_ms = call.server().node.now().wall_ms;
     let at_ms =
         ms.and_then(|ms| now_ms.checked_add(ms)).filter(|at_ms| i64::try_from(*at_ms).is_ok());
     at_ms.map(Expiry::At).ok_or_else(|| {
@@ -133,8 +133,8 @@ pub(super) fn level_command(call: &Call<'_>) -> Decided {
 
 fn levels(call: &Call<'_>) -> Reply {
     let session = call.connection.routing.session.borrow();
-    let store = &call.server().store;
-    let defaults = store.namespaces(|namespaces| {
+    let node = &call.server().node;
+    let defaults = node.namespaces(|namespaces| {
         namespaces.get(session.namespace).map(|namespace| (namespace.r, namespace.w))
     });
     let shown = |own: Option<Level>, default: Option<Level>| {
@@ -156,8 +156,8 @@ pub(super) fn ring(call: &Call<'_>) -> Decided {
 }
 
 fn ring_summary(call: &Call<'_>) -> Decided {
-    let store = &call.server().store;
-    let summary = store.record(|record| {
+    let node = &call.server().node;
+    let summary = node.record(|record| {
         let record = record?;
         let ring = &record.ring;
         let members = record.members.iter().map(|info| {
@@ -180,7 +180,7 @@ fn ring_summary(call: &Call<'_>) -> Decided {
             ("members", Reply::Array(members.collect())),
         ]))
     });
-    summary.map(Route::Done).ok_or_else(|| failure::not_ready(store))
+    summary.map(Route::Done).ok_or_else(|| failure::not_ready(node))
 }
 
 /// Where a key lies, and what each of its replicas holds.
@@ -189,17 +189,17 @@ fn ring_of_key(call: &Call<'_>) -> Decided {
     let server = call.server().clone();
     Ok(Route::Task(Box::pin(async move {
         let namespace = request.namespace;
-        match server.store.request(request).await {
-            Outcome::Inspected(inspection) => inspected(&inspection, &server.store),
-            Outcome::Failed(failure) => failure::reply(&failure, namespace, &server.store),
+        match server.node.request(request).await {
+            Outcome::Inspected(inspection) => inspected(&inspection, &server.node),
+            Outcome::Failed(failure) => failure::reply(&failure, namespace, &server.node),
             _ => mismatch(),
         }
     })))
 }
 
-fn inspected(inspection: &Inspection, store: &Store) -> Reply {
+fn inspected(inspection: &Inspection, local: &ServerNode) -> Reply {
     let copies = inspection.copies.iter().map(|(node, copy)| {
-        let address = store.record(|record| {
+        let address = local.record(|record| {
             let info = record.and_then(|record| record.member(*node));
             info.map(|info| info.redis_address.clone()).unwrap_or_default()
         });
@@ -254,15 +254,15 @@ fn content(version: &moim_core::object::Version) -> &'static str {
 }
 
 pub(super) fn nodes(call: &Call<'_>) -> Decided {
-    let store = &call.server().store;
-    let own = store.own();
+    let local = &call.server().node;
+    let own = local.own();
     let node = |info: &moim_node::membership::MemberInfo,
                 state: &'static str,
                 (tasks, hints): (u64, u64)| {
         Reply::map([
             ("node", Reply::text(info.member.node.to_string())),
             ("state", Reply::word(state)),
-            ("agreed", Reply::word(agreed(store.agreed(info.member.node)))),
+            ("agreed", Reply::word(agreed(local.agreed(info.member.node)))),
             ("redis", Reply::text(info.redis_address.clone())),
             ("cluster", Reply::text(info.cluster_address.clone())),
             ("http", Reply::text(info.http_address.clone())),
@@ -274,7 +274,7 @@ pub(super) fn nodes(call: &Call<'_>) -> Decided {
         ])
     };
     let peer = |peer: &PeerView| node(&peer.info, state(peer.state), (peer.tasks, peer.hints));
-    let peers = store.peers();
+    let peers = local.peers();
     let all = std::iter::once(node(&own, "self", (0, 0))).chain(peers.iter().map(peer));
     Ok(Route::Done(Reply::Array(all.collect())))
 }
@@ -299,30 +299,30 @@ fn state(state: PeerState) -> &'static str {
 }
 
 pub(super) fn info(call: &Call<'_>) -> Decided {
-    let store = &call.server().store;
+    let node = &call.server().node;
     let namespace = call.connection.routing.session.borrow().namespace;
-    let policy = store.namespaces(|namespaces| namespaces.get(namespace).cloned());
-    let machines = store.record(|record| record.map(|record| record.ring.machines()));
-    let live = policy.as_ref().and_then(|policy| store.copy_counts(&policy.name));
-    let copies = store.record(|record| {
+    let policy = node.namespaces(|namespaces| namespaces.get(namespace).cloned());
+    let machines = node.record(|record| record.map(|record| record.ring.machines()));
+    let live = policy.as_ref().and_then(|policy| node.copy_counts(&policy.name));
+    let copies = node.record(|record| {
         let wanted = policy.as_ref()?.n.total();
         let possible = usize::from(record?.ring.copies(wanted));
         Some((live.map_or(possible, |counts| counts.fewest()), wanted))
     });
     let text = |text: String| Reply::text(text);
-    let ready = match store.readiness() {
-        Ok(()) => store
+    let ready = match node.readiness() {
+        Ok(()) => node
             .outage()
             .map_or_else(|| Reply::word("yes"), |why| text(format!("UNAVAILABLE {why}"))),
-        Err(why) => failure::reply(&why, namespace, store),
+        Err(why) => failure::reply(&why, namespace, node),
     };
     let ready = if let Reply::Error(why) = ready { Reply::Bulk(why) } else { ready };
     let millis = |ms: Option<u64>| ms.map_or(Reply::Null, Reply::count);
     let mut facts = vec![
         (Reply::word("moim_version"), Reply::word(env!("CARGO_PKG_VERSION"))),
-        (Reply::word("node"), text(store.own().member.node.to_string())),
+        (Reply::word("node"), text(node.own().member.node.to_string())),
         (Reply::word("ready"), ready),
-        (Reply::word("ring_version"), Reply::count(store.ring_version())),
+        (Reply::word("ring_version"), Reply::count(node.ring_version())),
         (Reply::word("machines"), machines.map_or(Reply::Null, Reply::count)),
     ];
     if let Some(policy) = policy {

@@ -90,8 +90,8 @@ impl CommandFeed {
 
 /// The beginning of a line: the time, the database and the client.
 fn line_start(connection: &Connection) -> String {
-    let store = &connection.server.store;
-    let database = client::database_number(connection.namespace(), store);
+    let node = &connection.server.node;
+    let database = client::database_number(connection.namespace(), node);
     let micros = crate::clock::wall_micros();
     format!("{}.{:06} [{database} {}]", micros / 1_000_000, micros % 1_000_000, connection.peer)
 }
@@ -145,10 +145,10 @@ impl Monitor {
         let position = |node| self.positions.borrow().get(&node).copied();
         let request =
             |node| OwnedArguments::of(&["monitor", &position(node).unwrap_or(-1).to_string()]);
-        let mut peers = server.store.callable_peers();
-        peers.retain(|peer| connection.port == Port::Plain && server.store.is_up(*peer));
+        let mut peers = server.node.callable_peers();
+        peers.retain(|peer| connection.port == Port::Plain && server.node.is_up(*peer));
         let mut pages = server.call_peers(peers, request, POLL_TIMEOUT).await.replies;
-        let own = server.store.own().member.node;
+        let own = server.node.own().member.node;
         pages.insert(own, server.command_feed.read(position(own)));
         let mut lines = Vec::new();
         for (node, page) in pages {

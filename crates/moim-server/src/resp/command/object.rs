@@ -18,10 +18,10 @@ pub(super) fn encoding(call: &Call<'_>) -> Decided {
     let (namespace, server) = (request.namespace, Rc::clone(call.server()));
     let thresholds = server.configuration.borrow().thresholds();
     Ok(Route::Task(Box::pin(async move {
-        let failed = |why| failure::reply(&why, namespace, &server.store);
-        let mut outcome = server.store.request(request.clone()).await;
+        let failed = |why| failure::reply(&why, namespace, &server.node);
+        let mut outcome = server.node.request(request.clone()).await;
         if matches!(&outcome, Outcome::Found(found) if found.lacks_elements()) {
-            outcome = server.store.request(Request { action: Action::Fetch, ..request }).await;
+            outcome = server.node.request(Request { action: Action::Fetch, ..request }).await;
         }
         let found = match outcome {
             Outcome::Found(found) => found,
@@ -47,17 +47,17 @@ pub(super) fn idletime(call: &Call<'_>) -> Decided {
         .map(|action| call.connection.routing.request(call.get(2), action));
     let (namespace, server) = (requests[0].namespace, Rc::clone(call.server()));
     Ok(Route::Task(Box::pin(async move {
-        match &server.store.all(requests.into()).await[..] {
+        match &server.node.all(requests.into()).await[..] {
             [Outcome::Found(found), Outcome::Idle { seconds: unread_s }] => {
                 let written_ms =
                     found.versions.iter().map(|version| version.written.millis()).max();
-                let unwritten_s = written_ms
-                    .map(|at_ms| server.store.now().wall_ms.saturating_sub(at_ms) / 1_000);
+                let unwritten_s =
+                    written_ms.map(|at_ms| server.node.now().wall_ms.saturating_sub(at_ms) / 1_000);
                 unwritten_s
                     .map_or(Reply::Null, |seconds| Reply::count(seconds.min((*unread_s).into())))
             }
             [Outcome::Failed(why), _] | [_, Outcome::Failed(why)] => {
-                failure::reply(why, namespace, &server.store)
+                failure::reply(why, namespace, &server.node)
             }
             _ => mismatch(),
         }

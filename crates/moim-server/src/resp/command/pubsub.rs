@@ -60,7 +60,7 @@ pub(super) fn subscribe(call: &Call<'_>) -> Decided {
     }
     names.clone().try_for_each(check_name)?;
     let confirmations = Confirmations::for_arguments(call)?;
-    if !call.server().store.subscriptions(Subscriptions::is_muted) {
+    if !call.server().node.subscriptions(Subscriptions::is_muted) {
         return add_subscriptions(call.connection, names, confirmations).map(Route::Done);
     }
     let command = moim_commands::OwnedArguments::of(&call.arguments.skip(0).collect::<Vec<_>>());

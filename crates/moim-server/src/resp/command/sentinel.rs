@@ -46,18 +46,18 @@ struct Candidates {
 
 impl Candidates {
     fn of(server: &RedisServer) -> Self {
-        let (store, own) = (&server.store, server.store.own());
-        let outage = store.outage();
+        let (local, own) = (&server.node, server.node.own());
+        let outage = local.outage();
         let is_healthy = |info: &MemberInfo| match info.member.node {
             node if node == own.member.node => {
                 let is_stopping = server.ends_after_replies() || server.is_draining();
-                outage.is_none() && store.admission().is_ok() && !is_stopping
+                outage.is_none() && local.admission().is_ok() && !is_stopping
             }
-            node => store.is_up(node) && store.agreed(node) != MemberState::Stopping,
+            node => local.is_up(node) && local.agreed(node) != MemberState::Stopping,
         };
         let is_guess = matches!(outage, Some(Outage::TooFewMembers { .. }));
         let mut members = members(server);
-        members.retain(|it| if is_guess { !store.is_up(it.member.node) } else { is_healthy(it) });
+        members.retain(|it| if is_guess { !local.is_up(it.member.node) } else { is_healthy(it) });
         if members.iter().any(|info| info.member.dc == own.member.dc) {
             members.retain(|info| info.member.dc == own.member.dc);
         }
@@ -74,9 +74,9 @@ impl Candidates {
 
 /// The members of the cluster, with their latest addresses.
 fn members(server: &RedisServer) -> Vec<MemberInfo> {
-    let store = &server.store;
-    let known = store.peers().into_iter().map(|peer| peer.info).chain([store.own()]);
-    store.record(|record| {
+    let node = &server.node;
+    let known = node.peers().into_iter().map(|peer| peer.info).chain([node.own()]);
+    node.record(|record| {
         known
             .filter(|info| record.is_some_and(|it| it.member(info.member.node).is_some()))
             .collect()
@@ -85,7 +85,7 @@ fn members(server: &RedisServer) -> Vec<MemberInfo> {
 
 /// One member of each other server, by its address. Clients stay in this node's data centre.
 fn other_sentinels(server: &RedisServer) -> BTreeMap<String, MemberInfo> {
-    let own = server.store.own();
+    let own = server.node.own();
     let mut members = members(server);
     members.retain(|it| it.redis_address != own.redis_address && it.member.dc == own.member.dc);
     members.into_iter().map(|info| (info.redis_address.clone(), info)).collect()
@@ -118,7 +118,7 @@ pub(super) fn master_address(call: &Call<'_>) -> Decided {
 
 pub(super) fn master(call: &Call<'_>) -> Decided {
     let description = describe_master(call, &master_name(call)?);
-    description.map(Route::Done).ok_or_else(|| failure::not_ready(&call.server().store))
+    description.map(Route::Done).ok_or_else(|| failure::not_ready(&call.server().node))
 }
 
 pub(super) fn masters(call: &Call<'_>) -> Decided {
@@ -146,7 +146,7 @@ fn describe_master(call: &Call<'_>, name: &str) -> Option<Reply> {
 pub(super) fn sentinels(call: &Call<'_>) -> Decided {
     master_name(call)?;
     let sentinel = |(address, info): (String, MemberInfo)| {
-        let is_up = call.server().store.is_up(info.member.node);
+        let is_up = call.server().node.is_up(info.member.node);
         let flags = if is_up { "sentinel" } else { "s_down,sentinel,disconnected" };
         describe(&id_of(&address), &address, &[("flags", flags)])
     };
@@ -170,7 +170,7 @@ fn id_of(address: &str) -> String {
 }
 
 pub(super) fn myid(call: &Call<'_>) -> Decided {
-    Ok(Route::Done(Reply::text(id_of(&call.server().store.own().redis_address))))
+    Ok(Route::Done(Reply::text(id_of(&call.server().node.own().redis_address))))
 }
 
 pub(super) fn ckquorum(call: &Call<'_>) -> Decided {
@@ -193,7 +193,7 @@ impl RedisServer {
         let names: BTreeSet<&String> = asked.iter().chain(&self.settings.sentinel_names).collect();
         let mut message =
             Publication { is_sharded: false, channel: SWITCH_CHANNEL.into(), payload: "".into() };
-        let mut audiences = self.store.subscriptions_mut(|all| all.audiences(&message, &mut 0));
+        let mut audiences = self.node.subscriptions_mut(|all| all.audiences(&message, &mut 0));
         // Without Sentinel clients, a subscriber of `*` expects only its application's messages.
         audiences.retain(|audience| audience.pattern.is_none() || !asked.is_empty());
         for Audience { pattern, subscribers } in audiences {

@@ -51,7 +51,7 @@ pub(super) fn bgsave(call: &Call<'_>) -> Decided {
 }
 
 pub(super) fn lastsave(call: &Call<'_>) -> Decided {
-    Ok(Route::Done(Reply::count(call.server().store.last_backup_s())))
+    Ok(Route::Done(Reply::count(call.server().node.last_backup_s())))
 }
 
 pub(super) fn doctor(_call: &Call<'_>) -> Decided {

@@ -134,9 +134,9 @@ pub(super) fn tracking(call: &Call<'_>) -> Decided {
         return Err(syntax_error());
     }
     let options = given.into_options(connection.tracker.borrow().as_ref().map(|it| &it.options))?;
-    let store = &call.server().store;
-    store.admission().map_err(|why| failure::reply(&why, connection.namespace(), store))?;
-    if store.feature_level() < FeatureLevel::LEVEL_3 {
+    let node = &call.server().node;
+    node.admission().map_err(|why| failure::reply(&why, connection.namespace(), node))?;
+    if node.feature_level() < FeatureLevel::LEVEL_3 {
         return Err(Reply::error(
             "ERR CLIENT TRACKING needs a higher feature level of the cluster; run `moim upgrade finish` once every \
              node runs this version",

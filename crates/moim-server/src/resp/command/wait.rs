@@ -17,8 +17,8 @@ use moim_node::{Outcome, Request};
 use super::super::arguments::Arguments;
 use super::super::connection::Connection;
 use super::super::encode::Reply;
+use super::super::node::ServerNode;
 use super::super::number;
-use super::super::store::Store;
 use super::{Call, Command, Decided, Flag, Route};
 
 /// The most bytes of keys that a connection remembers.
@@ -138,7 +138,7 @@ fn certain_and_all_copies(call: &Call<'_>) -> (usize, usize) {
     let Some((level, n)) = call.policy(|policy| (policy.w, policy.n.total())) else {
         return (1, 1);
     };
-    let all = call.server().store.record(|record| record.map_or(1, |it| it.ring.copies(n))).max(1);
+    let all = call.server().node.record(|record| record.map_or(1, |it| it.ring.copies(n))).max(1);
     let chosen = call.connection.routing.session.borrow().write.filter(|_| !call.is_consistent());
     (chosen.unwrap_or(level).resolve(all).clamp(1, all).into(), all.into())
 }
@@ -156,11 +156,11 @@ async fn count_copies(connection: &Connection, certain: usize, wanted: usize) ->
         // Any key shows how many owners answer.
         requests.push(template);
     }
-    let (store, mut fewest) = (&connection.server.store, usize::MAX);
+    let (node, mut fewest) = (&connection.server.node, usize::MAX);
     for batch in requests.chunks(BATCH_KEYS) {
-        for (request, outcome) in batch.iter().zip(store.all(batch.to_vec()).await) {
+        for (request, outcome) in batch.iter().zip(node.all(batch.to_vec()).await) {
             let first = known_copies(outcome, certain);
-            fewest = fewest.min(await_copies(store, request, &first, (certain, wanted)).await);
+            fewest = fewest.min(await_copies(node, request, &first, (certain, wanted)).await);
         }
     }
     if fewest >= wanted {
@@ -171,7 +171,7 @@ async fn count_copies(connection: &Connection, certain: usize, wanted: usize) ->
 
 /// Waits until enough owners of a key are current, or all owners that answer. Returns their number.
 async fn await_copies(
-    store: &Store,
+    node: &ServerNode,
     request: &Request,
     first: &[ReplicaCopy],
     (certain, wanted): (usize, usize),
@@ -188,7 +188,7 @@ async fn await_copies(
         }
         tokio::time::sleep(pause).await;
         pause = PAUSE_MAX.min(2 * pause);
-        copies = known_copies(store.request(request.clone()).await, certain);
+        copies = known_copies(node.request(request.clone()).await, certain);
     }
 }
 

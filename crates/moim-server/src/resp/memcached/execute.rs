@@ -82,12 +82,12 @@ pub(super) fn decide(connection: &Rc<Connection>, request: Request<'_>, data: Da
 /// Gives the connection the port's namespace, and returns that namespace's limit for a key with its value. The name is
 /// looked up for each command, because the namespace can be created or deleted at any time.
 fn select_namespace(connection: &Connection) -> Result<u64, Reply> {
-    let (store, name) = (&connection.server.store, &connection.server.settings.memcached_namespace);
+    let (node, name) = (&connection.server.node, &connection.server.settings.memcached_namespace);
     let look_up = |all: &Namespaces| {
         all.by_name(name).map(|policy| (policy.id(), policy.conflict, policy.pair_bytes_max()))
     };
-    let error = match store.namespaces(look_up) {
-        _ if store.feature_level() < FeatureLevel::LEVEL_2 => {
+    let error = match node.namespaces(look_up) {
+        _ if node.feature_level() < FeatureLevel::LEVEL_2 => {
             "the Memcached port needs a higher feature level of the cluster; run `moim upgrade finish` once every node \
              runs this version"
                 .to_owned()
@@ -110,7 +110,7 @@ fn select_namespace(connection: &Connection) -> Result<u64, Reply> {
     };
     // A node that has no cluster yet knows neither the level nor the namespaces.
     let namespace = connection.namespace();
-    store.admission().map_err(|why| failure::reply(&why, namespace, store))?;
+    node.admission().map_err(|why| failure::reply(&why, namespace, node))?;
     Err(Reply::error(format!("SERVER_ERROR {error}")))
 }
 
@@ -176,10 +176,10 @@ fn job(
     style: Style,
 ) -> Job {
     let mut request = connection.routing.request(key, Action::Get);
-    let is_consistent = connection.server.store.is_consistent(request.namespace);
+    let is_consistent = connection.server.node.is_consistent(request.namespace);
     let mut operation = Operation { has_durations: true, ..operation };
     if !is_consistent {
-        operation = operation.starting_at(connection.server.store.now().wall_ms);
+        operation = operation.starting_at(connection.server.node.now().wall_ms);
     }
     let server = Rc::clone(&connection.server);
     let mut shape =

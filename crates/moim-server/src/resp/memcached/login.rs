@@ -23,7 +23,7 @@ pub(crate) fn assumed_user(server: &RedisServer) -> Result<Option<Rc<User>>, Str
     if name.is_empty() {
         return Ok(None);
     }
-    match server.store.record(|record| server.identity.find(record, name.as_bytes())) {
+    match server.node.record(|record| server.identity.find(record, name.as_bytes())) {
         Some(user) if user.is_enabled => Ok(Some(user)),
         _ => Err(format!(
             "SERVER_ERROR the user '{name}' of node.memcached_user does not exist or is off; see `moim user list`"
@@ -63,8 +63,8 @@ pub(super) fn attempt(
 ) -> Route {
     let Err(error) = connection.log_in(name, password) else { return Route::Done(success) };
     let server = &connection.server;
-    let reply = match (error, server.store.admission()) {
-        (LoginError::NoRecord, Err(why)) => failure::reply(&why, NamespaceId(0), &server.store),
+    let reply = match (error, server.node.admission()) {
+        (LoginError::NoRecord, Err(why)) => failure::reply(&why, NamespaceId(0), &server.node),
         _ => failure,
     };
     // The delay makes guessing slow, and does not hold up other clients.

@@ -125,7 +125,7 @@ impl CustomShape for ItemShape {
             Style::Status => self.status(answer),
             Style::Listed { key, is_last } => self.listed(key, answer, *is_last),
             Style::Meta(style) if style.is_quiet && self.is_usual(&answer) => Reply::Silence,
-            Style::Meta(style) => self.meta(style, answer, server.store.now().wall_ms),
+            Style::Meta(style) => self.meta(style, answer, server.node.now().wall_ms),
             Style::Binary(response) => response.reply(self.operation.kind, answer),
             Style::TooLarge => Reply::error(TOO_LARGE),
         }
@@ -139,7 +139,7 @@ impl ItemShape {
         namespace: NamespaceId,
         server: &RedisServer,
     ) -> Result<Answer, Reply> {
-        let failed = |failure| failure::reply(&failure, namespace, &server.store);
+        let failed = |failure| failure::reply(&failure, namespace, &server.node);
         match outcome {
             Outcome::Found(found) if found.collection.is_some() => Ok(Answer::NotFound),
             Outcome::Found(found) => {

@@ -93,9 +93,8 @@ pub(super) fn reply(server: &RedisServer, group: StatsGroup) -> Reply {
 }
 
 fn bound(server: &RedisServer) -> Bound {
-    let id = server
-        .store
-        .namespaces(|all| Some(all.by_name(&server.settings.memcached_namespace)?.id()));
+    let id =
+        server.node.namespaces(|all| Some(all.by_name(&server.settings.memcached_namespace)?.id()));
     id.map(|id| Bound::of(server, id)).unwrap_or_default()
 }
 
@@ -106,7 +105,7 @@ fn general(server: &RedisServer) -> Vec<(&'static str, String)> {
     let numbers = [
         ("pid", std::process::id().into()),
         ("uptime", server.started.elapsed().as_secs()),
-        ("time", server.store.now().wall_ms / 1_000),
+        ("time", server.node.now().wall_ms / 1_000),
         ("pointer_size", usize::BITS.into()),
         ("threads", server.place().1),
         ("max_connections", server.settings.clients_max as u64),
@@ -129,7 +128,7 @@ fn general(server: &RedisServer) -> Vec<(&'static str, String)> {
 
 fn settings(server: &RedisServer) -> Vec<(&'static str, String)> {
     let (name, bound) = (&server.settings.memcached_namespace, bound(server));
-    let limit = server.store.namespaces(|all| Some(all.by_name(name)?.pair_bytes_max()));
+    let limit = server.node.namespaces(|all| Some(all.by_name(name)?.pair_bytes_max()));
     vec![
         ("maxconns", server.settings.clients_max.to_string()),
         ("item_size_max", limit.unwrap_or(0).to_string()),

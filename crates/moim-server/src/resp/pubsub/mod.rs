@@ -84,7 +84,7 @@ impl RedisServer {
     /// Publishes a message, and calls `reply` with the reply to `PUBLISH`.
     pub(crate) fn publish(&self, publication: Publication, reply: Box<dyn FnOnce(Reply)>) {
         let id = Some(self.pubsub.register(Asker::Publisher(reply)));
-        self.store.submit_to_channels(ChannelRequest::Publish { id, publication });
+        self.node.submit_to_channels(ChannelRequest::Publish { id, publication });
     }
 
     /// Counts subscriptions on this node, or on all nodes.
@@ -95,17 +95,17 @@ impl RedisServer {
     ) -> Result<SurveyResult, Reply> {
         let (sender, receiver) = oneshot::channel();
         let id = self.pubsub.register(Asker::Surveyor(sender));
-        self.store.submit_to_channels(ChannelRequest::Survey { id, survey, is_local });
-        receiver.await.unwrap_or_else(|_| Err(Reply::error(failure::leaving(&self.store))))
+        self.node.submit_to_channels(ChannelRequest::Survey { id, survey, is_local });
+        receiver.await.unwrap_or_else(|_| Err(Reply::error(failure::leaving(&self.node))))
     }
 
     /// Waits until every publisher sends its messages to this node.
     pub(crate) async fn listen(&self) -> Result<(), Reply> {
-        while self.store.subscriptions(Subscriptions::is_muted) {
+        while self.node.subscriptions(Subscriptions::is_muted) {
             let (sender, receiver) = oneshot::channel();
             let id = self.pubsub.register(Asker::Listener(sender));
-            self.store.submit_to_channels(ChannelRequest::Listen(id));
-            receiver.await.map_err(|_gone| Reply::error(failure::leaving(&self.store)))?;
+            self.node.submit_to_channels(ChannelRequest::Listen(id));
+            receiver.await.map_err(|_gone| Reply::error(failure::leaving(&self.node)))?;
         }
         Ok(())
     }
@@ -143,7 +143,7 @@ impl RedisServer {
                     }
                 }
                 ChannelEvent::Rejected(id, why) => {
-                    let error = failure::reply(&why, NamespaceId(0), &self.store);
+                    let error = failure::reply(&why, NamespaceId(0), &self.node);
                     match self.take_asker(id) {
                         Some(Asker::Publisher(reply)) => reply(error),
                         Some(Asker::Surveyor(sender)) => drop(sender.send(Err(error))),
@@ -225,7 +225,7 @@ impl RedisServer {
         for connection in subscribers.iter().filter_map(|id| self.connection(id.0)) {
             connection.close(Closing::AfterReplies);
         }
-        self.pubsub.subscription_bytes.set(self.store.subscriptions(Subscriptions::bytes));
+        self.pubsub.subscription_bytes.set(self.node.subscriptions(Subscriptions::bytes));
         self.count(|stats| stats.subscribers_after_gap += subscribers.len() as u64);
         if self.pubsub.log.borrow_mut().admits("gap", "") {
             warn!(
@@ -248,7 +248,7 @@ impl Connection {
         change: impl FnOnce(&mut Subscriptions, SubscriberId) -> T,
     ) -> T {
         let id = SubscriberId(self.id);
-        self.server.store.subscriptions_mut(|subscriptions| {
+        self.server.node.subscriptions_mut(|subscriptions| {
             let result = change(subscriptions, id);
             self.subscriptions.set(Kind::ALL.map(|kind| subscriptions.count_of(id, kind)));
             self.server.pubsub.subscription_bytes.set(subscriptions.bytes());

@@ -15,8 +15,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::LocalSet;
 
 use super::staged::StagedNode;
+use crate::resp::node::ServerNode;
 use crate::resp::parse::{ParseLimits, Parser, Progress};
-use crate::resp::store::Store;
 use crate::resp::{Port, RedisServer, RespSettings};
 use crate::{NodeHandle, alone};
 
@@ -41,7 +41,8 @@ pub(super) struct Ports {
 impl Ports {
     /// Over a staged node.
     pub(super) async fn of_staged(staged: &Rc<StagedNode>, settings: RespSettings) -> Self {
-        Self::of(RedisServer::over(Store::new(Rc::<StagedNode>::clone(staged)), settings)).await
+        Self::of(RedisServer::over(ServerNode::new(Rc::<StagedNode>::clone(staged)), settings))
+            .await
     }
 
     /// Over a staged node of its own.

@@ -74,9 +74,9 @@ fn pipelined_programs_of_one_slot_make_one_request() {
     on_loop(async {
         let ports = Ports::of_node(RespSettings::default()).await;
         let mut client = Client::connect(ports.plain).await;
-        let before = ports.server.store.stats().writes;
+        let before = ports.server.node.stats().writes;
         assert_eq!(client.ask(&["LPUSH list a", "RPOP list"]).await, [":1", "\"a\""]);
-        assert_eq!(ports.server.store.stats().writes - before, 1);
+        assert_eq!(ports.server.node.stats().writes - before, 1);
     });
 }
 

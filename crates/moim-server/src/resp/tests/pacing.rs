@@ -272,7 +272,7 @@ fn large_values_that_did_not_come_through_this_port_are_expected_too() {
         };
         let (namespace, key) = (NamespaceId(0), "large".into());
         let put = Request { namespace, key, action, r: None, w: None, timeout_ms: None };
-        assert!(matches!(ports.server.store.request(put).await, Outcome::Written { .. }));
+        assert!(matches!(ports.server.node.request(put).await, Outcome::Written { .. }));
         let mut client = Client::connect(ports.plain).await;
         for _ in 0..5 {
             exchange(&mut client, &encode("GET b").repeat(200), &b"$-1\r\n".repeat(200)).await;

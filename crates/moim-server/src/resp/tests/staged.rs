@@ -29,7 +29,7 @@ use moim_router::{Callback, Host, LocalFuture};
 use super::harness::{lone_boot, start_node};
 use crate::NodeHandle;
 use crate::clock::STOPPED_AT_MS;
-use crate::resp::store::ServerHost;
+use crate::resp::node::ServerHost;
 
 /// The first time that the wall clock shows, in Unix milliseconds.
 const BEGIN_MS: u64 = 1_700_000_000_000;

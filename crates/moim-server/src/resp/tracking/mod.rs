@@ -156,7 +156,7 @@ impl Connection {
     /// Whether the user may learn that a key has changed.
     fn may_see(&self, namespace: NamespaceId, key: &[u8], rights: Rights) -> bool {
         let user = &self.session.borrow().user;
-        let name = || namespace_name(namespace, &self.server.store);
+        let name = || namespace_name(namespace, &self.server.node);
         !user.is_restricted
             || (user.permissions.check_key(key, rights).is_ok()
                 && user.permissions.check_namespace(name().as_bytes()).is_ok())

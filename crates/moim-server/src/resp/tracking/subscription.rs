@@ -53,7 +53,7 @@ impl Drop for Lease {
     fn drop(&mut self) {
         let leases = &self.0.tracking.subscription.leases;
         if leases.replace(leases.get() - 1) == 1 {
-            self.0.store.submit_to_tracking(TrackingRequest::Unsubscribe);
+            self.0.node.submit_to_tracking(TrackingRequest::Unsubscribe);
         }
     }
 }
@@ -75,8 +75,7 @@ pub(super) struct Target {
 impl Target {
     /// Finds the connection with this id, and waits until its node is subscribed.
     pub(super) async fn attach(server: &Rc<RedisServer>, id: u64) -> Result<Self, Reply> {
-        for node in
-            server.store.reachable().into_iter().filter(|&it| client_ids::is_of_node(id, it))
+        for node in server.node.reachable().into_iter().filter(|&it| client_ids::is_of_node(id, it))
         {
             let attach = |request| {
                 TrackingRequest::Redirection(node, Redirection::Attach { request, target: id })
@@ -95,14 +94,12 @@ impl Target {
     }
 
     pub(super) fn is_reachable(&self) -> bool {
-        self.server.store.handle().view(|node| node.is_connected_to(self.node))
+        self.server.node.handle().view(|node| node.is_connected_to(self.node))
     }
 
     pub(super) fn forward(&self, invalidations: Vec<Invalidation>) {
         let notices = invalidations.into_iter().map(|key| Notice::Redirected(self.id, key));
-        self.server
-            .store
-            .submit_to_tracking(TrackingRequest::Forward(self.node, notices.collect()));
+        self.server.node.submit_to_tracking(TrackingRequest::Forward(self.node, notices.collect()));
     }
 }
 
@@ -114,7 +111,7 @@ impl Drop for Target {
 
 impl RedisServer {
     fn send_redirection(&self, to: NodeId, message: Redirection) {
-        self.store.submit_to_tracking(TrackingRequest::Redirection(to, message));
+        self.node.submit_to_tracking(TrackingRequest::Redirection(to, message));
     }
 
     /// Submits a request with a new id. Returns whether it was granted, or `None` after a timeout.
@@ -127,14 +124,14 @@ impl RedisServer {
         last_request.update(|id| id + 1);
         requests.borrow_mut().retain(|_, sender| !sender.is_closed());
         requests.borrow_mut().insert(last_request.get(), sender);
-        self.store.submit_to_tracking(request(last_request.get()));
+        self.node.submit_to_tracking(request(last_request.get()));
         let timeout = Duration::from_millis(self.settings.long_timeout_ms.into());
         tokio::time::timeout(timeout, receiver).await.ok()?.ok()
     }
 
     /// Tells the tracking clients of all nodes to drop everything.
     pub(crate) fn drop_client_caches(&self) {
-        self.store.submit_to_tracking(TrackingRequest::DropCaches);
+        self.node.submit_to_tracking(TrackingRequest::DropCaches);
     }
 
     pub(super) fn on_redirection(&self, from: NodeId, message: Redirection) {
@@ -189,7 +186,7 @@ impl Connection {
     pub(crate) fn leave_tracking(&self) {
         self.stop_tracking();
         if self.server.tracking.subscription.targets.borrow_mut().remove(&self.id).is_some() {
-            for peer in self.server.store.peers() {
+            for peer in self.server.node.peers() {
                 self.server.send_redirection(peer.info.member.node, Redirection::Closed(self.id));
             }
         }

@@ -167,7 +167,7 @@ impl Connection {
         let wants_reads =
             tracker.tracks_reads() && commands.iter().any(|it| ScriptCall::is_script(it.borrow()));
         (wants_reads || wants_writes).then(|| {
-            let node = self.server.store.handle().view(|node| node.info().member.node);
+            let node = self.server.node.handle().view(|node| node.info().member.node);
             Caller { node, client: self.id, position: tracker.position, wants_reads, wants_writes }
         })
     }

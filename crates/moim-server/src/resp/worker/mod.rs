@@ -213,7 +213,7 @@ impl Worker {
             let took = ended.saturating_duration_since(pending.started);
             self.window.note_ended(took, connection.flow.borrow().len());
             if let Reply::Error(text) = &mut reply
-                && let Some(word) = known_word(text, connection.port, &connection.server.store)
+                && let Some(word) = known_word(text, connection.port, &connection.server.node)
             {
                 *text = [word.as_bytes(), b" ", text].concat().into();
             }

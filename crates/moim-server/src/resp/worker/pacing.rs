@@ -15,8 +15,8 @@ use moim_router::{BATCH_BYTES, DISK_PAUSE_PERCENT, many};
 use super::Worker;
 use crate::resp::command::{Flag, Found, Route};
 use crate::resp::flow::{CommandNumber, Load};
+use crate::resp::node::{DISK_BUSY_PERCENT, DISK_FULL_PERCENT};
 use crate::resp::redis_server::SHARE_BYTES;
-use crate::resp::store::{DISK_BUSY_PERCENT, DISK_FULL_PERCENT};
 
 /// Reads that a connection may have in progress however large the node's values are.
 const READS_MIN: usize = 32;
@@ -111,7 +111,7 @@ impl Worker {
         drop(flow);
 
         // After many small replies, the next reads may all find the largest value. Their replies must fit even then.
-        throttle.note_value(server.store.take_largest_object_bytes());
+        throttle.note_value(server.node.take_largest_object_bytes());
         let largest = if is_read { throttle.largest_value() } else { 0 };
         if in_progress >= READS_MIN && in_progress * largest > server.settings.output_bytes_max {
             return None;
@@ -125,7 +125,7 @@ impl Worker {
         let disk_limit = if is_small_and_alone { DISK_FULL_PERCENT } else { DISK_PAUSE_PERCENT };
         let is_blocked = disk_percent >= disk_limit
             || reply_bytes > SHARE_BYTES && server.is_over_budget()
-            || is_pipelined && (is_read || is_write) && server.store.is_majority_briefly_silent();
+            || is_pipelined && (is_read || is_write) && server.node.is_majority_briefly_silent();
         let is_busy =
             is_pipelined || disk_percent >= DISK_BUSY_PERCENT || throttle.is_busy(self.now);
         if self.pauses(is_blocked) || !is_small_and_alone && !self.has_budget() {

@@ -69,7 +69,7 @@ impl Worker {
     fn heard(&self, bytes: usize) {
         if bytes > 0 {
             self.connection.seen.active.set(self.now);
-            self.connection.server.store.hear();
+            self.connection.server.node.hear();
             self.connection.server.count(|stats| stats.input_bytes += bytes as u64);
         }
     }

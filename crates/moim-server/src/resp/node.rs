@@ -50,12 +50,12 @@ impl ServerHost for NodeHandle {
 
 /// The node of this thread. It also has the methods of [`LocalNode`].
 #[derive(Debug)]
-pub(crate) struct Store {
+pub(crate) struct ServerNode {
     host: Rc<dyn ServerHost>,
     node: LocalNode,
 }
 
-impl Deref for Store {
+impl Deref for ServerNode {
     type Target = LocalNode;
 
     fn deref(&self) -> &LocalNode {
@@ -63,7 +63,7 @@ impl Deref for Store {
     }
 }
 
-impl Store {
+impl ServerNode {
     pub(crate) fn new(host: Rc<dyn ServerHost>) -> Self {
         Self { node: LocalNode::new(Rc::<dyn ServerHost>::clone(&host)), host }
     }
