@@ -19,6 +19,12 @@ mod logged;
 mod observed;
 mod paged;
 mod sizes;
+mod writes;
+
+#[cfg(test)]
+mod cost;
+#[cfg(test)]
+mod tests;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -29,17 +35,17 @@ use moim_commands::Held;
 use moim_core::NodeId;
 use moim_core::merkle::{Place, Slice, Trees};
 use moim_core::object::paged::{PageSource, VolumeRows};
-use moim_core::object::{Collection, Header, Location, Object};
+use moim_core::object::{Collection, Header};
 use moim_storage::{Batch, Family, Write};
 
-use crate::api::{BatchId, Effect, Found, ReadId};
+use crate::api::{BatchId, Found, ReadId};
 use crate::cache::{
     Cache, CacheEntry, CachePosition, CachedObject, IndexedCollections, LargeCollections,
 };
-use crate::keyspace::{self, META_BATCH};
+use crate::keyspace;
 use crate::options::Options;
-use crate::pages::{self, Pages};
-use crate::rows::{Rows, StoredRows};
+use crate::pages::Pages;
+use crate::rows::Rows;
 use crate::status::NodeStats;
 use crate::stored::StoredObject;
 use crate::target::PrefetchedKey;
@@ -387,184 +393,6 @@ impl Store {
         }
     }
 
-    /// Writes an object to the cache and to this turn's batch, and returns the batch. The key must
-    /// have been looked up in this turn.
-    pub(crate) fn put(&mut self, key: Bytes, stored: StoredObject) -> BatchId {
-        self.note_size(&stored);
-        self.written += 1;
-        self.observed.note_write(&key, Some(&stored.header));
-        self.note_locks(&key, Some(&stored));
-        let value = self.replace(&key, Some(stored)).expect("an object has a record");
-        self.write(Write::Put { family: Family::Data, key, value });
-        self.evict();
-        self.next_batch
-    }
-
-    /// The number of objects written since the node started.
-    pub(crate) fn written(&self) -> u64 {
-        self.written
-    }
-
-    /// Removes a key from the cache, adds the deletion to this turn's batch, and returns the batch.
-    /// The key must have been looked up in this turn.
-    pub(crate) fn remove(&mut self, key: &Bytes) -> BatchId {
-        self.write(Write::Delete { family: Family::Data, key: key.clone() });
-        self.replace(key, None);
-        self.note_locks(key, None);
-        if !keyspace::is_hidden(key) {
-            self.observed.note(|| Observation::Removed(key.clone()));
-        }
-        self.next_batch
-    }
-
-    /// Replaces the cached object of a key, and updates the Merkle trees and the rows to match. Returns the key's record.
-    fn replace(&mut self, key: &Bytes, mut stored: Option<StoredObject>) -> Option<Bytes> {
-        let at = self.find_again(key);
-        debug_assert!(at.is_some(), "the key was not looked up before the write");
-        self.leased.note_change(key);
-        let held = at.and_then(|at| self.cache.get(at).object.header());
-        if let Some((place, hash, user_key)) = keyspace::place_of(key) {
-            let new = stored.as_ref().map(|stored| &stored.header);
-            self.trees.change(place, (user_key, hash), held.as_ref(), new);
-        }
-        let is_large = |header: &Header| header.large().is_some();
-        if held.as_ref().is_some_and(is_large)
-            || stored.as_ref().is_some_and(|it| is_large(&it.header))
-        {
-            stored = self.replace_rows(key, held.as_ref(), stored);
-        }
-        let held_bytes = at.map(|at| self.cache.get(at).object.record_bytes());
-        self.count_change(key, held.as_ref().zip(held_bytes), stored.as_ref());
-        self.joined.remove(key);
-        let record = stored.as_ref().map(|stored| stored.encoded.clone());
-        let (is_used, object, batch) =
-            (stored.is_some(), CachedObject::of(stored), self.next_batch);
-        let Some(at) = at else {
-            self.cache.insert(key, object, batch);
-            return record;
-        };
-        self.cache.replace(at, object);
-        self.cache.get_mut(at).batch = batch;
-        if is_used {
-            self.cache.note_use(at);
-        }
-        record
-    }
-
-    /// Replaces the rows of a key that is or becomes a large collection. Returns the object to store, which is a stub
-    /// in place of a large collection.
-    fn replace_rows(
-        &mut self,
-        key: &Bytes,
-        held: Option<&Header>,
-        stored: Option<StoredObject>,
-    ) -> Option<StoredObject> {
-        let (old, new) = (
-            held.and_then(Header::large),
-            stored.as_ref().and_then(|stored| stored.header.large()),
-        );
-        let paged = self.write_pages(|pages, writes| pages.replace(key, old, new, writes));
-        let old = old.and_then(|old| {
-            let state = self.large.find(old.digest()).filter(Collection::is_resident);
-            Some(StoredRows { id: old.location().filter(|it| !it.is_paged)?.rows, state })
-        });
-        let rows = self.write_rows(|rows, writes| {
-            rows.replace(key, (old, new.filter(|it| !it.is_paged())), writes)
-        });
-        let rows = rows.or_else(|| paged.as_ref()?.base_version().map(pages::id_of));
-        let Some((new, rows)) = paged.as_ref().or(new).zip(rows) else {
-            self.large.forget(key);
-            return stored;
-        };
-        self.large.keep_stored(key, new);
-        let stub = new.to_stub(Location { node: self.large.node, rows, is_paged: new.is_paged() });
-        let encoded = Object::Collection(stub.clone()).encode();
-        Some(StoredObject { header: Header::Collection(stub), encoded })
-    }
-
-    /// Adds the writes that `change` makes to this turn's batch.
-    pub(crate) fn write_rows<R>(&mut self, change: impl FnOnce(&mut Rows, &mut Batch) -> R) -> R {
-        let start = self.batch.len();
-        let result = change(&mut self.rows, &mut self.batch);
-        self.batch_bytes += self.batch[start..].iter().map(|it| it.bytes() as u64).sum::<u64>();
-        result
-    }
-
-    /// Keeps the index of locks equal to the stored lock tables.
-    #[inline]
-    fn note_locks(&mut self, key: &[u8], stored: Option<&StoredObject>) {
-        if key
-            .get(keyspace::PREFIX_BYTES..)
-            .is_some_and(|it| moim_core::hidden::Hidden::Locks.matches(it))
-        {
-            self.batch.extend(self.locks.note(key, stored.map(|it| &it.header)));
-            self.leased.note_locks(key, stored.map(|it| &it.header));
-        }
-    }
-
-    fn note_size(&mut self, stored: &StoredObject) {
-        let largest = self.largest_object_bytes.get_mut();
-        *largest = stored.encoded.len().max(*largest);
-    }
-
-    /// The size of the largest object that was written or loaded since the last call, in bytes.
-    pub(crate) fn take_largest_object_bytes(&self) -> usize {
-        self.largest_object_bytes.take()
-    }
-
-    /// Adds a write to this turn's batch, and returns the batch.
-    pub(crate) fn write(&mut self, write: Write) -> BatchId {
-        self.batch_bytes += write.bytes() as u64;
-        self.meta_batches.0 |= matches!(&write, Write::Put { family: Family::Meta, key, .. } if keyspace::is_always_synced(key));
-        self.batch.push(write);
-        self.next_batch
-    }
-
-    /// Sends this turn's batch to the disk, unless it is empty.
-    pub(crate) fn commit(
-        &mut self,
-        mono_ms: u64,
-        effects: &mut Vec<Effect>,
-        stats: &mut NodeStats,
-    ) {
-        self.purge();
-        self.logged.end_delay();
-        self.tidy_pages(mono_ms);
-        self.write_rows(|rows, writes| rows.discard(|_, until_ms| until_ms <= mono_ms, writes));
-        if let Some(passed_ms) = self.trees.take_passed() {
-            for write in keyspace::passed_writes(passed_ms) {
-                self.write(write);
-            }
-        }
-        for write in keyspace::cell_writes(self.trees.take_changes()) {
-            self.write(write);
-        }
-        for write in keyspace::size_writes(self.sizes.take_changes()) {
-            self.write(write);
-        }
-        if self.batch.is_empty() {
-            return;
-        }
-        // Each batch stores its own number, so that after a crash the disk shows which batch was
-        // the last.
-        let (key, number) = (Bytes::from_static(META_BATCH), self.next_batch.0.to_be_bytes());
-        let value = Bytes::copy_from_slice(&number);
-        self.batch.push(Write::Put { family: Family::Meta, key, value });
-        // The next batch is likely to be about as long.
-        let next = Batch::with_capacity(self.batch.len());
-        let batch = std::mem::replace(&mut self.batch, next);
-        let bytes = std::mem::take(&mut self.batch_bytes);
-        let (id, since_mono_ms) = (self.next_batch, mono_ms);
-        let is_later = self.unsynced.back().is_none_or(|last| last.id < id);
-        assert!(is_later, "batches must be committed in order");
-        let changes_meta = std::mem::take(&mut self.meta_batches.0);
-        self.unsynced.push_back(UnsyncedBatch { id, bytes, since_mono_ms, changes_meta });
-        self.unsynced_bytes += bytes;
-        effects.push(Effect::Commit(self.next_batch, batch));
-        stats.commits += 1;
-        self.next_batch = BatchId(self.next_batch.0 + 1);
-    }
-
     /// Sets the Merkle trees that were loaded from disk.
     pub(crate) fn with_trees(self, trees: Trees) -> Self {
         Self { trees, ..self }
@@ -611,65 +439,6 @@ impl Store {
         self.trees.pass(wall_ms)
     }
 
-    /// The latest batch, which a message about all of this node's data reveals.
-    pub(crate) fn last_batch(&self) -> BatchId {
-        if self.batch.is_empty() { BatchId(self.next_batch.0 - 1) } else { self.next_batch }
-    }
-
-    /// Continues the batch numbers above `batch`, which an earlier run reported to peers as
-    /// durable.
-    pub(crate) fn continue_above(&mut self, batch: BatchId) {
-        assert!(self.batch.is_empty(), "a batch with writes cannot be renumbered");
-        self.next_batch = self.next_batch.max(BatchId(batch.0.saturating_add(1)));
-        // Make sure that a batch with this number is committed. A question reveals the latest
-        // batch, and would wait forever for one that was skipped.
-        let (key, number) = (Bytes::from_static(META_BATCH), self.next_batch.0.to_be_bytes());
-        self.write(Write::Put {
-            family: Family::Meta,
-            key,
-            value: Bytes::copy_from_slice(&number),
-        });
-    }
-
-    /// Records that every batch up to `batch` is durable, so its objects may be evicted.
-    pub(crate) fn durable_up_to(&mut self, batch: BatchId) {
-        assert!(batch < self.next_batch, "an uncommitted batch was reported as durable");
-        while self.unsynced.front().is_some_and(|oldest| oldest.id <= batch)
-            && let Some(oldest) = self.unsynced.pop_front()
-        {
-            self.unsynced_bytes -= oldest.bytes;
-            if oldest.changes_meta {
-                self.meta_batches.1 = oldest.id;
-            }
-        }
-        self.pages.note_durable(batch);
-        let is_counted = !self.unsynced.is_empty() || self.unsynced_bytes == 0;
-        debug_assert!(is_counted, "unsynced bytes remain without an unsynced batch");
-        self.evict();
-    }
-
-    /// The last batch that survives a power failure, whatever the configured durability.
-    pub(crate) fn synced_for_certain(&self) -> BatchId {
-        self.meta_batches.1
-    }
-
-    /// The size of the writes that are waiting for a sync, in bytes.
-    pub(crate) fn unsynced_bytes(&self) -> u64 {
-        self.unsynced_bytes + self.batch_bytes
-    }
-
-    /// How long the oldest batch has waited for its sync, in milliseconds.
-    pub(crate) fn sync_behind_ms(&self, mono_ms: u64) -> u64 {
-        self.unsynced.front().map_or(0, |oldest| mono_ms.saturating_sub(oldest.since_mono_ms))
-    }
-
-    /// Does not count a pause of the node against the disk. The batch of a long turn reaches the disk only when the turn ends.
-    pub(crate) fn pause(&mut self, gap_ms: u64) {
-        for batch in &mut self.unsynced {
-            batch.since_mono_ms += gap_ms;
-        }
-    }
-
     pub(crate) fn bytes(&self) -> u64 {
         self.cache.bytes()
             + self.indexed.bytes()
@@ -680,11 +449,6 @@ impl Store {
 
     pub(crate) fn objects(&self) -> u64 {
         self.cache.len() as u64
-    }
-
-    /// All batches before this one are durable.
-    fn oldest_unsynced(&self) -> BatchId {
-        self.unsynced.front().map_or(self.next_batch, |oldest| oldest.id)
     }
 
     fn evict(&mut self) {
@@ -722,213 +486,5 @@ impl Store {
             Some((place, slice, hash))
         };
         self.trees.prefetch(written.into_iter().filter_map(cell_of));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use moim_core::NamespaceId;
-    use moim_core::ring::{PartitionCount, Slot};
-
-    use super::*;
-    use crate::target::Target;
-
-    const BYTES_MAX: u64 = 4 << 20;
-    /// How far the cache may exceed its limit. The clock hand examines only a few entries per
-    /// insertion, and needs a full round when all entries were used.
-    const BEYOND_BYTES_MAX: u64 = BYTES_MAX / 16;
-
-    fn target(number: u32) -> Target {
-        let key = number.to_be_bytes();
-        let partition = PartitionCount::DEFAULT.of(Slot::of_key(&key));
-        Target::new(NamespaceId(0), &key, partition)
-    }
-
-    #[test]
-    fn loaded_objects_stay_within_the_cache_limit() {
-        let options = Options { cache_bytes: BYTES_MAX, ..Options::DEFAULT };
-        let mut store = Store::new(1, &options, BatchId(0));
-        for number in 0..5_000 {
-            let key = target(number).data_key;
-            store.note_loaded(&key, Some(cost::stored(u64::from(number), false)), true);
-            assert!(store.peek(&key).is_some(), "the loaded key was evicted at once");
-            assert!(store.bytes() <= BYTES_MAX + BEYOND_BYTES_MAX, "{}", store.bytes());
-        }
-        assert!(store.bytes() > BYTES_MAX / 2, "the cache is mostly empty");
-    }
-
-    /// Reads a value as a replica does. Returns whether it was cached.
-    fn read(store: &mut Store, number: u32) -> bool {
-        let (key, stats) = (target(number).data_key, &mut NodeStats::default());
-        if matches!(store.look(&key, stats), CacheLookup::Ready(Some(_), _)) {
-            return true;
-        }
-        store.note_loaded(&key, Some(cost::stored(u64::from(number), false)), true);
-        assert!(
-            matches!(store.look(&key, stats), CacheLookup::Ready(Some(_), _)),
-            "the key was just loaded"
-        );
-        store.end_load(&key);
-        false
-    }
-
-    #[test]
-    fn a_scan_does_not_evict_hot_keys() {
-        let options = Options { cache_bytes: BYTES_MAX, ..Options::DEFAULT };
-        let mut store = Store::new(1, &options, BatchId(0));
-        let mut hits =
-            |keys: std::ops::Range<u32>| keys.filter(|&key| read(&mut store, key)).count();
-        assert_eq!(
-            [hits(0..500), hits(0..500)],
-            [0, 500],
-            "one read caches a key if there is room"
-        );
-        // Scan twice as many keys as fit, between two reads of the hot keys.
-        for first in (1..5).map(|round| round * 10_000) {
-            assert_eq!([hits(first..first + 3_200), hits(0..500)], [0, 500], "after {first}");
-        }
-        // Keys that the clock hand passes between two reads need one more read.
-        let new = [(); 6].map(|()| hits(500..1_000));
-        assert!(
-            matches!(new, [0, 0, 251..=500, .., 500]),
-            "keys that are read again stay cached: {new:?}"
-        );
-    }
-
-    #[test]
-    fn a_key_written_right_after_its_load_stays_until_it_is_durable() {
-        let options = Options { cache_bytes: 1, ..Options::DEFAULT };
-        let (mut store, key) = (Store::new(1, &options, BatchId(0)), target(1).data_key);
-        store.note_loaded(&key, Some(cost::stored(1, false)), true);
-        store.put(key.clone(), cost::stored(2, false));
-        store.end_load(&key);
-        assert_eq!(store.peek(&key).unwrap().encoded, cost::stored(2, false).encoded);
-    }
-
-    #[test]
-    fn headers_outlive_large_values() {
-        let options = Options { cache_bytes: BYTES_MAX, ..Options::DEFAULT };
-        let mut store = Store::new(1, &options, BatchId(0));
-        let mut stats = NodeStats::default();
-        for number in 0..5_000 {
-            store.note_loaded(
-                &target(number).data_key,
-                Some(cost::stored(u64::from(number), false)),
-                number % 2 == 0,
-            );
-        }
-        // Load twice as many as fit with their values, and newer ones of which only the header is
-        // wanted.
-        let known = |store: &mut Store, from: u32, stats: &mut NodeStats| {
-            let mut found = (0, 0);
-            for key in (from..from + 100).map(|number| target(number).data_key) {
-                found.0 +=
-                    u32::from(store.header(&key, stats).is_some_and(|(held, _)| held.is_some()));
-                found.1 +=
-                    u32::from(matches!(store.look(&key, stats), CacheLookup::Ready(Some(_), _)));
-            }
-            found
-        };
-        assert_eq!(known(&mut store, 1_000, &mut stats), (100, 0));
-        assert_eq!(known(&mut store, 4_900, &mut stats), (100, 50));
-        assert_eq!(stats.cache_hits, 250);
-    }
-}
-
-#[cfg(test)]
-mod cost {
-    //! Measures the cost of the Merkle trees:
-    //! `cargo test --release -p moim-node --lib cost -- --ignored --nocapture`.
-
-    use std::hint::black_box;
-
-    use moim_core::NodeId;
-    use moim_core::clock::{Actor, Dot, Epoch, Hlc};
-    use moim_core::object::{Content, Object, Version};
-    use moim_storage::memory::MemoryEngine;
-    use moim_storage::{Durability, Engine};
-
-    use super::*;
-
-    const KEYS: u64 = 50_000;
-    const ROUNDS: u64 = 8;
-    const PER_TURN: u64 = 32;
-    const TTL_MS: u64 = 28 * 60_000;
-
-    pub(super) fn stored(at: u64, expires: bool) -> StoredObject {
-        let written_ms = 1_700_000_000_000 + at * 5;
-        let actor = Actor { node: NodeId(7), epoch: Epoch { run: 9, serial: 0 } };
-        StoredObject::new(Object::Lww(Version {
-            written: Hlc::from_millis(written_ms),
-            dot: Dot { actor, counter: at + 1 },
-            created_ms: written_ms,
-            expires_ms: if expires { written_ms + TTL_MS } else { 0 },
-            content: Content::Value(Bytes::from(vec![7; 2_048])),
-            base: None,
-            item: moim_core::object::ItemMeta::NONE,
-        }))
-    }
-
-    /// Keys spread over 4096 partitions or, unless `count` is set, keys with an invalid partition
-    /// that no tree counts.
-    fn keys(count: bool) -> Vec<Bytes> {
-        let key = |number: u64| {
-            let key = format!("session:{number}");
-            let slot = moim_core::ring::Slot::of_key(key.as_bytes());
-            let partition = moim_core::ring::PartitionCount::DEFAULT.of(slot);
-            let persisted =
-                keyspace::data_key(partition, moim_core::NamespaceId(0), key.as_bytes());
-            if count { persisted } else { [&[0xff, 0xff], &persisted[2..]].concat().into() }
-        };
-        (0..KEYS).map(key).collect()
-    }
-
-    /// The CPU time of this thread in nanoseconds, which excludes other load on the machine.
-    fn processor_ns() -> u64 {
-        let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux");
-        text.split(' ').next().and_then(|field| field.parse().ok()).expect("a number")
-    }
-
-    fn nanoseconds_per_set(keys: &[Bytes], expires: bool) -> u64 {
-        let engine = MemoryEngine::new(None);
-        let options = Options { cache_bytes: u64::MAX, ..Options::DEFAULT };
-        let mut store = Store::new(1, &options, BatchId(0));
-        let (mut stats, mut effects) = (NodeStats::default(), Vec::new());
-        for (at, key) in keys.iter().enumerate() {
-            store.cache.insert(key, CachedObject::Nothing, BatchId(0));
-            store.put(key.clone(), stored(at as u64, expires));
-        }
-        store.commit(0, &mut effects, &mut stats);
-        effects.clear();
-        let objects: Vec<_> = (0..KEYS).map(|at| stored(KEYS + at, expires)).collect();
-        let began = processor_ns();
-        for at in 0..KEYS * ROUNDS {
-            // Use a stride, so that consecutive writes are not adjacent in the map.
-            let key = &keys[usize::try_from(at * 7_919 % KEYS).expect("small")];
-            black_box(
-                store.put(key.clone(), objects[usize::try_from(at % KEYS).expect("small")].clone()),
-            );
-            if at % PER_TURN == PER_TURN - 1 {
-                store.commit(0, &mut effects, &mut stats);
-                for effect in effects.drain(..) {
-                    let Effect::Commit(id, batch) = effect else { continue };
-                    engine.apply(&[batch], Durability::Written).expect("memory does not fail");
-                    store.durable_up_to(id);
-                }
-            }
-        }
-        (processor_ns() - began) / (KEYS * ROUNDS)
-    }
-
-    #[test]
-    #[ignore = "a measurement"]
-    #[expect(clippy::print_stderr, reason = "its result")]
-    fn of_the_trees_per_set() {
-        let (counted, uncounted) = (keys(true), keys(false));
-        for expires in [false, true] {
-            let with = (0..3).map(|_| nanoseconds_per_set(&counted, expires)).min();
-            let without = (0..3).map(|_| nanoseconds_per_set(&uncounted, expires)).min();
-            eprintln!("expires {expires}: {with:?} ns a SET with trees, {without:?} ns without");
-        }
     }
 }

@@ -145,7 +145,7 @@ mod tests {
 
     use super::*;
     use crate::membership::PROTOCOL;
-    use crate::wire::tests::messages as all_messages;
+    use crate::wire::samples::messages as all_messages;
     use crate::wire::{checked, decode, decode_said, encode};
 
     /// Decodes these frames. Returns their messages and the number of frames.

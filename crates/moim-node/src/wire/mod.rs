@@ -41,6 +41,8 @@ mod recovery;
 mod relay;
 pub mod report;
 mod request;
+#[cfg(test)]
+mod samples;
 pub(crate) mod submission;
 mod tracking;
 mod vote;

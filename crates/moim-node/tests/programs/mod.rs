@@ -23,7 +23,7 @@ impl ScriptEngine for SlowScripts {
 pub(crate) fn parse(verb: &str, words: &[&str], watched: Option<(Bytes, Watched)>) -> Program {
     let command = |word: &&str| match verb {
         "add" => OwnedArguments::of(&["incr", word]),
-        _ => OwnedArguments::of(&word.split(',').map(crate::value).collect::<Vec<_>>()),
+        _ => OwnedArguments::of(&word.split(',').map(crate::requests::value).collect::<Vec<_>>()),
     };
     Program::of(Code::transaction(words.iter().map(command).collect()), watched)
 }

@@ -14,7 +14,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use moim_core::object::{Collection, Header};
 
-use super::step::{Step, Waiter};
+use super::step::Step;
+use super::waiter::Waiter;
 use super::{Event, QueueId, StepPart};
 use crate::admitted::{AdmittedRequest, unavailable};
 use crate::api::{Intent, Outcome, ReplicaError};

@@ -10,7 +10,8 @@ use moim_commands::{KeySet, Keys};
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 
-use super::step::{Step, Waiter};
+use super::step::Step;
+use super::waiter::Waiter;
 use super::{QueueId, Updates, wake};
 use crate::admitted::AdmittedRequest;
 use crate::api::{Failure, Outcome};

@@ -14,7 +14,8 @@ use moim_commands::Want;
 use moim_core::object::{Collection, Header};
 
 use super::Budget;
-use super::step::{Part, Step, Stop, Waiter};
+use super::step::{Part, Step, Stop};
+use super::waiter::Waiter;
 use crate::program::runner::outcome_of_miss;
 use crate::stored::StoredObject;
 use crate::turn::{Turn, field_deadline_ms};

@@ -19,6 +19,7 @@
 //! | `selection`, `forward` | choosing the node that serves a slot, and forwarding requests to it |
 //! | `handover` | returning slots to a node that has restarted |
 //! | `moved` | passing on a step whose slot has moved to other nodes |
+//! | `waiter` | a request in a queue or a step |
 //! | `step` | reading the keys of one step and running its requests |
 //! | `memory` | loading the large collections that a step needs, within a limit for all steps |
 //! | `loading` | waiting for large collections, while the queue serves other keys |
@@ -45,6 +46,7 @@ mod moved;
 mod proposal;
 mod selection;
 mod step;
+mod waiter;
 mod watch;
 
 pub(super) use atomic_write::Outbox;
@@ -68,8 +70,9 @@ use crate::target::Target;
 use crate::turn::{Timer, Turn};
 use loading::Aside;
 pub(super) use proposal::use_majority;
-pub(super) use step::Task;
-use step::{Progress, Step, Waiter};
+use step::{Progress, Step};
+pub(super) use waiter::Task;
+use waiter::Waiter;
 pub(super) use watch::is_unchanged;
 
 /// The work that steps may do in one millisecond of the node's clock, in nanoseconds. Steps beyond it wait for the next

@@ -5,7 +5,8 @@
 //! writes. The step has written nothing at that point, so its requests can run again at an owner.
 
 use super::forward::ForwardOp;
-use super::step::{Step, Waiter};
+use super::step::Step;
+use super::waiter::Waiter;
 use crate::admitted::unavailable;
 use crate::api::{Intent, ReplicaError};
 use crate::coordinator::Coordinator;

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use moim_commands::Edit;
 use moim_core::quorum::Level;
 
-use super::step::{Step, Waiter};
+use super::step::Step;
+use super::waiter::Waiter;
 use super::{Event, QueueId, wake};
 use crate::admitted::AdmittedRequest;
 use crate::api::{Failure, NotReady, Outcome};

@@ -4,22 +4,22 @@
 //! reply carries the same id. Any message may be lost, duplicated or delayed. A duplicate is
 //! harmless because replicas join objects, and a reply with an unknown id is dropped.
 
+mod catch_up;
+mod membership;
+mod overview;
+
 use bytes::Bytes;
 use moim_core::clock::Hlc;
-use moim_core::merkle::{Cell, Slice};
-use moim_core::register::Ballot;
-use moim_core::ring::Partition;
 use moim_core::{NamespaceId, NodeId};
 
+pub use self::catch_up::{CatchUpMessage, ElementPage, LoadRequest, PageRequest};
+pub use self::membership::{MembershipMessage, Vote};
+pub(crate) use self::overview::clamp_limit;
+pub use self::overview::{KeyEntries, OverviewMessage, ValueSums};
 use crate::api::{Outcome, ReplicaError, Request};
 use crate::exchange::{Answer, ExchangeQuestion, Terms};
 use crate::fenced::{FenceMessage, GroupMessage};
 use crate::gossip::entry::GossipEntry;
-use crate::heat::HeatReport;
-use crate::membership::{ClusterRecord, Settings};
-use crate::objects;
-use crate::recovery::RecoveryMessage;
-use crate::status::MoveProgress;
 
 /// Identifies an operation on the node that sends a request. Ids start at a random value in each
 /// run, so that replies meant for an earlier run match nothing.
@@ -81,59 +81,6 @@ pub struct WriteBack {
     pub object: Bytes,
     /// How long the sender will still wait, in milliseconds.
     pub budget_ms: u32,
-}
-
-/// A message about the elements of a large collection.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CatchUpMessage {
-    /// Asks for a page of elements.
-    Request(OpId, PageRequest),
-    /// The page, or `None` if the sender has no state that includes the wanted one.
-    Page(OpId, Option<ElementPage>),
-    /// Asks a replica to get a collection into memory, and to hold it there for a step's write. The reply is a
-    /// [`Message::WriteReply`].
-    Load(OpId, LoadRequest),
-    /// Says that no write of this key follows the [`Self::Load`] with this id.
-    Release(OpId, NamespaceId, Bytes),
-}
-
-/// A request to get a large collection into memory.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LoadRequest {
-    /// The key's namespace.
-    pub namespace: NamespaceId,
-    /// The key.
-    pub key: Bytes,
-    /// The stub of the state that the write will change.
-    pub wanted: Bytes,
-    /// The time left until the sender's deadline, in milliseconds.
-    pub budget_ms: u32,
-}
-
-/// A request for one page of a large collection.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PageRequest {
-    /// The key's namespace.
-    pub namespace: NamespaceId,
-    /// The key.
-    pub key: Bytes,
-    /// The stub of the state to send.
-    pub wanted: Bytes,
-    /// The stub of a state that the asking node has, so that the page need not repeat its elements.
-    pub known: Option<Bytes>,
-    /// The rank of the page's first element.
-    pub from: u64,
-    /// The parts to compare by their sums, from feature level 3 on. `from` then only tells whether the state must be exact.
-    pub spans: Option<Bytes>,
-}
-
-/// One page of a large collection.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ElementPage {
-    /// The stub of the state that is sent. The first page may be of a later state than the wanted one.
-    pub stub: Bytes,
-    /// The encoded elements ([`moim_core::object::Collection::page`]).
-    pub elements: Bytes,
 }
 
 /// A message from one node to another.
@@ -405,22 +352,6 @@ pub enum WriteResult {
     Refused(ReplicaError),
 }
 
-/// The steps of the vote by which members agree on a version of the cluster record
-/// ([`moim_core::register`]).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Vote {
-    /// Asks the receiver to promise that it will reject earlier ballots.
-    Prepare,
-    /// Gives that promise, with the last record that the sender accepted.
-    Promise(Option<(Ballot, Bytes)>),
-    /// Asks the receiver to accept this record.
-    Accept(Bytes),
-    /// Confirms that the sender accepted the record.
-    Accepted,
-    /// Rejects the request because the sender has already promised this later ballot.
-    Refused(Ballot),
-}
-
 /// The part of an object that a read asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadPart {
@@ -448,183 +379,4 @@ pub enum ReadResult {
     },
     /// The replica rejected the read.
     Refused(ReplicaError),
-}
-
-/// A page of one replica's keys, in hash order.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeyEntries {
-    /// Each key with the timestamp of its newest write, and whether it has a live value.
-    pub keys: Vec<(Bytes, Hlc, bool)>,
-    /// All keys with hashes below this are listed. `None` means that no keys remain.
-    pub complete_below: Option<u32>,
-}
-
-/// The maximum number of keys in a page, whatever the request says. It bounds the length of a turn
-/// and the size of a frame.
-const PAGE_KEYS_MAX: u16 = 4_096;
-
-/// The minimum page size, in keys. All keys with the same hash must fit into one page, or some
-/// would be skipped.
-const PAGE_KEYS_MIN: u16 = 16;
-
-const _: () = assert!(PAGE_KEYS_MIN <= PAGE_KEYS_MAX, "the minimum page size exceeds the maximum");
-
-/// Clamps a requested number of keys to the allowed page sizes.
-pub(crate) fn clamp_limit(limit: u16) -> u16 {
-    limit.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX)
-}
-
-/// A page of a replica's Merkle tree sums, in partition order.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ValueSums {
-    /// The sums of all slices that are not empty.
-    pub sums: Vec<(Partition, Slice, Cell)>,
-    /// The first partition of the next page, or `None` after the last page.
-    pub next: Option<Partition>,
-}
-
-impl ValueSums {
-    /// The sums of one partition.
-    pub(crate) fn of(&self, partition: Partition) -> &[(Partition, Slice, Cell)] {
-        let begin = self.sums.partition_point(|(other, ..)| *other < partition);
-        let held = &self.sums[begin..];
-        &held[..held.partition_point(|(other, ..)| *other == partition)]
-    }
-}
-
-/// A message about the cluster's members or its record.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MembershipMessage {
-    /// Announces that the sender has connected to all founding members.
-    Founding {
-        /// The hash of the founding record that the sender computed.
-        digest: u64,
-    },
-    /// The cluster record, for a node that has none or an older one.
-    Record(Box<ClusterRecord>),
-    /// The sender's cluster settings, sent when the hashes in the two hellos differ.
-    Settings(Box<Settings>),
-    /// Rejects a new connection, because an earlier process with the receiver's id is alive.
-    Duplicate {
-        /// The peer address of the earlier process.
-        peer_address: String,
-        /// How long the sender has known that process.
-        known_ms: u64,
-    },
-    /// Asks to join the receiver's cluster. The sender has no cluster and has connected to the
-    /// members.
-    Join,
-    /// An operator has cancelled all changes of the ring. The receiver drops those that it has queued.
-    Withdraw,
-    /// Announces that the sender has adopted a version of the cluster record.
-    Adopted {
-        /// The version.
-        version: u64,
-    },
-    /// Reports the sender's progress in a ring change: the partitions that it has yet to receive
-    /// or, if it is leaving, the objects that it has yet to deliver.
-    Moving {
-        /// The version of the cluster record that describes the move.
-        version: u64,
-        /// The sender's progress.
-        progress: MoveProgress,
-    },
-    /// The sender has checked a namespace that this version of the record switches to one slot.
-    Checked {
-        /// The version.
-        version: u64,
-        /// The namespace.
-        namespace: NamespaceId,
-        /// Whether the sender holds no live value of the namespace, and has none to deliver to
-        /// another node.
-        is_empty: bool,
-    },
-    /// A vote on the next version of the cluster record.
-    Vote {
-        /// The version being voted on.
-        version: u64,
-        /// Identifies the attempt.
-        ballot: Ballot,
-        /// The step of the vote.
-        vote: Box<Vote>,
-    },
-    /// A question or an answer between the survivors of a forced recovery.
-    Recovery(Box<RecoveryMessage>),
-    /// Announces that the sender is stopping and accepts no more requests. The reply is
-    /// [`Self::DrainHeard`].
-    Draining,
-    /// Acknowledges that the receiver is draining. Every later message from the sender was sent
-    /// with that knowledge.
-    DrainHeard,
-}
-
-/// A request about many keys or about a node's load, or the reply to one.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum OverviewMessage {
-    /// Asks a replica for a page of the keys of a partition.
-    Keys {
-        /// The id to reply with.
-        op: OpId,
-        /// The namespace to list.
-        namespace: NamespaceId,
-        /// The partition to list.
-        partition: Partition,
-        /// The first key hash to list.
-        from_hash: u32,
-        /// The approximate number of keys to return.
-        limit: u16,
-        /// The time left until the sender's deadline, in milliseconds.
-        budget_ms: u32,
-    },
-    /// The reply to a [`Self::Keys`].
-    KeysReply {
-        /// The request's id.
-        op: OpId,
-        /// The page.
-        result: Result<KeyEntries, ReplicaError>,
-    },
-    /// Asks a replica how many values it holds.
-    Count {
-        /// The id to reply with.
-        op: OpId,
-        /// The namespace to count.
-        namespace: NamespaceId,
-        /// The first partition to count.
-        from: Partition,
-        /// The time left until the sender's deadline, in milliseconds.
-        budget_ms: u32,
-    },
-    /// The reply to a [`Self::Count`].
-    CountReply {
-        /// The request's id.
-        op: OpId,
-        /// The page.
-        result: Result<ValueSums, ReplicaError>,
-    },
-    /// Asks a node for objects, hints or the roots of its trees, for a backup.
-    Objects {
-        /// The id to reply with.
-        op: OpId,
-        /// The question.
-        question: Box<objects::Question>,
-    },
-    /// The reply to a [`Self::Objects`].
-    ObjectsReply {
-        /// The question's id.
-        op: OpId,
-        /// The answer.
-        result: Box<Result<objects::Answer, ReplicaError>>,
-    },
-    /// Asks a node for its load and its hottest keys.
-    Heat {
-        /// The id to reply with.
-        op: OpId,
-    },
-    /// The reply to a [`Self::Heat`].
-    HeatReply {
-        /// The request's id.
-        op: OpId,
-        /// The node's load report.
-        report: Box<HeatReport>,
-    },
 }

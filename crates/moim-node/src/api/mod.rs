@@ -1,0 +1,194 @@
+//! The node's interface: the inputs that it takes, the effects that it returns, and the client
+//! requests and outcomes that they carry.
+
+mod failure;
+mod outcome;
+mod request;
+
+use std::fmt;
+
+use bytes::Bytes;
+pub use moim_commands::Expiry;
+use moim_core::{NamespaceId, NodeId};
+use moim_storage::{Batch, Family};
+
+pub use self::failure::{Failure, Intent, NotReady, Queue, ReplicaError};
+pub use self::outcome::{
+    CountsPage, Found, HeatAnswer, Inspection, KeysPage, Outcome, PartitionValues, ReplicaCopy,
+};
+pub use self::request::{Action, Request};
+use crate::consistent::Token;
+use crate::heat::Usage;
+use crate::membership::{Change, ClusterRecord, Hello, Settings};
+use crate::message::Message;
+
+/// The time of a turn, supplied by the server or the simulator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Now {
+    /// Milliseconds on a monotonic clock with an arbitrary zero. Used for deadlines.
+    pub mono_ms: u64,
+    /// Unix milliseconds by the machine's clock, which may jump. Used for timestamps and expiry.
+    pub wall_ms: u64,
+}
+
+/// Identifies a client request. The server chooses the id, and the node returns it in
+/// [`Effect::Reply`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct RequestId(pub u64);
+
+/// The sequence number of a batch that a node sends to its disk, starting at 1.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct BatchId(pub u64);
+
+/// Identifies a disk read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ReadId(pub u64);
+
+/// How much room the disk has. The server reports every change. Reads continue in all states.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum DiskRoom {
+    /// The disk has enough room.
+    #[default]
+    Enough,
+    /// The free space is below the reserve for compactions, so this replica rejects new values
+    /// ([`ReplicaError::DiskFull`]). The node still stores deletions and its own records, and still
+    /// coordinates writes to other replicas.
+    Low,
+    /// A batch did not fit. It is kept and retried, and nothing is acknowledged meanwhile. The node
+    /// cannot even persist its clock bound, so other nodes coordinate its writes.
+    Exhausted,
+}
+
+impl fmt::Display for DiskRoom {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Enough => "enough",
+            Self::Low => "low",
+            Self::Exhausted => "exhausted",
+        })
+    }
+}
+
+/// An event that has happened since the last turn.
+#[derive(Debug)]
+pub enum Input {
+    /// The oldest input of this turn has waited this many milliseconds, which are deducted from the
+    /// timeouts of requests. May be omitted if it is zero.
+    Queued(u32),
+    /// A client sent a request.
+    Request(RequestId, Request),
+    /// Like [`Self::Request`], but causes no keyspace notifications. It is a part of a command that takes several
+    /// requests, and the server announces that command as a whole.
+    SilentRequest(RequestId, Box<Request>),
+    /// Like [`Self::SilentRequest`], but also accepted while the namespace is being restored.
+    TransferRequest(RequestId, Box<Request>),
+    /// Like [`Self::Request`]. If it only reads, any owner that has reached the token may answer it, even without a
+    /// majority. The token is ignored in a write, and if it belongs to another group or the namespace is not consistent.
+    RequestAfter(RequestId, Box<Request>, Token),
+    /// A client publishes a message, or asks about subscriptions.
+    Channels(Box<crate::pubsub::ChannelRequest>),
+    /// The server has a request about client-side caching.
+    Tracking(Box<crate::tracking::TrackingRequest>),
+    /// A peer sent a message.
+    Peer(NodeId, Message),
+    /// A connection to a peer is open and its hello has been read. It replaces any earlier
+    /// connection to the same peer.
+    PeerUp(Box<Hello>),
+    /// The connection to a peer has closed.
+    PeerDown(NodeId),
+    /// Every batch up to this one is as durable as configured.
+    Durable(BatchId),
+    /// This read of one key could not be served from memory and is waiting for the disk. Optional.
+    Reading(ReadId),
+    /// A disk read has finished.
+    Loaded(ReadId, Result<Option<Bytes>, String>),
+    /// A page of keys has been read from disk.
+    Listed(ReadId, Result<ListedPage, String>),
+    /// The disk failed: nothing after this is durable.
+    DiskFailed(String),
+    /// Starts a repair on demand: an anti-entropy exchange with every other owner.
+    Repair(crate::exchange::Repair),
+    /// Requests a ring change. The caller has validated it with [`crate::Node::check_change`].
+    ChangeRing(Change),
+    /// Requests a forced recovery. [`crate::Node::recovery_outcome`] returns the result.
+    Recover(crate::recovery::RecoveryRequest),
+    /// The free space on the disk has changed.
+    DiskRoom(DiskRoom),
+    /// This node's resource usage, which it reports to other nodes. Optional.
+    Usage(Usage),
+    /// The server no longer accepts client connections and will stop soon. Peers remove this node
+    /// from their slot tables, but it still serves requests.
+    ClosedToClients,
+    /// Evicts a key of an evicting namespace, unless it was written in this many last milliseconds. Only the simulator
+    /// chooses victims in this way.
+    Evict(NamespaceId, Bytes, u32),
+    /// The server is stopping. The node rejects new requests and finishes those in progress.
+    Stop,
+}
+
+/// A page of entries that was read from one family on disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ListedPage {
+    /// Persisted keys and their values.
+    pub entries: Vec<(Bytes, Bytes)>,
+    /// Whether more entries may follow.
+    pub more: bool,
+}
+
+/// Inputs, effects and messages are moved between lists several times, and on a busy node most of
+/// them are small. Variants that are large and rare are therefore boxed.
+const _: () = {
+    assert!(size_of::<Message>() <= 96);
+    assert!(size_of::<Input>() <= 128);
+    assert!(size_of::<Effect>() <= 112);
+};
+
+/// An action that the server must perform after a turn. Effects are performed in order.
+#[derive(Debug)]
+pub enum Effect {
+    /// Apply this batch after all earlier ones, then report [`Input::Durable`]. Several batches may
+    /// be made durable at once.
+    Commit(BatchId, Batch),
+    /// Read one key, then report [`Input::Loaded`]. The read must see every write to that key in
+    /// the batches of earlier effects.
+    Load(ReadId, Family, Bytes),
+    /// Read a page of keys from `from` up to but not including `to`, then report [`Input::Listed`].
+    List {
+        /// Identifies the read.
+        id: ReadId,
+        /// The family to read.
+        family: Family,
+        /// The first persisted key.
+        from: Bytes,
+        /// The end of the range, exclusive.
+        to: Bytes,
+        /// The maximum number of entries.
+        limit: usize,
+    },
+    /// Send a message to a peer, in order. Without an open connection, drop it; the node learns of
+    /// the closed connection separately.
+    Send(NodeId, Message),
+    /// Note the token of a request in a consistent namespace. The reply to the request follows in the same turn.
+    Token(RequestId, Token),
+    /// Send a reply to a client.
+    Reply(RequestId, Outcome),
+    /// Tell clients of pub/sub about an event.
+    Channels(Box<crate::pubsub::ChannelEvent>),
+    /// Close the connection to a peer and do not dial it again for a while. The text is the reason
+    /// to log.
+    Disconnect(NodeId, String),
+    /// Connect to the members of this record, which describes the cluster that this node is
+    /// joining.
+    Introduced(Box<ClusterRecord>),
+    /// This joining node has adopted the settings of its cluster. Store them durably before the
+    /// next commit, and start the node with them in future.
+    Learned(Box<Settings>),
+    /// This cluster record has been adopted and is durable. It lists the peers and their addresses.
+    Adopted(Box<ClusterRecord>),
+    /// Log this warning for the operator.
+    Warning(String),
+    /// The node can no longer serve, because its disk failed or another process has its identity.
+    /// It answers requests with [`Failure::Stopped`]. Close the connections to peers, since it must
+    /// send them nothing more.
+    Halted(String),
+}

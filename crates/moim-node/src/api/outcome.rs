@@ -1,0 +1,140 @@
+//! The outcomes of requests.
+
+use bytes::Bytes;
+use moim_commands::EncodedReply;
+use moim_commands::program::ProgramResult;
+use moim_core::NodeId;
+use moim_core::clock::Hlc;
+use moim_core::merkle::Slice;
+use moim_core::object::{Collection, Context, Version};
+use moim_core::ring::Partition;
+
+use super::{Failure, ReplicaError};
+use crate::consistent::Changes;
+use crate::heat::HeatReport;
+use crate::objects::Objects;
+use crate::update::Reply;
+
+/// The result of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The result of an [`Action::Get`](super::Action::Get).
+    Found(Found),
+    /// W replicas have stored a put or delete.
+    Written {
+        /// The context to pass with the next write, so that it replaces exactly this version.
+        context: Context,
+        /// The write's timestamp, which users see as the version number.
+        version: Hlc,
+    },
+    /// The reply to an [`Action::Update`](super::Action::Update).
+    Updated(Reply),
+    /// The result of an [`Action::Run`](super::Action::Run).
+    Ran(ProgramResult),
+    /// The outcomes of the first programs of an [`Action::Pipeline`](super::Action::Pipeline), at least one. The others were not run.
+    Pipeline(Vec<Self>),
+    /// No client has read the key for at least this long.
+    Idle {
+        /// The idle time.
+        seconds: u32,
+    },
+    /// Each owner's copy.
+    Inspected(Inspection),
+    /// A page of the keys of a partition.
+    Keys(KeysPage),
+    /// The number of values in each partition.
+    Counts(CountsPage),
+    /// A page or a survey for a backup.
+    Objects(Box<Objects>),
+    /// Each member's load report, or the reason why it is missing.
+    Heat(Vec<(NodeId, HeatAnswer)>),
+    /// The writes that a watcher has asked for.
+    Changes(Changes),
+    /// The request failed, or its outcome is unknown.
+    Failed(Failure),
+}
+
+impl Outcome {
+    /// The reply of a program, if this outcome has one.
+    pub fn reply(&self) -> Option<&EncodedReply> {
+        if let Self::Ran(result) = self { result.reply() } else { None }
+    }
+
+    /// Whether the client's node must send the program again with something that it lacked.
+    pub fn needs_more(&self) -> bool {
+        matches!(self, Self::Ran(ProgramResult::Needs(_)))
+    }
+}
+
+/// A member's load report, or the reason why it is missing.
+pub type HeatAnswer = Result<Box<HeatReport>, ReplicaError>;
+
+/// The result of a read.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Found {
+    /// The context that covers the versions read, or `None` if the key was never written. Deleted
+    /// and expired keys have a context too. In a consistent namespace it is always present, and holds
+    /// the time of the log at the read.
+    pub context: Option<Context>,
+    /// The live versions. Only a `siblings` namespace can have more than one. A collection has one
+    /// version, with its times and an empty value.
+    pub versions: Vec<Version>,
+    /// The hash, set, sorted set or list, if the key holds one. A large one may lack its elements.
+    pub collection: Option<Collection>,
+    /// Whether a replica that the result depended on had to read its disk, or was so slow that
+    /// another replica was asked instead.
+    pub from_disk: bool,
+}
+
+/// A page of keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeysPage {
+    /// Live keys, in hash order.
+    pub keys: Vec<Bytes>,
+    /// The first hash of the next page, or `None` after the last page.
+    pub next_hash: Option<u32>,
+}
+
+/// A page of counts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CountsPage {
+    /// The partitions that are not empty, in order. The others have no live key.
+    pub partitions: Vec<PartitionValues>,
+    /// The first partition of the next page, or `None` after the last page.
+    pub next: Option<Partition>,
+}
+
+/// The number of values of one namespace in a partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartitionValues {
+    /// The partition.
+    pub partition: Partition,
+    /// Whether all replicas that answered hold the same data. Otherwise the counts are approximate.
+    pub agreed: bool,
+    /// The number of values in each expiry slice. Expired values count until their whole slice has
+    /// passed. In a `siblings` namespace, each version counts as a value.
+    pub slices: Vec<(Slice, u64)>,
+}
+
+/// The copies of a key on all its owners.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Inspection {
+    /// The key's hash slot.
+    pub slot: u16,
+    /// The key's partition.
+    pub partition: u16,
+    /// The owners in preference order, each with its copy.
+    pub copies: Vec<(NodeId, ReplicaCopy)>,
+}
+
+/// One owner's copy of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReplicaCopy {
+    /// The owner has no object for the key.
+    Missing,
+    /// The owner's context, its versions, and the collection if the key holds one. As in [`Found`], a
+    /// collection has one version with an empty value, and a counter appears as its string.
+    Held(Context, Vec<Version>, Option<Collection>),
+    /// The owner gave no result, for this reason.
+    Unknown(ReplicaError),
+}

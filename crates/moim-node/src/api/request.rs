@@ -1,0 +1,155 @@
+//! The requests of clients.
+
+use bytes::Bytes;
+use moim_commands::program::Access;
+use moim_core::NamespaceId;
+use moim_core::object::{Context, Draft};
+use moim_core::quorum::Level;
+use moim_core::ring::Partition;
+
+use super::Expiry;
+use crate::consistent::{Operation, Watch};
+use crate::objects::Query;
+use crate::program::Program;
+use crate::update::Update;
+
+/// A client's request for one key. Any node accepts any request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Request {
+    /// The key's namespace.
+    pub namespace: NamespaceId,
+    /// The key. Empty keys are allowed, as in Redis. Ignored by [`Action::Keys`].
+    pub key: Bytes,
+    /// The operation to perform.
+    pub action: Action,
+    /// The read level, or `None` for the namespace's default.
+    pub r: Option<Level>,
+    /// The write level, or `None` for the namespace's default.
+    pub w: Option<Level>,
+    /// The timeout in milliseconds, or `None` for the default in [`crate::options::Options`].
+    pub timeout_ms: Option<u32>,
+}
+
+/// The operation that a request performs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Reads all live versions and the context. Returns [`Outcome::Found`](super::Outcome::Found).
+    Get,
+    /// Like [`Self::Get`], but does not count as a use of the key.
+    Peek,
+    /// Like [`Self::Get`], which returns only the stub of a large collection. This also brings its elements to this
+    /// node, unless they take more than [`COPIED_BYTES_MAX`](crate::program::COPIED_BYTES_MAX).
+    Fetch,
+    /// Asks how long ago a client last read the key. Returns [`Outcome::Idle`](super::Outcome::Idle).
+    Idle,
+    /// Writes a value unconditionally. In a `siblings` namespace, it replaces only the versions
+    /// that `context` covers. Returns [`Outcome::Written`](super::Outcome::Written).
+    Put {
+        /// The value, which is opaque to the node.
+        value: Draft,
+        /// When the value expires.
+        expiry: Expiry,
+        /// The context that the client got from an earlier read.
+        context: Option<Context>,
+    },
+    /// Deletes the key unconditionally. In a `siblings` namespace, it deletes the versions that
+    /// `context` covers or, without a context, those that a read at R sees. Returns
+    /// [`Outcome::Written`](super::Outcome::Written).
+    Delete {
+        /// The context that the client got from an earlier read.
+        context: Option<Context>,
+    },
+    /// Changes one key in a step of its slot's queue. Returns [`Outcome::Updated`](super::Outcome::Updated).
+    Update(Update),
+    /// Runs commands on keys of one slot in a step of that slot's queue. Returns [`Outcome::Ran`](super::Outcome::Ran).
+    Run(Box<Program>),
+    /// Runs one or more programs of one slot in order, each as [`Self::Run`] would. Returns
+    /// [`Outcome::Pipeline`](super::Outcome::Pipeline). Requires [`crate::membership::FeatureLevel::LEVEL_2`].
+    Pipeline(Vec<Program>),
+    /// Reads each owner's copy, for diagnostics. Returns [`Outcome::Inspected`](super::Outcome::Inspected).
+    Inspect,
+    /// Lists a page of the keys of one partition, in hash order. Returns [`Outcome::Keys`](super::Outcome::Keys).
+    Keys {
+        /// The partition to list.
+        partition: Partition,
+        /// The first hash to list (see [`crate::keyspace::key_hash`]), or 0 for the first page.
+        from_hash: u32,
+        /// The approximate number of keys to return. A page never splits keys with the same hash,
+        /// so it may exceed this by up to 16.
+        limit: u16,
+    },
+    /// Counts the values in a range of partitions without reading them. Returns
+    /// [`Outcome::Counts`](super::Outcome::Counts).
+    Count {
+        /// The first partition to count.
+        from: Partition,
+    },
+    /// Reads objects for a backup, including the writes that only fallbacks hold. The request's write level says which
+    /// writes the result must contain. Returns [`Outcome::Objects`](super::Outcome::Objects). Requires [`crate::membership::FeatureLevel::LEVEL_2`].
+    Objects {
+        /// The page or survey to read.
+        query: Query,
+        /// Whether to return a result even if too few nodes answer.
+        allow_incomplete: bool,
+    },
+    /// Asks every member for its load and its hottest keys. The request's key is ignored. Returns
+    /// [`Outcome::Heat`](super::Outcome::Heat).
+    Heat,
+    /// Performs an operation that only consistent namespaces have.
+    Consistent(Box<Operation>),
+}
+
+impl Action {
+    /// Whether the action is routed by the request's key. An action on several keys is routed by
+    /// the first.
+    pub(crate) fn is_of_key(&self) -> bool {
+        !matches!(
+            self,
+            Self::Inspect
+                | Self::Keys { .. }
+                | Self::Count { .. }
+                | Self::Objects { .. }
+                | Self::Heat
+        )
+    }
+
+    /// Whether the action changes nothing.
+    pub(crate) fn is_read(&self) -> bool {
+        match self {
+            Self::Put { .. } | Self::Delete { .. } | Self::Update(_) => false,
+            Self::Consistent(operation) => {
+                matches!(**operation, Operation::Changes(_) | Operation::Delta(_))
+            }
+            _ => self.programs().iter().all(|program| program.access() == Access::Read),
+        }
+    }
+
+    /// The watch, if the action is one.
+    pub(crate) fn watch(&self) -> Option<Watch> {
+        let Self::Consistent(operation) = self else { return None };
+        if let Operation::Changes(watch) = **operation { Some(watch) } else { None }
+    }
+
+    /// Whether the action goes to the leader of its group in a consistent namespace.
+    pub(crate) fn needs_leader(&self) -> bool {
+        match self {
+            Self::Keys { .. } | Self::Objects { query: Query::Page { .. }, .. } => true,
+            Self::Idle => false,
+            _ => self.is_of_key(),
+        }
+    }
+
+    /// Whether the action goes through the queue of its slot.
+    pub(crate) fn is_serialised(&self) -> bool {
+        matches!(self, Self::Update(_) | Self::Run(_) | Self::Pipeline(_))
+    }
+
+    /// The programs that the action runs.
+    pub(crate) fn programs(&self) -> &[Program] {
+        match self {
+            Self::Run(program) => std::slice::from_ref(program),
+            Self::Pipeline(programs) => programs,
+            _ => &[],
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! The messages that load and transfer the elements of large collections.
+
+use bytes::Bytes;
+use moim_core::NamespaceId;
+
+use super::OpId;
+
+/// A message about the elements of a large collection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CatchUpMessage {
+    /// Asks for a page of elements.
+    Request(OpId, PageRequest),
+    /// The page, or `None` if the sender has no state that includes the wanted one.
+    Page(OpId, Option<ElementPage>),
+    /// Asks a replica to get a collection into memory, and to hold it there for a step's write. The reply is a
+    /// [`Message::WriteReply`](super::Message::WriteReply).
+    Load(OpId, LoadRequest),
+    /// Says that no write of this key follows the [`Self::Load`] with this id.
+    Release(OpId, NamespaceId, Bytes),
+}
+
+/// A request to get a large collection into memory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LoadRequest {
+    /// The key's namespace.
+    pub namespace: NamespaceId,
+    /// The key.
+    pub key: Bytes,
+    /// The stub of the state that the write will change.
+    pub wanted: Bytes,
+    /// The time left until the sender's deadline, in milliseconds.
+    pub budget_ms: u32,
+}
+
+/// A request for one page of a large collection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PageRequest {
+    /// The key's namespace.
+    pub namespace: NamespaceId,
+    /// The key.
+    pub key: Bytes,
+    /// The stub of the state to send.
+    pub wanted: Bytes,
+    /// The stub of a state that the asking node has, so that the page need not repeat its elements.
+    pub known: Option<Bytes>,
+    /// The rank of the page's first element.
+    pub from: u64,
+    /// The parts to compare by their sums, from feature level 3 on. `from` then only tells whether the state must be exact.
+    pub spans: Option<Bytes>,
+}
+
+/// One page of a large collection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ElementPage {
+    /// The stub of the state that is sent. The first page may be of a later state than the wanted one.
+    pub stub: Bytes,
+    /// The encoded elements ([`moim_core::object::Collection::page`]).
+    pub elements: Bytes,
+}
