@@ -157,8 +157,8 @@ fn hold(cluster: &Cluster, sessions: &Sessions) -> Result<Held> {
     let began = Instant::now();
     let is_over = AtomicBool::new(false);
     let (writes, reads, disk) = thread::scope(|scope| {
-        let reader = scope.spawn(|| read(cluster, sessions, (began, &is_over)));
-        let watcher = scope.spawn(|| watch(cluster, sessions, (began, &is_over)));
+        let reader = scope.spawn(|| read(cluster, sessions, began, &is_over));
+        let watcher = scope.spawn(|| watch(cluster, sessions, began, &is_over));
         let writes = write(cluster, sessions, began);
         is_over.store(true, Ordering::Relaxed);
         let reads = reader.join().expect("the reader panicked");
@@ -188,7 +188,7 @@ fn hold(cluster: &Cluster, sessions: &Sessions) -> Result<Held> {
 fn judge(held: &Held, sessions: &Sessions) -> Result<()> {
     let tick = usize::try_from(sessions.expired(TICK))?.clamp(1, PIPELINE) * VALUE_BYTES;
     let lasts = sessions.life / PLAIN_PARTS;
-    let plain = plain_disk::syncs(&sessions.noise, held.rate, (tick, TICK), lasts)?;
+    let plain = plain_disk::syncs(&sessions.noise, held.rate, tick, TICK, lasts)?;
     println!("syncs of a plain file beside {:.0} MB/s: {}", held.rate / 1e6, plain.summary());
     ensure!(
         held.disk <= DISK_MAX,
@@ -228,7 +228,8 @@ fn write(cluster: &Cluster, sessions: &Sessions, began: Instant) -> Result<Laten
 fn read(
     cluster: &Cluster,
     sessions: &Sessions,
-    (began, is_over): (Instant, &AtomicBool),
+    began: Instant,
+    is_over: &AtomicBool,
 ) -> Result<Latencies> {
     let mut connection = cluster.redis(1)?;
     let mut latencies = Latencies::default();
@@ -249,7 +250,8 @@ fn read(
 fn watch(
     cluster: &Cluster,
     sessions: &Sessions,
-    (began, is_over): (Instant, &AtomicBool),
+    began: Instant,
+    is_over: &AtomicBool,
 ) -> Result<f64> {
     let (mut most, mut said) = (0.0_f64, Instant::now());
     let live = sessions.gigabytes();

@@ -24,14 +24,15 @@ const LOG_BYTES: usize = 64 << 20;
 pub(crate) fn syncs(
     noise: &[u8],
     rate: f64,
-    (record, rest): (usize, Duration),
+    record: usize,
+    rest: Duration,
     lasts: Duration,
 ) -> Result<Latencies> {
     let scratch = tempfile::tempdir()?;
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         let beside = scope.spawn(|| write(scratch.path(), noise, rate, &is_over));
-        let syncs = sync_often(scratch.path(), noise, (record, rest), lasts);
+        let syncs = sync_often(scratch.path(), noise, record, rest, lasts);
         is_over.store(true, Ordering::Relaxed);
         beside.join().expect("the writer panicked")?;
         syncs
@@ -62,7 +63,8 @@ fn write(directory: &Path, noise: &[u8], rate: f64, is_over: &AtomicBool) -> Res
 pub(crate) fn sync_often(
     directory: &Path,
     noise: &[u8],
-    (record, rest): (usize, Duration),
+    record: usize,
+    rest: Duration,
     lasts: Duration,
 ) -> Result<Latencies> {
     let mut log = OpenOptions::new().write(true).create_new(true).open(directory.join("log"))?;

@@ -54,7 +54,8 @@ fn check(client: &mut Connection, line: &str, expected: &str) -> Result<()> {
 fn fill(
     client: &mut Connection,
     start: &str,
-    (count, batch): (usize, usize),
+    count: usize,
+    batch: usize,
     element: impl Fn(usize) -> String,
 ) -> Result<()> {
     for first in (0..count).step_by(batch) {
@@ -105,7 +106,7 @@ fn use_many_large_lists(is_paged: bool) -> Result<()> {
     for database in DATABASES {
         let mut client = connect(&cluster, database)?;
         for start in each("RPUSH KEY") {
-            fill(&mut client, &start, (400, 10), |_| "j".repeat(50_000))?;
+            fill(&mut client, &start, 400, 10, |_| "j".repeat(50_000))?;
         }
         restart_all(&cluster)?;
         let mut client = connect(&cluster, database)?;
@@ -133,9 +134,9 @@ fn remove_most_elements(members: usize) -> Result<()> {
     let (removed, others) = (members / 5 * 3, members / 5);
     for database in DATABASES {
         let mut client = connect(&cluster, database)?;
-        fill(&mut client, "ZADD board", (members, 2_000), |at| format!("{at} m{at}"))?;
-        fill(&mut client, "RPUSH jobs", (others, 2_000), |at| format!("job{}", at % 2))?;
-        fill(&mut client, "SADD tags", (others, 2_000), |at| format!("t{at}"))?;
+        fill(&mut client, "ZADD board", members, 2_000, |at| format!("{at} m{at}"))?;
+        fill(&mut client, "RPUSH jobs", others, 2_000, |at| format!("job{}", at % 2))?;
+        fill(&mut client, "SADD tags", others, 2_000, |at| format!("t{at}"))?;
         if members > 1 << 17 {
             let refusal = client.call(&words("ZUNIONSTORE copy 1 board"))?;
             ensure!(refusal.error_code() == Some("TOOLARGE"), "{refusal}");
@@ -177,7 +178,7 @@ fn a_trim_does_not_write_the_items_that_it_keeps() -> Result<()> {
     for database in DATABASES {
         let mut client = connect(&cluster, database)?;
         client.expect(&words("MOIM.LEVEL READ ALL WRITE ALL"))?;
-        fill(&mut client, "RPUSH jobs", (3_000, 10), |_| "j".repeat(60_000))?;
+        fill(&mut client, "RPUSH jobs", 3_000, 10, |_| "j".repeat(60_000))?;
         let before = logged()?;
         check(&mut client, "LTRIM jobs 0 1449", "OK")?;
         check(&mut client, "LLEN jobs", "(integer) 1450")?;
@@ -230,7 +231,7 @@ fn a_flush_resumes_after_a_failure() -> Result<()> {
     const KEYS: usize = 3_000;
     let cluster = Cluster::start_with(3, moim_e2e::Server::long_timeouts)?;
     let mut client = cluster.redis_at(1, "ALL")?;
-    fill(&mut client, "MSET", (KEYS, 500), |at| format!("{{{}}}{at} value", at % 30))?;
+    fill(&mut client, "MSET", KEYS, 500, |at| format!("{{{}}}{at} value", at % 30))?;
     ensure!(array_length(client.expect(&["KEYS", "*"])?)? == KEYS);
     cluster.slow_disks("commit=200ms")?;
     thread::scope(|scope| {
@@ -258,7 +259,7 @@ fn listing_a_million_keys_stays_within_the_memory_budget() -> Result<()> {
     const MEMORY_BYTES: u64 = 256 << 20;
     let cluster = start(MEMORY_BYTES)?;
     let mut client = cluster.redis(1)?;
-    fill(&mut client, "MSET", (1_000_000, 250), |at| format!("{{{}}}{at} value", at / 250))?;
+    fill(&mut client, "MSET", 1_000_000, 250, |at| format!("{{{}}}{at} value", at / 250))?;
     ensure!(array_length(client.expect(&["KEYS", "*"])?)? == 1_000_000);
     ensure_within_budget(&cluster, MEMORY_BYTES)
 }

@@ -76,7 +76,8 @@ impl Epochs {
     /// The epoch that a write to a collection may continue, given the object that was `read` and this node's own copy.
     pub(crate) fn continued(
         &mut self,
-        (key, node): (&Bytes, NodeId),
+        key: &Bytes,
+        node: NodeId,
         read: Option<&Header>,
         own_copy: Option<&Header>,
     ) -> Option<Epoch> {
@@ -115,7 +116,7 @@ impl Epochs {
     }
 
     /// Records that this node's own copy of a key is now `collection`.
-    pub(crate) fn confirm(&mut self, (key, node): (&Bytes, NodeId), collection: &Collection) {
+    pub(crate) fn confirm(&mut self, key: &Bytes, node: NodeId, collection: &Collection) {
         if let Some(hash) = hash_of(key)
             && self
                 .unconfirmed

@@ -71,10 +71,11 @@ impl Rows {
     pub(crate) fn replace(
         &mut self,
         key: &Bytes,
-        (old, new): (Option<StoredRows>, Option<&Collection>),
+        old: Option<StoredRows>,
+        new: Option<&Collection>,
         writes: &mut Vec<Write>,
     ) -> Option<u128> {
-        let id = new.map(|new| self.write(key, (old.as_ref(), new), writes));
+        let id = new.map(|new| self.write(key, old.as_ref(), new, writes));
         if let Some(old) = old.filter(|old| Some(old.id) != id) {
             let prefix = keyspace::rows_prefix(key, old.id);
             match old.state.filter(|state| state.size().elements <= DELETED_SINGLY_MAX) {
@@ -91,7 +92,8 @@ impl Rows {
     fn write(
         &mut self,
         key: &Bytes,
-        (old, new): (Option<&StoredRows>, &Collection),
+        old: Option<&StoredRows>,
+        new: &Collection,
         writes: &mut Vec<Write>,
     ) -> u128 {
         let stored = old.and_then(|old| Some((old.id, old.state.as_ref()?)));
@@ -265,7 +267,7 @@ mod tests {
         rows.begin_staging(&key(), staged.clone(), &mut Vec::new());
         assert!(rows.stage(&key(), (u64::MAX, 0), &mut Vec::new()));
         let old = old.map(|old| StoredRows { id: STORED, state: Some(old.clone()) });
-        let id = rows.replace(&key(), (old, Some(new)), &mut writes).unwrap();
+        let id = rows.replace(&key(), old, Some(new), &mut writes).unwrap();
         assert!(rows.staged.is_empty(), "the staged rows were neither used nor deleted");
         (id, writes)
     }

@@ -41,7 +41,7 @@ impl Target {
         Self {
             namespace,
             partition,
-            data_key: keyspace::data_key_in(room, (partition, namespace), key),
+            data_key: keyspace::data_key_in(room, partition, namespace, key),
         }
     }
 

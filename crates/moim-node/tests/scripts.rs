@@ -160,7 +160,7 @@ fn namespaces() -> Namespaces {
 impl World {
     /// Creates a cluster of `machines` machines with `shards` nodes each. `how` is `apart` if no
     /// nodes are connected yet, and `old` if all run an older version.
-    fn new((machines, shards): (u64, u64), how: &str, options: Options) -> Self {
+    fn new(machines: u64, shards: u64, how: &str, options: Options) -> Self {
         let (count, apart) = (machines * shards, how == "apart");
         let mut world = Self {
             machines: BTreeMap::new(),
@@ -584,7 +584,7 @@ fn run(script: &str) -> String {
             // `3x2` means three machines with two nodes each.
             let (machines, shards) = count.split_once('x').unwrap_or((count, "1"));
             let number = |text: &str| text.parse().expect("a number");
-            world = Some(World::new((number(machines), number(shards)), limit, options));
+            world = Some(World::new(number(machines), number(shards), limit, options));
             continue;
         }
         let world = world.as_mut().expect("a script begins with 'nodes'");

@@ -283,7 +283,7 @@ impl Connection {
     fn send(&self, lane: LaneId, Queued { job, to }: Queued) {
         let (connection, Job { request, shape, role }) = (self.clone(), job);
         if let Shape::Read(command) = shape {
-            return self.send_read(lane, (request, command), (role, to));
+            return self.send_read(lane, request, command, role, to);
         }
         let read = matches!(request.action, Action::Get).then(|| request.clone());
         let reply = move |outcome| match (read, outcome) {
@@ -291,7 +291,7 @@ impl Connection {
                 let job = connection.bitmap_read(Job { request, shape, role });
                 connection.send(lane, Queued { job, to });
             }
-            (_, outcome) => connection.conclude(lane, (shape, role, to), outcome),
+            (_, outcome) => connection.conclude(lane, shape, role, to, outcome),
         };
         self.submit_with_token(request, Box::new(reply));
     }
@@ -308,8 +308,10 @@ impl Connection {
     fn send_read(
         &self,
         lane: LaneId,
-        (request, command): (Request, OwnedArguments),
-        (role, to): (Role, Destination),
+        request: Request,
+        command: OwnedArguments,
+        role: Role,
+        to: Destination,
     ) {
         let (connection, read) = (self.clone(), request.clone());
         let reply = move |outcome| match connection.read(&command, read, outcome) {
@@ -344,12 +346,7 @@ impl Connection {
     }
 
     /// Answers the last job that ran in a lane, and starts the next ones.
-    fn conclude(
-        &self,
-        lane: LaneId,
-        (shape, role, to): (Shape, Role, Destination),
-        outcome: Outcome,
-    ) {
+    fn conclude(&self, lane: LaneId, shape: Shape, role: Role, to: Destination, outcome: Outcome) {
         match shape {
             // The job keeps its lane until it has been sent again with what it needs.
             Shape::Script(plan) if outcome.needs_more() => {
@@ -540,7 +537,7 @@ impl Connection {
         let mut answered = batch.into_iter().zip(outcomes).peekable();
         while let Some((Queued { job, to }, outcome)) = answered.next() {
             if answered.peek().is_none() {
-                return self.conclude(lane, (job.shape, job.role, to), outcome);
+                return self.conclude(lane, job.shape, job.role, to, outcome);
             }
             self.deliver(job.role, to, self.answer(&job.shape, outcome, lane.0));
         }

@@ -38,7 +38,7 @@ fn put_number(out: &mut Vec<u8>, kind: u8, number: u64, bytes: usize) {
 
 /// Appends a length. A short one is part of the type byte. `kinds` are the type bytes for lengths of
 /// one, two and four bytes.
-fn put_length(out: &mut Vec<u8>, length: usize, (short, short_max): (u8, u8), kinds: [u8; 3]) {
+fn put_length(out: &mut Vec<u8>, length: usize, short: u8, short_max: u8, kinds: [u8; 3]) {
     let length = length as u64;
     match (u8::try_from(length), kinds) {
         (Ok(length), _) if length <= short_max => out.push(short | length),
@@ -83,7 +83,7 @@ fn put(call: &Call<'_>, value: &Value, depth: u32, out: &mut Vec<u8>) -> Given<(
         Value::Number(number) if *number == 0.0 => put_integer(out, 0),
         Value::Number(number) => put_float(out, *number),
         Value::String(text) => {
-            put_length(out, text.as_bytes().len(), (0xa0, 31), [0xd9, 0xda, 0xdb]);
+            put_length(out, text.as_bytes().len(), 0xa0, 31, [0xd9, 0xda, 0xdb]);
             call.append(out, &text.as_bytes())?;
         }
         Value::Table(table) if depth < WRITTEN_DEPTH_MAX => put_table(call, table, depth + 1, out)?,
@@ -104,13 +104,13 @@ fn put_table(call: &Call<'_>, table: &Table, depth: u32, out: &mut Vec<u8>) -> G
     }
     let length = usize::try_from(count).unwrap_or(0);
     if is_array && last == count {
-        put_length(out, length, (0x90, 15), [0, 0xdc, 0xdd]);
+        put_length(out, length, 0x90, 15, [0, 0xdc, 0xdd]);
         for at in 1..=count {
             put(call, &table.raw_get(at)?, depth, out)?;
         }
         return Ok(());
     }
-    put_length(out, length, (0x80, 15), [0, 0xde, 0xdf]);
+    put_length(out, length, 0x80, 15, [0, 0xde, 0xdf]);
     for pair in table.pairs::<Value, Value>() {
         let (name, value) = pair?;
         put(call, &name, depth, out)?;

@@ -248,7 +248,7 @@ impl TurnTask {
                 Effect::Commit(id, batch) => self.disk.commit(id, batch),
                 Effect::Load(id, family, key) => self.disk.load(id, family, key),
                 Effect::List { id, family, from, to, limit } => {
-                    self.disk.list(id, family, (from, to), limit);
+                    self.disk.list(id, family, from, to, limit);
                 }
                 Effect::Send(peer, message) => self.links.send(peer, message),
                 Effect::Disconnect(peer, why) => self.links.disconnect(peer, &why),

@@ -128,5 +128,5 @@ fn key(cart: usize, plan: &Plan) -> Key {
 
 fn crew(plan: &Plan, random: &Random, writers: usize) -> Vec<Client> {
     let shoppers = (0..CARTS).flat_map(|cart| (0..writers).map(move |_| cart));
-    shoppers.enumerate().map(|(index, cart)| Client::shopper(plan, random, (index, cart))).collect()
+    shoppers.enumerate().map(|(index, cart)| Client::shopper(plan, random, index, cart)).collect()
 }

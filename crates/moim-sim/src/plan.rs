@@ -309,7 +309,7 @@ pub struct Plan {
 }
 
 /// Members come and go as well, and namespaces may have other copies.
-fn add_changes(nemesis: &mut Nemesis, (profile, shape): (Profile, &Shape), random: &Random) {
+fn add_changes(nemesis: &mut Nemesis, profile: Profile, shape: &Shape, random: &Random) {
     nemesis.add_changes(&CHANGES);
     // Where nothing else fails, requests at a level of their own must not either; and local levels count what is in each data centre.
     let is_fixed = matches!(profile, Profile::Calm | Profile::Centres);
@@ -324,7 +324,8 @@ fn add_changes(nemesis: &mut Nemesis, (profile, shape): (Profile, &Shape), rando
 
 /// What clients do: the workload that the profile needs, or else the one that is wanted, or else any.
 fn draw_workload(
-    (profile, wanted): (Profile, Option<Workload>),
+    profile: Profile,
+    wanted: Option<Workload>,
     rivals: &mut Random,
     random: &Random,
 ) -> Workload {
@@ -343,11 +344,7 @@ fn draw_workload(
 }
 
 /// What the profile asks for, with the levels of rivals, and sometimes fewer copies than nodes that may be away.
-fn draw_shape(
-    (profile, workload): (Profile, Workload),
-    rivals: &mut Random,
-    random: &Random,
-) -> Shape {
+fn draw_shape(profile: Profile, workload: Workload, rivals: &mut Random, random: &Random) -> Shape {
     let shape = profile.shape();
     match (profile, workload) {
         (Profile::TwoAway, _) if random.fork("two of three").chance(500) => {
@@ -371,7 +368,7 @@ fn draw_centres(shape: &Shape, random: &Random) -> [u8; CENTRES] {
 }
 
 /// Where clients rest for a while, if they do.
-fn draw_lull((workload, operations): (Workload, usize), rivals: &mut Random) -> Option<Lull> {
+fn draw_lull(workload: Workload, operations: usize, rivals: &mut Random) -> Option<Lull> {
     let rests =
         matches!(workload, Workload::Rivals | Workload::Collections) && rivals.chance(LULLS);
     rests.then(|| Lull { made: operations / 2, lasts_us: rivals.between(LULL_US.0, LULL_US.1) })
@@ -519,12 +516,12 @@ impl Plan {
         let drawn = Profile::draw(random).or_damage(settings.seed);
         let profile = settings.profile.unwrap_or(drawn);
         let rivals = &mut random.fork("rivals");
-        let workload = draw_workload((profile, settings.workload), rivals, random);
-        let shape = draw_shape((profile, workload), rivals, random);
+        let workload = draw_workload(profile, settings.workload, rivals, random);
+        let shape = draw_shape(profile, workload, rivals, random);
         let requests_per_text = usize::from(*rivals.pick(&[12_u8, 25, 60]));
         let texts_max = *rivals.pick(&[4, 12, usize::MAX]);
         let texts = settings.operations.div_ceil(requests_per_text).clamp(1, texts_max);
-        let lull = draw_lull((workload, settings.operations), rivals);
+        let lull = draw_lull(workload, settings.operations, rivals);
         let mut nemesis = Nemesis::draw(profile, &shape, &mut random.fork("nemesis"));
         if profile == Profile::OneCopy && random.fork("lost copies").chance(LOST_COPIES) {
             nemesis.faults.push((2, Fault::LostDisk));
@@ -536,7 +533,7 @@ impl Plan {
         let has_changes = settings.ring_changes.unwrap_or_else(|| drawn || needs_changes(profile));
         let spares = if has_changes { usize::from(*changes.pick(&[1_u8, 2, 3])) } else { 0 };
         if has_changes {
-            add_changes(&mut nemesis, (profile, &shape), random);
+            add_changes(&mut nemesis, profile, &shape, random);
         }
         let (think_least_ms, think_most_ms) = nemesis.pace.think_ms;
         let spaces = profile.draw_spaces(&mut random.fork("spaces"));

@@ -74,7 +74,7 @@ impl Arguments {
                 allows_incomplete: self.allow_incomplete,
                 allows_stale: self.allow_stale,
             };
-            let report = export(&cluster, job, &request, (to.clone(), consent))?;
+            let report = export(&cluster, job, &request, to.clone(), consent)?;
             job.progress.finish();
             self.show(&report, to.as_ref())
         })

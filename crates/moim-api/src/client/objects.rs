@@ -253,12 +253,12 @@ impl Client {
         expected: Option<u64>,
     ) -> Result<Restore, RequestError> {
         let body = serde_json::to_vec(mark).map_err(malformed)?;
-        document(&self.send_for_restore((Method::PUT, restore_path(namespace)), body, expected)?)
+        document(&self.send_for_restore(Method::PUT, restore_path(namespace), body, expected)?)
     }
 
     /// Removes the mark of a restore, if there is one. It fails with status 409 if the mark has another position.
     pub fn end_restore(&self, namespace: &str, expected: Option<u64>) -> Result<(), RequestError> {
-        self.send_for_restore((Method::DELETE, restore_path(namespace)), Vec::new(), expected)
+        self.send_for_restore(Method::DELETE, restore_path(namespace), Vec::new(), expected)
             .map(drop)
     }
 
@@ -337,12 +337,13 @@ impl Client {
 
     /// Sends a request, and returns the response if it reports success.
     pub fn send(&self, method: Method, path: String, body: Vec<u8>) -> Result<Reply, RequestError> {
-        self.send_for_restore((method, path), body, None)
+        self.send_for_restore(method, path, body, None)
     }
 
     fn send_for_restore(
         &self,
-        (method, path): (Method, String),
+        method: Method,
+        path: String,
         body: Vec<u8>,
         restore_position: Option<u64>,
     ) -> Result<Reply, RequestError> {

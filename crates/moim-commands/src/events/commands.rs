@@ -100,17 +100,17 @@ impl Keys {
                 self.announce(Class::Generic, "rename_to", arguments.get(2));
             }
             Events::MovesItem { pop, push } if let [.., (target, existed)] = &writes[..] => {
-                self.announce_change((target, *existed), Class::List, push);
-                self.announce_change((&writes[0].0, true), Class::List, pop);
+                self.announce_change(target, *existed, Class::List, push);
+                self.announce_change(&writes[0].0, true, Class::List, pop);
             }
             Events::MovesMember => {
                 for ((key, existed), event) in writes.iter().zip(["srem", "sadd"]) {
-                    self.announce_change((key, *existed), Class::Set, event);
+                    self.announce_change(key, *existed, Class::Set, event);
                 }
             }
             _ => {
                 for (key, existed) in &writes {
-                    self.announce_write((key, *existed), pattern, class_of(command.group));
+                    self.announce_write(key, *existed, pattern, class_of(command.group));
                     if matches!(pattern, Events::Own) && *existed && !self.has_value(key) {
                         emptied.push((Class::Generic, "del", key.clone()));
                     }
@@ -122,15 +122,15 @@ impl Keys {
         }
     }
 
-    fn announce_write(&mut self, (key, existed): (&Bytes, bool), pattern: Events, class: Class) {
+    fn announce_write(&mut self, key: &Bytes, existed: bool, pattern: Events, class: Class) {
         let exists = self.has_value(key);
         match pattern {
-            Events::Changes(event) => self.announce_change((key, existed), class, event),
+            Events::Changes(event) => self.announce_change(key, existed, class, event),
             Events::Stores(class, event) if exists => {
-                self.announce_change((key, existed), class, event);
+                self.announce_change(key, existed, class, event);
             }
             Events::Recreates(event) if exists => {
-                self.announce_change((key, false), Class::Generic, event);
+                self.announce_change(key, false, Class::Generic, event);
             }
             Events::Stores(..) | Events::Recreates(_) | Events::Deletes if existed => {
                 self.announce(Class::Generic, "del", key);
@@ -153,12 +153,7 @@ impl Keys {
         }
     }
 
-    fn announce_change(
-        &mut self,
-        (key, existed): (&Bytes, bool),
-        class: Class,
-        event: &'static str,
-    ) {
+    fn announce_change(&mut self, key: &Bytes, existed: bool, class: Class, event: &'static str) {
         if !existed {
             self.announce(Class::New, "new", key);
         }

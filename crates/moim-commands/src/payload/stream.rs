@@ -226,7 +226,7 @@ impl Reader {
             self.count_record(group.len())?;
             require(stream.consumer(&group, &name).is_none())?;
             stream.put_consumer(&group, &name, Consumer { seen_ms, active_ms });
-            self.owned(input, stream, (&group, &name), &mut unowned)?;
+            self.owned(input, stream, &group, &name, &mut unowned)?;
         }
         if kind >= kind::STREAM_WITH_RELEASED {
             // An entry that `XNACK` has released has no owner, and `XPENDING` shows an empty name for it.
@@ -234,7 +234,7 @@ impl Reader {
             if !unowned.is_empty() && stream.consumer(&group, &nobody).is_none() {
                 stream.put_consumer(&group, &nobody, Consumer { seen_ms: 0, active_ms: None });
             }
-            self.owned(input, stream, (&group, &nobody), &mut unowned)?;
+            self.owned(input, stream, &group, &nobody, &mut unowned)?;
         }
         require(unowned.is_empty())
     }
@@ -244,7 +244,8 @@ impl Reader {
         &mut self,
         input: &mut &[u8],
         stream: &mut Stream,
-        (group, name): (&Bytes, &Bytes),
+        group: &Bytes,
+        name: &Bytes,
         unowned: &mut BTreeMap<StreamId, (u64, u64)>,
     ) -> Result<(), DumpError> {
         for _ in 0..length(input)? {

@@ -84,7 +84,7 @@ pub(super) fn createconsumer(keys: &mut Keys, arguments: Arguments<'_>) -> Answe
     let mut stream = stream_with_group(keys, arguments)?;
     let is_new = stream.consumer(group, name).is_none();
     if is_new {
-        note_contact(keys, (arguments.get(2), &mut stream), (group, name), Contact::Seen)?;
+        note_contact(keys, arguments.get(2), &mut stream, (group, name), Contact::Seen)?;
         keys.save(arguments.get(2), stream)?;
     }
     Ok(Reply::count(is_new))
@@ -127,7 +127,8 @@ pub(super) enum Contact {
 /// Creates the consumer if necessary, and updates its times.
 pub(super) fn note_contact(
     keys: &mut Keys,
-    (key, stream): (&[u8], &mut Stream),
+    key: &[u8],
+    stream: &mut Stream,
     (group, name): (&[u8], &[u8]),
     contact: Contact,
 ) -> Result<(), Reply> {

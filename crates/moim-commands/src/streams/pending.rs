@@ -138,7 +138,8 @@ impl<'a> Claim<'a> {
         &mut self,
         keys: &mut Keys,
         stream: &mut Stream,
-        (id, pending): (StreamId, Option<Pending>),
+        id: StreamId,
+        pending: Option<Pending>,
     ) -> Result<(), Reply> {
         let Some(entry) = stream.entry(id) else {
             charge_records(keys, 1, self.group.len())?;
@@ -164,7 +165,7 @@ impl<'a> Claim<'a> {
 
     fn save(&self, keys: &mut Keys, mut stream: Stream) -> Result<(), Reply> {
         let contact = if self.claimed.is_empty() { Contact::Idle } else { Contact::Active };
-        note_contact(keys, (self.key, &mut stream), (self.group, &self.consumer), contact)?;
+        note_contact(keys, self.key, &mut stream, (self.group, &self.consumer), contact)?;
         keys.save_deliveries(self.key, stream)
     }
 }
@@ -207,7 +208,7 @@ pub(super) fn xclaim(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     for id in ids {
         let pending = stream.pending(claim.group, id..=id).next();
         if pending.is_some() || is_forced {
-            claim.take(keys, &mut stream, (id, pending))?;
+            claim.take(keys, &mut stream, id, pending)?;
         }
     }
     claim.save(keys, stream)?;
@@ -234,7 +235,7 @@ pub(super) fn xautoclaim(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let before = stream.clone();
     let mut candidates = before.pending(claim.group, start..=StreamId::MAX);
     for pending in candidates.by_ref().take(count.saturating_mul(LOOKS_PER_CLAIM)) {
-        claim.take(keys, &mut stream, (pending.id, Some(pending)))?;
+        claim.take(keys, &mut stream, pending.id, Some(pending))?;
         if claim.claimed.len() + claim.deleted.len() == count {
             break;
         }

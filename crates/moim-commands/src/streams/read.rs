@@ -159,7 +159,7 @@ impl<'a> Read<'a> {
             }
             None => self.deliver(keys, &mut stream, member, self.count_max)?,
         };
-        note_contact(keys, (key, &mut stream), member, contact)?;
+        note_contact(keys, key, &mut stream, member, contact)?;
         keys.save_deliveries(key, stream)?;
         Ok((after.is_some() || !entries.is_empty()).then_some(Reply::Array(entries)))
     }

@@ -163,7 +163,7 @@ impl Trees {
         old: Option<&Object<V>>,
         new: Option<&Object<V>>,
     ) {
-        let entry = |counted: CountedVersion| entry(place, (key, key_hash), counted);
+        let entry = |counted: CountedVersion| entry(place, key, key_hash, counted);
         if let (Some(from), Some(to)) = (old.and_then(sole_counted), new.and_then(sole_counted))
             && from != to
         {
@@ -430,7 +430,7 @@ fn all_counted<V>(object: Option<&Object<V>>) -> impl Iterator<Item = CountedVer
     object.and_then(sole_counted).into_iter().chain(several.iter().filter_map(counted))
 }
 
-fn entry(place: Place, (key, key_hash): (&[u8], u32), counted: CountedVersion) -> (CellId, Cell) {
+fn entry(place: Place, key: &[u8], key_hash: u32, counted: CountedVersion) -> (CellId, Cell) {
     let CountedVersion { stamp, slice } = counted;
     let id = CellId { slice, place, leaf: slice.leaf(key_hash) };
     (

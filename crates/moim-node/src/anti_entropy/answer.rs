@@ -80,7 +80,7 @@ impl AntiEntropy {
         let mut differ = Vec::new();
         for (at, span) in (0_u16..).zip(spans.iter().take(SPANS_MAX)) {
             let (first, last) = (span.first, span.last);
-            if Self::span_sum(from, terms, (first, last), turn) != span.sum {
+            if Self::span_sum(from, terms, first, last, turn) != span.sum {
                 differ.push(at);
                 continue;
             }
@@ -187,7 +187,8 @@ impl AntiEntropy {
     pub(super) fn span_sum(
         peer: NodeId,
         terms: &Terms,
-        (first, last): (Partition, Partition),
+        first: Partition,
+        last: Partition,
         turn: &Turn,
     ) -> u64 {
         if first > last {

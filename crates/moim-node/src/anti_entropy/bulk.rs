@@ -115,7 +115,7 @@ impl AntiEntropy {
         };
         let terms =
             Terms { horizon_ms: horizon_ms.max(exchange.terms.horizon_ms), ..exchange.terms };
-        self.put_question_on((peer, terms), ExchangeQuestion::Bulk(page), None, turn);
+        self.put_question_on(peer, terms, ExchangeQuestion::Bulk(page), None, turn);
     }
 
     /// Handles a received page by joining its objects into the local replica.
@@ -173,8 +173,13 @@ impl AntiEntropy {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let Some(first) = keyspace::partition(exchange.span.0) else { return };
         let next = exchange.bulk.as_mut().and_then(|bulk| bulk.next.take());
-        let from = (peer, exchange.peer_filled);
-        exchange.note_page(turn.copies.bulk.advance(from, first, next, turn.now.wall_ms));
+        exchange.note_page(turn.copies.bulk.advance(
+            peer,
+            exchange.peer_filled,
+            first,
+            next,
+            turn.now.wall_ms,
+        ));
         turn.bookmarks.is_changed = true;
         self.go_on(peer, turn);
     }

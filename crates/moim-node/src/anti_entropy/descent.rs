@@ -98,7 +98,8 @@ impl PartitionWork {
 
 impl Exchange {
     pub(super) fn new(
-        (id, reason): (u64, ExchangeReason),
+        id: u64,
+        reason: ExchangeReason,
         terms: Terms,
         span: (u16, u16),
         mono_ms: u64,
@@ -268,13 +269,14 @@ impl AntiEntropy {
     ) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let terms = exchange.terms;
-        self.put_question_on((peer, terms), ask, transfer, turn);
+        self.put_question_on(peer, terms, ask, transfer, turn);
     }
 
     /// Sends a question with terms that differ from those of the exchange as a whole.
     pub(super) fn put_question_on(
         &mut self,
-        (peer, terms): (NodeId, Terms),
+        peer: NodeId,
+        terms: Terms,
         ask: ExchangeQuestion,
         transfer: Option<ObjectTransfer>,
         turn: &mut Turn,
@@ -313,7 +315,7 @@ impl AntiEntropy {
         let terms = exchange.terms;
         let span = |&(first, last): &(u16, u16)| {
             let (first, last) = (keyspace::partition(first)?, keyspace::partition(last)?);
-            Some(Span { first, last, sum: Self::span_sum(peer, &terms, (first, last), turn) })
+            Some(Span { first, last, sum: Self::span_sum(peer, &terms, first, last, turn) })
         };
         let spans = asked.iter().filter_map(span).collect();
         self.question(peer, ExchangeQuestion::Spans(spans), turn);
@@ -323,7 +325,7 @@ impl AntiEntropy {
     fn ask_whether_filled(&mut self, peer: NodeId, turn: &mut Turn) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let Some(first) = keyspace::partition(exchange.span.0) else { return };
-        let sum = Self::span_sum(peer, &exchange.terms, (first, first), turn);
+        let sum = Self::span_sum(peer, &exchange.terms, first, first, turn);
         self.question(peer, ExchangeQuestion::Spans(vec![Span { first, last: first, sum }]), turn);
     }
 
@@ -382,7 +384,7 @@ impl AntiEntropy {
         exchange.work = Some(PartitionWork::new(partition));
         let slices = Self::slice_sums(peer, &terms, partition, turn);
         if slices.len() <= SLICES_MAX || terms.namespace.is_some() {
-            return self.ask_these_slices((peer, terms), partition, slices, turn);
+            return self.ask_these_slices(peer, terms, partition, slices, turn);
         }
         // Compare each namespace separately, to keep the messages small.
         let all = turn.placement.namespaces().every().collect();
@@ -404,24 +406,20 @@ impl AntiEntropy {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let terms = Terms { namespace: Some(namespace), ..exchange.terms };
         let slices = Self::slice_sums(peer, &terms, partition, turn);
-        self.ask_these_slices((peer, terms), partition, slices, turn);
+        self.ask_these_slices(peer, terms, partition, slices, turn);
     }
 
     fn ask_these_slices(
         &mut self,
-        (peer, terms): (NodeId, Terms),
+        peer: NodeId,
+        terms: Terms,
         partition: Partition,
         slices: Vec<SliceSum>,
         turn: &mut Turn,
     ) {
         // The question lists all slices, because the peer treats the others as missing here. Slices widen with the
         // lifetime of their values, so a tree has at most a few thousand.
-        self.put_question_on(
-            (peer, terms),
-            ExchangeQuestion::Slices(partition, slices),
-            None,
-            turn,
-        );
+        self.put_question_on(peer, terms, ExchangeQuestion::Slices(partition, slices), None, turn);
     }
 
     pub(super) fn is_partial(&mut self, peer: NodeId) {
@@ -552,7 +550,7 @@ impl AntiEntropy {
             return self.end_exchange(peer, Some("its answer does not match the question"), turn);
         }
         match (result, question.transfer) {
-            (Err(why), Some(transfer)) if self.goes_on_without((peer, &transfer), &why, turn) => {
+            (Err(why), Some(transfer)) if self.goes_on_without(peer, &transfer, &why, turn) => {
                 self.skip(peer, transfer, &why, turn);
             }
             (Err(why), _) if is_passing(&why) => {
@@ -580,7 +578,7 @@ impl AntiEntropy {
             (Ok(Answer::Slices(slices)), None) => self.on_slices(peer, &slices, turn),
             (Ok(Answer::Leaves(groups)), None) => self.on_leaves(peer, &groups, turn),
             (Ok(Answer::Entries { present, objects, complete_below }), None) => {
-                self.on_entries(peer, (&present, objects), complete_below, turn);
+                self.on_entries(peer, &present, objects, complete_below, turn);
             }
             (Ok(Answer::EvictionTimes(times)), None) => self.on_eviction_times(peer, &times, turn),
             (Ok(Answer::Done), None) => self.on_done(peer, turn),

@@ -205,7 +205,8 @@ impl AntiEntropy {
     pub(super) fn on_entries(
         &mut self,
         peer: NodeId,
-        (present, objects): (&[u8], Vec<(Bytes, Bytes)>),
+        present: &[u8],
+        objects: Vec<(Bytes, Bytes)>,
         complete_below: Option<u32>,
         turn: &mut Turn,
     ) {

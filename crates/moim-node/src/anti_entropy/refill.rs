@@ -60,7 +60,7 @@ impl AntiEntropy {
         let Copies { refill, moving, .. } = &mut turn.copies;
         for refill in [refill, moving].into_iter().flatten() {
             let is_shared = |at: Partition| turn.placement.shares(peer, at.get());
-            refill.exchange_ended((peer, exchange.view.new_bytes), first..=last, until, is_shared);
+            refill.exchange_ended(peer, exchange.view.new_bytes, first..=last, until, is_shared);
         }
     }
 }

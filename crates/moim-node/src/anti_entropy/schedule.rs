@@ -144,7 +144,7 @@ impl AntiEntropy {
         while self.exchanges.filled_now().len() < FILLS_MAX
             && let Some((peer, span)) = self.next_to_fill(turn)
         {
-            self.begin_exchange(peer, ExchangeReason::Fill, (span, None), turn);
+            self.begin_exchange(peer, ExchangeReason::Fill, span, None, turn);
         }
     }
 
@@ -165,7 +165,7 @@ impl AntiEntropy {
                 None => (ExchangeReason::Schedule, Repair::default()),
             };
             let span = partition.map_or(whole, |partition| (partition.get(), partition.get()));
-            self.begin_exchange(peer, reason, (span, namespace), turn);
+            self.begin_exchange(peer, reason, span, namespace, turn);
         }
     }
 
@@ -252,7 +252,8 @@ impl AntiEntropy {
         &mut self,
         peer: NodeId,
         reason: ExchangeReason,
-        ((first, last), namespace): ((u16, u16), Option<NamespaceId>),
+        (first, last): (u16, u16),
+        namespace: Option<NamespaceId>,
         turn: &mut Turn,
     ) {
         let terms = Terms {
@@ -273,7 +274,7 @@ impl AntiEntropy {
         assert!(!is_given, "the same partitions are being fetched from two peers");
         let id = self.exchanges.draw();
         let partitions = (first..=last).filter(|&at| turn.placement.shares(peer, at)).count();
-        let mut exchange = Exchange::new((id, reason), terms, (first, last), turn.now.mono_ms);
+        let mut exchange = Exchange::new(id, reason, terms, (first, last), turn.now.mono_ms);
         exchange.needs_eviction_times = exchange.fills() && turn.counts_sizes();
         exchange.repair_last = self.exchanges.partners.get(&peer).and_then(|it| it.failed_at);
         let replaced = self.exchanges.running.insert(peer, exchange);

@@ -40,7 +40,8 @@ impl AntiEntropy {
     /// the same run as those of a rescue, for which there may be room.
     pub(super) fn goes_on_without(
         &mut self,
-        (peer, transfer): (NodeId, &ObjectTransfer),
+        peer: NodeId,
+        transfer: &ObjectTransfer,
         why: &ReplicaError,
         turn: &Turn,
     ) -> bool {

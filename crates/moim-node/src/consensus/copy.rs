@@ -382,7 +382,7 @@ impl Group {
         let read = Read::Page(self.place, PageRead { asker: (from, op), generation, before, then });
         let limit = cx.turn.options.catch_up_page_bytes.div_ceil(KEY_BYTES);
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        cx.shared.list(read, (Family::Data, start.clone(), end.clone()), limit, cx.turn);
+        cx.shared.list(read, Family::Data, start.clone(), end.clone(), limit, cx.turn);
     }
 
     pub(super) fn send_page(

@@ -98,7 +98,7 @@ impl Consensus {
         let Loading::Reading(stored) = &self.ownership.loading else { return };
         let (first, to) = keyspace::groups_range();
         let from = stored.last().map_or(first, |(key, _)| keyspace::after(key));
-        self.shared.list(Read::Groups, (Family::Meta, from, to), PAGE_KEYS, turn);
+        self.shared.list(Read::Groups, Family::Meta, from, to, PAGE_KEYS, turn);
     }
 
     pub(super) fn on_groups_listed(&mut self, page: Option<ListedPage>, turn: &mut Turn) {

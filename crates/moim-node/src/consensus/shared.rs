@@ -119,7 +119,9 @@ impl Shared {
     pub(super) fn list(
         &mut self,
         read: Read,
-        (family, from, to): (Family, Bytes, Bytes),
+        family: Family,
+        from: Bytes,
+        to: Bytes,
         limit: usize,
         turn: &mut Turn,
     ) {

@@ -75,7 +75,8 @@ impl Consensus {
     pub(crate) fn roots(
         &self,
         namespace: NamespaceId,
-        (first, last): (Partition, Partition),
+        first: Partition,
+        last: Partition,
         turn: &Turn,
     ) -> Vec<(Partition, Cell)> {
         let range = turn.partitions_in_force().all().filter(|at| (first..=last).contains(at));

@@ -29,12 +29,12 @@ const WATCHERS_MAX: usize = 10_000;
 const RETURN_MS: u64 = 500;
 
 /// Answers a watch from a log whose last entry has this time.
-pub(super) fn read(log: &Log, time: Hlc, (key, watch): (&[u8], Watch), turn: &Turn) -> Answer {
+pub(super) fn read(log: &Log, time: Hlc, key: &[u8], watch: Watch, turn: &Turn) -> Answer {
     let after = watch.after.unwrap_or(time);
     if after < log.start() && turn.keeps(Rule::ReportedGaps) {
         return Answer::Gap;
     }
-    done(changes(log.later_than(after), (after, time), (key, watch.is_prefix)))
+    done(changes(log.later_than(after), (after, time), key, watch.is_prefix))
 }
 
 fn done(changes: Changes) -> Answer {
@@ -45,7 +45,8 @@ fn done(changes: Changes) -> Answer {
 fn changes<'log>(
     entries: impl Iterator<Item = &'log Arc<Entry>>,
     (after, time): (Hlc, Hlc),
-    (key, is_prefix): (&[u8], bool),
+    key: &[u8],
+    is_prefix: bool,
 ) -> Changes {
     let (mut changes, mut bytes, mut position) = (Vec::new(), 0, after);
     let later = entries.flat_map(|entry| &entry.changes).filter(|change| change.stamp > after);
@@ -111,7 +112,7 @@ impl Group {
         for (until_ms, mut waiter) in std::mem::take(&mut self.watchers) {
             let Some((key, watch)) = waiter.watch() else { continue };
             let span = (watch.after.unwrap_or(Hlc::ZERO), entry.state.time);
-            let changes = changes(std::iter::once(entry), span, (key, watch.is_prefix));
+            let changes = changes(std::iter::once(entry), span, key, watch.is_prefix);
             if changes.changes.is_empty() && changes.position >= entry.state.time {
                 waiter.submission.stamp = entry.state.time;
                 self.watchers.push((until_ms, waiter));

@@ -68,7 +68,7 @@ impl Coordinator {
             asked.filter(|_| !policy.is_consistent()).unwrap_or(usual)
         };
         let (r, w) = (level(request.r, policy.r), level(request.w, policy.w));
-        check_levels(&request.action, (r, w), sets)?;
+        check_levels(&request.action, r, w, sets)?;
         let centres = turn.placement.centres(&owners, policy);
         Ok(AdmittedRequest {
             record: turn.placement.version(),
@@ -255,7 +255,7 @@ fn check_pair(limit_bytes: u64, key: &[u8], value_bytes: u64) -> Result<(), Fail
 }
 
 /// Rejects a level that needs more replicas than exist, before anything is written.
-fn check_levels(action: &Action, (r, w): (Level, Level), sets: OwnerSets) -> Result<(), Failure> {
+fn check_levels(action: &Action, r: Level, w: Level, sets: OwnerSets) -> Result<(), Failure> {
     let copies = sets.in_force;
     let asked = match action {
         Action::Get | Action::Peek | Action::Fetch => [Some((Intent::Read, r)), None],

@@ -259,7 +259,9 @@ impl Coordinator {
         self.on_read_reply(
             from,
             reply.op,
-            (ReadResult::Digest(reply.digest), false, reply.complete),
+            ReadResult::Digest(reply.digest),
+            false,
+            reply.complete,
             turn,
         );
     }

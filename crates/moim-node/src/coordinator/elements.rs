@@ -183,14 +183,15 @@ impl Coordinator {
     /// Continues a read with the elements of the stub that `holder` has returned, or with a later state of that holder.
     pub(crate) fn on_fetched(
         &mut self,
-        (id, holder): (OpId, NodeId),
+        id: OpId,
+        holder: NodeId,
         result: Result<Collection, ReplicaError>,
         turn: &mut Turn,
     ) {
         let read = match self.operations.get_mut(id) {
             Some(Operation::Read(read)) => read,
             Some(Operation::Objects(_)) => {
-                return self.on_objects_fetched((id, holder), result, turn);
+                return self.on_objects_fetched(id, holder, result, turn);
             }
             Some(Operation::Submission(_)) => return self.on_submission_fetched(id, result, turn),
             _ => return self.wide.note_transfer(id, super::wide::Event::Fetched(result)),

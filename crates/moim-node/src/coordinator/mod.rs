@@ -376,7 +376,7 @@ impl Coordinator {
             Action::Peek | Action::Fetch => self.begin_read(job, turn),
             Action::Idle => self.begin_idle(job, turn),
             Action::Put { value, expiry, context } => {
-                self.begin_put(job, (value, expiry), context, turn);
+                self.begin_put(job, value, expiry, context, turn);
             }
             Action::Delete { context } => self.begin_delete(job, context, turn),
             Action::Update(update) => self.queue_update(job, Task::Update(update), turn),

@@ -201,7 +201,9 @@ impl Coordinator {
         &mut self,
         from: NodeId,
         id: OpId,
-        (result, from_disk, complete): (ReadResult, bool, Hlc),
+        result: ReadResult,
+        from_disk: bool,
+        complete: Hlc,
         turn: &mut Turn,
     ) {
         match self.operations.get_mut(id) {
@@ -489,12 +491,12 @@ impl Coordinator {
             && (turn.keeps(EvictionRule::WriteBack) || !is_eviction(&stored.header))
         {
             let votes = Votes::among(&stale, quotas);
-            return self.begin_write_back(read.job, stored, (stale, votes), turn);
+            return self.begin_write_back(read.job, stored, stale, votes, turn);
         }
         let repair = Job { origin: Origin::Nobody, admitted: read.job.admitted.clone() };
         self.finish_read(read.job.origin, Some(&stored), from_disk, turn);
         let votes = Votes::new(&stale, 1, 1);
-        self.begin_write_back(repair, stored, (stale, votes), turn);
+        self.begin_write_back(repair, stored, stale, votes, turn);
     }
 
     /// Counts the result of a read as a hit or a miss.

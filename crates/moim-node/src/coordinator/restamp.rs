@@ -33,7 +33,8 @@ impl Coordinator {
         &mut self,
         id: OpId,
         node: NodeId,
-        (by, held_ms): (Hlc, u32),
+        by: Hlc,
+        held_ms: u32,
         turn: &mut Turn,
     ) {
         if !turn.is_plausible(by) {

@@ -145,7 +145,8 @@ impl Coordinator {
     pub(crate) fn begin_put(
         &mut self,
         job: Job,
-        (value, expiry): (Draft, Expiry),
+        value: Draft,
+        expiry: Expiry,
         context: Option<Context>,
         turn: &mut Turn,
     ) {
@@ -280,7 +281,8 @@ impl Coordinator {
         &mut self,
         mut job: Job,
         stored: StoredObject,
-        (stale, votes): (Owners, Votes),
+        stale: Owners,
+        votes: Votes,
         turn: &mut Turn,
     ) {
         let reread = super::elements::reread_of(&job, &stored);
@@ -424,7 +426,7 @@ impl Coordinator {
                 }
             }
             (Some(Operation::Write(_)), WriteResult::Superseded { by, held_ms }) => {
-                self.write_superseded(id, from, (by, held_ms), turn);
+                self.write_superseded(id, from, by, held_ms, turn);
             }
             (Some(Operation::Write(_)), WriteResult::Refused(why)) => {
                 self.write_refused(id, from, why, turn);

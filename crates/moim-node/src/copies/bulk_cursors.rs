@@ -156,7 +156,8 @@ impl BulkCursors {
     /// whether the page was new work.
     pub(crate) fn advance(
         &mut self,
-        (peer, is_peer_filled): (NodeId, bool),
+        peer: NodeId,
+        is_peer_filled: bool,
         of: Partition,
         next: Option<Bytes>,
         wall_ms: u64,
@@ -258,7 +259,7 @@ mod tests {
     fn started() -> BulkCursors {
         let mut cursors = BulkCursors::default();
         cursors.prepare(&need(true, 0));
-        assert!(cursors.advance((PEER, true), at(0), Some(key(1)), 0));
+        assert!(cursors.advance(PEER, true, at(0), Some(key(1)), 0));
         cursors
     }
 
@@ -266,7 +267,7 @@ mod tests {
     fn a_scan_resumes_at_its_last_page_also_after_a_restart() {
         let mut cursors = started();
         cursors.reject(PEER, at(4));
-        cursors.advance((PEER, false), at(0), Some(key(2)), 0);
+        cursors.advance(PEER, false, at(0), Some(key(2)), 0);
         let mut out = BytesMut::new();
         cursors.encode(&mut out);
         let mut stored = BulkCursors::decode(&mut Reader::new(out.freeze())).unwrap();
@@ -279,10 +280,10 @@ mod tests {
     #[test]
     fn pages_from_a_refilling_peer_are_read_again_once_it_has_all_data() {
         let mut cursors = started();
-        cursors.advance((PEER, false), at(0), Some(key(2)), 0);
+        cursors.advance(PEER, false, at(0), Some(key(2)), 0);
         cursors.prepare(&need(true, 0));
         assert_eq!(position(&cursors), Some(key(1)));
-        assert!(!cursors.advance((PEER, false), at(0), None, 0), "a repeated page is no progress");
+        assert!(!cursors.advance(PEER, false, at(0), None, 0), "a repeated page is no progress");
         assert_eq!(cursors.supplied(PEER, at(3), 0), Some(false));
         cursors.prepare(&need(false, 0));
         assert_eq!(position(&cursors), None, "the peer has not changed");
@@ -293,13 +294,13 @@ mod tests {
     #[test]
     fn a_late_comparison_needs_a_scan_that_looks_further_ahead() {
         let mut cursors = started();
-        cursors.advance((PEER, true), at(0), None, 100_000);
+        cursors.advance(PEER, true, at(0), None, 100_000);
         assert_eq!(cursors.supplied(PEER, at(3), SOON_MS), Some(true));
         assert_eq!(cursors.supplied(PEER, at(3), 100_000), None);
         assert_eq!(cursors.supplied(PEER, at(4), 100_000), Some(true), "it was sent whole");
         cursors.prepare(&need(true, 100_000));
         assert_eq!(cursors.next_page(PEER, at(0)).unwrap().1, 300_000);
-        cursors.advance((PEER, true), at(0), None, 200_000);
+        cursors.advance(PEER, true, at(0), None, 200_000);
         assert_eq!(cursors.supplied(PEER, at(3), 300_000), Some(true));
     }
 
@@ -307,11 +308,11 @@ mod tests {
     fn a_rejected_object_repeats_the_scan_without_counting_as_progress() {
         let mut cursors = started();
         cursors.reject(PEER, at(3));
-        cursors.advance((PEER, true), at(0), None, 0);
+        cursors.advance(PEER, true, at(0), None, 0);
         assert_eq!(cursors.supplied(PEER, at(3), 0), None);
         assert_eq!(cursors.supplied(PEER, at(4), 0), Some(true));
         cursors.prepare(&need(true, 0));
-        assert!(!cursors.advance((PEER, true), at(0), None, 0));
+        assert!(!cursors.advance(PEER, true, at(0), None, 0));
         assert_eq!(cursors.supplied(PEER, at(3), 0), Some(true));
     }
 

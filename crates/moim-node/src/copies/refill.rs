@@ -174,12 +174,12 @@ impl Refill {
         let Some(compared) = self.pending.get_mut(&partition) else { return };
         *compared.entry(peer).or_default() |= peer_filled;
         let is_move = self.held.is_some();
-        if !is_enough(placement, partition, compared, (is_move, true)) {
+        if !is_enough(placement, partition, compared, is_move, true) {
             return;
         }
         if is_move
             || self.terms.accepts_loss
-            || (is_enough(placement, partition, compared, (false, false))
+            || (is_enough(placement, partition, compared, false, false)
                 && !self.terms.needs_recovery(placement, partition))
         {
             self.end_comparisons(partition, placement);
@@ -213,7 +213,8 @@ impl Refill {
     /// tried.
     pub(crate) fn exchange_ended(
         &mut self,
-        (peer, bytes): (NodeId, u64),
+        peer: NodeId,
+        bytes: u64,
         run: RangeInclusive<Partition>,
         until_mono_ms: u64,
         is_shared: impl Fn(Partition) -> bool,
@@ -265,7 +266,7 @@ impl Refill {
     pub(super) fn accept_loss(&mut self, placement: &Placement) {
         (self.terms.accepts_loss, self.changed) = (true, true);
         for at in std::mem::take(&mut self.exhausted) {
-            if self.pending.get(&at).is_some_and(|it| is_enough(placement, at, it, (false, true))) {
+            if self.pending.get(&at).is_some_and(|it| is_enough(placement, at, it, false, true)) {
                 self.end_comparisons(at, placement);
             }
         }
@@ -316,7 +317,8 @@ fn is_enough(
     placement: &Placement,
     partition: Partition,
     compared: &BTreeMap<NodeId, bool>,
-    (is_move, accepts_loss): (bool, bool),
+    is_move: bool,
+    accepts_loss: bool,
 ) -> bool {
     let namespaces = placement.namespaces();
     namespaces.every().filter_map(|id| Some((id, namespaces.get(id)?))).all(|(id, policy)| {
@@ -329,7 +331,7 @@ fn is_enough(
         let accepts_loss = accepts_loss
             || !placement.owns_place(Place { partition, namespace: id })
             || (matches!(policy.w, Level::Count(_) | Level::Quorum | Level::All)
-                && is_enough_of(policy, (&others, compared), (true, 1, false)));
+                && is_enough_of(policy, &others, compared, true, 1, false));
         let counts =
             |peer: &NodeId| compared.get(peer).is_some_and(|&had_all| had_all || accepts_loss);
         let is_exhausted =
@@ -358,15 +360,18 @@ fn has_all_writes(
         let of_group = others.iter().enumerate().filter(|(at, _)| group >> at & 1 == 1);
         let others: Owners = of_group.map(|(_, &peer)| peer).collect();
         let is_here = at == 0 && (is_in_force || !is_move);
-        is_enough_of(policy, (&others, compared), (is_here, groups.len(), is_move))
+        is_enough_of(policy, &others, compared, is_here, groups.len(), is_move)
             || is_exhausted(&others)
     })
 }
 
 fn is_enough_of(
     policy: &Namespace,
-    (others, compared): (&[NodeId], &BTreeMap<NodeId, bool>),
-    (is_here, groups, is_move): (bool, usize, bool),
+    others: &[NodeId],
+    compared: &BTreeMap<NodeId, bool>,
+    is_here: bool,
+    groups: usize,
+    is_move: bool,
 ) -> bool {
     let own = usize::from(is_here && is_move);
     let copies = u8::try_from(others.len() + usize::from(is_here)).unwrap_or(u8::MAX);

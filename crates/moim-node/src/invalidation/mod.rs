@@ -68,7 +68,7 @@ impl Invalidation {
             TrackingMessage::Unsubscribe => self.publisher.on_unsubscribe(from),
             TrackingMessage::Notices { stream, number, notices } => {
                 if let Some(subscriber) = &mut self.subscriber {
-                    subscriber.on_notices(from, (stream, number), notices, turn);
+                    subscriber.on_notices(from, stream, number, notices, turn);
                 }
             }
             TrackingMessage::Redirection(message) => {

@@ -71,7 +71,8 @@ impl Subscriber {
     pub(super) fn on_notices(
         &mut self,
         from: NodeId,
-        (stream, number): (u64, u64),
+        stream: u64,
+        number: u64,
         notices: Vec<Notice>,
         turn: &mut Turn,
     ) {

@@ -120,7 +120,8 @@ pub fn data_key(partition: Partition, namespace: NamespaceId, key: &[u8]) -> Byt
 /// thus share an allocation for as long as it has capacity.
 pub(crate) fn data_key_in(
     room: &mut BytesMut,
-    (partition, namespace): (Partition, NamespaceId),
+    partition: Partition,
+    namespace: NamespaceId,
     key: &[u8],
 ) -> Bytes {
     put_prefix(room, partition, namespace, key_hash(key));

@@ -84,8 +84,10 @@ impl Leases {
     /// Whether `needed` of the `owners` have promised this copy, under leases that are valid at `now`.
     pub(crate) fn confirms(
         &mut self,
-        (target, copy): (&Target, Option<&Header>),
-        (owners, needed): (&[NodeId], usize),
+        target: &Target,
+        copy: Option<&Header>,
+        owners: &[NodeId],
+        needed: usize,
         now: Now,
         turn: &Turn,
     ) -> bool {
@@ -112,7 +114,8 @@ impl Leases {
     pub(crate) fn ask_for(
         &mut self,
         target: &Target,
-        (owners, needed): (&[NodeId], usize),
+        owners: &[NodeId],
+        needed: usize,
         now: Now,
         turn: &mut Turn,
     ) {

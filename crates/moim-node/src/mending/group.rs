@@ -309,8 +309,7 @@ impl GroupJob {
             Some(StoredRows { id: it.header.large()?.location()?.rows, state: None })
         });
         let large = new.as_ref().and_then(|it| it.header.large());
-        let rows =
-            turn.store.write_rows(|rows, writes| rows.replace(key, (old_rows, large), writes));
+        let rows = turn.store.write_rows(|rows, writes| rows.replace(key, old_rows, large, writes));
         let stub = large
             .zip(rows)
             .map(|(it, rows)| it.to_stub(Location { node: turn.own(), rows, is_paged: false }));

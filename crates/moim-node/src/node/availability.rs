@@ -192,7 +192,7 @@ impl Reach<'_> {
                 select(mask).partition(|owner| self.up.contains(owner));
             let copies = u8::try_from(mask.count_ones()).unwrap_or(u8::MAX);
             let short = usize::from(level.resolve(copies)).saturating_sub(up.len());
-            short == 0 || self.has_fallbacks(policy, partition, (&owners, &away), short)
+            short == 0 || self.has_fallbacks(policy, partition, &owners, &away, short)
         };
         sets.voters_for(level, &centres).into_iter().all(|voters| {
             // Fallbacks alone cannot answer a read, because they do not know the older keys.
@@ -209,7 +209,8 @@ impl Reach<'_> {
         &self,
         policy: &Namespace,
         partition: Partition,
-        (owners, away): (&[NodeId], &[NodeId]),
+        owners: &[NodeId],
+        away: &[NodeId],
         needed: usize,
     ) -> bool {
         if !policy.sloppy || self.up.iter().filter(|up| !owners.contains(up)).count() < needed {

@@ -70,7 +70,7 @@ impl Node {
                 let (namespace, first) = (question.namespace, question.first);
                 let result = match question.part {
                     Part::Roots if is_consistent(namespace) => Ok(Answer::Partitions(
-                        consensus.roots(namespace, (first, question.last), turn),
+                        consensus.roots(namespace, first, question.last, turn),
                     )),
                     Part::Objects(_) | Part::Digests(_) if lacks_keys(first, namespace) => {
                         Err(ReplicaError::NotReady)

@@ -147,12 +147,12 @@ impl Node {
             Task::RetryWrite(owner, lacking) => {
                 self.replica.add_write_retry(owner, *lacking, turn);
             }
-            Task::Fetch(op, holder, stub) => self.replica.fetch_for_read((op, holder), *stub, turn),
+            Task::Fetch(op, holder, stub) => self.replica.fetch_for_read(op, holder, *stub, turn),
             Task::Fetched(op, _, whole) if self.consensus.awaits_elements(op) => {
                 self.consensus.on_elements(op, whole, turn);
             }
             Task::Fetched(op, holder, whole) => {
-                self.coordinator.on_fetched((op, holder), whole, turn);
+                self.coordinator.on_fetched(op, holder, whole, turn);
             }
             Task::Publish(publication) => {
                 self.channels.on_request(ChannelRequest::Publish { id: None, publication }, turn);
@@ -213,12 +213,12 @@ impl Node {
                 self.on_read(asker, (namespace, &key), (want, is_use));
             }
             Message::ReadReply { op, result, from_disk, complete } => {
-                self.coordinator.on_read_reply(from, op, (result, from_disk, complete), turn);
+                self.coordinator.on_read_reply(from, op, result, from_disk, complete, turn);
             }
             Message::ReadDigests(id, requests) => self.on_read_digests(from, id, requests),
             Message::Digests(id, replies) => self.coordinator.on_digests(from, id, replies, turn),
             Message::Forward { op, request, budget_ms, pair_bytes_max } => {
-                self.coordinator.on_forward((from, op), *request, budget_ms, pair_bytes_max, turn);
+                self.coordinator.on_forward(from, op, *request, budget_ms, pair_bytes_max, turn);
             }
             Message::ForwardReply { op, outcome } => self.on_forward_reply(from, op, outcome),
             Message::Overview(message) => self.on_overview(from, message),

@@ -172,10 +172,9 @@ impl Node {
         if is_evicted || header.is_some_and(|header| header.large().is_some()) {
             return None;
         }
-        if needed > 0 && !self.leases.confirms((target, header), (&owners, needed), now, &self.turn)
-        {
+        if needed > 0 && !self.leases.confirms(target, header, &owners, needed, now, &self.turn) {
             if may_ask && self.may_lease() {
-                self.leases.ask_for(target, (&owners, needed), now, &mut self.turn);
+                self.leases.ask_for(target, &owners, needed, now, &mut self.turn);
             }
             return None;
         }

@@ -38,7 +38,7 @@ impl Node {
                 let own = (self.ring_change.disk(), self.kept_record > turn.placement.version());
                 let without_vote = self.consensus.without_vote(turn).collect();
                 let groups = (without_vote, self.consensus.unmended_partitions(turn));
-                self.recovery.on_ask(from, (op, holds), own, groups, turn);
+                self.recovery.on_ask(from, op, holds, own, groups, turn);
             }
             RecoveryMessage::Answer { op, standing } => {
                 self.recovery.on_answer(from, op, standing, turn);

@@ -204,7 +204,7 @@ impl Pages {
 
     /// Lets `new_key` take over the volume of `old_key`, until [`Self::end_renames`]. If the caller writes the new key, it must
     /// replace the old one in the same batch.
-    pub(crate) fn begin_rename(&mut self, (old_key, stub): (&[u8], &Collection), new_key: &Bytes) {
+    pub(crate) fn begin_rename(&mut self, old_key: &[u8], stub: &Collection, new_key: &Bytes) {
         if let Some(prefix) = prefix_of(new_key, stub)
             && let Some(&(_, State::Stored(position))) = self.volumes.get(&prefix)
             && !self.locked.contains(old_key)

@@ -128,7 +128,7 @@ impl Placement {
         let has_moved = |at: &Partition| self.since[usize::from(at.get())] == version;
         let are_named_alike = held.namespaces.every().eq(now.namespaces.every());
         let mut moved =
-            moved(self.own, (&held, &now), all().filter(|at| !are_named_alike || has_moved(at)));
+            moved(self.own, &held, &now, all().filter(|at| !are_named_alike || has_moved(at)));
         let is_switched = |id| !homes_before.contains_key(id) && held.namespaces.get(*id).is_some();
         for (&namespace, &home) in self.homes.iter().filter(|(id, _)| is_switched(id)) {
             let others = all().filter(|&partition| partition != home);

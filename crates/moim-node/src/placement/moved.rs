@@ -72,7 +72,8 @@ pub(super) fn have_moved<'held>(
 /// Compares a node's ownership of these partitions before and after a change.
 pub(super) fn moved(
     own: NodeId,
-    (before, now): (&Ownership<'_>, &Ownership<'_>),
+    before: &Ownership<'_>,
+    now: &Ownership<'_>,
     partitions: impl Iterator<Item = Partition>,
 ) -> OwnershipChange {
     // Most namespaces have the same owners, so handle them together.

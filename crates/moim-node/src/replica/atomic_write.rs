@@ -95,7 +95,7 @@ impl Replica {
         let mut bytes = 0;
         let writes = atomic.writes.iter().map(|write| {
             bytes += write.object.len();
-            self.admit_key_write(asker, (atomic, write), bytes, turn)
+            self.admit_key_write(asker, atomic, write, bytes, turn)
         });
         let writes = match writes.collect::<Result<Vec<_>, _>>() {
             Ok(writes) => writes,
@@ -130,7 +130,8 @@ impl Replica {
     fn admit_key_write(
         &mut self,
         asker: Asker,
-        (atomic, write): (&AtomicWrite, &KeyWrite),
+        atomic: &AtomicWrite,
+        write: &KeyWrite,
         bytes: usize,
         turn: &mut Turn,
     ) -> Result<(OpId, Target, StoredObject), WriteResult> {
@@ -303,7 +304,7 @@ impl Replica {
             let key = target.data_key.clone();
             let (held, batch) = self.pinned_header(&key, turn);
             let (result, batch) =
-                self.join_write((target, fallback_for), (held.as_ref(), batch), incoming, turn);
+                self.join_write(target, fallback_for, (held.as_ref(), batch), incoming, turn);
             turn.store.unpin(&key);
             results.push((op, result));
             reveals = reveals.max(batch);

@@ -29,8 +29,7 @@ impl Replica {
         // A single key needs no pin, because no other write can evict it before the join.
         let (held, batch) = self.pinned_header(&write.target.data_key, turn);
         let result =
-            match self.join_write((write.target, None), (held.as_ref(), batch), write.stored, turn)
-            {
+            match self.join_write(write.target, None, (held.as_ref(), batch), write.stored, turn) {
                 (WriteResult::Refused(why), _) if why != ReplicaError::Forgotten => Err(why),
                 (_, batch) => Ok(batch),
             };

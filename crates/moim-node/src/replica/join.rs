@@ -23,7 +23,8 @@ impl Replica {
     /// that must be durable before it is sent.
     pub(super) fn join(
         &mut self,
-        (target, fallback_for): (Target, Option<NodeId>),
+        target: Target,
+        fallback_for: Option<NodeId>,
         (held, batch): (Option<&Header>, BatchId),
         mut incoming: StoredObject,
         turn: &mut Turn,
@@ -93,7 +94,7 @@ impl Replica {
             let has_hint = self.hints.record(&target.data_key).is_some();
             assert!(has_hint, "a fallback stored an object without a hint");
         } else if let Header::Collection(collection) = &stored.header {
-            turn.epochs.confirm((&target.data_key, turn.own()), collection);
+            turn.epochs.confirm(&target.data_key, turn.own(), collection);
         }
         self.write_retries.outrank(&target.data_key, &stored.header, &mut turn.stats);
         self.note_stored(&target.data_key, &stored.header, turn);

@@ -136,7 +136,7 @@ impl Replica {
         object: Bytes,
         turn: &mut Turn,
     ) {
-        self.write(asker, at, (object, Purpose::Ordinary), turn);
+        self.write(asker, at, object, Purpose::Ordinary, turn);
     }
 
     /// Handles a write that a read waits for.
@@ -149,14 +149,15 @@ impl Replica {
     ) {
         turn.stats.replica_requests += 1;
         let asker = turn.asker(from, op, write.budget_ms);
-        self.write(asker, (write.namespace, &write.key), (write.object, Purpose::WriteBack), turn);
+        self.write(asker, (write.namespace, &write.key), write.object, Purpose::WriteBack, turn);
     }
 
     fn write(
         &mut self,
         asker: Asker,
         at: (NamespaceId, &[u8]),
-        (object, purpose): (Bytes, Purpose),
+        object: Bytes,
+        purpose: Purpose,
         turn: &mut Turn,
     ) {
         let kept = (turn.disk_room != DiskRoom::Enough).then(|| object.clone());

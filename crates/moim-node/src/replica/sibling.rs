@@ -103,7 +103,7 @@ impl Replica {
         };
         let survivors = survivors(&siblings, &seen, &new.content).map_err(Outcome::Failed)?;
         Self::check_clock(&siblings, &seen, turn).map_err(Outcome::Failed)?;
-        let (siblings, mut context) = Self::with_version(&admitted, siblings, (new, seen), turn);
+        let (siblings, mut context) = Self::with_version(&admitted, siblings, new, seen, turn);
         let Some(mut stored) = StoredObject::readable(&Object::Siblings(siblings)) else {
             return Err(Outcome::Failed(Failure::Conflict { siblings: survivors }));
         };
@@ -122,7 +122,8 @@ impl Replica {
     fn with_version(
         admitted: &AdmittedRequest,
         mut siblings: Siblings,
-        (new, seen): (NewVersion, VersionVector),
+        new: NewVersion,
+        seen: VersionVector,
         turn: &mut Turn,
     ) -> (Siblings, VersionVector) {
         turn.clock.observe(siblings.written());

@@ -240,7 +240,7 @@ impl Replica {
                 let is_locked = turn.is_locked(&target);
                 let place = target.place();
                 let (result, reveals) =
-                    self.join_write((target, fallback_for), (held, batch), incoming, turn);
+                    self.join_write(target, fallback_for, (held, batch), incoming, turn);
                 turn.send_about(
                     place,
                     asker.node,
@@ -290,7 +290,8 @@ impl Replica {
     /// is sent.
     pub(super) fn join_write(
         &mut self,
-        (target, fallback_for): (Target, Option<NodeId>),
+        target: Target,
+        fallback_for: Option<NodeId>,
         held: (Option<&Header>, BatchId),
         incoming: StoredObject,
         turn: &mut Turn,
@@ -300,7 +301,7 @@ impl Replica {
             !self.loads.has(&target.data_key),
             "a read from disk would replace the write"
         );
-        match self.join((target, fallback_for), held, incoming, turn) {
+        match self.join(target, fallback_for, held, incoming, turn) {
             // The write is stored, but this replica cannot tell yet whether another version
             // supersedes it.
             (WriteResult::Stored | WriteResult::Superseded { .. }, reveals) if !is_filled => {
@@ -330,7 +331,7 @@ impl Replica {
             }
             Work::Merge { asker, target, incoming } => {
                 let (came, data_key) = (incoming.header.clone(), target.data_key.clone());
-                let (result, reveals) = self.join((target, None), (held, batch), incoming, turn);
+                let (result, reveals) = self.join(target, None, (held, batch), incoming, turn);
                 let answer = match result {
                     // Return the object without its values, so that the sender's join removes them
                     // too.

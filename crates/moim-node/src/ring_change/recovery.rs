@@ -106,7 +106,8 @@ impl Recovery {
     pub(crate) fn on_ask(
         &mut self,
         leader: NodeId,
-        (op, holds): (OpId, bool),
+        op: OpId,
+        holds: bool,
         (disk, is_adopting): (u64, bool),
         (mut without_vote, unmended): (BTreeSet<Place>, BTreeSet<Partition>),
         turn: &mut Turn,

@@ -76,14 +76,14 @@ impl RingChange {
             Vote::Prepare => {
                 let answer = self
                     .vote_on(version, turn, |acceptor| acceptor.prepare(ballot).map(Vote::Promise));
-                self.answer(from, (version, ballot), answer, turn);
+                self.answer(from, version, ballot, answer, turn);
             }
             Vote::Accept(record) => {
                 let answer = self.vote_on(version, turn, |acceptor| {
                     acceptor.accept(ballot, record).map(|()| Vote::Accepted)
                 });
                 self.voted_level = self.voted_level.max(accepted_level(&self.votes));
-                self.answer(from, (version, ballot), answer, turn);
+                self.answer(from, version, ballot, answer, turn);
             }
             Vote::Promise(accepted) => {
                 let attempt = self.attempt_of(version, ballot)?;
@@ -161,7 +161,8 @@ impl RingChange {
     fn answer(
         &mut self,
         to: NodeId,
-        (version, ballot): (u64, Ballot),
+        version: u64,
+        ballot: Ballot,
         answer: Option<Vote>,
         turn: &mut Turn,
     ) {

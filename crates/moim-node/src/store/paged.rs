@@ -121,7 +121,7 @@ impl Store {
                 .large()
                 .is_some_and(|it| pages::is_renamed_from(it, &own) && it.writable_base().is_some());
             if is_current || self.apply_to_pages(old_key, &own, write).is_some() {
-                self.pages.begin_rename((old_key, &own), key);
+                self.pages.begin_rename(old_key, &own, key);
             }
         }
     }

@@ -100,7 +100,7 @@ impl Store {
             Some(StoredRows { id: old.location().filter(|it| !it.is_paged)?.rows, state })
         });
         let rows = self.write_rows(|rows, writes| {
-            rows.replace(key, (old, new.filter(|it| !it.is_paged())), writes)
+            rows.replace(key, old, new.filter(|it| !it.is_paged()), writes)
         });
         let rows = rows.or_else(|| paged.as_ref()?.base_version().map(pages::id_of));
         let Some((new, rows)) = paged.as_ref().or(new).zip(rows) else {

@@ -210,7 +210,7 @@ pub(super) fn record(reader: &mut Reader) -> Result<ClusterRecord, DecodeError> 
     let members = (0..count).map(|_| member(reader)).collect::<Result<Vec<_>, _>>()?;
     if format == RECORD_FORMAT {
         let placed = members.iter().map(|info| info.member.clone()).collect();
-        let ring = owners(reader, (version, partitions), placed)?;
+        let ring = owners(reader, version, partitions, placed)?;
         let ring = ring.as_founded().or(Err(DecodeError::Invalid("ring")))?;
         return Ok(ClusterRecord { version, ..ClusterRecord::new(cluster, ring, members) });
     }
@@ -269,12 +269,13 @@ fn one_ring(
         let info = members.get(at).ok_or(DecodeError::Invalid("member"))?;
         placed.push(Member { weight: reader.u32("weight")?, ..info.member.clone() });
     }
-    owners(reader, (version, partitions), placed)
+    owners(reader, version, partitions, placed)
 }
 
 fn owners(
     reader: &mut Reader,
-    (version, partitions): (u64, PartitionCount),
+    version: u64,
+    partitions: PartitionCount,
     members: Vec<Member>,
 ) -> Result<Ring, DecodeError> {
     let owners =

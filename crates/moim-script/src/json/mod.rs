@@ -98,7 +98,7 @@ fn switch(call: &Call<'_>, now: bool) -> Given<bool> {
 }
 
 /// An integer argument within bounds. Without one, returns `now`.
-fn within(call: &Call<'_>, at: usize, now: i64, (low, high): (i64, i64)) -> Given<i64> {
+fn within(call: &Call<'_>, at: usize, now: i64, low: i64, high: i64) -> Given<i64> {
     let number = call.integer_or(at, now)?;
     if (low..=high).contains(&number) {
         return Ok(number);
@@ -111,8 +111,8 @@ fn encode_sparse_array(call: &Call<'_>) -> Given<MultiValue> {
     let now = call.host.json.get();
     at_most(call, 3)?;
     let converts = switch(call, now.sparse_converts)?;
-    let ratio = within(call, 2, now.sparse_ratio, (0, i64::from(i32::MAX)))?;
-    let safe = within(call, 3, now.sparse_safe, (0, i64::from(i32::MAX)))?;
+    let ratio = within(call, 2, now.sparse_ratio, 0, i64::from(i32::MAX))?;
+    let safe = within(call, 3, now.sparse_safe, 0, i64::from(i32::MAX))?;
     set(call, |settings| {
         (settings.sparse_converts, settings.sparse_ratio, settings.sparse_safe) =
             (converts, ratio, safe);
@@ -126,14 +126,14 @@ fn encode_sparse_array(call: &Call<'_>) -> Given<MultiValue> {
 
 fn encode_max_depth(call: &Call<'_>) -> Given<MultiValue> {
     at_most(call, 1)?;
-    let depth = within(call, 1, call.host.json.get().encode_depth_max, (1, i64::from(i32::MAX)))?;
+    let depth = within(call, 1, call.host.json.get().encode_depth_max, 1, i64::from(i32::MAX))?;
     set(call, |settings| settings.encode_depth_max = depth.min(DEPTH_MAX));
     one(Value::Integer(depth))
 }
 
 fn decode_max_depth(call: &Call<'_>) -> Given<MultiValue> {
     at_most(call, 1)?;
-    let depth = within(call, 1, call.host.json.get().decode_depth_max, (1, i64::from(i32::MAX)))?;
+    let depth = within(call, 1, call.host.json.get().decode_depth_max, 1, i64::from(i32::MAX))?;
     set(call, |settings| settings.decode_depth_max = depth.min(DEPTH_MAX));
     one(Value::Integer(depth))
 }
@@ -141,7 +141,7 @@ fn decode_max_depth(call: &Call<'_>) -> Given<MultiValue> {
 fn encode_number_precision(call: &Call<'_>) -> Given<MultiValue> {
     at_most(call, 1)?;
     let now = i64::try_from(call.host.json.get().precision).unwrap_or(1);
-    let precision = within(call, 1, now, (1, 16))?;
+    let precision = within(call, 1, now, 1, 16)?;
     set(call, |settings| settings.precision = usize::try_from(precision).unwrap_or(1));
     one(Value::Integer(precision))
 }

@@ -158,7 +158,8 @@ impl NamespaceConfig {
 /// The policy with these settings, by the names and values of `[cluster.namespaces.NAME]`. `usual` is like the others of the
 /// configuration.
 pub(crate) fn with_settings(
-    (policy, usual): (&Namespace, &Namespace),
+    policy: &Namespace,
+    usual: &Namespace,
     settings: &Table,
 ) -> Result<Namespace, String> {
     let mut config = NamespaceConfig::of(policy);

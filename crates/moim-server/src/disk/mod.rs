@@ -176,7 +176,8 @@ impl Disk {
         &mut self,
         id: ReadId,
         family: Family,
-        (from, to): (Bytes, Bytes),
+        from: Bytes,
+        to: Bytes,
         limit: usize,
     ) {
         self.read(Read::List { id, family, from, to, limit });

@@ -83,8 +83,8 @@ impl Reads {
             begin(read, &mut self.loads, &self.readers);
         }
         let for_reader = |load| self.readers.push(Read::Load(load));
-        look_for(&mut self.again, (engine, faults, inbox), for_reader);
-        look_for(&mut self.loads, (engine, faults, inbox), |load| self.on_disk.push(load));
+        look_for(&mut self.again, engine, faults, inbox, for_reader);
+        look_for(&mut self.loads, engine, faults, inbox, |load| self.on_disk.push(load));
     }
 
     /// A pass of the loop is over. To tell the node which reads wait for the disk sets off the next.
@@ -112,7 +112,9 @@ fn begin(read: Read, loads: &mut Vec<Load>, readers: &Readers) {
 /// Answers those of `loads` that memory can, and hands the others on.
 fn look_for(
     loads: &mut Vec<Load>,
-    (engine, faults, inbox): (&dyn Engine, &Faults, &Inbox),
+    engine: &dyn Engine,
+    faults: &Faults,
+    inbox: &Inbox,
     mut needs_disk: impl FnMut(Load),
 ) {
     let by_family = loads.chunk_by(|one, next| one.family == next.family);
@@ -145,7 +147,7 @@ impl Read {
                 Input::Loaded(*id, engine.get(*family, key).map_err(told))
             }
             Self::List { id, family, from, to, limit } => {
-                Input::Listed(*id, page(engine, (*family, from, to), *limit).map_err(told))
+                Input::Listed(*id, page(engine, *family, from, to, *limit).map_err(told))
             }
         }
     }
@@ -153,7 +155,9 @@ impl Read {
 
 fn page(
     engine: &dyn Engine,
-    (family, from, to): (Family, &[u8], &[u8]),
+    family: Family,
+    from: &[u8],
+    to: &[u8],
     limit: usize,
 ) -> Result<ListedPage, StorageError> {
     let limit = PageLimit { entries_max: limit, bytes_max: LIST_BYTES_MAX };

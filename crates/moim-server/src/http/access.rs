@@ -93,7 +93,8 @@ impl Caller {
         &self,
         site: &Site,
         request: &str,
-        (namespace, key): (&str, &[u8]),
+        namespace: &str,
+        key: &[u8],
         rights: Rights,
     ) -> Result<(), Refusal> {
         self.check(site, request, |permissions| {

@@ -47,7 +47,7 @@ async fn reply_to(site: &Rc<Site>, from: IpAddr, parts: &Parts, mut body: Incomi
     } else {
         match admitted(site, from, parts).await {
             Ok((pass, caller, route, path)) => {
-                (pass, authorized(site, &caller, route, (parts, &path), &mut body).await)
+                (pass, authorized(site, &caller, route, parts, &path, &mut body).await)
             }
             Err(refusal) => (Pass::default(), Err(refusal)),
         }
@@ -126,12 +126,13 @@ async fn authorized(
     site: &Rc<Site>,
     caller: &Caller,
     route: &Route,
-    (request, path): (&Parts, &[&str]),
+    request: &Parts,
+    path: &[&str],
     body: &mut Incoming,
 ) -> HttpResult {
     caller.check_route(site, route, &request.method)?;
     let admin_request = AdminRequest::of(site, caller, route.page, request);
-    let result = handle(site, caller, route, (request, path), body).await;
+    let result = handle(site, caller, route, request, path, body).await;
     if let Some(admin_request) = admin_request {
         admin_request.answered(result.as_ref().map_or_else(|it| status_of(it), HttpReply::status));
     }
@@ -152,7 +153,8 @@ async fn handle(
     site: &Rc<Site>,
     caller: &Caller,
     route: &Route,
-    (request, path): (&Parts, &[&str]),
+    request: &Parts,
+    path: &[&str],
     body: &mut Incoming,
 ) -> HttpResult {
     match route.page {

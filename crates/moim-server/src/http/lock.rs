@@ -27,7 +27,7 @@ pub(super) async fn answer(
 ) -> HttpResult {
     let &[namespace, key] = path else { return Err(unexpected()) };
     let (namespace, key) = decode_path(namespace, key)?;
-    caller.check_key(site, "a lock", (&namespace, &key), Rights::BOTH)?;
+    caller.check_key(site, "a lock", &namespace, &key, Rights::BOTH)?;
     let place = NamespacedKey::find(site, &namespace, key)?;
     place.require_consistent(site)?;
     let result = if request.method == Method::POST {

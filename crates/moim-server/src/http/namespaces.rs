@@ -88,8 +88,8 @@ async fn put(site: &Site, name: &str, mode: Mode, body: &mut Incoming) -> HttpRe
         let usual = node.namespaces().made(name, version);
         (known.clone(), known.unwrap_or_else(|| usual.clone()), usual)
     });
-    let wanted = with_settings((&policy, &usual), &settings)
-        .map_err(|what| Kind::BadRequest.because(what))?;
+    let wanted =
+        with_settings(&policy, &usual, &settings).map_err(|what| Kind::BadRequest.because(what))?;
     let define = Change::Define(Box::new(wanted.clone()));
     let plan = if known.as_ref() == Some(&wanted) {
         let warnings = vec![format!(

@@ -83,7 +83,7 @@ async fn get(site: &Site, caller: &Caller, request: &Parts, place: &NamespacedKe
     let mut reply = match found.versions.as_slice() {
         [] => respond(&absent(place, &found)),
         [version] => {
-            one(site, (request, place), version, operation::contents(site, &found).as_ref())?
+            one(site, request, place, version, operation::contents(site, &found).as_ref())?
         }
         several => reply::json_in(
             site.gather()?,
@@ -114,7 +114,8 @@ fn absent(place: &NamespacedKey, found: &Found) -> Refusal {
 
 fn one(
     site: &Site,
-    (request, place): (&Parts, &NamespacedKey),
+    request: &Parts,
+    place: &NamespacedKey,
     version: &Version,
     contents: Option<&Contents>,
 ) -> HttpResult {

@@ -79,7 +79,7 @@ pub(super) async fn answer(
     let (namespace, key) = decode_path(namespace, key)?;
     let query = Query::parse(request.uri.query(), &["prefix", "after"])?;
     let (is_prefix, after) = (query.flag("prefix")?, start(request, &query)?);
-    caller.check_key(site, "a watch", (&namespace, &key), Rights::READ)?;
+    caller.check_key(site, "a watch", &namespace, &key, Rights::READ)?;
     let place = NamespacedKey::find(site, &namespace, key)?;
     place.require_consistent(site)?;
     if is_prefix {
@@ -176,12 +176,7 @@ impl Watcher {
     /// Applies the user's current rules, which may have changed since the watch began.
     async fn keep_readable(&self, changes: &mut Vec<Change>) -> Result<(), Refusal> {
         let caller = self.caller.check_again(&self.site, &self.request).await?;
-        caller.check_key(
-            &self.site,
-            "a watch",
-            (&self.namespace, &self.place.key),
-            Rights::READ,
-        )?;
+        caller.check_key(&self.site, "a watch", &self.namespace, &self.place.key, Rights::READ)?;
         if caller.user.is_restricted {
             changes.retain(|change| {
                 caller.user.permissions.check_key(&change.key, Rights::READ).is_ok()

@@ -258,7 +258,7 @@ impl Links {
         }
         if !self.is_linked(node) && self.refused_until(node).is_none() {
             let owed = self.introduce(&mut stream, &theirs)?;
-            let admitted = self.admit((stream, owed), theirs.hello, Dialed::Here);
+            let admitted = self.admit(stream, owed, theirs.hello, Dialed::Here);
             assert!(admitted, "there was no link a moment ago");
         }
         Ok(Attempt::Met(node))

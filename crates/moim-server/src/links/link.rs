@@ -99,7 +99,8 @@ impl Link {
     pub(super) fn new(
         id: LinkId,
         dialed: Dialed,
-        (hello, is_far): (Hello, bool),
+        hello: Hello,
+        is_far: bool,
         stream: Stream,
         plain: Option<PlainConnection>,
     ) -> Rc<Self> {

@@ -434,7 +434,8 @@ impl Links {
     /// are to be none. With it comes the proof that the other side still owes, if it owes one.
     fn admit(
         self: &Rc<Self>,
-        (stream, owed): (Stream, Option<PendingProof>),
+        stream: Stream,
+        owed: Option<PendingProof>,
         hello: Hello,
         dialed: Dialed,
     ) -> bool {
@@ -450,7 +451,7 @@ impl Links {
         let from = stream.socket().peer_addr().ok();
         let plain = (!stream.is_encrypted())
             .then(|| self.trust.transport.count_plain(Protocol::Peer, from));
-        let link = Link::new(id, dialed, (hello, is_far), stream, plain);
+        let link = Link::new(id, dialed, hello, is_far, stream, plain);
         self.peers.borrow_mut().insert(peer, Rc::clone(&link));
         if let Some(old) = old {
             old.abort();

@@ -34,7 +34,7 @@ impl Links {
         let identified = self.identify(&mut stream).await;
         self.unidentified.set(self.unidentified.get() - 1);
         if let Some(theirs) = identified {
-            self.admit((stream, None), theirs, Dialed::There);
+            self.admit(stream, None, theirs, Dialed::There);
         }
     }
 

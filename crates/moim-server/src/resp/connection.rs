@@ -89,7 +89,8 @@ impl Connection {
         server: &Rc<RedisServer>,
         id: u64,
         port: Port,
-        (peer, local): (SocketAddr, SocketAddr),
+        peer: SocketAddr,
+        local: SocketAddr,
     ) -> Rc<Self> {
         let now = Instant::now();
         let session = Session::new(server.default_user());

@@ -73,7 +73,7 @@ impl RedisServer {
                 result.replies.insert(peer, too_large());
                 continue;
             }
-            self.relay(peer, (CALL, id), &body);
+            self.relay(peer, CALL, id, &body);
             result.silent.push(peer);
         }
         let started = Instant::now();
@@ -100,7 +100,7 @@ impl RedisServer {
                 let reply =
                     command::run_for_peer(self, OwnedArguments::decode(&mut reader)?.borrow());
                 let reply = if reply.weight() > BYTES_MAX { too_large() } else { reply };
-                self.relay(peer, (REPLY, id), EncodedReply::of(&reply, Protocol::Resp3).as_bytes());
+                self.relay(peer, REPLY, id, EncodedReply::of(&reply, Protocol::Resp3).as_bytes());
             }
             (REPLY, id) => {
                 let reply = EncodedReply::from(reader.rest()).decode();
@@ -115,7 +115,7 @@ impl RedisServer {
         Ok(())
     }
 
-    fn relay(&self, to: NodeId, (kind, id): (u8, u64), body: &[u8]) {
+    fn relay(&self, to: NodeId, kind: u8, id: u64, body: &[u8]) {
         let mut bytes = vec![kind];
         bytes.put_varint(id);
         bytes.extend_from_slice(body);

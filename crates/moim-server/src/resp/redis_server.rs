@@ -417,7 +417,7 @@ impl RedisServer {
             }
         };
         let id = self.client_ids.issue(|id| self.connections.borrow().contains_key(&id));
-        let connection = Connection::new(self, id, port, (peer, local));
+        let connection = Connection::new(self, id, port, peer, local);
         if let Some(user) = assumed_user {
             let mut session = connection.session.borrow_mut();
             (session.user, session.admitted) = (user, true);

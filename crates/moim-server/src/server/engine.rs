@@ -77,7 +77,7 @@ pub(super) fn open(
                 .and_then(|()| open_on_disk(config, directory, passed));
             let engine = match opened {
                 Err(ServerError::Storage(StorageError::Corruption(what))) => {
-                    renew(config, directory, passed, (what, last_run.ending()))?
+                    renew(config, directory, passed, what, last_run.ending())?
                 }
                 opened => opened?,
             };
@@ -100,11 +100,12 @@ pub(super) fn renew(
     config: &Config,
     directory: &mut Directory,
     passed: &PassedTime,
-    (what, ending): (String, Ending),
+    what: String,
+    ending: Ending,
 ) -> Result<Arc<dyn Engine>, ServerError> {
     let sizes = (&tables(&config.node), options(&config.node)?);
     let namespaces = settings::load(config)?.namespaces;
-    salvage::replace(directory, sizes, &namespaces, (what, ending), may_be_filled(config))?;
+    salvage::replace(directory, sizes, &namespaces, what, ending, may_be_filled(config))?;
     open_on_disk(config, directory, passed)
 }
 

@@ -95,8 +95,13 @@ impl ShardServer {
                     "the damaged storage engine could not be closed".to_owned(),
                 ));
             }
-            let damage = (what, Ending::MachineKeptRunning);
-            self.engine = engine::renew(&self.config, &mut self.directory, &self.passed, damage)?;
+            self.engine = engine::renew(
+                &self.config,
+                &mut self.directory,
+                &self.passed,
+                what,
+                Ending::MachineKeptRunning,
+            )?;
         };
         runtime.shutdown_timeout(SYSTEM_CALLS);
         if self.config.node.engine == EngineKind::Lsm {

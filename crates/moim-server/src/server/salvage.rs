@@ -30,7 +30,8 @@ pub(super) fn replace(
     directory: &Directory,
     sizes: (&TableOptions, LsmOptions),
     namespaces: &Namespaces,
-    (what, ending): (String, Ending),
+    what: String,
+    ending: Ending,
     has_others: bool,
 ) -> Result<(), ServerError> {
     let (error, data) = (StorageError::Corruption(what).to_string(), directory.engine());

@@ -119,7 +119,7 @@ pub(super) async fn serve(
     moim_tls::seed_random();
     let transport = Transport::new(certificates, Memory::of(&config.node).clients_bytes);
     let (mut session, mut turning) =
-        NodeSession::begin((config, engine), boot, notes.clone(), (shard, stopping), transport)?;
+        NodeSession::begin(config, engine, boot, notes.clone(), shard, stopping, transport)?;
     let (mut stop, mut is_useless) = (pin!(stop), false);
     if session.handle.view(Node::has_left) {
         is_useless = session.hints().await == 0 && session.handle.view(Node::removal).is_none();
@@ -193,10 +193,12 @@ fn describe(ended: Result<(), JoinError>) -> String {
 impl NodeSession {
     /// Starts the node, its disk and its loop; nobody can reach it yet.
     fn begin(
-        (config, engine): (Config, Arc<dyn Engine>),
+        config: Config,
+        engine: Arc<dyn Engine>,
         boot: Boot,
         notes: Option<Notes>,
-        (shard, stopping): (Shard, Stopping),
+        shard: Shard,
+        stopping: Stopping,
         transport: Rc<Transport>,
     ) -> Result<(Self, JoinHandle<()>), ServerError> {
         let clock = Clock::start();

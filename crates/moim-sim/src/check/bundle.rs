@@ -29,7 +29,7 @@ pub fn check(
     let is_renamed = operations.iter().any(|it| it.tasks().any(|task| task == Task::Rename));
     for &operation in operations {
         let Some(task) = operation.tasks().next() else { continue };
-        let writes = writes_of((operation, task), is_renamed, left);
+        let writes = writes_of(operation, task, is_renamed, left);
         let is_shown = writes.iter().any(|write| write.is_shown);
         let is_acknowledged = operation.is_acknowledged_write();
         let is_refused = task == Task::Overstep
@@ -62,7 +62,8 @@ struct Write {
 }
 
 fn writes_of(
-    (operation, task): (&Operation, Task),
+    operation: &Operation,
+    task: Task,
     is_renamed: bool,
     left: &dyn Fn(&str) -> Left,
 ) -> Vec<Write> {

@@ -31,8 +31,8 @@ pub fn check(operations: &[&Operation], conditions: Conditions, findings: &mut F
     for &read in operations {
         if let Answer::Read { seen, context, .. } = &read.answer {
             check_values(operations, read, seen, findings);
-            check_kept(&removable, read, seen, (conditions, findings));
-            check_false(operations, read, seen, (conditions, findings));
+            check_kept(&removable, read, seen, conditions, findings);
+            check_false(operations, read, seen, conditions, findings);
             if !context.descends(told.before(read)) {
                 check_context(operations, read, conditions, findings);
             }
@@ -112,7 +112,8 @@ fn check_kept(
     removable: &[(&Operation, Option<Moment>)],
     read: &Operation,
     seen: &[Seen],
-    (conditions, findings): (Conditions, &mut Findings),
+    conditions: Conditions,
+    findings: &mut Findings,
 ) {
     let lost = removable.iter().filter(|(write, from)| {
         let unseen = seen.iter().all(|seen| seen.value != write.written());
@@ -136,7 +137,8 @@ fn check_false(
     operations: &[&Operation],
     read: &Operation,
     seen: &[Seen],
-    (conditions, findings): (Conditions, &mut Findings),
+    conditions: Conditions,
+    findings: &mut Findings,
 ) {
     for value in seen.iter().filter_map(|seen| seen.value) {
         let Some(write) = writer(operations, value) else { continue };

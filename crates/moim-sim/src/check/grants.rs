@@ -23,7 +23,7 @@ pub fn check(
     let granted: Vec<&Operation> = operations.iter().filter(is_granted).copied().collect();
     for (at, &second) in granted.iter().enumerate() {
         let frees = |first: &Operation| {
-            operations.iter().any(|other| may_free(other, (first, second), levels))
+            operations.iter().any(|other| may_free(other, first, second, levels))
         };
         if let Some(&first) = granted[..at].iter().find(|first| !frees(first)) {
             let meet = levels.reads(first, second) && levels.reads(second, first);
@@ -35,7 +35,7 @@ pub fn check(
 }
 
 /// Whether `other` may have removed what one of two writes wrote before the other one found nothing.
-fn may_free(other: &Operation, (a, b): (&Operation, &Operation), levels: Levels) -> bool {
+fn may_free(other: &Operation, a: &Operation, b: &Operation, levels: Levels) -> bool {
     let removes = matches!(other.call, Call::Delete { .. }) || other.expires_ms() != 0;
     let is_older = |write: &Operation| {
         other.before(write) && other.is_acknowledged_write() && levels.meets(write, other)

@@ -58,11 +58,7 @@ impl Levels {
 
     /// Whether a request like `later` meets what `copies` replicas held of an `earlier` one, if it asks `asked` of them: among all, or
     /// in a data centre. One that has gone back to an old copy of its disk and does not know it may hold nothing of it any more.
-    fn meet(
-        self,
-        (later, asked): (&Operation, Needed),
-        (earlier, copies): (&Operation, Needed),
-    ) -> bool {
+    fn meet(self, later: &Operation, asked: Needed, earlier: &Operation, copies: Needed) -> bool {
         let left = copies.all > self.disks_lost;
         let remember = |copies: u8| copies.saturating_sub(later.old_copies);
         let meet_in = |centre: usize| {
@@ -100,12 +96,12 @@ impl Levels {
 
     /// Whether every read like this meets every acknowledged write like that in a replica (R + W > N).
     pub fn reads(self, read: &Operation, write: &Operation) -> bool {
-        self.meet((read, read.r), (write, write.w))
+        self.meet(read, read.r, write, write.w)
     }
 
     /// Whether every write like this meets every acknowledged write like that in a replica (W + W > N).
     pub fn meets(self, write: &Operation, earlier: &Operation) -> bool {
-        self.meet((write, self.settled_by(write)), (earlier, earlier.w))
+        self.meet(write, self.settled_by(write), earlier, earlier.w)
     }
 
     /// How many owners a write asks before it has its place. In a namespace that promises strong reads that is settled once so many
@@ -121,12 +117,12 @@ impl Levels {
 
     /// Whether every read like this meets what that one returned in a replica.
     pub fn rereads(self, read: &Operation, earlier: &Operation) -> bool {
-        self.meet((read, read.r), (earlier, self.left_by(earlier)))
+        self.meet(read, read.r, earlier, self.left_by(earlier))
     }
 
     /// Whether every write like this meets what that read returned in a replica.
     pub fn outranks(self, write: &Operation, read: &Operation) -> bool {
-        self.meet((write, write.w), (read, self.left_by(read)))
+        self.meet(write, write.w, read, self.left_by(read))
     }
 
     /// How many replicas certainly hold what a read returned: those that agreed, or if they did not, as many as it

@@ -341,7 +341,7 @@ impl Cluster {
                 self.deliver(index, at_us, loaded);
             }
             Effect::List { id, family, from, to, limit } => {
-                let listed = Input::Listed(id, Ok(disk.list(family, (&from, &to), limit)));
+                let listed = Input::Listed(id, Ok(disk.list(family, &from, &to, limit)));
                 self.deliver(index, at_us, listed);
             }
             Effect::Send(to, message) => {

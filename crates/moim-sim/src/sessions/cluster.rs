@@ -261,7 +261,7 @@ impl Cluster {
                 inbox.push(Input::Loaded(id, Ok(disk.get(family, &key))));
             }
             Effect::List { id, family, from, to, limit } => {
-                inbox.push(Input::Listed(id, Ok(disk.list(family, (&from, &to), limit))));
+                inbox.push(Input::Listed(id, Ok(disk.list(family, &from, &to, limit))));
             }
             Effect::Send(to, message) => self.send(index, to, message),
             Effect::Reply(id, outcome) => drop(self.answers.insert(id, outcome)),

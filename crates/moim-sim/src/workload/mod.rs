@@ -130,7 +130,7 @@ impl Client {
     }
 
     /// Somebody with a cart of its own, or one of several with the same.
-    pub(crate) fn shopper(plan: &Plan, random: &Random, (index, cart): (usize, usize)) -> Self {
+    pub(crate) fn shopper(plan: &Plan, random: &Random, index: usize, cart: usize) -> Self {
         let habit = Habit::Shopper(shopper::Shopper::new(cart));
         let random = random.fork(&format!("shopper {index}"));
         let sloppy = plan.spaces.contains(&true);

@@ -134,7 +134,7 @@ impl World {
             Effect::Load(id, family, key) => self.load(node, id, (family, key)),
             Effect::List { id, family, from, to, limit } => {
                 let failed = self.fails_to_read(node);
-                let page = self.servers[node].disk.list(family, (&from, &to), limit);
+                let page = self.servers[node].disk.list(family, &from, &to, limit);
                 let page = if failed { Err("simulated".to_owned()) } else { Ok(page) };
                 let (server, is_slow) =
                     (&self.servers[node], self.is_slow_to_list(node, family, &from));

@@ -140,7 +140,8 @@ impl Disk {
     pub(crate) fn list(
         &self,
         family: Family,
-        (from, to): (&Bytes, &Bytes),
+        from: &Bytes,
+        to: &Bytes,
         limit: usize,
     ) -> ListedPage {
         let range = (family, from.clone())..(family, to.clone());
@@ -275,9 +276,9 @@ mod tests {
             disk.commit(BatchId(1), put(key, value));
         }
         let (from, to) = (Bytes::from_static(b"a"), Bytes::from_static(b"c"));
-        let page = disk.list(Family::Data, (&from, &to), 1);
+        let page = disk.list(Family::Data, &from, &to, 1);
         assert_eq!((page.entries.len(), page.more), (1, true));
-        let page = disk.list(Family::Data, (&from, &to), 5);
+        let page = disk.list(Family::Data, &from, &to, 5);
         assert_eq!((page.entries.len(), page.more), (2, false));
     }
 }

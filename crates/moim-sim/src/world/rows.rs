@@ -41,13 +41,10 @@ impl Disk {
     pub(super) fn stub_of_rows(&self, prefix: &[u8]) -> Option<(Bytes, Collection)> {
         let place = prefix.get(2..8)?;
         let (from, to) = (Bytes::copy_from_slice(place), [place, &[0xff; 5]].concat().into());
-        self.list(Family::Data, (&from, &to), usize::MAX).entries.into_iter().find_map(
-            |(key, _)| {
-                let stub = self.stub(&key)?;
-                (keyspace::rows_prefix(&key, stub.location()?.rows) == prefix)
-                    .then_some((key, stub))
-            },
-        )
+        self.list(Family::Data, &from, &to, usize::MAX).entries.into_iter().find_map(|(key, _)| {
+            let stub = self.stub(&key)?;
+            (keyspace::rows_prefix(&key, stub.location()?.rows) == prefix).then_some((key, stub))
+        })
     }
 
     fn stub(&self, data_key: &[u8]) -> Option<Collection> {
@@ -57,13 +54,13 @@ impl Disk {
     fn rows(&self, data_key: &[u8], stub: &Collection) -> Vec<(Bytes, Bytes)> {
         let id = stub.location().map_or(0, |location| location.rows);
         let (from, to) = keyspace::rows_range(&keyspace::rows_prefix(data_key, id));
-        self.list(Family::Data, (&from, &to), usize::MAX).entries
+        self.list(Family::Data, &from, &to, usize::MAX).entries
     }
 
     /// Returns the number of rows that no stub names, unless some are staged.
     fn orphaned_rows(&self) -> usize {
         let (from, to) = keyspace::staged_range();
-        if !self.list(Family::Meta, (&from, &to), 1).entries.is_empty() {
+        if !self.list(Family::Meta, &from, &to, 1).entries.is_empty() {
             return 0;
         }
         let (rows, objects): (Vec<_>, Vec<_>) =

@@ -129,8 +129,8 @@ impl MemoryFiles {
             match fate {
                 Fate::Lost => content.forget(),
                 Fate::Kept => content.sync(),
-                Fate::Torn => content.tear((0, None), &mut chance),
-                Fate::TornFrom(from) => content.tear((from, lost), &mut chance),
+                Fate::Torn => content.tear(0, None, &mut chance),
+                Fate::TornFrom(from) => content.tear(from, lost, &mut chance),
             }
             content.named = true;
         }
@@ -274,7 +274,7 @@ impl Content {
 
     /// Keeps a random prefix of the writes to each sector. The prefix includes all writes below `from`, and excludes
     /// the first change of the write `lost`.
-    fn tear(&mut self, (from, lost): (u64, Option<u64>), chance: &mut impl FnMut(u64) -> u64) {
+    fn tear(&mut self, from: u64, lost: Option<u64>, chance: &mut impl FnMut(u64) -> u64) {
         let pending = std::mem::take(&mut self.pending);
         self.durable.resize(self.now.len(), 0);
         let odds = 1 + chance(8);

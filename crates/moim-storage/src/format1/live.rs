@@ -44,9 +44,10 @@ impl<F: Files> LiveRecords<F> {
     pub(super) fn open(
         files: &Arc<F>,
         (number, family): (u64, &FamilyFiles),
-        (from, log_bytes_max): (&[u8], usize),
+        from: &[u8],
+        log_bytes_max: usize,
     ) -> Result<Self, StorageError> {
-        let (log, deleted) = LogPart::open(files, (number, family), (from, log_bytes_max))?;
+        let (log, deleted) = LogPart::open(files, number, family, from, log_bytes_max)?;
         let (sources, ranges) = (Vec::new(), DeletedRanges::default());
         let mut records = Self { from: from.to_vec(), sources, ranges, last: None };
         records.ranges.add(deleted);

@@ -62,8 +62,10 @@ impl<F: Files> LogPart<F> {
     /// Starts at a key and keeps about `bytes_max` in memory. Also returns the ranges that the logs delete.
     pub(super) fn open(
         files: &Arc<F>,
-        (number, family): (u64, &FamilyFiles),
-        (from, bytes_max): (&[u8], usize),
+        number: u64,
+        family: &FamilyFiles,
+        from: &[u8],
+        bytes_max: usize,
     ) -> Result<(Self, Vec<DeletedRange>), StorageError> {
         let mut logs: Vec<_> = files.list()?.into_iter().filter_map(numbered).collect();
         logs.retain(|(number, _)| *number >= family.log);

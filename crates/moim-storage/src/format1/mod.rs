@@ -131,7 +131,7 @@ impl<F: Files> Format1<F> {
         // An interrupted first start may not have created all families.
         let found = families.find(|(_, family)| family.name == name);
         let family = found.map_or(nothing, |(number, family)| (*number, family));
-        LiveRecords::open(&self.files, family, (from, self.log_bytes_max))
+        LiveRecords::open(&self.files, family, from, self.log_bytes_max)
     }
 }
 

@@ -85,7 +85,7 @@ impl<F: File> Control<F> {
     pub(crate) fn create(files: &impl Files<File = F>) -> Result<Self, StorageError> {
         let file = files.create(NAME, 2 * SLOT_BYTES as u64)?;
         let mut control = Self { file, state: LogState::default() };
-        control.set((0, 1), 1)?;
+        control.set(0, 1, 1)?;
         files.sync()?;
         Ok(control)
     }
@@ -119,7 +119,8 @@ impl<F: File> Control<F> {
     /// state remains.
     pub(crate) fn set(
         &mut self,
-        (newest, oldest): (u64, u64),
+        newest: u64,
+        oldest: u64,
         synced: u64,
     ) -> Result<(), StorageError> {
         let state = LogState { count: self.state.count + 1, newest, oldest, synced };

@@ -525,7 +525,7 @@ impl<F: Files> CommitLog<F> {
     }
 
     fn set_control(&mut self, newest: u64, oldest: u64) -> Result<(), StorageError> {
-        self.control.set((newest, oldest), self.synced).map_err(|error| match error {
+        self.control.set(newest, oldest, self.synced).map_err(|error| match error {
             StorageError::Full(_) => error,
             error => self.fail(error),
         })

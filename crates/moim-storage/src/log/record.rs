@@ -206,21 +206,21 @@ pub(crate) fn encode(record: &mut Vec<u8>, batches: &[Batch]) {
     black_box(firsts.fold(0, |all, first| all ^ first));
     for write in batches.iter().flatten() {
         match write {
-            Write::Put { family, key, value } => put(record, (PUT, *family), key, value),
+            Write::Put { family, key, value } => put(record, PUT, *family, key, value),
             Write::PutMany(puts) => {
                 for (key, value) in puts.entries() {
-                    put(record, (PUT, puts.family()), key, value);
+                    put(record, PUT, puts.family(), key, value);
                 }
             }
-            Write::Delete { family, key } => put(record, (DELETE, *family), key, &[]),
+            Write::Delete { family, key } => put(record, DELETE, *family, key, &[]),
             Write::DeleteRange { family, from, to } => {
-                put(record, (DELETE_RANGE, *family), from, to);
+                put(record, DELETE_RANGE, *family, from, to);
             }
         }
     }
 }
 
-fn put(record: &mut Vec<u8>, (operation, family): (u8, Family), key: &[u8], value: &[u8]) {
+fn put(record: &mut Vec<u8>, operation: u8, family: Family, key: &[u8], value: &[u8]) {
     record.put_u8(operation);
     record.put_u8(family_code(family));
     put_length(record, key);

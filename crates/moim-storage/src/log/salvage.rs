@@ -59,7 +59,7 @@ pub(crate) fn salvage<F: Files>(
         let mut records = Records::new(&content, source);
         let follows = chain.get(at + 1).map(|next| next.first);
         let is_truncated = source.header.is_some_and(|it| (content.len() as u64) < it.bytes);
-        let end = records.salvage((follows, synced), report, sink)?;
+        let end = records.salvage(follows, synced, report, sink)?;
         let is_last_damaged = follows.is_none() && (is_truncated || records.is_damaged(ending));
         if is_last_damaged || end < follows.unwrap_or(u64::MAX).min(synced) {
             let name = &source.name;
@@ -218,7 +218,8 @@ impl<'a> Records<'a> {
     /// were durable.
     fn salvage(
         &mut self,
-        (follows, synced): (Option<u64>, u64),
+        follows: Option<u64>,
+        synced: u64,
         report: &mut Report,
         sink: Sink<'_>,
     ) -> Result<u64, StorageError> {

@@ -73,7 +73,8 @@ impl PageBuilder {
 pub(super) fn page(
     slices: Vec<Slice>,
     tables: &dyn Snapshot,
-    (family, range): (Family, Range<Bytes>),
+    family: Family,
+    range: Range<Bytes>,
     limit: PageLimit,
 ) -> Result<(Page, Bytes), StorageError> {
     let overlay = Overlay::of(slices, &range.end);

@@ -301,7 +301,7 @@ impl<F: Files, T: Tables> Engine for LsmEngine<F, T> {
             let slices = slices.collect();
             let tables = self.inner.tables.snapshot();
             drop(memtables);
-            merge::page(slices, &*tables, (family, range), limit)
+            merge::page(slices, &*tables, family, range, limit)
         })
     }
 

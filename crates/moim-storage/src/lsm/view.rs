@@ -31,7 +31,7 @@ impl Snapshot for EngineView<'_> {
     ) -> Result<Page, StorageError> {
         first_page(range, |range| {
             let slices = self.layers.iter().map(|table| table.slice(family, &range, limit));
-            merge::page(slices.collect(), &*self.tables, (family, range), limit)
+            merge::page(slices.collect(), &*self.tables, family, range, limit)
         })
     }
 }

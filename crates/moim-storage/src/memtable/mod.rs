@@ -185,7 +185,7 @@ impl Memtable {
                 }
             }
             Write::Delete { family, key } => drop(self.set(*family, key, Value::NONE)),
-            Write::DeleteRange { family, from, to } => self.erase(*family, (from, to)),
+            Write::DeleteRange { family, from, to } => self.erase(*family, from, to),
         }
     }
 
@@ -220,7 +220,7 @@ impl Memtable {
         Some(old)
     }
 
-    fn erase(&mut self, family: Family, (from, to): (&Bytes, &Bytes)) {
+    fn erase(&mut self, family: Family, from: &Bytes, to: &Bytes) {
         if from >= to {
             return;
         }

@@ -91,8 +91,10 @@ impl<F: Files> Cursor<F> {
         self.block = None;
         while let Some(table) = self.level[self.tables.clone()].first() {
             if number < table.table.blocks() {
-                let ahead = (&mut self.ahead, self.ahead_bytes);
-                self.block = Some((table.table.block_ahead(number, ahead)?, number));
+                self.block = Some((
+                    table.table.block_ahead(number, &mut self.ahead, self.ahead_bytes)?,
+                    number,
+                ));
                 break;
             }
             self.tables.start += 1;

@@ -132,7 +132,7 @@ pub(super) fn read<F: Files>(files: &F) -> Result<Option<Current<F>>, StorageErr
     let about = read_about(&mut fields).ok_or_else(contradicts)?;
     let mut version = Version::default();
     for levels in &mut version.0 {
-        *levels = Arc::new(read_levels(&mut fields, (files, &names))?);
+        *levels = Arc::new(read_levels(&mut fields, files, &names)?);
     }
     Ok(Some(Current { about, version, is_whole }))
 }
@@ -175,7 +175,8 @@ fn contradicts() -> StorageError {
 
 fn read_levels<F: Files>(
     fields: &mut Fields<'_>,
-    (files, names): (&F, &[String]),
+    files: &F,
+    names: &[String],
 ) -> Result<Levels<F>, StorageError> {
     let mut levels = Levels::default();
     for level in &mut levels.0 {

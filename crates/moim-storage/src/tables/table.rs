@@ -75,11 +75,11 @@ impl<F: Files> Table<F> {
         if checksum(number, &about) != sum {
             return Err(damaged("its index does not match its checksum"));
         }
-        let table = Self::read(&about, (number, bytes), file);
+        let table = Self::read(&about, number, bytes, file);
         table.ok_or_else(|| damaged("its index is malformed"))
     }
 
-    fn read(about: &[u8], (number, bytes): (u64, u64), file: Arc<F::File>) -> Option<Self> {
+    fn read(about: &[u8], number: u64, bytes: u64, file: Arc<F::File>) -> Option<Self> {
         let mut fields = Fields(about);
         let (entries, deletions) = (fields.u64()?, fields.u64()?);
         let first = Bytes::copy_from_slice(fields.text()?);
@@ -209,7 +209,8 @@ impl<F: Files> Table<F> {
     pub(super) fn block_ahead(
         &self,
         number: usize,
-        (ahead, ahead_bytes): (&mut Ahead, usize),
+        ahead: &mut Ahead,
+        ahead_bytes: usize,
     ) -> Result<Block, StorageError> {
         let (place, bytes) = self.place(number)?;
         let in_it = |ahead: &Ahead| -> Option<Bytes> {

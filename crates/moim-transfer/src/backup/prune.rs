@@ -167,7 +167,7 @@ impl Planner<'_> {
                 let Some(manifest) = self.read(id)? else { return Ok(None) };
                 let files: Vec<_> = manifest.files().collect();
                 let (check, remedy) = (Check::Checksum(self.place), "create a new backup");
-                let verdict = verify_files(check, (id, &files), remedy, self.job)?;
+                let verdict = verify_files(check, id, &files, remedy, self.job)?;
                 if verdict.is_err() && self.read(id)?.is_none() {
                     return Ok(None);
                 }

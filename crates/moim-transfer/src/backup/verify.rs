@@ -66,13 +66,12 @@ pub fn verify(place: &Place, options: &VerifyOptions, job: &Job) -> Result<Summa
         job.progress.note(&format!("continuing after {count}; --restart would begin again"));
     }
     let remedy = "use another copy or another backup";
-    let verdict =
-        verify_files_with(check, (&manifest.id, &files[skipped..]), remedy, job, |good| {
-            if let Some(bookmark) = &bookmark {
-                bookmark.save(skipped + good);
-            }
-            Ok(())
-        })?;
+    let verdict = verify_files_with(check, &manifest.id, &files[skipped..], remedy, job, |good| {
+        if let Some(bookmark) = &bookmark {
+            bookmark.save(skipped + good);
+        }
+        Ok(())
+    })?;
     if let Some(bookmark) = &bookmark {
         bookmark.remove();
     }
@@ -83,18 +82,20 @@ pub fn verify(place: &Place, options: &VerifyOptions, job: &Job) -> Result<Summa
 /// error means that the place cannot be read.
 pub(super) fn verify_files(
     check: Check<'_>,
-    (id, files): (&str, &[&DataFile]),
+    id: &str,
+    files: &[&DataFile],
     remedy: &str,
     job: &Job,
 ) -> Result<Result<()>> {
-    verify_files_with(check, (id, files), remedy, job, |_| Ok(()))
+    verify_files_with(check, id, files, remedy, job, |_| Ok(()))
 }
 
 /// Like [`verify_files`], and calls `before_file` before it reads each file. The argument is the
 /// number of good files before the first damaged one.
 pub(super) fn verify_files_with(
     check: Check<'_>,
-    (id, files): (&str, &[&DataFile]),
+    id: &str,
+    files: &[&DataFile],
     remedy: &str,
     job: &Job,
     before_file: impl Fn(usize) -> Result<()>,

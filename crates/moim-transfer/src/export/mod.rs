@@ -142,7 +142,8 @@ pub fn export(
     cluster: &Cluster,
     job: &Job,
     request: &Request,
-    (to, consent): (Option<PathBuf>, Consent),
+    to: Option<PathBuf>,
+    consent: Consent,
 ) -> Result<Report> {
     if request.format == Format::Parquet && !cfg!(feature = "full") {
         return Err(Error::usage(
@@ -170,7 +171,7 @@ pub fn export(
         ..Position::default()
     };
     let mut output = Output::open(to, start, consent, job)?;
-    let copied = copy(cluster, job, &mut output, (&values, consent.allows_incomplete));
+    let copied = copy(cluster, job, &mut output, &values, consent.allows_incomplete);
     // A restore may have begun meanwhile.
     let names: Vec<String> = values.into_keys().collect();
     copied.and_then(|()| survey(cluster, &names)).map_err(|error| output.suspend(error))?;
@@ -195,7 +196,8 @@ fn copy(
     cluster: &Cluster,
     job: &Job,
     output: &mut Output,
-    (values, allow_incomplete): (&BTreeMap<String, Fingerprint>, bool),
+    values: &BTreeMap<String, Fingerprint>,
+    allow_incomplete: bool,
 ) -> Result<()> {
     job.progress.begin("exporting");
     let partitions = u64::from(cluster.status().partitions.unwrap_or(1));
@@ -219,7 +221,7 @@ fn copy(
         let (large, whole): (Vec<_>, Vec<_>) =
             page.records.iter().cloned().partition(|it| it.part.is_some());
         for first in &large {
-            copy_parts(cluster, job, (&namespace, first), &mut next, output)?;
+            copy_parts(cluster, job, &namespace, first, &mut next, output)?;
         }
         let encoded = encode(&next.request, &namespace, &whole, &mut next.report)?;
         next.report.incomplete |= page.is_incomplete;
@@ -243,7 +245,8 @@ fn copy(
 fn copy_parts(
     cluster: &Cluster,
     job: &Job,
-    (namespace, first): (&str, &KeyRecord),
+    namespace: &str,
+    first: &KeyRecord,
     Position { request, report, .. }: &mut Position,
     output: &mut Output,
 ) -> Result<()> {
@@ -255,7 +258,7 @@ fn copy_parts(
     let pieces = |visit: Visit<'_>| pieces::for_each(first, &read_part, now_ms, visit);
     let out = &mut |bytes: &[u8]| output.append_part(bytes);
     if request.format == Format::Rdb {
-        return rdb::write_large(request, (namespace, first), &pieces, report, out);
+        return rdb::write_large(request, namespace, first, &pieces, report, out);
     }
     report.keys +=
         u64::from(large::write((namespace, first), &pieces, request.format == Format::Csv, out)?);

@@ -146,7 +146,7 @@ impl Output {
         if request.format == Format::Rdb
             && let Target::File(_, file) | Target::Stream(_, Some(file)) = &mut self.target
         {
-            report.rdb_version = Some(rdb::seal(file, (request, report), job)?);
+            report.rdb_version = Some(rdb::seal(file, request, report, job)?);
         }
         match (&mut self.target, request.format) {
             (Target::Stream(_, None), _) => Ok(()),

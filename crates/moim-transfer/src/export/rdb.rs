@@ -56,7 +56,8 @@ fn database_of(request: &Request, namespace: &str) -> Option<u8> {
 /// Writes the entry of a value that arrives in pieces.
 pub(super) fn write_large(
     request: &Request,
-    (namespace, record): (&str, &KeyRecord),
+    namespace: &str,
+    record: &KeyRecord,
     pieces: Pieces<'_>,
     report: &mut Report,
     out: &mut dyn FnMut(&[u8]) -> Result<()>,
@@ -73,7 +74,7 @@ pub(super) fn write_large(
     let Some((writer, value)) = writer.zip(record.versions.first()) else { return Ok(()) };
     let mut bytes = vec![SELECT_DATABASE, database];
     let Some(version) =
-        begin(&mut bytes, (record, value), (request.rdb_version, writer.version()), report)
+        begin(&mut bytes, record, value, request.rdb_version, writer.version(), report)
     else {
         return Ok(());
     };
@@ -102,7 +103,7 @@ pub(super) fn encode(
                 if out.is_empty() {
                     out.extend([SELECT_DATABASE, database]);
                 }
-                put(&mut out, (record, version), request.rdb_version, report)?;
+                put(&mut out, record, version, request.rdb_version, report)?;
             }
             (Some(_), _) => tally(&mut report.left_out, SIBLINGS, &record.key),
         }
@@ -112,7 +113,8 @@ pub(super) fn encode(
 
 fn put(
     out: &mut Vec<u8>,
-    (record, value): (&KeyRecord, &Version),
+    record: &KeyRecord,
+    value: &Version,
     rdb_version: Option<u16>,
     report: &mut Report,
 ) -> Result<()> {
@@ -121,7 +123,7 @@ fn put(
         Error::failed(format!("cannot decode the value of the key {key}: {error:?}"))
     })?;
     let needed = snapshot::version_for(&content);
-    if let Some(version) = begin(out, (record, value), (rdb_version, needed), report) {
+    if let Some(version) = begin(out, record, value, rdb_version, needed, report) {
         snapshot::put_entry(out, &record.key, &content, version);
     }
     Ok(())
@@ -130,8 +132,10 @@ fn put(
 /// Counts a key and writes its deadline. Returns the version for its entry, or `None` if the key is left out.
 fn begin(
     out: &mut Vec<u8>,
-    (record, value): (&KeyRecord, &Version),
-    (rdb_version, needed): (Option<u16>, u16),
+    record: &KeyRecord,
+    value: &Version,
+    rdb_version: Option<u16>,
+    needed: u16,
     report: &mut Report,
 ) -> Option<u16> {
     let rdb_version = rdb_version.unwrap_or(needed);
@@ -158,7 +162,8 @@ fn begin(
 /// Writes the header and appends the end of the file with its checksum. Returns the version.
 pub(super) fn seal(
     file: &mut File,
-    (request, report): (&Request, &Report),
+    request: &Request,
+    report: &Report,
     job: &Job,
 ) -> io::Result<u16> {
     let version = request.rdb_version.or(report.rdb_version).unwrap_or(RDB_VERSIONS[0].0);

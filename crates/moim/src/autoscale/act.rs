@@ -165,7 +165,7 @@ impl Actor {
         match self.pending.take() {
             None => Ok(None),
             Some(Pending::Add { command, began, before }) => {
-                self.follow_add(sample, command, (began, before))
+                self.follow_add(sample, command, began, before)
             }
             Some(Pending::Leave { address, command }) => {
                 self.follow_leave(sample, address, command)
@@ -178,7 +178,8 @@ impl Actor {
         &mut self,
         sample: &Sample,
         mut command: Started,
-        (began, before): (Instant, usize),
+        began: Instant,
+        before: usize,
     ) -> Result<Option<String>, Trouble> {
         let own = command.server.as_ref().map(|server| &server.address);
         let is_there = sample.servers.iter().any(|server| Some(&server.address) == own);

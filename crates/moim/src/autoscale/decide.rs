@@ -121,7 +121,7 @@ pub(super) fn decide(policy: &Policy, samples: &[Sample]) -> Decision {
     if present > policy.servers_max {
         return remove(latest, "there are more servers than servers_max".to_owned());
     }
-    grow(policy, steady, present).unwrap_or_else(|| shrink(policy, steady, (present, least)))
+    grow(policy, steady, present).unwrap_or_else(|| shrink(policy, steady, present, least))
 }
 
 /// Adds a server if any figure is too high.
@@ -140,7 +140,7 @@ fn grow(policy: &Policy, steady: &[Sample], present: u32) -> Option<Decision> {
 }
 
 /// Removes a server if all figures are low and would stay in range without it.
-fn shrink(policy: &Policy, steady: &[Sample], (present, least): (u32, u32)) -> Decision {
+fn shrink(policy: &Policy, steady: &[Sample], present: u32, least: u32) -> Decision {
     let keep = |reason: &str| Decision::Keep { reason: reason.to_owned() };
     let (Some(latest), Some(averages)) = (steady.last(), averages(steady, policy.remove_after_ms))
     else {

@@ -48,7 +48,7 @@ impl Batch {
         }
         let (from, to) = keyspace::group_deadlines(self.place, self.base.next_deadline_ms);
         let read = Read::Deadlines(self.place, self.number);
-        cx.shared.list(read, (Family::Data, from, to), SWEPT_KEYS_MAX, cx.turn);
+        cx.shared.list(read, Family::Data, from, to, SWEPT_KEYS_MAX, cx.turn);
         self.awaited += 1;
     }
 

@@ -200,7 +200,7 @@ impl Batch {
                 return Progress::Ended;
             }
             let Some(waiter) = self.pending.pop_front() else { return Progress::Ended };
-            self.run_request(waiter, (log, voters), scripts, cx);
+            self.run_request(waiter, log, voters, scripts, cx);
             if self.is_local && self.time != self.base.time {
                 // Only the leader can delete an expired key.
                 self.pending.extend(self.answers.pop().map(|(waiter, _)| waiter));

@@ -52,7 +52,8 @@ impl Batch {
     pub(super) fn run_request(
         &mut self,
         mut waiter: Waiter,
-        (log, voters): (&Log, &Voters),
+        log: &Log,
+        voters: &Voters,
         scripts: &mut dyn ScriptEngine,
         cx: &mut Context<'_>,
     ) {
@@ -62,7 +63,7 @@ impl Batch {
                 .push((waiter, Answer::Done(self.time, Reply::Current(cx.turn.own()))));
         };
         if let Some(watch) = request.action.watch() {
-            return self.run_watch(waiter, (&request.key, watch), log, cx.turn);
+            return self.run_watch(waiter, &request.key, watch, log, cx.turn);
         }
         if !waiter.wanted.is_empty() || waiter.wanted.deferrals > 0 {
             self.wanted = std::mem::take(&mut waiter.wanted);
@@ -156,18 +157,12 @@ impl Batch {
         is_switching.then_some(Answer::Rejected(Failure::NotReady(NotReady::Switching)))
     }
 
-    fn run_watch(
-        &mut self,
-        waiter: Waiter,
-        (key, mut watch): (&[u8], Watch),
-        log: &Log,
-        turn: &Turn,
-    ) {
+    fn run_watch(&mut self, waiter: Waiter, key: &[u8], mut watch: Watch, log: &Log, turn: &Turn) {
         let has_waited = waiter.has_waited && !self.is_local;
         if has_waited {
             watch.after = watch.after.max(Some(waiter.submission.stamp));
         }
-        let answer = watch::read(log, self.base.time, (key, watch), turn);
+        let answer = watch::read(log, self.base.time, key, watch, turn);
         let has_nothing = matches!(&answer, Answer::Done(position, Reply::Outcome(Outcome::Changes(it)))
             if it.changes.is_empty() && *position >= self.base.time);
         if has_nothing
@@ -436,7 +431,7 @@ impl Batch {
                     keys.load(key.clone(), self.held(key, &mut kept_bytes, cx.turn));
                 }
             }
-            match self.run_once(work, &mut keys, (&scope.request.key, round), scripts, cx) {
+            match self.run_once(work, &mut keys, &scope.request.key, round, scripts, cx) {
                 Run::Locked => {
                     self.locks.note_met(work, &keys);
                     return None;
@@ -484,7 +479,8 @@ impl Batch {
         &mut self,
         work: Work<'_>,
         keys: &mut Keys,
-        (key, round): (&Bytes, u32),
+        key: &Bytes,
+        round: u32,
         scripts: &mut dyn ScriptEngine,
         cx: &mut Context<'_>,
     ) -> Run {

@@ -215,7 +215,8 @@ impl Coordinator {
     /// Continues a page with the elements of a large collection.
     pub(super) fn on_objects_fetched(
         &mut self,
-        (id, holder): (OpId, NodeId),
+        id: OpId,
+        holder: NodeId,
         result: Result<Collection, ReplicaError>,
         turn: &mut Turn,
     ) {

@@ -151,7 +151,7 @@ impl PageRead {
         turn: &Turn,
     ) -> Step {
         let owners = &admitted.owners[..usize::from(admitted.sets.in_force)];
-        let coverage = match silence.coverage(admitted, (owners, &[]), turn) {
+        let coverage = match silence.coverage(admitted, owners, &[], turn) {
             Ok(coverage) => coverage,
             Err(failure) => return Step::Finish(failure),
         };

@@ -63,7 +63,8 @@ impl Silence {
     pub(super) fn coverage(
         &self,
         admitted: &AdmittedRequest,
-        (owners, unready): (&[NodeId], &[NodeId]),
+        owners: &[NodeId],
+        unready: &[NodeId],
         turn: &Turn,
     ) -> Result<Coverage, Outcome> {
         let failed = self.failed.iter().filter(|(node, _)| self.may_hold(*node, owners)).cloned();

@@ -79,7 +79,7 @@ impl SurveyRead {
                 Err(_) => unready.push(owner),
             }
         }
-        let coverage = silence.coverage(admitted, (owners, &unready), turn)?;
+        let coverage = silence.coverage(admitted, owners, &unready, turn)?;
         let is_agreed =
             !self.hinted.contains(&partition) && roots.windows(2).all(|pair| pair[0] == pair[1]);
         let root = roots.first().copied().unwrap_or_default();

@@ -54,7 +54,7 @@ pub(super) fn revised(
     turn.clock.observe(held.map_or(Hlc::ZERO, Header::written).max(part.complete));
     let floor = floor_of(part.target.place(), part.target.key(), part.complete, turn);
     let own_copy = turn.store.peek_header(key).filter(|_| turn.placement.owns(&part.target));
-    let kept = turn.epochs.continued((key, node), held, own_copy.as_ref());
+    let kept = turn.epochs.continued(key, node, held, own_copy.as_ref());
     let author = Author {
         time: turn.stamp(),
         wall_ms: turn.now.wall_ms,
@@ -72,7 +72,7 @@ pub(super) fn revised(
     };
     turn.epochs.note_write((key, node), &collection);
     if turn.has_bug(Mutation::OwnCopyAssumed) {
-        turn.epochs.confirm((key, node), &collection);
+        turn.epochs.confirm(key, node, &collection);
     }
     // Hidden elements count too. Their size takes O(n), so it is computed only if the visible elements are few.
     let is_large = |bytes| turn.store.large.is_large(bytes, held);

@@ -119,7 +119,8 @@ impl Coordinator {
     /// are being raised node by node.
     pub(crate) fn on_forward(
         &mut self,
-        (from, id): (NodeId, OpId),
+        from: NodeId,
+        id: OpId,
         mut request: Request,
         budget_ms: u32,
         pair_bytes_max: u64,

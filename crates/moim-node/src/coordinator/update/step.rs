@@ -422,7 +422,8 @@ impl Step {
     fn run_waiter(
         &mut self,
         waiter: &mut Waiter,
-        (scripts, budget): (&mut dyn ScriptEngine, &mut Budget),
+        scripts: &mut dyn ScriptEngine,
+        budget: &mut Budget,
         turn: &mut Turn,
     ) -> Option<Stop> {
         while waiter.results.is_empty() || waiter.has_more() {
@@ -587,7 +588,7 @@ impl Coordinator {
                 self.answer_waiter(waiter, failed, turn);
                 continue;
             }
-            let stop = step.run_waiter(&mut waiter, (scripts, &mut self.updates.budget), turn);
+            let stop = step.run_waiter(&mut waiter, scripts, &mut self.updates.budget, turn);
             if let (Task::Program(program), [outcome]) = (&waiter.task, &waiter.results[..]) {
                 let node = match &waiter.origin {
                     Origin::Forwarded(node, _) => *node,

@@ -110,7 +110,8 @@ impl Coordinator {
     pub(super) fn send_lock_request(
         &mut self,
         terms: Terms,
-        (slot, named): (Slot, &[Bytes]),
+        slot: Slot,
+        named: &[Bytes],
         request: &LockRequest,
         origin: Origin,
         turn: &mut Turn,
@@ -137,13 +138,7 @@ impl Coordinator {
         let id = RequestKey { origin: (turn.own(), turn.run), number: 0 };
         let lock = Lock { keys, ..Lock::new(id, slot, age_ms, true) };
         let request = LockRequest { lock, verb: Verb::Wait };
-        self.send_lock_request(
-            terms,
-            (slot, &[]),
-            &request,
-            Origin::Wide(Box::new(receiver)),
-            turn,
-        );
+        self.send_lock_request(terms, slot, &[], &request, Origin::Wide(Box::new(receiver)), turn);
     }
 
     pub(super) fn send_call(&mut self, step: &Step, call: Call, turn: &mut Turn) {
@@ -185,7 +180,7 @@ impl Coordinator {
         {
             (terms.r, terms.w) = (Some(Level::Quorum), Some(Level::Quorum));
         }
-        self.send_lock_request(terms, (slot, named), &request, origin(), turn);
+        self.send_lock_request(terms, slot, named, &request, origin(), turn);
     }
 
     fn read_for(&mut self, step: &Step, key: Bytes, origin: Origin, turn: &mut Turn) {
@@ -332,7 +327,7 @@ impl Step {
             self.unread.insert(key.clone());
         }
         if is_same != Some(true) {
-            self.load(&key, stored, (complete, Hlc::ZERO), turn);
+            self.load(&key, stored, complete, Hlc::ZERO, turn);
         }
     }
 
@@ -355,7 +350,7 @@ impl Step {
             };
             match value.object.map(StoredObject::decode).transpose() {
                 Ok(stored) if !(is_optimistic && stored.as_ref().is_some_and(is_unstored)) => {
-                    self.load(key, stored, (values.time, value.last_change), turn);
+                    self.load(key, stored, values.time, value.last_change, turn);
                 }
                 _ => self.deny(key, Denial::Changed),
             }
@@ -366,7 +361,8 @@ impl Step {
         &mut self,
         key: &Bytes,
         mut stored: Option<StoredObject>,
-        (complete, last_change): (Hlc, Hlc),
+        complete: Hlc,
+        last_change: Hlc,
         turn: &mut Turn,
     ) {
         if let Some(StoredObject { header: Header::Collection(large), .. }) = &mut stored

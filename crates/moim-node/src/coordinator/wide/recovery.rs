@@ -241,7 +241,7 @@ impl Coordinator {
             for &slot in &entries.blocking {
                 if lock.is_merging || (is_split && has_majority(namespace, slot, turn)) {
                     let request = LockRequest { lock: lock.clone(), verb: Verb::Suspend };
-                    self.send_lock_request(terms, (slot, &[]), &request, Origin::Nobody, turn);
+                    self.send_lock_request(terms, slot, &[], &request, Origin::Nobody, turn);
                 }
             }
             return;

@@ -126,7 +126,8 @@ impl Replica {
         &mut self,
         key: &Bytes,
         held: Option<&Header>,
-        (source, stub): (NodeId, &Collection),
+        source: NodeId,
+        stub: &Collection,
         turn: &mut Turn,
     ) -> Option<JobResult> {
         let Some(start) = start_for(key, held, stub, turn) else {

@@ -191,7 +191,8 @@ impl Replica {
     pub(super) fn begin_fetch(
         &mut self,
         key: &Bytes,
-        (source, stub): (NodeId, &Collection),
+        source: NodeId,
+        stub: &Collection,
         turn: &mut Turn,
     ) {
         let start = turn.store.large.latest(key).filter(Collection::is_resident);
@@ -292,6 +293,6 @@ impl Replica {
         };
         turn.stats.collections_fetched += 1;
         self.catch_ups.progress.succeed(key, Source::Peer);
-        self.take_fetched(key, (whole, added_bytes), turn);
+        self.take_fetched(key, whole, added_bytes, turn);
     }
 }

@@ -335,9 +335,9 @@ impl Replica {
                 return Some(Err(ReplicaError::CatchUp));
             }
             (_, Some(stub)) if is_mirrored(&catch_up.target, &stub, is_read, turn) => {
-                return self.begin_mirror(key, held, (source, &stub), turn);
+                return self.begin_mirror(key, held, source, &stub, turn);
             }
-            (_, Some(stub)) => self.begin_fetch(key, (source, &stub), turn),
+            (_, Some(stub)) => self.begin_fetch(key, source, &stub, turn),
         }
         None
     }

@@ -111,7 +111,8 @@ impl Replica {
     /// Gets the elements of a stub that `holder` has returned to a read of this node's coordinator.
     pub(crate) fn fetch_for_read(
         &mut self,
-        (op, holder): (OpId, NodeId),
+        op: OpId,
+        holder: NodeId,
         (target, stub, until_mono_ms): (Target, Collection, u64),
         turn: &mut Turn,
     ) {

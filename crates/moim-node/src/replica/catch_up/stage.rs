@@ -67,7 +67,8 @@ impl Replica {
     pub(super) fn take_fetched(
         &mut self,
         key: &Bytes,
-        (whole, added_bytes): (Collection, u64),
+        whole: Collection,
+        added_bytes: u64,
         turn: &mut Turn,
     ) {
         let Some(catch_up) = self.catch_ups.keys.get(key) else { return };

@@ -112,7 +112,7 @@ impl Replica {
     fn handed_over(&mut self, handoff: &HintTransfer, turn: &mut Turn) {
         let HintTransfer { owner, target, generation } = handoff;
         let owners = turn.placement.handoff_targets(target);
-        let next = self.hints.acknowledge((*owner, &target.data_key), *generation, &owners);
+        let next = self.hints.acknowledge(*owner, &target.data_key, *generation, &owners);
         if next.is_empty() {
             self.work(Work::Release { target: target.clone() }, turn);
         }

@@ -205,7 +205,8 @@ impl Ledger {
     /// or none if this was the last.
     pub(crate) fn acknowledge(
         &mut self,
-        (owner, key): (NodeId, &Bytes),
+        owner: NodeId,
+        key: &Bytes,
         generation: u64,
         owners: &[NodeId],
     ) -> Vec<NodeId> {
@@ -420,12 +421,12 @@ mod tests {
         ledger.note(&key("k"), record(5, 2), &OWNERS);
         assert_eq!(take(&mut ledger, 1, 9), None);
         assert_eq!(take(&mut ledger, 2, 9), Some(key("k")));
-        let next = ledger.acknowledge((NodeId(2), &key("k")), 0, &OWNERS);
+        let next = ledger.acknowledge(NodeId(2), &key("k"), 0, &OWNERS);
         assert_eq!(next, [NodeId(1), NodeId(3)]);
         assert!(!ledger.is_discharged(&key("k"), &OWNERS));
         for owner in next {
             assert!(take(&mut ledger, owner.0, 9).is_some());
-            ledger.acknowledge((owner, &key("k")), 0, &OWNERS);
+            ledger.acknowledge(owner, &key("k"), 0, &OWNERS);
         }
         assert!(ledger.is_discharged(&key("k"), &OWNERS));
         ledger.forget(&key("k"));
@@ -438,10 +439,10 @@ mod tests {
         ledger.note(&key("k"), record(5, 2), &OWNERS[1..2]);
         assert!(take(&mut ledger, 2, 9).is_some());
         ledger.note(&key("k"), record(5, 2), &OWNERS[1..2]);
-        ledger.acknowledge((NodeId(2), &key("k")), 0, &OWNERS[1..2]);
+        ledger.acknowledge(NodeId(2), &key("k"), 0, &OWNERS[1..2]);
         assert!(!ledger.is_discharged(&key("k"), &OWNERS[1..2]));
         assert!(take(&mut ledger, 2, 9).is_some());
-        ledger.acknowledge((NodeId(2), &key("k")), 1, &OWNERS[1..2]);
+        ledger.acknowledge(NodeId(2), &key("k"), 1, &OWNERS[1..2]);
         assert!(ledger.is_discharged(&key("k"), &OWNERS[1..2]));
     }
 

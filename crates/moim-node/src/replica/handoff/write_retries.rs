@@ -138,7 +138,8 @@ impl WriteRetries {
         node: NodeId,
         target: &Target,
         stored: StoredObject,
-        (wall_ms, begun): (u64, Hlc),
+        wall_ms: u64,
+        begun: Hlc,
     ) {
         let queue = self.queues.entry(node).or_default();
         let known = queue.by_key.get(&target.data_key).copied();
@@ -409,7 +410,7 @@ impl Replica {
         {
             stored.header = Header::Collection(large.to_stub(location));
         }
-        self.write_retries.add(node, &target, stored, (turn.now.wall_ms, begun));
+        self.write_retries.add(node, &target, stored, turn.now.wall_ms, begun);
         self.write_retries.trim(&turn.options, &mut turn.stats);
         self.offer_later(node, turn.options.task_retry_ms, turn);
     }
@@ -539,7 +540,7 @@ mod tests {
         let (at, dot) = (Hlc::from_millis(number), Dot { actor, counter: number });
         let version = Version::of_value(at, dot, Bytes::from_static(b"value"));
         let target = Target::new(NamespaceId(0), &key, partition);
-        retries.add(OWNER, &target, StoredObject::new(Object::Lww(version)), (number, at));
+        retries.add(OWNER, &target, StoredObject::new(Object::Lww(version)), number, at);
     }
 
     fn offered(retries: &mut WriteRetries, options: &Options) -> Vec<(RetryId, u64)> {

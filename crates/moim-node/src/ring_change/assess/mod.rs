@@ -117,12 +117,13 @@ impl RingChange {
             self.asked.iter().filter(|it| super::moves_members(it) && !changes.contains(it));
         let all: Vec<_> = queued.filter(|_| joins_queue).chain(changes).cloned().collect();
         let after = plan::begun(record, configured, &all);
-        Ok(assess((record, after.as_ref()), configured, changes, survey, &self.progress))
+        Ok(assess(record, after.as_ref(), configured, changes, survey, &self.progress))
     }
 }
 
 fn assess(
-    (before, after): (&ClusterRecord, Option<&ClusterRecord>),
+    before: &ClusterRecord,
+    after: Option<&ClusterRecord>,
     configured: &Namespaces,
     changes: &[Change],
     survey: &Survey,
@@ -152,7 +153,7 @@ pub(super) fn joiner_lacks_room(
     survey: &Survey,
 ) -> Option<String> {
     let after = plan::begun(record, configured, joins)?;
-    assess((record, Some(&after)), configured, joins, survey, &BTreeMap::new()).joiner_lacks_room
+    assess(record, Some(&after), configured, joins, survey, &BTreeMap::new()).joiner_lacks_room
 }
 
 /// Returns the ring that a record leads to.

@@ -84,7 +84,8 @@ impl Cluster {
         let changes = [change];
         let after = plan::begun(&self.record, &self.configured, &changes);
         assess(
-            (&self.record, after.as_ref()),
+            &self.record,
+            after.as_ref(),
             &self.configured,
             &changes,
             &self.survey,

@@ -108,7 +108,7 @@ pub(super) async fn answer(
         Page::Deltas => deltas::answer(site, caller, (&scope, request), body).await,
         Page::Fingerprint => read::fingerprint(site, &scope, request).await,
         _ if request.method == Method::POST => {
-            write::batch(site, caller, (scope, request), body).await
+            write::batch(site, caller, scope, request, body).await
         }
         _ => read::page(site, caller, &scope, request).await,
     }

@@ -88,7 +88,7 @@ pub(super) async fn page(
                 let shown = &entry.0[..entry.0.len().min(SHOWN_KEY_BYTES)];
                 replacing = Some(moim_api::percent::encode(shown));
             }
-            if let Some(record) = first_record(site, (scope, request), entry).await? {
+            if let Some(record) = first_record(site, scope, request, entry).await? {
                 record.encode(&mut out);
             }
         }
@@ -111,7 +111,8 @@ pub(super) async fn page(
 /// Returns the record of a key, or its first part if the client accepts parts.
 async fn first_record(
     site: &Site,
-    (scope, request): (&Scope, &Parts),
+    scope: &Scope,
+    request: &Parts,
     entry: (Bytes, Found),
 ) -> Result<Option<KeyRecord>, Refusal> {
     let (key, found) = &entry;

@@ -51,7 +51,8 @@ const BUSY_FOR: Duration = Duration::from_millis(100);
 pub(super) async fn batch(
     site: &Rc<Site>,
     caller: &Caller,
-    (mut scope, request): (Scope, &Parts),
+    mut scope: Scope,
+    request: &Parts,
     body: &mut Incoming,
 ) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;

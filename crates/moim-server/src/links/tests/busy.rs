@@ -77,13 +77,13 @@ fn a_ping_follows_whole_frames_through_a_socket_that_was_full() {
     for is_encrypted in [false, true] {
         let trust = move || Trust::in_anybody().encrypting(is_encrypted);
         run(async {
-            let a = End::with(trust(), (1, 1), "127.0.0.1:0").await;
+            let a = End::with(trust(), 1, 1, "127.0.0.1:0").await;
             let address = a.address.clone();
             let (linked, is_linked) = tokio::sync::oneshot::channel();
             let (filled, is_filled) = std::sync::mpsc::channel();
             let peer = std::thread::spawn(move || {
                 run(async {
-                    let b = End::with(trust(), (2, 2), "127.0.0.1:0").await;
+                    let b = End::with(trust(), 2, 2, "127.0.0.1:0").await;
                     b.links.dial(&[(address, None)]);
                     until("the link stands", || b.linked(1)).await;
                     linked.send(()).unwrap();

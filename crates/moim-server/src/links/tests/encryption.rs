@@ -13,7 +13,7 @@ use crate::server::proven::Proven;
 async fn end(id: u64, secret: &str, node: &NodeConfig) -> Rc<End> {
     let disk = tempfile::tempdir().unwrap();
     let trust = Trust::in_secrets(&[secret], Proven::read(disk.path()).unwrap());
-    End::with(trust.over(transport(node)), (id, id), "127.0.0.1:0").await
+    End::with(trust.over(transport(node)), id, id, "127.0.0.1:0").await
 }
 
 /// A node without a certificate.
@@ -21,7 +21,7 @@ async fn end_with(id: u64, throwaway: Throwaway) -> Rc<End> {
     let mut trust =
         Trust::in_secrets(&["s"], Proven::read(tempfile::tempdir().unwrap().path()).unwrap());
     trust.throwaway = throwaway;
-    End::with(trust, (id, id), "127.0.0.1:0").await
+    End::with(trust, id, id, "127.0.0.1:0").await
 }
 
 /// Makes `a` dial a relay to `b`. The relay gets both connections after it has read the greeting of `b`.

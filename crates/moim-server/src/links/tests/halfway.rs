@@ -61,7 +61,7 @@ impl Pair {
                 // Who was linked when it dialed has closed the connection without an answer.
                 if let Ok(theirs) = hello::hear(&mut stream).await {
                     let links = &self.ends[1 - dialer].links;
-                    links.admit((stream.into(), None), theirs.hello, Dialed::There);
+                    links.admit(stream.into(), None, theirs.hello, Dialed::There);
                 }
             }
         }

@@ -64,10 +64,10 @@ impl End {
     }
 
     async fn at(id: u64, run: u64, address: &str) -> Rc<Self> {
-        Self::with(Trust::in_anybody(), (id, run), address).await
+        Self::with(Trust::in_anybody(), id, run, address).await
     }
 
-    async fn with(trust: Trust, (id, run): (u64, u64), address: &str) -> Rc<Self> {
+    async fn with(trust: Trust, id: u64, run: u64, address: &str) -> Rc<Self> {
         Self::saying(move || hello(id, run), trust, address).await
     }
 

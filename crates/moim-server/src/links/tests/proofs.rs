@@ -21,14 +21,14 @@ async fn exposed(id: u64, secrets: &str) -> Rc<End> {
 async fn exposed_on(disk: &Path, id: u64, secrets: &str) -> Rc<End> {
     let secrets: Vec<_> = secrets.split_whitespace().collect();
     let trust = Trust::in_secrets(&secrets, Proven::read(disk).unwrap());
-    End::with(trust, (id, id), "127.0.0.1:0").await
+    End::with(trust, id, id, "127.0.0.1:0").await
 }
 
 /// An end with a secret and with `node.encrypt_peer_links` off, so that a proxy can read its proofs.
 async fn unencrypted(id: u64) -> Rc<End> {
     let disk = tempfile::tempdir().unwrap();
     let trust = Trust::in_secrets(&["s"], Proven::read(disk.path()).unwrap());
-    End::with(trust.encrypting(false), (id, id), "127.0.0.1:0").await
+    End::with(trust.encrypting(false), id, id, "127.0.0.1:0").await
 }
 
 /// Makes this end a member of a cluster of 1, 2 and 3.

@@ -100,7 +100,7 @@ pub(super) fn changed_policy(
         };
         let settings =
             Table::from_iter([(key.to_owned(), value.map_err(|why| (name, why.to_owned()))?)]);
-        wanted = with_settings((&wanted, &known), &settings).map_err(|why| (name, why))?;
+        wanted = with_settings(&wanted, &known, &settings).map_err(|why| (name, why))?;
     }
     Ok((wanted != known).then_some(wanted))
 }

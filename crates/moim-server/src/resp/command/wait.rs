@@ -160,7 +160,7 @@ async fn count_copies(connection: &Connection, certain: usize, wanted: usize) ->
     for batch in requests.chunks(BATCH_KEYS) {
         for (request, outcome) in batch.iter().zip(node.all(batch.to_vec()).await) {
             let first = known_copies(outcome, certain);
-            fewest = fewest.min(await_copies(node, request, &first, (certain, wanted)).await);
+            fewest = fewest.min(await_copies(node, request, &first, certain, wanted).await);
         }
     }
     if fewest >= wanted {
@@ -174,7 +174,8 @@ async fn await_copies(
     node: &ServerNode,
     request: &Request,
     first: &[ReplicaCopy],
-    (certain, wanted): (usize, usize),
+    certain: usize,
+    wanted: usize,
 ) -> usize {
     let (mut copies, mut pause) = (first.to_vec(), Duration::from_millis(1));
     loop {

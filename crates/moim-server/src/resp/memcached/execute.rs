@@ -138,13 +138,13 @@ pub(super) fn item(
     }
     match data {
         Data::Block(data) if (key.len() + data.len()) as u64 <= pair_bytes_max => {
-            Ok(Route::One(job(connection, (&key, data), operation, style)))
+            Ok(Route::One(job(connection, &key, data, operation, style)))
         }
         Data::Unterminated => Err(Reply::error("CLIENT_ERROR bad data chunk")),
         // As in memcached, the old value must not outlive a failed attempt to overwrite it. Django relies on that.
         Data::Block(_) | Data::Skipped if operation.access() == Access::Overwrite => {
             let delete = Operation::new(Kind::Delete);
-            Ok(Route::One(job(connection, (&key, b""), delete, Style::TooLarge)))
+            Ok(Route::One(job(connection, &key, b"", delete, Style::TooLarge)))
         }
         Data::Block(_) | Data::Skipped => Err(Reply::error(TOO_LARGE)),
     }
@@ -156,7 +156,7 @@ fn retrieve(connection: &Rc<Connection>, operation: Operation, keys: Arguments<'
     let job_at = move |connection: &Rc<Connection>, keys: Arguments<'_>, at: usize| {
         let key = keys.get(at);
         let style = Style::Listed { key: buffer_pool::key(key), is_last: at + 1 == keys.len() };
-        job(connection, (key, b""), operation, style)
+        job(connection, key, b"", operation, style)
     };
     Ok(match keys.len() {
         0 => Route::Done(Reply::Simple("END".into())),
@@ -171,7 +171,8 @@ fn retrieve(connection: &Rc<Connection>, operation: Operation, keys: Arguments<'
 
 fn job(
     connection: &Rc<Connection>,
-    (key, data): (&[u8], &[u8]),
+    key: &[u8],
+    data: &[u8],
     operation: Operation,
     style: Style,
 ) -> Job {

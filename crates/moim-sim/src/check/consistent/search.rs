@@ -39,7 +39,7 @@ pub fn is_linearizable(requests: &[Request], lease_us: u64) -> bool {
     replied.sort_by_key(|&(.., end_us)| end_us);
     let predecessors = predecessors(requests);
     Search { replied: &replied, unknown: &unknown, predecessors, visited: BTreeMap::new() }
-        .succeeds((0, 0), &Model::default())
+        .succeeds(0, 0, &Model::default())
 }
 
 /// The values and the increments that replies show.
@@ -106,7 +106,8 @@ impl Search<'_> {
     /// `horizon_us` is the first reply to a request that has not been ordered.
     fn may_be_next(
         &self,
-        (request, step): (&Request, &Step<'_>),
+        request: &Request,
+        step: &Step<'_>,
         ordered: u128,
         horizon_us: u64,
     ) -> bool {
@@ -115,7 +116,7 @@ impl Search<'_> {
     }
 
     /// `done` has the positions of the ordered requests with a reply, and `used` those of the ones without.
-    fn succeeds(&mut self, (done, used): (u128, u128), model: &Model) -> bool {
+    fn succeeds(&mut self, done: u128, used: u128, model: &Model) -> bool {
         let has = |set: u128, position: usize| set >> position & 1 == 1;
         let open = self.replied.iter().filter(|(_, step, _)| !has(done, step.position));
         let Some(&(.., horizon_us)) = open.clone().next() else { return true };
@@ -126,26 +127,26 @@ impl Search<'_> {
         earlier.push(used);
         assert!(self.visited.len() < STATES_MAX, "the search for an order is too large");
         let mut next: Vec<_> = open
-            .filter(|(request, step, _)| self.may_be_next((request, step), done | used, horizon_us))
+            .filter(|(request, step, _)| self.may_be_next(request, step, done | used, horizon_us))
             .filter_map(|&(_, step, _)| Some((done | 1 << step.position, model.after(step)?)))
             .collect();
         // A request that changes nothing can always be ordered first.
         if let Some((done, _)) = next.iter().find(|(_, after)| after == model) {
-            return self.succeeds((*done, used), model);
+            return self.succeeds(*done, used, model);
         }
         next.extend(model.expired(horizon_us).map(|after| (done, after)));
-        if next.iter().any(|(done, after)| self.succeeds((*done, used), after)) {
+        if next.iter().any(|(done, after)| self.succeeds(*done, used, after)) {
             return true;
         }
         let mut tried = Vec::new();
         self.unknown.iter().any(|&(request, step)| {
-            let may_be_next = self.may_be_next((request, &step), done | used, horizon_us);
+            let may_be_next = self.may_be_next(request, &step, done | used, horizon_us);
             if has(used, step.position) || !may_be_next || tried.contains(&step.call) {
                 return false;
             }
             tried.push(step.call);
             let after = model.after(step).filter(|after| after != model);
-            after.is_some_and(|after| self.succeeds((done, used | 1 << step.position), &after))
+            after.is_some_and(|after| self.succeeds(done, used | 1 << step.position, &after))
         })
     }
 }

@@ -98,7 +98,8 @@ impl World {
     pub(super) fn begin_query(
         &mut self,
         node: usize,
-        (namespace, prefix): (NamespaceId, &'static str),
+        namespace: NamespaceId,
+        prefix: &'static str,
         query: Query,
         timeout_ms: u32,
     ) -> u64 {
@@ -237,7 +238,7 @@ impl Act<'_> {
     fn ask(&mut self, id: NamespaceId, query: Query) -> Option<Objects> {
         loop {
             if let Some(node) = self.any_node() {
-                let look = self.world.begin_query(node, (id, PREFIX), query, TIMEOUT_MS);
+                let look = self.world.begin_query(node, id, PREFIX, query, TIMEOUT_MS);
                 if let Some(Outcome::Objects(objects)) = self.world.end_query(look, TIMEOUT_MS) {
                     if self.world.hints() > 0 {
                         self.world.count("queries of backups while there were hints");

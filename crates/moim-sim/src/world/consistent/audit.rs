@@ -45,20 +45,19 @@ impl Act<'_> {
     pub(crate) fn recover(&mut self, random: Random) -> Verdict {
         let mut before = Vec::new();
         for round in 0..self.rounds.len().min(4) {
-            let values =
-                self.must_succeed(self.world.members()[0], (round, Call::ReadAll), None)?;
+            let values = self.must_succeed(self.world.members()[0], round, Call::ReadAll, None)?;
             before.push((self.owners(round), values));
         }
         let struck = self.world.play_disaster(random)?;
         self.settle()?;
         for (round, (owners, values)) in before.into_iter().enumerate() {
             let node = self.world.members()[0];
-            let after = self.must_succeed(node, (round, Call::ReadAll), None)?;
+            let after = self.must_succeed(node, round, Call::ReadAll, None)?;
             if after != values && owners.iter().any(|owner| !struck.contains(owner)) {
                 let what = format!("round {round} had {values:?}, and has {after:?}");
                 return Err((Property::RecoveryKeepsWrites, what));
             }
-            self.must_succeed(node, (round, Call::PutBoth(0)), None)?;
+            self.must_succeed(node, round, Call::PutBoth(0), None)?;
         }
         self.converge()
     }
@@ -92,14 +91,14 @@ impl Act<'_> {
         let (members, last) = (self.world.members(), self.begin_round());
         for &node in &members {
             self.values += 1;
-            self.must_succeed(node, (last, Call::Put(0, self.values)), None)?;
+            self.must_succeed(node, last, Call::Put(0, self.values), None)?;
         }
         for round in 0..self.rounds.len() {
             let node = *self.random.pick(&members);
-            self.must_succeed(node, (round, Call::ReadAll), None)?;
+            self.must_succeed(node, round, Call::ReadAll, None)?;
             let token = self.rounds[round].tokens.len().checked_sub(1);
             for owner in self.owners(round) {
-                self.must_succeed(owner, (round, Call::ReadAll), token)?;
+                self.must_succeed(owner, round, Call::ReadAll, token)?;
             }
         }
         Ok(())
@@ -108,12 +107,13 @@ impl Act<'_> {
     fn must_succeed(
         &mut self,
         node: usize,
-        (round, mut call): (usize, Call),
+        round: usize,
+        mut call: Call,
         token: Option<usize>,
     ) -> Verdict<Reply> {
         let mut outcome = None;
         for _ in 0..ATTEMPTS_MAX {
-            let (sent, entry) = self.begin(node, (round, call), token, None);
+            let (sent, entry) = self.begin(node, round, call, token, None);
             let ended = self.await_end(sent);
             if let End::Replied(_, reply) = self.record(entry, &ended).end {
                 return Ok(reply);

@@ -96,7 +96,7 @@ impl Act<'_> {
         let back = *self.random.pick(&[1, 1, 1, 2, 8]);
         let token = has_token.then(|| tokens.len().saturating_sub(back));
         let sighting = watch.map(|(.., sighting)| sighting);
-        self.clients[at].pending = Some(self.begin(node, (round, call), token, sighting.as_ref()));
+        self.clients[at].pending = Some(self.begin(node, round, call, token, sighting.as_ref()));
         now_us + PATIENCE_US
     }
 
@@ -104,7 +104,8 @@ impl Act<'_> {
     pub(super) fn begin(
         &mut self,
         node: usize,
-        (round, call): (usize, Call),
+        round: usize,
+        call: Call,
         token: Option<usize>,
         sighting: Option<&Sighting>,
     ) -> (Sent, Entry) {

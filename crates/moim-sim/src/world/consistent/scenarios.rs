@@ -125,7 +125,7 @@ impl Stage<'_> {
 
     /// Sends a request, and returns whether it got a reply.
     fn ask(&mut self, node: usize, call: Call) -> bool {
-        let (sent, entry) = self.act.begin(node, (0, call), None, None);
+        let (sent, entry) = self.act.begin(node, 0, call, None, None);
         let ended = self.act.await_end(sent);
         self.act.record(entry, &ended).reply().is_some()
     }
@@ -207,7 +207,7 @@ fn a_read_does_not_rely_on_votes_that_were_given_before_it() {
         stage.sever(&[a], &[b]);
         let delay = |message: &Message| if Kind::Accepted.has(message) { 700 * MS } else { 0 };
         stage.act.world.network.delay_by(delay);
-        stage.act.begin(a, (0, Call::ReadAll), None, None);
+        stage.act.begin(a, 0, Call::ReadAll, None, None);
         stage.wait(50 * MS);
         stage.act.world.network.delay_by(|_| 0);
         stage.lose(Kind::Accept, vec![(a, c)]);
@@ -247,7 +247,7 @@ fn a_late_copy_of_a_request_whose_condition_failed_does_not_write() {
         // The first attempt arrives after the second one, and after the deletion.
         let delay = |message: &Message| if Kind::Submit.has(message) { 700 * MS } else { 0 };
         stage.act.world.network.delay_by(delay);
-        let (sent, entry) = stage.act.begin(c, (0, Call::PutIfMissing(0, 102)), None, None);
+        let (sent, entry) = stage.act.begin(c, 0, Call::PutIfMissing(0, 102), None, None);
         stage.wait(50 * MS);
         stage.act.world.network.delay_by(|_| 0);
         let ended = stage.act.await_end(sent);
@@ -325,7 +325,7 @@ fn an_owner_keeps_its_promise_while_it_takes_a_copy() {
         stage.sever(&[a], &[b]);
         // B takes over with C's promise, and proposes an entry. C then takes its copy.
         let accepts = stage.lose(Kind::Accept, vec![(b, c)]);
-        stage.act.begin(b, (0, Call::Increment(20)), None, None);
+        stage.act.begin(b, 0, Call::Increment(20), None, None);
         stage.wait(100 * MS);
         stage.deliver_again(of_b);
         stage.wait(1_200 * MS);

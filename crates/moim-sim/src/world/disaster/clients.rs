@@ -31,7 +31,8 @@ impl Disaster<'_> {
     /// which it was acknowledged, if it was.
     pub(super) fn write(
         &mut self,
-        (count, nodes): (usize, &[usize]),
+        count: usize,
+        nodes: &[usize],
         w: Option<Level>,
         fate: impl Fn(Option<Hlc>) -> Fate,
     ) {

@@ -106,7 +106,7 @@ impl Disaster<'_> {
             other => return Err(fork(format!("a healthy cluster answered {other:?}"))),
         }
         self.world.begin_faults();
-        self.write((60, &members), None, |it| it.map_or(Fate::Unknown, Fate::Acknowledged));
+        self.write(60, &members, None, |it| it.map_or(Fate::Unknown, Fate::Acknowledged));
         self.world.heal_all();
         self.until("the cluster heals before the disaster", World::is_ready)?;
         self.strike(&members);
@@ -241,14 +241,14 @@ impl Disaster<'_> {
             // to it.
             self.keys = keys.iter().filter(|key| !self.is_lost(forced, key)).cloned().collect();
             if !self.keys.is_empty() {
-                self.write((10, &old), None, |_| Fate::Fenced);
+                self.write(10, &old, None, |_| Fate::Fenced);
             }
             self.keys = keys;
         }
         if self.random.chance(600) {
             self.world.join();
         }
-        self.write((10, &survivors), Some(Level::All), protected);
+        self.write(10, &survivors, Some(Level::All), protected);
         self.world.heal_all();
         let lost = self.lost.clone();
         self.until("the lost members are out of the ring", |world| {
@@ -257,7 +257,7 @@ impl Disaster<'_> {
             let is_done = |it: &Node| it.record().is_some_and(is_at_rest) && it.readiness().is_ok();
             survivors.iter().all(|&it| world.servers[it].node.as_ref().is_some_and(is_done))
         })?;
-        self.write((20, &survivors), Some(Level::All), protected);
+        self.write(20, &survivors, Some(Level::All), protected);
         if self.random.chance(400) {
             self.wait(FORGETTING_US);
         }

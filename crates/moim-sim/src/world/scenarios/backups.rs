@@ -83,7 +83,7 @@ impl Scene {
     fn ask(&mut self, query: impl FnOnce(moim_core::ring::Partition) -> Query) -> Option<Objects> {
         let id = namespace(&self.key);
         let query = query(self.world.latest_record().unwrap().partition_of(id, b"k"));
-        let look = self.world.begin_query(self.owners[0], (id, ""), query, TIMEOUT_MS);
+        let look = self.world.begin_query(self.owners[0], id, "", query, TIMEOUT_MS);
         match self.world.end_query(look, TIMEOUT_MS).expect("every query ends") {
             Outcome::Objects(objects) => Some(*objects),
             _ => None,

@@ -129,7 +129,7 @@ pub fn create(
         }
         reject_restores(database, &policies)?;
         manifest.lock(&options.recipients)?;
-        commit(place, &mut manifest, (&start.journal, options), job)
+        commit(place, &mut manifest, &start.journal, options, job)
     };
     finish().map_err(|error| error.with_remedy(HOW_TO_CONTINUE))?;
 
@@ -210,14 +210,15 @@ fn read_shared(database: &dyn Database) -> Result<Shared> {
 fn commit(
     place: &Place,
     manifest: &mut Manifest,
-    (journal, options): (&Journal<'_>, &CreateOptions),
+    journal: &Journal<'_>,
+    options: &CreateOptions,
     job: &Job,
 ) -> Result<()> {
     if options.verify {
         let files: Vec<_> = manifest.files().collect();
         let check = Check::without_key(place, manifest);
         let remedy = "check the disk or the bucket";
-        verify_files_with(check, (&manifest.id, &files), remedy, job, |_| journal.keep_alive())??;
+        verify_files_with(check, &manifest.id, &files, remedy, job, |_| journal.keep_alive())??;
     }
     check_files(place, manifest)??;
     journal.check_active()?;

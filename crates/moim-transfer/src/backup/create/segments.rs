@@ -212,7 +212,7 @@ impl<'a> Copier<'a> {
             let mut entry = self.observe(namespace, from, to)?;
             let Some(start) = entry.next.clone() else { return Ok(entry.segment) };
             let mut snapshot =
-                Snapshot::begin(self.database, (namespace, from..to), self.options, self.job)?;
+                Snapshot::begin(self.database, namespace, from..to, self.options, self.job)?;
             // The journal must not show the segment as finished before its last patch.
             let upload = |entry: &mut Entry, builder, from, is_patch| {
                 let next = entry.next.replace(start.clone());

@@ -55,7 +55,8 @@ impl<'a> Snapshot<'a> {
     /// Notes the position of each group in a range of partitions.
     pub(super) fn begin(
         database: &'a dyn Database,
-        (namespace, partitions): (&'a str, Range<u16>),
+        namespace: &'a str,
+        partitions: Range<u16>,
         options: &'a CreateOptions,
         job: &'a Job,
     ) -> Result<Self> {

@@ -33,7 +33,8 @@ pub(super) struct Bucket {
 impl Bucket {
     /// Opens `SCHEME://BUCKET/PREFIX`. `path` is the part after the two slashes.
     pub(super) fn open(
-        (scheme, path): (&str, &str),
+        scheme: &str,
+        path: &str,
         environment: &Environment,
         limits: Limits,
         job: &Job,

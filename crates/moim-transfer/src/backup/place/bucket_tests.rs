@@ -43,7 +43,7 @@ fn bucket(limits: Limits, answer: fn(usize, &str) -> Option<u16>) -> (Bucket, Re
         }
     });
     let environment = Environment::of_text(&variables);
-    (Bucket::open(("s3", "bucket/moim"), &environment, limits, &Job::default()).unwrap(), requests)
+    (Bucket::open("s3", "bucket/moim", &environment, limits, &Job::default()).unwrap(), requests)
 }
 
 fn read_request(stream: &TcpStream) -> String {

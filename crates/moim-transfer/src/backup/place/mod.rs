@@ -152,7 +152,7 @@ fn open_bucket(
     job: &Job,
 ) -> Result<Box<dyn Store>> {
     let environment = credentials::Environment::of_process(instance_credentials);
-    Ok(Box::new(bucket::Bucket::open((scheme, path), &environment, retry::Limits::default(), job)?))
+    Ok(Box::new(bucket::Bucket::open(scheme, path, &environment, retry::Limits::default(), job)?))
 }
 
 #[cfg(not(feature = "full"))]

@@ -64,7 +64,8 @@ impl<'a> Claim<'a> {
     /// Takes over an existing mark. The restore continues at `stage`, unless the mark is behind that.
     pub(super) fn take(
         database: &'a dyn Database,
-        (namespace, text): (&'a str, &'a str),
+        namespace: &'a str,
+        text: &'a str,
         stage: Stage,
     ) -> Result<Self> {
         let found = database.restore_mark(namespace)?;

@@ -134,7 +134,7 @@ pub fn restore(
     let (own, mut others): (Vec<_>, Vec<_>) =
         users.iter().partition(|it| it.name == database.own_user());
     match (&options.keys, sources) {
-        (None, _) => restore_namespaces(&mut writer, (&manifest, sources), others.drain(..))?,
+        (None, _) => restore_namespaces(&mut writer, &manifest, sources, others.drain(..))?,
         (Some(filter), [saved]) => selected::restore(&mut writer, saved, filter)?,
         (Some(_), _) => return Err(Error::usage("name the namespace of the keys with -n")),
     }
@@ -155,7 +155,8 @@ fn choose_users(manifest: &Manifest, wanted: bool) -> Result<&[SavedUser]> {
 
 fn restore_namespaces<'u>(
     writer: &mut Writer<'_>,
-    (manifest, sources): (&Manifest, &[SavedNamespace]),
+    manifest: &Manifest,
+    sources: &[SavedNamespace],
     mut users: impl Iterator<Item = &'u SavedUser>,
 ) -> Result<()> {
     let (database, reader, options, job) =
@@ -172,7 +173,7 @@ fn restore_namespaces<'u>(
         let files: Vec<_> = targets.iter().flat_map(Target::files_to_read).chain(scripts).collect();
         let remedy =
             "use another copy or another backup, or restore the rest with --allow-incomplete";
-        verify_files(Check::Records(reader), (&manifest.id, &files), remedy, job)??;
+        verify_files(Check::Records(reader), &manifest.id, &files, remedy, job)??;
     }
     for target in targets.iter().filter(|target| !target.files.is_empty()) {
         writer.result.namespaces.push(target.policy.name.clone());
@@ -210,8 +211,7 @@ fn write_namespace(
     let (mut is_exact, mut saved_at) = (true, Instant::now());
     for index in claim.stage.files(total)..total {
         writer.job.progress.set_position(index as u64, total as u64);
-        is_exact &=
-            writer.write_file((name, Some(claim.position())), (&contents, index), |_| true)?;
+        is_exact &= writer.write_file(name, Some(claim.position()), &contents, index, |_| true)?;
         if index + 1 == total || saved_at.elapsed() >= writer.options.checkpoint_interval {
             let written = if is_exact { u32::try_from(index + 1).unwrap_or(0) } else { 0 };
             claim.advance(Stage::Written(written))?;

@@ -18,7 +18,7 @@ pub(super) fn restore(
     let name = options.into.as_ref().unwrap_or(&saved.policy.name);
     let files: Vec<_> = files_of(&saved.segments).collect();
     let contents = Contents::open(writer.reader, &files)?;
-    let wanted = find_files(writer, (&contents, files.len()), filter)?;
+    let wanted = find_files(writer, &contents, files.len(), filter)?;
     if wanted.is_empty() {
         return Err(Error::failed(format!(
             "namespace '{}' has no such key in backup {}; `moim backup keys` lists its keys",
@@ -58,7 +58,7 @@ pub(super) fn restore(
             expired += u64::from(is_wanted && record.starts_key() && !is_live);
             is_wanted && is_live
         };
-        let written = writer.write_file((name, None), (&contents, index), select);
+        let written = writer.write_file(name, None, &contents, index, select);
         written.map_err(|error| error.with_remedy("to continue, run it again with --replace"))?;
         writer.result.keys += keys;
         writer.result.expired += expired;
@@ -69,7 +69,8 @@ pub(super) fn restore(
 /// Checks all files, and returns the indexes of those that may have selected keys.
 fn find_files(
     writer: &Writer<'_>,
-    (contents, count): (&Contents<'_>, usize),
+    contents: &Contents<'_>,
+    count: usize,
     filter: &KeyFilter,
 ) -> Result<Vec<usize>> {
     writer.job.progress.begin("searching the backup");

@@ -313,9 +313,8 @@ pub(super) fn prepare<'a>(
             .try_for_each(|it| database.remove_restore_mark(&it.policy.name, 0))?;
         return Err(error);
     }
-    let claim = |it: &'a Target<'a>| {
-        Ok((it, Claim::take(database, (&it.policy.name, &it.mark), it.stage)?))
-    };
+    let claim =
+        |it: &'a Target<'a>| Ok((it, Claim::take(database, &it.policy.name, &it.mark, it.stage)?));
     let claims: Result<_> =
         targets.iter().filter(|target| target.needs_mark()).map(claim).collect();
     claims.map_err(|error| error.with_remedy(HOW_TO_CONTINUE))

@@ -43,8 +43,10 @@ impl Writer<'_> {
     /// mark. Returns whether every record was stored as it is.
     pub(super) fn write_file(
         &mut self,
-        (namespace, position): (&str, Option<u64>),
-        (contents, index): (&Contents<'_>, usize),
+        namespace: &str,
+        position: Option<u64>,
+        contents: &Contents<'_>,
+        index: usize,
         mut select: impl FnMut(&KeyRecord) -> bool,
     ) -> Result<bool> {
         let mut records = match contents.records(index)? {
@@ -59,7 +61,7 @@ impl Writer<'_> {
         let (mut rest, mut is_exact) = (&records[..], true);
         while !rest.is_empty() {
             let (batch, after) = rest.split_at(batch_length(rest));
-            is_exact &= self.write_batch((namespace, position), batch)?;
+            is_exact &= self.write_batch(namespace, position, batch)?;
             rest = after;
         }
         Ok(is_exact)
@@ -67,7 +69,8 @@ impl Writer<'_> {
 
     fn write_batch(
         &mut self,
-        (namespace, position): (&str, Option<u64>),
+        namespace: &str,
+        position: Option<u64>,
         batch: &[KeyRecord],
     ) -> Result<bool> {
         if let [record] = batch
@@ -111,7 +114,7 @@ impl Writer<'_> {
         let files: Vec<_> = files_of(&shared.scripts).collect();
         let contents = Contents::open(self.reader, &files)?;
         for index in 0..files.len() {
-            self.write_file((SCRIPTS, None), (&contents, index), |_| true)?;
+            self.write_file(SCRIPTS, None, &contents, index, |_| true)?;
         }
         let restored = match STANDARD.decode(&shared.functions) {
             Ok(functions) if functions.len() <= NO_FUNCTIONS_BYTES => Ok(()),

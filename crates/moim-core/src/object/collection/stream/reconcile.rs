@@ -68,7 +68,7 @@ fn merge(latest: Contents, records: &Records) -> Contents {
     for starts in of_type(records, GROUP).chunk_by(|a, b| a.name() == b.name()) {
         let group = &starts[0].name()[1..];
         let cursors = named(records, &record::name(CURSOR, group));
-        stream.rewind(group, (starts, cursors), &histories);
+        stream.rewind(group, starts, cursors, &histories);
     }
     stream.0
 }
@@ -142,7 +142,8 @@ impl Stream {
     fn rewind(
         &mut self,
         group: &[u8],
-        (starts, cursors): (&Records, &Records),
+        starts: &Records,
+        cursors: &Records,
         histories: &BTreeSet<u64>,
     ) {
         let known: BTreeSet<u64> = cursors.iter().map(|it| record::unpack::<4>(it)[3]).collect();

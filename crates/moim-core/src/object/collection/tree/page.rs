@@ -106,7 +106,7 @@ impl PageReader {
                 }
                 Node::Branch(children) => {
                     let entry = reader.slice("entry of a page")?;
-                    children.push(Tree::of_entry(entry, (role, height - 1), self, &mut codec)?);
+                    children.push(Tree::of_entry(entry, role, height - 1, self, &mut codec)?);
                 }
             }
         }
@@ -219,8 +219,10 @@ impl Node {
 impl Tree {
     /// Makes a page of a node and its encoding. The page is a patch unless it has the id of `base`. `out` is a buffer.
     pub(super) fn new_page(
-        (node, encoded): (Node, &[u8]),
-        (source, role): (&PageReader, Role),
+        node: Node,
+        encoded: &[u8],
+        source: &PageReader,
+        role: Role,
         (id, base): (u64, Base),
         out: &mut Vec<u8>,
     ) -> Self {
@@ -252,7 +254,8 @@ impl Tree {
 
     fn of_entry(
         entry: Bytes,
-        (role, height): (Role, u8),
+        role: Role,
+        height: u8,
         source: &PageReader,
         codec: &mut RowCodec,
     ) -> Result<Self, DecodeError> {
@@ -291,7 +294,7 @@ impl Tree {
         if entry.is_empty() {
             return Ok(Self::default());
         }
-        Self::of_entry(entry, (role, height), source, &mut RowCodec::new())
+        Self::of_entry(entry, role, height, source, &mut RowCodec::new())
     }
 
     /// Returns the rows of the root's page.

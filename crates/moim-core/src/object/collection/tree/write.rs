@@ -101,7 +101,7 @@ impl<'a> PageWriter<'a> {
         let write = |(at, node): (usize, Node)| {
             let encoded = node.encode(self.role, &mut self.buffers);
             let rows = self.store(&encoded, base.filter(|_| at == 0 || at + 1 == count));
-            Tree::new_page((node, &encoded), (&self.source, self.role), rows, &mut self.buffers[0])
+            Tree::new_page(node, &encoded, &self.source, self.role, rows, &mut self.buffers[0])
         };
         nodes.into_iter().enumerate().map(write).collect()
     }
