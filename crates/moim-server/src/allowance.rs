@@ -25,13 +25,13 @@ pub struct Allowance {
 }
 
 impl Allowance {
-    /// What this process may have, if the system says it.
+    /// Returns this process's memory limit, if the system reports one.
     pub fn of_this_process() -> Option<Self> {
         Self::in_system(Path::new("/"))
     }
 
-    /// What one of so many servers should keep in memory. Half stays for what no budget counts: files that the system
-    /// keeps at hand, buffers of sockets, what the allocator holds back.
+    /// Returns the memory budget of each of `servers` servers. Half of the memory is left for the
+    /// page cache, socket buffers and the allocator's reserves, which no budget counts.
     pub fn share(&self, servers: u64) -> u64 {
         self.bytes / 2 / servers
     }
@@ -93,7 +93,7 @@ fn groups(root: &Path, controller: &str) -> Vec<PathBuf> {
     groups.map(|group| root.join(group.strip_prefix("/").unwrap_or(&group))).collect()
 }
 
-/// What the machine has, as `/proc/meminfo` says it.
+/// Reads the machine's memory from `/proc/meminfo`.
 fn machine(root: &Path) -> Option<Allowance> {
     let source = root.join("proc/meminfo");
     let text = std::fs::read_to_string(&source).ok()?;
@@ -136,7 +136,7 @@ impl<'a> Mount<'a> {
             };
             is_here.then_some(Path::new(path))
         })?;
-        // Of a group that is not in sight, only what is around it counts.
+        // If the cgroup is not visible, only the enclosing groups count.
         let is_in_sight =
             |below: &&Path| below.components().all(|part| matches!(part, Component::Normal(_)));
         let below = path.strip_prefix(self.root).ok().filter(is_in_sight);
@@ -224,7 +224,7 @@ mod tests {
             .unwrap()
         };
         assert_eq!(system("536870912\n"), (536_870_912, limit.to_owned()));
-        // What it says without a limit.
+        // The kernel reports this value if there is no limit.
         assert_eq!(system("9223372036854771712\n").1, "proc/meminfo");
     }
 

@@ -18,11 +18,12 @@ const BYTES_MIN: usize = 1 << 10;
 /// Larger ones are rare.
 const BYTES_MAX: usize = 64 << 10;
 
-/// What is kept at the most: a little more than groups of commits give back at once.
+/// The pool's size limit. It is a little more than group commits return at once.
 const POOL_BYTES_MAX: usize = 2 << 20;
 
-/// What counts the sharers of a block lies apart from it, and was last used long ago: it is looked at before its turn, so
-/// many at once, because a look is waited for before the next change of such a count.
+/// The number of blocks whose reference counts are prefetched together. A count is stored apart
+/// from its block, and is rarely in the CPU cache. Each change of a count waits for earlier loads,
+/// so the loads are batched.
 const AHEAD: usize = 16;
 
 /// Sizes of blocks between the two bounds: four to a doubling.
@@ -31,7 +32,8 @@ const SIZES: usize = 4 * (BYTES_MAX / BYTES_MIN).ilog2() as usize + 1;
 /// Keys up to here share allocations.
 const KEY_BYTES_MAX: usize = 128;
 
-/// Bytes of such an allocation: what one of its keys may keep in memory, as long as its request takes.
+/// The size of an allocation that keys share. One key can keep all of it alive until its request
+/// ends.
 const KEYS_BYTES: usize = 4 << 10;
 
 thread_local! {
@@ -42,12 +44,12 @@ thread_local! {
 /// See the module's documentation.
 #[derive(Default)]
 struct BufferPool {
-    /// By size; the last that came is the next to go, and the most likely to be in the processor's caches.
+    /// A stack for each size class. The newest buffer is the most likely to be in the CPU cache.
     buffers: [Vec<Bytes>; SIZES],
     bytes: usize,
 }
 
-/// A copy of a key that nobody keeps for long: such share allocations.
+/// Copies a short-lived key into a shared allocation.
 pub(crate) fn key(bytes: &[u8]) -> Bytes {
     if bytes.len() > KEY_BYTES_MAX {
         return Bytes::copy_from_slice(bytes);
@@ -78,7 +80,7 @@ pub(crate) fn copy(bytes: &[u8]) -> Bytes {
     buffer.freeze()
 }
 
-/// An empty buffer with room for so many bytes.
+/// Returns an empty buffer with a capacity of at least `bytes`.
 pub(crate) fn buffer(bytes: usize) -> BytesMut {
     let Some(at) = size_of_block(bytes) else { return BytesMut::with_capacity(bytes) };
     let pooled = POOL
@@ -86,19 +88,19 @@ pub(crate) fn buffer(bytes: usize) -> BytesMut {
         .and_then(|pooled| pooled.try_into_mut().ok());
     let Some(mut buffer) = pooled else { return shared(bytes_of(at)) };
     buffer.clear();
-    // It may lack some bytes where it was not made here. Then this is another one.
+    // A buffer that was allocated elsewhere may be a little too small. It is then reallocated.
     buffer.reserve(bytes);
     buffer
 }
 
-/// Gives back a value that nobody wants any more, if it is the last to share its memory.
+/// Returns a value's memory to the pool, if this is the last reference to it.
 pub(crate) fn give_back(value: Bytes) {
     if size_of_block(value.len()).is_none() {
         return;
     }
     let Ok(mut buffer) = value.try_into_mut() else { return };
-    // A value is the end of its object, whose header may have made it a block of the next size. Whoever asks for more than is
-    // left gets what lies in front, too, if there is any.
+    // A value is the end of its object, whose header may have put the block into the next size
+    // class. A later reservation also reclaims the bytes before the value.
     buffer.clear();
     _ = buffer.try_reclaim(buffer.capacity() + 1);
     if let Some(at) = size_of_block(buffer.capacity()) {
@@ -106,7 +108,7 @@ pub(crate) fn give_back(value: Bytes) {
     }
 }
 
-/// A buffer that has what counts those who share it from the beginning, and keeps it whenever it is used again.
+/// Allocates a buffer that has a reference count from the start, and keeps it when it is reused.
 fn shared(bytes: usize) -> BytesMut {
     let mut buffer = BytesMut::with_capacity(bytes);
     buffer.put_u8(0);
@@ -116,7 +118,7 @@ fn shared(bytes: usize) -> BytesMut {
     buffer
 }
 
-/// Which size it is that a block for so many bytes has, if such are kept.
+/// Returns the size class of a block for `bytes`, if the pool keeps that class.
 fn size_of_block(bytes: usize) -> Option<usize> {
     if !(BYTES_MIN..=BYTES_MAX).contains(&bytes) {
         return None;
@@ -175,7 +177,7 @@ mod tests {
     fn what_is_given_back_is_used_again_for_its_size() {
         let frame = value(2_102);
         let at = frame.as_ptr();
-        // As a replica keeps it: the end of a frame.
+        // A replica keeps the end of a frame.
         let pooled = frame.slice(40..);
         give_back(pooled.clone());
         drop(pooled);

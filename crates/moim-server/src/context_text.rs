@@ -8,7 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use moim_core::NamespaceId;
 use moim_core::object::Context;
 
-/// The longest text that is looked at, in bytes: far above any context, as `clock_pairs_refused` bounds them.
+/// The longest accepted text, in bytes. `clock_pairs_refused` keeps every context far below it.
 pub const CONTEXT_TEXT_BYTES_MAX: usize = 1 << 20;
 
 /// Text for a client.
@@ -16,7 +16,7 @@ pub fn encode(namespace: NamespaceId, key: &[u8], context: &Context) -> String {
     URL_SAFE_NO_PAD.encode(context.encode(key_tag(namespace, key)))
 }
 
-/// The counterpart of [`encode`]. The error says what is wrong with the text.
+/// The counterpart of [`encode`]. The error explains why the text is invalid.
 pub fn decode(namespace: NamespaceId, key: &[u8], text: &str) -> Result<Context, String> {
     if text.len() > CONTEXT_TEXT_BYTES_MAX {
         let length = text.len();

@@ -18,7 +18,7 @@ use crate::inbox::{Inbox, Mailbox};
 use crate::links::{Links, Trust};
 use crate::stats::LoopStats;
 
-/// What is called with the outcome of a request.
+/// The callback for a request's outcome.
 pub(crate) type ReplyCallback = Box<dyn FnOnce(Outcome)>;
 
 /// Receives events from the node's loop.
@@ -53,7 +53,7 @@ pub struct NodeHandle {
     shared: Rc<HandleState>,
 }
 
-/// What the loop and everybody who holds a handle share.
+/// The state that the loop shares with all handles.
 #[derive(Debug)]
 pub(crate) struct HandleState {
     pub(crate) node: RefCell<Node>,
@@ -71,9 +71,10 @@ pub(crate) struct HandleState {
     scripts: ScriptRunner,
     /// Held during a change of the function libraries.
     pub(crate) libraries_lock: tokio::sync::Mutex<()>,
-    /// Set when the server begins to stop: it still serves who is there, and says that nobody else should come.
+    /// Set when the server begins to stop. It still serves connected clients, but reports that it
+    /// is not ready.
     pub(crate) leaving: Cell<bool>,
-    /// Who asks whether it is ready.
+    /// Tracks the readiness probes.
     pub(crate) readiness: ReadinessAsked,
     /// Told once when the node serves no more, though its server runs on.
     pub(crate) halted: Notify,
@@ -81,10 +82,11 @@ pub(crate) struct HandleState {
     pub(crate) left: Notify,
 }
 
-/// How long after its last question somebody is taken to go on asking: load balancers ask every half minute at least.
+/// How long a prober counts as active after its last probe. Load balancers probe at least every
+/// half minute.
 const ASKED_FOR: Duration = Duration::from_mins(1);
 
-/// When a node last said that it is ready, and when it did so again to somebody who might have known.
+/// The times of the last successful readiness probe, and of the last repeated one.
 #[derive(Debug, Default)]
 pub(crate) struct ReadinessAsked {
     first: Cell<Option<Instant>>,
@@ -92,7 +94,7 @@ pub(crate) struct ReadinessAsked {
 }
 
 impl ReadinessAsked {
-    /// It was asked, and said yes.
+    /// Records a successful probe.
     pub(crate) fn note(&self) {
         let now = Some(Instant::now());
         if self.first.get().is_some() {
@@ -101,7 +103,7 @@ impl ReadinessAsked {
         self.first.set(now);
     }
 
-    /// Whether somebody goes on asking.
+    /// Whether the node is being probed repeatedly.
     pub(crate) fn is_asked(&self) -> bool {
         self.again.get().is_some_and(|at| at.elapsed() < ASKED_FOR)
     }
@@ -219,7 +221,7 @@ impl NodeHandle {
     /// Hands a request to the next turn and waits for its end. Dropping the future does not cancel the request.
     pub async fn request(&self, request: Request) -> Outcome {
         let (sender, receiver) = tokio::sync::oneshot::channel();
-        // The receiver is gone when the asker has given up: nobody is left to tell.
+        // The receiver is gone if the caller has given up.
         self.submit(request, Box::new(move |outcome| drop(sender.send(outcome))));
         receiver.await.unwrap_or(Outcome::Failed(Failure::NotReady(NotReady::Stopping)))
     }
@@ -239,8 +241,8 @@ impl NodeHandle {
         self.shared.client_requests.get()
     }
 
-    /// Whether clients should be sent here, and if not, why. A server that stops says no before it serves no more, so
-    /// that whoever distributes clients hears of it in time.
+    /// Returns the reason why clients should not be sent here, if there is one. A stopping server
+    /// fails this check before it stops serving, so that load balancers notice in time.
     pub fn readiness(&self) -> Result<(), Failure> {
         if self.shared.leaving.get() {
             return Err(Failure::NotReady(NotReady::Stopping));
@@ -269,8 +271,8 @@ impl NodeHandle {
     }
 }
 
-/// Callbacks of the requests in progress. A request's id is its place and how often the place was used before, so that
-/// an id that is answered twice meets nobody.
+/// The callbacks of the requests in progress. A request's id is its index and the number of earlier
+/// uses of that index, so a second reply finds no callback.
 #[derive(Default)]
 pub(crate) struct Waiting {
     places: Vec<RequestSlot>,
@@ -283,7 +285,7 @@ struct RequestSlot {
     waiter: Option<Waiter>,
 }
 
-/// Who waits for a request to end.
+/// A caller that waits for a request's outcome.
 pub(crate) struct Waiter {
     pub(crate) reply: ReplyCallback,
     pub(crate) since: Instant,
@@ -330,7 +332,7 @@ impl Waiting {
         }
     }
 
-    /// Who waits for a request, once.
+    /// Removes and returns a request's waiter.
     pub(crate) fn remove(&mut self, id: RequestId) -> Option<Waiter> {
         let (at, waiter) = self.place(id)?;
         let waiter = waiter.take()?;

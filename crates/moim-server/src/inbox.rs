@@ -32,7 +32,7 @@ pub(crate) struct Inbox {
     ended: Cell<Option<Instant>>,
 }
 
-/// A pass that begins to fill sooner than this after the last one found its inputs waiting.
+/// If the first input arrives sooner than this after the last pass, it was already waiting.
 const IDLE: Duration = Duration::from_micros(500);
 
 /// The side of an [`Inbox`] that other threads may use.
@@ -42,11 +42,12 @@ pub(crate) struct Mailbox {
     arrived: Notify,
 }
 
-/// What other threads have handed in.
+/// The inputs from other threads.
 #[derive(Debug, Default)]
 struct Letters {
     inputs: Vec<Input>,
-    /// What messages of other nodes among them hold, about; the disk's are bounded by what was asked of it.
+    /// The approximate size of the peer messages among them. The requests to the disk bound its
+    /// inputs.
     message_bytes: usize,
     /// When the first of those messages came.
     since: Option<Instant>,
@@ -85,8 +86,9 @@ impl Inbox {
         }
     }
 
-    /// How long the oldest input of this pass may have waited. Connections are not read during a pass: when the loop
-    /// did not rest since the last one, something may have arrived as soon as that began to fill.
+    /// Returns how long this pass's oldest input may have waited. Connections are not read during a
+    /// pass. Unless the loop has been idle, an input may be as old as the first input of the
+    /// previous pass.
     pub(crate) fn waited(&self, now: Instant) -> Duration {
         let posted = self
             .mailbox
@@ -114,8 +116,8 @@ impl Inbox {
         self.local.borrow().is_empty()
     }
 
-    /// A pass of the loop is over: what it left here, or what came of it, is for the next. Until then nothing wakes
-    /// the turn, which is running anyway.
+    /// Ends a pass of the loop, and leaves the remaining inputs to the next one. During a pass,
+    /// inputs do not wake the turn, because it is already running.
     pub(crate) fn end_pass(&self) {
         self.ended.set(Some(Instant::now()));
         self.began_before.set(self.began.take());
@@ -149,8 +151,8 @@ impl Mailbox {
         self.arrived.notify_one();
     }
 
-    /// Hands in messages of another node of this process, which hold so many bytes, with one wake. Says how many bytes
-    /// of messages wait with them; the sender bounds it.
+    /// Queues messages of `bytes` bytes from another node of this process, with one wake-up.
+    /// Returns the size of all queued messages, which the sender limits.
     pub(crate) fn deliver(&self, messages: &mut Vec<Input>, bytes: usize) -> usize {
         let mut letters = self.letters.lock();
         letters.inputs.append(messages);

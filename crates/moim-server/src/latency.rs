@@ -57,7 +57,7 @@ impl Latencies {
         filled.map(|(at, bucket)| (bound_us(at), bucket.get()))
     }
 
-    /// How many took at most so many microseconds, which is the bound of a bucket.
+    /// Counts the samples of at most `us` microseconds, which must be the bound of a bucket.
     fn within(&self, us: u64) -> u64 {
         self.filled().take_while(|&(bound, _)| bound <= us).map(|(_, count)| count).sum()
     }
@@ -126,7 +126,8 @@ impl Reads {
     }
 }
 
-/// The first bucket whose bound is not below: bounds are four to a doubling, and whole microseconds.
+/// Returns the first bucket whose bound is at least `us`. Bounds are whole microseconds, and double
+/// every four buckets.
 fn bucket_of(us: u64) -> usize {
     let above = us.max(1) - 1;
     if above < u64::from(PER_DOUBLING) {

@@ -20,8 +20,8 @@ pub(crate) struct Ledger {
     links: Rc<Links>,
 }
 
-/// Bytes that parts hold now, as blocks of the allocator. What is not here (hints, gossip, buffers of flushes and
-/// compactions, what the allocator keeps for later) is the difference to the resident memory of the process.
+/// The memory that each part holds, in bytes of allocated blocks. The process's resident memory
+/// also includes hints, gossip, flush and compaction buffers, and the allocator's reserves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Used {
     /// Objects in memory.
@@ -38,7 +38,7 @@ pub(crate) struct Used {
     pub(crate) peers: u64,
     /// Merkle trees.
     pub(crate) trees: u64,
-    /// What is mapped of the program's own file and its libraries.
+    /// The mapped parts of the executable and its libraries.
     pub(crate) program: u64,
 }
 
@@ -79,12 +79,12 @@ impl Ledger {
         Self { budget, handle, engine: Arc::downgrade(engine), links }
     }
 
-    /// What is held now; what clients' buffers hold is known to whoever asks.
+    /// Returns the current usage. The caller supplies the size of the clients' buffers.
     pub(crate) fn used(&self, clients: u64) -> Used {
         let stats = self.handle.view(moim_node::Node::stats);
         let objects = stats.cache_bytes;
         let engine = self.engine.upgrade().map_or(0, |engine| {
-            // What was written last is among the objects used last, in the same allocations.
+            // The engine shares the allocations of recent writes with the object cache.
             engine.memory_bytes().saturating_sub(engine.shared_bytes().min(objects))
         });
         let queued_bytes = self.handle.view(moim_node::Node::queued_message_bytes);

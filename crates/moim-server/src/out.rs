@@ -22,7 +22,7 @@ pub(crate) struct Out {
     own: Vec<u8>,
     /// How many of them the kernel has taken.
     taken: usize,
-    /// What goes in front of this place of `own`, in order.
+    /// The shared values in order, each with the offset in `own` at which it is inserted.
     shared: VecDeque<(usize, Bytes)>,
     shared_bytes: usize,
 }
@@ -54,8 +54,8 @@ impl Out {
         self.own.capacity() + self.shared_bytes
     }
 
-    /// Writes once with `write`, as much as one call may name; returns how much of it was taken and whether that is all
-    /// that was offered.
+    /// Calls `write` once, with as many slices as one call allows. Returns the bytes written, and
+    /// whether those were all that it offered.
     pub(crate) fn write(
         &mut self,
         write: impl FnOnce(&[IoSlice<'_>]) -> std::io::Result<usize>,
@@ -120,7 +120,8 @@ impl Out {
         }
     }
 
-    /// Forgets what was sent, so that a peer that reads slowly does not make the buffer grow without end.
+    /// Drops the bytes that were sent, so that a slow reader does not make the buffer grow without
+    /// limit.
     fn give_back(&mut self) {
         if self.bytes() == 0 {
             self.own.clear();
@@ -138,7 +139,7 @@ impl Out {
 pub(crate) mod tests {
     use super::*;
 
-    /// What arrives when the kernel takes at most `step` bytes at a time.
+    /// Returns the bytes that arrive if the kernel takes at most `step` bytes at a time.
     pub(crate) fn arrived(mut out: Out, step: usize) -> Vec<u8> {
         let mut arrived = Vec::new();
         while !out.is_empty() {

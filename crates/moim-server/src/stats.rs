@@ -9,7 +9,7 @@ use moim_node::Outcome;
 use crate::latency::{Latencies, Reads};
 use crate::metrics::Metric;
 
-/// What the loop did since the start.
+/// The loop's counters since the start.
 #[derive(Debug, Default)]
 pub(crate) struct LoopStats {
     /// Turns of the node.
@@ -24,7 +24,7 @@ pub(crate) struct LoopStats {
     pub(crate) writes: Latencies,
 }
 
-/// What the committer did since the start.
+/// The committer's counters since the start.
 #[derive(Debug, Default)]
 pub(crate) struct DiskStats {
     groups: AtomicU64,
@@ -35,7 +35,7 @@ pub(crate) struct DiskStats {
     sync_micros: AtomicU64,
 }
 
-/// What went over the links since the start, and what they hold now.
+/// The links' traffic since the start, and their current state.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LinkStats {
     /// Connections now, and links to other nodes of this server.
@@ -72,7 +72,7 @@ impl LoopStats {
         }
     }
 
-    /// So many clients' connections have brought something for a pass.
+    /// Records how many client connections had input in a pass.
     pub(crate) fn heard(&self, connections: usize) {
         self.heard.set(self.heard.get() + connections as u64);
     }
@@ -103,7 +103,7 @@ impl DiskStats {
         self.micros.fetch_add(micros(took), Ordering::Relaxed);
     }
 
-    /// What was written beside the groups' own syncs was synced in this time.
+    /// Records the duration of a background sync.
     pub(crate) fn synced(&self, took: Duration) {
         self.syncs.fetch_add(1, Ordering::Relaxed);
         self.sync_micros.fetch_add(micros(took), Ordering::Relaxed);

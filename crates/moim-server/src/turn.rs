@@ -20,8 +20,8 @@ use crate::handle::{NodeHandle, ReplyCallback};
 use crate::links::{BusyPings, Links, ResumeGate};
 use crate::log_limit::LogLimit;
 
-/// Turns in one pass, when effects are answered at once (a read that needs no disk, a memory engine). Beyond it the
-/// rest waits for the next pass, so that no chain of answers keeps connections from being read.
+/// The most turns in one pass. Effects that complete at once, such as reads from memory, cause
+/// further turns. The limit keeps them from starving the connections.
 const ROUNDS_MAX: usize = 8;
 
 /// After a failure to mark the data directory, the next attempt waits so long, in milliseconds.
@@ -152,7 +152,7 @@ impl TurnTask {
         let mut armed: Option<Instant> = None;
         let inbox = Rc::clone(&self.handle.shared().inbox);
         loop {
-            // Setting a timer costs more than a turn in vain: one that came out too early is left to go off.
+            // Resetting a timer costs more than an idle turn, so let an early timer fire.
             if let Some(due) = self.due().filter(|&due| armed.is_none_or(|at| due < at)) {
                 sleep.as_mut().reset(due);
                 armed = Some(due);
@@ -167,16 +167,16 @@ impl TurnTask {
             if has_pinged {
                 self.resume_gate.note_active(self.handle.shared().clock.now().mono_ms);
             }
-            // What came during a pass has set off the next one, within this poll of the task. Where other threads go on
-            // handing things in, no connection would be read or written meanwhile.
-            // After a slow script, the links must read the peers' answers before the node checks for silence.
+            // Input that arrived during a pass starts the next pass within the same poll. If other
+            // threads keep adding input, that would starve the connections. After a slow script,
+            // the links must also read the peers' answers before the node checks for silence.
             if has_pinged || inbox.has_more() {
                 tokio::task::yield_now().await;
             }
         }
     }
 
-    /// When the node wants a turn though nothing arrives; in the future, whatever it says.
+    /// Returns the time of the node's next timer. The result is always in the future.
     fn due(&self) -> Option<Instant> {
         let shared = self.handle.shared();
         let wake_mono_ms = shared.node.borrow().wake_mono_ms()?;
@@ -240,7 +240,7 @@ impl TurnTask {
         shared.inbox.end_pass();
     }
 
-    /// Does what the node said, in its order.
+    /// Performs the node's effects in order.
     fn act(&mut self) {
         let mut now = None;
         for effect in self.effects.drain(..) {
@@ -441,7 +441,7 @@ mod tests {
         });
     }
 
-    /// Reads so many times, each asked for by another thread, as it were, while the loop does the one before.
+    /// Runs `left` reads. Each is submitted during the previous one, as if by another thread.
     fn chain(handle: &NodeHandle, left: &Rc<Cell<u32>>) {
         let Some(next) = left.get().checked_sub(1) else { return };
         left.set(next);

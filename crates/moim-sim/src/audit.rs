@@ -25,11 +25,12 @@ const PRUNING_US_MAX: u64 = 120_000_000;
 /// No client sets a deadline further ahead than this, the difference of clocks included, in microseconds.
 const DEADLINES_US_MAX: u64 = 15_000_000;
 
-/// Where limits are so tight that two requests at once meet them, clients ask again, so often and after so many microseconds.
+/// The number of retries, and the delay between them, for limits so tight that two concurrent
+/// requests reach them.
 const OVERLOADS_MAX: usize = 5;
 const AFTER_OVERLOAD_US: u64 = 100_000;
 
-/// There are fewer probes: values of further attempts lie so far apart.
+/// Exceeds the number of probes. The values of a probe's attempts are this far apart.
 const PROBES_MAX: u64 = 1_000;
 
 /// A key that one node writes and another reads, to see that they can.
@@ -39,13 +40,13 @@ struct Probe {
 }
 
 impl Stage {
-    /// What is left is the same everywhere, and what was acknowledged is in it.
+    /// Checks that all owners hold the same data, and that it includes the acknowledged writes.
     pub(crate) fn audit(&mut self) -> Option<()> {
         if self.world.plan.keeps_owed() && self.world.copies_given_up() == 0 {
             self.check_arrival()?;
         }
         if abilities::REPAIRS {
-            // Nobody reads meanwhile: owners have to find out by themselves.
+            // No client reads meanwhile, so the owners must find the differences themselves.
             self.converge()?;
         }
         self.clear_deleted()?;
@@ -121,7 +122,7 @@ impl Stage {
         clear.then_some(())
     }
 
-    /// Whoever was asked to compare has done so with everybody who is left.
+    /// Waits until each requested repair has covered all remaining members.
     fn end_repairs(&mut self) -> Option<()> {
         let is_done = |world: &World| world.unended_repair().is_none();
         let done = self.world.run_until_nodes(CONVERGENCE_US_MAX, is_done);
@@ -144,7 +145,8 @@ impl Stage {
         Some(())
     }
 
-    /// Clocks come down to their bound once everybody has passed what they say: nobody is away any more.
+    /// Checks that vector clocks shrink to their bound once all nodes are back and have passed
+    /// their entries.
     fn keep_clocks_small(&mut self) -> Option<()> {
         let end_us = self.world.now_us() + PRUNING_US_MAX;
         while let Some(what) = self.world.long_clock() {
@@ -170,8 +172,9 @@ impl Stage {
         Some(())
     }
 
-    /// Reads every key through every node. What the one with the `wrong` clock has stamped keeps nobody from the rest. Where a namespace has
-    /// no more copies than its reads ask for, they ask for one fewer: the rest is all that can answer.
+    /// Reads every key through every node. Timestamps from the `wrong` clock must not block access
+    /// to other data. A read that would need all copies asks for one fewer, because only the others
+    /// can answer.
     pub(crate) fn read_at_usual_levels(&mut self, wrong: usize) -> Option<()> {
         for key in self.keys.clone() {
             let rest = self.world.copies_least(&key) - 1;
@@ -194,7 +197,7 @@ impl Stage {
                 break;
             }
             self.world.run_until(AFTER_OVERLOAD_US, |_| false);
-            // The last one may be there, and stays a sibling of what is put beside it.
+            // The previous attempt may have been stored, and stays a sibling of the new value.
             if let Call::Put { value, .. } = &mut intention.call {
                 value.0 += PROBES_MAX;
             }
@@ -228,8 +231,8 @@ impl Stage {
         Some(())
     }
 
-    /// Whether all owners have the same to show. What is deleted or expired may be gone already on one and not yet on
-    /// another; and what is about to expire may be gone by one clock and not by another.
+    /// Whether all owners show the same values. They may remove deleted or expired versions at
+    /// different times. A value near its deadline may have expired on only some clocks.
     fn are_equal(&self, inspection: &Inspection) -> bool {
         let soon_ms = self.world.wall_ms_max() + CONVERGENCE_US_MAX / 1_000;
         let content = |copy: &ReplicaCopy| match copy {
@@ -245,7 +248,8 @@ impl Stage {
         held.is_some_and(|held| held.windows(2).all(|pair| pair[0] == pair[1]))
     }
 
-    /// Without crashes nobody forgets what it owes: every owner has what was acknowledged, though nobody read it.
+    /// Checks that every owner has the acknowledged writes without a read. Unless it crashes, no
+    /// node forgets its write retries.
     fn check_arrival(&mut self) -> Option<()> {
         let is_register = |key: &Key| key.usage == Use::Register && !key.sloppy;
         for key in self.keys.clone().into_iter().filter(is_register) {
@@ -258,7 +262,7 @@ impl Stage {
                 continue;
             };
             let Some(inspection) = self.world.inspect(0, &key) else { continue };
-            // What has expired everywhere need not arrive any more.
+            // A value that has expired everywhere need not arrive.
             let is_over = abilities::FORGETS && !leaves_a_value(&write);
             let now_ms = self.world.wall_ms_max();
             let has = |copy: &ReplicaCopy| match copy {
@@ -307,8 +311,8 @@ impl Stage {
         members.into_iter().flat_map(of_node).collect()
     }
 
-    /// Live keys are listed, others are not. Deadlines are a few seconds ahead at the most: after a while no two
-    /// clocks differ about them any more.
+    /// Checks that exactly the live keys are listed. Deadlines are at most a few seconds ahead, so
+    /// all clocks soon agree on them.
     pub(crate) fn check_listings(&mut self) -> Option<()> {
         let over_us = self.worked_until_us + DEADLINES_US_MAX;
         self.world.run_until(over_us.saturating_sub(self.world.now_us()), |_| false);

@@ -23,9 +23,9 @@ const CARTS: usize = 24;
 pub struct Mix {
     /// Writers to a cart: one for humans.
     pub writers: usize,
-    /// Whether writers take as long as people do between two clicks, or as long as programs do.
+    /// Whether writers pause like people between clicks, instead of like programs.
     pub people: bool,
-    /// What fails meanwhile.
+    /// The failures during the run.
     pub failures: Failures,
 }
 
@@ -49,10 +49,11 @@ const NOW_AND_THEN_MS: (u64, u64) = (30_000, 90_000);
 /// The same for those that come rarely.
 const RARELY_MS: (u64, u64) = (300_000, 900_000);
 
-/// What people take between two requests, usually, in microseconds. Some take several times as long.
+/// The usual time between a user's requests, in microseconds. Some users take several times as
+/// long.
 const THINK_US: u64 = 6_000_000;
 
-/// What readers met.
+/// The readers' observations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Met {
     /// Reads that were answered with one, two, three, and four or more versions.
@@ -81,7 +82,7 @@ impl Met {
         }
     }
 
-    /// Adds what others met.
+    /// Adds the observations of other readers.
     pub fn merge(&mut self, other: Self) {
         for (sum, count) in self.versions.iter_mut().zip(other.versions) {
             *sum += count;

@@ -29,7 +29,7 @@ const WARM_UP_MS: u64 = 20_000;
 /// Time over which traffic is measured, in milliseconds.
 const TRAFFIC_MS: u64 = 5_000;
 
-/// News is followed from so many members.
+/// The number of members whose heartbeats are traced.
 const ORIGINS: usize = 10;
 
 /// Nothing takes longer than this, or it never ends, in milliseconds.
@@ -38,18 +38,18 @@ const PATIENCE_MS: u64 = 60_000;
 /// How a member dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Death {
-    /// It is no longer heard; connections to it stay open.
+    /// The member sends nothing, but its connections stay open.
     Silent,
     /// Its connections are reset.
     Reset,
 }
 
-/// What was measured at one size.
+/// The measurements for one cluster size.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Measured {
     /// Members.
     pub nodes: usize,
-    /// Milliseconds from a heartbeat until everybody had it: for each of several members, in order.
+    /// The milliseconds until a heartbeat reached all members, for several origins, in order.
     pub spread_ms: Vec<u64>,
     /// Bytes that a node sends a second, frames included, on average.
     pub sent_bytes_per_second: u64,
@@ -57,26 +57,27 @@ pub struct Measured {
     pub false_suspicions: usize,
     /// Intervals between heartbeats that were judged until then, over all pairs.
     pub judged: u64,
-    /// Verdicts while all lived: members that somebody held down.
+    /// The number of live members that some member marked down.
     pub false_verdicts: usize,
-    /// Milliseconds from a silent death until the first and until the last of the living held it down.
+    /// The milliseconds from a silent failure until the first and the last live member marked it
+    /// down.
     pub silent_ms: (u64, u64),
     /// The same for a death that resets connections.
     pub reset_ms: (u64, u64),
 }
 
-/// Suspicions that a million judged intervals may bring while all live. Phi accrual promises no silence that is never
-/// exceeded, only how rarely: a phi of 8 is once in 10^8 intervals of normal distribution, and what gossip relays has a
-/// longer tail. A suspicion by one observer costs a message and is void at the next heartbeat; a verdict takes a second
-/// machine that suspects the same heartbeat.
+/// The tolerated suspicions per million intervals while all members are alive. Phi accrual bounds
+/// only their frequency: a phi of 8 means one in 10^8 normally distributed intervals, and relayed
+/// gossip has a longer tail. One observer's suspicion costs a message and ends at the next
+/// heartbeat. A verdict needs a second machine that suspects the same heartbeat.
 pub const SUSPICIONS_PER_MILLION: u64 = 1;
 
-/// What a node sends of gossip in a second at the most, however many members there are: the usual number of full messages, and
-/// a third more for suspicions.
+/// The most gossip that a node sends per second, at any cluster size. It allows the usual number of
+/// full messages, and a third more for suspicions.
 pub const SENT_BYTES_PER_SECOND_MAX: u64 = 128 << 10;
 
 impl Measured {
-    /// Whether the detector kept quiet while all lived: nobody was held down, and suspicions were as rare as is promised.
+    /// Whether no live member was marked down, and suspicions were as rare as promised.
     pub fn is_quiet(&self) -> bool {
         let suspicions = self.false_suspicions as u64;
         self.false_verdicts == 0 && suspicions * 1_000_000 <= self.judged * SUSPICIONS_PER_MILLION
@@ -99,7 +100,7 @@ impl Measured {
     }
 }
 
-/// Measures a cluster of so many members.
+/// Measures a cluster of `nodes` members.
 pub fn measure(nodes: usize, seed: u64, options: &Options) -> Measured {
     let mut club = Club::new(nodes, seed, options);
     club.run(WARM_UP_MS);
@@ -146,7 +147,7 @@ struct Club<'a> {
     looked_ms: u64,
     sent_bytes: u64,
     suspicions: usize,
-    /// Members that somebody held down although they lived.
+    /// The live members that some member marked down.
     held_down: BTreeSet<usize>,
 }
 
@@ -212,15 +213,15 @@ impl<'a> Club<'a> {
         self.events.insert((at_ms, self.planned), (node, event));
     }
 
-    /// Lets so much time pass; answers what time it is then.
+    /// Advances the time by `ms`, and returns the new time.
     fn run(&mut self, ms: u64) -> u64 {
         let end_ms = self.now_ms + ms;
         self.run_until(end_ms, |_| false);
         end_ms
     }
 
-    /// Lets time pass until `done`, which is asked once a millisecond at the most and every [`LOOK_MS`] at least; answers
-    /// whether it came to that.
+    /// Advances the time until `done`, which is checked at intervals from one millisecond to
+    /// [`LOOK_MS`]. Returns whether it became true.
     fn run_until(&mut self, end_ms: u64, mut done: impl FnMut(&Self) -> bool) -> bool {
         let mut asked_ms = None;
         while asked_ms == Some(self.now_ms) || !done(self) {
@@ -263,7 +264,7 @@ impl<'a> Club<'a> {
         }
     }
 
-    /// Everybody looks for silence.
+    /// Makes every member check for silent peers.
     fn look(&mut self) {
         self.looked_ms = self.now_ms;
         for node in 0..self.members.len() {
@@ -283,8 +284,8 @@ impl<'a> Club<'a> {
         }
     }
 
-    /// Remembers whom a member holds down while all live. Verdicts change when a list is heard and when somebody begins to
-    /// suspect, and only where there are suspicions.
+    /// Records the live members that `observer` has marked down. Verdicts change only if there are
+    /// suspicions, when a list arrives or a suspicion begins.
     fn note_verdicts(&mut self, observer: usize) {
         if self.suspicions == 0 || !self.dead.is_empty() {
             return;
@@ -306,7 +307,8 @@ impl<'a> Club<'a> {
         }
     }
 
-    /// Follows the next heartbeat of several members until everybody has it: how long each took, in order.
+    /// Traces the next heartbeat of several members until all have it. Returns the durations in
+    /// order.
     fn spread(&mut self) -> Vec<u64> {
         let began_ms = self.now_ms;
         let mut followed: BTreeMap<usize, (Heartbeat, Option<u64>)> = (0..ORIGINS
@@ -339,7 +341,7 @@ impl<'a> Club<'a> {
         spread_ms
     }
 
-    /// A member dies: how long until the first and the last of the others hold it down.
+    /// Kills a member. Returns the time until the first and the last other member mark it down.
     fn die(&mut self, node: usize, death: Death) -> (u64, u64) {
         let died_ms = self.now_ms;
         self.dead.insert(node, (died_ms, death));

@@ -16,7 +16,8 @@ use moim_node::update::{Reply, Update, UpdateError};
 use crate::collection::{Change, Layout};
 use crate::step::{Form, Task};
 
-/// A point of the run: true time, and the number of the event, which orders what happens in one microsecond.
+/// A point in the run: the true time, and an event number that orders the events of one
+/// microsecond.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment {
     /// Microseconds since the run began.
@@ -31,12 +32,13 @@ impl fmt::Display for Moment {
     }
 }
 
-/// A value of which there is only one: whoever reads it knows who wrote it.
+/// A unique value, which identifies its writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Value(pub u64);
 
 impl Value {
-    /// Its bytes. Their length depends on the value, so that a mix of two is no value.
+    /// Returns the value's bytes. Their length depends on the value, so that a mix of two values is
+    /// invalid.
     pub fn bytes(self) -> Bytes {
         let padding = "=".repeat(usize::try_from(self.0 % 23).unwrap_or(0));
         Bytes::from(format!("v{}{padding}", self.0))
@@ -56,7 +58,8 @@ impl Value {
         Bytes::from(format!("{}000", MARKS_FROM + self.0))
     }
 
-    /// The value whose text this is, or was before commands changed it; `None` if it was made of nothing.
+    /// Returns the value from which this text derives, or `None` if a command created the text from
+    /// a missing key.
     pub fn of_digits(text: &[u8]) -> Option<Self> {
         let mark = std::str::from_utf8(text.get(..MARK_DIGITS)?).ok()?;
         Some(Self(mark.parse::<u64>().ok()?.checked_sub(MARKS_FROM)?))
@@ -73,7 +76,7 @@ impl fmt::Display for Value {
     }
 }
 
-/// What a key is used for, and so which checker judges it.
+/// A key's purpose, which selects its checker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Use {
     /// One value, the last written one (`lww`).
@@ -110,12 +113,12 @@ impl Use {
 /// A key, and by which rules its namespace keeps it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key {
-    /// What it is used for.
+    /// The key's purpose.
     pub usage: Use,
     /// Whether others stand in for owners that cannot be reached.
     pub sloppy: bool,
-    /// The version of the cluster record that its namespace came with, 0 for the configuration's: one that is deleted and made anew
-    /// is another one.
+    /// The version of the cluster record that created the namespace, or 0 for a configured one. A
+    /// namespace that is deleted and created again is a different one.
     pub made: u64,
     /// Its name.
     pub name: String,
@@ -135,37 +138,40 @@ impl fmt::Display for Key {
     }
 }
 
-/// What a client asked.
+/// A client's request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Call {
-    /// To read.
+    /// Reads the key.
     Read,
-    /// To write.
+    /// Writes the key.
     Put {
-        /// What.
+        /// The value to write.
         value: Value,
         /// Its deadline in Unix milliseconds, 0 for none.
         expires_ms: u64,
-        /// In carts: the values that the context stood for, as far as the client knows; `None` without one.
+        /// For carts, the values that the context covers as far as the client knows. It is `None`
+        /// without a context.
         covers: Option<BTreeSet<Value>>,
     },
-    /// To delete.
+    /// Deletes the key.
     Delete {
-        /// In carts: the values that the context stood for; `None` without one (then: whatever a read sees).
+        /// For carts, the values that the context covers. It is `None` without a context, which
+        /// deletes all values that a read sees.
         covers: Option<BTreeSet<Value>>,
     },
-    /// To write if there is nothing.
+    /// Writes the key if it is missing.
     PutIfMissing {
-        /// What.
+        /// The value to write.
         value: Value,
     },
-    /// To add to a counter.
+    /// Adds to a counter.
     Add(i64),
-    /// To change a text, depending on what it is.
+    /// Changes a text, depending on its current value.
     Edit(Update),
-    /// To write a text if it is what it was when it was read (`WATCH`, `MULTI`, `SET`, `EXEC`). Answers [`Answer::Set`].
+    /// Writes a text if it is unchanged since it was read (`WATCH`, `MULTI`, `SET`, `EXEC`). The
+    /// answer is [`Answer::Set`].
     Exec {
-        /// What.
+        /// The value to write.
         value: Value,
         /// The read, as nodes compare it.
         watched: Watched,
@@ -181,13 +187,13 @@ pub enum Call {
 /// A live version as a client saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// Its value; `None` if the bytes are none that anybody wrote.
+    /// The value, or `None` if no client wrote these bytes.
     pub value: Option<Value>,
     /// Its bytes.
     pub bytes: Bytes,
     /// Its time stamp.
     pub version: Hlc,
-    /// That of the write to which it goes back, which had asked for nothing; its own, if it is that.
+    /// The timestamp of the blind write from which this version derives. A blind write has its own.
     pub base: Hlc,
     /// Its deadline, 0 for none.
     pub expires_ms: u64,
@@ -195,12 +201,13 @@ pub struct Seen {
     pub dot: Dot,
 }
 
-/// What a client was told.
+/// The answer that a client received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// Nothing yet, or nothing at all.
     None,
-    /// The live versions, and what the read covers: in registers a time stamp, in carts a version vector.
+    /// The live versions and the read's context, which is a timestamp for registers and a version
+    /// vector for carts.
     Read {
         /// Live versions.
         seen: Vec<Seen>,
@@ -211,46 +218,47 @@ pub enum Answer {
     },
     /// The write is acknowledged.
     Written {
-        /// With this time stamp.
+        /// The write's timestamp.
         version: Hlc,
-        /// In carts: what it covers.
+        /// For carts, the write's context.
         context: VersionVector,
     },
-    /// What [`Call::PutIfMissing`] did.
+    /// The result of [`Call::PutIfMissing`].
     Set {
         /// Whether it was written.
         applied: bool,
-        /// What was there before.
+        /// The previous value.
         previous: Option<Value>,
     },
-    /// What a [`Call::Delete`] that also reads found there; the other kind is [`Self::Written`].
+    /// The result of a [`Call::Delete`] that also reads. A blind one gets [`Self::Written`].
     Deleted {
-        /// What was there before.
+        /// The previous value.
         previous: Option<Value>,
     },
-    /// What [`Call::Add`] came to.
+    /// The result of [`Call::Add`].
     Sum(i64),
-    /// What [`Call::Edit`] answered, or why it does not fit the text.
+    /// The reply to [`Call::Edit`], or the reason why it does not apply to the text.
     Edited(Result<Reply, UpdateError>),
     /// The replies to the first programs of a [`Call::Run`]; the others were not run. A reply is a list of texts, with an
     /// empty text for a null. `None` stands for a program that was refused.
     Ran(Vec<Option<Vec<String>>>),
     /// The elements that a [`Call::Change`] read before its change.
     Elements(Vec<u64>),
-    /// It was not done, and never will be.
+    /// The request had no effect, and never will.
     Refused(String),
-    /// It may have been done, or may yet be.
+    /// The request may have taken effect, or may still do so.
     Unknown(String),
 }
 
-/// What clocks showed while a request was under way, in Unix milliseconds: the least and the most.
+/// The lowest and highest clock readings during a request, in Unix milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Clocks {
     /// The coordinator's.
     pub own: (u64, u64),
     /// Any node's.
     pub any: (u64, u64),
-    /// Those by which others than the coordinator may judge its write: any but one that is an hour off.
+    /// The clocks by which nodes other than the coordinator may judge the write. They exclude one
+    /// that is an hour off.
     pub usual: (u64, u64),
     /// Deadlines up to here may have been made use of by compaction, on some node.
     pub reclaimed_ms: u64,
@@ -259,12 +267,12 @@ pub struct Clocks {
 /// Data centres, at the most.
 pub const CENTRES: usize = 2;
 
-/// How many owners a request needs: of all, and where its level counts them, of each data centre.
+/// The owners that a request needs in total, and in each data centre if its level counts those.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Needed {
     /// Wherever they are.
     pub all: u8,
-    /// Of each data centre.
+    /// The number in each data centre.
     pub by_centre: [u8; CENTRES],
 }
 
@@ -281,7 +289,7 @@ impl fmt::Display for Needed {
     }
 }
 
-/// The client that looks at what is left when everything has healed.
+/// The client that inspects the data after all faults have healed.
 pub const AUDITOR: usize = usize::MAX;
 
 /// One request of one client.
@@ -301,9 +309,9 @@ pub struct Operation {
     pub r: Needed,
     /// Replicas that a write needs.
     pub w: Needed,
-    /// In registers: the version that the client handed back, and wants to be above; zero without one.
+    /// For registers, the version that the client wants to supersede, or zero.
     pub above: Hlc,
-    /// What was asked.
+    /// The request.
     pub call: Call,
     /// When.
     pub start: Moment,
@@ -311,12 +319,12 @@ pub struct Operation {
     pub end: Option<Moment>,
     /// The outcome.
     pub answer: Answer,
-    /// What clocks showed meanwhile.
+    /// The clock readings during the request.
     pub clocks: Clocks,
     /// For a write with a deadline and without an end: when any clock first showed that deadline, in microseconds since
     /// the run began; `None` if none has. A node that takes the write from then on may take it for a deletion.
     pub due_us: Option<u64>,
-    /// Owners of the key that served from an old copy of their disk meanwhile, and did not know it.
+    /// The number of the key's owners that served from an undetected old disk during the request.
     pub old_copies: u8,
     /// Whether others than owners may have counted towards its level, as in sloppy namespaces.
     pub by_fallbacks: bool,
@@ -346,7 +354,7 @@ impl Operation {
         }
     }
 
-    /// The deadline of what it wrote, in Unix milliseconds; 0 for none.
+    /// The deadline of the written value, in Unix milliseconds, or 0 for none.
     pub fn expires_ms(&self) -> u64 {
         match self.call {
             Call::Put { expires_ms, .. } => expires_ms,
@@ -394,7 +402,7 @@ impl Operation {
         self.tasks().zip(replies.iter().map(Option::as_deref))
     }
 
-    /// Whether its client was not told what it asked for.
+    /// Whether the client got no successful answer.
     pub fn has_failed(&self) -> bool {
         matches!(self.answer, Answer::None | Answer::Refused(_) | Answer::Unknown(_))
     }

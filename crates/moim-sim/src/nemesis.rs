@@ -13,7 +13,7 @@ use crate::abilities;
 use crate::profile::{Profile, Shape};
 use crate::random::Random;
 
-/// What goes wrong.
+/// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// Some nodes are cut off from the others.
@@ -88,7 +88,7 @@ pub enum Fault {
     Namespace,
     /// A founder restarts with a later version, or the feature level is raised once all have.
     Upgrade,
-    /// Somebody asks a node to compare what it holds with the others now.
+    /// An operator asks a node to compare its data with the other owners now.
     Repair,
 }
 
@@ -126,7 +126,7 @@ pub struct Pace {
     pub think_ms: (u64, u64),
 }
 
-/// Trouble of a moment: what requests and connections notice.
+/// Brief faults, which requests and connections notice.
 pub const QUICK: Pace = Pace { gap_ms: (200, 1_500), lasts_ms: (50, 2_500), think_ms: (20, 80) };
 
 /// Trouble of seconds: nodes that are skipped, stood in for, and come back.
@@ -140,12 +140,12 @@ pub const AWAY: Pace =
 pub const SLOW: Pace =
     Pace { gap_ms: (1_500, 9_000), lasts_ms: (3_000, 30_000), think_ms: (150, 500) };
 
-/// Restarts one after the other: a node that stops has time to finish what it has begun. Clients hardly think, so that
-/// something is always under way.
+/// Rolling restarts, in which a stopping node has time to finish its requests. Clients hardly
+/// pause, so some request is always running.
 pub const ROLLING: Pace =
     Pace { gap_ms: (100, 1_000), lasts_ms: (1_200, 2_000), think_ms: (5, 20) };
 
-/// Clients that get in each other's way, and trouble that lasts as long as a few of their requests.
+/// Clients contend for keys, and each fault lasts for a few of their requests.
 pub const CROWDED: Pace = Pace { gap_ms: (100, 1_000), lasts_ms: (50, 500), think_ms: (1, 20) };
 
 /// The trouble of one run.

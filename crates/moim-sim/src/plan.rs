@@ -15,13 +15,15 @@ use moim_core::ring::Copies;
 use moim_node::mutations::Mutation;
 use moim_node::options::Options;
 
-/// Runs of a thousand whose disks are shadowed by the storage engine: it costs time and changes nothing else.
+/// The runs per thousand in which the storage engine mirrors each disk. That costs time, but does
+/// not change the run.
 const LOGGED: u32 = 250;
 
 /// Runs of a thousand, of those in which namespaces change, that begin at the lowest feature level.
 const UPGRADES: u32 = 400;
 
-/// Runs of a thousand that have a namespace with more copies than the others, where there are nodes for it.
+/// The runs per thousand in which one namespace has more copies than the others, if there are
+/// enough nodes.
 const WIDE: u32 = 500;
 
 /// Runs of a thousand in which clients are rivals.
@@ -42,12 +44,12 @@ const PAGE_BYTES: u64 = 40;
 /// Runs of a thousand, of those with rivals or collections, in which clients rest for a while.
 const LULLS: u32 = 300;
 
-/// How long they rest, in microseconds: until one owner after the other forgets what was deleted, so that those who come back
-/// sometimes find it forgotten by some.
+/// The range of the clients' pause, in microseconds. The owners forget deletions one by one in this
+/// period, so returning clients sometimes find them partly forgotten.
 const LULL_US: (u64, u64) = (66_000_000, 90_000_000);
 
-/// Nodes look for what they may forget every ten seconds, counted from their start. Those that started together forget together,
-/// and nobody ever meets one that has beside one that has not. In microseconds.
+/// The spread of the nodes' start times, in microseconds. A node sweeps every ten seconds from its
+/// start. Nodes that start together would always forget together.
 const STARTS_APART_US: u64 = 10_000_000;
 const STARTS_TOGETHER_US: u64 = 300_000;
 
@@ -57,7 +59,7 @@ const RING_CHANGES: u32 = 250;
 /// Runs of a thousand that end with a lost majority and a forced recovery.
 const RECOVERIES: u32 = 125;
 
-/// Runs with changes of the ring in which numbers of copies change as well, in a thousand.
+/// The runs per thousand, among those with ring changes, that also change the number of copies.
 const COPIES_CHANGE: u32 = 400;
 
 /// The same of nodes that are gone for good, where disks are lost.
@@ -72,7 +74,7 @@ const RUNS_BY_CENTRE: u32 = 150;
 /// Runs with one copy of everything in which disks are lost, in a thousand.
 const LOST_COPIES: u32 = 300;
 
-/// How changes of the ring compare with the faults of a run, by weight: every third thing that happens.
+/// The weights of ring changes among a run's faults. They make up a third of all events.
 const CHANGES: [(u32, Fault); 3] = [(3, Fault::Join), (2, Fault::Leave), (1, Fault::Weight)];
 
 /// The profiles of the workload [`Workload::Leases`].
@@ -92,13 +94,13 @@ const LEASE_PROFILES: [Profile; 10] = [
 /// A time in which no client asks anything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lull {
-    /// It begins when so many requests have been made.
+    /// The number of requests after which the pause begins.
     pub made: usize,
-    /// In microseconds.
+    /// The pause's length, in microseconds.
     pub lasts_us: u64,
 }
 
-/// What clients do.
+/// The clients' behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Workload {
     /// Each has a habit and keys for it.
@@ -180,7 +182,7 @@ pub struct Settings {
     pub operations: usize,
     /// The kind of run; drawn from the seed if `None`.
     pub profile: Option<Profile>,
-    /// What clients do; drawn from the seed if `None`.
+    /// The clients' behaviour, or `None` to draw it from the seed.
     pub workload: Option<Workload>,
     /// Whether nodes come and go; drawn from the seed if `None`.
     pub ring_changes: Option<bool>,
@@ -237,15 +239,15 @@ impl Settings {
     }
 }
 
-/// What was drawn.
+/// The parameters that were drawn for a run.
 #[derive(Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "each flag is drawn by itself")]
 pub struct Plan {
     /// The kind of run.
     pub profile: Profile,
-    /// What the profile asks for.
+    /// The profile's parameters.
     pub shape: Shape,
-    /// What goes wrong.
+    /// The faults.
     pub nemesis: Nemesis,
     /// Nodes that found the cluster; each on a machine of its own.
     pub nodes: usize,
@@ -259,7 +261,7 @@ pub struct Plan {
     pub registers: usize,
     /// Keys with siblings.
     pub carts: usize,
-    /// What clients do.
+    /// The clients' behaviour.
     pub workload: Workload,
     /// Texts that rivals change, one after the other, and then from the first again.
     pub texts: usize,
@@ -271,10 +273,11 @@ pub struct Plan {
     pub lull: Option<Lull>,
     /// How long after the first node the last one starts at the most, in microseconds.
     pub starts_us: u64,
-    /// Which namespaces are used: strict ones (false), sloppy ones (true). So many clients in each.
+    /// The kinds of namespace in use: strict (false) or sloppy (true). Each has the planned number
+    /// of clients.
     pub spaces: &'static [bool],
-    /// Copies of a namespace that nobody uses, if there is one: with more than the others, nodes own partitions for it of
-    /// which they hold nothing else.
+    /// The number of copies of an unused namespace, if there is one. If it exceeds that of the
+    /// others, nodes own some partitions only for this namespace.
     pub idle_copies: Option<u8>,
     /// A client's usual pause between requests, in microseconds.
     pub think_us: u64,
@@ -311,7 +314,8 @@ pub struct Plan {
 /// Members come and go as well, and namespaces may have other copies.
 fn add_changes(nemesis: &mut Nemesis, profile: Profile, shape: &Shape, random: &Random) {
     nemesis.add_changes(&CHANGES);
-    // Where nothing else fails, requests at a level of their own must not either; and local levels count what is in each data centre.
+    // Without faults, requests with their own level must succeed too. Local levels count the owners
+    // in each data centre.
     let is_fixed = matches!(profile, Profile::Calm | Profile::Centres);
     let has_copies = !is_fixed && shape.n > shape.r.max(shape.w);
     if has_copies && random.fork("numbers of copies").chance(COPIES_CHANGE) {
@@ -337,13 +341,15 @@ fn draw_workload(
         _ if wanted == Some(Workload::Cache) => Workload::Cache,
         Profile::Contention if wanted == Some(Workload::Collections) => Workload::Collections,
         Profile::Contention => Workload::Rivals,
-        // What rivals know of a text they know of its namespace; and they ask at levels that one clock can fail.
+        // Rivals assume that their namespace does not change, and use levels that one wrong clock
+        // can fail.
         Profile::Namespaces | Profile::HourOff => Workload::Usual,
         _ => wanted.unwrap_or(drawn),
     }
 }
 
-/// What the profile asks for, with the levels of rivals, and sometimes fewer copies than nodes that may be away.
+/// Returns the profile's parameters, with the levels of rivals. Sometimes it has fewer copies than
+/// nodes that may be down.
 fn draw_shape(profile: Profile, workload: Workload, rivals: &mut Random, random: &Random) -> Shape {
     let shape = profile.shape();
     match (profile, workload) {
@@ -605,7 +611,8 @@ impl Plan {
         }
     }
 
-    /// Whether clients ask at levels of data centres: wherever copies are counted in each from beginning to end.
+    /// Whether clients use data centre levels. They do if copies are counted by data centre
+    /// throughout the run.
     pub fn has_local_levels(&self) -> bool {
         self.counts_by_centre() && !self.nemesis.has_any(&[Fault::Copies])
     }
@@ -639,7 +646,7 @@ impl Plan {
             && !self.nemesis.has_any(&unfences)
     }
 
-    /// Whether nothing makes a node forget what it owes to others: no crash and no lost disk.
+    /// Whether nodes keep their write retries, because the run has no crash and no lost disk.
     pub fn keeps_owed(&self) -> bool {
         let forgets = [
             Fault::Crash,
@@ -652,10 +659,10 @@ impl Plan {
         self.disks_lost_max() == 0 && !self.nemesis.has_any(&forgets)
     }
 
-    /// Disks that may be lost at the same time. A lost or replaced disk counts until its node serves again, refilled. A
-    /// write is acknowledged by W copies, so with at most W-1 lost there is one left; and as a lost disk is refilled
-    /// from N-W+1 others, one of which has it, it comes back before another may go. Where there is one copy, it goes with its disk,
-    /// and nothing is promised of it.
+    /// Returns how many disks may be lost at once. A lost or replaced disk counts until its node is
+    /// refilled. W copies acknowledge a write, so one survives the loss of W-1. A refill reads
+    /// N-W+1 other owners, one of which has the write, so it returns before another disk may be
+    /// lost. A single copy is lost with its disk, which breaks no promise.
     pub fn disks_lost_max(&self) -> u8 {
         let loses = self.nemesis.has_any(&[
             Fault::LostDisk,
@@ -667,13 +674,13 @@ impl Plan {
         if loses { tolerated } else { 0 }
     }
 
-    /// What nodes are told.
+    /// Returns the nodes' options.
     pub fn options(&self, mutation: Option<Mutation>) -> Options {
         let Self { cache_bytes, clock_pairs_max, fences, .. } = *self;
         let mut options =
             Options { cache_bytes, clock_pairs_max, fences, mutation, ..Options::default() };
         if cache_bytes < 1 << 20 {
-            // Its values are small, and those that leave memory before their headers have to be among them.
+            // Simulated values are small, but some must still be evicted before their headers.
             options.cached_value_large_bytes = 0;
         }
         if let Some(bytes) = self.large_collection_bytes {

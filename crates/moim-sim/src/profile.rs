@@ -29,7 +29,7 @@ pub enum Profile {
     Blackouts,
     /// Nodes stop and go on, messages vanish, links are slow.
     Hanging,
-    /// Clocks are seconds apart and are set, sometimes beyond what nodes tolerate.
+    /// Clocks are seconds apart and jump, sometimes beyond the tolerated skew.
     Clocks,
     /// Disks are lost or replaced by old copies, one at a time, and little else fails.
     LostDisks,
@@ -37,7 +37,7 @@ pub enum Profile {
     StandIns,
     /// A bit of everything.
     Mixed,
-    /// Every kind of trouble, some of it in each run, at a pace that the run draws.
+    /// Each run draws some of all kinds of fault, and their pace.
     Nemesis,
     /// Five nodes and copies, W=3 and R=3.
     N5W3R3,
@@ -51,8 +51,8 @@ pub enum Profile {
     N5W1R1,
     /// Three copies, W=1 and R=1: eventual consistency.
     Weak,
-    /// Clients change the same keys at once, through links that are slow and clocks that are apart; nothing moves who
-    /// serialises them.
+    /// Clients change the same keys at once, with slow links and skewed clocks. The node that
+    /// serialises a key never changes.
     Contention,
     /// Two nodes of five or more are away at a time, and little else fails.
     TwoAway,
@@ -60,7 +60,7 @@ pub enum Profile {
     Centres,
     /// One copy of everything.
     OneCopy,
-    /// Members and disks are lost for good, and people have the others compare what is left.
+    /// Members and disks are lost permanently, and operators repair the remaining copies.
     LostMembers,
     /// Changes of the ring are cancelled, while nodes crash, links fail and disks are lost.
     Cancellations,
@@ -110,7 +110,7 @@ pub const PROFILES: [Profile; 29] = [
     Profile::SlowLoads,
 ];
 
-/// What a profile asks for.
+/// The parameters of a profile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shape {
     /// How many nodes there may be.
@@ -229,7 +229,7 @@ const CONTENTION: Shape = Shape {
     pace: CROWDED,
     manners: [2, 10, 20],
     own_levels: 0,
-    // Nobody is taken for silent, so that all agree on who serialises a key.
+    // No peer counts as silent, so all nodes agree on the node that serialises a key.
     slow_link_us: 80_000,
     ..USUAL
 };
@@ -318,7 +318,7 @@ impl Shape {
         if (self.n, self.r, self.w) == (3, 2, 2) { Self { r, w, ..self } } else { self }
     }
 
-    /// What these levels promise or not, of what depends on levels.
+    /// Returns each property that depends on levels, and whether these levels promise it.
     pub fn promises(&self) -> [(Property, bool); 3] {
         let Self { n, r, w, .. } = *self;
         let left = if r + w > n { r.min(n - r + 1) } else { 1 };
@@ -388,7 +388,7 @@ impl Profile {
         if abilities::STAND_INS { random.pick::<&'static [bool]>(&all) } else { STRICT }
     }
 
-    /// What it asks for.
+    /// Returns the profile's parameters.
     pub fn shape(self) -> Shape {
         match self {
             Self::Calm => USUAL,
@@ -423,7 +423,7 @@ impl Profile {
                 clock_reach_ms: 2_400,
                 ..USUAL
             },
-            // A write that asked for one copy may lose it with the disk: nobody is promised otherwise.
+            // A write with one copy may be lost with its disk. That breaks no promise.
             Self::LostDisks => Shape {
                 nodes: &[3, 3, 4, 5],
                 faults: LOST_DISK_FAULTS,

@@ -55,7 +55,7 @@ impl Random {
         usize::try_from(self.between(0, count as u64 - 1)).unwrap_or(0)
     }
 
-    /// True in so many cases of a thousand.
+    /// Returns true with a probability of `per_mille` in a thousand.
     pub fn chance(&mut self, per_mille: u32) -> bool {
         self.between(0, 999) < u64::from(per_mille)
     }
@@ -79,7 +79,8 @@ impl Random {
         unreachable!("the draw is below the sum of the weights")
     }
 
-    /// Mostly near `usual`, sometimes a multiple of it, and now and then up to `longest`: how delays are in practice.
+    /// Draws a realistic delay: mostly near `usual`, sometimes a multiple of it, and rarely up to
+    /// `longest`.
     pub fn delay(&mut self, usual: u64, longest: u64) -> u64 {
         let longest = longest.max(usual).max(1);
         match self.between(0, 99) {

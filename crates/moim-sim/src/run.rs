@@ -24,11 +24,12 @@ const WORK_US_MAX: u64 = 3_600_000_000;
 /// Owed copies are offered again after at most `task_retry_max_ms`. In microseconds.
 pub(crate) const SETTLING_US_MAX: u64 = 60_000_000;
 
-/// After so many microseconds nobody asks for other namespaces any more.
+/// The time after which no namespace change is still requested, in microseconds.
 const ASKED_US: u64 = 11_000_000;
 /// How long after everything works again, and all are connected, requests may still fail. In microseconds.
 pub(crate) const NOTICE_US: u64 = 1_500_000;
-/// The same where a clock was far off: stamps from the future are refused until it has come. In microseconds.
+/// The same after a clock was far off, in microseconds. Future timestamps are rejected until their
+/// time comes.
 const NOTICE_FAR_OFF_US: u64 = 12_000_000;
 
 /// Runs of a thousand that end with pub/sub, among those without a forced recovery.
@@ -49,7 +50,7 @@ pub const LEASED_READS: &str = "reads answered under leases";
 /// How a run ended.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// What it was.
+    /// The run's settings.
     pub settings: Settings,
     /// Its profile.
     pub profile: Profile,
@@ -63,7 +64,7 @@ pub struct Report {
     pub simulated_us: u64,
     /// Broken promises.
     pub violations: Vec<Violation>,
-    /// What failed without having been promised, and how often.
+    /// The number of violations of each property that was not promised.
     pub unpromised: BTreeMap<Property, u64>,
     /// How often each kind of fault struck.
     pub faults: BTreeMap<&'static str, u64>,
@@ -414,7 +415,8 @@ impl Stage {
         done.then_some(())
     }
 
-    /// Everything works again: soon every request succeeds, and in time the nodes hand over what they owe.
+    /// Ends all faults. Every request must then succeed soon, and the nodes must deliver their
+    /// pending writes in time.
     fn heal(&mut self) -> Option<()> {
         self.world.heal_all();
         self.worked_until_us = self.world.now_us();
@@ -435,7 +437,7 @@ impl Stage {
     /// All are connected, and have had time to notice.
     fn settle(&mut self) -> Option<()> {
         if self.world.plan.nemesis.has_any(&[Fault::Copies, Fault::Namespace]) {
-            // What had been asked for is decided by then, or given up.
+            // By then, each requested change is decided or abandoned.
             self.world.run_until(ASKED_US, |_| false);
             self.world.restore_namespaces();
         }

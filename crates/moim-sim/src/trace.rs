@@ -3,7 +3,8 @@
 
 use std::fmt::{self, Write};
 
-/// Lines, kept only if somebody wants them: most runs are judged by their history alone.
+/// The lines of a trace. They are kept only on request, because most runs are checked by their
+/// history alone.
 #[derive(Debug, Default)]
 pub struct Trace {
     text: Option<String>,

@@ -188,7 +188,7 @@ impl World {
         self.plan(1, at, Input::Request(id, request));
     }
 
-    /// Clients write and read at this level for so long.
+    /// Makes clients write and read at this level for `ms` milliseconds.
     fn work(&mut self, ms: u64, level: Level) -> StalenessView {
         for _ in 0..ms {
             if self.random.chance(500) {

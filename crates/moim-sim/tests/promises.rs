@@ -112,7 +112,7 @@ fn levels_that_promise_nothing_fail_sometimes() {
 
 #[test]
 fn every_rule_that_is_switched_off_is_noticed() {
-    // Where the search begins: those that show seldom need not be looked for from the first seed on.
+    // Each row has the first seed to try, which shortens the search for rare violations.
     for (mutation, profile, first) in [
         (Mutation::AckBeforeSync, Profile::Blackouts, 1),
         (Mutation::ReuseEpoch, Profile::LostDisks, 1),

@@ -1,4 +1,6 @@
-//! Receives the attempts of requests. An owner queues one for its next batch, relays it to the leader, or answers it from
+//! Handles the requests that a coordinator submits to a group.
+//!
+//! An owner queues one for its next batch, relays it to the leader, or answers it from
 //! its own copy if it carries a token.
 
 use std::collections::{BTreeMap, VecDeque};

@@ -18,7 +18,7 @@ const PING_INTERVAL_MS_MAX: u32 = 1_000;
 /// Others forget that a node had something a minute or two after it said so.
 const DURABILITY_INTERVAL_MS_MAX: u32 = 60_000;
 
-/// The log is looked at so often.
+/// The engine checks its log at this interval.
 const LOG_REST_MS_MIN: u32 = 2_000;
 
 pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
@@ -71,7 +71,7 @@ fn check_namespaces(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// What is wrong with a policy, if something is.
+/// Validates a namespace's policy.
 pub(super) fn check_policy(policy: &Namespace) -> Result<(), String> {
     policy.check_eviction()?;
     let copies = policy.n.total();
@@ -194,7 +194,7 @@ fn check_experiments(node: &NodeConfig) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// An announced address that nobody can reach is the commonest complaint about clustered stores.
+/// Checks the advertised addresses. An unreachable one is a common mistake in clustered stores.
 fn check_reach(node: &NodeConfig) -> Result<(), ConfigError> {
     let advertised = [
         ("node.advertise_client", &node.advertise_client),

@@ -25,7 +25,7 @@ pub(super) fn unknown<N: AsRef<str>>(name: &str, known: impl Iterator<Item = N>)
     format!("there is no setting '{name}'{hint}")
 }
 
-/// Whether a name has all of another one in it, as whole words: people leave out units and tables.
+/// Whether `name` contains `part` as whole words. Users often omit units and tables.
 fn has_words(name: &str, part: &str) -> bool {
     let ends = |rest: &str| rest.is_empty() || rest.starts_with(['_', '.']);
     let begins = |before: &str| before.is_empty() || before.ends_with(['_', '.']);

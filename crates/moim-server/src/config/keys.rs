@@ -14,19 +14,19 @@ pub(super) const TABLES: [&str; 2] = ["cluster", "node"];
 pub(super) struct Key<T> {
     pub(super) table: &'static str,
     pub(super) name: &'static str,
-    /// What it means; its unit is in its name.
+    /// The key's description. Its unit is part of its name.
     pub(super) comment: &'static str,
     show: fn(&T) -> Value,
     set: fn(&mut T, &Value) -> Result<(), String>,
 }
 
 impl<T> Key<T> {
-    /// As in `node.zone`.
+    /// The key's full name, such as `node.zone`.
     pub(super) fn path(&self) -> String {
         format!("{}.{}", self.table, self.name)
     }
 
-    /// As in `MOIM_NODE_ZONE`.
+    /// The key's environment variable, such as `MOIM_NODE_ZONE`.
     pub(super) fn variable(&self) -> String {
         format!("MOIM_{}_{}", self.table, self.name).to_ascii_uppercase()
     }
@@ -53,7 +53,8 @@ impl<T> Key<T> {
             Value::Boolean(_) => {
                 text.parse().map_or_else(|_| Value::String(text.to_owned()), Value::Boolean)
             }
-            // Settings that are not set yet look like texts; those that are something else take it as such.
+            // An unset option is shown as text, so its type is unknown here. Try a number and a
+            // boolean first.
             _ => {
                 let number = text.parse().map(Value::Integer);
                 let number_or_bool = number.or_else(|_| text.parse().map(Value::Boolean));

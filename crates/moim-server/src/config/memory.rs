@@ -9,13 +9,14 @@
 
 use super::{Allowance, ConfigError, NodeConfig};
 
-/// Shares of the parts, in the order of [`Memory`]'s fields without `memtable_bytes`. The last is what is not counted
-/// one by one: buffers of peers' connections, trees, hints, gossip, tables of compactions, the program itself.
+/// The shares of the parts, in the order of [`Memory`]'s fields without `memtable_bytes`. The last
+/// share covers all memory that is not tracked: peer buffers, trees, hints, gossip, compactions and
+/// the program itself.
 const SHARES: [u64; 6] = [20, 24, 4, 4, 4, 8];
 
-/// Into how many memory tables the engine's part would go: it has two at once, and the rest is for blocks that it has read.
-/// A memory table is where what is written and read often is found, and what is overwritten there is never written out: so it
-/// is as large as can be.
+/// The engine's memory divided by the size of a memory table. Two tables exist at once, and the
+/// rest is the block cache. Large tables are better, because they serve hot keys and never flush
+/// overwritten values.
 const MEMTABLES: u64 = 3;
 
 /// The engine gets this part of the budget beyond the default, because a larger node usually has more filters and indexes.
@@ -24,7 +25,7 @@ const ENGINE_GROWTH_PART: u64 = 32;
 /// The budget of a server that cannot tell how much memory it has.
 pub(super) const MEMORY_BYTES_DEFAULT: u64 = 1 << 30;
 
-/// Less is not worth a node: the storage engine would do nothing but write out small tables.
+/// The smallest useful budget. With less, the storage engine would constantly flush small tables.
 const MEMORY_BYTES_MIN: u64 = 64 << 20;
 
 /// A memory table at the least.

@@ -130,7 +130,7 @@ pub struct NodeConfig {
     pub password_file: PathBuf,
     pub peer_secret_file: PathBuf,
     pub peer_secret_also_file: PathBuf,
-    /// What these files say.
+    /// The contents of those files.
     pub(crate) peer_secret: String,
     pub(crate) peer_secret_also: String,
     pub encrypt_peer_links: bool,
@@ -270,7 +270,8 @@ impl NodeConfig {
         self.secrets().into_iter().filter_map(move |(key, secret)| is_short(secret).then_some(key))
     }
 
-    /// What nodes prove to each other that they know: this one the first, others any. Empty if there is no secret.
+    /// Returns the secrets that this node accepts from peers. It proves the first one itself. The
+    /// list is empty if there is no secret.
     pub(crate) fn peer_secrets(&self) -> Vec<&str> {
         let own = if self.peer_secret.is_empty() { &self.password } else { &self.peer_secret };
         let secrets = [own, &self.peer_secret_also].into_iter().filter(|_| !own.is_empty());
@@ -278,7 +279,7 @@ impl NodeConfig {
     }
 }
 
-/// What flags say. The command line fills it; the last word on a key counts.
+/// The settings from command-line flags. The last value of a key wins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Overrides {
     file: Option<PathBuf>,
@@ -320,7 +321,7 @@ impl Config {
         Self::load_within(Allowance::of_this_process().as_ref(), overrides, environment)
     }
 
-    /// The same for a process that may have so much memory.
+    /// Like [`Self::load`], with a given memory limit for the process.
     fn load_within(
         allowance: Option<&Allowance>,
         overrides: &Overrides,
@@ -386,7 +387,7 @@ impl Config {
         read.map_err(|what| ConfigError::new(&source, what))
     }
 
-    /// Overrides with what a file says.
+    /// Applies the settings of a TOML file.
     fn read_toml(&mut self, text: &str) -> Result<(), String> {
         let tables: Table = text.parse().map_err(|error: toml::de::Error| error.to_string())?;
         for (table, entries) in &tables {
@@ -441,7 +442,7 @@ impl Config {
     }
 }
 
-/// What is wrong with a name that is no table's: most often it is a setting's, with no table above it.
+/// Returns the error for an unknown table name. Usually the name is a setting outside any table.
 fn misplaced(name: &str) -> String {
     match KEYS.iter().find(|key| key.name == name) {
         Some(key) => format!("'{name}' is not inside a table: put it below [{}]", key.table),

@@ -70,7 +70,7 @@ impl NamespaceConfig {
         }
     }
 
-    /// With the cluster's defaults where nothing else is said.
+    /// Fills the unset fields with the cluster's defaults.
     pub(super) fn filled(self, cluster: &ClusterConfig) -> Self {
         Self {
             conflict: self.conflict.or(Some(Conflict::Lww)),
@@ -155,8 +155,8 @@ impl NamespaceConfig {
     }
 }
 
-/// The policy with these settings, by the names and values of `[cluster.namespaces.NAME]`. `usual` is like the others of the
-/// configuration.
+/// Applies settings to a policy. They have the names and values of `[cluster.namespaces.NAME]`.
+/// `usual` supplies the defaults.
 pub(crate) fn with_settings(
     policy: &Namespace,
     usual: &Namespace,
@@ -173,7 +173,7 @@ pub(crate) fn with_settings(
     if given.when_full == Some(WhenFull::Evict) {
         config.sloppy = given.sloppy;
     }
-    // What is not said stays as it is, and 0 means what is usual.
+    // An omitted setting keeps its value, and 0 means the default.
     let is_usual = config.max_pair_bytes == Some(0);
     let max_pair_bytes = usual.max_pair_bytes.filter(|_| is_usual).unwrap_or(0);
     let changed = config.policy(&ClusterConfig { max_pair_bytes, ..ClusterConfig::default() });
@@ -249,7 +249,8 @@ impl Config {
     }
 }
 
-/// Settings between commas. A value may have commas itself, as copies by data centre do: what has no sign of equality goes on with it.
+/// Splits settings at commas. A part without `=` continues the previous value, such as a list of
+/// copies by data centre.
 fn split_settings(settings: &str) -> impl Iterator<Item = &str> {
     let mut rest = settings;
     std::iter::from_fn(move || {

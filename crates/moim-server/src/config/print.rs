@@ -66,7 +66,7 @@ impl Config {
             writeln!(text, "\n[cluster.namespaces.{name}]").expect(WRITABLE);
             for key in NAMESPACE_KEYS {
                 let value = key.show(namespace);
-                // What is as in [cluster] has no value of its own.
+                // A setting that is inherited from [cluster] has no value of its own.
                 if value != Value::String(String::new()) {
                     line(text, "", key.name, &value);
                 }

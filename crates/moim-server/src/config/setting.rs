@@ -17,7 +17,7 @@ use super::TlsSetting;
 pub enum EngineKind {
     /// On disk: a commit log and sorted tables.
     Lsm,
-    /// In memory: nothing is kept.
+    /// Keeps data in memory only.
     Memory,
 }
 
@@ -26,7 +26,8 @@ pub enum EngineKind {
 pub enum DurabilityKind {
     /// After the sync of its group: it survives the machine.
     Sync,
-    /// Once the operating system has it, which is made to sync at intervals: it survives the process.
+    /// A write is acknowledged once the operating system has it, and is synced at intervals. It
+    /// survives a crash of the process.
     Interval,
     /// Once the operating system has it.
     Os,
@@ -38,10 +39,10 @@ pub struct OptionalAddress(pub Option<SocketAddr>);
 
 /// Something that a key can be set to.
 pub(super) trait Setting: Sized {
-    /// As TOML.
+    /// Converts the setting to TOML.
     fn show(&self) -> Value;
 
-    /// From TOML; the error says what is expected.
+    /// Parses a TOML value. The error describes the expected values.
     fn read(value: &Value) -> Result<Self, String>;
 }
 
@@ -171,7 +172,7 @@ impl Setting for PartitionCount {
 }
 
 impl<T: Setting> Setting for Option<T> {
-    /// Only what is set is shown.
+    /// An unset option has no value to show.
     fn show(&self) -> Value {
         self.as_ref().map_or_else(|| Value::String(String::new()), Setting::show)
     }

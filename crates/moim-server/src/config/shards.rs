@@ -8,12 +8,13 @@ use moim_node::options::Options;
 
 use super::{ConfigError, NodeConfig};
 
-/// More would not fit between the default ports, and no machine for which this is made has more cores.
+/// More shards would not fit between the default ports, and the intended machines have no more
+/// cores.
 const SHARDS_MAX: u32 = 100;
 
 impl NodeConfig {
-    /// What one node of the server is told, counted from 0: its ports, its directory, and its share of what the server
-    /// has. With one shard that is everything.
+    /// Returns the configuration of one node, counted from 0: its ports, its directory and its
+    /// share of the server's resources. A single shard gets everything.
     #[must_use]
     pub fn of_shard(&self, shard: u32) -> Self {
         if self.shards == 1 {
@@ -26,7 +27,7 @@ impl NodeConfig {
             data_dir: self.data_dir.join(format!("shard-{shard}")),
             listen_cluster: beside(self.listen_cluster, shard),
             listen_peer: beside(self.listen_peer, shard),
-            // What does not divide goes to the first, so that all of it is there.
+            // The first shards get the remainder, so that the weights add up.
             weight: self.weight / self.shards + u32::from(shard < self.weight % self.shards),
             memory_bytes: bytes(self.memory_bytes),
             cache_bytes: bytes(self.cache_bytes),
@@ -70,13 +71,14 @@ impl NodeConfig {
         nodes.max(self.shards as usize)
     }
 
-    /// Whether there are nodes on other machines, which hold copies of what this server may lose.
+    /// Whether the cluster has nodes on other machines, which hold copies of this server's data.
     pub fn has_others(&self) -> bool {
         !self.join.is_empty() || self.founding_members() > self.shards as usize
     }
 }
 
-/// The peer addresses of all nodes of these servers, each of which has so many shards unless it says its ports.
+/// Returns the peer addresses of all nodes of these servers. A server without a port range has
+/// `shards` nodes.
 fn nodes_at(servers: &[String], shards: u32) -> Result<Vec<String>, String> {
     let mut nodes = Vec::new();
     for address in servers {
@@ -97,7 +99,8 @@ fn nodes_at(servers: &[String], shards: u32) -> Result<Vec<String>, String> {
     }
 }
 
-/// The port of a node behind that of the first; each one gets a free one where that is asked for.
+/// Returns a shard's address, whose port follows that of the first shard. Port 0 gives each shard a
+/// free port.
 fn beside(first: SocketAddr, shard: u32) -> SocketAddr {
     let port = u32::from(first.port());
     let port = if port == 0 { 0 } else { u16::try_from(port + shard).unwrap_or(u16::MAX) };

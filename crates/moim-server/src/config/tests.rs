@@ -339,7 +339,7 @@ fn nodes_know_each_other_by_a_secret_of_their_own_or_by_the_password() {
     }
     assert!(refused(&format!("[node]\n{also}")).contains("leave this setting out"));
     assert!(!from_toml(&file).unwrap().print().contains("among nodes"));
-    // It guards the port between nodes, and no other.
+    // The peer secret protects only the peer port.
     assert!(from_toml(&format!("{file}listen_peer = '10.0.0.1:8379'")).is_ok());
     assert!(refused(&format!("{file}listen_http = '10.0.0.1:7379'")).contains("no password"));
     std::fs::write(&path, "\n").unwrap();

@@ -10,7 +10,7 @@ const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 const UTF16_LE_MARK: &[u8] = b"\xff\xfe";
 const UTF16_BE_MARK: &[u8] = b"\xfe\xff";
 
-/// What is expected, in the words of errors.
+/// The remedy in errors about a file's encoding.
 const EXPECTED: &str = "save it as UTF-8 (UTF-16 is accepted only with a byte-order mark)";
 
 /// The text of a file, without its byte-order mark. Errors do not name the file.
@@ -72,7 +72,7 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
     Ok(text)
 }
 
-/// Empty lines behind the password are an editor's; in front of it they may be a password that was lost.
+/// Trailing empty lines come from editors. A leading one may mean that the password is missing.
 fn password(text: &str) -> Result<&str, String> {
     const BREAKS: [char; 2] = ['\r', '\n'];
     let mut password = text.trim_end_matches(BREAKS);
@@ -81,7 +81,8 @@ fn password(text: &str) -> Result<&str, String> {
     {
         password = before.trim_end_matches(BREAKS);
     }
-    // Whoever names a file wants a password: a secret that was not filled in must not open the door.
+    // An operator who names a file wants a password. An empty file must not turn authentication
+    // off.
     if password.is_empty() {
         return Err(
             "is empty: write the password into it, or remove this setting to run without one"

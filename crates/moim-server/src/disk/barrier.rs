@@ -8,11 +8,12 @@ use moim_storage::{Batch, Family, Write};
 
 use super::{Load, Read};
 
-/// Buckets of keys. Two keys of one bucket make a read wait in vain, for one sync at the most, when the other was
-/// written in that very moment.
+/// The number of key buckets. A read waits needlessly, for at most one sync, if another key in its
+/// bucket was just written.
 const BUCKETS: usize = 4_096;
 
-/// The last batch that touched each bucket of keys. Forgets nothing and needs no cleaning: an old batch is applied.
+/// The last batch that touched each key bucket. Entries need no cleanup, because old batches are
+/// already applied.
 #[derive(Debug)]
 pub(super) struct Barrier {
     buckets: Box<[BatchId]>,
@@ -53,11 +54,11 @@ impl Barrier {
 
     /// The batch that this read must wait for, when all up to `applied` are.
     pub(super) fn awaited(&self, read: &Read, applied: BatchId) -> Option<BatchId> {
-        // Buckets are far from the processor: they are not looked at while nothing is on its way.
+        // The buckets are rarely in the CPU cache, so skip them if no batch is in flight.
         (self.last > applied).then(|| self.before(read)).filter(|&batch| batch > applied)
     }
 
-    /// The last batch that may have touched what is read.
+    /// Returns the last batch that may have changed the keys of this read.
     fn before(&self, read: &Read) -> BatchId {
         match read {
             Read::Load(Load { family, key, .. }) => {

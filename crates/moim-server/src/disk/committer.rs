@@ -34,22 +34,22 @@ use super::{Faults, InjectedLatency, Room, Syncing};
 use crate::inbox::Mailbox;
 use crate::stats::DiskStats;
 
-/// Batches in one group: enough to make the sync cheap, few enough that the first does not wait long for the last.
+/// The most batches in a group. Larger groups make syncs cheaper, but delay their first batch.
 const GROUP_BATCHES_MAX: usize = 256;
 
 /// Bytes in one group, for the same reason; a larger batch is a group of its own.
 const GROUP_BYTES_MAX: usize = 1 << 20;
 
-/// Written and not synced, this much is synced in the background, however soon after the last time.
+/// A background sync starts when this many bytes are unsynced, even if the interval has not passed.
 const UNSYNCED_BYTES: usize = 1 << 20;
 
 /// First wait before a group that did not fit is offered again; doubles up to [`RETRY_MAX`].
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 
-/// Longest wait: what clients notice of a disk that has room again.
+/// The longest delay between retries. Clients may wait this long after the disk has room again.
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
-/// Whom the committer tells how it goes.
+/// The receivers of the committer's reports.
 pub(super) struct Observers {
     pub(super) room: Arc<Room>,
     pub(super) faults: Arc<Faults>,
@@ -72,10 +72,11 @@ struct CommitState {
     arrived: Condvar,
     closed: Condvar,
     sync_is_due: Condvar,
-    /// The last applied batch; all of them after a failure, when waiting for one would never end.
+    /// The last applied batch. After a failure all batches count as applied, so that no read waits
+    /// forever.
     applied: AtomicU64,
-    /// What is left of groups that were applied, for the loop to free: it has allocated most of it, and memory is freed
-    /// fastest where it comes from. Bounded by what the loop has handed over and not been told of.
+    /// Applied groups, which the loop frees. The loop allocated most of their memory, and the
+    /// allocating thread frees it fastest. The batches in flight bound this list.
     spent: Mutex<Vec<Vec<Batch>>>,
     has_spent: AtomicBool,
     /// The loop finds many each time that it looks.
@@ -139,7 +140,7 @@ impl Committer {
         self.shared.is_saturated.store(is_saturated, Ordering::Relaxed);
     }
 
-    /// Hands this turn's batches over, and frees what was done.
+    /// Passes this turn's batches to the committer, and frees the applied ones.
     pub(super) fn flush(&mut self) {
         self.shared.free_spent();
         if self.turn.is_empty() {
@@ -183,11 +184,12 @@ impl CommitState {
         self.has_spent.store(true, Ordering::Release);
     }
 
-    /// Frees what groups have left, on the thread that allocated it and will need as much again.
+    /// Frees applied groups on the thread that allocated them, which will reuse the memory.
     fn free_spent(&self) {
         if self.has_spent.load(Ordering::Relaxed) && self.has_spent.swap(false, Ordering::Acquire) {
             let spent = std::mem::take(&mut *self.spent.lock());
-            // After the lock. Who shares them stands in memory that was last used long ago: seen first, all at once.
+            // Do this outside the lock. The reference counts are rarely in the CPU cache, so load
+            // them all first.
             let is_unique =
                 |write: &&Write| matches!(write, Write::Put { value, .. } if value.is_unique());
             std::hint::black_box(spent.iter().flatten().flatten().filter(is_unique).count());
@@ -202,7 +204,8 @@ impl CommitState {
         queue.closing
     }
 
-    /// Waits this long, less if a sync is due before or the disk is closed. Returns whether it is.
+    /// Waits for `every`, or until a sync is due or the disk is closed. Returns whether it is
+    /// closed.
     fn until_sync_is_due(&self, every: Duration) -> bool {
         let wait = |queue: &mut PendingBatches| !queue.closing && !queue.sync_is_due;
         let mut queue = self.queue.lock();
@@ -211,8 +214,8 @@ impl CommitState {
         queue.closing
     }
 
-    /// Waits for the next group, which is the first batches up to its bounds, and the id of the last of them; `None` when
-    /// there will be none.
+    /// Waits for the next group, and returns it with the id of its last batch. Returns `None` if no
+    /// more will come.
     fn next_group(&self) -> Option<(BatchId, Vec<Batch>)> {
         let mut queue = self.queue.lock();
         while queue.batches.is_empty() {
@@ -250,7 +253,7 @@ struct CommitWorker {
     has_sync_failed: AtomicBool,
     /// The node knows that its disk has failed.
     is_told: AtomicBool,
-    /// What was written that no sync has begun for.
+    /// The bytes written since the last sync began.
     unsynced_bytes: AtomicUsize,
     shared: Arc<CommitState>,
 }
@@ -295,7 +298,7 @@ impl CommitWorker {
                 Err(error) => return self.fail(&error),
             }
         }
-        // Who stops in order loses nothing.
+        // A clean shutdown loses no writes.
         self.sync_the_rest();
     }
 
@@ -307,14 +310,14 @@ impl CommitWorker {
             return self.alone(|engine| engine.exchange(group, Durability::Synced));
         }
         self.check_syncs()?;
-        // Afterwards the group is what it has replaced.
+        // After the commit, the group holds the values that it replaced.
         let bytes: usize = group.iter().map(batch_bytes).sum();
         self.engine.exchange(group, Durability::Written)?;
         self.wrote(bytes);
         Ok(())
     }
 
-    /// So much was handed to the operating system and is not synced.
+    /// Counts bytes that were passed to the operating system without a sync.
     fn wrote(&self, bytes: usize) {
         let before = self.unsynced_bytes.fetch_add(bytes, Ordering::AcqRel);
         if (before..before + bytes).contains(&UNSYNCED_BYTES) {
@@ -323,7 +326,7 @@ impl CommitWorker {
         }
     }
 
-    /// Does what syncs, while nothing else does, and nothing at all once that has failed.
+    /// Runs one syncing operation at a time. After a failure, it runs no further ones.
     fn alone(
         &self,
         sync: impl FnOnce(&dyn Engine) -> Result<(), StorageError>,
@@ -345,7 +348,8 @@ impl CommitWorker {
         Ok(())
     }
 
-    /// Offers a group that did not fit until it does, or something else is wrong, or the disk is closed.
+    /// Retries a group that did not fit, until it fits, another error occurs, or the disk is
+    /// closed.
     fn insist(&self, group: &mut [Batch]) -> Result<(), StorageError> {
         let begun = Instant::now();
         let mut wait = RETRY_FIRST;
@@ -366,13 +370,13 @@ impl CommitWorker {
         }
     }
 
-    /// The thread that syncs what does not wait for it.
+    /// Runs the thread that syncs in the background.
     fn sync_regularly(&self, every: Duration) {
         let _guard = PanicGuard(self);
         while !self.shared.until_sync_is_due(every) && self.sync_the_rest() {}
     }
 
-    /// Syncs what is not; returns whether all is well.
+    /// Syncs all unsynced writes. Returns whether that succeeded.
     fn sync_the_rest(&self) -> bool {
         if self.unsynced_bytes.swap(0, Ordering::AcqRel) == 0 {
             return true;
@@ -389,7 +393,7 @@ impl CommitWorker {
     }
 
     fn fail(&self, error: &StorageError) {
-        // The other thread was first, and what this one met is the consequence.
+        // If the other thread failed first, this error is only a consequence.
         if !self.is_told.load(Ordering::Acquire) {
             self.observers.faults.write(error);
         }
@@ -407,7 +411,7 @@ impl CommitWorker {
     }
 }
 
-/// Unlike a group that has no room, writes that a sync has no room for cannot be offered again.
+/// A group that finds the disk full can be retried, but a sync cannot.
 fn finally(error: StorageError) -> StorageError {
     match error {
         StorageError::Full(what) => {

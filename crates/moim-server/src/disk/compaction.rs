@@ -14,20 +14,21 @@ use moim_node::rate_limiter::RateLimiterView;
 
 use crate::metrics::{Metric, count};
 
-/// Bytes a second that one compaction may always go through: enough for some 5 MB a second of new data, each rewritten
-/// three times on its way down.
+/// The minimum rate of a compaction, in bytes per second. It supports about 5 MB of new data a
+/// second, rewritten three times.
 const RATE_MIN: u64 = 16 << 20;
 
-/// Bytes to go through for each that is written: what is new is rewritten some three times on its way down, and where everything
-/// expires sooner or later, four times as much as that is written anew without what has. Slower, the disk would fill with it: at
-/// seven by a third more than lives, where eight take a fifth. The rest is for disks that stall for long.
+/// The bytes to compact for each byte written. New data is rewritten about three times on its way
+/// through the levels. If all data expires, dropping it rewrites the data about four more times. At
+/// a factor of seven, expired data adds a third to the disk usage, and at eight a fifth. The rest
+/// is a margin for long disk stalls.
 const BYTES_PER_WRITTEN: u64 = 10;
 
 /// How often compactions learn how clients fare: as often as the node judges it.
 pub(crate) const JUDGE_EVERY: Duration = Duration::from_millis(1_000 / JUDGEMENTS_PER_SECOND);
 const JUDGEMENTS_PER_SECOND: u64 = 2;
 
-/// How fast is written is an average of about so many judgements.
+/// The write rate is averaged over about this many adjustments.
 const JUDGEMENTS: u64 = 16;
 
 /// Without pauses it would be about as fast.
@@ -36,10 +37,12 @@ const RATE_MAX: u64 = 256 << 20;
 /// The part by which the rate rises.
 const RISE: u64 = 4;
 
-/// After a large value, too, a compaction soon looks up again: at whether writers wait for it, and whether it is to end.
+/// The longest pause, even after a large value. A compaction must soon notice waiting writers or a
+/// shutdown.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// So much of the time by which steps were held up is made up for. What takes longer cannot be told from having nothing to do.
+/// The longest delay that compaction steps catch up on. A longer one cannot be distinguished from
+/// idleness.
 const BEHIND_MICROS_MAX: u64 = 1_000_000 / JUDGEMENTS_PER_SECOND;
 
 /// No step has been made that the next would follow.
@@ -48,9 +51,9 @@ const NOT_DUE: u64 = u64::MAX;
 /// See the module's documentation.
 #[derive(Debug)]
 pub(crate) struct CompactionLimiter {
-    /// What clients bear, as far as is known.
+    /// The highest rate that clients are known to tolerate.
     limit: AtomicU64,
-    /// Nobody asks for anything.
+    /// Whether there are no client requests.
     is_free: AtomicBool,
     /// Something was compacted since the last judgement.
     is_at_work: AtomicBool,
@@ -59,7 +62,7 @@ pub(crate) struct CompactionLimiter {
     /// Bytes that are written between two judgements, on average.
     written_each: AtomicU64,
     begun: Instant,
-    /// When a compaction may go on after what it has gone through, in microseconds since `begun`.
+    /// The time at which a compaction may continue, in microseconds since `begun`.
     due_micros: AtomicU64,
 }
 
@@ -78,12 +81,13 @@ impl Default for CompactionLimiter {
 }
 
 impl CompactionLimiter {
-    /// How long a compaction that has gone through so many bytes since it last rested is to rest now.
+    /// Returns the pause for a compaction that has processed `bytes` since its last pause.
     pub(crate) fn pause(&self, bytes: u64) -> Duration {
         self.pause_at(bytes, u64::try_from(self.begun.elapsed().as_micros()).unwrap_or(u64::MAX))
     }
 
-    /// What its work took counts as rest: where many want the processor, or the disk stalls, it would fall behind.
+    /// The time spent working counts towards the pause. Otherwise compaction would fall behind on a
+    /// busy CPU or a stalling disk.
     fn pause_at(&self, bytes: u64, now_micros: u64) -> Duration {
         self.is_at_work.store(true, Ordering::Relaxed);
         if self.is_free.load(Ordering::Relaxed) {
@@ -105,7 +109,8 @@ impl CompactionLimiter {
         let was_free = self.is_free.load(Ordering::Relaxed);
         let suffers = limiter.is_suffered_by_clients();
         self.is_free.store(suffers.is_none(), Ordering::Relaxed);
-        // What was done while nobody asked says nothing of what clients bear, and rest is not made up for.
+        // A period without requests does not show which rate clients tolerate. Idle time earns no
+        // credit.
         if !was_at_work || was_free {
             return self.due_micros.store(NOT_DUE, Ordering::Relaxed);
         }
@@ -131,7 +136,7 @@ impl CompactionLimiter {
         }
     }
 
-    /// What it takes to keep up with what is written.
+    /// Returns the rate that keeps up with the writes.
     fn rate_needed(&self) -> u64 {
         let written = self.written_each.load(Ordering::Relaxed) * JUDGEMENTS_PER_SECOND;
         written.saturating_mul(BYTES_PER_WRITTEN).min(RATE_MAX)
@@ -151,7 +156,7 @@ mod tests {
         }
     }
 
-    /// Compacts without end for so many judgements, in each of which clients fare like this.
+    /// Compacts continuously for `judgements` periods, with this client latency in each.
     fn run(limiter: &CompactionLimiter, judgements: usize, p99_ms: Option<u32>) {
         for _ in 0..judgements {
             let _pause = limiter.pause(1);
@@ -159,7 +164,8 @@ mod tests {
         }
     }
 
-    /// How long steps and their rests take together, of which the floor allows 64 a second, and whose work takes so long.
+    /// Returns the total time of steps and pauses. `work` has each step's duration. The minimum
+    /// rate allows 64 steps a second.
     fn steps(limiter: &CompactionLimiter, from: u64, work: impl IntoIterator<Item = u64>) -> u64 {
         let step = |now: u64, work: u64| {
             let pause = limiter.pause_at(RATE_MIN / 64, now + work);
@@ -184,7 +190,7 @@ mod tests {
         assert_eq!(limiter.rate(), RATE_MAX / 2);
         run(&limiter, 20, Some(9));
         assert_eq!(limiter.pause_at(RATE_MIN, 1_000_000), PAUSE_MAX, "a large value");
-        // Steps that take 4 ms each, 64 for a second at the floor, below which it never goes.
+        // Each step takes 4 ms. The minimum rate allows 64 of them a second.
         let micros = steps(&limiter, 1_500_000, [4_000; 640]);
         assert!((9_900_000..10_100_000).contains(&micros), "{micros}");
     }

@@ -14,7 +14,7 @@ use tracing::error;
 /// Damage that was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Damage {
-    /// What the engine says.
+    /// The engine's error.
     pub(crate) error: StorageError,
     /// Nothing can be written any more: to wait gains nothing.
     pub(crate) is_final: bool,

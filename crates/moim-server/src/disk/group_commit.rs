@@ -12,17 +12,18 @@ use std::time::Duration;
 
 use moim_storage::{Batch, Family, Write};
 
-/// For each write of the group before. Two wait for about as long as a sync takes.
+/// The delay for each write of the previous group. Two writes cause a delay of about one sync.
 const DELAY_EACH: Duration = Duration::from_micros(150);
 
-/// The longest wait; twice that while the loop does not keep up. Disks of clouds serve so many requests a second: many
-/// writers are better off with a thousand groups than with two thousand.
+/// The longest delay, which doubles while the loop is saturated. Cloud disks limit their requests
+/// per second, so many writers do better with a thousand groups than with two thousand.
 const DELAY_MAX: Duration = Duration::from_millis(1);
 
 /// Writes that share the cost of a group until it hardly counts.
 const ENOUGH: u32 = 16;
 
-/// How long the next group waits after this one, which began so long after the one before.
+/// Returns the delay before the next group. `since_last` is the time between the starts of the
+/// previous group and this one.
 pub(super) fn delay(group: &[Batch], since_last: Duration, is_saturated: bool) -> Duration {
     let writes = of_clients(group);
     let delay = DELAY_EACH.saturating_mul(writes).min(DELAY_MAX);
@@ -43,20 +44,22 @@ fn of_clients(group: &[Batch]) -> u32 {
     u32::try_from(group.iter().flatten().filter(is_one).count()).unwrap_or(u32::MAX)
 }
 
-/// Turns over which is averaged how many connections they find something of: some 25 ms of a busy loop.
+/// The number of turns over which active connections are averaged. That is about 25 ms of a busy
+/// loop.
 const TURNS: u64 = 256;
 
 /// Whether the loop keeps up.
 #[derive(Debug, Default)]
 pub(super) struct Saturation {
-    /// The sum of so many turns' connections, in 256ths.
+    /// The sum of the connections in the recent turns, in 256ths.
     sum: u64,
 }
 
 impl Saturation {
-    /// Connections of clients that turns have something of on average, in 256ths, from which on the loop does not keep up.
-    /// How much each of them has says nothing: a pipeline comes at once. With two cores for three nodes and their clients,
-    /// loops that were idle now and then found up to 1.3, loops that never were 1.9 and more.
+    /// The loop counts as saturated at this average of active client connections per turn, in
+    /// 256ths. The amount of input does not matter, because a pipeline arrives at once. With three
+    /// nodes and their clients on two cores, partly idle loops had up to 1.3, and saturated ones at
+    /// least 1.9.
     const CONNECTIONS: u64 = 3 * 256 / 2;
 
     /// Takes note of a turn's connections, and answers whether the loop does not keep up.
@@ -71,7 +74,8 @@ impl Saturation {
 mod tests {
     use super::*;
 
-    /// What the next group waits after one of so many writes, which began a millisecond after the one before.
+    /// Returns the delay after a group of `writes` writes that began a millisecond after the
+    /// previous group.
     fn wait(writes: usize, is_saturated: bool) -> Duration {
         let put = |family| Write::Put { family, key: "key".into(), value: "value".into() };
         let beside = vec![put(Family::Trees), put(Family::Meta)];

@@ -17,7 +17,7 @@ pub(crate) struct InjectedLatency {
 }
 
 impl InjectedLatency {
-    /// From now on each read of the disk takes so much longer, and each group commit.
+    /// Sets the added latency of each disk read and each group commit.
     pub(crate) fn set(&self, read_ms: u64, commit_ms: u64) {
         self.read_ms.store(read_ms.min(DELAY_MS_MAX), Ordering::Relaxed);
         self.commit_ms.store(commit_ms.min(DELAY_MS_MAX), Ordering::Relaxed);

@@ -48,10 +48,11 @@ pub(crate) use self::room::Room;
 use crate::inbox::Inbox;
 use crate::stats::DiskStats;
 
-/// When what is written is synced, and so survives the machine and not only the process.
+/// When writes are synced. A synced write survives a power loss, and not only a crash of the
+/// process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Syncing {
-    /// With each group, before it counts as durable.
+    /// Each group is synced before it counts as durable.
     EveryGroup,
     /// This often; a group counts once the operating system has it.
     Interval(Duration),
@@ -71,7 +72,7 @@ pub(crate) struct Disk {
     compaction: Arc<CompactionLimiter>,
 }
 
-/// What an engine that may block needs.
+/// The threads for an engine that may block.
 struct Threads {
     committer: Committer,
     reads: Reads,
@@ -92,7 +93,8 @@ impl Disk {
         Self { engine, inbox, threads: None, room, faults, stats, injected_latency, compaction }
     }
 
-    /// For an engine that does. Starts the threads; dropping the disk commits what is queued and ends them.
+    /// Starts the threads for an engine that may block. Dropping the disk commits the queued
+    /// batches and ends the threads.
     pub(crate) fn threaded(
         engine: Arc<dyn Engine>,
         inbox: Rc<Inbox>,
@@ -120,7 +122,7 @@ impl Disk {
         Ok(Self { engine, inbox, threads, room, faults, stats, injected_latency, compaction })
     }
 
-    /// From now on the engine's compactions yield to clients.
+    /// Makes the engine's compactions yield to clients.
     pub(crate) fn throttle_compactions(&self) {
         let compaction = Arc::clone(&self.compaction);
         self.engine.throttle_compactions(Arc::new(move |bytes| compaction.pause(bytes)));
@@ -136,7 +138,7 @@ impl Disk {
         Arc::clone(&self.stats)
     }
 
-    /// What goes wrong with it; outlives the disk.
+    /// Returns the record of the disk's faults, which outlives the disk.
     pub(crate) fn faults(&self) -> Arc<Faults> {
         Arc::clone(&self.faults)
     }
@@ -146,7 +148,7 @@ impl Disk {
         Arc::clone(&self.injected_latency)
     }
 
-    /// What is known of the room on it; outlives the disk.
+    /// Returns the state of the disk's free space, which outlives the disk.
     pub(crate) fn room(&self) -> Arc<Room> {
         Arc::clone(&self.room)
     }
@@ -190,7 +192,8 @@ impl Disk {
         }
     }
 
-    /// Hands commits of this turn to the committer as one, and makes the reads whose barrier has fallen.
+    /// Passes this turn's batches to the committer together, and starts the reads that no longer
+    /// wait for a batch.
     pub(crate) fn flush(&mut self) {
         let Some(threads) = &mut self.threads else { return };
         threads.committer.flush();
@@ -213,7 +216,8 @@ impl Disk {
     }
 }
 
-/// The last batch that reads need not wait for. While one waits for room they wait for none.
+/// Returns the last batch that reads need not wait for. While a batch waits for disk space, reads
+/// wait for none.
 fn applied(committer: &Committer, room: &Room) -> BatchId {
     if room.is_stuck() { BatchId(u64::MAX) } else { committer.applied() }
 }

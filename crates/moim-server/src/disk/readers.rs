@@ -15,8 +15,8 @@ use tracing::error;
 use super::{Faults, InjectedLatency, Read};
 use crate::inbox::Mailbox;
 
-/// Reads that wait for the disk at once. They sleep in the kernel, so there may be more of them than cores; one long
-/// list then leaves the others to single keys.
+/// The number of reader threads. They sleep in the kernel, so they may outnumber the cores. A long
+/// listing then does not block reads of single keys.
 const READERS: usize = 8;
 
 /// The loop's side. The queue needs no bound of its own: a node asks for one read a request, and bounds requests.
@@ -33,7 +33,7 @@ struct PendingReads {
     closing: bool,
 }
 
-/// Whom readers tell what goes wrong, and who makes them wait.
+/// Receives the readers' errors, and supplies their injected latency.
 #[derive(Clone)]
 pub(super) struct ReadObserver {
     pub(super) faults: Arc<Faults>,
@@ -103,7 +103,7 @@ fn next(queue: &Mutex<PendingReads>) -> Option<Read> {
         let own = std::thread::current();
         queue.idle.push(own.clone());
         MutexGuard::unlocked(&mut queue, std::thread::park);
-        // It may wake without having been called.
+        // The thread may wake spuriously.
         queue.idle.retain(|idle| idle.id() != own.id());
     }
 }

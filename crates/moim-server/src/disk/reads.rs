@@ -19,8 +19,8 @@ use crate::inbox::Inbox;
 /// Bytes of one page of a list, so that a partition of large values does not fill the memory.
 const LIST_BYTES_MAX: usize = 4 << 20;
 
-/// Keys that the engine looks for together: enough for their waits to overlap, few enough that what finds the last is still in the
-/// processor's cache when the blocks of the others have been read.
+/// The number of keys that the engine looks up together. Their waits overlap, and the lookup data
+/// of the last key stays in the CPU cache while the other keys' blocks are read.
 const LOADS_TOGETHER: usize = 32;
 
 /// One read.

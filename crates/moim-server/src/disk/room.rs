@@ -15,7 +15,7 @@ use crate::inbox::Mailbox;
 pub(crate) struct Room {
     mailbox: Arc<Mailbox>,
     seen: Mutex<RoomSeen>,
-    /// As in [`RoomSeen`], to be read without the lock.
+    /// A copy of the field in [`RoomSeen`] that can be read without the lock.
     stuck: AtomicBool,
 }
 

@@ -245,7 +245,7 @@ fn after_a_failure_nothing_is_applied_and_reads_go_on() {
     let mut fixture = Fixture::new(&engine);
     fixture.disk.commit(BatchId(1), put("a", "1"));
     fixture.until(|inputs| durable(inputs) == Some(BatchId(1)));
-    // As a failed fsync: to try it again would succeed without the pages that the kernel has dropped.
+    // Imitate a failed fsync. A retry would succeed without the pages that the kernel has dropped.
     engine.fail_writes(Some(StorageError::Io("fdatasync: Input/output error".to_owned())));
     fixture.disk.commit(BatchId(2), put("a", "2"));
     let inputs = fixture.until(|inputs| !inputs.is_empty());
@@ -280,7 +280,7 @@ fn what_does_not_fit_waits_for_room_in_its_order() {
     for number in 3..=9 {
         fixture.disk.commit(BatchId(number), put("a", &number.to_string()));
     }
-    // Reads go on, of keys that wait as well: the node knows what it has written to them.
+    // Reads continue, even of keys with waiting writes. The node knows its own writes.
     fixture.disk.load(ReadId(1), Family::Data, Bytes::from_static(b"a"));
     fixture.disk.list(ReadId(2), Family::Data, Bytes::new(), Bytes::from_static(&[0xff]), 10);
     let read = fixture.until(|inputs| inputs.len() == 2);

@@ -28,7 +28,7 @@ const OPERATIONS_MAX: usize = 1_000;
 /// Bytes of a batch at the most.
 const BODY_BYTES_MAX: u64 = 8 << 20;
 
-/// Bytes of values that a batch brings back at the most; gets beyond are told to ask again.
+/// The most bytes of values that a batch returns. The client must retry further gets.
 const VALUES_BYTES_MAX: usize = 16 << 20;
 
 /// Operations of one batch that run at once.

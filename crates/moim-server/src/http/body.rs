@@ -18,7 +18,8 @@ use tokio::time::timeout;
 
 use super::problem::{Kind, Refusal};
 
-/// How much of a refused body is read to its end: more than the largest value there can be, for who has a larger one.
+/// The most bytes of a rejected body that are read and discarded. It exceeds the largest value, so
+/// that a client with an oversized one can read the error.
 const DISCARD_BYTES_MAX: u64 = 64 << 20;
 
 /// And for how long.
@@ -29,14 +30,15 @@ const DISCARD_PAUSE: Duration = Duration::from_secs(1);
 
 /// Why a body was not taken.
 pub(super) enum BodyRefused {
-    /// It has at least this many bytes, more than the limit.
+    /// The body has at least this many bytes, which exceeds the limit.
     TooLarge(u64),
     /// Anything else.
     Other(Refusal),
 }
 
 impl BodyRefused {
-    /// The refusal for the client; `too_large` words that of a body with so many bytes.
+    /// Returns the refusal for the client. `too_large` builds it from the size of an oversized
+    /// body.
     pub(super) fn or_too_large(self, too_large: impl FnOnce(u64) -> Refusal) -> Refusal {
         match self {
             Self::TooLarge(bytes) => too_large(bytes),
@@ -72,7 +74,7 @@ pub(super) async fn read(
 }
 
 async fn collect(body: &mut Incoming, limit_bytes: u64) -> Result<Bytes, BodyRefused> {
-    // Grows with what arrives, never with what was declared.
+    // The buffer grows with the received bytes, never with the declared length.
     let mut whole = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| {
@@ -89,7 +91,8 @@ async fn collect(body: &mut Incoming, limit_bytes: u64) -> Result<Bytes, BodyRef
     Ok(whole.freeze())
 }
 
-/// Reads what is left of a refused request's body, within limits. Returns whether that was all.
+/// Discards the rest of a rejected request's body, within limits. Returns whether it reached the
+/// end.
 pub(super) async fn discard(request: &Parts, body: &mut Incoming) -> bool {
     body.is_end_stream() || (!asks_first(request) && read_rest(body).await)
 }

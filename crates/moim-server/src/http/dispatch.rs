@@ -65,7 +65,7 @@ async fn reply_to(site: &Rc<Site>, from: IpAddr, parts: &Parts, mut body: Incomi
     let is_refused = reply.status().is_client_error() || reply.status().is_server_error();
     let is_unread = is_refused && !body::discard(parts, &mut body).await;
     if is_unread || site.context.handle.shared().leaving.get() {
-        // So a client that keeps its connection for later does not find it closed then.
+        // Tell the client, so that it does not reuse a closed connection.
         reply::set(&mut reply, header::CONNECTION, "close");
     }
     if let Some(site_allowed) = pass.readable_by {
@@ -75,8 +75,8 @@ async fn reply_to(site: &Rc<Site>, from: IpAddr, parts: &Parts, mut body: Incomi
     reply
 }
 
-/// Which methods a path takes. Load balancers ask this to see whether a node serves, HAProxy of `/` unless told otherwise,
-/// so there and at `/readyz` the answer depends on that; and they know no password.
+/// Lists a path's methods. Load balancers send this as a health check without a password, and
+/// HAProxy uses `/` by default. At `/` and `/readyz`, the status therefore depends on readiness.
 async fn options(site: &Rc<Site>, path: &str) -> HttpResult {
     // `*` is the server as a whole (RFC 9110, 9.3.7).
     let found = routes::find(if path == "*" { "/" } else { path });
@@ -213,7 +213,7 @@ async fn handle(
     }
 }
 
-/// A view of one node: of this one, or of the node of this server that is named.
+/// Returns a view of this node, or of the named node of this server.
 async fn view_anywhere(
     site: &Rc<Site>,
     caller: &Caller,

@@ -11,7 +11,7 @@ use hyper::http::uri::Authority;
 
 use super::problem::{Kind, Refusal};
 
-/// What a guard knows beside the request.
+/// A guard's inputs other than the request.
 #[derive(Debug)]
 pub(super) struct Gate<'a> {
     /// Whether the request needed a password, which a page of another site does not have.
@@ -74,9 +74,9 @@ pub(super) fn is_browser(headers: &HeaderMap) -> bool {
     headers.contains_key(header::ORIGIN)
         || headers.contains_key("sec-fetch-site")
         || text(headers, header::USER_AGENT).is_some_and(|agent| agent.starts_with("Mozilla/"))
-        // A page that reads from its own site over plain HTTP sends neither of the first two, and may call itself what it
-        // likes. This one it cannot leave out. Node.js sends it as well, beside a header that browsers keep for HTTPS and
-        // pages cannot set.
+        // A same-site request over plain HTTP has neither of the first two headers, and a page can
+        // change its user agent. It cannot omit this header. Node.js sends it too, but together
+        // with a header that browsers reserve for HTTPS and pages cannot set.
         || (headers.contains_key(header::ACCEPT_LANGUAGE)
             && !headers.contains_key("sec-fetch-mode"))
 }
@@ -154,7 +154,7 @@ mod tests {
         assert_eq!(check(&OPEN, "PUT", &rebound).unwrap_err().status, 403);
         let reading = [("host", "evil.example:7379"), ("user-agent", "Mozilla/5.0")];
         assert_eq!(check(&OPEN, "GET", &reading).unwrap_err().status, 403);
-        // A page can change what the browser calls itself.
+        // A page can change the user agent.
         let disguised =
             [reading[0], ("user-agent", "curl/8"), ("accept-language", "*"), ("accept", "*/*")];
         assert_eq!(check(&OPEN, "GET", &disguised).unwrap_err().status, 403);

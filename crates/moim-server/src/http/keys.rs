@@ -34,10 +34,10 @@ const LIMIT_MAX: u16 = 1_000;
 /// Partitions that are asked at once: begins with one and doubles while pages come back thin.
 const WAVE_MAX: usize = 64;
 
-/// Keys looked at for one page before it is given out as it is; bounds a prefix that little matches.
+/// The most keys examined for one page. It bounds the work for a prefix with few matches.
 const EXAMINED_MAX: usize = 20_000;
 
-/// For how long a page is gathered before it is given out as it is, in milliseconds.
+/// The longest time spent on one page, in milliseconds.
 const GATHER_MS_MAX: u64 = 2_000;
 
 /// Where listing goes on.
@@ -132,7 +132,8 @@ impl Listing<'_> {
         Ok((keys, at))
     }
 
-    /// Takes pages in the order of their partitions until there are enough keys; says where to go on.
+    /// Takes pages in partition order until there are enough keys. Returns the position at which to
+    /// continue.
     fn take(
         &self,
         mut at: Position,

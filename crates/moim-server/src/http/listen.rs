@@ -38,7 +38,7 @@ const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nConn
 pub(crate) struct Requests {
     /// The port, which the first node of a server has.
     pub(crate) listener: Option<TcpListener>,
-    /// What it asks the others.
+    /// The requests that the first node sends to the other shards.
     pub(crate) tasks: mpsc::Receiver<ShardTask>,
 }
 
@@ -69,7 +69,7 @@ pub(crate) async fn serve(
         }
     };
     tokio::select! {
-        // Whoever stops this has shut the port, which is no reason for a complaint.
+        // A shutdown closes the port. That must not be logged as an error.
         biased;
         () = stop => {}
         () = accept => {}

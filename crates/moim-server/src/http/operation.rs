@@ -73,7 +73,7 @@ impl NamespacedKey {
         self.limit_bytes.checked_sub(key_bytes).ok_or_else(|| self.too_large(site, key_bytes))
     }
 
-    /// The problem that key and value have so many bytes.
+    /// Returns the refusal for a key and value of `pair_bytes` bytes.
     pub(super) fn too_large(&self, site: &Site, pair_bytes: u64) -> Refusal {
         let name = site.context.handle.view(|node| {
             let policy = node.namespaces().get(self.namespace);

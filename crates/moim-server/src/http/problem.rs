@@ -5,7 +5,8 @@ use hyper::{StatusCode, header};
 use super::document::Problem;
 use super::reply::{self, HttpReply};
 
-/// A problem on its way out. Boxed: results carry it through every handler, and it is rare.
+/// A problem to send to the client. It is boxed because it is rare, and part of every handler's
+/// result.
 pub(super) type Refusal = Box<Problem>;
 
 /// Every kind of problem that this server reports.

@@ -13,7 +13,7 @@ use super::site::GatheringPermit;
 /// A response. Its body has a bounded size, unless it is a stream of events.
 pub(super) type HttpReply = Response<Either<Full<Bytes>, EventStream>>;
 
-/// What a handler answers.
+/// A handler's result.
 pub(super) type HttpResult = Result<HttpReply, Refusal>;
 
 /// A reply with a body of this type.
@@ -38,8 +38,8 @@ pub(super) fn json_with(status: StatusCode, document: &impl Serialize) -> HttpRe
     body(status, "application/json", text(document))
 }
 
-/// A reply with a JSON document that may be large. It takes its room until all of it is sent: otherwise clients that ask
-/// and do not read would have as much memory as they like.
+/// Builds a reply with a JSON document that may be large. The reply holds its permit until it is
+/// sent. Otherwise clients that do not read could use unlimited memory.
 pub(super) fn json_in(
     room: GatheringPermit,
     status: StatusCode,
@@ -79,7 +79,7 @@ pub(super) fn text(document: &impl Serialize) -> Vec<u8> {
 pub(super) fn empty(status: StatusCode) -> HttpReply {
     let mut reply = Response::new(Either::Left(Full::default()));
     *reply.status_mut() = status;
-    // Values are anybody's bytes: no browser is to guess that they are a page, nor to keep them.
+    // Values are untrusted. A browser must neither treat them as a page nor cache them.
     set(&mut reply, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
     set(&mut reply, header::CACHE_CONTROL, "no-store");
     reply
@@ -87,7 +87,7 @@ pub(super) fn empty(status: StatusCode) -> HttpReply {
 
 /// Sets a header to a text that this program made.
 pub(super) fn set(reply: &mut HttpReply, name: HeaderName, value: impl AsRef<str>) {
-    // A text that is no header value would be a peer's address with a line break: better left out than sent.
+    // Omit an invalid header value, such as a peer's address with a line break.
     if let Ok(value) = HeaderValue::from_str(value.as_ref()) {
         reply.headers_mut().insert(name, value);
     }

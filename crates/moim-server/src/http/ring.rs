@@ -120,7 +120,7 @@ fn runs(owners: &[u16]) -> Vec<(u16, u16, u16)> {
     runs
 }
 
-/// Answers a request for what the owners of a key hold.
+/// Answers a request for each owner's copy of a key.
 pub(super) async fn key_owners(
     site: &Site,
     caller: &Caller,

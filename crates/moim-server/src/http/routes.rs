@@ -3,7 +3,7 @@
 
 use hyper::Method;
 
-/// What a path is.
+/// The resource that a path names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Page {
     Value,

@@ -18,8 +18,8 @@ pub struct Settings {
     pub short_secrets: Vec<String>,
     /// The credentials that a joining server needs, for `moim node add`.
     pub credentials: moim_api::document::Credentials,
-    /// Names under which browsers may reach this server, beside addresses, `localhost` and members' own names. It
-    /// keeps a page of another site from reaching this server through a name that it makes resolve to us.
+    /// The host names that browsers may use, besides IP addresses, `localhost` and the members'
+    /// names. This prevents DNS rebinding.
     pub hosts: Vec<String>,
     /// Connections at once; beyond it they are answered 503 and closed.
     pub connections_max: usize,
@@ -27,10 +27,11 @@ pub struct Settings {
     pub files_max: Option<u64>,
     /// Whether the limits of connections were lowered to fit `files_max`. It is only reported.
     pub connections_reduced: bool,
-    /// Connections from this machine that are let in beyond `connections_max`, so that an operator can still look.
+    /// The local connections that are accepted beyond `connections_max`, so that an operator can
+    /// still connect.
     pub connections_reserved: usize,
-    /// Lists and batches at once, until they are sent, and as many reports (metrics, the ring); beyond it they are refused as
-    /// overload.
+    /// The most listings and batches that run or wait to be sent. Reports, such as metrics and the
+    /// ring, have a separate limit of the same size. Further requests are rejected as overload.
     pub gatherings_max: usize,
     /// Bytes of a request's first line and headers, at least 8,192. A longer one is answered 414 or 431.
     pub head_bytes_max: usize,
@@ -46,7 +47,7 @@ pub struct Settings {
     pub send_patience: Duration,
     /// How long requests may go on when the server stops.
     pub stop_patience: Duration,
-    /// How long a wrong password is left waiting, which is what makes guessing slow.
+    /// The delay after a wrong password, which slows guessing.
     pub password_penalty: Duration,
 }
 

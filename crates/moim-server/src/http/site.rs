@@ -25,7 +25,7 @@ use crate::net::{ConnectionLimit, Transport};
 use crate::resp::RedisServer;
 use crate::shards::Shard;
 
-/// What the HTTP server works on.
+/// The dependencies of the HTTP server.
 pub struct Context {
     /// The node of this thread.
     pub handle: NodeHandle,
@@ -35,7 +35,7 @@ pub struct Context {
     pub front_stats: Rc<dyn Fn() -> Vec<Metric>>,
     /// Bytes left on the file system of the data directory, and its size.
     pub disk_space: Rc<dyn Fn() -> (u64, u64)>,
-    /// Why no peer is linked, if that is because one of the two does not trust the other.
+    /// Returns the authentication failure that keeps peers from linking, if there is one.
     pub distrust: Rc<dyn Fn() -> Option<String>>,
     /// When damaged data was set aside that is still there, in Unix seconds.
     pub set_aside_s: Vec<u64>,
@@ -64,12 +64,12 @@ impl Context {
     }
 }
 
-/// What goes wrong on request.
+/// The faults that a request can inject.
 #[derive(Clone)]
 pub struct Experiments {
     /// Cuts this node's links to its peers, or to some, and heals them.
     pub cut: Rc<dyn Fn(Cut)>,
-    /// Makes each read of the disk, and each commit, take so many milliseconds longer.
+    /// Adds latency to each disk read and each commit, in milliseconds.
     pub slow_disk: Rc<dyn Fn(u64, u64)>,
 }
 
@@ -79,7 +79,7 @@ impl std::fmt::Debug for Context {
     }
 }
 
-/// The context, and what the HTTP server remembers.
+/// The HTTP server's context and state.
 pub(crate) struct Site {
     pub(super) context: Rc<Context>,
     pub(super) identity: Identity,
@@ -93,7 +93,8 @@ pub(crate) struct Site {
     /// Becomes true when the server stops, so that streams of events do not delay its shutdown.
     pub(super) ends_streams: watch::Sender<bool>,
     gatherings: Arc<Semaphore>,
-    /// Apart from the former: whoever does not read what was gathered must not keep stats from others.
+    /// A separate limit, so that a client that does not read its reply cannot block the stats for
+    /// others.
     reports: Arc<Semaphore>,
 }
 
@@ -170,7 +171,7 @@ impl Site {
         })
     }
 
-    /// Adds to why this node is not ready what may keep it from its peers.
+    /// Appends the known problems with peer links to the reason why this node is not ready.
     pub(super) fn explain(&self, reason: &mut String) {
         if let Some(why) = (self.context.distrust)() {
             reason.push_str("; ");

@@ -170,7 +170,7 @@ async fn put(
     let condition = Condition::of(&request.headers, place)?;
     plain(&request.headers)?;
     let value = take(site, place, body).await?;
-    // Counted from the moment the value is whole, not from when a slow client began to send it.
+    // The lifetime starts when the value is complete, not when a slow client began to send it.
     let expiry = operation::expiry(site, query.text("ttl")?)?;
     let value = value.into();
     let result = match condition {
@@ -226,8 +226,8 @@ fn seen(
     place.context(text).map(Some)
 }
 
-/// Values are stored as they come, so an encoding would come back to clients that did not ask for it, and a part would be taken
-/// for the whole.
+/// Rejects encoded and partial bodies. Values are stored verbatim, so other clients would get the
+/// encoding, or take the part for the whole.
 fn plain(headers: &HeaderMap) -> Result<(), Refusal> {
     if headers.contains_key(header::CONTENT_RANGE) {
         let why = "Content-Range is not supported; send the whole value";

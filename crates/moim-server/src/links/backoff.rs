@@ -8,8 +8,8 @@ const FIRST: Duration = Duration::from_millis(50);
 /// The longest wait: a node that comes back is found within it.
 const LONGEST: Duration = Duration::from_secs(1);
 
-/// Doubles from attempt to attempt; half of each wait is left to chance, so that nodes that lost each other at one
-/// moment do not dial at one moment.
+/// A delay that doubles with each attempt. Half of it is random, so that nodes that lost a link
+/// together do not redial together.
 #[derive(Debug)]
 pub(super) struct Backoff {
     next: Duration,

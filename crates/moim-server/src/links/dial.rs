@@ -21,19 +21,21 @@ use crate::net::{SharedStream, Stream};
 /// How long a connection to one place may take to be made.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
 
-/// After a link is lost, the node with the larger id gives the other one this long to dial, so that they rarely meet
-/// halfway.
+/// After a link is lost, the node with the larger id waits this long, so that both rarely dial at
+/// once.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// A link that lived at least this long was no failure: dialing begins anew with the shortest wait.
+/// A link that lasted this long resets the backoff for dialing.
 const STABLE: Duration = Duration::from_secs(1);
 
-/// How long an address is left alone that leads to this server itself: a name may lead elsewhere one day.
+/// The delay before redialing an address that leads to this server. Its name may later resolve
+/// differently.
 const OWN_WAIT: Duration = Duration::from_secs(30);
 
 /// How an attempt ended.
 pub(super) enum Attempt {
-    /// This node answered. A link to it is coming about now, unless there was one already or it was turned away lately.
+    /// This node answered. A link is being established, unless one exists or the node was recently
+    /// rejected.
     Met(NodeId),
     /// The address is this server's own.
     Own,
@@ -52,8 +54,8 @@ async fn connect(place: SocketAddr) -> Result<TcpStream, String> {
 }
 
 impl Links {
-    /// Dials these addresses from now on, and no others. Links that stand are left alone. The id is who is expected
-    /// there, if that is known.
+    /// Replaces the addresses to dial. Established links stay open. Each address has the id of the
+    /// expected node, if that is known.
     pub(crate) fn dial(self: &Rc<Self>, addresses: &[(String, Option<NodeId>)]) {
         if self.is_retired.get() {
             return;
@@ -80,8 +82,8 @@ impl Links {
         node == self.own || self.neighbour(node).is_some()
     }
 
-    /// An address may lead to somebody else than expected, while names or routes are changing. Whoever that is may be
-    /// linked, but the one expected is still to be found.
+    /// While names or routes change, an address may lead to an unexpected node. That node may be
+    /// linked, but dialing continues until the expected one is found.
     async fn dial_forever(self: Rc<Self>, address: String, expected: Option<NodeId>) {
         let (mut backoff, mut peer) = (Backoff::new(), expected);
         loop {
@@ -140,8 +142,8 @@ impl Links {
         }
     }
 
-    /// What a name stands for. A silent name server is given up by the system, which asks the next one after five seconds
-    /// (resolv.conf(5)): whoever gave up earlier would begin anew with the silent one, and never get an answer.
+    /// Resolves a name. The system tries the next name server after five seconds (resolv.conf(5)).
+    /// With a shorter timeout, every attempt would restart at an unresponsive server and fail.
     pub(super) async fn resolved(
         &self,
         address: &str,
@@ -164,8 +166,8 @@ impl Links {
         }
     }
 
-    /// Begins a link with each of these places that leads to another server: the first may be on its way into the cluster
-    /// itself, and know nobody.
+    /// Starts a link to each of these addresses that leads to another server. The first server may
+    /// itself be joining, and know no members.
     pub(super) async fn attempt_any(
         self: &Rc<Self>,
         address: &str,
@@ -189,10 +191,12 @@ impl Links {
             Ok(socket) => Stream::from(socket),
             Err(why) => return Attempt::Failed(why),
         };
-        // Nothing is known of the other side yet, so a failure to switch coalescing off is one of the connection.
+        // The peer is still unknown, so a failure to set `TCP_NODELAY` counts as a connection
+        // failure.
         let socket = stream.socket();
         let heard = match socket.set_nodelay(true) {
-            // Dialing a closed port of this machine can by chance begin at that very port, and meet itself.
+            // A connection to a closed local port can get that port as its source, and connect to
+            // itself.
             Ok(()) if socket.local_addr().ok() == socket.peer_addr().ok() => {
                 Err(hello::HelloError::Closed)
             }
@@ -230,8 +234,8 @@ impl Links {
         Ok(Attempt::Reported)
     }
 
-    /// Answers a hello if that begins a link. Does not wait between the look and the link, so that two addresses of one
-    /// node do not make two links.
+    /// Answers a hello if that starts a link. It does not yield between the check and the link, so
+    /// that two addresses of one node cannot make two links.
     pub(super) fn answer(
         self: &Rc<Self>,
         mut stream: Stream,

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 use super::Links;
 use crate::inbox::Inbox;
 
-/// Reads of a connection whose frames are on their way. When there are more, the peer waits.
+/// The most socket reads whose frames are being delayed. Beyond it, the peer has to wait.
 const ON_THE_WAY_MAX: usize = 10_000;
 
 /// The links that an experiment cuts.
@@ -60,7 +60,7 @@ impl Links {
         }
     }
 
-    /// What other data centres say arrives so much later from now on: for experiments.
+    /// Delays the messages from other data centres, for experiments.
     pub(crate) fn delay_far(&self, delay: Duration) {
         self.far_delay.set(delay);
     }
@@ -77,10 +77,10 @@ impl Links {
     }
 }
 
-/// What a peer far away has said and is not heard yet.
+/// The queue of delayed messages from a distant peer.
 pub(super) type Way = Sender<(Instant, Vec<Input>)>;
 
-/// A way of this length to the inbox, and what brings everything along it.
+/// Returns a delay queue that leads to the inbox, and the future that drains it.
 pub(super) fn way(inbox: Rc<Inbox>) -> (Way, impl Future<Output = ()>) {
     let (way, said) = channel(ON_THE_WAY_MAX);
     (way, bring(said, inbox))
@@ -93,10 +93,10 @@ async fn bring(mut said: Receiver<(Instant, Vec<Input>)>, inbox: Rc<Inbox>) {
     }
 }
 
-/// Sends what was heard along a way that takes so long.
+/// Queues inputs with a delay of `takes`.
 pub(super) async fn send(way: &Way, takes: Duration, inputs: &mut Vec<Input>) {
     if !inputs.is_empty() {
-        // Whoever brings it ends with the connection.
+        // The receiving task ends with the connection.
         drop(way.send((Instant::now() + takes, std::mem::take(inputs))).await);
     }
 }

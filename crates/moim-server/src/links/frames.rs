@@ -21,18 +21,18 @@ const PASSING_BYTES: usize = 16 << 10;
 
 /// Bytes that have arrived and are not yet taken.
 ///
-/// An object of any size gets an allocation of its own, and a small one keeps its frame alive: it must not keep a whole read
-/// buffer alive with it. Frames of which nothing is kept share one, as do keys of writes.
+/// A large object gets its own allocation, and a small one keeps its frame alive. Neither may keep
+/// a whole read buffer alive. Short-lived frames share an allocation, as do the keys of writes.
 ///
-/// Objects are copied last, those of all frames one after the other: where they go was last used long ago, so the
-/// processor is still busy with one for as long as it has time for the next, and with anything else in between, such as a
-/// count of who shares it, it would wait for each.
+/// The objects of all frames are copied last, one after the other. Their destinations are rarely in
+/// the CPU cache, and consecutive copies overlap those misses. A change of a reference count in
+/// between would wait for each one.
 #[derive(Debug)]
 pub(super) struct FrameBuffer {
     bytes: Vec<u8>,
     taken: usize,
     frame_bytes_max: usize,
-    /// Of which nothing is kept beyond a turn: these share allocations.
+    /// The shared allocation for frames that do not outlive a turn.
     passing: BytesMut,
     copies: Vec<ObjectCopy>,
     /// The frames that are for the server instead of the node. The caller removes them.
@@ -49,10 +49,10 @@ struct ObjectCopy {
     room: BytesMut,
 }
 
-/// What no peer sends.
+/// A frame that no correct peer sends.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum BadFrame {
-    /// Longer than anybody may send; none of it was waited for.
+    /// The declared length exceeds the limit. The body was not awaited.
     TooLong {
         bytes: usize,
         bytes_max: usize,
@@ -92,7 +92,7 @@ impl FrameBuffer {
         reader.read_buf(&mut self.bytes).await
     }
 
-    /// Hands in the messages of all frames that have arrived whole, up to the first bad one.
+    /// Decodes the messages of all complete frames, up to the first bad one.
     pub(super) fn take(&mut self, peer: NodeId, inputs: &mut Vec<Input>) -> Result<(), BadFrame> {
         let outcome = loop {
             match self.take_frame(peer, inputs) {
@@ -112,7 +112,7 @@ impl FrameBuffer {
         outcome
     }
 
-    /// Hands in the messages of the next whole frame, and says whether there was one. Large objects are still missing.
+    /// Decodes the next complete frame without its large objects. Returns whether there was one.
     fn take_frame(&mut self, peer: NodeId, inputs: &mut Vec<Input>) -> Result<bool, BadFrame> {
         let Some(said) = said(&self.bytes[self.taken..], self.frame_bytes_max)? else {
             return Ok(false);
@@ -143,8 +143,8 @@ impl FrameBuffer {
         Ok(true)
     }
 
-    /// Moves the beginning of an incomplete frame to the front. The buffer at most doubles, so that it grows with what
-    /// a peer has sent and not with what it has announced.
+    /// Moves an incomplete frame to the front. The buffer at most doubles, so it grows with the
+    /// received bytes and not with the declared length.
     fn make_room(&mut self) {
         self.bytes.drain(..self.taken);
         self.taken = 0;
@@ -157,7 +157,7 @@ impl FrameBuffer {
     }
 }
 
-/// A copy of what is kept no longer than a turn.
+/// Copies bytes that do not outlive a turn.
 fn passing(room: &mut BytesMut, bytes: &[u8]) -> Bytes {
     if room.capacity() < bytes.len() {
         *room = BytesMut::with_capacity(PASSING_BYTES.max(bytes.len()));
@@ -177,7 +177,7 @@ fn message(said: &[u8], passing_room: &mut BytesMut) -> Result<Message, DecodeEr
     }
 }
 
-/// What the first frame says that has arrived whole. Its checksum holds.
+/// Returns the body of the first frame if it is complete, after verifying its checksum.
 fn said(waiting: &[u8], frame_bytes_max: usize) -> Result<Option<&[u8]>, BadFrame> {
     let Some((length, rest)) = waiting.split_first_chunk::<LENGTH_BYTES>() else {
         return Ok(None);
@@ -187,7 +187,7 @@ fn said(waiting: &[u8], frame_bytes_max: usize) -> Result<Option<&[u8]>, BadFram
         return Err(BadFrame::TooLong { bytes, bytes_max: frame_bytes_max });
     }
     let Some(body) = rest.get(..bytes) else { return Ok(None) };
-    // Here and not in the copy: that one's lines are still on their way, and these have just been written.
+    // Verify the checksum here, where the bytes are in the CPU cache, and not in the copy.
     wire::checked(body).map(Some).map_err(BadFrame::Malformed)
 }
 

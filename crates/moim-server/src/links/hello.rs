@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use super::guesses::{IN_TOTAL, PER_SOURCE};
 use crate::net::{HandshakeError, Stream};
 
-/// How long the other side may take to say hello, and to give a proof behind it.
+/// The timeout for a peer's hello and its proof.
 const HELLO_WAIT: Duration = Duration::from_secs(3);
 
 /// How to have one secret.
@@ -40,7 +40,7 @@ pub(super) enum HelloError {
     TooManyGuesses,
     /// No member, of a version that proves nothing.
     OldStranger(NodeId),
-    /// It has given a proof before, and is of a version now that gives none.
+    /// The peer has given a proof before, but now runs a version without proofs.
     OldAgain(NodeId),
     /// The peer's protocol version is too old for the cluster's feature level.
     BelowLevel(u16, FeatureLevel),
@@ -137,7 +137,7 @@ impl SentHello {
     }
 }
 
-/// Gives the other side its time for what it has to say before it is known.
+/// Applies the handshake timeout to a peer that is still unknown.
 pub(super) async fn in_time<T>(
     words: impl Future<Output = Result<T, HelloError>>,
 ) -> Result<T, HelloError> {
@@ -164,7 +164,7 @@ pub(super) async fn hear_proof(stream: &mut (impl AsyncRead + Unpin)) -> Result<
     wire::decode_proof(&frame.slice(LENGTH_BYTES..)).map_err(HelloError::Malformed)
 }
 
-/// Says this without waiting: the buffer of a fresh connection is empty and has room for it.
+/// Writes a frame without waiting. The buffer of a new connection always has room for it.
 pub(super) fn say_at_once(stream: &mut Stream, frames: &[u8]) -> Result<(), HelloError> {
     match stream.try_write_vectored(&[IoSlice::new(frames)]) {
         Ok(written) if written == frames.len() => Ok(()),

@@ -14,7 +14,8 @@ pub(super) struct LastWrite {
 }
 
 impl LastWrite {
-    /// What goes in front of this message's object in its frame, if it carries one that is worth sharing.
+    /// Returns the part of the frame before the message's object, if the object is large enough to
+    /// share.
     fn head(&mut self, message: &Message) -> Option<&[u8]> {
         let Message::Write { op, budget_ms, .. } = message else { return None };
         let name = Some((*op, *budget_ms));
@@ -51,7 +52,7 @@ mod tests {
         Message::Write { op: OpId(op), namespace: NamespaceId(0), key, object, budget_ms: 9 }
     }
 
-    /// What arrives when the kernel takes at most `step` bytes at a time.
+    /// Returns the bytes that arrive if the kernel takes at most `step` bytes at a time.
     fn sent(messages: &[Message], step: usize) -> Vec<u8> {
         let (mut out, mut last) = (Out::default(), LastWrite::default());
         for message in messages {

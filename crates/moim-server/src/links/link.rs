@@ -23,12 +23,13 @@ use super::{Dialed, Links, far};
 use crate::net::{PlainConnection, SharedStream, Stream};
 use crate::out::Out;
 
-/// Bytes that may wait for a peer that does not read. When more have waited for [`STUCK_MAX`] the connection is closed:
-/// the node then counts the peer as unreachable, and what it missed is owed to it.
+/// The send queue's limit for a peer that does not read. If it is exceeded for [`STUCK_MAX`], the
+/// connection is closed. The node then counts the peer as unreachable, and retries the missed
+/// writes later.
 pub(super) const OUT_BYTES_MAX: usize = 32 << 20;
 
-/// Bytes that may wait for a peer that reads: two of the largest frames. A pass of the loop can have much for one peer,
-/// which nobody could have read before the pass ends.
+/// The send queue's limit for a peer that reads: two of the largest frames. One pass of the loop
+/// can queue much data before the peer can read any.
 pub(super) const OUT_BYTES_LIMIT: usize = 2 * wire::FRAME_BYTES_MAX;
 
 /// How long the kernel may take nothing while more than [`OUT_BYTES_MAX`] wait.
@@ -61,13 +62,13 @@ pub(super) struct Link {
     pub(super) opened: Instant,
     /// Where the peer's end is, for the log.
     pub(super) address: String,
-    /// What the peer said of itself, until the link stands.
+    /// The peer's hello, until the link is established.
     hello: RefCell<Option<Hello>>,
     stream: SharedStream,
     /// Counts the link if it has no TLS.
     pub(super) plain: Option<PlainConnection>,
     out: RefCell<Out>,
-    /// What the end of `out` may be.
+    /// The bundle that may be open at the end of `out`.
     bundling: RefCell<Bundling>,
     state: Cell<OutState>,
     /// Wakes the writer task: the kernel did not take everything.
@@ -139,12 +140,12 @@ impl Link {
         self.hello.borrow().is_none()
     }
 
-    /// From now on both sides use it; says what the peer said of itself, if they did not before.
+    /// Marks the link as established. Returns the peer's hello the first time.
     pub(super) fn stand(&self) -> Option<Hello> {
         self.hello.take()
     }
 
-    /// Starts reading and writing. What is read first is the proof that the peer owes, if it owes one.
+    /// Starts reading and writing. If the peer owes a proof, that is read first.
     pub(super) fn start(self: &Rc<Self>, links: &Rc<Links>, owed: Option<PendingProof>) {
         let mut reader = self.stream.clone();
         let (link, owner) = (Rc::clone(self), Rc::clone(links));
@@ -194,8 +195,8 @@ impl Link {
         self.out.borrow().bytes()
     }
 
-    /// Appends a message to a link that stands. Says whether it is the first to wait for the end of the pass; fails when
-    /// the peer lets too much pile up.
+    /// Queues a message on an established link. Returns whether it is the first of this pass. Fails
+    /// if the send queue is too long.
     pub(super) fn push(&self, message: Message, last: &mut LastWrite) -> Result<bool, String> {
         self.append(|out, bundling| {
             if !bundling.push(&message, out.own()) {
@@ -226,7 +227,8 @@ impl Link {
         Ok(first)
     }
 
-    /// More waits than should: that is the peer's doing only if the kernel has taken nothing for a while.
+    /// Handles a send queue above its limit. The peer is at fault only if the kernel has accepted
+    /// nothing for a while.
     fn bear_with_it(&self) -> Result<(), String> {
         let since = self.stuck.get().unwrap_or_else(Instant::now);
         self.stuck.set(Some(since));
@@ -240,7 +242,8 @@ impl Link {
         Ok(())
     }
 
-    /// Writes and says how many bytes; what the kernel does not take is left to the writer task.
+    /// Writes queued bytes and returns their number. The writer task sends those that the kernel
+    /// does not take.
     pub(super) fn flush(&self) -> Result<usize, String> {
         if self.state.get() != OutState::Dirty {
             return Ok(0);
@@ -299,7 +302,8 @@ impl Link {
         }
     }
 
-    /// Hands in every frame that arrives, as many at once as one read brings, until the connection ends; says why.
+    /// Passes the frames of each read to the node until the connection ends. Returns the reason for
+    /// the end.
     async fn read(&self, links: &Links, mut reader: SharedStream) -> String {
         let mut frames = FrameBuffer::new(wire::FRAME_BYTES_MAX);
         let mut inputs = Vec::new();

@@ -13,7 +13,7 @@ use moim_node::wire;
 
 use crate::shards::Shard;
 
-/// How often a link that ended is made anew.
+/// The interval at which closed links are reopened.
 pub(super) const MEET_EVERY: Duration = Duration::from_millis(500);
 
 /// Links to the nodes of this server.
@@ -52,7 +52,7 @@ impl Local {
         self.sent.set(self.sent.get() + 1);
     }
 
-    /// Hands over what this pass has for the others.
+    /// Delivers this pass's messages to the other shards.
     pub(super) fn flush(&self) {
         for (to, parcel) in self.out.borrow_mut().iter_mut().enumerate() {
             if !parcel.messages.is_empty() {
@@ -72,8 +72,8 @@ impl Local {
     }
 }
 
-/// What a message keeps in memory, about: exact for what there is much of, and as many bytes as others would have on a
-/// connection.
+/// Estimates a message's memory. It is exact for frequent kinds, and uses the encoded size for
+/// others.
 fn bytes(message: &Message) -> usize {
     let held = match message {
         Message::Write { key, object, .. } | Message::Hint { key, object, .. } => {

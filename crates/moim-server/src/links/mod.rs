@@ -90,8 +90,8 @@ use crate::net::{Protocol, Stream};
 use crate::shards::Shard;
 use crate::stats::LinkStats;
 
-/// A connection on which nothing arrives for this long is given up. Nodes ping a silent peer every
-/// `ping_interval_ms`, so many pings have then gone unanswered.
+/// A connection that receives nothing for this long is closed. Nodes ping a silent peer every
+/// `ping_interval_ms`, so by then many pings are unanswered.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// How often links are checked for silence.
@@ -119,7 +119,7 @@ pub(crate) struct Links {
     /// Wakes dialers: a link is gone.
     lost: Notify,
     refused: RefCell<BTreeMap<NodeId, Instant>>,
-    /// Where the configuration says that the others are: the nodes that found the cluster, or members of the one to join.
+    /// The configured addresses of the founders, or of the members to join through.
     configured: RefCell<Vec<String>>,
     /// Members by the last record, and their addresses.
     members: RefCell<BTreeMap<NodeId, String>>,
@@ -138,12 +138,12 @@ pub(crate) struct Links {
     cut: Cell<Cut>,
     /// The members whose links an experiment has cut one by one.
     cut_peers: RefCell<BTreeSet<NodeId>>,
-    /// How much later what other data centres say arrives, for experiments.
+    /// The added delay for messages from other data centres, for experiments.
     far_delay: Cell<Duration>,
     /// No connections any more: the node has stopped serving.
     is_retired: Cell<bool>,
     log: RefCell<LogLimit>,
-    /// Why the last peer that was dialed is not linked, if one of the two does not trust the other.
+    /// The authentication failure with the last dialed peer, if there was one.
     distrust: RefCell<Option<String>>,
     started: Instant,
     runs: RefCell<Runs>,
@@ -172,7 +172,7 @@ fn duplicate_id(hello: &Hello) -> String {
     )
 }
 
-/// Who opened a connection.
+/// The side that opened a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Dialed {
     Here,
@@ -180,7 +180,7 @@ enum Dialed {
 }
 
 impl Links {
-    /// No connections yet. `hello` is what this node says of itself now.
+    /// Creates the links without connections. `hello` is this node's current hello.
     pub(crate) fn new(
         hello: impl Fn() -> Hello + 'static,
         trust: Trust,
@@ -225,14 +225,16 @@ impl Links {
         })
     }
 
-    /// From now on the other nodes of this server are reached within the process. Said before anything is sent.
+    /// Routes messages for this server's other nodes within the process. Call it before sending
+    /// anything.
     pub(crate) fn share(&self, shard: Shard) {
         if shard.count() > 1 {
             self.local.set(Local::new(shard, self.own)).expect("it is said once");
         }
     }
 
-    /// Puts a message into the out buffer of a peer. Dropped if no link stands: the node has been told.
+    /// Queues a message for a peer. Without an established link it is dropped, and the node already
+    /// knows that the link is down.
     pub(crate) fn send(&self, peer: NodeId, message: Message) {
         if let Some((local, number)) = self.neighbour(peer) {
             return local.push(number, message);
@@ -246,7 +248,7 @@ impl Links {
         }
     }
 
-    /// Writes to every peer what this pass has for it.
+    /// Writes this pass's messages to every peer.
     pub(crate) fn flush(&self) {
         let dirty = self.dirty.take();
         for link in &dirty {
@@ -278,7 +280,7 @@ impl Links {
         }
     }
 
-    /// What went over the links.
+    /// Returns the traffic counters.
     pub(crate) fn stats(&self) -> LinkStats {
         let peers = self.peers.borrow();
         let standing = peers.values().filter(|link| link.stands()).count();
@@ -297,8 +299,8 @@ impl Links {
         self.peers.borrow().values().all(|link| link.waiting_bytes() == 0)
     }
 
-    /// Dials those whom the configuration names, now and beside the members of every record: where all members have moved at
-    /// once, it alone knows where to.
+    /// Dials the configured addresses, now and in addition to the members of every record. If all
+    /// members have moved at once, only the configuration has their addresses.
     pub(crate) fn dial_configured(self: &Rc<Self>, addresses: Vec<String>) {
         self.configured.replace(addresses);
         self.dial(&self.configured_beside(&[]));
@@ -314,7 +316,7 @@ impl Links {
         configured.iter().filter(is_new).map(|named| (named.clone(), None)).collect()
     }
 
-    /// Dials the members of this record from now on, and nobody else of those that were members before.
+    /// Dials the members of this record, and stops dialing former members.
     pub(crate) fn adopt(self: &Rc<Self>, record: &ClusterRecord) {
         if let Some(local) = self.local.get() {
             local.shard.introduce((self.hello)());
@@ -333,7 +335,8 @@ impl Links {
         self.dial(&addresses);
     }
 
-    /// Closes the connection to a peer because the node does not want it, and leaves it alone for a while.
+    /// Closes the connection to a peer that the node has rejected, and does not reconnect for a
+    /// while.
     pub(crate) fn disconnect(&self, peer: NodeId, why: &str) {
         self.refuse(peer);
         if self.log.borrow_mut().admits(&format!("peer {peer}"), why) {
@@ -347,7 +350,7 @@ impl Links {
         }
         let link = self.peers.borrow().get(&peer).cloned();
         if let Some(link) = link {
-            // It may have been told why: somebody who was a member learns from the record that it is none any more.
+            // Flush first, so that a removed member learns of its removal from the record.
             if let Ok(bytes) = link.flush() {
                 self.count_sent(bytes);
             }
@@ -355,8 +358,8 @@ impl Links {
         }
     }
 
-    /// Closes all connections for good, also those within the server: the node no longer serves. If that is because another
-    /// process has its identity, each connection that it made would take the place of one of the other's.
+    /// Permanently closes all links, including local ones, because the node no longer serves. If
+    /// another process has its identity, each new connection would displace one of that process.
     pub(crate) fn retire(&self) {
         const WHY: &str = "this node no longer serves";
         self.is_retired.set(true);
@@ -392,7 +395,7 @@ impl Links {
         loop {
             let begun = Instant::now();
             tokio::time::sleep(SILENCE_CHECK).await;
-            // After a pause of this process, what the peers said meanwhile is still to be read.
+            // After a pause of this process, the peers' messages are still unread.
             if begun.elapsed() > SILENCE_CHECK * 2 {
                 continue;
             }
@@ -430,8 +433,8 @@ impl Links {
         self.peers.borrow().contains_key(&peer)
     }
 
-    /// Makes a link of a connection on which both hellos were said, unless rule 2 of the module is against it, or there
-    /// are to be none. With it comes the proof that the other side still owes, if it owes one.
+    /// Turns a connection into a link after both hellos, unless the module's rule 2 forbids it or
+    /// links are disabled. It also takes the proof that the peer may still owe.
     fn admit(
         self: &Rc<Self>,
         stream: Stream,
@@ -456,7 +459,7 @@ impl Links {
         if let Some(old) = old {
             old.abort();
             if old.stands() {
-                // What was on its way over the old one is lost.
+                // The messages in flight on the old link are lost.
                 self.inbox.push(Input::PeerDown(peer));
             }
         }
@@ -476,7 +479,7 @@ impl Links {
             && self.own < old.peer
     }
 
-    /// From now on a link is used, if it was not before.
+    /// Starts using a link, unless it is already in use.
     fn stand(&self, link: &Link) {
         let Some(hello) = link.stand() else { return };
         self.connects.set(self.connects.get() + 1);

@@ -49,7 +49,7 @@ pub enum MetricKind {
 pub struct Metric {
     /// `moim_…`, with the base unit.
     pub name: &'static str,
-    /// One line that says what it counts.
+    /// A one-line description.
     pub help: &'static str,
     /// Its type.
     pub kind: MetricKind,

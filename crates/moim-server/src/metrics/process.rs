@@ -55,7 +55,7 @@ pub(crate) fn memory_bytes() -> u64 {
         .map_or(0, |status| kilobytes(&status, "VmRSS:") * 1_024)
 }
 
-/// What is mapped of the program and its libraries, and counts as resident; 0 where there is no `/proc`.
+/// Returns the resident size of the executable and its libraries, or 0 without `/proc`.
 pub(crate) fn program_bytes() -> u64 {
     std::fs::read_to_string("/proc/self/status")
         .map_or(0, |status| kilobytes(&status, "RssFile:") * 1_024)

@@ -12,7 +12,8 @@ use tracing::warn;
 use super::protocol::Protocol;
 use crate::log_limit::LogLimit;
 
-/// The wait after the system had no room for a connection: some must close before it makes sense to try again.
+/// The delay after the system lacked resources for a connection. A retry helps only after others
+/// have closed.
 const NO_ROOM_WAIT: Duration = Duration::from_millis(100);
 
 /// A port on which a task accepts connections.

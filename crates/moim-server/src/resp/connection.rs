@@ -28,9 +28,9 @@ const LARGE_REPLY_BYTES: usize = 4 << 10;
 /// Whether and how a connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Closing {
-    /// Not yet.
+    /// The connection stays open.
     Open,
-    /// After the replies to what it has asked so far.
+    /// The connection closes after the replies to the commands received so far.
     AfterReplies,
     /// At once.
     Now,
@@ -62,14 +62,15 @@ pub(crate) struct Connection {
     pub(crate) has_new_rules: Cell<bool>,
     closing: Cell<Closing>,
     waker: RefCell<Option<Waker>>,
-    /// Whether it was woken since its task last looked: a turn answers many commands, and one call is enough.
+    /// Whether the task was woken since its last poll. A turn answers many commands, and one
+    /// wake-up is enough.
     awake: Cell<bool>,
     charged: Cell<usize>,
     /// Whether its buffers took more than they may.
     overfull: Cell<bool>,
 }
 
-/// What `CLIENT LIST` shows of a connection.
+/// A connection's details for `CLIENT LIST`.
 #[derive(Debug)]
 pub(crate) struct Seen {
     /// When the client was last heard or served: a byte came in, a command ended, or replies were taken.
@@ -157,14 +158,14 @@ impl Connection {
         self.closing.get()
     }
 
-    /// Whether no command is in progress, and none that belongs to what was said before is expected.
+    /// Whether no command is in progress, and no continuation of earlier commands is expected.
     pub(crate) fn is_between_commands(&self) -> bool {
         let session = self.routing.session.borrow();
         let is_open = session.transaction.is_some() || session.is_watching();
         self.flow.borrow().len() == 0 && !is_open
     }
 
-    /// Ends it. What was decided stays decided unless it becomes more urgent.
+    /// Closes the connection. An earlier decision stands unless this one is more urgent.
     pub(crate) fn close(&self, how: Closing) {
         if self.closing.get() != Closing::Now {
             self.closing.set(how);
@@ -256,7 +257,8 @@ impl Connection {
         reply
     }
 
-    /// Ends it because its buffers took more than they may: with a word, and at once if that was no use.
+    /// Closes a connection that exceeds its buffer limit. It first sends an error, and closes at
+    /// once if that has not helped.
     pub(crate) fn overfull(&self) {
         if self.closing.get() == Closing::Now {
             return;
@@ -273,9 +275,10 @@ impl Connection {
         self.overfull.get()
     }
 
-    /// Bytes that commands and replies which wait for its client to read may take now: as much as they leave free of half of
-    /// what all connections have together, within the limit of one. So many of them have less each. The other half is for what
-    /// they had begun when room became scarce, and for commands that have to arrive whole.
+    /// Returns the bytes that this connection may use for commands and replies that wait for its
+    /// client to read. All connections share half of the total buffer limit for this, and each also
+    /// has its own limit. The other half is for work that has already begun, and for commands that
+    /// must arrive whole.
     pub(crate) fn room_bytes(&self) -> usize {
         let held = self.server.buffers_bytes() - self.charged.get() as u64;
         let held = usize::try_from(held).unwrap_or(usize::MAX);
@@ -284,12 +287,13 @@ impl Connection {
         room.min(settings.output_bytes_max)
     }
 
-    /// What its buffers take beyond its share.
+    /// The size of this connection's buffers beyond its share.
     pub(crate) fn charged_bytes(&self) -> usize {
         self.charged.get()
     }
 
-    /// Counts what its buffers take beyond its share; says whether all buffers together still fit.
+    /// Records the size of this connection's buffers beyond its share. Returns whether all buffers
+    /// together still fit.
     pub(crate) fn charge(&self, bytes: usize) -> bool {
         let before = self.charged.replace(bytes);
         if before == bytes {

@@ -73,7 +73,7 @@ impl Flow {
         self.held_bytes
     }
 
-    /// About how many bytes the replies that are on their way will take; 0 if there are none.
+    /// The estimated size of the pending replies, or 0 if there are none.
     pub(crate) fn expected_bytes(&self) -> usize {
         self.expected_bytes
     }
@@ -93,7 +93,7 @@ impl Flow {
         (self.reply_sizes.likely(command, keys), self.reply_sizes.guess(command))
     }
 
-    /// Replies may be as large as this from now on; how large they are is learnt from them.
+    /// Expects replies of up to this size. Actual replies then correct the estimate.
     pub(crate) fn expect(&mut self, reply_bytes: usize) {
         self.reply_sizes.reset(reply_bytes);
     }
@@ -193,7 +193,7 @@ impl Flow {
         Some(pending)
     }
 
-    /// Forgets all commands: their replies, now or later, have nobody to go to.
+    /// Forgets all commands. Their replies are discarded, including later ones.
     pub(crate) fn abandon(&mut self) {
         self.first += self.replies.len() as CommandNumber;
         self.replies = VecDeque::new();

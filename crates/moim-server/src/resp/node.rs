@@ -88,7 +88,7 @@ impl ServerNode {
         self.host.present()
     }
 
-    /// What members agree on of a node.
+    /// Returns a node's state as the members agree on it.
     pub(crate) fn agreed(&self, node: NodeId) -> MemberState {
         self.host.agreed(node)
     }
@@ -133,7 +133,7 @@ impl ServerNode {
         work(self.handle().scripts())
     }
 
-    /// Who this node is.
+    /// Returns this node's identity.
     pub(crate) fn own(&self) -> MemberInfo {
         self.handle().view(|node| node.info().clone())
     }

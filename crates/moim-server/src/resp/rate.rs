@@ -9,7 +9,7 @@ const WINDOW_MS: u64 = 100;
 /// The growth of a counter between two looks at it.
 #[derive(Debug)]
 pub(crate) struct Rate {
-    /// When it was last taken, what the counter stood at, and what was answered.
+    /// The last sample's time, counter value and rate.
     taken: Cell<(Instant, u64, u64)>,
 }
 
@@ -18,7 +18,8 @@ impl Rate {
         Self { taken: Cell::new((Instant::now(), 0, 0)) }
     }
 
-    /// How much `count` has grown in a second since this was last asked, a tenth of a second ago or more.
+    /// Returns the growth of `count` per second since the last sample, which is at least a tenth of
+    /// a second old.
     pub(crate) fn per_second(&self, count: u64) -> u64 {
         let (since, before, answered) = self.taken.get();
         let elapsed_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);

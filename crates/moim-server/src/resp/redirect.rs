@@ -223,7 +223,8 @@ fn slots_of(command: &Command, arguments: Arguments<'_>) -> impl Iterator<Item =
     command.key_places(arguments).map(move |place| Slot::of_key(arguments.get(place)))
 }
 
-/// Clients take what follows the last colon for the port and the rest as it is, so an IPv6 host has no brackets.
+/// Clients split the address at its last colon and use the host verbatim, so an IPv6 host has no
+/// brackets.
 fn moved(slot: Slot, address: &str) -> String {
     let (host, port) = host_and_port(address);
     format!("MOVED {} {host}:{port}", slot.get())

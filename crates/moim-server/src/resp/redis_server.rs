@@ -44,10 +44,11 @@ const POOL_BUFFERS_MAX: usize = 64;
 /// Bytes that a connection's buffers may take without being counted.
 pub(crate) const SHARE_BYTES: usize = 64 << 10;
 
-/// How often it is looked for clients that leave their replies unread, at most: there may be thousands.
+/// The shortest interval between searches for clients that do not read. There may be thousands of
+/// clients.
 const RECLAIM_EVERY: Duration = Duration::from_millis(100);
 
-/// As Redis says it.
+/// Redis's text for this error.
 pub(super) const FULL: &str = "ERR max number of clients reached";
 
 const DENIED: &str = "DENIED this node has no password, so it only serves clients on its own machine; set one, or turn \
@@ -92,12 +93,12 @@ pub struct RedisServer {
     pub(crate) hot_keys: tokio::sync::Mutex<command::HotKeys>,
     pub(crate) occupied_partitions: command::OccupiedPartitions,
     has_logged_watch: Cell<bool>,
-    /// What `CONFIG SET` has changed.
+    /// The settings that `CONFIG SET` changes.
     pub(crate) configuration: RefCell<Configuration>,
     pub(crate) functions: RefCell<command::CachedCatalog>,
-    /// What the node's parts keep in memory, once the server has said where to look.
+    /// The memory usage of the node's parts, once the server has supplied the ledger.
     pub(crate) memory: OnceCell<Ledger>,
-    /// Which of the server's nodes this is, once the server has said so; without that, its only one.
+    /// This node's shard. If it is unset, the node is the server's only one.
     pub(crate) shard: OnceCell<Shard>,
     pub(crate) started: Instant,
     /// Drawn at the start: tells runs of this process apart in `INFO`.
@@ -201,7 +202,7 @@ impl RedisServer {
         }
     }
 
-    /// What the ports have counted.
+    /// Returns the counters of the Redis ports.
     pub fn stats(&self) -> RespStats {
         let mut stats = self.stats.borrow().clone();
         stats.connections = self.connections.borrow().len() as u64;
@@ -219,9 +220,9 @@ impl RedisServer {
         stats
     }
 
-    /// From now on a connection ends behind a reply, when nothing more has come in: so a client that waits for its
-    /// replies reads its last one and the end together, and has nothing on its way that would stay unanswered.
-    /// Connections that say nothing stay.
+    /// Makes each connection close after a reply if no further input has arrived. A client that
+    /// waits for its replies then sees the last reply and the close together, so it has no
+    /// unanswered command in flight. Idle connections stay open.
     pub fn end_after_replies(&self) {
         if self.stopping.get() == Stopping::No {
             self.stopping.set(Stopping::EndAfterReplies);
@@ -230,7 +231,7 @@ impl RedisServer {
         }
     }
 
-    /// Takes no more commands; connections end once what they have in progress is answered.
+    /// Stops accepting commands. Each connection closes when its running commands are answered.
     pub fn drain(&self) {
         self.stopping.set(Stopping::Draining);
         self.each(|connection| connection.wake());
@@ -325,7 +326,7 @@ impl RedisServer {
         stats.commands[command].add(took, error.is_some());
     }
 
-    /// Begins counting anew (`CONFIG RESETSTAT`); levels stay.
+    /// Resets the counters for `CONFIG RESETSTAT`. Gauges keep their values.
     pub(crate) fn reset_stats(&self) {
         let mut stats = self.stats.borrow_mut();
         let commands = stats.commands.iter().map(|old| CommandStats::new(old.name)).collect();
@@ -370,8 +371,9 @@ impl RedisServer {
         }
     }
 
-    /// All buffers together are full: ends the connection that holds most of them and whose client has not read for so long
-    /// that others come first. Says whether there is one, or was a moment ago.
+    /// Frees memory when all buffers together are full. Of the connections whose clients have not
+    /// read for too long, it closes the largest. Returns whether one was closed now or a moment
+    /// ago.
     pub(crate) fn reclaim(&self) -> bool {
         let now = Instant::now();
         if let Some((last, found)) = self.reclaimed.get()
@@ -438,7 +440,7 @@ impl RedisServer {
         drop(stream.set_nodelay(true));
         if self.settings.keepalive_ms > 0 {
             let silence = Duration::from_millis(self.settings.keepalive_ms);
-            // As Redis does: three probes, a third of that apart.
+            // Like Redis, send three probes at a third of that interval.
             let between = (silence / KEEPALIVE_PROBES).max(Duration::from_secs(1));
             let keepalive = TcpKeepalive::new()
                 .with_time(silence)

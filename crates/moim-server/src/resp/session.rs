@@ -37,14 +37,14 @@ pub(crate) struct Marks {
 /// Whether a connection wants replies (`CLIENT REPLY`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Replies {
-    /// To every command.
+    /// Every command gets a reply.
     #[default]
     On,
-    /// To none.
+    /// No command gets a reply.
     Off,
-    /// To all but the next command.
+    /// The next command gets no reply.
     SkipNext,
-    /// To all but the one that is being executed.
+    /// The current command gets no reply.
     SkipThis,
 }
 
@@ -63,15 +63,15 @@ impl Session {
         }
     }
 
-    /// A command is about to be executed: it is the one whose reply was to be skipped, if any was.
+    /// Begins a command. A pending `CLIENT REPLY SKIP` applies to it.
     pub(crate) fn begin_command(&mut self) {
         if self.replies == Replies::SkipNext {
             self.replies = Replies::SkipThis;
         }
     }
 
-    /// The command has been executed, and may have changed its mind about replies. Says whether its own is to be
-    /// swallowed.
+    /// Ends a command, which may have changed the reply mode. Returns whether its own reply is
+    /// suppressed.
     pub(crate) fn end_command(&mut self) -> bool {
         let skips = self.replies == Replies::SkipThis;
         if skips {

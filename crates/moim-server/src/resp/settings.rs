@@ -17,7 +17,8 @@ const IN_PROGRESS_DIVISOR: u64 = 8;
 pub enum Port {
     /// Behaves as one big Redis: never redirects, keyspace commands speak for the whole cluster.
     Plain,
-    /// Behaves as a master of a Redis Cluster: hints at a new ring, keyspace commands speak for what this node leads.
+    /// Behaves as a master of a Redis Cluster. It hints at ring changes, and keyspace commands
+    /// cover the slots that this node leads.
     Cluster,
     /// Speaks the Memcached protocol.
     Memcached,
@@ -26,7 +27,8 @@ pub enum Port {
 /// Limits and policies of the Redis ports. Lengths are in bytes, times in milliseconds.
 #[derive(Clone, Debug)]
 pub struct RespSettings {
-    /// The digest of the password of the user `default`; `None` (the default) lets everybody in whom `protected` does.
+    /// The password digest of the user `default`. `None`, the default, admits every client that
+    /// `protected` allows.
     pub password: Option<PasswordDigest>,
     /// Whether the nodes have a secret other than that password. Only then can `default` be restricted.
     pub has_peer_secret: bool,
@@ -65,10 +67,11 @@ pub struct RespSettings {
     pub loaded_bytes_max: u64,
     /// After how many milliseconds without a command a connection is closed; 0 (the default) for never, as in Redis.
     pub idle_timeout_ms: u64,
-    /// After how many milliseconds of silence the system asks whether a client's machine is still there, so that a
-    /// connection whose other end has vanished is noticed; 0 for never. Whole seconds. Default 300,000, as in Redis.
+    /// The idle time before TCP keepalive probes, which detect a vanished client. It is in
+    /// milliseconds, but only whole seconds count. 0 turns the probes off. The default is 300,000,
+    /// as in Redis.
     pub keepalive_ms: u64,
-    /// How long somebody who has to log in may take, in milliseconds. Default 10,000.
+    /// The time that a client has to log in, in milliseconds. The default is 10,000.
     pub login_timeout_ms: u64,
     /// How long the rest of a command may be awaited without a byte arriving, in milliseconds. Default 60,000.
     pub unfinished_timeout_ms: u64,

@@ -9,7 +9,8 @@ use super::memcached::MemcachedStats;
 use super::tracking::TrackingStats;
 use crate::metrics::{Metric, MetricKind, Sample, count};
 
-/// Upper bounds of the latency buckets, in microseconds; one more bucket holds what is above the last.
+/// The upper bounds of the latency buckets, in microseconds. One more bucket holds all larger
+/// values.
 pub const LATENCY_BOUNDS_MICROS: [u64; 16] = [
     50, 100, 200, 400, 800, 1_500, 3_000, 5_000, 10_000, 20_000, 50_000, 100_000, 250_000, 500_000,
     1_000_000, 5_000_000,
@@ -36,7 +37,7 @@ pub struct RespStats {
     pub connections_timed_out: u64,
     /// How often a connection had to wait for the node's budget, its disk or its memory.
     pub throttled: u64,
-    /// What clients sent was no request.
+    /// The number of malformed requests.
     pub protocol_errors: u64,
     /// Wrong passwords.
     pub login_failures: u64,
@@ -54,7 +55,7 @@ pub struct RespStats {
     pub watches_across_slots: u64,
     /// Replies that were errors.
     pub errors: u64,
-    /// The same by the word that each began with; scripts make words of their own, so there is a limit.
+    /// The same by error code. Scripts can invent codes, so their number is limited.
     pub errors_by_word: BTreeMap<String, u64>,
     /// Reads of one key that found a value.
     pub hits: u64,
@@ -271,8 +272,8 @@ pub struct CommandStats {
     pub failed: u64,
     /// Time from its arrival until its reply could be sent, in microseconds, over all calls.
     pub micros: u64,
-    /// How often that time fell between a bound of [`LATENCY_BOUNDS_MICROS`] and the one before; the last counts what
-    /// is above all of them.
+    /// The number of calls in each bucket of [`LATENCY_BOUNDS_MICROS`]. The last bucket counts the
+    /// calls above all bounds.
     pub buckets: [u64; LATENCY_BOUNDS_MICROS.len() + 1],
 }
 
@@ -292,8 +293,8 @@ impl CommandStats {
         self.buckets[bucket.unwrap_or(LATENCY_BOUNDS_MICROS.len())] += 1;
     }
 
-    /// The bound of the bucket that holds the call which took longer than so many of a thousand; what is above all
-    /// bounds counts as the last.
+    /// Returns the bound of the bucket that holds this quantile. Calls above all bounds count as
+    /// the last bound.
     pub(crate) fn micros_at(&self, per_mille: u64) -> u64 {
         let rank = (self.calls * per_mille).div_ceil(1_000);
         let mut below = 0;

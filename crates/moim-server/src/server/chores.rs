@@ -20,17 +20,18 @@ const LOOK: Duration = Duration::from_millis(10);
 /// How often a memory engine is asked to give expired values back.
 const RECLAIM_EVERY: Duration = Duration::from_millis(100);
 
-/// It looks at this part of all its entries each time, so that it has seen each after a minute, and at so many at once.
+/// Each pass examines this fraction of the entries, so that all are seen within a minute. It
+/// examines them in limited batches.
 const RECLAIM_PART: u64 = 600;
 const RECLAIM_ENTRIES: u16 = 500;
 
 /// How often it is looked whether other servers have joined.
 const NOTE_EVERY: Duration = Duration::from_millis(500);
 
-/// How often the engine learns what time it is by most clocks.
+/// The interval at which the engine is told the time that most clocks have passed.
 const PASS_EVERY: Duration = Duration::from_millis(500);
 
-/// Lets the engine give back what has expired. Ends with the runtime.
+/// Lets the engine reclaim expired values. Ends with the runtime.
 pub(super) async fn pass_time(handle: NodeHandle, passed: PassedTime) {
     loop {
         handle.view(|node| passed.set(node.passed_ms(), node.options().max_clock_skew_ms));
@@ -56,7 +57,8 @@ pub(super) async fn reclaim(engine: Arc<dyn Engine>) {
     }
 }
 
-/// Notes as soon as other servers are in the cluster that they hold copies of the data: a cluster of one may grow.
+/// Records that other servers hold copies of the data, as soon as one joins. A cluster of one may
+/// grow.
 pub(super) async fn note_others(handle: NodeHandle, shards: usize, notes: Notes) {
     let members = |node: &Node| node.record().map_or(0, |record| record.members.len());
     while handle.view(members) <= shards {

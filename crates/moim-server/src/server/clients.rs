@@ -59,7 +59,7 @@ pub(super) struct Clients {
     http: Option<TcpListener>,
 }
 
-/// Where what the first node hands over arrives.
+/// Receives the work that the first node hands over.
 pub(super) struct ShardInbox {
     clients: mpsc::Receiver<(Protocol, std::net::TcpStream)>,
     tasks: mpsc::Receiver<ShardTask>,
@@ -76,7 +76,8 @@ impl ShardInbox {
 }
 
 impl Clients {
-    /// Lets clients in: at the node's own port, at those of all nodes if it has them, and over the inbox.
+    /// Accepts clients on the node's own port, on the shared ports if it has them, and through the
+    /// inbox.
     pub(super) fn open(
         session: &NodeSession,
         mut ports: Ports,
@@ -142,14 +143,13 @@ impl Clients {
         Ok(Self { listeners, limit, shard, server, close_http, serving_http, http })
     }
 
-    /// Parts from clients so that none of them has a command fail: nobody is let in any more, and Redis clients see
-    /// their connection end behind a reply. Those who say nothing for so long are closed in the middle of saying
-    /// nothing. HTTP stays open meanwhile, for whoever asks whether this node is ready: it is not. Then its requests in
-    /// progress come to their end. If somebody `is_asking` that again and again, as a load balancer does, it has all that time
-    /// to notice.
+    /// Disconnects clients without failing any command. The server accepts no new clients, and
+    /// closes each Redis connection after a reply. Idle connections are closed after `linger`.
+    /// Meanwhile HTTP stays open, and readiness probes fail. Then the running HTTP requests finish.
+    /// If a load balancer `is_asking` repeatedly, it gets the whole time to notice.
     pub(super) async fn part(&mut self, linger: Duration, is_asking: bool) {
         self.close_doors();
-        // Who was handed over before is let in first.
+        // Accept the connections that were already handed over first.
         tokio::time::sleep(LOOK).await;
         self.server.end_after_replies();
         let begun = Instant::now();
@@ -159,7 +159,7 @@ impl Clients {
         }
         self.server.drain();
         self.close_http();
-        // If it has died, there is nobody to wait for.
+        // If the task has died, there is nothing to wait for.
         drop((&mut self.serving_http).await);
     }
 
@@ -171,14 +171,14 @@ impl Clients {
         }
     }
 
-    /// Waits until the node serves no more, and then leaves its Redis clients to the others: nobody is let in, and
-    /// connections end as soon as they have their answers. Clients turn to another node when they lose a connection, and
-    /// stay where they only read errors. HTTP stays open, for whoever asks what has happened.
+    /// Waits until the node stops serving, then closes its Redis ports, and each connection after
+    /// its replies. Clients move to another node when they lose a connection, but not when they get
+    /// errors. HTTP stays open for diagnosis.
     pub(super) async fn abandon(&self, handle: &NodeHandle) -> Infallible {
         handle.shared().halted.notified().await;
         self.listeners.iter().filter(|it| !it.protocol.is_shared()).for_each(Listener::close);
         self.server.drain();
-        // What all nodes of this server share goes on for as long as one of them serves.
+        // The shared ports stay open while any node of this server serves.
         while self.shard.next_serving(self.shard.number()) != self.shard.number() {
             tokio::time::sleep(LOOK).await;
         }
@@ -186,7 +186,7 @@ impl Clients {
         std::future::pending().await
     }
 
-    /// Lets nobody in any more; those who are in stay.
+    /// Stops accepting clients. Existing connections stay open.
     pub(super) fn close(&self) {
         self.close_doors();
         self.close_http();
@@ -239,7 +239,7 @@ fn dealt_out(shard: Shard, protocol: Protocol, serve: impl Fn(TcpStream)) -> imp
     }
 }
 
-/// Serves what the first node hands over, for ever.
+/// Serves the work that the first node hands over, and never returns.
 async fn receive(
     mut clients: mpsc::Receiver<(Protocol, std::net::TcpStream)>,
     redis: impl Fn(TcpStream),
@@ -252,7 +252,7 @@ async fn receive(
     }
 }
 
-/// Has cluster clients hear of nodes that have come back, for as long as there are any.
+/// Tells cluster clients about nodes that have returned, for as long as the server exists.
 async fn watch_peers(server: Weak<RedisServer>) {
     while let Some(server) = server.upgrade() {
         server.look_at_peers();

@@ -21,7 +21,8 @@ use moim_storage::{Durability, Engine, Family, PageLimit, StorageError, Write};
 
 use super::error::ServerError;
 
-/// Set in what is kept where copies are counted by data centre: the rest says where, as far as seven bits can.
+/// This bit of the stored value is set if copies are counted by data centre. The other seven bits
+/// summarise their distribution.
 const BY_CENTRE: u8 = 0x80;
 
 /// Added to the number of replicas of a consistent namespace, which is at most 16.
@@ -105,7 +106,8 @@ fn encode(all: &BTreeMap<NamespaceId, u8>) -> Bytes {
     value.into()
 }
 
-/// Looks into every partition that any cluster may have: a fraction of a second, where the number was changed.
+/// Searches every possible partition. That takes a fraction of a second, and happens only if the
+/// number of copies has changed.
 fn holds_data(engine: &dyn Engine, namespace: NamespaceId) -> Result<bool, StorageError> {
     let one = PageLimit { entries_max: 1, bytes_max: 1 };
     let all = PartitionCount::new(u64::from(SLOTS)).expect("a slot may be a partition of its own");

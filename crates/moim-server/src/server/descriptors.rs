@@ -11,7 +11,7 @@ use tracing::warn;
 
 use crate::config::NodeConfig;
 
-/// Files and connections to peers have a quarter of all descriptors, and at least so many.
+/// Files and peer connections get a quarter of all descriptors, and at least this many.
 const KEPT_MIN: u64 = 256;
 
 /// Tables that a storage engine needs at the most: of a larger store they are larger.
@@ -21,7 +21,7 @@ const TABLES_MAX: u64 = 512;
 /// belongs to the process.
 static CONNECTIONS_REDUCED: AtomicBool = AtomicBool::new(false);
 
-/// Lets this process open as much as the system allows it, and clients connect as far as that suffices.
+/// Raises the limit on open files to the system's maximum, and fits the connection limits to it.
 pub(super) fn provide(node: &mut NodeConfig) {
     let limit = getrlimit(Resource::Nofile);
     let all = Rlimit { current: limit.maximum, ..limit };
@@ -54,18 +54,19 @@ pub(super) fn limit() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-/// What this process may have open.
+/// Returns this process's limit on open files.
 fn most() -> u64 {
     limit().unwrap_or(u64::MAX)
 }
 
-/// What clients leave of so many descriptors.
+/// Returns the number of file descriptors reserved for data files and peers.
 fn kept(most: u64) -> u64 {
-    // Who has very few shares them evenly.
+    // A very low limit is split evenly.
     (most / 4).max(KEPT_MIN).min(most / 2)
 }
 
-/// Cuts the connections of clients to what may be open, both kinds in proportion; says whether it had to.
+/// Lowers both client connection limits in proportion, to fit the limit on open files. Returns
+/// whether it lowered them.
 fn bound(node: &mut NodeConfig, most: u64) -> bool {
     let (redis, http) = (node.redis_connections_max, node.http_connections_max);
     let (wanted, room) = (u64::from(redis) + u64::from(http), most - kept(most));
@@ -77,7 +78,7 @@ fn bound(node: &mut NodeConfig, most: u64) -> bool {
     true
 }
 
-/// How many tables the data of each of so many storage engines may lie in, each of them an open file.
+/// Returns the number of tables that each storage engine may have. Each table is an open file.
 pub(super) fn tables(engines: u32) -> u16 {
     tables_of(most(), engines)
 }

@@ -32,8 +32,8 @@ const FORMAT_FILE: &str = "format.toml";
 /// Version of the identity file.
 const IDENTITY_FORMAT: i64 = 1;
 
-/// Version of what the engine's directory holds: its files, keys and values (`docs/internals/disk-format.md`). Raised when a
-/// program that knows only the version before could not read what this one writes.
+/// The format version of the engine's files, keys and values (`docs/internals/disk-format.md`).
+/// Raise it if a program that knows only the previous version cannot read the new data.
 pub const DISK_FORMAT: u32 = disk_format_of(FeatureLevel::LATEST);
 
 /// The version that a directory has until its cluster's feature level is raised. Release 2 reads it.
@@ -54,7 +54,7 @@ static CHANGING: Mutex<()> = Mutex::new(());
 /// The version that the first release wrote, without a word in its first builds.
 const FIRST_DISK_FORMAT: u32 = 1;
 
-/// What data that was set aside is called, before the time in Unix seconds.
+/// The name of data that was set aside, followed by the time in Unix seconds.
 const ASIDE_PREFIX: &str = "data.corrupt-";
 
 /// The names of a salvaged engine's directory while it is being built, and once it is complete.
@@ -88,7 +88,7 @@ impl Notes {
     }
 }
 
-/// Who a node is.
+/// A node's identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Identity {
     pub(super) node: NodeId,
@@ -100,7 +100,7 @@ pub(super) struct Identity {
 pub(super) struct Directory {
     path: PathBuf,
     pub(super) identity: Identity,
-    /// The identity was there, but no data beside it: whatever this node held is lost.
+    /// Whether the identity exists without data, which means that this node's data is lost.
     pub(super) is_emptied: bool,
     /// Whether the directory had only the identity, as after an operator has restored it to a new disk.
     pub(super) is_restored: bool,
@@ -175,7 +175,7 @@ impl Directory {
         self.path.join(ENGINE_DIRECTORY)
     }
 
-    /// The version of what the engine's directory holds.
+    /// Returns the format version of the engine's directory.
     pub(super) fn disk_format(&self) -> Result<u32, ServerError> {
         Ok(Format::read(&self.path)?.unwrap_or_default().disk_format)
     }
@@ -190,7 +190,7 @@ impl Directory {
         self.change(|format| format.has_others |= has_others)
     }
 
-    /// The same for whoever hears of others while the directory is in use.
+    /// Returns a handle that makes the same note while the directory is in use.
     pub(super) fn notes(&self) -> Notes {
         Notes(self.path.clone())
     }
@@ -199,7 +199,7 @@ impl Directory {
         Format::change(&self.path, change)
     }
 
-    /// Whether others held copies of what lay here, as far as that was noted.
+    /// Whether other servers were noted to hold copies of this data.
     pub(super) fn had_others(&self) -> Result<bool, ServerError> {
         // The first release noted nothing, but data that was set aside shows that there was a cluster.
         let noted = Format::read(&self.path)?.is_some_and(|format| format.has_others);
@@ -234,7 +234,8 @@ impl Directory {
         settle_salvage(&self.path).map(|()| aside)
     }
 
-    /// When data was set aside, in Unix seconds, oldest first; of what nobody has removed since.
+    /// Returns the time of each set-aside directory that still exists, in Unix seconds, oldest
+    /// first.
     pub(super) fn set_aside(&self) -> Vec<u64> {
         let Ok(entries) = std::fs::read_dir(&self.path) else { return Vec::new() };
         let second = |name: &str| name.strip_prefix(ASIDE_PREFIX)?.parse().ok();
@@ -326,7 +327,7 @@ pub(super) fn draw(directory: &Path) -> Result<u64, ServerError> {
         .map_err(|error| bad(directory, format!("failed to generate a random node id: {error}")))
 }
 
-/// What is in the engine's directory.
+/// Describes the contents of the engine's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Format {
     #[expect(clippy::struct_field_names, reason = "the key in the file has this name")]
@@ -376,7 +377,7 @@ impl Format {
         }))
     }
 
-    /// Writes it anew if that changes anything.
+    /// Applies a change, and rewrites the file if it differs.
     fn change(directory: &Path, change: impl FnOnce(&mut Self)) -> Result<(), ServerError> {
         let _changing = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
         let noted = Self::read(directory)?;

@@ -109,12 +109,13 @@ pub(super) fn renew(
     open_on_disk(config, directory, passed)
 }
 
-/// Whether the configuration says who holds copies of what this node loses.
+/// Whether the configuration names nodes that can refill this one.
 pub(super) fn may_be_filled(config: &Config) -> bool {
     config.node.has_others()
 }
 
-/// Whether nodes of other servers hold copies of what is here, by the configuration or by the cluster's record.
+/// Whether other servers hold copies of this data, according to the configuration or the cluster
+/// record.
 pub(super) fn has_others(config: &Config, engine: &dyn Engine) -> Result<bool, ServerError> {
     let record = match engine.get(Family::Meta, keyspace::META_RECORD) {
         // The node finds the damage again when it starts, and its data is then salvaged.
@@ -127,7 +128,7 @@ pub(super) fn has_others(config: &Config, engine: &dyn Engine) -> Result<bool, S
     Ok(may_be_filled(config) || members > config.node.shards as usize)
 }
 
-/// Closes an engine once nobody uses it any more; returns whether that is so.
+/// Closes an engine once it has no other users. Returns whether it was closed.
 pub(super) fn close(mut engine: Arc<dyn Engine>) -> bool {
     // Stats are gathered by other threads, and take a moment.
     for _ in 0..CLOSE_LOOKS {
@@ -154,7 +155,7 @@ pub(super) fn upgrade(config: &Config) -> Result<(), ServerError> {
     }
     for directory in Home::open(&config.node)?.directories {
         match upgrade::run(&directory, &tables(&config.node)) {
-            // Whoever opens the engine meets it again, and knows what to do.
+            // Opening the engine finds the damage again, and handles it.
             Err(ServerError::Storage(StorageError::Corruption(_))) => {}
             done => done?,
         }
@@ -204,7 +205,7 @@ fn tables(node: &NodeConfig) -> TableOptions {
     let usual_bytes = TableOptions::default().table_bytes;
     TableOptions {
         table_bytes: part_of_disk(node, TABLES_PER_DISK).clamp(TABLE_BYTES_MIN, usual_bytes),
-        // What memory tables take, one written to and one being written out, is not there for blocks.
+        // The block cache gets the memory that the active and the flushing memory table leave.
         cache_bytes: memory.engine_bytes.saturating_sub(2 * memory.memtable_bytes),
         tables_max: super::descriptors::tables(node.shards),
         ..TableOptions::default()
@@ -222,11 +223,11 @@ mod tests {
         config
     }
 
-    /// Begins with what a directory has, which is nothing but the identity the second time.
+    /// Starts from a directory. The second time, that directory holds only the identity.
     fn begin(config: &Config, path: &std::path::Path) -> Result<(), ServerError> {
         let mut directory = Directory::open(path)?;
         let engine = open(config, &mut directory, &PassedTime::default())?;
-        // As if this engine kept anything.
+        // Pretend that this engine is persistent.
         directory.note(has_others(config, &*engine)?)
     }
 
@@ -244,7 +245,7 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         begin(&config(&[]), parent.path()).unwrap();
         begin(&config(&[]), parent.path()).unwrap();
-        // What was set aside had copies elsewhere.
+        // Data is set aside only if it has copies elsewhere.
         std::fs::create_dir(parent.path().join("data.corrupt-1")).unwrap();
         assert!(matches!(begin(&config(&[]), parent.path()), Err(ServerError::Forgetful { .. })));
     }

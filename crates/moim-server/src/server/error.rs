@@ -9,7 +9,8 @@ use moim_storage::StorageError;
 
 use crate::config::ConfigError;
 
-/// Why a server does not start, or ended; each says what happened to what, and what to do.
+/// The reason why a server failed to start, or stopped. Each message names the cause and the
+/// remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     /// The configuration is wrong.
@@ -22,7 +23,7 @@ pub enum ServerError {
         setting: &'static str,
         /// The address.
         address: SocketAddr,
-        /// What the system says.
+        /// The operating system's error.
         error: std::io::Error,
     },
     /// The data directory cannot be used.
@@ -30,7 +31,7 @@ pub enum ServerError {
     Directory {
         /// Which file or directory.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The problem.
         what: String,
     },
     /// The storage engine cannot be opened or read.
@@ -43,7 +44,7 @@ pub enum ServerError {
          move {data} away to start empty"
     )]
     Damaged {
-        /// What the engine says.
+        /// The engine's error.
         error: String,
         /// Where the data is.
         data: PathBuf,
@@ -100,18 +101,18 @@ pub enum ServerError {
         /// The process that runs the original.
         duplicate: Duplicate,
     },
-    /// What is on disk was damaged again and again.
+    /// The data on disk was damaged repeatedly.
     #[error(
         "{error}; data was set aside {times} times within an hour, so the disk or the memory of this machine is \
          probably faulty: check them (smartctl, memtest, the kernel's log) before starting again"
     )]
     DamagedAgain {
-        /// What the engine says.
+        /// The engine's error.
         error: String,
         /// How often data was set aside within the last hour.
         times: usize,
     },
-    /// Data of an earlier version is to be written anew, and there is no room for that.
+    /// The disk has no room to convert the data of an earlier version.
     #[error(
         "{data} was written by an earlier version and must be converted once. That needs {} MiB of free disk space, \
          and {} MiB are free. Free some space and start again; the earlier version can still use the data",
@@ -163,15 +164,15 @@ pub enum ServerError {
         /// Its name.
         namespace: String,
     },
-    /// The node cannot begin with what its disk kept.
+    /// The node cannot boot from its stored state.
     #[error(transparent)]
     Boot(#[from] BootError),
     /// The operating system refused something else that a server needs.
     #[error("cannot {what}: {error}")]
     System {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// What the system says.
+        /// The operating system's error.
         error: std::io::Error,
     },
     /// The node's loop ended by a fault of this program.

@@ -35,12 +35,13 @@ const SERVER_FORMAT: i64 = 1;
 pub(super) struct Home {
     /// One for each node.
     pub(super) directories: Vec<Directory>,
-    /// Of the directory that holds them, if there are several.
+    /// The lock of the parent directory, if there are several shards.
     pub(super) lock: Option<Lock>,
 }
 
 impl Home {
-    /// Opens what the configuration names, making it if need be. What was made for another number of shards is refused.
+    /// Opens or creates the configured directory. Rejects one that was created for another number
+    /// of shards.
     pub(super) fn open(node: &NodeConfig) -> Result<Self, ServerError> {
         let path = &node.data_dir;
         let made = || match shards_of(path)? {
@@ -49,7 +50,7 @@ impl Home {
             }
             made => Ok(made),
         };
-        // Looked at before anything is made, and again when nobody else can make it.
+        // Check before creating anything, and again under the lock.
         made()?;
         if node.shards == 1 {
             let id_prefix = u32::from_str_radix(&node.id_prefix, 16).ok();
@@ -76,8 +77,8 @@ fn other_shards(made: u32, wanted: u32) -> String {
     )
 }
 
-/// With how many shards a directory was made and on which machine, if it was made. Of one shard, its identity says on
-/// which.
+/// Returns the shard count and machine id of an existing directory. A single shard has the machine
+/// id in its identity instead.
 fn shards_of(path: &Path) -> Result<Option<(u32, Option<MachineId>)>, ServerError> {
     let file = path.join(SERVER_FILE);
     match std::fs::read_to_string(&file) {
@@ -115,7 +116,7 @@ fn parse(text: &str) -> Result<(u32, Option<MachineId>), String> {
     }
 }
 
-/// Settles how many shards there are and on which machine, before the first of them is made.
+/// Records the shard count and the machine id, before the first shard is created.
 fn found(path: &Path, shards: u32) -> Result<Option<MachineId>, ServerError> {
     let machine = MachineId(draw(path)?);
     let text = format!(

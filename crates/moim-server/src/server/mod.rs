@@ -62,18 +62,18 @@ use crate::shards::Shards;
 /// The variable that says how fine the log is.
 const LOG_VARIABLE: &str = "MOIM_LOG";
 
-/// What a process takes beside a small budget, at the most that was seen.
+/// The most memory that a process was seen to use beyond a small budget.
 const BESIDE_BUDGET_BYTES: u64 = 105 << 20;
 
-/// Budgets from here on get memory in pages of 2 MiB, which save a read 5 to 15 % of its time. Many of them are used in
-/// part: that takes 30 to 45 MB whatever the budget, and a smaller one would not be kept.
+/// Budgets of at least this size use pages of 2 MiB, which save a read 5 to 15 % of its time.
+/// Partly used pages waste 30 to 45 MB at any budget, which would break a smaller one.
 const LARGE_PAGES_FROM_BYTES: u64 = 512 << 20;
 
 /// A server whose ports and data are open, and which does not serve yet.
 pub struct Server {
     nodes: Vec<ShardServer>,
     certificates: Option<Arc<Certificates>>,
-    // Dropped last: it holds the lock of what they lie in.
+    // The lock of the shards' parent directory. It must be dropped last.
     _home: Option<moim_storage::files::lock::Lock>,
 }
 
@@ -128,7 +128,7 @@ async fn reload_on_hangup(certificates: Option<Arc<Certificates>>) {
     }
 }
 
-/// Says what this process may have beside what it is told to keep, and where that cannot go well.
+/// Logs the process's memory limit and its budget, and warns if the budget does not fit.
 fn compare_memory(budget_bytes: u64) {
     let Some(Allowance { bytes, source }) = Allowance::of_this_process() else { return };
     let (budget_mib, allowed_mib, source) = (budget_bytes >> 20, bytes >> 20, source.display());
@@ -149,7 +149,8 @@ fn do_without_large_pages() {
     }
 }
 
-/// Sends the log to stderr, as fine as `MOIM_LOG` says (`info` by default). Does nothing when there is a log already.
+/// Logs to stderr at the level in `MOIM_LOG`, which is `info` by default. Does nothing if a log
+/// already exists.
 pub fn start_log() {
     let wanted = std::env::var(LOG_VARIABLE).unwrap_or_else(|_unset| "info".to_owned());
     let filter = log_filter(&wanted);
@@ -157,10 +158,11 @@ pub fn start_log() {
     let filter = filter.unwrap_or_else(|_wrong| Targets::new().with_default(LevelFilter::INFO));
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
-        // It would say on stderr that stderr cannot be written, and panic: a full or broken disk often has the log as well.
+        // Otherwise a failed write to stderr is reported on stderr, which panics. The log is often
+        // on the disk that is full or broken.
         .log_internal_errors(false)
         .with_target(false);
-    // Whoever embeds a server has set up a log of their own.
+    // A program that embeds a server may have set up its own log.
     tracing_subscriber::registry().with(lines.with_filter(filter)).try_init().ok();
     if let Some(wrong) = wrong {
         warn!(
@@ -169,7 +171,8 @@ pub fn start_log() {
     }
 }
 
-/// A level, or levels of modules: `info,moim_server::links=debug`. As people write it, with spaces and a comma too many.
+/// Parses a level, or levels by module: `info,moim_server::links=debug`. It tolerates spaces and an
+/// extra comma.
 fn log_filter(wanted: &str) -> Result<Targets, ParseError> {
     let parts: Vec<&str> =
         wanted.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
@@ -222,13 +225,14 @@ impl Drop for Running {
 impl Server {
     /// Opens the ports and the data that a configuration names.
     pub fn open(config: Config) -> Result<Self, ServerError> {
-        // That may take minutes. As long as nothing listens here, clients go to other nodes at once.
+        // The upgrade may take minutes. The ports are still closed, so clients go to other nodes at
+        // once.
         engine::upgrade(&config)?;
         let listeners = Listeners::open(&config.node)?;
         Self::with_listeners(config, listeners)
     }
 
-    /// As [`Self::open`], with ports that are open already.
+    /// Like [`Self::open`], with ports that are already open.
     pub fn with_listeners(config: Config, listeners: Listeners) -> Result<Self, ServerError> {
         let certificates = Certificates::load(&config.node)?;
         let home = Home::open(&config.node)?;
@@ -268,7 +272,7 @@ impl Server {
         let shards = Shards::new(self.nodes.iter().map(ShardServer::id).collect());
         let stopping = Stopping::new();
         let ended = std::thread::scope(|scope| {
-            // Whatever goes wrong here, those that run do not wait for ever.
+            // If anything fails here, the running nodes must not wait forever.
             let guard = StopGuard(&stopping);
             let mut nodes = self.nodes.into_iter().enumerate();
             let first = nodes.next();

@@ -32,12 +32,13 @@ use crate::shards::Shard;
 /// Sums read at once when the node begins: a megabyte or so.
 const TREES_PAGE_ENTRIES: usize = 16_384;
 
-/// How long the end of a node waits for what still asks the system: a network file system that hangs may never answer.
+/// How long a stopping node waits for blocking system calls. A hung network file system may never
+/// answer.
 const SYSTEM_CALLS: Duration = Duration::from_secs(1);
 
 /// A node whose ports and data are open, and which does not serve yet.
 pub(super) struct ShardServer {
-    /// Its own, with its share of what the server has.
+    /// This node's configuration, with its share of the server's resources.
     pub(super) config: Config,
     ports: Ports,
     certificates: Option<Arc<Certificates>>,
@@ -84,7 +85,8 @@ impl ShardServer {
         let ended = loop {
             let parts = self.parts(shard, stopping);
             let ended = parts.and_then(|parts| {
-                // Tasks hold the disk, whose end waits for the last commit, and then nobody holds the engine.
+                // The tasks own the disk. Dropping it waits for the last commit and releases the
+                // engine.
                 LocalSet::new().block_on(&runtime, session::serve(parts, stop.as_mut()))
             });
             let Err(ServerError::Storage(StorageError::Corruption(what))) = ended else {
@@ -114,7 +116,7 @@ impl ShardServer {
         ended
     }
 
-    /// What a session works on.
+    /// Collects the dependencies of a session.
     fn parts(&self, shard: &Shard, stopping: &Stopping) -> Result<session::Parts, ServerError> {
         Ok(session::Parts {
             boot: boot(&self.config, &self.addresses, &self.directory, &*self.engine)?,
@@ -131,7 +133,7 @@ impl ShardServer {
     }
 }
 
-/// A number that nobody can foresee.
+/// Returns a random number from the operating system.
 pub(super) fn random() -> Result<u64, ServerError> {
     getrandom::u64().map_err(|error| ServerError::System {
         what: "generate random numbers",
@@ -139,7 +141,7 @@ pub(super) fn random() -> Result<u64, ServerError> {
     })
 }
 
-/// What the node begins with.
+/// Builds the node's initial state.
 fn boot(
     config: &Config,
     addresses: &Addresses,

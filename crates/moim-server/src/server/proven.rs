@@ -17,7 +17,7 @@ const PROVEN_FILE: &str = "proven.toml";
 /// Version of the file.
 const PROVEN_FORMAT: i64 = 1;
 
-/// The file of a data directory, and what it says.
+/// The path and contents of the file in a data directory.
 #[derive(Debug)]
 pub(crate) struct Proven {
     directory: PathBuf,
@@ -25,7 +25,7 @@ pub(crate) struct Proven {
 }
 
 impl Proven {
-    /// Reads the file of a data directory; without one, nobody has proven anything yet.
+    /// Reads the file in a data directory. If it is missing, no peer has given a proof yet.
     pub(crate) fn read(directory: &Path) -> Result<Self, ServerError> {
         let path = directory.join(PROVEN_FILE);
         let nodes = match std::fs::read_to_string(&path) {

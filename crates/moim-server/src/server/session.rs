@@ -44,7 +44,8 @@ use crate::turn::{LevelMark, TurnTask};
 /// The last word of a node that leaves its cluster, in the log.
 pub const HAS_LEFT: &str = "this node has left the cluster";
 
-/// How long a node that has left waits for clients who say nothing: peers serve what it forwards for five seconds.
+/// How long a node that has left waits for idle clients. Peers serve its forwarded requests for
+/// five seconds.
 const LEFT_LINGER_MAX: Duration = Duration::from_secs(3);
 
 /// How long a node that has left waits for its hints to be delivered before it logs that.
@@ -53,13 +54,13 @@ const HAND_OVER_LOG_DELAY: Duration = Duration::from_secs(10);
 /// How often it is looked whether there is nothing more to wait for.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// How long peers are waited for that do not say that they have heard that this node drains: they may be away themselves.
+/// How long a draining node waits for its peers' acknowledgements. Some peers may be down.
 const DRAIN_WAIT: Duration = Duration::from_secs(1);
 
 /// Time for the last answers to leave through the clients' sockets.
 const LAST_WORDS: Duration = Duration::from_millis(50);
 
-/// What a node works on.
+/// A node's dependencies.
 pub(super) struct Parts {
     pub(super) config: Config,
     pub(super) ports: Ports,
@@ -69,7 +70,7 @@ pub(super) struct Parts {
     pub(super) boot: Boot,
     /// When data was set aside that is still there, in Unix seconds.
     pub(super) set_aside: Vec<u64>,
-    /// Of what it keeps, if it keeps anything.
+    /// The notes about the node's data, if it stores any.
     pub(super) notes: Option<Notes>,
     pub(super) shard: Shard,
     pub(super) stopping: Stopping,
@@ -191,7 +192,7 @@ fn describe(ended: Result<(), JoinError>) -> String {
 }
 
 impl NodeSession {
-    /// Starts the node, its disk and its loop; nobody can reach it yet.
+    /// Starts the node, its disk and its loop. The node is not reachable yet.
     fn begin(
         config: Config,
         engine: Arc<dyn Engine>,
@@ -283,7 +284,7 @@ impl NodeSession {
         Ok(())
     }
 
-    /// Begins to dial whoever is known: those who found the cluster, or are in the one to join, and the members of the record.
+    /// Starts dialing the founders, the members to join through, and the members in the record.
     fn meet(&self) {
         const CHECKED: &str = "checked when the configuration was read";
         let found = self.config.node.founders().expect(CHECKED);
@@ -300,7 +301,8 @@ impl NodeSession {
             );
         }
         if !found.is_empty() && !found.contains(&own) {
-            // Who takes it for a node to ask, as in other stores, gets a cluster on each machine.
+            // An operator who mistakes this setting for a seed node gets a separate cluster on each
+            // machine.
             if let [one] = &found[..] {
                 warn!(
                     "node.found names only {one}, and this node is {own}, so it founds a cluster alone. To join a \
@@ -376,7 +378,7 @@ impl NodeSession {
     /// Parts from clients, then from peers.
     async fn part(&self, clients: &mut Clients) {
         self.close_doors(clients);
-        // Only now that nobody else can be handed over to them.
+        // Stop the other shards only now, when no more clients can be handed over to them.
         self.stopping.tell(Stop::Gently);
         self.let_go(clients, Duration::MAX).await;
         self.finish(clients).await;
@@ -388,7 +390,7 @@ impl NodeSession {
         clients.close_doors();
     }
 
-    /// Parts from clients. Those who say nothing are waited for no longer than this, whatever is configured.
+    /// Disconnects the clients. `linger_max` caps the configured wait for idle ones.
     async fn let_go(&self, clients: &mut Clients, linger_max: Duration) {
         let linger = Duration::from_millis(self.config.node.stop_linger_ms.into());
         clients.part(linger.min(linger_max), self.handle.shared().readiness.is_asked()).await;
@@ -404,7 +406,8 @@ impl NodeSession {
         }
     }
 
-    /// Waits until others have what the nodes of this server took for them while they did not know that they had left.
+    /// Waits until this server's nodes have delivered the writes that they accepted before they
+    /// knew that they had left.
     async fn hand_over(&self) {
         let (begun, mut log) = (Instant::now(), LogLimit::default());
         self.handle.view(Node::removal).inspect(removal::log_progress);
@@ -460,8 +463,9 @@ impl NodeSession {
         }
     }
 
-    /// Waits until the engine is found damaged and is better replaced. While it can still be written to, that waits for
-    /// all other members: what is not damaged is served meanwhile, and they may lack what this node still has.
+    /// Waits until the engine is damaged and should be replaced. If the engine is still writable,
+    /// this also waits for all other members, which may lack some of its data. The node serves its
+    /// undamaged data meanwhile.
     async fn ruin(&self, notes: Option<&Notes>) -> StorageError {
         let mut log = LogLimit::default();
         loop {
@@ -503,7 +507,7 @@ impl NodeSession {
         }
     }
 
-    /// Lets what runs come to its end, within a deadline.
+    /// Waits for the running requests, up to a deadline.
     async fn finish(&self, clients: &Clients) {
         self.handle.input(Input::Stop);
         let patience = Duration::from_millis(self.config.node.stop_timeout_ms.into());

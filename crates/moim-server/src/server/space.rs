@@ -43,7 +43,7 @@ impl Space {
         let bytes = |blocks: u64| blocks.saturating_mul(of.f_frsize);
         let used_bytes = bytes(of.f_blocks.saturating_sub(of.f_bfree));
         let available_bytes = bytes(of.f_bavail);
-        // As `df` counts: blocks that only root may take are no room.
+        // Like `df`, do not count the blocks that are reserved for root.
         Ok(Self { size_bytes: used_bytes.saturating_add(available_bytes), available_bytes })
     }
 

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 pub enum Stop {
     /// Clients are parted from, for `node.stop_linger_ms`; requests in progress may end, for `node.stop_timeout_ms`.
     Gently,
-    /// At once, as if the process had been killed (but what was committed is synced).
+    /// Stops at once, as if the process had been killed, but syncs the committed batches.
     AtOnce,
 }
 
@@ -46,7 +46,7 @@ impl Stopping {
     }
 }
 
-/// Held by a node's thread: when it ends, however that comes about, all others are to end too.
+/// Stops all other nodes when a node's thread ends for any reason.
 pub(super) struct StopGuard<'server>(pub(super) &'server Stopping);
 
 impl Drop for StopGuard<'_> {

@@ -16,7 +16,7 @@ use super::error::ServerError;
 use super::space::Space;
 use crate::config::NodeConfig;
 
-/// The new tables take up to this part more than the old ones: their blocks are smaller.
+/// The new tables are larger by up to this fraction, because their blocks are smaller.
 const MORE_PART: u64 = 8;
 
 /// How often it says how far it is.
@@ -28,7 +28,7 @@ pub(super) fn is_needed(node: &NodeConfig) -> bool {
     (0..node.shards).any(|shard| format1::is_in(&data(shard)))
 }
 
-/// Brings what a directory holds to the present format. Takes no time where that is done.
+/// Converts a directory to the current format. Returns at once if it is already converted.
 pub(super) fn run(directory: &Directory, tables: &TableOptions) -> Result<(), ServerError> {
     let data = directory.engine();
     if directory.disk_format()? < BASE_DISK_FORMAT {
@@ -40,7 +40,7 @@ pub(super) fn run(directory: &Directory, tables: &TableOptions) -> Result<(), Se
     Ok(format1::remove_old(&data)?)
 }
 
-/// Says what a node without others can still do.
+/// Adds to a corruption error that the earlier version can still read the undamaged data.
 fn of_conversion(error: ServerError) -> ServerError {
     match error {
         ServerError::Storage(StorageError::Corruption(what)) => {

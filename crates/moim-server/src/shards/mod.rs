@@ -28,8 +28,8 @@ use crate::inbox::Mailbox;
 use crate::log_limit::LogLimit;
 use crate::net::Protocol;
 
-/// Bytes of messages that may wait for a node that does not take them, as of a connection. What comes on top of that
-/// closes the link; what one pass of the sender's loop has for a node may exceed it, as the largest object does.
+/// The limit on the messages that wait for a node, as on a connection. Further messages close the
+/// link. The messages of one pass may exceed it, as the largest object does.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 
 /// How long a node that was turned away is left alone, as over a connection.
@@ -43,7 +43,7 @@ pub(crate) const ON_THEIR_WAY_MAX: usize = 256;
 pub(crate) struct Shards {
     nodes: Vec<NodeId>,
     handles: Vec<Mutex<Option<ShardHandle>>>,
-    /// Which of them run and serve no longer: they are linked to nobody.
+    /// The nodes that run but no longer serve. They have no links.
     retired: Vec<AtomicBool>,
     /// Which of them have left the cluster and owe nothing to those who are in it.
     settled: Vec<AtomicBool>,
@@ -57,7 +57,7 @@ pub(crate) struct Shards {
 /// How a node that runs is reached.
 #[derive(Clone, Debug)]
 pub(crate) struct ShardHandle {
-    /// What it says of itself when it meets others.
+    /// The node's current hello.
     pub(crate) hello: Hello,
     pub(crate) mailbox: Arc<Mailbox>,
     /// Takes connections of Redis and Memcached clients.
@@ -66,7 +66,7 @@ pub(crate) struct ShardHandle {
     pub(crate) tasks: mpsc::Sender<ShardTask>,
 }
 
-/// What lies between two nodes.
+/// The link between two nodes.
 #[derive(Debug, Default)]
 struct Pair {
     /// The mailbox of the smaller number, and of the greater.
@@ -172,7 +172,7 @@ impl Shard {
         Present(self.clone())
     }
 
-    /// From now on it says this of itself to those whom it meets.
+    /// Sets the hello for this node's future links.
     pub(crate) fn introduce(&self, hello: Hello) {
         if let Some(handle) = &mut *self.shards.handles[self.number].lock() {
             handle.hello = hello;
@@ -209,7 +209,8 @@ impl Shard {
         self.shards.pair(self.number, other).link.is_some()
     }
 
-    /// Hands messages that hold so many bytes to another node. Without a link they are dropped: this node has been told.
+    /// Delivers messages of `bytes` bytes to another node. Without a link they are dropped, and
+    /// this node already knows that the link is down.
     pub(crate) fn deliver(&self, other: usize, messages: &mut Vec<Input>, bytes: usize) {
         let pair = self.shards.pair(self.number, other);
         let Some(mailboxes) = &pair.link else { return messages.clear() };
@@ -220,14 +221,14 @@ impl Shard {
         }
     }
 
-    /// Ends the link to another node because this one does not want it, and leaves it alone for a while.
+    /// Closes the link to a node that this one has rejected, and does not reopen it for a while.
     pub(crate) fn refuse(&self, other: usize, why: &str) {
         self.shards.pair(self.number, other).refused_until = Some(Instant::now() + REFUSED_WAIT);
         self.close(other, why);
     }
 
-    /// This node has left the cluster, and owes something or nothing to those who are in it. Returns whether all nodes of the server
-    /// that still serve owe nothing.
+    /// Records whether this node, which has left the cluster, has delivered all its writes. Returns
+    /// whether all serving nodes of the server have.
     pub(crate) fn settle(&self, owes_nothing: bool) -> bool {
         let settled = &self.shards.settled;
         settled[self.number].store(owes_nothing, Ordering::Release);
@@ -240,9 +241,9 @@ impl Shard {
         self.shards.keeps_data.fetch_or(keeps, Ordering::AcqRel) || keeps
     }
 
-    /// Ends all links of this node until it begins anew. It is still asked for what people want to see.
+    /// Closes all links of this node until it restarts. It still answers status requests.
     pub(crate) fn retire(&self, why: &str) {
-        // First, so that whoever is just linking it is seen below.
+        // Set this first, so that the code below sees any link that is being opened.
         self.shards.retired[self.number].store(true, Ordering::Release);
         self.others().for_each(|other| self.close(other, why));
     }
@@ -258,7 +259,8 @@ impl Shard {
         }
     }
 
-    /// Hands a client's connection to another node; gives it back if that is not there or has too many on their way.
+    /// Passes a client's connection to another node. Returns it if that node is absent or its queue
+    /// is full.
     pub(crate) fn hand_over(
         &self,
         other: usize,

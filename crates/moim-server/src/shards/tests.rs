@@ -53,7 +53,7 @@ impl Node {
         self.present = Some(self.shard.enter(ShardHandle { hello, mailbox, clients, tasks }));
     }
 
-    /// What has come, in a word each.
+    /// Returns a short description of each input that has arrived.
     fn heard(&self) -> Vec<String> {
         let mut inputs = Vec::new();
         self.inbox.take(&mut inputs);

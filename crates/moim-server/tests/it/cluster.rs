@@ -32,7 +32,7 @@ impl Cluster {
         Self::start_with(count, |_node, _config| {})
     }
 
-    /// As [`Self::start`], with the last word on each node's configuration.
+    /// Like [`Self::start`], but `adjust` can change each node's configuration.
     pub(crate) fn start_with(count: usize, adjust: impl Fn(usize, &mut Config)) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let mut opened = Vec::new();
@@ -59,7 +59,7 @@ impl Cluster {
         let mixed = opened.iter().any(|(config, _)| shards(config) != shards(&opened[0].0));
         let peers = |(config, listeners): &(Config, Listeners)| {
             let first = listeners.addresses().peer;
-            // Who has more or fewer than others says so.
+            // A server with a different number of shards needs a port range.
             let last = u32::from(first.port()) + shards(config) - 1;
             if mixed { format!("{first}-{last}") } else { first.to_string() }
         };
@@ -101,7 +101,7 @@ impl Cluster {
         self.nodes[number].running.take().expect("it runs").stop(how).unwrap();
     }
 
-    /// Starts a node again at its former addresses, with what its disk kept.
+    /// Restarts a node with its former addresses and its stored data.
     pub(crate) fn restart(&mut self, number: usize) {
         let node = &mut self.nodes[number];
         assert!(node.running.is_none(), "it has been ended");
@@ -139,7 +139,7 @@ impl Cluster {
         Server::open(config).unwrap()
     }
 
-    /// With what a node is started.
+    /// Returns a node's configuration.
     pub(crate) fn config(&self, number: usize) -> &Config {
         &self.nodes[number].config
     }

@@ -21,7 +21,7 @@ fn damage_manifest(cluster: &Cluster, node: usize) {
     fs::write(data(cluster, node).join("tables/manifest"), [7; 8_192]).unwrap();
 }
 
-/// Names of what was set aside.
+/// Returns the names of the directories that were set aside.
 fn set_aside(cluster: &Cluster, node: usize) -> Vec<String> {
     let entries = fs::read_dir(&cluster.config(node).node.data_dir).unwrap();
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -79,12 +79,12 @@ fn damage_found_while_serving_is_set_aside_without_a_restart() {
         config.node.log_rest_ms = 2_000;
         config.node.memtable_bytes = 1 << 20;
     });
-    // Of several blocks, so that reading one key does not bring the others into the cache.
+    // The values span several blocks, so that reading one key does not cache the others.
     let value = |number: usize| format!("{number:_>2000}");
     for number in 0..100 {
         cluster.put(number % 3, &format!("k{number}"), &value(number));
     }
-    // What rests is in tables, and after a start nowhere else.
+    // Idle data is flushed to tables. After a restart it exists only there.
     until("it is written out", || metric(&cluster, 2, "moim_storage_memtable_bytes") < 1e5);
     cluster.stop(2);
     cluster.restart(2);
@@ -97,10 +97,10 @@ fn damage_found_while_serving_is_set_aside_without_a_restart() {
         let mut bytes = fs::read(&table).unwrap();
         let half = bytes.len() / 2;
         bytes[..half].iter_mut().for_each(|byte| *byte ^= 0x55);
-        // In place: the engine has the file open.
+        // Overwrite the file in place, because the engine has it open.
         fs::write(&table, bytes).unwrap();
     }
-    // Whatever is read meanwhile is right: this node says that its disk failed, others answer.
+    // Reads stay correct: this node reports a disk failure, and the others answer.
     for number in 0..100 {
         let reply = cluster.call(0, "GET", &format!("/v1/kv/0/k{number}?r=ALL"), b"");
         assert!(reply.status != 200 || reply.text() == value(number), "{reply:?}");
@@ -158,7 +158,8 @@ fn a_disk_that_damages_again_and_again_is_the_operators() {
     assert_eq!(set_aside(&cluster, 2).len(), 3);
 }
 
-/// One node of three has little room: the others take its values, it reads, deletes and coordinates.
+/// One of three nodes has a low disk. The others store its values, and it still reads, deletes and
+/// coordinates.
 #[test]
 fn above_the_limit_values_are_for_others() {
     let cluster = Cluster::start_with(3, |number, config| {
@@ -180,7 +181,7 @@ fn above_the_limit_values_are_for_others() {
     assert!(metric(&cluster, 0, "moim_disk_full_refused_total") > 0.5);
 }
 
-/// Alone, there is nobody else to take them.
+/// A single node has no peer that could take the values.
 #[test]
 fn above_the_limit_a_node_alone_refuses_values_with_words() {
     let cluster = Cluster::start_with(1, |_, config| {

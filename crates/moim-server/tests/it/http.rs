@@ -37,7 +37,7 @@ pub(crate) fn call(
     call_with(at, &format!("{method} {path} HTTP/1.1\r\n"), body)
 }
 
-/// As [`call`], with a first line and headers of one's own.
+/// Like [`call`], with a custom request line and headers.
 pub(crate) fn call_with(at: SocketAddr, head: &str, body: &[u8]) -> std::io::Result<Reply> {
     let mut stream = TcpStream::connect(at)?;
     stream.set_read_timeout(Some(Duration::from_secs(10)))?;

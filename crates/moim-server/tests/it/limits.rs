@@ -5,10 +5,10 @@ use std::net::TcpStream;
 
 use crate::cluster::Cluster;
 
-/// So many keys that each node serialises some of them.
+/// Enough keys for each node to serialise some.
 const KEYS: usize = 12;
 
-/// What a node answers to a Redis command.
+/// Returns a node's reply to a Redis command.
 fn ask(cluster: &Cluster, node: usize, command: &str) -> String {
     let mut stream = TcpStream::connect(cluster.addresses(node).redis).unwrap();
     stream.write_all(format!("{command}\r\nQUIT\r\n").as_bytes()).unwrap();
@@ -25,7 +25,8 @@ fn a_limit_is_raised_node_by_node() {
     });
     let (large, reply) = ("x".repeat(20_000), format!("$20000\r\n{}\r\n", "x".repeat(20_000)));
     for key in 0..KEYS {
-        // What was let in is not refused by whoever coordinates it, nor what leaves it as it is.
+        // The coordinator accepts a value that the client's node has admitted, and commands that
+        // leave the value unchanged.
         assert_eq!(ask(&cluster, 0, &format!("SET k{key} {large} NX")), "+OK\r\n");
         assert_eq!(ask(&cluster, 1, &format!("EXPIRE k{key} 1000")), ":1\r\n");
         assert_eq!(ask(&cluster, 2, &format!("GET k{key}")), reply);

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 
 use crate::cluster::Cluster;
 
-/// What the first node answers to a Redis command.
+/// Returns the first node's reply to a Redis command.
 fn ask(cluster: &Cluster, command: &str) -> String {
     let mut stream = TcpStream::connect(cluster.addresses(0).redis).unwrap();
     stream.write_all(format!("{command}\r\nQUIT\r\n").as_bytes()).unwrap();

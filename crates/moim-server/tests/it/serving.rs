@@ -21,7 +21,8 @@ fn every_node_serves_every_key() {
     }
 }
 
-/// What Prometheus asks of names and what its linter looks for: <https://prometheus.io/docs/practices/naming/>.
+/// Checks the naming rules of Prometheus and its linter:
+/// <https://prometheus.io/docs/practices/naming/>.
 #[test]
 fn figures_are_named_as_prometheus_wants() {
     // Names that were given otherwise go on, beside the right ones.
@@ -102,7 +103,8 @@ fn without_a_quorum_nothing_is_acknowledged() {
     cluster.kill(2);
     until("the loss is seen", || cluster.call(0, "PUT", "/v1/kv/0/k", b"w").status == 503);
     assert_eq!(cluster.call(0, "GET", "/v1/kv/0/k", b"").status, 503);
-    // Nodes in memory come back with nothing: alone, one of them cannot know what it may have acknowledged.
+    // A node with the memory engine restarts empty. Alone, it cannot know which writes it has
+    // acknowledged.
     cluster.restart(1);
     assert_eq!(cluster.call(0, "PUT", "/v1/kv/0/k", b"x").status, 503);
     cluster.restart(2);

@@ -21,7 +21,7 @@ fn read<T: DeserializeOwned>(cluster: &Cluster, server: usize, path: &str) -> T 
     serde_json::from_slice(&reply.body).unwrap()
 }
 
-/// One inline command on a connection of its own; what the first read brings.
+/// Sends one inline command on a new connection, and returns the result of the first read.
 fn redis(at: SocketAddr, command: &str) -> String {
     let mut stream = TcpStream::connect(at).unwrap();
     stream.write_all(format!("{command}\r\n").as_bytes()).unwrap();
@@ -166,7 +166,7 @@ fn a_cut_is_between_servers() {
     until("all are back", || read::<Status>(&cluster, 2, "/v1/status").nodes_up == 6);
 }
 
-/// With the storage engine that keeps: what was acknowledged is there after a kill, and the shards are what they were.
+/// With the persistent engine, acknowledged writes and the shards' identities survive a kill.
 #[test]
 fn a_server_of_two_comes_back_with_what_it_had() {
     use moim_server::config::EngineKind;

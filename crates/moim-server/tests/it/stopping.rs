@@ -21,7 +21,7 @@ fn a_node_that_stops_is_gone_and_its_ports_are_free() {
     assert_eq!(cluster.get(1, "k").as_deref(), Some("v"));
 }
 
-/// Whoever connects while it parts from others would wait for a reply that never comes, if the system let it in.
+/// If the kernel accepted a connection during the shutdown, that client would never get a reply.
 #[test]
 fn a_node_that_stops_lets_nobody_in_while_others_are_still_there() {
     let mut cluster = Cluster::start(3);
@@ -103,7 +103,7 @@ fn a_node_that_is_cut_off_is_found_again() {
     assert_eq!(cluster.get(2, "k").as_deref(), Some("2"));
 }
 
-/// With the storage engine that keeps: all nodes stop and come back with their data, record and identities.
+/// With the persistent engine, all nodes restart with their data, record and identities.
 #[test]
 fn a_cluster_comes_back_with_what_it_had() {
     let mut cluster = Cluster::start_with(3, |_, config| config.node.engine = EngineKind::Lsm);
@@ -132,8 +132,8 @@ fn a_cluster_comes_back_with_what_it_had() {
     }
 }
 
-/// Clients that do not ask whether a node is ready come back as soon as its port is open. Until the others have told it what
-/// they remember, they wait to be accepted.
+/// Clients that do not check readiness reconnect as soon as the port is open. The node accepts them
+/// only after its peers have reported their view of it.
 #[test]
 fn the_first_commands_at_a_node_that_comes_back_are_served() {
     let mut cluster = Cluster::start_with(3, |_, config| config.node.engine = EngineKind::Lsm);

@@ -40,7 +40,8 @@ pub fn check(operations: &[&Operation], conditions: Conditions, findings: &mut F
     }
 }
 
-/// Acknowledged writes of values, and when the first request began that may have removed what each wrote.
+/// Returns the acknowledged writes of values, each with the start of the first request that may
+/// have removed its value.
 fn removable_from<'a>(operations: &[&'a Operation]) -> Vec<(&'a Operation, Option<Moment>)> {
     let writes = operations.iter().copied();
     let writes = writes.filter(|of| of.written().is_some() && of.is_acknowledged_write());
@@ -51,7 +52,8 @@ fn removable_from<'a>(operations: &[&'a Operation]) -> Vec<(&'a Operation, Optio
     writes.map(|write| (write, first(write))).collect()
 }
 
-/// All that requests were told of a key, in one clock. A read that knows it all knows what each of them was told.
+/// The join of all clocks that requests received for a key. A read that covers it covers each of
+/// them.
 struct Told<'a> {
     /// Those that have not been counted yet, in the order of their ends.
     left: Peekable<IntoIter<&'a Operation>>,
@@ -155,7 +157,7 @@ fn check_false(
     }
 }
 
-/// Whether `other` may have removed what `write` wrote.
+/// Whether `other` may have removed the value of `write`.
 fn may_know(other: &Operation, write: &Operation) -> bool {
     match (&other.call, write.written()) {
         (Call::Delete { covers: None }, _) => !other.before(write),
@@ -167,7 +169,7 @@ fn may_know(other: &Operation, write: &Operation) -> bool {
     }
 }
 
-/// Whether `other` has certainly removed what `write` wrote.
+/// Whether `other` has certainly removed the value of `write`.
 fn knows(other: &Operation, write: &Operation, conditions: Conditions) -> bool {
     match (&other.call, write.written()) {
         (Call::Delete { covers: None }, _) => {
@@ -189,7 +191,7 @@ fn covers(other: &Operation, value: Value) -> bool {
     }
 }
 
-/// A read knows what earlier reads and acknowledged writes knew.
+/// Checks that a read's context covers those of earlier reads and acknowledged writes.
 fn check_context(
     operations: &[&Operation],
     read: &Operation,
@@ -222,7 +224,7 @@ fn check_context(
             || levels.may_forget(read, earlier)
             || (levels.forgets && showed_nothing && all_old())
         {
-            // What is deleted is forgotten with its clock.
+            // A deleted key is forgotten together with its clock.
             known.retain(|actor| {
                 let pair = (actor, later.get(actor));
                 pair.1 > 0
@@ -261,7 +263,8 @@ fn is_brought_back(
     })
 }
 
-/// What of `known` must be in the clock `held`: all but pairs that may have been pruned from it.
+/// Returns the pairs of `known` that `held` must contain, which excludes those that may have been
+/// pruned.
 pub(crate) fn without_pruned(
     known: &VersionVector,
     held: &VersionVector,
@@ -275,11 +278,11 @@ pub(crate) fn without_pruned(
     needed
 }
 
-/// Whether a pair is so old that everybody may have passed it, and a clock above its bound loses it. Pairs are
-/// judged by their own age and not by that of the last request that named them: whoever reads a clock is told all of
-/// it, also a moment before it is pruned. A pair is at least as old as the first request that told of it. If what it
-/// says was changed later, when a version of it was overwritten, it may not go yet; this check lets it, and leaves it
-/// to the values: a pair that went too soon lets what it covered come back.
+/// Whether all nodes may have passed a pair, so that a clock above its bound may drop it. The
+/// pair's own age counts, not that of the last request that named it, because a read returns the
+/// whole clock until it is pruned. A pair is at least as old as the first request that returned it.
+/// A pair whose version was overwritten later must stay longer. The checks of values cover that
+/// case, because pruning too early brings a value back.
 pub(crate) fn are_old<'a>(
     operations: impl Iterator<Item = &'a Operation> + Clone,
     now_us: u64,

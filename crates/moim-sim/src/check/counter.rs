@@ -52,7 +52,7 @@ pub fn check(operations: &[&Operation], conditions: Conditions, findings: &mut F
     }
 }
 
-/// What a request saw or made the counter.
+/// Returns the counter value that a request read or produced.
 fn sum(operation: &Operation) -> Option<i64> {
     match &operation.answer {
         Answer::Sum(sum) => Some(*sum),

@@ -55,14 +55,15 @@ pub(super) fn may_be_past(write: &Operation, read: &Operation) -> bool {
     write.expires_ms() != 0 && (write.expires_ms() <= latest_ms || may_be_taken_late(write, read))
 }
 
-/// Whether `write`, if it never ended, may have been taken by a clock past its deadline before `read` ended.
+/// Whether an unfinished `write` may have reached a node whose clock was past its deadline, before
+/// `read` ended.
 fn may_be_taken_late(write: &Operation, read: &Operation) -> bool {
     let until_us = read.end.map_or(u64::MAX, |end| end.at_us);
     write.end.is_none() && write.due_us.is_some_and(|due_us| due_us <= until_us)
 }
 
-/// The clocks by which a read may have judged deadlines: the least and the most that they showed. What others have given back one
-/// that is an hour behind does not find.
+/// Returns the lowest and highest clock readings by which a read may have judged deadlines. A node
+/// that is an hour behind does not find values that others have reclaimed.
 fn judged_by(read: &Operation) -> (u64, u64) {
     let Clocks { own, any, usual, .. } = read.clocks;
     let is_far_behind = own.1 + HOUR_MS / 2 < usual.0;
@@ -104,7 +105,7 @@ fn may_remove(other: &Operation, write: &Operation, read: &Operation, levels: Le
     other.id != write.id && removes && !other.is_void() && !read.before(other) && !certainly_older
 }
 
-/// A read that reports the version of a value and not the value has dropped it before its time.
+/// A read that reports a value's version without the value has expired it too early.
 fn check_same_version(
     operations: &[&Operation],
     read: &Operation,
@@ -114,14 +115,16 @@ fn check_same_version(
     let Answer::Read { version: seen, .. } = read.answer else { return };
     let stamped = |operation: &&&Operation| match operation.answer {
         Answer::Written { version, .. } => version == seen && !read.before(operation),
-        // Two writes through two nodes can have one stamp; one whose stamp is unknown may be the other.
+        // Writes through two nodes can have the same timestamp. A write with an unknown timestamp
+        // may be the second one.
         Answer::Unknown(_) | Answer::None => {
             operation.call != Call::Read && !read.before(operation)
         }
         _ => false,
     };
     let mut same = operations.iter().filter(stamped);
-    // The same of a deletion that does not tell its stamp, if neither of the two had to be above the other.
+    // The same holds for a deletion with an unknown timestamp, unless one of the two had to outrank
+    // the other.
     let may_be_deletion = |write: &Operation| {
         let deleted = |of: &&&Operation| matches!(of.answer, Answer::Deleted { .. });
         let mut deletions = operations.iter().filter(deleted);

@@ -14,7 +14,7 @@ pub fn check(
     undisturbed: bool,
     findings: &mut Findings,
 ) {
-    // While nothing fails nobody has to stand in for owners.
+    // Without faults, no fallback replaces an owner.
     let levels = Levels { sloppy: false, ..levels };
     let is_granted = |of: &&&Operation| {
         matches!(of.call, Call::PutIfMissing { .. })
@@ -34,7 +34,8 @@ pub fn check(
     }
 }
 
-/// Whether `other` may have removed what one of two writes wrote before the other one found nothing.
+/// Whether `other` may have removed the value of one write before the other write found the key
+/// missing.
 fn may_free(other: &Operation, a: &Operation, b: &Operation, levels: Levels) -> bool {
     let removes = matches!(other.call, Call::Delete { .. }) || other.expires_ms() != 0;
     let is_older = |write: &Operation| {

@@ -3,15 +3,16 @@
 
 use crate::history::{Answer, CENTRES, Needed, Operation};
 
-/// A deletion, and what a clock remembers, is kept at least this long, in microseconds: the clocks of all nodes have
-/// to pass it by as much as clocks may differ, and then owners are compared twice.
+/// The minimum lifetime of a deletion or a clock entry, in microseconds. All clocks must pass it by
+/// the tolerated skew, and the owners must then be compared twice.
 pub(super) const FORGOTTEN_AFTER_US: u64 = 6_000_000;
 
-/// What requests promise each other, by their levels and by what has happened.
+/// The promises between requests, which depend on their levels and on the faults.
 ///
-/// A read promises to see a write when the two meet in an owner. In a sloppy namespace one in which fallbacks counted
-/// promises nothing, and everything when all has healed and been handed over. An acknowledged write outlasts the loss of fewer disks than it asked for copies. An owner that serves from an old copy of its disk because
-/// nobody who remembers could tell it counts for nothing meanwhile.
+/// A read must see a write if they share an owner. In a sloppy namespace, a request that counted
+/// fallbacks promises nothing until all faults have healed and the hints are delivered. An
+/// acknowledged write survives the loss of fewer disks than the copies that it required. An owner
+/// does not count while it serves from an old disk that no peer could detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Levels {
     /// Copies.
@@ -22,11 +23,11 @@ pub struct Levels {
     pub w: u8,
     /// Whether fallbacks may count.
     pub sloppy: bool,
-    /// From this request on everything has healed, and all owners hold the same.
+    /// The first request after all faults have healed and all owners agree.
     pub healed_from: u64,
     /// Disks that were lost at the same time, at the most.
     pub disks_lost: u8,
-    /// Whether nodes forget deletions that everybody knows of.
+    /// Whether nodes forget deletions that all owners know.
     pub forgets: bool,
     /// Copies in each data centre, where levels may count them.
     pub by_centre: [u8; CENTRES],
@@ -50,14 +51,15 @@ impl Levels {
         }
     }
 
-    /// Whether `later` may find that what `earlier` left has been forgotten: nothing is that young.
+    /// Whether the result of `earlier` is old enough to be forgotten when `later` runs.
     pub fn may_forget(self, later: &Operation, earlier: &Operation) -> bool {
         let age_us = earlier.end.map(|end| later.start.at_us.saturating_sub(end.at_us));
         self.forgets && age_us.is_some_and(|age_us| age_us >= FORGOTTEN_AFTER_US)
     }
 
-    /// Whether a request like `later` meets what `copies` replicas held of an `earlier` one, if it asks `asked` of them: among all, or
-    /// in a data centre. One that has gone back to an old copy of its disk and does not know it may hold nothing of it any more.
+    /// Whether a request like `later`, which asks `asked` replicas, reaches one of the `copies`
+    /// replicas that held `earlier`. They may overlap among all owners or within a data centre. A
+    /// replica with an undetected old disk may have lost the write.
     fn meet(self, later: &Operation, asked: Needed, earlier: &Operation, copies: Needed) -> bool {
         let left = copies.all > self.disks_lost;
         let remember = |copies: u8| copies.saturating_sub(later.old_copies);
@@ -81,32 +83,35 @@ impl Levels {
         self.ring_changes && request.by_fallbacks && matches!(request.answer, Answer::Read { .. })
     }
 
-    /// How many of so many owners are certain to be in a data centre.
+    /// Returns how many of these owners are certain to be in a data centre.
     fn share(self, of: Needed, centre: usize) -> u8 {
         let elsewhere = self.n - self.by_centre[centre];
         of.by_centre[centre].max(of.all.saturating_sub(elsewhere).min(self.by_centre[centre]))
     }
 
-    /// Whether every read like this asks owners in each data centre whose owners the write counts. Where it does not, that data centre
-    /// may have acknowledged something later on its own, which the write has to end above, read or not.
+    /// Whether every read like `read` asks owners in each data centre that the write counts.
+    /// Otherwise such a data centre may have acknowledged a later version, which the write must
+    /// outrank even if it was already read.
     pub fn asks_all_of(self, read: &Operation, write: &Operation) -> bool {
         let counts = |centre: &usize| write.w.by_centre[*centre] > 0;
         (0..CENTRES).filter(counts).all(|centre| self.share(read.r, centre) > 0)
     }
 
-    /// Whether every read like this meets every acknowledged write like that in a replica (R + W > N).
+    /// Whether every read like `read` shares a replica with every acknowledged write like `write`
+    /// (R + W > N).
     pub fn reads(self, read: &Operation, write: &Operation) -> bool {
         self.meet(read, read.r, write, write.w)
     }
 
-    /// Whether every write like this meets every acknowledged write like that in a replica (W + W > N).
+    /// Whether every write like `write` shares a replica with every acknowledged write like
+    /// `earlier` (W + W > N).
     pub fn meets(self, write: &Operation, earlier: &Operation) -> bool {
         self.meet(write, self.settled_by(write), earlier, earlier.w)
     }
 
-    /// How many owners a write asks before it has its place. In a namespace that promises strong reads that is settled once so many
-    /// have taken it that a read may have shown it, however many are to: what another owner has of a write at a lower level may then
-    /// be older, and outrank it.
+    /// Returns how many owners a write asks before its order is fixed. With strong reads, that
+    /// happens once a read may have returned it, even if its level needs more owners. An older
+    /// write at a lower level on another owner may then outrank it.
     fn settled_by(self, write: &Operation) -> Needed {
         if self.r + self.w <= self.n {
             return write.w;
@@ -115,19 +120,19 @@ impl Levels {
         Needed { all: write.w.all.min(lasting.max(self.n / 2 + 1)), ..write.w }
     }
 
-    /// Whether every read like this meets what that one returned in a replica.
+    /// Whether every read like `read` reaches a replica that holds the result of `earlier`.
     pub fn rereads(self, read: &Operation, earlier: &Operation) -> bool {
         self.meet(read, read.r, earlier, self.left_by(earlier))
     }
 
-    /// Whether every write like this meets what that read returned in a replica.
+    /// Whether every write like `write` reaches a replica that holds the result of `read`.
     pub fn outranks(self, write: &Operation, read: &Operation) -> bool {
         self.meet(write, write.w, read, self.left_by(read))
     }
 
-    /// How many replicas certainly hold what a read returned: those that agreed, or if they did not, as many as it
-    /// wrote it back to, which is enough to meet every later read where levels promise strong reads at all. Where the level counts the
-    /// owners of data centres, as many of each.
+    /// Returns how many replicas certainly hold a read's result: those that agreed, or else those
+    /// of its write-back. If the levels promise strong reads, every later read reaches one of them.
+    /// A level that counts data centres has a number for each.
     fn left_by(self, read: &Operation) -> Needed {
         if read.r.by_centre != [0; CENTRES] {
             return read.r;

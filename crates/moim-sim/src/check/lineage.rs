@@ -32,7 +32,7 @@ pub fn check(operations: &[&Operation], levels: Levels, findings: &mut Findings)
         };
         let has_healed = read.id >= levels.healed_from;
         let property = if has_healed { Property::WritesStand } else { Property::ReadsSeeWrites };
-        // One finding of a kind is enough: whoever reads after it sees the same.
+        // Report each kind of finding once, because later reads see the same fault.
         if told.insert((property, promised(write))) {
             let what = "this write was undone by an older write, or by a revision of one";
             let maker = key.marked(text);
@@ -42,13 +42,13 @@ pub fn check(operations: &[&Operation], levels: Levels, findings: &mut Findings)
     }
 }
 
-/// What a request left in its key was made of.
+/// The origin of the value that a request left in its key.
 enum Source<'a> {
     /// Nothing that was there.
     Itself,
     /// This text, or of there being none.
     Text(Option<&'a [u8]>),
-    /// It does not say.
+    /// The answer does not reveal the origin.
     Unsaid,
 }
 
@@ -82,7 +82,7 @@ struct Lineage<'a> {
     by_mark: BTreeMap<Value, &'a Operation>,
     /// Those that may have made a text of nothing that was there.
     makers: Vec<&'a Operation>,
-    /// Those that may have deleted what was there.
+    /// The requests that may have deleted the key.
     deletions: Vec<&'a Operation>,
 }
 
@@ -104,19 +104,19 @@ impl<'a> Lineage<'a> {
         }
     }
 
-    /// Who wrote the value of its own that this text was.
+    /// Returns the request that wrote the unique value from which this text derives.
     fn marked(&self, text: Option<&[u8]>) -> Option<&'a Operation> {
         self.by_mark.get(&Value::of_digits(text?)?).copied()
     }
 
-    /// Acknowledged writes before `read` that asked for nothing, and to which the text that it saw cannot go back.
+    /// Returns the acknowledged blind writes before `read` from which its text cannot derive.
     fn lost_to(&self, text: Option<&[u8]>, read: &Operation) -> Vec<&'a Operation> {
         let before = self.writes.iter().copied().filter(|of| of.before(read));
         before.filter(|write| !self.reaches(text, read, write, &mut BTreeSet::new())).collect()
     }
 
-    /// Whether the text that `reader` read may go back to `write`, or to one that is not certainly older. `known` are
-    /// requests that have been looked at.
+    /// Whether the text that `reader` read may derive from `write`, or from a write that is not
+    /// certainly older. `known` has the visited requests.
     fn reaches(
         &self,
         text: Option<&[u8]>,
@@ -159,7 +159,8 @@ impl<'a> Lineage<'a> {
     }
 }
 
-/// Whether a command may have found nothing and left a text without a mark: certainly so where its answer tells.
+/// Whether a command may have found the key missing and created a text without a mark. Some answers
+/// prove that.
 fn makes_of_nothing(of: &Operation) -> bool {
     let told = match &of.answer {
         Answer::Edited(Ok(Reply::Integer(told))) => Some(*told),

@@ -57,30 +57,32 @@ pub use levels::Levels;
 /// Something that holds, under the conditions that its checker states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Property {
-    /// A read returns only what somebody wrote to that key, and nothing that was refused.
+    /// A read returns only values that were written to that key, and never a rejected one.
     OnlyWrittenValues,
     /// A read that starts after an acknowledged write sees it or something newer.
     ReadsSeeWrites,
     /// A read never sees something older than a read before it.
     ReadsNeverGoBack,
-    /// A write that starts after another was acknowledged, or read, outranks it, whatever the clocks say.
+    /// A write that starts after another was acknowledged or read outranks it, regardless of the
+    /// clocks.
     LaterWritesWin,
-    /// An acknowledged value is there until somebody overwrites or deletes it, or it expires.
+    /// An acknowledged value stays until it is overwritten, is deleted or expires.
     NothingVanishes,
     /// A value is never served after its deadline.
     ExpiredIsGone,
     /// An acknowledged sibling is there until a write or delete that knew of it.
     SiblingsAreKept,
-    /// A sibling that an acknowledged write or delete knew of is gone, and none is there twice.
+    /// A sibling that an acknowledged write or deletion covered is gone, and no sibling appears
+    /// twice.
     NoFalseSiblings,
     /// A counter, field or score includes every acknowledged increment, and none twice, whatever fails.
     SumsAreRight,
     /// Without failures a write on condition that there is no value succeeds once, until the value is removed.
     GrantsExclude,
-    /// While all agree on who serialises a key, its answers are what one copy would have said, in an order that agrees with
-    /// real time.
+    /// While all nodes agree on the node that serialises a key, its answers match those of a single
+    /// copy, in an order that agrees with real time.
     AnswersHaveAnOrder,
-    /// An acknowledged write that asked for nothing gives way to no older one, and to nothing that was made of one.
+    /// An acknowledged blind write never yields to an older write, or to a revision of one.
     WritesStand,
     /// After healing, the keys that one program wrote are all written, or none is.
     StepsAreWhole,
@@ -110,20 +112,21 @@ pub enum Property {
     WaitersAreWoken,
     /// The pipelined commands of one connection take effect in the promised order.
     ConnectionsKeepOrder,
-    /// Without failures every request succeeds, and so it does when all have noticed who is away, if enough owners are left; after
-    /// healing every request succeeds again.
+    /// Every request succeeds without faults and after healing. It also succeeds once all nodes
+    /// have detected the absent ones, if enough owners remain.
     RequestsSucceed,
     /// After healing, all owners hold the same, within a bounded time.
     CopiesConverge,
     /// After healing, all owners' Merkle trees agree, within a bounded time: comparisons come to rest.
     TreesAgree,
-    /// After healing, clocks are no longer than their bound and what is held of a key take, within a bounded time.
+    /// Within a bounded time after healing, a vector clock is no longer than its bound and the
+    /// key's versions require.
     ClocksAreSmall,
     /// A member that runs and that several others hear is not held down by them.
     TheHeardAreNotDown,
-    /// Without crashes, what was acknowledged reaches every owner without anybody reading it.
+    /// Without crashes, an acknowledged write reaches every owner without a read.
     CopiesArrive,
-    /// After healing, what was kept for owners that were away is handed over within a bounded time.
+    /// After healing, hints are delivered within a bounded time.
     HintsAreHandedOver,
     /// After healing, repairs that people have asked for come to their end within a bounded time.
     RepairsEnd,
@@ -152,7 +155,7 @@ pub enum Property {
     EvictionsOnlyDelete,
     /// A namespace stays within its size limit, and its stored size matches its objects.
     SizesAreBounded,
-    /// A node starts with whatever its disk kept, and never panics.
+    /// A node starts from any state of its disk, and never panics.
     NodesRun,
 }
 
@@ -222,7 +225,7 @@ impl fmt::Display for Property {
 pub struct Violation {
     /// Which.
     pub property: Property,
-    /// What happened.
+    /// The description.
     pub what: String,
     /// The requests that show it.
     pub operations: Vec<Operation>,
@@ -235,12 +238,12 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What the checkers found.
+/// The results of the checkers.
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
     /// Broken promises.
     pub violations: Vec<Violation>,
-    /// What failed without having been promised, and how often.
+    /// The number of violations of each property that was not promised.
     pub unpromised: BTreeMap<Property, u64>,
 }
 
@@ -256,7 +259,7 @@ impl Findings {
     }
 }
 
-/// What a run was like, as far as promises depend on it.
+/// The circumstances of a run that affect its promises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "the conditions are independent of each other")]
 pub struct Conditions {
@@ -283,9 +286,9 @@ impl Conditions {
             && operations.iter().all(|it| is_majority(it.r) && is_majority(it.w))
     }
 
-    /// Whether the answers of these requests, all of one key, have an order: where reads and writes meet, and show nothing
-    /// that is not held by a quorum yet. In a sloppy namespace that is so while nobody stands in for an owner, and so while no
-    /// request takes long.
+    /// Whether the answers to these requests on one key must have an order. That requires
+    /// overlapping quorums, and reads that return only values which a quorum holds. In a sloppy
+    /// namespace, no request may be slow enough to use a fallback.
     fn orders_answers(self, operations: &[&Operation]) -> bool {
         let Levels { n, r, w, sloppy, .. } = self.levels;
         // Nodes count whole milliseconds: one that begins late in the first waits for that much less.
@@ -431,7 +434,7 @@ pub(crate) mod tests {
             self.tell(times, Call::Read, read(&values, version))
         }
 
-        /// What breaks promises, and what broke without a promise.
+        /// Returns the violations of promised and of unpromised properties.
         pub(crate) fn judge(
             &self,
             check: impl Fn(&[&Operation], Levels, &mut Findings),
@@ -444,7 +447,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// Of whatever write.
+    /// Returns an arbitrary dot.
     pub(crate) fn dot() -> Dot {
         Dot::LAST
     }

@@ -20,25 +20,27 @@ use crate::history::Moment;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Span {
     pub(super) start: Moment,
-    /// When its client had the answer; without one it may take place at any time after its start, or never.
+    /// The time of the answer. A request without one may take effect at any time after its start,
+    /// or never.
     pub(super) end: Option<Moment>,
     /// By its answer it has changed nothing.
     pub(super) is_read: bool,
 }
 
-/// What the search came to.
+/// The result of the search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// There is such an order.
     Explained,
-    /// There is none up to and including the answer to this request, and there is one without it.
+    /// No order explains the answers up to and including this request, but one explains those
+    /// before it.
     Unexplained(usize),
-    /// There are more ways than are looked at.
+    /// The search has reached its limit.
     TooMany,
 }
 
-/// Ways looked at in one history at the most: most need a few for each request, and those that need more than this rarely
-/// come to an end.
+/// The most partial orders examined in one history. Most histories need a few for each request, and
+/// longer searches rarely finish.
 const WAYS_MAX: usize = 200_000;
 
 /// Requests under way at once at the most, one bit each: those without an outcome stay.
@@ -47,8 +49,8 @@ const OPEN_MAX: usize = 128;
 /// Requests under way that have taken place, by their places in [`Open`].
 type Done = u128;
 
-/// Looks for an order. `step` tells what becomes of a state when a request takes place in it, `None` if its answer would
-/// have been another.
+/// Searches for an order. `step` returns the state after a request, or `None` if the request would
+/// have had another answer.
 pub(super) fn explain<S: Clone + Ord>(
     spans: &[Span],
     start: S,
@@ -81,14 +83,14 @@ pub(super) fn explain<S: Clone + Ord>(
 /// A state by its number, in the order in which they were found.
 type State = usize;
 
-/// What requests make of a state, as far as that has been asked.
+/// The transitions of a state that have been computed so far.
 type Next = Vec<(usize, Option<State>)>;
 
-/// States that were reached, and what requests make of them: many ways lead to the same few.
+/// Caches the states and their transitions, because many orders lead to the same few states.
 struct States<'a, S, F> {
     step: &'a F,
     numbers: BTreeMap<S, State>,
-    /// By number: the state, and what became of it by which request.
+    /// Each state with its transitions, by number.
     known: Vec<(S, Next)>,
 }
 
@@ -148,7 +150,8 @@ impl Open<'_> {
         requests.filter(move |(place, _)| done & (1 << place) == 0)
     }
 
-    /// Every way on from `ways` in which `request` has taken place; `None` if there are too many to look at.
+    /// Returns every continuation of `ways` that includes `request`, or `None` if there are too
+    /// many.
     fn end<S: Clone + Ord, F: Fn(&S, usize) -> Option<S>>(
         &mut self,
         request: usize,
@@ -182,7 +185,7 @@ impl Open<'_> {
         Some(left)
     }
 
-    /// What has taken place once all have that change nothing and whose answer is right now.
+    /// Applies all requests that change nothing and whose answers match the current state.
     fn read<S: Clone + Ord, F: Fn(&S, usize) -> Option<S>>(
         &self,
         state: State,
@@ -203,7 +206,8 @@ struct Ways {
 }
 
 impl Ways {
-    /// Adds a way unless one stands for it already; `unsure` are the places of requests that may never take place.
+    /// Adds a partial order unless a known one subsumes it. `unsure` has the positions of the
+    /// requests that may never take effect.
     fn add(&mut self, state: State, done: Done, unsure: Done) -> bool {
         let stands_for =
             |one: Done, other: Done| one & !unsure == other & !unsure && one & !other == 0;

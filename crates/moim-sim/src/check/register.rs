@@ -35,8 +35,9 @@ pub fn check_versions(operations: &[&Operation], levels: Levels, findings: &mut 
         let mut broken: Option<(bool, Property, &Operation)> = None;
         for &earlier in operations.iter().filter(|earlier| earlier.before(later)) {
             let Some((before, was_read)) = reported(earlier) else { continue };
-            // That nothing is there may be because a deletion or an expired value was forgotten, and what is left on some
-            // replica is an older one (an old disk brings such); `deadline` judges whether something had to be there.
+            // The key may be missing because a deletion or an expired value was forgotten, while
+            // some replica has an older one from an old disk. `deadline` checks whether a value had
+            // to exist.
             let forgotten =
                 Observed::by(later) == Observed::Nothing && levels.may_forget(later, earlier);
             if before <= version || forgotten || is_tied(operations, earlier, before.0, version.0) {
@@ -74,8 +75,9 @@ fn is_tied(operations: &[&Operation], earlier: &Operation, base: Hlc, other: Hlc
     writes.iter().any(may_be_another)
 }
 
-/// The version that a request reports, in the order of versions, and whether it is a read's: first by the write to which it
-/// goes back, and which had asked for nothing, then by its own time. Of what is no more only that is told.
+/// Returns the sort key of the version that a request reports, and whether the request is a read.
+/// Versions sort by the blind write from which they derive, then by their own time. A version that
+/// is gone reports only the latter.
 fn reported(operation: &Operation) -> Option<((Hlc, Hlc), bool)> {
     match &operation.answer {
         Answer::Read { seen, version, .. } => {
@@ -91,14 +93,14 @@ fn say(operation: &Operation) -> &'static str {
     if operation.call == Call::Read { "a read" } else { "an acknowledged write" }
 }
 
-/// What a request saw of the key.
+/// The state of the key that a request saw.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Observed {
     /// This value.
     Value(Value),
-    /// That there is no value.
+    /// The key had no value.
     Nothing,
-    /// It does not say.
+    /// The answer does not reveal the state.
     Unsaid,
 }
 
@@ -115,12 +117,13 @@ impl Observed {
     }
 }
 
-/// Who wrote a value.
+/// Returns the request that wrote a value.
 pub(super) fn writer<'a>(operations: &[&'a Operation], value: Value) -> Option<&'a Operation> {
     operations.iter().find(|operation| operation.written() == Some(value)).copied()
 }
 
-/// Values must be somebody's, who asked before the read ended, and was not refused.
+/// Checks that each value comes from a write that began before the read ended, and was not
+/// rejected.
 pub(super) fn check_values(operations: &[&Operation], levels: Levels, findings: &mut Findings) {
     let mut wrong = |promised: bool, what: String, shown: &[&Operation]| {
         findings.add(promised, Property::OnlyWrittenValues, what, shown);
@@ -158,10 +161,10 @@ pub(super) fn check_values(operations: &[&Operation], levels: Levels, findings: 
     }
 }
 
-/// Whether it is promised that `read` does not see what `write`, which changed nothing, was to write.
+/// Whether `read` must not see the value of `write`, which reported no change.
 ///
-/// A conditional write is decided anew only when nobody can have read its first round but at a level that meets no other
-/// reads, and may then find its condition false.
+/// A conditional write is decided again only if its first round was invisible to all reads with
+/// overlapping quorums. It may then find its condition false.
 fn must_not_see(write: &Operation, read: &Operation, levels: Levels) -> bool {
     let was_decided = matches!(write.answer, Answer::Set { .. });
     !was_decided || read.before(write) || levels.rereads(read, write)
@@ -174,7 +177,7 @@ fn is_stamped_anew(write: &Operation, read: &Operation) -> bool {
     matches!((&write.answer, seen), (Answer::Written { version, .. }, Some(seen)) if seen.version < *version)
 }
 
-/// What a read says of a value that its writer did not.
+/// Names the attribute of a value that differs between its write and a read.
 pub(super) fn altered(write: &Operation, read: &Operation) -> Option<&'static str> {
     let Answer::Read { seen, .. } = &read.answer else { return None };
     let seen = seen.iter().find(|seen| seen.value == write.written())?;
@@ -199,7 +202,7 @@ fn check_contexts(operations: &[&Operation], findings: &mut Findings) {
     }
 }
 
-/// Judges by real time: nobody reads a value that was certainly overwritten.
+/// Checks by real time that no read returns a value that was certainly overwritten.
 fn check_overwritten(operations: &[&Operation], levels: Levels, findings: &mut Findings) {
     for &read in operations {
         let Observed::Value(value) = Observed::by(read) else { continue };
@@ -210,7 +213,7 @@ fn check_overwritten(operations: &[&Operation], levels: Levels, findings: &mut F
         let overwrote = operations.iter().copied().filter(|second| {
             second.is_acknowledged_write() && write.before(second) && second.before(read)
         });
-        // What was decided on the strength of a read takes its place behind what that has shown.
+        // A write that depends on a read is ordered after that read's result.
         let is_behind = |second: &Operation| {
             !matches!(second.answer, Answer::Set { .. }) || levels.reads(second, write)
         };

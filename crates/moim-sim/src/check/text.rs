@@ -49,14 +49,14 @@ fn span(of: &Operation) -> Span {
     Span { start: of.start, end: of.end, is_read: of.is_void() }
 }
 
-/// What one copy holds.
+/// The state of a single copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Held {
     value: Option<Bytes>,
     expires_ms: u64,
 }
 
-/// What becomes of a copy when a request takes place; `None` if it would have been answered otherwise.
+/// Returns the copy after a request, or `None` if the request would have had another answer.
 fn take_place(held: &Held, of: &Operation) -> Option<Held> {
     let (next, reply) = match &of.call {
         Call::Read => {
@@ -71,7 +71,7 @@ fn take_place(held: &Held, of: &Operation) -> Option<Held> {
         // The count that it answers is not promised.
         Call::Delete { .. } => return Some(Held::default()),
         Call::Edit(update) => edit(held, update),
-        // Whoever watched may always be told to read again.
+        // A transaction with `WATCH` may always abort.
         Call::Exec { .. } if of.is_void() => return Some(held.clone()),
         Call::Exec { value, read, .. } => {
             let (text, expires_ms) = read.clone().unzip();
@@ -86,7 +86,7 @@ fn take_place(held: &Held, of: &Operation) -> Option<Held> {
     }
 }
 
-/// What a command makes of a copy, and what it answers.
+/// Returns the copy after a command, and the command's reply.
 fn edit(held: &Held, update: &Update) -> (Held, Result<Reply, UpdateError>) {
     let same = || held.clone();
     let old = held.value.clone();
@@ -143,7 +143,7 @@ fn expire(held: &Held, expiry: Expiry) -> Held {
     }
 }
 
-/// A deadline that is over for certain; all others that are set here are beyond the end of the run.
+/// A deadline that has certainly passed. All other deadlines here are beyond the end of the run.
 const PAST_MS: u64 = 1;
 
 fn deadline_ms(expiry: Expiry) -> u64 {

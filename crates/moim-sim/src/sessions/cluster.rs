@@ -30,7 +30,8 @@ use crate::world::disk::Disk;
 /// Nodes, and copies of every session.
 pub(super) const NODES: usize = 3;
 
-/// What a step takes: nodes take what arrived in the step before. In milliseconds.
+/// The length of a step, in milliseconds. In each step, nodes process the input of the previous
+/// one.
 const STEP_MS: u64 = 10;
 
 /// Where clocks begin, in Unix milliseconds.
@@ -39,24 +40,25 @@ const BEGIN_MS: u64 = 1_750_000_000_000;
 /// How often each disk compacts, in milliseconds.
 const COMPACT_MS: u64 = 30_000;
 
-/// A copy that is sent this much later than it was written is repair, in milliseconds: requests wait for a second.
+/// A copy that is sent this many milliseconds after its write counts as repair. Requests time out
+/// after a second.
 const LATE_MS: u64 = 2_000;
 
-/// What is repaired, in bytes of peer frames.
+/// The repair traffic, in bytes of peer frames.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Repair {
     /// Comparisons: sums of spans, slices and leaves, entries, and their answers, objects apart.
     pub compared_bytes: u64,
     /// Copies of sessions that live: a replica that was away needs them.
     pub live_bytes: u64,
-    /// Copies of sessions that have expired: what expiry costs.
+    /// The copies of expired sessions, which are the cost of expiry.
     pub expired_bytes: u64,
     /// Copies of deletions.
     pub deleted_bytes: u64,
 }
 
 impl Repair {
-    /// What came to it since `before`.
+    /// Returns the increase since `before`.
     #[must_use]
     pub fn since(self, before: Self) -> Self {
         Self {
@@ -84,7 +86,7 @@ pub(super) struct Cluster {
     random: Random,
     machines: Vec<Machine>,
     requests: u64,
-    /// Answers that nobody has taken.
+    /// The outcomes that have not been collected.
     pub(super) answers: BTreeMap<RequestId, Outcome>,
     pub(super) repair: Repair,
     frame: Vec<u8>,
@@ -141,7 +143,7 @@ impl Cluster {
         self.machines.iter().all(|machine| machine.node.as_ref().is_some_and(serves))
     }
 
-    /// Starts a node with what its disk holds, and connects it with the others.
+    /// Starts a node from its disk, and connects it to the others.
     pub(super) fn start(&mut self, index: usize) {
         let seed = self.random.bits();
         let (now, namespaces) = (self.now(), self.namespaces.clone());
@@ -285,7 +287,7 @@ impl Cluster {
         self.machines[to].inbox.push(Input::Peer(info(from).member.node, message));
     }
 
-    /// Counts what is not the first sending of a write.
+    /// Counts the repair traffic in a message. The first transmission of a write is not repair.
     fn count(&mut self, message: &Message) {
         let late = |object: &Bytes| hlc_of(object).millis() + LATE_MS <= self.wall_ms();
         let objects: Vec<&Bytes> = match message {
@@ -309,7 +311,8 @@ impl Cluster {
         self.frame.clear();
         wire::encode(message, &mut self.frame);
         let mut rest = self.frame.len() as u64;
-        // A message that carries one object is there for it; of a page, each has its own share.
+        // A single object is charged its whole message. Each object of a page is charged its own
+        // share.
         let one = objects.len() == 1;
         for object in objects {
             let bytes = if one { rest } else { object.len() as u64 };

@@ -38,7 +38,7 @@ pub struct Load {
     pub sessions: u64,
     /// Begun a second, and as many end.
     pub ended_per_second: u64,
-    /// Touched a second: each is written anew with a later deadline.
+    /// The sessions touched per second. Each is rewritten with a later deadline.
     pub touched_per_second: u64,
     /// The life of a session after its last touch, in seconds.
     pub ttl_s: u64,
@@ -56,20 +56,20 @@ pub const FULL: Load = Load {
     value_bytes: 200,
 };
 
-/// What came of it.
+/// The results of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Measured {
     /// Simulated time, in seconds.
     pub simulated_s: u64,
     /// Sessions that expired, and those of them that were cut short.
     pub expired: u64,
-    /// Of these, cut short.
+    /// The number of those that were shortened.
     pub shortened: u64,
     /// Sessions that were deleted.
     pub deleted: u64,
     /// Requests, and those that failed.
     pub requests: u64,
-    /// Of these, failed.
+    /// The number of those that failed.
     pub failed: u64,
     /// Reads that were judged.
     pub judged: u64,
@@ -88,14 +88,14 @@ pub struct Measured {
 }
 
 impl Measured {
-    /// What tombstones of the expired sessions would have cost, in bytes.
+    /// The bytes that tombstones for the expired sessions would have cost.
     pub fn tombstones_bytes(&self) -> u64 {
         let pairs = (NODES * (NODES - 1) / 2) as u64;
         self.expired * pairs * tombstone_bytes()
     }
 }
 
-/// What one tombstone costs in an exchange: the frame that carries it one way, without its answer.
+/// The size of the frame that carries one tombstone in an exchange, without its answer.
 pub fn tombstone_bytes() -> u64 {
     let actor = Actor { node: NodeId(1), epoch: Epoch { run: 1, serial: 0 } };
     let dot = Dot { actor, counter: 1 };
@@ -121,20 +121,20 @@ fn key(session: u64) -> Bytes {
     Bytes::from(format!("session:{session:010}"))
 }
 
-/// Sessions whose fate is judged are read so often, a second.
+/// The rate at which sessions are read and checked.
 const READS_PER_SECOND: u64 = 20;
 
-/// A session that is cut short lives so long, in milliseconds.
+/// The lifetime of a shortened session, in milliseconds.
 const SHORT_MS: u64 = 10_000;
 
-/// What is known of a session.
+/// The expected state of a session.
 #[derive(Clone, Copy, Debug, Default)]
 struct Truth {
-    /// It ends then, in Unix milliseconds; 0 if it was deleted.
+    /// The session's deadline in Unix milliseconds, or 0 if it was deleted.
     until_ms: u64,
     /// A write of it is under way.
     busy: bool,
-    /// A write of it failed, so that nobody knows.
+    /// Whether a write has failed, so that the state is unknown.
     unsure: bool,
     /// How it ended is in the sums.
     counted: bool,
@@ -179,7 +179,7 @@ struct Town {
     cluster: Cluster,
     random: Random,
     truth: BTreeMap<u64, Truth>,
-    /// Sessions that somebody uses.
+    /// The sessions in use.
     active: Vec<u64>,
     /// Sessions that ended not long ago.
     gone: Vec<u64>,
@@ -207,7 +207,7 @@ impl Town {
         }
     }
 
-    /// As many sessions as there are once as many end as begin: those in use, and those that nobody touches any more.
+    /// Creates the sessions of the steady state, both active and idle.
     fn fill(&mut self) {
         let idle = self.load.ended_per_second * self.load.ttl_s * IDLE_PERCENT / 100;
         let in_use = self.load.sessions.saturating_sub(idle).max(self.load.ended_per_second);
@@ -336,7 +336,8 @@ impl Town {
         }
     }
 
-    /// What a read says, against what is known: nothing is judged that a write overlapped, or that ended meanwhile.
+    /// Compares a read with the expected state, unless a write overlapped it or the session ended
+    /// meanwhile.
     fn judge(&mut self, session: u64, asked_ms: u64, outcome: &Outcome) {
         let Some(truth) = self.truth.get(&session) else { return };
         let Outcome::Found(found) = outcome else {
@@ -369,7 +370,7 @@ impl Town {
         }
     }
 
-    /// Looks at every session once more, at one replica: wherever it is asked, it is as it should be.
+    /// Checks every session once more, on one replica. Any replica must have the expected state.
     fn finish(mut self) -> Measured {
         let sessions: Vec<_> = self.truth.keys().copied().collect();
         for (at, session) in sessions.into_iter().enumerate() {
@@ -390,7 +391,7 @@ impl Town {
     }
 }
 
-/// Of those that end, so many stay until they expire by themselves.
+/// The share of ended sessions that stay until they expire.
 const IDLE_PERCENT: u64 = 80;
 
 #[cfg(test)]

@@ -14,16 +14,17 @@ pub(super) fn key(at: usize) -> String {
     format!("c{at}")
 }
 
-/// Works on a few carts, and remembers of each what it last saw.
+/// Works on a few carts, and remembers its last view of each.
 #[derive(Debug)]
 pub(super) struct Cart {
     keys: usize,
-    /// The context of the last read or write of a key, and which values it stands for; and which key that was.
+    /// For each key name: the key, the context of its last read or write, and the values that the
+    /// context covers.
     known: BTreeMap<String, (Key, Context, BTreeSet<Value>)>,
 }
 
 impl Cart {
-    /// Of the first so many keys.
+    /// Uses the first `keys` keys.
     pub(super) fn new(keys: usize) -> Self {
         Self { keys, known: BTreeMap::new() }
     }

@@ -40,7 +40,7 @@ pub(crate) struct Client {
     own_timeouts: u32,
 }
 
-/// What a client is after.
+/// A client's pattern of requests.
 #[derive(Debug)]
 enum Habit {
     Register(register::Register),
@@ -56,18 +56,18 @@ enum Habit {
     Visitor(collections::Visitor),
 }
 
-/// What a client knows of the cluster.
+/// A client's view of the cluster.
 #[derive(Debug)]
 pub(crate) struct View {
     /// Nodes that run; one that hangs looks no different.
     pub(crate) up: Vec<usize>,
-    /// What each node's clock shows, in Unix milliseconds: clients take theirs from the server that they talk to.
+    /// Each node's clock, in Unix milliseconds. A client uses the clock of its server.
     pub(crate) wall_ms: Vec<u64>,
     /// Requests that all clients have made so far.
     pub(crate) made: usize,
 }
 
-/// A request about to be made. A value in it is a placeholder: whoever makes the request puts a new one in.
+/// A request that is about to be made. Its value is a placeholder, which the sender replaces.
 #[derive(Clone, Debug)]
 pub(crate) struct Intention {
     pub(crate) key: Key,
@@ -121,7 +121,7 @@ const LOCAL_LEVELS: &[Level] = &[
 const PLACEHOLDER: Value = Value(0);
 
 impl Client {
-    /// The clients of a run: with six or more in a kind of namespace, each habit is there.
+    /// Creates the clients of a run. Six or more in one kind of namespace cover every habit.
     pub(crate) fn crew(plan: &Plan, random: &Random) -> Vec<Self> {
         let of_space = |&sloppy: &bool| {
             (0..plan.clients).map(move |index| Self::new(plan, random, (index, sloppy)))
@@ -129,7 +129,7 @@ impl Client {
         plan.spaces.iter().flat_map(of_space).collect()
     }
 
-    /// Somebody with a cart of its own, or one of several with the same.
+    /// Creates a client that has its own cart, or shares one with others.
     pub(crate) fn shopper(plan: &Plan, random: &Random, index: usize, cart: usize) -> Self {
         let habit = Habit::Shopper(shopper::Shopper::new(cart));
         let random = random.fork(&format!("shopper {index}"));
@@ -165,7 +165,7 @@ impl Client {
                 let usage = if at % 3 == 0 { Use::Bundle } else { Use::SiblingBundle };
                 Habit::Bundler(Box::new(steps::Bundler::new(usage)))
             }
-            // What may go wrong there is that two nodes add to the same value.
+            // Restarts could make two nodes add to the same value.
             1 | 3 if plan.profile == Profile::Restarts => Habit::Counter(counter::Counter),
             0 => Habit::Register(register::Register::new(plan.registers)),
             1 | 2 | 8 => Habit::Cart(cart::Cart::new(plan.carts)),
@@ -241,7 +241,7 @@ impl Client {
         self.waits_for = Some(operation);
     }
 
-    /// What it asks next.
+    /// Returns the client's next request.
     pub(crate) fn next(&mut self, view: &View) -> Intention {
         let mut intention = self.habitual(view);
         intention.key.sloppy = self.sloppy;

@@ -19,12 +19,12 @@ pub(super) fn key(at: usize) -> String {
 #[derive(Debug)]
 pub(super) struct Register {
     keys: usize,
-    /// The last version that was read of a key: some writes hand it back. And which key that was.
+    /// For each key name: the key, and the last version read, which some writes send back.
     known: BTreeMap<String, (Key, Hlc)>,
 }
 
 impl Register {
-    /// Of the first so many keys.
+    /// Uses the first `keys` keys.
     pub(super) fn new(keys: usize) -> Self {
         Self { keys, known: BTreeMap::new() }
     }

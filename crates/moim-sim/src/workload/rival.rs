@@ -18,13 +18,14 @@ use crate::history::{Answer, Call, Key, MARK_DIGITS, Operation, Use};
 use crate::plan::Plan;
 use crate::random::Random;
 
-/// Deadlines are beyond the end of every run, and differ: they are part of what is written, and nothing expires.
+/// Deadlines lie beyond the end of every run, so nothing expires. They differ because they are
+/// checked as part of each write.
 const DEADLINES_AHEAD_MS: u64 = 24 * 3_600_000;
 
 /// Requests of a thousand for the key before.
 const LATE: u32 = 150;
 
-/// Reads of a thousand that were made to write what depends on them.
+/// The reads per thousand that are followed by a dependent write.
 const WATCHED: u32 = 300;
 
 /// How often they go round their keys after a rest.
@@ -35,7 +36,7 @@ pub(super) fn key(at: usize) -> String {
     format!("t{at}")
 }
 
-/// Changes the text that everybody changes.
+/// A client that changes the same text as all other rivals.
 #[derive(Debug)]
 pub(super) struct Rival {
     /// Requests until all go on to the next key.
@@ -43,7 +44,7 @@ pub(super) struct Rival {
     keys: usize,
     /// Requests made before all rest.
     lull_at: Option<usize>,
-    /// What it has just read.
+    /// The result of its last read.
     known: Option<(Key, Call)>,
 }
 
@@ -53,8 +54,8 @@ impl Rival {
         Self { per_key: plan.requests_per_text, keys: plan.texts, lull_at, known: None }
     }
 
-    /// The number of the key that everybody works on. After a rest they go round all that were used, and see what became of
-    /// what they did there.
+    /// Returns the number of the key that all rivals work on. After a pause, they revisit all
+    /// earlier keys.
     fn key_now(&self, made: usize) -> usize {
         let turn = made / self.per_key;
         let since = self.lull_at.and_then(|lull_at| made.checked_sub(lull_at));
@@ -84,7 +85,7 @@ impl Rival {
         Intention::new(Key::strict(Use::Text, key(at)), coordinator, call)
     }
 
-    /// What it read it may write, if nobody has changed it.
+    /// Remembers a read, so that the rival can write the key if it stays unchanged.
     pub(super) fn learns(&mut self, operation: &Operation) {
         let Answer::Read { seen, version, .. } = &operation.answer else { return };
         let seen = seen.first();
@@ -100,7 +101,7 @@ impl Rival {
     }
 }
 
-/// A command that depends on what is there.
+/// Draws a command that depends on the current value.
 fn edit(deadline_ms: u64, random: &mut Random) -> Update {
     let until = Expiry::At(deadline_ms);
     let expire = |expiry| Update::Expire { expiry, condition: ExpiryCondition::Always };
@@ -112,12 +113,13 @@ fn edit(deadline_ms: u64, random: &mut Random) -> Update {
         0..=9 => expire(until),
         10..=17 => Update::GetAndExpire(until),
         18..=20 => expire(Expiry::Never),
-        // In the past: deletes.
+        // A deadline in the past deletes the key.
         21 => expire(Expiry::At(1)),
         22..=28 => Update::Add(i64::try_from(random.between(1, 9)).unwrap_or(1)),
         29..=33 => Update::Append(digit(random)),
         34..=36 => {
-            // The first digit behind the mark stays small, or what is added reaches the mark.
+            // The first digit after the mark stays small, so that an addition cannot carry into the
+            // mark.
             let offset = u32::try_from(MARK_DIGITS + random.index(5).max(1)).unwrap_or(0);
             Update::SetRange { offset, patch: digit(random) }
         }

@@ -53,7 +53,7 @@ impl Sequence {
         Intention::new(Key::strict(Use::Register, key(self.key)), coordinator, call)
     }
 
-    /// Goes on when it succeeded, and begins anew when not.
+    /// Continues the sequence after a success, and restarts it after a failure.
     pub(super) fn learns(&mut self, operation: &Operation) {
         self.at = match self.at {
             Step::First if operation.is_acknowledged_write() => Step::Second,

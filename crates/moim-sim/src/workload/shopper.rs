@@ -8,11 +8,11 @@ use super::{Intention, PLACEHOLDER, View};
 use crate::history::{Answer, Call, Key, Operation, Use, Value};
 use crate::random::Random;
 
-/// Of one cart.
+/// A client that works on one cart.
 #[derive(Debug)]
 pub(super) struct Shopper {
     cart: usize,
-    /// What it has just seen, if it did.
+    /// The result of its last read, if it has just read.
     seen: Option<(Context, Vec<Value>)>,
     /// The cart was empty when it looked.
     empty: bool,

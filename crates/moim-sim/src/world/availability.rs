@@ -18,7 +18,7 @@ use crate::nemesis::Fault;
 
 /// How long nothing must have happened before a request begins, in microseconds.
 const STILL_US: u64 = 2_000_000;
-/// The same where clocks are set far off: stamps from the future are refused until it has come.
+/// The same if clocks are set far off. Future timestamps are rejected until their time comes.
 const STILL_FAR_OFF_US: u64 = 12_000_000;
 
 impl World {
@@ -54,7 +54,8 @@ impl World {
             let of_centre =
                 |centre: usize| reached.iter().filter(move |&&owner| owner % CENTRES == centre);
             let mut centres = (0..CENTRES).zip(needed.by_centre);
-            // Where copies are counted by data centre, nobody stands in for those of another.
+            // If copies are counted by data centre, no fallback replaces an owner in another data
+            // centre.
             let has_fallbacks = self.plan.by_centre == [0; CENTRES] && entry.key.sloppy;
             // Beside an owner others may count.
             let all = if has_fallbacks && !reached.is_empty() { side.len() } else { reached.len() };
@@ -64,7 +65,8 @@ impl World {
         Some(is_met(entry.r) && is_met(entry.w))
     }
 
-    /// All that a node reaches, and itself; `None` if some of them are not well, or reach others than it does.
+    /// Returns a node and the nodes that it reaches. Returns `None` if any of them is unhealthy or
+    /// reaches a different set.
     fn side_of(&self, node: usize) -> Option<BTreeSet<usize>> {
         let is_away = |at: usize| !self.servers[at].is_up() || self.servers[at].paused;
         let well: Vec<usize> = (0..self.servers.len()).filter(|&at| !is_away(at)).collect();
@@ -96,7 +98,7 @@ impl World {
         let server = &self.servers[at];
         let reach_ms = self.plan.shape.clock_reach_ms;
         let is_at_rest = |node: &Node| node.ring_change().is_none() && !node.has_left();
-        // What a clock that was an hour ahead has stamped counts only when that hour is over.
+        // A timestamp from a clock that was an hour ahead counts only when that hour has passed.
         self.hour_off != Some(at)
             && server.doom.is_none()
             && (server.disk_slow_us, server.page_slow_us, server.read_errors) == (0, 0, 0)
@@ -110,7 +112,7 @@ impl World {
     }
 }
 
-/// Whether it failed for what it asked, or for how much others asked.
+/// Whether a request failed because of its own content or because of overload.
 fn is_own_fault(entry: &Operation) -> bool {
     let (Answer::Refused(why) | Answer::Unknown(why)) = &entry.answer else { return false };
     entry.met_overload() || ["Conflict", "TooLarge"].iter().any(|kind| why.contains(kind))

@@ -22,11 +22,11 @@ use crate::plan::Lull;
 use crate::workload::{Intention, View};
 use crate::{collection, step};
 
-/// A client that has no answer after this long, in microseconds, goes on without one. Well above the time that nodes
-/// allow themselves, so that it happens only with a coordinator that hangs.
+/// A client's timeout, in microseconds. It far exceeds the nodes' timeouts, so it expires only if a
+/// coordinator hangs.
 const PATIENCE_US: u64 = 3_000_000;
 
-/// Requests from here on are not in the history: they look, and nobody judges them.
+/// Requests from this number on are inspections. They are not in the history, and are not checked.
 const LOOKS_FROM: u64 = 1 << 40;
 
 impl World {
@@ -80,12 +80,12 @@ impl World {
         self.clients[client].waits_for(operation);
     }
 
-    /// Whether clients go to a node: not before it has joined, and no more when it has said that it leaves.
+    /// Whether clients use a node. They do from its join until it announces that it is leaving.
     pub(super) fn takes_requests(&self, node: usize) -> bool {
         self.servers[node].is_up() && self.servers[node].is_member()
     }
 
-    /// Until when nobody asks anything, if that is so now.
+    /// Returns the end of the clients' pause, if they are pausing.
     fn lull(&mut self) -> Option<u64> {
         let begins = |lull: &Lull| lull.made == self.made() && self.lull_until_us == 0;
         if let Some(lull) = self.plan.lull.filter(begins) {
@@ -104,7 +104,7 @@ impl World {
     pub(crate) fn ask_for(&mut self, client: usize, intention: Intention) -> u64 {
         let Intention { key, coordinator, call, context, r, w, timeout_ms } = intention;
         let id = self.history.len() as u64;
-        // Whoever asks because of an answer asks after it.
+        // A request that follows from an answer is ordered after that answer.
         self.steps += 1;
         let above = match context {
             Some(Context::Lww(version)) => version,
@@ -172,7 +172,8 @@ impl World {
         }
     }
 
-    /// The request as the coordinator takes it: clients name namespaces, and what they are then is up to the node.
+    /// Returns the request as the coordinator receives it. The node resolves the client's namespace
+    /// name.
     fn addressed(&mut self, operation: u64, request: Request) -> Result<Request, &'static str> {
         let at = usize::try_from(operation).unwrap_or(usize::MAX);
         let entry = &self.history[at];
@@ -194,7 +195,7 @@ impl World {
         if !self.plan.nemesis.has_any(&[Fault::Namespace]) {
             return Ok(Request { namespace, ..request });
         }
-        // They may change before the node takes it.
+        // The namespace's levels may change before the node receives the request.
         let (r, w) = (request.r.or(Some(levels.0)), request.w.or(Some(levels.1)));
         Ok(Request { namespace, r, w, ..request })
     }
@@ -228,7 +229,7 @@ impl World {
     /// The clients of a node that is gone see their connections break.
     pub(super) fn abandon(&mut self, node: usize) {
         let waiting = self.history.iter().rev().take_while(|entry| {
-            // Nobody waits longer than this, so older entries are all concluded.
+            // No client waits longer than this, so all older entries are concluded.
             entry.start.at_us + PATIENCE_US >= self.now_us
         });
         let mine = |entry: &&Operation| entry.coordinator == node && entry.answer == Answer::None;
@@ -238,8 +239,8 @@ impl World {
         }
     }
 
-    /// Writes the outcome down, once, and lets the client go on. Only an outcome that says what happened has an end:
-    /// any other may take effect later.
+    /// Records the outcome once, and lets the client continue. Only a definite outcome gets an end
+    /// time, because any other may take effect later.
     fn conclude(&mut self, operation: u64, answer: Answer) {
         let moment = self.moment();
         let Some(entry) = self.entry(operation).filter(|entry| entry.answer == Answer::None) else {
@@ -285,7 +286,8 @@ impl World {
         ranges.fold((u64::MAX, 0), |(least, most), (low, high)| (least.min(low), most.max(high)))
     }
 
-    /// Writes down when writes that never ended became due: known only when the story is over, for clocks may yet be set.
+    /// Records when the deadlines of unfinished writes passed. That is known only after the run,
+    /// because clocks may still jump.
     pub(crate) fn date_unended_writes(&mut self) {
         for at in 0..self.history.len() {
             let entry = &self.history[at];
@@ -368,7 +370,7 @@ impl World {
         LOOKS_FROM + self.looks
     }
 
-    /// What each owner of a key holds, as `coordinator` hears it.
+    /// Asks `coordinator` for each owner's copy of a key.
     pub(crate) fn inspect(&mut self, coordinator: usize, key: &Key) -> Option<Inspection> {
         match self.look(coordinator, key, Action::Inspect) {
             Some(Outcome::Inspected(inspection)) => Some(inspection),

@@ -3,12 +3,12 @@
 /// Unix milliseconds at which every simulation begins.
 const BEGIN_MS: i64 = 1_750_000_000_000;
 
-/// What a machine takes the time to be.
+/// A machine's clock.
 #[derive(Clone, Debug)]
 pub(crate) struct Clock {
-    /// How it went since when, in the order of time; the first stretch holds from the beginning.
+    /// The periods of constant drift, in time order. The first applies from the start.
     stretches: Vec<Stretch>,
-    /// Time that has passed everywhere at once, in milliseconds: nobody's clock is wrong for it.
+    /// The time that all clocks have skipped together, in milliseconds. It does not count as skew.
     passed_ms: i64,
 }
 
@@ -16,7 +16,7 @@ pub(crate) struct Clock {
 #[derive(Clone, Copy, Debug)]
 struct Stretch {
     from_us: u64,
-    /// What it shows then, in Unix microseconds.
+    /// The clock's reading at that time, in Unix microseconds.
     shows_us: i64,
     /// Microseconds that it gains in a second.
     drift_ppm: i64,
@@ -43,14 +43,14 @@ impl Clock {
         self.begin(Stretch { from_us: at_us, shows_us, drift_ppm: self.last().drift_ppm });
     }
 
-    /// At `at_us` so many milliseconds pass at once.
+    /// Skips `ms` milliseconds at `at_us`.
     pub(crate) fn pass(&mut self, at_us: u64, ms: i64) {
         let offset_ms = self.offset_ms(at_us);
         self.passed_ms += ms;
         self.set(at_us, offset_ms);
     }
 
-    /// From `at_us` on the clock gains so many microseconds in a second.
+    /// Makes the clock gain `drift_ppm` microseconds per second from `at_us` on.
     pub(crate) fn drift(&mut self, at_us: u64, drift_ppm: i64) {
         let shown_ms = i64::try_from(self.wall_ms(at_us)).unwrap_or(BEGIN_MS);
         self.begin(Stretch { from_us: at_us, shows_us: shown_ms * 1_000, drift_ppm });

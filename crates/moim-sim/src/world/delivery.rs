@@ -17,7 +17,7 @@ use super::server::LongTurn;
 use super::{Event, World, consistent};
 use crate::step::CommandLists;
 
-/// A node that wants to be woken at once is woken after this long: a real loop takes time as well.
+/// The shortest delay of a wake-up, because a real loop takes time too.
 const WAKE_US_MIN: u64 = 50;
 
 impl World {
@@ -154,7 +154,7 @@ impl World {
                 other => self.channel_events.push(other),
             },
             Effect::Disconnect(peer, _) => self.disconnect(node, peer),
-            // Everybody dials everybody.
+            // All simulated nodes already dial each other.
             Effect::Introduced(_) | Effect::Learned(_) => {}
             Effect::Adopted(record) => {
                 self.stirred_us = self.now_us;
@@ -247,7 +247,7 @@ impl World {
         self.queue.plan(self.now_us + took_us, Event::Synced { node, start: server.starts });
     }
 
-    /// A paused node's disk goes on: what it was told to write gets written.
+    /// A paused node's disk still completes its writes.
     pub(super) fn synced(&mut self, node: usize, start: u32) {
         if !self.is_run(node, start) || self.servers[node].has_failed_disk() {
             return;
@@ -326,7 +326,7 @@ impl World {
             return;
         }
         let Some((connection, learns_us)) = self.network.connect(self.now_us, link) else { return };
-        // Said only now: most who dial are connected already, and a hello is much to put together.
+        // Build the hellos only now. They are expensive, and most pairs are already connected.
         let (Some(of_a), Some(of_b)) = (self.hello_of(a), self.hello_of(b)) else { return };
         self.count("connections");
         let up = |node, peer, hello| Event::Up { node, peer, connection, hello: Box::new(hello) };

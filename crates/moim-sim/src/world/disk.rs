@@ -19,9 +19,9 @@ pub(super) type State = BTreeMap<(Family, Bytes), Bytes>;
 /// One node's disk.
 #[derive(Debug, Default)]
 pub(crate) struct Disk {
-    /// What reads see: everything committed.
+    /// All committed batches. Reads see this state.
     applied: State,
-    /// What survives a crash for certain.
+    /// The state that certainly survives a crash.
     synced: State,
     unsynced: VecDeque<(BatchId, Batch)>,
     /// How many of the unsynced batches the sync in progress covers; 0 when none runs.
@@ -33,7 +33,7 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// From now on an engine with a commit log does the same on files of its own.
+    /// Mirrors all further operations in a real engine with a commit log and its own files.
     pub(crate) fn keep_log(&mut self, random: Random) {
         self.logged = Some(Logged::new(&self.synced, random));
     }
@@ -84,7 +84,8 @@ impl Disk {
         done.last().map(|&(id, _)| id)
     }
 
-    /// The machine is gone, and with it what was not synced but for a random part. Answers how many batches were lost.
+    /// Crashes the machine, which keeps only a random part of its unsynced batches. Returns the
+    /// number of lost batches.
     pub(crate) fn crash(&mut self, random: &mut Random) -> usize {
         let kept = usize::try_from(random.between(0, self.unsynced.len() as u64)).unwrap_or(0);
         let lost = self.unsynced.len() - kept;
@@ -102,13 +103,13 @@ impl Disk {
         lost
     }
 
-    /// The disk itself is gone, and another in its place: an empty one, or an old copy of it.
+    /// Replaces the disk with an empty one or an old copy.
     pub(crate) fn replace(&mut self, by: Self) {
         let logged = self.logged.take().map(|logged| logged.replaced(&by.synced));
         *self = Self { logged, ..by };
     }
 
-    /// A copy of what is synced.
+    /// Returns a copy of the synced state.
     pub(crate) fn copy(&self) -> Self {
         Self { applied: self.synced.clone(), synced: self.synced.clone(), ..Self::default() }
     }
@@ -151,7 +152,8 @@ impl Disk {
         ListedPage { entries, more: found.next().is_some() }
     }
 
-    /// Gives back what the node's own rule lets compaction give back. Answers how many entries shrank.
+    /// Reclaims the data that the node's compaction rule allows. Returns the number of entries that
+    /// shrank.
     pub(crate) fn compact(&mut self, wall_ms: u64, grace_ms: u64) -> usize {
         if let Some(logged) = &mut self.logged {
             logged.compact(wall_ms, grace_ms);
@@ -228,7 +230,7 @@ mod tests {
         let mut kept = Vec::new();
         for seed in 0..100 {
             let mut disk = Disk::default();
-            // It must come to the same.
+            // The result must be the same.
             if seed % 2 == 0 {
                 disk.keep_log(Random::new(seed));
             }

@@ -6,7 +6,7 @@
 use super::World;
 use crate::history::{Call, Operation};
 
-/// What a node has counted since it started, and when that last grew, in microseconds of true time.
+/// A node's count since it started, and the true time of its last increase, in microseconds.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct FallbackCount {
     requests: u64,
@@ -23,15 +23,16 @@ impl World {
         let stats = server.node.as_ref().map(moim_node::Node::stats).unwrap_or_default();
         let requests = stats.sloppy_reads + stats.sloppy_writes;
         let count = &mut server.fallback_count;
-        // Less than before is what a new start has counted.
+        // A lower count means that the node has restarted.
         if requests != count.requests && requests > 0 {
             count.grew_us = Some(self.now_us);
         }
         count.requests = requests;
     }
 
-    /// Whether fallbacks may have counted in a request that is being answered: while it was under way its coordinator
-    /// counted such a one, or anybody did, as a change may be coordinated elsewhere.
+    /// Whether fallbacks may have counted in a request that is being answered. That is so if its
+    /// coordinator used one meanwhile. For an update any node counts, because it may be coordinated
+    /// elsewhere.
     pub(super) fn may_count_fallbacks(&self, entry: &Operation) -> bool {
         let grew = |node: usize| {
             let grew_us = self.servers[node].fallback_count.grew_us;

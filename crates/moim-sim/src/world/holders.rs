@@ -17,9 +17,9 @@ use super::server::Server;
 use crate::check::cart;
 
 impl World {
-    /// A client is about to be told that its write is acknowledged: W owners must have it synced, this one or what
-    /// replaced it, but for old pairs of its clock, which owners prune each in its own time. A node that stands in counts
-    /// if it has synced as well that it keeps it for them.
+    /// Checks that W owners have synced a write, or a version that replaces it, before the client
+    /// gets the acknowledgement. Old clock pairs are ignored, because owners prune them at
+    /// different times. A fallback counts if it has also synced its hint.
     pub(super) fn check_held(&mut self, operation: u64, outcome: &Outcome) {
         let Outcome::Written { context, version } = outcome else { return };
         let Some(entry) = self.entry(operation) else { return };
@@ -67,14 +67,15 @@ impl World {
                 all.filter(|&node| !ring.holds(node, partition, n)).filter(holds)
             };
             let fallbacks = others().filter(keeps).count();
-            // What was kept for members that are gone for good was handed to those that come in their place.
+            // Hints for permanently lost members were delivered to their replacements.
             let gone = owners().filter(|owner| latest.gone.contains(owner)).count();
             let next_owners =
                 others().filter(|node| is_next(*node) && !keeps(node)).count().min(gone);
             let held = owners().filter(holds).count() + fallbacks + next_owners;
             u8::try_from(held).unwrap_or(u8::MAX)
         };
-        // Whoever goes by an older ring has written to enough of those that everything moves from.
+        // A coordinator with an older ring has written to enough of the owners that the data moves
+        // from.
         let mut running = self.servers.iter().filter(|server| server.is_up());
         let begun_us = entry.start.at_us;
         let is_known = running

@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use super::disk::State;
 use crate::random::Random;
 
-/// So small that a run fills, flushes and reuses everything many times.
+/// These limits are so small that a run fills, flushes and reuses everything many times.
 const OPTIONS: LsmOptions = LsmOptions {
     memtable_bytes: 12 << 10,
     segment_bytes: 16 << 10,
@@ -44,7 +44,7 @@ const TABLES: TableOptions = TableOptions {
     run_bytes: 3 << 10,
 };
 
-/// What is compacted after a sync, at the most: that goes on for many of them.
+/// The most compaction steps after one sync. A compaction spans many syncs.
 const STEPS_MAX: usize = 3;
 
 type Subject = LsmEngine<MemoryFiles, TableEngine<MemoryFiles>>;
@@ -92,7 +92,7 @@ impl Logged {
 
     /// A sync is over that covered these.
     pub(crate) fn synced(&mut self, batches: &[&Batch]) {
-        // In groups of any size, as a committer makes them; some go through to the disk.
+        // Commit in groups of random size, as a committer does. Some groups are synced.
         let mut rest = batches;
         while !rest.is_empty() {
             let (group, others) = rest.split_at(1 + self.random.index(rest.len()));
@@ -107,14 +107,15 @@ impl Logged {
         }
     }
 
-    /// A crash that leaves `kept` of what was not synced, and that state.
+    /// Crashes the engine so that the unsynced batches in `kept` survive, which must result in
+    /// `state`.
     pub(crate) fn crash(self, kept: &[&Batch], lost: &[&Batch], state: &State) -> Self {
         let apply = |batch: &&Batch| {
             expect(self.engine.apply(&[Batch::clone(batch)], Durability::Written));
         };
         kept.iter().for_each(apply);
         let (first_lost, syncs) = (self.files.writes(), self.files.syncs());
-        // The process is gone with the machine: nobody closes the log.
+        // The process dies with the machine, so the log is not closed.
         let mut files = self.files.contents_clone();
         for batch in lost {
             apply(batch);
@@ -132,7 +133,7 @@ impl Logged {
         recovered
     }
 
-    /// Gives back what may be given back.
+    /// Compacts the engine to reclaim space.
     pub(crate) fn compact(&mut self, wall_ms: u64, grace_ms: u64) {
         let latest = self.latest().map_or(wall_ms, |(latest_ms, _)| latest_ms.max(wall_ms));
         *self.reclaimed.lock() = Some((latest, grace_ms));
@@ -144,7 +145,8 @@ impl Logged {
         *self.reclaimed.lock()
     }
 
-    /// What may be given back may be there or not: that is the engine's affair, and it differs from the disk's.
+    /// Compares the engine with `state`. Reclaimable data is ignored, because the engine removes it
+    /// at other times than the simulated disk.
     fn check(&self, state: &State) {
         let mut held = State::new();
         for family in Family::ALL {
@@ -163,7 +165,8 @@ impl Logged {
         assert!(missing.is_none(), "the engine did not recover {missing:?}");
     }
 
-    /// What a scan has found is found as a server reads: many keys together from memory, and the others from the disk.
+    /// Checks that the keys of a scan are also found in the way that a server reads: many together
+    /// from memory, and the rest from disk.
     fn check_reads(&self, held: &State) {
         for family in Family::ALL {
             let entries = || held.iter().filter(|((of, _), _)| *of == family);

@@ -111,10 +111,10 @@ pub(crate) const SLOPPY_CARTS: &str = "sloppy-carts";
 /// The name of the consistent namespace.
 const GROUPS: &str = "groups";
 
-/// The name of the one that nobody uses.
+/// The name of the unused namespace.
 const IDLE: &str = "idle";
 
-/// No run of a sane size needs more events; a node that asks to be woken without end would.
+/// No reasonable run needs more events. The limit catches a node that wakes itself endlessly.
 const EVENTS_MAX: u64 = 50_000_000;
 
 /// Something that happens.
@@ -166,7 +166,7 @@ pub(crate) struct World {
     pub(crate) plan: Plan,
     now_us: u64,
     steps: u64,
-    /// Turns, starts and crashes of nodes: what they say of themselves is the same until the next.
+    /// Counts the turns, starts and crashes of nodes. A node's status changes only with those.
     turns: u64,
     queue: Queue<Event>,
     servers: Vec<Server>,
@@ -190,7 +190,7 @@ pub(crate) struct World {
     faults_on: bool,
     /// The power fails with the next acknowledgement that a client hears.
     power_cut_armed: bool,
-    /// Nodes whose disks were lost or replaced, and that may not yet hold again what they held.
+    /// The nodes whose disks were lost or replaced, and that may not be refilled yet.
     failed_copies: std::collections::BTreeSet<usize>,
     old_disks: OldDisks,
     lost_keys: bundles::LostKeys,
@@ -216,7 +216,7 @@ pub(crate) struct World {
     pub(crate) hour_off: Option<usize>,
     /// When a disk was lost last.
     disk_lost_us: Option<u64>,
-    /// What broke the world itself: a node that does not boot.
+    /// A failure of the simulation itself, such as a node that does not boot.
     pub(crate) broken: Option<String>,
     /// The first write whose size depended on the size of a large collection.
     pub(crate) oversized: Option<String>,
@@ -329,7 +329,7 @@ impl World {
         world
     }
 
-    /// What nodes are told.
+    /// Returns the nodes' options.
     pub(crate) fn options(&self) -> &Options {
         &self.common.options
     }
@@ -381,7 +381,7 @@ impl World {
         self.broken.is_none()
     }
 
-    /// The same where only what nodes do can change whether it is `done`.
+    /// The same, for a condition that only the nodes' actions can change.
     pub(crate) fn run_until_nodes(&mut self, limit_us: u64, done: impl Fn(&Self) -> bool) -> bool {
         let mut looked_at = None;
         self.run_until(limit_us, |world| {
@@ -451,7 +451,7 @@ impl World {
         *self.faults.entry(what).or_default() += 1;
     }
 
-    /// Adds what became of messages to the faults.
+    /// Adds the counts of disturbed messages to the faults.
     pub(crate) fn count_spoilt(&mut self) {
         let names = ["messages lost", "messages repeated", "messages overtaken"];
         for (name, count) in names.into_iter().zip(self.network.spoilt).filter(|of| of.1 > 0) {
@@ -468,7 +468,7 @@ impl World {
     pub(crate) fn is_ready(&self) -> bool {
         let used = || self.servers.iter().filter(|server| server.is_used());
         let count = used().count();
-        // Who is lost is to be removed first.
+        // A lost member must be removed first.
         if self.servers.iter().any(|server| server.part == Part::Lost) {
             return false;
         }
@@ -482,7 +482,7 @@ impl World {
         })
     }
 
-    /// What nodes say of themselves while not all are ready.
+    /// Describes the nodes' status while some are not ready.
     pub(crate) fn unready(&self) -> String {
         let say = |(at, server): (usize, &Server)| {
             let Some(node) = &server.node else { return format!("n{at} is down") };
@@ -494,7 +494,7 @@ impl World {
         used.map(say).collect::<Vec<_>>().join("; ")
     }
 
-    /// The latest cluster record that anybody goes by.
+    /// The latest cluster record that any node has adopted.
     fn latest_record(&self) -> Option<&ClusterRecord> {
         self.nodes().filter_map(moim_node::Node::record).max_by_key(|record| record.version)
     }

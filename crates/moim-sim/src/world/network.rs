@@ -15,10 +15,10 @@ use crate::random::Random;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Connection(u64);
 
-/// From a node to another, by index.
+/// The indexes of a sender and a receiver.
 pub(crate) type Link = (usize, usize);
 
-/// What a cut link does with messages.
+/// The effect of a cut link on messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cut {
     /// Keeps them until it heals, as TCP's retransmission does.
@@ -55,7 +55,7 @@ pub(crate) struct Delivery {
 pub(crate) struct Network {
     random: Random,
     manners: Manners,
-    /// Messages of a thousand that are lost, repeated, overtaken beside what `manners` says.
+    /// The messages per thousand that are lost, duplicated and reordered, in addition to `manners`.
     noise: [u32; 3],
     /// Messages that were lost, repeated, overtaken, beside those that went with a connection.
     pub(crate) spoilt: [u64; 3],
@@ -78,7 +78,7 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Nobody is connected.
+    /// Creates a network without connections.
     pub(crate) fn new(random: Random, manners: Manners) -> Self {
         Self {
             random,
@@ -118,7 +118,7 @@ impl Network {
         self.filters.remove(&filter);
     }
 
-    /// Of a thousand messages so many are lost, repeated and overtaken, beside those that always are.
+    /// Sets the additional messages per thousand that are lost, duplicated and reordered.
     pub(crate) fn disturb(&mut self, noise: [u32; 3]) {
         self.noise = noise;
     }
@@ -128,8 +128,8 @@ impl Network {
         self.noise = [0; 3];
     }
 
-    /// Connects a pair if both directions work and it is not connected. Each side learns of it at its own time, and
-    /// what the other sends arrives after that.
+    /// Connects a pair if both directions work and it is not connected. Each side learns of the
+    /// connection at its own time, before any message arrives on it.
     pub(crate) fn connect(&mut self, now_us: u64, (a, b): Link) -> Option<(Connection, [u64; 2])> {
         let cut = self.cuts.contains_key(&(a, b)) || self.cuts.contains_key(&(b, a));
         if cut || self.open.contains_key(&pair((a, b))) {
@@ -166,7 +166,7 @@ impl Network {
         self.vanished.contains(&connection)
     }
 
-    /// Sends on a connection: what arrives, if anything does.
+    /// Sends a message on a connection, and returns its deliveries, if any.
     pub(crate) fn send(
         &mut self,
         now_us: u64,
@@ -211,7 +211,7 @@ impl Network {
         }
     }
 
-    /// Heals one direction of a pair: what was held arrives.
+    /// Heals one direction of a pair, and delivers the held messages.
     pub(crate) fn heal(&mut self, now_us: u64, link: Link) -> Vec<Delivery> {
         self.cuts.remove(&link);
         let held = self.held.remove(&link).unwrap_or_default();
@@ -235,7 +235,7 @@ impl Network {
         self.cuts.keys().copied().collect()
     }
 
-    /// Adds so much to the delay of a link; 0 for nothing.
+    /// Sets a link's additional delay. 0 removes it.
     pub(crate) fn slow(&mut self, link: Link, slow_us: u64) {
         self.slow_us.insert(link, slow_us);
     }

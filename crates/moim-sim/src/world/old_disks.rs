@@ -19,14 +19,16 @@ use moim_storage::Family;
 use super::World;
 use crate::history::Operation;
 
-/// What is known of old disks.
+/// Tracks the disks that were replaced by old copies.
 #[derive(Debug, Default)]
 pub(super) struct OldDisks {
-    /// Nodes whose disks lack batches that were durable, and that have not noticed; since when they serve nevertheless.
+    /// The nodes that have not noticed that their disks lack durable batches, each with the time
+    /// since which it serves.
     unnoticed: BTreeMap<usize, Option<u64>>,
     /// The highest batch that was ever durable on a disk that its node has lost: an old copy may come after an empty one.
     lost: BTreeMap<usize, u64>,
-    /// Nodes that served unnoticed, from when to when, until they noticed or lost that disk as well.
+    /// Each node that served from an undetected old disk, with the period until it noticed or lost
+    /// that disk too.
     served: Vec<(usize, u64, u64)>,
 }
 
@@ -59,26 +61,27 @@ impl World {
         }
     }
 
-    /// There is another node on a machine: what the one before had lost is nothing to it.
+    /// Forgets a machine's old disk, because a new node runs there.
     pub(super) fn forget_disk(&mut self, node: usize) {
         self.old_disks.end(node, self.now_us);
         self.old_disks.lost.remove(&node);
     }
 
-    /// Whether a node's disk is an old copy and nobody has told it.
+    /// Whether a node's disk is an old copy, and no peer has told the node.
     pub(super) fn has_unnoticed_disk(&self, node: usize) -> bool {
         self.old_disks.unnoticed.contains_key(&node)
     }
 
-    /// The last batch that a node has written to an old copy of its disk, if it has not noticed that it is one.
+    /// Returns the last batch that a node has written to an undetected old disk.
     pub(super) fn batch_of_old_disk(&self, node: usize) -> Option<u64> {
         self.old_disks.unnoticed.get(&node)?;
         number(&self.servers[node].disk.get(Family::Meta, META_BATCH)?)
     }
 
-    /// A node has had a turn in which it wrote so many `batches`, and `before` it this last one: it may have been told, or
-    /// begun to serve without. Told is whoever skips numbers of batches, whatever else it makes of it. That it is being filled
-    /// is no sign of it: it may have been when the copy was made, and then serves what was filled before.
+    /// Checks after a turn whether a node has learned of its old disk, or serves without knowing.
+    /// The turn wrote `batches` batches, and `before` is the last earlier one. A node that has
+    /// learned of it skips batch numbers. A refill is no evidence, because the copy may have been
+    /// made during one, and the node then serves its filled partitions.
     pub(super) fn watch_old_disk(&mut self, node: usize, before: Option<u64>, batches: u64) {
         let Some(&since_us) = self.old_disks.unnoticed.get(&node) else { return };
         let begun = |node: &Node| node.stats().fillings > 0;
@@ -92,7 +95,8 @@ impl World {
         }
     }
 
-    /// How many owners of a request's key served at any time since it began from old disks, and did not know it.
+    /// Counts the owners of a request's key that served from an undetected old disk since the
+    /// request began.
     pub(super) fn old_copies(&self, entry: &Operation) -> u8 {
         let begun_us = entry.start.at_us;
         let OldDisks { unnoticed, served, .. } = &self.old_disks;

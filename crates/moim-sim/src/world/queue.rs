@@ -56,7 +56,7 @@ impl<T> Queue<T> {
         self.heap.push(Reverse(Planned { at_us, order: self.planned, what }));
     }
 
-    /// Takes what comes next, and when.
+    /// Removes the next event, and returns it with its time.
     pub(crate) fn next(&mut self) -> Option<(u64, T)> {
         self.heap.pop().map(|Reverse(next)| (next.at_us, next.what))
     }

@@ -30,9 +30,9 @@ pub(crate) struct Server {
     pub(crate) disk: Disk,
     /// `None` while it is down.
     pub(crate) node: Option<Node>,
-    /// Counts starts, so that what was planned for an earlier run is not taken for this one's.
+    /// Counts the starts, so that events of an earlier run are not applied to this one.
     pub(crate) starts: u32,
-    /// What the node has not taken yet.
+    /// The inputs that wait for the node's next turn.
     pub(crate) inbox: Vec<Input>,
     /// Whether a turn is planned.
     pub(crate) turn_planned: bool,
@@ -47,19 +47,19 @@ pub(crate) struct Server {
     pub(crate) long_turn: LongTurn,
     /// The extra time that reading a page of keys takes, in microseconds.
     pub(crate) list_slow_us: u64,
-    /// What room the disk has.
+    /// The disk's free space.
     pub(crate) room: Room,
     /// Reads of a thousand that the disk fails now.
     pub(crate) read_errors: u32,
     /// A copy of the disk from earlier.
     pub(crate) backup: Disk,
-    /// The version of the cluster record by which the node acted when it did what is being carried out.
+    /// The version of the cluster record under which the node produced the current effects.
     pub(crate) record_version: u64,
     /// Since when, in microseconds of true time.
     pub(crate) adopted_us: u64,
-    /// What this machine has to do with the cluster.
+    /// This machine's role in the cluster.
     pub(crate) part: Part,
-    /// Why this run serves no more and is to be started anew.
+    /// The reason why the node has stopped serving and must be restarted.
     pub(crate) doom: Option<Doom>,
     /// How often it has let others than owners count.
     pub(crate) fallback_count: FallbackCount,
@@ -83,7 +83,7 @@ pub(crate) enum LongTurn {
     Running,
 }
 
-/// What a machine has to do with the cluster.
+/// A machine's role in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
     /// Its node was there from the beginning, and stays.
@@ -94,11 +94,11 @@ pub(crate) enum Part {
     Leaver,
     /// Its node is a member and never comes back.
     Lost,
-    /// There is no node on it.
+    /// The machine has no node.
     Spare,
 }
 
-/// What room a disk has, and what its node was told.
+/// A disk's free space, and the state that was last reported to its node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Room {
     /// Nothing becomes durable.
@@ -113,13 +113,13 @@ pub(crate) struct Room {
 /// Why a run of a node comes to its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Doom {
-    /// It was told to stop.
+    /// The node was told to stop.
     Stopping,
     /// Its disk failed: nothing becomes durable any more.
     DiskFailed,
 }
 
-/// What all nodes of a cluster boot with.
+/// The boot parameters that all nodes share.
 #[derive(Clone, Debug)]
 pub(crate) struct Common {
     pub(crate) nodes: usize,
@@ -141,7 +141,8 @@ impl Common {
         PartitionCount::new(count).expect("a power of two within bounds")
     }
 
-    /// What a node is told: a fault that is planted in one node is planted in the one with the lowest id.
+    /// Returns a node's options. A mutation for a single node applies to the one with the lowest
+    /// id.
     fn options_of(&self, node: NodeId) -> Options {
         let is_spared = node != self.lowest;
         let mutation = self
@@ -209,8 +210,9 @@ impl Server {
         !matches!(self.part, Part::Lost | Part::Spare)
     }
 
-    /// Whether somebody starts the node while it is down. One that has left goes on to hand over what it took too late, and
-    /// nobody lets it join again when its disk has lost that.
+    /// Whether the node is restarted when it is down. A node that has left still delivers the
+    /// writes that it accepted too late. It must not join again if its disk has forgotten that it
+    /// left.
     pub(crate) fn is_startable(&self) -> bool {
         let has_record = || self.disk.get(Family::Meta, META_RECORD).is_some();
         self.is_used() && !self.is_up() && (self.part != Part::Leaver || has_record())
@@ -237,12 +239,12 @@ impl Server {
         self.info.member.node
     }
 
-    /// Whether it takes what arrives.
+    /// Whether the node accepts input.
     pub(crate) fn is_up(&self) -> bool {
         self.node.is_some()
     }
 
-    /// Whether it serves of what it owns at least what it takes for filled.
+    /// Whether the node serves at least the partitions that it considers filled.
     pub(crate) fn serves(&self) -> bool {
         let serves = |node: &Node| {
             matches!(node.readiness(), Ok(()) | Err(Failure::NotReady(NotReady::Refilling { .. })))
@@ -262,7 +264,8 @@ impl Server {
         self.node.as_ref().is_some_and(whole)
     }
 
-    /// What whoever runs the node would say of the disk's room: that it is full shows when something does not fit.
+    /// Returns the disk's room as a server would report it. A full disk is noticed only when a
+    /// write does not fit.
     pub(crate) fn room_now(&self) -> DiskRoom {
         match (self.room.full && self.disk.has_unsynced(), self.room.low || self.room.stays_low) {
             (true, _) => DiskRoom::Exhausted,
@@ -294,7 +297,7 @@ impl Server {
         self.mono_percent = percent;
     }
 
-    /// Starts the node with what the disk holds.
+    /// Starts the node from its disk.
     pub(crate) fn start(&mut self, now_us: u64, common: &Common) -> Result<(), BootError> {
         assert!(self.node.is_none(), "a running node was started");
         self.starts += 1;
@@ -336,7 +339,7 @@ impl Server {
         Ok(())
     }
 
-    /// The node is gone, with all that its disk had not synced. Answers how many batches were lost.
+    /// Crashes the node, which loses unsynced batches. Returns their number.
     pub(crate) fn crash(&mut self) -> usize {
         self.node = None;
         self.inbox.clear();

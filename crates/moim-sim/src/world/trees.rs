@@ -9,7 +9,8 @@ use moim_core::merkle::Place;
 use super::World;
 
 impl World {
-    /// A tree that two of its owners sum up differently, in words. What may have expired on some clock is left out.
+    /// Describes a tree whose sums differ between two owners. It ignores values that may have
+    /// expired on some clock.
     pub(crate) fn tree_difference(&self) -> Option<String> {
         let horizon_ms = self.wall_ms_max() + self.common.options.max_clock_skew_ms;
         let roots: BTreeMap<NodeId, BTreeMap<Place, u64>> = self

@@ -11,32 +11,34 @@ use moim_node::status::MemberState;
 use super::World;
 use super::server::{LongTurn, Server};
 
-/// How often everybody is looked at, in microseconds.
+/// The interval at which all members are inspected, in microseconds.
 const LOOK_US: u64 = 250_000;
 
 /// Looks that are judged together: ten seconds.
 const WINDOW_LOOKS: u32 = 40;
 
-/// Looks of a window at which a member that is heard may be held down: three seconds.
+/// The inspections per window at which a reachable member may be marked down. They span three
+/// seconds.
 const DOWN_LOOKS_MAX: u32 = 12;
 
 /// A member is heard while its heartbeats, one a second, are no older than this, in milliseconds.
 const HEARD_MS_MAX: u64 = 2_000;
 
-/// So many others hear a member, or it is not judged.
+/// A member is checked only if at least this many others hear it.
 const HEARERS_MIN: usize = 2;
 
-/// What is noted while a member is heard.
+/// The observations of members while they are reachable.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     next_us: u64,
-    /// Who hears (first) whom: looks in this window, and those of them at which it held it down.
+    /// For each observer and member, the inspections in this window, and those at which the member
+    /// was marked down.
     pairs: BTreeMap<(usize, usize), (u32, u32)>,
     found: Option<String>,
 }
 
 impl World {
-    /// Looks at everybody, if it is time.
+    /// Inspects all members, if that is due.
     pub(super) fn look_around(&mut self) {
         if self.now_us < self.watch.next_us {
             return;
@@ -70,7 +72,8 @@ impl World {
         self.watch.found.take()
     }
 
-    /// Members that several others hear: by hearer and member, and whether the one holds the other down.
+    /// For each member that several others hear, and each of those observers, returns whether the
+    /// observer marks it down.
     fn heard(&self) -> BTreeMap<(usize, usize), bool> {
         let runs = |server: &Server| {
             let is_still = server.paused || server.long_turn == LongTurn::Running;

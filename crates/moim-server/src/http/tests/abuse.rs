@@ -82,7 +82,7 @@ fn every_path_says_which_methods_it_takes() {
             let reply = server.ask(&format!("OPTIONS {}", route.template), "", "").await;
             assert_eq!((reply.status, reply.header("allow")), (204, Some(route.allow().as_str())));
         }
-        // As HAProxy asks.
+        // HAProxy's health check.
         assert_eq!(server.send("OPTIONS / HTTP/1.0\r\n\r\n").await.status, 204);
         assert_eq!(server.send("OPTIONS * HTTP/1.1\r\nHost: x\r\n\r\n").await.status, 204);
         server.ask("OPTIONS /nothing", "", "").await.problem(404, "no-such-path");
@@ -109,7 +109,8 @@ fn a_value_beyond_the_limit_is_refused_however_it_comes() {
             (&problem["limit_bytes"], &problem["maybe_applied"]),
             (&10_240.into(), &false.into())
         );
-        // Declared only: refused before anything is sent, and nothing of that size is put aside for it.
+        // The declared length is rejected before the body is sent, and no memory is reserved for
+        // it.
         let declared = "PUT /v1/kv/0/k HTTP/1.1\r\nHost: x\r\nContent-Length: 999999999999\r\n\r\n";
         server.send(declared).await.problem(413, "too-large");
         let chunks = format!("2000\r\n{}\r\n", "x".repeat(0x2000)).repeat(3);
@@ -280,7 +281,7 @@ fn a_client_that_does_not_read_is_cut() {
     });
 }
 
-/// What is sent is memory, too: whoever asks again and again without reading does not get more of it.
+/// Unsent replies take memory too. A client that sends requests without reading gets no more of it.
 #[test]
 fn a_batch_takes_its_room_until_it_is_read() {
     let settings = Settings { gatherings_max: 1, ..Settings::default() };

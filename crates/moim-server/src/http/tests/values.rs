@@ -138,7 +138,7 @@ fn siblings_are_shown_and_resolved_by_their_context() {
         assert_eq!(server.ask("PUT /v1/kv/carts/7", &seen, "milk, eggs").await.status, 204);
         let merged = server.get("/v1/kv/carts/7").await;
         assert_eq!((merged.status, merged.text()), (200, "milk, eggs"));
-        // A late client with the old context adds what it did not see replaced.
+        // A late client with the old context adds a sibling.
         assert_eq!(server.ask("PUT /v1/kv/carts/7", &seen, "late").await.status, 204);
         assert_eq!(server.get("/v1/kv/carts/7").await.status, 300);
     });

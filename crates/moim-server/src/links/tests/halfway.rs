@@ -4,7 +4,7 @@ use moim_node::message::{MembershipMessage, OpId};
 
 use super::*;
 
-/// What happens to one of the two connections; the number is the end that dialed it.
+/// An event on one of the two connections. The number is the end that dialed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     /// The dialing end hears the other's hello, and answers unless it is linked.
@@ -25,7 +25,7 @@ const ORDERS: [[Step; 4]; 6] = [
     [Answers(1), Hears(1), Answers(0), Hears(0)],
 ];
 
-/// A connection between the two, before anything was said on it: the dialing end's socket and the accepting end's.
+/// The dialing and the accepting socket of a new connection.
 type Sockets = [Option<TcpStream>; 2];
 
 struct Pair {
@@ -58,7 +58,7 @@ impl Pair {
             }
             Hears(dialer) => {
                 let mut stream = self.connections[dialer][1].take().unwrap();
-                // Who was linked when it dialed has closed the connection without an answer.
+                // An end that was already linked has closed the connection without an answer.
                 if let Ok(theirs) = hello::hear(&mut stream).await {
                     let links = &self.ends[1 - dialer].links;
                     links.admit(stream.into(), None, theirs.hello, Dialed::There);
@@ -67,7 +67,7 @@ impl Pair {
         }
     }
 
-    /// Each end that believes in a link says something, as a node does that has something to say.
+    /// Sends a message from each end that has a link.
     fn talk(&mut self) {
         for (own, end) in self.ends.iter().enumerate() {
             let peer = 2 - own as u64;
@@ -80,7 +80,8 @@ impl Pair {
         }
     }
 
-    /// Nothing was lost, repeated or overtaken, the node heard of one link, and both ends have the same one.
+    /// Asserts that no message was lost, duplicated or reordered, that the node saw one link, and
+    /// that both ends use it.
     async fn assert_whole(&mut self, what: &str) {
         let [a, b] = self.ends.clone();
         until(what, || a.linked(2) && b.linked(1)).await;
@@ -135,7 +136,7 @@ fn nothing_is_lost_when_both_nodes_of_a_pair_dial_at_once() {
     });
 }
 
-/// Somebody whom an end dials: a listener, and what node 2 would say there.
+/// A listener that poses as node 2.
 struct Stranger(TcpListener);
 
 impl Stranger {
@@ -212,7 +213,8 @@ fn a_new_run_is_taken_although_a_connection_to_the_old_one_is_coming_about() {
 #[test]
 fn a_peer_that_lost_its_link_and_dials_again_went_and_came() {
     run(async {
-        // The greater id believes in the old link, whoever dialed it, until the new one is there.
+        // The greater id keeps the old link until the new one is established, whichever side dialed
+        // it.
         for order in [[Answers(0), Hears(0)], [Answers(1), Hears(1)]] {
             let mut pair = Pair::new().await;
             for step in order {

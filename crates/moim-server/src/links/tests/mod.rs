@@ -100,7 +100,7 @@ impl End {
         self.inbox.end_pass();
     }
 
-    /// How often a peer came and went, and how many messages it sent; the pong of rule 2 is none.
+    /// Counts a peer's connects, disconnects and messages, except the pong of rule 2.
     fn count(&self, peer: u64) -> (usize, usize, usize) {
         self.take();
         let seen = self.seen.borrow();
@@ -126,7 +126,7 @@ impl End {
         self.links.send(NodeId(peer), message.clone());
     }
 
-    /// As if the machine had lost power: nothing is accepted, nothing is said, all is closed.
+    /// Imitates a power loss: closes all connections, and stops accepting and sending.
     fn stop(&self) {
         self.accepting.take().unwrap().abort();
         self.links.dial(&[]);
@@ -181,7 +181,7 @@ async fn until(what: &str, done: impl Fn() -> bool) {
     panic!("waited in vain until {what}");
 }
 
-/// Lets all tasks do what they can.
+/// Runs all tasks until they are idle.
 async fn settle() {
     for _ in 0..300 {
         tokio::task::yield_now().await;
@@ -193,7 +193,7 @@ fn run<F: Future>(test: F) -> F::Output {
     LocalSet::new().block_on(&runtime, test)
 }
 
-/// Both ends hold the same connection: what one says arrives at the other.
+/// Asserts that both ends use the same connection, so that messages arrive.
 async fn assert_talking(a: &End, b: &End) {
     let (id_a, id_b) = (a.links.own.0, b.links.own.0);
     let before = (a.count(id_b).2, b.count(id_a).2);
@@ -301,7 +301,7 @@ fn an_address_that_is_said_to_be_another_peers_is_dialed_anew() {
 fn founders_are_dialed_whatever_addresses_a_record_has() {
     run(async {
         let (a, b) = (End::new(1).await, End::new(2).await);
-        // Nobody is there any more.
+        // These addresses are no longer in use.
         let members = vec![hello(1, 1).info, hello(2, 2).info];
         let ring = members.iter().map(|info| info.member.clone()).collect();
         let ring = Ring::found(PartitionCount::DEFAULT, ring, 2).unwrap();
@@ -354,7 +354,7 @@ fn a_peer_that_comes_back_is_found_again() {
 #[test]
 fn a_new_run_replaces_the_link_of_the_old_one() {
     run(async {
-        // `a` has dialed the old run of `b` and believes in that link, as after a loss of power over there.
+        // `a` still has a link to the previous run of `b`, as if `b` had lost power.
         let (a, old) = (End::new(1).await, End::new(2).await);
         a.dial(&[&old]);
         until("they are linked", || a.linked(2)).await;
@@ -406,7 +406,7 @@ fn a_peer_that_does_not_read_is_cut_off_before_the_memory_is_full() {
         let link = a.links.peers.borrow()[&NodeId(2)].clone();
         let mut said = 0;
         while a.linked(2) {
-            // As if this took its time, once the kernel takes no more.
+            // Pretend that time passes once the kernel's buffer is full.
             if link.waiting_bytes() > link::OUT_BYTES_MAX + (8 << 20) {
                 link.pretend_stuck(Instant::now().checked_sub(link::STUCK_MAX).unwrap());
             }

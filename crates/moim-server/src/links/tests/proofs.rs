@@ -8,11 +8,11 @@ use super::super::secret::{Expected, Hellos, Secret, Speaker};
 use super::*;
 use crate::server::proven::Proven;
 
-/// How long an end may take to close a connection that it does not want: longer than a hello may.
+/// The time that an end has to close a rejected connection. It exceeds the timeout of a hello.
 const CLOSED_WITHIN: Duration = Duration::from_secs(20);
 
-/// An end with a secret. Secrets behind the first are accepted as well. Its disk is gone at
-/// once, which keeps nobody out.
+/// Creates an end that proves the first secret and accepts all of them. Its directory is deleted at
+/// once, which must not lock out any peer.
 async fn exposed(id: u64, secrets: &str) -> Rc<End> {
     exposed_on(tempfile::tempdir().unwrap().path(), id, secrets).await
 }
@@ -41,11 +41,11 @@ fn in_cluster_at(end: &End, level: FeatureLevel) {
     let ring = members.iter().map(|info| info.member.clone()).collect();
     let ring = Ring::found(PartitionCount::DEFAULT, ring, 2).unwrap();
     end.links.adopt(&ClusterRecord { level, ..ClusterRecord::new(1, ring, members) });
-    // Nobody is at those addresses.
+    // No node listens at those addresses.
     end.links.dial(&[]);
 }
 
-/// What a node of the first release says of itself.
+/// The hello of a node of the first release.
 fn of_old(id: u64) -> SentHello {
     SentHello::new(Hello { protocol: 0x0101, agreed: None, ..hello(id, id) })
 }
@@ -56,7 +56,7 @@ fn proof_frame(proof: &Proof) -> Vec<u8> {
     frame
 }
 
-/// Says these bytes to an end that has said hello, and takes all that it answers until it closes the connection.
+/// Sends bytes after an end's hello, and reads until that end closes the connection.
 async fn answer_to(end: &End, words: impl FnOnce(SentHello) -> Vec<u8>) -> Vec<u8> {
     let mut stream = TcpStream::connect(&end.address).await.unwrap();
     let theirs = hello::hear(&mut stream).await.unwrap();
@@ -67,7 +67,7 @@ async fn answer_to(end: &End, words: impl FnOnce(SentHello) -> Vec<u8>) -> Vec<u
     answer
 }
 
-/// The node has heard of nobody, and nobody holds a place.
+/// Asserts that the node has seen no peer, and that no connection remains.
 async fn assert_nobody_came(end: &End) {
     until("nobody is left", || end.links.unidentified.get() == 0).await;
     until("nothing is coming about", || end.links.peers.borrow().is_empty()).await;
@@ -215,7 +215,7 @@ fn strangers_without_a_proof_hear_a_hello_and_no_more() {
             stream.shutdown().await.unwrap();
             assert_eq!(stream.read(&mut [0; 8]).await.unwrap_or(0), 0, "{behind:?}");
         }
-        // Who says nothing more is not waited for.
+        // The node does not wait for a peer that sends nothing more.
         assert!(answer_to(&a, |_| hello()).await.is_empty());
         assert_nobody_came(&a).await;
     });
@@ -236,7 +236,7 @@ fn older_members_are_let_in_until_they_have_given_a_proof() {
         drop(stream);
         until("it is gone", || !a.linked(2)).await;
         assert!(answer_to(&a, |_| old(4)).await.is_empty(), "4 is no member");
-        // It is upgraded, and proves what it knows.
+        // The peer is upgraded, and proves the secret.
         let b = exposed(2, "s").await;
         b.dial(&[&a]);
         until("they are linked", || a.linked(2) && b.linked(1)).await;

@@ -50,7 +50,8 @@ pub(crate) fn led_partitions(server: &RedisServer) -> Option<Vec<Partition>> {
     Some(led.map(|(partition, _)| partition).collect())
 }
 
-/// The same for whoever asks for the table: cluster clients know Redis's word for it, and ask again.
+/// The same error for a request for the slot table. Cluster clients know Redis's code for it, and
+/// retry.
 fn loading(node: &ServerNode) -> Reply {
     match failure::not_ready(node) {
         Reply::Error(text) => {

@@ -24,17 +24,17 @@ use super::{Call, Decided, Route, syntax_error, wrong_arity};
 /// How a setting may be changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// To an integer between these.
+    /// Accepts an integer in this range.
     Integer(i64, i64),
-    /// To `yes` or `no`: what either asks for is done anyway.
+    /// Accepts `yes` or `no`. The server's behaviour satisfies both.
     Either,
     /// To the letters of event classes.
     EventClasses,
     /// To a value that the policy of the selected namespace allows.
     OfNamespace,
-    /// To what it is already; why to nothing else.
+    /// Accepts only its current value, for this reason.
     Always(&'static str),
-    /// Not while the node runs; what sets it.
+    /// Cannot change while the node runs. The text says how to set it.
     Fixed(&'static str),
 }
 
@@ -59,7 +59,7 @@ const OF_PROGRAM: &str = "it is the same for every node";
 /// The settings that choose an encoding in Redis change only what `OBJECT ENCODING` reports.
 const THRESHOLD: Kind = Kind::Integer(0, i64::MAX);
 
-/// Settings by name, with what they are until somebody changes them.
+/// The settings by name, with their initial values.
 #[rustfmt::skip]
 const SETTINGS: &[(&str, Kind, &str)] = &[
     ("activedefrag", Kind::Always(ALLOCATOR), "no"),
@@ -134,7 +134,7 @@ const PROTECTED: &[&str] = &[
 /// Bytes of a setting's text.
 const TEXT_BYTES_MAX: usize = 1_024;
 
-/// What the settings are now.
+/// The current values of the settings.
 #[derive(Debug)]
 pub(crate) struct Configuration {
     values: BTreeMap<&'static str, String>,
@@ -142,7 +142,7 @@ pub(crate) struct Configuration {
 }
 
 impl Configuration {
-    /// As the operator has configured the node.
+    /// Takes the initial values from the node's configuration.
     pub(crate) fn new(settings: &RespSettings) -> Self {
         let defaults = SETTINGS.iter().map(|(name, _, value)| (*name, (*value).to_owned()));
         let mut values: BTreeMap<_, _> = defaults.collect();

@@ -103,7 +103,7 @@ pub(super) fn hello(call: &Call<'_>) -> Decided {
     Ok(Route::Done(greeting(call)))
 }
 
-/// What stands behind the version of `HELLO`.
+/// The arguments of `HELLO` after the version.
 #[derive(Default)]
 struct HelloOptions<'a> {
     login: Option<(&'a [u8], &'a [u8])>,
@@ -144,7 +144,8 @@ fn greeting(call: &Call<'_>) -> Reply {
     ])
 }
 
-/// A name that does not break the lines of `CLIENT LIST`, nor fills the memory: it is kept as long as the connection.
+/// Validates a client name. It must not break the lines of `CLIENT LIST`. Its size is limited,
+/// because the connection keeps it.
 pub(super) fn client_name(name: &[u8]) -> Result<String, Reply> {
     if name.len() > CLIENT_NAME_BYTES_MAX {
         let text = format!(
@@ -171,7 +172,7 @@ pub(super) fn reset(call: &Call<'_>) -> Decided {
     call.connection.stop_tracking();
     let mut session = call.connection.session.borrow_mut();
     if session.admitted {
-        // Only then: a stranger gains no time by beginning anew.
+        // An unauthenticated client must not extend its login timeout by resetting.
         call.connection.stranger_since.set(Instant::now());
     }
     let mut fresh = Session::new(call.server().default_user());

@@ -20,7 +20,7 @@ use super::maxmemory::Bound;
 use super::memory::{human, mebibytes};
 use super::{Call, Decided, Route, memory};
 
-/// A section: its name and what writes it.
+/// A section's name, and the function that writes it.
 type Section = (&'static str, fn(&RedisServer, Asker, &mut Lines));
 
 /// The properties of the client's connection that some sections depend on.
@@ -249,8 +249,8 @@ fn clients(server: &RedisServer, _asker: Asker, lines: &mut Lines) {
 }
 
 fn persistence(server: &RedisServer, _asker: Asker, lines: &mut Lines) {
-    // A client that waits for loading:0 (as ioredis does) sends nothing before. A node that is being filled has to be left
-    // alone by nobody: it asks those that have what it lacks.
+    // Some clients, such as ioredis, send nothing until they see loading:0. A node that is being
+    // refilled can serve them, because it asks the other owners.
     lines.put("loading", u8::from(server.node.admission().is_err()));
     lines.put("async_loading", 0);
     lines.put("rdb_changes_since_last_save", 0);
@@ -304,8 +304,8 @@ fn stats(server: &RedisServer, asker: Asker, lines: &mut Lines) {
     server.node.reads(|reads| {
         for (from, latencies) in [("memory", &reads.memory), ("disk", &reads.disk)] {
             lines.put(&format!("moim_reads_from_{from}"), latencies.count());
-            // Upper bounds in microseconds, and how many reads are in each bucket: two of these lines, the one from the
-            // other, are the reads between.
+            // Each bucket's upper bound in microseconds, and its number of reads. The difference
+            // between two such lines gives the reads in between.
             let buckets: Vec<_> =
                 latencies.filled().map(|(bound, count)| format!("{bound}={count}")).collect();
             lines.put(&format!("moim_reads_from_{from}_us"), buckets.join(","));
@@ -381,7 +381,7 @@ fn commandstats(server: &RedisServer, _asker: Asker, lines: &mut Lines) {
     }
 }
 
-/// Of each command, the time within which half of its calls ended, and 99 and 99.9 of a hundred: bounds of buckets.
+/// Writes each command's p50, p99 and p99.9 latency, as bucket bounds.
 fn latencystats(server: &RedisServer, _asker: Asker, lines: &mut Lines) {
     for command in server.counted().commands.iter().filter(|command| command.calls > 0) {
         let name = format!("latency_percentiles_usec_{}", command.name);

@@ -25,7 +25,8 @@ pub(super) fn info(call: &Call<'_>) -> Decided {
     Ok(Route::Done(Reply::Array(named.collect())))
 }
 
-/// Whoever names more commands than there are names some twice, and a description is a thousand times as long as a name.
+/// Rejects more names than there are commands. Such a list has repeats, and each description is a
+/// thousand times as long as its name.
 pub(super) fn check_names(call: &Call<'_>) -> Result<(), Reply> {
     let (named, limit) = (call.len() - 2, table::listed().count());
     if named > limit {
@@ -66,7 +67,7 @@ fn number(number: i8) -> Reply {
     Reply::Integer(i64::from(number))
 }
 
-/// Where the keys are and what becomes of them, in the form that cluster clients of Redis 7 read.
+/// Returns the positions and flags of the keys, in the form that cluster clients of Redis 7 read.
 fn key_specifications(command: &Command) -> Vec<Reply> {
     let (first, last, step) = command.keys;
     let search = |kind, spec| Reply::map([("type", Reply::word(kind)), ("spec", spec)]);

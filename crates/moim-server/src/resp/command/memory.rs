@@ -11,9 +11,9 @@ use moim_script::ScriptRunner;
 /// Memory of the node, and of its process where the system tells.
 struct MemoryNow {
     used: Used,
-    /// What the parts may hold together; 0 before the server has handed it out.
+    /// The budget of all parts together, or 0 until the server has set it.
     budget_bytes: u64,
-    /// What the process has now, and the most that it has had.
+    /// The process's current and peak resident memory.
     resident_bytes: Option<(u64, u64)>,
 }
 
@@ -26,7 +26,7 @@ impl MemoryNow {
             let objects = server.node.stats().cache_bytes;
             (Used { objects, clients, ..Used::default() }, 0)
         };
-        // The system tells the most that the process has had, not the parts that made it up.
+        // The system reports the peak of the whole process, but not of its parts.
         let kibibytes = |name| proc_kibibytes("/proc/self/status", name);
         let resident_bytes = kibibytes("VmRSS:").zip(kibibytes("VmHWM:"));
         let resident_bytes =
@@ -34,7 +34,7 @@ impl MemoryNow {
         Self { used, budget_bytes, resident_bytes }
     }
 
-    /// Resident memory as a multiple of what is used.
+    /// The ratio of resident to used memory.
     fn ratio(&self, resident_bytes: u64) -> f64 {
         mebibytes(resident_bytes) / mebibytes(self.used.sum().max(1))
     }
@@ -81,7 +81,7 @@ pub(super) fn info(server: &RedisServer, asker: Asker, lines: &mut Lines) {
     lines.put("moim_client_buffers_bytes", used.clients);
 }
 
-/// As Redis writes bytes for people.
+/// Formats a size in Redis's human-readable form.
 pub(super) fn human(bytes: u64) -> String {
     let units = [("G", 1 << 30), ("M", 1 << 20), ("K", 1 << 10)];
     match units.into_iter().find(|(_, unit)| bytes >= *unit) {
@@ -106,7 +106,7 @@ fn proc_kibibytes(file: &str, name: &str) -> Option<u64> {
     line.trim_end_matches("kB").trim().parse().ok()
 }
 
-/// `MEMORY STATS`: what Redis tells and has a meaning here, then the parts of the node.
+/// `MEMORY STATS`: the fields of Redis that apply here, then the parts of the node.
 pub(super) fn stats(call: &Call<'_>) -> Decided {
     let memory = MemoryNow::of(call.server());
     let used = &memory.used;

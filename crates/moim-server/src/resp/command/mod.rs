@@ -91,13 +91,14 @@ enum Verdict {
 }
 
 impl Found {
-    /// Whether it changes what replies look like, or looks at everything: it waits until all before it are answered.
+    /// Whether the command waits for all earlier replies, because it changes the reply format or
+    /// inspects all state.
     pub(crate) fn runs_alone(&self) -> bool {
         matches!(self.verdict, Verdict::Run) && self.command.has(Flag::ALONE)
     }
 }
 
-/// What a handler sees.
+/// A handler's input.
 #[derive(Clone, Copy)]
 pub(crate) struct Call<'a> {
     pub(crate) command: &'static Command,
@@ -141,7 +142,7 @@ fn refuse(index: usize, reply: Reply) -> Found {
     Found { command: at(index), index, verdict: Verdict::Refuse(reply) }
 }
 
-/// Does with a command what [`find`] has decided.
+/// Executes a command according to the result of [`find`].
 pub(crate) fn execute(
     connection: &Rc<Connection>,
     number: CommandNumber,
@@ -247,7 +248,7 @@ impl<'a> Call<'a> {
         usize::try_from(self.integer(index)?).or(Err(not_an_integer()))
     }
 
-    /// An argument as a text; what is no UTF-8 is replaced.
+    /// Returns an argument as text, with invalid UTF-8 replaced.
     fn text(&self, index: usize) -> String {
         String::from_utf8_lossy(self.get(index)).into_owned()
     }

@@ -17,7 +17,7 @@ use super::{Call, Decided, Route, syntax_error, wrong_arity};
 use crate::buffer_pool;
 use crate::context_text;
 
-/// What stands behind the key and value of `MOIM.GET`, `MOIM.PUT` and `MOIM.DEL`.
+/// The arguments of `MOIM.GET`, `MOIM.PUT` and `MOIM.DEL` after the key and value.
 #[derive(Default)]
 struct Options {
     context: Option<Context>,
@@ -26,7 +26,7 @@ struct Options {
 }
 
 impl Options {
-    /// From this argument on; `names` says which options the command has.
+    /// Parses the arguments starting at `from`. `names` lists the command's options.
     fn parse(call: &Call<'_>, from: usize, names: &[&str]) -> Result<Self, Reply> {
         let mut options = Self::default();
         for at in (from..call.len()).step_by(2) {
@@ -183,7 +183,7 @@ fn ring_summary(call: &Call<'_>) -> Decided {
     summary.map(Route::Done).ok_or_else(|| failure::not_ready(node))
 }
 
-/// Where a key lies, and what each of its replicas holds.
+/// Returns a key's placement, and each replica's copy.
 fn ring_of_key(call: &Call<'_>) -> Decided {
     let request = call.connection.routing.request(call.get(1), Action::Inspect);
     let server = call.server().clone();

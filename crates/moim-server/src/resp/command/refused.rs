@@ -135,7 +135,7 @@ pub(super) fn unknown_subcommand(command: &Command, subcommand: &[u8]) -> Reply 
     })
 }
 
-/// Stands in the table for what does not exist; dispatch never gets here.
+/// The table's placeholder for unknown commands. Dispatch never calls it.
 pub(super) fn unknown(call: &Call<'_>) -> Decided {
     Err(unknown_command(call.arguments))
 }

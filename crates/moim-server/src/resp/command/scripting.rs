@@ -88,7 +88,7 @@ pub(super) fn show(call: &Call<'_>) -> Decided {
     })))
 }
 
-/// A script ends before anybody could be heard who wants to kill it.
+/// A script always ends before the node can read a command to kill it.
 pub(super) fn kill(_call: &Call<'_>) -> Decided {
     Err(Reply::error("NOTBUSY No scripts in execution right now."))
 }

@@ -59,7 +59,8 @@ pub(super) fn doctor(_call: &Call<'_>) -> Decided {
     Ok(Route::Done(Reply::Verbatim(text.to_owned())))
 }
 
-/// `LATENCY HISTOGRAM [command …]`: of each, how many calls took at most so many microseconds.
+/// `LATENCY HISTOGRAM [command …]`: each command's cumulative call counts, by latency in
+/// microseconds.
 pub(super) fn histogram(call: &Call<'_>) -> Decided {
     introspect::check_names(call)?;
     let wanted: Vec<_> = call.arguments.skip(2).filter_map(table::named).collect();

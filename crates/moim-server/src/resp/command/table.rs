@@ -45,7 +45,7 @@ static COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
     unknown.into_iter().chain(routed).chain(own).collect()
 });
 
-/// The place of what stands for unknown commands.
+/// The index of the placeholder for unknown commands.
 pub(crate) const UNKNOWN: usize = 0;
 
 #[rustfmt::skip]
@@ -239,7 +239,7 @@ static BY_NAME: LazyLock<HashMap<&'static [u8], usize, FixedState>> = LazyLock::
     listed.map(|(index, command)| (command.name.as_bytes(), index)).collect()
 });
 
-/// All commands in the order of the table, what stands for unknown ones included.
+/// All commands in table order, including the placeholder for unknown ones.
 pub(crate) fn all() -> impl ExactSizeIterator<Item = &'static Command> {
     COMMANDS.iter()
 }
@@ -278,11 +278,12 @@ fn called(name: &[u8]) -> Option<usize> {
     if let Some(at) = FIRST.clone().find(is_called) {
         return Some(at);
     }
-    // Nobody calls a subcommand by its whole name.
+    // A client cannot call a subcommand by its full name.
     if name.contains(&b'|') { None } else { find_name(name, None) }
 }
 
-/// The command that these arguments call, and its place, or the error that says that there is none.
+/// Returns the command that these arguments call and its index, or the error for an unknown
+/// command.
 pub(crate) fn find(arguments: Arguments<'_>) -> Result<(usize, &'static Command), Reply> {
     let Some(index) = called(arguments.get(0)) else {
         return Err(refused::unknown_command(arguments));

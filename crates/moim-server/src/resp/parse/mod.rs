@@ -19,28 +19,29 @@ use super::number;
 
 pub(crate) use refusal::{ProtocolError, Spoiled};
 
-/// What a client may send. All in bytes but `arguments_max`.
+/// The limits on a client's input. All are in bytes except `arguments_max`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ParseLimits {
     /// The longest argument that is kept.
     pub(crate) bulk_bytes_max: usize,
-    /// The longest command that is kept, with what is remembered of where its arguments lie.
+    /// The size limit of a buffered command, including the offsets of its arguments.
     pub(crate) command_bytes_max: usize,
     /// The longest inline command, and the longest line of a header.
     pub(crate) line_bytes_max: usize,
     /// Arguments of one command.
     pub(crate) arguments_max: usize,
-    /// Whether the client has yet to log in: then only a command of Redis's own login size is awaited.
+    /// Whether the client has yet to log in. Redis's smaller limits then apply.
     pub(crate) stranger: bool,
 }
 
-/// Arguments of a command of somebody who has not logged in.
+/// The maximum number of arguments before a client has logged in.
 const STRANGER_ARGUMENTS_MAX: usize = 10;
 
-/// Bytes of an argument of somebody who has not logged in.
+/// The maximum size of an argument before a client has logged in.
 const STRANGER_BULK_BYTES_MAX: usize = 16_384;
 
-/// The longest argument that Redis takes unless told otherwise (`proto-max-bulk-len`). A longer one is not followed to its end.
+/// Redis's default limit for an argument (`proto-max-bulk-len`). The parser does not try to skip a
+/// longer one.
 const BULK_BYTES_MAX: usize = 512 << 20;
 
 /// Places of arguments kept for the next command; a longer list is given back.
@@ -51,7 +52,7 @@ const PLACES_KEPT: usize = 1_024;
 pub(crate) enum Progress {
     /// The command is not complete.
     More,
-    /// It is: see [`Parser::arguments`], then [`Parser::finish`].
+    /// A command is complete. Call [`Parser::arguments`], then [`Parser::finish`].
     Command,
 }
 
@@ -78,7 +79,8 @@ pub(crate) struct Parser {
 }
 
 impl Parser {
-    /// Goes on over `input`, which begins where the command begins and has only grown since the last call.
+    /// Continues parsing `input`, which starts at the command and has only grown since the last
+    /// call.
     pub(crate) fn advance(
         &mut self,
         input: &[u8],
@@ -115,8 +117,8 @@ impl Parser {
         (self.awaited.is_some() || self.skipped_bytes > 0) && !self.complete
     }
 
-    /// How many bytes at the front of `input` are needed no more, though the command is not complete: those of a spoiled
-    /// one. They must be gone when the parser goes on.
+    /// Returns how many leading bytes of an incomplete, rejected command are no longer needed. The
+    /// caller must drop them before it continues.
     pub(crate) fn pass_over(&mut self, input: &[u8]) -> usize {
         let (Some(_), Some(awaited)) = (self.spoiled, self.awaited) else { return 0 };
         self.awaited = Some(awaited - self.places.len());
@@ -145,7 +147,8 @@ impl Parser {
         self.places.capacity() * size_of::<ArgumentSpan>()
     }
 
-    /// The arguments of a complete command; none for an empty one, which is to be passed over.
+    /// Returns the arguments of a complete command, or `None` for an empty command, which must be
+    /// skipped.
     pub(crate) fn arguments<'a>(&'a self, input: &'a [u8]) -> Arguments<'a> {
         let bytes = self.unquoted.as_deref().unwrap_or(input);
         Arguments::new(bytes, &self.places)
@@ -167,7 +170,7 @@ impl Parser {
         let Some(count) = self.count(input, limits)? else { return Ok(Progress::More) };
         while self.places.len() < count {
             let Some(length) = self.length(input, limits)? else { return Ok(Progress::More) };
-            // As in Redis, the two bytes behind an argument are passed over whatever they are.
+            // As in Redis, the two bytes after an argument are skipped unchecked.
             let end = self.at + length + 2;
             if input.len() < end {
                 return Ok(Progress::More);
@@ -247,7 +250,7 @@ impl Parser {
         if end - self.at > limits.line_bytes_max {
             return Err(too_long);
         }
-        // As in Redis, whatever follows the carriage return counts as the line feed.
+        // As in Redis, any byte after the carriage return counts as the line feed.
         if input.len() < end + 2 {
             self.searched = end;
             return Ok(None);
@@ -302,7 +305,8 @@ impl Parser {
     }
 }
 
-/// Appends one argument without its quotes; gives back what follows, or none if the quotes do not match.
+/// Appends one argument without its quotes. Returns the remaining input, or `None` if the quotes do
+/// not match.
 fn unquote_one<'a>(mut rest: &'a [u8], text: &mut Vec<u8>) -> Option<&'a [u8]> {
     let mut quote = None;
     loop {

@@ -4,16 +4,16 @@ use std::fmt;
 
 use moim_node::namespace::PAIR_BYTES_MAX;
 
-/// Why what a client sent is no request. The connection is closed after telling it so.
+/// The reason why a client's input is not a request. The connection closes after the error is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProtocolError {
     /// The count of arguments is no number or above the limit.
     MultibulkLength,
-    /// The count is above what a client may send before it logs in.
+    /// The count exceeds the limit for a client that has not logged in.
     StrangerMultibulkLength,
     /// The length of an argument is no number or above the limit.
     BulkLength,
-    /// The length is above what a client may send before it logs in.
+    /// The length exceeds the limit for a client that has not logged in.
     StrangerBulkLength,
     /// An argument does not begin with `$` but with this.
     NoBulk(u8),
@@ -25,7 +25,8 @@ pub(crate) enum ProtocolError {
     InlineLine,
     /// Quotes of an inline command do not match.
     Quotes,
-    /// A web page speaks, through somebody's browser. It gets no answer, and nothing behind it is run.
+    /// An HTTP request, which a web page may have sent. It gets no reply, and no later input is
+    /// executed.
     Http,
     /// A Memcached command's line is longer than this many bytes.
     MemcachedLine(usize),
@@ -61,7 +62,7 @@ impl fmt::Display for ProtocolError {
 /// Why a command is not kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Spoiled {
-    /// One argument is so long.
+    /// One argument has this length.
     Argument(usize),
     /// All of it is longer than this.
     Command(usize),

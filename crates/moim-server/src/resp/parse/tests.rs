@@ -13,7 +13,7 @@ const LIMITS: ParseLimits = ParseLimits {
 
 type Commands = (Vec<Vec<Vec<u8>>>, Option<ProtocolError>);
 
-/// All commands of pieces that arrive one after the other, and what ended them.
+/// Parses input that arrives in pieces. Returns the commands, and the error that ended them.
 fn parse(pieces: &[&[u8]], limits: &ParseLimits) -> Commands {
     let (mut parser, mut input, mut commands) = (Parser::default(), Vec::new(), Vec::new());
     for piece in pieces {

@@ -23,7 +23,7 @@ use crate::{NodeHandle, alone};
 /// How long a reply is awaited.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Runs what needs the runtime of a server.
+/// Runs a future on a server's runtime.
 pub(super) fn on_loop<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let output = LocalSet::new().block_on(&runtime, future);
@@ -131,7 +131,7 @@ impl Client {
         self.say(&bytes, requests.len()).await
     }
 
-    /// Sends bytes and gives so many replies, or fewer if the server closes or says nothing more.
+    /// Sends bytes and reads `replies` replies, or fewer if the server closes or falls silent.
     pub(super) async fn say(&mut self, bytes: &[u8], replies: usize) -> Vec<String> {
         // The server may have closed already, which reading tells.
         drop(self.stream.write_all(bytes).await);

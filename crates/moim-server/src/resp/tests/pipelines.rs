@@ -163,7 +163,7 @@ fn a_command_may_have_any_number_of_keys() {
         let keys: Vec<String> = (0..10_000).map(|number| number.to_string()).collect();
         assert_eq!(client.ask(&[&format!("DEL {}", keys.join(" "))]).await, [":5000"]);
         assert_eq!(ports.server.stats().buffers_bytes, 0, "everything was given back");
-        // Two million arguments that nobody has to look for.
+        // Two million arguments that need no lookup.
         let many = [b"*2000001\r\n$5\r\nHELLO\r\n".as_slice(), &b"$1\r\nx\r\n".repeat(2_000_000)];
         let refusal = client.say(&many.concat(), 1).await;
         assert_eq!(refusal, ["-ERR Protocol version is not an integer or out of range"]);

@@ -22,7 +22,7 @@ fn a_rename_takes_along_what_is_written_meanwhile() {
                 let increments = vec!["INCR old"; count];
                 let (renamed, _) = tokio::join!(one.ask(&rename), other.ask(&increments));
                 assert_eq!(renamed, [done]);
-                // What came after the rename has begun anew.
+                // Writes after the rename have created the key again.
                 let left = one.ask(&["GET old", "GET new"]).await;
                 assert_eq!(number(&left[0]) + number(&left[1]), count, "{rename:?}: {left:?}");
             }

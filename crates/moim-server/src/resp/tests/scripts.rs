@@ -11,7 +11,7 @@
 //!
 //! The cases in `tests/users/*.txt` change the cluster record, so they run only against a plain node and a real Redis.
 //!
-//! `UPDATE=1 cargo test` writes what was answered into the files, to be read before it is committed.
+//! `UPDATE=1 cargo test` writes the actual replies into the files. Review them before you commit.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -29,7 +29,7 @@ const SEPARATOR: &str = " ;; ";
 const ARROW: &str = " → ";
 const ANYTHING: char = '…';
 
-/// What a case runs against.
+/// The server on which a case runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Against {
     Staged,
@@ -123,7 +123,7 @@ impl Runner {
         self.clients.get_mut(&self.current).unwrap()
     }
 
-    /// Sends the requests of a line and gives what was answered.
+    /// Sends the requests of a line and returns the replies.
     async fn ask(&mut self, requests: &str, replies: &str) -> String {
         let bytes = match requests.strip_prefix("raw ") {
             Some(text) => words(text).concat(),
@@ -159,7 +159,7 @@ fn set(settings: &mut RespSettings, setting: &str) {
     }
 }
 
-/// Whether a reply is what was expected, where `…` stands for anything.
+/// Whether a reply matches the expected text, in which `…` matches anything.
 fn fits(expected: &str, answer: &str) -> bool {
     let Some((first, mut parts)) = expected.split_once(ANYTHING) else { return expected == answer };
     let Some(mut rest) = answer.strip_prefix(first) else { return false };
@@ -197,7 +197,7 @@ async fn run_case(name: &str, lines: &[&str], against: Against) -> (Vec<String>,
     (actual, wrong)
 }
 
-/// The cases of a file: what stands before the first, then name and lines of each.
+/// Splits a file into its preamble and its cases, each with a name and lines.
 fn cases(text: &str) -> (Vec<&str>, Vec<(&str, Vec<&str>)>) {
     let (mut head, mut cases) = (Vec::new(), Vec::<(&str, Vec<&str>)>::new());
     for line in text.lines() {

@@ -129,7 +129,7 @@ impl StagedNode {
         self.ready.set(ready);
     }
 
-    /// The node serves while it gets back what it has lost.
+    /// Makes the node serve while it is being refilled.
     pub(crate) fn fill(&self) {
         self.filling.set(true);
     }

@@ -15,8 +15,8 @@ use crate::resp::encode::{Reply, Syntax};
 use crate::resp::pubsub::Push;
 use crate::resp::redis_server::{RedisServer, SHARE_BYTES};
 
-/// A piece of replies takes no more once it has so many bytes; with the next reply it still fits into a buffer, unless that
-/// is a large one.
+/// A piece of replies is full at this size. With one more reply it still fits into a buffer, unless
+/// that reply is large.
 const PIECE_BYTES: usize = SHARE_BYTES - (4 << 10);
 
 /// A part of the output that waits.
@@ -101,7 +101,7 @@ impl Backlog {
         }
     }
 
-    /// A buffer with room for what comes in, behind all that has come.
+    /// Returns the last input buffer, with room for more input.
     pub(super) fn room(&mut self, server: &RedisServer) -> &mut Vec<u8> {
         if self.commands.back().is_none_or(|last| last.len() == last.capacity()) {
             let buffer = server.lend();
@@ -111,7 +111,7 @@ impl Backlog {
         self.commands.back_mut().expect("there is one now")
     }
 
-    /// What came first.
+    /// Takes the oldest input buffer.
     pub(super) fn next_commands(&mut self) -> Option<Vec<u8>> {
         let next = self.commands.pop_front()?;
         self.command_bytes -= next.capacity();

@@ -18,17 +18,18 @@ use crate::resp::connection::Closing;
 use crate::resp::encode::Reply;
 use crate::resp::parse::Parser;
 
-/// How long a client may go on writing behind the last word. If it stops, it has as long to take replies as any other.
+/// How long a client may keep writing after the last reply. Once it stops, it has the usual time to
+/// read replies.
 const WRITING: Duration = Duration::from_secs(20);
 
 /// How long one that was sent the word may say nothing and stay.
 const SILENT: Duration = Duration::from_secs(2);
 
-/// Libraries, by the names that they give themselves (`CLIENT SETINFO`), whose pools hand out connections that have ended. They
-/// keep them until they ask with `PING`, or as long as a node that stops waits.
+/// The libraries whose pools hand out closed connections, by their names in `CLIENT SETINFO`. A
+/// stopping node keeps their connections until they send `PING` or its wait ends.
 const INATTENTIVE: [&str; 1] = ["jedis"];
 
-/// What happens behind the last word.
+/// The state of a connection after its last reply.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LingeringClose {
     /// When it was said.
@@ -54,9 +55,10 @@ impl Worker {
         }
     }
 
-    /// Whether a `PING` may be answered with the end, on a node that stops. Pools send it to ask whether a connection is good:
-    /// Jedis before it hands one out if told to (`testOnBorrow`), and to all that are idle now and then. Whoever read a reply,
-    /// and the end behind it, would hand it out once more, and the command of somebody else would fail.
+    /// Whether a stopping node may close the connection instead of answering a `PING`. Pools test
+    /// connections with it: Jedis does so with `testOnBorrow`, and periodically for idle ones.
+    /// After a reply, the pool would hand out the closed connection, and the next command would
+    /// fail.
     pub(super) fn may_leave_unanswered(&self) -> bool {
         self.connection.server.ends_after_replies()
             && self.connection.is_between_commands()
@@ -65,14 +67,14 @@ impl Worker {
             && !self.backlog.has_commands()
     }
 
-    /// Whether the client takes no notice of the end of a connection that it does not use at the moment.
+    /// Whether the client fails to notice when an idle connection is closed.
     fn is_inattentive(&self) -> bool {
         let session = self.connection.session.borrow();
         INATTENTIVE.iter().any(|library| session.library.0.starts_with(library))
     }
 
-    /// Whether this is a good moment to end, on a node that stops: the last reply is about to leave, and nothing else has
-    /// come in.
+    /// Whether a stopping node can close now, because the last reply is about to be sent and no
+    /// more input has arrived.
     pub(super) fn may_end_here(&self) -> bool {
         let is_last = !self.output.is_empty()
             && self.begin == self.input.len()
@@ -86,8 +88,8 @@ impl Worker {
             && !self.is_inattentive()
     }
 
-    /// Has the last reply and the end travel in one packet: a client that asks again at once must not be able to do so
-    /// in between.
+    /// Sends the last reply and the FIN in one packet, so that a client cannot send a command in
+    /// between.
     pub(super) fn cork(&mut self) {
         self.corked = true;
         // If it cannot be set, the end comes a moment after the reply.
@@ -95,7 +97,7 @@ impl Worker {
         self.connection.close(Closing::AfterReplies);
     }
 
-    /// Answers what was asked last with an error, and ends the conversation.
+    /// Answers the last command with an error, and closes the connection.
     pub(super) fn say_last(&mut self, error: &str) {
         let connection = &self.connection;
         let number = connection.flow.borrow_mut().open(command::UNKNOWN, self.now);
@@ -108,7 +110,8 @@ impl Worker {
         self.lingering = Some(LingeringClose { said: self.now, heard: self.now, sent: false });
     }
 
-    /// No more commands are taken: whoever has sent some sees the end behind the last reply, and may ask another node.
+    /// Stops accepting commands. A client that has sent more sees the close after the last reply,
+    /// and can retry on another node.
     fn leave(&mut self, context: &mut Context<'_>) -> bool {
         let is_heard_out = self.begin == self.input.len() && !self.backlog.has_commands();
         if is_heard_out && !self.has_unread(context) {
@@ -125,7 +128,8 @@ impl Worker {
         self.linger();
     }
 
-    /// Ends the conversation where it is: replies that have not begun to leave, and commands behind them, are dropped.
+    /// Ends the connection now. Replies that have not begun to be sent are dropped, and so are
+    /// later commands.
     pub(super) fn cut_short(&mut self) {
         if self.lingering.is_some() {
             return;
@@ -144,7 +148,8 @@ impl Worker {
         );
     }
 
-    /// Sends the end, with the reply that was held back for it. Says whether the connection may be closed now.
+    /// Sends the FIN together with the held reply. Returns whether the connection may be closed
+    /// now.
     fn say_end(&mut self) -> bool {
         let Some(lingering) = &mut self.lingering else {
             if self.corked {
@@ -162,7 +167,7 @@ impl Worker {
 }
 
 impl LingeringClose {
-    /// Until when the client may stay, if it may leave replies unread for so long.
+    /// Returns the deadline for a client that may leave replies unread for `unread`.
     pub(super) fn until(&self, unread: Duration) -> Instant {
         let silent = if self.sent { SILENT } else { unread };
         (self.heard + silent).min(self.said + WRITING)

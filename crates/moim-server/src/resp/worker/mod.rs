@@ -95,7 +95,7 @@ struct Worker {
     intake: Intake,
     /// Replies that are being written.
     output: Out,
-    /// What waits behind them, and commands that came meanwhile.
+    /// The replies that wait behind those, and the commands that arrived meanwhile.
     backlog: Backlog,
     /// Whether more has come than there is room for, and the client takes no replies.
     crammed: bool,
@@ -104,7 +104,7 @@ struct Worker {
     ended: bool,
     /// Whether the end is sent together with the last reply.
     corked: bool,
-    /// Since the last word was said, what comes in is thrown away.
+    /// Set after the last reply. Further input is discarded.
     lingering: Option<LingeringClose>,
     now: Instant,
     timer: Option<Pin<Box<Sleep>>>,
@@ -158,7 +158,7 @@ impl Worker {
         for _ in 0..ROUNDS_MAX {
             self.advance(context);
             if self.may_end_here() {
-                // What has come in already is answered first.
+                // Answer the commands that have already arrived first.
                 if self.read(context) || self.backlog.has_commands() {
                     continue;
                 }
@@ -379,7 +379,7 @@ impl Worker {
         let flow = self.connection.flow.borrow();
         let waiting = self.waiting_bytes() + flow.held_bytes();
         let room = self.reply_room();
-        // What is on its way will come all at once: it must fit as well.
+        // The pending replies may all arrive at once, so they must fit too.
         let expected = waiting.saturating_add(flow.expected_bytes());
         self.running.is_none()
             && self.connection.closing() == Closing::Open
@@ -424,7 +424,7 @@ impl Worker {
         true
     }
 
-    /// Answers a command that was too large to be kept. What follows it is executed.
+    /// Rejects a command that was too large to buffer. Later commands still run.
     fn refuse_command(&mut self) -> bool {
         let connection = &self.connection;
         let Some(spoiled) = self.parser.spoiled() else { return true };
@@ -446,7 +446,7 @@ impl Worker {
         self.say_last(&format!("ERR {error}"));
     }
 
-    /// Writes what the socket takes. Says whether that was anything.
+    /// Writes as much as the socket accepts. Returns whether it wrote anything.
     fn write(&mut self, context: &mut Context<'_>) -> bool {
         let mut count = 0;
         while !self.output.is_empty() || self.take_next_replies() {
@@ -505,7 +505,8 @@ impl Worker {
         }
     }
 
-    /// Counts what it keeps; says whether the buffers of all connections still fit.
+    /// Records the size of this connection's buffers. Returns whether the buffers of all
+    /// connections still fit.
     fn charge(&self) -> bool {
         let held =
             self.connection.flow.borrow().held_bytes() + self.connection.routing.kept_bytes();

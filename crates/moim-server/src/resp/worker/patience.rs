@@ -9,25 +9,25 @@ use moim_router::PAUSE_POLL_INTERVAL;
 use super::Worker;
 use crate::resp::connection::Closing;
 
-/// What a client is waited for.
+/// The action that the server awaits from a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Awaited {
-    /// To take replies, while it sends more than there is room for.
+    /// The client must read replies, because it sends more than the buffers hold.
     Reading,
-    /// To log in.
+    /// The client must log in.
     Login,
     /// The rest of a command.
     Rest,
     /// Anything.
     Command,
-    /// To close, after the last word.
+    /// The client must close the connection after the last reply.
     End,
     /// Nothing: the connection is paused, and checks again whether it may go on.
     Resume,
 }
 
 impl Worker {
-    /// Waits for whatever comes next, but not for ever.
+    /// Waits for the next event, or for a timeout.
     pub(super) fn rest(&mut self, context: &mut Context<'_>) -> Poll<()> {
         self.tidy();
         if self.connection.closing() == Closing::Now {
@@ -66,7 +66,7 @@ impl Worker {
         Poll::Pending
     }
 
-    /// When its patience with this client ends, if ever, and what it waits for.
+    /// Returns this client's deadline, if it has one, and the awaited action.
     fn due(&self) -> Option<(Instant, Awaited)> {
         let settings = &self.connection.server.settings;
         let after = |since: Instant, limit_ms: u64, awaited| {
@@ -108,7 +108,7 @@ impl Worker {
         [unfinished, idle].into_iter().flatten().min_by_key(|(due, _)| *due)
     }
 
-    /// What a client is told that was waited for in vain.
+    /// Returns the error for a client that has timed out.
     fn reproach(&self, awaited: Awaited) -> String {
         let settings = &self.connection.server.settings;
         match awaited {

@@ -15,14 +15,15 @@ use crate::resp::redis_server::SHARE_BYTES;
 /// Room made for reading, in bytes.
 const READ_BYTES: usize = 16 << 10;
 
-/// A buffer beyond this size grows by a quarter, not to twice its size: it is counted.
+/// A larger buffer grows by a quarter instead of doubling, because its capacity counts towards the
+/// limits.
 const DOUBLING_BYTES_MAX: usize = 1 << 20;
 
 /// Buffers read ahead in one round; then others have their turn.
 const AHEAD_BUFFERS_MAX: usize = 8;
 
 impl Worker {
-    /// Reads what there is, up to a buffer's worth. Says whether that was anything to go on with.
+    /// Reads up to one buffer of input. Returns whether there is anything new to process.
     pub(super) fn read(&mut self, context: &mut Context<'_>) -> bool {
         if self.lingering.is_some() {
             return self.discard(context);
@@ -51,7 +52,7 @@ impl Worker {
         while self.input.len() < end {
             let length = self.input.len();
             let mut room = (&mut self.input).limit(end - length);
-            // The future holds nothing between polls, so it may be made anew for each.
+            // The future keeps no state between polls, so each poll can create a new one.
             match pin!(self.stream.read_buf(&mut room)).poll(context) {
                 Poll::Pending => break,
                 Poll::Ready(Ok(0) | Err(_)) => {
@@ -74,7 +75,7 @@ impl Worker {
         }
     }
 
-    /// Goes on with what was read ahead.
+    /// Continues with the input that was read ahead.
     fn take_up(&mut self, commands: Vec<u8>) {
         if self.begin == self.input.len() {
             self.begin = 0;
@@ -86,7 +87,7 @@ impl Worker {
         self.connection.server.give_back(commands);
     }
 
-    /// Takes what a client writes that takes no replies, as far as there is room.
+    /// Buffers the input of a client that is not reading its replies, while there is room.
     fn read_ahead(&mut self, context: &mut Context<'_>) {
         self.crammed = false;
         if self.output.is_empty() || self.ended || self.connection.closing() != Closing::Open {

@@ -7,7 +7,7 @@ use moim_sim::plan::{Settings, Workload};
 use moim_sim::profile::Profile;
 use moim_sim::run::mutation_name;
 
-/// What `--help` says.
+/// The text of `--help`.
 pub(crate) const HELP: &str = "\
 Simulates a cluster of real nodes in one thread, injects faults, and checks the replies that
 clients got. A seed determines the whole run.
@@ -54,7 +54,7 @@ Options:
   --resume FILE     Save a sweep's progress in this file, and continue from it if it exists.
   --trace           Print every event of a single run.";
 
-/// What to do.
+/// A subcommand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
     /// Explain.
@@ -67,7 +67,7 @@ pub(crate) enum Command {
     Twice,
     /// A sweep for every mutation.
     Mutations,
-    /// What levels promise.
+    /// Shows the promises of the consistency levels.
     Levels,
     /// How many versions readers meet.
     Freshness,
@@ -104,7 +104,7 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    /// Takes them apart, or says what is wrong with them.
+    /// Parses the arguments.
     pub(crate) fn parse(mut words: impl Iterator<Item = String>) -> Result<Self, String> {
         let mut arguments = Self {
             command: Command::One,

@@ -98,8 +98,8 @@ pub(crate) fn mutations(arguments: &Arguments) -> bool {
     all_caught
 }
 
-/// A mutation is caught when clients were told something wrong. That disks do not hold what was acknowledged is shown
-/// as well, but alone it would prove nothing about the other checkers.
+/// A mutation is caught if a client got a wrong reply. Acknowledged writes that are missing from
+/// disks are reported too, but they prove nothing about the other checkers.
 fn is_caught(arguments: &Arguments, mutation: Mutation) -> bool {
     let seeds = arguments.seeds.unwrap_or(500);
     let name = mutation_name(mutation);
@@ -153,8 +153,8 @@ fn is_caught(arguments: &Arguments, mutation: Mutation) -> bool {
     false
 }
 
-/// Says what the clients of a run noticed of a rule that was switched off, if they did; `on_disk` is the first seed at which
-/// disks did not hold what was acknowledged.
+/// Reports the violation that a run's clients saw under a mutation, if any. `on_disk` is the first
+/// seed at which disks lacked an acknowledged write.
 fn tell_caught(name: &str, report: &Report, on_disk: &mut Option<u64>) -> bool {
     let seed = report.settings.seed;
     let unheld = |violation: &&Violation| violation.property == Property::AcknowledgedIsHeld;
@@ -173,7 +173,7 @@ fn tell_caught(name: &str, report: &Report, on_disk: &mut Option<u64>) -> bool {
     true
 }
 
-/// The table of levels for five copies, and what each is promised.
+/// Prints the levels for five copies, with the promises of each.
 pub(crate) fn levels(arguments: &Arguments) -> bool {
     let seeds = arguments.seeds.unwrap_or(40);
     say!("N=5, {seeds} seeds each: the guarantees that held, and the exceptions to the others:");
@@ -217,7 +217,8 @@ fn level(arguments: &Arguments, profile: Profile, seeds: u64) -> bool {
     true
 }
 
-/// How many versions readers meet, with one writer to a cart and with several, without failures and with them.
+/// Measures how many versions readers see, with one or several writers per cart, and with or
+/// without failures.
 pub(crate) fn freshness(arguments: &Arguments) -> bool {
     let seeds = arguments.seeds.unwrap_or(40);
     say!(

@@ -59,7 +59,8 @@ pub(crate) fn sweep(arguments: &Arguments) -> bool {
     sums.failed.is_empty()
 }
 
-/// Runs seeds on as many threads as asked for, until `goes_on` says no. Reports arrive as they come.
+/// Runs seeds on the requested number of threads until `goes_on` returns false. Reports arrive in
+/// order of completion.
 pub(crate) fn each(
     jobs: usize,
     settings: impl Fn(u64) -> Settings + Sync,
@@ -91,7 +92,7 @@ pub(crate) fn each(
     });
 }
 
-/// What a sweep came to so far.
+/// The totals of a sweep so far.
 #[derive(Debug, Default, PartialEq)]
 struct Sums {
     /// Every seed before this one is done.
@@ -150,7 +151,7 @@ impl Sums {
         say!("{} passed, {} failed", self.passed, self.failed.len());
     }
 
-    /// A line for each sum: its name, and what it came to.
+    /// Formats one line for each total, with its name and value.
     fn text(&self) -> String {
         let seeds =
             |of: &BTreeSet<u64>| of.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
@@ -204,7 +205,7 @@ impl Sums {
         }
     }
 
-    /// Writes a new file and puts it in the place of the old one, so that whoever is stopped meanwhile keeps the old.
+    /// Replaces the file atomically, so that an interrupted sweep keeps the old one.
     fn save(&self, arguments: &Arguments) {
         let Some(path) = &arguments.resume else { return };
         let new = format!("{path}.new");

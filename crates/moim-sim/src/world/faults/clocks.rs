@@ -20,7 +20,7 @@ impl World {
         self.plan_sequel(lasts_us, Sequel::ClockRight(node));
     }
 
-    /// As where a machine takes another zone's time for its own: the same machine every time.
+    /// Imitates a machine with the wrong time zone. It is always the same machine.
     pub(super) fn set_clock_hour_off(&mut self, node: usize, lasts_us: u64) {
         let node = *self.hour_off.get_or_insert(node);
         self.count_fault("clocks an hour off");
@@ -34,14 +34,14 @@ impl World {
         self.servers[node].clock.offset_ms(self.now_us).abs() > HOUR_MS / 2
     }
 
-    /// An hour passes in which nobody does anything: what was stamped by the wrong clock is of the past then.
+    /// Skips an idle hour, so that the wrong clock's timestamps are in the past.
     pub(crate) fn pass_an_hour(&mut self) {
         for server in &mut self.servers {
             server.clock.pass(self.now_us, HOUR_MS);
         }
     }
 
-    /// Five milliseconds in a hundred at the most: a hundred times what a cheap quartz does, for a short time.
+    /// The drift is brief and at most 5 %, which is a hundred times that of a cheap quartz.
     pub(super) fn let_clock_drift(&mut self, node: usize, lasts_us: u64) {
         self.count_fault("clocks drifting");
         let drift_ppm = self.chance.faults.around_zero(50_000);

@@ -39,8 +39,8 @@ impl World {
         self.plan_sequel(lasts_us, Sequel::PagesQuicken(nodes));
     }
 
-    /// Nothing more becomes durable until there is room again. Often somebody has noticed before that little was left,
-    /// and sometimes it stays at that.
+    /// No batch becomes durable until the disk has room again. Often the disk is first reported as
+    /// low, and sometimes it never fills up.
     pub(super) fn fill_disk(&mut self, node: usize, lasts_us: u64) {
         // Replicas hold about the same, so their disks often fill together.
         let together = self.chance.rooms.chance(300);
@@ -148,7 +148,7 @@ impl World {
         }
     }
 
-    /// Whoever runs the node tells it when the answer changes, as the server does.
+    /// Tells the node when the disk's room changes, as the server does.
     pub(in crate::world) fn tell_room(&mut self, node: usize) {
         let room = self.servers[node].room_now();
         if self.servers[node].is_up() && self.servers[node].room.told != room {
@@ -163,7 +163,7 @@ impl World {
         self.plan_sequel(lasts_us, Sequel::DiskReads(node));
     }
 
-    /// The disk reports an error; the node must stop serving, and somebody starts it again later.
+    /// Makes the disk report an error. The node must stop serving, and is restarted later.
     pub(super) fn fail_disk(&mut self, node: usize, lasts_us: u64) {
         if self.servers[node].is_up() {
             self.count_fault("disk failures");
@@ -173,8 +173,8 @@ impl World {
         }
     }
 
-    /// Takes a disk away for good, and the node down with it; it starts again with nothing but its name, or with an old
-    /// copy of its disk. Not if more copies would be gone than acknowledged writes can bear.
+    /// Destroys a disk and crashes its node. The node restarts with only its identity, or with an
+    /// old copy of its disk. Does nothing if acknowledged writes could not survive the loss.
     pub(super) fn lose_disk(&mut self, node: usize, lasts_us: u64, by_old: bool) {
         if !self.may_lose_disk(node) {
             return;
@@ -192,7 +192,8 @@ impl World {
         self.plan_sequel(lasts_us, Sequel::Start(node));
     }
 
-    /// Whether acknowledged writes can bear that what a disk holds is lost as well. If so, it counts as lost from now on.
+    /// Whether the acknowledged writes can survive the loss of this disk too. If so, the disk
+    /// counts as lost from now on.
     pub(super) fn may_lose_disk(&mut self, node: usize) -> bool {
         let is_back = |of: usize| self.servers[of].is_whole() && !self.has_unnoticed_disk(of);
         let mut failed = self.failed_copies.clone();

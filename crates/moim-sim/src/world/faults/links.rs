@@ -47,7 +47,7 @@ impl World {
         self.cut(links, lasts_us);
     }
 
-    /// One node reaches nobody and nobody reaches it.
+    /// Cuts all links of one node, in both directions.
     pub(in crate::world) fn cut_off(&mut self, node: usize, lasts_us: u64) {
         let touches = |&(from, to): &Link| from == node || to == node;
         let links: Vec<Link> = self.all_links().into_iter().filter(touches).collect();
@@ -58,7 +58,7 @@ impl World {
         self.servers.iter().map(|_| self.chance.faults.chance(400)).collect()
     }
 
-    /// One node no longer reaches another, or hears nobody, or is heard by nobody.
+    /// Cuts one direction of one link, or all incoming or all outgoing links of a node.
     pub(super) fn one_way(&mut self, node: usize, lasts_us: u64) {
         self.count_fault("one-way cuts");
         let kind = self.chance.faults.index(3);

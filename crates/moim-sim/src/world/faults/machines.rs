@@ -54,7 +54,7 @@ impl World {
         }
     }
 
-    /// Often a disk is slow before its machine goes: then there is much that was not synced.
+    /// Often the disk is slowed before the crash, so that many batches are unsynced.
     pub(super) fn crash_soon(&mut self, node: usize, lasts_us: u64) {
         let fuse_us = if self.chance.faults.chance(500) { self.slow_fuse(node) } else { 0 };
         self.plan_sequel(fuse_us, Sequel::Crash(node, lasts_us));
@@ -76,8 +76,9 @@ impl World {
         }
     }
 
-    /// The power will fail the moment a client hears that a write is acknowledged, and with disks that differ: what was
-    /// acknowledged before it was on W of them is gone then, and what one copy too few holds is soon read where it is not.
+    /// Makes the power fail at the moment a client's write is acknowledged, while the disks differ.
+    /// A write that was acknowledged before it reached W disks is then lost, or a read soon misses
+    /// it.
     pub(super) fn arm_power_cut(&mut self) {
         if self.power_cut_armed {
             return;
@@ -146,8 +147,8 @@ impl World {
         }
     }
 
-    /// Stops a node as an operator does: it finishes what it has begun. Where nothing else goes wrong, only when all
-    /// others serve.
+    /// Stops a node gracefully, as an operator does. In a run without other faults, all other nodes
+    /// must be serving.
     pub(super) fn restart(&mut self, node: usize, lasts_us: u64) {
         let may_stop = self.plan.profile != Profile::Restarts || self.is_ready();
         if self.servers[node].is_up() && may_stop {

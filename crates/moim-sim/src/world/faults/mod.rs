@@ -30,7 +30,7 @@ use super::network::Link;
 use super::{Event, World};
 use crate::nemesis::Fault;
 
-/// What follows on a fault: mostly that it is mended.
+/// An event that follows a fault, usually its repair.
 #[derive(Clone, Debug)]
 pub(super) enum Sequel {
     /// A machine starts.
@@ -55,19 +55,19 @@ pub(super) enum Sequel {
     DiskRoom(usize),
     /// A disk reads again.
     DiskReads(usize),
-    /// A clock is set to within what nodes tolerate.
+    /// A clock is set back to within the tolerated skew.
     ClockRight(usize),
     /// A clock goes at its usual speed again.
     ClockSteady(usize),
-    /// A machine crashes, and starts again after so many microseconds.
+    /// A machine crashes, and restarts after this many microseconds.
     Crash(usize, u64),
-    /// A node that no longer serves is taken away and started anew.
+    /// A node that no longer serves is stopped and restarted.
     Replace(usize),
     /// A node that never comes back is removed, if it is a member yet.
     Remove(usize),
     /// A node that has left is told to stop.
     Part(usize),
-    /// There is no node on a machine any more.
+    /// A machine's node has left.
     Left(usize),
     /// The namespace with this name is to get one slot.
     OneSlot(&'static str),
@@ -196,7 +196,7 @@ impl World {
         }
     }
 
-    /// Ends all faults, and what they left behind.
+    /// Ends all faults and their consequences.
     pub(crate) fn heal_all(&mut self) {
         self.faults_on = false;
         self.power_cut_armed = false;

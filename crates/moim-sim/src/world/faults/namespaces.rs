@@ -25,7 +25,7 @@ const STRONG: [(u8, u8); 4] = [(2, 2), (2, 2), (1, 3), (3, 1)];
 const SWITCH_AFTER_US_MAX: u64 = 600_000;
 
 impl World {
-    /// A namespace is to have other copies: as many as its levels can be reached among, and no more than promise what they do.
+    /// Changes a namespace's number of copies. Its levels stay reachable, and keep their promises.
     pub(super) fn change_copies(&mut self) {
         if self.plan.groups.is_some() {
             return self.change_owners_of_groups();
@@ -80,7 +80,7 @@ impl World {
         }
     }
 
-    /// Every namespace is what the plan says in the end.
+    /// Returns every namespace to its planned settings.
     pub(crate) fn restore_namespaces(&mut self) {
         for name in USED {
             let usual = self.usual_policy(name);
@@ -122,7 +122,7 @@ impl World {
         Key { made, ..key.clone() }
     }
 
-    /// What a disk holds of a namespace that there is no more, in words.
+    /// Describes any data of a deleted namespace that remains on a disk.
     pub(crate) fn left_of_deleted(&self) -> Option<String> {
         let known = self.latest_node()?.namespaces();
         self.servers.iter().enumerate().find_map(|(node, server)| {

@@ -7,7 +7,7 @@ use crate::world::World;
 use crate::world::clients::namespace;
 
 impl World {
-    /// Somebody asks a node to compare all that it holds, or one partition, with the other owners now.
+    /// Asks a node to compare all its data, or one partition, with the other owners now.
     pub(super) fn ask_for_repair(&mut self, node: usize) {
         let Some(record) = self.servers[node].node.as_ref().and_then(Node::record) else { return };
         let last = self.history.last().filter(|_| self.chance.faults.chance(300));

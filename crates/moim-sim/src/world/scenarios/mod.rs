@@ -99,7 +99,7 @@ fn put(world: &mut World, node: usize, value: u64, ttl_ms: Option<u64>) -> Opera
     put
 }
 
-/// What a node reads by itself and a quorum.
+/// Returns the values of a read through `node`.
 fn read(world: &mut World, node: usize) -> Vec<Value> {
     let read =
         world.ask_and_wait(Intention::new(Key::strict(Use::Register, "k"), node, Call::Read));
@@ -113,8 +113,8 @@ fn wait(world: &mut World, us: u64) {
     world.run_until(us, |_| false);
 }
 
-/// `SET k v PX 1500` over a value that never expires: gone after 1.5 s on every node, and what it replaced stays gone,
-/// also on a node that was down and still holds that.
+/// `SET k v PX 1500` replaces a value that never expires. After 1.5 s the key is gone on every
+/// node, including one that was down and still holds the old value.
 #[test]
 fn a_deadline_holds_where_a_node_was_down_meanwhile() {
     for seed in 1..=10 {
@@ -137,8 +137,8 @@ fn a_deadline_holds_where_a_node_was_down_meanwhile() {
     }
 }
 
-/// Written through a node whose clock is ahead, acknowledged, written again through one whose clock is behind: the
-/// second value stands, whichever node is asked.
+/// A key is written through a node whose clock is ahead, and then through one whose clock is
+/// behind. Every node returns the second value.
 #[test]
 fn the_later_write_stands_whatever_the_clocks_say() {
     for seed in 1..=10 {

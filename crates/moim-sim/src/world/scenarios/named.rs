@@ -15,7 +15,7 @@ fn cart() -> Key {
     Key::strict(Use::Cart, "c")
 }
 
-/// What a read of the cart through `node` finds, and the context that it hands out.
+/// Reads the cart through `node`, and returns its values and context.
 fn look(world: &mut World, node: usize) -> (BTreeSet<Value>, Option<Context>) {
     let mut intention = Intention::new(cart(), node, Call::Read);
     intention.timeout_ms = Some(2_000);
@@ -42,8 +42,8 @@ fn is_ready(world: &mut World) {
     assert!(world.run_until(60 * SECOND_US, World::is_ready), "not ready again");
 }
 
-/// A node that lost its disk, or got an old copy of it, counts again from where it does not remember. Were one of its
-/// dots issued twice, the others would take the new write for one that they know, and drop it.
+/// A node with a lost or old disk has forgotten its counter. If it issued a dot twice, the others
+/// would drop the new write as a duplicate.
 #[test]
 fn a_causal_history_is_not_reused() {
     for seed in 1..=10 {
@@ -60,7 +60,7 @@ fn a_causal_history_is_not_reused() {
             world.crash_now(0, true);
             world.servers[0].disk.replace(backup);
             world.start(0);
-            // As soon as it takes requests, before anybody has told it what it forgot.
+            // Write as soon as the node accepts requests, before it learns that it has lost data.
             let mut late = add(&mut world, 0, 5, None);
             while !late.is_acknowledged_write() {
                 assert!(late.answer != Answer::None, "{late}");
@@ -76,8 +76,8 @@ fn a_causal_history_is_not_reused() {
     }
 }
 
-/// A session is touched on one side of a partition and expires on the other: the touch stands, until its own deadline,
-/// and then nothing of either comes back.
+/// A session is touched on one side of a partition and expires on the other. The touch wins until
+/// its own deadline, and then neither version comes back.
 #[test]
 fn a_touched_session_outlives_its_first_deadline_and_no_more() {
     for seed in 1..=10 {
@@ -100,9 +100,10 @@ fn a_touched_session_outlives_its_first_deadline_and_no_more() {
     }
 }
 
-/// Writers that read, and write with what they read, through different nodes and over partitions: a key never has more
-/// siblings than twice the writers, and those writes that failed at a node that was cut off, which nobody could read;
-/// one write that has seen all leaves one. Plain version vectors explode here.
+/// Clients read and then write with that context, through different nodes and during partitions. A
+/// key never has more siblings than twice the writers, plus the unreadable writes that failed on
+/// isolated nodes. A write that has seen all siblings leaves one. Plain version vectors would let
+/// the siblings multiply.
 #[test]
 fn siblings_do_not_outnumber_their_writers() {
     const WRITERS: usize = 5;
@@ -149,10 +150,10 @@ fn siblings_do_not_outnumber_their_writers() {
     }
 }
 
-/// Many coordinators on one key. To a clock every start of a node is another one, so all nodes start anew in each
-/// round; then two of them write what replaces all before, and do not know of each other. Clocks stay at their bound but
-/// for what is too young to go, come down to it when nobody writes, and nobody ever meets a sibling that was not written
-/// in the last round.
+/// Many coordinators write one key. Each restart adds an actor to the clock, so all nodes restart
+/// in each round. Two of them then concurrently replace all earlier values. A clock exceeds its
+/// bound only by pairs that are too young to prune, and shrinks to it when writes stop. No read
+/// returns a sibling from before the last round.
 fn coordinate(rounds: u64) {
     let mut world = founded(4);
     let nodes = world.servers.len();
@@ -199,9 +200,9 @@ fn a_thousand_coordinators_leave_a_small_clock_and_no_false_sibling() {
     coordinate(340);
 }
 
-/// A value is kept for owners that are away; the nodes that keep it go as well, the owners come back, and the value is
-/// deleted there. Nearly a minute later, when the deletion would be forgotten if nobody were missing, the hint
-/// arrives: what was deleted stays deleted.
+/// Fallbacks store a hint for owners that are down, and then go down too. The owners return, and
+/// the value is deleted. The hint arrives nearly a minute later, when a complete cluster would have
+/// forgotten the deletion. The value stays deleted.
 #[test]
 fn a_deletion_meets_a_late_hint() {
     let key = Key { sloppy: true, ..Key::strict(Use::Register, "k") };
