@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn where_nobody_says_anything_nothing_is_known() {
+    fn the_limit_is_unknown_if_the_system_reports_none() {
         assert_eq!(allowed(&[]), None);
         assert!(Allowance::of_this_process().is_some_and(|found| found.bytes > 64 << 20));
     }

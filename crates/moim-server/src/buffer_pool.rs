@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_back_is_used_again_for_its_size() {
+    fn a_returned_buffer_is_reused_for_its_size() {
         let frame = value(2_102);
         let at = frame.as_ptr();
         // A replica keeps the end of a frame.
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_bounded() {
+    fn the_pool_is_bounded() {
         // Tests may share a thread.
         POOL.set(BufferPool::default());
         for _ in 0..3 {

@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_alone_keeps_what_it_is_given() {
+    fn a_single_node_stores_its_writes() {
         run(|handle| async move {
             while handle.view(|node| node.readiness().is_err()) {
                 tokio::task::yield_now().await;

@@ -381,7 +381,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn news_reaches_everybody_in_about_log_n_rounds() {
+    fn news_reaches_all_members_in_about_log_n_rounds() {
         let options = Options::default();
         for nodes in [3, 30, 100] {
             let measured = measure(nodes, 1, &options);

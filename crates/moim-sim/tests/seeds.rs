@@ -219,7 +219,7 @@ const FOUND_IN_CHANGES: &[(u64, Profile, Workload, &str)] = &[
 ];
 
 #[test]
-fn what_was_found_while_the_ring_changed_stays_fixed() {
+fn bugs_found_during_ring_changes_stay_fixed() {
     for &(seed, profile, workload, found) in FOUND_IN_CHANGES {
         let (profile, workload, ring_changes) = (Some(profile), Some(workload), Some(true));
         let report = run(Settings { profile, workload, ring_changes, ..Settings::unfenced(seed) });
@@ -230,7 +230,7 @@ fn what_was_found_while_the_ring_changed_stays_fixed() {
 }
 
 #[test]
-fn what_was_found_stays_fixed() {
+fn bugs_found_earlier_stay_fixed() {
     for &(seed, profile, found) in FOUND {
         let (profile, workload) = (Some(profile), Some(Workload::Usual));
         let ring_changes = Some(false);

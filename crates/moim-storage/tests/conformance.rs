@@ -310,7 +310,7 @@ fn replacing_goes_on_beside_writing(open: Open) {
 
 /// A write arrives while a compaction applies the rule to the older value.
 #[test]
-fn what_a_compaction_replaces_never_hides_a_newer_value() {
+fn a_compactions_replacement_never_hides_a_newer_value() {
     use std::sync::Mutex;
     use std::sync::mpsc::channel;
 

@@ -27,7 +27,7 @@ fn get(engine: &dyn Engine, family: Family, key: &str) -> Option<String> {
 }
 
 #[test]
-fn what_a_flush_writes_is_counted_once() {
+fn flushed_bytes_are_counted_once() {
     let home = tempfile::tempdir().unwrap();
     let engine = open(home.path()).unwrap();
     for number in 0..100 {
@@ -107,7 +107,7 @@ fn a_checkpoint_is_an_engine_of_its_own() {
 
 /// Frequently rewritten cells and short-lived values are written only to the log.
 #[test]
-fn what_is_rewritten_or_expires_never_reaches_tables() {
+fn rewritten_or_expired_values_never_reach_tables() {
     const ROUNDS: u64 = 2_000;
     let home = tempfile::tempdir().unwrap();
     let rule = |_: &[u8], value: &[u8]| match value.first() {

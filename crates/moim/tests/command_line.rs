@@ -93,7 +93,7 @@ fn serve_with(settings: &[&str], login: &[&str]) -> Server {
 }
 
 #[test]
-fn a_benchmark_measures_what_was_asked_for() {
+fn a_benchmark_measures_the_requested_workload() {
     let server = serve();
     let load =
         ["--keys", "100", "--connections", "3", "--value-size", "64", "--fill", "--json", "-"];
@@ -410,7 +410,7 @@ fn a_repair_without_some_nodes_is_not_done() {
 }
 
 #[test]
-fn a_cluster_survives_what_is_done_to_it() {
+fn a_cluster_survives_injected_faults() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("cluster");
     let cluster = Cluster { data: data.to_str().unwrap(), base_port: free_base_port() };

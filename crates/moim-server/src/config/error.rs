@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_leaves_out_a_unit_or_a_table_is_understood() {
+    fn a_name_without_its_unit_or_table_gets_a_suggestion() {
         let nearest = |name| {
             let known = ["n", "r", "ttl_ms", "max_ttl_ms", "node.zone", "node.memory_bytes"];
             let text = unknown(name, known.into_iter());

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn shards_share_what_the_server_has() {
+    fn shards_share_the_servers_resources() {
         let server = NodeConfig { weight: 100, cache_bytes: 9, ..of(3) };
         let shards = [0, 1, 2].map(|shard| server.of_shard(shard));
         assert_eq!(shards.iter().map(|shard| shard.weight).sum::<u32>(), 100);
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn invalid_shard_settings_are_rejected() {
         let refused = |node: NodeConfig| check(&node).unwrap_err().to_string();
         assert!(check(&of(8)).is_ok());
         assert!(refused(of(0)).contains("1 to 100"));

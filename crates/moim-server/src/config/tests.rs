@@ -18,7 +18,7 @@ fn refused(text: &str) -> String {
 }
 
 #[test]
-fn what_is_printed_reads_back() {
+fn a_printed_configuration_reads_back() {
     let defaults = Config::default();
     assert_eq!(from_toml(&defaults.print()).unwrap(), defaults);
     let mut config = Config::default();
@@ -90,7 +90,7 @@ fn flags_override_variables_which_override_the_file() {
 }
 
 #[test]
-fn memory_is_what_was_said_or_what_there_is() {
+fn the_memory_budget_is_configured_or_detected() {
     let container = Allowance { bytes: 512 << 20, source: "memory.max".into() };
     let memory = |text: &str| {
         let mut overrides = Overrides::new();
@@ -303,7 +303,7 @@ fn the_memcached_port_needs_protection_and_a_namespace_without_siblings() {
 }
 
 #[test]
-fn nobody_listens_to_the_world_by_accident() {
+fn a_public_address_is_not_opened_by_accident() {
     let open = "[node]\nlisten_redis = '10.0.0.1:6379'\n";
     assert_eq!(
         refused(open),
@@ -389,7 +389,7 @@ fn an_empty_flag_or_variable_does_not_silently_turn_off_the_password() {
 }
 
 #[test]
-fn what_is_advertised_has_no_port() {
+fn an_advertised_host_has_no_port() {
     for host in ["10.0.0.1:8379", "db1:8379", "[fd00::1]:8379", "http://db1"] {
         for key in ["advertise_client", "advertise_peer"] {
             let refused = refused(&format!("[node]\n{key} = '{host}'"));

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_what_its_mark_says() {
+    fn the_byte_order_mark_selects_the_encoding() {
         let text = "zone = 'a'\r\n# 비밀 𝄞\r\n";
         for saved in [
             text.as_bytes().to_vec(),
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_is_what_stands_in_its_line() {
+    fn a_password_is_the_content_of_its_line() {
         for text in ["s3cret", "s3cret\n", "s3cret\r\n", "s3cret\n\n", "s3cret\r\n  \r\n\n"] {
             assert_eq!(password(text), Ok("s3cret"), "{text:?}");
         }

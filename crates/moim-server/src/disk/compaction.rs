@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn what_clients_bear_is_remembered_while_nobody_asks() {
+    fn the_tolerated_rate_is_remembered_while_clients_are_idle() {
         let limiter = CompactionLimiter::default();
         run(&limiter, 3, Some(5));
         let limit = limiter.rate();
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn it_keeps_up_with_what_is_written() {
+    fn compaction_keeps_up_with_writes() {
         let limiter = CompactionLimiter::default();
         for judgement in 0..120 {
             let _pause = limiter.pause(1);
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn who_rests_is_not_judged() {
+    fn the_limit_is_not_adjusted_while_compaction_is_idle() {
         let limiter = CompactionLimiter::default();
         run(&limiter, 3, Some(5));
         let limit = limiter.rate();

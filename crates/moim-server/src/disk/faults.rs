@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn damage_is_told_once_and_again_when_it_is_final() {
+    fn damage_is_reported_once_and_again_when_it_is_final() {
         let faults = Faults::default();
         let corrupt = StorageError::Corruption("checksum".to_owned());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();

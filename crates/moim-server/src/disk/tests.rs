@@ -148,7 +148,7 @@ fn durable(inputs: &[Input]) -> Option<BatchId> {
 }
 
 #[test]
-fn what_arrives_during_a_sync_is_the_next_group() {
+fn batches_that_arrive_during_a_sync_form_the_next_group() {
     let engine = SlowEngine::new(50);
     let mut fixture = Fixture::new(&engine);
     for number in 1..=40 {
@@ -268,7 +268,7 @@ fn full() -> StorageError {
 }
 
 #[test]
-fn what_does_not_fit_waits_for_room_in_its_order() {
+fn batches_that_do_not_fit_wait_for_room_in_order() {
     let engine = Arc::new(FaultyEngine::new(MemoryEngine::new(None)));
     let mut fixture = Fixture::new(&engine);
     fixture.disk.commit(BatchId(1), put("a", "1"));
@@ -319,7 +319,7 @@ fn a_disk_that_is_full_can_be_closed() {
 }
 
 #[test]
-fn low_and_exhausted_are_told_as_one_word() {
+fn low_and_exhausted_are_reported_as_one_state() {
     let engine = Arc::new(FaultyEngine::new(MemoryEngine::new(None)));
     let mut fixture = Fixture::new(&engine);
     let room = fixture.disk.room();
@@ -336,7 +336,7 @@ fn low_and_exhausted_are_told_as_one_word() {
 }
 
 #[test]
-fn dropping_the_disk_commits_what_is_queued() {
+fn dropping_the_disk_commits_the_queued_batches() {
     let engine = SlowEngine::new(5);
     let mut fixture = Fixture::new(&engine);
     for number in 1..=600 {
@@ -353,7 +353,7 @@ fn put_meta(key: &[u8]) -> Batch {
 }
 
 #[test]
-fn at_intervals_what_is_written_counts_and_is_synced_later() {
+fn interval_mode_acknowledges_writes_and_syncs_them_later() {
     let engine = SlowEngine::new(0);
     let mut fixture = Fixture::with(&engine, Syncing::Interval(Duration::from_millis(20)));
     let mut batch = put("a", "1");
@@ -389,7 +389,7 @@ fn much_that_is_written_is_synced_before_the_interval_has_passed() {
 }
 
 #[test]
-fn what_says_who_a_node_is_is_synced_before_it_counts() {
+fn a_nodes_identity_is_synced_before_it_counts_as_durable() {
     for (number, syncing) in
         [Syncing::Interval(Duration::from_mins(1)), Syncing::LeftToSystem].into_iter().enumerate()
     {

@@ -202,14 +202,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_several_name_is_added_up() {
+    fn the_reports_of_several_nodes_are_added_up() {
         let named = [("a", 5, 1), ("b", 7, 2), ("a", 4, 3)];
         assert_eq!(hottest(named.into_iter()), [(9, 1), (7, 2)]);
         assert_eq!(hottest((0..99).map(|at| (at, at, ()))).len(), SHOWN_MAX);
     }
 
     #[test]
-    fn a_fair_share_follows_weights_within_what_a_data_centre_holds() {
+    fn a_fair_share_follows_the_weights_within_a_data_centre() {
         let member = |id, dc: &str, weight| Member {
             node: NodeId(id),
             machine: MachineId(id),

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_refused() {
+    fn an_invalid_query_is_rejected() {
         let refusal = |raw| Query::parse(Some(raw), &["r", "w"]).unwrap_err().detail;
         assert_eq!(refusal("W=1"), "unknown query parameter 'W'; this route accepts: r, w");
         assert!(refusal("r=1&r=2").contains("twice"));

@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_before_a_bad_frame_is_whole() {
+    fn the_frames_before_a_bad_one_are_delivered() {
         let messages = [message(70_000), Message::Ping, message(2_000)];
         let mut stream = Vec::new();
         for message in &messages {

@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_is_built_once_for_all_peers_and_anew_for_what_differs() {
+    fn a_frame_is_built_once_for_all_peers_and_again_for_another_write() {
         let (mut last, mut one, mut other) = (LastWrite::default(), Out::default(), Out::default());
         let message = write(1, 2_000);
         last.push(message.clone(), &mut one);

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_forget_what_is_long_ago() {
+    fn rates_forget_old_samples() {
         let mut rates = RecentTotals::default();
         assert_eq!(rates.per_second(), (0.0, 0.0, 0.0));
         for second in 0..100 {

@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn buckets_count_up_and_the_share_is_of_what_is_known() {
+    fn buckets_are_cumulative_and_the_share_counts_only_known_results() {
         let mut staleness = StalenessView { samples: 8, stale: 2, ..StalenessView::default() };
         (staleness.lags[0], staleness.lags[10], staleness.lag_ms) = (1, 1, 400_001);
         let text = crate::metrics::print(of_staleness(&staleness));

@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_that_comes_after_all_was_abandoned_meets_nobody() {
+    fn a_reply_to_an_abandoned_command_is_dropped() {
         let mut flow = Flow::default();
         let old = flow.open(0, Instant::now());
         flow.abandon();

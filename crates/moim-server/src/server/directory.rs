@@ -546,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_or_damaged_identity_is_not_drawn_anew() {
+    fn a_lost_or_damaged_identity_is_not_regenerated() {
         let parent = tempfile::tempdir().unwrap();
         let path = parent.path();
         std::fs::create_dir(path.join(ENGINE_DIRECTORY)).unwrap();

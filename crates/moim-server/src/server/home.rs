@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_or_damaged_server_file_is_not_written_anew() {
+    fn a_lost_or_damaged_server_file_is_not_recreated() {
         let (_parent, path) = empty();
         drop(open(&path, 2).unwrap());
         let file = path.join(SERVER_FILE);

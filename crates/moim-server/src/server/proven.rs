@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_proven_the_secret_is_remembered() {
+    fn a_peer_that_has_proven_the_secret_is_remembered() {
         let directory = tempfile::tempdir().unwrap();
         let mut proven = Proven::read(directory.path()).unwrap();
         assert!(proven.nodes().is_empty());
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_not_taken_for_none() {
+    fn a_damaged_file_is_an_error_instead_of_an_empty_list() {
         let directory = tempfile::tempdir().unwrap();
         for text in ["", "format = 2", "format = 1", "format = 1\nnodes = ['x']", "nodes"] {
             std::fs::write(directory.path().join(PROVEN_FILE), text).unwrap();

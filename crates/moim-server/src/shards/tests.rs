@@ -89,7 +89,7 @@ fn clear(nodes: &[Node]) {
 }
 
 #[test]
-fn nodes_meet_everybody_once_and_hear_each_other_in_order() {
+fn nodes_link_once_and_receive_messages_in_order() {
     let nodes = server(3);
     assert_eq!(nodes[0].heard(), ["up 11", "up 12"]);
     assert_eq!(nodes[1].heard(), ["up 10", "up 12"]);
@@ -160,7 +160,7 @@ fn one_that_is_turned_away_is_left_alone_for_a_while() {
 }
 
 #[test]
-fn one_that_no_longer_serves_is_linked_to_nobody_until_it_begins_anew() {
+fn a_retired_node_has_no_links_until_it_restarts() {
     let mut nodes = server(3);
     clear(&nodes);
     nodes[0].shard.retire("its disk failed");
@@ -177,7 +177,7 @@ fn one_that_no_longer_serves_is_linked_to_nobody_until_it_begins_anew() {
 }
 
 #[test]
-fn what_cannot_be_handed_over_comes_back() {
+fn an_item_that_cannot_be_handed_over_is_returned() {
     let mut nodes = server(2);
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let connect = || std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();

@@ -23,7 +23,7 @@ fn info(cluster: &Cluster) -> BTreeMap<String, u64> {
 }
 
 #[test]
-fn parts_add_up_to_what_is_used_within_the_budget() {
+fn the_parts_add_up_to_the_used_memory_within_the_budget() {
     let cluster = Cluster::start_with(1, |_, config| config.node.memory_bytes = 64 << 20);
     for number in 0..50 {
         cluster.put(0, &format!("k{number}"), &"v".repeat(5_000));

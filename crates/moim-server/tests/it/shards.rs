@@ -168,7 +168,7 @@ fn a_cut_is_between_servers() {
 
 /// With the persistent engine, acknowledged writes and the shards' identities survive a kill.
 #[test]
-fn a_server_of_two_comes_back_with_what_it_had() {
+fn a_server_with_two_shards_restarts_with_its_data() {
     use moim_server::config::EngineKind;
     use moim_server::server::Server;
 

@@ -23,7 +23,7 @@ fn a_node_that_stops_is_gone_and_its_ports_are_free() {
 
 /// If the kernel accepted a connection during the shutdown, that client would never get a reply.
 #[test]
-fn a_node_that_stops_lets_nobody_in_while_others_are_still_there() {
+fn a_stopping_node_accepts_no_clients_while_others_remain() {
     let mut cluster = Cluster::start(3);
     let at = cluster.addresses(1);
     let mut there = TcpStream::connect(at.redis).unwrap();
@@ -105,7 +105,7 @@ fn a_node_that_is_cut_off_is_found_again() {
 
 /// With the persistent engine, all nodes restart with their data, record and identities.
 #[test]
-fn a_cluster_comes_back_with_what_it_had() {
+fn a_cluster_restarts_with_its_data() {
     let mut cluster = Cluster::start_with(3, |_, config| config.node.engine = EngineKind::Lsm);
     for number in 0..50 {
         cluster.put(number % 3, &format!("k{number}"), &format!("v{number}"));

@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_values_are_siblings_until_somebody_who_saw_them_writes() {
+    fn concurrent_values_are_siblings_until_a_write_covers_them() {
         let broken = judge(|story| {
             story.tell((0, 1), put(1, &[]), written(0));
             story.tell((2, 3), put(2, &[]), written(0));
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_without_an_outcome_may_have_replaced_what_it_knew_of() {
+    fn a_write_without_an_outcome_may_have_replaced_the_values_it_covers() {
         let seen = |seen: &'static [u64]| {
             judge(|story| {
                 story.tell((0, 1), put(1, &[]), written(0));
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delete_removes_what_it_knew_of_and_nothing_else() {
+    fn a_delete_removes_only_the_values_it_covers() {
         let seen = |covers: Option<&[u64]>, seen: &'static [u64]| {
             judge(|story| {
                 story.tell((0, 1), put(1, &[]), written(0));

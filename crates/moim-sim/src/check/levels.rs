@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn local_levels_promise_what_their_data_centre_holds() {
+    fn local_levels_promise_only_their_data_centres_writes() {
         let within = |by_centre: [u8; 2]| Needed { all: by_centre.iter().sum(), by_centre };
         let is_promised = |w, r| {
             let mut story = Story::default();
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_data_centre_has_not_been_asked_for_may_yet_be_stamped_anew() {
+    fn a_write_that_skipped_a_data_centre_may_be_restamped() {
         let is_final = |w: [u8; 2], r: Needed| {
             let mut story = Story::default();
             story.put((0, 9), 1, 30).w = Needed { all: 3, by_centre: w };

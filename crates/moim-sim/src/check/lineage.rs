@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_write_stands_or_what_overlapped_with_it() {
+    fn the_last_write_or_a_concurrent_one_wins() {
         let left = |text: &[u8], second: (u64, u64)| {
             judge(text, false, |story| {
                 story.put((0, 5), 1, 10);
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_made_of_an_older_write_does_not_stand() {
+    fn a_revision_of_an_older_write_does_not_win() {
         let made_of = |text: &str| {
             judge(b"1000003000", false, |story| {
                 story.put((0, 1), 1, 10);
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_deleted_stays_away_unless_it_may_have_been_written_later() {
+    fn a_deleted_value_stays_deleted_unless_it_may_have_been_written_later() {
         let left = |write: Answer, sloppy: bool| {
             judge(b"1000001000", sloppy, |story| {
                 story.tell((0, 1), crate::check::tests::put(1, &[]), write);
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_made_of_nothing_needs_a_deletion_that_is_no_older() {
+    fn a_revision_of_a_missing_key_needs_a_deletion_that_is_no_older() {
         let deleted = |times: (u64, u64)| {
             judge(b"7", false, |story| {
                 story.put((4, 5), 1, 10);

@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn what_overlaps_may_come_in_any_order_and_the_rest_in_its_own() {
+    fn only_concurrent_requests_may_be_reordered() {
         use Call::{Read, Write};
         assert_eq!(judge(&[((1, 2), Write(1)), ((3, 4), Read(1))]), Verdict::Explained);
         assert_eq!(judge(&[((1, 2), Write(1)), ((3, 4), Read(0))]), Verdict::Unexplained(1));
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_outcome_may_take_place_late_once_or_never() {
+    fn a_request_without_an_outcome_may_apply_late_once_or_never() {
         use Call::{Read, Write};
         let unsure = ((1, 0), Write(1));
         let then = |seen: &[u8]| {

@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_write_must_outrank_what_was_acknowledged_or_read() {
+    fn a_later_write_must_outrank_acknowledged_and_read_versions() {
         let outranked = judge(|story| {
             story.put((0, 1), 1, 20);
             story.put((2, 3), 2, 10);
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_of_one_moment_are_ordered_by_what_clients_do_not_see() {
+    fn simultaneous_writes_have_an_order_that_clients_do_not_see() {
         let deleted = |first: (u64, u64)| {
             judge(|story| {
                 story.tell((0, 9), put(1, &[]), unknown());
@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forgotten_may_uncover_an_older_deletion_and_never_a_value() {
+    fn forgetting_may_uncover_an_older_deletion_but_never_a_value() {
         let seen_by = |value: u64, version: u64| {
             let mut story = Story::default();
             story.put((0, 1), 1, 10);

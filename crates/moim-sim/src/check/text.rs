@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_watched_is_written_only_if_it_is_unchanged() {
+    fn a_watched_key_is_written_only_if_it_is_unchanged() {
         let exec = |applied: bool, expires_ms: u64| {
             judge(|story| {
                 story.put((0, 1), 1, 10);
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_deleted_is_not_there_to_be_changed() {
+    fn a_deleted_value_cannot_be_changed() {
         let after = |deletion: Answer, reply: i64| {
             judge(|story| {
                 story.put((0, 1), 1, 10);

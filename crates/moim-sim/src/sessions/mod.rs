@@ -399,7 +399,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_expires_stays_away_and_costs_next_to_nothing() {
+    fn expired_sessions_stay_gone_and_cost_almost_nothing() {
         let load = Load {
             sessions: 900,
             ended_per_second: 2,

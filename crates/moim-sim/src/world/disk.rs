@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_copy_has_what_was_synced_then() {
+    fn an_old_copy_has_the_batches_synced_until_then() {
         let mut disk = Disk::default();
         disk.commit(BatchId(1), put("a", "1"));
         assert!(disk.begin_sync());

@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_link_holds_or_loses_and_nobody_connects_over_it() {
+    fn a_cut_link_holds_or_loses_messages_and_prevents_connections() {
         for (cut, arriving) in [(Cut::Hold, 3), (Cut::Lose, 0)] {
             let (mut network, connection) = network(CALM);
             assert!(network.cut((0, 1), cut));

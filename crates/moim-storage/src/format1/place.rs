@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_delete_what_is_older_and_within() {
+    fn a_range_deletes_the_older_records_within_it() {
         let mut ranges = DeletedRanges::default();
         ranges.add(vec![range("b", "d", 5), range("c", "f", 9)]);
         let places = [("a", 1), ("b", 6), ("b", 4), ("c", 8), ("d", 8), ("e", 9), ("f", 1)];

@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_says_what_was_put_in() {
+    fn a_record_round_trips() {
         let record = record();
         let head = Head::parse(OWN, &record).unwrap();
         assert_eq!((head.kind, head.sequence, head.synced), (Kind::Group, 12, 11));

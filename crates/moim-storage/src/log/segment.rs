@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_header_is_what_it_was_or_none() {
+    fn a_header_is_read_intact_or_not_at_all() {
         let header = Header { life: 3, previous: 2, first: 77, synced: 70, bytes: 9, salt: 5 };
         let bytes = header.encode();
         assert_eq!(bytes.len(), HEADER_BYTES);

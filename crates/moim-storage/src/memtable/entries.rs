@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_stale_is_what_was_there_and_not_touched_since() {
+    fn only_old_untouched_entries_are_stale() {
         for count in [0, 1, 63, 64, 65, 200_u32] {
             let mut entries = Entries::default();
             (0..count).for_each(|at| assert_eq!(entries.add(Entry::nothing()), at));

@@ -83,7 +83,7 @@ mod tests {
 
         /// Uses few distinct hashes, so that removals open gaps in runs, also in runs that wrap around.
         #[test]
-        fn what_is_in_is_found_and_what_is_out_is_not(
+        fn only_present_keys_are_found(
             steps in prop::collection::vec((any::<bool>(), 0..20_usize, 0..6_u64), 1..300)
         ) {
             let mut index = Index::default();

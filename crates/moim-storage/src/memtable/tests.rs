@@ -42,7 +42,7 @@ fn a_deletion_is_known_and_an_absent_key_is_not() {
 }
 
 #[test]
-fn bytes_are_given_back_with_what_took_them() {
+fn bytes_are_released_with_their_entries() {
     const LONG: &str = "a value that does not fit beside its length";
     let mut table = table(&[put("a", LONG), put("a", "1"), put("b", "2"), put("c", LONG)]);
     let values = block_bytes(LONG.len()) + SHARED_BYTES;
@@ -230,7 +230,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_table_says_what_was_written(steps in prop::collection::vec(step(), 1..120)) {
+    fn a_table_returns_the_written_values(steps in prop::collection::vec(step(), 1..120)) {
         let (mut table, mut model) = (Memtable::new(0), Model::default());
         let mut snapshots = Vec::new();
         for step in steps {

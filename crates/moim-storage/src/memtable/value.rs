@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_short_is_shared_and_can_be_taken() {
+    fn a_long_value_is_shared_and_can_be_taken() {
         let bytes = Bytes::from(vec![7; SHORT_BYTES_MAX + 1]);
         let value = Value::new(&bytes);
         assert_eq!(value.is_shared(), Some(true));

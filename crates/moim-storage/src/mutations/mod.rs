@@ -58,7 +58,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_engine_is_what_its_groups_make_it(
+    fn the_engines_state_matches_its_committed_groups(
         steps in steps(),
         entries_max in 1..9_usize,
         bytes_max in 1..200_usize,
@@ -114,7 +114,7 @@ fn tables_that_are_handled_wrongly_are_noticed() {
 /// A new process sees the unsynced writes of the previous one, but a power loss can still remove them. So a start must
 /// sync the files before it relies on them.
 #[test]
-fn what_a_dead_process_left_unsynced_may_still_go() {
+fn unsynced_writes_of_a_dead_process_may_still_be_lost() {
     let play_all = |mutation| {
         for (process, machine) in (0..50).flat_map(|process| [0, 1, 2, 3].map(|it| (process, it))) {
             play(Machine::new(mutation), two_deaths(process, machine), WHOLE);

@@ -354,7 +354,7 @@ mod tests {
     proptest! {
         /// Different libraries compress and decompress, and the checksum covers only the compressed bytes.
         #[test]
-        fn what_was_packed_is_unpacked(values in vec(value(), 1..4)) {
+        fn a_packed_block_round_trips(values in vec(value(), 1..4)) {
             let (stored, mut used) = (stored(&values), vec![0xaa; 8 << 10]);
             let in_buffer = Block::unpack_into(&mut used, &stored, ORIGIN).unwrap();
             prop_assert_eq!(&values_of(&in_buffer), &values);

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_there_gets_through_and_hardly_anything_else() {
+    fn the_filter_passes_all_present_keys_and_few_others() {
         for count in [1, 50, 20_000_u32] {
             let hash = |number: u32| KeyHash::of(&number.to_be_bytes());
             let filter = Filter::of(&(0..count).map(hash).collect::<Vec<_>>());

@@ -211,7 +211,7 @@ mod tests {
 
     /// Uses enough blocks to need landmarks. Some keys have the same head.
     #[test]
-    fn many_blocks_are_told_apart() {
+    fn many_blocks_are_distinguished() {
         for (count, alike) in
             [(1, 1), (63, 1), (64, 1), (65, 1), (1_000, 1), (1_000, 7), (1_000, 64), (300, 300)]
         {

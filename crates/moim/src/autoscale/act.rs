@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_are_told_and_end_some_time() {
+    fn failures_are_reported_and_retries_are_limited() {
         let mut failing = actor("exit 7", "");
         for _ in 1..FAILURES_MAX {
             failing.add(&observer(), &sample(3)).unwrap();
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_takes_too_long_is_ended() {
+    fn a_command_that_takes_too_long_is_killed() {
         let mut slow = actor("sleep 60", "");
         slow.policy.add_timeout_ms = 0;
         slow.add(&observer(), &sample(3)).unwrap();

@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_printed_reads_back() {
+    fn a_printed_policy_reads_back() {
         let policy = Policy::parse("add = ['a', 'b \"c\"']\nservers_max = 7").unwrap();
         assert_eq!(Policy::parse(&policy.print()).unwrap(), policy);
         let names: Vec<_> = KEYS.iter().map(|(name, _)| (*name).to_owned()).collect();

@@ -560,7 +560,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_stands_still_holds_nobody_up() {
+    fn a_stalled_server_does_not_prolong_the_run() {
         // The kernel accepts the connections, but the test never reads from them.
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         // Long enough for all to be sent on a busy machine.

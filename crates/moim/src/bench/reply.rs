@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replies_are_told_apart_and_measured() {
+    fn replies_are_classified_and_measured() {
         let whole = |bytes: &[u8]| take(bytes).unwrap().unwrap();
         assert_eq!(whole(b"+OK\r\n+OK\r\n"), (Reply::Good, 5));
         assert_eq!(whole(b"$3\r\nabc\r\n"), (Reply::Good, 9));

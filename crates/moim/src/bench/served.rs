@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_added_is_the_runs() {
+    fn only_the_increase_counts_for_the_run() {
         let text =
             "moim_reads:7\r\nmoim_reads_from_memory_us:64=5,80=2\r\nmoim_reads_from_disk_us:\r\n";
         let before = Counts {

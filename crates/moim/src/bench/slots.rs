@@ -142,7 +142,7 @@ c3 127.0.0.1:7003@17003 slave a1 0 0 1 connected\n";
     }
 
     #[test]
-    fn what_is_no_table_is_refused() {
+    fn an_invalid_slot_table_is_rejected() {
         assert!(parse("a1 127.0.0.1:7001@17001 master - 0 0 1 connected 0-100\n").is_err());
         assert!(parse("a1 127.0.0.1:7001@17001 master - 0 0 1 connected 0-99999\n").is_err());
         assert!(parse("a1 somewhere@1 master - 0 0 1 connected 0-16383\n").is_err());

@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_be_meant_otherwise_is_refused() {
+    fn an_ambiguous_amount_is_rejected() {
         for text in ["", "GB", "2XB", "-1", "1e3", "inf", "nan", "2KB2", "9999999TB"] {
             assert!(bytes(text).unwrap_err().contains("is not a size"), "{text}");
         }

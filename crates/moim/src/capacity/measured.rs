@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_say_what_operations_cost() {
+    fn reports_give_the_cost_of_operations() {
         let of = |reports: &[Report]| {
             let Costs { read_us, write_us, .. } = costs(3, false, reports);
             (read_us.round(), write_us.round())
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_report_says_how_to_get_one() {
+    fn the_error_for_an_invalid_report_says_how_to_get_one() {
         assert!(parse("{}").unwrap_err().contains("`moim bench --json FILE`"));
         let without = r#"{"seconds": 1, "requests_per_second": 1, "requests_answered": 1,
             "reads": {"count": 1, "p99_ms": 1}, "writes": {"count": 0, "p99_ms": 0}}"#;

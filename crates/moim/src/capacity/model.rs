@@ -365,7 +365,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn processors_are_what_sessions_need() {
+    fn the_processor_count_follows_from_the_sessions() {
         let model = sessions();
         // 36 cores for reads from memory and 14.4 for writes, of which 45 % may be used: seven machines, and with what
         // memory cannot answer ten.
@@ -415,7 +415,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn reads_cost_what_was_measured() {
+    fn reads_have_their_measured_cost() {
         for (misses, us) in [(0.0, 36.0), (0.2, 45.0), (0.75, 58.0), (1.0, 64.0)] {
             is_near(read_cost(misses) * 36.0, us);
         }

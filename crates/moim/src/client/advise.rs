@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn advice_follows_from_what_is_busy_and_full() {
+    fn advice_follows_from_load_and_disk_usage() {
         const ADD: (&str, Option<&str>) = ("machine", Some("moim node add"));
         for (machines, expected) in [
             (&[(10, 20), (60, 20), (5, 20), (5, 20)][..], &[][..]),
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_alone_in_its_zone_keeps_what_it_has() {
+    fn a_machine_alone_in_its_zone_keeps_its_share() {
         let hot = cluster(&[(5, 80), (5, 40), (5, 40), (5, 40), (5, 40)]);
         let command = |zones, copies: &Copies| {
             advise(&hot, &members(&hot, zones), copies)[0].command.clone().unwrap()
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn who_says_nothing_is_named_and_not_counted() {
+    fn a_silent_node_is_named_and_not_counted() {
         let mut hot = cluster(&[(10, 20), (10, 20), (10, 20)]);
         hot.nodes[1].silent = Some("unreachable".to_owned());
         check(&hot, &[("look", Some("moim status"))]);

@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn who_needs_a_password_learns_where_to_put_it() {
+    fn the_error_for_a_missing_password_says_where_to_put_it() {
         let detail = "send Authorization: Bearer PASSWORD".to_owned();
         let problem = Problem { status: 401, detail, ..Problem::default() };
         let body = serde_json::to_vec(&problem).unwrap();
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_too_long_for_http_is_not_taken_for_a_wrong_address() {
+    fn a_key_that_is_too_long_for_http_is_not_reported_as_a_wrong_address() {
         let node = Node::at("127.0.0.1:1".to_owned(), Duration::from_secs(1));
         let path = format!("/v1/kv/0/{}", "k".repeat(70_000));
         let trouble = node.get::<serde_json::Value>(&path).unwrap_err();

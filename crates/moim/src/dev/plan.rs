@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_kept_nothing_binds_nobody() {
+    fn a_cluster_without_stored_data_does_not_constrain_the_next() {
         let forgetful = Plan { nodes: 5, engine: FORGETFUL.to_owned(), ..Plan::default() };
         let settle = |wishes| Plan::settle(Some(&forgetful), &wishes).unwrap();
         assert_eq!(settle(Wishes { nodes: Some(6), ..Wishes::default() }).nodes, 6);

@@ -133,7 +133,7 @@ fn a_value_beyond_the_limit_is_refused_however_it_comes() {
 }
 
 #[test]
-fn who_sends_far_too_much_can_send_it_all_and_reads_why_it_is_refused() {
+fn a_client_can_finish_an_oversized_body_and_read_the_error() {
     with_server(|server| async move {
         let body = vec![b'x'; 20 << 20];
         let head =
@@ -146,7 +146,7 @@ fn who_sends_far_too_much_can_send_it_all_and_reads_why_it_is_refused() {
 }
 
 #[test]
-fn who_asks_before_sending_is_told_at_once() {
+fn a_client_that_asks_before_sending_is_answered_at_once() {
     with_server(|server| async move {
         let ask = |target: &str, bytes: usize| {
             format!(
@@ -309,7 +309,7 @@ fn a_batch_takes_its_room_until_it_is_read() {
 }
 
 #[test]
-fn connections_beyond_the_limit_are_told_so() {
+fn connections_beyond_the_limit_get_an_error() {
     let settings = Settings { connections_max: 2, connections_reserved: 1, ..Settings::default() };
     with(Setup { settings, ..Setup::default() }, |server| async move {
         let held = [server.connect().await, server.connect().await, server.connect().await];

@@ -75,7 +75,7 @@ fn the_hottest_key_is_named_and_stays_text() {
 }
 
 #[test]
-fn the_owners_of_a_key_say_what_they_hold() {
+fn the_owners_of_a_key_report_their_copies() {
     with_server(|server| async move {
         let owners = |path: &'static str| async {
             read::<document::KeyOwners>(server.get(path).await.json())

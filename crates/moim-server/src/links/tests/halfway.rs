@@ -179,7 +179,7 @@ fn a_connection_that_was_dialed_is_not_used_before_it_was_taken() {
 }
 
 #[test]
-fn a_connection_that_is_not_taken_is_dialed_again_and_the_node_is_told_nothing() {
+fn a_rejected_connection_is_redialed_without_notifying_the_node() {
     run(async {
         let (a, stranger) = (End::new(1).await, Stranger::new().await);
         a.links.dial(&[(stranger.address(), None)]);

@@ -282,7 +282,7 @@ fn an_address_that_leads_elsewhere_for_a_while_leads_to_its_peer_in_the_end() {
 }
 
 #[test]
-fn an_address_that_is_said_to_be_another_peers_is_dialed_anew() {
+fn an_address_that_passes_to_another_peer_is_redialed() {
     run(async {
         let (a, b, c) = (End::new(1).await, End::new(2).await, End::new(3).await);
         let address = |end: &End, id| (end.address.clone(), Some(NodeId(id)));
@@ -313,7 +313,7 @@ fn founders_are_dialed_whatever_addresses_a_record_has() {
 }
 
 #[test]
-fn who_is_no_member_any_more_is_not_dialed() {
+fn a_former_member_is_not_dialed() {
     run(async {
         let (a, b, c) = (End::new(1).await, End::new(2).await, End::new(3).await);
         let info = |end: &End, node| MemberInfo {
@@ -437,7 +437,7 @@ fn a_peer_that_reads_may_be_sent_more_in_one_pass_than_may_wait_for_long() {
 }
 
 #[test]
-fn what_waits_is_bounded_however_well_a_peer_reads() {
+fn the_send_queue_is_bounded_however_fast_a_peer_reads() {
     run(async {
         let (a, b) = (End::new(1).await, End::new(2).await);
         a.dial(&[&b]);
@@ -484,7 +484,7 @@ fn a_refused_peer_is_closed_and_left_alone() {
 }
 
 #[test]
-fn who_is_a_stranger_to_a_cluster_is_told_how_to_get_in() {
+fn a_node_outside_the_cluster_is_told_how_to_join() {
     run(async {
         let member = || Hello { cluster: Some(7), record: 1, ..hello(2, 2) };
         let b = End::saying(member, Trust::in_anybody(), "127.0.0.1:0").await;
@@ -528,7 +528,7 @@ fn malformed_frames_close_the_connection_and_half_ones_do_not() {
 }
 
 #[test]
-fn nobody_is_linked_who_claims_to_be_this_node_or_one_beside_it() {
+fn a_peer_with_the_id_of_a_local_node_is_rejected() {
     run(async {
         let (a, copy, sibling) = (End::new(1).await, End::at(1, 11, "127.0.0.1:0").await, 4);
         let shards = crate::shards::Shards::new(vec![NodeId(1), NodeId(sibling)]);
@@ -549,7 +549,7 @@ fn nobody_is_linked_who_claims_to_be_this_node_or_one_beside_it() {
 }
 
 #[test]
-fn a_node_that_no_longer_serves_is_linked_to_nobody_any_more() {
+fn a_node_that_no_longer_serves_has_no_links() {
     run(async {
         let (a, b, c) = (End::new(1).await, End::new(2).await, End::new(3).await);
         a.dial(&[&b]);

@@ -76,7 +76,7 @@ async fn assert_nobody_came(end: &End) {
 }
 
 #[test]
-fn who_knows_the_secret_is_linked_whoever_dials() {
+fn peers_with_the_secret_are_linked_whichever_side_dials() {
     run(async {
         let (a, b) = (exposed(1, "s").await, exposed(2, "s").await);
         a.dial(&[&b]);
@@ -101,7 +101,7 @@ fn a_secret_can_be_changed_node_by_node() {
 }
 
 #[test]
-fn who_has_another_secret_or_none_is_not_and_both_sides_say_why() {
+fn a_wrong_or_missing_secret_is_rejected_and_both_sides_say_why() {
     run(async {
         for (theirs, here, there) in [
             ("t", "different secret from this node", "different secret from this node"),

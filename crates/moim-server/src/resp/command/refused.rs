@@ -151,7 +151,7 @@ mod tests {
     use crate::resp::command::table;
 
     #[test]
-    fn what_is_served_is_not_refused() {
+    fn supported_commands_are_not_listed_as_refused() {
         for (names, _) in NEVER {
             for name in *names {
                 assert!(table::named(name.as_bytes()).is_none(), "{name} is in the table");

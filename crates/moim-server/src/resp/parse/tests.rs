@@ -111,7 +111,7 @@ fn a_declared_count_allocates_nothing() {
 }
 
 #[test]
-fn what_is_too_large_is_followed_to_its_end_and_not_kept() {
+fn an_oversized_command_is_skipped_without_buffering() {
     let limits = ParseLimits { bulk_bytes_max: 4, command_bytes_max: 100, ..LIMITS };
     let long = "x".repeat(50);
     let input = format!("*3\r\n$3\r\nSET\r\n$50\r\n{long}\r\n$1\r\na\r\nPING\r\n");

@@ -213,7 +213,7 @@ fn requests_may_come_byte_by_byte() {
 }
 
 #[test]
-fn whoever_leaves_leaves_nothing_behind() {
+fn a_closed_connection_leaves_nothing_behind() {
     with(RespSettings::default(), |ports| async move {
         for request in
             ["MULTI ;; SET a «100000»", "WATCH a", "INCR a", "GET a", "KEYS *", "FLUSHALL"]
@@ -229,7 +229,7 @@ fn whoever_leaves_leaves_nothing_behind() {
 }
 
 #[test]
-fn replies_reach_a_client_that_has_said_all_it_has_to_say() {
+fn replies_reach_a_client_that_has_finished_sending() {
     with(RespSettings::default(), |ports| async move {
         let mut client = Client::connect(ports.plain).await;
         client.stream.write_all(b"INCR a\r\nGET a\r\nINCR a\r\nKEYS *\r\n").await.unwrap();
@@ -251,7 +251,7 @@ fn an_idle_client_is_closed_when_it_has_been_told_so() {
 }
 
 #[test]
-fn a_node_that_drains_answers_what_it_has_begun() {
+fn a_draining_node_answers_its_running_commands() {
     with(RespSettings::default(), |ports| async move {
         let mut client = Client::connect(ports.plain).await;
         assert_eq!(client.ask(&["PING"]).await, ["+PONG"]);

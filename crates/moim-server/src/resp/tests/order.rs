@@ -81,7 +81,7 @@ fn pipelined_programs_of_one_slot_make_one_request() {
 }
 
 #[test]
-fn a_scan_meets_every_key_whatever_its_pages() {
+fn a_scan_returns_every_key_at_any_page_size() {
     let output_bytes_max = RespSettings::default().output_bytes_max;
     let cases = ["1", "7", "100", "5000"].map(|count| (count, output_bytes_max));
     // All keys at once would be more than a connection may be owed.

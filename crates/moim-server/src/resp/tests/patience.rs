@@ -43,7 +43,7 @@ fn with_password() -> RespSettings {
 }
 
 #[test]
-fn whoever_resets_has_time_to_log_in_again() {
+fn a_client_that_resets_has_time_to_log_in_again() {
     on_loop(async {
         let ports = Ports::of_staged_anew(with_password()).await;
         let mut client = Client::connect(ports.plain).await;

@@ -62,7 +62,7 @@ fn replies_wait_for_a_client_that_reads_late() {
 }
 
 #[test]
-fn who_writes_more_than_there_is_room_for_reads_a_word() {
+fn a_client_that_overflows_the_buffers_gets_an_error() {
     let settings = RespSettings {
         buffers_bytes_max: 4 << 20,
         unread_timeout_ms: 300,
@@ -171,7 +171,7 @@ fn a_command_may_have_any_number_of_keys() {
 }
 
 #[test]
-fn who_is_refused_while_writing_reads_why() {
+fn a_client_that_is_rejected_while_writing_can_read_the_error() {
     let settings = RespSettings { clients_max: 1, ..RespSettings::default() };
     with(settings, |ports| async move {
         let more = vec![b'x'; 30_000_000];
@@ -185,7 +185,7 @@ fn who_is_refused_while_writing_reads_why() {
 }
 
 #[test]
-fn who_stops_in_the_middle_of_a_command_is_told() {
+fn a_client_that_stalls_within_a_command_gets_an_error() {
     let settings = RespSettings { unfinished_timeout_ms: 100, ..RespSettings::default() };
     with(settings, |ports| async move {
         let mut client = Client::connect(ports.plain).await;

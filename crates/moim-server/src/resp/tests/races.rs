@@ -13,7 +13,7 @@ fn number(answer: &str) -> usize {
 }
 
 #[test]
-fn a_rename_takes_along_what_is_written_meanwhile() {
+fn a_rename_keeps_concurrent_writes() {
     for (rename, done) in [(["RENAME old new"], "+OK"), (["RENAMENX old new"], ":1")] {
         on_loop(async {
             let (mut one, mut other) = two_clients().await;

@@ -157,7 +157,7 @@ fn the_later_write_stands_whatever_the_clocks_say() {
 
 /// A node that stands still takes nothing with it: the others serve, and it catches up.
 #[test]
-fn a_hanging_node_is_waited_for_by_nobody() {
+fn no_request_waits_for_a_hanging_node() {
     let mut world = founded(3);
     world.servers[2].paused = true;
     wait(&mut world, SECOND_US);

@@ -60,7 +60,7 @@ fn interrupt(conversion: &Conversion, at_word: usize) -> bool {
 }
 
 #[test]
-fn every_record_is_written_anew() {
+fn every_record_is_converted() {
     for (name, _) in ROUNDS {
         let home = copy(name);
         let mut behind = Vec::new();
@@ -72,7 +72,7 @@ fn every_record_is_written_anew() {
 }
 
 #[test]
-fn whoever_is_interrupted_goes_on() {
+fn an_interrupted_conversion_resumes() {
     for (name, _) in ROUNDS {
         let whole = read(&directory(name), usize::MAX).unwrap();
         let is_interrupted = |at_word: &usize| {
@@ -94,7 +94,7 @@ fn whoever_is_interrupted_goes_on() {
 
 /// An older release may have run between two attempts. It starts a new manifest each time.
 #[test]
-fn what_was_written_since_is_not_left_out() {
+fn later_writes_are_not_left_out() {
     let home = copy("rocksdb");
     assert!(interrupt(&conversion(&home), 5));
     let current = fs::read_to_string(home.path().join("CURRENT")).unwrap();

@@ -150,7 +150,7 @@ fn no_flipped_byte_changes_a_record() {
 }
 
 #[test]
-fn files_that_are_gone_or_cut_off_are_told() {
+fn missing_or_truncated_files_are_reported() {
     let files = directory("rocksdb");
     for (file, content) in files.contents() {
         for length in [0, 1, content.len() / 2, content.len() - 1] {
@@ -172,7 +172,7 @@ fn files_that_are_gone_or_cut_off_are_told() {
 }
 
 #[test]
-fn a_log_cut_off_before_another_goes_on_is_told() {
+fn a_truncated_log_before_another_log_is_reported() {
     let files = directory("rocksdb");
     let (name, content) =
         files.contents().into_iter().find(|(name, _)| kind(name) == "log").unwrap();

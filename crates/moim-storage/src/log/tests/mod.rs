@@ -335,7 +335,7 @@ fn every_bit_of_a_small_log_matters_or_is_noticed() {
 }
 
 #[test]
-fn damage_in_the_middle_is_told_from_a_torn_end() {
+fn damage_in_the_middle_is_distinguished_from_a_torn_end() {
     let mut history = History::new();
     for _ in 0..3 {
         history.append(500);
@@ -354,7 +354,7 @@ fn damage_in_the_middle_is_told_from_a_torn_end() {
 }
 
 #[test]
-fn what_a_failed_sync_has_left_in_the_cache_is_written_again_by_the_next_start() {
+fn the_next_start_rewrites_cached_data_after_a_failed_sync() {
     let mut history = History::new();
     history.append_synced(100);
     // Cross the end of a segment, so that two files have unsynced records.
@@ -384,7 +384,7 @@ fn records_of_a_former_life_are_not_replayed() {
 }
 
 #[test]
-fn what_a_crash_dropped_does_not_come_back() {
+fn records_that_a_crash_dropped_do_not_come_back() {
     let mut history = History::new();
     history.append(100);
     history.sync();

@@ -23,7 +23,7 @@ fn rewritten(engine: &Subject, rounds: u64) {
 }
 
 #[test]
-fn the_log_is_cleaned_and_what_is_not_rewritten_is_in_it_again() {
+fn cleaning_appends_the_unchanged_entries_to_the_log_again() {
     const ROUNDS: u64 = 700;
     let files = MemoryFiles::default();
     let engine = open(&files, MemoryEngine::new(None));
@@ -132,7 +132,7 @@ fn a_deleted_range_goes_to_the_tables() {
 
 /// The flusher flushes an idle table and deletes the log's segments.
 #[test]
-fn what_rests_goes_to_the_tables() {
+fn idle_data_is_flushed_to_the_tables() {
     let files = MemoryFiles::default();
     // The log is too large to be cleaned. A final cleaning could leave too little to be worth a flush.
     let options =

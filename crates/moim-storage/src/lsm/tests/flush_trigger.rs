@@ -36,7 +36,7 @@ fn values_that_others_hold_do_not_fill_a_table_until_they_let_go() {
 }
 
 #[test]
-fn a_table_that_holds_very_much_is_full_whoever_else_holds_it() {
+fn a_very_large_table_is_full_even_if_its_values_are_shared() {
     let engine = open(&MemoryFiles::default(), MemoryEngine::new(None));
     let _held = write_shared(&engine, 0..60);
     assert!(flushed_bytes(&engine) > 0);

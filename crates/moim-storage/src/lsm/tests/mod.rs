@@ -303,7 +303,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_engine_is_what_its_groups_make_it(
+    fn the_engines_state_matches_its_committed_groups(
         steps in prop::collection::vec(step(), 1..40),
         entries_max in 1..9_usize,
         bytes_max in 1..200_usize,
@@ -368,7 +368,7 @@ fn a_full_disk_refuses_at_the_bound_and_forgets_nothing() {
 }
 
 #[test]
-fn what_is_rewritten_all_the_time_stays_in_memory() {
+fn frequently_rewritten_keys_stay_in_memory() {
     let files = MemoryFiles::default();
     let engine = open(&files, MemoryEngine::new(None));
     for _ in 0..100 {

@@ -134,7 +134,7 @@ fn files_that_are_gone_or_cut_off_are_damage() {
 
 /// Corruption that a compaction finds stops all writes, and writers get the error.
 #[test]
-fn damage_that_ends_compactions_is_told_to_writers() {
+fn damage_that_ends_compactions_is_reported_to_writers() {
     let files = MemoryFiles::default();
     let tables = open(&files);
     for run in 0..4 {

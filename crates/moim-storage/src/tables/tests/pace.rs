@@ -76,7 +76,7 @@ impl Sessions {
 
 /// A fast fill leaves the upper levels full. Each new session then replaces an expired one.
 #[test]
-fn what_expires_takes_little_room() {
+fn expiring_data_takes_little_room() {
     let (mut sessions, each) = (Sessions::in_runs(RUNS), SESSIONS / RUNS);
     for run in 0..3 * RUNS {
         let numbers = run * each..(run + 1) * each;
@@ -89,7 +89,7 @@ fn what_expires_takes_little_room() {
 
 /// Like the previous test, but the sessions are overwritten.
 #[test]
-fn what_is_written_again_takes_little_room() {
+fn rewritten_data_takes_little_room() {
     let (mut sessions, each) = (Sessions::in_runs(RUNS), SESSIONS / RUNS);
     for run in 0..3 * RUNS {
         let is_filling = run < RUNS;
@@ -103,7 +103,7 @@ fn what_is_written_again_takes_little_room() {
 
 /// Random overwrites pass through no unnecessary level, and tables move down with little overlap.
 #[test]
-fn what_is_written_again_is_compacted_few_times() {
+fn rewritten_data_is_compacted_few_times() {
     for (runs, percent_max) in [(10, 300), (80, 780)] {
         let (mut sessions, each) = (Sessions::in_runs(runs), SESSIONS / runs);
         let mut write_all = |keys: fn(u64) -> u64, from: u64| {
@@ -123,7 +123,7 @@ fn what_is_written_again_is_compacted_few_times() {
 
 /// Sampling errors must not cause one of several similar tables to be rewritten much earlier or later than the others.
 #[test]
-fn what_has_expired_of_large_values_is_known_closely() {
+fn the_expired_share_of_large_values_is_estimated_closely() {
     let is_due = Arc::new(AtomicBool::new(false));
     let clock = Arc::clone(&is_due);
     let rule: ReclaimRule = Arc::new(move |key, _| {

@@ -27,7 +27,7 @@ pub(super) fn noise(seed: u64, bytes: usize) -> Vec<u8> {
 
 /// Overwritten data takes little extra space, and a tenth of the keys is in upper levels.
 #[test]
-fn what_is_overwritten_leaves_the_disk() {
+fn overwritten_values_leave_the_disk() {
     const KEYS: u64 = 400;
     let files = MemoryFiles::default();
     let options =
@@ -151,7 +151,7 @@ fn a_table_is_released_when_neither_a_reader_nor_a_checkpoint_has_it() {
 
 /// A range that is deleted during a compaction stays deleted in its output.
 #[test]
-fn what_is_deleted_during_a_compaction_does_not_come_back() {
+fn keys_deleted_during_a_compaction_do_not_come_back() {
     for steps in 0..6 {
         let files = MemoryFiles::default();
         let tables = open(&files);
@@ -237,7 +237,7 @@ fn a_beginning_can_be_cut_off_anywhere() {
 
 /// Expired entries are removed even from tables that receive no writes.
 #[test]
-fn what_expires_in_tables_at_rest_is_found() {
+fn expired_values_in_idle_tables_are_found() {
     let is_expired = Arc::new(AtomicBool::new(false));
     let expired = Arc::clone(&is_expired);
     let rule: ReclaimRule =
@@ -390,7 +390,7 @@ fn too_many_runs_never_have_to_stay() {
 
 /// Deletions are small, but the deleted values are large.
 #[test]
-fn what_is_deleted_leaves_the_disk() {
+fn deleted_values_leave_the_disk() {
     const KEYS: u64 = 200;
     let files = MemoryFiles::default();
     let options =
