@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, Connection, eventually, step};
 
 use crate::{ALL, connect, with_namespace};
@@ -36,5 +36,23 @@ fn writes_continue_while_a_server_is_killed_or_paused() -> Result<()> {
     step!("longest gap with a paused server: {:?}", longest_gap(&mut connection)?);
     cluster.resume(3)?;
     step!("longest gap after the pause: {:?}", longest_gap(&mut connection)?);
+    Ok(())
+}
+
+/// Without periodic reports, a server that waits for one would become ready only after 30 seconds.
+#[test]
+#[ignore = "long"]
+fn a_restarted_server_is_ready_before_the_next_periodic_report() -> Result<()> {
+    let cluster = Cluster::start_with(3, |server| {
+        with_namespace(server);
+        server.set("node.experiments", "true");
+        server.set("node.manual_repair", "true");
+    })?;
+    longest_gap(&mut connect(&cluster, 1)?)?;
+    cluster.kill(&[2])?;
+    let start = Instant::now();
+    cluster.restart(&[2])?;
+    cluster.await_all_up(&ALL)?;
+    ensure!(start.elapsed() < Duration::from_secs(25), "ready after {:?}", start.elapsed());
     Ok(())
 }

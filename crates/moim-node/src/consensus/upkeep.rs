@@ -70,6 +70,11 @@ impl Consensus {
             let interval_ms = u64::from(turn.options.exchange_interval_ms);
             self.upkeep.next_report_mono_ms = turn.now.mono_ms + interval_ms;
             self.report(&turn.peers.connected(), turn);
+        } else if self.upkeep.starting.is_some() {
+            // The node is not ready until its peers have answered, and they may have connected after its first report.
+            let mut unheard = turn.peers.connected();
+            unheard.retain(|&it| turn.can_ask(it) && !self.upkeep.heard.contains(&it));
+            self.report(&unheard, turn);
         }
         if turn.admission().is_ok() {
             self.ask_for_entries(turn);
@@ -79,7 +84,7 @@ impl Consensus {
 
     /// Tells peers how far this node is in the groups that it shares with them.
     pub(crate) fn report(&self, peers: &[NodeId], turn: &mut Turn) {
-        if !self.ownership.is_loaded() {
+        if !self.ownership.is_loaded() || peers.is_empty() {
             return;
         }
         let mut reports: BTreeMap<NodeId, Vec<_>> =
