@@ -451,10 +451,12 @@ fn a_slow_fetch_of_pages_fails_no_request() {
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
-/// The peers learned late that a node yields, so they still chose another leader when the node had stopped yielding.
+/// A peer learned late, or never, that a node yields. The two then chose different leaders.
 #[test]
-fn a_delayed_announcement_does_not_leave_a_group_with_two_leaders() {
-    let settings = Settings { workload: Some(Workload::Across), ..Settings::of_seed(1_500_011) };
-    let report = run(Settings { late_peers: true, batched_reads: true, ..settings });
-    assert_eq!(report.violations, [], "{}", report.reproduce());
+fn a_late_or_lost_announcement_does_not_leave_a_group_with_two_leaders() {
+    for seed in [1_500_011, 1_500_282] {
+        let settings = Settings { workload: Some(Workload::Across), ..Settings::of_seed(seed) };
+        let report = run(Settings { late_peers: true, batched_reads: true, ..settings });
+        assert_eq!(report.violations, [], "{}", report.reproduce());
+    }
 }

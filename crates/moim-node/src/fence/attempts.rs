@@ -157,10 +157,13 @@ impl Group {
         if let Some(failure) = self.lack_of_majority(cx) {
             return caller.answer(self.no_majority(failure), cx.turn);
         }
+        let is_bypassed =
+            cx.turn.is_bypassed_in(self.place.namespace, &self.voters.owners, cx.turn.own());
+        let yields = is_bypassed && self.may_pass_on(&attempt, cx.turn);
+        if is_bypassed && !yields {
+            cx.turn.remind_of_yield(caller.node);
+        }
         // The owners would reject this node's timestamps, or it has stalled.
-        let yields =
-            cx.turn.is_bypassed_in(self.place.namespace, &self.voters.owners, cx.turn.own())
-                && self.may_pass_on(&attempt, cx.turn);
         if (cx.turn.is_ahead() && !attempt.insists) || yields {
             return caller.answer(Answer::Declined(Failure::NotReady(NotReady::Stopping)), cx.turn);
         }

@@ -237,6 +237,14 @@ impl Turn {
         self.announce_yield(YIELD_MS);
     }
 
+    /// Tells a peer again that this node yields. The first announcement is lost if the link closes.
+    pub(crate) fn remind_of_yield(&mut self, peer: NodeId) {
+        let left_ms = self.budget_ms(self.late.yields_until_mono_ms);
+        if peer != self.own() && self.can_ask(peer) {
+            self.send_fence(peer, FenceMessage::Late(LateMessage::Yields(left_ms)));
+        }
+    }
+
     fn announce_yield(&mut self, ms: u32) {
         for peer in self.peers.connected() {
             self.send_fence(peer, FenceMessage::Late(LateMessage::Yields(ms)));
