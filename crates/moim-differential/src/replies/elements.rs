@@ -26,6 +26,16 @@ pub(super) fn scan_entries(command: &Command, page: &[Reply]) -> BTreeSet<Reply>
     page.chunks(width).map(|entry| Reply::Aggregate(b'*', entry.to_vec())).collect()
 }
 
+/// Returns the entries of a complete `ZSCAN` in the order of their names, and any other reply as it is.
+pub(super) fn with_sorted_page(command: &Command, reply: &Reply) -> Reply {
+    match scan_page(reply) {
+        Some((b"0", page)) if command.is("ZSCAN") => {
+            Reply::Aggregate(b'*', scan_entries(command, page).into_iter().collect())
+        }
+        _ => reply.clone(),
+    }
+}
+
 /// Whether two replies have the same structure and types, and `agree` holds for all their other parts.
 pub(super) fn correspond(
     reference: &Reply,

@@ -157,7 +157,11 @@ const INTENDED: &[Intended] = &[
                     .arguments
                     .get(1)
                     .is_some_and(|script| script.starts_with(b"return {double=")))
-                && elements::correspond(reference, subject, &|a, b| scores_agree(command, a, b))
+                && elements::correspond(
+                    &elements::with_sorted_page(command, reference),
+                    &elements::with_sorted_page(command, subject),
+                    &|a, b| scores_agree(command, a, b),
+                )
         }),
     },
     Intended {
