@@ -172,7 +172,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         node.listen_peer,
-        "The address for other nodes. If a password or peer_secret_file is set, every peer must prove that it knows the secret. Without TLS the traffic is not encrypted, so keep this port inside a private network."
+        "The address for other nodes. If a password or peer_secret_file is set, every peer must prove that it knows the secret. Keep this port inside a private network."
     ),
     key!(
         node.advertise_client,
