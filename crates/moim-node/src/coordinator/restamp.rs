@@ -171,13 +171,18 @@ impl Coordinator {
 /// The most that two monotonic clocks with millisecond resolution may disagree over one request.
 const CLOCKS_APART_MS: u64 = 3;
 
+/// Read leases tolerate clocks with different rates. With them, two durations may differ by one part in so many.
+const LEASE_DRIFT_PART: u64 = 6;
+
 impl WriteOp {
     /// Whether a later version that an owner has held for `held_ms` arrived after this write began.
     /// If so, the write counts as stored there before that version.
     fn came_first(&self, held_ms: u32, turn: &Turn) -> bool {
         let asked_after_ms = self.asked_mono_ms - self.admitted.started_mono_ms;
+        let has_leases = turn.has_leases(self.admitted.target.namespace);
+        let drift_ms = if has_leases { u64::from(held_ms) / LEASE_DRIFT_PART } else { 0 };
         self.is_independent()
-            && u64::from(held_ms) + CLOCKS_APART_MS <= asked_after_ms
+            && u64::from(held_ms) + drift_ms + CLOCKS_APART_MS <= asked_after_ms
             && !turn.has_bug(Mutation::LaterUndated)
     }
 
