@@ -460,3 +460,25 @@ fn a_late_or_lost_announcement_does_not_leave_a_group_with_two_leaders() {
         assert_eq!(report.violations, [], "{}", report.reproduce());
     }
 }
+
+/// A node that resumed took an old pulse for its peer's time. The owners dropped its next write as overdue, and only a
+/// fallback stored it.
+#[test]
+fn a_write_through_a_resumed_node_reaches_the_owners() {
+    for seed in [1_501_962, 1_502_942] {
+        let settings = Settings { workload: Some(Workload::Across), ..Settings::of_seed(seed) };
+        let report = run(Settings { late_peers: true, batched_reads: true, ..settings });
+        assert_eq!(report.violations, [], "{}", report.reproduce());
+    }
+}
+
+/// The clocks had different rates, so an acknowledged version seemed to have arrived after the next write began.
+#[test]
+fn a_drifting_clock_does_not_order_a_write_before_an_acknowledged_one() {
+    for (seed, is_on) in [(1_401_991, true), (1_404_367, false)] {
+        let settings = Settings { workload: Some(Workload::Leases), ..Settings::of_seed(seed) };
+        let report =
+            run(Settings { late_peers: is_on, leases: is_on, batched_reads: true, ..settings });
+        assert_eq!(report.violations, [], "{}", report.reproduce());
+    }
+}

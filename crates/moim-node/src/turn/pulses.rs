@@ -29,6 +29,10 @@ const ROUND_PULSES_AFTER_CHANGE: usize = 32;
 /// machine is suspended, so it must not be used for ever.
 const BEST_READING_MS: u64 = 3_000;
 
+/// A reading that is this many milliseconds behind the best one may have waited while this node was paused. It is used only
+/// if the readings stay behind for twice as long.
+const BEHIND_MS: u64 = 250;
+
 /// Two monotonic clocks drift apart by at most one part in so many.
 const DRIFT_PART: u64 = 512;
 
@@ -51,6 +55,8 @@ struct PeerPulse {
     latest: ClockReading,
     /// The reading that arrived with the shortest delay, and the time of its arrival.
     best: (u64, u64),
+    /// When the readings began to be far behind the best one.
+    behind_since_mono_ms: Option<u64>,
     lost: Vec<NodeId>,
     /// The peer's time in the pulse that listed `lost`.
     lost_mono_ms: u64,
@@ -169,7 +175,11 @@ impl Turn {
             *known = first();
         }
         known.latest.mono_ms = known.latest.mono_ms.max(clock.mono_ms);
-        if clock.mono_ms >= known.mono_ms(now_ms) || now_ms >= known.best.1 + BEST_READING_MS {
+        let behind_ms = known.mono_ms(now_ms).saturating_sub(clock.mono_ms);
+        known.behind_since_mono_ms =
+            (behind_ms >= BEHIND_MS).then(|| known.behind_since_mono_ms.unwrap_or(now_ms));
+        let is_credible = known.behind_since_mono_ms.is_none_or(|it| now_ms >= it + 2 * BEHIND_MS);
+        if behind_ms == 0 || (is_credible && now_ms >= known.best.1 + BEST_READING_MS) {
             known.best = (clock.mono_ms, now_ms);
         }
     }
