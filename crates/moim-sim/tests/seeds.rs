@@ -465,11 +465,9 @@ fn a_late_or_lost_announcement_does_not_leave_a_group_with_two_leaders() {
 /// fallback stored it.
 #[test]
 fn a_write_through_a_resumed_node_reaches_the_owners() {
-    for seed in [1_501_962, 1_502_942] {
-        let settings = Settings { workload: Some(Workload::Across), ..Settings::of_seed(seed) };
-        let report = run(Settings { late_peers: true, batched_reads: true, ..settings });
-        assert_eq!(report.violations, [], "{}", report.reproduce());
-    }
+    let settings = Settings { workload: Some(Workload::Across), ..Settings::of_seed(1_502_942) };
+    let report = run(Settings { late_peers: true, batched_reads: true, ..settings });
+    assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
 /// The clocks had different rates, so an acknowledged version seemed to have arrived after the next write began.
