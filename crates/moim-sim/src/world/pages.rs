@@ -95,7 +95,8 @@ impl World {
             let disk = &self.servers[node].disk;
             let Some((key, stub)) = disk.stub_of_rows(prefix) else { continue };
             // The copy of a group is incomplete until its last entry. The final audit compares those rows.
-            if self.plan.groups.is_some() && !self.faults.is_empty() {
+            let may_copy = !self.faults.is_empty() || self.plan.shape.manners != [0; 3];
+            if self.plan.groups.is_some() && may_copy {
                 continue;
             }
             if let Err(what) = disk.pages_of(&key, &stub).audit(&stub, is_new) {
