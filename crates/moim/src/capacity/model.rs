@@ -32,17 +32,17 @@ const WRITE_AMPLIFICATION_MAX: f64 = 10.0;
 /// The syncs of one node's log in a second, if a sync takes a millisecond.
 const SYNCS_PER_SECOND_MAX: f64 = 1_000.0;
 
-/// What a GET costs, relative to one from memory, by the part of the reads that memory cannot answer: uniform keys, 1, 1.25 and
-/// 4 times as much data as memory, within what docs/performance.md has with pipelines and without. The last is the line through
-/// those two, drawn on.
+/// Each pair has a share of reads that miss the cache, and the cost of a GET relative to one from memory. The first three
+/// were measured with uniform keys, at 1, 1.25 and 4 times as much data as memory (docs/performance.md). The last pair is
+/// extrapolated.
 const READ_COST_BY_MISSES: [(f64, f64); 4] =
     [(0.0, 1.0), (0.2, 45.0 / 36.0), (0.75, 58.0 / 36.0), (1.0, 64.0 / 36.0)];
 
-/// What clients cost that ask any node, an owner or not, relative to those that ask an owner (docs/performance.md, Tuning:
-/// two to three times as much).
+/// The cost of a request to a random node, relative to a request to an owner. The factor is between two and three
+/// (docs/performance.md, Tuning).
 const ANY_NODE_COST: f64 = 3.0;
 
-/// What is asked of the cluster.
+/// The load and the data that the cluster must handle.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Workload {
     pub(super) reads_per_second: f64,
