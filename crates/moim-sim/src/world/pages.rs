@@ -76,6 +76,22 @@ impl World {
         }
     }
 
+    /// Returns the first fault in the pages of any member. No copy of a group may be in progress.
+    pub(super) fn damaged_pages(&self) -> Option<String> {
+        self.members().into_iter().find_map(|node| {
+            let disk = &self.servers[node].disk;
+            let mut rows =
+                disk.all(Family::Data).filter(|(key, _)| !keyspace::is_row_of_volume(key));
+            rows.find_map(|(key, value)| {
+                let object = moim_core::object::Object::decode(value).ok()?;
+                let stub =
+                    object.stub().filter(|it| it.location().is_some_and(|at| at.is_paged))?;
+                let what = disk.pages_of(&key, stub).audit(stub, false).err()?;
+                Some(format!("in the pages of {key:?} on n{node}, {what}"))
+            })
+        })
+    }
+
     /// Audits the paged collections whose rows a committed batch has changed.
     pub(super) fn check_pages(&mut self, node: usize, batch: &[Write]) {
         let mut volumes = BTreeMap::new();

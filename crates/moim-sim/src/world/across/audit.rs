@@ -65,6 +65,9 @@ impl Act<'_> {
 
     pub(super) fn audit(&mut self) -> Verdict {
         self.settle(RECOVERY_SECONDS_MAX + SETTLING_US_MAX / 1_000_000)?;
+        if let Some(what) = self.world.damaged_pages() {
+            return Err((Property::CopiesConverge, what));
+        }
         for round in 0..self.rounds.len() {
             self.audit_round(round)
                 .map_err(|(property, what)| (property, format!("round {round}: {what}")))?;
