@@ -6,6 +6,8 @@ use super::compare::Difference;
 use super::{Case, Pair, execute};
 
 const SHRINK_TIME_MAX: Duration = Duration::from_secs(30);
+/// This many candidates run in any case, so that a slow machine still finds a single failing command.
+const CANDIDATES_MIN: usize = 60;
 /// Only commands with more arguments than this are shortened.
 const ARGUMENTS_KEPT: usize = 12;
 
@@ -16,8 +18,10 @@ pub(crate) fn shrink_and_describe(
     mut difference: Difference,
 ) -> String {
     let (signature, steps, started) = (difference.signature(), case.steps.len(), Instant::now());
+    let mut candidates = 0;
     let smallest = shrink(case, |candidate| {
-        if started.elapsed() > SHRINK_TIME_MAX {
+        candidates += 1;
+        if candidates > CANDIDATES_MIN && started.elapsed() > SHRINK_TIME_MAX {
             return None;
         }
         // A server that has crashed cannot run candidates. The case is then printed as it is.
