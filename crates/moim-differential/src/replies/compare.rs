@@ -115,6 +115,11 @@ impl Comparison {
             self.intended.push(name);
             return None;
         }
+        if let Some(name) = intended::other_data(command, reference, subject) {
+            self.intended.push(name);
+            self.has_diverged = true;
+            return None;
+        }
         if let Some(change) = versions::find(self.reference, command, reference, subject) {
             self.intended.push(change.name);
             self.has_diverged |= change.changes_data || !command.calls.is_empty();
@@ -156,6 +161,8 @@ impl Comparison {
             Check::Unordered => is_permutation(1),
             Check::UnorderedPairs => is_permutation(2),
             Check::Random => elements::correspond(reference, subject, &|_, _| true),
+            // Redis's result for a cursor that it never returned depends on the random seed of its hash tables.
+            Check::Scan if has_invented_cursor(command) => true,
             // A cursor is left only where the client could not follow it, as in a transaction.
             Check::Scan => match (scan_page(reference), scan_page(subject)) {
                 (Some((b"0", expected)), Some((b"0", found))) if !command.is("SCAN") => {
@@ -178,6 +185,11 @@ impl Comparison {
         // The negative values mean "no key" and "no expiry".
         expected >= 0 && found >= 0 && distance_ms <= (self.elapsed + CLOCK_SLACK).as_millis()
     }
+}
+
+fn has_invented_cursor(command: &Command) -> bool {
+    let cursor = command.arguments.get(if command.is("SCAN") { 1 } else { 2 });
+    cursor.is_some_and(|cursor| cursor.iter().any(|byte| matches!(byte, b'1'..=b'9')))
 }
 
 impl Difference {
@@ -273,6 +285,20 @@ mod tests {
             let difference =
                 compare(command, &[], &Reply::integer(expected), &Reply::integer(found));
             assert_eq!(difference.is_none(), agrees, "{command}: {expected} and {found}");
+        }
+    }
+
+    #[test]
+    fn a_generated_id_may_differ_only_by_the_range_of_a_substitute() {
+        let id = |text: &str| Reply::bulk(Some(text.into()));
+        for (command, found, agrees) in [
+            ("XADD k * f v", "9-1926665632481280", true),
+            ("XADD k * f v", "8-1926665632481280", false),
+            ("XADD k * f v", "9-2", false),
+            ("XADD k 9-* f v", "9-1926665632481280", false),
+        ] {
+            let difference = compare(command, &[], &id("9-1"), &id(found));
+            assert_eq!(difference.is_none(), agrees, "{command}: {found}");
         }
     }
 

@@ -22,7 +22,8 @@ enum Rule {
     OtherReply(fn(&Command, reference: &Reply, subject: &Reply) -> bool),
     /// A command of a transaction runs after the commands that were queued behind it, so its reply may differ.
     RunsLater(fn(&Command, is_watched: bool) -> bool),
-
+    /// The replies show that the servers have stored different data, so the case ends.
+    OtherData(fn(&Command, reference: &Reply, subject: &Reply) -> bool),
     /// An earlier command may have caused Redis's error, so the case ends.
     AfterRangeError(fn(error: &str) -> bool),
     /// The command may leave different values in its key. Redis then gets Moim's value.
@@ -201,6 +202,12 @@ const INTENDED: &[Intended] = &[
             command.is("XINFO") && streams::differ_only_in_progress(command, reference, subject)
         }),
     },
+    // On a busy machine, the first owner of a key can stall for long enough to be bypassed.
+    Intended {
+        name: "a node that stands in for the first owner generates stream ids in its own range",
+        section: ("streams.md", "Ids"),
+        rule: Rule::OtherData(streams::has_id_of_substitute),
+    },
     Intended {
         name: "XSETID rejects an id below a deleted one, as Redis 7.2 does",
         section: ("streams.md", "Differences from Redis"),
@@ -313,6 +320,16 @@ pub(super) fn other_reply(
     INTENDED.iter().find(applies).map(|entry| entry.name)
 }
 
+/// Returns the name of the entry that allows these two replies, and the data that they describe, to differ.
+pub(super) fn other_data(
+    command: &Command,
+    reference: &Reply,
+    subject: &Reply,
+) -> Option<&'static str> {
+    let applies = |entry: &&Intended| matches!(entry.rule, Rule::OtherData(rule) if rule(command, reference, subject));
+    INTENDED.iter().find(applies).map(|entry| entry.name)
+}
+
 /// Returns the name of the entry that allows this command to see the effects of later ones in its transaction.
 pub(super) fn runs_later(difference: &Difference, is_watched: bool) -> Option<&'static str> {
     let Difference { command, reference, subject, .. } = difference;
@@ -343,7 +360,8 @@ pub(super) fn may_leave_other_value(command: &Command, reference: &Reply, subjec
 pub(super) fn may_change_value(command: &Command, reference: &Reply, subject: &Reply) -> bool {
     // The error of a script hides the replies of the calls before the one that failed.
     let hides = |(index, call): (usize, &Command)| {
-        ((adds_floats(call) || call.is("SPOP")) && index + 1 < command.calls.len())
+        let stores_sorted = call.is("SORT") && call.has_word("STORE");
+        ((adds_floats(call) || call.is("SPOP") || stores_sorted) && index + 1 < command.calls.len())
             || (call.is("PFADD") && reports_corruption(reference))
     };
     may_leave_other_value(command, reference, subject)

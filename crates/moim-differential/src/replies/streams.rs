@@ -1,6 +1,9 @@
-//! Removes the parts of `XINFO`, `XPENDING` and `XREADGROUP` that depend on the clock or on how Redis stores a stream.
+//! The parts of stream replies that depend on the clock, on the serving node, or on how Redis stores a stream.
+
+use std::ops::Range;
 
 use super::Command;
+use super::elements::sorted;
 use crate::resp::Reply;
 
 /// Fields whose values are left out. Redis 7.0 does not have the last two at all.
@@ -18,7 +21,30 @@ const LATER: &[&str] = &[
     "nacked-count",
 ];
 
-/// Returns the reply without those parts.
+/// The sequence numbers that a node generates while it stands in for a key's first owner.
+const SUBSTITUTE_SEQUENCES: Range<u64> = 1 << 32..1 << 53;
+
+/// Whether `XADD *` returned the same time as in Redis, but the sequence number of a substitute.
+pub(super) fn has_id_of_substitute(command: &Command, reference: &Reply, subject: &Reply) -> bool {
+    let parse = |reply: &Reply| -> Option<(u64, u64)> {
+        let (ms, sequence) = str::from_utf8(reply.as_blob()?).ok()?.split_once('-')?;
+        Some((ms.parse().ok()?, sequence.parse().ok()?))
+    };
+    let (Some(expected), Some(found)) = (parse(reference), parse(subject)) else { return false };
+    command.is("XADD")
+        && command.has_word("*")
+        && found.0 == expected.0
+        && found.1 > expected.1
+        && SUBSTITUTE_SEQUENCES.contains(&found.1)
+}
+
+/// Whether two replies of `XINFO STREAM` have the same fields in another order.
+pub(super) fn differ_only_in_order(command: &Command, reference: &Reply, subject: &Reply) -> bool {
+    let [expected, found] = [reference, subject].map(|reply| comparable(command, reply));
+    sorted(&expected, 2).is_some_and(|fields| Some(fields) == sorted(&found, 2))
+}
+
+/// Returns the reply without the times and the fields that only Redis has.
 pub(super) fn comparable(command: &Command, reply: &Reply) -> Reply {
     match reply {
         _ if command.is("XREADGROUP") => with_idle_hours(reply),

@@ -3,7 +3,7 @@
 //! Each entry applies to one reference, so a run against another one still checks the reply. The section "Versions" of
 //! `docs/redis-compatibility.md` lists the cases in which Moim does not follow the current Redis.
 
-use super::Command;
+use super::{Command, streams};
 use crate::reference::Reference::{self, Redis7, Redis8, Valkey};
 use crate::resp::Reply;
 
@@ -23,8 +23,8 @@ const CHANGES: &[Change] = &[
         applies: |command, reference, subject| {
             (command.is("BITCOUNT") || command.is("BITPOS"))
                 && (matches!(reference.as_integer(), Some(0 | -1)) || says(reference, "WRONGTYPE")
-// The script went on in Redis, and a later call failed.
-|| says(reference, " script: "))
+                    // The script went on in Redis, and a later call failed.
+                    || says(reference, " script: "))
                 && (says(subject, "ERR syntax error") || says(subject, "not an integer"))
         },
     },
@@ -83,6 +83,24 @@ const CHANGES: &[Change] = &[
             command.name().starts_with("SORT")
                 && says(subject, "can't be converted into double")
                 && reference.to_string().contains("5e-324")
+        },
+    },
+    Change {
+        name: "SORT treats an empty string as 0, as in Redis 7.0",
+        reference: Redis8,
+        changes_data: true,
+        // The empty string can be a weight or stay outside the limit, so the reply need not show it.
+        applies: |command, reference, subject| {
+            let fails = |reply| says(reply, "can't be converted into double");
+            command.name().starts_with("SORT") && fails(reference) && !fails(subject)
+        },
+    },
+    Change {
+        name: "the additional fields of Redis 8.8 change the order in which Lua returns XINFO STREAM",
+        reference: Redis8,
+        changes_data: false,
+        applies: |command, reference, subject| {
+            command.is("XINFO STREAM") && streams::differ_only_in_order(command, reference, subject)
         },
     },
     Change {
