@@ -44,9 +44,6 @@ pub const NEXT_HEADER: &str = "x-moim-next";
 /// The header of a page that holds the smallest number of acknowledgements for which the page is complete.
 pub const COMPLETE_FOR_HEADER: &str = "x-moim-complete-for";
 
-/// The header of a page that lacks a key because an import is replacing it. It holds the start of the key, percent-encoded.
-pub const REPLACING_HEADER: &str = "x-moim-replacing";
-
 /// The header of a page that is `true` if too few nodes answered for the requested write level.
 pub const INCOMPLETE_HEADER: &str = "x-moim-incomplete";
 

@@ -2,6 +2,9 @@
 //!
 //! A hidden key is replicated, repaired and moved like any other key of its slot. Clients cannot use it, and it is not
 //! listed, counted or backed up. Its name is a hash tag of two bytes, a fixed marker, a kind and an id.
+//!
+//! A *staging key* holds a collection that an import has not finished. It is not listed, counted or backed up either.
+//! Otherwise it is an ordinary key: it can be large, it counts against size limits, and it expires.
 
 use bytes::Bytes;
 
@@ -11,6 +14,9 @@ use crate::ring::Slot;
 const MARKER: &[u8] = b"}\0moim\xff\x9d\x1c\xe7\x42\xb8\x05";
 const MARKER_START: usize = 3;
 const KIND_START: usize = MARKER_START + MARKER.len();
+
+/// The marker of a staging key. It has the length of [`MARKER`].
+const STAGING_MARKER: &[u8] = b"}\0moim\xff\x9d\x1c\xe7\x42\xb8\x06";
 
 /// The contents of a hidden key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +47,19 @@ impl Hidden {
 #[inline]
 pub fn is_hidden(key: &[u8]) -> bool {
     key.get(MARKER_START..KIND_START) == Some(MARKER)
+}
+
+/// Returns the staging key for the value with this token. It is in the slot of `key`.
+pub fn staging_key(key: &[u8], token: u64) -> Bytes {
+    [&b"{"[..], &tag_of(Slot::of_key(key)), STAGING_MARKER, &token.to_be_bytes(), key]
+        .concat()
+        .into()
+}
+
+/// Whether a key is a hidden key or a staging key. Listings, counts and events leave such keys out.
+#[inline]
+pub fn is_unlisted(key: &[u8]) -> bool {
+    key.get(MARKER_START..KIND_START).is_some_and(|it| it == MARKER || it == STAGING_MARKER)
 }
 
 /// Returns a hash tag of the slot. It runs the CRC backwards from the four checksums that give this slot.

@@ -146,9 +146,11 @@ fn an_import_in_parts_is_complete_although_a_client_writes_its_key() -> Result<(
     moim(&cluster, "export -n 0 --to jobs.rdb")?;
     check(client, &[("DEL jobs", 1)])?;
     cluster.slow_disks("commit=500ms")?;
+    let logged = || cluster.metric(1, "moim_storage_log_bytes_total");
+    let before = logged()?;
     let import =
         cluster.spawn_moim(1, &["import", "--state-dir", "state", "--from", "jobs.rdb"])?;
-    wait_until("the first part is written", || Ok(call(client, "DBSIZE")? == Reply::Integer(1)))?;
+    wait_until("the first part is written", || Ok(logged()? > before + 500e3))?;
     check(client, &[("RPUSH jobs early", 1)])?;
     cluster.slow_disks("")?;
     import.wait(PATIENCE)?.successful()?;

@@ -17,9 +17,7 @@ use crate::document::{
     Namespaces, Problem, RecordsWritten, Restore, SavedUser, SavedUsers, Source, Status,
 };
 use crate::percent;
-use crate::record::{
-    COMPLETE_FOR_HEADER, Cursor, INCOMPLETE_HEADER, KeyRecord, NEXT_HEADER, REPLACING_HEADER,
-};
+use crate::record::{COMPLETE_FOR_HEADER, Cursor, INCOMPLETE_HEADER, KeyRecord, NEXT_HEADER};
 
 /// Why a request failed.
 #[derive(Debug)]
@@ -78,8 +76,6 @@ pub struct PageRequest<'a> {
     pub w: Option<&'a str>,
     /// Whether to accept a page for which too few nodes answered.
     pub allow_incomplete: bool,
-    /// Whether a key that an import is replacing counts as missing. Otherwise it makes the page incomplete.
-    pub skips_replacing: bool,
     /// Whether the page may have only the first part of a very large collection. [`Client::read_part`] returns the others.
     pub accepts_parts: bool,
 }
@@ -139,11 +135,7 @@ impl Client {
         let next = reply.header(NEXT_HEADER).map(str::parse).transpose().map_err(malformed)?;
         let complete_for = reply.header(COMPLETE_FOR_HEADER).unwrap_or_default();
         let complete_for_w = complete_for.parse().map_err(malformed)?;
-        let replacing = reply.header(REPLACING_HEADER).filter(|_| !request.skips_replacing);
-        if let Some(key) = replacing.filter(|_| !request.allow_incomplete) {
-            return Err(being_replaced(key));
-        }
-        let is_incomplete = reply.header(INCOMPLETE_HEADER) == Some("true") || replacing.is_some();
+        let is_incomplete = reply.header(INCOMPLETE_HEADER) == Some("true");
         let records = KeyRecord::decode_all(reply.body.into()).collect::<Result<_, _>>();
         Ok(Page { records: records.map_err(malformed)?, next, complete_for_w, is_incomplete })
     }
@@ -367,18 +359,6 @@ impl Client {
         }
         Err(RequestError::Rejected(Box::new(problem)))
     }
-}
-
-fn being_replaced(key: &str) -> RequestError {
-    RequestError::Rejected(Box::new(Problem {
-        kind: "urn:moim:problem:unfinished".to_owned(),
-        status: 503,
-        detail: format!(
-            "an import is replacing the key '{key}'; let it finish, delete the key, or go on without the key with \
-             --allow-incomplete"
-        ),
-        ..Problem::default()
-    }))
 }
 
 fn restore_path(namespace: &str) -> String {

@@ -56,7 +56,7 @@ impl Notifier {
         let is_on = |channel| {
             self.classes.has(class)
                 && self.classes.has(channel)
-                && !moim_core::hidden::is_hidden(key)
+                && !moim_core::hidden::is_unlisted(key)
         };
         let of_key = is_on(Class::Keyspace).then(|| message("__keyspace@", key, event.into()));
         let of_event = is_on(Class::Keyevent)

@@ -12,9 +12,6 @@ impl Keys {
         let Some(entry) = self.fetch(key)? else { return Ok(Held::Missing) };
         entry.seen_in = number;
         if entry.held.is_live(now_ms) {
-            if entry.held.unfinished().is_some() {
-                return Err(self.refuse_with(super::Unfinished::ERROR));
-            }
             return Ok(entry.held.clone());
         }
         self.note_miss(key);

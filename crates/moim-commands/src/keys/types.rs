@@ -105,7 +105,7 @@ impl Held {
     pub(super) fn is_live(&self, now_ms: u64) -> bool {
         match self {
             Self::Missing => false,
-            _ if self.unfinished().is_some_and(|mark| !mark.replaces_value) => false,
+            _ if self.unfinished().is_some() => false,
             Self::Stub { collection, .. } => collection.is_live(now_ms),
             Self::Collection(contents) if !contents.has_live_elements(now_ms) => false,
             _ => !(1..=now_ms).contains(&self.expires_ms()),

@@ -1,7 +1,7 @@
 //! A collection that an import or a restore has written only in part.
 //!
-//! Such a collection has a mark in place of its deadline. Each part changes the elements and the mark in one write, and
-//! the last part replaces the mark with the real deadline. Commands never see the elements of a marked collection.
+//! Under its own key, such a collection has a mark in place of its deadline. Each part changes the elements and the mark in
+//! one write, and the last part replaces the mark with the real deadline. For commands, a marked key is missing.
 
 use moim_core::object::Contents;
 
@@ -11,14 +11,11 @@ use crate::Reply;
 /// The first three bits of a mark. No command can set a deadline that has them.
 const TAG: u64 = 0b110;
 const TAG_SHIFT: u32 = 61;
-const REPLACES_VALUE: u64 = 1 << 60;
 const TOKEN_SHIFT: u32 = 20;
 
 /// The mark of a collection that is not complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unfinished {
-    /// Whether the key had a value before. If it had none, it stays missing. Otherwise commands get `-LOADING`.
-    pub replaces_value: bool,
     /// Identifies the value that is being written. It is at most [`Self::TOKEN_MAX`].
     pub(crate) token: u64,
     /// The number of parts that are stored. It is at most [`Self::PARTS_MAX`].
@@ -29,22 +26,16 @@ impl Unfinished {
     pub(crate) const TOKEN_MAX: u64 = (1 << 40) - 1;
     pub(crate) const PARTS_MAX: u64 = (1 << TOKEN_SHIFT) - 1;
 
-    /// The error for a command on a key whose value is being replaced.
-    pub const ERROR: &str = "LOADING an import is replacing this key; nothing was changed. Retry later. If the import \
-                             has stopped, run it again or delete the key";
-
     /// Returns the mark that a collection's deadline stands for, if it is one.
     pub fn of_deadline(expires_ms: u64) -> Option<Self> {
         (expires_ms >> TAG_SHIFT == TAG).then_some(Self {
-            replaces_value: expires_ms & REPLACES_VALUE != 0,
             token: (expires_ms >> TOKEN_SHIFT) & Self::TOKEN_MAX,
             parts: expires_ms & Self::PARTS_MAX,
         })
     }
 
     pub(crate) fn deadline(self) -> u64 {
-        let replaces_value = if self.replaces_value { REPLACES_VALUE } else { 0 };
-        (TAG << TAG_SHIFT) | replaces_value | (self.token << TOKEN_SHIFT) | self.parts
+        (TAG << TAG_SHIFT) | (self.token << TOKEN_SHIFT) | self.parts
     }
 }
 
@@ -69,6 +60,42 @@ impl Keys {
         let now_ms = self.now_ms();
         let held = self.fetch(key)?.map(|entry| &entry.held);
         Ok(held.map_or((None, false), |held| (held.unfinished(), held.is_live(now_ms))))
+    }
+
+    /// Returns the deadline of the key's value, if it has a value. A later write does not depend on this read.
+    pub(crate) fn staged_until(&mut self, key: &[u8]) -> Result<Option<u64>, Reply> {
+        let now_ms = self.now_ms();
+        let held = self.fetch(key)?.map(|entry| &entry.held);
+        Ok(held.filter(|held| held.is_live(now_ms)).map(Held::expires_ms))
+    }
+
+    /// Runs `work` without the limit on a collection's memory, and with a pair limit that is higher by `extra_bytes`.
+    pub(crate) fn with_staging_limits<T>(
+        &mut self,
+        extra_bytes: u64,
+        work: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let limits = (self.rules.collection_bytes_max, self.rules.pair_bytes_max);
+        self.rules.collection_bytes_max = u64::MAX;
+        self.rules.pair_bytes_max = limits.1.saturating_add(extra_bytes);
+        let result = work(self);
+        (self.rules.collection_bytes_max, self.rules.pair_bytes_max) = limits;
+        result
+    }
+
+    /// Gives a complete value its real key. If the value has expired, it deletes that key.
+    pub(crate) fn publish_staged(&mut self, staging: &[u8], key: &[u8]) -> Result<(), Reply> {
+        if self.exists(staging)? {
+            self.rename(staging, key)?;
+        } else {
+            self.delete(staging)?;
+            self.delete(key)?;
+        }
+        // This deletion must win over a concurrent part. Otherwise a merge would keep that part without the earlier ones.
+        if let Some(entry) = self.entries.get_mut(staging) {
+            entry.independent = true;
+        }
+        Ok(())
     }
 
     /// Returns the key's collection even if it is not complete. A later write is a revision of it.

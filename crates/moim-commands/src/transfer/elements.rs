@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use moim_core::object::{Bitmap, BlockWrite, Size};
 
-use super::{Edit, Element, Operation, Step, Unfinished};
+use super::{Destination, Edit, Element, Operation, Part, Step, Unfinished};
 use crate::{Content, Contents, Kind, OwnedArguments};
 
 /// The bytes that a stored element counts in addition to its name and value, and those that a score adds.
@@ -65,7 +65,7 @@ impl Elements {
                 (Kind::Hash, fields.into_iter().map(|it| element(it.0, it.1, 0)).collect())
             }
             Content::ExpiringHash(mut fields) => {
-                // The first part has the field that expires last. Otherwise the hash could expire with its mark.
+                // The first part has the field that expires last. Otherwise the hash could expire before its last part.
                 fields.sort_by_key(|field| Reverse(field.2.wrapping_sub(1)));
                 (Kind::Hash, fields.into_iter().map(|it| element(it.0, it.1, it.2)).collect())
             }
@@ -137,9 +137,17 @@ impl Elements {
     }
 
     /// The operation that writes the part with this index. `expires_ms` is the deadline of the whole value.
-    pub fn part(&self, key: &[u8], parts: &Parts, index: usize, expires_ms: u64) -> OwnedArguments {
+    pub fn part(
+        &self,
+        key: &[u8],
+        parts: &Parts,
+        index: usize,
+        expires_ms: u64,
+        destination: Destination,
+    ) -> OwnedArguments {
         let is_last = index + 1 == parts.count();
-        let step = Step::Part { token: parts.token, index: index as u64, is_last };
+        let step =
+            Step::Part(Part { token: parts.token, index: index as u64, is_last, destination });
         let edits = self.all[parts.ranges[index].clone()].iter().cloned().map(Edit::Put).collect();
         Operation { kind: self.kind, step, expires_ms, edits }.command(key)
     }

@@ -2,9 +2,8 @@
 //!
 //! A value is written in one of two ways:
 //!
-//! - **As parts.** The first part replaces the key, and gives it an [`Unfinished`] mark. A later part applies only if the
-//!   mark names its value and its position. So a part that is sent twice applies once, writers of one value share the
-//!   work, and a writer of another value stops the earlier one.
+//! - **As parts,** which collect at a [`Destination`]. A part applies only if exactly the earlier parts of its value are
+//!   there. So a part that is sent twice applies once, and writers of one value share the work.
 //! - **As changes** to the value that the key has, in one write. The sender watches the key.
 //!
 //! Clients and scripts cannot send these operations, because they are not in the table of commands.
@@ -13,10 +12,12 @@
 //! |---|---|
 //! | `elements` | a value as a list of elements, and its parts |
 //! | `changes` | the difference between two values |
+//! | `staging` | building a value beside the one that it replaces |
 //! | `stored` | the parts of a value that does not fit into memory |
 
 mod changes;
 mod elements;
+mod staging;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -36,8 +37,23 @@ const NAME: &str = "moim.transfer";
 const KINDS: [Kind; 6] =
     [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream, Kind::Bitmap];
 
-/// The reply to a part if the key no longer has the mark of its value. Otherwise the reply is the number of stored parts.
+/// The reply to a part if the earlier parts of its value are gone. Otherwise the reply is the number of stored parts.
 pub const SUPERSEDED: i64 = -1;
+
+/// Where the parts of a value collect. The numbers are part of the peer protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Destination {
+    /// A staging key, which the last part renames. Only a paged collection can be renamed at any size.
+    Staging = 0,
+    /// The key itself, which has an [`Unfinished`] mark until the last part. The first part removes the key's value.
+    Key = 1,
+    /// Like [`Self::Key`], but the first part does not apply if the key has a value.
+    MissingKey = 2,
+}
+
+impl Destination {
+    const ALL: [Self; 3] = [Self::Staging, Self::Key, Self::MissingKey];
+}
 
 /// An element of any type of collection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,9 +72,17 @@ enum Edit {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Part {
+    /// Identifies the value.
+    token: u64,
+    index: u64,
+    is_last: bool,
+    destination: Destination,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// A part of the value with this token.
-    Part { token: u64, index: u64, is_last: bool },
+    Part(Part),
     /// Changes to the current value.
     Changes,
 }
@@ -121,8 +145,9 @@ impl Operation {
         out.put_varint(kind.expect("a counter is sent as a string") as u64);
         match self.step {
             Step::Changes => out.push(0),
-            Step::Part { token, index, is_last } => {
+            Step::Part(Part { token, index, is_last, destination }) => {
                 out.push(1 + u8::from(is_last));
+                out.push(destination as u8);
                 out.put_varint(token);
                 out.put_varint(index);
             }
@@ -138,11 +163,13 @@ impl Operation {
         let step = match reader.count("step", 2)? {
             0 => Step::Changes,
             step => {
+                let destination =
+                    Destination::ALL[reader.count("destination", Destination::ALL.len() - 1)?];
                 let (token, index) = (reader.varint("token")?, reader.varint("part")?);
                 if token > Unfinished::TOKEN_MAX || index >= Unfinished::PARTS_MAX {
                     return Err(DecodeError::Invalid("part"));
                 }
-                Step::Part { token, index, is_last: step == 2 }
+                Step::Part(Part { token, index, is_last: step == 2, destination })
             }
         };
         let expires_ms = reader.varint("deadline")?.min(i64::MAX.unsigned_abs());
@@ -151,37 +178,56 @@ impl Operation {
 
     fn apply(self, keys: &mut Keys, key: &[u8]) -> Result<Reply, Reply> {
         let (mark, has_value) = keys.transfer_state(key)?;
-        let complete_ms = keys.deadline(Expiry::of_deadline(self.expires_ms));
+        let complete_ms = self.final_deadline(keys);
         let (contents, expires_ms, parts) = match self.step {
             Step::Changes if mark.is_some() || !has_value => (None, 0, 0),
             Step::Changes => (keys.stored_collection(key)?, complete_ms, 1),
-            Step::Part { token, index, is_last } => {
+            Step::Part(part) if part.destination == Destination::Staging => {
+                return self.stage(keys, key, part);
+            }
+            Step::Part(Part { token, index, is_last, destination }) => {
                 let own = mark.filter(|mark| mark.token == token);
                 let contents = match own {
                     Some(own) if own.parts != index => return Ok(Reply::count(own.parts)),
                     Some(_) => keys.stored_collection(key)?,
+                    None if has_value && destination == Destination::MissingKey => None,
                     None => (index == 0).then(|| Contents::new(self.kind)),
                 };
-                let replaces_value = mark.map_or(has_value, |mark| mark.replaces_value);
-                let next = Unfinished { replaces_value, token, parts: index + 1 };
+                let next = Unfinished { token, parts: index + 1 };
                 (contents, if is_last { complete_ms } else { next.deadline() }, next.parts)
             }
         };
-        let Some(mut contents) = contents.filter(|it| it.kind() == self.kind) else {
+        let Some(contents) = contents.filter(|it| it.kind() == self.kind) else {
             return Ok(Reply::Integer(SUPERSEDED));
         };
+        self.write(keys, key, contents, expires_ms).map(|()| Reply::count(parts))
+    }
+
+    /// The deadline of the complete value, within the namespace's maximum TTL.
+    fn final_deadline(&self, keys: &Keys) -> u64 {
+        keys.deadline(Expiry::of_deadline(self.expires_ms))
+    }
+
+    /// Applies the edits to `contents`, and stores the result.
+    fn write(
+        self,
+        keys: &mut Keys,
+        key: &[u8],
+        mut contents: Contents,
+        expires_ms: u64,
+    ) -> Result<(), Reply> {
         Work::Change.charge(keys, self.edits.len())?;
         for edit in self.edits {
-            apply_edit(&mut contents, edit, self.step).ok_or_else(|| malformed(keys))?;
+            apply_edit(&mut contents, edit, self.step == Step::Changes)
+                .ok_or_else(|| malformed(keys))?;
         }
         contents.set_expires_ms(expires_ms);
-        keys.put_transferred(key, contents)?;
-        Ok(Reply::count(parts))
+        keys.put_transferred(key, contents)
     }
 }
 
 /// Returns `None` if the edit is not valid for these contents.
-fn apply_edit(contents: &mut Contents, edit: Edit, step: Step) -> Option<()> {
+fn apply_edit(contents: &mut Contents, edit: Edit, is_change: bool) -> Option<()> {
     let Element { name, value, number } = match edit {
         Edit::Put(element) => element,
         Edit::Remove(item) if contents.kind() == Kind::List => {
@@ -206,7 +252,7 @@ fn apply_edit(contents: &mut Contents, edit: Edit, step: Step) -> Option<()> {
             let score = Some(f64::from_bits(number)).filter(|score| !score.is_nan())?;
             contents.put_score(name, score, None);
         }
-        Kind::List if step == Step::Changes => {
+        Kind::List if is_change => {
             let rank = usize::try_from(number).ok().filter(|rank| *rank <= contents.len())?;
             contents.insert_item(rank, value);
         }

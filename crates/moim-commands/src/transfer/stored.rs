@@ -4,7 +4,7 @@ use bytes::Bytes;
 use moim_core::codec::Reader;
 use moim_core::object::{Bitmap, Size};
 
-use super::{Edit, Element, Operation, Step, Unfinished, apply_edit};
+use super::{Destination, Edit, Element, Operation, Part, Step, Unfinished, apply_edit};
 use crate::{Content, Contents, Kind, OwnedArguments, Stream};
 
 /// Encodes the elements from rank `from` on, until they have the number or the bytes of `full`. Also returns the rank of the
@@ -44,9 +44,9 @@ pub struct SavedPart<'a> {
 
 impl SavedPart<'_> {
     /// The operation that writes the part.
-    pub fn command(self, key: &[u8]) -> OwnedArguments {
+    pub fn command(self, key: &[u8], destination: Destination) -> OwnedArguments {
         let Self { kind, token, index, is_last, expires_ms, elements } = self;
-        // A hash has one more field until its last part. Otherwise it would lose its mark if all fields so far expired.
+        // A hash has one more field until its last part. Otherwise it would disappear if all fields so far expired.
         let extra = Element {
             name: format!("\0moim: unfinished {token:016x}").into(),
             ..Element::default()
@@ -56,7 +56,8 @@ impl SavedPart<'_> {
             (Kind::Hash, 0, false) => vec![Edit::Put(extra)],
             _ => Vec::new(),
         };
-        let step = Step::Part { token: token & Unfinished::TOKEN_MAX, index, is_last };
+        let step =
+            Step::Part(Part { token: token & Unfinished::TOKEN_MAX, index, is_last, destination });
         Operation { kind, step, expires_ms, edits }.command_with(key, elements)
     }
 }
@@ -85,7 +86,7 @@ impl PartReader {
             if self.kind == Kind::Stream { self.groups.clone() } else { Contents::new(self.kind) };
         for edit in Edit::decode_all(Reader::new(part)).ok()? {
             matches!(edit, Edit::Put(_)).then_some(())?;
-            apply_edit(&mut contents, edit, Step::Part { token: 0, index: 0, is_last: false })?;
+            apply_edit(&mut contents, edit, false)?;
         }
         if let Some(bitmap) = Bitmap::of(contents.clone()) {
             let (start, end) = (self.length, bitmap.len().max(self.length));

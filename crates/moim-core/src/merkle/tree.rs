@@ -42,7 +42,7 @@ pub struct CellId {
 pub struct Cell {
     /// The sum of [`entry_hash`] over the entries.
     pub sum: u64,
-    /// The number of entries, without those of hidden keys.
+    /// The number of entries, without those of hidden keys and staging keys.
     pub count: u64,
 }
 
@@ -437,7 +437,7 @@ fn entry(place: Place, key: &[u8], key_hash: u32, counted: CountedVersion) -> (C
         id,
         Cell {
             sum: entry_hash(place.namespace, key, stamp),
-            count: (!crate::hidden::is_hidden(key)).into(),
+            count: (!crate::hidden::is_unlisted(key)).into(),
         },
     )
 }

@@ -166,7 +166,7 @@ impl Group {
                 LoggedKind::Collection => {}
                 LoggedKind::Deleted | LoggedKind::Expired => {
                     cx.turn.store.overwrite(data_key(&change.key), None);
-                    if !moim_core::hidden::is_hidden(&change.key) {
+                    if !moim_core::hidden::is_unlisted(&change.key) {
                         cx.turn.store.observed.stamp_deletion(change.stamp);
                     }
                 }

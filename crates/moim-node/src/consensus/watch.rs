@@ -58,7 +58,7 @@ fn changes<'log>(
         }
         position = logged.stamp;
         let matches = logged.key == key || (is_prefix && logged.key.starts_with(key));
-        if matches && !moim_core::hidden::is_hidden(&logged.key) {
+        if matches && !moim_core::hidden::is_unlisted(&logged.key) {
             let change = change(logged);
             bytes += change.key.len();
             bytes += if let ChangeKind::Set(value) = &change.kind { value.len() } else { 0 };

@@ -31,13 +31,13 @@ pub struct State {
     pub next_deadline_ms: u64,
 }
 
-/// A hidden key adds this to the number of keys, so that one number counts both kinds.
+/// A hidden key or a staging key adds this to the number of keys, so that one number counts both kinds.
 const HIDDEN_KEY: u64 = 1 << 36;
 
 impl State {
     /// The amount that a key adds to [`Self::keys`].
     pub(crate) fn count_of(key: &[u8]) -> u64 {
-        if moim_core::hidden::is_hidden(key) { HIDDEN_KEY } else { 1 }
+        if moim_core::hidden::is_unlisted(key) { HIDDEN_KEY } else { 1 }
     }
 
     /// The number of keys that clients see.

@@ -278,6 +278,12 @@ pub fn is_hidden(persisted: &[u8]) -> bool {
     persisted.get(PREFIX_BYTES..).is_some_and(moim_core::hidden::is_hidden)
 }
 
+/// Whether a data key is that of a hidden key or a staging key.
+#[inline]
+pub(crate) fn is_unlisted(persisted: &[u8]) -> bool {
+    persisted.get(PREFIX_BYTES..).is_some_and(moim_core::hidden::is_unlisted)
+}
+
 /// Returns the hash in a data key that this module built.
 pub(crate) fn hash_of(persisted: &[u8]) -> u32 {
     split_prefix(persisted).map_or(0, |(_, hash)| hash)

@@ -142,9 +142,9 @@ impl Found {
         moim_commands::transfer::Unfinished::of_deadline(self.collection.as_ref()?.expires_ms())
     }
 
-    /// Shows a key as missing if it had no value before an import began to write it.
+    /// Shows a key as missing until an import or a restore has written its last part.
     pub fn hide_unfinished(&mut self) {
-        if self.unfinished().is_some_and(|mark| !mark.replaces_value) {
+        if self.unfinished().is_some() {
             (self.collection, self.versions) = (None, Vec::new());
         }
     }

@@ -84,7 +84,7 @@ impl Replica {
             match Object::decode(encoded) {
                 Ok(object) => {
                     let live = object.created_ms(turn.now.wall_ms).is_some()
-                        && !keyspace::is_hidden(&persisted);
+                        && !keyspace::is_unlisted(&persisted);
                     keys.push((hash, (key, object.written(), live)));
                 }
                 Err(_) => turn.stats.undecodable += 1,

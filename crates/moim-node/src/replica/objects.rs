@@ -155,7 +155,7 @@ impl Replica {
         for (persisted, encoded) in listing.entries {
             let (_, hash, key) = keyspace::split_data_key(&persisted).ok_or(ReplicaError::Disk)?;
             let is_wanted = match &part {
-                _ if keyspace::is_hidden(&persisted) => false,
+                _ if keyspace::is_unlisted(&persisted) => false,
                 Part::Hints(_) => self.hints.record(&persisted).is_some(),
                 Part::Objects(Span { only, .. }) if !only.is_empty() => {
                     only.binary_search(&hash).is_ok()

@@ -40,7 +40,7 @@ impl Observed {
     /// Records the new object of a key, or its deletion by a consistent group.
     #[inline]
     pub(super) fn note_write(&mut self, key: &Bytes, header: Option<&Header>) {
-        if !self.is_on || crate::keyspace::is_hidden(key) {
+        if !self.is_on || crate::keyspace::is_unlisted(key) {
             return;
         }
         let version = |it: &Header| VersionHash::of(key, it.digest());
@@ -58,7 +58,7 @@ impl Observed {
     /// Records the deadlines of an object that a client may cache. Fields need none, because a write removes them.
     #[inline]
     pub(super) fn note_deadlines(&mut self, key: &Bytes, header: Option<&Header>) {
-        if let Some(header) = header.filter(|_| self.is_on && !crate::keyspace::is_hidden(key)) {
+        if let Some(header) = header.filter(|_| self.is_on && !crate::keyspace::is_unlisted(key)) {
             let expiring = header
                 .version_headers()
                 .filter(|it| it.expires_ms != 0 && it.content != Content::Deleted);

@@ -38,7 +38,7 @@ impl Store {
         self.write(Write::Delete { family: Family::Data, key: key.clone() });
         self.replace(key, None);
         self.note_locks(key, None);
-        if !keyspace::is_hidden(key) {
+        if !keyspace::is_unlisted(key) {
             self.observed.note(|| Observation::Removed(key.clone()));
         }
         self.next_batch

@@ -306,9 +306,6 @@ async fn read(request: &Request, connection: &Connection) -> Result<Option<Sourc
     let failed = |failure| failure::reply(&failure, request.namespace, node);
     let since_ms = node.now().wall_ms;
     match node.request(Request { action: Action::Fetch, ..request.clone() }).await {
-        Outcome::Found(found) if found.unfinished().is_some() => {
-            Err(Reply::error(moim_commands::transfer::Unfinished::ERROR))
-        }
         Outcome::Found(found)
             if found.is_too_large_to_copy()
                 || found

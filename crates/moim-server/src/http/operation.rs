@@ -167,9 +167,6 @@ pub(super) async fn read(
         found.join_blocks();
     }
     match outcome {
-        Outcome::Found(found) if found.unfinished().is_some() => Err(Kind::NotReady.because(
-            "an import is replacing this key; retry later. If the import has stopped, run it again or delete the key",
-        )),
         Outcome::Found(found) if found.is_too_large_to_copy() || found.is_bitmap() => Err(Kind::TooLarge.because(format!(
             "the key holds a collection or bitmap of more than {COPIED_BYTES_MAX} bytes; read it in parts over the Redis protocol"
         ))),

@@ -41,8 +41,6 @@ pub struct Settings {
     pub body_patience: Duration,
     /// How long a request writes a batch of records before it leaves the rest to the next request.
     pub batch_work_time: Duration,
-    /// How long a half-replaced key waits for its client before the server writes the rest by itself.
-    pub takeover_delay: Duration,
     /// How long a client may not read while there is something to send.
     pub send_patience: Duration,
     /// How long requests may go on when the server stops.
@@ -68,7 +66,6 @@ impl Default for Settings {
             head_bytes_max: 128 << 10,
             head_patience: Duration::from_secs(30),
             body_patience: Duration::from_secs(30),
-            takeover_delay: Duration::from_secs(5),
             batch_work_time: Duration::from_secs(20),
             send_patience: Duration::from_secs(30),
             stop_patience: Duration::from_secs(5),

@@ -12,9 +12,6 @@ type Answer = (u16, &'static str);
 const OK: Answer = (200, "");
 const SILENT: Answer = (0, "");
 
-/// An empty page that lacks a key because an import is replacing it.
-const REPLACING: Answer = (200, "replacing");
-
 /// Starts a fake node, and returns its address. It answers [`work`] from the script, and repeats the
 /// script's last answer.
 fn node(cluster: &'static str, others: &[&str], script: &'static [Answer]) -> String {
@@ -31,13 +28,6 @@ fn node(cluster: &'static str, others: &[&str], script: &'static [Answer]) -> St
                 "/v1/nodes" => (200, json!({"nodes": members})),
                 _ => match *answers.next().unwrap() {
                     SILENT => continue,
-                    REPLACING => {
-                        let head =
-                            "X-Moim-Complete-For: 1\r\nX-Moim-Replacing: jobs\r\nContent-Length: 0";
-                        write!(stream, "HTTP/1.1 200 x\r\nConnection: close\r\n{head}\r\n\r\n")
-                            .ok();
-                        continue;
-                    }
                     OK => (200, json!({"namespaces": []})),
                     (status, kind) => (
                         status,
@@ -127,19 +117,4 @@ fn a_batch_that_makes_progress_has_no_time_limit() {
     assert!(cluster.write_batch("0", &batch).is_ok());
     let endless = connect(&node("a", &[], &[(503, "unfinished")]), &Job::default());
     assert_eq!(endless.write_batch("0", &batch).unwrap_err().kind(), ErrorKind::Unavailable);
-}
-
-#[test]
-fn a_page_that_lacks_a_key_which_is_being_replaced_is_not_complete() {
-    use moim_api::client::PageRequest;
-
-    let mut cluster = connect(&node("a", &[], &[REPLACING]), &Job::default());
-    cluster.limits.failing_max = Duration::from_millis(20);
-    let read = |request: PageRequest<'_>| {
-        cluster.retry(|client| client.read_page("0", &request)).map(|page| page.is_incomplete)
-    };
-    let error = read(PageRequest::default()).unwrap_err();
-    assert!(error.kind() == ErrorKind::Unavailable && error.to_string().contains("'jobs'"));
-    assert_eq!(read(PageRequest { allow_incomplete: true, ..PageRequest::default() }), Ok(true));
-    assert_eq!(read(PageRequest { skips_replacing: true, ..PageRequest::default() }), Ok(false));
 }

@@ -68,12 +68,7 @@ impl Target for Cluster {
     }
 
     fn read(&self, namespace: &str, from: Cursor) -> Result<(Vec<KeyRecord>, Option<Cursor>)> {
-        let request = PageRequest {
-            from,
-            skips_replacing: true,
-            accepts_parts: true,
-            ..PageRequest::default()
-        };
+        let request = PageRequest { from, accepts_parts: true, ..PageRequest::default() };
         let page = self.retry(|client| client.read_page(namespace, &request))?;
         Ok((page.records, page.next))
     }

@@ -86,7 +86,7 @@ impl Batch {
             return None;
         }
         let later = |change: &LoggedChange| {
-            (change.stamp > after && !moim_core::hidden::is_hidden(&change.key))
+            (change.stamp > after && !moim_core::hidden::is_unlisted(&change.key))
                 .then(|| change.key.clone())
         };
         let (mut keys, mut bytes) = (BTreeSet::new(), 0);

@@ -5,15 +5,14 @@
 //! | is small | with one `RESTORE` | the old value |
 //! | differs little from the old one | as changes, in one write | the old value |
 //! | replaces a value, and fits into one write | as one part | the old value |
-//! | is for a missing key | in parts | that the key is missing |
-//! | is larger, and replaces a value | in parts | `-LOADING` |
+//! | is larger, or is for a missing key | in parts | the old value, or that the key is missing |
 //!
 //! [`moim_commands::transfer`] explains why parts are safe to repeat.
 
 use bytes::Bytes;
 use moim_api::record::Version;
 use moim_commands::payload::{self, DumpError};
-use moim_commands::transfer::{Elements, Parts, SUPERSEDED, Unfinished};
+use moim_commands::transfer::{Destination, Elements, Parts, SUPERSEDED};
 use moim_commands::{Content, Kind as CollectionKind, OwnedArguments};
 use moim_core::object::{Collection, Size};
 use moim_node::api::{Action, Failure};
@@ -129,10 +128,7 @@ impl KeyWriter<'_> {
             return self.send(Action::Delete { context: None }).await.map(drop);
         }
         let (found, guard) = self.watch().await?;
-        let replaces_value =
-            found.unfinished().map_or(!found.versions.is_empty(), |mark| mark.replaces_value);
-        let old = found.collection.filter(|it| Unfinished::of_deadline(it.expires_ms()).is_none());
-        if let Some(old) = self.with_elements(old, &elements).await {
+        if let Some(old) = self.with_elements(found.collection, &elements).await {
             let key = key.clone();
             let compare = move || {
                 let changes = moim_core::object::paged::attempt(|| {
@@ -153,14 +149,33 @@ impl KeyWriter<'_> {
         }
         if !found.versions.is_empty() && is_within(elements.size(), ONE_WRITE) {
             let whole = elements.parts(Size { elements: u64::MAX, bytes: u64::MAX });
-            return self.put_parts(&elements, &whole, 0, expires_ms).await;
+            return self.put_parts(&elements, &whole, expires_ms, Destination::Key).await;
         }
-        self.cancel_takeover();
-        let result = self.put_parts(&elements, &parts, 0, expires_ms).await;
-        if replaces_value && matches!(result, Err(NotWritten::Failed(_) | NotWritten::Stopped(_))) {
-            self.schedule_takeover(elements, parts, expires_ms);
+        let destination = self.destination();
+        if destination == Destination::MissingKey && !found.versions.is_empty() {
+            let why = format!(
+                "the key has a value, and replacing it with more than {} elements or {} bytes needs paged collections; \
+                 lower node.paged_collection_bytes, or delete the key first",
+                ONE_WRITE.elements, ONE_WRITE.bytes
+            );
+            return Err(NotWritten::Rejected(RejectionReason::TooLarge, why));
         }
-        result
+        self.put_parts(&elements, &parts, expires_ms, destination).await
+    }
+
+    /// Chooses where the parts of a value collect.
+    pub(super) fn destination(&self) -> Destination {
+        let has_pages = |node: &moim_node::Node| {
+            node.options().pages.paged_bytes < node.options().collection_bytes_max
+        };
+        if self.scope.is_restoring {
+            // The namespace has no older data. The parts must not expire, because a restore continues after any pause.
+            Destination::Key
+        } else if self.site.context.handle.view(has_pages) {
+            Destination::Staging
+        } else {
+            Destination::MissingKey
+        }
     }
 
     /// Reads the elements of the key's collection, if few changes may turn it into `new`.
@@ -178,15 +193,15 @@ impl KeyWriter<'_> {
         found.collection.filter(|whole| whole.digest() == old.digest() && whole.has_elements())
     }
 
-    /// Writes the parts that the key lacks, until the batch's time is over. Only the part 0 can replace another value.
-    pub(super) async fn put_parts(
+    /// Writes the parts that are not stored yet, until the batch's time is over.
+    async fn put_parts(
         &self,
         elements: &Elements,
         parts: &Parts,
-        first: usize,
         expires_ms: u64,
+        destination: Destination,
     ) -> Result<(), NotWritten> {
-        let (mut next, mut has_progressed) = (first, false);
+        let (mut next, mut has_progressed) = (0, false);
         while next < parts.count() {
             let unfinished = move || {
                 let why =
@@ -196,14 +211,15 @@ impl KeyWriter<'_> {
             if has_progressed && self.scope.is_out_of_time() {
                 return Err(unfinished());
             }
-            let part: OwnedArguments = elements.part(&self.record.key, parts, next, expires_ms);
+            let part: OwnedArguments =
+                elements.part(&self.record.key, parts, next, expires_ms, destination);
             let stored = match self.run(vec![part], None).await {
                 Err(NotWritten::Failed(_)) if has_progressed => return Err(unfinished()),
                 result => result?.unwrap_or(SUPERSEDED),
             };
             let stored = usize::try_from(stored).map_err(|_negative| NotWritten::superseded())?;
             // The reply to the first part may only tell where an earlier request has stopped.
-            has_progressed |= next > first;
+            has_progressed |= next > 0;
             next = stored;
         }
         Ok(())

@@ -20,7 +20,7 @@ use moim_node::{Outcome, Request};
 
 use super::backup::document;
 use super::pages::read_whole;
-use super::read::{SHOWN_KEY_BYTES, record_of};
+use super::read::record_of;
 use super::{Scope, TIMEOUT_MS};
 use crate::http::access::{Caller, check_command};
 use crate::http::document::{Delta, DeltaRequest, DeltaState, Deltas, GroupPosition};
@@ -172,16 +172,13 @@ async fn fetch(site: &Site, scope: &Scope, key: &Bytes) -> Result<Found, Refusal
         Outcome::Found(found) => found,
         other => return Err(refusal(site, other)),
     };
-    if found.unfinished().is_some()
-        || found.collection.as_ref().is_none_or(Collection::has_elements)
-    {
+    if found.collection.as_ref().is_none_or(Collection::has_elements) {
         return Ok(found);
     }
     let why = "a large key was deleted while it was read; retry the request";
     read_whole(site, scope, key, false).await?.ok_or_else(|| Kind::Unfinished.because(why))
 }
 
-/// Fails if an import is replacing one of the keys, because a backup would save that key as deleted.
 fn encode(keys: Vec<(Bytes, KeyState, Option<Found>)>, wall_ms: u64) -> Result<String, Refusal> {
     let mut out = Vec::new();
     for (key, value, fetched) in keys {
@@ -191,12 +188,6 @@ fn encode(keys: Vec<(Bytes, KeyState, Option<Found>)>, wall_ms: u64) -> Result<S
             }
             KeyState::Deleted | KeyState::Omitted => fetched,
         };
-        if found.as_ref().and_then(Found::unfinished).is_some_and(|mark| mark.replaces_value) {
-            let shown = moim_api::percent::encode(&key[..key.len().min(SHOWN_KEY_BYTES)]);
-            return Err(Kind::Unfinished.because(format!(
-                "an import is replacing the key '{shown}'; let it finish, or delete the key"
-            )));
-        }
         let record = found.map_or(Ok(None), |found| record_of((key.clone(), found), wall_ms))?;
         record.unwrap_or_else(|| KeyRecord::deletion(key)).encode(&mut out);
     }

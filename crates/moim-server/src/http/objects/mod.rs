@@ -9,7 +9,6 @@
 //! | `replace` | replacing one key with a record |
 //! | `collection` | writing a collection, so that readers never see a part of it |
 //! | `parts` | reading and writing a very large collection as several records |
-//! | `takeover` | completing a half-replaced collection whose client has gone |
 //! | `level_2` | writing a large collection with ordinary commands, until `moim upgrade finish` |
 //! | `backup` | the mark of a restore, the users with their hashes, and the last backup |
 
@@ -21,7 +20,6 @@ mod pages;
 mod parts;
 mod read;
 mod replace;
-mod takeover;
 mod write;
 
 use std::cell::Cell;
@@ -63,7 +61,6 @@ pub(super) struct Transfers {
     has_large_batch: Cell<bool>,
     /// When a page last saw clients at work.
     clients_seen: Cell<Option<Instant>>,
-    takeovers: takeover::Takeovers,
     readings: parts::Readings,
 }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use moim_api::record::{self, KeyRecord, Part, ValueType, Version};
 use moim_commands::acl::Rights;
-use moim_commands::transfer::{SavedPart, encode_part};
+use moim_commands::transfer::{Destination, SavedPart, encode_part};
 use moim_core::NamespaceId;
 use moim_core::object::paged::{PagedVersion, attempt};
 use moim_core::object::{Bitmap, Collection, Kind as CollectionKind, Size};
@@ -199,7 +199,7 @@ pub(super) async fn answer(site: &Site, caller: &Caller, scope: &Scope, part: &s
 }
 
 impl KeyWriter<'_> {
-    /// Writes one part. It has no effect if the key already has that part.
+    /// Writes one part. It has no effect if that part is already stored.
     pub(super) async fn put_part(
         &self,
         Part { token, index, is_last }: Part,
@@ -211,10 +211,8 @@ impl KeyWriter<'_> {
                 "a key in parts needs feature level 3; run `moim upgrade finish`",
             ));
         }
-        let has_pages = |node: &moim_node::Node| {
-            node.options().pages.paged_bytes < node.options().collection_bytes_max
-        };
-        if !self.scope.is_restoring && !self.site.context.handle.view(has_pages) {
+        let destination = self.destination();
+        if destination == Destination::MissingKey {
             return Err(rejected("a key in parts needs pages; lower node.paged_collection_bytes"));
         }
         let (kind, _) = TYPES
@@ -229,15 +227,14 @@ impl KeyWriter<'_> {
             expires_ms: version.expires_ms,
             elements: &version.value,
         };
-        let stored = self.run(vec![part.command(&self.record.key)], None).await?;
+        let stored = self.run(vec![part.command(&self.record.key, destination)], None).await?;
         if stored.and_then(|parts| u64::try_from(parts).ok()).is_some_and(|parts| parts > index) {
             return Ok(());
         }
         let (found, _) = self.watch().await?;
-        // Only a restore excludes other writers. Otherwise a complete value may be that of a client, without the parts.
-        let is_complete =
-            self.scope.is_restoring && found.unfinished().is_none() && !found.versions.is_empty();
-        is_complete.then_some(()).ok_or_else(|| rejected("an earlier part of the key is missing, or another client has written the key; send it again"))
+        // Only a restore excludes other writers. Otherwise a complete value may be the old one.
+        let is_complete = self.scope.is_restoring && !found.versions.is_empty();
+        is_complete.then_some(()).ok_or_else(|| rejected("the earlier parts of the key are missing, or have expired or been evicted; send the key again"))
     }
 }
 

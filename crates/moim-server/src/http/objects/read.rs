@@ -31,8 +31,8 @@ const PAGE_BYTES_MAX: u32 = 8 << 20;
 /// A page ends after this time even if it is not full, so that its client can show progress.
 const PAGE_TIME: Duration = Duration::from_secs(1);
 
-/// The most bytes of a key that a header or an error shows.
-pub(super) const SHOWN_KEY_BYTES: usize = 100;
+/// The most bytes of a key that an error shows.
+const SHOWN_KEY_BYTES: usize = 100;
 
 /// A larger collection is encoded on another thread.
 const INLINE_BYTES_MAX: u64 = 128 << 10;
@@ -61,7 +61,7 @@ pub(super) async fn page(
     };
     let mut pages = Pages::new(site, scope, selection, range(&query, scope)?);
     let (room, began, mut out) = (site.gather()?, Instant::now(), Vec::new());
-    let (start, mut replacing) = (pages.next(), None);
+    let start = pages.next();
     // A page must move the cursor, unless it waits for the fetch of a key in parts.
     while pages.next().is_some()
         && out.len() < page_bytes
@@ -84,10 +84,6 @@ pub(super) async fn page(
                 let check = |it: &Permissions| it.check_key(&entry.0, Rights::READ);
                 caller.check(site, "a page of records", check).map_err(with_prefix_remedy)?;
             }
-            if entry.1.unfinished().is_some_and(|mark| mark.replaces_value) {
-                let shown = &entry.0[..entry.0.len().min(SHOWN_KEY_BYTES)];
-                replacing = Some(moim_api::percent::encode(shown));
-            }
             if let Some(record) = first_record(site, scope, request, entry).await? {
                 record.encode(&mut out);
             }
@@ -98,7 +94,6 @@ pub(super) async fn page(
     for (name, value) in [
         (record::NEXT_HEADER, pages.next().map(|next| next.to_string())),
         (record::COMPLETE_FOR_HEADER, Some(complete_for)),
-        (record::REPLACING_HEADER, replacing),
         (record::INCOMPLETE_HEADER, pages.coverage.is_incomplete.then(|| "true".to_owned())),
     ] {
         if let Some(value) = value {
@@ -129,8 +124,8 @@ async fn first_record(
         if parts::whole_bytes(large) > limit_bytes {
             let shown = moim_api::percent::encode(&key[..key.len().min(SHOWN_KEY_BYTES)]);
             return Err(Kind::TooLarge.because(format!(
-                "the key '{shown}' would take more than {limit_bytes} bytes of memory as one record. A backup, or an export \
-                 in another format than Parquet, reads it in parts. Otherwise choose a prefix without it, or \
+                "the key '{shown}' would take more than {limit_bytes} bytes of memory as one record. Read it in parts with the \
+                 header X-Moim-Parts, as the current `moim` does. Otherwise choose a prefix without it, or \
                  raise node.memory_bytes on this server"
 )));
         }

@@ -179,7 +179,6 @@ impl KeyWriter<'_> {
         let error = String::from_utf8_lossy(error);
         let (code, text) = error.trim_end().split_once(' ').unwrap_or_default();
         let reason = match code {
-            "LOADING" => return Err(NotWritten::superseded()),
             "OOM" | "TOOLARGE" => RejectionReason::TooLarge,
             _ => RejectionReason::Other,
         };

@@ -18,13 +18,13 @@ fn list(numbers: impl Iterator<Item = u32>) -> KeyRecord {
     collection("k", ValueType::List, &Content::List(items))
 }
 
-fn short_requests(takeover_delay: Duration) -> Settings {
-    Settings { batch_work_time: Duration::ZERO, takeover_delay, ..Settings::default() }
+fn short_requests() -> Settings {
+    Settings { batch_work_time: Duration::ZERO, ..Settings::default() }
 }
 
 /// Runs a test in an available and in a consistent namespace. A request returns as early as it can.
 fn in_short_requests(test: impl AsyncFn(&Server, &str)) {
-    let settings = short_requests(Duration::from_hours(1));
+    let settings = short_requests();
     with(Setup { settings, ..Setup::default() }, |server| async move {
         super::consistent::create(&server).await;
         test(&server, "0").await;
@@ -101,22 +101,21 @@ fn a_repeated_or_slightly_changed_value_takes_one_write() {
 }
 
 #[test]
-fn a_key_is_unavailable_while_a_large_value_replaces_another() {
+fn a_key_keeps_its_value_until_a_large_value_has_replaced_it() {
     in_short_requests(async |server, namespace| {
         finish(server, namespace, &list(0..640)).await;
         assert!(!send(server, namespace, &list(1_000..1_640)).await);
-        assert_eq!(status(server, namespace).await, 503);
-        assert!(read(server, namespace, "").await.is_empty());
-        let page = server.get(&format!("/v1/objects/{namespace}")).await;
-        assert_eq!(page.header("x-moim-replacing"), Some("k"));
+        let found = read(server, namespace, "").await;
+        assert_eq!(found.len(), 1);
+        assert!(content_of(&found[&b"k"[..]]) == content_of(&list(0..640)));
         finish(server, namespace, &list(2_000..2_640)).await;
         assert_eq!(finish(server, namespace, &list(3_000..3_256)).await, 1);
     });
 }
 
 #[test]
-fn a_delta_does_not_report_a_key_as_deleted_while_an_import_replaces_it() {
-    let settings = short_requests(Duration::from_hours(1));
+fn a_delta_reports_a_replaced_key_only_after_its_last_part() {
+    let settings = short_requests();
     with(Setup { settings, ..Setup::default() }, |server| async move {
         super::consistent::create(&server).await;
         let delta = async |after: &Value| {
@@ -129,9 +128,14 @@ fn a_delta_does_not_report_a_key_as_deleted_while_an_import_replaces_it() {
         finish(&server, "c", &old).await;
         let position = delta(&Value::Null).await.json()["groups"][0]["position"].clone();
         assert!(!send(&server, "c", &new).await);
-        delta(&position).await.problem(503, "unfinished");
+        let has_records = async || {
+            let reply = delta(&position).await;
+            assert_eq!(reply.status, 200);
+            reply.json()["groups"][0]["records"].as_str().is_some_and(|it| !it.is_empty())
+        };
+        assert!(!has_records().await);
         finish(&server, "c", &new).await;
-        assert_eq!(delta(&position).await.status, 200);
+        assert!(has_records().await);
     });
 }
 
@@ -172,30 +176,6 @@ fn a_batch_with_a_deadline_writes_nothing_after_its_client_has_closed_the_connec
 }
 
 #[test]
-fn the_server_completes_a_half_replaced_key_but_overwrites_no_later_write() {
-    const DELAY: Duration = Duration::from_millis(50);
-    with(Setup { settings: short_requests(DELAY), ..Setup::default() }, |server| async move {
-        super::consistent::create(&server).await;
-        for namespace in ["0", "c"] {
-            finish(&server, namespace, &list(0..640)).await;
-            assert!(!send(&server, namespace, &list(1_000..1_640)).await);
-            let began = std::time::Instant::now();
-            while status(&server, namespace).await == 503 {
-                assert!(began.elapsed() < Duration::from_mins(1), "the key stays unavailable");
-                tokio::time::sleep(DELAY).await;
-            }
-            let found = read_key(&server, namespace, b"k").await.unwrap();
-            assert!(content_of(&found) == content_of(&list(1_000..1_640)));
-
-            assert!(!send(&server, namespace, &list(2_000..2_640)).await);
-            assert!(send(&server, namespace, &string("k", "later")).await);
-            tokio::time::sleep(4 * DELAY).await;
-            assert_eq!(server.get(&format!("/v1/kv/{namespace}/k")).await.text(), "later");
-        }
-    });
-}
-
-#[test]
 fn only_the_owner_of_a_restore_writes_to_its_namespace() {
     with_server(|server| async move {
         let mark = r#"{"backup": "b@2", "position": 7}"#;
@@ -217,10 +197,12 @@ fn overlapping_requests_leave_exactly_one_of_their_values() {
                 post(&server, namespace, &[KeyRecord::deletion("k".into())]).await;
                 let both =
                     tokio::join!(send(&server, namespace, &first), send(&server, namespace, other));
-                let winner = if both.1 { other } else { &first };
-                assert!(both.0 || both.1);
                 let found = read(&server, namespace, "").await;
-                assert!(content_of(&found[&b"k"[..]]) == content_of(winner));
+                let found = content_of(&found[&b"k"[..]]);
+                assert!(
+                    (both.0 && found == content_of(&first))
+                        || (both.1 && found == content_of(other))
+                );
             }
         }
     });
@@ -265,19 +247,21 @@ fn records_that_the_maximum_ttl_shortens_are_counted() {
 }
 
 #[test]
-fn in_random_sequences_of_abandoned_writes_a_reader_sees_the_last_finished_value_or_none() {
+fn in_random_sequences_of_abandoned_writes_a_reader_sees_the_last_finished_value() {
     let values = [list(0..640), list(3..645), list(1_000..1_400), list(0..200), string("k", "v")];
     in_short_requests(async |server, namespace| {
+        let mut finished = None;
         for step in 0_u64..30 {
             let draw = usize::from(moim_core::fingerprint(&step.to_le_bytes()).to_le_bytes()[0]);
             let record = &values[draw % values.len()];
             for _ in 0..=draw / 64 {
-                let finished = send(server, namespace, record).await.then_some(record);
+                finished = send(server, namespace, record).await.then_some(record).or(finished);
                 let found = read_key(server, namespace, b"k").await;
                 let value = |record: &KeyRecord| record.versions[0].value.clone();
                 assert!(found.as_ref().map(value) == finished.map(value), "step {step}");
             }
             if draw.is_multiple_of(7) {
+                finished = None;
                 post(server, namespace, &[KeyRecord::deletion("k".into())]).await;
             }
         }
