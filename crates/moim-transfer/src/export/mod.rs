@@ -30,6 +30,9 @@ use crate::pieces::{self, Visit};
 use crate::rows::{CSV_HEADER, Row, excerpt, large};
 use crate::{Cluster, Error, Job, Result};
 
+/// A value of Parquet must fit into one page. The size of a page with its header is an `i32`.
+const PARQUET_VALUE_BYTES_MAX: u64 = (1 << 31) - 64;
+
 /// The format of an export.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Format {
@@ -213,10 +216,13 @@ fn copy(
         job.progress.set_position(total.saturating_sub(left), total);
 
         let (from, prefix) = (Cursor { partition, hash }, &next.request.prefix);
-        // A value of Parquet must be in memory.
-        let accepts_parts = next.request.format != Format::Parquet;
-        let request =
-            PageRequest { from, prefix, allow_incomplete, accepts_parts, ..PageRequest::default() };
+        let request = PageRequest {
+            from,
+            prefix,
+            allow_incomplete,
+            accepts_parts: true,
+            ..PageRequest::default()
+        };
         let page = cluster.retry(|client| client.read_page(&namespace, &request))?;
         let (large, whole): (Vec<_>, Vec<_>) =
             page.records.iter().cloned().partition(|it| it.part.is_some());
@@ -260,9 +266,22 @@ fn copy_parts(
     if request.format == Format::Rdb {
         return rdb::write_large(request, namespace, first, &pieces, report, out);
     }
-    report.keys +=
-        u64::from(large::write((namespace, first), &pieces, request.format == Format::Csv, out)?);
+    let is_csv = request.format == Format::Csv;
+    let check = |bytes| check_length(request.format, &first.key, bytes);
+    report.keys += u64::from(large::write((namespace, first), &pieces, is_csv, check, out)?);
     Ok(())
+}
+
+/// Fails if the format cannot hold a value whose text has this many bytes.
+fn check_length(format: Format, key: &[u8], bytes: u64) -> Result<()> {
+    if format != Format::Parquet || bytes <= PARQUET_VALUE_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Error::failed(format!(
+        "the key {} has more than 2 GiB of JSON, which is the limit of one value in Parquet. Export it as JSON Lines, CSV \
+         or RDB, and choose a --prefix without it for Parquet. Or make the key smaller",
+        excerpt(key)
+    )))
 }
 
 /// The bytes with which a partial file begins.

@@ -152,7 +152,7 @@ impl Output {
             (Target::Stream(_, None), _) => Ok(()),
             #[cfg(feature = "full")]
             (Target::Stream(stream, Some(rows)), Format::Parquet) => {
-                super::parquet::convert(rows, stream, job)
+                super::parquet::convert(rows, stream, &std::env::temp_dir(), job)
             }
             (Target::Stream(stream, Some(file)), _) => {
                 file.rewind()?;
@@ -164,7 +164,7 @@ impl Output {
                 let converted = with_suffix(path, ".partial.tmp");
                 let file = open_like(&converted, path)?;
                 file.set_len(0)?;
-                super::parquet::convert(rows, &file, job)?;
+                super::parquet::convert(rows, &file, directory_of(path), job)?;
                 publish(&file, &converted, path)?;
                 fs::remove_file(partial_path(path))
             }
@@ -274,8 +274,11 @@ fn publish(file: &File, from: &Path, to: &Path) -> io::Result<()> {
     file.sync_all()?;
     fs::rename(from, to)?;
     fs::remove_file(checkpoint_path(to))?;
-    let directory = to.parent().filter(|it| !it.as_os_str().is_empty());
-    File::open(directory.unwrap_or_else(|| Path::new(".")))?.sync_all()
+    File::open(directory_of(to))?.sync_all()
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."))
 }
 
 fn partial_path(path: &Path) -> PathBuf {

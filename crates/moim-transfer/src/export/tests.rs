@@ -163,6 +163,33 @@ fn a_parquet_file_has_the_columns_and_values_of_the_rows() {
 }
 
 #[test]
+#[cfg(feature = "full")]
+fn a_parquet_file_has_long_values_among_short_ones() {
+    use ::parquet::file::reader::{FileReader as _, SerializedFileReader};
+    use ::parquet::record::RowAccessor as _;
+
+    let values = [300, 1, 2, 9_000, 400, 3].map(|count| "é\"\n\u{1}".repeat(count));
+    let record = |value: &String| {
+        let mut record = string("k", "");
+        record.versions[0].value = value.clone().into();
+        record
+    };
+    let (file, _) = exported(&request(Format::Parquet), "0", &values.each_ref().map(record));
+    let reader = SerializedFileReader::new(bytes::Bytes::from(file)).unwrap();
+    assert_eq!(reader.num_row_groups(), 5);
+    let rows = reader.get_row_iter(None).unwrap();
+    assert!(rows.map(|row| row.unwrap().get_string(3).unwrap().clone()).eq(values));
+}
+
+#[test]
+fn only_parquet_limits_the_length_of_a_value() {
+    let error = check_length(Format::Parquet, b"jobs", 1 << 31).unwrap_err().to_string();
+    assert!(error.contains("\"jobs\"") && error.contains("JSON Lines"), "{error}");
+    assert_eq!(check_length(Format::Parquet, b"jobs", 2_100_000_000), Ok(()));
+    assert_eq!(check_length(Format::JsonLines, b"jobs", u64::MAX), Ok(()));
+}
+
+#[test]
 fn an_old_partial_file_starts_the_export_again() {
     let directory = tempfile::tempdir().unwrap();
     let (path, request) = (directory.path().join("keys"), request(Format::Csv));

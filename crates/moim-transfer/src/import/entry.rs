@@ -4,8 +4,10 @@ use std::fmt;
 
 use moim_api::record::{Bytes, KeyRecord};
 use moim_commands::Content;
+use moim_commands::payload::DumpError;
 
 use super::large::LargeValue;
+use super::packed::Packed;
 use crate::text;
 use crate::value::{self, VALUE_BYTES_MAX};
 
@@ -23,7 +25,7 @@ pub(super) struct Entry {
 pub(super) enum Item {
     /// A key to write or to delete.
     Record(KeyRecord),
-    /// A collection in a temporary file.
+    /// A collection that is read in pieces.
     Large(LargeValue),
     /// A key whose deadline has passed.
     Expired(Bytes),
@@ -59,6 +61,22 @@ impl Item {
         Self::of_record(KeyRecord::new(key, value::type_of(&content), bytes, expires_ms))
     }
 
+    /// A large collection, unless it has expired or cannot be divided into pieces.
+    pub(super) fn of_packed(
+        key: Bytes,
+        packed: Packed,
+        expires_ms: u64,
+        now_ms: u64,
+    ) -> Result<Self, DumpError> {
+        if value::has_expired(expires_ms, now_ms) {
+            return Ok(Self::Expired(key));
+        }
+        match LargeValue::new(key.clone(), packed, expires_ms) {
+            Err(DumpError::TooLong) => Ok(Self::too_large(key)),
+            result => result.map(Self::Large),
+        }
+    }
+
     /// A record, unless it is too large to be sent.
     pub(super) fn of_record(record: KeyRecord) -> Self {
         if record.bytes() > VALUE_BYTES_MAX {
@@ -88,7 +106,12 @@ impl Item {
         }
     }
 
-    /// The bytes that are sent to the cluster.
+    /// Like [`Self::bytes`], but with the elements of a large collection.
+    pub(super) fn source_bytes(&self) -> usize {
+        if let Self::Large(value) = self { value.bytes } else { self.bytes() }
+    }
+
+    /// The bytes that are sent to the cluster. A large collection counts its parts later.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Record(record) | Self::Large(LargeValue { record, .. }) => record.bytes(),

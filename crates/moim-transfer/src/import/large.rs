@@ -1,20 +1,18 @@
 //! Imports a very large collection in parts, so that no server holds all of it.
 //!
-//! A value from a snapshot file waits in a temporary file. The token of the parts is a hash of their elements, so a repeated
-//! import continues the same value.
+//! The token of the parts is a hash of their elements, so a repeated import continues the same value.
 
-use std::fs::File;
-use std::io::{BufReader, Read, Seek as _};
 use std::sync::Arc;
 
 use moim_api::document::{RecordsWritten, RejectedRecord, RejectionReason};
 use moim_api::record::{Bytes, KeyRecord, Part, ValueType};
-use moim_commands::payload::{self, DumpError, PieceReader};
+use moim_commands::payload::{DumpError, PieceReader};
 use moim_commands::transfer::Elements;
 use moim_core::object::Size;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::Target;
+use super::packed::Packed;
 use crate::pieces::Visit;
 use crate::rows::excerpt;
 use crate::value::{self, VALUE_BYTES_MAX};
@@ -23,60 +21,63 @@ use crate::{Error, ErrorKind, Job, Result, text};
 /// A collection with more bytes is sent in parts, if its namespace accepts them.
 pub(super) const WHOLE_BYTES_MAX: usize = 32 << 20;
 
-/// How often a value is sent if other clients write its key meanwhile.
+/// A changed collection of up to this many bytes is sent whole, so that the server can write only the difference.
+const COMPARED_BYTES_MAX: usize = 128 << 20;
+
+/// How often a value is sent if the cluster loses its earlier parts.
 const ATTEMPTS_MAX: usize = 3;
 
 /// The size at which a part is full.
 const FULL: Size = Size { elements: 2_048, bytes: 1 << 20 };
 
+/// The most bytes to which a value with this type byte is unpacked at once. A larger collection is read in pieces.
+pub(super) fn unpacked_bytes_max(kind: u8) -> usize {
+    if PieceReader::can_read(kind) { WHOLE_BYTES_MAX } else { VALUE_BYTES_MAX }
+}
+
 /// A collection that is read in pieces.
 #[derive(Clone, Debug)]
 pub(super) struct LargeValue {
-    /// The key, the type and the deadline. It has the payload of the value unless there is a file.
+    /// The key, the type and the deadline.
     pub(super) record: KeyRecord,
-    /// A type byte and a value.
-    file: Option<Arc<File>>,
-    /// The version of the value's format.
-    version: u16,
+    packed: Arc<Packed>,
+    /// The bytes of the unpacked elements.
+    pub(super) bytes: usize,
+    /// Whether the job has already counted the value's bytes.
+    is_counted: bool,
 }
 
 impl PartialEq for LargeValue {
     fn eq(&self, other: &Self) -> bool {
-        self.record == other.record
-            && self.file.as_ref().map(Arc::as_ptr) == other.file.as_ref().map(Arc::as_ptr)
+        self.record == other.record && Arc::ptr_eq(&self.packed, &other.packed)
     }
 }
 
 impl Eq for LargeValue {}
 
 impl LargeValue {
-    /// Checks the value in a temporary file.
-    pub(super) fn of_file(
-        key: Bytes,
-        mut file: File,
-        version: u16,
-        expires_ms: u64,
-    ) -> Result<Self, DumpError> {
-        file.rewind().or(Err(DumpError::Content))?;
-        let (mut reader, mut value_type) =
-            (PieceReader::new(BufReader::new(&file), version)?, None);
-        while let Some(piece) = reader.next_piece()? {
-            value_type = Some(value::type_of(&piece));
+    /// Checks all pieces of a value.
+    pub(super) fn new(key: Bytes, packed: Packed, expires_ms: u64) -> Result<Self, DumpError> {
+        let (mut value_type, mut bytes) = (None, 0);
+        for piece in packed.pieces()? {
+            let piece = piece?;
+            (value_type, bytes) = (Some(value::type_of(&piece)), bytes + piece.bytes());
         }
         let record =
             KeyRecord::new(key, value_type.ok_or(DumpError::Content)?, Bytes::new(), expires_ms);
-        Ok(Self { record, file: Some(Arc::new(file)), version })
+        Ok(Self { record, packed: Arc::new(packed), bytes, is_counted: false })
     }
 
     /// Returns the value of a record, if it is a collection.
     pub(super) fn of_record(record: &KeyRecord) -> Option<Self> {
         let [only] = &record.versions[..] else { return None };
-        // A payload ends with its version and a checksum.
-        let &[low, high, ..] = only.value.last_chunk::<10>()?;
-        (record.value_type != ValueType::String).then(|| Self {
+        let packed =
+            Packed::of_payload(&only.value).filter(|_| record.value_type != ValueType::String)?;
+        Some(Self {
             record: record.clone(),
-            file: None,
-            version: u16::from_le_bytes([low, high]),
+            packed: Arc::new(packed),
+            bytes: only.value.len(),
+            is_counted: true,
         })
     }
 
@@ -87,21 +88,14 @@ impl LargeValue {
         ))
     }
 
-    fn open(&self) -> Result<Box<dyn Read + '_>> {
-        let Some(mut file) = self.file.as_deref() else {
-            return Ok(Box::new(&*self.record.versions[0].value));
-        };
-        file.rewind().map_err(|error| self.unreadable(error))?;
-        Ok(Box::new(BufReader::new(file)))
+    pub(super) fn for_each_piece(&self, visit: Visit<'_>) -> Result<()> {
+        let mut pieces = self.packed.pieces().map_err(|it| self.unreadable(it))?;
+        pieces.try_for_each(|piece| visit(piece.map_err(|it| self.unreadable(it))?))
     }
 
-    pub(super) fn for_each_piece(&self, visit: Visit<'_>) -> Result<()> {
-        let mut reader =
-            PieceReader::new(self.open()?, self.version).map_err(|it| self.unreadable(it))?;
-        while let Some(piece) = reader.next_piece().map_err(|it| self.unreadable(it))? {
-            visit(piece)?;
-        }
-        Ok(())
+    /// Counts bytes that are about to be sent, and waits for the bandwidth limit.
+    fn count(&self, bytes: &[u8], job: &Job) -> Result<()> {
+        job.advance(0, if self.is_counted { 0 } else { bytes.len() as u64 })
     }
 
     /// Visits the encoded parts, and returns the bytes of the largest element.
@@ -135,22 +129,43 @@ impl LargeValue {
         if let Some(written) = self.write_parts(target, namespace, job)? {
             return Ok(written);
         }
-        if self.file.is_none() {
-            return target.write(namespace, std::slice::from_ref(&self.record));
+        self.write_whole(target, namespace, job)
+    }
+
+    /// Like [`Self::write`], for a value of which the cluster probably has an earlier version.
+    pub(super) fn update(
+        &self,
+        target: &dyn Target,
+        namespace: &str,
+        job: &Job,
+    ) -> Result<RecordsWritten> {
+        if self.bytes > COMPARED_BYTES_MAX {
+            return self.write(target, namespace, job);
         }
-        let mut body = Vec::new();
-        self.open()?
-            .take(VALUE_BYTES_MAX as u64 + 1)
-            .read_to_end(&mut body)
-            .map_err(|it| self.unreadable(it))?;
-        if body.len() > VALUE_BYTES_MAX {
-            let limit = text::bytes(VALUE_BYTES_MAX as u64);
-            return Ok(too_large(format!(
-                "a value of more than {limit} needs an available namespace with paged collections"
-            )));
+        let written = self.write_whole(target, namespace, job)?;
+        if written.rejected.is_empty() {
+            return Ok(written);
         }
-        job.advance(0, body.len() as u64)?;
-        target.write(namespace, &self.record_with(payload::seal(body, self.version), None))
+        Ok(self.write_parts(target, namespace, job)?.unwrap_or(written))
+    }
+
+    fn write_whole(
+        &self,
+        target: &dyn Target,
+        namespace: &str,
+        job: &Job,
+    ) -> Result<RecordsWritten> {
+        let payload = match self.packed.whole() {
+            Err(DumpError::TooLong) => {
+                let limit = text::bytes(VALUE_BYTES_MAX as u64);
+                return Ok(too_large(format!(
+                    "a value of more than {limit} needs an available namespace with paged collections"
+                )));
+            }
+            result => result.map_err(|it| self.unreadable(it))?,
+        };
+        self.count(&payload, job)?;
+        target.write(namespace, &self.record_with(payload, None))
     }
 
     /// Returns `None` if the namespace accepts no parts. The key is then unchanged.
@@ -195,8 +210,7 @@ impl LargeValue {
         let (mut index, mut written) = (0, RecordsWritten::default());
         let mut send = |elements: Bytes, is_last| -> Result<()> {
             if written.rejected.is_empty() {
-                // The bytes of a record in memory have been counted already.
-                job.advance(0, if self.file.is_some() { elements.len() as u64 } else { 0 })?;
+                self.count(&elements, job)?;
                 written = target.write(
                     namespace,
                     &self.record_with(elements, Some(Part { token, index, is_last })),

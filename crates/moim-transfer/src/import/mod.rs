@@ -8,6 +8,7 @@
 //! | [`file`](mod@file) | RDB, JSON Lines and CSV files |
 //! | [`live`] | a running Redis or Valkey |
 //! | `entry` | one key on its way to the cluster |
+//! | `large`, `packed` | a collection that does not fit into memory |
 //! | `writer`, `target` | batches, and the cluster that takes them |
 //! | `compare` | the keys that differ between a source and the cluster |
 //! | `report` | the counts of an import, and the keys that it left out |
@@ -19,6 +20,7 @@ mod entry;
 pub mod file;
 mod large;
 pub mod live;
+mod packed;
 mod report;
 mod sorter;
 mod state;

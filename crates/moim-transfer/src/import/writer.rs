@@ -115,10 +115,9 @@ impl Writer {
             ledger.before_writing(&batch)?;
         }
         let (target, job) = (Arc::clone(&self.target), self.job.clone());
-        // A server needs the whole value to write only its changes.
-        let whole_bytes_max = if self.is_updating { usize::MAX } else { WHOLE_BYTES_MAX };
+        let is_updating = self.is_updating;
         let thread = thread::Builder::new()
-            .spawn(move || write(&*target, batch, whole_bytes_max, &job))
+            .spawn(move || write(&*target, batch, is_updating, &job))
             .map_err(|error| Error::failed(format!("cannot start a thread: {error}")))?;
         self.in_flight.push_back(thread);
         Ok(())
@@ -147,7 +146,7 @@ impl Writer {
         let report = &mut self.report;
         match &entry.item {
             Item::Unsupported { reason, detail, .. } => return report.omit(entry, reason, detail),
-            Item::Record(_) if self.is_updating => report.changes += 1,
+            Item::Record(_) | Item::Large(_) if self.is_updating => report.changes += 1,
             Item::Record(record) => report.keys += u64::from(!record.versions.is_empty()),
             Item::Large(_) => report.keys += 1,
             Item::Expired(_) => report.expired += 1,
@@ -158,21 +157,28 @@ impl Writer {
 }
 
 /// Writes a batch, with one request for each namespace and library.
-fn write(target: &dyn Target, batch: Vec<Entry>, whole_bytes_max: usize, job: &Job) -> Sent {
+fn write(target: &dyn Target, batch: Vec<Entry>, is_updating: bool, job: &Job) -> Sent {
     let (mut rejections, mut shortened) = (Rejections::new(), 0);
+    let write_large = if is_updating { LargeValue::update } else { LargeValue::write };
     let mut namespaces = BTreeMap::<&str, (Vec<usize>, Vec<KeyRecord>)>::new();
     for (index, entry) in batch.iter().enumerate() {
         match &entry.item {
             Item::Large(value) => {
-                shortened +=
-                    note_large(index, value.write(target, &entry.namespace, job)?, &mut rejections);
+                shortened += note_large(
+                    index,
+                    write_large(value, target, &entry.namespace, job)?,
+                    &mut rejections,
+                );
             }
             Item::Record(record)
-                if record.bytes() > whole_bytes_max
+                if record.bytes() > WHOLE_BYTES_MAX
                     && let Some(value) = LargeValue::of_record(record) =>
             {
-                shortened +=
-                    note_large(index, value.write(target, &entry.namespace, job)?, &mut rejections);
+                shortened += note_large(
+                    index,
+                    write_large(&value, target, &entry.namespace, job)?,
+                    &mut rejections,
+                );
             }
             Item::Record(record) => {
                 let (indexes, records) = namespaces.entry(&entry.namespace).or_default();

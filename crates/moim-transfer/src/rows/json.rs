@@ -47,7 +47,7 @@ fn parts<'a>(json: &'a str, opening: char, expected: &str) -> Result<Vec<&'a str
 
 /// Describes an error without its line, which the caller knows better.
 #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
-pub(super) fn describe(error: serde_json::Error) -> String {
+pub(crate) fn describe(error: serde_json::Error) -> String {
     let text = error.to_string();
     let cause = text.rsplit_once(" at line ").map_or(&*text, |(cause, _)| cause);
     let cause = crate::text::visible(cause.as_bytes());

@@ -19,11 +19,12 @@ const STREAM_END: &str = "],\"last_id\":";
 /// Passes all pieces of a value to a visitor. Each call gives the same pieces.
 pub(crate) type Pieces<'a> = &'a dyn Fn(Visit<'_>) -> Result<()>;
 
-/// Writes the row, and returns false if the value has no pieces.
+/// Writes the row, and returns false if the value has no pieces. `check_length` gets the bytes of a collection's JSON so far.
 pub(crate) fn write(
     (namespace, record): (&str, &KeyRecord),
     pieces: Pieces<'_>,
     is_csv: bool,
+    check_length: impl Fn(u64) -> Result<()>,
     out: &mut dyn FnMut(&[u8]) -> Result<()>,
 ) -> Result<bool> {
     let Some((spelling, version)) = choose_spelling(record, pieces)?.zip(record.versions.first())
@@ -52,7 +53,10 @@ pub(crate) fn write(
     if record.value_type == ValueType::String {
         write_string(pieces, is_csv, out)?;
     } else {
+        let mut bytes = 0;
         write_collection(pieces, spelling, &mut |text| {
+            bytes += text.len() as u64;
+            check_length(bytes)?;
             if is_csv {
                 return out(text.replace('"', "\"\"").as_bytes());
             }

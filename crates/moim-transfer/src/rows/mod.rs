@@ -8,13 +8,16 @@
 //! |---|---|
 //! | `collection` | the JSON of a list, set, sorted set or hash |
 //! | `stream` | the JSON of a stream |
-//! | `large` | the row of a value that does not fit into memory |
+//! | `large`, `large_reader` | write and read a value that does not fit into memory |
+//! | `scanner` | walks over JSON of any length |
 //! | `json` | splits JSON without converting its numbers |
 //! | `spreadsheet` | keeps a spreadsheet from evaluating or converting a cell |
 
 mod collection;
 pub(crate) mod json;
 pub(crate) mod large;
+mod large_reader;
+pub(crate) mod scanner;
 pub(crate) mod spreadsheet;
 mod stream;
 #[cfg(test)]
@@ -172,9 +175,9 @@ impl Row {
 
     /// Decodes the key and the value.
     pub fn into_content(self) -> Result<(Bytes, Content), String> {
-        let spelling = |is_base64| if is_base64 { Spelling::Base64 } else { Spelling::Text };
-        let key = spelling(self.base64.key).read(self.key)?;
-        let content = collection::read(self.value_type, self.value, spelling(self.base64.value));
+        let key = Spelling::of(self.base64.key).read(self.key)?;
+        let content =
+            collection::read(self.value_type, self.value, Spelling::of(self.base64.value));
         let name = self.value_type.name();
         Ok((key, content.map_err(|why| format!("the value is not a valid {name}: {why}"))?))
     }
@@ -214,6 +217,10 @@ enum Spelling {
 }
 
 impl Spelling {
+    fn of(is_base64: bool) -> Self {
+        if is_base64 { Self::Base64 } else { Self::Text }
+    }
+
     /// Writes a column as text if possible, and otherwise in base64.
     fn choose(write: impl Fn(Self) -> Option<String>) -> (String, Self) {
         match write(Self::Text) {

@@ -4,10 +4,14 @@
 //! Quoting follows RFC 4180, and is checked strictly: a lenient reader would let one stray quote swallow many rows.
 
 use std::collections::VecDeque;
+use std::fs::File;
+use std::io::Write as _;
 
 use super::layout::{Cell, Fields, Rows, same_name};
-use super::lines::{Line, Lines, ROW_BYTES_MAX};
+use super::lines::{FRAGMENT_BYTES, Line, Lines, check_length};
+use super::long_value::LongValue;
 use super::{Options, TableValue, at_line};
+use crate::import::{Import, state};
 use crate::rows::{excerpt, spreadsheet};
 use crate::{Error, Result};
 
@@ -18,6 +22,7 @@ const HEADER_LINES_MAX: u64 = 100;
 
 pub(super) struct Csv<'a> {
     lines: Lines<'a>,
+    import: &'a Import,
     /// Lines that were read during the search for the header.
     ahead: VecDeque<Line>,
     dialect: Dialect,
@@ -25,6 +30,10 @@ pub(super) struct Csv<'a> {
     header: Vec<String>,
     /// Whether an export has written the file, with apostrophes that guard its cells.
     is_export: bool,
+    /// The position of the column `value`, unless the file is an ordinary table.
+    value_column: Option<usize>,
+    /// The text of the current row's value, if it is long.
+    long_value: Option<File>,
     warnings: Vec<String>,
 }
 
@@ -36,13 +45,16 @@ struct Dialect {
 }
 
 impl<'a> Csv<'a> {
-    pub(super) fn new(lines: Lines<'a>, options: &Options) -> Result<Self> {
+    pub(super) fn new(lines: Lines<'a>, options: &Options, import: &'a Import) -> Result<Self> {
         let mut csv = Self {
             lines,
+            import,
             ahead: VecDeque::new(),
             dialect: Dialect { separator: ',', is_spaced: false },
             header: Vec::new(),
             is_export: false,
+            value_column: None,
+            long_value: None,
             warnings: Vec::new(),
         };
         let line = csv.find_header(options)?;
@@ -58,6 +70,8 @@ impl<'a> Csv<'a> {
             return Err(at_line(line, format!("the header has the column {name} twice")));
         }
         csv.is_export = options.table.is_none() && names.iter().any(|it| same_name(it, "base64"));
+        csv.value_column =
+            csv.header.iter().position(|it| options.table.is_none() && same_name(it, "value"));
         Ok(csv)
     }
 
@@ -109,7 +123,7 @@ impl<'a> Csv<'a> {
             let mut outcome = Ok(false);
             for index in 0..usize::try_from(HEADER_LINES_MAX).unwrap_or(0) {
                 let Some(line) = self.peek(index)? else { break };
-                outcome = splitter.feed(&line.text);
+                outcome = splitter.feed(line);
                 if outcome != Ok(false) {
                     break;
                 }
@@ -140,19 +154,37 @@ impl<'a> Csv<'a> {
 
     /// Reads a row, and returns its first line and its cells.
     fn cells(&mut self) -> Result<Option<(u64, Vec<String>)>> {
-        let (mut splitter, mut first, mut bytes) = (Splitter::new(self.dialect), None, 0);
-        while bytes <= ROW_BYTES_MAX && self.peek(0)?.is_some() {
+        let (mut splitter, mut first) = (Splitter::new(self.dialect), None);
+        while self.peek(0)?.is_some() {
             let line = self.ahead.pop_front().expect("the line was just read");
             let first = *first.get_or_insert(line.number);
-            bytes += line.text.len();
-            match splitter.feed(&line.text) {
+            let outcome = splitter.feed(&line);
+            self.move_long_value(&mut splitter)?;
+            match outcome {
                 Ok(true) => return Ok(Some((first, splitter.cells))),
-                Ok(false) => {}
+                Ok(false) => check_length(first, splitter.bytes())?,
                 Err(why) if first == line.number => return Err(at_line(first, why)),
                 Err(why) => return Err(at_line(first, format!("in line {}, {why}", line.number))),
             }
         }
         first.map_or(Ok(None), |line| Err(at_line(line, "a quote is opened and never closed")))
+    }
+
+    /// Moves the text so far of a long value into a temporary file, if it may be a collection. Such text has no guard.
+    fn move_long_value(&mut self, Splitter { cells, quoted, .. }: &mut Splitter) -> Result<()> {
+        let Some(text) = self.value_column.and_then(|at| cells.iter_mut().chain(quoted).nth(at))
+        else {
+            return Ok(());
+        };
+        let directory = &self.import.state_directory;
+        if self.long_value.is_none()
+            && text.len() > FRAGMENT_BYTES
+            && text.trim_start().starts_with(['[', '{'])
+        {
+            self.long_value = Some(state::temporary_file(directory)?);
+        }
+        let Some(file) = &mut self.long_value else { return Ok(()) };
+        file.write_all(text.drain(..).as_str().as_bytes()).map_err(state::failed(directory))
     }
 
     fn named(&self, cells: Vec<String>) -> Result<Vec<(String, Cell)>, String> {
@@ -190,9 +222,10 @@ impl<'a> Csv<'a> {
 impl Rows for Csv<'_> {
     fn next(&mut self) -> Result<Option<Fields>> {
         while let Some((line, cells)) = self.cells()? {
-            if cells.iter().any(|cell| !cell.trim().is_empty()) {
+            let long_value = self.long_value.take().map(|file| LongValue { file, is_json: false });
+            if long_value.is_some() || cells.iter().any(|cell| !cell.trim().is_empty()) {
                 let cells = self.named(cells).map_err(|why| at_line(line, why))?;
-                return Ok(Some(Fields { line, cells }));
+                return Ok(Some(Fields { line, cells, long_value }));
             }
         }
         Ok(None)
@@ -225,15 +258,24 @@ struct Splitter {
     cells: Vec<String>,
     /// The text so far of a cell whose quote is still open.
     quoted: Option<String>,
+    /// The text so far of a cell without quotes, if a fragment has ended in it.
+    unquoted: String,
 }
 
 impl Splitter {
     fn new(dialect: Dialect) -> Self {
-        Self { dialect, cells: Vec::new(), quoted: None }
+        Self { dialect, cells: Vec::new(), quoted: None, unquoted: String::new() }
     }
 
-    /// Takes the next line with its end, and returns whether the row is complete.
-    fn feed(&mut self, mut rest: &str) -> Result<bool, &'static str> {
+    /// The memory of the row so far.
+    fn bytes(&self) -> usize {
+        let cells = self.cells.iter().chain(&self.quoted).chain([&self.unquoted]);
+        cells.map(|cell| cell.len() + size_of::<String>()).sum()
+    }
+
+    /// Takes the next line with its end, or a fragment. Returns whether the row is complete.
+    fn feed(&mut self, line: &Line) -> Result<bool, &'static str> {
+        let mut rest = &*line.text;
         let Dialect { separator, is_spaced } = self.dialect;
         let is_padding = |letter: char| letter == ' ' && separator != ' ';
         loop {
@@ -250,15 +292,22 @@ impl Splitter {
                 }
                 self.cells.extend(self.quoted.take());
                 rest = after.trim_start_matches(is_padding);
-            } else if let Some(after) = rest.trim_start_matches(is_padding).strip_prefix('"') {
+            } else if self.unquoted.is_empty()
+                && let Some(after) = rest.trim_start_matches(is_padding).strip_prefix('"')
+            {
                 (self.quoted, rest) = (Some(String::new()), after);
                 continue;
             } else {
                 let (cell, after) =
                     rest.split_at(rest.find([separator, '\r', '\n']).unwrap_or(rest.len()));
-                let unspaced =
-                    cell.strip_prefix(' ').filter(|_| is_spaced && !self.cells.is_empty());
-                self.cells.push(unspaced.unwrap_or(cell).to_owned());
+                self.unquoted.push_str(cell);
+                if after.is_empty() && line.continues {
+                    return Ok(false);
+                }
+                if is_spaced && !self.cells.is_empty() && self.unquoted.starts_with(' ') {
+                    self.unquoted.remove(0);
+                }
+                self.cells.push(std::mem::take(&mut self.unquoted));
                 rest = after;
             }
             match rest.strip_prefix(separator) {

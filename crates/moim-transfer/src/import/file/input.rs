@@ -16,7 +16,7 @@ use super::lines::Lines;
 use super::{Entries, Format, Options, rdb};
 use crate::import::{Import, now_ms, state};
 use crate::text::visible;
-use crate::{Error, Job, Progress, Result};
+use crate::{Error, Job, Result};
 
 const CHUNK_BYTES: usize = 256 << 10;
 
@@ -65,7 +65,7 @@ impl Input {
         };
         let stamp = stamp(&file).map_err(unreadable)?;
         let mut head = Vec::new();
-        let start = Reader { file: &file, offset: 0, size: 0, progress: Progress::default() };
+        let start = Reader { file: &file, offset: 0, size: 0, job: Job::default() };
         start.take(HEAD_BYTES).read_to_end(&mut head).map_err(unreadable)?;
         if let Some((_, what)) = FOREIGN.iter().find(|(magic, _)| head.starts_with(magic)) {
             return Err(Error::failed(format!("{name} {what}")));
@@ -85,11 +85,11 @@ impl Input {
         let (mut reader, mut hash, mut chunk) =
             (self.reader(job), Xxh3::new(), vec![0; CHUNK_BYTES]);
         loop {
-            job.interrupt.check()?;
             match reader.read(&mut chunk) {
                 Ok(0) => return Ok(hash.digest128()),
                 Ok(read) => hash.update(&chunk[..read]),
                 Err(error) => {
+                    job.interrupt.check()?;
                     return Err(Error::failed(format!("cannot read {}: {error}", self.name)));
                 }
             }
@@ -100,14 +100,19 @@ impl Input {
     pub(super) fn entries<'a>(
         &'a self,
         options: &'a Options,
-        job: &Job,
+        import: &'a Import,
     ) -> Result<Box<dyn Entries + 'a>> {
+        let job = &import.job;
         let lines = || Lines::new(Box::new(self.reader(job)), options.encoding.as_deref());
         let table = options.table.as_ref();
         Ok(match self.format {
             Format::Rdb => Box::new(rdb::Snapshot::new(self.reader(job), now_ms())?),
-            Format::JsonLines => Box::new(Layout::new(JsonLines::new(lines()?), table)),
-            Format::Csv => Box::new(Layout::new(Csv::new(lines()?, options)?, table)),
+            Format::JsonLines => {
+                Box::new(Layout::new(JsonLines::new(lines()?, options, import), table, import))
+            }
+            Format::Csv => {
+                Box::new(Layout::new(Csv::new(lines()?, options, import)?, table, import))
+            }
         })
     }
 
@@ -120,7 +125,7 @@ impl Input {
     }
 
     fn reader(&self, job: &Job) -> Reader<'_> {
-        Reader { file: &self.file, offset: 0, size: self.stamp.0, progress: job.progress.clone() }
+        Reader { file: &self.file, offset: 0, size: self.stamp.0, job: job.clone() }
     }
 }
 
@@ -194,12 +199,13 @@ struct Reader<'a> {
     file: &'a File,
     offset: u64,
     size: u64,
-    progress: Progress,
+    job: Job,
 }
 
 impl Read for Reader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.progress.set_position(self.offset, self.size);
+        self.job.interrupt.check().map_err(io::Error::other)?;
+        self.job.progress.set_position(self.offset, self.size);
         let read = self.file.read_at(buffer, self.offset)?;
         self.offset += read as u64;
         Ok(read)

@@ -6,11 +6,12 @@ use moim_api::record::{Bytes, KeyRecord, ValueType};
 use moim_commands::Content;
 use moim_core::object::SIBLINGS_MAX;
 
-use super::{Entries, Table, TableValue, at_line};
-use crate::Result;
+use super::long_value::LongValue;
+use super::{Entries, Table, TableValue};
 use crate::import::entry::{Entry, Item, Place};
-use crate::import::now_ms;
+use crate::import::{Import, now_ms};
 use crate::rows::{COLUMNS, Row, excerpt, json};
+use crate::{Error, Result};
 
 /// The most different warnings about one file.
 const WARNINGS_MAX: usize = 20;
@@ -32,6 +33,8 @@ pub(super) enum Cell {
 pub(super) struct Fields {
     pub(super) line: u64,
     pub(super) cells: Vec<(String, Cell)>,
+    /// The text of the column `value`, if it is long. Its cell is then empty.
+    pub(super) long_value: Option<LongValue>,
 }
 
 /// The rows of a text file.
@@ -73,6 +76,7 @@ impl Fields {
 pub(super) struct Layout<'a, R> {
     rows: R,
     table: Option<&'a Table>,
+    import: &'a Import,
     now_ms: u64,
     /// The row after the last entry, and whether it can be a sibling.
     ahead: Option<(Entry, bool)>,
@@ -82,24 +86,29 @@ pub(super) struct Layout<'a, R> {
 }
 
 impl<'a, R: Rows> Layout<'a, R> {
-    pub(super) fn new(rows: R, table: Option<&'a Table>) -> Self {
+    pub(super) fn new(rows: R, table: Option<&'a Table>, import: &'a Import) -> Self {
         let warnings = BTreeMap::new();
-        Self { rows, table, now_ms: now_ms(), ahead: None, warnings, has_rows: false }
+        Self { rows, table, import, now_ms: now_ms(), ahead: None, warnings, has_rows: false }
     }
 
     /// Reads one row, and returns whether it can be a sibling.
     fn row(&mut self) -> Result<Option<(Entry, bool)>> {
         let Some(fields) = self.rows.next()? else { return Ok(None) };
         self.has_rows = true;
+        let place = Place::Line(fields.line);
         let row = match self.table {
-            Some(table) => self.of_table(table, &fields).map(|item| (String::new(), item, false)),
-            None => self.of_export(&fields),
+            Some(table) => self
+                .of_table(table, &fields)
+                .map(|item| (String::new(), item, false))
+                .map_err(Error::failed),
+            None => self.of_export(fields),
         };
-        let (namespace, item, may_be_sibling) = row.map_err(|why| at_line(fields.line, why))?;
-        Ok(Some((Entry { namespace, place: Some(Place::Line(fields.line)), item }, may_be_sibling)))
+        let (namespace, item, may_be_sibling) = row.map_err(|error| error.context(place))?;
+        Ok(Some((Entry { namespace, place: Some(place), item }, may_be_sibling)))
     }
 
-    fn of_export(&mut self, fields: &Fields) -> Result<(String, Item, bool), String> {
+    /// Checks the columns of an export's row, and parses them.
+    fn parse(&mut self, fields: &Fields) -> Result<Row, String> {
         if fields.cell("key").is_none() || fields.cell("value").is_none() {
             return Err(
                 "the row needs a \"key\" and a \"value\"; for an ordinary table, name the \
@@ -118,17 +127,29 @@ impl<'a, R: Rows> Layout<'a, R> {
                 return Err(format!("the column {} occurs twice", excerpt(name.as_bytes())));
             }
         }
-        let mut row = Row::parse(|name| fields.cell(name).and_then(Cell::text))?;
+        let row = Row::parse(|name| fields.cell(name).and_then(Cell::text))?;
         if row.key.is_empty() && fields.cell("base64").is_none() {
             self.warn(fields.line, "the key is empty".to_owned());
         }
-        let (flags, expires_ms) = (row.flags, row.expires_ms);
-        let is_string = row.value_type == ValueType::String;
-        if flags != 0 && !is_string {
+        if row.flags != 0 && row.value_type != ValueType::String {
             return Err("only a string can have \"flags\"".to_owned());
         }
+        Ok(row)
+    }
+
+    fn of_export(&mut self, mut fields: Fields) -> Result<(String, Item, bool)> {
+        let mut row = self.parse(&fields).map_err(Error::failed)?;
+        let (flags, expires_ms) = (row.flags, row.expires_ms);
+        let is_string = row.value_type == ValueType::String;
         let namespace = std::mem::take(&mut row.namespace);
-        let (key, content) = row.into_content()?;
+        match fields.long_value.take() {
+            Some(value) if is_string => row.value = value.into_text(self.import)?,
+            Some(value) => {
+                return Ok((namespace, value.into_item(&row, self.import, self.now_ms)?, false));
+            }
+            None => {}
+        }
+        let (key, content) = row.into_content().map_err(Error::failed)?;
         let mut item = Item::of(key, content, expires_ms, self.now_ms);
         if let Item::Record(record) = &mut item {
             record.versions[0].flags = flags;

@@ -1,4 +1,4 @@
-//! Decodes a text file and splits it into lines. A line ends with LF, CRLF or CR.
+//! Decodes a text file and splits it into lines. A line ends with LF, CRLF or CR. A long line comes in several fragments.
 
 use std::io::Read;
 
@@ -11,14 +11,20 @@ use crate::{Error, Result, text};
 /// Tests read tiny chunks, so that characters and line ends cross the end of a chunk.
 const CHUNK_BYTES: u64 = if cfg!(test) { 5 } else { 64 << 10 };
 
-/// The longest line or row. It has room for the largest value in base64.
-pub(super) const ROW_BYTES_MAX: usize = 768 << 20;
+/// A longer line comes in fragments. Unit tests use less.
+pub(super) const FRAGMENT_BYTES: usize = if cfg!(test) { 8 << 10 } else { 4 << 20 };
+
+/// The longest row, without a collection that is in a temporary file.
+pub(super) const ROW_BYTES_MAX: usize = crate::rows::scanner::TEXT_BYTES_MAX;
 
 pub(super) struct Line {
     /// The number of the line, from 1.
     pub(super) number: u64,
     /// The line with its end.
     pub(super) text: String,
+    /// Whether the text is a fragment that the next one continues. It then ends with neither a quote nor a space, because
+    /// their meaning in CSV depends on the next character.
+    pub(super) continues: bool,
 }
 
 pub(super) struct Lines<'a> {
@@ -28,6 +34,8 @@ pub(super) struct Lines<'a> {
     text: String,
     start: usize,
     number: u64,
+    /// Whether only a part of the current line has been returned.
+    continues: bool,
     state: State,
 }
 
@@ -58,7 +66,15 @@ impl<'a> Lines<'a> {
         };
         let (input, decoder) =
             (Box::new(std::io::Cursor::new(head).chain(input)), encoding.new_decoder());
-        Ok(Self { input, decoder, text: String::new(), start: 0, number: 0, state: State::Reading })
+        Ok(Self {
+            input,
+            decoder,
+            text: String::new(),
+            start: 0,
+            number: 0,
+            continues: false,
+            state: State::Reading,
+        })
     }
 
     pub(super) fn next(&mut self) -> Result<Option<Line>> {
@@ -69,29 +85,46 @@ impl<'a> Lines<'a> {
             searched = end.map_or(rest.len(), |end| searched + end);
             let length = match (&rest[searched..], self.state) {
                 ([b'\r', b'\n', ..], _) => searched + 2,
+                ([], State::Reading) if let Some(length) = fragment_length(rest) => {
+                    return Ok(Some(self.take(length, true)));
+                }
                 ([] | [b'\r'], State::Reading) => {
                     self.decode_more()?;
                     continue;
                 }
                 ([], State::Malformed) => return Err(self.malformed()),
-                ([], State::Ended) if searched == 0 => return Ok(None),
+                ([], State::Ended) if searched == 0 && !self.continues => return Ok(None),
                 ([], State::Ended) => searched,
                 _ => searched + 1,
             };
-            let text = self.text[self.start..self.start + length].to_owned();
-            self.start += length;
-            self.number += 1;
-            return Ok(Some(Line { number: self.number, text }));
+            return Ok(Some(self.take(length, false)));
         }
+    }
+
+    /// Appends the other fragments of a line to its first.
+    pub(super) fn complete(&mut self, line: &mut Line) -> Result<()> {
+        while line.continues
+            && let Some(next) = self.next()?
+        {
+            check_length(line.number, line.text.len())?;
+            line.text.push_str(&next.text);
+            line.continues = next.continues;
+        }
+        Ok(())
+    }
+
+    fn take(&mut self, length: usize, continues: bool) -> Line {
+        let (number, text) = (self.number + 1, self.text[self.start..][..length].to_owned());
+        self.start += length;
+        self.number += u64::from(!continues);
+        self.continues = continues;
+        Line { number, text, continues }
     }
 
     fn decode_more(&mut self) -> Result<()> {
         self.text.drain(..std::mem::take(&mut self.start));
         let line = self.number + 1;
-        if self.text.len() > ROW_BYTES_MAX {
-            let limit = text::bytes(ROW_BYTES_MAX as u64);
-            return Err(at_line(line, format!("the line has more than {limit}")));
-        }
+        check_length(line, self.text.len())?;
         let mut chunk = Vec::new();
         let read = self.input.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk);
         let is_last = read.map_err(|error| at_line(line, error.to_string()))? == 0;
@@ -115,6 +148,30 @@ impl<'a> Lines<'a> {
         )
         .with_remedy("name its encoding with --encoding, such as windows-1252 or cp949")
     }
+}
+
+/// The length of the fragment to cut from the start of an incomplete line, if the line is long enough.
+fn fragment_length(text: &[u8]) -> Option<usize> {
+    const SEARCHED_BYTES_MAX: usize = FRAGMENT_BYTES / 64;
+    if text.len() < FRAGMENT_BYTES {
+        return None;
+    }
+    let left =
+        text.iter().rev().take(SEARCHED_BYTES_MAX).position(|byte| !matches!(byte, b'"' | b' '))?;
+    Some(text.len() - left)
+}
+
+/// Fails if a row takes too much memory.
+pub(super) fn check_length(line: u64, bytes: usize) -> Result<()> {
+    if bytes <= ROW_BYTES_MAX {
+        return Ok(());
+    }
+    let limit = text::bytes(ROW_BYTES_MAX as u64);
+    Err(at_line(
+        line,
+        format!("the row has more than {limit}, and only a collection may be that long"),
+    )
+    .with_remedy("look for a missing quote or line end, or split the value"))
 }
 
 fn named(name: &str) -> Result<&'static Encoding> {

@@ -11,12 +11,14 @@
 //! | `lines` | decodes text |
 //! | `csv`, `json_lines` | split the text into rows of named cells |
 //! | `layout` | makes keys of those rows |
+//! | `long_value` | a value whose text does not fit into memory |
 
 mod csv;
 mod input;
 mod json_lines;
 mod layout;
 mod lines;
+mod long_value;
 pub(super) mod rdb;
 #[cfg(test)]
 mod tests;
@@ -165,7 +167,7 @@ impl Pass<'_> {
             }
             let mut item = id(&entry.namespace, key);
             item.extend(number.to_be_bytes());
-            job.progress.add(1, entry.item.bytes() as u64);
+            job.progress.add(1, entry.item.source_bytes() as u64);
             job.interrupt.check().and_then(|()| keys.push(item))
         })?;
         self.check_distinct(keys, place_like)?;
@@ -256,11 +258,16 @@ impl Pass<'_> {
 
     /// Passes the selected entries to `visit`, each with the namespace that it goes to. Returns the warnings.
     fn each_entry(&self, mut visit: impl FnMut(Entry) -> Result<()>) -> Result<Vec<String>> {
-        let named = |error: Error| match error.kind() {
-            ErrorKind::Interrupted => error,
-            _ => error.context(&self.input.name),
+        // After Ctrl-C, the next read of the file fails. That is no fault of the file.
+        let named = |error: Error| {
+            self.import
+                .job
+                .interrupt
+                .check()
+                .err()
+                .unwrap_or_else(|| error.context(&self.input.name))
         };
-        let mut entries = self.input.entries(self.options, &self.import.job).map_err(named)?;
+        let mut entries = self.input.entries(self.options, self.import).map_err(named)?;
         let (mut first_origin, mut unselected) = (None, 0_u64);
         while let Some(mut entry) = entries.next().map_err(named)? {
             if entry.item.key().is_some() {

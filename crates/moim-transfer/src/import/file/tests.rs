@@ -205,6 +205,98 @@ fn an_import_begins_again_if_the_keys_that_it_would_skip_have_changed() {
     assert_eq!((report.keys, memory.records("0").len()), (2_500, 2_500));
 }
 
+/// The JSON of 700 elements. In each, `#` is replaced by its number.
+fn elements(pattern: &str) -> String {
+    (1..=700).map(|it| pattern.replace('#', &it.to_string())).collect::<Vec<_>>().join(",")
+}
+
+/// A file with the key `k` and a short row after it. The value is JSON, a JSON string, or a cell of CSV.
+fn files_with(value_type: &str, value: &str) -> [(&'static str, String); 3] {
+    let json = |value: &str| {
+        format!(
+            "{{\"value\": {value} ,\"key\":\"k\",\"type\":\"{value_type}\"}}\n{{\"key\":\"z\",\"value\":1}}"
+        )
+    };
+    let quoted = rows::json::quoted(value).replace('😀', r"\ud83d\uDE00").replace('김', r"\uae40");
+    let csv =
+        format!("value,key,type\r\n\"{}\",k,{value_type}\r\n1,z,", value.replace('"', "\"\""));
+    [("t.jsonl", json(value)), ("t.jsonl", json(&quoted)), ("t.csv", csv)]
+}
+
+#[test]
+fn a_long_value_is_read_in_pieces_with_the_same_result() {
+    let groups = r#"[{"name":"g","last_delivered_id":"9-0","consumers":[{"name":"c","seen_ms":5,"active_ms":4,
+        "pending":[{"id":"9-0","delivered_ms":3,"deliveries":2}]}]}]"#.replace('\n', "");
+    let expiring = r#""last":{"value":"t","expires_ms":4102444800000}"#;
+    for (name, value) in [
+        ("list", format!("[{}]", elements(r#"# , "김😀 \"],\n\\""#))),
+        ("set", format!("[{}]", elements(r#""the member #""#))),
+        ("zset", format!("{{{}}}", elements(r#""member:#" : #.5"#))),
+        ("hash", format!("{{{},{expiring}}}", elements(r#""field #":"}#""#))),
+        (
+            "stream",
+            format!(
+                r#"{{"groups":{groups},"entries":[{}]}}"#,
+                elements(r##"{"id":"#-0","fields":[["f","v"]]}"##)
+            ),
+        ),
+        ("string", format!("[{}]", elements("\t\"not a list #\""))),
+    ] {
+        let value_type = moim_api::record::ValueType::named(name).unwrap();
+        let whole =
+            Row { value_type, value: value.clone(), ..Row::default() }.into_content().unwrap().1;
+        let whole = KeyRecord::new("k".into(), value_type, crate::value::encode(&whole), 0);
+        let expected = [format!("k={}", Row::of("0", &whole).unwrap()[0].value), "z=1".to_owned()];
+        for (file, text) in files_with(name, &value) {
+            let (options, (import, _, directory)) = (Options::default(), testing::import());
+            assert_eq!(imported(file, &text, &options).unwrap(), expected);
+            std::fs::write(directory.path().join(file), text).unwrap();
+            let input = Input::open(&import, Some(directory.path().join(file)), &options).unwrap();
+            let first = input.entries(&options, &import).unwrap().next().unwrap().unwrap();
+            assert_eq!(matches!(first.item, Item::Large(_)), name != "string", "{name} in {file}");
+        }
+    }
+}
+
+#[test]
+fn damage_in_a_long_value_is_found_before_anything_is_written() {
+    let (items, entries) =
+        (elements(r#""the member #""#), elements(r##"{"id":"#-0","fields":[["f","v"]]}"##));
+    let full_piece = format!(r#"{{"id":"701-0","fields":[["f","{}"]]}}"#, "v".repeat(2_000));
+    for (name, value, message) in [
+        ("set", format!("[{items},\"the member 1\"]"), "\"the member 1\" occurs twice"),
+        ("list", format!("[{items},]"), "invalid JSON"),
+        ("list", format!("[{items} 1]"), "invalid JSON"),
+        ("list", format!("[{items}"), "invalid JSON"),
+        ("list", format!("[{items}] 1"), "invalid JSON"),
+        ("list", format!("[{items},null]"), "not a string or a number"),
+        ("hash", format!("[{items}]"), "expected '{'"),
+        ("stream", format!("{{\"entries\":[{full_piece},{entries}]}}"), "the id 1-0 is not above"),
+    ] {
+        for (file, text) in files_with(name, &value) {
+            let error = imported(file, text, &Options::default()).unwrap_err();
+            let line = if file == "t.csv" { "line 2: " } else { "line 1: " };
+            assert!(error.contains(line) && error.contains(message), "{error}");
+        }
+    }
+}
+
+#[test]
+fn a_fragment_may_end_anywhere_in_a_row() {
+    for length in lines::FRAGMENT_BYTES - 32..lines::FRAGMENT_BYTES + 6 {
+        let long = "x".repeat(length);
+        let json = format!(r#"{{"a":"{long}","b":"김\" ","id":"k \"1"}}"#);
+        for (file, text) in
+            [("t.csv", &format!("a, b, id\n{long}, \"김\"\" \" , k \"1")), ("t.jsonl", &json)]
+        {
+            assert_eq!(
+                imported(file, text, &table("id", TableValue::Hash)).unwrap(),
+                [format!("k \"1={json}")]
+            );
+        }
+    }
+}
+
 fn exported(records: &[KeyRecord], is_csv: bool) -> Vec<u8> {
     let mut out = Vec::from(if is_csv { rows::CSV_HEADER } else { "" });
     for row in records.iter().flat_map(|record| Row::of("carts", record).unwrap()) {

@@ -179,7 +179,13 @@ impl Connection {
 
     /// Reads the next reply.
     pub(super) fn receive(&mut self) -> Result<Reply> {
-        match read_reply(&mut self.reader, 0).map_err(|error| self.broken(&error))? {
+        let reply = self.read_with(|input| read_reply(input, 0))?;
+        self.unless_temporary(reply)
+    }
+
+    /// Fails if the reply is an error that a retry may fix.
+    pub(super) fn unless_temporary(&self, reply: Reply) -> Result<Reply> {
+        match reply {
             Reply::Error(error)
                 if TEMPORARY.contains(&error.split(' ').next().unwrap_or_default()) =>
             {
@@ -297,7 +303,15 @@ pub(super) fn read_line(input: &mut dyn BufRead) -> io::Result<Vec<u8>> {
 
 /// Memory grows with the bytes that arrive, not with the lengths that the server declares.
 fn read_reply(input: &mut dyn BufRead, depth: u8) -> io::Result<Reply> {
-    let line = read_line(input)?;
+    read_reply_after(&read_line(input)?, input, depth)
+}
+
+/// Reads the rest of the reply that begins with this line.
+pub(super) fn read_reply_after(
+    line: &[u8],
+    input: &mut dyn BufRead,
+    depth: u8,
+) -> io::Result<Reply> {
     let (kind, rest) = line.split_first().ok_or_else(not_redis)?;
     let number = str::from_utf8(rest).ok().and_then(|text| text.parse::<i64>().ok());
     Ok(match (kind, number.map(usize::try_from)) {

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use crate::Result;
 use crate::import::entry::{Entry, Item, id};
+use crate::import::large::LargeValue;
 use crate::import::sorter::{Sorter, read_item, write_item};
 use crate::import::state;
 
@@ -62,7 +63,7 @@ impl Ledger {
     fn append(&mut self, batch: &[Entry], change: u8) -> io::Result<()> {
         let mut bytes = Vec::new();
         for entry in batch {
-            if let Item::Record(record) = &entry.item
+            if let Item::Record(record) | Item::Large(LargeValue { record, .. }) = &entry.item
                 && record.versions.is_empty() == (change == REMOVED)
             {
                 let mut item = id(&entry.namespace, &record.key);

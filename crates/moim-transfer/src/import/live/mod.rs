@@ -7,7 +7,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `address`, `connection` | the URL, TLS, the login and the Redis protocol |
-//! | `source` | finds the masters, and reads their keys |
+//! | `source`, `dump` | find the masters, and read their keys |
 //! | `health`, `history` | notice a source whose data is old or lost |
 //! | `ledger` | the keys that the import may delete |
 //! | `verify` | compares both sides without a change |
@@ -16,6 +16,7 @@
 
 mod address;
 mod connection;
+mod dump;
 mod feed;
 mod follow;
 mod health;
@@ -90,7 +91,7 @@ pub fn import(
 }
 
 fn connect(import: &Import, access: &Access, consent: Consent) -> Result<Source> {
-    let mut source = Source::connect(access, &import.job.interrupt).map_err(|error| {
+    let mut source = Source::connect(access, import).map_err(|error| {
         if error.kind() != ErrorKind::Unavailable || access.url.uses_tls {
             return error;
         }
@@ -139,7 +140,7 @@ fn read_source(
     import.job.progress.begin("comparing, reading the source");
     comparison.tolerance_ms = if source.has_exact_deadlines { 0 } else { DEADLINE_TOLERANCE_MS };
     scan(import, source, databases, |entry| {
-        import.job.advance(1, entry.item.bytes() as u64)?;
+        import.job.advance(1, entry.item.source_bytes() as u64)?;
         comparison.add_source(&entry.namespace, &entry.item)
     })
 }

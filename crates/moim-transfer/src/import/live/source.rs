@@ -2,16 +2,16 @@
 
 use std::collections::btree_map::Entry as MapEntry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
-use moim_api::record::{BATCH_BYTES, BATCH_BYTES_MAX, Bytes, KeyRecord};
-use moim_commands::payload::{self, DumpError};
+use moim_api::record::{BATCH_BYTES, Bytes, KeyRecord};
 use moim_core::ring::Slot;
 
 use super::Access;
 use super::connection::{Connection, Reply};
+use super::dump::Dump;
 use crate::import::entry::Item;
-use crate::import::file::rdb::describe_type;
-use crate::import::now_ms;
+use crate::import::{Import, now_ms};
 use crate::text::visible;
 use crate::{Error, Interrupt, Result};
 
@@ -30,6 +30,8 @@ type Route = (String, bool);
 pub(super) struct Source {
     pub(super) access: Access,
     stop: Interrupt,
+    /// The directory for temporary files.
+    directory: PathBuf,
     connections: BTreeMap<String, Connection>,
     /// The first slot of each range, with its master. It is empty unless the source is a cluster.
     slots: BTreeMap<i64, String>,
@@ -41,10 +43,11 @@ pub(super) struct Source {
 }
 
 impl Source {
-    pub(super) fn connect(access: &Access, stop: &Interrupt) -> Result<Self> {
+    pub(super) fn connect(access: &Access, import: &Import) -> Result<Self> {
         let mut source = Self {
             access: access.clone(),
-            stop: stop.clone(),
+            stop: import.job.interrupt.clone(),
+            directory: import.state_directory.clone(),
             connections: BTreeMap::new(),
             slots: BTreeMap::new(),
             has_exact_deadlines: true,
@@ -211,7 +214,7 @@ impl Source {
             let (now, later) = keys.split_at(self.pipeline_keys.min(keys.len()));
             let mut bytes = 1;
             self.fetch_pipeline(database, now, &mut |item| {
-                bytes += item.bytes();
+                bytes += item.source_bytes();
                 emit(item)
             })?;
             let fitting = 2 * BATCH_BYTES * now.len() / bytes;
@@ -250,7 +253,7 @@ impl Source {
         keys: Vec<Bytes>,
         emit: Emit<'_>,
     ) -> Result<Vec<(Route, Bytes)>> {
-        let is_exact = self.has_exact_deadlines;
+        let (is_exact, directory) = (self.has_exact_deadlines, self.directory.clone());
         let commands: [&[u8]; 2] = [b"DUMP", if is_exact { b"PEXPIRETIME" } else { b"PTTL" }];
         let connection = self.connection(master)?;
         connection.select(database)?;
@@ -265,14 +268,11 @@ impl Source {
         connection.flush()?;
         let (sent_ms, mut redirected) = (now_ms(), Vec::new());
         for key in keys {
-            let mut receive = || {
-                if *is_asking {
-                    connection.receive()?;
-                }
-                connection.receive()
-            };
-            match (receive()?, receive()?) {
-                (Reply::Error(error), _) | (_, Reply::Error(error)) => {
+            is_asking.then(|| connection.receive()).transpose()?;
+            let dump = Dump::receive(connection, &directory)?;
+            is_asking.then(|| connection.receive()).transpose()?;
+            match (dump, connection.receive()?) {
+                (Dump::Reply(Reply::Error(error)), _) | (_, Reply::Error(error)) => {
                     match redirection(&error, master) {
                         Some(route) => redirected.push((route, key)),
                         None if error.starts_with("NOPERM") && !error.contains("to run the") => {
@@ -282,31 +282,21 @@ impl Source {
                         None => return Err(connection.rejected(b"DUMP or its deadline", &error)),
                     }
                 }
-                (Reply::Null, _) | (_, Reply::Integer(-2)) => {
+                (Dump::Reply(Reply::Null), _) | (_, Reply::Integer(-2)) => {
                     emit(Item::Record(KeyRecord::deletion(key)))?;
                 }
-                (Reply::TooLong, _) => emit(Item::too_large(key))?,
-                (Reply::Text(dump), Reply::Integer(time)) => {
+                (dump, Reply::Integer(time)) => {
                     let start_ms = if is_exact { 0 } else { sent_ms };
                     let expires_ms = u64::try_from(time).map_or(0, |ms| (start_ms + ms).max(1));
-                    emit(decode(key, &dump, expires_ms))?;
+                    emit(
+                        dump.into_item(key, expires_ms)
+                            .ok_or_else(|| connection.unexpected("DUMP"))?,
+                    )?;
                 }
                 _ => return Err(connection.unexpected("DUMP")),
             }
         }
         Ok(redirected)
-    }
-}
-
-fn decode(key: Bytes, dump: &[u8], expires_ms: u64) -> Item {
-    match payload::decode(dump, BATCH_BYTES_MAX).content {
-        Ok(content) => Item::of(key, content, expires_ms, now_ms()),
-        Err(DumpError::TooLong) => Item::too_large(key),
-        Err(DumpError::Type) => Item::of_unsupported_type(key, describe_type(dump)),
-        Err(DumpError::Checksum | DumpError::Content) => {
-            let detail = "the reply to DUMP is not in a format of Redis or Valkey".to_owned();
-            Item::Unsupported { key, reason: "malformed value", detail }
-        }
     }
 }
 

@@ -14,12 +14,13 @@ use std::io::Read;
 use moim_api::record::Bytes;
 use moim_commands::Content;
 use moim_commands::payload::extent::{self, Input as _};
-use moim_commands::payload::{self, DumpError, FIRST_VALKEY_VERSION};
+use moim_commands::payload::{self, DumpError, FIRST_VALKEY_VERSION, PieceReader};
 
 use self::scanner::Scanner;
 use super::Entries;
 use crate::import::entry::{Entry, Item, Place};
-use crate::import::large::LargeValue;
+use crate::import::large::unpacked_bytes_max;
+use crate::import::packed::Packed;
 use crate::rows::excerpt;
 use crate::value::VALUE_BYTES_MAX;
 use crate::{Error, Result};
@@ -153,16 +154,10 @@ impl<R: Read> Snapshot<R> {
         let (body, is_whole) =
             self.scanner.capture(kind, |scanner| extent::skip_value(scanner, kind, version))?;
         if let Some(file) = self.scanner.spilled.take().filter(|_| is_whole) {
-            if crate::value::has_expired(expires_ms, self.now_ms) {
-                return Ok(Item::Expired(key));
-            }
-            return match LargeValue::of_file(key.clone(), file, version, expires_ms) {
-                Err(DumpError::TooLong) => Ok(Item::too_large(key)),
-                result => result.map(Item::Large),
-            };
+            return Item::of_packed(key, Packed::File(file, version), expires_ms, self.now_ms);
         }
         let content = if is_whole || kind == MODULE_TYPE {
-            payload::decode_value(&body, version, VALUE_BYTES_MAX)
+            payload::decode_value(&body, version, unpacked_bytes_max(kind))
         } else {
             Err(DumpError::TooLong)
         };
@@ -170,6 +165,9 @@ impl<R: Read> Snapshot<R> {
             Ok(content) => Item::of(key, content, expires_ms, self.now_ms),
             Err(DumpError::Content | DumpError::Checksum) => return Err(DumpError::Content),
             Err(_) if crate::value::has_expired(expires_ms, self.now_ms) => Item::Expired(key),
+            Err(DumpError::TooLong) if is_whole && PieceReader::can_read(kind) => {
+                Item::of_packed(key, Packed::Memory(body.into(), version), expires_ms, self.now_ms)?
+            }
             Err(DumpError::TooLong) => Item::too_large(key),
             Err(DumpError::Type) => Item::of_unsupported_type(key, describe_type(&body)),
         })
