@@ -98,6 +98,13 @@ impl Background {
         Ok(self.child.try_wait()?.is_none())
     }
 
+    /// The highest resident memory so far in MiB, or `None` once the program has exited.
+    pub fn peak_memory_mib(&self) -> Option<u64> {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).ok()?;
+        let peak = status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1)?;
+        Some(peak.parse::<u64>().ok()? >> 10)
+    }
+
     /// Fails if the program has exited.
     pub fn ensure_running(&mut self) -> Result<()> {
         let is_running = self.is_running()?;

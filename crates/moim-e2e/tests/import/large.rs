@@ -33,11 +33,123 @@ fn ensure_list(connection: &mut Connection, items: i64) -> Result<()> {
     Ok(())
 }
 
-/// Kills a command as soon as it has stored the first part of a key.
+/// Kills a command as soon as a new cluster has stored the first part of a key.
 fn kill_after_first_part(cluster: &Cluster, mut command: Background) -> Result<()> {
     wait_until_within(PATIENCE, "a part is stored", || {
-        Ok(cluster.call(1, &["DBSIZE"])? != Reply::Integer(0) || !command.is_running()?)
+        Ok(stored_bytes(cluster)? > 0.0 || !command.is_running()?)
     })
+}
+
+/// The bytes that server 1 stores for the namespace 0, including unfinished values.
+fn stored_bytes(cluster: &Cluster) -> Result<f64> {
+    cluster.metric(1, r#"moim_namespace_stored_bytes{namespace="0"}"#)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_key_keeps_its_value_when_its_import_or_restore_and_all_servers_are_killed() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let item = "j".repeat(100_000);
+    for _ in 0..180 {
+        cluster.redis(1)?.expect(&["RPUSH", "jobs", &item])?;
+    }
+    let start = |line: &str| cluster.spawn_moim(1, &line.split(' ').collect::<Vec<_>>());
+    let run = |line: &str| start(line)?.wait(PATIENCE)?.successful();
+    run("export --to jobs.jsonl")?;
+    run("backup create --to backup -n 0")?;
+    for command in [
+        "import --state-dir state --from jobs.jsonl",
+        "backup restore --from backup -n 0 --key jobs --replace",
+    ] {
+        cluster.redis(1)?.expect(&["DEL", "jobs"])?;
+        cluster.redis(1)?.expect(&["RPUSH", "jobs", "0"])?;
+        wait_until_within(PATIENCE, "only the short list is stored", || {
+            Ok(stored_bytes(&cluster)? < 1e5)
+        })?;
+        cluster.slow_disks("commit=500ms")?;
+        let mut running = start(command)?;
+        wait_until_within(PATIENCE, "two parts are stored", || {
+            running.ensure_running()?;
+            Ok(stored_bytes(&cluster)? > 2e6)
+        })?;
+        drop(running);
+        cluster.slow_disks("")?;
+        cluster.kill(&[1, 2, 3])?;
+        cluster.start_founders()?;
+
+        step!("after `{command}`, clients and exports see only the old value");
+        cluster.redis(2)?.expect(&["RPUSH", "jobs", "1"])?;
+        ensure_list(&mut cluster.redis(3)?, 2)?;
+        ensure!(cluster.call(2, &["KEYS", "*"])? == Reply::Array(vec!["jobs".into()]));
+        ensure!(cluster.call(2, &["DBSIZE"])? == Reply::Integer(1));
+        ensure!(run("export")?.json()?["value"] == r#"["0","1"]"#);
+
+        run(command)?;
+        ensure!(cluster.call(3, &["LLEN", "jobs"])? == Reply::Integer(180));
+        ensure!(cluster.call(3, &["TTL", "jobs"])? == Reply::Integer(-1));
+        wait_until_within(PATIENCE, "the replicas are equal", || {
+            cluster.has_equal_replicas("jobs")
+        })?;
+    }
+    Ok(())
+}
+
+/// The list is too long for a copy in one write, so its staging key must be renamed.
+#[test]
+#[ignore = "long"]
+fn a_long_list_replaces_a_value_in_a_consistent_namespace() -> Result<()> {
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.flag("--namespace", "1:mode=consistent,slots=one");
+    })?;
+    let mut connection = cluster.redis(2)?;
+    connection.expect(&["SELECT", "1"])?;
+    connection.expect(&["SET", "jobs", "old"])?;
+    write_list(&cluster, 140_000)?;
+    start_import(&cluster, "list.jsonl", "-n 1")?.wait(PATIENCE)?.successful()?;
+    ensure_list(&mut connection, 140_000)
+}
+
+/// `MOIM_E2E_COLLECTION_MB` sets another size.
+#[test]
+#[ignore = "long"]
+fn a_large_hash_moves_from_redis_through_each_format_in_little_memory() -> Result<()> {
+    const MEMORY_MIB_MAX: u64 = 128;
+    let megabytes: u64 =
+        std::env::var("MOIM_E2E_COLLECTION_MB").map_or(Ok(200), |it| it.parse())?;
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    let source = Redis::start(&cluster, 10, "--rdbcompression no")?;
+    let script =
+        "for field = 1, ARGV[1] * 50 do redis.call('HSET', 'h', field, field .. ARGV[2]) end";
+    source.connect()?.expect(&[
+        "EVAL",
+        script,
+        "0",
+        &megabytes.to_string(),
+        &".".repeat(20_000),
+    ])?;
+    let run = |line: String| -> Result<()> {
+        let (mut command, mut peak_mib) =
+            (cluster.spawn_moim(1, &line.split(' ').collect::<Vec<_>>())?, 0);
+        wait_until_within(PATIENCE, "the command has ended", || {
+            peak_mib = command.peak_memory_mib().unwrap_or(peak_mib);
+            Ok(!command.is_running()?)
+        })?;
+        command.wait(PATIENCE)?.successful()?;
+        step!("`{line}` has used {peak_mib} MiB");
+        ensure!((1..=MEMORY_MIB_MAX).contains(&peak_mib), "`{line}` has used {peak_mib} MiB");
+        Ok(())
+    };
+    let (import, url) = ("import --state-dir state --from", source.url());
+    run(format!("{import} {url}"))?;
+    for (format, from, to) in [("jsonl", 0, 1), ("csv", 1, 2)] {
+        run(format!("export -n {from} --to all.{format}"))?;
+        run(format!("{import} all.{format} -n {to}"))?;
+    }
+    // With compression, a short reply to DUMP holds the whole hash.
+    source.run("CONFIG SET rdbcompression yes")?;
+    run(format!("{import} {url} -n 2 --verify"))?;
+    run("export -n 2 --to all.parquet".to_owned())
 }
 
 #[test]
@@ -58,7 +170,11 @@ fn a_killed_import_of_a_large_list_is_repeated_at_once_and_no_reader_sees_a_part
 
 #[test]
 fn a_resumed_import_deletes_an_unfinished_key_that_the_source_has_deleted() -> Result<()> {
-    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    // Without paging, the parts go to the key itself and do not expire.
+    let cluster = Cluster::start_with(1, |server| {
+        server.long_timeouts();
+        server.set("node.paged_collection_bytes", 1_u64 << 40);
+    })?;
     let source = Redis::start(&cluster, 10, "")?;
     let script = "for item = 1, 100000 do redis.call('RPUSH', 'jobs', item) end";
     source.connect()?.expect(&["EVAL", script, "0"])?;
