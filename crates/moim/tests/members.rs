@@ -177,7 +177,7 @@ fn a_cluster_grows_and_shrinks_while_clients_write() {
         }
     }
 
-    // Its data says that it has left.
+    // The data directory records that the node has left, so it cannot start again.
     cluster.launch(LEAVES);
     assert_eq!(cluster.await_end(LEAVES).code(), Some(1));
     assert!(cluster.log(LEAVES).contains("start with an empty one (--data)"));

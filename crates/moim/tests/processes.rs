@@ -1,8 +1,8 @@
 //! Three servers as processes of their own, on this machine: one is killed and started again, one is stopped gently,
 //! while clients write. The crate `moim-e2e` has longer scenarios with more kinds of faults.
 //!
-//! What is judged depends on no timing: no acknowledged write is lost, a gentle stop fails no command, and everything
-//! goes on afterwards.
+//! No check depends on timing. No acknowledged write may be lost, a graceful stop must fail no command, and the cluster
+//! must keep serving afterwards.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail the test")]
 

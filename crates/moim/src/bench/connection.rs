@@ -190,7 +190,7 @@ async fn too_late(end: Option<Instant>, shared: &Shared) -> Instant {
 enum Work {
     /// Reads and writes as planned.
     Mix,
-    /// Every key whose number is this one plus a multiple of `step`, and that suits the connection.
+    /// Writes the keys `next`, `next + step` and so on, if they belong to this connection.
     Fill { next: u64, step: u64 },
 }
 

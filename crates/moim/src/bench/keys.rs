@@ -1,8 +1,8 @@
 //! Chooses the key of each request, from a uniform or a Zipf distribution.
 
-/// Chooses keys by a Zipf distribution, after Gray et al., "Quickly generating billion-record synthetic databases"
-/// (SIGMOD 1994), as YCSB does; with theta 0 all keys are alike. The hot keys are spread by a hash, or they would share
-/// partitions.
+/// Chooses keys from a Zipf distribution as YCSB does, following Gray et al., "Quickly generating billion-record
+/// synthetic databases" (SIGMOD 1994). A theta of 0 gives a uniform distribution. Ranks are hashed, so that the hot
+/// keys do not share partitions.
 #[derive(Clone, Debug)]
 pub(crate) struct Chooser {
     keys: u64,

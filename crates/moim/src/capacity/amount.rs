@@ -1,6 +1,6 @@
 //! Parses amounts as people write them: `2KB`, `1.5 TiB`, `200k`, `1,000,000`, `99.999 %`.
 
-/// Units of sizes. Disks are sold in powers of ten; whoever means powers of two says so.
+/// The units of sizes. `KB` to `TB` are powers of ten, as in the sizes of disks. `KiB` to `TiB` are powers of two.
 const SIZES: [(&str, f64); 10] = [
     ("", 1.0),
     ("B", 1.0),
@@ -17,22 +17,22 @@ const SIZES: [(&str, f64); 10] = [
 /// Units of counts.
 const COUNTS: [(&str, f64); 4] = [("", 1.0), ("K", 1e3), ("M", 1e6), ("G", 1e9)];
 
-/// The largest amount that is taken: beyond it a figure is a slip of the finger.
+/// The largest accepted amount. A larger one is probably a typing mistake.
 const AMOUNT_MAX: f64 = 1e18;
 
-/// Bytes.
+/// Parses a size, and returns it in bytes.
 pub(crate) fn bytes(text: &str) -> Result<f64, String> {
     amount(text, &SIZES)
         .ok_or_else(|| format!("'{text}' is not a size: write it as 2KB, 500GB or 1.5TiB"))
 }
 
-/// How many there are of something.
+/// Parses a count, such as `200k`.
 pub(super) fn count(text: &str) -> Result<f64, String> {
     amount(text, &COUNTS)
         .ok_or_else(|| format!("'{text}' is not a number: write it as 200k, 50M or 1,000,000"))
 }
 
-/// A part of a whole, from 0 to 1.
+/// Parses a percentage, and returns it as a fraction from 0 to 1.
 pub(super) fn share(text: &str) -> Result<f64, String> {
     let number = text.strip_suffix('%').and_then(|number| number.trim_end().parse::<f64>().ok());
     let percent = number.filter(|percent| (0.0..=100.0).contains(percent));
@@ -41,7 +41,7 @@ pub(super) fn share(text: &str) -> Result<f64, String> {
         .ok_or_else(|| format!("'{text}' is not a percentage: write it as 80% or 99.999%"))
 }
 
-/// Milliseconds.
+/// Parses a positive duration, and returns it in milliseconds.
 pub(super) fn duration(text: &str) -> Result<u64, String> {
     match moim_api::duration::parse_ms(text)? {
         0 => Err("the duration must be greater than zero".to_owned()),
@@ -60,7 +60,7 @@ fn amount(text: &str, units: &[(&str, f64)]) -> Option<f64> {
     Some(number * factor).filter(|amount| *amount <= AMOUNT_MAX)
 }
 
-/// A size for people, in powers of ten like what it is compared with.
+/// Formats a size. The units are powers of ten, so that the user can compare it with the size of a disk.
 pub(super) fn show_bytes(bytes: f64) -> String {
     let (unit, factor) = [("TB", 1e12), ("GB", 1e9), ("MB", 1e6), ("KB", 1e3)]
         .into_iter()
@@ -69,7 +69,7 @@ pub(super) fn show_bytes(bytes: f64) -> String {
     format!("{} {unit}", show(bytes / factor))
 }
 
-/// A duration for people.
+/// Formats a duration in seconds, minutes, hours or days.
 pub(super) fn show_seconds(seconds: f64) -> String {
     let units = [("days", 86_400.0), ("hours", 3_600.0), ("minutes", 60.0)];
     let (unit, factor) =
@@ -77,14 +77,14 @@ pub(super) fn show_seconds(seconds: f64) -> String {
     format!("{} {unit}", show(seconds / factor))
 }
 
-/// A count for people.
+/// Formats a count with thousands separators.
 pub(super) fn show_count(count: f64) -> String {
     let digits = format!("{count:.0}");
     let groups: Vec<_> = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).collect();
     groups.join(",")
 }
 
-/// A number with three digits, without zeros behind the point.
+/// Formats a number with about three digits, and drops trailing zeros after the decimal point.
 pub(super) fn show(number: f64) -> String {
     let decimals = if number >= 100.0 {
         0
@@ -100,15 +100,15 @@ pub(super) fn show(number: f64) -> String {
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// A share for people: as many nines as it has, and the digit behind them.
+/// Formats a fraction as a percentage, with enough decimals to show its leading nines.
 pub(super) fn show_share(share: f64) -> String {
-    // A little less than one, as hardly any of these numbers is exact in binary.
+    // The threshold is just below one, because few of these numbers are exact in binary.
     let is_seen = |missing: f64, digits: i32| missing * 10_f64.powi(digits + 2) > 0.999;
     let decimals = match 1.0 - share {
         missing if missing > 0.01 || missing <= 0.0 => 0,
         missing => (1..12).find(|&digits| is_seen(missing, digits)).unwrap_or(12),
     };
-    // Down, or it would show a nine that is not there.
+    // Round down, because rounding up could show an extra nine.
     let whole = 10_f64.powi(decimals);
     let percent =
         if decimals > 0 { (share * 100.0 * whole + 1e-3).floor() / whole } else { share * 100.0 };

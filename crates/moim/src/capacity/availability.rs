@@ -8,21 +8,21 @@
 
 use serde::Serialize;
 
-/// How long something works until it fails, and then until it is back; means, in milliseconds.
+/// The mean time to failure and the mean time to repair, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Cycle {
     pub(super) up_ms: u64,
     pub(super) down_ms: u64,
 }
 
-/// What fails.
+/// How often servers and zones fail, and for how long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Failures {
     pub(super) server: Cycle,
     pub(super) zone: Cycle,
 }
 
-/// Where copies are.
+/// The numbers of servers, zones and copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Placement {
     pub(super) servers: u32,
@@ -30,12 +30,13 @@ pub(super) struct Placement {
     pub(super) copies: u32,
 }
 
-/// Parts of the time, from 0 to 1.
+/// The fractions of time without a quorum, from 0 to 1.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(super) struct Unavailable {
-    /// That a key has no quorum: so many requests fail.
+    /// The fraction of time in which a given key has no quorum. This is also the share of requests that fail.
     pub(super) key: f64,
-    /// That any key at all has none, at the most: as if every choice of servers shared a key.
+    /// An upper bound on the fraction of time in which at least one key has no quorum. It assumes that every
+    /// combination of servers shares a key.
     pub(super) any_key: f64,
 }
 
@@ -45,7 +46,8 @@ pub(super) fn unavailable(at: Placement, failures: &Failures) -> Unavailable {
     let blocking = at.copies - majority + 1;
     let zones = at.zones.min(at.servers).max(1);
     let part = |of: u32, zone: u32| of / zones + u32::from(zone < of % zones);
-    // Which zones have one copy more than others changes from key to key, and does not matter: all fail alike.
+    // The zones that hold an extra copy differ from key to key. That does not matter, because all zones have the same
+    // failure rate.
     let of_key = |zone| Group { nodes: part(at.copies, zone), counted: at.copies };
     let most = at.copies.div_ceil(zones);
     let of_all = |zone| Group { nodes: part(at.servers, zone), counted: most };
@@ -55,14 +57,14 @@ pub(super) fn unavailable(at: Placement, failures: &Failures) -> Unavailable {
     }
 }
 
-/// Nodes in one zone, of which at most so many hold the same key.
+/// The nodes of one zone. At most `counted` of them hold the same key.
 struct Group {
     nodes: u32,
     counted: u32,
 }
 
-/// The chance that so many copies are away, summed over zones. Chances are added and multiplied only, so that small ones
-/// stay exact.
+/// Returns the probability that at least `blocking` copies are down in all zones together. It only adds and multiplies
+/// probabilities, so that small ones keep their precision.
 fn at_least(blocking: u32, groups: impl Iterator<Item = Group>, failures: &Failures) -> f64 {
     let (node, zone) = (failures.server.down(), failures.zone.down());
     let mut away = vec![1.0];
@@ -83,7 +85,7 @@ fn at_least(blocking: u32, groups: impl Iterator<Item = Group>, failures: &Failu
     away.get(index(blocking)).copied().unwrap_or(0.0)
 }
 
-/// The distribution of a sum; what is more than `most` counts as that.
+/// Returns the distribution of the sum of two independent counts. A sum above `most` counts as `most`.
 fn added(one: &[f64], other: &[f64], most: u32) -> Vec<f64> {
     let length = (one.len() + other.len() - 1).min(index(most) + 1);
     let mut sum = vec![0.0; length];
@@ -100,7 +102,7 @@ fn index(count: u32) -> usize {
 }
 
 impl Cycle {
-    /// The part of the time that it is away.
+    /// Returns the fraction of time in which the server or zone is down.
     #[expect(clippy::cast_precision_loss, reason = "people's lifetimes are below 2^53 ms")]
     fn down(self) -> f64 {
         self.down_ms as f64 / (self.up_ms as f64 + self.down_ms as f64)
@@ -143,7 +145,7 @@ mod tests {
         let zones = hours([1_000_000_000, 1, 99, 1]);
         is_near(unavailable(at(6, 1, 3), &zones).key, 0.01, 1e-6);
         is_near(unavailable(at(6, 3, 3), &zones).key, 3.0 * 1e-4 * 0.99 + 1e-6, 1e-6);
-        // Of two zones one has two copies.
+        // With two zones, one of them holds two copies.
         is_near(unavailable(at(6, 2, 3), &zones).key, 0.01, 1e-5);
     }
 
@@ -154,7 +156,7 @@ mod tests {
         is_near(found.any_key, found.key, 1e-9);
     }
 
-    /// Something that fails and is repaired, after times drawn from an exponential distribution.
+    /// A server or a zone. Its times to failure and to repair are exponentially distributed.
     struct Part {
         is_up: bool,
         next: f64,
@@ -170,8 +172,8 @@ mod tests {
         }
     }
 
-    /// Lets parts fail for so many hours, and says for which part of the time a partition had no majority, on average, and
-    /// any of them had none.
+    /// Simulates failures for `hours`. Returns the fraction of time in which the average partition had no majority, and
+    /// the fraction in which at least one partition had none.
     fn simulate(ring: &Ring, zones: usize, failures: [u64; 4], hours: f64) -> (f64, f64) {
         let mut dice = fastrand::Rng::with_seed(7);
         let [node_up, node_down, zone_up, zone_down] =
@@ -222,7 +224,7 @@ mod tests {
         let found = unavailable(Placement { servers, zones, copies: 3 }, &hours(failures));
         let (one, any) = simulate(&ring, 3, failures, 60_000.0);
         is_near(found.key, one, 0.1);
-        // The ring does not put every choice of servers together.
+        // Some combinations of servers share no partition, so the result is below the upper bound.
         assert!(one < any && any < found.any_key, "{one}, {any}, {found:?}");
     }
 }

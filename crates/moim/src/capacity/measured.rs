@@ -10,13 +10,13 @@ use super::figures;
 use super::model::Costs;
 use crate::ending::Trouble;
 
-/// Copies that the costs below are for.
+/// The number of copies with which the documented costs were measured.
 const COPIES: f64 = 3.0;
 
-/// A file of figures is some kilobytes long.
+/// The size limit of a report. A real report has a few kilobytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// What is read of a report of `moim bench`.
+/// The fields that the planner reads from a report of `moim bench`.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(super) struct Report {
     seconds: f64,
@@ -40,14 +40,14 @@ struct Cpu {
     servers: f64,
 }
 
-/// A latency that was seen while each server kept so many cores busy.
+/// A measured latency, and the number of busy cores on each server during the measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(super) struct Seen {
     pub(super) p99_ms: f64,
     pub(super) cores_busy: f64,
 }
 
-/// Reads a report, and checks that it has what is needed.
+/// Reads a report, and checks that it has the required figures.
 pub(super) fn read(path: &Path) -> Result<Report, Trouble> {
     let fault = |what: String| Trouble::usage(format!("--measured {}: {what}", path.display()));
     let size = std::fs::metadata(path).map_err(|error| fault(error.to_string()))?.len();
@@ -105,8 +105,10 @@ fn documented(copies: u32, is_hash: bool) -> Costs {
     }
 }
 
-/// What they cost with so many copies by these reports, which are of three. One of reads alone or writes alone says it directly;
-/// one of both scales what is documented, and so does the one for the other where that was not measured.
+/// Returns the costs for this number of copies, based on reports that were measured with three copies.
+///
+/// A report with only reads or only writes gives that cost directly. Otherwise the documented cost is scaled. The
+/// factor comes from a mixed report, or else from the report of the other operation.
 pub(super) fn costs(copies: u32, is_hash: bool, reports: &[Report]) -> Costs {
     let wanted = documented(copies, is_hash);
     let documented = documented(3, false);
@@ -181,7 +183,7 @@ mod tests {
             "reads": {"count": 1, "p99_ms": 1}, "writes": {"count": 0, "p99_ms": 0},
             "cpu": {"seconds": 1e-4, "servers": 1}}"#;
         let utf16 = text.encode_utf16().flat_map(u16::to_le_bytes);
-        // PowerShell redirects to UTF-16 up to version 5, and to UTF-8 with a mark where it is told to write UTF-8.
+        // Up to version 5, PowerShell redirects output as UTF-16. If asked for UTF-8, it adds a byte-order mark.
         for saved in [
             text.as_bytes().to_vec(),
             [b"\xef\xbb\xbf", text.as_bytes()].concat(),

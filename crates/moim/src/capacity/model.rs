@@ -8,22 +8,22 @@ use serde::Serialize;
 
 use super::memory::{Budget, cached_bytes};
 
-/// Servers at the most: gossip and connections among more are not measured.
+/// The maximum number of servers. Gossip and connections have not been measured in larger clusters.
 pub(super) const SERVERS_MAX: u32 = 1_000;
 
-/// Nodes at the most: of a server, and of a cluster.
+/// The maximum number of nodes in a server, and in a cluster.
 const SHARDS_MAX: f64 = 100.0;
 const NODES_MAX: u32 = 1_000;
 
-/// What a copy takes on disk besides key and value, for header, index and filter: tables of 20,000 pairs that cannot be
-/// compressed had 2,178 bytes for each 2,068 (`moim_storage_tables_bytes`).
+/// The disk overhead of a copy, for its header, index and filter. Tables with 20,000 incompressible pairs of 2,068
+/// bytes took 2,178 bytes per pair (`moim_storage_tables_bytes`).
 const DISK_BYTES_BESIDES: f64 = 110.0;
 
 /// The part of a machine's memory that a server gets by default, and the most that it should get.
 const BUDGET_USUAL: f64 = 0.5;
 const BUDGET_MAX: f64 = 0.8;
 
-/// What a write takes in the commit log besides its key and value.
+/// The overhead of a write in the commit log, in addition to its key and value.
 const LOG_BYTES_BESIDES: f64 = 200.0;
 
 /// How often the log, flushes and compactions write each byte at worst (docs/performance.md, ten million sessions).
@@ -53,19 +53,19 @@ pub(super) struct Workload {
     pub(super) is_hash: bool,
     pub(super) data: Data,
     pub(super) copies: u32,
-    /// The least part of the data that memory is to hold.
+    /// The minimum share of the data that must fit in memory.
     pub(super) in_memory: f64,
-    /// Clients that do not know who owns what.
+    /// Whether clients send requests to any node, because they do not know a key's owners.
     pub(super) ask_any_node: bool,
 }
 
-/// How much is to be kept.
+/// The amount of data to store.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Data {
-    /// So many keys.
+    /// The number of keys.
     Keys(f64),
-    /// What all disks together hold, copies and commit logs included.
+    /// The used space of all disks, including copies and commit logs.
     UsedBytes(f64),
 }
 
@@ -88,7 +88,7 @@ pub(super) struct Costs {
     pub(super) write_us: f64,
     /// Rates of one node, each with the factor on both prices. A node that is not saturated batches less.
     pub(super) by_rate: Vec<(f64, f64)>,
-    /// Where they come from.
+    /// The origin of these costs, as shown in the answer.
     pub(super) source: String,
 }
 
@@ -99,31 +99,31 @@ pub(super) enum Resource {
     Memory,
     Disk,
     DiskWrites,
-    /// Copies lie on distinct machines, and in zones that are alike.
+    /// Each copy needs its own machine, and all zones have the same number of machines.
     Copies,
 }
 
-/// What a resource asks for.
+/// The number of servers that one resource requires.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(super) struct Need {
     pub(super) resource: Resource,
-    /// The least number of servers that is enough for it; nothing if [`SERVERS_MAX`] are not.
+    /// The smallest sufficient number of servers, or `None` if [`SERVERS_MAX`] servers are too few.
     pub(super) servers: Option<u32>,
 }
 
-/// What so many servers have to do.
+/// The resource usage with a given number of servers.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(super) struct Usage {
     pub(super) servers: u32,
-    /// Cores of each server that have a node to use them.
+    /// The usable cores of each server. Each node uses one core.
     pub(super) cores: f64,
     pub(super) requests_per_node: f64,
-    /// Parts of these and of each server's disk that are in use.
+    /// The used shares of those cores and of each server's disk.
     pub(super) processors_used: f64,
     pub(super) disk_used: f64,
     /// The size of each server's commit logs, unless the data's size includes them.
     pub(super) log_bytes: f64,
-    /// What each server writes to its commit logs, and at worst with flushes and compactions.
+    /// Each server's write rate to its commit logs, and its worst-case rate including flushes and compactions.
     pub(super) log_bytes_per_second: f64,
     pub(super) disk_bytes_per_second_max: f64,
     pub(super) syncs_per_second: f64,
@@ -135,11 +135,11 @@ pub(super) struct Usage {
     pub(super) network_bytes_per_second: f64,
 }
 
-/// All that the model is about.
+/// The inputs of the calculation.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Model {
     pub(super) workload: Workload,
-    /// Bytes by which the disks of all servers together will fill up, copies included.
+    /// The expected growth of the data on all disks, including copies.
     pub(super) grows_by_bytes: f64,
     pub(super) machine: Machine,
     pub(super) zones: u32,
@@ -149,7 +149,7 @@ pub(super) struct Model {
 }
 
 impl Model {
-    /// What each resource asks for.
+    /// Returns the number of servers that each resource requires.
     pub(super) fn needs(&self) -> Vec<Need> {
         let machine = &self.machine;
         let need = |resource, is_enough: &dyn Fn(&Usage) -> bool| {
@@ -172,7 +172,7 @@ impl Model {
         SERVERS_MAX / self.data_centres
     }
 
-    /// The number of servers that is enough for all, and what decides it.
+    /// Returns the smallest number of servers that is enough for every resource, and the resource that decides it.
     pub(super) fn least(&self) -> Result<(u32, Resource), Resource> {
         let mut least = (0, Resource::Copies);
         for Need { resource, servers } in self.needs() {
@@ -181,7 +181,8 @@ impl Model {
                 least = (servers, resource);
             }
         }
-        // A zone that has fewer servers than others has more to do on each. Many servers may have too few nodes each.
+        // Use equal zones, because the servers of a smaller zone would have more load. Then check the CPU again,
+        // because the limit on nodes can leave each server of a larger cluster with fewer nodes.
         let alike = least.0.next_multiple_of(self.zones);
         let mut enough = (alike..=self.servers_max()).step_by(self.zones as usize);
         let is_enough = |servers: &u32| {
@@ -190,7 +191,7 @@ impl Model {
         enough.find(is_enough).map(|servers| (servers, least.1)).ok_or(Resource::Processors)
     }
 
-    /// What so many servers in each data centre have to do.
+    /// Returns the resource usage with this number of servers in each data centre.
     pub(super) fn usage(&self, servers: u32) -> Usage {
         let (workload, machine) = (&self.workload, &self.machine);
         let (reads, writes) = (self.local_reads(), workload.writes_per_second);
@@ -229,14 +230,14 @@ impl Model {
         self.workload.reads_per_second / f64::from(self.data_centres)
     }
 
-    /// The part of the processors that is in use while one zone is away; without zones, while one server is.
+    /// Returns the CPU usage while one zone is down. With a single zone, it assumes that one server is down.
     pub(super) fn without_a_zone(&self, usage: &Usage) -> f64 {
         let all = f64::from(usage.servers);
         let away = if self.zones > 1 { all / f64::from(self.zones) } else { 1.0 };
         usage.processors_used * all / (all - away).max(1.0)
     }
 
-    /// What all disks together hold, copies included.
+    /// Returns the size of the data on all disks, including copies and the expected growth.
     pub(super) fn stored_bytes(&self) -> f64 {
         let today = match self.workload.data {
             Data::Keys(keys) => keys * f64::from(self.workload.copies) * self.copy_bytes(),
@@ -262,8 +263,9 @@ impl Model {
         if needs_most { most } else { usual }
     }
 
-    /// Bytes a second that all servers together send, or receive if that is more. Owners that a read compares send digests,
-    /// which hardly count; who is not an owner has to fetch or pass on the value first.
+    /// Returns the bytes per second that all servers send or receive, whichever is more. The digests that a read
+    /// compares are small, so they are ignored. A node that does not own the key must fetch or forward the value, which
+    /// adds one transfer.
     fn network(&self) -> f64 {
         let Workload { writes_per_second: writes, pair_bytes, .. } = self.workload;
         let reads = self.local_reads();
@@ -275,7 +277,7 @@ impl Model {
     }
 }
 
-/// What a read costs if so many of them cannot be answered from memory, relative to one that can.
+/// Returns the average cost of a read at this cache miss rate, relative to a read from memory.
 fn read_cost(misses: f64) -> f64 {
     interpolate(&READ_COST_BY_MISSES, misses).unwrap_or(1.0)
 }
@@ -367,8 +369,8 @@ pub(super) mod tests {
     #[test]
     fn the_processor_count_follows_from_the_sessions() {
         let model = sessions();
-        // 36 cores for reads from memory and 14.4 for writes, of which 45 % may be used: seven machines, and with what
-        // memory cannot answer ten.
+        // Reads from memory need 36 cores and writes need 14.4. At 45 % usage, that is seven machines. Cache misses
+        // raise the number to ten.
         assert_eq!(model.least(), Ok((10, Resource::Processors)));
         let usage = model.usage(10);
         assert!(usage.processors_used > 0.4 && usage.in_memory < 0.5, "{usage:?}");
@@ -387,7 +389,7 @@ pub(super) mod tests {
             is_near(model.usage(servers).cores, cores);
         }
         model.machine.cores = 128.0;
-        // A server has no more.
+        // A server has at most 100 nodes.
         is_near(model.usage(1).cores, 100.0);
         model.workload.reads_per_second = 1e8;
         assert_eq!(model.least(), Err(Resource::Processors));
@@ -438,7 +440,7 @@ pub(super) mod tests {
     }
 
     proptest! {
-        /// More to do never needs fewer servers, and what is enough is enough for everything.
+        /// A larger workload never needs fewer servers, and the result is enough for every resource.
         #[test]
         fn the_least_is_enough(reads in 0.0..1e6, writes in 0.0..1e5, keys in 1.0..1e8, more in 1.0..3.0) {
             let mut model = sessions();

@@ -12,16 +12,16 @@ use super::remarks::DAY_SECONDS;
 use crate::print;
 use moim_api::duration::print_ms;
 
-/// Servers that are enough to measure on.
+/// The number of servers in the benchmark that the answer suggests.
 const SERVERS_MEASURED: f64 = 3.0;
 
-/// The names are for programs that read them: they stay.
+/// The result of `moim plan`. Programs read its fields as JSON, so their names must not change.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Answer {
     pub(super) servers_needed: u32,
     pub(super) decided_by: Resource,
     pub(super) needs: Vec<Need>,
-    /// Of the servers that were asked about, or of those needed.
+    /// The usage with the number of servers from `--servers`, or else with `servers_needed`.
     pub(super) usage: Usage,
     pub(super) processors_used_without_a_zone: f64,
     pub(super) unavailable: Unavailable,
@@ -43,19 +43,19 @@ pub(super) struct Wanted {
     pub(super) clients: Option<f64>,
 }
 
-/// What is known of the 99th percentile of latencies.
+/// The bound that the measurements give for the p99 latency.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Latency {
     Unknown,
     /// It was measured at this load or a higher one.
     AtMost(Seen),
-    /// It was measured, but only at lower loads; the highest of them.
+    /// All measurements had a lower load. This is the one with the highest load.
     MoreThan(Seen),
 }
 
 impl Latency {
-    /// What these measurements say of servers that keep so many cores busy.
+    /// Returns the bound for servers with this number of busy cores.
     pub(super) fn at(cores_busy: f64, seen: &[Seen]) -> Self {
         let by_load = |a: &&Seen, b: &&Seen| a.cores_busy.total_cmp(&b.cores_busy);
         let above = seen.iter().filter(|it| it.cores_busy >= cores_busy).min_by(by_load);
@@ -221,7 +221,7 @@ impl Answer {
         )
     }
 
-    /// Whatever the answer depends on, besides what the table shows.
+    /// Returns the inputs of the calculation that the table of resources does not show.
     fn inputs(&self) -> Vec<Vec<String>> {
         let Model { workload, grows_by_bytes, zones, .. } = &self.model;
         let data = match workload.data {

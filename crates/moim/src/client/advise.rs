@@ -87,7 +87,7 @@ struct Machine<'a> {
     /// One of its nodes. Commands apply to all nodes of a server.
     node: &'a str,
     weight: u32,
-    /// The busiest of its nodes: each has a thread of its own.
+    /// The load of the machine's busiest node. Each node has its own thread.
     busy: f64,
     disk: f64,
     /// Whether another machine could take over some of its copies.
@@ -237,7 +237,7 @@ mod tests {
 
     use super::*;
 
-    /// Machines of one node each, by how busy they are and how full their disks, in percent.
+    /// Builds a cluster with one node per machine, from each machine's load and disk usage in percent.
     fn cluster(machines: &[(u32, u32)]) -> Hot {
         let node = |(at, &(busy, full)): (usize, &(u32, u32))| HotNode {
             node: format!("n{at}"),
@@ -279,7 +279,7 @@ mod tests {
             ),
             (&[(95, 20), (5, 20), (5, 20), (5, 20)], &[("weight", Some("moim node weight n0 50"))]),
             (&[(90, 20), (85, 20), (80, 20), (90, 20)], &[ADD]),
-            // Every machine has everything: weights would move nothing.
+            // Every machine holds all data, so a change of weights would move nothing.
             (&[(90, 20), (30, 20), (30, 20)], &[ADD]),
             (&[(5, 80), (5, 78), (5, 76), (5, 79)], &[ADD]),
             (&[(5, 80), (5, 40), (5, 40), (5, 40)], &[("weight", Some("moim node weight n0 62"))]),

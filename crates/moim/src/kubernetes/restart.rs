@@ -24,7 +24,7 @@ const MEMBERS_WAIT: Duration = Duration::from_mins(1);
 pub(super) fn wait_for_other_members(context: &Context) {
     let pod = &context.pod;
     let (mut log, mut listed) = (WarningLog::default(), Instant::now());
-    // A server that is not ready helps nobody, and the restart may be its remedy.
+    // Do not wait if this server is not ready. It serves no clients, and the restart may fix it.
     while context.is_ready(pod.ordinal) {
         match context.api.replicas(&pod.set) {
             // The whole cluster is being stopped or deleted.

@@ -6,7 +6,7 @@ use super::Findings;
 use super::crates::STRICT;
 use super::tree::Tree;
 
-/// What a crate that runs in the simulator may not reach for, and what it has instead.
+/// The calls that simulated crates must not use, each with its alternative.
 const AMBIENT: [(&str, &str); 6] = [
     ("SystemTime::now", "time is an argument"),
     ("Instant::now", "time is an argument"),
@@ -16,7 +16,7 @@ const AMBIENT: [(&str, &str); 6] = [
     ("env::var(", "configuration is an argument"),
 ];
 
-/// What the clippy.toml of such a crate must ban, because a check of words is easily fooled.
+/// The paths that a simulated crate must ban in its clippy.toml, because a text search can miss some uses.
 const BANS: [&str; 8] = [
     "std::time::SystemTime::now",
     "std::time::Instant::now",
@@ -28,13 +28,13 @@ const BANS: [&str; 8] = [
     "std::hash::RandomState",
 ];
 
-/// Past 500 lines a file asks to be split; past this it has to be.
+/// The maximum length of a file, without its tests. Consider splitting a file at 500 lines.
 const LINES_MAX: usize = 800;
 
-/// An exception that clippy knows of, with its reason, holds for so many lines.
+/// The number of following lines that an `#[expect]` attribute exempts.
 const EXCEPTION_REACH: usize = 4;
 
-/// No clock, randomness, thread or environment in what the simulator runs (INV-1).
+/// Checks that simulated code uses no clock, randomness, thread or environment variable (INV-1).
 pub(super) fn nothing_ambient_below_the_server(tree: &Tree) -> Findings {
     let mut findings = Findings::new();
     for name in STRICT {
@@ -74,7 +74,7 @@ pub(super) fn strict_crates_ban_it_in_clippy_too(tree: &Tree) -> Findings {
     findings
 }
 
-/// A file is one concept; a long one is several.
+/// Checks the length of files. A long file usually mixes several concepts.
 pub(super) fn files_are_short(tree: &Tree) -> Findings {
     let sources = tree.below("crates/", ".rs").filter(|(path, _)| !is_test(path));
     sources
@@ -87,9 +87,9 @@ pub(super) fn files_are_short(tree: &Tree) -> Findings {
         .collect()
 }
 
-/// What was meant to be done later is done, or is an issue.
+/// Checks that no marker of unfinished work remains.
 pub(super) fn nothing_is_left_over(tree: &Tree) -> Findings {
-    // In two parts, or this file would be the first finding.
+    // Each marker is split, so that this check does not report its own source.
     let marks = [concat!("FIX", "ME"), concat!("to", "do!("), concat!("unimple", "mented!(")];
     let mut findings = Findings::new();
     for (path, text) in tree.below("", "").filter(|(path, _)| !is_document(path)) {
@@ -104,8 +104,8 @@ pub(super) fn nothing_is_left_over(tree: &Tree) -> Findings {
     findings
 }
 
-/// Switches that break a rule on purpose, to see that the simulator notices, must not be within reach of what is
-/// shipped.
+/// Checks that the server and the command line do not mention mutations. Mutations are deliberate bugs that test the
+/// simulator.
 pub(super) fn the_simulators_switches_stay_there(tree: &Tree) -> Findings {
     let shipped = ["crates/moim-server/", "crates/moim/"];
     let sources = shipped.iter().flat_map(|directory| tree.below(directory, ".rs"));
@@ -127,7 +127,8 @@ fn is_document(path: &str) -> bool {
     Path::new(path).extension().is_some_and(|extension| extension == "md")
 }
 
-/// Up to the first module of tests that stands in the file itself: one in a file of its own may be named before all code.
+/// Returns the text before the first inline test module. A declaration such as `mod tests;` does not count, because it
+/// may come before the code.
 pub(super) fn before_tests(text: &str) -> &str {
     let is_here = |at: &usize| text[*at..].lines().nth(1).is_some_and(|line| !line.ends_with(';'));
     let mut modules = text.match_indices("#[cfg(test)]\nmod ").map(|(at, _)| at);
@@ -145,10 +146,10 @@ fn mentions(line: &str, word: &str) -> bool {
     })
 }
 
-/// Whether the last of `lines` stands under an exception of clippy's.
+/// Whether an `#[expect]` attribute exempts the last of `lines`.
 fn is_excepted(lines: &[&str]) -> bool {
     let near = &lines[lines.len().saturating_sub(EXCEPTION_REACH + 1)..];
-    // On a line of its own where the formatter has broken the attribute up.
+    // The lint's name starts a line if rustfmt has wrapped the attribute.
     let exempts = |line: &str| {
         line.contains("expect(clippy::disallowed_methods")
             || line.trim_start().starts_with("clippy::disallowed_methods,")

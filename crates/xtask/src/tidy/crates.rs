@@ -14,7 +14,7 @@ use super::Findings;
 
 /// Our crates, and those of ours that each may depend on.
 const EDGES: &[(&str, &[&str])] = &[
-    // The allocator of the program: the one crate that may call what the compiler cannot.
+    // The allocator is the only crate that may use unsafe code.
     ("moim-alloc", &[]),
     ("moim-core", &[]),
     ("moim-storage", &[]),
@@ -70,7 +70,7 @@ const RUNTIMES: [&str; 9] = [
     "tokio",
 ];
 
-/// Who depends on whom, by name, development dependencies left out.
+/// The dependency graph by crate name, without development dependencies.
 #[derive(Default)]
 pub(super) struct Graph {
     ours: BTreeSet<String>,
@@ -78,7 +78,7 @@ pub(super) struct Graph {
 }
 
 impl Graph {
-    /// As cargo resolves the workspace.
+    /// Reads the graph from `cargo metadata`.
     pub(super) fn of(checkout: &Path) -> Result<Self> {
         let output = Command::new("cargo")
             .args(["metadata", "--format-version", "1", "--locked"])
@@ -119,7 +119,7 @@ impl Graph {
         self.dependencies.get(name).into_iter().flatten()
     }
 
-    /// The shortest way from one crate to another.
+    /// Returns the shortest dependency path from one crate to another.
     fn way(&self, from: &str, to: &str) -> Option<Vec<String>> {
         let mut ways = VecDeque::from([vec![from.to_owned()]]);
         let mut seen = BTreeSet::from([from.to_owned()]);
@@ -140,7 +140,7 @@ impl Graph {
     }
 }
 
-/// Our crates depend on each other as the design says.
+/// Checks that our crates depend on each other only as `EDGES` allows.
 pub(super) fn edges(graph: &Graph) -> Findings {
     let mut findings = Findings::new();
     for name in &graph.ours {
@@ -161,7 +161,7 @@ pub(super) fn edges(graph: &Graph) -> Findings {
     findings
 }
 
-/// What runs in the simulator can reach no async runtime: it would bring a clock and threads along.
+/// Checks that no crate below the server depends on an async runtime, which would add a clock and threads.
 pub(super) fn no_runtime_below_the_server(graph: &Graph) -> Findings {
     let mut findings = Findings::new();
     for name in STRICT.into_iter().chain(WITHOUT_RUNTIME) {

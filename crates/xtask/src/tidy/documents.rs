@@ -3,7 +3,7 @@
 use super::Findings;
 use super::tree::Tree;
 
-/// A translation that has lost a section misleads whoever reads only that one.
+/// Checks that both READMEs have the same sections, so that readers of either language miss nothing.
 pub(super) fn translations_have_the_same_headings(tree: &Tree) -> Findings {
     let (original, translation) = ("README.md", "README.ko.md");
     let missing: Findings = [original, translation]
@@ -26,7 +26,7 @@ pub(super) fn translations_have_the_same_headings(tree: &Tree) -> Findings {
     }
 }
 
-/// A page is about one thing.
+/// Checks that each page has exactly one title.
 pub(super) fn one_title_each(tree: &Tree) -> Findings {
     tree.below("", ".md")
         .filter_map(|(path, text)| {
@@ -45,7 +45,7 @@ fn named(heading: Option<&Heading<'_>>) -> String {
     heading.map_or_else(|| "its end".to_owned(), |heading| format!("\"{}\"", heading.text))
 }
 
-/// The headings of a page, in order; what looks like one within a code block is not.
+/// Returns the headings of a page in order. Lines in code blocks are ignored.
 fn headings(page: &str) -> Vec<Heading<'_>> {
     prose(page)
         .filter_map(|line| {

@@ -18,7 +18,7 @@ use anyhow::{Result, bail};
 use self::crates::Graph;
 use self::tree::Tree;
 
-/// What is wrong, where, and why it matters.
+/// The messages of failed checks. Each names the place, the problem and the reason.
 type Findings = Vec<String>;
 
 /// Runs every check over the checkout.

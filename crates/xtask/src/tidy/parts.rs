@@ -6,10 +6,10 @@
 use super::Findings;
 use super::tree::Tree;
 
-/// Where a node's code is.
+/// The source directory of `moim-node`.
 const NODE: &str = "crates/moim-node/src/";
 
-/// Parts that do the node's work: only the node itself sees them.
+/// The parts of a node. Only the module `node` may import them.
 const PARTS: [&str; 13] = [
     "anti_entropy",
     "channels",
@@ -26,7 +26,7 @@ const PARTS: [&str; 13] = [
     "stability",
 ];
 
-/// The module to which a file belongs, of those at the top.
+/// Returns the top-level module that contains a file.
 fn module(path: &str) -> &str {
     let path = path.strip_prefix(NODE).unwrap_or(path);
     path.split(['/', '.']).next().unwrap_or(path)
@@ -42,7 +42,7 @@ fn may_see(from: &str, to: &str) -> bool {
     }
 }
 
-/// Parts of a node do not reach for each other, nothing below them knows of them, and only the node extends itself.
+/// Checks that no part or lower module imports another part, and that only the module `node` has `impl Node` blocks.
 pub(super) fn parts_of_a_node_stand_alone(tree: &Tree) -> Findings {
     let mut findings = Findings::new();
     for (path, text) in tree.below(NODE, ".rs") {
@@ -69,7 +69,8 @@ pub(super) fn parts_of_a_node_stand_alone(tree: &Tree) -> Findings {
     findings
 }
 
-/// The state of a part is the struct of its name, whose fields are private: then the compiler lets nobody else write them.
+/// Checks that each part keeps its state in a struct of the same name with private fields. The compiler then keeps
+/// other modules from changing that state.
 pub(super) fn parts_keep_their_fields(tree: &Tree) -> Findings {
     let exposes = |part: &str| {
         let path = format!("{NODE}{part}/mod.rs");

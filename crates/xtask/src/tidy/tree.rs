@@ -6,13 +6,13 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-/// What people write; everything else (locks, images, generated files) has no style.
+/// The extensions of the files to check. Lock files, images and other files have no style rules.
 const EXTENSIONS: [&str; 5] = ["rs", "toml", "md", "sh", "yml"];
 const NAMES: [&str; 3] = ["Makefile", "bootstrap", "run"];
-/// What is built or fetched, not written.
+/// The directories with generated or downloaded files.
 const SKIPPED: [&str; 3] = ["target", "node_modules", "moim-data"];
 
-/// Paths relative to the root, with `/` between their parts, and what is in the files.
+/// The contents of files by path. Paths are relative to the root, and use `/` as the separator.
 #[derive(Default)]
 pub(super) struct Tree {
     files: BTreeMap<String, String>,
