@@ -18,9 +18,9 @@ const LIMITS: [(&str, &str); 4] = [
 /// Memory that this process may have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Allowance {
-    /// All of it.
+    /// The limit, in bytes.
     pub bytes: u64,
-    /// The file that says so.
+    /// The file from which the limit was read.
     pub source: PathBuf,
 }
 
@@ -41,7 +41,7 @@ impl Allowance {
         self.source.ends_with("meminfo")
     }
 
-    /// The same where the system's files are below `root`.
+    /// Returns the lowest memory limit in the system files below `root`.
     fn in_system(root: &Path) -> Option<Self> {
         let limits = groups(root, "memory").into_iter().flat_map(|group| {
             LIMITS.map(|(name, prefix)| {
@@ -102,9 +102,9 @@ fn machine(root: &Path) -> Option<Allowance> {
     Some(Allowance { bytes: kib << 10, source })
 }
 
-/// A mounted tree of groups, a line of `/proc/self/mountinfo` (`proc_pid_mountinfo(5)`).
+/// A mounted cgroup hierarchy, parsed from a line of `/proc/self/mountinfo` (`proc_pid_mountinfo(5)`).
 struct Mount<'a> {
-    /// The group that is at `point`.
+    /// The cgroup that is mounted at `point`.
     root: &'a Path,
     point: &'a Path,
     is_v2: bool,
@@ -125,7 +125,8 @@ impl<'a> Mount<'a> {
         Some(Self { root: Path::new(root), point: Path::new(point), is_v2 })
     }
 
-    /// Directories of the process's own group and those around it, by `/proc/self/cgroup` (cgroups(7)).
+    /// Returns the directories of the process's cgroup and its ancestors. `own` is the text of `/proc/self/cgroup`
+    /// (cgroups(7)).
     fn groups(&self, own: &str, controller: &str) -> Option<Vec<PathBuf>> {
         let path = own.lines().find_map(|line| {
             let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
@@ -199,7 +200,7 @@ mod tests {
     #[test]
     fn a_container_sees_its_own_part_of_the_tree() {
         let limit = "sys/fs/cgroup/memory.max";
-        // Its own namespace; a process that was moved out of it; the host's names.
+        // The cases are a private cgroup namespace, a process that was moved out of it, and the host's namespace.
         for own in ["0::/\n", "0::/../../other\n", "0::/docker/a1\n"] {
             let system = [
                 ("proc/meminfo", MEMORY),

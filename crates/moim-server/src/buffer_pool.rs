@@ -12,10 +12,10 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use moim_core::object::{Draft, ItemMeta};
 use moim_storage::heap::block_bytes;
 
-/// Smaller values cost an allocator less than they would here.
+/// Smaller values are not pooled, because the allocator handles them faster.
 const BYTES_MIN: usize = 1 << 10;
 
-/// Larger ones are rare.
+/// Larger values are not pooled, because they are rare.
 const BYTES_MAX: usize = 64 << 10;
 
 /// The pool's size limit. It is a little more than group commits return at once.
@@ -26,10 +26,10 @@ const POOL_BYTES_MAX: usize = 2 << 20;
 /// so the loads are batched.
 const AHEAD: usize = 16;
 
-/// Sizes of blocks between the two bounds: four to a doubling.
+/// The number of size classes between the two bounds. Each doubling has four.
 const SIZES: usize = 4 * (BYTES_MAX / BYTES_MIN).ilog2() as usize + 1;
 
-/// Keys up to here share allocations.
+/// Keys up to this length share allocations.
 const KEY_BYTES_MAX: usize = 128;
 
 /// The size of an allocation that keys share. One key can keep all of it alive until its request
@@ -73,7 +73,7 @@ pub(crate) fn draft_with_item(value: &[u8], item: ItemMeta) -> Draft {
     if item == ItemMeta::NONE { draft(value) } else { Draft::with_item(value, item) }
 }
 
-/// A copy of bytes that have a value in them.
+/// Copies bytes that contain a value, and uses a pooled buffer if possible.
 pub(crate) fn copy(bytes: &[u8]) -> Bytes {
     let mut buffer = buffer(bytes.len());
     buffer.extend_from_slice(bytes);
@@ -149,7 +149,7 @@ impl BufferPool {
     }
 }
 
-/// Bytes of a block of this size.
+/// Returns the block size of the size class `at`.
 const fn bytes_of(at: usize) -> usize {
     (BYTES_MIN << (at / 4)) / 4 * (4 + at % 4)
 }

@@ -28,7 +28,7 @@ impl Clock {
         self.origin.elapsed()
     }
 
-    /// The runtime's name for a moment of the monotonic clock.
+    /// Converts a time of the monotonic clock to the runtime's `Instant`.
     pub(crate) fn instant(self, mono_ms: u64) -> Instant {
         self.origin + Duration::from_millis(mono_ms)
     }

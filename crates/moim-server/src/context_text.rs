@@ -11,7 +11,7 @@ use moim_core::object::Context;
 /// The longest accepted text, in bytes. `clock_pairs_refused` keeps every context far below it.
 pub const CONTEXT_TEXT_BYTES_MAX: usize = 1 << 20;
 
-/// Text for a client.
+/// Encodes a context as text for a client.
 pub fn encode(namespace: NamespaceId, key: &[u8], context: &Context) -> String {
     URL_SAFE_NO_PAD.encode(context.encode(key_tag(namespace, key)))
 }

@@ -76,9 +76,9 @@ pub(crate) struct HandleState {
     pub(crate) leaving: Cell<bool>,
     /// Tracks the readiness probes.
     pub(crate) readiness: ReadinessAsked,
-    /// Told once when the node serves no more, though its server runs on.
+    /// Notified once if the node stops serving while its server keeps running.
     pub(crate) halted: Notify,
-    /// Told when the node is no member of its cluster any more.
+    /// Notified when the node is no longer a member of its cluster.
     pub(crate) left: Notify,
 }
 
@@ -141,7 +141,7 @@ impl NodeHandle {
         Links::new(move || node.view(Node::hello), trust, Rc::clone(&self.shared.inbox))
     }
 
-    /// Where other threads hand inputs in.
+    /// Returns the mailbox through which other threads send inputs.
     pub(crate) fn mailbox(&self) -> Arc<Mailbox> {
         self.shared.inbox.mailbox()
     }
@@ -250,7 +250,7 @@ impl NodeHandle {
         self.view(Node::readiness)
     }
 
-    /// Looks at the node between two turns.
+    /// Calls `look` with the node, between two turns.
     pub fn view<T>(&self, look: impl FnOnce(&Node) -> T) -> T {
         look(&self.shared.node.borrow())
     }
@@ -265,7 +265,7 @@ impl NodeHandle {
         self.shared.clock.now()
     }
 
-    /// Hands any other input to the next turn: for links and the disk.
+    /// Queues an input other than a request for the next turn. The links and the disk use this.
     pub fn input(&self, input: Input) {
         self.shared.inbox.push(input);
     }

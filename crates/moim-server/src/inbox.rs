@@ -23,9 +23,9 @@ pub(crate) struct Inbox {
     local: RefCell<Vec<Input>>,
     woken: Cell<bool>,
     mailbox: Arc<Mailbox>,
-    /// Clients' connections that brought something since the last pass.
+    /// The number of client connections that had input since the last pass.
     heard: Cell<usize>,
-    /// When this pass began to fill, and the one before it.
+    /// When the first input of this pass arrived, and that of the previous pass.
     began: Cell<Option<Instant>>,
     began_before: Cell<Option<Instant>>,
     /// When the last pass ended.
@@ -54,13 +54,13 @@ struct Letters {
 }
 
 impl Inbox {
-    /// Hands in one input from the node's own thread.
+    /// Adds one input from the node's own thread.
     pub(crate) fn push(&self, input: Input) {
         self.local.borrow_mut().push(input);
         self.wake();
     }
 
-    /// Hands in several inputs from the node's own thread with one wake.
+    /// Adds several inputs from the node's own thread, and wakes the loop once.
     pub(crate) fn append(&self, inputs: &mut Vec<Input>) {
         if !inputs.is_empty() {
             self.local.borrow_mut().append(inputs);
@@ -68,12 +68,12 @@ impl Inbox {
         }
     }
 
-    /// A client's connection has brought something.
+    /// Records that a client connection had input.
     pub(crate) fn hear(&self) {
         self.heard.set(self.heard.get() + 1);
     }
 
-    /// How many have since this was last asked.
+    /// Returns the number of connections that had input, and resets it.
     pub(crate) fn take_heard(&self) -> usize {
         self.heard.take()
     }
@@ -102,7 +102,7 @@ impl Inbox {
         now.duration_since(since).max(posted)
     }
 
-    /// Moves everything that has arrived behind `inputs`.
+    /// Moves all waiting inputs to the end of `inputs`.
     pub(crate) fn take(&self, inputs: &mut Vec<Input>) {
         inputs.append(&mut self.local.borrow_mut());
         let mut letters = self.mailbox.letters.lock();
@@ -111,7 +111,7 @@ impl Inbox {
         letters.since = None;
     }
 
-    /// Whether nothing of this thread waits.
+    /// Whether no input from this thread is waiting.
     pub(crate) fn is_empty(&self) -> bool {
         self.local.borrow().is_empty()
     }
@@ -127,12 +127,12 @@ impl Inbox {
         }
     }
 
-    /// Whether something came during the pass that has ended, of this thread or of others.
+    /// Whether input from any thread arrived during the last pass.
     pub(crate) fn has_more(&self) -> bool {
         !self.is_empty() || !self.mailbox.letters.lock().inputs.is_empty()
     }
 
-    /// Waits until something arrives; a pass begins.
+    /// Waits for input, and begins a pass.
     pub(crate) async fn arrived(&self) {
         self.mailbox.arrived.notified().await;
         self.woken.set(true);
@@ -145,7 +145,7 @@ impl Inbox {
 }
 
 impl Mailbox {
-    /// Hands in one input from any thread.
+    /// Adds one input from any thread.
     pub(crate) fn push(&self, input: Input) {
         self.letters.lock().inputs.push(input);
         self.arrived.notify_one();

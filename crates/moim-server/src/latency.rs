@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::metrics::{Metric, MetricKind, Sample};
 
-/// Buckets to a doubling: quantiles are at most a fifth too high.
+/// The number of buckets for each doubling. A true quantile is at most a fifth below the reported one.
 const PER_DOUBLING: u32 = 4;
 const PER_DOUBLING_LOG: u32 = PER_DOUBLING.ilog2();
 
@@ -51,7 +51,7 @@ impl Latencies {
         Snapshot(self.buckets.each_ref().map(Cell::get))
     }
 
-    /// The buckets that hold something: their upper bounds in microseconds, and how many.
+    /// Returns the upper bound in microseconds and the count of each non-empty bucket.
     pub(crate) fn filled(&self) -> impl Iterator<Item = (u64, u64)> {
         let filled = self.buckets.iter().enumerate().filter(|(_, bucket)| bucket.get() > 0);
         filled.map(|(at, bucket)| (bound_us(at), bucket.get()))
@@ -95,12 +95,12 @@ impl Snapshot {
     }
 }
 
-/// Reads by where their answer came from.
+/// Read latencies, by the source of the result.
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
-    /// No replica had to wait.
+    /// Reads for which no replica waited for its disk.
     pub(crate) memory: Latencies,
-    /// One had to.
+    /// Reads for which a replica waited for its disk.
     pub(crate) disk: Latencies,
 }
 
@@ -139,7 +139,7 @@ fn bucket_of(us: u64) -> usize {
     usize::try_from(at).unwrap_or(usize::MAX).min(BUCKETS - 1)
 }
 
-/// The most that a value in this bucket can be.
+/// Returns the upper bound of a bucket.
 fn bound_us(at: usize) -> u64 {
     let at = at as u64;
     let per = u64::from(PER_DOUBLING);

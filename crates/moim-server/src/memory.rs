@@ -11,7 +11,7 @@ use crate::handle::NodeHandle;
 use crate::links::Links;
 use crate::metrics::{self, Metric, MetricKind, Sample, count};
 
-/// Looks at the parts. Holds none of them back when the server stops.
+/// Reports the memory usage of each part. It does not keep the engine open when the server stops.
 #[derive(Clone)]
 pub(crate) struct Ledger {
     pub(crate) budget: Memory,
@@ -43,7 +43,7 @@ pub(crate) struct Used {
 }
 
 impl Used {
-    /// By name, as in the budget where it names them.
+    /// Returns the parts with their names. A part that has a budget has the same name there.
     pub(crate) fn parts(&self) -> [(&'static str, u64); 8] {
         [
             ("objects", self.objects),
@@ -57,7 +57,7 @@ impl Used {
         ]
     }
 
-    /// All of it.
+    /// Returns the total of all parts.
     pub(crate) fn sum(&self) -> u64 {
         self.parts().iter().map(|(_, bytes)| bytes).sum()
     }

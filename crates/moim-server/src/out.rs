@@ -10,17 +10,17 @@ use bytes::{Buf as _, Bytes};
 
 use crate::buffer_pool;
 
-/// Parts that one call to the kernel may name; the system's own limit is 1024.
+/// The maximum number of slices in one vectored write. The system's limit is 1024.
 const PARTS_MAX: usize = 256;
 
-/// A buffer that has grown beyond this is given back when it is empty, in bytes.
+/// An empty buffer is shrunk to this capacity, in bytes.
 const OWN_BYTES_KEPT: usize = 1 << 20;
 
-/// Frames in their order.
+/// A queue of outgoing frames.
 #[derive(Debug, Default)]
 pub(crate) struct Out {
     own: Vec<u8>,
-    /// How many of them the kernel has taken.
+    /// The number of bytes of `own` that have been written to the socket.
     taken: usize,
     /// The shared values in order, each with the offset in `own` at which it is inserted.
     shared: VecDeque<(usize, Bytes)>,
@@ -28,17 +28,17 @@ pub(crate) struct Out {
 }
 
 impl Out {
-    /// Bytes that the kernel has not taken.
+    /// Returns the number of bytes not yet written to the socket.
     pub(crate) fn bytes(&self) -> usize {
         self.own.len() - self.taken + self.shared_bytes
     }
 
-    /// Where small parts are appended.
+    /// Returns the buffer to which small parts are appended.
     pub(crate) fn own(&mut self) -> &mut Vec<u8> {
         &mut self.own
     }
 
-    /// Appends bytes that stay where they are.
+    /// Appends bytes without copying them.
     pub(crate) fn share(&mut self, bytes: Bytes) {
         self.shared_bytes += bytes.len();
         self.shared.push_back((self.own.len(), bytes));
@@ -49,7 +49,7 @@ impl Out {
         self.bytes() == 0
     }
 
-    /// Bytes of memory that it keeps, those of shared parts included.
+    /// Returns the memory in use, including shared parts.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.own.capacity() + self.shared_bytes
     }

@@ -16,7 +16,7 @@ pub(crate) struct LoopStats {
     pub(crate) turns: Cell<u64>,
     /// Inputs that they took.
     pub(crate) inputs: Cell<u64>,
-    /// Clients' connections that brought something, each counted once a pass.
+    /// The client connections that had input, each counted once per pass.
     pub(crate) heard: Cell<u64>,
     /// How long reads took.
     pub(crate) reads: Reads,
@@ -44,7 +44,7 @@ pub(crate) struct LinkStats {
     pub(crate) local_messages: u64,
     /// Connections since the start.
     pub(crate) connects: u64,
-    /// Bytes that the kernel took.
+    /// The bytes written to sockets.
     pub(crate) sent_bytes: u64,
     /// Bytes that arrived.
     pub(crate) received_bytes: u64,
@@ -109,7 +109,7 @@ impl DiskStats {
         self.sync_micros.fetch_add(micros(took), Ordering::Relaxed);
     }
 
-    /// A group that had not fit on the disk was offered again.
+    /// Counts the retry of a group that did not fit on the disk.
     pub(crate) fn retried(&self) {
         self.retries.fetch_add(1, Ordering::Relaxed);
     }

@@ -27,7 +27,7 @@ const ROUNDS_MAX: usize = 8;
 /// After a failure to mark the data directory, the next attempt waits so long, in milliseconds.
 const MARK_RETRY_MS: u64 = 10_000;
 
-/// The task that turns a node.
+/// The task that runs a node's turns.
 #[derive(Debug)]
 pub(crate) struct TurnTask {
     handle: NodeHandle,
@@ -144,7 +144,7 @@ impl TurnTask {
         Self { settings_store: Some(SettingsStore(Box::new(store))), ..self }
     }
 
-    /// Turns whenever something has arrived or is due. Never ends.
+    /// Runs a turn whenever input arrives or a timer is due. Never returns.
     pub(crate) async fn run(mut self) {
         self.pass();
         let sleep = tokio::time::sleep_until(Instant::now());

@@ -9,13 +9,13 @@ use moim_tls::Mode;
 
 use super::{Config, ConfigError, NodeConfig, memory, shards};
 
-/// Bytes of a name that travels in a hello.
+/// The maximum length of a name that is sent in a hello.
 const TEXT_BYTES_MAX: usize = 255;
 
-/// Links are given up after 5 s of silence; pings must come several times as often.
+/// A link is closed after 5 s of silence, so several pings must fit in that time.
 const PING_INTERVAL_MS_MAX: u32 = 1_000;
 
-/// Others forget that a node had something a minute or two after it said so.
+/// The interval is limited because peers remember a node's report of its data for only a minute or two.
 const DURABILITY_INTERVAL_MS_MAX: u32 = 60_000;
 
 /// The engine checks its log at this interval.
@@ -228,7 +228,7 @@ fn check_reach(node: &NodeConfig) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Whether it can stand before a port: only addresses of IPv6 have colons of their own.
+/// Whether the text is a host without a port. Only an IPv6 address may contain colons.
 fn is_host(text: &str) -> bool {
     let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
     !text.contains(':') || bare.parse::<Ipv6Addr>().is_ok()

@@ -1,6 +1,6 @@
 //! Configuration errors, and suggestions for mistyped names.
 
-/// Where a configuration is wrong, and how.
+/// A configuration error, with its location and its description.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{place}: {what}")]
 pub struct ConfigError {
@@ -14,7 +14,7 @@ impl ConfigError {
     }
 }
 
-/// Says that there is no such name, and which one was probably meant.
+/// Returns the message for an unknown setting, which suggests the nearest known name.
 pub(super) fn unknown<N: AsRef<str>>(name: &str, known: impl Iterator<Item = N>) -> String {
     let nearest = known.min_by_key(|candidate| {
         let candidate = candidate.as_ref();
@@ -33,10 +33,10 @@ fn has_words(name: &str, part: &str) -> bool {
     found.any(|(at, part)| begins(&name[..at]) && ends(&name[at + part.len()..]))
 }
 
-/// How many letters must be inserted, removed, replaced or swapped with their neighbour to make one text of the other.
+/// Returns the edit distance. An edit inserts, removes or replaces a character, or swaps two adjacent ones.
 pub(super) fn distance(from: &str, to: &str) -> usize {
     let (from, to): (Vec<char>, Vec<char>) = (from.chars().collect(), to.chars().collect());
-    // cost[i][j]: of making the first j letters of `to` of the first i of `from`.
+    // cost[i][j] is the distance between the first i characters of `from` and the first j of `to`.
     let mut cost = vec![vec![0; to.len() + 1]; from.len() + 1];
     for i in 0..=from.len() {
         for j in 0..=to.len() {

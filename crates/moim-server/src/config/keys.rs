@@ -43,7 +43,7 @@ impl<T> Key<T> {
         (self.set)(of, &super::units::convert(self.name, value)?)
     }
 
-    /// Sets from a variable or flag, where everything is text.
+    /// Sets the value from the text of an environment variable or a flag.
     pub(super) fn set_text(&self, of: &mut T, text: &str) -> Result<(), String> {
         let value = match self.show(of) {
             Value::Array(_) => {

@@ -53,7 +53,7 @@ pub use self::tls::TlsSetting;
 pub use crate::allowance::Allowance;
 pub use moim_router::PipelineOrder;
 
-/// The file that is read when none is named, if it is there.
+/// The default configuration file. It is read only if it exists.
 pub const FILE_DEFAULT: &str = "moim.toml";
 
 /// Settings that protect the server or decide its cluster, and that an empty value turns off.
@@ -299,7 +299,7 @@ impl Overrides {
         self
     }
 
-    /// A flag (its name is for errors) that sets a key (as `node.zone`).
+    /// Sets a key, such as `node.zone`, from a flag. Error messages use the flag's name.
     pub fn set(&mut self, flag: &str, key: &str, value: impl Into<String>) -> &mut Self {
         self.settings.push((flag.to_owned(), key.to_owned(), value.into()));
         self
@@ -313,7 +313,7 @@ impl Overrides {
 }
 
 impl Config {
-    /// File, then environment, then flags; checked as a whole.
+    /// Applies the file, the environment and the flags in that order, and validates the result.
     pub fn load(
         overrides: &Overrides,
         environment: impl IntoIterator<Item = (String, String)>,
@@ -354,7 +354,7 @@ impl Config {
         Ok(config)
     }
 
-    /// Reads the files of secrets, checks everything.
+    /// Reads the secret files, and validates the whole configuration.
     fn finish(&mut self) -> Result<(), ConfigError> {
         let node = &mut self.node;
         let given_password = node.password.clone();

@@ -11,7 +11,7 @@ use super::keys::NAMESPACE_KEYS;
 use super::setting::Setting;
 use super::{ClusterConfig, Config, SizeLimit, error, keys};
 
-/// Bytes of a namespace's name.
+/// The maximum length of a namespace's name.
 const NAME_BYTES_MAX: usize = 64;
 
 /// `[cluster.namespaces.NAME]`. `keys` has a comment for each.
@@ -88,7 +88,7 @@ impl NamespaceConfig {
         }
     }
 
-    /// The policy, with the cluster's defaults where nothing else is said.
+    /// Returns the namespace's policy. Settings that are not given use the cluster's defaults.
     fn policy(&self, cluster: &ClusterConfig) -> Namespace {
         let limit = |limit: u64| (limit > 0).then_some(limit);
         let (usual, when_full) = (Namespace::new(&self.name), self.when_full.unwrap_or_default());
@@ -181,7 +181,7 @@ pub(crate) fn with_settings(
     check_policy(&changed).map(|()| changed)
 }
 
-/// Whether something can be the name of a namespace.
+/// Validates a namespace's name.
 pub(crate) fn check_name(name: &str) -> Result<(), String> {
     let known = |letter: char| letter.is_ascii_alphanumeric() || "_-.".contains(letter);
     if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.chars().all(known) {
@@ -200,7 +200,7 @@ impl ClusterConfig {
         Namespaces::new(&numbered, named).map_err(|error| error.to_string())
     }
 
-    /// The namespace with this name, made if need be.
+    /// Returns the namespace with this name, and creates it if it is missing.
     fn namespace_mut(&mut self, name: &str) -> Result<&mut NamespaceConfig, String> {
         check_name(name)?;
         let at =
@@ -232,7 +232,7 @@ impl Config {
         Ok(())
     }
 
-    /// Defines or redefines a namespace by `NAME:key=value,…`, as flags and variables have it.
+    /// Defines or changes a namespace from `NAME:key=value,…`, which is the syntax of flags and environment variables.
     pub fn add_namespace(&mut self, text: &str) -> Result<(), String> {
         let (name, settings) = text.split_once(':').unwrap_or((text, ""));
         let namespace = self.cluster.namespace_mut(name)?;

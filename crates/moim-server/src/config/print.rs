@@ -7,10 +7,10 @@ use toml::Value;
 use super::Config;
 use super::keys::{KEYS, NAMESPACE_KEYS, TABLES};
 
-/// Letters in a line of a comment.
+/// The width at which comments are wrapped.
 const COMMENT_WIDTH: usize = 100;
 
-/// Why writing to a string cannot fail.
+/// The `expect` message for writes to a string.
 const WRITABLE: &str = "writing to a string cannot fail";
 
 const HEAD: &str = "\
@@ -26,7 +26,7 @@ const NAMESPACES: &str = "\
 ";
 
 impl Config {
-    /// A file that, when read, gives this configuration (but for a password, which is not shown).
+    /// Returns this configuration as a TOML file that can be loaded again. The password is left out.
     pub fn print(&self) -> String {
         let mut text = HEAD.to_owned();
         for table in TABLES {
@@ -79,7 +79,7 @@ pub(super) fn line(text: &mut String, prefix: &str, name: &str, value: &Value) {
     writeln!(text, "{prefix}{name} = {value}").expect(WRITABLE);
 }
 
-/// Words of a comment, in lines.
+/// Appends a comment, and wraps its lines.
 fn comment(text: &mut String, prefix: &str, words: &str) {
     let mut width = 0;
     for word in words.split_whitespace() {

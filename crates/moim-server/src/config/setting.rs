@@ -21,15 +21,15 @@ pub enum EngineKind {
     Memory,
 }
 
-/// When a write counts as kept.
+/// When a write is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DurabilityKind {
-    /// After the sync of its group: it survives the machine.
+    /// A write is acknowledged after its group is synced. It survives a crash of the machine.
     Sync,
     /// A write is acknowledged once the operating system has it, and is synced at intervals. It
     /// survives a crash of the process.
     Interval,
-    /// Once the operating system has it.
+    /// A write is acknowledged once the operating system has it.
     Os,
 }
 
@@ -37,7 +37,7 @@ pub enum DurabilityKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OptionalAddress(pub Option<SocketAddr>);
 
-/// Something that a key can be set to.
+/// The type of a setting's value.
 pub(super) trait Setting: Sized {
     /// Converts the setting to TOML.
     fn show(&self) -> Value;
@@ -182,7 +182,7 @@ impl<T: Setting> Setting for Option<T> {
     }
 }
 
-/// One of several words, each of which may have had others in earlier versions.
+/// Implements `Setting` for an enum. Each variant has one word, and may have aliases from earlier versions.
 macro_rules! words {
     ($type:ident { $($word:literal $(| $earlier:literal)* => $variant:ident),* }) => {
         impl Setting for $type {

@@ -107,7 +107,7 @@ fn beside(first: SocketAddr, shard: u32) -> SocketAddr {
     SocketAddr::new(first.ip(), port)
 }
 
-/// The host and the ports that an address names: as many as it says, or `shards`.
+/// Returns the host and the port range of an address. A single port is the first of `shards` consecutive ports.
 fn ports(address: &str, shards: u32) -> Option<(&str, std::ops::RangeInclusive<u32>)> {
     let (host, ports) = address.rsplit_once(':')?;
     let port = |text: &str| text.parse::<u16>().ok().map(u32::from);

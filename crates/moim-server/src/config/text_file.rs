@@ -65,7 +65,7 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
         })?;
         text.to_owned()
     };
-    // Half of the bytes of most texts in UTF-16 without a mark, which are valid UTF-8.
+    // UTF-16 without a byte-order mark is usually valid UTF-8, but half of its bytes are zero.
     if text.contains('\0') {
         return Err(format!("has zero bytes, as UTF-16 and UTF-32 do: {EXPECTED}"));
     }
@@ -129,7 +129,7 @@ mod tests {
         for bare in [utf16("abc", b"", u16::to_le_bytes), utf16("abc", b"", u16::to_be_bytes)] {
             assert!(refused(&bare).contains("zero bytes"));
         }
-        // UTF-32 begins as UTF-16 does.
+        // The byte-order mark of UTF-32 begins with that of UTF-16.
         assert!(refused(b"\xff\xfe\0\0a\0\0\0").contains("save it as UTF-8"));
         assert!(refused(b"\xff\xfea").contains("not valid UTF-16"));
         assert!(refused(b"\xff\xfe\0\xd8").contains("not valid UTF-16"));

@@ -37,7 +37,7 @@ impl Default for Barrier {
 }
 
 impl Barrier {
-    /// A batch is on its way to the disk.
+    /// Records the keys of a batch that was submitted to the disk.
     pub(super) fn committed(&mut self, id: BatchId, batch: &Batch) {
         assert!(id > self.last, "a node counts its batches upwards");
         self.last = id;
@@ -52,7 +52,7 @@ impl Barrier {
         }
     }
 
-    /// The batch that this read must wait for, when all up to `applied` are.
+    /// Returns the batch that this read must wait for, if any. `applied` is the last applied batch.
     pub(super) fn awaited(&self, read: &Read, applied: BatchId) -> Option<BatchId> {
         // The buckets are rarely in the CPU cache, so skip them if no batch is in flight.
         (self.last > applied).then(|| self.before(read)).filter(|&batch| batch > applied)

@@ -37,13 +37,13 @@ use crate::stats::DiskStats;
 /// The most batches in a group. Larger groups make syncs cheaper, but delay their first batch.
 const GROUP_BATCHES_MAX: usize = 256;
 
-/// Bytes in one group, for the same reason; a larger batch is a group of its own.
+/// The maximum size of a group, for the same reason. A larger batch forms its own group.
 const GROUP_BYTES_MAX: usize = 1 << 20;
 
 /// A background sync starts when this many bytes are unsynced, even if the interval has not passed.
 const UNSYNCED_BYTES: usize = 1 << 20;
 
-/// First wait before a group that did not fit is offered again; doubles up to [`RETRY_MAX`].
+/// The first delay before a group is retried on a full disk. It doubles up to [`RETRY_MAX`].
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 
 /// The longest delay between retries. Clients may wait this long after the disk has room again.
@@ -79,7 +79,7 @@ struct CommitState {
     /// allocating thread frees it fastest. The batches in flight bound this list.
     spent: Mutex<Vec<Vec<Batch>>>,
     has_spent: AtomicBool,
-    /// The loop finds many each time that it looks.
+    /// Whether the loop is saturated, which means that its turns have input from many connections.
     is_saturated: AtomicBool,
 }
 
@@ -88,7 +88,7 @@ struct PendingBatches {
     batches: VecDeque<(BatchId, Batch)>,
     /// The thread has nothing to do and must be woken.
     idle: bool,
-    /// Much was written that is not synced.
+    /// Whether enough bytes are unsynced to start a background sync.
     sync_is_due: bool,
     closing: bool,
 }
@@ -134,7 +134,7 @@ impl Committer {
         Ok(())
     }
 
-    /// Takes note of how many connections a turn of the loop had something of.
+    /// Records how many connections had input in a turn of the loop.
     pub(super) fn turned(&mut self, connections: usize) {
         let is_saturated = self.saturation.turned(connections);
         self.shared.is_saturated.store(is_saturated, Ordering::Relaxed);
@@ -178,7 +178,7 @@ impl Drop for Committer {
 }
 
 impl CommitState {
-    /// Leaves the rest of a group to the loop.
+    /// Passes a committed group back to the loop, which frees its buffers.
     fn leave(&self, group: Vec<Batch>) {
         self.spent.lock().push(group);
         self.has_spent.store(true, Ordering::Release);
@@ -197,7 +197,7 @@ impl CommitState {
         }
     }
 
-    /// Waits this long, less if the disk is closed meanwhile. Returns whether it is.
+    /// Waits until `wait` has passed or the disk is closing. Returns whether it is closing.
     fn pause(&self, wait: Duration) -> bool {
         let mut queue = self.queue.lock();
         self.closed.wait_while_for(&mut queue, |queue| !queue.closing, wait);
@@ -249,9 +249,9 @@ struct CommitWorker {
     syncing: Syncing,
     /// Held during a sync.
     syncs: Mutex<()>,
-    /// None is tried after one that has.
+    /// Whether a sync has failed. No further sync is attempted after that.
     has_sync_failed: AtomicBool,
-    /// The node knows that its disk has failed.
+    /// Whether the disk failure has been reported to the node.
     is_told: AtomicBool,
     /// The bytes written since the last sync began.
     unsynced_bytes: AtomicUsize,
@@ -271,7 +271,7 @@ impl CommitWorker {
                 warn!(why, "the disk is full; writes are waiting for free space");
                 self.observers.room.set_stuck(true);
                 applied = self.insist(&mut group);
-                // Also when it failed: reads must not be let past a barrier that has fallen for good.
+                // Clear the flag after a failure too. Otherwise reads would bypass the barrier forever.
                 self.observers.room.set_stuck(false);
             }
             match applied {
@@ -279,7 +279,8 @@ impl CommitWorker {
                     self.observers.stats.committed(group.len(), begun.elapsed());
                     let since_last = begun - std::mem::replace(&mut last_begun, begun);
                     let is_saturated = self.shared.is_saturated.load(Ordering::Relaxed);
-                    // For others to join it. A group that is not synced costs little alone.
+                    // The delay lets more writes join the next group. Without a sync, small groups are cheap and need
+                    // no delay.
                     let wait = match self.syncing {
                         Syncing::EveryGroup => delay(&group, since_last, is_saturated),
                         Syncing::Interval(_) | Syncing::LeftToSystem => Duration::ZERO,
@@ -334,7 +335,7 @@ impl CommitWorker {
         let _alone = self.syncs.lock();
         self.check_syncs()?;
         let synced = sync(&*self.engine);
-        // A group that did not fit is offered again as a whole.
+        // A full disk does not count as a failed sync, because the whole group is retried.
         if synced.as_ref().is_err_and(|error| !matches!(error, StorageError::Full(_))) {
             self.has_sync_failed.store(true, Ordering::Release);
         }
@@ -421,7 +422,7 @@ fn finally(error: StorageError) -> StorageError {
     }
 }
 
-/// Held by a thread as long as it runs: should it panic, the node stops.
+/// Stops the node if the thread that holds this guard panics.
 struct PanicGuard<'worker>(&'worker CommitWorker);
 
 impl Drop for PanicGuard<'_> {

@@ -24,17 +24,17 @@ const RATE_MIN: u64 = 16 << 20;
 /// is a margin for long disk stalls.
 const BYTES_PER_WRITTEN: u64 = 10;
 
-/// How often compactions learn how clients fare: as often as the node judges it.
+/// How often the compaction rate is adjusted. The node evaluates its clients' latency at the same interval.
 pub(crate) const JUDGE_EVERY: Duration = Duration::from_millis(1_000 / JUDGEMENTS_PER_SECOND);
 const JUDGEMENTS_PER_SECOND: u64 = 2;
 
 /// The write rate is averaged over about this many adjustments.
 const JUDGEMENTS: u64 = 16;
 
-/// Without pauses it would be about as fast.
+/// The maximum rate, which is about the speed of an unthrottled compaction.
 const RATE_MAX: u64 = 256 << 20;
 
-/// The part by which the rate rises.
+/// Each increase adds `1 / RISE` of the current rate.
 const RISE: u64 = 4;
 
 /// The longest pause, even after a large value. A compaction must soon notice waiting writers or a
@@ -45,7 +45,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// idleness.
 const BEHIND_MICROS_MAX: u64 = 1_000_000 / JUDGEMENTS_PER_SECOND;
 
-/// No step has been made that the next would follow.
+/// The value of `due_micros` when no earlier step delays the next one.
 const NOT_DUE: u64 = u64::MAX;
 
 /// See the module's documentation.
@@ -100,7 +100,7 @@ impl CompactionLimiter {
         Duration::from_micros(due.saturating_sub(now_micros)).min(PAUSE_MAX)
     }
 
-    /// Looks at how clients fare, and how much has been written since the start.
+    /// Adjusts the rate to the clients' latency and the write rate. `written` counts the bytes written since the start.
     pub(crate) fn judge(&self, limiter: &RateLimiterView, written: u64) {
         let new = written.saturating_sub(self.written.swap(written, Ordering::Relaxed));
         let each = self.written_each.load(Ordering::Relaxed);

@@ -16,11 +16,11 @@ use tracing::error;
 pub(crate) struct Damage {
     /// The engine's error.
     pub(crate) error: StorageError,
-    /// Nothing can be written any more: to wait gains nothing.
+    /// Whether writes have become impossible, so that waiting cannot help.
     pub(crate) is_final: bool,
 }
 
-/// Shared by all who touch the disk.
+/// The disk's faults. All threads that use the disk share this record.
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
     damage: Mutex<Option<Damage>>,
@@ -30,14 +30,14 @@ pub(crate) struct Faults {
 }
 
 impl Faults {
-    /// A read has failed.
+    /// Records a failed read.
     pub(super) fn read(&self, error: &StorageError) {
         let (counter, is_damage) = match error {
             StorageError::Corruption(_) => (&self.corrupt, true),
             _ => (&self.failed, false),
         };
         let so_far = counter.fetch_add(1, Ordering::Relaxed) + 1;
-        // Reported when it begins and as it goes on, without a line for each.
+        // Log the first failure, and later ones less and less often.
         if so_far.is_power_of_two() {
             error!(so_far, "a read failed: {error}");
         }
@@ -46,7 +46,7 @@ impl Faults {
         }
     }
 
-    /// A write has met damage.
+    /// Records a failed write, if corruption caused it.
     pub(super) fn write(&self, error: &StorageError) {
         if matches!(error, StorageError::Corruption(_)) {
             self.damaged(error, true);
@@ -61,7 +61,7 @@ impl Faults {
         }
     }
 
-    /// Waits for damage; returns again only when it has become final.
+    /// Waits until damage is found. A later call returns only when the damage becomes final.
     pub(crate) async fn next_damage(&self) -> Damage {
         loop {
             self.found.notified().await;

@@ -6,7 +6,7 @@ use moim_storage::{Batch, Family, Write};
 
 use crate::buffer_pool;
 
-/// Keeps the memory of values for those to come.
+/// Drops the batches, and returns their value buffers to the pool.
 pub(super) fn free(batches: impl Iterator<Item = Batch>) {
     for write in batches.flatten() {
         if let Write::Put { value, .. } = write {

@@ -19,7 +19,7 @@ const DELAY_EACH: Duration = Duration::from_micros(150);
 /// per second, so many writers do better with a thousand groups than with two thousand.
 const DELAY_MAX: Duration = Duration::from_millis(1);
 
-/// Writes that share the cost of a group until it hardly counts.
+/// The number of writes at which a group's fixed cost per write becomes negligible.
 const ENOUGH: u32 = 16;
 
 /// Returns the delay before the next group. `since_last` is the time between the starts of the
@@ -62,7 +62,7 @@ impl Saturation {
     /// least 1.9.
     const CONNECTIONS: u64 = 3 * 256 / 2;
 
-    /// Takes note of a turn's connections, and answers whether the loop does not keep up.
+    /// Records how many connections had input in a turn. Returns whether the loop is saturated.
     pub(super) fn turned(&mut self, connections: usize) -> bool {
         self.sum -= self.sum / TURNS;
         self.sum += (connections as u64) << 8;

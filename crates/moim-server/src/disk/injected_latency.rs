@@ -9,7 +9,7 @@ use std::time::Duration;
 /// The longest delay, in milliseconds: a node must be able to stop meanwhile.
 pub(crate) const DELAY_MS_MAX: u64 = 10_000;
 
-/// Delays in milliseconds; none at first.
+/// The injected delays, in milliseconds. Both start at zero.
 #[derive(Debug, Default)]
 pub(crate) struct InjectedLatency {
     read_ms: AtomicU64,

@@ -19,7 +19,8 @@ use crate::inbox::Mailbox;
 /// listing then does not block reads of single keys.
 const READERS: usize = 8;
 
-/// The loop's side. The queue needs no bound of its own: a node asks for one read a request, and bounds requests.
+/// The loop's handle to the reader threads. The queue needs no limit, because the node limits its requests and issues
+/// one read for each.
 pub(super) struct Readers {
     queue: Arc<Mutex<PendingReads>>,
     threads: Vec<JoinHandle<()>>,
@@ -28,7 +29,7 @@ pub(super) struct Readers {
 #[derive(Default)]
 struct PendingReads {
     reads: VecDeque<Read>,
-    /// Readers that sleep, in the order in which they began to.
+    /// The sleeping readers, in the order in which they went to sleep.
     idle: Vec<Thread>,
     closing: bool,
 }
@@ -121,7 +122,8 @@ fn run(
     }
 }
 
-/// A reader that dies would leave its request without an answer and soon the node without readers.
+/// Stops the node if a reader panics. Otherwise its request would get no answer, and the node would soon have no
+/// readers.
 struct PanicGuard<'a>(&'a Mailbox);
 
 impl Drop for PanicGuard<'_> {

@@ -16,7 +16,7 @@ use super::readers::Readers;
 use crate::buffer_pool;
 use crate::inbox::Inbox;
 
-/// Bytes of one page of a list, so that a partition of large values does not fill the memory.
+/// The size limit of one page of a listing. It keeps a partition of large values from filling the memory.
 const LIST_BYTES_MAX: usize = 4 << 20;
 
 /// The number of keys that the engine looks up together. Their waits overlap, and the lookup data
@@ -44,9 +44,9 @@ pub(super) struct Reads {
     barrier: Barrier,
     /// Reads that wait until a batch is applied.
     held: Vec<(BatchId, Read)>,
-    /// Those of keys that wait for the end of the turn.
+    /// The key reads that wait for the end of the turn.
     loads: Vec<Load>,
-    /// Those that this pass has found to need the disk.
+    /// The key reads of this pass that need the disk.
     on_disk: Vec<Load>,
     /// The same of the pass before.
     again: Vec<Load>,
@@ -58,12 +58,12 @@ impl Reads {
         Self { readers, barrier, held, loads, on_disk, again }
     }
 
-    /// A batch is on its way to the disk.
+    /// Records a batch that was submitted to the disk.
     pub(super) fn committed(&mut self, id: BatchId, batch: &Batch) {
         self.barrier.committed(id, batch);
     }
 
-    /// Takes a read, when all batches up to this one are applied.
+    /// Queues a read. `applied` is the last applied batch.
     pub(super) fn ask(&mut self, read: Read, applied: BatchId) {
         match self.barrier.awaited(&read, applied) {
             Some(after) => self.held.push((after, read)),
@@ -71,7 +71,7 @@ impl Reads {
         }
     }
 
-    /// Makes all reads that need no later batch than this.
+    /// Runs all reads that need no batch after `applied`.
     pub(super) fn make(
         &mut self,
         applied: BatchId,
@@ -101,7 +101,7 @@ impl Reads {
     }
 }
 
-/// Nothing holds this read back any more.
+/// Starts a read that no longer waits for a batch.
 fn begin(read: Read, loads: &mut Vec<Load>, readers: &Readers) {
     match read {
         Read::Load(load) => loads.push(load),
@@ -132,7 +132,7 @@ fn look_for(
     loads.clear();
 }
 
-/// Takes note of a failed read, and says it in words.
+/// Records a failed read, and returns the error message.
 fn told(error: &StorageError, faults: &Faults) -> String {
     faults.read(error);
     error.to_string()

@@ -23,7 +23,7 @@ pub(crate) struct Room {
 struct RoomSeen {
     /// Usage is above the limit.
     low: bool,
-    /// A group did not fit.
+    /// Whether a group is waiting for disk space.
     stuck: bool,
     told: DiskRoom,
 }

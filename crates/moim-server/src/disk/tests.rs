@@ -21,7 +21,7 @@ struct SlowEngine {
     batches: AtomicUsize,
     /// Applies that were synced.
     synced: AtomicUsize,
-    /// Syncs beside those.
+    /// The number of separate calls to `sync`.
     syncs: AtomicUsize,
     sync_fails: AtomicBool,
     /// Whether reads need no disk.
@@ -187,7 +187,7 @@ fn a_read_waits_for_the_batch_that_wrote_its_key_but_not_for_others() {
 #[test]
 fn the_loads_of_a_turn_are_each_answered_with_their_own() {
     let engine = Arc::new(MemoryEngine::new(None));
-    // Long runs of one family, and short ones; the same keys in both.
+    // Alternate long runs of one family with short runs of another. Both families use the same keys.
     let family = |number| if number % 50 < 47 { Family::Data } else { Family::Hints };
     let key = |number: u64| Bytes::from(format!("key {}", number % 47));
     let value = |number| Bytes::from(format!("{:?} of {:?}", key(number), family(number)));

@@ -22,10 +22,10 @@ use super::reply::{self, HttpResult};
 use super::site::Site;
 use super::{body, collection};
 
-/// Operations in a batch at the most.
+/// The maximum number of operations in a batch.
 const OPERATIONS_MAX: usize = 1_000;
 
-/// Bytes of a batch at the most.
+/// The maximum size of a batch's body.
 const BODY_BYTES_MAX: u64 = 8 << 20;
 
 /// The most bytes of values that a batch returns. The client must retry further gets.
@@ -179,7 +179,7 @@ fn wanted(operation: &Operation, timeout_ms: Option<u32>) -> Result<Wanted, Refu
     Ok(Wanted { r, w, timeout_ms, after: None })
 }
 
-/// Refuses members that mean nothing to this operation.
+/// Rejects the operation if it has any of the fields in `foreign`.
 fn none(operation: &Operation, foreign: &[&str]) -> Result<(), Refusal> {
     let present = |name: &str| match name {
         "context" => operation.context.is_some(),

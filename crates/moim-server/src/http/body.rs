@@ -22,13 +22,13 @@ use super::problem::{Kind, Refusal};
 /// that a client with an oversized one can read the error.
 const DISCARD_BYTES_MAX: u64 = 64 << 20;
 
-/// And for how long.
+/// The time limit for discarding a rejected body.
 const DISCARD_TIME: Duration = Duration::from_secs(10);
 
-/// How long nothing of it may come meanwhile.
+/// Discarding stops if no data arrives for this long.
 const DISCARD_PAUSE: Duration = Duration::from_secs(1);
 
-/// Why a body was not taken.
+/// The reason why a body was rejected.
 pub(super) enum BodyRefused {
     /// The body has at least this many bytes, which exceeds the limit.
     TooLarge(u64),
@@ -47,7 +47,7 @@ impl BodyRefused {
     }
 }
 
-/// Whether the client waits for a word before it sends the body.
+/// Whether the client waits for `100 Continue` before it sends the body.
 pub(super) fn asks_first(request: &Parts) -> bool {
     let expects = request.headers.get(header::EXPECT);
     request.version > Version::HTTP_10
@@ -67,7 +67,7 @@ pub(super) async fn read(
     let whole = timeout(patience, collect(body, limit_bytes)).await;
     let whole = whole.unwrap_or_else(|_| Err(slow(patience)));
     if matches!(whole, Err(BodyRefused::TooLarge(_))) {
-        // Also of those who asked first: by now they are sending.
+        // Discard the rest even if the client waited for `100 Continue`, because it is sending by now.
         read_rest(body).await;
     }
     whole

@@ -54,7 +54,7 @@ async fn reply_to(site: &Rc<Site>, from: IpAddr, parts: &Parts, mut body: Incomi
     };
     let mut reply = answer.unwrap_or_else(|refusal| {
         let mut reply = respond(&refusal);
-        // RFC 9110 wants the methods there are in a 405.
+        // RFC 9110 requires a 405 response to list the allowed methods.
         if let (StatusCode::METHOD_NOT_ALLOWED, Some((route, _))) =
             (reply.status(), routes::find(parts.uri.path()))
         {
@@ -90,7 +90,7 @@ async fn options(site: &Rc<Site>, path: &str) -> HttpResult {
     Ok(reply)
 }
 
-/// The route of a request that may pass.
+/// Checks that a request is allowed, and returns its caller and route.
 async fn admitted<'a>(
     site: &Site,
     from: IpAddr,
@@ -139,7 +139,7 @@ async fn authorized(
     result
 }
 
-/// The paths for experiments exist only in servers started for them.
+/// Whether this server has the page. The pages for experiments exist only if experiments are enabled.
 fn exists(site: &Site, page: Page) -> bool {
     !matches!(page, Page::Cut | Page::Heal | Page::SlowDisk | Page::Clock)
         || site.context.experiments.is_some()
@@ -274,7 +274,7 @@ fn shift_clock(request: &Parts) -> HttpResult {
     Ok(reply::empty(StatusCode::NO_CONTENT))
 }
 
-/// Makes the disks of all nodes of this server slow, or as fast as they are.
+/// Sets or clears the injected disk latency on all nodes of this server.
 async fn slow_disk(site: &Rc<Site>, request: &Parts) -> HttpResult {
     let query = Query::parse(request.uri.query(), &["read", "commit"])?;
     let (read_ms, commit_ms) = (query.delay_ms("read")?, query.delay_ms("commit")?);

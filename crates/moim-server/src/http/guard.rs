@@ -16,13 +16,13 @@ use super::problem::{Kind, Refusal};
 pub(super) struct Gate<'a> {
     /// Whether the request needed a password, which a page of another site does not have.
     pub(super) has_password: bool,
-    /// Host names that are ours.
+    /// This server's host names.
     pub(super) hosts: &'a [String],
     /// HTTP addresses of the cluster's members.
     pub(super) members: &'a [String],
 }
 
-/// A request that may pass.
+/// The result of the check for an allowed request.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Pass {
     /// The site of another member that may read the reply.
@@ -30,7 +30,7 @@ pub(super) struct Pass {
 }
 
 impl Gate<'_> {
-    /// Lets a request pass, or says why not.
+    /// Checks a request's host and origin. The error explains a rejection.
     pub(super) fn check(&self, request: &Parts) -> Result<Pass, Refusal> {
         let host = text(&request.headers, header::HOST)
             .or_else(|| request.uri.authority().map(Authority::as_str));
@@ -69,7 +69,7 @@ impl Gate<'_> {
     }
 }
 
-/// Browsers send at least one of these with every request, and few programs any.
+/// Whether the headers look like a browser's. Browsers always send one of these, and other programs rarely do.
 pub(super) fn is_browser(headers: &HeaderMap) -> bool {
     headers.contains_key(header::ORIGIN)
         || headers.contains_key("sec-fetch-site")
@@ -93,7 +93,7 @@ fn host_name(host: &str) -> &str {
     }
 }
 
-/// One spelling of this machine.
+/// Normalises an address, so that `localhost`, `[::1]` and `127.0.0.1` compare equal.
 fn plain(address: &str) -> String {
     let lower = address.to_ascii_lowercase();
     let port = lower.strip_prefix("localhost:").or_else(|| lower.strip_prefix("[::1]:"));

@@ -25,13 +25,14 @@ use super::reply::{self, HttpResult};
 use super::site::Site;
 use super::value::bad_path;
 
-/// Keys in a page when the client does not say.
+/// The default number of keys in a page.
 const LIMIT_DEFAULT: u16 = 100;
 
-/// Keys in a page at the most.
+/// The maximum number of keys in a page.
 const LIMIT_MAX: u16 = 1_000;
 
-/// Partitions that are asked at once: begins with one and doubles while pages come back thin.
+/// The maximum number of partitions that are read at once. The number starts at one, and doubles until the page is
+/// full.
 const WAVE_MAX: usize = 64;
 
 /// The most keys examined for one page. It bounds the work for a prefix with few matches.
@@ -40,7 +41,7 @@ const EXAMINED_MAX: usize = 20_000;
 /// The longest time spent on one page, in milliseconds.
 const GATHER_MS_MAX: u64 = 2_000;
 
-/// Where listing goes on.
+/// The position at which a listing continues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Position {
     partition: u16,
@@ -102,7 +103,7 @@ fn document(keys: &[Bytes], next: Option<Position>) -> KeysPage {
     page
 }
 
-/// One page on its way.
+/// The parameters for collecting one page.
 struct Listing<'a> {
     site: &'a Site,
     /// Whether the user's rules cover a key.
@@ -115,7 +116,7 @@ struct Listing<'a> {
 }
 
 impl Listing<'_> {
-    /// Keys from a position on, and where the next page begins.
+    /// Returns the keys that start at `from`, and the position of the next page.
     async fn page(&self, from: Position) -> Result<(Vec<Bytes>, Option<Position>), Refusal> {
         let deadline_mono_ms = self.now_mono_ms() + GATHER_MS_MAX;
         let (mut keys, mut examined, mut wave) = (Vec::new(), 0, 1);
@@ -170,7 +171,7 @@ impl Listing<'_> {
                 let from_hash = if partition.get() == from.partition { from.hash } else { 0 };
                 let request = self.request(Action::Keys { partition, from_hash, limit });
                 let handle = handle.clone();
-                // All are asked before the first is waited for.
+                // Start all requests before waiting for the first one.
                 tokio::task::spawn_local(async move { handle.request(request).await })
             })
             .collect();
@@ -198,7 +199,7 @@ impl Listing<'_> {
 }
 
 impl Position {
-    /// The cursor as clients see it. Opaque on purpose: it may come to hold more.
+    /// Encodes the cursor for clients. It is opaque, so that later versions can add fields.
     fn text(self) -> String {
         let bytes = [&self.partition.to_be_bytes()[..], &self.hash.to_be_bytes()].concat();
         URL_SAFE_NO_PAD.encode(bytes)

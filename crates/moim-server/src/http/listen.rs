@@ -25,10 +25,10 @@ use super::site::{Context, Site};
 use crate::net::{Admission, Protocol, Rejection, Service, SharedStream, Stream, accept_forever};
 use crate::shards::ShardTask;
 
-/// Headers of one request.
+/// The maximum number of headers in a request.
 const HEADERS_MAX: usize = 64;
 
-/// Sent whole to connections that there is no room for.
+/// The complete response to a connection that exceeds the connection limit.
 const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nConnection: close\r\n\
     Content-Type: application/problem+json\r\nContent-Length: 149\r\n\r\n\
     {\"type\":\"urn:moim:problem:overloaded\",\"title\":\"The node is overloaded\",\"status\":503,\
@@ -42,7 +42,7 @@ pub(crate) struct Requests {
     pub(crate) tasks: mpsc::Receiver<ShardTask>,
 }
 
-/// Serves HTTP until `stop` is ready, then lets running requests end for a moment.
+/// Serves HTTP until `stop` is ready, and then gives running requests a short time to finish.
 ///
 /// Must run inside a [`tokio::task::LocalSet`]: nothing here leaves the thread of its node.
 pub(crate) async fn serve(
@@ -79,7 +79,7 @@ pub(crate) async fn serve(
     sampler.abort();
     site.ends_streams.send_replace(true);
     stopping.send_replace(true);
-    // Each connection holds a receiver; when the last is gone, all have ended.
+    // Each connection holds a receiver, so the channel closes when the last connection ends.
     if timeout(site.context.settings.stop_patience, stopping.closed()).await.is_err() {
         tracing::warn!("HTTP connections were still busy when the server stopped");
     }
@@ -141,7 +141,7 @@ async fn converse(site: &Rc<Site>, stream: Stream, mut stopped: watch::Receiver<
         .header_read_timeout(settings.head_patience)
         .max_buf_size(settings.head_bytes_max)
         .max_headers(HEADERS_MAX)
-        // A client that has said all that it wants still waits for the answer.
+        // A client that has closed its sending side still expects the response.
         .half_close(true)
         .serve_connection(io, service);
     let mut connection = std::pin::pin!(connection);
@@ -153,7 +153,7 @@ async fn converse(site: &Rc<Site>, stream: Stream, mut stopped: watch::Receiver<
         }
     };
     if let Err(error) = ended {
-        // Clients that leave, stall or send nonsense are everyday life.
+        // Clients often disconnect, stall or send invalid requests, so this is only a debug message.
         tracing::debug!(%error, "an HTTP connection failed");
     }
 }

@@ -18,7 +18,7 @@ pub(super) struct Query {
 }
 
 impl Query {
-    /// Takes `raw` apart; only `known` parameters may occur.
+    /// Parses a query string. Rejects parameters that are repeated or not in `known`.
     pub(super) fn parse(raw: Option<&str>, known: &[&str]) -> Result<Self, Refusal> {
         let mut parameters = Vec::<(String, Vec<u8>)>::new();
         for pair in raw.unwrap_or("").split('&').filter(|pair| !pair.is_empty()) {
@@ -87,7 +87,7 @@ impl Query {
         number.map(Some).ok_or_else(wrong)
     }
 
-    /// Whether something is wanted; not unless it is said.
+    /// Returns a boolean parameter. The default is false.
     pub(super) fn flag(&self, name: &str) -> Result<bool, Refusal> {
         match self.text(name)? {
             None | Some("false") => Ok(false),

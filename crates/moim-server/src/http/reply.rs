@@ -58,7 +58,7 @@ pub(super) fn body_in(
     body(StatusCode::OK, content_type, Bytes::from_owner(Held { text: bytes, _room: room }))
 }
 
-/// Bytes that are dropped together with their room.
+/// A response body that holds its permit until it is dropped.
 struct Held {
     text: Vec<u8>,
     _room: GatheringPermit,
@@ -85,7 +85,7 @@ pub(super) fn empty(status: StatusCode) -> HttpReply {
     reply
 }
 
-/// Sets a header to a text that this program made.
+/// Sets a header to a value that the server has generated.
 pub(super) fn set(reply: &mut HttpReply, name: HeaderName, value: impl AsRef<str>) {
     // Omit an invalid header value, such as a peer's address with a line break.
     if let Ok(value) = HeaderValue::from_str(value.as_ref()) {

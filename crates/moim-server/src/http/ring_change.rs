@@ -263,7 +263,7 @@ impl View<'_> {
         ))
     }
 
-    /// The change that is under way, for people and programs.
+    /// Returns the document that describes the current ring change.
     fn describe(&self) -> RingChange {
         let members = self.record.ring.members().len() as u64;
         let waiting = self.node.ring_change_waiting();

@@ -72,7 +72,7 @@ pub(super) struct Route {
 const READ: &[Method] = &[Method::GET, Method::HEAD];
 const POST: &[Method] = &[Method::POST];
 
-/// All of them.
+/// All routes of the HTTP server.
 pub(super) const ROUTES: &[Route] = &[
     route(
         "/v1/kv/{namespace}/{key}",
@@ -148,7 +148,7 @@ const fn route(template: &'static str, methods: &'static [Method], page: Page) -
 }
 
 impl Route {
-    /// The methods as the header `Allow` lists them, with the one that every path takes.
+    /// Returns the value of the `Allow` header. It includes `OPTIONS`, which every path accepts.
     pub(super) fn allow(&self) -> String {
         let methods = self.methods.iter().chain([&Method::OPTIONS]);
         methods.map(Method::as_str).collect::<Vec<_>>().join(", ")

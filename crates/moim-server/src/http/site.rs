@@ -37,7 +37,7 @@ pub struct Context {
     pub disk_space: Rc<dyn Fn() -> (u64, u64)>,
     /// Returns the authentication failure that keeps peers from linking, if there is one.
     pub distrust: Rc<dyn Fn() -> Option<String>>,
-    /// When damaged data was set aside that is still there, in Unix seconds.
+    /// The time at which each remaining damaged directory was set aside, in Unix seconds.
     pub set_aside_s: Vec<u64>,
     /// Whether the node was a member of a cluster, and has started without its record.
     pub is_former_member: bool,
@@ -45,7 +45,7 @@ pub struct Context {
     pub started: Instant,
     /// Limits.
     pub settings: Settings,
-    /// Only servers started for experiments have them; without them the paths `/v1/dev/…` do not exist.
+    /// The hooks for experiments, if they are enabled. Without them, the paths `/v1/dev/…` do not exist.
     pub experiments: Option<Experiments>,
     /// Where the other nodes of this server are found.
     pub(crate) shard: Shard,
@@ -67,7 +67,7 @@ impl Context {
 /// The faults that a request can inject.
 #[derive(Clone)]
 pub struct Experiments {
-    /// Cuts this node's links to its peers, or to some, and heals them.
+    /// Cuts or restores some or all of this node's peer links.
     pub cut: Rc<dyn Fn(Cut)>,
     /// Adds latency to each disk read and each commit, in milliseconds.
     pub slow_disk: Rc<dyn Fn(u64, u64)>,
@@ -101,14 +101,14 @@ pub(crate) struct Site {
 /// Stats of the HTTP server.
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
-    /// By the first digit of the status, from 1.
+    /// The number of replies in each status class, from 1xx to 5xx.
     pub(super) replies: [Cell<u64>; 5],
     pub(super) durations: Histogram,
     pub(super) connections: Rc<ConnectionLimit>,
     pub(super) connections_refused: Cell<u64>,
 }
 
-/// Room for one request that gathers much; given back when dropped.
+/// A permit for one request that collects much data. Dropping it releases it.
 pub(super) type GatheringPermit = OwnedSemaphorePermit;
 
 impl Site {
@@ -148,7 +148,7 @@ impl Site {
         });
     }
 
-    /// Room for a list or a batch until it is sent, if there is any.
+    /// Acquires a permit for a listing or a batch, to hold until the response is sent. Fails if none is free.
     pub(super) fn gather(&self) -> Result<GatheringPermit, Refusal> {
         self.room(
             &self.gatherings,
@@ -156,7 +156,7 @@ impl Site {
         )
     }
 
-    /// Room for a report while it is made, if there is any.
+    /// Acquires a permit for building a report. Fails if none is free.
     pub(super) fn report(&self) -> Result<GatheringPermit, Refusal> {
         self.room(&self.reports, "reports are in progress")
     }
@@ -187,7 +187,7 @@ impl Site {
         }
     }
 
-    /// The problem that a failure is.
+    /// Converts a node's failure to an HTTP error.
     pub(super) fn refuse(&self, failed: &Failure, intent: Intent) -> Refusal {
         failure::problem(failed, intent, |node| self.peer_address(node))
     }

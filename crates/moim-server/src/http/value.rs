@@ -65,7 +65,7 @@ pub(super) fn decode_path(namespace: &str, key: &str) -> Result<(String, Bytes),
     Ok((name, key.into()))
 }
 
-/// The problem that a part of a path cannot be decoded.
+/// Returns the error for a path segment that cannot be decoded.
 pub(super) fn bad_path(what: &str, error: &str) -> Refusal {
     Kind::BadRequest.because(format!("invalid {what} in the path: {error}"))
 }
@@ -122,7 +122,7 @@ fn one(
     let tag = if place.is_consistent {
         entity_tag(version.written)
     } else {
-        // The time alone does not name a version: two nodes may have stamped alike.
+        // The timestamp alone does not identify a version, because two nodes can issue the same one.
         format!("\"{:x}-{}\"", version.written.as_u64(), version.dot)
     };
     let known = request.headers.get_all(header::IF_NONE_MATCH).iter();
@@ -150,7 +150,8 @@ fn one(
     Ok(reply)
 }
 
-/// Whether a list of entity tags names this one. Weak tags count: to read is to compare weakly (RFC 9110, 13.1.2).
+/// Whether a list of entity tags matches `tag`. Weak tags match too, because `If-None-Match` uses weak comparison (RFC
+/// 9110, 13.1.2).
 fn names(list: &str, tag: &str) -> bool {
     list.split(',')
         .map(str::trim)

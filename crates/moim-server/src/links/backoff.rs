@@ -5,7 +5,7 @@ use std::time::Duration;
 /// The first wait.
 const FIRST: Duration = Duration::from_millis(50);
 
-/// The longest wait: a node that comes back is found within it.
+/// The longest delay. A node that comes back is dialed within this time.
 const LONGEST: Duration = Duration::from_secs(1);
 
 /// A delay that doubles with each attempt. Half of it is random, so that nodes that lost a link

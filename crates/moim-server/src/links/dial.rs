@@ -18,7 +18,7 @@ use super::problems::HEALTHY_AFTER;
 use super::{Dialed, Links, duplicate_id};
 use crate::net::{SharedStream, Stream};
 
-/// How long a connection to one place may take to be made.
+/// The timeout for connecting to one socket address.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
 
 /// After a link is lost, the node with the larger id waits this long, so that both rarely dial at
@@ -176,7 +176,7 @@ impl Links {
         let mut outcome = None;
         for &place in places {
             match self.attempt_at(address, place).await {
-                // A name may stand for all servers, this one too.
+                // A host name may resolve to all servers, including this one.
                 Attempt::Own => drop(outcome.get_or_insert(Attempt::Own)),
                 _ if matches!(outcome, Some(Attempt::Met(_))) => {}
                 other => outcome = Some(other),

@@ -36,7 +36,7 @@ pub enum Cut {
 }
 
 impl Links {
-    /// Closes connections and makes no new ones, or lets them be made again: for experiments.
+    /// Cuts or restores links for an experiment. A cut link is closed, and does not reconnect until it is restored.
     pub(crate) fn cut(&self, cut: Cut) {
         match cut {
             Cut::Peer { node, is_cut: true } => self.cut_peers.borrow_mut().extend([node]),

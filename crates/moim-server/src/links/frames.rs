@@ -13,10 +13,10 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::buffer_pool;
 
-/// Bytes that one read may bring.
+/// The buffer size for one read.
 const READ_BYTES: usize = 128 << 10;
 
-/// Bytes of the allocations that frames share of which nothing is kept.
+/// The size of an allocation that short-lived frames share.
 const PASSING_BYTES: usize = 16 << 10;
 
 /// Bytes that have arrived and are not yet taken.
@@ -42,9 +42,9 @@ pub(super) struct FrameBuffer {
 /// An object that is about to be copied.
 #[derive(Debug)]
 struct ObjectCopy {
-    /// Which of the inputs is to have it.
+    /// The index of the input that receives the object.
     input: usize,
-    /// Where in [`FrameBuffer::bytes`] it lies.
+    /// The object's position in [`FrameBuffer::bytes`].
     from: Range<usize>,
     room: BytesMut,
 }
@@ -166,7 +166,7 @@ fn passing(room: &mut BytesMut, bytes: &[u8]) -> Bytes {
     room.split().freeze()
 }
 
-/// The message that this says.
+/// Decodes a message.
 fn message(said: &[u8], passing_room: &mut BytesMut) -> Result<Message, DecodeError> {
     if let Some(answer) = wire::plain_answer(said) {
         Ok(answer)

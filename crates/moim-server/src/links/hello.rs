@@ -18,14 +18,14 @@ use crate::net::{HandshakeError, Stream};
 /// The timeout for a peer's hello and its proof.
 const HELLO_WAIT: Duration = Duration::from_secs(3);
 
-/// How to have one secret.
+/// The remedy that errors about the secret suggest.
 const SAME_SECRET: &str =
     "every node needs the same node.peer_secret_file, or the same password if that is not set";
 
-/// Why there was no hello, or it was worth nothing.
+/// The reason why a hello was missing or invalid.
 #[derive(Debug)]
 pub(super) enum HelloError {
-    /// The other side closed the connection without a word.
+    /// The peer closed the connection instead of answering.
     Closed,
     Silent,
     TooLong(usize),
@@ -38,7 +38,7 @@ pub(super) enum HelloError {
     OtherSecret,
     /// The proof was not checked, because a limit on wrong proofs is reached.
     TooManyGuesses,
-    /// No member, of a version that proves nothing.
+    /// The peer is not a member, and its version is too old to prove the secret.
     OldStranger(NodeId),
     /// The peer has given a proof before, but now runs a version without proofs.
     OldAgain(NodeId),
@@ -144,7 +144,7 @@ pub(super) async fn in_time<T>(
     tokio::time::timeout(HELLO_WAIT, words).await.unwrap_or(Err(HelloError::Silent))
 }
 
-/// Hears a hello, and nothing that follows it.
+/// Reads a hello, without consuming any bytes after it.
 pub(super) async fn hear(stream: &mut (impl AsyncRead + Unpin)) -> Result<SentHello, HelloError> {
     let frame = read(stream).await?;
     let hello = wire::decode_hello(&frame.slice(LENGTH_BYTES..)).map_err(HelloError::Malformed)?;
@@ -158,7 +158,7 @@ pub(super) async fn hear_greeting(stream: &mut Stream) -> Result<(Greeting, Byte
     Ok((greeting.map_err(HelloError::Malformed)?, frame))
 }
 
-/// Hears the proof that follows a hello, and nothing behind it.
+/// Reads the proof that follows a hello, without consuming any bytes after it.
 pub(super) async fn hear_proof(stream: &mut (impl AsyncRead + Unpin)) -> Result<Proof, HelloError> {
     let frame = read(stream).await?;
     wire::decode_proof(&frame.slice(LENGTH_BYTES..)).map_err(HelloError::Malformed)

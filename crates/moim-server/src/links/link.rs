@@ -32,17 +32,17 @@ pub(super) const OUT_BYTES_MAX: usize = 32 << 20;
 /// can queue much data before the peer can read any.
 pub(super) const OUT_BYTES_LIMIT: usize = 2 * wire::FRAME_BYTES_MAX;
 
-/// How long the kernel may take nothing while more than [`OUT_BYTES_MAX`] wait.
+/// How long writes may make no progress while more than [`OUT_BYTES_MAX`] bytes are queued.
 pub(super) const STUCK_MAX: Duration = Duration::from_secs(1);
 
 /// A method that writes to a stream without blocking.
 type WriteParts = fn(&mut Stream, &[IoSlice<'_>]) -> io::Result<usize>;
 
-/// Tells the links of one node apart.
+/// Identifies a link within one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LinkId(pub(super) u64);
 
-/// A connection over which both sides have said hello.
+/// A connection on which both sides have exchanged hellos.
 pub(super) struct Link {
     pub(super) id: LinkId,
     pub(super) peer: NodeId,
@@ -60,7 +60,7 @@ pub(super) struct Link {
     /// The peer address in the peer's hello.
     pub(super) advertised: String,
     pub(super) opened: Instant,
-    /// Where the peer's end is, for the log.
+    /// The peer's address, for the log.
     pub(super) address: String,
     /// The peer's hello, until the link is established.
     hello: RefCell<Option<Hello>>,
@@ -74,7 +74,7 @@ pub(super) struct Link {
     /// Wakes the writer task: the kernel did not take everything.
     leftover: Notify,
     heard: Cell<Instant>,
-    /// Since when too much waits and the kernel has taken nothing of it.
+    /// The time since which the send queue has been over its limit without progress.
     stuck: Cell<Option<Instant>>,
     tasks: RefCell<Vec<AbortHandle>>,
 }
@@ -83,9 +83,9 @@ pub(super) struct Link {
 enum OutState {
     #[default]
     Empty,
-    /// Something waits for the end of the pass.
+    /// Queued data will be written at the end of the pass.
     Dirty,
-    /// Something waits for the peer to read; the writer task has it.
+    /// The socket is full. The writer task sends the rest when the peer reads.
     Blocked,
 }
 
@@ -168,7 +168,7 @@ impl Link {
         self.tasks.borrow_mut().extend([reading.abort_handle(), writing.abort_handle()]);
     }
 
-    /// Stops reading and writing; the connection closes when the last holder lets go.
+    /// Stops the reader and writer tasks. The connection closes when its last reference is dropped.
     pub(super) fn abort(&self) {
         for task in self.tasks.borrow_mut().drain(..) {
             task.abort();
@@ -190,7 +190,7 @@ impl Link {
         self.stuck.set(Some(since));
     }
 
-    /// Bytes that the kernel has not taken.
+    /// Returns the number of bytes not yet written to the socket.
     pub(super) fn waiting_bytes(&self) -> usize {
         self.out.borrow().bytes()
     }
@@ -264,7 +264,7 @@ impl Link {
         Ok(taken)
     }
 
-    /// Writes until the kernel takes no more.
+    /// Writes until the queue is empty or the socket is full.
     fn write(&self, send: WriteParts) -> Result<usize, String> {
         let mut out = self.out.borrow_mut();
         self.bundling.borrow_mut().finish(out.own());

@@ -21,7 +21,7 @@ pub(super) const MEET_EVERY: Duration = Duration::from_millis(500);
 pub(super) struct Local {
     pub(super) shard: Shard,
     own: NodeId,
-    /// By the number of the node; its own place stays empty.
+    /// The outgoing messages, indexed by the receiver's number. This node's own entry stays empty.
     out: RefCell<Vec<Parcel>>,
     sent: Cell<u64>,
 }
@@ -39,7 +39,7 @@ impl Local {
         Self { shard, own, out: RefCell::new(out), sent: Cell::new(0) }
     }
 
-    /// Which node of this server this is, if it is another one.
+    /// Returns the number of `node`, if it is another node of this server.
     pub(super) fn find(&self, node: NodeId) -> Option<usize> {
         self.shard.find(node).filter(|&number| number != self.shard.number())
     }

@@ -97,10 +97,10 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// How often links are checked for silence.
 const SILENCE_CHECK: Duration = Duration::from_secs(1);
 
-/// How long a peer that the node turned away is not dialed.
+/// The delay before a rejected peer is dialed again.
 const REFUSED_WAIT: Duration = Duration::from_secs(5);
 
-/// Peers remembered as turned away. Beyond it strangers are dialed as soon as others.
+/// The maximum number of rejected peers to remember. Further ones are dialed without the extra delay.
 const REFUSED_MAX: usize = 1_000;
 
 /// All connections of a node to its peers.
@@ -123,24 +123,24 @@ pub(crate) struct Links {
     configured: RefCell<Vec<String>>,
     /// Members by the last record, and their addresses.
     members: RefCell<BTreeMap<NodeId, String>>,
-    /// By address, and who is expected there.
+    /// The dialing tasks, by address and expected peer.
     dialers: RefCell<BTreeMap<(String, Option<NodeId>), AbortHandle>>,
     /// How many milliseconds beyond [`SILENCE_MAX`] a link may be silent.
     extra_quiet_ms: Cell<u64>,
     /// Counts links from 1.
     next_link: Cell<u64>,
-    /// Links that came to stand.
+    /// The number of links established so far.
     connects: Cell<u64>,
     sent_bytes: Cell<u64>,
     received_bytes: Cell<u64>,
     unidentified: Cell<usize>,
-    /// Which connections there are not, for experiments.
+    /// The links that an experiment has cut.
     cut: Cell<Cut>,
     /// The members whose links an experiment has cut one by one.
     cut_peers: RefCell<BTreeSet<NodeId>>,
     /// The added delay for messages from other data centres, for experiments.
     far_delay: Cell<Duration>,
-    /// No connections any more: the node has stopped serving.
+    /// Whether the node has stopped serving, and therefore allows no connections.
     is_retired: Cell<bool>,
     log: RefCell<LogLimit>,
     /// The authentication failure with the last dialed peer, if there was one.
@@ -257,7 +257,7 @@ impl Links {
                 Err(why) => self.close(link, &why),
             }
         }
-        // Keeps the allocation; closing a link pushes no other.
+        // Reuse the allocation. This loses nothing, because closing a link marks no other link as dirty.
         let mut kept = dirty;
         kept.clear();
         self.dirty.replace(kept);
@@ -266,13 +266,13 @@ impl Links {
         }
     }
 
-    /// Another node of this server, and its number, if this is one.
+    /// Returns the local links and the number of `node`, if it is another node of this server.
     fn neighbour(&self, node: NodeId) -> Option<(&Local, usize)> {
         let local = self.local.get()?;
         Some((local, local.find(node)?))
     }
 
-    /// Links this node with those of its server whose link has ended. Runs for ever.
+    /// Periodically restores the links to the other nodes of this server.
     pub(crate) async fn meet_neighbours(self: Rc<Self>) {
         while let Some(local) = self.local.get() {
             tokio::time::sleep(local::MEET_EVERY).await;
@@ -306,7 +306,7 @@ impl Links {
         self.dial(&self.configured_beside(&[]));
     }
 
-    /// The addresses of the configuration that are none of these. Who is there will be seen.
+    /// Returns the configured addresses that are not in `known`. Their node ids are not known yet.
     fn configured_beside(
         &self,
         known: &[(String, Option<NodeId>)],
@@ -372,7 +372,7 @@ impl Links {
         }
     }
 
-    /// Whether there are to be no connections.
+    /// Whether all connections are disabled.
     pub(crate) fn is_closed(&self) -> bool {
         self.cut.get() == Cut::All || self.is_retired.get()
     }
@@ -417,18 +417,18 @@ impl Links {
         }
     }
 
-    /// How long a peer that was turned away is still to be left alone.
+    /// Returns the time until which a rejected peer must not be dialed.
     fn refused_until(&self, peer: NodeId) -> Option<Instant> {
         self.refused.borrow().get(&peer).copied().filter(|&until| until > Instant::now())
     }
 
-    /// Whether a peer was turned away lately, and so will probably be again.
+    /// Whether a peer was rejected recently, and so will probably be rejected again.
     fn was_refused(&self, peer: NodeId) -> bool {
         let refused = self.refused.borrow();
         refused.get(&peer).is_some_and(|&until| until + REFUSED_WAIT > Instant::now())
     }
 
-    /// Whether there is a link to a peer, be it one that is coming about.
+    /// Whether there is an established or pending link to a peer.
     fn is_linked(&self, peer: NodeId) -> bool {
         self.peers.borrow().contains_key(&peer)
     }
@@ -490,7 +490,8 @@ impl Links {
         self.inbox.push(Input::PeerUp(Box::new(hello)));
     }
 
-    /// Tells the dialing side that its connection was taken: at once, for it waits for that.
+    /// Tells the dialing side that its connection was accepted. The pong is flushed at once, because that side waits
+    /// for it.
     fn confirm(&self, link: &Link) {
         let pushed = link.push(Message::Pong, &mut self.last_write.borrow_mut());
         match pushed.and_then(|_first| link.flush()) {
@@ -513,7 +514,7 @@ impl Links {
         self.lost.notify_waiters();
     }
 
-    /// Whether this was the link to its peer, which has none now.
+    /// Removes the link if it is the current link to its peer. Returns whether it was.
     fn forget(&self, link: &Link) -> bool {
         let mut peers = self.peers.borrow_mut();
         let is_current = peers.get(&link.peer).is_some_and(|current| current.id == link.id);

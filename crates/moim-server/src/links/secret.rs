@@ -99,7 +99,7 @@ impl Secret {
         Proof::Code(digest(self.code(speaker.label(), hellos)))
     }
 
-    /// Frames begin with their length, so no two pairs of them are the same bytes.
+    /// Computes the HMAC over both hellos. Each frame begins with its length, so their concatenation is unambiguous.
     fn code(&self, label: &[u8], hellos: Hellos<'_>) -> Code {
         let code = self.0.clone();
         let code = code.chain_update(label).chain_update(hellos.accepting);

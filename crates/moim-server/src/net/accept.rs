@@ -49,7 +49,8 @@ impl Listener {
     }
 }
 
-/// Hands every connection to `serve`, for ever. A process out of file descriptors keeps its listeners and tries again.
+/// Passes every connection to `serve`, and never returns. If file descriptors run out, it keeps the listener and
+/// retries.
 pub(crate) async fn accept_forever(
     listener: TcpListener,
     protocol: Protocol,
@@ -61,7 +62,7 @@ pub(crate) async fn accept_forever(
             Ok((stream, _address)) => {
                 match stream.set_nodelay(true) {
                     Ok(()) => serve(stream),
-                    // The client has gone again.
+                    // The client has already disconnected.
                     Err(_closed) => {}
                 }
             }

@@ -45,7 +45,7 @@ pub(crate) struct Connection {
     pub(crate) peer: SocketAddr,
     pub(crate) local: SocketAddr,
     pub(crate) created: Instant,
-    /// Since when it has had to log in, if it has to.
+    /// When the login timeout started, if the client must log in.
     pub(crate) stranger_since: Cell<Instant>,
     /// The router's half of the connection.
     pub(crate) routing: Routing,
@@ -66,14 +66,14 @@ pub(crate) struct Connection {
     /// wake-up is enough.
     awake: Cell<bool>,
     charged: Cell<usize>,
-    /// Whether its buffers took more than they may.
+    /// Whether its buffers have exceeded their limit.
     overfull: Cell<bool>,
 }
 
 /// A connection's details for `CLIENT LIST`.
 #[derive(Debug)]
 pub(crate) struct Seen {
-    /// When the client was last heard or served: a byte came in, a command ended, or replies were taken.
+    /// The time of the last activity: input arrived, a command finished, or the client read replies.
     pub(crate) active: Cell<Instant>,
     /// Its last command.
     pub(crate) command: Cell<&'static str>,
@@ -81,7 +81,7 @@ pub(crate) struct Seen {
     pub(crate) input: Cell<(usize, usize)>,
     /// Unsent bytes of replies.
     pub(crate) output: Cell<usize>,
-    /// When replies were last taken by the client, or began to wait for that.
+    /// When the client last read replies, or when unread replies began to wait.
     pub(crate) unread_since: Cell<Instant>,
 }
 
@@ -197,7 +197,7 @@ impl Connection {
         self.server.throttle.release(cost);
     }
 
-    /// Has the task look again.
+    /// Wakes the connection's task.
     pub(crate) fn wake(&self) {
         if self.awake.replace(true) {
             return;
@@ -207,7 +207,7 @@ impl Connection {
         }
     }
 
-    /// The task looks; from now on it is woken again.
+    /// Registers the task's waker, and lets the next call to `wake` use it.
     pub(crate) fn look(&self, waker: &Waker) {
         self.awake.set(false);
         let mut kept = self.waker.borrow_mut();
@@ -216,7 +216,7 @@ impl Connection {
         }
     }
 
-    /// A command has ended.
+    /// Stores the reply of a finished command, and wakes the task if that reply is next.
     pub(crate) fn fill(&self, number: CommandNumber, reply: Reply) {
         let weight = reply.weight();
         let reply = if weight < LARGE_REPLY_BYTES { reply } else { self.keep_large(reply, weight) };
@@ -270,7 +270,7 @@ impl Connection {
         self.wake();
     }
 
-    /// Whether it is to end for that reason.
+    /// Whether the connection must close because its buffers exceeded their limit.
     pub(crate) fn is_overfull(&self) -> bool {
         self.overfull.get()
     }

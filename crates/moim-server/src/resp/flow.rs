@@ -9,7 +9,7 @@ use super::encode::Reply;
 use super::memcached::binary::Frame;
 use super::reply_sizes::ReplySizes;
 
-/// What a command takes of the node while it is in progress.
+/// The node's resources that a running command uses.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Load {
     /// Its part of the node's budget (see `throttle`).
@@ -23,11 +23,11 @@ pub(crate) struct Load {
 /// A command whose reply has not been sent.
 #[derive(Debug)]
 pub(crate) struct PendingReply {
-    /// Its place in the table of commands.
+    /// Its index in the command table.
     pub(crate) command: usize,
     /// When it was executed.
     pub(crate) started: Instant,
-    /// Whether its reply is to be swallowed.
+    /// Whether its reply is suppressed.
     pub(crate) muted: bool,
     /// The number of queued commands, if it is `EXEC` on the plain port.
     pub(crate) queued: Option<u32>,
@@ -98,7 +98,7 @@ impl Flow {
         self.reply_sizes.reset(reply_bytes);
     }
 
-    /// A command begins.
+    /// Registers a new command, and returns its number.
     pub(crate) fn open(&mut self, command: usize, started: Instant) -> CommandNumber {
         let load = Load::default();
         self.replies.push_back(PendingReply {
@@ -139,7 +139,7 @@ impl Flow {
         }
     }
 
-    /// The reply to a command is to be swallowed.
+    /// Suppresses the reply to a command.
     pub(crate) fn mute(&mut self, number: CommandNumber) {
         if let Some(pending) = self.pending(number) {
             pending.muted = true;
@@ -160,7 +160,7 @@ impl Flow {
         }
     }
 
-    /// A command has ended. Says whether its reply is the next to be sent.
+    /// Stores the reply of a finished command. Returns whether it is the next reply to send.
     pub(crate) fn fill(&mut self, number: CommandNumber, reply: Reply) -> bool {
         let Some(pending) = self.pending(number) else { return false };
         assert!(pending.reply.is_none(), "a command ends once");

@@ -83,7 +83,8 @@ impl ServerNode {
         self.host.is_up(node)
     }
 
-    /// The nodes of the slot table: this one, and members that are not agreed to be down, unless this one is cut off.
+    /// Returns the nodes of the slot table. Members that are agreed to be down are left out, unless this node is cut
+    /// off.
     pub(crate) fn present(&self) -> Vec<NodeId> {
         self.host.present()
     }
@@ -113,7 +114,7 @@ impl ServerNode {
         change(self.handle().shared().node.borrow_mut().subscriptions_mut())
     }
 
-    /// A client's connection has brought something.
+    /// Records that a client connection had input.
     pub(crate) fn hear(&self) {
         self.handle().shared().inbox.hear();
     }
@@ -153,12 +154,12 @@ impl ServerNode {
         self.record(|record| record.map_or(0, |record| record.backups.last_ms / 1_000))
     }
 
-    /// Counters and levels.
+    /// Returns the node's counters and gauges.
     pub(crate) fn stats(&self) -> NodeStats {
         self.handle().view(moim_node::Node::stats)
     }
 
-    /// Looks at how long reads took.
+    /// Calls `look` with the read latencies.
     pub(crate) fn reads<T>(&self, look: impl FnOnce(&Reads) -> T) -> T {
         look(&self.handle().shared().stats.reads)
     }
@@ -189,7 +190,7 @@ impl ServerNode {
         self.handle().view(moim_node::Node::is_record_everywhere)
     }
 
-    /// The nodes that answer: this one, and the peers it hears.
+    /// Returns this node and the peers that are up.
     pub(crate) fn reachable(&self) -> Vec<NodeId> {
         let heard = |peer: &PeerView| peer.state == PeerState::Up;
         let peers = self.peers();

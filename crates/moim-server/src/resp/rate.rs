@@ -6,7 +6,7 @@ use std::time::Instant;
 /// The shortest time over which a rate is taken, in milliseconds.
 const WINDOW_MS: u64 = 100;
 
-/// The growth of a counter between two looks at it.
+/// The rate at which a counter grows between two samples.
 #[derive(Debug)]
 pub(crate) struct Rate {
     /// The last sample's time, counter value and rate.

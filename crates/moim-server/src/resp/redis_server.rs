@@ -38,7 +38,7 @@ use crate::memory::Ledger;
 use crate::net::{Stream, turn_away};
 use crate::shards::Shard;
 
-/// Buffers kept for connections that have something to say; idle ones hold none.
+/// The maximum number of pooled buffers. Active connections borrow them, and idle connections hold none.
 const POOL_BUFFERS_MAX: usize = 64;
 
 /// Bytes that a connection's buffers may take without being counted.
@@ -54,20 +54,20 @@ pub(super) const FULL: &str = "ERR max number of clients reached";
 const DENIED: &str = "DENIED this node has no password, so it only serves clients on its own machine; set one, or turn \
                       protection off in the configuration";
 
-/// Probes that a client's machine may leave unanswered.
+/// The number of unanswered keepalive probes after which a connection is closed.
 const KEEPALIVE_PROBES: u32 = 3;
 
-/// How far a node that stops has got.
+/// The phase of a node's shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stopping {
     No,
-    /// Connections end behind their next reply.
+    /// Each connection is closed after its next reply.
     EndAfterReplies,
     /// No more commands are taken.
     Draining,
 }
 
-/// How fast the stats grow that `INFO` gives by the second.
+/// The per-second rates that `INFO` reports.
 #[derive(Debug)]
 pub(crate) struct Rates {
     pub(crate) calls: Rate,
@@ -101,7 +101,7 @@ pub struct RedisServer {
     /// This node's shard. If it is unset, the node is the server's only one.
     pub(crate) shard: OnceCell<Shard>,
     pub(crate) started: Instant,
-    /// Drawn at the start: tells runs of this process apart in `INFO`.
+    /// A random number, chosen at startup, that identifies this run in `INFO`.
     pub(crate) run_id: u64,
     topology: Topology,
     connections: RefCell<BTreeMap<u64, Rc<Connection>>>,
@@ -114,7 +114,7 @@ pub struct RedisServer {
     pub(crate) command_feed: CommandFeed,
     pub(crate) peer_calls: PeerCalls,
     pub(crate) sentinel: Sentinel,
-    /// When buffers were last reclaimed, and whether that gave any.
+    /// The time of the last attempt to reclaim buffers, and whether it succeeded.
     reclaimed: Cell<Option<(Instant, bool)>>,
 }
 
@@ -266,13 +266,13 @@ impl RedisServer {
         self.stopping.get() == Stopping::EndAfterReplies
     }
 
-    /// Whether clients have replies still to take.
+    /// Whether any connection has unsent replies.
     pub(crate) fn has_unsent(&self) -> bool {
         let connections = self.connections.borrow();
         connections.values().any(|it| it.seen.output.get() > 0 || it.flow.borrow().is_ready())
     }
 
-    /// Looks at every connection, in the order of their ids. `look` may close them.
+    /// Calls `look` for every connection, in the order of their ids. `look` may close them.
     pub(crate) fn each(&self, mut look: impl FnMut(&Rc<Connection>)) {
         let connections: Vec<_> = self.connections.borrow().values().cloned().collect();
         connections.iter().for_each(&mut look);
@@ -362,7 +362,7 @@ impl RedisServer {
         kept.unwrap_or_else(|| Vec::with_capacity(SHARE_BYTES))
     }
 
-    /// Takes a buffer back; large ones and those beyond the pool go.
+    /// Returns a buffer to the pool. The buffer is dropped if it has grown or the pool is full.
     pub(crate) fn give_back(&self, mut buffer: Vec<u8>) {
         let mut pool = self.pool.borrow_mut();
         if buffer.capacity() == SHARE_BYTES && pool.len() < POOL_BUFFERS_MAX {
@@ -397,7 +397,7 @@ impl RedisServer {
         true
     }
 
-    /// Lets a connection in, or says why not. `None` if it is gone already.
+    /// Admits a connection, or returns the reason for rejecting it. Returns `None` if the client has disconnected.
     fn admit(
         self: &Rc<Self>,
         stream: &TcpStream,
@@ -434,7 +434,7 @@ impl RedisServer {
         self.shard.get().map_or((0, 1), |shard| (shard.number() as u64, shard.count() as u64))
     }
 
-    /// A socket that cannot be set so still works, so failures are passed over.
+    /// Sets the socket options. Errors are ignored, because the socket also works without them.
     fn set_options(&self, stream: &TcpStream) {
         // Replies are whole when they are written; waiting for more would only delay them.
         drop(stream.set_nodelay(true));
@@ -461,7 +461,7 @@ impl RedisServer {
     }
 }
 
-/// A connection that is let in; dropping it shows it out, however it ends.
+/// An admitted connection. Dropping the guard unregisters the connection, regardless of how it ended.
 struct ConnectionGuard {
     connection: Rc<Connection>,
 }

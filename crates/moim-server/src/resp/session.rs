@@ -8,7 +8,7 @@ use crate::identity::User;
 /// The state of a connection's conversation.
 #[derive(Debug)]
 pub(crate) struct Session {
-    /// Whether it has logged in, or need not.
+    /// Whether the client has logged in or needs no login.
     pub(crate) admitted: bool,
     /// Its user, which is `default` until it logs in as another. It is replaced when the user's rules change.
     pub(crate) user: Rc<User>,

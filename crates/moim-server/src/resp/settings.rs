@@ -15,7 +15,7 @@ const IN_PROGRESS_DIVISOR: u64 = 8;
 /// The port that a connection came in on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
-    /// Behaves as one big Redis: never redirects, keyspace commands speak for the whole cluster.
+    /// Behaves like a single Redis server. It never redirects, and keyspace commands cover the whole cluster.
     Plain,
     /// Behaves as a master of a Redis Cluster. It hints at ring changes, and keyspace commands
     /// cover the slots that this node leads.
@@ -34,24 +34,24 @@ pub struct RespSettings {
     pub has_peer_secret: bool,
     /// The setting `node.recover_access`.
     pub recovers_access: bool,
-    /// Whether clients from other machines are refused while there is no password. Default: yes. The configuration
-    /// refuses such a node already; this holds when a port is forwarded to it.
+    /// Whether clients from other machines are rejected while there is no password. Default: yes. The configuration
+    /// check already rejects an exposed node without a password, but it cannot detect a forwarded port.
     pub protected: bool,
     /// Connections at once, on all ports together. Default 10,000.
     pub clients_max: usize,
-    /// The longest argument that is kept, in bytes; a command with a longer one is refused. Must exceed the largest pair limit of a namespace, so that a value over *that* gets an error which names it. Default: the
-    /// largest pair limit that can be set (16 MiB) and 1 MiB.
+    /// The longest accepted argument, in bytes. It must exceed every namespace's pair limit, so that a value above that
+    /// limit gets an error that names it. The default is the largest possible pair limit (16 MiB) plus 1 MiB.
     pub bulk_bytes_max: usize,
     /// The longest command, in bytes; a longer one is refused. Default 64 MiB, and at most `buffers_bytes_max`.
     pub query_bytes_max: usize,
-    /// Bytes of replies that are written at once; those behind them wait in smaller pieces. Far below `output_bytes_max`.
-    /// Default 256 KiB.
+    /// The bytes of replies that are written at once. Later replies wait in smaller buffers. It must be far below
+    /// `output_bytes_max`. Default 256 KiB.
     pub output_bytes_soft: usize,
     /// The largest reply, in bytes, and the most that a connection holds for a client that does not read. Default 64 MiB.
     pub output_bytes_max: usize,
-    /// Bytes that the buffers of all connections hold together, and what they keep for `MULTI` and `WATCH`. A connection may
-    /// hold as much as it leaves free. When they are full nevertheless, large commands and commands with large replies
-    /// wait, and clients that do not read are disconnected. Default 1 GiB.
+    /// The limit on the buffers of all connections, including their `MULTI` and `WATCH` state. One connection may hold
+    /// as much as it leaves free. At the limit, large commands and commands with large replies wait, and clients that
+    /// do not read are disconnected. Default 1 GiB.
     pub buffers_bytes_max: usize,
     /// Commands of one connection that run at once; the next ones wait in its buffer. Default 1,000.
     pub pipeline_max: usize,
@@ -73,10 +73,10 @@ pub struct RespSettings {
     pub keepalive_ms: u64,
     /// The time that a client has to log in, in milliseconds. The default is 10,000.
     pub login_timeout_ms: u64,
-    /// How long the rest of a command may be awaited without a byte arriving, in milliseconds. Default 60,000.
+    /// The timeout for the next byte of an incomplete command, in milliseconds. Default 60,000.
     pub unfinished_timeout_ms: u64,
-    /// How long a client may leave its replies unread while it sends more than there is room for, or others want that room,
-    /// in milliseconds. Default 10,000.
+    /// How long a client may leave its replies unread, in milliseconds. It applies while the client sends more than its
+    /// buffers hold, or while other clients need the memory. Default 10,000.
     pub unread_timeout_ms: u64,
     /// When writes are synced, in Redis's word for it. Default `always`.
     pub appendfsync: &'static str,

@@ -16,13 +16,13 @@ pub const LATENCY_BOUNDS_MICROS: [u64; 16] = [
     1_000_000, 5_000_000,
 ];
 
-/// First words of errors that are counted apart.
+/// The maximum number of error codes that are counted separately.
 const ERROR_WORDS_MAX: usize = 128;
 
 /// How long the first word of an error may be.
 const ERROR_WORD_BYTES_MAX: usize = 32;
 
-/// Stats of the Redis ports. Names follow the metrics; everything but levels counts from the start.
+/// The statistics of the Redis ports, named like their metrics. All fields except gauges count from the start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RespStats {
     /// Connections now.
@@ -47,7 +47,7 @@ pub struct RespStats {
     pub input_bytes: u64,
     /// Bytes written.
     pub output_bytes: u64,
-    /// Bytes that buffers beyond a connection's share hold now.
+    /// The bytes that buffers currently hold beyond each connection's own share.
     pub buffers_bytes: u64,
     /// Redirections after the slot table changed (`-MOVED`).
     pub moved: u64,
@@ -287,7 +287,7 @@ impl CommandStats {
         self.calls += 1;
         self.failed += u64::from(failed);
         self.micros = self.micros.saturating_add(micros);
-        // Nearly every command falls into one of the first buckets, so a walk beats a search.
+        // Nearly every command falls into one of the first buckets, so a linear search is fastest.
         let above = |bound: &u64| micros <= *bound;
         let bucket = LATENCY_BOUNDS_MICROS.iter().position(above);
         self.buckets[bucket.unwrap_or(LATENCY_BOUNDS_MICROS.len())] += 1;

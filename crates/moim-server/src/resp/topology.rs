@@ -201,7 +201,7 @@ fn node_epochs(
     nodes.map(|node| (node, unchanged.get(&node).copied().unwrap_or(epoch))).collect()
 }
 
-/// Host and port of an address; brackets around an IPv6 host are taken off.
+/// Splits an address into host and port, and removes the brackets of an IPv6 host.
 pub(crate) fn host_and_port(address: &str) -> (&str, i64) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);

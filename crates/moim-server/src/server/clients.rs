@@ -37,13 +37,13 @@ use crate::shards::{ON_THEIR_WAY_MAX, Shard, ShardHandle};
 /// Takes over a socket that a listener has accepted.
 type Acceptor = Box<dyn Fn(TcpStream)>;
 
-/// How often it is looked whether all clients have gone.
+/// How often to check whether all clients have disconnected.
 const LOOK: Duration = Duration::from_millis(5);
 
 /// The polls, [`LOOK`] apart, for which clients wait until a starting member is ready.
 const REJOIN_POLLS: u32 = 200;
 
-/// How often it is looked whether a node has come back.
+/// How often to check whether a node has come back.
 const LOOK_AT_PEERS: Duration = Duration::from_millis(250);
 
 /// Open listeners.
@@ -54,7 +54,7 @@ pub(super) struct Clients {
     shard: Shard,
     server: Rc<RedisServer>,
     close_http: Rc<Notify>,
-    /// Ends when its last connection has, or has had time enough.
+    /// The HTTP server's task. It ends when its last connection has closed or timed out.
     serving_http: JoinHandle<()>,
     http: Option<TcpListener>,
 }
@@ -66,7 +66,7 @@ pub(super) struct ShardInbox {
 }
 
 impl ShardInbox {
-    /// An inbox, and how others reach it and its node.
+    /// Creates an inbox, and the handle through which other shards reach it and its node.
     pub(super) fn new(hello: Hello, mailbox: Arc<Mailbox>) -> (Self, ShardHandle) {
         let (clients, clients_arrive) = mpsc::channel(ON_THEIR_WAY_MAX);
         let (tasks, tasks_arrive) = mpsc::channel(ON_THEIR_WAY_MAX);
@@ -163,7 +163,7 @@ impl Clients {
         drop((&mut self.serving_http).await);
     }
 
-    /// Waits until Redis clients have their last replies, as long as they may take for that.
+    /// Waits until the last replies to Redis clients are sent, or until `patience` has passed.
     pub(super) async fn see_off(&self, patience: Duration) {
         let begun = Instant::now();
         while self.server.has_unsent() && begun.elapsed() < patience {
@@ -192,7 +192,7 @@ impl Clients {
         self.close_http();
     }
 
-    /// Lets no Redis clients in any more.
+    /// Closes all client listeners except that of HTTP.
     pub(super) fn close_doors(&self) {
         self.listeners.iter().for_each(Listener::close);
     }
@@ -219,8 +219,8 @@ async fn rejoined(handle: NodeHandle) {
     }
 }
 
-/// Gives every node of the server that serves a connection in turn. One that cannot be handed over is served here.
-/// The TLS handshake happens afterwards, on the node that serves the connection.
+/// Distributes connections round-robin among the serving nodes of this server. A connection that cannot be handed over
+/// is served here. The TLS handshake happens afterwards, on the node that serves the connection.
 fn dealt_out(shard: Shard, protocol: Protocol, serve: impl Fn(TcpStream)) -> impl Fn(TcpStream) {
     let next = Cell::new(shard.number());
     move |stream| {
@@ -234,7 +234,7 @@ fn dealt_out(shard: Shard, protocol: Protocol, serve: impl Fn(TcpStream)) -> imp
                 Ok(()) => Ok(None),
                 Err(stream) => TcpStream::from_std(stream).map(Some),
             });
-        // A connection that the event loop does not take has ended.
+        // If the event loop cannot register the connection, it is dropped.
         kept.ok().flatten().into_iter().for_each(&serve);
     }
 }
@@ -386,7 +386,7 @@ mod tests {
         while ask(at, "PUT /v1/kv/0/k", &"x".repeat(10_000)).0 != "204" {
             std::thread::sleep(Duration::from_millis(10));
         }
-        // More than the system keeps for a connection.
+        // The response is larger than the kernel's socket buffers.
         let gets = vec![r#"{"op":"get","key":"k"}"#; 1_000].join(",");
         let batch = format!("{{\"operations\":[{gets}]}}");
         let (status, mut slow) = ask(at, "POST /v1/batch", &batch);

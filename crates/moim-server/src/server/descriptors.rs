@@ -14,7 +14,7 @@ use crate::config::NodeConfig;
 /// Files and peer connections get a quarter of all descriptors, and at least this many.
 const KEPT_MIN: u64 = 256;
 
-/// Tables that a storage engine needs at the most: of a larger store they are larger.
+/// The maximum number of tables that an engine needs. A larger store uses larger tables.
 const TABLES_MAX: u64 = 512;
 
 /// Whether [`provide`] had to lower the limits of connections. Like the limit of open files, this

@@ -51,7 +51,7 @@ const fn disk_format_of(level: FeatureLevel) -> u32 {
 /// Held while a format file is read and written again: the node's loop and its chores both do that.
 static CHANGING: Mutex<()> = Mutex::new(());
 
-/// The version that the first release wrote, without a word in its first builds.
+/// The disk format of release 1. Its early builds did not record a version.
 const FIRST_DISK_FORMAT: u32 = 1;
 
 /// The name of data that was set aside, followed by the time in Unix seconds.
@@ -61,7 +61,7 @@ const ASIDE_PREFIX: &str = "data.corrupt-";
 const SALVAGING_DIRECTORY: &str = "data.salvaging";
 const SALVAGED_DIRECTORY: &str = "data.salvaged";
 
-/// Takes notes on an open data directory.
+/// Records facts about an open data directory.
 #[derive(Clone, Debug)]
 pub(super) struct Notes(PathBuf);
 
@@ -185,7 +185,7 @@ impl Directory {
         self.change(|format| format.disk_format = format.disk_format.max(BASE_DISK_FORMAT))
     }
 
-    /// Remembers that there are others who hold copies of the data, if so: for good.
+    /// Records that other servers hold copies of the data, if `has_others` is true. The mark is never removed.
     pub(super) fn note(&self, has_others: bool) -> Result<(), ServerError> {
         self.change(|format| format.has_others |= has_others)
     }
@@ -224,7 +224,7 @@ impl Directory {
     /// Replaces the engine's directory with the salvaged one. Returns the new path of the damaged one, which is named
     /// after the time.
     pub(super) fn adopt_salvage(&self, unix_s: u64) -> Result<PathBuf, ServerError> {
-        // Two in one second: the later one is dated on.
+        // If the name for this second exists already, use the next free second.
         let aside = (unix_s..=u64::MAX)
             .map(|second| self.path.join(format!("{ASIDE_PREFIX}{second}")))
             .find(|aside| !aside.exists())
@@ -402,7 +402,7 @@ impl Format {
     }
 }
 
-/// Writes a file that is there as a whole or not at all, durably.
+/// Writes a file atomically and durably.
 pub(super) fn write(directory: &Path, name: &str, text: &str) -> Result<(), ServerError> {
     let (new, path) = (directory.join(format!("{name}.new")), directory.join(name));
     let write = || {
@@ -496,7 +496,7 @@ mod tests {
             std::fs::write(&file, text).unwrap();
             assert!(refused(path).contains(error), "{}", refused(path));
         }
-        // Written by a program that knew of no versions.
+        // Simulate a directory from a build that recorded no format version.
         std::fs::remove_file(&file).unwrap();
         std::fs::create_dir(path.join(ENGINE_DIRECTORY)).unwrap();
         let old = Directory::open(path).unwrap();

@@ -72,7 +72,7 @@ pub enum ServerError {
         /// Where the data was.
         data: PathBuf,
     },
-    /// The node was a member of a cluster and is none any more.
+    /// The node has left its cluster.
     #[error(
         "the node in {data} has left its cluster, and what it held is with the others: delete the directory. To join \
          again, start with an empty one (--data) and name a member (--join HOST:PORT)"
@@ -175,7 +175,7 @@ pub enum ServerError {
         /// The operating system's error.
         error: std::io::Error,
     },
-    /// The node's loop ended by a fault of this program.
+    /// The node's loop ended because of a bug.
     #[error("the node stopped because of a bug in Moim; please report it: {0}")]
     Crashed(String),
 }

@@ -11,7 +11,7 @@ use super::error::ServerError;
 use crate::config::NodeConfig;
 use crate::net::Protocol;
 
-/// Connections that may wait to be accepted: clients come back all at once after a restart.
+/// The listen backlog. It is large because all clients reconnect at once after a restart.
 const BACKLOG: u32 = 1_024;
 
 /// The open ports of a server.
@@ -25,14 +25,14 @@ pub struct Listeners {
 #[derive(Debug, Default)]
 pub(super) struct Ports(Vec<(Protocol, TcpListener)>);
 
-/// Where a node listens; real ports, also where 0 was asked for.
+/// The addresses on which a node listens. A configured port of 0 is replaced by the assigned port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Addresses {
-    /// Redis clients; of all nodes of the server.
+    /// The address for Redis clients, which all nodes of the server share.
     pub redis: SocketAddr,
     /// Redis Cluster clients.
     pub cluster: SocketAddr,
-    /// HTTP clients; of all nodes of the server.
+    /// The address for HTTP clients, which all nodes of the server share.
     pub http: SocketAddr,
     /// Other nodes.
     pub peer: SocketAddr,
@@ -121,7 +121,7 @@ impl Addresses {
         announced(&node.advertise_peer, self.peer)
     }
 
-    /// Fills in the addresses that others are told.
+    /// Fills in the advertised addresses.
     pub(super) fn announce(&self, node: &NodeConfig, info: &mut MemberInfo) {
         info.redis_address = announced(&node.advertise_client, self.redis);
         info.cluster_address = announced(&node.advertise_client, self.cluster);
@@ -145,11 +145,11 @@ fn listen(
     address: SocketAddr,
 ) -> Result<(TcpListener, SocketAddr), ServerError> {
     let open = || {
-        // The standard library's own way has a short backlog that cannot be set.
+        // The standard library's listener has a short, fixed backlog, so use tokio's socket.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
         let listener = runtime.block_on(async {
             let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-            // A restart must not wait for the connections of the last run to be forgotten.
+            // A restart must not wait for the previous run's connections to leave `TIME_WAIT`.
             socket.set_reuseaddr(true)?;
             socket.bind(address)?;
             socket.listen(BACKLOG)?.into_std()

@@ -59,7 +59,7 @@ use crate::config::{Allowance, Config};
 use crate::net::Certificates;
 use crate::shards::Shards;
 
-/// The variable that says how fine the log is.
+/// The environment variable that sets the log level.
 const LOG_VARIABLE: &str = "MOIM_LOG";
 
 /// The most memory that a process was seen to use beyond a small budget.
@@ -141,7 +141,7 @@ fn compare_memory(budget_bytes: u64) {
     }
 }
 
-/// Holds for the whole process, from the next page on.
+/// Disables transparent huge pages for the whole process. Existing pages are not affected.
 fn do_without_large_pages() {
     if let Err(error) = crate::platform::disable_huge_pages() {
         warn!(%error, "failed to disable transparent huge pages: this process may exceed its memory budget by a few \
@@ -183,7 +183,7 @@ fn log_filter(wanted: &str) -> Result<Targets, ParseError> {
     }
 }
 
-/// A server on a thread of its own; stops gently when dropped.
+/// A server that runs on its own thread. Dropping it stops the server gracefully.
 #[derive(Debug)]
 pub struct Running {
     addresses: Addresses,
@@ -205,7 +205,7 @@ impl Running {
     fn end(&mut self, how: Stop) -> Result<(), ServerError> {
         let Some(thread) = self.thread.take() else { return Ok(()) };
         if let Some(stop) = self.stop.take() {
-            // If it has ended by itself, joining says how.
+            // Sending fails if the server has ended already. `join` then returns its result.
             stop.send(how).ok();
         }
         thread
@@ -266,8 +266,8 @@ impl Server {
         Ok(Running { addresses, stop: Some(stop), thread: Some(thread) })
     }
 
-    /// Serves until `stop` is ready, with the first node on this thread and each of the others on one of its own. When
-    /// one of them ends, all do.
+    /// Serves until `stop` is ready. The first node runs on this thread, and each other node has its own thread. If one
+    /// node ends, all nodes stop.
     pub fn serve(self, stop: impl Future<Output = Stop>) -> Result<(), ServerError> {
         let shards = Shards::new(self.nodes.iter().map(ShardServer::id).collect());
         let stopping = Stopping::new();
@@ -314,7 +314,7 @@ impl Server {
     }
 }
 
-/// The first error stands for all; the others are said.
+/// Returns the first error, and logs the others.
 fn outcome(ended: Vec<Result<(), ServerError>>) -> Result<(), ServerError> {
     let mut errors = ended.into_iter().filter_map(Result::err);
     let first = errors.next();

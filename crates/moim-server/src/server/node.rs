@@ -29,7 +29,7 @@ use crate::config::{Config, DurabilityKind, EngineKind, Memory, NodeConfig};
 use crate::net::Certificates;
 use crate::shards::Shard;
 
-/// Sums read at once when the node begins: a megabyte or so.
+/// The number of Merkle tree sums in one read at startup, which is about a megabyte.
 const TREES_PAGE_ENTRIES: usize = 16_384;
 
 /// How long a stopping node waits for blocking system calls. A hung network file system may never

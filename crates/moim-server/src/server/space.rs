@@ -50,7 +50,7 @@ impl Space {
     /// Whether more than `percent` of it is in use.
     fn exceeds(self, percent: u8) -> bool {
         let used_bytes = self.size_bytes - self.available_bytes;
-        // A file system without a size (some network ones) does not say.
+        // Some network file systems report a size of zero. They never exceed the limit.
         u128::from(used_bytes) * 100 > u128::from(self.size_bytes) * u128::from(percent)
     }
 

@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-/// How a server is to end.
+/// How a server stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// Clients are parted from, for `node.stop_linger_ms`; requests in progress may end, for `node.stop_timeout_ms`.
+    /// Disconnects clients within `node.stop_linger_ms`, and gives running requests `node.stop_timeout_ms` to finish.
     Gently,
     /// Stops at once, as if the process had been killed, but syncs the committed batches.
     AtOnce,
 }
 
-/// Whether and how all nodes of the server are to end.
+/// The stop signal that all nodes of a server share.
 #[derive(Clone, Debug)]
 pub(super) struct Stopping(Arc<watch::Sender<Option<Stop>>>);
 
@@ -23,7 +23,7 @@ impl Stopping {
         Self(Arc::new(watch::channel(None).0))
     }
 
-    /// All are to end so; the first word counts.
+    /// Tells all nodes to stop. Only the first call has an effect.
     pub(super) fn tell(&self, how: Stop) {
         self.0.send_if_modified(|told| {
             let first = told.is_none();
@@ -32,14 +32,14 @@ impl Stopping {
         });
     }
 
-    /// Waits until they are told to.
+    /// Waits for the stop signal.
     pub(super) async fn told(self) -> Stop {
         let mut heard = self.0.subscribe();
         loop {
             let told = *heard.borrow_and_update();
             match told {
                 Some(how) => return how,
-                // The sender is held here, so there is one.
+                // This cannot fail, because `self` holds the sender.
                 None => drop(heard.changed().await),
             }
         }

@@ -19,7 +19,7 @@ use crate::config::NodeConfig;
 /// The new tables are larger by up to this fraction, because their blocks are smaller.
 const MORE_PART: u64 = 8;
 
-/// How often it says how far it is.
+/// How often the upgrade reports its progress.
 const SAY_EVERY: Duration = Duration::from_secs(5);
 
 /// Whether [`run`] has something to do for any node of a server.

@@ -25,7 +25,7 @@ pub(super) async fn watch(handle: NodeHandle, engine: Arc<dyn Engine>, space: Sp
     loop {
         sleep(REPORT_INTERVAL).await;
         let engine = Arc::clone(&engine);
-        // Gathering them may block.
+        // Collecting the statistics may block.
         let Ok(stats) = tokio::task::spawn_blocking(move || engine.stats()).await else { return };
         if last.0.elapsed() >= LOAD_PERIOD {
             let next = (Instant::now(), busy_ns());
@@ -50,7 +50,7 @@ fn per_mille(busy_ns: u64, passed_ns: u128) -> u32 {
     u32::try_from(share).unwrap_or(u32::MAX).min(1_000)
 }
 
-/// For how long this thread has run or waited for a processor, in nanoseconds; 0 where Linux does not say.
+/// Returns how long this thread has run or waited for a CPU, in nanoseconds. Returns 0 if Linux does not report it.
 fn busy_ns() -> u64 {
     std::fs::read_to_string("/proc/thread-self/schedstat").map_or(0, |text| sum_of_two(&text))
 }

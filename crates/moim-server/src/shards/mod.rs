@@ -32,10 +32,10 @@ use crate::net::Protocol;
 /// link. The messages of one pass may exceed it, as the largest object does.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 
-/// How long a node that was turned away is left alone, as over a connection.
+/// The delay before a rejected node is linked again. Network links use the same delay.
 const REFUSED_WAIT: Duration = Duration::from_secs(5);
 
-/// Connections of clients, and questions, on their way to a node. More are not handed over.
+/// The capacity of a node's queues of client connections and of tasks. Nothing is handed over to a full queue.
 pub(crate) const ON_THEIR_WAY_MAX: usize = 256;
 
 /// All nodes of a server.
@@ -45,16 +45,16 @@ pub(crate) struct Shards {
     handles: Vec<Mutex<Option<ShardHandle>>>,
     /// The nodes that run but no longer serve. They have no links.
     retired: Vec<AtomicBool>,
-    /// Which of them have left the cluster and owe nothing to those who are in it.
+    /// The nodes that have left the cluster and have no more data to hand over.
     settled: Vec<AtomicBool>,
     /// Whether a node that has left keeps data that the cluster may lack.
     keeps_data: AtomicBool,
-    /// By the greater number, then the smaller.
+    /// The state of each pair of nodes, ordered by the higher number and then the lower one.
     pairs: Vec<Mutex<Pair>>,
     audit: Audit,
 }
 
-/// How a node that runs is reached.
+/// The channels to a running node.
 #[derive(Clone, Debug)]
 pub(crate) struct ShardHandle {
     /// The node's current hello.
@@ -62,20 +62,20 @@ pub(crate) struct ShardHandle {
     pub(crate) mailbox: Arc<Mailbox>,
     /// Takes connections of Redis and Memcached clients.
     pub(crate) clients: mpsc::Sender<(Protocol, std::net::TcpStream)>,
-    /// Takes questions of the first node.
+    /// Receives tasks from the first node.
     pub(crate) tasks: mpsc::Sender<ShardTask>,
 }
 
 /// The link between two nodes.
 #[derive(Debug, Default)]
 struct Pair {
-    /// The mailbox of the smaller number, and of the greater.
+    /// The mailboxes of both nodes, with the lower number first.
     link: Option<[Arc<Mailbox>; 2]>,
     refused_until: Option<Instant>,
     log: LogLimit,
 }
 
-/// One node's place among those of its server. Without others for a server of one.
+/// One node's view of the nodes of its server. It may be the only node.
 #[derive(Clone, Debug)]
 pub(crate) struct Shard {
     shards: Arc<Shards>,
@@ -83,7 +83,7 @@ pub(crate) struct Shard {
 }
 
 impl Shards {
-    /// The nodes with these ids, none of which runs.
+    /// Creates the shared state for these nodes. None of them is running yet.
     pub(crate) fn new(nodes: Vec<NodeId>) -> Arc<Self> {
         let count = nodes.len();
         let handles = nodes.iter().map(|_| Mutex::default()).collect();
@@ -101,7 +101,7 @@ impl Shards {
         })
     }
 
-    /// The place of a node, counted from 0.
+    /// Returns the shard with this number, counted from 0.
     pub(crate) fn shard(self: &Arc<Self>, number: usize) -> Shard {
         assert!(number < self.nodes.len(), "a server knows its nodes");
         Shard { shards: Arc::clone(self), number }
@@ -129,7 +129,7 @@ impl Shard {
         Shards::new(vec![NodeId(0)]).shard(0)
     }
 
-    /// Which one it is, counted from 0. The first has the ports that all share.
+    /// Returns this shard's number, counted from 0. The first shard listens on the shared ports.
     pub(crate) fn number(&self) -> usize {
         self.number
     }
@@ -144,12 +144,12 @@ impl Shard {
         self.shards.nodes.len()
     }
 
-    /// The others.
+    /// Returns the numbers of the other shards.
     pub(crate) fn others(&self) -> impl Iterator<Item = usize> + use<'_> {
         (0..self.count()).filter(|&other| other != self.number)
     }
 
-    /// Which node of this server has this id, if one has.
+    /// Returns the shard number of `node`, if it belongs to this server.
     pub(crate) fn find(&self, node: NodeId) -> Option<usize> {
         self.shards.nodes.iter().position(|&known| known == node)
     }
@@ -159,13 +159,14 @@ impl Shard {
         self.shards.is_retired(number)
     }
 
-    /// The first node from this number on, in a circle, that has not retired; this one if all have.
+    /// Returns the first node that has not retired, starting at `from` and wrapping around. Returns this node if all
+    /// have retired.
     pub(crate) fn next_serving(&self, from: usize) -> usize {
         let numbers = (from..from + self.count()).map(|number| number % self.count());
         { numbers }.find(|&number| !self.shards.is_retired(number)).unwrap_or(self.number)
     }
 
-    /// Begins to take part, until the answer is dropped.
+    /// Registers this node and links it to the others, until the returned guard is dropped.
     pub(crate) fn enter(&self, handle: ShardHandle) -> Present {
         *self.shards.handles[self.number].lock() = Some(handle);
         self.connect();
@@ -271,13 +272,13 @@ impl Shard {
         handle.clients.try_send((protocol, client)).map_err(|refused| refused.into_inner().1)
     }
 
-    /// Has another node do something; says whether it will.
+    /// Sends a task to another node. Returns whether it was queued.
     pub(crate) fn ask(&self, other: usize, task: ShardTask) -> bool {
         self.shards.handle(other).is_some_and(|handle| handle.tasks.try_send(task).is_ok())
     }
 }
 
-/// A node that takes part; dropped, it does no more.
+/// A guard that unregisters its node when it is dropped.
 #[derive(Debug)]
 pub(crate) struct Present(Shard);
 

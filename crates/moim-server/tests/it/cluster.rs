@@ -180,7 +180,7 @@ impl Cluster {
     }
 }
 
-/// Opens ports, of several shards at numbers in a row.
+/// Opens a server's ports. Several shards get consecutive port numbers.
 fn open(config: &mut Config) -> Listeners {
     let node = &mut config.node;
     if node.shards == 1 {

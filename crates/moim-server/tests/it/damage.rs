@@ -16,7 +16,7 @@ fn data(cluster: &Cluster, node: usize) -> PathBuf {
     cluster.config(node).node.data_dir.join("data")
 }
 
-/// Leaves nothing that says which tables count.
+/// Overwrites the manifest, which lists the live tables.
 fn damage_manifest(cluster: &Cluster, node: usize) {
     fs::write(data(cluster, node).join("tables/manifest"), [7; 8_192]).unwrap();
 }

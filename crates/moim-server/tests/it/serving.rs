@@ -25,7 +25,7 @@ fn every_node_serves_every_key() {
 /// <https://prometheus.io/docs/practices/naming/>.
 #[test]
 fn figures_are_named_as_prometheus_wants() {
-    // Names that were given otherwise go on, beside the right ones.
+    // These older names break the conventions. They remain, in addition to the correct names.
     let first_names = ["moim_settled_lag_milliseconds", "moim_shed_per_mille"];
     let other_units = "milliseconds microseconds ms us minutes hours days mille percent kilobytes kib mib mb bits";
     let cluster = Cluster::start(1);

@@ -132,7 +132,7 @@ fn redis_clients_are_dealt_out_and_cluster_clients_find_every_node() {
 fn a_server_of_several_stops_as_one_of_one_does() {
     let mut cluster = Cluster::start_with(3, two_shards);
     let at = cluster.addresses(1);
-    // One connection to each of its nodes, which say nothing more.
+    // Open one connection to each of the server's nodes. Both stay idle after one write.
     let mut there = [at.redis, at.redis].map(|at| TcpStream::connect(at).unwrap());
     for stream in &mut there {
         stream.write_all(b"SET k v\r\n").unwrap();

@@ -37,7 +37,7 @@ fn a_stopping_node_accepts_no_clients_while_others_remain() {
     assert_eq!(there.read(&mut pong).unwrap(), 0);
 }
 
-/// Clients turn to others when they lose a connection, and stay where they read errors.
+/// Clients fail over when their connection closes, but not when they receive errors.
 #[test]
 fn a_node_that_no_longer_serves_leaves_its_clients_to_the_others() {
     let cluster = Cluster::start(3);

@@ -10,7 +10,7 @@ use super::harness::{Server, Setup, read_reply, with, with_server};
 use crate::http::Settings;
 use crate::http::routes::ROUTES;
 
-/// Impatient, so that tests of patience are quick.
+/// Returns a setup with short timeouts, so that the timeout tests are quick.
 fn impatient() -> Setup {
     let patience = Duration::from_millis(500);
     let settings = Settings {
@@ -287,7 +287,7 @@ fn a_batch_takes_its_room_until_it_is_read() {
     let settings = Settings { gatherings_max: 1, ..Settings::default() };
     with(Setup { settings, ..Setup::default() }, |server| async move {
         server.ask("PUT /v1/kv/0/k", "", "x".repeat(10_000)).await;
-        // More than the system keeps for a connection.
+        // The response is larger than the kernel's socket buffers.
         let gets = vec![serde_json::json!({"op": "get", "key": "k"}); 1_000];
         let gets = serde_json::json!({"operations": gets}).to_string();
         let json = "Content-Type: application/json\r\n";

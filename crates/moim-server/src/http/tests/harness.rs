@@ -49,7 +49,7 @@ pub(super) struct Server {
     pub(super) serving: JoinHandle<()>,
 }
 
-/// A reply, taken apart.
+/// A parsed reply.
 #[derive(Debug)]
 pub(super) struct Reply {
     pub(super) status: u16,
@@ -185,7 +185,7 @@ impl Reply {
             .unwrap_or_else(|error| panic!("{error}: {}", self.text()))
     }
 
-    /// Checks that this is a problem document of this status and kind; gives it back.
+    /// Checks that the reply is a problem document with this status and kind, and returns the document.
     pub(super) fn problem(&self, status: u16, kind: &str) -> serde_json::Value {
         assert_eq!(self.status, status, "{}", String::from_utf8_lossy(&self.body));
         assert_eq!(self.header("content-type"), Some("application/problem+json"));

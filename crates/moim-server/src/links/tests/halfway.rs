@@ -7,15 +7,15 @@ use super::*;
 /// An event on one of the two connections. The number is the end that dialed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// The dialing end hears the other's hello, and answers unless it is linked.
+    /// The dialing end reads the peer's hello, and answers unless it has a link already.
     Answers(usize),
-    /// The accepting end hears that answer.
+    /// The accepting end reads that answer.
     Hears(usize),
 }
 
 use Step::{Answers, Hears};
 
-/// All orders in which both connections come about.
+/// All interleavings of the two handshakes.
 const ORDERS: [[Step; 4]; 6] = [
     [Answers(0), Hears(0), Answers(1), Hears(1)],
     [Answers(0), Answers(1), Hears(0), Hears(1)],
@@ -30,7 +30,7 @@ type Sockets = [Option<TcpStream>; 2];
 
 struct Pair {
     ends: [Rc<End>; 2],
-    /// By who dials.
+    /// The connections, indexed by the dialing end.
     connections: [Sockets; 2],
     /// How many messages each end has sent.
     said: [u64; 2],
@@ -148,7 +148,7 @@ impl Stranger {
         self.0.local_addr().unwrap().to_string()
     }
 
-    /// Is dialed, and hears the answer to its hello; has not taken the connection yet.
+    /// Accepts a connection and exchanges hellos, but does not confirm the link yet.
     async fn answered(&self) -> TcpStream {
         let (mut stream, _) = self.0.accept().await.unwrap();
         stream.write_all(&said(2, 2)).await.unwrap();

@@ -19,7 +19,7 @@ use tokio::task::LocalSet;
 use super::hello::SentHello;
 use super::*;
 
-/// One end: links, and everything that they handed in.
+/// One end of a test connection, with its links and all inputs that they delivered.
 struct End {
     links: Rc<Links>,
     inbox: Rc<Inbox>,
@@ -117,7 +117,7 @@ impl End {
         )
     }
 
-    /// Whether a link to this peer stands.
+    /// Whether a link to this peer is established.
     fn linked(&self, peer: u64) -> bool {
         self.links.peers.borrow().get(&NodeId(peer)).is_some_and(|link| link.stands())
     }
@@ -142,7 +142,7 @@ fn said(id: u64, run: u64) -> bytes::Bytes {
     SentHello::new(hello(id, run)).frame
 }
 
-/// Connects to an end and says hello as node 2, until that has taken the connection.
+/// Connects to `end` as node 2, and waits until it confirms the link.
 async fn visit(end: &End) -> TcpStream {
     let mut stream = TcpStream::connect(&end.address).await.unwrap();
     hello::hear(&mut stream).await.unwrap();
@@ -164,7 +164,7 @@ fn frame(message: &Message) -> Vec<u8> {
     frame
 }
 
-/// The next frame, if it is as long as one without fields.
+/// Reads the next frame, which must be a message without fields.
 async fn hear_frame(stream: &mut TcpStream) -> Vec<u8> {
     let mut heard = frame(&Message::Pong);
     stream.read_exact(&mut heard).await.unwrap();
@@ -253,7 +253,7 @@ fn two_addresses_of_one_node_make_one_link() {
 #[test]
 fn an_address_that_leads_elsewhere_for_a_while_leads_to_its_peer_in_the_end() {
     run(async {
-        // First to the end that dials, then to another one, which is linked as well.
+        // The address first leads to the dialing end itself, and then to another linked peer.
         let (a, b, c) = (End::new(1).await, End::new(2).await, End::new(3).await);
         let name = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = name.local_addr().unwrap().to_string();
@@ -443,7 +443,7 @@ fn the_send_queue_is_bounded_however_fast_a_peer_reads() {
         a.dial(&[&b]);
         until("they are linked", || a.linked(2) && b.linked(1)).await;
         let said = (0..).take_while(|&op| {
-            // However long this machine takes.
+            // Reset the timeout, so that the result does not depend on the machine's speed.
             a.links.peers.borrow()[&NodeId(2)].pretend_stuck(Instant::now());
             a.say(2, &object(op, 16 << 20));
             a.linked(2)
@@ -502,7 +502,7 @@ fn a_node_outside_the_cluster_is_told_how_to_join() {
     });
 }
 
-/// Says hello as node 2 and then these bytes; true if the connection is then closed.
+/// Connects as node 2, and sends these bytes. Returns whether the connection is then closed.
 async fn closes_after(bytes: &[u8]) -> bool {
     let a = End::new(1).await;
     let mut stream = visit(&a).await;
@@ -557,7 +557,7 @@ fn a_node_that_no_longer_serves_has_no_links() {
         until("they are linked", || a.linked(2) && a.linked(3)).await;
         a.links.retire();
         until("both know", || b.count(1).1 == 1 && c.count(1).1 == 1).await;
-        // An experiment that ends, or news of members, change nothing.
+        // Neither healing a cut nor a new member list makes the node dial again.
         a.links.cut(Cut::None);
         a.dial(&[&b, &c]);
         assert!(a.links.dialers.borrow().is_empty());

@@ -17,7 +17,7 @@ async fn exposed(id: u64, secrets: &str) -> Rc<End> {
     exposed_on(tempfile::tempdir().unwrap().path(), id, secrets).await
 }
 
-/// The same with a data directory, where who has proven the secret is kept.
+/// Creates an end with these secrets and a data directory, which records the peers that have proven the secret.
 async fn exposed_on(disk: &Path, id: u64, secrets: &str) -> Rc<End> {
     let secrets: Vec<_> = secrets.split_whitespace().collect();
     let trust = Trust::in_secrets(&secrets, Proven::read(disk).unwrap());
@@ -243,7 +243,7 @@ fn older_members_are_let_in_until_they_have_given_a_proof() {
         assert!(answer_to(&a, |_| old(2)).await.is_empty());
         assert!(a.linked(2), "its link stays");
         a.stop();
-        // Nor after a restart.
+        // The old hello is rejected after a restart too.
         let again = exposed_on(disk.path(), 1, "s").await;
         in_cluster(&again);
         assert!(answer_to(&again, |_| old(2)).await.is_empty());

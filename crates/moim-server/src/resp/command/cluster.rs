@@ -169,7 +169,7 @@ pub(super) fn info(call: &Call<'_>) -> Decided {
         .copy_counts("0")
         .map_or(0, |counts| counts.without_copy() * u32::from(SLOTS) / counts.partitions().max(1));
     let ok = u32::from(SLOTS) - failed;
-    // Fewer nodes than members may be known here; the slots of the others are led by those that are.
+    // The table may have fewer nodes than the cluster has members. Its nodes then lead the slots of the missing ones.
     let text = format!(
         "cluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{ok}\r\ncluster_slots_pfail:0\r\n\
          cluster_slots_fail:{failed}\r\ncluster_known_nodes:{}\r\ncluster_size:{leading}\r\ncluster_current_epoch:{epoch}\r\n\

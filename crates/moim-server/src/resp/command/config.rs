@@ -82,7 +82,7 @@ const SETTINGS: &[(&str, Kind, &str)] = &[
     ("hll-sparse-max-bytes", Kind::Always(ONE_ENCODING), "3000"),
     ("hz", Kind::Always(NO_TICK), "10"),
     ("latency-monitor-threshold", Kind::Always(LATENCY), "0"),
-    // Nothing that is deleted makes others wait, and it is gone when the reply comes.
+    // Both values are accepted. A deletion blocks no other client, and the key is gone when the reply arrives.
     ("lazyfree-lazy-eviction", Kind::Either, "no"),
     ("lazyfree-lazy-expire", Kind::Either, "no"),
     ("lazyfree-lazy-server-del", Kind::Either, "no"),
@@ -131,7 +131,7 @@ const PROTECTED: &[&str] = &[
     "aclfile",
 ];
 
-/// Bytes of a setting's text.
+/// The maximum length of a setting's value or of a pattern.
 const TEXT_BYTES_MAX: usize = 1_024;
 
 /// The current values of the settings.
@@ -299,7 +299,7 @@ fn apply(server: &RedisServer, changes: Vec<(&'static str, String)>) -> Reply {
     for (name, value) in changes {
         server.configuration.borrow_mut().set(name, &value, &server.logs);
     }
-    // A connection that rests has set its alarm by the old timeout.
+    // Wake idle connections, because their timers still use the old timeout.
     server.each(|connection| connection.wake());
     Reply::OK
 }
@@ -309,7 +309,7 @@ fn failed(name: &str, why: &str) -> Reply {
 }
 
 impl Configuration {
-    /// The setting and its new text, if it may be changed so.
+    /// Validates a change, and returns the setting's name and new value.
     fn change(&self, name: &str, value: &str) -> Result<(&'static str, String), Reply> {
         if PROTECTED.contains(&name) {
             return Err(failed(name, "can't set protected config"));

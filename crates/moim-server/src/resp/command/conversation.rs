@@ -176,7 +176,7 @@ pub(super) fn reset(call: &Call<'_>) -> Decided {
         call.connection.stranger_since.set(Instant::now());
     }
     let mut fresh = Session::new(call.server().default_user());
-    // As in Redis, its own reply is skipped if the next one was to be.
+    // As in Redis, a preceding `CLIENT REPLY SKIP` still suppresses this command's reply.
     if session.replies == Replies::SkipThis {
         fresh.replies = Replies::SkipThis;
     }

@@ -42,7 +42,7 @@ const SECTIONS: &[Section] = &[
     ("Modules", |_, _, _| {}),
     ("Errorstats", errorstats),
     ("Cluster", cluster),
-    // Its lines come last: they are asked for.
+    // The lines of this section are appended last, because they need requests to the node.
     (KEYSPACE, |_, _, _| {}),
 ];
 
@@ -75,7 +75,7 @@ impl Lines {
         write!(self.0, "{name}:{value}\r\n").expect("writing to a string does not fail");
     }
 
-    /// A number of bytes, and the same for people.
+    /// Adds a size in bytes, and a second line with its human-readable form.
     pub(super) fn bytes(&mut self, name: &str, bytes: u64) {
         self.put(name, bytes);
         self.put(&format!("{name}_human"), human(bytes));
@@ -289,7 +289,7 @@ fn stats(server: &RedisServer, asker: Asker, lines: &mut Lines) {
     lines.put("evicted_clients", counted.connections_overfull);
     lines.put("keyspace_hits", counted.hits);
     lines.put("keyspace_misses", counted.misses);
-    // The first version had this in place of the databases.
+    // Release 1 printed this field instead of the databases.
     lines.put("moim_keys", "see DBSIZE");
     subscriptions(server, lines);
     lines.put("client_output_buffer_limit_disconnections", counted.subscribers_too_slow);
@@ -351,8 +351,8 @@ fn replication(server: &RedisServer, _asker: Asker, lines: &mut Lines) {
 }
 
 fn cpu(_front: &RedisServer, _asker: Asker, lines: &mut Lines) {
-    // User and system time are the fourteenth and fifteenth field, in hundredths of a second; the second is a name in
-    // parentheses that may hold spaces. Where there is no such file, nothing is claimed.
+    // Fields 14 and 15 are the user and system time, in hundredths of a second. Field 2 is a name in parentheses, which
+    // may contain spaces. The section stays empty if the file does not exist.
     let Ok(text) = std::fs::read_to_string("/proc/self/stat") else { return };
     let fields = text.rsplit_once(')').map_or("", |(_, fields)| fields);
     let mut ticks = fields.split_whitespace().skip(11).map_while(|field| field.parse::<u64>().ok());

@@ -81,8 +81,8 @@ fn key_specifications(command: &Command) -> Vec<Reply> {
         MoreKeys::None => command.key_uses.len(),
         _ => usize::from(first != 0),
     };
-    // One specification for all keys; or one for each, if the command does not do the same with them.
-    // The last one covers all remaining keys. Its end counts from its beginning, or from the end if it is negative.
+    // A command has one specification for all keys, or one per key if it uses them differently. The last specification
+    // covers all remaining keys. Its end is relative to its start, or to the end of the arguments if it is negative.
     let final_at = first + i8::try_from(fixed_count).unwrap_or(1) - 1;
     let last = if last < 0 { last } else { last - final_at };
     let fixed = (first..=final_at)

@@ -8,7 +8,7 @@ use super::{Call, Decided, Route};
 use crate::memory::Used;
 use moim_script::ScriptRunner;
 
-/// Memory of the node, and of its process where the system tells.
+/// The memory usage of the node, and of the process if the operating system reports it.
 struct MemoryNow {
     used: Used,
     /// The budget of all parts together, or 0 until the server has set it.
@@ -99,7 +99,7 @@ fn percent(part: u64, whole: u64) -> f64 {
     100.0 * mebibytes(part) / mebibytes(whole.max(1))
 }
 
-/// A line of a file of the system that gives kibibytes.
+/// Reads a value in kibibytes from the named line of a file in `/proc`.
 fn proc_kibibytes(file: &str, name: &str) -> Option<u64> {
     let text = std::fs::read_to_string(file).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;

@@ -75,7 +75,7 @@ pub(crate) use sentinel::Sentinel;
 pub(crate) use table::{Command, UNKNOWN, all, at, named as command_named};
 pub(crate) use wait::WrittenKeys;
 
-/// A command that was found, and whether it is let through.
+/// The result of looking up a command, including whether it may run.
 pub(crate) struct Found {
     pub(crate) command: &'static Command,
     pub(crate) index: usize,
@@ -198,7 +198,7 @@ fn note_accepted(call: &Call<'_>, number: CommandNumber) {
     }
 }
 
-/// Answers a command of which nothing was kept.
+/// Rejects a command whose arguments the parser has discarded.
 pub(crate) fn refuse_unseen(
     connection: &Rc<Connection>,
     number: CommandNumber,

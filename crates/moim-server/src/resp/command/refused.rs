@@ -10,7 +10,7 @@ use super::super::encode::Reply;
 use super::table::Command;
 use super::{Call, Decided};
 
-/// Characters of a client's words that are repeated in an error.
+/// The maximum number of bytes of a client's input that an error quotes.
 const QUOTED_MAX: usize = 128;
 
 pub(super) const REPLICATION: &str =
@@ -27,7 +27,7 @@ const INSIDE: &str = "it concerns the internals of Redis";
 const ATOMIC: &str =
     "it would have to change all keys of two namespaces on all nodes at the same moment";
 
-/// Redis's commands that cannot be kept without a leader, and why.
+/// The Redis commands that a leaderless store cannot support, each with the reason.
 pub(super) const NEVER: &[(&[&str], &str)] = &[
     (
         &["psync", "sync", "replconf", "failover", "cluster|replicate", "cluster|failover"],
@@ -104,7 +104,7 @@ fn lower_case(word: &[u8]) -> String {
     String::from_utf8_lossy(&word[..word.len().min(QUOTED_MAX)]).to_ascii_lowercase()
 }
 
-/// The error of a command that there is not.
+/// Returns the error for an unknown command.
 pub(super) fn unknown_command(arguments: Arguments<'_>) -> Reply {
     if let Some(reply) = never(&lower_case(arguments.get(0))) {
         return reply;
@@ -126,7 +126,7 @@ pub(super) fn unknown_command(arguments: Arguments<'_>) -> Reply {
     )
 }
 
-/// The error of a subcommand that there is not.
+/// Returns the error for an unknown subcommand.
 pub(super) fn unknown_subcommand(command: &Command, subcommand: &[u8]) -> Reply {
     never(&format!("{}|{}", command.name, lower_case(subcommand))).unwrap_or_else(|| {
         let advice = format!("'. Try {} HELP.", command.name.to_ascii_uppercase());

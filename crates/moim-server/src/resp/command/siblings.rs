@@ -57,7 +57,7 @@ fn sibling(version: &Version) -> Reply {
     ])
 }
 
-/// The version number that users see. Its 64 bits are positive as signed ones for the next 4,000 years.
+/// Returns the version number that users see. It fits in an `i64` for the next 4,000 years.
 pub(crate) fn hybrid_time(time: Hlc) -> Reply {
     Reply::Integer(i64::try_from(time.as_u64()).unwrap_or(i64::MAX))
 }

@@ -259,7 +259,7 @@ pub(crate) fn subcommands(parent: &'static str) -> impl Iterator<Item = &'static
     COMMANDS.iter().filter(move |command| command.parent() == Some(parent))
 }
 
-/// The command at a place.
+/// Returns the command at this index of the table.
 pub(crate) fn at(index: usize) -> &'static Command {
     &COMMANDS[index]
 }
@@ -269,10 +269,10 @@ pub(crate) fn named(name: &[u8]) -> Option<&'static Command> {
     find_name(name, None).map(at)
 }
 
-/// Rows that are looked at before a name is hashed: most requests call one of these.
+/// The rows of the most frequent commands. They are compared before the hash lookup.
 const FIRST: std::ops::Range<usize> = UNKNOWN + 1..UNKNOWN + 3;
 
-/// The command that is called by this name alone.
+/// Returns the index of the top-level command with this name.
 fn called(name: &[u8]) -> Option<usize> {
     let is_called = |at: &usize| COMMANDS[*at].name.as_bytes().eq_ignore_ascii_case(name);
     if let Some(at) = FIRST.clone().find(is_called) {

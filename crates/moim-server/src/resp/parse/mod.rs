@@ -44,10 +44,10 @@ const STRANGER_BULK_BYTES_MAX: usize = 16_384;
 /// longer one.
 const BULK_BYTES_MAX: usize = 512 << 20;
 
-/// Places of arguments kept for the next command; a longer list is given back.
+/// The list of argument positions is shrunk to this capacity after each command.
 const PLACES_KEPT: usize = 1_024;
 
-/// How far the parser has come.
+/// The result of parsing the input so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
     /// The command is not complete.
@@ -56,10 +56,10 @@ pub(crate) enum Progress {
     Command,
 }
 
-/// One command in the making.
+/// An incremental parser for one command at a time.
 #[derive(Debug, Default)]
 pub(crate) struct Parser {
-    /// Where to go on.
+    /// The offset at which parsing continues.
     at: usize,
     /// Whether the command is complete and not yet finished.
     complete: bool,
@@ -69,10 +69,10 @@ pub(crate) struct Parser {
     awaited: Option<usize>,
     /// Length of the argument being awaited, once known.
     bulk: Option<usize>,
-    /// Why nothing of this command is kept, if so.
+    /// The reason why this command's bytes are discarded, if they are.
     spoiled: Option<Spoiled>,
     places: Vec<ArgumentSpan>,
-    /// Arguments of an inline command, whose quotes are undone; places then point in here.
+    /// The unquoted arguments of an inline command. If this is set, `places` refers to it instead of the input.
     unquoted: Option<Vec<u8>>,
     /// The bytes of a too large Memcached value that still have to be skipped.
     skipped_bytes: usize,
@@ -107,12 +107,12 @@ impl Parser {
         Ok(progress)
     }
 
-    /// Why a complete command is to be refused, if so: it has no arguments.
+    /// Returns the reason why a complete command must be rejected, if any. Such a command has no arguments.
     pub(crate) fn spoiled(&self) -> Option<Spoiled> {
         self.spoiled
     }
 
-    /// Whether the beginning of a command has come, and not its end.
+    /// Whether a command has arrived only in part.
     pub(crate) fn is_within(&self) -> bool {
         (self.awaited.is_some() || self.skipped_bytes > 0) && !self.complete
     }
@@ -137,12 +137,12 @@ impl Parser {
         self.at
     }
 
-    /// Whether nothing has come behind a complete command.
+    /// Whether no input follows the complete command.
     pub(crate) fn is_last(&self, input: &[u8]) -> bool {
         self.at == input.len()
     }
 
-    /// Bytes that it keeps of where arguments lie.
+    /// Returns the memory that the argument positions use.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.places.capacity() * size_of::<ArgumentSpan>()
     }
@@ -154,7 +154,7 @@ impl Parser {
         Arguments::new(bytes, &self.places)
     }
 
-    /// Ends a complete command and says how many bytes of the input it took.
+    /// Resets the parser after a complete command. Returns the number of input bytes consumed.
     pub(crate) fn finish(&mut self) -> usize {
         let taken = self.at;
         self.complete = false;
@@ -236,7 +236,7 @@ impl Parser {
         Ok(self.bulk)
     }
 
-    /// The line that begins here, without its type byte and end; moves behind it.
+    /// Consumes the next line, and returns it without its type byte and line ending.
     fn header<'a>(
         &mut self,
         input: &'a [u8],
@@ -275,7 +275,7 @@ impl Parser {
         Ok(Progress::Command)
     }
 
-    /// Where the next `byte` is, searching nothing twice.
+    /// Returns the position of the next `byte`. It skips the input that earlier calls have searched.
     fn find(&mut self, input: &[u8], byte: u8) -> Option<usize> {
         let from = self.searched.max(self.at).min(input.len());
         let found = input[from..].iter().position(|candidate| *candidate == byte);

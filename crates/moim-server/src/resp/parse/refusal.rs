@@ -59,12 +59,12 @@ impl fmt::Display for ProtocolError {
     }
 }
 
-/// Why a command is not kept.
+/// The reason why a command is discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Spoiled {
     /// One argument has this length.
     Argument(usize),
-    /// All of it is longer than this.
+    /// The whole command exceeds this length.
     Command(usize),
 }
 

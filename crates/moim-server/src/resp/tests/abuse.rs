@@ -19,7 +19,7 @@ fn with<F: Future<Output = ()>>(settings: RespSettings, test: impl FnOnce(Ports)
     });
 }
 
-/// Waits until it is so, and says how long that took.
+/// Waits until the condition holds, and returns the time that this took.
 async fn until(so: impl Fn() -> bool) -> Duration {
     let started = Instant::now();
     while !so() {
@@ -275,7 +275,7 @@ fn a_node_that_stops_parts_behind_a_reply() {
         }
         assert_eq!(careful.ask(&["MULTI"]).await, ["+OK"]);
         ports.server.end_after_replies();
-        // All that it has sent is answered, and then comes the end.
+        // The server answers the whole pipeline before it closes the connection.
         let pipeline = [encode("SET a 1"), encode("INCR a"), encode("GET a")].concat();
         assert_eq!(busy.say(&pipeline, 4).await, ["+OK", ":2", "\"2\"", "<closed>"]);
         assert_eq!(careful.ask(&["GET a"]).await, ["+QUEUED"]);
@@ -294,7 +294,7 @@ fn a_pool_that_asks_whether_a_connection_is_good_hears_that_it_is_not() {
         assert_eq!(jedis.ask(&["CLIENT SETINFO lib-name jedis"]).await, ["+OK"]);
         ports.server.end_after_replies();
         assert_eq!(pooled.say(&encode("PING"), 1).await, ["<closed>"]);
-        // Its pool would hand out a connection that has ended.
+        // The connection stays open, because the pool of Jedis would hand out a closed one.
         assert_eq!(jedis.ask(&["SET a 1", "GET a"]).await, ["+OK", "\"1\""]);
         let pipeline = [encode("PING"), encode("GET a")].concat();
         assert_eq!(jedis.say(&pipeline, 2).await, ["+PONG", "\"1\""]);

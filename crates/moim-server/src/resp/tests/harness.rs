@@ -83,7 +83,7 @@ async fn listen(server: &Rc<RedisServer>, port: Port) -> SocketAddr {
     address
 }
 
-/// How a node starts that is a cluster by itself.
+/// Returns the boot state of a single-node cluster.
 pub(super) fn lone_boot() -> Boot {
     let member = Member {
         node: NodeId(1),
@@ -133,7 +133,7 @@ impl Client {
 
     /// Sends bytes and reads `replies` replies, or fewer if the server closes or falls silent.
     pub(super) async fn say(&mut self, bytes: &[u8], replies: usize) -> Vec<String> {
-        // The server may have closed already, which reading tells.
+        // The server may have closed the connection. The read below detects that.
         drop(self.stream.write_all(bytes).await);
         let mut answers = Vec::new();
         while answers.len() < replies {

@@ -7,7 +7,7 @@ use super::harness::{Client, Ports, on_loop};
 use super::staged::StagedNode;
 use crate::resp::RespSettings;
 
-/// Commands over few keys, so that they meet.
+/// Generates commands on a few keys, so that they often conflict.
 fn command() -> impl Strategy<Value = String> {
     let key = || prop::sample::select(vec!["a", "b", "{a}c", "{a}d"]);
     prop_oneof![
@@ -84,7 +84,7 @@ fn pipelined_programs_of_one_slot_make_one_request() {
 fn a_scan_returns_every_key_at_any_page_size() {
     let output_bytes_max = RespSettings::default().output_bytes_max;
     let cases = ["1", "7", "100", "5000"].map(|count| (count, output_bytes_max));
-    // All keys at once would be more than a connection may be owed.
+    // In the last case, one page with all keys would exceed the connection's output limit.
     for (count, output_bytes_max) in cases.into_iter().chain([("1000000000", 16_000)]) {
         on_loop(async {
             let settings = RespSettings { output_bytes_max, ..RespSettings::default() };
@@ -94,7 +94,7 @@ fn a_scan_returns_every_key_at_any_page_size() {
                 let pairs: Vec<_> = (begin..begin + 100).map(|n| format!("key:{n} {n}")).collect();
                 assert_eq!(client.ask(&[&format!("MSET {}", pairs.join(" "))]).await, ["+OK"]);
             }
-            // Deleted keys are passed over, and do not end a page for good.
+            // The scan must skip deleted keys without ending early.
             for begin in (0..1_000).step_by(100) {
                 let keys: Vec<_> = (begin..begin + 100).map(|n| format!("key:{n}")).collect();
                 assert_eq!(client.ask(&[&format!("DEL {}", keys.join(" "))]).await, [":100"]);

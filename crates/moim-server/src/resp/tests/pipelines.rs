@@ -15,7 +15,7 @@ fn with<F: Future<Output = ()>>(settings: RespSettings, test: impl FnOnce(Ports)
     });
 }
 
-/// All that comes until the server has closed or is silent for a second.
+/// Reads until the server closes the connection or is silent for a second.
 async fn rest(client: &mut Client) -> Vec<u8> {
     let mut bytes = Vec::new();
     let silence = Duration::from_secs(1);
@@ -71,7 +71,7 @@ fn a_client_that_overflows_the_buffers_gets_an_error() {
     with(settings, |ports| async move {
         let mut client = Client::connect(ports.plain).await;
         assert_eq!(client.ask(&["SET a «10000»"]).await, ["+OK"]);
-        // Far more than the system keeps for a connection as well.
+        // This also far exceeds the kernel's socket buffers.
         client.stream.write_all(&encode("GET a").repeat(1_000_000)).await.unwrap();
         assert!(ports.server.stats().buffers_bytes <= 4 << 20);
         let answers = rest(&mut client).await;
@@ -151,7 +151,7 @@ fn a_command_of_too_many_bytes_is_refused_and_the_connection_goes_on() {
     });
 }
 
-/// More than are read or asked for at once.
+/// The commands have more keys than the server reads or requests at once.
 #[test]
 fn a_command_may_have_any_number_of_keys() {
     let settings = RespSettings { buffers_bytes_max: 64 << 20, ..RespSettings::default() };

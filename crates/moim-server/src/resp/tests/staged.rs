@@ -120,7 +120,7 @@ impl StagedNode {
         STOPPED_AT_MS.set(Some(self.now().wall_ms + ms));
     }
 
-    /// Makes a peer (2 or 3) look so from here.
+    /// Sets the state of peer 2 or 3, as this node sees it.
     pub(crate) fn set_peer(&self, number: usize, state: PeerState) {
         self.peers.borrow_mut()[number - 2] = state;
     }

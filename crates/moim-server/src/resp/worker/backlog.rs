@@ -42,7 +42,7 @@ impl Backlog {
         self.reply_bytes + self.command_bytes
     }
 
-    /// The same of replies alone.
+    /// Returns the memory that the waiting replies use.
     pub(super) fn reply_bytes(&self) -> usize {
         self.reply_bytes
     }
@@ -118,7 +118,7 @@ impl Backlog {
         Some(next)
     }
 
-    /// Gives all of it back.
+    /// Empties the backlog, and returns its buffers to the pool.
     pub(super) fn clear(&mut self, server: &RedisServer) {
         for piece in self.replies.drain(..) {
             if let Piece::Replies(mut replies) = piece {

@@ -22,7 +22,7 @@ use crate::resp::parse::Parser;
 /// read replies.
 const WRITING: Duration = Duration::from_secs(20);
 
-/// How long one that was sent the word may say nothing and stay.
+/// After the last reply is sent, the connection is closed if the client is silent for this long.
 const SILENT: Duration = Duration::from_secs(2);
 
 /// The libraries whose pools hand out closed connections, by their names in `CLIENT SETINFO`. A
@@ -32,11 +32,11 @@ const INATTENTIVE: [&str; 1] = ["jedis"];
 /// The state of a connection after its last reply.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LingeringClose {
-    /// When it was said.
+    /// When the connection began to close.
     said: Instant,
-    /// When something was last thrown away, or the word was sent.
+    /// When input was last discarded, or when the last reply was sent.
     pub(super) heard: Instant,
-    /// Whether the word has left, and the end behind it.
+    /// Whether the last reply has been sent and the sending side has been shut down.
     sent: bool,
 }
 
@@ -92,7 +92,7 @@ impl Worker {
     /// between.
     pub(super) fn cork(&mut self) {
         self.corked = true;
-        // If it cannot be set, the end comes a moment after the reply.
+        // If corking fails, the FIN follows shortly after the reply.
         crate::platform::cork(self.stream.socket());
         self.connection.close(Closing::AfterReplies);
     }

@@ -51,7 +51,7 @@ use ending::LingeringClose;
 use intake::Intake;
 use pacing::{Demand, Pacing};
 
-/// Rounds of one poll; then the other connections have their turn.
+/// The maximum number of rounds in one poll, before the task yields to other connections.
 const ROUNDS_MAX: usize = 4;
 
 /// The longest inline command and header line, as in Redis.
@@ -87,7 +87,7 @@ struct Worker {
     parser: Parser,
     /// Whether a Memcached client speaks the binary protocol. Its first byte decides that.
     is_binary: Option<bool>,
-    /// A command whose requests must wait for earlier ones; the parser stands still meanwhile.
+    /// A command whose requests must wait for earlier ones. Parsing pauses meanwhile.
     stalled: Option<(CommandNumber, Route)>,
     running: Option<(CommandNumber, Task)>,
     window: Window,
@@ -97,12 +97,12 @@ struct Worker {
     output: Out,
     /// The replies that wait behind those, and the commands that arrived meanwhile.
     backlog: Backlog,
-    /// Whether more has come than there is room for, and the client takes no replies.
+    /// Whether the input buffers are full while the client reads no replies.
     crammed: bool,
-    /// Whether all commands that have arrived whole are executed.
+    /// Whether all complete commands in the input have been executed.
     starved: bool,
     ended: bool,
-    /// Whether the end is sent together with the last reply.
+    /// Whether the FIN is sent together with the last reply.
     corked: bool,
     /// Set after the last reply. Further input is discarded.
     lingering: Option<LingeringClose>,
@@ -179,14 +179,14 @@ impl Worker {
         Poll::Pending
     }
 
-    /// Whether room in the output lets something go on.
+    /// Whether commands or replies are waiting for space in the output buffer.
     fn has_more(&self) -> bool {
         self.begin < self.input.len()
             || self.backlog.has_commands()
             || self.connection.flow.borrow().is_ready()
     }
 
-    /// Runs and executes until nothing moves.
+    /// Polls the running task and executes commands, until neither makes progress.
     fn advance(&mut self, context: &mut Context<'_>) {
         self.collect();
         self.routed.gather();
@@ -265,12 +265,12 @@ impl Worker {
         }
     }
 
-    /// Bytes of replies that the client has not taken, about.
+    /// Returns the approximate size of the unsent replies.
     fn waiting_bytes(&self) -> usize {
         self.output.bytes() + self.backlog.reply_bytes()
     }
 
-    /// Polls the task that runs alone. Says whether there is none (any more).
+    /// Polls the task that runs alone. Returns true if it has finished or there is none.
     fn run_task(&mut self, context: &mut Context<'_>) -> bool {
         if self.connection.routing.is_blocked() {
             self.watch_blocked_client(context);
@@ -291,7 +291,7 @@ impl Worker {
         }
     }
 
-    /// Executes the next command, if one may be executed and has arrived whole. Says whether to go on.
+    /// Executes the next command, if it is complete and may run now. Returns whether to continue.
     fn execute_next(&mut self) -> bool {
         if !self.may_execute() || !self.has_command() {
             return false;
@@ -306,7 +306,7 @@ impl Worker {
         let found = command::find(&self.connection, arguments);
         let demand = Demand::of(&found, arguments.len());
         if found.runs_alone() {
-            // Perhaps all before it are answered, and only not yet on their way.
+            // The earlier commands may have finished, with their replies not yet moved to the output.
             self.collect();
             if self.connection.flow.borrow().len() > 0 {
                 return false;
@@ -341,7 +341,7 @@ impl Worker {
         self.start(number, route)
     }
 
-    /// Whether a command has arrived whole: the parser stands at it. Empty ones are passed over.
+    /// Parses the next command, and returns whether it is complete. Empty commands are skipped.
     fn has_command(&mut self) -> bool {
         self.starved = false;
         loop {
@@ -406,7 +406,7 @@ impl Worker {
         }
     }
 
-    /// Begins a route, or keeps it until it may begin. Says whether to go on.
+    /// Starts a route, or stores it until it may start. Returns whether to continue.
     fn start(&mut self, number: CommandNumber, route: Route) -> bool {
         let connection = &self.connection;
         let is_next_a_deletion = || match connection.port {
@@ -435,7 +435,7 @@ impl Worker {
         self.start(number, route)
     }
 
-    /// Tells a client that it does not speak the protocol, and ends the conversation.
+    /// Sends a protocol error, and closes the connection. An HTTP client gets no error.
     fn refuse(&mut self, error: ProtocolError) {
         let connection = &self.connection;
         connection.server.count(|stats| stats.protocol_errors += 1);
@@ -474,7 +474,7 @@ impl Worker {
         count > 0
     }
 
-    /// Has the replies that waited behind the last ones written next. Says whether there are any.
+    /// Moves the next replies from the backlog to the output. Returns whether there were any.
     fn take_next_replies(&mut self) -> bool {
         let Some(next) = self.backlog.next_replies(&self.connection) else { return false };
         let mut written = std::mem::replace(&mut self.output, next);
@@ -482,7 +482,7 @@ impl Worker {
         true
     }
 
-    /// Gives buffers back that are not needed, and accounts for the others.
+    /// Returns unused buffers to the pool, and accounts for the memory of the others.
     fn tidy(&mut self) {
         let server = Rc::clone(&self.connection.server);
         self.end_large_command();

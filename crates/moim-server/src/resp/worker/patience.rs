@@ -18,7 +18,7 @@ enum Awaited {
     Login,
     /// The rest of a command.
     Rest,
-    /// Anything.
+    /// The next command.
     Command,
     /// The client must close the connection after the last reply.
     End,

@@ -19,7 +19,7 @@ const READ_BYTES: usize = 16 << 10;
 /// limits.
 const DOUBLING_BYTES_MAX: usize = 1 << 20;
 
-/// Buffers read ahead in one round; then others have their turn.
+/// The maximum number of buffers to read ahead in one round, so that other connections get their turn.
 const AHEAD_BUFFERS_MAX: usize = 8;
 
 impl Worker {
@@ -153,7 +153,7 @@ impl Worker {
         self.stream.poll_has_unread(context) == Poll::Ready(true)
     }
 
-    /// Reads on and keeps nothing. Says whether anything came, be it the end.
+    /// Reads input and discards it. Returns whether data or the end of the stream arrived.
     fn discard(&mut self, context: &mut Context<'_>) -> bool {
         if self.ended {
             return false;
@@ -174,7 +174,7 @@ impl Worker {
         true
     }
 
-    /// Has room for reading behind what is left of the input.
+    /// Makes room for a read after the remaining input.
     fn make_room(&mut self) {
         if self.input.capacity() == 0 {
             self.input = self.connection.server.lend();
