@@ -18,8 +18,8 @@ use crate::world::World;
 /// How long after healing owners may still differ, in microseconds.
 const CONVERGENCE_US_MAX: u64 = 60_000_000;
 
-/// How long after that owners' clocks may still be longer than their bound: watermarks lag by twice the skew that is
-/// tolerated, and then owners are compared twice. In microseconds.
+/// How long after convergence the owners' version vectors may still exceed their size limit, in microseconds.
+/// Watermarks lag by twice the tolerated clock skew, and the owners are then compared twice.
 const PRUNING_US_MAX: u64 = 120_000_000;
 
 /// No client sets a deadline further ahead than this, the difference of clocks included, in microseconds.
@@ -112,7 +112,7 @@ impl Stage {
         }
     }
 
-    /// Disks come to hold nothing of namespaces that were deleted.
+    /// Checks that the data of deleted namespaces disappears from all disks in time.
     fn clear_deleted(&mut self) -> Option<()> {
         let is_clear = |world: &World| world.left_of_deleted().is_none();
         let clear = self.world.run_until_nodes(CONVERGENCE_US_MAX, is_clear);
@@ -132,7 +132,7 @@ impl Stage {
         done.then_some(())
     }
 
-    /// Owners find by comparison that they hold the same, soon: otherwise repair would never end.
+    /// Checks that the owners' Merkle trees agree in time. Otherwise repair would never end.
     fn agree(&mut self) -> Option<()> {
         let end_us = self.world.now_us() + CONVERGENCE_US_MAX;
         while let Some(what) = self.world.tree_difference() {
@@ -211,7 +211,7 @@ impl Stage {
         (!failed).then_some(operation)
     }
 
-    /// All owners of every key hold the same, soon.
+    /// Checks that the copies of every key converge in time.
     pub(crate) fn converge(&mut self) -> Option<()> {
         let end_us = self.world.now_us() + CONVERGENCE_US_MAX;
         for (at, key) in self.keys.clone().into_iter().enumerate() {
@@ -343,7 +343,7 @@ impl Stage {
     }
 }
 
-/// Whether a write leaves something for good, and not a deletion or something that expires.
+/// Whether a write stores a value that never expires.
 fn leaves_a_value(write: &Operation) -> bool {
     write.written().is_some() && write.expires_ms() == 0
 }

@@ -21,7 +21,7 @@ const CARTS: usize = 24;
 /// How carts are used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mix {
-    /// Writers to a cart: one for humans.
+    /// The number of writers per cart. A cart that a person uses has one.
     pub writers: usize,
     /// Whether writers pause like people between clicks, instead of like programs.
     pub people: bool,
@@ -34,19 +34,19 @@ pub struct Mix {
 pub enum Failures {
     /// Never.
     Never,
-    /// About once in ten minutes, for seconds: each of five nodes then fails about once an hour, where machines in a data
-    /// centre fail once in months.
+    /// A failure of some seconds about every ten minutes. Each of five nodes then fails about once an hour, whereas a
+    /// real machine fails once in months.
     Rarely,
     /// About once a minute, for seconds.
     NowAndThen,
-    /// Always somewhere, often several at once, for seconds.
+    /// Failures of some seconds happen continuously, and often overlap.
     Always,
 }
 
 /// The pause between failures that come now and then, in milliseconds.
 const NOW_AND_THEN_MS: (u64, u64) = (30_000, 90_000);
 
-/// The same for those that come rarely.
+/// The pause between rare failures, in milliseconds.
 const RARELY_MS: (u64, u64) = (300_000, 900_000);
 
 /// The usual time between a user's requests, in microseconds. Some users take several times as

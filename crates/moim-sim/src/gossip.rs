@@ -32,7 +32,7 @@ const TRAFFIC_MS: u64 = 5_000;
 /// The number of members whose heartbeats are traced.
 const ORIGINS: usize = 10;
 
-/// Nothing takes longer than this, or it never ends, in milliseconds.
+/// The time limit of each measured wait, in milliseconds.
 const PATIENCE_MS: u64 = 60_000;
 
 /// How a member dies.
@@ -53,7 +53,7 @@ pub struct Measured {
     pub spread_ms: Vec<u64>,
     /// Bytes that a node sends a second, frames included, on average.
     pub sent_bytes_per_second: u64,
-    /// Suspicions while all lived: each of one member by one other, which is no verdict.
+    /// How often one member suspected another while all were alive. A suspicion alone does not declare a member down.
     pub false_suspicions: usize,
     /// Intervals between heartbeats that were judged until then, over all pairs.
     pub judged: u64,
@@ -83,7 +83,7 @@ impl Measured {
         self.false_verdicts == 0 && suspicions * 1_000_000 <= self.judged * SUSPICIONS_PER_MILLION
     }
 
-    /// Whether nodes sent no more than is stated.
+    /// Whether the nodes' traffic stayed within the stated limit.
     pub fn is_frugal(&self) -> bool {
         self.sent_bytes_per_second <= SENT_BYTES_PER_SECOND_MAX
     }
@@ -139,7 +139,7 @@ struct Club<'a> {
     options: &'a Options,
     members: Vec<Gossip>,
     dead: BTreeMap<usize, (u64, Death)>,
-    /// By time, in the order in which they were planned.
+    /// The pending events, ordered by time and then by insertion.
     events: BTreeMap<(u64, u64), (usize, Event)>,
     planned: u64,
     random: Random,
@@ -167,7 +167,7 @@ fn info(index: usize) -> MemberInfo {
         dc: String::new(),
         weight: 1,
     };
-    // The record says the addresses; they travel only when they change.
+    // The addresses are in the cluster record. Gossip sends them only when they change.
     let none = String::new;
     MemberInfo {
         member,

@@ -52,7 +52,7 @@ impl Value {
         (value.bytes() == bytes).then_some(value)
     }
 
-    /// Its bytes in a text: digits, which commands may change after the first [`MARK_DIGITS`].
+    /// Returns the value as a text of digits. Commands may change all but the first [`MARK_DIGITS`] digits.
     pub fn digits(self) -> Bytes {
         assert!(self.0 < MARKS_FROM * 9, "a mark has as many digits as any other");
         Bytes::from(format!("{}000", MARKS_FROM + self.0))
@@ -66,7 +66,7 @@ impl Value {
     }
 }
 
-/// Digits of a text that say whose it is.
+/// The number of leading digits that identify the write from which a text came.
 pub const MARK_DIGITS: usize = 7;
 const MARKS_FROM: u64 = 1_000_000;
 
@@ -115,7 +115,7 @@ impl Use {
 pub struct Key {
     /// The key's purpose.
     pub usage: Use,
-    /// Whether others stand in for owners that cannot be reached.
+    /// Whether fallbacks replace unreachable owners.
     pub sloppy: bool,
     /// The version of the cluster record that created the namespace, or 0 for a configured one. A
     /// namespace that is deleted and created again is a different one.
@@ -173,9 +173,9 @@ pub enum Call {
     Exec {
         /// The value to write.
         value: Value,
-        /// The read, as nodes compare it.
+        /// The watched state, in the form that nodes compare.
         watched: Watched,
-        /// The same as the client knows it: the text, if there was one, and its deadline.
+        /// The text and the deadline that the client read, if the key existed.
         read: Option<(Bytes, u64)>,
     },
     /// To run programs on the keys of a bundle or bank; as a pipeline if there are several. Answers [`Answer::Ran`].
@@ -197,14 +197,14 @@ pub struct Seen {
     pub base: Hlc,
     /// Its deadline, 0 for none.
     pub expires_ms: u64,
-    /// Which write it is.
+    /// The id of the write.
     pub dot: Dot,
 }
 
 /// The answer that a client received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// Nothing yet, or nothing at all.
+    /// No answer has arrived, and none may ever arrive.
     None,
     /// The live versions and the read's context, which is a timestamp for registers and a version
     /// vector for carts.
@@ -213,7 +213,7 @@ pub enum Answer {
         seen: Vec<Seen>,
         /// Time stamp of the newest write in a register, deleted and expired ones included.
         version: Hlc,
-        /// Everything seen of a cart.
+        /// The causal context of a cart.
         context: VersionVector,
     },
     /// The write is acknowledged.
@@ -253,24 +253,24 @@ pub enum Answer {
 /// The lowest and highest clock readings during a request, in Unix milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Clocks {
-    /// The coordinator's.
+    /// The lowest and highest reading of the coordinator's clock.
     pub own: (u64, u64),
-    /// Any node's.
+    /// The lowest and highest reading of any node's clock.
     pub any: (u64, u64),
     /// The clocks by which nodes other than the coordinator may judge the write. They exclude one
     /// that is an hour off.
     pub usual: (u64, u64),
-    /// Deadlines up to here may have been made use of by compaction, on some node.
+    /// A compaction on some node may have reclaimed values with deadlines up to this time.
     pub reclaimed_ms: u64,
 }
 
-/// Data centres, at the most.
+/// The maximum number of data centres.
 pub const CENTRES: usize = 2;
 
 /// The owners that a request needs in total, and in each data centre if its level counts those.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Needed {
-    /// Wherever they are.
+    /// The total over all data centres.
     pub all: u8,
     /// The number in each data centre.
     pub by_centre: [u8; CENTRES],
@@ -313,7 +313,7 @@ pub struct Operation {
     pub above: Hlc,
     /// The request.
     pub call: Call,
-    /// When.
+    /// When the request began.
     pub start: Moment,
     /// When the client learnt the outcome, if it did.
     pub end: Option<Moment>,
@@ -321,12 +321,13 @@ pub struct Operation {
     pub answer: Answer,
     /// The clock readings during the request.
     pub clocks: Clocks,
-    /// For a write with a deadline and without an end: when any clock first showed that deadline, in microseconds since
-    /// the run began; `None` if none has. A node that takes the write from then on may take it for a deletion.
+    /// For an unfinished write with a deadline, the time at which any clock first reached that deadline, in
+    /// microseconds since the run began. It is `None` if no clock has. A node that receives the write later may treat
+    /// it as a deletion.
     pub due_us: Option<u64>,
     /// The number of the key's owners that served from an undetected old disk during the request.
     pub old_copies: u8,
-    /// Whether others than owners may have counted towards its level, as in sloppy namespaces.
+    /// Whether fallbacks may have counted towards its level, as in sloppy namespaces.
     pub by_fallbacks: bool,
     /// Whether the key's namespace had one slot when the request ended.
     pub has_one_slot: bool,

@@ -24,7 +24,7 @@ pub enum Fault {
     OneWay,
     /// Data centres are cut off from each other.
     CentresApart,
-    /// Two nodes are away: each crashes, stands still or is cut off.
+    /// Two nodes are unavailable. Each one crashes, pauses or is cut off.
     TwoAway,
     /// Messages are lost, repeated and overtaken.
     Noise,
@@ -36,9 +36,9 @@ pub enum Fault {
     Crash,
     /// All nodes crash and start again.
     Blackout,
-    /// Disks are of different speed, and as soon as a client hears of an acknowledgement many nodes crash at once.
+    /// Disks get different speeds. Many nodes then crash together as soon as a client receives an acknowledgement.
     PowerCut,
-    /// A node stands still and goes on.
+    /// A node pauses and later resumes.
     Pause,
     /// A link is slow.
     SlowLink,
@@ -56,7 +56,7 @@ pub enum Fault {
     ReadErrors,
     /// A disk fails, and the node with it, which starts again on the same disk later.
     DiskFailure,
-    /// A disk is lost: its node starts with an empty one, and under its old name.
+    /// A disk is lost. Its node restarts with an empty disk and the same id.
     LostDisk,
     /// A disk is replaced by a copy of it from earlier.
     OldDisk,
@@ -78,7 +78,7 @@ pub enum Fault {
     Leave,
     /// A node that has joined is gone for good, and the others fill its place.
     Remove,
-    /// A member is to own more or less.
+    /// A member's weight changes.
     Weight,
     /// An operator cancels the running change of the ring and all queued ones.
     Cancel,
@@ -92,7 +92,7 @@ pub enum Fault {
     Repair,
 }
 
-/// Every kind of trouble, and how much of it there is where it is drawn.
+/// The faults that the profile `Nemesis` draws from, with their weights.
 const EVERYTHING: &[(u32, Fault)] = &[
     (4, Fault::Split),
     (3, Fault::Bridge),
@@ -115,7 +115,7 @@ const EVERYTHING: &[(u32, Fault)] = &[
     (2, Fault::ClockDrift),
 ];
 
-/// How fast clients and trouble follow each other.
+/// The timing of faults and client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
     /// The pause between faults, in milliseconds.
@@ -129,14 +129,14 @@ pub struct Pace {
 /// Brief faults, which requests and connections notice.
 pub const QUICK: Pace = Pace { gap_ms: (200, 1_500), lasts_ms: (50, 2_500), think_ms: (20, 80) };
 
-/// Trouble of seconds: nodes that are skipped, stood in for, and come back.
+/// Faults last for seconds, so nodes are skipped and replaced by fallbacks before they return.
 pub const STEADY: Pace = Pace { gap_ms: (500, 4_000), lasts_ms: (500, 8_000), think_ms: (50, 200) };
 
-/// Trouble that comes when all know of the last, and lasts until all know of it.
+/// Each fault lasts until all nodes have noticed it, and the next one begins only after that.
 pub const AWAY: Pace =
     Pace { gap_ms: (4_000, 9_000), lasts_ms: (3_000, 8_000), think_ms: (100, 300) };
 
-/// Trouble of half a minute: members are declared down and repair runs on its schedule.
+/// Faults last up to half a minute, so members are declared down and scheduled repairs run.
 pub const SLOW: Pace =
     Pace { gap_ms: (1_500, 9_000), lasts_ms: (3_000, 30_000), think_ms: (150, 500) };
 
@@ -148,17 +148,17 @@ pub const ROLLING: Pace =
 /// Clients contend for keys, and each fault lasts for a few of their requests.
 pub const CROWDED: Pace = Pace { gap_ms: (100, 1_000), lasts_ms: (50, 500), think_ms: (1, 20) };
 
-/// The trouble of one run.
+/// The faults of one run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Nemesis {
     /// Kinds and their weights; none for a calm run.
     pub faults: Vec<(u32, Fault)>,
-    /// How fast.
+    /// The timing of faults and requests.
     pub pace: Pace,
 }
 
 impl Nemesis {
-    /// Draws the trouble of a run.
+    /// Chooses the faults of a run.
     pub fn draw(profile: Profile, shape: &Shape, random: &mut Random) -> Self {
         if profile != Profile::Nemesis {
             let faults = shape.faults.iter().copied().filter(|&(_, fault)| is_borne(fault));
@@ -174,12 +174,12 @@ impl Nemesis {
             (weight * u32::from(*random.pick(&[1_u8, 1, 2, 4])), fault)
         };
         let faults: Vec<_> = kept.iter().map(spread).collect();
-        // Nothing drawn: a run of crashes alone.
+        // If no fault was chosen, use only crashes.
         let faults = if faults.is_empty() { vec![(1, Fault::Crash)] } else { faults };
         Self { faults, pace: *random.pick(&[QUICK, QUICK, STEADY, STEADY, SLOW]) }
     }
 
-    /// Lets the ring change as well, about half as often as something goes wrong.
+    /// Adds ring changes, at about half the rate of the existing faults.
     pub fn add_changes(&mut self, changes: &[(u32, Fault)]) {
         let total = |of: &[(u32, Fault)]| of.iter().map(|(weight, _)| weight).sum::<u32>();
         let (faults, part) = (total(&self.faults), 2 * total(changes));
@@ -196,7 +196,7 @@ impl Nemesis {
     }
 }
 
-/// Whether nodes can bear this by now.
+/// Whether nodes are able to tolerate this fault.
 fn is_borne(fault: Fault) -> bool {
     fault != Fault::OldDisk || abilities::NOTICES_OLD_DISKS
 }

@@ -26,7 +26,7 @@ const UPGRADES: u32 = 400;
 /// enough nodes.
 const WIDE: u32 = 500;
 
-/// Runs of a thousand in which clients are rivals.
+/// The runs per thousand in which clients are rivals.
 const RIVALS: u32 = 300;
 
 /// Runs of a thousand in which clients run programs on several keys.
@@ -53,7 +53,7 @@ const LULL_US: (u64, u64) = (66_000_000, 90_000_000);
 const STARTS_APART_US: u64 = 10_000_000;
 const STARTS_TOGETHER_US: u64 = 300_000;
 
-/// Runs of a thousand in which the ring changes.
+/// The runs per thousand in which the ring changes.
 const RING_CHANGES: u32 = 250;
 
 /// Runs of a thousand that end with a lost majority and a forced recovery.
@@ -62,16 +62,16 @@ const RECOVERIES: u32 = 125;
 /// The runs per thousand, among those with ring changes, that also change the number of copies.
 const COPIES_CHANGE: u32 = 400;
 
-/// The same of nodes that are gone for good, where disks are lost.
+/// The runs per thousand that also remove dead nodes, among those with ring changes and lost disks.
 const REMOVALS: u32 = 500;
 
-/// Data centres; nodes are in them in turn.
+/// The names of the data centres. Nodes are assigned to them alternately.
 const CENTRE_NAMES: [&str; CENTRES] = ["dc0", "dc1"];
 
-/// Runs with three copies in which they are counted by data centre, in a thousand.
+/// The runs per thousand that count copies by data centre, among those with three copies.
 const RUNS_BY_CENTRE: u32 = 150;
 
-/// Runs with one copy of everything in which disks are lost, in a thousand.
+/// The runs per thousand that lose disks, among those with one copy.
 const LOST_COPIES: u32 = 300;
 
 /// The weights of ring changes among a run's faults. They make up a third of all events.
@@ -91,7 +91,7 @@ const LEASE_PROFILES: [Profile; 10] = [
     Profile::N5W3R3,
 ];
 
-/// A time in which no client asks anything.
+/// A period in which clients send no requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lull {
     /// The number of requests after which the pause begins.
@@ -103,7 +103,7 @@ pub struct Lull {
 /// The clients' behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Workload {
-    /// Each has a habit and keys for it.
+    /// Each client follows one access pattern, on the keys for that pattern.
     Usual,
     /// All change the same text at once, by every command.
     Rivals,
@@ -176,7 +176,7 @@ impl FromStr for Workload {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct Settings {
-    /// Decides everything that is left to chance.
+    /// The seed of all random choices.
     pub seed: u64,
     /// How many requests clients make.
     pub operations: usize,
@@ -263,15 +263,15 @@ pub struct Plan {
     pub carts: usize,
     /// The clients' behaviour.
     pub workload: Workload,
-    /// Texts that rivals change, one after the other, and then from the first again.
+    /// The number of texts. Rivals change them one after the other, in a cycle.
     pub texts: usize,
-    /// Requests that rivals make for each.
+    /// The number of requests that rivals make for each text.
     pub requests_per_text: usize,
     /// The number of the first collection that clients share. It decides the types of a run with few keys.
     pub first_collection: usize,
-    /// When rivals all rest for a while, if they do.
+    /// The period in which all rivals pause, if there is one.
     pub lull: Option<Lull>,
-    /// How long after the first node the last one starts at the most, in microseconds.
+    /// The maximum delay between the starts of the first and the last node, in microseconds.
     pub starts_us: u64,
     /// The kinds of namespace in use: strict (false) or sloppy (true). Each has the planned number
     /// of clients.
@@ -293,7 +293,7 @@ pub struct Plan {
     pub large_collection_bytes: Option<u64>,
     /// Pairs of a clock beyond which nodes prune it.
     pub clock_pairs_max: usize,
-    /// Whether the storage engine with a commit log runs beside each disk, and must recover the same from every crash.
+    /// Whether a real storage engine mirrors each disk. It must recover the same data after every crash.
     pub logged: bool,
     /// Whether the cluster is founded at the lowest feature level, and upgraded during the run.
     pub upgrades: bool,
@@ -303,7 +303,7 @@ pub struct Plan {
     pub pages: Option<PageShape>,
     /// Whether the `lww` namespaces begin with read leases.
     pub leases: bool,
-    /// Whether limits of nodes are so tight that requests meet them.
+    /// Whether the nodes' limits are low enough for requests to reach them.
     pub tight: bool,
     /// Copies in each of two data centres, if they are counted there.
     pub by_centre: [u8; CENTRES],
@@ -311,7 +311,7 @@ pub struct Plan {
     pub groups: Option<Groups>,
 }
 
-/// Members come and go as well, and namespaces may have other copies.
+/// Adds membership changes to the run, and sometimes changes of the number of copies.
 fn add_changes(nemesis: &mut Nemesis, profile: Profile, shape: &Shape, random: &Random) {
     nemesis.add_changes(&CHANGES);
     // Without faults, requests with their own level must succeed too. Local levels count the owners
@@ -326,7 +326,7 @@ fn add_changes(nemesis: &mut Nemesis, profile: Profile, shape: &Shape, random: &
     }
 }
 
-/// What clients do: the workload that the profile needs, or else the one that is wanted, or else any.
+/// Chooses the workload. A profile's needs usually come first, then `wanted`, and then a random choice.
 fn draw_workload(
     profile: Profile,
     wanted: Option<Workload>,
@@ -364,7 +364,7 @@ fn draw_shape(profile: Profile, workload: Workload, rivals: &mut Random, random:
     }
 }
 
-/// How many copies are counted in each data centre, if they are.
+/// Chooses the number of copies in each data centre. Returns zeros if copies are not counted by data centre.
 fn draw_centres(shape: &Shape, random: &Random) -> [u8; CENTRES] {
     match shape.n {
         6 => [3, 3],
@@ -373,7 +373,7 @@ fn draw_centres(shape: &Shape, random: &Random) -> [u8; CENTRES] {
     }
 }
 
-/// Where clients rest for a while, if they do.
+/// Chooses whether all clients pause in the middle of the run, and for how long.
 fn draw_lull(workload: Workload, operations: usize, rivals: &mut Random) -> Option<Lull> {
     let rests =
         matches!(workload, Workload::Rivals | Workload::Collections) && rivals.chance(LULLS);
@@ -518,7 +518,7 @@ impl Plan {
     }
 
     fn draw_cluster(settings: &Settings, random: &mut Random) -> Self {
-        // Drawn in any case: naming the profile that a seed draws must not change its run.
+        // Always draw a profile, so that naming the seed's own profile does not change its run.
         let drawn = Profile::draw(random).or_damage(settings.seed);
         let profile = settings.profile.unwrap_or(drawn);
         let rivals = &mut random.fork("rivals");
@@ -617,7 +617,7 @@ impl Plan {
         self.counts_by_centre() && !self.nemesis.has_any(&[Fault::Copies])
     }
 
-    /// How many owners a level needs that a node is asked at.
+    /// Returns the number of owners that `level` requires when `node` is the coordinator.
     pub fn needed(&self, level: Level, node: usize) -> Needed {
         let own = match level {
             Level::LocalOne | Level::LocalQuorum if self.counts_by_centre() => Some(node % CENTRES),

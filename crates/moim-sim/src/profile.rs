@@ -17,7 +17,7 @@ use crate::random::Random;
 pub enum Profile {
     /// Nothing fails.
     Calm,
-    /// Messages are lost, repeated and overtaken although connections stand.
+    /// Messages are lost, duplicated and reordered, while connections stay open.
     Lossy,
     /// Links are cut, both ways or one.
     Partitions,
@@ -27,13 +27,13 @@ pub enum Profile {
     Crashes,
     /// All nodes crash at once.
     Blackouts,
-    /// Nodes stop and go on, messages vanish, links are slow.
+    /// Nodes pause and resume, messages are lost, and links are slow.
     Hanging,
     /// Clocks are seconds apart and jump, sometimes beyond the tolerated skew.
     Clocks,
     /// Disks are lost or replaced by old copies, one at a time, and little else fails.
     LostDisks,
-    /// Several owners of a key at once cannot be reached for seconds, and others stand in for them.
+    /// Several owners of a key are unreachable together for seconds, and fallbacks replace them.
     StandIns,
     /// A bit of everything.
     Mixed,
@@ -64,7 +64,7 @@ pub enum Profile {
     LostMembers,
     /// Changes of the ring are cancelled, while nodes crash, links fail and disks are lost.
     Cancellations,
-    /// Namespaces come, go and have other levels while clients write.
+    /// Namespaces are created, deleted and given new levels while clients write.
     Namespaces,
     /// One clock is an hour ahead or behind.
     HourOff,
@@ -121,19 +121,19 @@ pub struct Shape {
     pub r: u8,
     /// Replicas that a write needs.
     pub w: u8,
-    /// Faults and their weights; none for a calm run, or where they are drawn.
+    /// The faults with their weights. The list is empty if the run is calm or chooses its faults at random.
     pub faults: &'static [(u32, Fault)],
     /// How fast clients and faults follow each other, where that is not drawn.
     pub pace: Pace,
-    /// Messages of a thousand that are lost, repeated, overtaken.
+    /// The messages per thousand that are lost, duplicated and reordered.
     pub manners: [u32; 3],
-    /// How far clocks are from true time at the most, in milliseconds.
+    /// The maximum offset of a clock from true time, in milliseconds.
     pub clock_reach_ms: i64,
-    /// Reads of a thousand that the disk fails.
+    /// The disk reads per thousand that fail.
     pub read_errors: u32,
-    /// Requests of a thousand that ask for levels of their own.
+    /// The requests per thousand that set their own consistency level.
     pub own_levels: u32,
-    /// How long a slow link delays a message at the most, in microseconds.
+    /// The maximum delay of a message on a slow link, in microseconds.
     pub slow_link_us: u64,
 }
 
@@ -311,7 +311,7 @@ const DAMAGE_SEEDS_FROM: u64 = 1_000_000;
 const DAMAGE_RUNS: u32 = 50;
 
 impl Shape {
-    /// The same where three copies are read and written at quorums: often at that, sometimes at all three.
+    /// Sometimes raises R, W or both to 3, if the shape has N=3 and R=W=2.
     #[must_use]
     pub fn at_other_levels(self, random: &mut Random) -> Self {
         let (r, w) = *random.pick(&[(2, 2), (2, 2), (2, 2), (2, 3), (3, 2), (3, 3)]);
@@ -331,7 +331,7 @@ impl Shape {
 }
 
 impl Profile {
-    /// Chooses one, the kinds that find most more often.
+    /// Chooses a profile. Profiles that find more bugs have higher weights.
     pub fn draw(random: &mut Random) -> Self {
         // Drawn from a stream of its own, so that all other seeds keep their profile.
         let has_full_disks = random.fork("full disks").chance(FULL_DISK_RUNS);

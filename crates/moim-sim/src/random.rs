@@ -5,7 +5,7 @@
 //! (Steele, Lea and Flood, 2014). It is tiny, accepts any seed, and is good enough for choosing
 //! delays.
 
-/// A stream of numbers that looks random and depends on its seed alone.
+/// A pseudorandom stream that depends only on its seed.
 #[derive(Clone, Debug)]
 pub struct Random {
     state: u64,
@@ -38,7 +38,7 @@ impl Random {
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         assert!(low <= high, "the range is empty: {low}..={high}");
         let span = u128::from(high - low) + 1;
-        // The upper half of a product of 64 bits by the span: below the span, so it fits.
+        // The upper 64 bits of the product are less than `span`, so the conversion cannot fail.
         low + u64::try_from((u128::from(self.bits()) * span) >> 64).unwrap_or(0)
     }
 

@@ -19,14 +19,14 @@ use crate::world::{CacheAct, FencedAct, GroupsAct, LeasesAct, World};
 
 /// Founding takes a few round trips; this is generous, in microseconds.
 const FOUNDING_US_MAX: u64 = 20_000_000;
-/// A request and its clients' patience, many times over, in microseconds.
+/// The time limit for the clients' work, in microseconds. It is many times a request's timeout.
 const WORK_US_MAX: u64 = 3_600_000_000;
-/// Owed copies are offered again after at most `task_retry_max_ms`. In microseconds.
+/// The time limit for settling, in microseconds. Pending writes are retried after at most `task_retry_max_ms`.
 pub(crate) const SETTLING_US_MAX: u64 = 60_000_000;
 
 /// The time after which no namespace change is still requested, in microseconds.
 const ASKED_US: u64 = 11_000_000;
-/// How long after everything works again, and all are connected, requests may still fail. In microseconds.
+/// How long requests may still fail after all faults have healed and all nodes are connected, in microseconds.
 pub(crate) const NOTICE_US: u64 = 1_500_000;
 /// The same after a clock was far off, in microseconds. Future timestamps are rejected until their
 /// time comes.
@@ -70,7 +70,7 @@ pub struct Report {
     pub faults: BTreeMap<&'static str, u64>,
     /// How often each other kind of thing happened.
     pub tally: BTreeMap<&'static str, u64>,
-    /// The story, if it was asked for.
+    /// The trace, if it was requested.
     pub trace: String,
 }
 
@@ -217,7 +217,7 @@ pub(crate) struct Stage {
     pub(crate) world: World,
     pub(crate) findings: Findings,
     pub(crate) keys: Vec<Key>,
-    /// The first request after the work: from here on everything has healed.
+    /// The number of the first request after all faults have healed.
     pub(crate) audit_from: u64,
     /// When clients had made their last request and clocks were right again, in microseconds.
     pub(crate) worked_until_us: u64,
@@ -239,7 +239,7 @@ impl Stage {
         }
     }
 
-    /// The acts, until one fails.
+    /// Runs the acts until one fails, and then checks the history.
     pub(crate) fn play(&mut self) {
         let acts = [Self::found, Self::work, Self::heal, Self::audit, Self::check_listings];
         let played = acts.into_iter().all(|act| act(self).is_some());
@@ -434,7 +434,7 @@ impl Stage {
         self.hand_over()
     }
 
-    /// All are connected, and have had time to notice.
+    /// Waits until all nodes are ready and connected, and gives them time to notice the healing.
     fn settle(&mut self) -> Option<()> {
         if self.world.plan.nemesis.has_any(&[Fault::Copies, Fault::Namespace]) {
             // By then, each requested change is decided or abandoned.

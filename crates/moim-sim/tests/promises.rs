@@ -35,7 +35,7 @@ fn keeping_the_trace_changes_nothing() {
     assert_eq!((told.tally, told.faults), (untold.tally, untold.faults));
 }
 
-/// Runs seeds until `enough`, and fails if that never comes.
+/// Runs seeds until a report satisfies `enough`. Fails if none does.
 fn run_until(profile: Profile, what: &str, enough: impl Fn(&Report) -> bool) {
     let found = (1..=20).any(|seed| {
         let report = run(short(seed, profile));
@@ -296,7 +296,7 @@ fn nodes_that_fetch_pages_from_each_other_both_get_answers() {
     assert_eq!(run(settings).violations, []);
 }
 
-/// Rules whose absence shows too seldom for a test.
+/// The mutations that seeds catch too rarely for a test.
 const SELDOM: [Mutation; 6] = [
     Mutation::RevisionsOfNothingFirst,
     Mutation::LaterUndated,
@@ -306,7 +306,7 @@ const SELDOM: [Mutation; 6] = [
     Mutation::OldRingsAnswered,
 ];
 
-/// Rules of changes of the ring, and a seed at which each is missed.
+/// The mutations of ring changes, each with a seed that catches it.
 const RING_CHANGES: [(Mutation, Profile, Workload, u64); 2] = [
     (Mutation::NextOwnersIgnored, Profile::LostDisks, Workload::Rivals, 2),
     (Mutation::MovedAtOnce, Profile::Crashes, Workload::Usual, 97),

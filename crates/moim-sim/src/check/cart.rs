@@ -55,7 +55,7 @@ fn removable_from<'a>(operations: &[&'a Operation]) -> Vec<(&'a Operation, Optio
 /// The join of all clocks that requests received for a key. A read that covers it covers each of
 /// them.
 struct Told<'a> {
-    /// Those that have not been counted yet, in the order of their ends.
+    /// The requests that are not merged into the context yet, ordered by their end time.
     left: Peekable<IntoIter<&'a Operation>>,
     context: VersionVector,
 }
@@ -68,7 +68,7 @@ impl<'a> Told<'a> {
         Self { left: ended.into_iter().peekable(), context: VersionVector::new() }
     }
 
-    /// By those that ended before this read began, and perhaps by later ones.
+    /// Returns the merged contexts of the requests that ended before `read` began. It may include later requests too.
     fn before(&mut self, read: &Operation) -> &VersionVector {
         while let Some(earlier) = self.left.next_if(|of| of.before(read)) {
             if let Answer::Written { context, .. } | Answer::Read { context, .. } = &earlier.answer
@@ -109,7 +109,7 @@ fn check_values(
     }
 }
 
-/// Every acknowledged value is there, or something may have known of it.
+/// Checks that a read returns every acknowledged value, unless a write or delete may have known of that value.
 fn check_kept(
     removable: &[(&Operation, Option<Moment>)],
     read: &Operation,
@@ -134,7 +134,7 @@ fn check_kept(
     }
 }
 
-/// No value is there that an acknowledged write or delete knew of.
+/// Checks that a read returns no value that an earlier acknowledged write or delete knew of.
 fn check_false(
     operations: &[&Operation],
     read: &Operation,
@@ -174,7 +174,7 @@ fn knows(other: &Operation, write: &Operation, conditions: Conditions) -> bool {
     match (&other.call, write.written()) {
         (Call::Delete { covers: None }, _) => {
             let saw = write.is_acknowledged_write() && write.before(other);
-            // Its own read may have found a value expired that a clock further behind still serves.
+            // The delete's own read may have seen a value as expired, while a node with a slower clock still serves it.
             saw && conditions.levels.reads(other, write) && write.expires_ms() == 0
         }
         (_, Some(value)) => covers(other, value),

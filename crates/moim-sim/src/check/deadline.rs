@@ -41,7 +41,7 @@ pub fn check(operations: &[&Operation], levels: Levels, findings: &mut Findings)
     }
 }
 
-/// Whether the deadline of `write` had passed for certain all through `read`.
+/// Whether the deadline of `write` had certainly passed during the whole of `read`.
 pub(super) fn is_past(write: &Operation, read: &Operation) -> bool {
     write.expires_ms() != 0 && write.expires_ms() <= judged_by(read).0
 }
@@ -74,7 +74,7 @@ fn judged_by(read: &Operation) -> (u64, u64) {
     }
 }
 
-/// A read saw nothing: something must have removed every acknowledged value before it.
+/// Checks a read that found no value. Every earlier acknowledged value must have expired or been removed.
 fn check_missing(
     operations: &[&Operation],
     read: &Operation,

@@ -52,7 +52,7 @@ mod tests {
     use crate::check::tests::{Story, put_until, written};
     use crate::history::Value;
 
-    /// Two grants, and something else before, between or after them.
+    /// Counts the violations in a history with two grants and an optional third request.
     fn judge(undisturbed: bool, other: Option<((u64, u64), Call)>) -> usize {
         let mut story = Story::default();
         let granted = || Answer::Set { applied: true, previous: None };

@@ -25,7 +25,7 @@ pub struct Levels {
     pub sloppy: bool,
     /// The first request after all faults have healed and all owners agree.
     pub healed_from: u64,
-    /// Disks that were lost at the same time, at the most.
+    /// The largest number of disks that were lost at the same time.
     pub disks_lost: u8,
     /// Whether nodes forget deletions that all owners know.
     pub forgets: bool,
@@ -36,7 +36,7 @@ pub struct Levels {
 }
 
 impl Levels {
-    /// Strict, and nothing lost or forgotten.
+    /// Returns the levels of a strict namespace, in a run that loses or forgets no data.
     pub const fn strict(n: u8, r: u8, w: u8) -> Self {
         Self {
             n,

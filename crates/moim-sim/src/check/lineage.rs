@@ -44,16 +44,16 @@ pub fn check(operations: &[&Operation], levels: Levels, findings: &mut Findings)
 
 /// The origin of the value that a request left in its key.
 enum Source<'a> {
-    /// Nothing that was there.
+    /// The value does not depend on an earlier one.
     Itself,
-    /// This text, or of there being none.
+    /// The value derives from this text, or from a missing key if it is `None`.
     Text(Option<&'a [u8]>),
     /// The answer does not reveal the origin.
     Unsaid,
 }
 
 impl<'a> Source<'a> {
-    /// The text that a request saw, or that there was none.
+    /// Returns the text or missing key that a request saw, if its reply shows that.
     fn read(by: &'a Operation) -> Self {
         match &by.answer {
             Answer::Read { seen, .. } => Self::Text(seen.first().map(|seen| &*seen.bytes)),
@@ -76,11 +76,11 @@ impl<'a> Source<'a> {
 /// The requests of one key.
 struct Lineage<'a> {
     levels: Levels,
-    /// Acknowledged ones that asked for nothing.
+    /// The acknowledged blind writes.
     writes: Vec<&'a Operation>,
-    /// Those that wrote a value of their own.
+    /// The requests that wrote a new value, indexed by that value.
     by_mark: BTreeMap<Value, &'a Operation>,
-    /// Those that may have made a text of nothing that was there.
+    /// The requests that may have created a text in a missing key.
     makers: Vec<&'a Operation>,
     /// The requests that may have deleted the key.
     deletions: Vec<&'a Operation>,
@@ -146,7 +146,8 @@ impl<'a> Lineage<'a> {
         })
     }
 
-    /// Whether `one` is certainly older than `write`: by real time, where every later write meets it, or by its version.
+    /// Whether `one` is certainly older than `write`. Either it has a lower version, or it ended before `write` began
+    /// and their quorums overlap.
     fn is_older(&self, one: &Operation, write: &Operation) -> bool {
         let was_before = one.before(write) && self.levels.meets(write, one);
         let is_below = match (&one.answer, &write.answer) {

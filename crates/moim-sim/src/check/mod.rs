@@ -54,7 +54,7 @@ use crate::history::{CENTRES, Key, Needed, Operation, Use};
 use levels::FORGOTTEN_AFTER_US;
 pub use levels::Levels;
 
-/// Something that holds, under the conditions that its checker states.
+/// A property that the simulator checks. Each checker states the conditions under which it must hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Property {
     /// A read returns only values that were written to that key, and never a rejected one.
@@ -70,14 +70,14 @@ pub enum Property {
     NothingVanishes,
     /// A value is never served after its deadline.
     ExpiredIsGone,
-    /// An acknowledged sibling is there until a write or delete that knew of it.
+    /// An acknowledged sibling remains until a write or delete that knew of it removes it.
     SiblingsAreKept,
     /// A sibling that an acknowledged write or deletion covered is gone, and no sibling appears
     /// twice.
     NoFalseSiblings,
     /// A counter, field or score includes every acknowledged increment, and none twice, whatever fails.
     SumsAreRight,
-    /// Without failures a write on condition that there is no value succeeds once, until the value is removed.
+    /// Without failures, only one put-if-missing succeeds until the value is removed.
     GrantsExclude,
     /// While all nodes agree on the node that serialises a key, its answers match those of a single
     /// copy, in an order that agrees with real time.
@@ -117,22 +117,22 @@ pub enum Property {
     RequestsSucceed,
     /// After healing, all owners hold the same, within a bounded time.
     CopiesConverge,
-    /// After healing, all owners' Merkle trees agree, within a bounded time: comparisons come to rest.
+    /// After healing, all owners' Merkle trees agree within a bounded time, so repair ends.
     TreesAgree,
     /// Within a bounded time after healing, a vector clock is no longer than its bound and the
     /// key's versions require.
     ClocksAreSmall,
-    /// A member that runs and that several others hear is not held down by them.
+    /// Members do not consider a running member down while several of them receive its heartbeats.
     TheHeardAreNotDown,
     /// Without crashes, an acknowledged write reaches every owner without a read.
     CopiesArrive,
     /// After healing, hints are delivered within a bounded time.
     HintsAreHandedOver,
-    /// After healing, repairs that people have asked for come to their end within a bounded time.
+    /// After healing, manually requested repairs finish within a bounded time.
     RepairsEnd,
     /// A ring change that needs no room on full disks finishes while they are full.
     FullDisksAreRescued,
-    /// After healing, nothing is held any more of namespaces that were deleted, within a bounded time.
+    /// After healing, the data of deleted namespaces is removed within a bounded time.
     DeletedIsGone,
     /// A forced recovery leaves one cluster, which consists of the survivors and their successors.
     RecoveryMakesOneCluster,
@@ -220,10 +220,10 @@ impl fmt::Display for Property {
     }
 }
 
-/// A property that did not hold, in words.
+/// A violation of a property.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which.
+    /// The violated property.
     pub property: Property,
     /// The description.
     pub what: String,
@@ -267,7 +267,7 @@ pub struct Conditions {
     pub levels: Levels,
     /// Nothing failed but nodes that were stopped properly and started again.
     pub undisturbed: bool,
-    /// All owners of a key can be reached, if slowly: nothing moves who serialises it.
+    /// Whether all owners stay reachable, even if slowly. The node that serialises a key then never changes.
     pub owners_stay: bool,
     /// The steps of a strict namespace are fenced, whatever fails.
     pub is_fenced: bool,
@@ -291,7 +291,7 @@ impl Conditions {
     /// namespace, no request may be slow enough to use a fallback.
     fn orders_answers(self, operations: &[&Operation]) -> bool {
         let Levels { n, r, w, sloppy, .. } = self.levels;
-        // Nodes count whole milliseconds: one that begins late in the first waits for that much less.
+        // Nodes count whole milliseconds, so a wait can be up to one millisecond shorter than configured.
         let patience_us = 1_000 * u64::from(Options::default().stand_in_after_ms - 1);
         let is_quick =
             |of: &&Operation| of.end.is_some_and(|end| end.at_us - of.start.at_us < patience_us);
@@ -370,7 +370,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::history::{Answer, Call, Clocks, Moment, Seen, Value};
 
-    /// A history told by hand: N=3, R=W=2, times in microseconds, clocks at 1,000 ms.
+    /// A scripted history with N=3 and R=W=2. Times are in microseconds, and all clocks show 1,000 ms.
     #[derive(Default)]
     pub(crate) struct Story {
         pub(crate) operations: Vec<Operation>,

@@ -23,14 +23,14 @@ pub(super) struct Span {
     /// The time of the answer. A request without one may take effect at any time after its start,
     /// or never.
     pub(super) end: Option<Moment>,
-    /// By its answer it has changed nothing.
+    /// Whether the reply shows that the request changed nothing.
     pub(super) is_read: bool,
 }
 
 /// The result of the search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// There is such an order.
+    /// An order exists that explains all replies.
     Explained,
     /// No order explains the answers up to and including this request, but one explains those
     /// before it.
@@ -43,10 +43,10 @@ pub(super) enum Verdict {
 /// longer searches rarely finish.
 const WAYS_MAX: usize = 200_000;
 
-/// Requests under way at once at the most, one bit each: those without an outcome stay.
+/// The maximum number of open requests, each of which needs one bit. A request with an unknown outcome stays open.
 const OPEN_MAX: usize = 128;
 
-/// Requests under way that have taken place, by their places in [`Open`].
+/// A bit set of the open requests that have taken effect, indexed by their positions in [`Open`].
 type Done = u128;
 
 /// Searches for an order. `step` returns the state after a request, or `None` if the request would
@@ -80,7 +80,7 @@ pub(super) fn explain<S: Clone + Ord>(
     Verdict::Explained
 }
 
-/// A state by its number, in the order in which they were found.
+/// The number of a state. States are numbered in the order of their discovery.
 type State = usize;
 
 /// The transitions of a state that have been computed so far.
@@ -122,14 +122,14 @@ impl<'a, S: Clone + Ord, F: Fn(&S, usize) -> Option<S>> States<'a, S, F> {
 /// Requests that have begun and whose answer has not been reached.
 struct Open<'a> {
     spans: &'a [Span],
-    /// The request at each place; a place is used again.
+    /// The request at each position. Free positions are reused.
     at: Vec<Option<usize>>,
-    /// Ways looked at so far.
+    /// The number of partial orders examined so far.
     looked_at: usize,
 }
 
 impl Open<'_> {
-    /// Finds a place for a request, if there is one.
+    /// Assigns a position to a request. Returns false if too many requests are open.
     fn begin(&mut self, request: usize) -> bool {
         match self.at.iter().position(Option::is_none) {
             Some(free) => self.at[free] = Some(request),
@@ -138,7 +138,7 @@ impl Open<'_> {
         self.at.len() <= OPEN_MAX
     }
 
-    /// The places of requests that may never take place.
+    /// Returns the positions of the requests that may never take effect.
     fn unsure(&self) -> Done {
         let is_unsure = |of: &Option<usize>| of.is_some_and(|of| self.spans[of].end.is_none());
         let places = self.at.iter().enumerate().filter(|of| is_unsure(of.1));
@@ -161,7 +161,7 @@ impl Open<'_> {
         let place = self.at.iter().position(|&of| of == Some(request))?;
         let unsure = self.unsure();
         let (mut left, mut seen) = (Ways::default(), Ways::default());
-        // Those that used fewer requests first: they stand for the others.
+        // Search breadth first, because orders that use fewer requests make the others redundant.
         let mut next: VecDeque<(State, Done)> = ways.into_iter().collect();
         while let Some((state, done)) = next.pop_front() {
             let done = self.read(state, done, states);
@@ -198,7 +198,7 @@ impl Open<'_> {
     }
 }
 
-/// States, and for each the fewest requests by which it is reached.
+/// The reachable states, each with the minimal sets of requests that lead to it.
 #[derive(Default)]
 struct Ways {
     of: BTreeMap<State, Vec<Done>>,

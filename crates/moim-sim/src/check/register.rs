@@ -49,7 +49,7 @@ pub fn check_versions(operations: &[&Operation], levels: Levels, findings: &mut 
                 (false, false) => (Property::LaterWritesWin, levels.meets(later, earlier)),
                 (true, false) => (Property::LaterWritesWin, levels.outranks(later, earlier)),
             };
-            // One finding a request is enough; a broken promise is the one to show.
+            // Report one finding per request, and prefer a broken promise.
             if broken.is_none_or(|(known, ..)| promised && !known) {
                 broken = Some((promised, property, earlier));
             }
@@ -190,7 +190,7 @@ pub(super) fn altered(write: &Operation, read: &Operation) -> Option<&'static st
     }
 }
 
-/// A write that carries the version that its writer had read is stamped above it.
+/// Checks that a write with a context gets a higher version than that context.
 fn check_contexts(operations: &[&Operation], findings: &mut Findings) {
     for &write in operations {
         if let Answer::Written { version, .. } = write.answer

@@ -16,7 +16,7 @@ use super::{Findings, Property};
 use crate::abilities::REVISIONS;
 use crate::history::{Answer, Call, Operation};
 
-/// Requests of a history that are shown at the most.
+/// The maximum number of requests that a violation shows.
 const SHOWN_MAX: usize = 16;
 
 /// Judges one key.
@@ -68,7 +68,7 @@ fn take_place(held: &Held, of: &Operation) -> Option<Held> {
         Call::Put { value, expires_ms, .. } => {
             return Some(Held { value: Some(value.digits()), expires_ms: *expires_ms });
         }
-        // The count that it answers is not promised.
+        // The count in a deletion's reply is not guaranteed.
         Call::Delete { .. } => return Some(Held::default()),
         Call::Edit(update) => edit(held, update),
         // A transaction with `WATCH` may always abort.

@@ -47,9 +47,9 @@ const LATE_MS: u64 = 2_000;
 /// The repair traffic, in bytes of peer frames.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Repair {
-    /// Comparisons: sums of spans, slices and leaves, entries, and their answers, objects apart.
+    /// The bytes of comparisons: sums of spans, slices and leaves, entries, and the answers. Objects are not included.
     pub compared_bytes: u64,
-    /// Copies of sessions that live: a replica that was away needs them.
+    /// The bytes of live sessions, which a returning replica needs.
     pub live_bytes: u64,
     /// The copies of expired sessions, which are the cost of expiry.
     pub expired_bytes: u64,
@@ -196,7 +196,7 @@ impl Cluster {
         }
     }
 
-    /// The entries on a disk that hold a session or the memory of one.
+    /// Counts the data entries on a disk, including those of deleted and expired sessions.
     pub(super) fn stored(&self, index: usize) -> usize {
         self.machines[index].disk.all(Family::Data).count()
     }

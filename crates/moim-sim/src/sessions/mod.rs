@@ -36,7 +36,7 @@ pub use cluster::Repair;
 pub struct Load {
     /// Sessions that live at once, about.
     pub sessions: u64,
-    /// Begun a second, and as many end.
+    /// The sessions that end per second. The same number begins.
     pub ended_per_second: u64,
     /// The sessions touched per second. Each is rewritten with a later deadline.
     pub touched_per_second: u64,
@@ -46,8 +46,8 @@ pub struct Load {
     pub value_bytes: usize,
 }
 
-/// The load of the requirement, for sessions of twenty minutes: with two lives before, two while one replica is away
-/// and two after, it runs for two hours.
+/// The full load, with sessions of twenty minutes. The run takes two hours: two session lifetimes before a replica's
+/// outage, two during it, and two after it.
 pub const FULL: Load = Load {
     sessions: 50_000,
     ended_per_second: 28,
@@ -136,7 +136,7 @@ struct Truth {
     busy: bool,
     /// Whether a write has failed, so that the state is unknown.
     unsure: bool,
-    /// How it ended is in the sums.
+    /// Whether the session's end has been added to the totals.
     counted: bool,
 }
 
@@ -256,7 +256,7 @@ impl Town {
         self.asked.insert(id, Asked::Write { session, until_ms });
     }
 
-    /// One second of everything, spread over its steps.
+    /// Simulates one second, with its requests spread evenly over the steps.
     fn second(&mut self) {
         const STEPS: u64 = 100;
         let share = |of: u64, step: u64| (of * (step + 1)) / STEPS - (of * step) / STEPS;
@@ -318,7 +318,7 @@ impl Town {
             }
         }
         if self.cluster.wall_ms().is_multiple_of(60_000) {
-            // What a client never hears of is forgotten with the node that it asked.
+            // Remember only the sessions that ended most recently.
             let kept = self.gone.len().saturating_sub(50_000);
             self.gone.drain(..kept);
         }
@@ -412,7 +412,8 @@ mod tests {
         assert_eq!(measured.lost, Vec::<String>::new());
         assert!(measured.expired > 1_000 && measured.judged > 5_000, "{measured:?}");
         let expired_bytes: u64 = measured.repair.iter().map(|of| of.expired_bytes).sum();
-        // Copies that outlive every clock's doubt about their deadline are sent: with such short lives that shows.
+        // Repair sends a copy until it has certainly expired on every clock. With such short lifetimes, that traffic is
+        // noticeable.
         assert!(expired_bytes * 50 < measured.tombstones_bytes(), "{measured:?}");
     }
 }

@@ -27,16 +27,16 @@ use crate::step::{ACCOUNTS, key_of};
 pub(crate) struct Client {
     habit: Habit,
     random: Random,
-    /// Its keys live in a namespace where others stand in for owners.
+    /// Whether its keys are in a sloppy namespace, where fallbacks can replace owners.
     sloppy: bool,
     waits_for: Option<u64>,
     /// Copies, for requests that ask for all.
     n: u8,
-    /// Requests of a thousand that ask for levels of their own.
+    /// The requests per thousand that set their own consistency level.
     own_levels: u32,
-    /// Draws levels that count the owners of data centres, if it asks at these.
+    /// The random stream for data centre levels, if the client uses such levels.
     local_levels: Option<Random>,
-    /// Requests of a thousand that want their answer sooner than usual.
+    /// The requests per thousand that set a shorter timeout.
     own_timeouts: u32,
 }
 
@@ -59,7 +59,7 @@ enum Habit {
 /// A client's view of the cluster.
 #[derive(Debug)]
 pub(crate) struct View {
-    /// Nodes that run; one that hangs looks no different.
+    /// The running nodes, including paused ones.
     pub(crate) up: Vec<usize>,
     /// Each node's clock, in Unix milliseconds. A client uses the clock of its server.
     pub(crate) wall_ms: Vec<u64>,
@@ -80,17 +80,17 @@ pub(crate) struct Intention {
 }
 
 impl Intention {
-    /// At the namespace's levels, without a context.
+    /// Creates a request with the namespace's levels and no context.
     pub(crate) fn new(key: Key, coordinator: usize, call: Call) -> Self {
         Self { key, coordinator, call, context: None, r: None, w: None, timeout_ms: None }
     }
 
-    /// At another level than is usual.
+    /// Overrides R for a read, or W for a write.
     fn ask_at(&mut self, level: Level) {
         *(if self.call.is_read() { &mut self.r } else { &mut self.w }) = Some(level);
     }
 
-    /// Puts a value where it is to write one of its own.
+    /// Fills in a new value, if the request writes one.
     pub(crate) fn fill(&mut self, next: impl FnOnce() -> Value) {
         match &mut self.call {
             Call::Put { value, .. } | Call::PutIfMissing { value } | Call::Exec { value, .. } => {
@@ -107,7 +107,7 @@ impl Intention {
     }
 }
 
-/// Most ask their own data centre, as is usual where there are several.
+/// The levels to choose from. Most are local, as is usual with several data centres.
 const LOCAL_LEVELS: &[Level] = &[
     Level::LocalQuorum,
     Level::LocalQuorum,
@@ -117,7 +117,7 @@ const LOCAL_LEVELS: &[Level] = &[
     Level::Quorum,
 ];
 
-/// Where the value of a put will be.
+/// The value of a put until `fill` replaces it.
 const PLACEHOLDER: Value = Value(0);
 
 impl Client {
@@ -172,7 +172,7 @@ impl Client {
             3 => Habit::Sequence(sequence::Sequence::default()),
             4 => Habit::Session(register::Session),
             5 | 7 => Habit::Counter(counter::Counter),
-            // A second one on a single key, so that requests for it overlap.
+            // A second register client uses a single key, so that requests for that key overlap.
             _ => Habit::Register(register::Register::new(1)),
         };
         let space = if sloppy { "sloppy client" } else { "client" };

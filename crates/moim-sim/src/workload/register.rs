@@ -63,7 +63,7 @@ pub(super) fn session_key(at: usize) -> String {
     format!("s{at}")
 }
 
-/// Logs in with a session that lasts a second or two, looks at it around the time when it ends, sometimes logs out.
+/// A client that creates a session of one or two seconds, reads it around its deadline, and sometimes deletes it.
 #[derive(Debug, Default)]
 pub(super) struct Session;
 

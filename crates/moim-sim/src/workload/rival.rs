@@ -22,13 +22,13 @@ use crate::random::Random;
 /// checked as part of each write.
 const DEADLINES_AHEAD_MS: u64 = 24 * 3_600_000;
 
-/// Requests of a thousand for the key before.
+/// The requests per thousand that use the previous key.
 const LATE: u32 = 150;
 
 /// The reads per thousand that are followed by a dependent write.
 const WATCHED: u32 = 300;
 
-/// How often they go round their keys after a rest.
+/// How many times the rivals cycle through their keys after a pause.
 const ROUNDS: usize = 4;
 
 /// A key by its number.
@@ -39,10 +39,10 @@ pub(super) fn key(at: usize) -> String {
 /// A client that changes the same text as all other rivals.
 #[derive(Debug)]
 pub(super) struct Rival {
-    /// Requests until all go on to the next key.
+    /// The number of requests after which all rivals move to the next key.
     per_key: usize,
     keys: usize,
-    /// Requests made before all rest.
+    /// The number of requests after which all rivals pause.
     lull_at: Option<usize>,
     /// The result of its last read.
     known: Option<(Key, Call)>,
@@ -106,7 +106,7 @@ fn edit(deadline_ms: u64, random: &mut Random) -> Update {
     let until = Expiry::At(deadline_ms);
     let expire = |expiry| Update::Expire { expiry, condition: ExpiryCondition::Always };
     let set = |expiry, condition| Update::Set { value: Bytes::new(), expiry, condition };
-    // Never 0 or 1, with which marks begin.
+    // Avoid 0 and 1, because marks begin with those digits.
     let digit = |random: &mut Random| Bytes::from(random.between(2, 9).to_string());
     let plain = Some(Expiry::Default);
     match random.between(0, 51) {

@@ -15,7 +15,7 @@ pub(super) fn key(at: usize) -> String {
     format!("q{at}")
 }
 
-/// Where the writer stands.
+/// The writer's position in its sequence.
 #[derive(Debug, Default)]
 pub(super) struct Sequence {
     at: Step,

@@ -16,7 +16,7 @@ use super::server::LongTurn;
 use crate::history::{AUDITOR, Answer, CENTRES, Operation};
 use crate::nemesis::Fault;
 
-/// How long nothing must have happened before a request begins, in microseconds.
+/// How long the cluster must have been undisturbed before a request begins, in microseconds.
 const STILL_US: u64 = 2_000_000;
 /// The same if clocks are set far off. Future timestamps are rejected until their time comes.
 const STILL_FAR_OFF_US: u64 = 12_000_000;
@@ -57,7 +57,7 @@ impl World {
             // If copies are counted by data centre, no fallback replaces an owner in another data
             // centre.
             let has_fallbacks = self.plan.by_centre == [0; CENTRES] && entry.key.sloppy;
-            // Beside an owner others may count.
+            // Fallbacks count only if at least one owner is reachable.
             let all = if has_fallbacks && !reached.is_empty() { side.len() } else { reached.len() };
             all.min(owners.len()) >= usize::from(needed.all)
                 && centres.all(|(centre, of)| of_centre(centre).count() >= usize::from(of))
@@ -93,7 +93,7 @@ impl World {
         side.iter().all(is_clean).then_some(side)
     }
 
-    /// Whether a node that runs has nothing to complain of.
+    /// Whether a running node is healthy and sees no ring change.
     fn is_well(&self, at: usize) -> bool {
         let server = &self.servers[at];
         let reach_ms = self.plan.shape.clock_reach_ms;

@@ -100,7 +100,7 @@ impl World {
         self.queue.plan(self.now_us + pause_us, Event::Client { client });
     }
 
-    /// Writes a request down and sends it to its coordinator.
+    /// Records a request in the history, and sends it to its coordinator.
     pub(crate) fn ask_for(&mut self, client: usize, intention: Intention) -> u64 {
         let Intention { key, coordinator, call, context, r, w, timeout_ms } = intention;
         let id = self.history.len() as u64;
@@ -317,7 +317,7 @@ impl World {
         self.history.get(usize::try_from(operation).ok()?)
     }
 
-    /// Asks and waits for the answer; for those who look at the cluster while clients rest.
+    /// Sends a request and waits for its answer. Audits use this while the clients are idle.
     pub(crate) fn ask_and_wait(&mut self, intention: Intention) -> Operation {
         let operation = self.ask_for(AUDITOR, intention);
         let answered =
@@ -538,7 +538,8 @@ fn vector_of(context: Context) -> VersionVector {
     }
 }
 
-/// Whether a failure says that nothing was done. A write that too few replicas took may still be on some.
+/// Whether a failure guarantees that the request had no effect. A write that missed its quorum may still be on some
+/// replicas.
 pub(super) fn is_definite(failure: &Failure) -> bool {
     match failure {
         Failure::Unavailable { intent, .. } => *intent == Intent::Read,

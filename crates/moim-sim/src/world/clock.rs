@@ -12,7 +12,7 @@ pub(crate) struct Clock {
     passed_ms: i64,
 }
 
-/// A time during which a clock goes at one speed.
+/// A period in which a clock runs at a constant speed.
 #[derive(Clone, Copy, Debug)]
 struct Stretch {
     from_us: u64,

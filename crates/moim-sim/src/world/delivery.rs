@@ -25,7 +25,7 @@ impl World {
         self.servers[node].is_up() && self.servers[node].starts == start
     }
 
-    /// Puts something before a node, which takes it soon.
+    /// Adds an input to a running node's inbox, and schedules a turn.
     pub(super) fn hand(&mut self, node: usize, input: Input) {
         if !self.servers[node].is_up() {
             return;
@@ -303,7 +303,7 @@ impl World {
         self.queue.plan(at_us, Event::Arrive { link, connection, message: Box::new(message) });
     }
 
-    /// A message is taken only from the connection that the receiver believes in.
+    /// Delivers a message, but only if it arrives on the receiver's current connection to the sender.
     pub(super) fn arrive(&mut self, (from, to): Link, connection: Connection, message: Message) {
         let current = self.servers[to].peers.get(&from) == Some(&connection);
         if current && !self.network.has_vanished(connection) {
@@ -351,7 +351,7 @@ impl World {
         }
     }
 
-    /// Ends a connection; each side notices in its own time.
+    /// Closes a connection. Each side notices after its own random delay.
     pub(super) fn close(&mut self, link: Link, vanish: bool, notice_us: (u64, u64)) {
         let Some(connection) = self.network.close(link, vanish) else { return };
         for (node, peer) in [link, (link.1, link.0)] {

@@ -26,7 +26,7 @@ pub(crate) struct Disk {
     unsynced: VecDeque<(BatchId, Batch)>,
     /// How many of the unsynced batches the sync in progress covers; 0 when none runs.
     syncing: usize,
-    /// The engine that must recover the same, where a run has one.
+    /// The real engine that mirrors this disk, if the run has one. It must recover the same data.
     logged: Option<Logged>,
     /// The source from which the running node reads pages.
     pub(super) pages: Option<Arc<DiskPages>>,
@@ -71,7 +71,7 @@ impl Disk {
         idle
     }
 
-    /// The sync in progress is over: the last batch that it made durable.
+    /// Finishes the running sync. Returns the last batch that it made durable.
     pub(crate) fn end_sync(&mut self) -> Option<BatchId> {
         let done: Vec<_> = self.unsynced.drain(..std::mem::take(&mut self.syncing)).collect();
         for (_, batch) in &done {

@@ -23,7 +23,7 @@ impl World {
     pub(super) fn check_held(&mut self, operation: u64, outcome: &Outcome) {
         let Outcome::Written { context, version } = outcome else { return };
         let Some(entry) = self.entry(operation) else { return };
-        // A disk that was lost meanwhile may have held it when its node said so.
+        // A disk that was lost during the request may have held the write when its node acknowledged it.
         if self.disk_lost_us.is_some_and(|lost_us| lost_us >= entry.start.at_us) {
             return;
         }
@@ -61,7 +61,7 @@ impl World {
             |node| latest.next.as_ref().is_some_and(|ring| ring.holds(node, partition, next_n));
         let held_among = |(ring, n): (&Ring, &Copies)| {
             let owners = || ring.holders_of(partition, n);
-            // One that stands in by the one ring may have no part in the other.
+            // A fallback in one ring may have no role in the other ring.
             let others = || {
                 let all = self.servers.iter().map(Server::id);
                 all.filter(|&node| !ring.holds(node, partition, n)).filter(holds)

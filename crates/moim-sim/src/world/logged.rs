@@ -35,7 +35,7 @@ const OPTIONS: LsmOptions = LsmOptions {
     idle_after: Duration::MAX,
 };
 
-/// The same for its tables.
+/// The engine's tables are small too.
 const TABLES: TableOptions = TableOptions {
     cache_bytes: 32 << 10,
     block_bytes: 500,
@@ -71,7 +71,7 @@ impl fmt::Debug for Logged {
 }
 
 impl Logged {
-    /// An engine that holds this.
+    /// Creates an engine that contains `state`.
     pub(crate) fn new(state: &State, random: Random) -> Self {
         let (files, reclaimed) = (MemoryFiles::default(), Reclaimed::default());
         let engine = expect(open(&files, &reclaimed));
@@ -85,12 +85,12 @@ impl Logged {
         Self { files, engine, reclaimed, random }
     }
 
-    /// The same on another disk that holds this.
+    /// Replaces the engine with one on a new disk that contains `state`.
     pub(crate) fn replaced(self, state: &State) -> Self {
         Self::new(state, self.random)
     }
 
-    /// A sync is over that covered these.
+    /// Applies and syncs the batches that a finished sync has covered.
     pub(crate) fn synced(&mut self, batches: &[&Batch]) {
         // Commit in groups of random size, as a committer does. Some groups are synced.
         let mut rest = batches;
@@ -119,7 +119,7 @@ impl Logged {
         let mut files = self.files.contents_clone();
         for batch in lost {
             apply(batch);
-            // The log begins a new segment, or a table is full and flushed: then this batch would survive.
+            // A new log segment or a flush causes a sync, which would make this batch survive. Stop before it.
             if self.files.syncs() > syncs {
                 break;
             }

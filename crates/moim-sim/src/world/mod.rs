@@ -104,7 +104,7 @@ use watch::Watch;
 /// The name of the namespace that keeps siblings.
 pub(crate) const CARTS: &str = "carts";
 
-/// The names of the same, with others that stand in for owners.
+/// The names of the sloppy namespaces, in which fallbacks can replace owners.
 pub(crate) const SLOPPY: &str = "sloppy";
 pub(crate) const SLOPPY_CARTS: &str = "sloppy-carts";
 
@@ -120,7 +120,7 @@ const EVENTS_MAX: u64 = 50_000_000;
 /// Something that happens.
 #[derive(Debug)]
 enum Event {
-    /// A node takes its inbox.
+    /// A node runs a turn on the inputs in its inbox.
     Turn { node: usize, start: u32 },
     /// A long turn ends with these effects.
     TurnEnded { node: usize, start: u32, effects: Vec<moim_node::Effect> },
@@ -134,7 +134,7 @@ enum Event {
     DiskReadNow { node: usize, start: u32, id: ReadId, key: (moim_storage::Family, Bytes) },
     /// A message arrives.
     Arrive { link: Link, connection: Connection, message: Box<Message> },
-    /// A side learns that a connection stands.
+    /// One side learns that a connection is established.
     Up { node: usize, peer: usize, connection: Connection, hello: Box<Hello> },
     /// A side learns that a connection is gone.
     Down { node: usize, peer: usize, connection: Connection },
@@ -154,13 +154,13 @@ enum Event {
     RouterPass { node: usize },
     /// Something goes wrong.
     Fault,
-    /// A fault goes on or is mended.
+    /// A fault enters its next phase or heals.
     Sequel(Sequel),
     /// Disks compact.
     Compact,
 }
 
-/// Everything there is.
+/// The whole simulation: machines, network and clients.
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) plan: Plan,
@@ -183,7 +183,7 @@ pub(crate) struct World {
     pub(crate) history: Vec<Operation>,
     /// Requests that clients may still make.
     budget: usize,
-    /// When clients that all rest go on.
+    /// The time at which the clients' common pause ends.
     lull_until_us: u64,
     /// Values written so far: the next one is new.
     values: u64,
@@ -196,7 +196,7 @@ pub(crate) struct World {
     lost_keys: bundles::LostKeys,
     /// Deadlines up to here were past by more than the grace period when some disk compacted, in Unix milliseconds.
     reclaimed_ms: u64,
-    /// Requests outside of the history so far, and the answers that nobody has taken yet.
+    /// The number of requests made outside the history, and their uncollected answers.
     looks: u64,
     looked: std::collections::BTreeMap<u64, Outcome>,
     /// The tokens of those answers.
@@ -210,7 +210,7 @@ pub(crate) struct World {
     pub(crate) unheld: Vec<(u64, u8, u8)>,
     /// Requests that failed although enough owners could be reached.
     pub(crate) unserved: Vec<u64>,
-    /// When anything last went wrong or was mended, or nodes met or parted, in microseconds.
+    /// The time of the last fault, healing, connection or disconnection, in microseconds.
     stirred_us: u64,
     /// The machine whose clock is an hour off now and then, if one was.
     pub(crate) hour_off: Option<usize>,
@@ -228,7 +228,7 @@ pub(crate) struct World {
     pub(crate) trace: Trace,
 }
 
-/// One stream per concern.
+/// Independent random streams, one for each kind of choice.
 #[derive(Debug)]
 struct Chance {
     turns: Random,
@@ -253,7 +253,7 @@ impl Chance {
 }
 
 impl World {
-    /// Machines that are down, and clients that wait.
+    /// Creates a world in which no machine or client has started yet.
     pub(crate) fn new(settings: &Settings) -> Self {
         let plan = Plan::draw(settings, &mut Random::new(settings.seed).fork("plan"));
         Self::with_plan(settings, plan)
@@ -334,12 +334,12 @@ impl World {
         &self.common.options
     }
 
-    /// Others than usual make the requests.
+    /// Replaces the default clients.
     pub(crate) fn set_clients(&mut self, clients: Vec<Client>) {
         self.clients = clients;
     }
 
-    /// Plans that every machine starts and every pair dials.
+    /// Schedules the start of every machine, and a connection attempt for every pair.
     fn begin(&mut self) {
         self.trace.line(0, format_args!("{:?}", self.plan));
         for node in 0..self.servers.len() {
@@ -363,12 +363,12 @@ impl World {
         self.now_us
     }
 
-    /// Now, as histories say it.
+    /// Returns the current moment, as the history records it.
     fn moment(&self) -> Moment {
         Moment { at_us: self.now_us, step: self.steps }
     }
 
-    /// Lets things happen until `done`, but no longer than `limit_us`; answers whether it came to that.
+    /// Runs events until `done` is true, for at most `limit_us`. Returns whether `done` became true.
     pub(crate) fn run_until(&mut self, limit_us: u64, mut done: impl FnMut(&Self) -> bool) -> bool {
         let end_us = self.now_us + limit_us;
         while self.broken.is_none() && !done(self) {
@@ -536,8 +536,8 @@ impl World {
     }
 }
 
-/// The numbered namespaces, and one with siblings, and both once more but sloppy, all at the levels of the plan; and an
-/// idle one with more copies and a consistent one, if the plan has them.
+/// Returns the numbered namespaces, one with siblings, and a sloppy one of each kind, all with the plan's levels. The
+/// plan may add an idle namespace with more copies, and a consistent one.
 fn namespaces(plan: &Plan) -> Namespaces {
     let numbered = Namespace {
         n: plan.copies(),

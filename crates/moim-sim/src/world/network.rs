@@ -34,11 +34,11 @@ pub(crate) struct Manners {
     pub(crate) usual_us: u64,
     /// The longest delay, in microseconds.
     pub(crate) longest_us: u64,
-    /// Messages of a thousand that vanish although the connection stands.
+    /// The messages per thousand that are lost while the connection stays open.
     pub(crate) loss: u32,
-    /// Messages of a thousand that arrive twice.
+    /// The messages per thousand that arrive twice.
     pub(crate) repetition: u32,
-    /// Messages of a thousand that are overtaken.
+    /// The messages per thousand that are reordered.
     pub(crate) overtaking: u32,
 }
 
@@ -57,14 +57,14 @@ pub(crate) struct Network {
     manners: Manners,
     /// The messages per thousand that are lost, duplicated and reordered, in addition to `manners`.
     noise: [u32; 3],
-    /// Messages that were lost, repeated, overtaken, beside those that went with a connection.
+    /// The numbers of lost, duplicated and reordered messages. Messages lost with a broken connection are not counted.
     pub(crate) spoilt: [u64; 3],
     connections: u64,
     /// By pair, the lower index first.
     open: BTreeMap<Link, Connection>,
     cuts: BTreeMap<Link, Cut>,
     held: BTreeMap<Link, VecDeque<(Connection, Message)>>,
-    /// When the last message of a link arrives: none overtakes it.
+    /// The arrival time of each link's last message. Later messages normally arrive after it.
     busy_until_us: BTreeMap<Link, u64>,
     /// Microseconds that a link adds for now.
     slow_us: BTreeMap<Link, u64>,
@@ -73,7 +73,7 @@ pub(crate) struct Network {
     /// The links that lose one kind of message, by the number of the filter.
     filters: BTreeMap<u64, (Vec<Link>, Kind)>,
     last_filter: u64,
-    /// Broken connections whose messages on the way vanished with them.
+    /// The broken connections whose messages in flight were lost.
     vanished: BTreeSet<Connection>,
 }
 
@@ -98,7 +98,7 @@ impl Network {
         }
     }
 
-    /// Messages behave from now on.
+    /// Ends all message loss, duplication, reordering, filters and extra delays.
     pub(crate) fn calm(&mut self) {
         self.manners = Manners { loss: 0, repetition: 0, overtaking: 0, ..self.manners };
         self.quiet();
@@ -123,7 +123,7 @@ impl Network {
         self.noise = noise;
     }
 
-    /// Ends that.
+    /// Ends the additional loss, duplication and reordering.
     pub(crate) fn quiet(&mut self) {
         self.noise = [0; 3];
     }

@@ -25,7 +25,8 @@ pub(super) struct OldDisks {
     /// The nodes that have not noticed that their disks lack durable batches, each with the time
     /// since which it serves.
     unnoticed: BTreeMap<usize, Option<u64>>,
-    /// The highest batch that was ever durable on a disk that its node has lost: an old copy may come after an empty one.
+    /// For each node, the highest durable batch on any disk that it has lost. It is kept because an old copy may
+    /// replace an empty disk.
     lost: BTreeMap<usize, u64>,
     /// Each node that served from an undetected old disk, with the period until it noticed or lost
     /// that disk too.
@@ -50,7 +51,8 @@ impl World {
         number(&self.servers[node].disk.get_synced(Family::Meta, META_BATCH)?)
     }
 
-    /// A node's disk was replaced; before, it had `before` as its last durable batch. An empty one is noticed at once.
+    /// Records that a node's disk was replaced. `before` is the last durable batch of the previous disk. A node notices
+    /// an empty disk at once.
     pub(super) fn disk_was_replaced(&mut self, node: usize, before: Option<u64>) {
         self.old_disks.end(node, self.now_us);
         let lost = self.old_disks.lost.entry(node).or_default();

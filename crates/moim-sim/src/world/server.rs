@@ -38,7 +38,7 @@ pub(crate) struct Server {
     pub(crate) turn_planned: bool,
     /// The earliest planned wake-up, in microseconds of true time.
     pub(crate) wake_us: Option<u64>,
-    /// Stands still (SIGSTOP): takes nothing, says nothing, and its peers notice nothing but silence.
+    /// Whether the node is paused, as by SIGSTOP. It handles no input, and its peers notice only silence.
     pub(crate) paused: bool,
     /// The disk takes this much longer for everything, in microseconds.
     pub(crate) disk_slow_us: u64,
@@ -49,21 +49,21 @@ pub(crate) struct Server {
     pub(crate) list_slow_us: u64,
     /// The disk's free space.
     pub(crate) room: Room,
-    /// Reads of a thousand that the disk fails now.
+    /// The disk reads per thousand that currently fail.
     pub(crate) read_errors: u32,
     /// A copy of the disk from earlier.
     pub(crate) backup: Disk,
     /// The version of the cluster record under which the node produced the current effects.
     pub(crate) record_version: u64,
-    /// Since when, in microseconds of true time.
+    /// When the node adopted that record, in microseconds of true time.
     pub(crate) adopted_us: u64,
     /// This machine's role in the cluster.
     pub(crate) part: Part,
     /// The reason why the node has stopped serving and must be restarted.
     pub(crate) doom: Option<Doom>,
-    /// How often it has let others than owners count.
+    /// How often the node has counted fallbacks towards a quorum.
     pub(crate) fallback_count: FallbackCount,
-    /// Which connection this side believes to have with each peer.
+    /// The current connection to each peer, as this node sees it.
     pub(crate) peers: BTreeMap<usize, Connection>,
     /// The monotonic clock at the start of this run.
     mono_zero_ms: u64,
@@ -90,7 +90,7 @@ pub(crate) enum Part {
     Founder,
     /// Its node joins, or has joined.
     Joiner,
-    /// Its node is no member any more, and will be gone soon.
+    /// Its node is no longer a member, and will stop soon.
     Leaver,
     /// Its node is a member and never comes back.
     Lost,
@@ -110,7 +110,7 @@ pub(crate) struct Room {
     pub(crate) told: DiskRoom,
 }
 
-/// Why a run of a node comes to its end.
+/// The reason why a node must stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Doom {
     /// The node was told to stop.
@@ -153,7 +153,7 @@ impl Common {
     }
 }
 
-/// A node that there was not before.
+/// Generates the identity of a new node.
 fn identity(index: usize, random: &mut Random) -> MemberInfo {
     let member = Member {
         node: NodeId(random.bits()),
@@ -234,7 +234,7 @@ impl Server {
         self.backup = Disk::default();
     }
 
-    /// The node's name for itself.
+    /// Returns the node's id.
     pub(crate) fn id(&self) -> NodeId {
         self.info.member.node
     }
@@ -254,7 +254,7 @@ impl Server {
 
     /// Whether it serves everything that it owns.
     pub(crate) fn is_whole(&self) -> bool {
-        // One that only joins has no vote to lose.
+        // A node that is still joining is not a voter, so it needs no vote.
         let is_voter = |record: &ClusterRecord| record.ring.member(self.id()).is_some();
         let votes = |node: &Node| node.has_vote() || !node.record().is_some_and(is_voter);
         let whole = |node: &Node| {

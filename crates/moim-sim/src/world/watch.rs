@@ -14,7 +14,7 @@ use super::server::{LongTurn, Server};
 /// The interval at which all members are inspected, in microseconds.
 const LOOK_US: u64 = 250_000;
 
-/// Looks that are judged together: ten seconds.
+/// The number of samples that are evaluated together. They cover ten seconds.
 const WINDOW_LOOKS: u32 = 40;
 
 /// The inspections per window at which a reachable member may be marked down. They span three
@@ -67,7 +67,7 @@ impl World {
         }
     }
 
-    /// The first member that was held down although it was heard, in words.
+    /// Describes the first member that was considered down although its heartbeats arrived.
     pub(crate) fn take_wrongly_down(&mut self) -> Option<String> {
         self.watch.found.take()
     }

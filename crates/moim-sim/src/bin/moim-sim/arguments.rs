@@ -57,7 +57,7 @@ Options:
 /// A subcommand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
-    /// Explain.
+    /// Prints the usage.
     Help,
     /// One run.
     One,

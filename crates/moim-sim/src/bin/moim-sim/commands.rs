@@ -17,7 +17,7 @@ use moim_sim::sessions;
 use crate::arguments::Arguments;
 use crate::sweep::each;
 
-/// Prints a line. Whoever reads us may have had enough (`moim-sim … | head`): then this is over, not a failure.
+/// Prints a line. Exits successfully if the output is closed, as in `moim-sim … | head`.
 macro_rules! say {
     ($($text:tt)*) => {
         if std::io::Write::write_fmt(&mut std::io::stdout(), format_args!("{}\n", format_args!($($text)*))).is_err() {
@@ -27,7 +27,7 @@ macro_rules! say {
 }
 pub(crate) use say;
 
-/// One run, told in full.
+/// Runs one seed, and prints the full report.
 pub(crate) fn one(arguments: &Arguments) -> bool {
     let report = run(arguments.settings(arguments.seed.unwrap_or(0)));
     if arguments.trace {
@@ -61,7 +61,7 @@ pub(crate) fn tell(report: &Report) {
     );
 }
 
-/// The first violations in words: the rest usually follows from them.
+/// Prints the first three violations. Later ones usually follow from them.
 pub(crate) fn tell_violations(report: &Report) {
     for violation in report.violations.iter().take(3) {
         say!("violated: {violation}");
@@ -71,7 +71,7 @@ pub(crate) fn tell_violations(report: &Report) {
     }
 }
 
-/// The same run twice.
+/// Runs one seed twice, and checks that the traces are identical.
 pub(crate) fn twice(arguments: &Arguments) -> bool {
     let settings = Settings { trace: true, ..arguments.settings(arguments.seed.unwrap_or(0)) };
     let (first, second) = (run(settings).trace, run(settings).trace);
@@ -88,7 +88,7 @@ pub(crate) fn twice(arguments: &Arguments) -> bool {
     false
 }
 
-/// Switches each rule off, and sweeps until that is noticed.
+/// Enables each mutation in turn, and runs seeds until a checker catches it.
 pub(crate) fn mutations(arguments: &Arguments) -> bool {
     let wanted = |mutation: &Mutation| arguments.mutation.is_none_or(|only| only == *mutation);
     let mut all_caught = true;
@@ -104,7 +104,7 @@ fn is_caught(arguments: &Arguments, mutation: Mutation) -> bool {
     let seeds = arguments.seeds.unwrap_or(500);
     let name = mutation_name(mutation);
     let mut progress = Progress::new(seeds);
-    // Judged in the order of seeds, whichever ends first.
+    // Evaluate the runs in seed order, regardless of which one finishes first.
     let (mut waiting, mut next) = (BTreeMap::new(), arguments.from);
     let (mut on_disk, mut caught) = (None, false);
     let settings = |seed| {
@@ -265,13 +265,13 @@ fn tell_met(Mix { writers, people, failures }: Mix, met: &Met) {
     }
 }
 
-/// A share of a whole, for people.
+/// Returns `count` as a percentage of `of`.
 #[expect(clippy::cast_precision_loss, reason = "a few digits are shown")]
 fn percent(count: u64, of: u64) -> f64 {
     count as f64 * 100.0 / of.max(1) as f64
 }
 
-/// Gossip alone, at several sizes.
+/// Measures gossip alone, at several cluster sizes.
 pub(crate) fn gossip(arguments: &Arguments) -> bool {
     let options = Options::default();
     let period_ms = options.gossip_period_ms;
@@ -308,7 +308,7 @@ pub(crate) fn gossip(arguments: &Arguments) -> bool {
     calm
 }
 
-/// Sessions for two hours, with a replica away.
+/// Simulates two hours of sessions, including an outage of one replica.
 pub(crate) fn sessions(arguments: &Arguments) -> bool {
     let load = sessions::FULL;
     let mut progress = Progress::new(6 * load.ttl_s);
@@ -352,7 +352,7 @@ pub(crate) fn sessions(arguments: &Arguments) -> bool {
     measured.resurrected.is_empty() && measured.lost.is_empty() && spent * 100 < tombstones
 }
 
-/// A line that is rewritten on a terminal, and a line now and then elsewhere.
+/// A progress display. On a terminal it rewrites one line. Otherwise it prints a new line periodically.
 pub(crate) struct Progress {
     total: u64,
     began: Instant,

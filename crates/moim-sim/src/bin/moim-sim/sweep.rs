@@ -12,10 +12,10 @@ use moim_sim::run::{LEASED_READS, Report, run};
 use crate::arguments::Arguments;
 use crate::commands::{Progress, say, tell, tell_violations};
 
-/// How often a long sweep writes its sums down, in seeds.
+/// A long sweep saves its totals after this many seeds.
 const SAVE_EVERY: u64 = 50;
 
-/// Many seeds; stops at the first failure unless told to go on.
+/// Runs many seeds. By default it stops at the first failure.
 pub(crate) fn sweep(arguments: &Arguments) -> bool {
     let seeds = arguments.seeds.unwrap_or(200);
     let end = arguments.from.saturating_add(seeds);
@@ -97,7 +97,7 @@ pub(crate) fn each(
 struct Sums {
     /// Every seed before this one is done.
     next: u64,
-    /// Seeds beyond that are done as well.
+    /// The seeds after `next` that are already done.
     ahead: BTreeSet<u64>,
     passed: u64,
     failed: BTreeSet<u64>,

@@ -29,7 +29,7 @@ impl World {
         self.plan_sequel(lasts_us, Sequel::ClockRight(node));
     }
 
-    /// Whether a clock is as wrong as that now.
+    /// Whether a node's clock is currently about an hour off.
     pub(in crate::world) fn is_hour_off(&self, node: usize) -> bool {
         self.servers[node].clock.offset_ms(self.now_us).abs() > HOUR_MS / 2
     }

@@ -13,7 +13,7 @@ use crate::world::server::{Doom, Server};
 const READ_ERRORS: u32 = 200;
 
 impl World {
-    /// Makes a disk slow; answers how long to wait for the crash, in microseconds.
+    /// Slows a disk down. Returns the delay until the crash, in microseconds.
     pub(super) fn slow_fuse(&mut self, node: usize) -> u64 {
         let fuse_us = self.chance.faults.between(1_000, 200_000);
         self.servers[node].disk_slow_us = self.chance.faults.between(2_000, 400_000);

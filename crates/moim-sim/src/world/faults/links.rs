@@ -39,7 +39,7 @@ impl World {
         self.cut(links, lasts_us);
     }
 
-    /// Each data centre goes on by itself.
+    /// Cuts all links between data centres.
     pub(super) fn cut_centres_apart(&mut self, lasts_us: u64) {
         self.count_fault("data centres cut apart");
         let apart = |&(from, to): &Link| self.plan.centre(from) != self.plan.centre(to);
@@ -78,7 +78,7 @@ impl World {
         (0..count).flat_map(from_each).collect()
     }
 
-    /// Cuts links that are not cut already. The connections over them break in the end, or outlast the cut.
+    /// Cuts the links that are not cut already. Their connections either break during the cut or survive it.
     fn cut(&mut self, links: Vec<Link>, lasts_us: u64) {
         let manner = *self.chance.faults.pick(&[Cut::Hold, Cut::Lose]);
         let breaks = self.chance.faults.chance(600);

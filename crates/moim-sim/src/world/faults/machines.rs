@@ -40,7 +40,7 @@ impl World {
         }
     }
 
-    /// Two nodes are away at once, each in its own way.
+    /// Makes two nodes unavailable at once. Each one crashes, pauses or is cut off.
     pub(super) fn take_two_away(&mut self, node: usize, lasts_us: u64) {
         self.count_fault("two nodes away");
         let nodes = self.servers.len();
@@ -60,7 +60,7 @@ impl World {
         self.plan_sequel(fuse_us, Sequel::Crash(node, lasts_us));
     }
 
-    /// All at once, as when the power fails; each is back in its own time.
+    /// Crashes all nodes at once, as in a power failure. Each restarts after its own random delay.
     pub(super) fn blackout(&mut self) {
         self.count_fault("blackouts");
         let slow = self.chance.faults.chance(700);

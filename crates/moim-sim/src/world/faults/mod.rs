@@ -35,7 +35,7 @@ use crate::nemesis::Fault;
 pub(super) enum Sequel {
     /// A machine starts.
     Start(usize),
-    /// A node goes on.
+    /// A paused node resumes.
     Resume(usize),
     /// Links work again.
     Heal(Vec<Link>),
@@ -63,7 +63,7 @@ pub(super) enum Sequel {
     Crash(usize, u64),
     /// A node that no longer serves is stopped and restarted.
     Replace(usize),
-    /// A node that never comes back is removed, if it is a member yet.
+    /// A permanently lost node is removed, if it is a member.
     Remove(usize),
     /// A node that has left is told to stop.
     Part(usize),
@@ -74,7 +74,7 @@ pub(super) enum Sequel {
 }
 
 impl World {
-    /// Lets things go wrong from now on.
+    /// Starts injecting faults.
     pub(crate) fn begin_faults(&mut self) {
         self.faults_on = true;
         self.plan_fault();
@@ -181,7 +181,7 @@ impl World {
             Sequel::ClockRight(node) => self.set_clock(node, self.plan.shape.clock_reach_ms),
             Sequel::ClockSteady(node) => self.steady_clock(node),
             Sequel::Crash(node, lasts_us) if self.faults_on => self.crash(node, lasts_us),
-            // Everything has healed, or there was room again before.
+            // These events are outdated, because all faults have healed or the disk has space again.
             Sequel::Crash(..) | Sequel::DiskExhausted(_) => {}
             Sequel::Replace(node) => {
                 if self.servers[node].doom.is_some() {

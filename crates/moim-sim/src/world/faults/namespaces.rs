@@ -15,13 +15,13 @@ use crate::history::Key;
 use crate::world::clients::namespace_name;
 use crate::world::{CARTS, GROUPS, SLOPPY, SLOPPY_CARTS, World};
 
-/// Those that clients use. The first is always there.
+/// The namespaces that clients use. The first one is never deleted.
 const USED: [&str; 4] = ["0", CARTS, SLOPPY, SLOPPY_CARTS];
 
-/// Levels, for reads and writes, at which three copies promise the same.
+/// Pairs of R and W that give the same guarantees with three copies.
 const STRONG: [(u8, u8); 4] = [(2, 2), (2, 2), (1, 3), (3, 1)];
 
-/// A switch to one slot is asked for at most so many microseconds after another change of the namespace.
+/// The maximum delay between a namespace change and the following switch to one slot, in microseconds.
 const SWITCH_AFTER_US_MAX: u64 = 600_000;
 
 impl World {
@@ -48,7 +48,7 @@ impl World {
         self.ask_for_change("copies", Change::Define(Box::new(Namespace { n, ..known })));
     }
 
-    /// A namespace goes, comes again, or has other levels from now on.
+    /// Deletes a namespace, creates it again, or changes its levels.
     pub(super) fn change_namespace(&mut self) {
         let name = *self.chance.faults.pick(&USED);
         let (r, w) = *self.chance.faults.pick(&STRONG);
@@ -94,7 +94,7 @@ impl World {
         }
     }
 
-    /// Whether that is so.
+    /// Whether every node has all the clients' namespaces, with the planned copies and levels.
     pub(crate) fn has_namespaces(&self) -> bool {
         let (copies, levels) = (self.plan.copies(), self.plan.levels());
         let is_usual = |policy: &Namespace| policy.n == copies && (policy.r, policy.w) == levels;
@@ -104,7 +104,7 @@ impl World {
         self.nodes().all(has_all)
     }
 
-    /// How many copies a key has or is to have, whichever is fewer.
+    /// Returns a key's current or next number of copies, whichever is lower.
     pub(crate) fn copies_least(&self, key: &Key) -> u8 {
         let policy = self.policy_now(namespace_name(key));
         let copies = policy.into_iter().flat_map(|policy| policy.next_n.iter().chain([&policy.n]));
@@ -116,7 +116,7 @@ impl World {
         self.policy_now(namespace_name(key)).is_some_and(|policy| policy.slots == Slots::One)
     }
 
-    /// A key as it is in the namespace that has that name now.
+    /// Returns the key in the current incarnation of its namespace.
     pub(crate) fn key_now(&self, key: &Key) -> Key {
         let made = self.policy_now(namespace_name(key)).map_or(key.made, |policy| policy.made);
         Key { made, ..key.clone() }
@@ -141,12 +141,12 @@ impl World {
         self.nodes().max_by_key(|node| node.record().map(|record| record.version))
     }
 
-    /// A namespace by the latest record.
+    /// Returns a namespace's policy in the latest cluster record.
     fn policy_now(&self, name: &str) -> Option<&Namespace> {
         self.latest_node()?.namespaces().by_name(name)
     }
 
-    /// A namespace as the plan has it: the one that there is, or a new one.
+    /// Returns the planned policy for the existing namespace of this name, or for a new one if it was deleted.
     fn usual_policy(&self, name: &str) -> Namespace {
         let configured = self.common.namespaces.by_name(name).expect("clients use it").clone();
         let version = self.latest_record().map_or(0, |record| record.version);

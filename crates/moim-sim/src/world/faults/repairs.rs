@@ -17,7 +17,7 @@ impl World {
         self.hand(node, Input::Repair(Repair { partition, namespace: None }));
     }
 
-    /// A repair that has not come to its end, in words.
+    /// Describes an unfinished repair, if there is one.
     pub(crate) fn unended_repair(&self) -> Option<String> {
         self.servers.iter().enumerate().find_map(|(at, server)| {
             let (_, repairs) = server.node.as_ref()?.repairs();

@@ -48,7 +48,7 @@ impl World {
         if joiners.is_empty() { None } else { Some(*self.chance.faults.pick(&joiners)) }
     }
 
-    /// A machine with a member on it is gone for good.
+    /// Permanently destroys the machine of a member that has joined.
     pub(super) fn lose_joiner(&mut self) {
         let Some(lost) = self.pick_joiner().filter(|&lost| self.may_lose_disk(lost)) else {
             return;

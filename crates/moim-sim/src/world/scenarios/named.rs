@@ -120,7 +120,7 @@ fn siblings_do_not_outnumber_their_writers() {
                 world.cut_off(cut_off, SECOND_US);
             }
             for (writer, context) in contexts.iter_mut().enumerate() {
-                // All have read before any writes, so that all of a round are concurrent.
+                // All writers read before any of them writes, so the writes of one round are concurrent.
                 let value = 100 + round * 10 + writer as u64;
                 let write = add(&mut world, writer % nodes, value, context.clone());
                 let is_bounded = context.is_some() || round == 0;
