@@ -26,7 +26,8 @@ const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 /// again. That costs 0.6 page faults per write, a fifth of its time.
 pub fn keep_freed_for(delay: Duration) {
     let delay_ms = delay.as_millis().try_into().unwrap_or(std::ffi::c_long::MAX);
-    // SAFETY: sets a number in a table of mimalloc's; the option is one that the linked version has (see the test).
+    // SAFETY: the call only sets a number in mimalloc's option table. A test checks that the linked version has this
+    // option.
     #[expect(unsafe_code, reason = "a foreign function")]
     unsafe {
         libmimalloc_sys::mi_option_set(PURGE_DELAY, delay_ms);
@@ -38,7 +39,7 @@ mod tests {
     use super::*;
 
     fn option(at: libmimalloc_sys::mi_option_t) -> std::ffi::c_long {
-        // SAFETY: reads a number from that table.
+        // SAFETY: the call only reads a number from mimalloc's option table.
         #[expect(unsafe_code, reason = "a foreign function")]
         unsafe {
             libmimalloc_sys::mi_option_get(at)
@@ -48,7 +49,7 @@ mod tests {
     #[test]
     fn rust_allocates_from_mimalloc() {
         let value = vec![7_u8; 2_048];
-        // SAFETY: asks whose memory an address is in, without touching it.
+        // SAFETY: the call checks whether mimalloc owns the address, and does not dereference it.
         #[expect(unsafe_code, reason = "a foreign function")]
         let is_mimallocs = unsafe { libmimalloc_sys::mi_is_in_heap_region(value.as_ptr().cast()) };
         assert!(is_mimallocs);

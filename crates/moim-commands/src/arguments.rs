@@ -1,11 +1,11 @@
-//! The arguments of a command: places in the buffer they arrived in, or bytes of their own when they outlive it.
+//! The arguments of a command. They borrow from the input buffer, and are copied if they must outlive it.
 
 use bytes::Bytes;
 use moim_core::codec::{DecodeError, Put as _, Reader};
 
 use crate::{Reply, double, not_a_float, not_an_integer, number};
 
-/// Where an argument lies: offset and length.
+/// The offset and length of an argument.
 pub type ArgumentSpan = (u32, u32);
 
 /// The arguments of a complete command, its name first.
@@ -16,17 +16,17 @@ pub struct Arguments<'a> {
 }
 
 impl<'a> Arguments<'a> {
-    /// From the bytes that hold them and where they lie.
+    /// Creates the arguments from a buffer and their positions in it.
     pub fn new(bytes: &'a [u8], places: &'a [ArgumentSpan]) -> Self {
         Self { bytes, places }
     }
 
-    /// How many, the name included.
+    /// Returns the number of arguments, including the command's name.
     pub fn len(self) -> usize {
         self.places.len()
     }
 
-    /// One of them; empty if there are not so many, which the check of arity rules out.
+    /// Returns an argument, or an empty slice if the index is out of range. The arity check prevents that case.
     pub fn get(self, index: usize) -> &'a [u8] {
         let Some(&(offset, length)) = self.places.get(index) else { return &[] };
         &self.bytes[offset as usize..][..length as usize]
@@ -76,7 +76,7 @@ impl<'a> Arguments<'a> {
         Bytes::copy_from_slice(self.get(index))
     }
 
-    /// From one on.
+    /// Iterates over the arguments after the first `count`.
     pub fn skip(self, count: usize) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         let rest = self.places.get(count..).unwrap_or_default();
         rest.iter().map(move |&(offset, length)| &self.bytes[offset as usize..][..length as usize])
@@ -104,7 +104,7 @@ impl OwnedArguments {
         Ok(Self::of(&arguments?))
     }
 
-    /// Copies them.
+    /// Copies borrowed arguments.
     pub fn copy(arguments: Arguments<'_>) -> Self {
         Self::gather(arguments.skip(0))
     }
@@ -112,7 +112,7 @@ impl OwnedArguments {
     /// Copies arguments from anywhere.
     pub fn gather<'a>(arguments: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
         let bytes = arguments.clone().map(<[u8]>::len).sum();
-        // No room is left over, as only what is used is counted.
+        // Allocate exact sizes, because `weight` does not count spare capacity.
         let places = Vec::with_capacity(arguments.clone().count());
         let mut owned = Self { bytes: Vec::with_capacity(bytes), places };
         for argument in arguments {
@@ -127,12 +127,12 @@ impl OwnedArguments {
         Self::gather(words.iter().map(AsRef::as_ref))
     }
 
-    /// As they were.
+    /// Returns a borrowed view of the arguments.
     pub fn borrow(&self) -> Arguments<'_> {
         Arguments { bytes: &self.bytes, places: &self.places }
     }
 
-    /// Bytes they take.
+    /// Returns the memory that the arguments use, in bytes.
     pub fn weight(&self) -> usize {
         self.bytes.len() + self.places.len() * size_of::<ArgumentSpan>()
     }

@@ -124,19 +124,19 @@ impl Lock {
     }
 }
 
-/// How the replies to several requests become one.
+/// How the replies to several requests are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Together {
-    /// As a list.
+    /// An array of the replies.
     List,
-    /// `OK` if all are.
+    /// `OK` if all requests succeeded.
     Ok,
-    /// As the sum of numbers.
+    /// The sum of the integer replies.
     Sum,
 }
 
 impl Together {
-    /// The reply of a command from the replies to its requests. The first error stands for all.
+    /// Combines the replies into the command's reply. Returns the first error if there is one.
     pub fn combine(self, replies: Vec<Reply>) -> Reply {
         if let Some(error) = replies.iter().find(|reply| reply.is_error()) {
             return error.clone();

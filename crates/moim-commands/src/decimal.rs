@@ -3,7 +3,7 @@
 /// Redis prints whole numbers up to 2^62 with all their digits.
 const WHOLE_MAX: f64 = 4_611_686_018_427_387_904.0;
 
-/// The text of a number with so many digits that mean something.
+/// Formats a number with `digits` significant digits.
 pub fn general(number: f64, digits: usize) -> String {
     if !number.is_finite() {
         let text = if number.is_nan() { "nan" } else { "inf" };

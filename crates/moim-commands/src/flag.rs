@@ -25,30 +25,30 @@ impl Flag {
     pub const NO_MANDATORY_KEYS: Self = Self(1 << 15);
     pub const PUBSUB: Self = Self(1 << 29);
     pub const BLOCKING: Self = Self(1 << 31);
-    /// Not shown: in the category of dangerous commands without being for administrators.
+    /// Internal: the command is in the category `@dangerous`, although it lacks the flag `ADMIN`.
     pub const DANGEROUS: Self = Self(1 << 16);
-    /// Not shown: runs when all before it are answered.
+    /// Internal: the command waits until all earlier commands of its connection are answered.
     pub const ALONE: Self = Self(1 << 17);
-    /// Not shown: is executed, not queued, between `MULTI` and `EXEC`.
+    /// Internal: between `MULTI` and `EXEC`, the command runs at once instead of being queued.
     pub const IN_MULTI: Self = Self(1 << 18);
-    /// Not shown: has subcommands.
+    /// Internal: the command has subcommands.
     pub const CONTAINER: Self = Self(1 << 19);
-    /// Not shown: is no command but stands for those that are unknown.
+    /// Internal: the row is a placeholder for unknown commands.
     pub const HIDDEN: Self = Self(1 << 20);
-    /// Not shown: in the category of the keyspace, though its group is another.
+    /// Internal: the command is in the category `@keyspace`, although it belongs to another group.
     pub const ON_KEYSPACE: Self = Self(1 << 21);
-    /// Not shown: in the category of connections, though its group is another.
+    /// Internal: the command is in the category `@connection`, although it belongs to another group.
     pub const ON_CONNECTION: Self = Self(1 << 22);
-    /// Not shown: in the category of administrators, without being for them alone.
+    /// Internal: the command is in the category `@admin`, although it lacks the flag `ADMIN`.
     pub const ON_ADMIN: Self = Self(1 << 23);
-    /// Not shown: overwrites its keys without reading them.
+    /// Internal: the command overwrites its keys without reading them.
     pub const OVERWRITES: Self = Self(1 << 24);
-    /// Not shown: treats each of its keys independently, so it can be split when they are in several slots.
+    /// Internal: the command treats each key independently, so it can be split when its keys are in several slots.
     pub const PER_KEY: Self = Self(1 << 25);
-    /// Not shown: nodes of release 2 do not know it, so it needs the cluster's feature level raised.
+    /// Internal: nodes of release 2 do not know the command, so it needs a higher feature level.
     pub const SINCE_STEPS: Self = Self(1 << 26);
 
-    /// The flags that `COMMAND` shows, by name.
+    /// The flags that `COMMAND` shows, with their names. Internal flags are not shown.
     pub const SHOWN: [(Self, &'static str); 18] = [
         (Self::WRITE, "write"),
         (Self::READONLY, "readonly"),
@@ -70,7 +70,7 @@ impl Flag {
         (Self::ALLOW_BUSY, "allow_busy"),
     ];
 
-    /// Whether it has one of these.
+    /// Whether any flag of `other` is set.
     pub const fn has(self, other: Self) -> bool {
         self.0 & other.0 != 0
     }

@@ -1,26 +1,26 @@
-//! Patterns of `KEYS` and `SCAN MATCH`: `*`, `?`, `[a-z]`, `[^a]`, and `\` before a byte that means itself.
+//! The glob patterns of `KEYS` and `SCAN MATCH`: `*`, `?`, `[a-z]`, `[^a]`, and `\` to escape a byte.
 //!
-//! A text is read once, from its beginning to its end, and all ways to match what was read are followed at the same time:
-//! each place in the pattern is a bit that says whether one of them has got there (Shift-And, Baeza-Yates and Gonnet
-//! 1992). So a byte costs one step for 64 places, whatever pattern and text are, also for `*aaa…b` on a text of `a`; and
-//! since nothing is gone back to, reading may pause anywhere. The pattern's length is bounded by [`PATTERN_BYTES_MAX`].
+//! The matcher reads a text once, and tracks all partial matches together (Shift-And, Baeza-Yates and Gonnet 1992).
+//! Each position in the pattern has a bit, which is set if a partial match has reached it. A byte therefore costs one
+//! step per 64 positions for any input, even for `*aaa…b` on a text of `a`. The matcher never backtracks, so it can
+//! pause at any byte. [`PATTERN_BYTES_MAX`] limits the pattern's length.
 
 /// The longest pattern, in bytes.
 pub const PATTERN_BYTES_MAX: usize = 4_096;
 
-/// A pattern, and how far a text has got in it.
+/// A compiled pattern, and the state of the current match.
 ///
-/// Place `n` lies behind the first `n` elements; a `*` is no element but lets a place be kept. The longest pattern makes it
-/// 130 KiB large.
+/// Position `n` follows the first `n` elements. A `*` is not an element, but lets a match stay at its position. The
+/// longest pattern needs 130 KiB.
 #[derive(Debug)]
 pub struct Glob {
-    /// For each byte, the places from which it leads to the next one.
+    /// For each byte, the positions at which that byte advances a match.
     onward: Vec<u64>,
-    /// Places that any byte leaves reached: those with a `*`.
+    /// The positions with a `*`, where a match can stay on any byte.
     kept: Vec<u64>,
-    /// Places that the text so far has reached.
+    /// The positions that the text has reached so far.
     reached: Vec<u64>,
-    /// The place behind the last element.
+    /// The position after the last element.
     last: usize,
     /// As in Redis, the empty text matches only the empty pattern and a single `*`.
     matches_empty: bool,
@@ -62,13 +62,13 @@ impl Glob {
         glob
     }
 
-    /// Has `byte` lead on from the last place.
+    /// Lets `byte` advance a match from the last position.
     fn admit(&mut self, byte: u8) {
         let begin = usize::from(byte) * self.kept.len();
         set(&mut self.onward[begin..], self.last);
     }
 
-    /// Has what stands between brackets lead on from the last place, and gives what follows them.
+    /// Lets the bytes of a character class advance a match from the last position. Returns the rest of the pattern.
     fn admit_class<'a>(&mut self, class: &'a [u8]) -> &'a [u8] {
         let (negated, members) = match class {
             [b'^', members @ ..] => (true, members),
@@ -88,14 +88,14 @@ impl Glob {
         self.ends()
     }
 
-    /// A new text begins.
+    /// Resets the state for a new text.
     pub fn begin(&mut self) {
         self.reached.fill(0);
         self.reached[0] = 1;
         self.is_empty = true;
     }
 
-    /// Reads the next part of the text. Says whether what follows can still make a difference.
+    /// Reads the next part of the text. Returns whether more text can change the result.
     pub fn read(&mut self, part: &[u8]) -> bool {
         let words = self.reached.len();
         self.is_empty &= part.is_empty();
@@ -119,12 +119,12 @@ impl Glob {
         if self.is_empty { self.matches_empty } else { is_set(&self.reached, self.last) }
     }
 
-    /// How many steps it takes to read so many bytes.
+    /// Returns the number of steps needed to read `bytes` bytes.
     pub fn steps(&self, bytes: usize) -> usize {
         bytes * self.reached.len()
     }
 
-    /// No place is reached any more, or a `*` at the end is.
+    /// Whether the result is final, because no partial match remains or one has reached a trailing `*`.
     fn is_settled(&self) -> bool {
         self.ends() && is_set(&self.kept, self.last) || self.reached.iter().all(|word| *word == 0)
     }
@@ -176,8 +176,8 @@ fn set(places: &mut [u64], place: usize) {
     places[place / 64] |= 1 << (place % 64);
 }
 
-/// The bytes that the members of a class name, and what follows it. As Redis: a class that is not closed ends with the
-/// pattern, and a range may be given in either order.
+/// Returns the bytes that a character class lists, and the rest of the pattern. As in Redis, an unclosed class ends
+/// with the pattern, and a range's bounds may be in either order.
 fn listed(members: &[u8]) -> ([bool; 256], &[u8]) {
     let mut listed = [false; 256];
     let mut rest = members;
@@ -265,7 +265,7 @@ mod tests {
         assert!(!glob.read(b"b") && !glob.ends());
     }
 
-    /// The definition, without any cleverness.
+    /// A simple recursive matcher, as a reference.
     fn slow(pattern: &[u8], text: &[u8]) -> bool {
         match (pattern, text) {
             ([], text) => text.is_empty(),
@@ -277,7 +277,7 @@ mod tests {
         }
     }
 
-    /// What follows of the pattern if its next element matches `byte`.
+    /// Returns the rest of the pattern if its next element matches `byte`.
     fn step(pattern: &[u8], byte: u8) -> Option<&[u8]> {
         match pattern {
             [] => None,
@@ -289,7 +289,7 @@ mod tests {
         }
     }
 
-    /// As Redis: a class that is not closed ends with the pattern, and a range may be given in either order.
+    /// As in Redis, an unclosed class ends with the pattern, and a range's bounds may be in either order.
     fn in_class(class: &[u8], byte: u8) -> Option<&[u8]> {
         let (negated, mut rest) = match class {
             [b'^', rest @ ..] => (true, rest),

@@ -1,4 +1,4 @@
-//! Numbers as Redis reads and writes them: the shortest form only, so that a number has one text.
+//! Parses and formats numbers as Redis does. Only the shortest form of an integer is valid, so each has one text.
 
 /// Digits of the longest 64-bit integer, and its sign.
 const INTEGER_BYTES_MAX: usize = 20;
@@ -24,7 +24,7 @@ pub fn integer(text: &[u8]) -> Option<i64> {
     })
 }
 
-/// A float as `INCRBYFLOAT` takes it on nodes of release 1: what Rust reads, without spaces; not a number is none.
+/// Parses a float as `INCRBYFLOAT` does on nodes of release 1. It accepts Rust's syntax, and rejects spaces and NaN.
 pub fn float(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
     text.parse::<f64>().ok().filter(|number| !number.is_nan())

@@ -9,15 +9,15 @@ use crate::{EncodedReply, decimal, number};
 /// Which of the two protocols a connection speaks, chosen by `HELLO`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Protocol {
-    /// The one every client knows.
+    /// RESP2, which every client supports.
     #[default]
     Resp2,
-    /// The one with types.
+    /// RESP3, which adds types such as maps and sets.
     Resp3,
 }
 
 impl Protocol {
-    /// Its number.
+    /// Returns the protocol's version number.
     pub fn number(self) -> i64 {
         match self {
             Self::Resp2 => 2,
@@ -26,18 +26,18 @@ impl Protocol {
     }
 }
 
-/// What is said to a client.
+/// A reply to a client.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// A short text that needs no length, as `OK`.
+    /// A simple string, such as `OK`.
     Simple(Bytes),
-    /// An error. The first word is its kind; line breaks are replaced, so that nobody can forge a reply through it.
+    /// An error, whose first word is its code. Line breaks are replaced, so that its text cannot forge another reply.
     Error(Bytes),
     /// A number.
     Integer(i64),
     /// Bytes.
     Bulk(Bytes),
-    /// A text for people.
+    /// A verbatim string, which is meant for display.
     Verbatim(String),
     /// A verbatim string that a script returned, with the three letters that name its format.
     Formatted([u8; 3], Bytes),
@@ -45,13 +45,13 @@ pub enum Reply {
     Double(f64),
     /// True or false.
     Boolean(bool),
-    /// Nothing where a value could be.
+    /// A null in place of a value.
     Null,
-    /// Nothing where an array could be.
+    /// A null in place of an array.
     NullArray,
     /// A list.
     Array(Vec<Self>),
-    /// A list whose order means nothing.
+    /// An unordered set.
     Set(Vec<Self>),
     /// Names and values.
     Map(Vec<(Self, Self)>),
@@ -59,11 +59,11 @@ pub enum Reply {
     Pairs(Vec<(Self, Self)>),
     /// Names and values: an array of two-element arrays in RESP2, and a map in RESP3.
     Sections(Vec<(Self, Self)>),
-    /// Something the client did not ask for. RESP2 has no place for it but an array.
+    /// A push message, which answers no request. RESP2 sends it as an array.
     Push(Vec<Self>),
     /// A whole number of any length, as digits.
     BigNumber(String),
-    /// The bytes of a reply, in the protocol of whom it is for.
+    /// A reply that is already encoded in its client's protocol.
     Encoded(EncodedReply),
     /// No reply at all (`CLIENT REPLY OFF`).
     Silence,
@@ -73,27 +73,27 @@ impl Reply {
     /// `OK`.
     pub const OK: Self = Self::Simple(Bytes::from_static(b"OK"));
 
-    /// An error with a text made for the occasion.
+    /// Creates an error with this text.
     pub fn error(text: impl Into<Bytes>) -> Self {
         Self::Error(text.into())
     }
 
-    /// A text as a bulk.
+    /// Creates a bulk string from a text.
     pub fn text(text: impl Into<String>) -> Self {
         Self::Bulk(Bytes::from(text.into()))
     }
 
-    /// A text that is known when Moim is built, as a bulk.
+    /// Creates a bulk string from a static text.
     pub fn word(text: &'static str) -> Self {
         Self::Bulk(Bytes::from_static(text.as_bytes()))
     }
 
-    /// Copied bytes as a bulk.
+    /// Creates a bulk string from a copy of `bytes`.
     pub fn copy(bytes: &[u8]) -> Self {
         Self::Bulk(Bytes::copy_from_slice(bytes))
     }
 
-    /// A count, which always fits.
+    /// Creates an integer reply from a count. Real counts always fit in an `i64`.
     pub fn count(count: impl TryInto<i64>) -> Self {
         Self::Integer(count.try_into().unwrap_or(i64::MAX))
     }
@@ -103,7 +103,7 @@ impl Reply {
         value.map_or(Self::Null, Self::Bulk)
     }
 
-    /// A map with names that are known when Moim is built.
+    /// Creates a map with static names.
     pub fn map<const N: usize>(pairs: [(&'static str, Self); N]) -> Self {
         Self::Map(pairs.into_iter().map(|(name, value)| (Self::word(name), value)).collect())
     }
@@ -113,7 +113,7 @@ impl Reply {
         self.error_text().is_some()
     }
 
-    /// What it says, if it is an error.
+    /// Returns the error's text, if the reply is an error.
     pub fn error_text(&self) -> Option<&[u8]> {
         match self {
             Self::Error(text) => Some(text),
@@ -144,7 +144,7 @@ impl Reply {
         }
     }
 
-    /// About how many bytes it takes while it waits and when it is sent.
+    /// Returns the reply's approximate size in bytes, both in memory and when encoded.
     pub fn weight(&self) -> usize {
         let own = size_of::<Self>();
         own + match self {

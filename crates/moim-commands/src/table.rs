@@ -90,21 +90,22 @@ impl Group {
 pub struct Command<F> {
     /// Its name, lower case; with a subcommand as `client|list`.
     pub name: &'static str,
-    /// How many arguments it takes, its names included; if negative, at least so many.
+    /// The number of arguments, including the command's names. A negative arity `-n` means at least `n`.
     pub arity: i8,
     /// Its properties.
     pub flags: Flag,
-    /// Where its keys are: first, last (negative counts from the end) and step; no keys if the first is 0.
+    /// The first key's position, the last key's position, and the step. A negative position counts from the end. The
+    /// first position is 0 if no key has a fixed position.
     pub keys: (i8, i8, i8),
     /// Its keys whose positions depend on other arguments.
     pub more_keys: MoreKeys,
-    /// What it does with its keys, in the words of Redis's key specifications: one list for all, or one for each.
+    /// The flags of its Redis key specifications: either one list for all keys, or one list for each key.
     pub key_uses: &'static [&'static [&'static str]],
-    /// How clients spread it over nodes and sum up the answers.
+    /// The tips that tell cluster clients where to send the command and how to combine the replies.
     pub tips: &'static [&'static str],
     /// Its group.
     pub group: Group,
-    /// The version of Redis (or of Moim) that brought it.
+    /// The version of Redis or Moim that introduced the command.
     pub since: &'static str,
     /// One sentence for `COMMAND DOCS`.
     pub summary: &'static str,
@@ -152,7 +153,7 @@ impl<F> Command<F> {
         self.flags.has(flag)
     }
 
-    /// Whether it takes so many arguments, its names included.
+    /// Whether the command accepts `count` arguments, including its names.
     pub fn takes(&self, count: usize) -> bool {
         let named = usize::from(self.arity.unsigned_abs());
         if self.arity < 0 { count >= named } else { count == named }
@@ -176,7 +177,7 @@ impl<F> Command<F> {
                 categories.push(name);
             }
         };
-        // Redis puts what only has subcommands into no category of its group.
+        // In Redis, a container of subcommands is not in the category of its group.
         let within = |group| self.group == group && !self.has(Flag::CONTAINER);
         let sorts = matches!(self.more_keys, MoreKeys::Patterns | MoreKeys::SortStore);
         let generic = within(Group::Generic) && !self.has(Flag::ON_CONNECTION) && !sorts;
@@ -184,7 +185,7 @@ impl<F> Command<F> {
         let (is_own, deletes) =
             (self.group == Group::Moim && self.has_keys(), self.name == "moim.del");
         add("keyspace", generic || deletes || self.has(Flag::ON_KEYSPACE));
-        // What a script reads is not known, so Redis says nothing of it.
+        // Redis leaves scripts out of `@read`, because their reads are unknown.
         add("read", self.has(Flag::READONLY) && self.group != Group::Scripting);
         add("write", self.has(Flag::WRITE));
         add("set", self.group == Group::Set || sorts);

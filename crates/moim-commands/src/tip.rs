@@ -1,5 +1,5 @@
-//! Command tips, in Redis's words: clients of Redis Cluster read from them which nodes a command goes to and how the
-//! answers become one. They are true on the cluster port, where commands about all keys speak for what a node leads.
+//! Redis's command tips. They tell cluster clients which nodes to send a command to, and how to combine the replies.
+//! They apply to the cluster port, where a keyspace command covers only the slots that the node leads.
 
 #![expect(missing_docs, reason = "each constant is named after its text")]
 
@@ -15,7 +15,7 @@ pub const AGG_MIN: &str = "response_policy:agg_min";
 pub const AGG_SUM: &str = "response_policy:agg_sum";
 pub const SPECIAL_RESPONSE: &str = "response_policy:special";
 
-/// Asked twice, it may answer differently.
+/// The reply may differ between calls.
 pub const VARIES: &str = "nondeterministic_output";
-/// Only the order of what it lists may differ.
+/// Only the order of the reply's elements may differ between calls.
 pub const ANY_ORDER: &str = "nondeterministic_output_order";

@@ -20,7 +20,7 @@ pub(crate) enum Work {
 }
 
 impl Work {
-    /// Charges for this operation on so many elements.
+    /// Charges for this operation on the given number of elements.
     pub(crate) fn charge(self, keys: &mut Keys, elements: usize) -> Result<(), Reply> {
         let element_ns = match self {
             Self::Visit => 30,
@@ -31,12 +31,12 @@ impl Work {
     }
 }
 
-/// Charges for removing so many elements. Unlike other work, this never refuses the program.
+/// Charges for removing the given number of elements. Unlike other work, this never refuses the program.
 pub(crate) fn charge_removal(keys: &mut Keys, elements: usize) {
     keys.spend_on_removal((elements as u64).min(VISITED_MAX) * REMOVAL_NS);
 }
 
-/// Charges for comparing or copying so many bytes.
+/// Charges for comparing or copying the given number of bytes.
 pub(crate) fn charge_bytes(keys: &mut Keys, bytes: u64) -> Result<(), Reply> {
     keys.spend(bytes / 8)
 }

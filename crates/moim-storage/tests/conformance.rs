@@ -246,7 +246,7 @@ fn rule() -> ReclaimRule {
     Arc::new(|_, value| match value.first() {
         Some(b'x') => Reclaim::Remove,
         Some(b'r') => Reclaim::Replace(b"short".to_vec()),
-        // Without a message, which would look like a failure in the output.
+        // Unwind without a panic message, which would look like a failure in the test output.
         Some(b'p') => std::panic::resume_unwind(Box::new("expected")),
         _ => Reclaim::Keep,
     })

@@ -18,7 +18,7 @@ use disk::{open, put, tables};
 
 use Family::{Data, Hints, Meta};
 
-/// Tells the child where to write; without it, its test is empty.
+/// The variable that names the child's directory. Without it, the child's test does nothing.
 const DIRECTORY: &str = "MOIM_CRASH_TEST_DIRECTORY";
 /// The acknowledged batches before each kill. They are enough to cause flushes and compactions.
 const KILLS: [u64; 6] = [1, 40, 250, 7, 500, 120];

@@ -14,7 +14,8 @@ const PAIRS_MAX: usize = 2;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// A client that had read replica `seen_at` just now (or nothing) writes through `at`, in a fresh epoch or not.
+    /// A client writes through replica `at`, with the current context of replica `seen_at` or without a context. If
+    /// `restarted` is set, the write uses a new epoch.
     Put {
         at: usize,
         seen_at: Option<usize>,

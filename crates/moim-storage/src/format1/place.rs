@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 
 use super::parse::Parser;
 
-/// The sequence number of bounds that a deleted range has moved.
+/// The sequence number that marks a table bound that a range deletion has extended.
 const MOVED: u64 = (1 << 56) - 1;
 
 /// The sort position of a version: by ascending key, then newest first.

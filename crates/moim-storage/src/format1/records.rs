@@ -67,7 +67,8 @@ impl<F: File> Records<F> {
         Ok(None)
     }
 
-    /// The kind of the next piece and where in the block its payload begins; it ends at `self.at`.
+    /// Reads the next piece. Returns its kind and the offset of its payload in the block. The payload ends at
+    /// `self.at`.
     fn piece(&mut self) -> Result<Option<(u8, usize)>, StorageError> {
         while self.block.len() - self.at < HEADER_BYTES {
             if self.block.len() < BLOCK_BYTES {

@@ -366,7 +366,7 @@ impl<F: Files> CommitLog<F> {
         self.segments.iter().map(|segment| segment.bytes).sum()
     }
 
-    /// Bytes of the segments in use whose life is beyond this one.
+    /// Returns the size of the segments in use whose life number is above `life`.
     pub(crate) fn bytes_after(&self, life: u64) -> u64 {
         let after = self.segments.iter().filter(|segment| segment.life > life);
         after.map(|segment| segment.bytes).sum()

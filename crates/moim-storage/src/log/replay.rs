@@ -88,7 +88,7 @@ pub(super) fn open<F: Files>(
 struct LogDirectory<F> {
     has_control: bool,
     lives: BTreeMap<u64, Known<F>>,
-    /// Segments that have no life yet.
+    /// The segments that have no life number yet.
     blank: Vec<Segment<F>>,
     next_name: u64,
 }

@@ -69,7 +69,7 @@ impl Header {
     }
 }
 
-/// A segment in use or waiting for its next life.
+/// A segment that is in use or waiting to be reused.
 #[derive(Debug)]
 pub(crate) struct Segment<F> {
     pub(crate) name: String,
@@ -79,7 +79,7 @@ pub(crate) struct Segment<F> {
     pub(crate) salt: u64,
     /// Where its records end.
     pub(crate) position: u64,
-    /// The number after that of its last record.
+    /// The sequence number that follows its last record.
     pub(crate) end: u64,
     /// Whether only data of earlier lives follows the records. This is false after a crash or a failed write, whose
     /// leftovers could be mistaken for the successor of a new record.

@@ -83,7 +83,7 @@ pub(super) struct Flushing {
 /// The parameters of a pending flush.
 #[derive(Clone, Copy, Debug)]
 struct Frozen {
-    /// The last life of a segment that the frozen table covers.
+    /// The life number of the last segment that the frozen table covers.
     life: u64,
     stay: Stay,
 }

@@ -239,7 +239,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
         self.flush()?;
         let _alone = self.changing.lock();
         let writer = self.writer.lock();
-        // A flush that began since and has failed may have left a part of a memory table in the tables.
+        // A later flush may have failed and left only a part of its memory table in the tables.
         writer.flushing.check()?;
         self.tables.checkpoint(directory)?;
         writer.log.create_beside(directory)

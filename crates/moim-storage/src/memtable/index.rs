@@ -11,7 +11,7 @@ use crate::hash_table::IncrementalHashTable;
 pub(super) struct Index(IncrementalHashTable<u32>);
 
 impl Index {
-    /// The position of the key with this hash; `is_it` tells whether the key there is the one.
+    /// Returns the position of the key with this hash. `is_it` checks whether a position holds the wanted key.
     pub(super) fn find(&self, hash: u64, is_it: impl Fn(u32) -> bool) -> Option<u32> {
         self.0.find(home(hash), |cell, cells| {
             let position = position(cell, cells);

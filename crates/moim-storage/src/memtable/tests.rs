@@ -87,7 +87,7 @@ enum Step {
     /// A view that later writes do not change.
     Snapshot,
     Mark,
-    /// The next stale entries are not stale any more.
+    /// Clears the stale mark of the next stale entries.
     Refresh(usize),
     Slice(Vec<u8>, Vec<u8>, usize),
 }

@@ -130,7 +130,7 @@ impl<F: Files> Store<F> {
             sources: tables().map(|table| table.table.number).collect(),
             merge: Merge::new(cursors),
             writer: None,
-            // Level 0 may have older runs.
+            // Output to level 0 never counts as the last, because that level may have older runs.
             is_last: Mutation::DeletionsDropped.is_on()
                 || (plan.to > 0 && !below.clone().any(is_met)),
             table_bytes: if plan.to > 0 { table_bytes } else { u64::MAX },

@@ -25,7 +25,7 @@ impl KeyHash {
 
     /// Byte and bit of each probe within a line.
     fn probes(self) -> impl Iterator<Item = (usize, u8)> {
-        // The upper bits have chosen the line.
+        // Mix the hash again, because its upper bits have already selected the line.
         let bits = self.0.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         (0..PROBES).map(move |probe| {
             let bit = (bits >> (64 - 9 * (probe + 1))) & 0x1ff;

@@ -154,7 +154,7 @@ impl<'a, F: Files> TablesBuilder<'a, F> {
         Ok(())
     }
 
-    /// All tables, or none of them if anything went wrong.
+    /// Returns all finished tables. After an error, it discards all of them.
     fn finish(mut self, written: Result<(), StorageError>) -> Result<Vec<Table<F>>, StorageError> {
         match written.and_then(|()| self.end_table()) {
             Ok(()) => Ok(self.made),

@@ -27,7 +27,7 @@ pub(super) struct TableRef<F: Files> {
     pub(super) erased: Arc<Ranges>,
     /// A lower bound on the remaining keys.
     pub(super) first: Bytes,
-    /// About how much of the table is erased.
+    /// The approximate size of the table's erased ranges.
     pub(super) erased_bytes: u64,
 }
 
@@ -68,7 +68,7 @@ impl<F: Files> TableRef<F> {
         self
     }
 
-    /// Whether nothing of it is left.
+    /// Whether all keys of the table are erased.
     pub(super) fn is_gone(&self) -> bool {
         self.first > self.table.last
     }
@@ -77,12 +77,12 @@ impl<F: Files> TableRef<F> {
         &self.table.last
     }
 
-    /// About how much of it is left.
+    /// Returns the approximate size of the table without its erased ranges.
     pub(super) fn bytes(&self) -> u64 {
         self.table.bytes.saturating_sub(self.erased_bytes)
     }
 
-    /// About how much of it has expired.
+    /// Returns the approximate size of the table's expired entries.
     pub(super) fn expired_bytes(&self) -> u64 {
         self.bytes() / 100 * u64::from(self.table.expired())
     }

@@ -40,7 +40,7 @@ pub(crate) fn copy(home: &Path) -> tempfile::TempDir {
 
 const COPIES_MAX: usize = 500;
 
-/// Length and time of every file that matters.
+/// Returns the size and modification time of every file below a directory.
 fn state(directory: &Path) -> BTreeMap<PathBuf, (u64, Option<SystemTime>)> {
     let mut state = BTreeMap::new();
     for entry in fs::read_dir(directory).unwrap() {

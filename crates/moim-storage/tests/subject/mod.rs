@@ -6,7 +6,7 @@ use moim_storage::memory::MemoryEngine;
 use moim_storage::tables::{TableEngine, TableOptions};
 use moim_storage::{Durability, Engine, Family, PageLimit, ReclaimRule, Write};
 
-/// No bound at all.
+/// A page limit that lets a scan return everything.
 pub(crate) const WHOLE: PageLimit = PageLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
 /// Above every key of the suite.
 pub(crate) const TOP: &[u8] = &[0xff; 40];

@@ -377,7 +377,7 @@ fn records_of_a_former_life_are_not_replayed() {
         history.append(700);
     }
     history.release();
-    // Groups of the same size in the same files, so that old records lie exactly where new ones would.
+    // The files are reused for groups of the same size, so old records are at exactly the offsets of new ones.
     history.append(700);
     history.crash(Fate::Kept, 1);
     assert_eq!(history.groups, [41]);
@@ -390,7 +390,7 @@ fn records_that_a_crash_dropped_do_not_come_back() {
     history.sync();
     history.append(100);
     history.append(100);
-    // The second is gone and the third is whole: both are dropped.
+    // Damage the second record. Recovery must drop the intact third record too.
     let second = HEADER_BLOCK_BYTES + 160;
     history.files.flip("segment-000001", second * 8);
     history.log = None;
@@ -400,7 +400,7 @@ fn records_that_a_crash_dropped_do_not_come_back() {
     history.groups.truncate(1);
     history.appended = 9;
     history.append(100);
-    // The same bit back again: the second would be whole, and the third follows.
+    // Flip the bit back. If the dropped records were still in use, the second and the third would now reappear.
     history.files.flip("segment-000001", second * 8);
     history.log = None;
     assert_eq!(open(&history.files).unwrap().1, [1, 10]);

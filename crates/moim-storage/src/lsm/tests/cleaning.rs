@@ -139,7 +139,7 @@ fn idle_data_is_flushed_to_the_tables() {
         LsmOptions { idle_after: Duration::ZERO, log_bytes_max: 1 << 20, ..open_options() };
     let tables = TornTables::new(MemoryEngine::new(None));
     let mut engine = LsmEngine::open(files, tables, options, None).unwrap();
-    // Little in the table, and much in the log.
+    // Overwrite one key, so that the log grows while the memory table stays small.
     for _ in 0..200 {
         engine.apply(&put(1, 100), Durability::Written).unwrap();
     }
