@@ -84,7 +84,7 @@ impl KeyWrite {
                 return self.store_patched(keys, held, patch, Some(diverged));
             }
             (Change::Delete, Held::Collection(mut contents))
-                if !is_last && contents.kind() <= Kind::List && !contents.is_paged() =>
+                if !is_last && contents.kind() <= Kind::Stream =>
             {
                 contents.remove_written_until(diverged.read);
                 self.store(keys, NewValue::Collection(contents), None);

@@ -3,6 +3,7 @@
 //! Unlike a delta, a patch has no timestamp yet, and names elements by their keys. It therefore also applies to a state
 //! that has changed since the commands ran.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
@@ -107,28 +108,51 @@ impl Contents {
         reader.finish().map(|()| contents)
     }
 
-    /// Removes the elements that were last written at or before this time.
+    /// Removes the elements that were last written at or before this time. A stream keeps its counters and groups, as after
+    /// `XTRIM`. Pages that have no later element are cut out whole.
     pub fn remove_written_until(&mut self, time: Hlc) {
-        let is_old = |&rank: &usize| self.at(rank).is_some_and(|it| it.id.time <= time);
-        self.remove_ranks(&(0..self.len()).filter(is_old).collect::<Vec<_>>());
+        let ranks = stream::Stream::of(self.clone()).map_or(0..self.len(), |it| it.entry_records());
+        let ranges = self.written_until(ranks, time);
+        if !self.is_paged() {
+            return self.remove_ranks(&ranges.into_iter().flatten().collect::<Vec<_>>());
+        }
+        for range in ranges.into_iter().rev() {
+            self.cut(range);
+        }
+        // The index of scores or deadlines is built again from the elements that remain.
+        if matches!(self.kind, Kind::Hash | Kind::SortedSet) {
+            self.by_score = Arc::default();
+        }
+        if self.expiring > 0 {
+            self.expiring = self.elements.iter().filter(|it| it.is_indexed()).count();
+        }
+    }
+
+    /// Returns the ranges within `ranks` that were last written at or before this time, in ascending order.
+    fn written_until(&self, ranks: Range<usize>, time: Hlc) -> Vec<Range<usize>> {
+        let (mut ranges, Range { mut start, end }) = (Vec::new(), ranks);
+        self.elements.search(
+            start..end,
+            |it| it.newest <= time,
+            |rank, it| {
+                if it.id.time > time {
+                    ranges.push(start..rank);
+                    start = rank + 1;
+                }
+            },
+        );
+        ranges.push(start..end);
+        ranges
     }
 
     fn remove_between(&mut self, first: &Element, last: &Element, diverged: Option<Diverged>) {
         let (start, (end, found)) =
             (find(&self.elements, first.key()).0, find(&self.elements, last.key()));
-        let (mut end, mut later) = (start.max(end + usize::from(found.is_some())), Vec::new());
-        if let Some(Diverged { read, .. }) = diverged {
-            self.elements.search(
-                start..end,
-                |it| it.newest <= read,
-                |rank, it| later.extend((it.id.time > read).then_some(rank)),
-            );
+        let ranks = start..start.max(end + usize::from(found.is_some()));
+        let Some(Diverged { read, .. }) = diverged else { return self.repeat_cut(ranks) };
+        for range in self.written_until(ranks, read).into_iter().rev() {
+            self.repeat_cut(range);
         }
-        for rank in later.into_iter().rev() {
-            self.repeat_cut(rank + 1..end);
-            end = rank;
-        }
-        self.repeat_cut(start..end);
     }
 
     fn put_pending(&mut self, element: Element) {

@@ -30,7 +30,7 @@ impl Contents {
     }
 
     /// Removes a range of a paged collection without reading it. The caller updates the index of scores.
-    fn cut(&mut self, ranks: Range<usize>) {
+    pub(super) fn cut(&mut self, ranks: Range<usize>) {
         let Some(delta) = self.delta.as_mut().filter(|_| !ranks.is_empty()) else { return };
         let cuts = delta.cuts.get_or_insert_default();
         for end in

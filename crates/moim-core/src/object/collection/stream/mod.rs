@@ -203,6 +203,11 @@ impl Stream {
         self.0.remove_range(FIRST_ENTRY_RANK..FIRST_ENTRY_RANK + count.min(self.len()));
     }
 
+    /// Returns the ranks of the entries among all records.
+    pub(super) fn entry_records(&self) -> Range<usize> {
+        self.ranks_with_prefix(&[record::ENTRY])
+    }
+
     fn state(&self) -> State {
         self.0.get(&[record::STATE]).map(State::of).unwrap_or_default()
     }

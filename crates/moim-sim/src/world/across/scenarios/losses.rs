@@ -18,6 +18,7 @@ fn deliver_late(it: &mut Scene<'_>, [before, late, meanwhile]: [&str; 3]) -> Ver
     let [a, b, c, d, last] = it.nodes;
     it.succeed(last, before)?;
     it.stall(&format!("{BOTH};{late}"), d, "SECOND");
+    it.expect(a, "get HOME", "1")?;
     it.split(&[a, b, c], Cut::Lose);
     it.act.world.crash_now(c, true);
     it.wait(NOTICE_US);
@@ -64,6 +65,47 @@ fn late_changes_and_deletions_merge_with_newer_changes() {
         it.expect(a, "lrange HOMEl 0 -1;lrange SECONDl 0 -1", "old;new")
     };
     check_available(scenario, &[]);
+}
+
+/// Fills a collection of each type, renames it in a step that arrives late, and adds an element under the old name.
+fn rename_late(it: &mut Scene<'_>, length: usize) -> Verdict {
+    let [a, .., last] = it.nodes;
+    let add = |number: usize| {
+        let name = format!("{number:0100}");
+        format!(
+            "rpush SECONDl {name};sadd SECONDs {name};zadd SECONDz {number} {name};hset SECONDh {name} v;\
+             hexpire SECONDh 9000 fields 1 {name};hset SECONDe {name} v;xadd SECONDx 1-{} f {name}",
+            number + number % 2 * 1_000
+        )
+    };
+    it.succeed(last, &(1..length).map(|it| add(2 * it)).collect::<Vec<_>>().join(";"))?;
+    it.succeed(last, &add(2 * length))?;
+    let renames = ["l", "s", "z", "h", "e", "x"].map(|it| format!("rename SECOND{it} HOME{it}"));
+    let new = format!("{:0100}", length + 1);
+    let meanwhile = format!("{};hdel SECONDe {new}", add(length + 1));
+    deliver_late(it, ["xgroup create SECONDx g 0", &renames.join(";"), &meanwhile])?;
+    let lengths = "llen @l;scard @s;zcard @z;hlen @h;xlen @x;hlen @e";
+    it.expect(a, &lengths.replace('@', "HOME"), &vec![length.to_string(); 6].join(";"))?;
+    it.expect(a, &lengths.replace('@', "SECOND"), "1;1;1;1;1;0")?;
+    it.expect(
+        a,
+        "lrange SECONDl 0 -1;sscan SECONDs 0;zrange SECONDz 0 -1;hscan SECONDh 0;exists SECONDe",
+        &format!("{new};0 {new};{new};0 {new} v;0"),
+    )?;
+    let entry = it.named(&format!("SECONDx 1-{} f {new}", length + 1_001));
+    it.expect(a, "xreadgroup group g c streams SECONDx >", &entry)?;
+    it.expect(a, &format!("hpersist SECONDh fields 1 {new};zrem SECONDz {new}"), "1;1")?;
+    it.act.world.damaged_pages().map_or(Ok(()), Err)
+}
+
+#[test]
+fn a_late_rename_leaves_only_newer_elements() {
+    check_available(|it, _| rename_late(it, 2), &[]);
+}
+
+#[test]
+fn a_late_rename_of_paged_collections_leaves_only_newer_elements() {
+    check_available(|it, _| rename_late(it, 100), &[]);
 }
 
 /// A client sees the step's write of `HOME`. It then sets `SECOND`, whose leader has already read that key for the step.
