@@ -144,7 +144,10 @@ fn entries_by_step(turn: &Turn) -> BTreeMap<RequestKey, Entries> {
                 owned: Vec::new(),
                 blocking: Vec::new(),
             });
-            entries.owned.extend(turn.placement.owns_place(place).then_some(slot));
+            // A suspended lock has two entries in its table.
+            if turn.placement.owns_place(place) && entries.owned.last() != Some(&slot) {
+                entries.owned.push(slot);
+            }
             entries.blocking.extend(table.blocking(false).any(|it| it == lock).then_some(slot));
         }
     }
@@ -167,6 +170,8 @@ impl Coordinator {
         let (steps, now_ms) = (entries_by_step(turn), turn.now.mono_ms);
         let mut known = std::mem::take(&mut self.wide.recovery.0);
         let may_recover = turn.admission().is_ok() && turn.keeps(WideRule::Resolve);
+        // Repairs must leave room for the requests of the recoveries, which would otherwise be rejected every time.
+        let mut repairs_left = turn.options.operations_max / 2;
         turn.store.locks.stuck.clear();
         for (id, entries) in steps {
             let first = || Watch {
@@ -181,7 +186,7 @@ impl Coordinator {
                     let longest_ms =
                         if entries.blocking.is_empty() { RETRY_MS_MAX } else { SECOND_MS };
                     watch.next_mono_ms += (abandoned_ms / 4).min(longest_ms);
-                    self.recover(&entries, &mut watch, abandoned_ms, turn);
+                    self.recover(&entries, &mut watch, abandoned_ms, &mut repairs_left, turn);
                 }
             }
             let timeout_ms = u64::from(turn.options.request_timeout_ms);
@@ -199,11 +204,12 @@ impl Coordinator {
     }
 
     /// Reads the tables that a recovery has not changed here. This owner may be cut off from their leaders.
-    fn repair_tables(&mut self, entries: &Entries, turn: &mut Turn) {
+    fn repair_tables(&mut self, entries: &Entries, repairs_left: &mut usize, turn: &mut Turn) {
         if turn.placement.is_consistent(entries.namespace) {
             return;
         }
-        for &slot in entries.owned.iter().take(REPAIRS_MAX) {
+        for &slot in entries.owned.iter().take(REPAIRS_MAX.min(*repairs_left)) {
+            *repairs_left -= 1;
             if let Some(target) = turn.placement.locate(entries.namespace, &table_key(slot)) {
                 self.repair_orphan(&target, turn);
             }
@@ -215,6 +221,7 @@ impl Coordinator {
         entries: &Entries,
         watch: &mut Watch,
         abandoned_ms: u64,
+        repairs_left: &mut usize,
         turn: &mut Turn,
     ) {
         let Entries { namespace, ref lock, .. } = *entries;
@@ -250,7 +257,7 @@ impl Coordinator {
             return;
         }
         if watch.step > 0 {
-            self.repair_tables(entries, turn);
+            self.repair_tables(entries, repairs_left, turn);
         }
         if lock.is_merging && turn.keeps(WideRule::Settle) {
             (terms.r, terms.w) = (Some(Level::All), Some(Level::All));
