@@ -125,6 +125,8 @@ rules! {
     NoRerun "fence-no-rerun",
     /// A node that has just been cut off does not read from a fallback that reaches the missing owners.
     Consent "fence-consent",
+    /// A plain write uses fallbacks only if a majority of its owners has stored it, or if too many of them have failed.
+    OwnersFirst "fence-owners-first",
     /// A node sends its requests through a peer if only its own link to the first owner is down.
     Relay "fence-relay",
     /// An owner leaves a group to the next one while its fetch of a large collection is slow.

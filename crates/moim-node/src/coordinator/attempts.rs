@@ -187,7 +187,7 @@ impl AttemptOp {
 }
 
 /// Whether a peer is reachable, and would not be cut off together with this node.
-fn is_witness(peer: NodeId, turn: &Turn) -> bool {
+pub(super) fn is_witness(peer: NodeId, turn: &Turn) -> bool {
     let machine = turn.peers.info_of(peer).map(|info| info.member.machine);
     machine.is_some_and(|it| it != turn.info.member.machine) && turn.is_linked(peer)
 }

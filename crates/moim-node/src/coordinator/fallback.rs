@@ -5,7 +5,7 @@
 //! guarantees of strict quorums therefore still hold whenever W, or R, owners answer. In one round,
 //! a fallback stands in for a single owner and is never an owner itself. The failure that cut off
 //! the owners may have cut off a fallback too, so the request checks again after the same delay and
-//! asks the next fallback.
+//! asks the next fallback. A plain write also needs evidence that its owners have failed (`owners_first`).
 //!
 //! In a read, a fallback that holds the key counts towards R like an owner. A fallback without the
 //! key counts only together with a current owner or a node that has the key. A key is therefore
@@ -30,6 +30,11 @@ use crate::turn::Turn;
 /// After this many milliseconds, the state of a link is no longer taken for the start or end of this node's own outage.
 const SETTLED_MS: u64 = 3_000;
 
+/// Whether the link with a node has kept its state for [`SETTLED_MS`].
+pub(super) fn is_settled(node: NodeId, turn: &Turn) -> bool {
+    turn.link_changed_mono_ms(node).is_none_or(|at_ms| at_ms + SETTLED_MS <= turn.now.mono_ms)
+}
+
 impl ReadOp {
     /// Whether the read needs a fallback only because this node has just been cut off. The fallback then reaches the
     /// silent owners, and they have writes that the result would miss.
@@ -41,10 +46,7 @@ impl ReadOp {
         {
             return false;
         }
-        let is_settled = |node| {
-            turn.link_changed_mono_ms(node)
-                .is_none_or(|at_ms| at_ms + SETTLED_MS <= turn.now.mono_ms)
-        };
+        let is_settled = |node| is_settled(node, turn);
         let answered = || self.holders.iter().filter(|it| it.reply.state() != CopyState::Unknown);
         // If this node is its own fallback, the owners that have answered must tell whom they reach.
         let is_own_fallback = answered().any(|it| it.is_fallback && it.node == turn.own());
@@ -158,20 +160,27 @@ impl Coordinator {
         Self::next_fallback(&op.admitted, asked, turn)
     }
 
-    /// Asks as many fallbacks as the write needs to reach its level.
-    pub(super) fn seek_fallbacks(&mut self, id: OpId, turn: &mut Turn) {
-        loop {
-            let Some(Operation::Write(op)) = self.operations.get(id) else { return };
+    /// Asks as many fallbacks as the write needs to reach its level. Returns whether it waits for its owners instead.
+    pub(super) fn seek_fallbacks(&mut self, id: OpId, turn: &mut Turn) -> bool {
+        while let Some(Operation::Write(op)) = self.operations.get_mut(id) {
             let VoteSummary { shortage, short, .. } = op.votes.standing();
             if shortage == 0 {
-                return;
+                break;
             }
             // Some owners may have no fallback, for example if all nodes of their data centre are
             // owners.
             let fallback = |owner| Some((Self::write_fallback(op, owner, turn)?, owner));
-            let Some((node, owner)) = op.votes.vacant(short).find_map(fallback) else { return };
+            // This node's replica is not late if it has not been asked yet.
+            let is_asked =
+                |&owner: &NodeId| owner != turn.own() || matches!(op.own_copy, OwnCopy::AtOnce);
+            let found = op.votes.vacant(short).filter(is_asked).find_map(fallback);
+            let Some((node, owner)) = found else { break };
+            if op.needs_owners_first(turn) {
+                return op.await_owners(id, turn);
+            }
             self.ask_write_fallback(id, node, owner, turn);
         }
+        false
     }
 
     /// Replaces the fallbacks of a write that have become unreachable, if others are available. A

@@ -17,6 +17,7 @@
 //! | `failed_writes` | keeping a write that has failed from taking effect much later |
 //! | `votes` | counting the votes on a write |
 //! | `fallback` | asking fallbacks in place of unreachable owners |
+//! | `owners_first` | keeping a write away from fallbacks while most owners may be healthy |
 //! | `full_disks` | keeping keys readable while owners have full disks |
 //! | `relay` | sending a write to another data centre only once |
 //! | `read` | quorum reads, write-back and read repair |
@@ -57,6 +58,7 @@ mod notifying;
 mod objects;
 mod operations;
 mod owner_loads;
+mod owners_first;
 mod read;
 mod relay;
 mod restamp;

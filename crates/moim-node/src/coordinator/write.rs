@@ -15,6 +15,7 @@ use moim_core::quorum::Verdict;
 use smallvec::SmallVec;
 
 use super::failed_writes::OwnCopy;
+use super::owners_first::Repeats;
 use super::read::repeat_mono_ms;
 use super::votes::{Quota, Vote, VoteSummary, Votes};
 use super::{Coordinator, Job, Operation, Origin};
@@ -28,8 +29,8 @@ use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::{NOTHING, Task, Timer, Turn};
 
-/// The repeat of a write-back waits a millisecond longer for this many bytes.
-const REPEAT_BYTES_PER_MS: usize = 10_000;
+/// The repeat of a write waits a millisecond longer for this many bytes.
+pub(super) const REPEAT_BYTES_PER_MS: usize = 10_000;
 
 /// A write in progress.
 #[derive(Debug)]
@@ -51,6 +52,7 @@ pub(crate) struct WriteOp {
     /// The read to repeat if the owners cannot get the elements of this write-back (`elements`).
     pub(super) reread: Option<Box<AdmittedRequest>>,
     pub(super) own_copy: OwnCopy,
+    pub(super) repeats: Repeats,
 }
 
 /// The outcome of a write, ready to be delivered to its origin.
@@ -79,6 +81,7 @@ impl WriteOp {
             uses_margin,
             reread: None,
             own_copy: OwnCopy::AtOnce,
+            repeats: Repeats::default(),
         }
     }
 
@@ -109,6 +112,15 @@ impl WriteOp {
     fn repeat_mono_ms(&self, turn: &Turn) -> u64 {
         repeat_mono_ms(self.asked_mono_ms, turn)
             + (self.stored.encoded.len() / REPEAT_BYTES_PER_MS) as u64
+    }
+
+    /// Sends the object to an owner once more in the same round.
+    pub(super) fn send_again(&self, op: OpId, owner: NodeId, turn: &mut Turn) {
+        let AdmittedRequest { target, deadline_mono_ms, .. } = &self.admitted;
+        let (namespace, budget_ms) = (target.namespace, turn.budget_ms(*deadline_mono_ms));
+        let (key, object) = (target.shared_key(), self.stored.encoded.clone());
+        let message = Message::Write { op, namespace, key, object, budget_ms };
+        turn.send(owner, self.reveals(turn), message);
     }
 
     /// Whether the write has not been answered yet.
@@ -300,16 +312,9 @@ impl Coordinator {
             return;
         }
         turn.timers.set(op.repeat_mono_ms(turn), Timer::ReadRetry(id));
-        let AdmittedRequest { target, deadline_mono_ms, .. } = &op.admitted;
-        let (namespace, budget_ms) = (target.namespace, turn.budget_ms(*deadline_mono_ms));
         for owner in op.votes.awaited() {
             if owner != turn.own() && turn.can_ask(owner) {
-                let (key, object) = (target.shared_key(), op.stored.encoded.clone());
-                turn.send(
-                    owner,
-                    NOTHING,
-                    Message::Write { op: id, namespace, key, object, budget_ms },
-                );
+                op.send_again(id, owner, turn);
             }
         }
     }
@@ -340,7 +345,7 @@ impl Coordinator {
     ) {
         let is_awaited = |&owner: &NodeId| op.waits_for(owner);
         debug_assert!(op.admitted.owners.iter().all(is_awaited), "a new round already has votes");
-        op.asked_mono_ms = turn.now.mono_ms;
+        (op.asked_mono_ms, op.repeats) = (turn.now.mono_ms, Repeats::default());
         if local_batch.is_some() {
             let away = op.admitted.owners.iter().copied().find(|&owner| !turn.can_ask(owner));
             op.votes.is_kept_by(turn.own(), away);
@@ -474,13 +479,15 @@ impl Coordinator {
     }
 
     /// Answers the write if the verdict is known, and ends the operation once all nodes have voted.
-    fn judge_write(&mut self, id: OpId, turn: &mut Turn) {
+    pub(super) fn judge_write(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Write(op)) = self.operations.get_mut(id) else { return };
         op.advance_own_copy(turn);
         let mut standing = op.votes.standing();
         let mut op = op;
         if standing.shortage > 0 && op.is_open() && !standing.contested {
-            self.seek_fallbacks(id, turn);
+            if self.seek_fallbacks(id, turn) {
+                return;
+            }
             let Some(Operation::Write(again)) = self.operations.get_mut(id) else { return };
             standing = again.votes.standing();
             op = again;

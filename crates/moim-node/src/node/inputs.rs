@@ -79,6 +79,7 @@ impl Node {
             Timer::ReadRetry(id) => self.coordinator.on_read_retry(id, turn),
             Timer::ReadBatch(id) => self.coordinator.on_late_read_batch(id, turn),
             Timer::ReadAgain(id) => self.coordinator.on_read_again(id, turn),
+            Timer::WriteAgain(id) => self.coordinator.on_write_again(id, turn),
             Timer::Restamp(id) => self.coordinator.on_restamp(id, turn),
             Timer::SlowLoad(id) => self.coordinator.on_slow_load(id, turn),
             Timer::OwnersLate(id) => self.coordinator.on_owners_late(id, turn),

@@ -19,6 +19,8 @@ pub(crate) enum Timer {
     ReadBatch(OpId),
     /// A read that has not trusted its fallbacks should start again.
     ReadAgain(OpId),
+    /// A write that may not use fallbacks yet should try its owners again.
+    WriteAgain(OpId),
     /// A superseded write has waited long enough for the other owners.
     Restamp(OpId),
     /// A step has waited long for a large collection.

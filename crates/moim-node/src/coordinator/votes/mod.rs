@@ -23,6 +23,13 @@ pub(crate) enum Vote {
     Failed(ReplicaError),
 }
 
+impl Vote {
+    /// Whether the node was unreachable or timed out.
+    pub(crate) fn is_away(&self) -> bool {
+        matches!(self, Self::Failed(ReplicaError::Unreachable | ReplicaError::NoAnswer(_)))
+    }
+}
+
 /// The votes of one owner and its fallback.
 #[derive(Debug)]
 struct OwnerVote {
@@ -369,10 +376,22 @@ impl Votes {
 
     /// Whether an owner that was unreachable or timed out can be asked now.
     pub(crate) fn have_returned(&self, can_ask: impl Fn(NodeId) -> bool) -> bool {
-        let was_away = |vote: &Vote| {
-            matches!(vote, Vote::Failed(ReplicaError::Unreachable | ReplicaError::NoAnswer(_)))
-        };
-        self.by_owner.iter().any(|entry| was_away(&entry.vote) && can_ask(entry.owner))
+        self.by_owner.iter().any(|entry| entry.vote.is_away() && can_ask(entry.owner))
+    }
+
+    /// Waits again for the owners that were away and can be asked now, and returns them.
+    pub(crate) fn await_returned(&mut self, can_ask: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+        let mut returned = Vec::new();
+        for entry in self.by_owner.iter_mut().filter(|it| it.vote.is_away() && can_ask(it.owner)) {
+            entry.vote = Vote::Waiting;
+            returned.push(entry.owner);
+        }
+        returned
+    }
+
+    /// The vote of an owner itself, without that of its fallback.
+    pub(crate) fn of_owner(&self, owner: NodeId) -> Option<&Vote> {
+        self.by_owner.iter().find(|entry| entry.owner == owner).map(|entry| &entry.vote)
     }
 
     /// The number of owners, or their fallbacks, that have the write or have not answered yet.

@@ -411,14 +411,17 @@ fn a_holder_with_an_old_record_gets_no_lease() {
 
 #[test]
 fn a_fallback_does_not_replace_a_grantor_that_waits_for_its_holder() {
-    let first_wrong = |writer, without| {
+    let first_wrong = |writer, levels, without| {
         let (mut world, mut nodes) = founded::<4>(1, without, true);
         nodes.rotate_left(writer);
         world.common.options.stand_in_after_ms = 20;
         let mut act = Act::new(&mut world);
         act.restart(nodes[0]);
         act.wait(1_500 * MS);
-        act.change_policy(nodes[0], |policy| policy.sloppy = true);
+        act.change_policy(nodes[0], |policy| {
+            policy.sloppy = true;
+            (policy.r, policy.w) = levels;
+        });
         act.wait(1_500 * MS);
         act.ask(nodes[0], Call::Set);
         let holder = *nodes[1..].iter().find(|&&node| act.reads_alone(node)).unwrap();
@@ -426,8 +429,14 @@ fn a_fallback_does_not_replace_a_grantor_that_waits_for_its_holder() {
         act.write_then_read(nodes[0], holder);
         act.first_wrong
     };
-    assert_eq!((0..4).find_map(|writer| first_wrong(writer, None)), None);
-    assert!((0..4).any(|writer| first_wrong(writer, Some(LeaseRule::Fallbacks)).is_some()));
+    // A write to a majority also waits because of `FenceRule::OwnersFirst`.
+    let (majorities, one_copy) = ((Level::Quorum, Level::Quorum), (Level::All, Level::Count(1)));
+    for levels in [majorities, one_copy] {
+        assert_eq!((0..4).find_map(|writer| first_wrong(writer, levels, None)), None);
+    }
+    assert!(
+        (0..4).any(|writer| first_wrong(writer, one_copy, Some(LeaseRule::Fallbacks)).is_some())
+    );
 }
 
 #[test]

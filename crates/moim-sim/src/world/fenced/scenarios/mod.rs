@@ -3,6 +3,8 @@
 //!
 //! A, B and C own the slot, in this order. D and E do not. A leads the slot's group when a scenario begins.
 
+mod plain_writes;
+
 use moim_core::object::Draft;
 use moim_node::Outcome;
 use moim_node::api::{Action, Expiry};

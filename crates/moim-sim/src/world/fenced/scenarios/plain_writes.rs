@@ -1,0 +1,133 @@
+//! When a plain write may use fallbacks.
+
+use moim_core::object::Draft;
+use moim_core::quorum::Level;
+use moim_node::api::{Action, Expiry};
+use moim_node::rule::FenceRule;
+use moim_node::{Outcome, Request, keyspace};
+
+use super::{Act, Cut, MOMENT_US, MS, NOTICE_US, PATIENCE_US, Scenario, between, check};
+
+impl Act<'_> {
+    /// Starts a plain `SET` of a new key. Returns the request and the key.
+    fn begin_set(&mut self, node: usize, w: Level) -> (u64, String) {
+        let key = Self::key(0, &self.world.now_us.to_string());
+        let put = Action::Put { value: Draft::new(b"1"), expiry: Expiry::Never, context: None };
+        let request = Request { w: Some(w), ..self.request(key.clone().into(), put) };
+        (self.world.begin_request(node, request), key)
+    }
+
+    /// Returns how many owners have a write when it is acknowledged, or `None` if it fails.
+    fn copies_at_reply(&mut self, (look, key): (u64, String)) -> Option<usize> {
+        self.world.run_until(PATIENCE_US, |world| world.looked.contains_key(&look));
+        let Outcome::Written { .. } = self.world.looked.remove(&look)? else { return None };
+        let partition = self.world.latest_record()?.partition_of(self.namespace, key.as_bytes());
+        let key = keyspace::data_key(partition, self.namespace, key.as_bytes());
+        let has_copy = |&owner: &usize| self.world.servers[owner].disk.object(&key).is_some();
+        Some(self.owners().into_iter().filter(has_copy).count())
+    }
+
+    /// Whether a write is acknowledged within this time.
+    fn sets_within(&mut self, node: usize, w: Level, limit_us: u64) -> bool {
+        let (start_us, set) = (self.world.now_us, self.begin_set(node, w));
+        self.copies_at_reply(set).is_some() && self.world.now_us <= start_us + limit_us
+    }
+}
+
+#[test]
+fn a_write_that_begins_during_a_short_cut_reaches_a_majority() {
+    let scenario: Scenario = |act, [a, _, _, d, _]| {
+        let cases = [
+            (a, Level::Quorum, 250),
+            (d, Level::Quorum, 250),
+            (a, Level::All, 250),
+            (a, Level::Quorum, 350),
+            (d, Level::Quorum, 550),
+        ];
+        cases.into_iter().all(|(node, w, cut_ms)| {
+            let mut links = act.world.all_links();
+            links.retain(|&(from, to)| from == node || to == node);
+            act.cut(&links, Cut::Lose);
+            let set = act.begin_set(node, w);
+            act.wait(cut_ms * MS);
+            act.heal(&links);
+            let copies = act.copies_at_reply(set);
+            act.wait(NOTICE_US);
+            copies >= Some(2)
+        })
+    };
+    check(scenario, &[FenceRule::OwnersFirst]);
+}
+
+#[test]
+fn a_node_that_finds_the_fallbacks_first_waits_for_the_owners() {
+    let scenario: Scenario = |act, [a, b, c, d, e]| {
+        act.cut(&between(&[a], &[b, c, d, e]), Cut::Lose);
+        act.wait(PATIENCE_US);
+        act.heal(&between(&[a], &[d, e]));
+        act.wait(NOTICE_US);
+        let set = act.begin_set(a, Level::Quorum);
+        act.wait(MOMENT_US);
+        let has_waited = !act.world.looked.contains_key(&set.0);
+        act.heal(&between(&[a], &[b, c]));
+        has_waited && act.copies_at_reply(set) >= Some(2)
+    };
+    check(scenario, &[FenceRule::OwnersFirst]);
+}
+
+#[test]
+fn a_fallback_does_not_overtake_a_slow_owner_while_another_is_down() {
+    let scenario: Scenario = |act, [a, b, c, ..]| {
+        act.world.crash_now(b, true);
+        act.wait(NOTICE_US);
+        act.world.network.slow((a, c), 400 * MS);
+        let set = act.begin_set(a, Level::Quorum);
+        act.copies_at_reply(set) == Some(2)
+    };
+    check(scenario, &[FenceRule::OwnersFirst]);
+}
+
+#[test]
+fn a_write_does_not_wait_for_failed_owners() {
+    let scenario: Scenario = |act, [a, b, c, d, _]| {
+        act.world.servers[a].paused = true;
+        assert!(act.sets_within(d, Level::Quorum, MOMENT_US));
+        act.wait(NOTICE_US);
+        assert!(act.sets_within(d, Level::All, MOMENT_US));
+        act.world.crash_now(b, true);
+        act.wait(NOTICE_US);
+        [c, d].into_iter().all(|node| act.sets_within(node, Level::Quorum, MOMENT_US))
+    };
+    check(scenario, &[]);
+}
+
+#[test]
+fn the_minority_of_a_split_accepts_writes_from_the_start() {
+    let scenario: Scenario = |act, [a, b, c, d, e]| {
+        act.cut(&between(&[a, d], &[b, c, e]), Cut::Lose);
+        act.sets_within(a, Level::Quorum, NOTICE_US) && act.sets_within(a, Level::Quorum, MOMENT_US)
+    };
+    check(scenario, &[]);
+}
+
+#[test]
+fn fallbacks_replace_owners_behind_two_failed_links() {
+    let scenario: Scenario = |act, [a, b, c, ..]| {
+        act.cut(&between(&[a], &[b, c]), Cut::Lose);
+        act.wait(PATIENCE_US);
+        act.sets_within(a, Level::Quorum, MOMENT_US)
+    };
+    check(scenario, &[]);
+}
+
+#[test]
+fn fallbacks_replace_two_owners_with_stalled_disks() {
+    let scenario: Scenario = |act, [a, b, c, ..]| {
+        act.wait(2 * NOTICE_US);
+        for owner in [b, c] {
+            act.world.servers[owner].disk_slow_us = 10_000 * MS;
+        }
+        act.sets_within(a, Level::Quorum, 800 * MS)
+    };
+    check(scenario, &[]);
+}
