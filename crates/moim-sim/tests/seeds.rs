@@ -451,6 +451,22 @@ fn a_slow_fetch_of_pages_fails_no_request() {
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
+/// The repairs of lock tables took all of a node's operations, so every recovery was rejected as overload.
+#[test]
+fn repairs_leave_room_for_the_recovery_of_a_step() {
+    for (seed, batched_reads) in [(1_500_530, false), (1_502_000, true)] {
+        let settings = Settings { workload: Some(Workload::Across), ..Settings::of_seed(seed) };
+        let report = run(Settings {
+            fences: false,
+            late_peers: true,
+            leases: true,
+            batched_reads,
+            ..settings
+        });
+        assert_eq!(report.violations, [], "{}", report.reproduce());
+    }
+}
+
 /// A peer learned late, or never, that a node yields. The two then chose different leaders.
 #[test]
 fn a_late_or_lost_announcement_does_not_leave_a_group_with_two_leaders() {
@@ -466,6 +482,14 @@ fn a_late_or_lost_announcement_does_not_leave_a_group_with_two_leaders() {
 #[test]
 fn a_write_through_a_resumed_node_reaches_the_owners() {
     let settings = Settings { workload: Some(Workload::Across), ..Settings::of_seed(1_502_942) };
+    let report = run(Settings { late_peers: true, batched_reads: true, ..settings });
+    assert_eq!(report.violations, [], "{}", report.reproduce());
+}
+
+/// A write began on a node that was cut off. Fallbacks acknowledged it when the links returned, and the next read missed it.
+#[test]
+fn a_write_through_a_reconnected_node_reaches_the_owners() {
+    let settings = Settings { workload: Some(Workload::Across), ..Settings::of_seed(1_501_962) };
     let report = run(Settings { late_peers: true, batched_reads: true, ..settings });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
