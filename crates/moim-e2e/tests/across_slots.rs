@@ -115,3 +115,20 @@ fn a_bulk_load_in_a_transaction_is_divided_unless_it_has_one_slot() -> Result<()
     }
     Ok(())
 }
+
+#[test]
+fn later_calls_do_not_overtake_the_first_script_that_leaves_its_slot() -> Result<()> {
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    let mut client = cluster.redis(1)?;
+    let push = "return redis.call('rpush', ARGV[1], ARGV[2])";
+    client.expect(&["SCRIPT", "LOAD", push])?;
+    let calls = [("other", "0"), ("log", "1"), ("third", "2"), ("log", "3")];
+    client
+        .send(&calls.map(|(key, item)| command(&["EVAL", push, "1", key, "log", item])).concat())?;
+    for _ in calls {
+        client.receive()?;
+    }
+    let log = items(&mut client, "log")?;
+    ensure!(log == [0, 1, 2, 3], "{log:?}");
+    Ok(())
+}

@@ -15,7 +15,6 @@ use moim_node::{Outcome, Request};
 use crate::blocking::Blocked;
 use crate::dispatch::Queued;
 use crate::order::{LaneId, Order};
-use crate::script::turns::Turns;
 use crate::table::Command;
 use crate::{Client, LocalNode, Router, Session, consistent, failure};
 
@@ -63,7 +62,6 @@ pub struct Routing {
     /// Whether the requests of the current command get the long timeout.
     pub has_long_timeout: Cell<bool>,
     pub(crate) order: RefCell<Order<Queued>>,
-    pub(crate) turns: RefCell<Turns>,
     /// The programs that have their lanes but are not sent yet. It is `None` unless [`Connection::gather`] was called.
     pub(crate) gathered: RefCell<Option<Vec<(LaneId, Queued)>>>,
     /// The approximate bytes of the commands and replies that a running task keeps.
@@ -79,7 +77,6 @@ impl Routing {
             blocked: Cell::default(),
             has_long_timeout: Cell::default(),
             order: RefCell::default(),
-            turns: RefCell::default(),
             gathered: RefCell::default(),
             executing_bytes: Cell::default(),
         }

@@ -58,7 +58,7 @@ impl SentJob {
                 let Job { request, shape, .. } = connection.bitmap_read(Job::plain(request, shape));
                 connection.answer(&shape, connection.ask(request).await, self.namespace)
             }
-            (Shape::Script(plan), _) => plan.resume(connection, outcome, None).await,
+            (Shape::Script(plan), _) => plan.resume(connection, outcome).await,
             (shape, _) => connection.answer(&shape, outcome, self.namespace),
         }
     }
@@ -175,24 +175,13 @@ impl Connection {
                         || (admits(self.role_across_slots(job))
                             && !lanes.any(|lane| order.is_busy(lane)))
                 }
-                None => {
-                    (admits(self.role_in_slot(job)) && is_free(job)) || order.is_only(lane(job))
-                }
+                None => (admits(job.role) && is_free(job)) || order.is_only(lane(job)),
             },
             Route::Many(jobs, _) => {
                 jobs.first().is_none_or(|job| admits(job.role)) && jobs.iter().all(is_free)
             }
             // A subscriber that reacts to a message must see the writes that were sent before it.
             Route::Task(_) | Route::Publish(_) => false,
-        }
-    }
-
-    /// A script that is known to leave its slot may use the keys of any other call.
-    #[inline]
-    fn role_in_slot(&self, job: &Job) -> Role {
-        match job.role {
-            Role::Script(hash) if self.router.scripts.borrow().is_leaving(hash) => Role::Ordered,
-            role => role,
         }
     }
 
@@ -246,9 +235,8 @@ impl Connection {
         let mut order = self.order.borrow_mut();
         let is_wide = job.spanned_lanes().map(|lanes| order.span(lanes)).is_some();
         let lane = LaneId(namespace, slot.filter(|_| !is_wide));
-        job.role = if is_wide { self.role_across_slots(&job) } else { self.role_in_slot(&job) };
-        if let (Role::Script(_), Destination::Command(number)) = (job.role, &to) {
-            self.turns.borrow_mut().begin(*number);
+        if is_wide {
+            job.role = self.role_across_slots(&job);
         }
         order.enter(job.role);
         if let Err(waiting) = order.start(lane) {
@@ -352,12 +340,7 @@ impl Connection {
             Shape::Script(plan) if outcome.needs_more() => {
                 let connection = self.clone();
                 self.router.node.spawn(Box::pin(async move {
-                    let place = if let Destination::Command(number) = to {
-                        Some((number, role))
-                    } else {
-                        None
-                    };
-                    let reply = plan.resume(&connection, outcome, place).await;
+                    let reply = plan.resume(&connection, outcome).await;
                     connection.deliver(role, to, reply);
                     connection.advance_lane(lane);
                 }));
@@ -403,9 +386,6 @@ impl Connection {
         self.order.borrow_mut().leave(role);
         match to {
             Destination::Command(number) => {
-                if matches!(role, Role::Script(_)) {
-                    self.turns.borrow_mut().end(number);
-                }
                 self.note_token(Some(number));
                 self.client.fill(number, reply);
             }

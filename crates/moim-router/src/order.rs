@@ -32,7 +32,7 @@ pub enum Role {
     Acquire,
     /// It may release a lock: `DEL` and its relatives.
     Release,
-    /// It may do both. Calls of the same script, given by its hash, run in parallel.
+    /// It may do both. Calls of the same script, given by its hash, run in parallel. They must stay in their slots.
     Script(u64),
     /// It keeps its order with all other commands, even those with the same role.
     Ordered,

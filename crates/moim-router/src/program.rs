@@ -21,7 +21,7 @@ use moim_node::{Outcome, Request};
 use crate::answer::Shape;
 use crate::keyspace::Walk;
 use crate::legacy::across;
-use crate::{CommandNumber, Connection, Job, LocalNode, Role, Router, consistent, script};
+use crate::{Connection, Job, LocalNode, Role, Router, consistent, script};
 
 /// How often a program is sent again because it needs something more.
 const ROUNDS_MAX: usize = 100;
@@ -169,7 +169,7 @@ impl Plan {
     /// Runs it and returns its reply.
     pub(crate) async fn run(self, connection: &Connection) -> Reply {
         let outcome = self.attempt(connection).await;
-        self.resume(connection, outcome, None).await
+        self.resume(connection, outcome).await
     }
 
     /// Runs it on this node, on keys of any slots. See [`across`].
@@ -192,22 +192,9 @@ impl Plan {
         too_many_rounds()
     }
 
-    /// Goes on from the outcome of an attempt until the program needs nothing more. A program in a lane has a `place`
-    /// in the order of its connection.
-    pub(crate) async fn resume(
-        mut self,
-        connection: &Connection,
-        mut outcome: Outcome,
-        place: Option<(CommandNumber, Role)>,
-    ) -> Reply {
+    /// Goes on from the outcome of an attempt until the program needs nothing more.
+    pub(crate) async fn resume(mut self, connection: &Connection, mut outcome: Outcome) -> Reply {
         for _ in 0..ROUNDS_MAX {
-            if let Some((number, role)) = place
-                && let Outcome::Ran(ProgramResult::Needs(
-                    Need::Key(_) | Need::Listing(_) | Need::Count,
-                )) = outcome
-            {
-                connection.await_turn(number, role).await;
-            }
             match self.supply(connection, &outcome).await {
                 Ok(true) => outcome = self.attempt(connection).await,
                 Ok(false) if self.clears_keys(&outcome) => {

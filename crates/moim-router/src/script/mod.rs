@@ -4,10 +4,11 @@
 //! texts that it has seen. It also stores each new text in a hidden namespace, where the other nodes find it, because a
 //! client that has sent a script once expects every node to know it.
 
-pub(crate) mod turns;
+mod lexer;
+mod reach;
 mod well_known;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use moim_node::api::{Action, Expiry};
 use moim_node::namespace::SCRIPTS;
 use moim_node::{Outcome, Request};
 
+use self::reach::Reach;
 use self::well_known::WELL_KNOWN;
 use crate::keyspace::Walk;
 use crate::program::keys_max;
@@ -46,8 +48,8 @@ pub struct Scripts {
     bytes: usize,
     /// Whether this node has served `SCRIPT FLUSH`, which also removes the well-known scripts.
     is_flushed: bool,
-    /// The hashes of the scripts that have left the slot of their named keys.
-    leaving: BTreeSet<u64>,
+    /// The keys that scripts can use, by the hash of their SHA-1.
+    reaches: BTreeMap<u64, Reach>,
 }
 
 impl Scripts {
@@ -59,16 +61,11 @@ impl Scripts {
         well_known.or_else(|| self.texts.get(&sha).cloned())
     }
 
-    /// Whether a call of the script with this hash has left the slot of its named keys.
-    pub(crate) fn is_leaving(&self, hash: u64) -> bool {
-        self.leaving.contains(&hash)
-    }
-
-    fn note_leaving(&mut self, hash: u64) {
-        if self.leaving.len() >= TEXTS_MAX {
-            self.leaving.clear();
+    fn reach(&mut self, hash: u64, text: &[u8]) -> Reach {
+        if self.reaches.len() > TEXTS_MAX {
+            self.reaches.clear();
         }
-        self.leaving.insert(hash);
+        *self.reaches.entry(hash).or_insert_with(|| Reach::of(text))
     }
 
     /// How many there are, and their bytes.
@@ -126,9 +123,15 @@ pub(crate) fn add_text(texts: &mut Vec<(String, Bytes)>, text: (String, Bytes)) 
     }
 }
 
-/// The role of the script with this SHA-1.
-pub(crate) fn role_of(sha: &str) -> Role {
-    Role::Script(moim_core::fingerprint(sha.as_bytes()))
+/// The role of a script's calls. If the script can leave its slot, a call may use the keys of any other call.
+pub(crate) fn role_of(connection: &Connection, (sha, text): &(String, Bytes)) -> Role {
+    let hash = moim_core::fingerprint(sha.as_bytes());
+    let stays = match connection.router.scripts.borrow_mut().reach(hash, text) {
+        Reach::Named => true,
+        Reach::Computed => connection.client.is_on_cluster_port(),
+        Reach::Listed => false,
+    };
+    if stays { Role::Script(hash) } else { Role::Ordered }
 }
 
 /// The SHA-1 and text of a call's script, if it is in this node's cache.
@@ -226,7 +229,7 @@ pub(crate) fn eval(call: &Call<'_>) -> Decided {
 
 /// Starts a script whose text is known.
 pub fn start(connection: &Connection, command: OwnedArguments, text: (String, Bytes)) -> Decided {
-    let role = role_of(&text.0);
+    let role = role_of(connection, &text);
     let (plan, connection) = (plan(connection, command, text)?, connection.clone());
     if plan.keys().is_empty() {
         return Ok(Route::Task(Box::pin(async move { plan.run(&connection).await })));

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use moim_commands::program::{ScriptCall, keys_of};
 use moim_commands::table::Group;
-use moim_commands::{Arguments, Flag, OwnedArguments, Reply, WRITTEN_ELEMENTS_MAX};
+use moim_commands::{Arguments, Flag, MoreKeys, OwnedArguments, Reply, WRITTEN_ELEMENTS_MAX, sort};
 use moim_node::api::Action;
 use moim_node::program;
 use moim_node::{Outcome, Request};
@@ -137,6 +137,13 @@ pub(crate) fn exec(call: &Call<'_>) -> Decided {
     })))
 }
 
+/// The patterns of `SORT` can lead a transaction to slots that it does not name.
+fn role_in_transaction(command: &Command, arguments: Arguments<'_>) -> Role {
+    let has_patterns = matches!(command.more_keys, MoreKeys::Patterns | MoreKeys::SortStore)
+        && sort::sample_keys(arguments).next().is_some();
+    if has_patterns { Role::Ordered } else { route::role_of(command, arguments) }
+}
+
 /// Estimates from its arguments how many elements a command adds to a collection.
 fn added_elements(command: &Command, arguments: Arguments<'_>) -> u64 {
     let words = arguments.len().saturating_sub(2) as u64;
@@ -175,7 +182,7 @@ impl Single {
             connection.client.recheck(arguments).ok()?;
             let role = if ScriptCall::is_script(arguments) {
                 let known = script::known(&connection.router, &ScriptCall::parse(arguments).ok()?)?;
-                let role = script::role_of(&known.0);
+                let role = script::role_of(connection, &known);
                 script::add_text(&mut single.texts, known);
                 connection.allows_script(namespace, arguments).then_some(role)?
             } else {
@@ -183,7 +190,7 @@ impl Single {
                 elements += added_elements(command, arguments);
                 let is_simple = command.has_keys() || matches!(command.name, "ping" | "echo");
                 (is_simple && steps::is_for_programs(arguments))
-                    .then(|| route::role_of(command, arguments))?
+                    .then(|| role_in_transaction(command, arguments))?
             };
             single.role = single.role.and(role);
             lanes.extend(keys_of(arguments).map(|key| connection.scope_of(namespace, key)));
