@@ -7,7 +7,7 @@
 use bytes::{BufMut as _, Bytes};
 use moim_core::codec::{DecodeError, Put as _, Reader};
 
-use crate::program::{Channel, Need};
+use crate::program::{Channel, Need, StepLimit};
 use crate::table::{Command, Function};
 use crate::{Arguments, Keys, Refusal, Reply};
 
@@ -122,8 +122,9 @@ fn publish(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
     keys.outbox.bytes += publication.weight();
     if keys.outbox.bytes > PROGRAM_BYTES_MAX {
         return Err(keys.refuse_with(format!(
-            "TOOLARGE a script may publish {PROGRAM_BYTES_MAX} bytes; nothing was changed or published. Send the \
-             messages with PUBLISH commands of their own"
+            "{} {PROGRAM_BYTES_MAX} bytes; nothing was changed or published. Send the \
+             messages with PUBLISH commands of their own",
+            StepLimit::Messages
         )));
     }
     let channel = Channel { is_sharded: publication.is_sharded, name: publication.channel.clone() };

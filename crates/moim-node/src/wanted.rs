@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use moim_commands::program::StepLimit;
 use moim_commands::{Keys, Refusal, Reply, Want};
 use moim_core::object::paged::{Allowance, Pager};
 
@@ -98,8 +99,9 @@ impl Wanted {
 /// The refusal of a program whose collections do not fit into `limit_bytes` together.
 pub(crate) fn too_large(limit_bytes: u64) -> Refusal {
     Refusal::Other(Reply::error(format!(
-        "TOOLARGE the collections that one command, script or transaction uses may take {limit_bytes} bytes of memory \
+        "{} that one command, script or transaction uses may take {limit_bytes} bytes of memory \
          together, and these take more; nothing was changed. Use fewer of them at once, or raise node.memory_bytes on \
-         all servers"
+         all servers",
+        StepLimit::Collections
     )))
 }

@@ -27,8 +27,8 @@ pub enum Shape {
     Program,
     /// The same for `MGET`, whose hits and misses are counted.
     Values,
-    /// The same for a program with a script, which may have to be sent again.
-    Script(Box<Plan>),
+    /// The same for a program that may have to be sent again.
+    Plan(Box<Plan>),
     /// What this function makes of the answer to an update.
     Updated(fn(update::Reply) -> Reply),
     /// The reply that the client's protocol makes.
@@ -47,6 +47,11 @@ pub trait CustomShape: std::fmt::Debug {
 }
 
 impl Shape {
+    /// Whether the reply is that of `MGET`.
+    pub(crate) fn has_values(&self) -> bool {
+        matches!(self, Self::Values) || matches!(self, Self::Plan(plan) if plan.is_command("mget"))
+    }
+
     /// The reply to an outcome of a request in `namespace`.
     pub(crate) fn reply(
         &self,

@@ -58,7 +58,9 @@ impl SentJob {
                 let Job { request, shape, .. } = connection.bitmap_read(Job::plain(request, shape));
                 connection.answer(&shape, connection.ask(request).await, self.namespace)
             }
-            (Shape::Script(plan), _) => plan.resume(connection, outcome).await,
+            (Shape::Plan(plan), _) if plan.continues_after(&outcome) => {
+                plan.resume(connection, outcome).await
+            }
             (shape, _) => connection.answer(&shape, outcome, self.namespace),
         }
     }
@@ -336,8 +338,8 @@ impl Connection {
     /// Answers the last job that ran in a lane, and starts the next ones.
     fn conclude(&self, lane: LaneId, shape: Shape, role: Role, to: Destination, outcome: Outcome) {
         match shape {
-            // The job keeps its lane until it has been sent again with what it needs.
-            Shape::Script(plan) if outcome.needs_more() => {
+            // The job keeps its lane until it has been sent again.
+            Shape::Plan(plan) if plan.continues_after(&outcome) => {
                 let connection = self.clone();
                 self.router.node.spawn(Box::pin(async move {
                     let reply = plan.resume(&connection, outcome).await;
@@ -359,7 +361,7 @@ impl Connection {
         mut outcome: Outcome,
         namespace: NamespaceId,
     ) -> Reply {
-        if matches!(shape, Shape::Script(_)) {
+        if matches!(shape, Shape::Plan(_)) {
             self.take_script_denial(&mut outcome);
         }
         let reply = shape.reply(outcome, namespace, &self.router.node);
@@ -370,7 +372,7 @@ impl Connection {
             (Shape::Value | Shape::StringOrNull, Reply::Encoded(value)) if !reply.is_error() => {
                 self.client.count_read(value.bulk().is_some());
             }
-            (Shape::Values, Reply::Encoded(values)) => {
+            (_, Reply::Encoded(values)) if shape.has_values() => {
                 values
                     .elements()
                     .iter()

@@ -23,6 +23,7 @@
 //! | [`keyspace`] | commands about all keys |
 //! | [`consistent`] | the rules and commands of consistent namespaces |
 //! | `wide` | which programs may use keys of several slots |
+//! | `oversized` | the second attempt of a program that is too large for one step |
 //! | `legacy` | the routes across slots that take several requests and are not atomic |
 //! | `first_release` | the requests for a cluster with a member of release 1 |
 //! | [`answer`], [`failure`] | turning outcomes into replies |
@@ -46,6 +47,7 @@ mod local_reads;
 pub mod many;
 mod node;
 mod order;
+mod oversized;
 mod program;
 pub mod route;
 mod router;

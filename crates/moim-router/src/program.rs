@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use moim_commands::program::{
-    Answers, Code, DatabaseQuestion, Need, ProgramResult, ScriptCall, Unfinished, is_cross_slot,
+    Answers, Code, DatabaseQuestion, Need, ProgramResult, ScriptCall, StepLimit, Unfinished,
+    is_cross_slot,
 };
 use moim_commands::{
     EncodedReply, KEYS_MAX, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, Rules,
@@ -21,7 +22,7 @@ use moim_node::{Outcome, Request};
 use crate::answer::Shape;
 use crate::keyspace::Walk;
 use crate::legacy::across;
-use crate::{Connection, Job, LocalNode, Role, Router, consistent, script};
+use crate::{Connection, Job, LocalNode, Role, Router, consistent, oversized, script};
 
 /// How often a program is sent again because it needs something more.
 const ROUNDS_MAX: usize = 100;
@@ -76,6 +77,8 @@ pub struct Plan {
     texts: Vec<(String, Bytes)>,
     /// Its named keys, while it is tried in the slot of only one of them.
     deferred: Vec<Bytes>,
+    /// Whether it runs in several steps if it is too large for one.
+    is_divisible: bool,
 }
 
 impl Plan {
@@ -113,7 +116,7 @@ impl Plan {
             program.code.may_span = program.spans_slots();
         }
         let template = Request { key: Bytes::new(), action: Action::Get, ..*template };
-        Self { template, program, texts: Vec::new(), deferred: Vec::new() }
+        Self { template, program, texts: Vec::new(), deferred: Vec::new(), is_divisible: false }
     }
 
     /// Adds the texts of its scripts. They are sent only if the owner asks for them, which release 2 does not do.
@@ -143,6 +146,22 @@ impl Plan {
         self
     }
 
+    /// Lets the program run in several steps if it is too large for one (see [`oversized`]).
+    pub(crate) fn divisible(mut self) -> Self {
+        self.is_divisible = oversized::is_divisible(&self.program);
+        self
+    }
+
+    /// Whether the program is this command, outside a transaction.
+    pub(crate) fn is_command(&self, name: &str) -> bool {
+        !self.program.code.is_transaction && self.program.code.commands[0].borrow().is(0, name)
+    }
+
+    /// Whether the outcome of its first attempt must go to [`Self::resume`].
+    pub(crate) fn continues_after(&self, outcome: &Outcome) -> bool {
+        outcome.needs_more() || (self.is_divisible && outcome.exceeds_step())
+    }
+
     /// The keys that it names.
     pub(crate) fn keys(&self) -> &[Bytes] {
         &self.program.keys
@@ -153,8 +172,11 @@ impl Plan {
         // The patterns of `SORT` can lead to other slots, as a script can.
         let is_sort =
             |it: &OwnedArguments| it.borrow().is(0, "sort") || it.borrow().is(0, "sort_ro");
-        if self.program.has_script() || self.program.code.commands.iter().any(is_sort) {
-            return Job { request: self.request(), shape: Shape::Script(Box::new(self)), role };
+        if self.is_divisible
+            || self.program.has_script()
+            || self.program.code.commands.iter().any(is_sort)
+        {
+            return Job { request: self.request(), shape: Shape::Plan(Box::new(self)), role };
         }
         let key = self.program.keys[0].clone();
         let request = Request { key, action: Action::Run(Box::new(self.program)), ..self.template };
@@ -174,7 +196,7 @@ impl Plan {
 
     /// Runs it on this node, on keys of any slots. See [`across`].
     pub(crate) async fn run_across(
-        mut self,
+        &mut self,
         connection: &Connection,
         writes: across::Writes,
     ) -> Reply {
@@ -192,8 +214,17 @@ impl Plan {
         too_many_rounds()
     }
 
-    /// Goes on from the outcome of an attempt until the program needs nothing more.
-    pub(crate) async fn resume(mut self, connection: &Connection, mut outcome: Outcome) -> Reply {
+    /// Goes on from the outcome of an attempt until the program has its reply.
+    pub(crate) async fn resume(mut self, connection: &Connection, outcome: Outcome) -> Reply {
+        let reply = self.run_rounds(connection, outcome).await;
+        if !self.is_divisible || oversized::limit_of(&reply).is_none() {
+            return reply;
+        }
+        Box::pin(oversized::run(connection, &self.template, self.program, reply)).await
+    }
+
+    /// Sends the program again until it needs nothing more.
+    async fn run_rounds(&mut self, connection: &Connection, mut outcome: Outcome) -> Reply {
         for _ in 0..ROUNDS_MAX {
             match self.supply(connection, &outcome).await {
                 Ok(true) => outcome = self.attempt(connection).await,
@@ -343,7 +374,8 @@ impl Plan {
             bytes += command.weight();
             if bytes > limit {
                 return Err(Reply::error(format!(
-                    "TOOLARGE a transaction may take {limit} bytes, including the texts of its scripts; nothing was changed"
+                    "{} {limit} bytes, including the texts of its scripts; nothing was changed",
+                    StepLimit::Texts
                 )));
             }
         }
@@ -363,8 +395,9 @@ impl Plan {
 
 fn too_many_rounds() -> Reply {
     Reply::error(format!(
-        "ERR the script needed more than {ROUNDS_MAX} listings, undeclared keys or commands about the server; nothing \
-         was changed. Name its keys as KEYS, and pass other results in ARGV"
+        "{} {ROUNDS_MAX} listings, undeclared keys or commands about the server; nothing \
+         was changed. Name its keys as KEYS, and pass other results in ARGV",
+        StepLimit::Needs
     ))
 }
 

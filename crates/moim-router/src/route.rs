@@ -166,8 +166,9 @@ pub(crate) fn program_job(
     arguments: OwnedArguments,
 ) -> Job {
     let role = role_of(command, arguments.borrow());
-    let job = Plan::command(connection, template, arguments).into_job(role);
-    if returns_values(command) { Job { shape: Shape::Values, ..job } } else { job }
+    let job = Plan::command(connection, template, arguments).divisible().into_job(role);
+    let has_values = returns_values(command) && matches!(job.shape, Shape::Program);
+    if has_values { Job { shape: Shape::Values, ..job } } else { job }
 }
 
 /// Whether the reply is a list with the value of each key.

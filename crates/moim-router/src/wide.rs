@@ -22,7 +22,7 @@ impl Connection {
             policy.has_wide_steps(level)
                 && !(policy.is_consistent() && self.client.is_on_cluster_port())
         };
-        node.namespaces(|all| all.get(namespace).is_some_and(allows))
+        self.has_wide_steps && node.namespaces(|all| all.get(namespace).is_some_and(allows))
     }
 
     /// Whether a script may name these keys together. On the cluster port they must share a slot.

@@ -25,6 +25,7 @@ pub(crate) use commands::{
 };
 
 use crate::Keys;
+use crate::program::StepLimit;
 use crate::publish::{CHANNEL_BYTES_MAX, Publication};
 
 /// The most memory that the notifications of one program may take, in bytes.
@@ -122,8 +123,9 @@ impl Keys {
         }
         if self.journal.program_bytes > PROGRAM_BYTES_MAX {
             self.refuse_with(format!(
-                "TOOLARGE the keyspace notifications of one command, script or transaction may take {PROGRAM_BYTES_MAX} \
-                 bytes; nothing was changed. Change fewer keys at once, or choose fewer classes in notify-keyspace-events"
+                "{} of one command, script or transaction may take {PROGRAM_BYTES_MAX} \
+                 bytes; nothing was changed. Change fewer keys at once, or choose fewer classes in notify-keyspace-events",
+                StepLimit::Notifications
             ));
         }
     }

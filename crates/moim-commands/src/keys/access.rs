@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::{Entry, Held, KEYS_MAX, Keys, Refusal, WRITTEN_BYTES_MAX};
 use crate::Reply;
+use crate::program::StepLimit;
 
 impl Keys {
     /// Returns the key's current state. A later write of the key in this run depends on that state.
@@ -51,8 +52,9 @@ impl Keys {
         self.run.keys += usize::from(is_new);
         if self.run.keys > KEYS_MAX {
             return Err(self.refuse_with(format!(
-                "ERR a script or transaction may use {KEYS_MAX} keys, and this one uses more; nothing was changed. \
-                 Split it into smaller ones"
+                "{} {KEYS_MAX} keys, and this one uses more; nothing was changed. \
+                 Split it into smaller ones",
+                StepLimit::Keys
             )));
         }
         Ok(is_known)
@@ -111,8 +113,9 @@ impl Keys {
         }
         if self.run.written_bytes > WRITTEN_BYTES_MAX {
             return Err(self.refuse_with(format!(
-                "TOOLARGE a script or transaction may write {WRITTEN_BYTES_MAX} bytes, and this one writes more; \
-                 nothing was changed. Split it into smaller ones"
+                "{} {WRITTEN_BYTES_MAX} bytes, and this one writes more; \
+                 nothing was changed. Split it into smaller ones",
+                StepLimit::WrittenBytes
             )));
         }
         let entry = self.entries.get_mut(key).expect("the entry exists or was just made");

@@ -6,6 +6,7 @@
 use moim_core::object::{Contents, Kind};
 
 use super::{Collections, Hash, Held, KeyType, Keys, List, Refusal, Set, SortedSet, Want};
+use crate::program::StepLimit;
 use crate::{Expiry, Reply, wrong_type};
 
 /// The work of copying one element, in nanoseconds.
@@ -200,9 +201,10 @@ impl Keys {
             return Ok(());
         }
         Err(self.refuse_with(format!(
-            "TOOLARGE a command, script or transaction may write {WRITTEN_ELEMENTS_MAX} elements, and this one writes \
+            "{} {WRITTEN_ELEMENTS_MAX} elements, and this one writes \
              more; nothing was changed. Add or copy the elements in smaller batches. RENAME has no limit if both names \
-             are in one slot, as {{name}}:new and name are"
+             are in one slot, as {{name}}:new and name are",
+            StepLimit::WrittenElements
         )))
     }
 

@@ -60,6 +60,7 @@ use moim_core::object::{Increments, ItemMeta};
 use moim_core::ring::Slot;
 
 use crate::keyspace::Listings;
+use crate::program::StepLimit;
 use crate::{Expiry, Reply};
 
 /// The most keys that one program may use.
@@ -354,10 +355,11 @@ impl Keys {
         if self.run.work_ns <= WORK_NS_MAX {
             return Ok(());
         }
-        Err(self.refuse_with(
-            "ERR the commands would keep the node busy for more than about a second; nothing was changed. Work on \
+        Err(self.refuse_with(format!(
+            "{} for more than about a second; nothing was changed. Work on \
              smaller values, or send fewer commands in one transaction or script",
-        ))
+            StepLimit::Work
+        )))
     }
 
     /// Counts the work of removing elements. It makes later programs wait for the next turn, and never refuses this one.

@@ -9,6 +9,7 @@ mod databases;
 mod encoding;
 mod result;
 mod script_names;
+mod step_limit;
 
 use std::sync::Arc;
 
@@ -19,6 +20,7 @@ pub use self::databases::DatabaseQuestion;
 pub(crate) use self::databases::Selected;
 pub use self::result::ProgramResult;
 pub use self::script_names::{no_script, sha1_hex};
+pub use self::step_limit::StepLimit;
 use crate::acl::{Guard, Permissions};
 use crate::{
     Arguments, Flag, KeyQuery, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, TtlPolicy,

@@ -64,6 +64,13 @@ impl Outcome {
     pub fn needs_more(&self) -> bool {
         matches!(self, Self::Ran(ProgramResult::Needs(_)))
     }
+
+    /// Whether the reply reports a limit of one step. The client's node may then do the work in several steps.
+    #[inline]
+    pub fn exceeds_step(&self) -> bool {
+        let error = self.reply().and_then(|it| it.error_text());
+        error.and_then(moim_commands::program::StepLimit::of).is_some()
+    }
 }
 
 /// A member's load report, or the reason why it is missing.

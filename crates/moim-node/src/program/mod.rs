@@ -5,7 +5,7 @@
 pub(crate) mod runner;
 
 use bytes::Bytes;
-use moim_commands::program::{Access, Code, ProgramResult, ScriptCall, keys_of};
+use moim_commands::program::{Access, Code, ProgramResult, ScriptCall, StepLimit, keys_of};
 use moim_commands::publish::Publication;
 use moim_commands::{EncodedReply, Held, KeyType, Protocol, Refusal, Reply, Value};
 use moim_core::clock::Dot;
@@ -257,10 +257,11 @@ pub fn outcome_of(refusal: Refusal) -> Outcome {
         Refusal::Conflict { siblings } => return Outcome::Failed(Failure::Conflict { siblings }),
         Refusal::Full(fullness) => return Outcome::Failed(Failure::NamespaceFull(fullness)),
         Refusal::Needs(need) => return Outcome::Ran(ProgramResult::Needs(need)),
-        Refusal::Omitted => Reply::error(
-            "TOOLARGE the values of these keys take more than 128 MiB together, or more than half of \
+        Refusal::Omitted => Reply::error(format!(
+            "{} take more than 128 MiB together, or more than half of \
              node.memory_bytes; nothing was changed. Read fewer keys at once",
-        ),
+            StepLimit::Values
+        )),
         Refusal::Other(error) => error,
     };
     // An error has the same bytes in both protocols.

@@ -4,7 +4,7 @@
 //! must be repeated with more keys, or is rejected.
 
 use bytes::Bytes;
-use moim_commands::program::{ScriptEngine, Unfinished};
+use moim_commands::program::{ScriptEngine, StepLimit, Unfinished};
 use moim_commands::{Edit, Keys, NewValue, Refusal, Reply};
 use moim_core::NodeId;
 use moim_core::object::paged::{Allowance, Miss};
@@ -140,17 +140,19 @@ pub(crate) fn outcome_of_miss(miss: Miss, own: NodeId, options: &Options) -> Out
         );
     }
     outcome_of(Refusal::Other(Reply::error(format!(
-        "TOOLARGE the elements that running commands, scripts and transactions visit may take {} bytes of memory \
+        "{} that running commands, scripts and transactions visit may take {} bytes of memory \
          together, and this one needs more; nothing was changed. Work on a smaller range, or raise node.memory_bytes on \
          all servers",
+        StepLimit::Pages,
         options.program_page_bytes()
     ))))
 }
 
 fn too_many_rounds() -> Outcome {
     outcome_of(Refusal::Other(Reply::error(format!(
-        "ERR the script found keys that it does not declare in more than {ROUNDS_MAX} rounds of reading; \
-         nothing was changed. Name them as KEYS"
+        "{} that it does not declare in more than {ROUNDS_MAX} rounds of reading; \
+         nothing was changed. Name them as KEYS",
+        StepLimit::Rounds
     ))))
 }
 
@@ -159,8 +161,10 @@ pub(crate) fn next_program<'a>(
     programs: &'a [Program],
     results: &[Outcome],
 ) -> Option<&'a Program> {
-    // A program that returned a `Need` is sent again, and later programs must not overtake it.
-    programs.get(results.len()).filter(|_| !results.last().is_some_and(Outcome::needs_more))
+    // A program that returned a `Need` or exceeded its step is sent again, and later programs must not overtake it.
+    programs
+        .get(results.len())
+        .filter(|_| !results.last().is_some_and(|it| it.needs_more() || it.exceeds_step()))
 }
 
 /// The bytes that an outcome adds to the replies of a step or batch.

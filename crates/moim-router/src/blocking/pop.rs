@@ -107,7 +107,8 @@ impl Pop {
         if self.is_one_program {
             let plan = Plan::command(&self.connection, &self.template, self.command.clone());
             return found(
-                plan.wanting_wake_up()
+                plan.divisible()
+                    .wanting_wake_up()
                     .starting_at(&self.sources[0].key)
                     .run(&self.connection)
                     .await,

@@ -55,7 +55,7 @@ pub(crate) fn command(call: &Call<'_>) -> Route {
     } else {
         Writes::Deletions
     };
-    let plan = Plan::command(&connection, &template, OwnedArguments::copy(call.arguments));
+    let mut plan = Plan::command(&connection, &template, OwnedArguments::copy(call.arguments));
     Route::Task(Box::pin(async move { plan.run_across(&connection, writes).await }))
 }
 

@@ -1,7 +1,8 @@
 //! `MULTI`, `EXEC` and `WATCH`.
 //!
 //! A transaction whose keys share a scope (`wide`) is one program: one step compares the watched keys and runs the commands.
-//! Any other transaction is divided into steps (`steps`). In a consistent namespace, all commands with keys must be in one of
+//! Any other transaction is divided into steps (`steps`), and so is one that is too large for a wide step.
+//! In a consistent namespace, all commands with keys must be in one of
 //! those steps.
 
 pub(crate) mod steps;
@@ -16,6 +17,7 @@ use moim_node::api::Action;
 use moim_node::program;
 use moim_node::{Outcome, Request};
 
+use self::steps::Division;
 use crate::answer::mismatch;
 use crate::program::keys_max;
 use crate::session::{WATCHED_MAX, Watched};
@@ -131,7 +133,7 @@ pub(crate) fn exec(call: &Call<'_>) -> Decided {
     }
     connection.executing_bytes.set(kept_bytes);
     Ok(Route::Task(Box::pin(async move {
-        let reply = steps::run(&connection, commands, watched).await;
+        let reply = steps::run(&connection, commands, watched, Division::ByScope).await;
         connection.executing_bytes.set(0);
         reply
     })))
@@ -210,6 +212,6 @@ impl Single {
         let template = connection.request(&[], Action::Get);
         let watched = watched.into_iter().map(|watched| (watched.key, watched.seen)).collect();
         let plan = Plan::transaction(connection, &template, commands, watched);
-        Ok(plan.with_texts(self.texts, &connection.router)?.into_job(self.role))
+        Ok(plan.with_texts(self.texts, &connection.router)?.divisible().into_job(self.role))
     }
 }

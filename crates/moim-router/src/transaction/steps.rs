@@ -1,4 +1,5 @@
-//! Transactions that are more than one program. Where programs may span slots, a whole namespace counts as one slot here.
+//! Transactions that are more than one program. Where programs may span slots, a whole namespace counts as one slot here,
+//! until a step turns out to be too large ([`Division`]).
 //!
 //! Such a transaction has a *main step*: all of its commands on the *home* slot. That is the slot of the watched keys, or
 //! else the only slot that the transaction uses. The main step runs first and compares the watched keys, so a transaction
@@ -28,13 +29,22 @@ use crate::order::LaneId;
 use crate::program::{keys_max, rules_of};
 use crate::session::Watched;
 use crate::table::Command;
-use crate::{Connection, Plan, Role, code_of, route, script};
+use crate::{Connection, Plan, Role, code_of, oversized, route, script};
 
 /// How long `EXEC` may run before other connections get a turn. Commands that ask no other node never wait by themselves.
 const AT_ONCE: Duration = Duration::from_millis(1);
 
 /// How often the main step is widened by commands that share keys with it, before it takes all commands.
 const WIDENINGS_MAX: usize = 8;
+
+/// The keys that share a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Division {
+    /// All keys that one program may use together.
+    ByScope,
+    /// The keys of one slot. Each step then fits if it did in release 3, which had no wide steps.
+    BySlot,
+}
 
 /// How a queued command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,15 +114,17 @@ pub(crate) async fn run(
     connection: &Connection,
     commands: Vec<OwnedArguments>,
     watched: Vec<Watched>,
+    division: Division,
 ) -> Reply {
     let before = connection.request(&[], Action::Get);
     let mut execution = Execution {
         connection,
+        division: Division::ByScope,
         items: Vec::new(),
         reply_bytes: 0,
         since: connection.router.node.uptime(),
     };
-    if let Err(reply) = execution.run_main_step(commands, watched).await {
+    if let Err(reply) = execution.run_main_step(commands, watched, division).await {
         execution.use_template(&before);
         return reply;
     }
@@ -126,6 +138,7 @@ pub(crate) async fn run(
 
 struct Execution<'a> {
     connection: &'a Connection,
+    division: Division,
     items: Vec<Item>,
     reply_bytes: usize,
     since: Duration,
@@ -137,6 +150,7 @@ impl Execution<'_> {
         &mut self,
         commands: Vec<OwnedArguments>,
         watched: Vec<Watched>,
+        division: Division,
     ) -> Result<(), Reply> {
         self.compare(&watched).await?;
         for command in commands {
@@ -147,14 +161,63 @@ impl Execution<'_> {
         if let Some(members) = atomic::members(self.connection, &self.items, &watched)? {
             return self.run_atomic_step(members, watched).await;
         }
-        let home = self.home(&watched);
+        if division == Division::BySlot || self.has_too_many_keys(&watched) {
+            self.divide_by_slot();
+        }
+        match self.run_home_step(&watched).await {
+            Err(error) if oversized::limit_of(&error).is_some() && self.divide_by_slot() => {
+                self.compare(&watched).await?;
+                self.run_home_step(&watched).await
+            }
+            result => result,
+        }
+    }
+
+    fn scope_of(&self, namespace: NamespaceId, key: &[u8]) -> LaneId {
+        match self.division {
+            Division::ByScope => self.connection.scope_of(namespace, key),
+            Division::BySlot => self.connection.lane_of(namespace, key),
+        }
+    }
+
+    /// Whether a transaction with watched keys names more keys in their namespace than one step may.
+    fn has_too_many_keys(&self, watched: &[Watched]) -> bool {
+        let Some(home) = self.home(watched).filter(|_| !watched.is_empty()) else { return false };
+        let items = self.items.iter().filter(|it| it.template.namespace == home.0);
+        let keys: BTreeSet<&[u8]> =
+            items.flat_map(Item::keys).chain(watched.iter().map(|it| &*it.key)).collect();
+        keys.len() > keys_max(&self.connection.router.node)
+    }
+
+    /// Switches to [`Division::BySlot`]. Returns false if that changes no step.
+    fn divide_by_slot(&mut self) -> bool {
+        self.division = Division::BySlot;
+        let mut has_changed = false;
+        for item in &mut self.items {
+            let Kind::Slot(LaneId(namespace, None)) = item.kind else { continue };
+            let lanes: BTreeSet<_> =
+                item.keys().iter().map(|key| self.connection.lane_of(namespace, key)).collect();
+            item.kind = match lanes.first() {
+                None => Kind::Keyless,
+                Some(&lane) if lanes.len() == 1 => Kind::Slot(lane),
+                Some(_) => Kind::Wide,
+            };
+            has_changed = true;
+        }
+        has_changed
+    }
+
+    /// The main step in an available namespace.
+    async fn run_home_step(&mut self, watched: &[Watched]) -> Result<(), Reply> {
+        let home = self.home(watched);
         let (members, is_whole) = home.map_or((Vec::new(), true), |home| self.main_step(home));
-        let is_home = |it: &Watched| Some(self.connection.scope_of(it.namespace, &it.key)) == home;
+        let is_home = |it: &Watched| Some(self.scope_of(it.namespace, &it.key)) == home;
         let is_protected = is_whole && watched.iter().all(is_home);
         if !watched.is_empty() && !is_protected {
             self.connection.client.note_unprotected_watch(watched[0].namespace);
         }
-        let watched = watched.into_iter().filter(is_home).map(|it| (it.key, it.seen)).collect();
+        let watched = watched.iter().filter(|it| is_home(it));
+        let watched = watched.map(|it| (it.key.clone(), it.seen.clone())).collect();
         self.check_sizes(&members).await?;
         let (Some(home), Some(&(first, _))) = (home, members.first()) else { return Ok(()) };
         // Reads that come before every write must not see the main step.
@@ -167,8 +230,8 @@ impl Execution<'_> {
         self.use_template(&session);
         let is_wide =
             members.iter().any(|(at, split)| split.is_none() && self.items[*at].kind == Kind::Wide);
-        let plan = self.plan(&members, watched)?;
-        let reply = if is_wide {
+        let mut plan = self.plan(&members, watched)?;
+        let reply = if is_wide && !self.connection.may_span(home.0) {
             plan.run_across(self.connection, Writes::Home(home)).await
         } else {
             plan.run(self.connection).await
@@ -207,10 +270,8 @@ impl Execution<'_> {
     /// Compares the watched keys, slot by slot, before any command has an effect.
     async fn compare(&self, watched: &[Watched]) -> Result<(), Reply> {
         let node = &self.connection.router.node;
-        let mut sorted: Vec<_> = watched
-            .iter()
-            .map(|it| (self.connection.scope_of(it.namespace, &it.key), it))
-            .collect();
+        let mut sorted: Vec<_> =
+            watched.iter().map(|it| (self.scope_of(it.namespace, &it.key), it)).collect();
         sorted.sort_by_key(|(LaneId(namespace, slot), _)| (*namespace, *slot));
         let pattern = self.connection.request(&[], Action::Get);
         let slots = sorted
@@ -304,7 +365,7 @@ impl Execution<'_> {
             return first.filter(|_| used.all(|lane| lane == first) && !self.is_bulk_load());
         }
         let used: BTreeSet<LaneId> = used.flatten().collect();
-        let lanes = || watched.iter().map(|it| self.connection.scope_of(it.namespace, &it.key));
+        let lanes = || watched.iter().map(|it| self.scope_of(it.namespace, &it.key));
         lanes().find(|lane| used.contains(lane)).or_else(|| lanes().next())
     }
 
@@ -323,8 +384,7 @@ impl Execution<'_> {
     fn main_step(&self, home: LaneId) -> (Vec<(usize, Option<Split>)>, bool) {
         let guests = self.guests(home);
         let belongs = |key: &[u8]| {
-            self.connection.scope_of(home.0, key) == home
-                || guests.as_ref().is_none_or(|it| it.contains(key))
+            self.scope_of(home.0, key) == home || guests.as_ref().is_none_or(|it| it.contains(key))
         };
         let is_local = self.items.iter().all(|it| {
             matches!(it.kind, Kind::Keyless | Kind::Connection) || it.kind == Kind::Slot(home)
@@ -386,7 +446,7 @@ impl Execution<'_> {
                     continue;
                 }
                 let (keys, is_home) =
-                    (item.keys(), |key: &[u8]| self.connection.scope_of(home.0, key) == home);
+                    (item.keys(), |key: &[u8]| self.scope_of(home.0, key) == home);
                 if keys.iter().any(|key| is_home(key) || guests.contains(key)) {
                     guests.extend(keys.into_iter().filter(|key| !is_home(key)));
                 }
@@ -465,7 +525,8 @@ impl Execution<'_> {
                 };
                 self.answer(at, reply);
             }
-            at += 1;
+            // A step that was too large leaves its commands unanswered.
+            at += usize::from(self.items[at].reply.is_some());
         }
     }
 
@@ -497,6 +558,9 @@ impl Execution<'_> {
             Ok(plan) => plan.run(self.connection).await,
             Err(error) => error,
         };
+        if oversized::limit_of(&reply).is_some() && self.divide_by_slot() {
+            return;
+        }
         let mut replies = elements(&reply).unwrap_or_default().into_iter();
         for (at, _) in members {
             self.answer(at, replies.next().map_or_else(|| reply.clone(), Reply::Encoded));

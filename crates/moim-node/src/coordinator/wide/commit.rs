@@ -1,6 +1,7 @@
 //! Commits a wide step at its home, and delivers its writes to the other slots.
 
-use moim_commands::{Edit, Kind, NewValue};
+use moim_commands::program::StepLimit;
+use moim_commands::{Edit, Kind, NewValue, Refusal, Reply};
 use moim_core::clock::Hlc;
 use moim_core::hidden::is_hidden;
 use moim_core::object::paged::{Allowance, Miss};
@@ -15,6 +16,7 @@ use crate::consistent::STAMP_STEP;
 use crate::coordinator::Coordinator;
 use crate::locks::{CommitRecord, KeyWrite, LockReply, Verb, WideMessage};
 use crate::namespace::PAIR_BYTES_MAX;
+use crate::program::outcome_of;
 use crate::program::runner::{adds_data, outcome_of_miss};
 use crate::rule::WideRule;
 use crate::turn::Turn;
@@ -57,6 +59,14 @@ fn has_had_no_effect(failed: &Outcome) -> bool {
             | Failure::Overloaded { queue: crate::api::Queue::HintStore, .. }
             | Failure::Unavailable { intent: Intent::Write, .. }
     )
+}
+
+fn record_too_large() -> Outcome {
+    outcome_of(Refusal::Other(Reply::error(format!(
+        "{} {RECORD_BYTES_MAX} bytes of changes, and {SLOT_WRITES_MAX} keys in one slot; nothing was changed. \
+         Change fewer keys or elements at once",
+        StepLimit::Record
+    ))))
 }
 
 fn failures_max(failed: &Outcome) -> u8 {
@@ -170,14 +180,13 @@ impl Coordinator {
             }
         };
         let (bytes, mut record) =
-            (writes.iter().map(KeyWrite::bytes).sum(), CommitRecord::default());
+            (writes.iter().map(KeyWrite::bytes).sum::<u64>(), CommitRecord::default());
         for write in writes {
             record.0.entry(Slot::of_key(&write.key)).or_default().writes.push(write);
         }
         if bytes > RECORD_BYTES_MAX || record.0.values().any(|it| it.writes.len() > SLOT_WRITES_MAX)
         {
-            let failure = Failure::TooLarge { pair_bytes: bytes, limit_bytes: RECORD_BYTES_MAX };
-            return self.reject_step(step, Outcome::Failed(failure), turn);
+            return self.reject_step(step, record_too_large(), turn);
         }
         for (key, node) in trial.awaited {
             record.0.entry(Slot::of_key(&key)).or_default().awaited.push((key, node));
