@@ -132,3 +132,22 @@ fn later_calls_do_not_overtake_the_first_script_that_leaves_its_slot() -> Result
     ensure!(log == [0, 1, 2, 3], "{log:?}");
     Ok(())
 }
+
+#[test]
+fn mset_is_atomic_on_the_cluster_port_of_a_consistent_namespace() -> Result<()> {
+    let cluster = Cluster::start_with(1, |server| {
+        server.long_timeouts();
+        server.flag("--namespace", "0:mode=consistent");
+    })?;
+    let mut writer = Connection::open(cluster.addresses(1).cluster)?;
+    let mut reader = Connection::open(cluster.addresses(1).cluster)?;
+    for value in ["1", "2", "3", "4", "5"] {
+        writer.send(&command(&["MSET", "a", value, "b", value]))?;
+        let values = reader.expect(&["MGET", "a", "b"])?;
+        ensure!(matches!(&values, Reply::Array(both) if both[0] == both[1]), "{values}");
+        ensure!(writer.receive()?.is_ok());
+    }
+    wait_until("each MSET is counted as a wide step", || {
+        Ok(cluster.metric(1, "moim_wide_steps_total")? >= 5.0)
+    })
+}

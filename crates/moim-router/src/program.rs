@@ -146,6 +146,12 @@ impl Plan {
         self
     }
 
+    /// Lets the program use several slots on any port.
+    pub(crate) fn spanning(mut self) -> Self {
+        self.program.code.may_span = true;
+        self
+    }
+
     /// Lets the program run in several steps if it is too large for one (see [`oversized`]).
     pub(crate) fn divisible(mut self) -> Self {
         self.is_divisible = oversized::is_divisible(&self.program);

@@ -111,11 +111,15 @@ pub(crate) fn run(call: &Call<'_>) -> Decided {
         .skip(1)
         .chain(pattern_keys.iter().map(Vec::as_slice))
         .all(|key| connection.lane_of(template.namespace, key) == lane);
-    if !is_one_slot && connection.may_span(template.namespace) && fits_wide_step(call, count) {
-        let job = program_job(connection, &template, command, OwnedArguments::copy(arguments));
+    if !is_one_slot
+        && connection.may_span_in(command, template.namespace)
+        && fits_wide_step(call, count)
+    {
+        let plan = Plan::command(connection, &template, OwnedArguments::copy(arguments));
         // The order of the connection knows only the slots of named keys.
-        let role = if pattern_keys.is_empty() { job.role } else { Role::Ordered };
-        return Ok(Route::One(Job { role, ..job }));
+        let role =
+            if pattern_keys.is_empty() { role_of(command, arguments) } else { Role::Ordered };
+        return Ok(Route::One(plan.spanning().divisible().into_job(role)));
     }
     if is_consistent && count > 0 {
         return consistent::route(call, template, is_one_slot);
@@ -158,7 +162,7 @@ fn fits_wide_step(call: &Call<'_>, keys: usize) -> bool {
         && !(call.command.has(Flag::PER_KEY) && wide::goes_key_by_key(call))
 }
 
-/// The job that runs a command as a program. Its keys must have the same scope.
+/// The job that runs a command as a program. Its keys must share a slot.
 pub(crate) fn program_job(
     connection: &Connection,
     template: &Request,
@@ -167,8 +171,7 @@ pub(crate) fn program_job(
 ) -> Job {
     let role = role_of(command, arguments.borrow());
     let job = Plan::command(connection, template, arguments).divisible().into_job(role);
-    let has_values = returns_values(command) && matches!(job.shape, Shape::Program);
-    if has_values { Job { shape: Shape::Values, ..job } } else { job }
+    if returns_values(command) { Job { shape: Shape::Values, ..job } } else { job }
 }
 
 /// Whether the reply is a list with the value of each key.

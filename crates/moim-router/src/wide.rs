@@ -10,19 +10,31 @@ use moim_node::namespace::Namespace;
 use moim_node::program::Program;
 
 use crate::order::LaneId;
+use crate::table::Command;
 use crate::{Call, Connection, Job};
 
 impl Connection {
     /// Whether this connection's programs may use any keys of a namespace that has several slots.
     ///
-    /// The cluster port rejects commands across slots in a consistent namespace. It serves them in an available one.
+    /// In a consistent namespace the cluster port allows that only for some commands ([`Self::may_span_in`]).
     pub(crate) fn may_span(&self, namespace: NamespaceId) -> bool {
+        self.has_wide_steps_in(namespace)
+            && !(self.client.is_on_cluster_port() && self.router.node.is_consistent(namespace))
+    }
+
+    /// Whether this command may use several slots. Every port accepts that for `MGET`, `MSET` and their relatives.
+    pub(crate) fn may_span_in(&self, command: &Command, namespace: NamespaceId) -> bool {
+        if command.has(Flag::PER_KEY) {
+            self.has_wide_steps_in(namespace)
+        } else {
+            self.may_span(namespace)
+        }
+    }
+
+    fn has_wide_steps_in(&self, namespace: NamespaceId) -> bool {
         let (node, level) = (&self.router.node, self.router.node.feature_level());
-        let allows = |policy: &Namespace| {
-            policy.has_wide_steps(level)
-                && !(policy.is_consistent() && self.client.is_on_cluster_port())
-        };
-        self.has_wide_steps && node.namespaces(|all| all.get(namespace).is_some_and(allows))
+        self.has_wide_steps
+            && node.namespaces(|all| all.get(namespace).is_some_and(|it| it.has_wide_steps(level)))
     }
 
     /// Whether a script may name these keys together. On the cluster port they must share a slot.
