@@ -3,7 +3,7 @@
 //! A hidden key is replicated, repaired and moved like any other key of its slot. Clients cannot use it, and it is not
 //! listed, counted or backed up. Its name is a hash tag of two bytes, a fixed marker, a kind and an id.
 //!
-//! A *staging key* holds a collection that an import has not finished. It is not listed, counted or backed up either.
+//! A *staging key* holds a collection that an import or a copy has not finished. It is not listed, counted or backed up either.
 //! Otherwise it is an ordinary key: it can be large, it counts against size limits, and it expires.
 
 use bytes::Bytes;

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail, ensure};
 use moim_e2e::redis::command;
-use moim_e2e::{Cluster, Connection, Reply, Server, step};
+use moim_e2e::{Cluster, Connection, Reply, Server, step, wait_until};
 
 /// Sends all lines in one write, and returns their replies.
 fn pipeline(client: &mut Connection, lines: &[impl AsRef<str>]) -> Result<Vec<Reply>> {
@@ -76,4 +76,71 @@ fn a_divided_transaction_keeps_its_database_and_its_place_in_the_pipeline() -> R
     ensure_all_ran(&replies[0], writes.len())?;
     ensure!(replies[1].is_ok() && replies[3] == Reply::Integer(0), "{:?}", &replies[1..]);
     check(&mut client, &[("SELECT 0", "OK"), ("GET version", "\"1\""), ("STRLEN last", "1000001")])
+}
+
+/// Database 1 is consistent.
+fn start_with_both_modes(servers: u16) -> Result<Cluster> {
+    Cluster::start_with(servers, |server| {
+        server.long_timeouts();
+        server.flag("--namespace", "1:mode=consistent");
+    })
+}
+
+#[test]
+#[ignore = "long"]
+fn a_set_above_the_limit_on_elements_is_swapped_in() -> Result<()> {
+    let cluster = start_with_both_modes(1)?;
+    let (mut client, mut reader) = (cluster.redis(1)?, cluster.redis(1)?);
+    for first in (0..132_000).step_by(12_000) {
+        let members: Vec<_> = (first..first + 12_000).map(|at| format!("{at:06}")).collect();
+        check(&mut client, &[(&format!("SADD new {}", members.join(" ")), "12000")])?;
+    }
+    check(&mut client, &[("SADD live old", "1"), ("RENAMENX new live", "0")])?;
+    client.send(&command(&["RENAME", "new", "live"]))?;
+    wait_until("the reader sees the new set", || {
+        Ok(reader.expect(&["SCARD", "live"])? != Reply::Integer(1))
+    })?;
+    check(&mut reader, &[("SCARD live", "132000"), ("EXISTS new", "0")])?;
+    ensure!(client.receive()?.is_ok());
+    check(&mut client, &[("SMISMEMBER live old 000000 131999", "[0, 1, 1]"), ("DBSIZE", "1")])
+}
+
+#[test]
+#[ignore = "long"]
+fn a_list_above_the_limit_on_bytes_is_renamed_and_copied_with_a_concurrent_write() -> Result<()> {
+    let cluster = start_with_both_modes(3)?;
+    let push = format!("RPUSH new {}", "x".repeat(1_000_000));
+    for database in ["SELECT 0", "SELECT 1"] {
+        step!("{database}");
+        let (mut client, mut writer) = (cluster.redis(1)?, cluster.redis(2)?);
+        check(&mut writer, &[(database, "OK")])?;
+        check(&mut client, &[(database, "OK"), ("SET live old", "OK")])?;
+        for length in 1..=52 {
+            check(&mut client, &[(&push, &length.to_string())])?;
+        }
+        check(&mut client, &[("EXPIREAT new 9000000000", "1")])?;
+        client.send(&command(&["RENAME", "new", "live"]))?;
+        // The push usually arrives during the copy. Any other order is valid too.
+        std::thread::sleep(std::time::Duration::from_millis(300));
+        let is_pushed = writer.expect(&["RPUSHX", "new", "last"])? == Reply::Integer(53);
+        step!("the push came before the rename: {is_pushed}");
+        let (reply, length) = (client.receive()?, if is_pushed { "53" } else { "52" });
+        ensure!(reply.is_ok(), "{reply}");
+        check(
+            &mut client,
+            &[("COPY live {live}2", "1"), ("RENAMENX {live}2 third", "1"), ("LLEN third", length)],
+        )?;
+        cluster.kill(&[1, 2, 3])?;
+        cluster.restart(&[1, 2, 3])?;
+        cluster.await_all_up(&[1, 2, 3])?;
+        let expected = [
+            (database, "OK"),
+            ("LLEN live", length),
+            ("EXPIRETIME third", "9000000000"),
+            ("EXISTS new {live}2", "0"),
+            ("DBSIZE", "2"),
+        ];
+        check(&mut cluster.redis(3)?, &expected)?;
+    }
+    Ok(())
 }

@@ -68,6 +68,17 @@ impl Keys {
         Err(self.refuse(Refusal::TooLarge { pair_bytes, limit_bytes }))
     }
 
+    pub(super) fn check_written_bytes(&mut self, bytes: u64) -> Result<(), Reply> {
+        if bytes > WRITTEN_BYTES_MAX {
+            return Err(self.refuse_with(format!(
+                "{} {WRITTEN_BYTES_MAX} bytes, and this one writes more; \
+                 nothing was changed. Split it into smaller ones",
+                StepLimit::WrittenBytes
+            )));
+        }
+        Ok(())
+    }
+
     /// Checks the limits for a string of `length` bytes, saves the key's entry for an undo, and marks it as edited.
     pub(super) fn prepare_write(&mut self, key: &[u8], length: u64) -> Result<&mut Entry, Reply> {
         self.prepare_write_of(key, length, length)
@@ -111,13 +122,7 @@ impl Keys {
             self.entries.entry(key.clone()).or_default();
             self.run.undo.push((key, before));
         }
-        if self.run.written_bytes > WRITTEN_BYTES_MAX {
-            return Err(self.refuse_with(format!(
-                "{} {WRITTEN_BYTES_MAX} bytes, and this one writes more; \
-                 nothing was changed. Split it into smaller ones",
-                StepLimit::WrittenBytes
-            )));
-        }
+        self.check_written_bytes(self.run.written_bytes)?;
         let entry = self.entries.get_mut(key).expect("the entry exists or was just made");
         entry.independent |= entry.seen_in != number;
         (entry.used_in, entry.seen_in, entry.written_in) = (number, number, number);

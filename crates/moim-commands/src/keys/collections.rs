@@ -202,8 +202,8 @@ impl Keys {
         }
         Err(self.refuse_with(format!(
             "{} {WRITTEN_ELEMENTS_MAX} elements, and this one writes \
-             more; nothing was changed. Add or copy the elements in smaller batches. RENAME has no limit if both names \
-             are in one slot, as {{name}}:new and name are",
+             more; nothing was changed. Add or copy the elements in smaller batches. RENAME and COPY have no limit \
+             outside scripts and transactions",
             StepLimit::WrittenElements
         )))
     }

@@ -1,6 +1,7 @@
 //! The methods of [`Keys`] that work on a value of any type.
 
 use super::{Held, KeyType, Keys, Refusal, Value, Want};
+use crate::transfer::copy::StagedCopy;
 use crate::work::Work;
 use crate::{Expiry, Reply};
 
@@ -54,6 +55,10 @@ impl Keys {
     pub fn copy(&mut self, source: &[u8], target: &[u8]) -> Result<bool, Reply> {
         match self.look(source)? {
             Held::Missing => return Ok(false),
+            held if let Some(&copy) = self.run.staged.as_deref() => {
+                let expires_ms = self.deadline(Expiry::of_deadline(held.expires_ms()));
+                self.put_staged(copy, target, expires_ms)?;
+            }
             Held::Value(value) => {
                 let expires_ms = self.deadline(Expiry::of_deadline(value.expires_ms));
                 let item = value.item.only_flags();
@@ -62,6 +67,7 @@ impl Keys {
             Held::Collection(mut contents) => {
                 Work::Change.charge(self, contents.expired_fields(self.now_ms()))?;
                 contents.remove_expired_fields(self.now_ms(), usize::MAX);
+                self.check_written_bytes(contents.bytes())?;
                 let expiry = Expiry::of_deadline(contents.expires_ms());
                 self.store(target, contents, expiry)?;
             }
@@ -76,6 +82,26 @@ impl Keys {
             Held::Siblings(siblings) => return Err(self.refuse(Refusal::Conflict { siblings })),
         }
         Ok(true)
+    }
+
+    /// Makes [`Self::copy`] take this copy in the current run.
+    pub(crate) fn use_staged_copy(&mut self, copy: StagedCopy) {
+        self.run.staged = Some(Box::new(copy));
+    }
+
+    /// Only the owner of a slot can pass pages to another key. A wide step therefore writes an empty string with the
+    /// deadline, and must tell the owner to store the copy in its place.
+    fn put_staged(
+        &mut self,
+        copy: StagedCopy,
+        target: &[u8],
+        expires_ms: u64,
+    ) -> Result<(), Reply> {
+        if !self.rules.renames_pages {
+            return self.put(target, Value::new(bytes::Bytes::new(), expires_ms));
+        }
+        let contents = copy.take(self, target, expires_ms)?;
+        self.put_transferred(target, contents)
     }
 
     /// Gives the value of `source` to another key. That key takes over the pages of a paged collection.

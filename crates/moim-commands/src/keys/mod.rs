@@ -130,6 +130,8 @@ struct Run {
     refusal: Option<Refusal>,
     /// Set if the run only looks for further keys.
     guesses: Option<Box<look_ahead::Guesses>>,
+    /// The copy of its source that `RENAME` or `COPY` must use.
+    staged: Option<Box<crate::transfer::copy::StagedCopy>>,
     listings: Option<Listings>,
     /// The state of [`Keys::draw`].
     random: u64,

@@ -22,6 +22,7 @@ pub use self::result::ProgramResult;
 pub use self::script_names::{no_script, sha1_hex};
 pub use self::step_limit::StepLimit;
 use crate::acl::{Guard, Permissions};
+use crate::transfer::copy::{self, StagedCopy};
 use crate::{
     Arguments, Flag, KeyQuery, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, TtlPolicy,
     not_an_integer, number,
@@ -204,6 +205,8 @@ fn run_command(
         Some(command) => command.call(keys, arguments),
         None if memcached::is_operation(arguments) => memcached::run(keys, arguments),
         None if transfer::is_operation(arguments) => transfer::run(keys, arguments),
+        None if copy::is_read(arguments) => copy::read(keys, arguments).unwrap_or_else(|error| error),
+        None if let Some(copy) = StagedCopy::of(arguments) => copy.run(keys, arguments),
         None => keys.refuse_with(format!(
             "ERR the node that serves these keys does not know the command '{}'; nothing was changed",
             shown(arguments.get(0))
@@ -221,6 +224,7 @@ fn access_of(arguments: Arguments<'_>) -> Access {
         None if memcached::is_operation(arguments) => {
             memcached::Operation::of(arguments).map_or(Access::Update, |it| it.access())
         }
+        None if copy::is_read(arguments) => Access::Read,
         None if ScriptCall::parse(arguments).is_ok_and(|call| call.read_only) => Access::Read,
         _ => Access::Update,
     }

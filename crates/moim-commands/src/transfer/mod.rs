@@ -10,12 +10,14 @@
 //!
 //! | file | contents |
 //! |---|---|
+//! | [`copy`] | `RENAME` and `COPY` in parts |
 //! | `elements` | a value as a list of elements, and its parts |
 //! | `changes` | the difference between two values |
 //! | `staging` | building a value beside the one that it replaces |
 //! | `stored` | the parts of a value that does not fit into memory |
 
 mod changes;
+pub mod copy;
 mod elements;
 mod staging;
 mod stored;

@@ -47,10 +47,7 @@ impl SavedPart<'_> {
     pub fn command(self, key: &[u8], destination: Destination) -> OwnedArguments {
         let Self { kind, token, index, is_last, expires_ms, elements } = self;
         // A hash has one more field until its last part. Otherwise it would disappear if all fields so far expired.
-        let extra = Element {
-            name: format!("\0moim: unfinished {token:016x}").into(),
-            ..Element::default()
-        };
+        let extra = Element { name: placeholder(token), ..Element::default() };
         let edits = match (kind, index, is_last) {
             (Kind::Hash, _, true) => vec![Edit::Remove(extra)],
             (Kind::Hash, 0, false) => vec![Edit::Put(extra)],
@@ -60,6 +57,11 @@ impl SavedPart<'_> {
             Step::Part(Part { token: token & Unfinished::TOKEN_MAX, index, is_last, destination });
         Operation { kind, step, expires_ms, edits }.command_with(key, elements)
     }
+}
+
+/// The name of the field that an unfinished hash has in addition to its own.
+pub(super) fn placeholder(token: u64) -> Bytes {
+    format!("\0moim: unfinished {token:016x}").into()
 }
 
 /// Decodes the parts of a value into *pieces*: small values with consecutive elements, or consecutive bytes of a string.

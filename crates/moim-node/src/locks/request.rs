@@ -9,7 +9,7 @@ use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::hidden::Hidden;
 use moim_core::ring::Slot;
 
-use super::{Lock, SlotWrites, key_with_id, table_key};
+use super::{KeyWrite, Lock, SlotWrites, key_with_id, table_key};
 use crate::api::Outcome;
 use crate::program::Program;
 use crate::wire::consensus::{flag, list, option, put_option};
@@ -121,7 +121,7 @@ impl LockRequest {
     pub(crate) fn to_program(&self, slot: Slot, named: &[Bytes]) -> Program {
         let mut keys = vec![table_key(slot)];
         keys.extend_from_slice(named);
-        keys.extend(self.writes().into_iter().flat_map(|it| &it.writes).map(|it| it.key.clone()));
+        keys.extend(self.writes().into_iter().flat_map(|it| &it.writes).flat_map(KeyWrite::keys));
         let uses_record = match &self.verb {
             Verb::Commit { record, .. } => needs_key(record),
             verb => matches!(verb, Verb::Close { .. } | Verb::Forget { has_key: true }),

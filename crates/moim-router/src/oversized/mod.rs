@@ -6,13 +6,16 @@
 //! | program | second attempt |
 //! |---|---|
 //! | a transaction across slots | divided between its slots, unless the namespace is consistent |
+//! | `RENAME`, `RENAMENX` or `COPY` | in parts, and still atomic (`copy`) |
 //! | another command across slots | on its route without wide steps |
 
+mod copy;
 mod detached;
 
 use moim_commands::Reply;
 use moim_commands::program::StepLimit;
 use moim_node::Request;
+use moim_node::membership::FeatureLevel;
 use moim_node::program::Program;
 
 use self::detached::detach;
@@ -29,7 +32,8 @@ pub(crate) fn limit_of(reply: &Reply) -> Option<StepLimit> {
 /// Whether a program may succeed in several steps after it has reached a limit.
 #[inline]
 pub(crate) fn is_divisible(program: &Program) -> bool {
-    program.spans_slots() && (program.code.is_transaction || !program.has_script())
+    copy::is_copy(&program.code)
+        || (program.spans_slots() && (program.code.is_transaction || !program.has_script()))
 }
 
 /// Runs a program in several steps. Returns `rejection` if that is not possible.
@@ -51,6 +55,10 @@ pub(crate) async fn run(
         });
         let detached = detach(connection, template, &code, true);
         return steps::run(&detached, code.commands, watched.collect(), Division::BySlot).await;
+    }
+    if copy::is_copy(&code) {
+        let has_staging = connection.router.node.feature_level() >= FeatureLevel::LEVEL_3;
+        return if has_staging { copy::run(connection, template, code).await } else { rejection };
     }
     // These limits hold on every route. A move without a wide step could lose its element.
     let arguments = code.commands[0].borrow();

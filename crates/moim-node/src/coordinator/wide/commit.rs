@@ -164,7 +164,8 @@ impl Coordinator {
         }
         let write = |edit: Edit| {
             let read = step.keys.get(&edit.key).and_then(|it| it.header.as_ref());
-            KeyWrite::of(edit, read)
+            let staged = step.works.first().and_then(|it| it.staged_copy_for(&edit.key));
+            KeyWrite::of(edit, read).with_staged(staged)
         };
         let writes: Vec<KeyWrite> = match Allowance::blocking(u64::MAX)
             .attempt(|| edits.into_iter().map(write).collect())

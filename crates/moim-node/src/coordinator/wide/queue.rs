@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use moim_commands::transfer::copy::StagedCopy;
 use moim_core::NodeId;
 use moim_core::hidden::is_hidden;
 use moim_core::ring::Slot;
@@ -70,7 +71,7 @@ pub(crate) struct Work {
     pub(super) mode: Mode,
     /// The mode in which it locks keys.
     pub(super) locking: Mode,
-    /// Whether its step runs only its first program, because a larger step has met a limit.
+    /// Whether its step runs only its first program, because a larger step has met a limit or the program has a staged copy.
     pub(super) is_alone: bool,
     /// How often it may still be delegated.
     pub(super) delegations_left: u8,
@@ -100,6 +101,7 @@ impl Work {
         let locking = if is_fenced { Mode::Fenced } else { Mode::Merging };
         let only_reads =
             request.action.is_read() && !programs.iter().any(|it| it.code.wants_wake_up);
+        let is_alone = programs.iter().any(|it| StagedCopy::of_code(&it.code).is_some());
         let extra_timeouts = if request.timeout_ms.is_none() { EXTRA_TIMEOUTS } else { 0 };
         Self {
             sender,
@@ -118,7 +120,7 @@ impl Work {
                 + extra_timeouts * u64::from(turn.options.request_timeout_ms),
             mode: if only_reads { Mode::Optimistic } else { locking },
             locking,
-            is_alone: false,
+            is_alone,
             delegations_left: super::delegation::DELEGATIONS_MAX,
             failures: 0,
             outcome: None,
@@ -138,6 +140,11 @@ impl Work {
     pub(super) fn programs(&self) -> &[Program] {
         let programs = self.request.action.programs();
         if self.is_alone { &programs[..1] } else { programs }
+    }
+
+    /// The staged copy that its program gives to this key. That is its first key, so the write goes to the home.
+    pub(super) fn staged_copy_for(&self, key: &Bytes) -> Option<StagedCopy> {
+        StagedCopy::of_code(&self.programs()[0].code).filter(|_| self.keys[0] == key)
     }
 
     /// The bytes of its commands.

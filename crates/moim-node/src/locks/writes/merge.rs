@@ -79,6 +79,7 @@ impl KeyWrite {
             return Ok(());
         }
         match (&self.change, held) {
+            (Change::Staged(..), _) => return self.apply(keys),
             (Change::Collection(..), Held::Value(_)) if !is_last => {}
             (Change::Collection(patch, _), held) => {
                 return self.store_patched(keys, held, patch, Some(diverged));

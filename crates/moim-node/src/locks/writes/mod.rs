@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes};
 use moim_commands::trace::Caller;
+use moim_commands::transfer::copy::StagedCopy;
 use moim_commands::{Contents, Edit, Held, Keys, NewValue, Reply, Value};
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
@@ -28,6 +29,8 @@ enum Change {
     String(Value, Option<Increments>),
     /// A patch, and whether it starts from an empty collection.
     Collection(Bytes, bool),
+    /// The value of a staging key, with this deadline. Only the home gets such a write, because it can fail.
+    Staged(StagedCopy, u64),
 }
 
 /// Identifies the object that the executor has read.
@@ -83,10 +86,28 @@ impl KeyWrite {
         Self { key, change, independent, changed, author, seen: read.and_then(Seen::of), taken }
     }
 
+    /// Replaces the string that stands for a staged copy in the executor's run.
+    pub(crate) fn with_staged(mut self, copy: Option<StagedCopy>) -> Self {
+        if let (Some(copy), Change::String(value, _)) = (copy, &self.change) {
+            self.change = Change::Staged(copy, value.expires_ms);
+        }
+        self
+    }
+
+    /// The keys that the write changes.
+    pub(super) fn keys(&self) -> impl Iterator<Item = Bytes> {
+        let staging = if let Change::Staged(copy, _) = self.change {
+            Some(copy.key(&self.key))
+        } else {
+            None
+        };
+        std::iter::once(self.key.clone()).chain(staging)
+    }
+
     /// The approximate size of the encoding.
     pub(crate) fn bytes(&self) -> u64 {
         let value = match &self.change {
-            Change::Delete => 0,
+            Change::Delete | Change::Staged(..) => 0,
             Change::String(Value { bytes, .. }, _) | Change::Collection(bytes, _) => bytes.len(),
         };
         (self.key.len() + value + 96) as u64
@@ -108,6 +129,10 @@ impl KeyWrite {
                 // The key may have expired since the programs ran, and they may have moved its deadline.
                 let held = if *is_new { Held::Missing } else { keys.stored_value(&self.key, 0)? };
                 return self.store_patched(keys, held, patch, None);
+            }
+            Change::Staged(copy, expires_ms) => {
+                let contents = copy.take(keys, &self.key, *expires_ms)?;
+                self.store(keys, NewValue::Collection(contents), None);
             }
         }
         Ok(())
@@ -148,6 +173,11 @@ impl KeyWrite {
                 out.put_u8(2 + u8::from(*is_new));
                 out.put_length_prefixed(patch);
             }
+            Change::Staged(copy, expires_ms) => {
+                out.put_u8(4);
+                copy.encode(out);
+                out.put_varint(*expires_ms);
+            }
         }
         out.extend([write.independent, write.changed].map(u8::from));
         put_option(out, write.author, |out, it| it.encode(out));
@@ -165,13 +195,14 @@ impl KeyWrite {
 
     fn take(reader: &mut Reader) -> Result<Self, DecodeError> {
         let key = reader.slice("key")?;
-        let change = match reader.count("kind of a write", 3)? {
+        let change = match reader.count("kind of a write", 4)? {
             0 => Change::Delete,
             1 => {
                 let value = Value::new(reader.slice("value")?, reader.varint("deadline")?);
                 let item = ItemMeta::new(reader.u32("flags")?, reader.u32("nonce")?);
                 Change::String(Value { item, ..value }, option(reader, Increments::decode)?)
             }
+            4 => Change::Staged(StagedCopy::decode(reader)?, reader.varint("deadline")?),
             kind => Change::Collection(reader.slice("patch")?, kind == 3),
         };
         let (independent, changed, author) =

@@ -12,6 +12,7 @@ mod long_transfers;
 mod named;
 mod paged;
 mod routers;
+mod staged_copies;
 
 use moim_node::mutations::Mutation;
 

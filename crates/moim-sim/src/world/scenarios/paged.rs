@@ -14,6 +14,7 @@ use moim_node::{Outcome, Request};
 
 use super::loads::{AVAILABLE, ITEMS, Stage};
 use super::{SECOND_US, poll, wait};
+use crate::groups::Groups;
 use crate::history::{Key, Use};
 use crate::plan::{Plan, Settings, Workload};
 use crate::profile::Profile;
@@ -113,14 +114,19 @@ impl Model {
     }
 }
 
-struct Scene {
-    world: World,
-    namespace: NamespaceId,
+pub(super) struct Scene {
+    pub(super) world: World,
+    pub(super) namespace: NamespaceId,
 }
 
 impl Scene {
     /// Four nodes, so that one of them reads the pages of another. Each change of pages is audited.
-    fn available(seed: u64) -> Self {
+    pub(super) fn available(seed: u64) -> Self {
+        Self::of_four_nodes(seed, None)
+    }
+
+    /// Uses the consistent namespace if there are groups.
+    pub(super) fn of_four_nodes(seed: u64, groups: Option<Groups>) -> Self {
         let (profile, workload) = (Some(Profile::Calm), Some(Workload::Usual));
         let settings = Settings {
             profile,
@@ -138,11 +144,12 @@ impl Scene {
             latency_us: (200, 3_000),
             sync_us: (150, 2_000),
             logged: false,
+            groups,
             ..Plan::draw(&settings, &mut Random::new(seed))
         };
         let mut world = World::with_plan(&settings, plan);
         assert!(poll(&mut world, 60, World::is_ready), "{}", world.unready());
-        Self { world, namespace: AVAILABLE }
+        Self { world, namespace: groups.map_or(AVAILABLE, |_| consistent::namespace()) }
     }
 
     fn consistent() -> Self {
@@ -168,7 +175,7 @@ impl Scene {
         )
     }
 
-    fn call(&mut self, node: usize, lines: &str, level: Option<Level>) -> Bytes {
+    pub(super) fn call(&mut self, node: usize, lines: &str, level: Option<Level>) -> Bytes {
         let look = self.begin(node, lines, level);
         self.world.run_until(10 * SECOND_US, |world| world.looked.contains_key(&look));
         match self.world.looked.remove(&look) {
@@ -177,7 +184,7 @@ impl Scene {
         }
     }
 
-    fn fail(&mut self, node: usize, random: &mut Random) {
+    pub(super) fn fail(&mut self, node: usize, random: &mut Random) {
         wait(&mut self.world, random.between(0, 6_000));
         match random.index(6) {
             0 | 1 => self.world.servers[node].paused = true,
@@ -191,7 +198,7 @@ impl Scene {
         }
     }
 
-    fn heal(&mut self) {
+    pub(super) fn heal(&mut self) {
         self.world.heal_all();
         let is_whole = |world: &World| {
             world.is_ready() && world.members().into_iter().all(|it| world.servers[it].is_whole())
@@ -205,7 +212,7 @@ impl Scene {
     }
 
     /// Waits until all owners have equal and valid copies on disk.
-    fn assert_settles(&mut self) {
+    pub(super) fn assert_settles(&mut self) {
         let are_equal = |world: &World| {
             KEYS.into_iter().all(|name| {
                 let copies = world.copies_of(&Key::strict(Use::Register, name), name).into_iter();
