@@ -443,6 +443,16 @@ fn the_seeds_that_failed_in_long_sweeps_pass() {
     }
 }
 
+fn cache_seed(seed: u64) -> Settings {
+    Settings { workload: Some(Workload::Cache), ..Settings::of_seed(seed) }
+}
+
+#[test]
+fn a_halt_ends_the_shared_reads_that_wait_for_a_lock() {
+    let report = run(Settings { batched_reads: true, ..cache_seed(1_303_153) });
+    assert_eq!(report.violations, [], "{}", report.reproduce());
+}
+
 /// A first owner that had returned rejected requests while it fetched a list.
 #[test]
 fn a_slow_fetch_of_pages_fails_no_request() {

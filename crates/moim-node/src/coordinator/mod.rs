@@ -508,9 +508,15 @@ impl Coordinator {
 
     /// Ends all operations, because the node has halted.
     pub(crate) fn end_all(&mut self, turn: &mut Turn) {
-        self.dissolve_read_batches(turn);
-        for id in self.operations.ids() {
-            self.on_deadline(id, turn);
+        loop {
+            self.dissolve_read_batches(turn);
+            for id in self.operations.ids() {
+                self.on_deadline(id, turn);
+            }
+            // A request that waits for a lock ends through an event. An earlier event can start another operation.
+            if !self.deliver_wide_events(turn) {
+                return;
+            }
         }
     }
 

@@ -163,10 +163,7 @@ impl Coordinator {
         if wide.paused.1 < turn.now.mono_ms {
             wide.ready.extend(wide.paused.0.drain(..));
         }
-        let mut has_advanced = !wide.events.is_empty();
-        while let Some((receiver, event)) = self.wide.events.pop_front() {
-            self.deliver_wide(receiver, event, turn);
-        }
+        let mut has_advanced = self.deliver_wide_events(turn);
         self.start_wide_steps(turn);
         while let Some(number) = self.wide.ready.pop_first() {
             has_advanced = true;
@@ -177,6 +174,15 @@ impl Coordinator {
             }
         }
         has_advanced
+    }
+
+    /// Passes the queued events to their receivers. Returns whether there were any.
+    pub(super) fn deliver_wide_events(&mut self, turn: &mut Turn) -> bool {
+        let has_events = !self.wide.events.is_empty();
+        while let Some((receiver, event)) = self.wide.events.pop_front() {
+            self.deliver_wide(receiver, event, turn);
+        }
+        has_events
     }
 
     fn deliver_wide(&mut self, receiver: Receiver, event: Event, turn: &mut Turn) {
