@@ -453,6 +453,15 @@ fn a_halt_ends_the_shared_reads_that_wait_for_a_lock() {
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
+/// One owner had evicted the key and another was unreachable. A `SET` that clients had read got a later timestamp.
+#[test]
+fn an_eviction_does_not_make_a_write_appear_twice() {
+    for (seed, is_on) in [(1_303_124, false), (1_304_962, true), (1_301_097, true)] {
+        let report = run(Settings { late_peers: is_on, batched_reads: is_on, ..cache_seed(seed) });
+        assert_eq!(report.violations, [], "{}", report.reproduce());
+    }
+}
+
 /// A first owner that had returned rejected requests while it fetched a list.
 #[test]
 fn a_slow_fetch_of_pages_fails_no_request() {

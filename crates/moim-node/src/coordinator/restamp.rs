@@ -10,6 +10,10 @@
 //! out, the owners are asked once more with the same timestamp if an owner that may have served the
 //! write is unreachable.
 //!
+//! An eviction can outrank a write on one owner while the others serve it. If a silent owner leaves
+//! that in doubt, the write continues as a deletion, as if its value had been evicted. With a later
+//! timestamp the value could appear twice. With its own timestamp it could lose to an earlier write.
+//!
 //! Two kinds of writes are not restamped. A revision, which depends on the value that was read, is
 //! decided again (`update`). A read whose write-back is superseded reads again.
 
@@ -22,7 +26,8 @@ use super::votes::Vote;
 use super::write::{WriteOp, votes_of};
 use super::{Coordinator, Job, Operation, Origin};
 use crate::api::{Intent, ReplicaError};
-use crate::message::OpId;
+use crate::limits::tombstone;
+use crate::message::{HELD_SINCE_EVICTION, OpId};
 use crate::mutations::Mutation;
 use crate::stored::StoredObject;
 use crate::turn::{Timer, Turn};
@@ -42,6 +47,9 @@ impl Coordinator {
             return self.write_refused(id, node, ReplicaError::ClockSkew(ahead_ms), turn);
         }
         turn.clock.observe(by);
+        if let Some(Operation::Write(op)) = self.operations.get_mut(id) {
+            op.meets_eviction |= held_ms == HELD_SINCE_EVICTION;
+        }
         // The objects of a finished entry keep their timestamps. An owner has ordered them before its later version.
         if let Some(Operation::Write(op)) = self.operations.get(id)
             && op.admitted.is_fenced
@@ -131,11 +139,15 @@ impl Coordinator {
         debug_assert!(op.intent == Intent::Write, "a write-back must not be restamped");
         // A deletion that found nothing now deletes the version that superseded it.
         let created_ms = version.creation_ms();
-        let object = Object::Lww(Version { written, created_ms, ..version });
+        let object = Object::Lww(if op.may_have_been_read_and_evicted(turn) {
+            Version { dot: version.dot, ..tombstone(written) }
+        } else {
+            Version { written, created_ms, ..version }
+        });
         op.context = object.context();
         op.stored = StoredObject::new(object);
         op.votes = op.votes.again(&op.admitted.owners);
-        op.asked_again = false;
+        (op.asked_again, op.meets_eviction) = (false, false);
         self.send_round(op, None, turn);
     }
 
@@ -195,6 +207,15 @@ impl WriteOp {
         !self.votes.standing().outranked
             && !turn.has_bug(Mutation::RestampAtOnce)
             && (may_have_come_first || self.votes.have_returned(|owner| turn.can_ask(owner)))
+    }
+
+    /// Whether an eviction outranks this write, although a strong read may have returned it.
+    fn may_have_been_read_and_evicted(&self, turn: &Turn) -> bool {
+        self.meets_eviction
+            && self.is_independent()
+            && self.admitted.is_strong(self.admitted.sets.in_force)
+            && !self.votes.standing().outranked
+            && turn.evicts(self.admitted.target.namespace)
     }
 
     /// Whether this is a blind write in a namespace with strict quorums, where every acknowledged

@@ -47,6 +47,8 @@ pub(crate) struct WriteOp {
     pub(super) asked_mono_ms: u64,
     /// Whether the owners were asked a second time with the same timestamp.
     pub(super) asked_again: bool,
+    /// Whether an eviction on some owner outranks the current timestamp.
+    pub(super) meets_eviction: bool,
     /// Whether this write may use the margins of full disks (`full_disks`).
     pub(super) uses_margin: bool,
     /// The read to repeat if the owners cannot get the elements of this write-back (`elements`).
@@ -78,6 +80,7 @@ impl WriteOp {
             intent,
             asked_mono_ms,
             asked_again,
+            meets_eviction: false,
             uses_margin,
             reread: None,
             own_copy: OwnCopy::AtOnce,

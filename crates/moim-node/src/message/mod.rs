@@ -335,6 +335,9 @@ impl Message {
 /// The `held_ms` of a version that the replica has held for longer than it remembers.
 pub const LONG_HELD: u32 = u32::MAX;
 
+/// The `held_ms` of a later version that is an eviction, or that has replaced one. An eviction has no time of arrival.
+pub const HELD_SINCE_EVICTION: u32 = LONG_HELD - 1;
+
 /// The result of a write on one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriteResult {

@@ -13,7 +13,11 @@
 use std::hash::BuildHasher as _;
 
 use foldhash::fast::FixedState;
+use moim_core::NodeId;
+use moim_core::clock::Dot;
 use moim_core::object::{Stamp, Version};
+
+use crate::message::HELD_SINCE_EVICTION;
 
 /// The maximum number of remembered versions. They take about 4 MB and cover about a second of
 /// writes on a busy node. A version evicted early is reported as superseded by a long-held version,
@@ -126,7 +130,8 @@ impl RecentVersions {
     }
 
     /// An upper bound on how long this replica has held a version later than `version`, given that
-    /// it now holds `held`. Returns `None` if that is unknown.
+    /// it now holds `held`. Returns `None` if that is unknown, and [`HELD_SINCE_EVICTION`] if one
+    /// of the later versions is an eviction.
     pub(crate) fn outranked_ms(
         &self,
         (version, held): (Stamp, Stamp),
@@ -135,6 +140,9 @@ impl RecentVersions {
         let (version, mut later, mut number) =
             (ShortStamp::of(version), ShortStamp::of(held), u64::MAX);
         for _ in 0..STEPS_MAX {
+            if NodeId(later.node) == Dot::LAST.actor.node {
+                return Some(HELD_SINCE_EVICTION);
+            }
             let (found, entry) = self.find(later, number)?;
             if !entry.replaced.is_later_than(version)? {
                 return u32::try_from(now_mono_ms - entry.taken_mono_ms).ok();
@@ -175,8 +183,7 @@ fn chain(stamp: ShortStamp) -> usize {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use moim_core::NodeId;
-    use moim_core::clock::{Actor, Dot, Epoch, Hlc};
+    use moim_core::clock::{Actor, Epoch, Hlc};
 
     use super::*;
 
