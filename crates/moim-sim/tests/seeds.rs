@@ -462,6 +462,13 @@ fn an_eviction_does_not_make_a_write_appear_twice() {
     }
 }
 
+/// A joining node counted the owners that had just restarted as damaged.
+#[test]
+fn a_restart_during_a_join_does_not_empty_a_cache() {
+    let report = run(Settings { pages: true, batched_reads: true, ..cache_seed(1_304_118) });
+    assert_eq!(report.violations, [], "{}", report.reproduce());
+}
+
 /// A first owner that had returned rejected requests while it fetched a list.
 #[test]
 fn a_slow_fetch_of_pages_fails_no_request() {

@@ -224,13 +224,15 @@ fn asked_by(peer: NodeId, terms: &Terms) -> Comparison {
     Comparison { peer, is_filled: terms.filled, terms: Terms { inherits: false, ..*terms } }
 }
 
-/// Checks that this node can answer: its disk works, and the peer uses the same version of the ring.
+/// Checks that this node can answer: its disk works, it need not wait for its rejoin check, and the peer
+/// uses the same version of the ring.
 pub(crate) fn check_terms(terms: &Terms, turn: &Turn) -> Result<(), ReplicaError> {
     if turn.halted.is_some() {
         return Err(ReplicaError::Disk);
     }
     let record = turn.record().ok_or(ReplicaError::NotReady)?;
-    if record.version == terms.ring { Ok(()) } else { Err(ReplicaError::NotReady) }
+    let is_early = (terms.inherits || record.next.is_some()) && turn.defers_comparisons();
+    if record.version == terms.ring && !is_early { Ok(()) } else { Err(ReplicaError::NotReady) }
 }
 
 /// Returns the roots of the non-empty trees that this node owns, counting only versions that expire after `horizon_ms`

@@ -138,7 +138,7 @@ impl AntiEntropy {
 
     /// Starts refilling the next runs of partitions, up to the concurrency limit.
     fn fill_next(&mut self, turn: &mut Turn) {
-        if turn.admission().is_err() {
+        if turn.admission().is_err() || turn.defers_comparisons() {
             return;
         }
         while self.exchanges.filled_now().len() < FILLS_MAX
@@ -150,7 +150,7 @@ impl AntiEntropy {
 
     /// Starts the exchanges that have waited longest, up to the concurrency limit.
     pub(super) fn start_due(&mut self, turn: &mut Turn) {
-        if turn.admission().is_err() {
+        if turn.admission().is_err() || turn.defers_comparisons() {
             return;
         }
         if self.exchanges.partners.is_empty() {

@@ -190,6 +190,12 @@ impl Turn {
         }
     }
 
+    /// Whether this node must finish its rejoin check before a refill or a move compares with it. Until then it would
+    /// count as a source that has lost data, and the other owner would empty its caches.
+    pub(crate) fn defers_comparisons(&self) -> bool {
+        self.copies.is_rejoining() && self.placement.namespaces().all().any(Namespace::evicts)
+    }
+
     /// Evicts every key of the trees whose refill or move has ended with too few intact sources. The clock has passed all
     /// objects that the sources have sent.
     pub(crate) fn clear_doubtful_trees(&mut self) {
