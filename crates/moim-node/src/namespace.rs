@@ -88,6 +88,9 @@ impl fmt::Display for WhenFull {
     }
 }
 
+/// The number of rounds of comparisons that end eviction (`eviction/ending`).
+pub(crate) const ENDING_ROUNDS: u8 = 2;
+
 /// The policy of one namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Namespace {
@@ -127,6 +130,9 @@ pub struct Namespace {
     pub max_bytes: Option<u64>,
     /// How the namespace stays within that limit. Only a strict, available `lww` namespace may evict.
     pub when_full: WhenFull,
+    /// After a switch from `evict` to `reject`, the rounds of comparisons that the running ring change still needs. Earlier
+    /// evictions can spread until this is 0.
+    pub ending_rounds: u8,
     /// The version of the cluster record that created the namespace, or 0 if it comes from the
     /// configuration. It is part of the id, so a recreated namespace does not see the data of an
     /// earlier one with the same name.
@@ -202,6 +208,7 @@ impl Namespace {
             key_by_key: None,
             n: Copies::Anywhere(3),
             next_n: None,
+            ending_rounds: 0,
             r: Level::Quorum,
             w: Level::Quorum,
             read_leases: false,
@@ -246,9 +253,19 @@ impl Namespace {
         self.when_full == WhenFull::Evict
     }
 
+    /// Whether a switch from `evict` to `reject` is running.
+    pub fn is_ending_eviction(&self) -> bool {
+        self.ending_rounds > 0
+    }
+
+    /// Whether keys can vanish. Users see `evict` for as long as this holds.
+    pub fn is_cache(&self) -> bool {
+        self.evicts() || self.is_ending_eviction()
+    }
+
     /// Whether `max_bytes` or `when_full` is set.
     pub fn is_bounded(&self) -> bool {
-        self.max_bytes.is_some() || self.evicts()
+        self.max_bytes.is_some() || self.is_cache()
     }
 
     /// Checks that the other settings allow `when_full`.
@@ -325,7 +342,7 @@ impl Namespace {
     #[must_use]
     pub fn wanted(&self) -> Self {
         let n = self.next_n.as_ref().unwrap_or(&self.n).clone();
-        Self { n, next_n: None, ..self.clone() }
+        Self { n, next_n: None, ending_rounds: 0, ..self.clone() }
     }
 
     /// The current and the next number of replicas.

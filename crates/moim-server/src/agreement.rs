@@ -6,6 +6,7 @@ use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_node::api::{Action, ReplicaError};
 use moim_node::membership::Change;
+use moim_node::namespace::Namespace;
 use moim_node::{Input, Node, Outcome, Request, Survey};
 
 use crate::handle::NodeHandle;
@@ -15,6 +16,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// How long a client waits for the members. A node drops a request that is not decided within ten seconds.
 const AGREEMENT_WAIT: Duration = Duration::from_secs(9);
+
+/// How long a client waits for a switch from `evict` to `reject`, after the members have agreed on it.
+const ENDING_WAIT: Duration = Duration::from_secs(20);
 
 /// How long members have to answer one request for their reports.
 const REPORT_TIMEOUT_MS: u32 = 2_000;
@@ -53,6 +57,32 @@ pub(crate) async fn agree(
             return Err(NotAgreed::Timeout);
         }
     }
+}
+
+/// Waits until a namespace that was switched to `reject` can lose no more keys.
+pub(crate) async fn await_end_of_eviction(
+    handle: &NodeHandle,
+    id: NamespaceId,
+) -> Result<(), String> {
+    let deadline = Instant::now() + ENDING_WAIT;
+    let holds = |test: fn(&Namespace) -> bool| {
+        handle.view(|node| node.namespaces().get(id).is_some_and(test))
+    };
+    while holds(Namespace::is_ending_eviction) {
+        if Instant::now() >= deadline {
+            return Err(format!(
+                "the switch to when_full = 'reject' has not finished within {} s, so keys can still vanish. It continues \
+                 until all members have compared their keys: check `moim status`, and repeat this request to wait for it",
+                ENDING_WAIT.as_secs()
+            ));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    if holds(Namespace::evicts) {
+        return Err("another request has cancelled the switch to when_full = 'reject': try again"
+            .to_owned());
+    }
+    Ok(())
 }
 
 /// Asks all members for the reports that the check of a change needs. An error has the outcome of the request.

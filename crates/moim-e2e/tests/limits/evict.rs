@@ -1,7 +1,7 @@
 //! What the clients of an evicting namespace see.
 
 use anyhow::{Result, bail, ensure};
-use moim_e2e::{Connection, Reply, step, wait_until};
+use moim_e2e::{Connection, Reply, eventually, step, wait_until};
 
 use crate::{BOUNDED, MIB, VALUE_BYTES, await_size, connect, figure, fill, memcached, run, start};
 
@@ -37,6 +37,38 @@ fn a_lower_limit_shrinks_a_cache_while_it_serves() -> Result<()> {
     let table = cluster.moim(&["namespace", "list", "--usage"])?.successful()?.stdout;
     step!("{table}");
     ensure!(table.contains("evict") && table.contains("hit ratio"), "{table}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_switch_to_reject_succeeds_only_when_all_members_have_taken_part() -> Result<()> {
+    let cluster = start(SMALL_CACHE)?;
+    let mut client = connect(&cluster, 1)?;
+    let is_shown = |when_full: &str| {
+        anyhow::Ok(cluster.json(1, &format!("/v1/namespaces/{BOUNDED}"))?["when_full"] == when_full)
+    };
+    fill(&mut client, 0..150)?;
+    cluster.kill(&[3])?;
+    let switch = cluster.moim(&["namespace", "set", BOUNDED, "when_full=reject"])?;
+    ensure!(switch.stderr.contains("keys can still vanish"), "{}", switch.stderr);
+    ensure!(switch.successful().is_err() && is_shown("evict")?);
+    ensure!(run(&mut client, "CONFIG GET maxmemory-policy")?.to_string().contains("allkeys-lru"));
+
+    cluster.restart(&[3])?;
+    eventually("the switch has finished", || {
+        run(&mut connect(&cluster, 1)?, "CONFIG SET maxmemory-policy noeviction")
+    })?;
+    ensure!(is_shown("reject")?);
+    for when_full in ["evict", "reject"] {
+        step!("switching to {when_full}");
+        let setting = format!("when_full={when_full}");
+        eventually("the command succeeds", || {
+            cluster.moim(&["namespace", "set", BOUNDED, &setting])?.successful()
+        })?;
+        ensure!(is_shown(when_full)?);
+    }
+    step!("switched");
     Ok(())
 }
 

@@ -64,13 +64,22 @@ impl AntiEntropy {
         self.go_on(peer, turn);
     }
 
-    /// Counts a finished comparison towards the refill or the move of a partition.
+    /// Counts a finished comparison towards the refill or the move of a partition, and towards the end of eviction.
     pub(super) fn note_compared(
         with: (NodeId, bool),
         partition: Partition,
         terms: &Terms,
         turn: &mut Turn,
     ) {
+        let ((peer, is_intact), clocks) = (with, terms.since.max(terms.theirs));
+        if turn.is_ending_eviction()
+            && is_intact
+            && turn.copies.is_filled(partition)
+            && turn.is_plausible(clocks)
+        {
+            turn.clock.observe(clocks);
+            turn.copies.ending_compared.insert((partition, peer));
+        }
         let has_evictions = || {
             !turn.store.evicted.is_empty()
                 || turn.placement.namespaces().all().any(Namespace::evicts)

@@ -340,7 +340,7 @@ impl AntiEntropy {
         self.stop();
         self.demands.wait_only_for(turn.placement.co_owners(), turn.now.mono_ms);
         self.meet_partners(turn);
-        if turn.copies.moving.is_some() {
+        if turn.copies.moving.is_some() || turn.is_ending_eviction() {
             for partner in self.exchanges.partners.values_mut() {
                 partner.due_mono_ms = partner.due_mono_ms.min(turn.now.mono_ms);
             }

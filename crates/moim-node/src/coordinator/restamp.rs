@@ -29,6 +29,7 @@ use crate::api::{Intent, ReplicaError};
 use crate::limits::tombstone;
 use crate::message::{HELD_SINCE_EVICTION, OpId};
 use crate::mutations::Mutation;
+use crate::namespace::Namespace;
 use crate::stored::StoredObject;
 use crate::turn::{Timer, Turn};
 
@@ -215,7 +216,10 @@ impl WriteOp {
             && self.is_independent()
             && self.admitted.is_strong(self.admitted.sets.in_force)
             && !self.votes.standing().outranked
-            && turn.evicts(self.admitted.target.namespace)
+            && turn
+                .placement
+                .policy(self.admitted.target.namespace)
+                .is_some_and(Namespace::is_cache)
     }
 
     /// Whether this is a blind write in a namespace with strict quorums, where every acknowledged

@@ -59,6 +59,8 @@ pub(crate) struct Copies {
     pub(crate) is_lost_changed: bool,
     /// The comparisons needed before this node has all partitions that are moving to it, or `None` if none are moving.
     pub(crate) moving: Option<Refill>,
+    /// The intact owners with which each partition was compared in the current round of `eviction/ending`.
+    pub(crate) ending_compared: BTreeSet<(Partition, NodeId)>,
     /// The bulk transfers for `refill` and `moving`.
     pub(crate) bulk: BulkCursors,
     /// The partitions that the current ring change has brought to this node so far.
@@ -165,6 +167,7 @@ impl Copies {
     /// Discards the progress of the move and of all bulk transfers.
     fn restart_transfers(&mut self, placement: &Placement) {
         self.moving = Refill::of_move(placement);
+        self.ending_compared.clear();
         (self.bulk, self.received) = (BulkCursors::default(), BTreeSet::new());
         self.is_transfer_changed = true;
     }

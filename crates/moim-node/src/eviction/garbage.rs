@@ -49,6 +49,13 @@ impl Collector {
         self.scan.as_ref().is_some_and(|scan| scan.id == id)
     }
 
+    /// Whether a tree is being scanned, or waits for that.
+    pub(super) fn has_work_in(&self, place: Place, turn: &Turn) -> bool {
+        turn.limits.hidden_garbage.contains(&place)
+            || self.places.contains(&place)
+            || self.scan.as_ref().is_some_and(|scan| scan.place == place)
+    }
+
     pub(super) fn start_round(&mut self, turn: &mut Turn) {
         if self.scan.is_some() {
             return;

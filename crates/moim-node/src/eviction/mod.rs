@@ -10,8 +10,10 @@
 //! | `recency` | which keys were read or written lately |
 //! | `hand` | listing keys and choosing victims |
 //! | `following` | repeating the evictions of other owners |
-//! | `garbage` | removing tombstones below the limit, and ending eviction after a change of the policy |
+//! | `garbage` | removing tombstones below the limit, and dropping the eviction times of a former cache |
+//! | `ending` | finishing all evictions before a switch to `reject` takes effect |
 
+mod ending;
 mod evictors;
 mod following;
 mod garbage;
@@ -62,6 +64,8 @@ pub(crate) struct Eviction {
     /// The pages that the hands are reading.
     pages: BTreeMap<ReadId, Visit>,
     upkeep_mono_ms: u64,
+    /// The record version of the last round of `ending` whose comparisons this node has finished, and the time of that.
+    round_compared: (u64, Hlc),
 }
 
 /// The state of one evicting namespace.
@@ -105,6 +109,7 @@ impl Eviction {
         if before == version {
             return false;
         }
+        ending::begin_round(turn);
         turn.limits.record_seen =
             (version, turn.clock.last().max(Hlc::from_millis(turn.now.wall_ms)));
         let ended: Vec<_> = self.caches.extract_if(.., |&id, _| !turn.evicts(id)).collect();

@@ -97,6 +97,15 @@ impl Node {
         self.run_local();
     }
 
+    /// Called before the node reports its progress in a ring change.
+    pub(super) fn advance_end_of_eviction(&mut self) {
+        let oldest = || {
+            let all = [self.coordinator.oldest(), self.fence.oldest(), self.replica.oldest_load()];
+            all.into_iter().flatten().min()
+        };
+        self.eviction.advance_ending(oldest, &mut self.turn);
+    }
+
     pub(super) fn on_limits(&mut self, from: NodeId, message: LimitMessage) {
         match message {
             LimitMessage::Usage(reports) => self.metering.on_report(from, reports, &mut self.turn),

@@ -262,6 +262,7 @@ impl Node {
         let owed = self.replica.owed() - blocked;
         self.check_switches();
         self.turn.votes_moving = self.fence.votes_before_move(&self.turn);
+        self.advance_end_of_eviction();
         self.ring_change.on_tick(owed, self.moved_bytes(), &mut self.turn);
         self.compare_all_records();
     }

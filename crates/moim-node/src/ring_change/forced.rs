@@ -10,9 +10,9 @@ use moim_core::NodeId;
 use moim_core::merkle::Place;
 use moim_core::ring::{Member, Partition};
 
-use super::plan::layout_copies;
+use super::plan::{is_changing, layout_copies};
 use crate::membership::{ClusterRecord, Damage, MemberInfo};
-use crate::namespace::{Namespace, NamespaceEntry, Namespaces};
+use crate::namespace::{Namespace, Namespaces};
 use crate::recovery::{BlockedRefill, NamespaceRisk, RecoveryPlan, RecoveryRefused, Standing};
 
 /// The answers to one attempt.
@@ -124,8 +124,7 @@ impl Survey {
         let survivors = record.members.iter().filter(|info| survives(info.member.node));
         let members: Vec<Member> = survivors.filter_map(latest).collect();
         let next = if members == record.ring.members() {
-            let changes_copies = |agreed: &NamespaceEntry| matches!(agreed, NamespaceEntry::Defined(it) if it.next_n.is_some());
-            record.namespaces.values().any(changes_copies).then(|| record.ring.clone())
+            record.namespaces.values().any(is_changing).then(|| record.ring.clone())
         } else {
             let copies = layout_copies(namespaces, &members);
             let ring = record.ring.with_members(version, members, copies);

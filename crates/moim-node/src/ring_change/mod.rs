@@ -365,6 +365,7 @@ impl RingChange {
             None => (owed, owed),
         };
         let left = left.max((turn.groups_moving + turn.votes_moving).min(total.max(1)));
+        let (left, total) = (left + turn.limits.ending.left, total + turn.limits.ending.total);
         let is_disk_full = turn.disk_room != DiskRoom::Enough;
         // A new owner would answer "not found" for a lost place, so its move waits for a recovery.
         let moves_lost = turn.copies.lost.iter().any(|it| turn.placement.is_moving(it.partition));

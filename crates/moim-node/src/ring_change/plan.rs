@@ -7,7 +7,9 @@ use moim_core::ring::{Copies, MEMBERS_MAX, Member, Ring, RingError};
 use moim_core::{NamespaceId, NodeId};
 
 use crate::membership::{BackupChange, Change, ClusterRecord, FeatureLevel};
-use crate::namespace::{Factors, Namespace, NamespaceEntry, Namespaces, Slots, forget_deleted};
+use crate::namespace::{
+    ENDING_ROUNDS, Factors, Namespace, NamespaceEntry, Namespaces, Slots, WhenFull, forget_deleted,
+};
 use crate::status::MovePlan;
 
 /// Returns the members that the ring will have when the running change is done.
@@ -74,11 +76,12 @@ fn members_after_cancel(record: &ClusterRecord) -> Vec<Member> {
 /// Whether a running change includes anything other than removals.
 pub(super) fn is_cancellable(record: &ClusterRecord) -> bool {
     let Some(next) = &record.next else { return false };
-    next.members() != members_after_cancel(record) || record.namespaces.values().any(changes_copies)
+    next.members() != members_after_cancel(record) || record.namespaces.values().any(is_changing)
 }
 
-fn changes_copies(agreed: &NamespaceEntry) -> bool {
-    matches!(agreed, NamespaceEntry::Defined(policy) if policy.next_n.is_some())
+/// Whether a namespace needs a ring change: for another replication factor, or to end eviction.
+pub(super) fn is_changing(agreed: &NamespaceEntry) -> bool {
+    matches!(agreed, NamespaceEntry::Defined(policy) if policy.next_n.is_some() || policy.is_ending_eviction())
 }
 
 /// Whether another namespace has this name. That happens when two members are asked to create it at
@@ -275,7 +278,7 @@ pub(super) fn begun(
             }
             Change::Cancel(_) => {
                 members = members_after_cancel(record);
-                keep_current_copies(&mut next.namespaces);
+                cancel_policies(&mut next.namespaces);
             }
             Change::OneSlot(id) => next.switching.extend([*id]),
             Change::Backup(change) => next.backups.apply(change),
@@ -312,11 +315,14 @@ pub(super) fn begun(
         .then(|| only_members(ClusterRecord { version, ..next }))
 }
 
-/// Cancels all changes of replication factors.
-fn keep_current_copies(namespaces: &mut BTreeMap<NamespaceId, NamespaceEntry>) {
+/// Cancels all changes of replication factors, and all switches from `evict` to `reject`.
+fn cancel_policies(namespaces: &mut BTreeMap<NamespaceId, NamespaceEntry>) {
     for agreed in namespaces.values_mut() {
         if let NamespaceEntry::Defined(policy) = agreed {
             policy.next_n = None;
+            if std::mem::take(&mut policy.ending_rounds) > 0 {
+                (policy.when_full, policy.sloppy) = (WhenFull::Evict, false);
+            }
         }
     }
 }
@@ -331,7 +337,7 @@ fn next_ring(
     if members == record.ring.members() {
         // The members stay the same, but a new replication factor may still move copies between
         // them.
-        let moves = next.namespaces.values().any(changes_copies);
+        let moves = next.namespaces.values().any(is_changing);
         return Ok(moves.then(|| record.ring.clone()));
     }
     if record.next.as_ref().is_some_and(|ring| ring.members() == members) {
@@ -362,7 +368,7 @@ pub(super) fn layout_copies(namespaces: &Namespaces, members: &[Member]) -> u8 {
 }
 
 /// Applies a namespace's new policy. A new replication factor takes effect when the data has moved,
-/// and the rest at once.
+/// and eviction ends when the owners have compared their keys. The rest applies at once.
 fn define(
     namespaces: &mut BTreeMap<NamespaceId, NamespaceEntry>,
     configured: &Namespaces,
@@ -372,13 +378,15 @@ fn define(
         Some(NamespaceEntry::Defined(known)) => Some(known),
         _ => configured.get(policy.id()),
     };
-    let defined = match known {
+    let ends_eviction = known.is_some_and(Namespace::is_cache) && !policy.evicts();
+    let mut defined = match known {
         Some(known) if known.n != policy.n => {
             let next_n = Some(policy.n.clone());
             Namespace { n: known.n.clone(), next_n, ..policy.clone() }
         }
         _ => Namespace { next_n: None, ..policy.clone() },
     };
+    defined.ending_rounds = if ends_eviction { ENDING_ROUNDS } else { 0 };
     // The record stores the slots separately from the definitions.
     namespaces
         .insert(policy.id(), NamespaceEntry::Defined(Namespace { slots: Slots::ByKey, ..defined }));
@@ -420,9 +428,12 @@ pub(super) fn ended(record: &ClusterRecord, moved: &BTreeSet<NodeId>) -> Option<
     let mut ended = ClusterRecord { version, ring: ring.clone(), next: None, ..record.clone() };
     for agreed in ended.namespaces.values_mut() {
         if let NamespaceEntry::Defined(policy) = agreed {
-            *policy = policy.wanted();
+            let ending_rounds = policy.ending_rounds.saturating_sub(1);
+            *policy = Namespace { ending_rounds, ..policy.wanted() };
         }
     }
+    // A further round of comparisons is a change that keeps the ring.
+    ended.next = ended.namespaces.values().any(is_changing).then(|| ring.clone());
     Some(only_members(ended))
 }
 

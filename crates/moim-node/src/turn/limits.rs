@@ -50,6 +50,14 @@ pub(crate) struct Limits {
     /// For each namespace that no longer evicts, a time at which this node knew that. Owners can be left with different
     /// eviction times, but all of those are earlier.
     pub(crate) ended: BTreeMap<NamespaceId, Hlc>,
+    pub(crate) ending: EndingProgress,
+}
+
+/// This node's trees in the current round of a switch from `evict` to `reject`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct EndingProgress {
+    pub(crate) left: u64,
+    pub(crate) total: u64,
 }
 
 impl Limits {
@@ -120,6 +128,12 @@ impl Turn {
 
     pub(crate) fn evicts(&self, namespace: NamespaceId) -> bool {
         self.placement.policy(namespace).is_some_and(Namespace::evicts)
+    }
+
+    /// Whether any namespace is switching from `evict` to `reject`.
+    pub(crate) fn is_ending_eviction(&self) -> bool {
+        self.record().is_some_and(|it| it.next.is_some())
+            && self.placement.namespaces().all().any(Namespace::is_ending_eviction)
     }
 
     /// Whether a tree evicts, or still has its eviction time from before a change of the policy.

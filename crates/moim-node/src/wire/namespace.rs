@@ -129,7 +129,7 @@ pub(super) fn settings(reader: &mut Reader) -> Result<Settings, DecodeError> {
 /// Reads a policy that comes from a configuration and not from a cluster record.
 fn configured_policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
     let policy = policy(reader)?;
-    let is_configured = policy.made == 0 && policy.next_n.is_none();
+    let is_configured = policy.made == 0 && policy.next_n.is_none() && !policy.is_ending_eviction();
     is_configured.then_some(policy).ok_or(DecodeError::Invalid("configured namespace"))
 }
 
@@ -161,7 +161,7 @@ fn put_policy(out: &mut Vec<u8>, policy: &Namespace) {
     }
     if policy.is_bounded() {
         out.put_u64(policy.max_bytes.unwrap_or(0));
-        out.put_u8(policy.evicts().into());
+        out.put_u8(u8::from(policy.is_cache()) + policy.ending_rounds);
     }
 }
 
@@ -215,9 +215,13 @@ fn policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
     let key_by_key = (flags & HAS_KEY_BY_KEY != 0).then_some(flags & KEY_BY_KEY != 0);
     let mut limit = || reader.u64("limit").map(|limit| (limit > 0).then_some(limit));
     let (ttl_ms, max_ttl_ms, max_pair_bytes) = (limit()?, limit()?, limit()?);
-    let (max_bytes, evicts) =
-        if kind & BOUNDED == 0 { (None, false) } else { (limit()?, reader.u8("when full")? != 0) };
-    let when_full = if evicts { WhenFull::Evict } else { WhenFull::Reject };
+    let (max_bytes, code) =
+        if kind & BOUNDED == 0 { (None, 0) } else { (limit()?, reader.u8("when full")?) };
+    let ending_rounds = code.saturating_sub(1);
+    if ending_rounds > crate::namespace::ENDING_ROUNDS {
+        return Err(DecodeError::Invalid("when full"));
+    }
+    let when_full = if code == 1 { WhenFull::Evict } else { WhenFull::Reject };
     let usual = Namespace::new(name);
     let policy = Namespace {
         mode,
@@ -234,6 +238,7 @@ fn policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
         max_pair_bytes,
         max_bytes,
         when_full,
+        ending_rounds,
         made,
         ..usual
     };

@@ -123,7 +123,9 @@ fn running(node: &Node) -> Vec<String> {
     let copies = node.namespaces().all().filter_map(|policy| {
         Some(format!("namespace {} n={}", policy.name, policy.next_n.as_ref()?))
     });
-    changes.filter_map(|change| words(&change)).chain(copies).collect()
+    let endings = node.namespaces().all().filter(|policy| policy.is_ending_eviction());
+    let endings = endings.map(|policy| format!("namespace {} when_full=reject", policy.name));
+    changes.filter_map(|change| words(&change)).chain(copies).chain(endings).collect()
 }
 
 /// Describes the queued changes. Other members report only how many they have, and a join is queued

@@ -8,7 +8,7 @@ use hyper::{Method, StatusCode};
 use moim_node::api::Intent;
 use moim_node::limits::{NamespaceUsage, Traffic};
 use moim_node::membership::Change;
-use moim_node::namespace::{Namespace, Slots};
+use moim_node::namespace::{Namespace, Slots, WhenFull};
 use serde_json::{Map, Value};
 
 use super::access::Caller;
@@ -23,6 +23,7 @@ use super::reply::{self, HttpResult};
 use super::ring_change::agree_on;
 use super::site::Site;
 use super::value::bad_path;
+use crate::agreement::await_end_of_eviction;
 use crate::config::{check_name, with_settings};
 use crate::metrics::used_namespaces;
 use crate::one_slot::{self, NotSwitched};
@@ -113,6 +114,10 @@ async fn put(site: &Site, name: &str, mode: Mode, body: &mut Incoming) -> HttpRe
     if !known.as_ref().is_some_and(is_done) {
         agree_on(site, define, Kind::NamespaceRefused).await?;
     }
+    if settings.contains_key("when_full") && !wanted.evicts() {
+        let ended = await_end_of_eviction(&site.context.handle, wanted.id()).await;
+        ended.map_err(|why| Kind::Timeout.because(why))?;
+    }
     let status = if known.is_some() { StatusCode::OK } else { StatusCode::CREATED };
     let id = wanted.id();
     let defined = site.context.handle.view(|node| node.namespaces().get(id).map(describe));
@@ -192,6 +197,7 @@ fn figures(usage: &NamespaceUsage) -> document::NamespaceFigures {
 }
 
 pub(super) fn describe(policy: &Namespace) -> document::Namespace {
+    let when_full = if policy.is_cache() { WhenFull::Evict } else { WhenFull::Reject };
     document::Namespace {
         name: policy.name.clone(),
         n: (&policy.n).into(),
@@ -208,6 +214,6 @@ pub(super) fn describe(policy: &Namespace) -> document::Namespace {
         max_ttl_ms: policy.max_ttl_ms,
         max_pair_bytes: policy.pair_bytes_max(),
         max_bytes: policy.max_bytes,
-        when_full: policy.is_bounded().then(|| policy.when_full.to_string()),
+        when_full: policy.is_bounded().then(|| when_full.to_string()),
     }
 }

@@ -15,7 +15,7 @@ const METRICS: [(&str, MetricKind, &str, Figure); 11] = [
     ("moim_namespace_keys", Gauge, "Keys in one copy of a namespace in the whole cluster.", |_, it| count(it.keys)),
     ("moim_namespace_stored_bytes", Gauge, "Size of a namespace on this node, including deleted and expired keys that are not removed yet.", |_, it| count(it.stored_bytes)),
     ("moim_namespace_max_bytes", Gauge, "Size limit of a namespace, or 0 if it has none.", |it, _| count(it.max_bytes.unwrap_or(0))),
-    ("moim_namespace_evicts", Gauge, "1 if a namespace evicts keys when it is full, and 0 if it rejects writes.", |it, _| it.evicts().into()),
+    ("moim_namespace_evicts", Gauge, "1 if a namespace evicts keys when it is full, and 0 if it rejects writes.", |it, _| it.is_cache().into()),
     ("moim_namespace_requests_total", Counter, "Requests for keys of a namespace from this node's clients.", |_, it| count(it.own.requests)),
     ("moim_namespace_hits_total", Counter, "Keys of a namespace that this node read for clients and found.", |_, it| count(it.own.hits)),
     ("moim_namespace_misses_total", Counter, "Keys of a namespace that this node read for clients and did not find.", |_, it| count(it.own.misses)),

@@ -11,7 +11,7 @@ use moim_node::{Node, Survey};
 use toml::Table;
 
 use super::super::redis_server::RedisServer;
-use crate::agreement::{agree, survey};
+use crate::agreement::{agree, await_end_of_eviction, survey};
 use crate::config::{parse_size, with_settings};
 
 pub(super) const LIMIT: &str = "maxmemory";
@@ -44,7 +44,7 @@ impl Bound {
         server.node.handle().view(|node| {
             let of = |policy: &Namespace| Self {
                 max_bytes: policy.max_bytes,
-                evicts: policy.evicts(),
+                evicts: policy.is_cache(),
                 usage: node.namespace_usage(id),
             };
             node.namespaces().get(id).map(of).unwrap_or_default()
@@ -75,7 +75,7 @@ fn when_full(policy: &str) -> Result<WhenFull, &'static str> {
     }
 }
 
-/// Returns the policy of a namespace after these changes, if that differs. An error names the setting.
+/// Returns the policy of a namespace after these changes, if that is not in force. An error names the setting.
 pub(super) fn changed_policy(
     server: &RedisServer,
     id: NamespaceId,
@@ -102,7 +102,9 @@ pub(super) fn changed_policy(
             Table::from_iter([(key.to_owned(), value.map_err(|why| (name, why.to_owned()))?)]);
         wanted = with_settings(&wanted, &known, &settings).map_err(|why| (name, why))?;
     }
-    Ok((wanted != known).then_some(wanted))
+    let is_ending = changes.iter().any(|(name, _)| *name == POLICY)
+        && server.node.namespaces(|all| all.get(id).is_some_and(Namespace::is_ending_eviction));
+    Ok((wanted != known || is_ending).then_some(wanted))
 }
 
 /// Changes the policy for the cluster, and waits until all connected members have it.
@@ -114,7 +116,11 @@ pub(super) async fn define(server: &RedisServer, policy: Namespace) -> Result<()
     };
     agree(server.node.handle(), &Change::Define(Box::new(policy)), is_decided)
         .await
-        .map_err(|error| error.to_string())
+        .map_err(|error| error.to_string())?;
+    if bound.1 == WhenFull::Reject {
+        await_end_of_eviction(server.node.handle(), id).await?;
+    }
+    Ok(())
 }
 
 /// Checks a policy as `moim namespace set` does, and protects the keys that are stored already.

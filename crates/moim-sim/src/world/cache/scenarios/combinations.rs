@@ -1,6 +1,8 @@
 //! Scenarios for eviction together with a change of the policy, and with the locks of wide steps.
 
+use moim_node::Input;
 use moim_node::api::Expiry;
+use moim_node::membership::Change;
 use moim_node::namespace::{Namespace, Slots, WhenFull};
 
 use super::{LIMIT, check};
@@ -8,6 +10,69 @@ use crate::check::cached::Call::{Delete, Read, Revise, Set};
 use crate::world::cache::clients::{Type, put, transaction};
 use crate::world::cache::{Act, MS, Verdict};
 use crate::world::kinds::Kind;
+
+impl Act<'_> {
+    /// Asks for `reject`, and waits until all running nodes have stopped evicting.
+    fn begin_switch(&mut self, node: usize) {
+        self.policy.when_full = WhenFull::Reject;
+        self.world.hand(node, Input::ChangeRing(Change::Define(Box::new(self.policy.clone()))));
+        assert!(self.await_policy(|it| !it.evicts()));
+    }
+
+    /// Returns whether the policy passes a test on all running nodes within ten seconds.
+    fn await_policy(&mut self, test: fn(&Namespace) -> bool) -> bool {
+        let id = self.policy.id();
+        self.world.run_until_nodes(10_000 * MS, |world| {
+            world.nodes().all(|it| it.namespaces().get(id).is_some_and(test))
+        })
+    }
+}
+
+#[test]
+fn an_earlier_eviction_removes_no_change_after_a_switch_to_reject() {
+    check(&[], |act, [a, b, c]| {
+        let keys = [Type::Text, Type::Counter, Type::Hash, Type::Hash].map(|it| act.new_key(it));
+        keys.iter().try_for_each(|&key| act.ask(a, key, Revise).map(drop))?;
+        act.wait(100 * MS);
+        act.lose(Kind::Limits);
+        let exchanges = act.lose(Kind::Exchange);
+        // Only `c` evicts, and its eviction time is ahead of the other clocks.
+        let now_us = act.world.now_us;
+        act.world.servers[c].clock.set(now_us, 2_000);
+        for &key in &keys[..3] {
+            act.evict_at(&[c], key, 0);
+        }
+        act.begin_switch(a);
+        assert!(!act.await_policy(|it| !it.is_cache()), "the owners have not compared");
+        act.world.network.unfilter(exchanges);
+        assert!(act.await_policy(|it| !it.is_cache()));
+        act.stop(c);
+        let changed = keys.map(|key| act.ask(a, key, Revise));
+        assert_eq!(changed, [0b10, 0b10, 0b10, 0b11].map(Ok));
+        act.start_and_wait(c);
+        act.converge()?;
+        assert_eq!(keys.map(|key| act.ask(b, key, Read)), changed);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_switch_to_reject_waits_for_a_missing_owner_until_it_is_cancelled_or_the_owner_is_removed() {
+    check(&[], |act, [a, _, c]| {
+        let missing = act.world.servers[c].node.as_ref().unwrap().info().member.node;
+        act.stop(c);
+        act.begin_switch(a);
+        assert!(!act.await_policy(|it| !it.is_cache()));
+        let version = act.world.latest_record().unwrap().version;
+        act.world.hand(a, Input::ChangeRing(Change::Cancel(version)));
+        assert!(act.await_policy(Namespace::evicts));
+        assert!(act.world.latest_record().unwrap().next.is_none());
+        act.begin_switch(a);
+        act.world.hand(a, Input::ChangeRing(Change::Remove(missing)));
+        assert!(act.await_policy(|it| !it.is_cache()));
+        Ok(())
+    });
+}
 
 /// Stops eviction while the owner with the latest eviction time is down, and creates keys before it returns.
 fn create_after_switch(act: &mut Act<'_>, [a, b, c]: [usize; 3], restarts: bool) -> Verdict {
@@ -18,8 +83,7 @@ fn create_after_switch(act: &mut Act<'_>, [a, b, c]: [usize; 3], restarts: bool)
     act.evict_at(&[c], old, 0);
     act.stop(c);
     act.world.network.calm();
-    act.policy.when_full = WhenFull::Reject;
-    act.define()?;
+    act.begin_switch(a);
     if restarts {
         act.stop(a);
         act.world.start(a);
