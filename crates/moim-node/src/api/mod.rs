@@ -114,6 +114,8 @@ pub enum Input {
     Recover(crate::recovery::RecoveryRequest),
     /// The free space on the disk has changed.
     DiskRoom(DiskRoom),
+    /// The indexes of the storage engine exceed its memory budget by this many bytes, so the cache must shrink. Optional.
+    EngineExcess(u64),
     /// This node's resource usage, which it reports to other nodes. Optional.
     Usage(Usage),
     /// The server no longer accepts client connections and will stop soon. Peers remove this node

@@ -46,7 +46,7 @@ pub(crate) struct LargeCollections {
     bytes: u64,
     /// The memory for collections that are being loaded or fetched.
     reserved_bytes: u64,
-    bytes_max: u64,
+    pub(crate) bytes_max: u64,
     threshold_bytes: u64,
     delta_bytes_max: u64,
     pub(crate) node: NodeId,

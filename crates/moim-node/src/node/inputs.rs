@@ -56,6 +56,7 @@ impl Node {
             Input::Loaded(id, result) => self.on_loaded(id, result),
             Input::Listed(id, page) => self.on_listed(id, page),
             Input::DiskFailed(reason) => self.halt(reason),
+            Input::EngineExcess(bytes) => turn.store.shrink_cache(bytes, &turn.options),
             Input::DiskRoom(room) => turn.set_disk_room(room),
             Input::Usage(usage) => turn.set_usage(usage),
             Input::ChangeRing(change) => self.ring_change.on_request(change, turn),

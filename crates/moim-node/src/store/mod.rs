@@ -451,6 +451,13 @@ impl Store {
         self.cache.len() as u64
     }
 
+    /// Keeps the cache this many bytes below its configured size, but at least at half of that size.
+    pub(crate) fn shrink_cache(&mut self, bytes: u64, options: &Options) {
+        self.bytes_max = options.cache_bytes - bytes.min(options.cache_bytes / 2);
+        self.large.bytes_max = Options::large_cache_bytes(self.bytes_max);
+        self.evict();
+    }
+
     fn evict(&mut self) {
         let durable = self.oldest_unsynced();
         for _ in 0..EVICTION_STEPS_MAX {

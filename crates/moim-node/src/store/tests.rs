@@ -28,6 +28,24 @@ fn loaded_objects_stay_within_the_cache_limit() {
     assert!(store.bytes() > BYTES_MAX / 2, "the cache is mostly empty");
 }
 
+#[test]
+fn the_cache_gives_up_to_half_of_its_memory_to_the_engine() {
+    let options = Options { cache_bytes: BYTES_MAX, ..Options::DEFAULT };
+    let (mut store, mut numbers) = (Store::new(1, &options, BatchId(0)), 0..);
+    for (excess_quarters, quarters) in [(0, 4), (1, 3), (9, 2), (0, 4)] {
+        store.shrink_cache(BYTES_MAX / 4 * excess_quarters, &options);
+        for number in numbers.by_ref().take(3_000) {
+            store.note_loaded(
+                &target(number).data_key,
+                Some(cost::stored(number.into(), false)),
+                true,
+            );
+        }
+        let bytes = store.bytes();
+        assert!(bytes.abs_diff(BYTES_MAX / 4 * quarters) <= BEYOND_BYTES_MAX, "{bytes}");
+    }
+}
+
 /// Reads a value as a replica does. Returns whether it was cached.
 fn read(store: &mut Store, number: u32) -> bool {
     let (key, stats) = (target(number).data_key, &mut NodeStats::default());

@@ -114,6 +114,11 @@ impl Memory {
         }
     }
 
+    /// The memory for the blocks, indexes and filters of tables. The active and the flushing memory table leave it.
+    pub fn tables_bytes(&self) -> u64 {
+        self.engine_bytes.saturating_sub(2 * self.memtable_bytes)
+    }
+
     /// The parts by name, which together are the whole but for a remainder of bytes.
     pub fn parts(&self) -> [(&'static str, u64); 6] {
         [

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use moim_node::Node;
+use moim_node::{Input, Node};
 use moim_storage::Engine;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
@@ -30,6 +30,9 @@ const NOTE_EVERY: Duration = Duration::from_millis(500);
 
 /// The interval at which the engine is told the time that most clocks have passed.
 const PASS_EVERY: Duration = Duration::from_millis(500);
+
+/// The interval at which the memory of the tables is compared with its budget.
+const BALANCE_EVERY: Duration = Duration::from_secs(2);
 
 /// Lets the engine reclaim expired values. Ends with the runtime.
 pub(super) async fn pass_time(handle: NodeHandle, passed: PassedTime) {
@@ -82,6 +85,20 @@ pub(super) async fn judge_compactions(
         // Gathering them may wait for a sync, and clients would wait with it.
         let Ok(stats) = tokio::task::spawn_blocking(move || engine.stats()).await else { return };
         compaction.judge(&handle.view(Node::rate_limiter), stats.log_bytes);
+    }
+}
+
+/// Shrinks the node's cache while the tables take more memory than `budget_bytes`, because their indexes cannot be evicted.
+pub(super) async fn balance_memory(handle: NodeHandle, engine: Arc<dyn Engine>, budget_bytes: u64) {
+    let mut reported_bytes = 0;
+    loop {
+        sleep(BALANCE_EVERY).await;
+        let engine = Arc::clone(&engine);
+        let Ok(stats) = tokio::task::spawn_blocking(move || engine.stats()).await else { return };
+        let excess_bytes = stats.cache_bytes.saturating_sub(budget_bytes);
+        if std::mem::replace(&mut reported_bytes, excess_bytes).max(excess_bytes) > 0 {
+            handle.input(Input::EngineExcess(excess_bytes));
+        }
     }
 }
 

@@ -205,8 +205,7 @@ fn tables(node: &NodeConfig) -> TableOptions {
     let usual_bytes = TableOptions::default().table_bytes;
     TableOptions {
         table_bytes: part_of_disk(node, TABLES_PER_DISK).clamp(TABLE_BYTES_MIN, usual_bytes),
-        // The block cache gets the memory that the active and the flushing memory table leave.
-        cache_bytes: memory.engine_bytes.saturating_sub(2 * memory.memtable_bytes),
+        cache_bytes: memory.tables_bytes(),
         tables_max: super::descriptors::tables(node.shards),
         ..TableOptions::default()
     }

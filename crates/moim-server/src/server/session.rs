@@ -370,6 +370,8 @@ impl NodeSession {
         }
         let (handle, engine) = (self.handle.clone(), Arc::clone(&self.engine));
         spawn_local(usage::watch(handle, Arc::clone(&engine), self.space.clone()));
+        let tables_bytes = Memory::of(&self.config.node).tables_bytes();
+        spawn_local(chores::balance_memory(self.handle.clone(), Arc::clone(&engine), tables_bytes));
         let compaction = Arc::clone(&self.compaction);
         spawn_local(chores::judge_compactions(self.handle.clone(), engine, compaction));
         spawn_local(chores::announce(self.config.cluster.name.clone(), self.handle.clone()));

@@ -3,6 +3,9 @@
 //! Each first key is shortened to the prefix that distinguishes it from the previous block's last key. The first eight
 //! bytes of the keys are stored separately as integers, so a search touches few cache lines and rarely needs the keys
 //! themselves.
+//!
+//! In memory, only the first key after each landmark is whole. The others omit the prefix that all those keys share. The keys
+//! of one collection's pages differ only in their last bytes.
 
 use std::cmp::Ordering;
 use std::hint::black_box;
@@ -20,6 +23,8 @@ pub(super) struct BlockIndex {
     /// The first bytes of each block's key, filled up with zeros.
     heads: Vec<u64>,
     keys: Vec<u8>,
+    /// The length of the omitted prefix, for each landmark.
+    shared: Vec<u8>,
     /// Where each key ends in `keys`.
     ends: Vec<u32>,
     /// Where each block begins in the table, and where the last one ends.
@@ -48,10 +53,30 @@ impl BlockIndex {
     /// Completes the index with the end offset of the last block.
     pub(super) fn end(&mut self, place: u64) {
         self.places.push(place);
+        self.omit_prefixes();
         self.heads.shrink_to_fit();
         self.keys.shrink_to_fit();
         self.ends.shrink_to_fit();
         self.places.shrink_to_fit();
+    }
+
+    fn omit_prefixes(&mut self) {
+        let (mut keys, mut ends) = (Vec::new(), Vec::with_capacity(self.count()));
+        for first in (0..self.count()).step_by(LANDMARK_BLOCKS) {
+            let last = self.count().min(first + LANDMARK_BLOCKS) - 1;
+            let shared_with = |number| {
+                let pairs = self.stored_key(first).iter().zip(self.stored_key(number));
+                u8::try_from(pairs.take_while(|(a, b)| a == b).count()).unwrap_or(u8::MAX)
+            };
+            let shared = (first..=last).map(shared_with).min().unwrap_or(0);
+            for number in first..=last {
+                let omitted = if number == first { 0 } else { shared.into() };
+                keys.extend_from_slice(&self.stored_key(number)[omitted..]);
+                ends.push(length(keys.len()));
+            }
+            self.shared.push(shared);
+        }
+        (self.keys, self.ends) = (keys, ends);
     }
 
     /// How many blocks there are.
@@ -71,7 +96,8 @@ impl BlockIndex {
         let (mut low, mut high) = self.alike(wanted);
         while low < high {
             let middle = usize::midpoint(low, high);
-            if self.key(middle) <= key {
+            let (prefix, rest) = self.key(middle);
+            if (prefix, rest) <= key.split_at(prefix.len().min(key.len())) {
                 low = middle + 1;
             } else {
                 high = middle;
@@ -106,21 +132,30 @@ impl BlockIndex {
         (low, low + if is_all { few } else { rest.partition_point(|head| *head == wanted) })
     }
 
-    fn key(&self, number: usize) -> &[u8] {
+    /// Returns the omitted prefix of a block's key, and the rest.
+    fn key(&self, number: usize) -> (&[u8], &[u8]) {
+        let first = number - number % LANDMARK_BLOCKS;
+        let omitted = if number == first { 0 } else { self.shared[first / LANDMARK_BLOCKS].into() };
+        (&self.stored_key(first)[..omitted], self.stored_key(number))
+    }
+
+    fn stored_key(&self, number: usize) -> &[u8] {
         let start = if number == 0 { 0 } else { self.ends[number - 1] as usize };
         &self.keys[start..self.ends[number] as usize]
     }
 
     /// The size in memory.
     pub(super) fn bytes(&self) -> usize {
-        8 * self.heads.len() + self.keys.len() + 4 * self.ends.len() + 8 * self.places.len()
+        let words = self.landmarks.len() + self.heads.len() + self.places.len();
+        8 * words + self.keys.len() + self.shared.len() + 4 * self.ends.len()
     }
 
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         out.extend(length(self.count()).to_be_bytes());
         for number in 0..self.count() {
             out.extend(self.places[number].to_be_bytes());
-            put_text(out, self.key(number));
+            let (prefix, rest) = self.key(number);
+            put_text(out, &[prefix, rest].concat());
         }
         out.extend(self.places[self.count()].to_be_bytes());
     }
@@ -207,6 +242,22 @@ mod tests {
             assert_eq!(index.seek(b""), 0);
         }
         assert!(BlockIndex::read(&mut Fields(&written[..written.len() - 1])).is_none());
+    }
+
+    #[test]
+    fn a_shared_prefix_takes_little_memory_and_is_written_whole() {
+        for (prefix_bytes, block_bytes_max) in [(22, 24), (300, 90)] {
+            let key = |number: usize| [&vec![7; prefix_bytes][..], &number.to_be_bytes()].concat();
+            let (mut index, mut written) = (BlockIndex::default(), Vec::new());
+            (0..2_000).for_each(|block| index.push(&key(2 * block), &key(2 * block + 1), 0));
+            index.end(0);
+            index.write(&mut written);
+            for index in [index, BlockIndex::read(&mut Fields(&written)).unwrap()] {
+                assert!(index.bytes() < 2_000 * block_bytes_max, "{} bytes", index.bytes());
+                assert!((0..4_000).all(|number| index.seek(&key(number + 1)) == number / 2));
+                assert_eq!([index.seek(&[7; 9]), index.seek(&[7; 400])], [0, 1_999]);
+            }
+        }
     }
 
     /// Uses enough blocks to need landmarks. Some keys have the same head.
