@@ -328,11 +328,15 @@ mod tests {
     }
 
     #[test]
-    fn too_many_overwrites_replace_their_block() {
-        let before: Vec<_> = (0..40).map(SetBit).collect();
-        let writes =
-            (0..39).map(|bit| (0, ClearBit(bit))).chain([(1, SetBit(50)), (1, SetBit(70_000))]);
-        assert_eq!(set_bits(&merged(&before, &writes.collect::<Vec<_>>())), [39, 70_000]);
+    fn a_block_lists_as_many_overwrites_as_it_has_bytes() {
+        for (count, expected) in [(1_024, &[8_000, 8_001, 70_000][..]), (1_025, &[8_000, 70_000])] {
+            let mut cluster = cluster_after(&[SetBit(0), SetBit(1_023), SetBit(8_000)]);
+            let writes = (0..count).map(|bit| (0, ClearBit(bit)));
+            for (at, write) in writes.chain([(1, SetBit(8_001)), (1, SetBit(70_000))]) {
+                cluster.write(at, write);
+            }
+            assert_eq!(set_bits(&healed_string(cluster)), expected);
+        }
     }
 
     proptest::proptest! {

@@ -13,8 +13,12 @@ use super::sum::{Moment, Sum, moment};
 use super::{Bitmap, union};
 use crate::clock::Hlc;
 
-/// The most overwrites that a stored block lists. Beyond this, the write counts as an overwrite of the whole block.
-const LISTED_MAX: usize = 32;
+/// The most overwrites that a stored block lists. Beyond this, the write counts as an overwrite of the whole block. There is
+/// room for one overwrite of each byte.
+const LISTED_MAX: usize = Bitmap::BLOCK_BYTES;
+
+/// The same limit for a write that keeps no history for merges.
+const LISTED_WITHOUT_HISTORY_MAX: usize = 32;
 
 /// The bytes that an overwrite counts against limits.
 pub(super) const BYTES: u64 = 20;
@@ -70,12 +74,13 @@ impl Sum {
     }
 
     /// Prepares the overwrites for storage with the write `id`. All owners have the writes up to `stable`.
-    pub(super) fn settle_overwrites(&mut self, id: WriteId, stable: Hlc) {
+    pub(super) fn settle_overwrites(&mut self, id: WriteId, stable: Hlc, has_history: bool) {
         self.date_overwrites(moment(id));
         for dropped in self.overwrites.extract_if(.., |it| it.write.0 <= stable) {
             self.folded = self.folded.max(dropped.write.0);
         }
-        if self.overwrites.len() > LISTED_MAX {
+        let listed_max = if has_history { LISTED_MAX } else { LISTED_WITHOUT_HISTORY_MAX };
+        if self.overwrites.len() > listed_max {
             self.overwrites = vec![Overwrite { write: moment(id), start: 0, end: BLOCK_BITS }];
         }
     }

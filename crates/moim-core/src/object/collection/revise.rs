@@ -475,6 +475,7 @@ impl Revision {
             sum.settle_overwrites(
                 self.id,
                 self.stable.unwrap_or(self.id.time).min(writer.complete),
+                self.stable.is_some(),
             );
             element.sum = Some(sum);
         }

@@ -439,7 +439,10 @@ impl Contents {
         self.written.size.bytes += bytes(new);
         // An element that does not grow may have been accepted under a higher limit.
         if bytes(new) > bytes(old) {
-            self.written.largest_bytes = self.written.largest_bytes.max(bytes(new));
+            // A client cannot shorten the list of a block's overwrites, so the limit excludes it.
+            let overwrites = new.and_then(|it| it.sum.as_ref()).map_or(0, |it| it.overwrites.len());
+            let limited_bytes = bytes(new) - super::overwrite::BYTES * overwrites as u64;
+            self.written.largest_bytes = self.written.largest_bytes.max(limited_bytes);
         }
         if let (Some(delta), Some(element)) = (&mut self.delta, new.or(old)) {
             delta.adds_elements |= new.is_some();
