@@ -23,7 +23,7 @@ pub enum DecodeError {
 }
 
 /// Reads fields from the front of a buffer. The slices that it returns share the buffer's allocation.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Reader {
     bytes: Bytes,
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use std::{fs, thread};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use moim_e2e::{Cluster, Reply, step};
 
 const ALL: [u16; 3] = [1, 2, 3];
@@ -165,7 +165,12 @@ fn run_jobs(size: usize) -> Result<Vec<(&'static str, f64)>> {
     jobs.large("XTRIM stream MAXLEN 10", (size / 10 * 3).next_multiple_of(1_000) - 10)?;
     let removed = size / 5 * 3;
     jobs.large(&format!("ZREMRANGEBYRANK board 0 {}", removed - 1), removed)?;
-    jobs.large("ZREMRANGEBYRANK board 0 -101", size - removed - 100)?;
+    let named: Vec<_> = (removed..size).step_by(20).map(|it| format!("m{it:012}")).collect();
+    let line = format!("ZREM board {}", named.join(" "));
+    jobs.stall("ZREM of a fiftieth", || jobs.call(&line))?;
+    jobs.stall("ZPOPMIN of a tenth", || jobs.call(&format!("ZPOPMIN board {}", size / 10)))?;
+    let Reply::Integer(left) = jobs.call("ZCARD board")? else { bail!("ZCARD has failed") };
+    jobs.large("ZREMRANGEBYRANK board 0 -101", usize::try_from(left)? - 100)?;
     Ok(jobs.logged)
 }
 

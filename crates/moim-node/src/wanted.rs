@@ -20,6 +20,11 @@ use crate::options::Options;
 /// round of reads for each of them.
 pub(crate) const PREFETCHED_BYTES_MAX: u64 = 1 << 20;
 
+/// Returns the memory of the pages that count against new work. The pages of a finished removal must not make it fail.
+pub(crate) fn used_page_bytes(pager: &Pager, options: &Options) -> u64 {
+    pager.loaded_bytes().min(if pager.is_freeing() { options.cache_bytes } else { u64::MAX })
+}
+
 /// The stubs of which one program has needed more, in all its runs.
 #[derive(Debug, Default)]
 pub(crate) struct Wanted {
@@ -38,7 +43,8 @@ impl Wanted {
     /// Returns the limit for the pages of the program's next run. The pages that running programs hold beyond the cache count
     /// against it, down to a minimum.
     pub(crate) fn allowance(&self, may_defer: bool, pager: &Pager, options: &Options) -> Allowance {
-        let held_bytes = pager.loaded_bytes().saturating_sub(options.cache_bytes + self.page_bytes);
+        let held_bytes =
+            used_page_bytes(pager, options).saturating_sub(options.cache_bytes + self.page_bytes);
         let bytes_max =
             options.program_page_bytes().saturating_sub(held_bytes).max(options.page_bytes_min());
         let mut allowance = if may_defer {

@@ -178,8 +178,9 @@ impl LargeCollections {
             *base = kept.or_else(|| self.find(digest));
             base.clone().or_else(|| self.latest(key).filter(|_| is_careless))
         };
-        let whole =
-            Allowance::deferring(u64::MAX).attempt(|| self.finish(stub.apply_delta(before)?))?;
+        let whole = Allowance::deferring(u64::MAX)
+            .with_background()
+            .attempt(|| self.finish(stub.apply_delta(before)?))?;
         Ok(whole.inspect(|whole| self.keep_unstored(key, whole)))
     }
 

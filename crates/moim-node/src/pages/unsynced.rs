@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use moim_core::object::paged::{Miss, PageSource};
+use moim_core::object::paged::{Background, Miss, PageSource};
 
 use crate::api::BatchId;
 
@@ -54,5 +54,9 @@ impl Unsynced {
 impl PageSource for Unsynced {
     fn read(&self, key: &Bytes, may_defer: bool) -> Result<Option<Bytes>, Miss> {
         self.get(key).map_or_else(|| self.disk.read(key, may_defer), |row| Ok(Some(row)))
+    }
+
+    fn background(&self) -> Option<Arc<dyn Background>> {
+        self.disk.background()
     }
 }

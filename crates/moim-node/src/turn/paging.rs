@@ -38,13 +38,16 @@ impl Turn {
             return Ok(None);
         }
         // A replica may hold as many pages as the step that has made the write.
-        let (options, loaded_bytes) = (&self.options, self.store.pages.pager.loaded_bytes());
+        let options = &self.options;
+        let loaded_bytes = crate::wanted::used_page_bytes(&self.store.pages.pager, options);
         let bytes_max = (options.cache_bytes + options.program_page_bytes())
             .max(loaded_bytes + options.page_bytes_min());
         let is_converting =
             held.and_then(Header::large).is_some_and(|it| self.needs_conversion(it));
-        let (mut allowance, may_convert) =
-            (Allowance::deferring(bytes_max), self.may_convert() && !is_converting);
+        let (mut allowance, may_convert) = (
+            Allowance::deferring(bytes_max).with_background(),
+            self.may_convert() && !is_converting,
+        );
         allowance.loaded_bytes = loaded_bytes;
         allowance.attempt(|| self.store.join_paged(key, held, incoming, may_convert))?
     }

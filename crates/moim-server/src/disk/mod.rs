@@ -14,6 +14,7 @@
 //! The last rule has one exception: reads do not wait for a batch that does not fit on a full disk. That batch is not
 //! acknowledged, and its values stay in the node's memory, where the node looks first.
 
+mod background;
 mod barrier;
 mod committer;
 mod compaction;

@@ -9,10 +9,11 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use moim_core::object::paged::{Miss, PageSource};
+use moim_core::object::paged::{Background, Miss, PageSource};
 use moim_storage::{Cached, Engine, Family};
 use parking_lot::Mutex;
 
+use super::background::JobQueue;
 use super::{Disk, Faults, InjectedLatency};
 
 /// After a read that took longer, the disk counts as slow until a read is faster.
@@ -97,6 +98,10 @@ impl DiskPages {
 }
 
 impl PageSource for DiskPages {
+    fn background(&self) -> Option<Arc<dyn Background>> {
+        Some(Arc::new(JobQueue::default()))
+    }
+
     fn read(&self, key: &Bytes, may_defer: bool) -> PageRead {
         if let Ok(Cached::Known(row)) =
             self.engine.upgrade().ok_or(Miss::Unreadable)?.get_cached(Family::Data, key)

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::contents::{Delta, Elements, find, ranks_with};
+use super::contents::{Delta, Elements, Trim, find, ranks_with};
 use super::element::{Body, Key, WriteId};
 use super::head::{Head, Rank, Writer};
 use super::paged::Paged;
@@ -152,7 +152,7 @@ fn restart<V>(held: Option<&Object<V>>, kind: Kind, author: &Author) -> (Head, S
 }
 
 /// Iterates over the first and the last element of each cut.
-fn pairs(cuts: &Elements) -> impl Iterator<Item = (&Arc<Element>, &Arc<Element>)> {
+pub(super) fn pairs(cuts: &Elements) -> impl Iterator<Item = (&Arc<Element>, &Arc<Element>)> {
     cuts.iter().zip(cuts.iter().skip(1)).step_by(2)
 }
 
@@ -330,6 +330,9 @@ impl Revision {
             self.cut(end..rank_of(&|_| true));
             self.cut(0..start);
         }
+        if let Some(trim) = &delta.trim {
+            self.apply_trim(trim, contents);
+        }
         if let Some(cuts) = &delta.cuts {
             let incremented = self.incremented_within(cuts);
             self.apply_cuts(cuts, contents.len());
@@ -342,6 +345,19 @@ impl Revision {
                 self.add(element);
             }
         }
+    }
+
+    /// Takes the result of a trim. Its collection has one kind and no restart, so the write has changed no element yet.
+    fn apply_trim(&mut self, trim: &Trim, contents: &Contents) {
+        let within_cuts = trim.delta.cuts.as_ref().map(|cuts| self.incremented_within(cuts));
+        self.elements = trim.kept.clone();
+        for writer in &mut self.head.writers {
+            writer.elements -= trim.removed.get(&writer.actor).unwrap_or(&0);
+        }
+        if within_cuts.is_some() {
+            self.head.recount(&self.elements);
+        }
+        self.add_receipts(within_cuts.as_ref().unwrap_or(&trim.incremented), contents);
     }
 
     /// Returns the incremented members between these pairs of elements, as far as their receipts fit. This reads only

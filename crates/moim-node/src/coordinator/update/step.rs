@@ -371,7 +371,10 @@ impl Step {
             now_ms: turn.now.wall_ms,
             rounds: self.rounds,
             edits: Edits::Joined,
-            pages: waiter.wanted.allowance(true, &turn.store.pages.pager, &turn.options),
+            pages: waiter
+                .wanted
+                .allowance(true, &turn.store.pages.pager, &turn.options)
+                .with_background(),
         };
         let run = runner.run(
             work,

@@ -167,7 +167,7 @@ impl Replica {
         let base = incoming.large().and_then(Collection::base_version);
         match turn.join_paged(key, held, incoming) {
             Err(Miss::Later) => {
-                self.catch_ups.tick_within(1, turn);
+                self.catch_ups.defer(key, turn);
                 return None;
             }
             Err(_) if !base.is_some_and(PagedVersion::is_revoked) => {}

@@ -60,6 +60,13 @@ const TICK_MS: u64 = 50;
 /// The interval at which expired state is dropped while no transfer runs, in milliseconds.
 const IDLE_TICK_MS: u64 = 500;
 
+/// An owner of a consistent group fetches a collection with more memory than this only after it has waited for the log.
+const FETCHED_BYTES_MAX: u64 = 16 << 20;
+const LOG_WAIT_MS: u64 = 2_000;
+
+/// A job has at least this many milliseconds to take the result of a background computation.
+const COMPUTED_MS: u64 = 1_000;
+
 /// The transfers of large collections, and the work that waits for them.
 #[derive(Debug, Default)]
 pub(super) struct CatchUps {
@@ -143,6 +150,17 @@ impl CatchUps {
         }
     }
 
+    /// Lets the first job of a key try again soon. The job outlasts a background computation, so that a retry of its
+    /// write finds the result.
+    fn defer(&mut self, key: &Bytes, turn: &mut Turn) {
+        if turn.store.pages.pager.is_computing()
+            && let Some(job) = self.keys.get_mut(key).and_then(|it| it.jobs.front_mut())
+        {
+            job.until_mono_ms = job.until_mono_ms.max(turn.now.mono_ms + COMPUTED_MS);
+        }
+        self.tick_within(1, turn);
+    }
+
     /// Starts a transfer whose memory has been reserved.
     fn begin(&mut self, key: &Bytes, transfer: Transfer, memory: Reservation, turn: &mut Turn) {
         let catch_up = self.keys.get_mut(key).expect("a job has asked for the transfer");
@@ -176,6 +194,14 @@ fn is_mirrored(target: &Target, stub: &Collection, is_read: bool, turn: &Turn) -
     turn.belongs_in_pages(stub)
         && !turn.placement.is_consistent(target.namespace)
         && (!is_read || !fits || turn.placement.owns(target))
+}
+
+/// Whether a read should wait for the log of a consistent group to update this node's copy. A fetch from another owner would
+/// hold the whole collection in memory.
+fn arrives_by_log(job: &Job, target: &Target, own: Option<&Collection>, turn: &Turn) -> bool {
+    turn.placement.is_consistent(target.namespace)
+        && own.is_some_and(|it| it.is_paged() && it.size().memory_bytes() > FETCHED_BYTES_MAX)
+        && turn.now.wall_ms < job.arrived.millis() + LOG_WAIT_MS
 }
 
 fn encode(large: &Collection) -> Bytes {
@@ -286,7 +312,8 @@ impl Replica {
         let job = catch_up.jobs.front()?;
         let (is_read, own) = (matches!(job.waiter, Waiter::Read(..)), turn.own());
         let wanted = if let Need::Incoming(stub) = &job.need { Some(stub.clone()) } else { None };
-        let named = wanted.as_ref().and_then(Collection::location).map_or(own, |it| it.node);
+        let location = wanted.as_ref().and_then(Collection::location);
+        let named = location.map_or(own, |it| it.node);
         let source = match job.waiter {
             Waiter::Atomic(number, _) => self.atomic_writes.source_of(number).unwrap_or(named),
             _ => named,
@@ -297,9 +324,7 @@ impl Replica {
         let unloaded = own_stub.filter(|_| loaded.is_none());
         let is_unreadable = catch_up.is_unreadable || opened.is_err();
         // Comparing sums later takes less memory than keeping the pages of many late deltas.
-        if is_expired
-            && wanted.as_ref().and_then(Collection::location).is_some_and(|it| it.is_paged)
-        {
+        if is_expired && location.is_some_and(|it| it.is_paged) {
             return Some(Ok(None));
         }
         // A later write needs this node's elements, even if the wanted state does not.
@@ -309,7 +334,7 @@ impl Replica {
                 Ok(Some(whole)) => return Some(Ok(Some(whole))),
                 Err(Miss::Later) => {
                     self.catch_ups.keys.get_mut(key)?.jobs.front_mut()?.base = base;
-                    self.catch_ups.tick_within(1, turn);
+                    self.catch_ups.defer(key, turn);
                     return None;
                 }
                 Err(_) | Ok(None) => {}
@@ -318,8 +343,12 @@ impl Replica {
                 return Some(Ok(None));
             }
             // Like any source, this node may supply a later state.
-            if is_read && source == own && loaded.as_ref().is_some_and(|it| it.has_seen(stub)) {
+            let is_logged = is_read && arrives_by_log(job, &catch_up.target, loaded.as_ref(), turn);
+            let may_supply = is_logged || (is_read && source == own);
+            if may_supply && loaded.as_ref().is_some_and(|it| it.has_seen(stub)) {
                 return Some(Ok(loaded));
+            } else if is_logged && source != own {
+                return None;
             }
         }
         match (unloaded, wanted) {

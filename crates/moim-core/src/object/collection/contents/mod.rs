@@ -5,8 +5,10 @@ mod patch;
 mod removal;
 #[cfg(test)]
 mod tests;
+mod trim;
 
 use std::ops::Range;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -14,9 +16,10 @@ use bytes::Bytes;
 use self::indexes::score_rank;
 pub(super) use self::indexes::{CURSOR_BITS, scan_hash, sort_key};
 pub use self::patch::Diverged;
+pub(super) use self::trim::Trim;
 use super::Size;
 use super::element::{Body, Element, Float, Key, Kind};
-use super::paged::{Lineage, Trees};
+use super::paged::{Lineage, Memo, Trees};
 use super::place::Place;
 use super::sum::{Amount, Sum};
 use super::tree::Tree;
@@ -57,6 +60,15 @@ pub struct Contents {
 pub(super) struct PagedOrigin {
     pub(super) lineage: Lineage,
     pub(super) digest: u128,
+    /// The contents without a long range of ranks in the order of scores.
+    trim: Memo<Range<usize>, Contents>,
+    has_postponed_trim: AtomicBool,
+}
+
+impl PagedOrigin {
+    pub(super) fn new(lineage: Lineage, digest: u128) -> Self {
+        Self { lineage, digest, trim: Memo::default(), has_postponed_trim: false.into() }
+    }
 }
 
 /// The elements that were put since the contents were read or created, including those that were replaced again.
@@ -71,6 +83,8 @@ struct Written {
 pub(super) struct Delta {
     /// The elements of that collection, including the hidden ones.
     pub(super) stored: Elements,
+    /// A removal that precedes the other changes.
+    pub(super) trim: Option<Arc<Trim>>,
     /// One element for each key that was added, replaced or removed. It is [pending](Element::is_pending) if the key was
     /// ever added or replaced.
     pub(super) touched: Elements,
@@ -84,6 +98,7 @@ impl Delta {
     fn of(stored: Elements) -> Self {
         Self {
             stored,
+            trim: None,
             touched: Elements::default(),
             cuts: None,
             adds_elements: false,

@@ -34,8 +34,9 @@ impl Contents {
     pub fn to_patch(&self) -> Bytes {
         let (mut cuts, mut removed, mut put) = (Vec::new(), Vec::new(), Vec::new());
         if let Some(delta) = &self.delta {
-            cuts.extend(delta.cuts.iter().flat_map(super::Elements::iter));
-            for touched in delta.touched.iter() {
+            let deltas = || delta.trim.iter().map(|it| &it.delta).chain([delta]);
+            cuts.extend(deltas().flat_map(|it| &it.cuts).flat_map(super::Elements::iter));
+            for touched in deltas().flat_map(|it| it.touched.iter()) {
                 match touched.is_pending().then(|| find(&self.elements, touched.key()).1).flatten()
                 {
                     Some(element) => put.push(element),

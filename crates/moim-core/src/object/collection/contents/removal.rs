@@ -95,6 +95,10 @@ impl Contents {
     pub fn remove_by_score(&mut self, score_ranks: Range<usize>) {
         let index = self.score_index();
         let score_ranks = score_ranks.start..score_ranks.end.min(index.len());
+        if let Some(trimmed) = self.trimmed_in_background(score_ranks.clone()) {
+            *self = trimmed;
+            return;
+        }
         if self.is_paged()
             && self.kind == Kind::SortedSet
             && keeps_few(self.len(), SCATTERED_COST * (self.len() - score_ranks.len()))

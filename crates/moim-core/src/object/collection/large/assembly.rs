@@ -16,7 +16,7 @@ use crate::NodeId;
 use crate::codec::{DecodeError, Put, Reader};
 
 /// A large collection whose elements are being restored.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Assembly {
     pub(super) stub: Collection,
     /// The stub's head, with the number of elements that each writer has so far.

@@ -9,6 +9,7 @@ use bytes::{BufMut, Bytes};
 
 use super::super::Collection;
 use super::super::head::Head;
+use super::super::paged::Paged;
 use super::super::tree::Changes;
 use super::assembly::{decode_list, put_list};
 use super::{Assembly, Size};
@@ -83,6 +84,20 @@ impl Collection {
             _ => Some(find(reader.u128("digest before a delta").ok()?)?),
         };
         let mut assembly = Assembly::new(self, before.as_ref());
+        if let Some(old) = before.as_ref().and_then(Self::paged)
+            && Paged::is_large_removal(&old.elements, self.size().elements)
+        {
+            let (mut assembly, reader) = (assembly.clone(), reader.clone());
+            let apply = move || {
+                assembly.add_changes(reader, form).ok()?;
+                // The tree keeps its summaries, so the caller need not compute them.
+                assembly.elements.summary();
+                Some(assembly)
+            };
+            if let Some(applied) = old.next.get(&old.lineage().base, self.digest(), apply) {
+                return applied;
+            }
+        }
         assembly.add_changes(reader, form).ok().map(|()| assembly)
     }
 }

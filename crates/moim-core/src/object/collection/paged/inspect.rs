@@ -209,7 +209,7 @@ impl Remains {
 }
 
 /// Returns the ids of the rows that store the root of a tree.
-fn rows_of(tree: &Tree) -> impl Iterator<Item = u64> {
+pub(super) fn rows_of(tree: &Tree) -> impl Iterator<Item = u64> {
     tree.page_ids().into_iter().flat_map(|ids| ids.base.into_iter().chain([ids.own]))
 }
 

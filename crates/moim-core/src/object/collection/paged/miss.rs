@@ -13,7 +13,7 @@ const PAUSE_BYTES: u64 = 16 << 20;
 /// The reason that work on a paged collection has ended early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Miss {
-    /// A page is not available yet. The work should run again in a later turn.
+    /// A page or the result of a background job is not available yet. The work should run again in a later turn.
     Later,
     /// The work has used up its [`Allowance`].
     TooLarge,
@@ -36,6 +36,7 @@ pub struct Allowance {
     bytes_max: u64,
     /// The total at which the current attempt pauses, or `None` if the work cannot wait.
     pause_bytes: Option<u64>,
+    has_background: bool,
 }
 
 thread_local! {
@@ -46,12 +47,19 @@ thread_local! {
 impl Allowance {
     /// For work that runs again after [`Miss::Later`].
     pub const fn deferring(bytes_max: u64) -> Self {
-        Self { loaded_bytes: 0, bytes_max, pause_bytes: Some(0) }
+        Self { loaded_bytes: 0, bytes_max, pause_bytes: Some(0), has_background: false }
     }
 
     /// For work that cannot run again. Its reads wait for the disk.
     pub const fn blocking(bytes_max: u64) -> Self {
-        Self { loaded_bytes: 0, bytes_max, pause_bytes: None }
+        Self { loaded_bytes: 0, bytes_max, pause_bytes: None, has_background: false }
+    }
+
+    /// Lets a large removal wait for a [`Background`](super::Background) job. The caller must repeat the work on the same
+    /// state, as often as necessary.
+    #[must_use]
+    pub const fn with_background(self) -> Self {
+        Self { has_background: true, ..self }
     }
 
     /// Runs work that may read pages. After a miss, the caller must discard every tree that the work was changing.
@@ -87,6 +95,12 @@ pub(super) fn admit_read() -> bool {
         }
         _ => current.is_some_and(|it| it.pause_bytes.is_some()),
     }
+}
+
+/// Returns the allowance for a background job, if the running work can wait for one.
+pub(super) fn background_allowance() -> Option<Allowance> {
+    let current = CURRENT.get().filter(|it| it.has_background)?;
+    Some(Allowance { pause_bytes: None, has_background: false, ..current })
 }
 
 pub(crate) fn count_loaded(bytes: u64) {

@@ -11,19 +11,23 @@
 //! | file | contents |
 //! |---|---|
 //! | `miss` | attempts, and their limits |
+//! | `background` | computing large removals outside the turns |
 //! | `volume`, `version`, `garbage` | the rows on disk, and their life cycle |
 //! | `trees`, `scan_index` | keeping the indexes up to date |
 //! | `read` | the contents that commands see |
 //! | `rebuild` | merging and copying in bounded steps |
 //! | `mirror` | fetching another node's state by comparing sums |
+//! | `rescue` | keeping a deleted collection readable for a backup |
 //! | `inspect` | checking a volume, and reading a damaged one |
 
+mod background;
 mod garbage;
 mod inspect;
 mod mirror;
 mod miss;
 mod read;
 mod rebuild;
+mod rescue;
 pub(super) mod scan_index;
 #[cfg(test)]
 mod tests;
@@ -35,6 +39,8 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
+pub use self::background::Background;
+pub(super) use self::background::{BACKGROUND_REMOVALS_MIN, Memo};
 pub(super) use self::garbage::Garbage;
 pub(super) use self::inspect::Gap;
 pub use self::inspect::{VolumeRows, is_intact};
@@ -43,13 +49,14 @@ pub(super) use self::miss::count_loaded;
 pub use self::miss::{Allowance, Miss, attempt};
 pub use self::rebuild::{PagedDraft, Rebuild};
 pub(super) use self::trees::Trees;
+use self::version::EncodedPages;
 pub use self::version::PagedVersion;
 pub(super) use self::volume::Name;
 pub use self::volume::{NAME_BYTES, PageSource, PageWrites, Pager, Position, Shape, Volume};
 use super::element::WriteId;
 use super::head::Head;
 use super::tree::{Labeller, Tree};
-use super::{Collection, Contents, Outline, State, Storage};
+use super::{Assembly, Collection, Contents, Outline, State, Storage};
 
 /// The memory that a paged collection takes apart from its pages, in bytes.
 const OPEN_BYTES: u64 = 8 << 10;
@@ -57,7 +64,7 @@ const OPEN_BYTES: u64 = 8 << 10;
 /// The origin of a paged state's elements.
 #[derive(Clone, Debug)]
 pub(super) struct Lineage {
-    base: PagedVersion,
+    pub(super) base: PagedVersion,
     /// The trees of the latest ancestor whose indexes are known.
     known: Arc<Trees>,
     /// Whether the elements were made by changing the very cells of `base`. Only then can a write tell which pages they drop.
@@ -90,6 +97,10 @@ pub(super) struct Paged {
     is_reconciled: bool,
     /// The delta for the replicas, if this node has made the state by a rename.
     pub(super) rename_delta: Option<Bytes>,
+    /// The trees and the new pages, if the state results from a large removal.
+    encoded: Memo<(), (Arc<Trees>, Arc<EncodedPages>)>,
+    /// The result of a delta that removes many elements from this state, by its digest.
+    pub(super) next: Memo<u128, Option<Assembly>>,
 }
 
 impl Paged {
@@ -103,6 +114,8 @@ impl Paged {
             contents: OnceLock::new(),
             is_reconciled: false,
             rename_delta: None,
+            encoded: Memo::default(),
+            next: Memo::default(),
         }
     }
 
@@ -115,6 +128,32 @@ impl Paged {
 
     fn trees(&self) -> &Arc<Trees> {
         self.trees.get_or_init(|| Arc::new(self.lineage.known.with_elements(&self.elements)))
+    }
+
+    /// Whether shrinking the `old` elements to this length needs a background job.
+    pub(super) fn is_large_removal(old: &Tree, new_len: u64) -> bool {
+        new_len.saturating_add(BACKGROUND_REMOVALS_MIN as u64) <= old.len() as u64
+            && old.summary().has_scanned()
+    }
+
+    /// Lets a background job compute the trees and the pages that result from a large removal.
+    fn encode_in_background(&self) {
+        let Lineage { base, known, is_direct } = &self.lineage;
+        if !is_direct
+            || self.trees.get().is_some()
+            || !Self::is_large_removal(&known.elements, self.elements.len() as u64)
+        {
+            return;
+        }
+        let (lineage, elements) = (self.lineage.clone(), self.elements.clone());
+        let encode = move || {
+            let trees = lineage.known.with_elements(&elements);
+            let pages = lineage.base.encode_next(&trees);
+            (Arc::new(trees), Arc::new(pages))
+        };
+        if let Some((trees, _)) = self.encoded.get(base, (), encode) {
+            self.trees.get_or_init(|| trees);
+        }
     }
 
     /// Returns the lineage of a state that is made from this one.
@@ -205,6 +244,7 @@ impl Collection {
     /// Applies its changes to the indexes of its version. This must run in an attempt.
     pub fn update_indexes(&self) {
         if let Some(paged) = self.paged() {
+            paged.encode_in_background();
             paged.trees();
         }
     }

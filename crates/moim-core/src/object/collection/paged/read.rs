@@ -31,7 +31,7 @@ impl Paged {
             }
             let visible = Trees { elements: trees.elements.resolved(), ..trees };
             let origin =
-                (self.elements.clone(), Arc::new(PagedOrigin { lineage: self.lineage(), digest }));
+                (self.elements.clone(), Arc::new(PagedOrigin::new(self.lineage(), digest)));
             let contents = Contents::read_paged(
                 kind,
                 visible,

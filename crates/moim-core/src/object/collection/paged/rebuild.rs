@@ -58,9 +58,9 @@ impl PagedDraft {
     /// Writes the changes as the next version. The base must be the last version of its volume.
     pub fn spill(&mut self, writes: &mut PageWrites) {
         let Lineage { base, known, .. } = &self.lineage;
+        let (pages, collected) = (base.encode_next(known), base.position().collected);
         self.lineage =
-            Paged::of(base.write_next(known, base.position().collected, self.private_id, writes))
-                .lineage;
+            Paged::of(base.write_next(pages, collected, self.private_id, writes)).lineage;
     }
 
     /// Frees the memory of its pages, unless it has changes.

@@ -10,7 +10,7 @@ use super::super::large::ROW_FORMAT;
 use super::super::tree::{Label, Labeller, PageReader, PageWriter, Role, Tree};
 use super::super::{Collection, Storage};
 use super::volume::Pin;
-use super::{Miss, Name, PageWrites, Paged, Position, Shape, Trees, Volume, garbage};
+use super::{Garbage, Miss, Name, PageWrites, Paged, Position, Shape, Trees, Volume, garbage};
 use crate::codec::{DecodeError, Put, Reader};
 
 /// Trees that consist only of pages. Those pages stay on disk while this value exists.
@@ -18,12 +18,21 @@ use crate::codec::{DecodeError, Put, Reader};
 pub struct PagedVersion {
     volume: Arc<Volume>,
     pub(super) trees: Arc<Trees>,
-    pin: Arc<Pin>,
+    pub(super) pin: Arc<Pin>,
     /// The digest of the stub that was written with it. A staged version has none.
     digest: Option<u128>,
     pub(super) label: Option<Arc<Label>>,
     /// Whether a rename has changed the label since the version was written.
     pub(crate) is_renamed: bool,
+}
+
+/// The changes of a version that is not written yet.
+#[derive(Clone, Debug)]
+pub(super) struct EncodedPages {
+    trees: Trees,
+    rows: PageWrites,
+    dropped: Vec<Garbage>,
+    next_id: u64,
 }
 
 impl PagedVersion {
@@ -89,26 +98,19 @@ impl PagedVersion {
         self.volume.pager.shape
     }
 
-    /// Writes trees that were made from this version's as the next version. No other state may use the pages from the id
-    /// `private_id` on, so those are deleted at once if they are dropped.
-    pub(super) fn write_next(
-        &self,
-        new: &Trees,
-        collected: u64,
-        private_id: u64,
-        writes: &mut PageWrites,
-    ) -> Self {
-        let (old, volume) = (&self.trees, Arc::clone(&self.volume));
-        let (mut next_id, mut dropped, label) =
-            (self.position().next_id, Vec::new(), self.label.clone());
+    /// Makes the pages of trees that were made from this version's.
+    pub(super) fn encode_next(&self, new: &Trees) -> EncodedPages {
+        let Self { trees: old, volume, label, .. } = self;
+        let (mut next_id, mut dropped, mut rows) =
+            (self.position().next_id, Vec::new(), Vec::new());
         if self.is_renamed {
             let mut row = vec![ROW_FORMAT];
             Label::put(label.as_deref(), &mut row);
-            writes.push((volume.key(Name::Label), Some(row.into())));
+            rows.push((volume.key(Name::Label), Some(row.into())));
         }
         let mut write = |old, new, role| {
-            let source = PageReader::new(&volume, role, label.as_ref());
-            PageWriter::new(source, role, &mut next_id, writes).write(old, new, &mut dropped)
+            let source = PageReader::new(volume, role, label.as_ref());
+            PageWriter::new(source, role, &mut next_id, &mut rows).write(old, new, &mut dropped)
         };
         let trees = Trees {
             elements: write(&old.elements, &new.elements, Role::Elements),
@@ -116,6 +118,20 @@ impl PagedVersion {
             by_hash: write(&old.by_hash, &new.by_hash, Role::Index),
             writers: new.writers.clone(),
         };
+        EncodedPages { trees, rows, dropped, next_id }
+    }
+
+    /// Writes such pages as the next version. No other state may use the pages from the id `private_id` on, so those are
+    /// deleted at once if they are dropped.
+    pub(super) fn write_next(
+        &self,
+        EncodedPages { trees, rows, mut dropped, next_id }: EncodedPages,
+        collected: u64,
+        private_id: u64,
+        writes: &mut PageWrites,
+    ) -> Self {
+        let (volume, label) = (Arc::clone(&self.volume), self.label.clone());
+        writes.extend(rows);
         let private = dropped.extract_if(.., |page| page.id >= private_id && !page.has_children);
         writes.extend(private.map(|page| (volume.key(Name::Page(page.id)), None)));
         let position = Position { number: self.position().number + 1, next_id, collected };
@@ -218,7 +234,11 @@ impl Collection {
     pub fn write_pages(&self, collected: u64, writes: &mut PageWrites) -> Self {
         let (paged, base) =
             self.paged().zip(self.writable_base()).expect("the caller has prepared the collection");
-        let next = base.write_next(paged.trees(), collected, u64::MAX, writes);
+        let pages = match paged.encoded.finished() {
+            Some((_, pages)) => Arc::unwrap_or_clone(pages),
+            None => base.encode_next(paged.trees()),
+        };
+        let next = base.write_next(pages, collected, u64::MAX, writes);
         writes.push((next.volume.key(Name::Root), Some(next.encode_root(self.digest()))));
         self.with_paged(Paged::of(PagedVersion { digest: Some(self.digest()), ..next }))
     }

@@ -9,6 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use bytes::Bytes;
 
 use super::super::Size;
+use super::PagedVersion;
+use super::background::{Background, Jobs};
 use super::miss::{Miss, admit_read};
 
 /// The length of a row's name within its volume.
@@ -21,6 +23,11 @@ pub type PageWrites = Vec<(Bytes, Option<Bytes>)>;
 pub trait PageSource: Debug + Send + Sync {
     /// Returns the row with this persisted key. The error may be [`Miss::Later`] only if `may_defer` is set.
     fn read(&self, key: &Bytes, may_defer: bool) -> Result<Option<Bytes>, Miss>;
+
+    /// Returns the runner of long computations. Without one, they run within a turn.
+    fn background(&self) -> Option<Arc<dyn Background>> {
+        None
+    }
 }
 
 /// The sizes that decide how collections are paged. Nodes need not agree on them.
@@ -61,12 +68,24 @@ pub struct Pager {
     source: Arc<dyn PageSource>,
     pub(crate) shape: Shape,
     pub(crate) loaded_bytes: AtomicU64,
+    pub(super) jobs: Option<Arc<Jobs>>,
 }
 
 impl Pager {
     /// Returns a pager without any page in memory.
     pub fn new(source: Arc<dyn PageSource>, shape: Shape) -> Arc<Self> {
-        Arc::new(Self { source, shape, loaded_bytes: 0.into() })
+        let jobs = source.background().map(Jobs::new);
+        Arc::new(Self { source, shape, loaded_bytes: 0.into(), jobs })
+    }
+
+    /// Whether a background computation is running or queued.
+    pub fn is_computing(&self) -> bool {
+        self.jobs.as_ref().is_some_and(|it| it.computing.load(Relaxed) > 0)
+    }
+
+    /// Whether [`Self::loaded_bytes`] includes pages that a background job is about to free.
+    pub fn is_freeing(&self) -> bool {
+        self.jobs.as_ref().is_some_and(|it| it.freeing.load(Relaxed) > 0)
     }
 
     /// Reads a row for another node. This may wait for the disk.
@@ -121,7 +140,7 @@ pub(super) struct Pin {
     /// Whether its pages were deleted nevertheless.
     pub(super) is_revoked: AtomicBool,
     /// Its pages that another node has decided to delete, by id.
-    rescued: Mutex<BTreeMap<u64, Bytes>>,
+    pub(super) rescued: Mutex<BTreeMap<u64, Bytes>>,
 }
 
 /// See the module's documentation.
@@ -130,6 +149,7 @@ pub struct Volume {
     pub(crate) pager: Arc<Pager>,
     prefix: Bytes,
     pins: Mutex<Vec<Weak<Pin>>>,
+    pub(super) readers: Mutex<Vec<Weak<PagedVersion>>>,
     /// The pages whose deletion [`Self::before_write`] has seen since the last list of garbage.
     deleted: Mutex<Vec<u64>>,
 }
@@ -142,6 +162,7 @@ impl Volume {
             pager: Arc::clone(pager),
             prefix,
             pins: Mutex::default(),
+            readers: Mutex::default(),
             deleted: Mutex::default(),
         })
     }
@@ -237,7 +258,7 @@ impl Volume {
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

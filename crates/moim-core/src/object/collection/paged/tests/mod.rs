@@ -1,5 +1,6 @@
 //! Compares paged collections with those in memory, and counts the pages that each operation reads.
 
+mod background;
 mod costs;
 mod renames;
 
@@ -365,4 +366,19 @@ fn an_old_state_stays_readable_if_another_node_decides_to_delete_its_pages() {
         }
     });
     assert_eq!(run(|| old.resident()), start);
+}
+
+#[test]
+fn only_a_registered_reader_keeps_the_pages_of_a_deleted_volume() {
+    for is_registered in [true, false] {
+        let (mut cluster, start) = filled(Kind::SortedSet, 500);
+        let mut disk = Disk::with(&start, Shape { paged_bytes: 0, ..Shape::DEFAULT });
+        disk.store(&changed(&mut cluster, 0, &disk.open(), |it| put(it, 7, 9)));
+        let (expected, state) = (disk.audited(), disk.open());
+        let _reader =
+            Some(state.base_version().unwrap().register_reader()).filter(|_| is_registered);
+        disk.volume.before_deletion();
+        disk.rows.0.lock().unwrap().clear();
+        assert_eq!(attempt(|| state.resident()).ok(), is_registered.then_some(expected));
+    }
 }
