@@ -4,7 +4,9 @@ use std::{fs, thread};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use moim_e2e::redis::command;
-use moim_e2e::{Cluster, Connection, Reply, eventually, step, wait_until};
+use moim_e2e::{
+    Cluster, Connection, Reply, TIMEOUT, eventually, step, wait_until, wait_until_within,
+};
 
 const ALL: [u16; 3] = [1, 2, 3];
 
@@ -124,6 +126,39 @@ fn use_many_large_lists(is_paged: bool) -> Result<()> {
         check(&mut client, &format!("EXISTS {}", keys.join(" ")), "(integer) 14")?;
         check(&mut client, &format!("DEL {}", keys.join(" ")), "(integer) 14")?;
         ensure_within_budget(&cluster, MEMORY_BYTES)?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn the_backup_of_a_busy_consistent_list_stays_within_the_memory_budget() -> Result<()> {
+    const MEMORY_BYTES: u64 = 256 << 20;
+    const JOBS: usize = 1_300;
+    let cluster = start(MEMORY_BYTES)?;
+    let (mut client, job) = (connect(&cluster, "2")?, |at| format!("{at:050000}"));
+    fill(&mut client, "RPUSH jobs", JOBS, 10, job)?;
+    for (server, is_busy) in [(1, false), (2, true), (3, true)] {
+        let name = format!("copy{server}");
+        let mut backup =
+            cluster.spawn_moim(server, &["backup", "create", "--to", &name, "-n", "2"])?;
+        wait_until_within(10 * TIMEOUT, "the backup ends", || {
+            if is_busy {
+                client.expect(&["RPUSH", "jobs", "later"])?;
+            }
+            Ok(!backup.is_running()?)
+        })?;
+        backup.wait(TIMEOUT)?.successful()?;
+        ensure_within_budget(&cluster, MEMORY_BYTES)?;
+
+        let restore = ["backup", "restore", "--from", &name, "-n", "2", "--into", &name];
+        cluster.spawn_moim(1, &restore)?.wait(10 * TIMEOUT)?.successful()?;
+        let mut copy = connect(&cluster, &name)?;
+        for at in (0..=JOBS).step_by(20) {
+            let expected = if at < JOBS { Some(job(at)) } else { is_busy.then(|| "later".into()) };
+            let item = copy.expect(&["LINDEX", "jobs", &at.to_string()])?;
+            ensure!(item.text() == expected, "item {at} differs");
+        }
     }
     Ok(())
 }

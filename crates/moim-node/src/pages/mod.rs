@@ -161,6 +161,11 @@ impl Pages {
         {
             volume.before_write(key, matches!(write, Write::Delete { .. }));
         }
+        if let Write::DeleteRange { from, .. } = write
+            && let Some((volume, _)) = self.volumes.get(from)
+        {
+            volume.before_deletion();
+        }
     }
 
     pub(crate) fn note_durable(&self, batch: BatchId) {

@@ -1,7 +1,7 @@
 //! Reads the records of a backup, and lists its keys.
 //!
 //! A key can be in several files of a consistent namespace, because patch files hold the writes that
-//! arrived while the namespace was read. The last patch file with the key decides.
+//! arrived while the namespace was read. The last patch of the key decides. It may have several files.
 
 use std::collections::HashMap;
 
@@ -73,7 +73,7 @@ impl Reader<'_> {
 pub(super) struct Contents<'a> {
     reader: Reader<'a>,
     files: &'a [&'a DataFile],
-    /// The index of the last patch file of each key that has one.
+    /// The index of the file in which the last patch of each key starts.
     patched: HashMap<Vec<u8>, usize>,
 }
 
@@ -83,7 +83,8 @@ impl<'a> Contents<'a> {
         let mut patched = HashMap::new();
         for (index, file) in files.iter().enumerate().filter(|(_, file)| file.is_patch) {
             let records = reader.records(file)?.unwrap_or_default();
-            patched.extend(records.iter().map(|record| (record.key.to_vec(), index)));
+            let starts = records.iter().filter(|record| record.starts_key());
+            patched.extend(starts.map(|record| (record.key.to_vec(), index)));
         }
         Ok(Self { reader, files, patched })
     }
@@ -97,7 +98,9 @@ impl<'a> Contents<'a> {
     pub(super) fn records(&self, index: usize) -> Result<Result<Vec<KeyRecord>>> {
         Ok(self.reader.records(self.files[index])?.map(|mut records| {
             records.retain(|record| {
-                let is_last = self.patched.get(&record.key[..]).is_none_or(|last| *last == index);
+                let start = self.patched.get(&record.key[..]);
+                let is_last =
+                    start.is_none_or(|&start| self.files[index].is_patch && start <= index);
                 is_last && !record.versions.is_empty()
             });
             records

@@ -22,6 +22,9 @@ const ENTRIES_BYTES_MAX: u64 = 32 << 20;
 /// The size limit of a delta's values. The answer must fit into a frame.
 const VALUES_BYTES_MAX: u64 = 40 << 20;
 
+/// The values are copied several times on their way to the backup, so they may take only this part of a step's memory.
+const VALUES_PART: u64 = 8;
+
 /// The approximate bytes that the encoding adds to each element of a collection.
 const ELEMENT_BYTES: u64 = 16;
 
@@ -45,7 +48,9 @@ impl Batch {
         if self.awaited > 0 {
             return None;
         }
-        let (mut room_bytes, mut memory_bytes) = (VALUES_BYTES_MAX, cx.turn.options.step_bytes_max);
+        let mut memory_bytes = cx.turn.options.step_bytes_max;
+        let values_bytes_max = VALUES_BYTES_MAX.min(memory_bytes / VALUES_PART);
+        let mut room_bytes = values_bytes_max;
         let mut included = Vec::new();
         for key in &keys {
             let large_bytes = self
@@ -65,7 +70,7 @@ impl Batch {
             self.keep_elements(&included, cx.turn);
             return None;
         }
-        self.bytes += VALUES_BYTES_MAX - room_bytes;
+        self.bytes += values_bytes_max - room_bytes;
         let state = |key: Bytes| {
             let fits = included.binary_search(&key).is_ok();
             let state = if fits { self.state_of(&key) } else { KeyState::Omitted };

@@ -21,7 +21,7 @@ use moim_node::{Outcome, Request};
 use super::backup::document;
 use super::pages::read_whole;
 use super::read::record_of;
-use super::{Scope, TIMEOUT_MS};
+use super::{Scope, TIMEOUT_MS, parts};
 use crate::http::access::{Caller, check_command};
 use crate::http::document::{Delta, DeltaRequest, DeltaState, Deltas, GroupPosition};
 use crate::http::operation::unexpected;
@@ -134,7 +134,7 @@ fn ask<'a>(
     })
 }
 
-/// Encodes a delta. It reads the keys that the leader has omitted, one by one.
+/// Encodes a delta. It reads the keys that the leader has omitted, one by one. A very large key gets only its first part.
 async fn describe(
     site: &Site,
     caller: &Caller,
@@ -143,22 +143,30 @@ async fn describe(
 ) -> Result<Delta, Refusal> {
     let Objects::Delta(delta) = objects else { return Err(unexpected()) };
     let mut state = if delta.has_more { DeltaState::Behind } else { DeltaState::Current };
-    let mut keys = Vec::with_capacity(delta.keys.len());
+    let (mut keys, mut first_parts) = (Vec::with_capacity(delta.keys.len()), Vec::new());
     for (key, value) in delta.keys {
         let check = |it: &Permissions| it.check_key(&key, Rights::READ);
         caller.check(site, "the changes of a group", check)?;
         let mut fetched = None;
         if value == KeyState::Omitted {
             state = if delta.has_more { DeltaState::Behind } else { DeltaState::TooLarge };
-            fetched = Some(fetch(site, scope, &key).await?);
+            let found = fetch(site, scope, &key).await?;
+            if let Some(large) = &found.collection
+                && found.unfinished().is_none()
+                && parts::is_divided(site, scope, &key, large)
+            {
+                site.transfers.readings.begin(scope, &key, large).await?.encode(&mut first_parts);
+                continue;
+            }
+            fetched = Some(found);
         }
         keys.push((key, value, fetched));
     }
     let wall_ms = site.context.handle.now().wall_ms;
-    let records = if keys.is_empty() {
+    let records = if keys.is_empty() && first_parts.is_empty() {
         String::new()
     } else {
-        tokio::task::spawn_blocking(move || encode(keys, wall_ms))
+        tokio::task::spawn_blocking(move || encode(first_parts, keys, wall_ms))
             .await
             .map_err(|_panic| unexpected())??
     };
@@ -179,8 +187,12 @@ async fn fetch(site: &Site, scope: &Scope, key: &Bytes) -> Result<Found, Refusal
     read_whole(site, scope, key, false).await?.ok_or_else(|| Kind::Unfinished.because(why))
 }
 
-fn encode(keys: Vec<(Bytes, KeyState, Option<Found>)>, wall_ms: u64) -> Result<String, Refusal> {
-    let mut out = Vec::new();
+/// Appends the keys to the records in `out`, and returns all of them in Base64.
+fn encode(
+    mut out: Vec<u8>,
+    keys: Vec<(Bytes, KeyState, Option<Found>)>,
+    wall_ms: u64,
+) -> Result<String, Refusal> {
     for (key, value, fetched) in keys {
         let found = match value {
             KeyState::Object(encoded) => {

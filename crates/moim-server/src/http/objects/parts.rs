@@ -6,6 +6,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -59,6 +60,8 @@ pub(super) struct Readings(Rc<States>);
 struct State {
     key: Bytes,
     collection: Collection,
+    /// Keeps the pages readable until the last part, even if a consistent group deletes the key.
+    reader: Option<Arc<PagedVersion>>,
     /// The first rank of each part so far, and of the next one.
     starts: Vec<usize>,
     until: Instant,
@@ -66,17 +69,16 @@ struct State {
     is_waiting: bool,
 }
 
-/// Whether a page should have only the first part of this collection. The patches of a consistent group are whole keys.
+/// Whether a page should have only the first part of this collection.
 /// A bitmap above the pair limit has parts too, because the namespace would reject it as one string.
 pub(super) fn is_divided(site: &Site, scope: &Scope, key: &[u8], collection: &Collection) -> bool {
     let pair_bytes_max =
         || site.context.handle.view(|node| Some(node.namespaces().get(scope.id)?.pair_bytes_max()));
-    let is_large = if collection.is_bitmap() {
+    if collection.is_bitmap() {
         Some(whole_bytes(collection).saturating_add(key.len() as u64)) > pair_bytes_max()
     } else {
         collection.is_paged() && whole_bytes(collection) > WHOLE_BYTES_MAX
-    };
-    is_large && !scope.is_consistent
+    }
 }
 
 /// The memory that a collection takes while it becomes one record.
@@ -114,7 +116,8 @@ impl Readings {
         }
         let (key, collection) = (Bytes::copy_from_slice(key), collection.unloaded());
         let until = Instant::now() + IDLE_MAX;
-        states.insert(id, State { key, collection, starts, until, is_waiting: false });
+        let reader = collection.base_version().map(PagedVersion::register_reader);
+        states.insert(id, State { key, collection, reader, starts, until, is_waiting: false });
     }
 
     fn renew_waiting(&self, namespace: NamespaceId) {
@@ -147,6 +150,7 @@ impl Readings {
         if let Some(state) = self.0.borrow_mut().get_mut(&id) {
             state.until = Instant::now() + if next.is_some() { IDLE_MAX } else { REPEAT_MAX };
             state.starts.extend(next.filter(|_| state.starts.len() == index + 1));
+            state.reader.take_if(|_| next.is_none());
             state.is_waiting = index == 0 && next.is_some();
         }
         if index > 0 {

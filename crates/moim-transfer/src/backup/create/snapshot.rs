@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use moim_api::client::GroupDelta;
 use moim_api::document::{DeltaState, GroupPosition};
-use moim_api::record::{Bytes, KeyRecord};
+use moim_api::record::{Bytes, KeyRecord, Part};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::CreateOptions;
@@ -154,7 +154,7 @@ impl<'a> Snapshot<'a> {
             }
             for (&partition, delta) in rest.iter().zip(deltas) {
                 states.push((partition, delta.state));
-                self.add(partition, delta)?;
+                self.add(partition, delta, save)?;
                 if self.patch_bytes >= self.options.file_bytes {
                     self.save(save)?;
                 }
@@ -163,7 +163,7 @@ impl<'a> Snapshot<'a> {
         Ok(states)
     }
 
-    fn add(&mut self, partition: u16, delta: GroupDelta) -> Result<()> {
+    fn add(&mut self, partition: u16, delta: GroupDelta, save: Save<'_>) -> Result<()> {
         if let Some(position) = delta.position {
             self.positions.insert(partition, position);
         } else {
@@ -176,11 +176,33 @@ impl<'a> Snapshot<'a> {
         self.patch_bytes += bytes;
         for record in delta.records {
             self.patched.insert(xxh3_64(&record.key), !record.versions.is_empty());
+            if record.part.is_some() {
+                let replaced = self.patches.remove(&record.key);
+                self.patch_bytes -= record.bytes() + replaced.map_or(0, |record| record.bytes());
+                self.save_parts(&record, save)?;
+                continue;
+            }
             // The map's key is a copy, so that it does not keep an old response in memory.
             let replaced = self.patches.insert(Bytes::copy_from_slice(&record.key), record);
             self.patch_bytes -= replaced.map_or(0, |record| record.bytes());
         }
         self.job.advance(0, bytes as u64)
+    }
+
+    /// Reads the remaining parts of a very large key, and saves all parts in files of their own.
+    fn save_parts(&self, first: &KeyRecord, save: Save<'_>) -> Result<()> {
+        let (mut builder, mut part) = (Builder::default(), first.part);
+        builder.add(first);
+        while let Some(next) = part.and_then(Part::next) {
+            if builder.record_bytes >= self.options.file_bytes {
+                save(std::mem::take(&mut builder))?;
+            }
+            let record = self.database.read_part(self.namespace, next)?;
+            builder.add(&record);
+            self.job.advance(0, record.bytes() as u64)?;
+            part = record.part;
+        }
+        save(builder)
     }
 
     fn save(&mut self, save: Save<'_>) -> Result<()> {
