@@ -2,11 +2,13 @@
 
 Moim runs twice: with its defaults, and with read leases. All stores run at the same time, and each round loads them in turn.
 """
+import contextlib
 import dataclasses
 import functools
 import math
 import os
 import statistics
+import subprocess
 import sys
 import time
 from argparse import Namespace
@@ -37,6 +39,8 @@ USED_KEYS_MAX = 10_000
 QUIET_PART, QUIET_INTERVAL_S, QUIET_INTERVALS_MAX = 0.2, 0.05, 100
 # The owners of a group finish its last vote within this time after the write.
 LAST_VOTE_S = 0.25
+# Kvrocks sometimes never sends its reply to `WAIT`. Its run is repeated if it takes this many times its planned length.
+STALLED_FACTOR, STALLED_RUNS_MAX = 5, 10
 # For each README: the sentence before its table, the first headings, and the words in the names of the loads.
 READMES = {
     "README.md": ("Values have 16 to 32 bytes, and a pipeline has 16 requests.", ["Request", "Moim", "Moim with read leases"], {}),
@@ -85,6 +89,14 @@ def timed(server: Server, work: Callable[[], tuple[int, float]], writes: bool) -
     return Run((cpu_s(server) - before) * 1e6 / operations, operations / seconds)
 
 
+def timed_without_stall(server: Server, send: Callable[[float], tuple[int, float]], writes: bool, seconds: float) -> Run:
+    """Measures `send`, which takes a timeout and should need about `seconds`."""
+    for _ in range(STALLED_RUNS_MAX if server.label == KVROCKS else 0):
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            return timed(server, lambda: send(STALLED_FACTOR * seconds), writes)
+    return timed(server, lambda: send(data_types.RUN_SECONDS_MAX), writes)
+
+
 def fill(server: Server, keys: int) -> dict[str, float]:
     """Creates all keys. Returns the growth of resident memory for one copy of each kind of key.
 
@@ -111,8 +123,8 @@ def run_load(load: Load, servers: list[Moim | Replicated], options: Namespace) -
             if server.label == LEASES and load.first_read:
                 workloads.read_everywhere(server, load.first_read, keys)
             rate = runs[server.label][-1].rate if number else 100 if load.is_alone else 1_000
-            work = functools.partial(workloads.send, server, load, rate * options.seconds, keys, options.connections)
-            runs[server.label].append(timed(server, work, load.writes and number > 0))
+            send = functools.partial(workloads.send, server, load, rate * options.seconds, keys, options.connections)
+            runs[server.label].append(timed_without_stall(server, send, load.writes and number > 0, options.seconds))
     return {store: rounds[1:] for store, rounds in runs.items()}
 
 

@@ -102,9 +102,9 @@ def contents(sessions: int, sizes: Iterable[int]) -> Iterator[list[str]]:
             yield ["LPUSH", f"{{c}}queue:{elements}", *(f"member:{n:012}" for n in numbers)]
 
 
-def run(command: list[str], text: str = "", modules: str = "") -> str:
+def run(command: list[str], text: str = "", modules: str = "", timeout_s: float = RUN_SECONDS_MAX) -> str:
     """Runs a client with this input, and returns its output. Each client fails if a request gets an error."""
-    ended = subprocess.run(command, input=text, capture_output=True, text=True, timeout=RUN_SECONDS_MAX, check=False,
+    ended = subprocess.run(command, input=text, capture_output=True, text=True, timeout=timeout_s, check=False,
                            env={**os.environ, "NODE_PATH": modules})
     if ended.returncode:
         raise Trouble(f"{' '.join(command)[:200]} failed:\n{(ended.stdout + ended.stderr)[-2000:]}")

@@ -111,7 +111,7 @@ def read_everywhere(server: Server, command: Command, keys: int) -> None:
         list(pool.map(run, [["valkey-benchmark", *address_flags(address), *flags] for address in server.addresses]))
 
 
-def send(server: Server, load: Load, operations: float, keys: int, connections: int) -> tuple[int, float]:
+def send(server: Server, load: Load, operations: float, keys: int, connections: int, timeout_s: float) -> tuple[int, float]:
     """Runs about this many operations, and returns their exact number and their seconds. An error reply ends the benchmark.
 
     Each node of Moim gets a third of the connections. A lone client visits the nodes in turn.
@@ -125,7 +125,8 @@ def send(server: Server, load: Load, operations: float, keys: int, connections: 
     programs = [["valkey-benchmark", *address_flags(address), *flags, "--seed", str(random.getrandbits(30)), "--", *words]
                 for address in itertools.islice(itertools.cycle(server.addresses), NODES)]
     with ThreadPoolExecutor(1 if load.is_alone else NODES) as pool:
-        rates = [float(list(csv.reader(output.splitlines()))[-1][1]) for output in pool.map(run, programs)]
+        outputs = pool.map(lambda program: run(program, timeout_s=timeout_s), programs)
+        rates = [float(list(csv.reader(output.splitlines()))[-1][1]) for output in outputs]
     # The reported rate counts every command, and its clock has whole milliseconds.
     seconds = [max(0.001, pipelines * len(commands) / rate) for rate in rates]
     return NODES * pipelines * load.pipeline, sum(seconds) if load.is_alone else max(seconds)
