@@ -119,6 +119,7 @@ mod tests {
             ("GET k", "c"),
             ("RPUSH list a", "1"),
             ("SET list a IFNE a", WRONG_TYPE),
+            ("SET list a IFEQ a NX", "nil"),
         ]);
     }
 

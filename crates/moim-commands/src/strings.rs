@@ -219,6 +219,10 @@ fn set(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let expiry = options.expiry(arguments, keys.now_ms())?;
     let previous = if options.get { Some(keys.string(key)?) } else { None };
     let is_met = match options.comparison {
+        // Redis checks `NX` first, so a key of another type is no error then.
+        Some(_) if options.condition == Condition::IfMissing && keys.expires_ms(key)?.is_some() => {
+            false
+        }
         Some((comparison, at)) => comparison.holds(keys, key, arguments.get(at))?,
         None => true,
     };
