@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use moim_e2e::{Cluster, Reply, Workload, Writer, moim_binary, needs, redis, step};
+use moim_e2e::{Cluster, Reply, Workload, Writer, moim_binary, needs, redis, step, wait_until};
 
 fn start(servers: u16, shards: u16) -> Result<Cluster> {
     start_program(&moim_binary()?, servers, shards)
@@ -24,7 +24,16 @@ fn start_program(program: &Path, servers: u16, shards: u16) -> Result<Cluster> {
         server.set("node.weight", shards);
         server.set("cluster.partitions", (8 * servers * shards).next_power_of_two().max(256));
     });
-    cluster.start_founders()?;
+    // A few cores cannot finish thousands of TLS handshakes within their timeout, so the servers start in turn.
+    for server in 1..servers {
+        cluster.launch(server)?;
+        let met = format!("{} of {} founding", server * shards, servers * shards);
+        wait_until(&format!("server {server} has met the earlier ones"), || {
+            Ok(cluster.get(server, "/readyz").is_ok_and(|it| it.text().contains(&met)))
+        })?;
+    }
+    cluster.restart(&[servers])?;
+    cluster.await_all_up(&cluster.founders())?;
     Ok(cluster)
 }
 

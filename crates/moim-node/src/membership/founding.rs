@@ -13,6 +13,7 @@ use moim_core::ring::{PartitionCount, Ring, RingError};
 use moim_core::{NamespaceId, NodeId};
 
 use super::{ClusterRecord, FeatureLevel, Hello, MemberInfo};
+use crate::peers::{Rotation, SMALL_CLUSTER_NODES_MAX};
 
 /// A founder's progress towards the first record.
 #[derive(Clone, Debug)]
@@ -29,6 +30,9 @@ pub struct Founding {
     /// The record computed from the founders met so far. It is cached because computing it takes
     /// milliseconds.
     record: Option<ClusterRecord>,
+    /// In a large cluster, the peers that were sent the current digest on their current connection.
+    told: BTreeSet<NodeId>,
+    reminders: Rotation,
 }
 
 /// The feature level that a founder supports, and the namespaces for which it requests one slot.
@@ -60,7 +64,19 @@ impl Founding {
         let id = own.member.node;
         let met = BTreeMap::from([(id, own)]);
         let (terms, digests) = (BTreeMap::new(), BTreeMap::new());
-        Self { own: id, expected, partitions, copies, met, terms, digests, record: None }
+        let (told, reminders) = (BTreeSet::new(), Rotation::default());
+        Self {
+            own: id,
+            expected,
+            partitions,
+            copies,
+            met,
+            terms,
+            digests,
+            record: None,
+            told,
+            reminders,
+        }
     }
 
     /// Sets the namespaces to which this node's configuration gives one slot.
@@ -87,6 +103,7 @@ impl Founding {
         let terms = Terms { level, one_slot: hello.one_slot.clone() };
         let has_moved = self.met.insert(info.member.node, info.clone()).as_ref() != Some(info);
         let has_other_terms = self.terms.insert(info.member.node, terms.clone()) != Some(terms);
+        self.told.remove(&info.member.node);
         if has_moved || has_other_terms {
             self.begin_anew();
         }
@@ -113,6 +130,19 @@ impl Founding {
     fn begin_anew(&mut self) {
         self.digests.remove(&self.own);
         self.record = None;
+        self.told.clear();
+    }
+
+    /// Returns those of the sorted `peers` that should get an announcement now.
+    ///
+    /// In a large cluster, repeated announcements to all peers would leave the founders no time to read them. So each peer is
+    /// told once. One more peer is told again each time, in case a message was lost.
+    pub fn recipients(&mut self, mut peers: Vec<NodeId>) -> Vec<NodeId> {
+        if self.expected > SMALL_CLUSTER_NODES_MAX {
+            let reminded = self.reminders.next(&peers, 1, self.own);
+            peers.retain(|peer| self.told.insert(*peer) || reminded.contains(peer));
+        }
+        peers
     }
 
     /// Records another founder's digest. This never triggers an announcement, because while one
@@ -135,14 +165,16 @@ impl Founding {
         if self.met.len() < self.expected {
             return FoundingStep::Wait;
         }
-        match self.record() {
+        let record = self.record.take().map_or_else(|| self.compute_record(), Ok);
+        match record {
             Err(error) => FoundingStep::Impossible(error),
             Ok(record) => {
+                let record = self.record.insert(record);
                 self.digests.insert(self.own, record.cluster);
                 let agreed =
                     self.met.keys().all(|node| self.digests.get(node) == Some(&record.cluster));
                 if agreed {
-                    FoundingStep::Adopt(Box::new(record))
+                    FoundingStep::Adopt(Box::new(record.clone()))
                 } else {
                     FoundingStep::Announce(record.cluster)
                 }
@@ -150,10 +182,7 @@ impl Founding {
         }
     }
 
-    fn record(&mut self) -> Result<ClusterRecord, RingError> {
-        if let Some(record) = &self.record {
-            return Ok(record.clone());
-        }
+    fn compute_record(&self) -> Result<ClusterRecord, RingError> {
         let members: Vec<_> = self.met.values().cloned().collect();
         let placed = members.iter().map(|info| info.member.clone()).collect();
         let ring = Ring::found(self.partitions, placed, self.copies)?;
@@ -171,7 +200,6 @@ impl Founding {
         let record =
             ClusterRecord { level, one_slot, ..ClusterRecord::new(cluster, ring, members) };
         debug_assert!(record.is_in_force(self.own), "the founder is missing from its own ring");
-        self.record = Some(record.clone());
         Ok(record)
     }
 }
@@ -220,22 +248,35 @@ mod tests {
         let mut founding = Founding::new(info(1, "a"), 2, PartitionCount::DEFAULT, 3)
             .with_one_slot([NamespaceId(1)].into());
         founding.meet(&Hello { protocol: 0x0105, ..hello(2, "b") });
-        let old = founding.record().unwrap();
+        let old = founding.compute_record().unwrap();
         assert_eq!((old.level, old.one_slot.len()), (FeatureLevel::BASE, 0));
         let as_release_2 = format!("{:?} {:?}", PartitionCount::DEFAULT, old.members);
         assert_eq!(old.cluster, moim_core::fingerprint(as_release_2.as_bytes()));
 
         founding.meet(&Hello { protocol: 0x0106, ..hello(2, "b") });
-        assert_eq!(founding.record().unwrap().level, FeatureLevel::LEVEL_2);
+        assert_eq!(founding.compute_record().unwrap().level, FeatureLevel::LEVEL_2);
 
         founding.meet(&Hello { one_slot: [NamespaceId(2)].into(), ..hello(2, "b") });
-        let new = founding.record().unwrap();
+        let new = founding.compute_record().unwrap();
         assert_eq!(
             (new.level, new.one_slot),
             (FeatureLevel::LATEST, [1, 2].map(NamespaceId).into())
         );
         assert_eq!(founding.announced(NodeId(2), old.cluster), FoundingStep::Wait);
         assert!(matches!(founding.announced(NodeId(2), new.cluster), FoundingStep::Adopt(_)));
+    }
+
+    #[test]
+    fn a_large_cluster_repeats_an_announcement_to_one_peer_at_a_time() {
+        let mut founding = Founding::new(info(1, "1"), 20, PartitionCount::DEFAULT, 3);
+        let peers = || (2..=10).map(NodeId).collect::<Vec<_>>();
+        founding.meet(&hello(9, "9"));
+        assert_eq!(founding.recipients(peers()), peers());
+        assert_eq!(founding.recipients(peers()), [NodeId(3)]);
+        founding.meet(&hello(9, "9"));
+        assert_eq!(founding.recipients(peers()), [4, 9].map(NodeId), "node 9 has reconnected");
+        founding.meet(&hello(9, "another address"));
+        assert_eq!(founding.recipients(peers()), peers(), "the digest has changed");
     }
 
     #[test]

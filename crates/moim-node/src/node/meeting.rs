@@ -184,7 +184,8 @@ impl Node {
         match step {
             FoundingStep::Wait => {}
             FoundingStep::Announce(digest) => {
-                for node in self.turn.peers.connected() {
+                let Some(founding) = &mut self.turn.founding else { return };
+                for node in founding.recipients(self.turn.peers.connected()) {
                     let message = MembershipMessage::Founding { digest };
                     self.turn.send_plain(node, Message::Membership(message));
                 }

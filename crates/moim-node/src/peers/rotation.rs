@@ -3,7 +3,7 @@
 use moim_core::NodeId;
 
 /// A position in the list of peers.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Rotation {
     last: Option<NodeId>,
 }
