@@ -21,6 +21,7 @@
 //! |---|---|
 //! | `assess` | checks a change before it starts: votes, copies, zones, data centres and disk space |
 //! | `plan`, `vote` | compute the next record, and agree on it |
+//! | `ranks` | the order in which members propose a change that all of them know |
 //! | `join` | a node without a cluster asks to be added |
 //! | `cancel` | takes back running and queued changes |
 //! | `waiting` | explains why a change makes no progress |
@@ -37,6 +38,7 @@ mod level;
 mod losses;
 mod one_slot;
 mod plan;
+mod ranks;
 mod recovery;
 mod vote;
 mod waiting;
@@ -81,11 +83,6 @@ const _: () = assert!(TICK_MS < COLLECT_MS, "requests of one tick must be combin
 /// a majority is back, the operator may want something else.
 const POLICY_MS: u64 = 10_000;
 
-/// Each member waits this much longer than the previous one before it proposes the end of a change.
-const RANK_MS: u64 = 500;
-
-const _: () = assert!(TICK_MS < RANK_MS, "each rank needs at least one tick");
-
 /// A joining node is removed if it is down for this long before it has its share.
 const JOINER_DOWN_MS: u64 = 30_000;
 
@@ -123,6 +120,8 @@ pub(crate) struct RingChange {
     due_mono_ms: Option<u64>,
     /// When this node may propose again.
     free_mono_ms: u64,
+    /// When the latest attempt that this node has seen times out, or when the record last changed.
+    voting_until_mono_ms: u64,
     /// The highest level of a record that this node has accepted in a vote.
     voted_level: FeatureLevel,
     switches: Switches,
@@ -152,6 +151,7 @@ impl RingChange {
             observers: Rotation::default(),
             due_mono_ms: None,
             free_mono_ms: 0,
+            voting_until_mono_ms: 0,
         }
     }
 
@@ -324,6 +324,7 @@ impl RingChange {
         };
         if !self.asked.is_empty()
             && (now >= self.asked_mono_ms + COLLECT_MS || !self.asked.iter().any(is_collected))
+            && !self.leaves_queue_to_others(record, turn)
             && let Some(begun) = self.begun(record, turn)
         {
             return Some(begun);
@@ -335,9 +336,7 @@ impl RingChange {
         let ended = self.switches.decided(record, turn).or_else(ended);
         let ended = ended.or_else(|| losses::expired(record, turn))?;
         let since = *self.due_mono_ms.get_or_insert(now);
-        let reachable = record.ring.members().iter().filter(|member| turn.can_ask(member.node));
-        let rank = reachable.take_while(|member| member.node != turn.own()).count() as u64;
-        (now >= since + rank * RANK_MS).then_some(ended)
+        self.has_waited_for_rank(since, record, turn).then_some(ended)
     }
 
     /// Returns the record with all queued changes. If they conflict, it applies only the first
@@ -419,19 +418,8 @@ impl RingChange {
 
     /// Removes joining nodes that have died, because they would block the change.
     fn leave_out_the_dead(&mut self, record: &ClusterRecord, turn: &Turn) {
-        let Some(next) = &record.next else { return };
-        let views = std::cell::LazyCell::new(|| turn.gossip.views(turn.now.mono_ms));
-        let is_lost = |node: NodeId| {
-            views.iter().any(|view| {
-                let down_ms = turn.now.mono_ms.saturating_sub(view.since_mono_ms);
-                view.info.member.node == node
-                    && view.state == MemberState::Down
-                    && down_ms >= JOINER_DOWN_MS
-            })
-        };
-        let joiners = next.members().iter().filter(|member| !record.is_in_force(member.node));
-        for member in joiners.filter(|member| is_lost(member.node)) {
-            self.ask(Change::Remove(member.node), turn);
+        for node in dead_joiners(record, turn) {
+            self.ask(Change::Remove(node), turn);
         }
     }
 
@@ -464,6 +452,7 @@ impl RingChange {
         self.progress.clear();
         self.due_mono_ms = None;
         self.free_mono_ms = turn.now.mono_ms;
+        self.voting_until_mono_ms = turn.now.mono_ms;
     }
 
     /// Handles a request to join from a node that has no cluster.
@@ -476,6 +465,21 @@ impl RingChange {
             self.ask(change, turn);
         }
     }
+}
+
+/// Returns the joining nodes that have been down for too long.
+fn dead_joiners(record: &ClusterRecord, turn: &Turn) -> Vec<NodeId> {
+    let views = std::cell::LazyCell::new(|| turn.gossip.views(turn.now.mono_ms));
+    let is_lost = |node: NodeId| {
+        views.iter().any(|view| {
+            let down_ms = turn.now.mono_ms.saturating_sub(view.since_mono_ms);
+            view.info.member.node == node
+                && view.state == MemberState::Down
+                && down_ms >= JOINER_DOWN_MS
+        })
+    };
+    let next = record.next.iter().flat_map(Ring::members).map(|member| member.node);
+    next.filter(|&node| !record.is_in_force(node) && is_lost(node)).collect()
 }
 
 /// Whether a change concerns members. Such changes are collected and decided together.

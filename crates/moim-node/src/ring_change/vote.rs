@@ -20,6 +20,9 @@ use crate::wire;
 /// The timeout of an attempt, in milliseconds.
 const ATTEMPT_MS: u64 = 2_000;
 
+/// In a large cluster, the timeout grows by this many milliseconds for each member.
+const MEMBER_MS: u64 = 40;
+
 /// The longest pause after a failed attempt, in milliseconds. Each node waits for a different part
 /// of it.
 const BACK_OFF_MS: u64 = 1_000;
@@ -56,7 +59,7 @@ impl RingChange {
         let read = || wire::decode_record(record.clone());
         debug_assert_eq!(read().as_ref(), Ok(next), "the record does not round-trip");
         let proposer = Proposer::new(ballot, current.voters(), record);
-        let until_mono_ms = turn.now.mono_ms + ATTEMPT_MS;
+        let until_mono_ms = turn.now.mono_ms + attempt_ms(turn);
         self.free_mono_ms = until_mono_ms + back_off_ms(ballot);
         let version = next.version;
         say_to_all(&proposer, version, &Vote::Prepare, turn);
@@ -74,6 +77,9 @@ impl RingChange {
         self.round = self.round.max(ballot.round);
         match vote {
             Vote::Prepare => {
+                if version == turn.placement.version() + 1 {
+                    self.voting_until_mono_ms = turn.now.mono_ms + attempt_ms(turn);
+                }
                 let answer = self
                     .vote_on(version, turn, |acceptor| acceptor.prepare(ballot).map(Vote::Promise));
                 self.answer(from, version, ballot, answer, turn);
@@ -213,6 +219,11 @@ pub(super) fn accepted_level(votes: &wire::StoredVotes) -> FeatureLevel {
 
 fn level_of(record: &Bytes) -> FeatureLevel {
     wire::decode_record(record.clone()).map_or(FeatureLevel::BASE, |record| record.level)
+}
+
+fn attempt_ms(turn: &Turn) -> u64 {
+    let members = turn.record().filter(|_| turn.peers.is_large()).map_or(0, |it| it.members.len());
+    ATTEMPT_MS + MEMBER_MS * members as u64
 }
 
 /// Returns a pause that differs between nodes, so that two proposers do not collide again.
