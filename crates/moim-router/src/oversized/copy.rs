@@ -96,7 +96,7 @@ impl Copier<'_> {
         while let Some(from) = next {
             match self.copy_part(*copy, seen, from, count).await {
                 Ok(rank) => {
-                    (next, count, copy.parts) = (rank, count.min(PART_ELEMENTS), copy.parts + 1)
+                    (next, count, copy.parts) = (rank, count.min(PART_ELEMENTS), copy.parts + 1);
                 }
                 // The elements may be scattered over more pages than one step can load.
                 Err(error) if error.has_code(&["TOOLARGE"]) && count > 1 => count /= 2,

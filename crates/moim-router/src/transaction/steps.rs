@@ -525,9 +525,31 @@ impl Execution<'_> {
                 };
                 self.answer(at, reply);
             }
+            if self.skip_after_rejection(at, end) {
+                return;
+            }
             // A step that was too large leaves its commands unanswered.
             at += usize::from(self.items[at].reply.is_some());
         }
+    }
+
+    /// Ends a divided transaction if this command is still too large. A later command could delete the data that it
+    /// should have copied or returned. Returns whether the transaction has ended.
+    fn skip_after_rejection(&mut self, at: usize, end: usize) -> bool {
+        let item = &self.items[at];
+        let is_rejected =
+            item.text.is_none() && item.reply.as_ref().and_then(oversized::limit_of).is_some();
+        if self.division != Division::BySlot || !is_rejected {
+            return false;
+        }
+        for later in at + 1..end {
+            if self.items[later].reply.is_none() {
+                let error = "ERR this command did not run, because an earlier command of its transaction \
+                             exceeded a limit. See the error of that command";
+                self.answer(later, Reply::error(error));
+            }
+        }
+        true
     }
 
     /// The unanswered commands from this position on that can be one step, because they use the same slot. A wide step
