@@ -328,6 +328,15 @@ mod tests {
     }
 
     #[test]
+    fn many_changes_of_a_block_count_as_one_written_element() {
+        let mut bitmap = Bitmap::of_string(&[1; BLOCK_BYTES], BlockWrite::Unites);
+        let before = bitmap.0.written();
+        (0..100).for_each(|at| bitmap.write(at, &[2], BlockWrite::Unites));
+        let after = bitmap.0.written();
+        assert_eq!((after.elements, after.bytes), (1, before.bytes));
+    }
+
+    #[test]
     fn a_block_lists_as_many_overwrites_as_it_has_bytes() {
         for (count, expected) in [(1_024, &[8_000, 8_001, 70_000][..]), (1_025, &[8_000, 70_000])] {
             let mut cluster = cluster_after(&[SetBit(0), SetBit(1_023), SetBit(8_000)]);

@@ -450,8 +450,10 @@ impl Contents {
         let bytes = |element: Option<&Arc<Element>>| element.map_or(0, |element| element.bytes());
         self.bytes = (self.bytes + bytes(new)).saturating_sub(bytes(old));
         self.changes += 1;
-        self.written.size.elements += u64::from(new.is_some());
-        self.written.size.bytes += bytes(new);
+        // A write stores a block once, even if many commands have changed it.
+        let counted = old.filter(|it| self.kind == Kind::Bitmap && it.is_pending());
+        self.written.size.elements += u64::from(new.is_some() && counted.is_none());
+        self.written.size.bytes += bytes(new).saturating_sub(bytes(counted));
         // An element that does not grow may have been accepted under a higher limit.
         if bytes(new) > bytes(old) {
             // A client cannot shorten the list of a block's overwrites, so the limit excludes it.
