@@ -12,9 +12,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use moim_commands::program::{ScriptCall, no_script, sha1_hex};
+use moim_commands::program::{ScriptCall, keys_of, no_script, sha1_hex};
 use moim_commands::{Arguments, OwnedArguments, Reply};
 use moim_core::NamespaceId;
+use moim_core::ring::hash_tag;
 use moim_node::api::{Action, Expiry};
 use moim_node::namespace::SCRIPTS;
 use moim_node::{Outcome, Request};
@@ -124,11 +125,16 @@ pub(crate) fn add_text(texts: &mut Vec<(String, Bytes)>, text: (String, Bytes)) 
 }
 
 /// The role of a script's calls. If the script can leave its slot, a call may use the keys of any other call.
-pub(crate) fn role_of(connection: &Connection, (sha, text): &(String, Bytes)) -> Role {
+pub(crate) fn role_of(
+    connection: &Connection,
+    (sha, text): &(String, Bytes),
+    call: Arguments<'_>,
+) -> Role {
     let hash = moim_core::fingerprint(sha.as_bytes());
     let stays = match connection.router.scripts.borrow_mut().reach(hash, text) {
         Reach::Named => true,
-        Reach::Computed => connection.client.is_on_cluster_port(),
+        Reach::Suffixed if keys_of(call).all(|key| hash_tag(key).len() < key.len()) => true,
+        Reach::Suffixed | Reach::Computed => connection.client.is_on_cluster_port(),
         Reach::Listed => false,
     };
     if stays { Role::Script(hash) } else { Role::Ordered }
@@ -229,7 +235,7 @@ pub(crate) fn eval(call: &Call<'_>) -> Decided {
 
 /// Starts a script whose text is known.
 pub fn start(connection: &Connection, command: OwnedArguments, text: (String, Bytes)) -> Decided {
-    let role = role_of(connection, &text);
+    let role = role_of(connection, &text, command.borrow());
     let (plan, connection) = (plan(connection, command, text)?, connection.clone());
     if plan.keys().is_empty() {
         return Ok(Route::Task(Box::pin(async move { plan.run(&connection).await })));

@@ -22,6 +22,8 @@ const LIST_TOKENS_MAX: usize = 256;
 pub(crate) enum Reach {
     /// Only those in `KEYS`.
     Named,
+    /// Those in `KEYS`, and names that begin with one of them. These share a slot if the key has a hash tag.
+    Suffixed,
     /// It may compute the names of keys.
     Computed,
     /// It may list keys. Such a script can leave its slot even on the cluster port.
@@ -34,6 +36,12 @@ impl Reach {
         let all: Vec<_> = tokens(text).take(TOKENS_MAX).collect();
         if all.len() < TOKENS_MAX && uses_only_named_keys(&all) {
             Self::Named
+        } else if all.len() < TOKENS_MAX
+            // A metatable can give `..` any result.
+            && !all.iter().any(|it| matches!(it, Word(b"setmetatable" | b"getmetatable")))
+            && uses_only_named_keys(&without_suffixes(&all))
+        {
+            Self::Suffixed
         } else if tokens(text).any(|it| matches!(it, Text(name) if is_listing(name))) {
             Self::Listed
         } else {
@@ -44,6 +52,26 @@ impl Reach {
 
 fn lists_keys(command: &table::Command) -> bool {
     matches!(command.name, "keys" | "scan" | "dbsize" | "randomkey" | "flushdb")
+}
+
+/// Removes `.. 'text'`, `.. name` and `.. ARGV[1]` after each variable.
+fn without_suffixes<'a>(mut rest: &[Token<'a>]) -> Vec<Token<'a>> {
+    let mut kept = Vec::new();
+    while let [first, others @ ..] = rest {
+        if let Some(Word(_) | Symbol(b']')) = kept.last()
+            && let [Symbol(b'.'), Symbol(b'.'), suffix @ ..] = rest
+            && let [Word(b"ARGV"), Symbol(b'['), Word(_), Symbol(b']'), after @ ..]
+            | [Text(_) | Word(_), after @ ..] = suffix
+            && let [Word(_) | Symbol(b',' | b')' | b';'), ..] | [Symbol(b'.'), Symbol(b'.'), ..] =
+                after
+        {
+            rest = after;
+        } else {
+            kept.push(*first);
+            rest = others;
+        }
+    }
+    kept
 }
 
 fn uses_only_named_keys(all: &[Token<'_>]) -> bool {
@@ -157,10 +185,23 @@ mod tests {
     }
 
     #[test]
+    fn a_suffix_of_a_named_key_is_recognised() {
+        for text in [
+            "redis.call('get', KEYS[1] .. ':at')",
+            "local k = KEYS[1] .. ':' .. ARGV[1] redis.call('rename', k, k .. now)",
+        ] {
+            assert_eq!(Reach::of(text.as_bytes()), Reach::Suffixed, "{text}");
+        }
+    }
+
+    #[test]
     fn any_other_way_to_a_key_is_noticed() {
         for text in [
             "redis.call('get', ARGV[1])",
-            "redis.call('get', KEYS[1] .. ':at')",
+            "redis.call('get', '{b}' .. KEYS[1])",
+            "redis.call('get', KEYS[1] .. ':at' and 'b')",
+            "local k = KEYS[1] .. redis.call('get', 'b')",
+            "local t = setmetatable({}, m) redis.call('get', KEYS[1] .. t)",
             "redis.call('del', KEYS[1], 'b')",
             "redis.call('rename', KEYS[1], ARGV[1])",
             "redis.call('sort', KEYS[1], 'by', 'w*')",

@@ -184,7 +184,7 @@ impl Single {
             connection.client.recheck(arguments).ok()?;
             let role = if ScriptCall::is_script(arguments) {
                 let known = script::known(&connection.router, &ScriptCall::parse(arguments).ok()?)?;
-                let role = script::role_of(connection, &known);
+                let role = script::role_of(connection, &known, arguments);
                 script::add_text(&mut single.texts, known);
                 connection.allows_script(namespace, arguments).then_some(role)?
             } else {
