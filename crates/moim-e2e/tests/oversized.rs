@@ -78,6 +78,19 @@ fn a_divided_transaction_keeps_its_database_and_its_place_in_the_pipeline() -> R
     check(&mut client, &[("SELECT 0", "OK"), ("GET version", "\"1\""), ("STRLEN last", "1000001")])
 }
 
+#[test]
+#[ignore = "long"]
+fn a_divided_transaction_does_not_delete_the_source_of_a_rejected_copy() -> Result<()> {
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    let mut client = cluster.redis(1)?;
+    for first in (0..140_000).step_by(10_000) {
+        let members: Vec<_> = (first..first + 10_000).map(|it: u32| it.to_string()).collect();
+        check(&mut client, &[(&format!("SADD today {}", members.join(" ")), "10000")])?;
+    }
+    pipeline(&mut client, &["MULTI", "SUNIONSTORE archive today", "DEL today", "EXEC"])?;
+    check(&mut client, &[("SCARD archive", "0"), ("SCARD today", "140000")])
+}
+
 /// Database 1 is consistent.
 fn start_with_both_modes(servers: u16) -> Result<Cluster> {
     Cluster::start_with(servers, |server| {

@@ -49,10 +49,13 @@ pub(super) async fn run(connection: &Connection, template: &Request, code: Code)
         }
     }
     Reply::error(format!(
-        "TRYAGAIN the source changed during each of {COPIES_MAX} attempts to copy it; nothing was changed. Pause its \
+        "{SOURCE_CHANGED} during each of {COPIES_MAX} attempts to copy it; nothing was changed. Pause its \
          writers, or rename it within its slot first, as from name to {{name}}:old"
     ))
 }
+
+/// The beginning of the error of a copy whose source kept changing.
+pub(super) const SOURCE_CHANGED: &str = "TRYAGAIN the source changed";
 
 /// Its methods return [`Reply::NullArray`] if the source has changed, as `EXEC` does.
 struct Copier<'a> {

@@ -29,6 +29,12 @@ pub(crate) fn limit_of(reply: &Reply) -> Option<StepLimit> {
     reply.error_text().and_then(StepLimit::of)
 }
 
+/// Whether a command has failed because of its size.
+pub(crate) fn is_rejection(reply: &Reply) -> bool {
+    limit_of(reply).is_some()
+        || reply.error_text().is_some_and(|it| it.starts_with(copy::SOURCE_CHANGED.as_bytes()))
+}
+
 /// Whether a program may succeed in several steps after it has reached a limit.
 #[inline]
 pub(crate) fn is_divisible(program: &Program) -> bool {

@@ -538,7 +538,7 @@ impl Execution<'_> {
     fn skip_after_rejection(&mut self, at: usize, end: usize) -> bool {
         let item = &self.items[at];
         let is_rejected =
-            item.text.is_none() && item.reply.as_ref().and_then(oversized::limit_of).is_some();
+            item.text.is_none() && item.reply.as_ref().is_some_and(oversized::is_rejection);
         if self.division != Division::BySlot || !is_rejected {
             return false;
         }
