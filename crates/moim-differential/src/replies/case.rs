@@ -34,6 +34,11 @@ impl Command {
         self.arguments[0].to_ascii_uppercase().escape_ascii().to_string()
     }
 
+    /// The cursor, if this is `SCAN` or one of its relatives.
+    pub(crate) fn cursor(&self) -> Option<&Bytes> {
+        self.arguments.get(if self.is("SCAN") { 1 } else { 2 })
+    }
+
     /// Whether one of the arguments is this word, in any letter case.
     pub(crate) fn has_word(&self, word: &str) -> bool {
         self.arguments.iter().any(|argument| argument.eq_ignore_ascii_case(word.as_bytes()))

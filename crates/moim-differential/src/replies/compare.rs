@@ -188,8 +188,7 @@ impl Comparison {
 }
 
 fn has_invented_cursor(command: &Command) -> bool {
-    let cursor = command.arguments.get(if command.is("SCAN") { 1 } else { 2 });
-    cursor.is_some_and(|cursor| cursor.iter().any(|byte| matches!(byte, b'1'..=b'9')))
+    command.cursor().is_some_and(|cursor| cursor.iter().any(|byte| matches!(byte, b'1'..=b'9')))
 }
 
 impl Difference {

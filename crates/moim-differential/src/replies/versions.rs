@@ -46,6 +46,24 @@ const CHANGES: &[Change] = &[
         },
     },
     Change {
+        name: "Redis 7.0 lacks the id + of XREAD",
+        reference: Redis7,
+        changes_data: false,
+        applies: |command, reference, _| {
+            command.name().starts_with("XREAD")
+                && command.has_word("+")
+                && says(reference, "Invalid stream ID")
+        },
+    },
+    Change {
+        name: "Redis 7.0 reads a cursor only up to a NUL",
+        reference: Redis7,
+        changes_data: false,
+        applies: |command, _, subject| {
+            command.cursor().is_some_and(|it| it.contains(&0)) && says(subject, "invalid cursor")
+        },
+    },
+    Change {
         name: "Redis 8.8 shortens the error for an unknown command without arguments",
         reference: Redis8,
         changes_data: false,
@@ -177,7 +195,6 @@ fn is_script_with(command: &Command, text: &str) -> bool {
 }
 
 fn has_odd_cursor(command: &Command, reference: &Reply, subject: &Reply) -> bool {
-    let cursor = command.arguments.get(if command.is("SCAN") { 1 } else { 2 });
-    cursor.is_some_and(|cursor| !cursor.first().is_some_and(u8::is_ascii_digit))
+    command.cursor().is_some_and(|cursor| !cursor.first().is_some_and(u8::is_ascii_digit))
         && says(reference, "invalid cursor") != says(subject, "invalid cursor")
 }
