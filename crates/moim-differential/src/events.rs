@@ -123,7 +123,8 @@ pub(crate) fn run_round(
     let (mut round, mut history) =
         (Round { replies: 0, difference: None }, format!("classes {classes}"));
     for step in case.steps.iter().take(COMMANDS_MAX) {
-        if features.reference == Reference::Redis8 && sets_past_deadline(&step.command) {
+        // Redis 8 announces a `SET` with a past deadline as a deletion, and Moim as an expiry.
+        if features.reference == Reference::Redis8 && step.command.sets_past_deadline() {
             continue;
         }
         let [redis, moim] = sides.each_mut().map(|side| side.send(step.connection, &step.command));
@@ -158,20 +159,6 @@ pub(crate) fn run_round(
     }
     sides.into_iter().for_each(Side::close);
     Ok(round)
-}
-
-/// Redis 8 announces a `SET` with a past deadline as a deletion, and Moim as an expiry.
-fn sets_past_deadline(command: &Command) -> bool {
-    let is_past = |pair: &[Bytes]| {
-        let is_below = |limit: i64| {
-            String::from_utf8_lossy(&pair[1]).parse().is_ok_and(|time: i64| time < limit)
-        };
-        (pair[0].eq_ignore_ascii_case(b"EXAT") && is_below(generate::ABSOLUTE_SECONDS.start))
-            || (pair[0].eq_ignore_ascii_case(b"PXAT")
-                && is_below(generate::ABSOLUTE_SECONDS.start * 1_000))
-    };
-    (command.is("SET") && command.arguments.windows(2).any(is_past))
-        || command.calls.iter().any(sets_past_deadline)
 }
 
 /// Removes what `docs/keyspace-notifications.md` lists as differences from Redis.

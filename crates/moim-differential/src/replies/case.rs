@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::generate;
 use crate::resp::{self, Bytes};
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -37,6 +38,20 @@ impl Command {
     /// The cursor, if this is `SCAN` or one of its relatives.
     pub(crate) fn cursor(&self) -> Option<&Bytes> {
         self.arguments.get(if self.is("SCAN") { 1 } else { 2 })
+    }
+
+    /// Whether this is a `SET` with a deadline in the past, or a script that calls one.
+    pub(crate) fn sets_past_deadline(&self) -> bool {
+        let is_past = |pair: &[Bytes]| {
+            let is_below = |limit: i64| {
+                String::from_utf8_lossy(&pair[1]).parse().is_ok_and(|time: i64| time < limit)
+            };
+            (pair[0].eq_ignore_ascii_case(b"EXAT") && is_below(generate::ABSOLUTE_SECONDS.start))
+                || (pair[0].eq_ignore_ascii_case(b"PXAT")
+                    && is_below(generate::ABSOLUTE_SECONDS.start * 1_000))
+        };
+        (self.is("SET") && self.arguments.windows(2).any(is_past))
+            || self.calls.iter().any(Self::sets_past_deadline)
     }
 
     /// Whether one of the arguments is this word, in any letter case.

@@ -47,6 +47,8 @@ pub(super) struct Comparison {
     pub(super) has_diverged: bool,
     /// Whether Redis has run no command since its `errno` was cleared.
     pub(super) is_errno_clear: bool,
+    /// Whether Redis may still store a key that has expired.
+    has_expired_keys: bool,
     watches: intended::Watches,
     reference: Reference,
 }
@@ -77,6 +79,7 @@ impl Comparison {
         if self.has_diverged {
             return None;
         }
+        self.has_expired_keys |= command.sets_past_deadline();
         self.watches.observe(command, reference);
         let is_watched = !self.watches.is_empty();
         if command.is("EXEC")
@@ -140,6 +143,10 @@ impl Comparison {
             sorted(reference, width).is_some_and(|items| Some(items) == sorted(subject, width))
         };
         match generate::check_for(command) {
+            // A script's `DBSIZE` counts expired keys until Redis happens to reclaim them.
+            Check::Exact if command.is("DBSIZE") => {
+                self.has_expired_keys && reference.as_integer() > subject.as_integer()
+            }
             Check::Exact => false,
             // The commands for fields return one time for each field.
             Check::Duration(_) | Check::Deadline(_)
