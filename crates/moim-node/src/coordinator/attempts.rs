@@ -9,7 +9,7 @@
 use moim_core::NodeId;
 use moim_core::quorum::Level;
 
-use super::{Coordinator, Job, Operation};
+use super::{Coordinator, Job, Operation, Origin};
 use crate::admitted::{AdmittedRequest, unavailable};
 use crate::api::{Failure, Intent, Outcome, ReplicaError, Request};
 use crate::fenced::{Answer, Attempt, Call, CallBody, Doubt, FenceMessage};
@@ -168,6 +168,19 @@ impl AttemptOp {
             || owners.iter().all(|owner| self.settled.contains(owner))
     }
 
+    /// Whether a read without a vote needs a wide step, which reads its keys twice. The disks can get room during the read,
+    /// and a merging step could then see a part of a new entry.
+    fn must_read_twice(&self, turn: &Turn) -> bool {
+        let (admitted, programs) = (&self.job.admitted, self.request.action.programs());
+        let policy = turn.placement.policy(self.request.namespace);
+        matches!(self.job.origin, Origin::Client(_))
+            && self.request.action.is_read()
+            && !admitted.sloppy
+            && admitted.r.resolve(admitted.sets.in_force) >= majority(admitted.sets.in_force)
+            && programs.iter().any(|program| program.keys.len() > 1)
+            && policy.is_some_and(|it| it.has_wide_steps(turn.feature_level()))
+    }
+
     /// The outcome of a request that no owner has accepted.
     fn lack_of_leader(&mut self, turn: &Turn) -> Outcome {
         if let Some(mut failure) = self.failure.take() {
@@ -290,6 +303,9 @@ impl Coordinator {
             self.wait_for_attempt(op, PAUSE_MS, turn);
         } else if has_time && !op.has_able_owner && op.may_merge(turn) {
             turn.stats.unfenced_requests += 1;
+            if op.must_read_twice(turn) {
+                return self.begin_wide(op.job, op.request, turn);
+            }
             self.serve_or_forward(op.job, op.request, turn);
         } else {
             let outcome = op.lack_of_leader(turn);
