@@ -530,3 +530,30 @@ fn a_drifting_clock_does_not_order_a_write_before_an_acknowledged_one() {
         assert_eq!(report.violations, [], "{}", report.reproduce());
     }
 }
+
+fn fenced_seed_with_leases(seed: u64) -> Settings {
+    let workload = Some(Workload::Fenced);
+    Settings {
+        workload,
+        late_peers: true,
+        batched_reads: true,
+        leases: true,
+        ..Settings::of_seed(seed)
+    }
+}
+
+/// Full disks had prevented a vote. They got room during the read, and a step took effect between two of its keys.
+#[test]
+fn a_read_without_a_vote_sees_no_part_of_a_step() {
+    let report = run(fenced_seed_with_leases(1_800_018));
+    assert_eq!(report.violations, [], "{}", report.reproduce());
+}
+
+/// A node behind a cut link did not hear that the first owner yields, so two owners kept deposing each other.
+#[test]
+fn a_yield_reaches_a_node_behind_a_cut_link() {
+    for seed in [1_800_123, 1_800_144] {
+        let report = run(Settings { pages: true, ..fenced_seed_with_leases(seed) });
+        assert_eq!(report.violations, [], "{}", report.reproduce());
+    }
+}

@@ -54,6 +54,8 @@ pub enum LateMessage {
     Bypassed,
     /// The other owners should lead the sender's groups for this many milliseconds.
     Yields(u32),
+    /// This node yields for this many milliseconds. The sender relays the receiver's requests to it.
+    OtherYields(NodeId, u32),
 }
 
 /// A time on the monotonic clock of one run of a node.

@@ -58,6 +58,9 @@ impl Node {
         if call.from != from || (is_attempt && !self.coordinator.is_new_forward(from, call.op)) {
             return;
         }
+        if is_attempt {
+            turn.relay_yield(call.to, from);
+        }
         let body = match call.body {
             CallBody::Attempt(_) if !turn.is_linked(call.to) => CallBody::Undeliverable,
             CallBody::Poll(..) if !turn.is_linked(call.to) => {

@@ -217,13 +217,26 @@ impl Turn {
                 }
             }
             LateMessage::Bypassed => self.begin_to_yield(),
-            LateMessage::Yields(ms) => {
-                let until_ms = self.now.mono_ms + u64::from(ms.min(YIELD_MS));
-                if let Some(peer) = self.peers.get_mut(from) {
-                    peer.lateness.yields_until_mono_ms = until_ms;
-                    self.note_bypass(until_ms);
-                }
-            }
+            LateMessage::Yields(ms) => self.note_yield(from, ms),
+            LateMessage::OtherYields(node, ms) => self.note_yield(node, ms),
+        }
+    }
+
+    fn note_yield(&mut self, node: NodeId, ms: u32) {
+        let until_ms = self.now.mono_ms + u64::from(ms.min(YIELD_MS));
+        if let Some(peer) = self.peers.get_mut(node) {
+            peer.lateness.yields_until_mono_ms = until_ms;
+            self.note_bypass(until_ms);
+        }
+    }
+
+    /// Tells a peer that has no link to `leader` if that node yields. The peer's requests would otherwise keep deposing the
+    /// owner that all other nodes have chosen.
+    pub(crate) fn relay_yield(&mut self, leader: NodeId, peer: NodeId) {
+        let until_ms = self.peers.get(leader).map_or(0, |it| it.lateness.yields_until_mono_ms);
+        let left_ms = self.budget_ms(until_ms);
+        if left_ms > 0 {
+            self.send_fence(peer, FenceMessage::Late(LateMessage::OtherYields(leader, left_ms)));
         }
     }
 

@@ -77,6 +77,7 @@ pub(super) fn take(reader: &mut Reader) -> Result<FenceMessage, DecodeError> {
         17 => FenceMessage::Late(LateMessage::Confirm(node(reader)?)),
         18 => FenceMessage::Late(LateMessage::Bypassed),
         19 => FenceMessage::Late(LateMessage::Yields(reader.u32("duration")?)),
+        20 => FenceMessage::Late(LateMessage::OtherYields(node(reader)?, reader.u32("duration")?)),
         48 => FenceMessage::Wide(super::wide::take(reader)?),
         _ => return Err(DecodeError::Invalid("fence message")),
     })
@@ -95,6 +96,11 @@ fn put_late(out: &mut Vec<u8>, message: LateMessage) {
         LateMessage::Bypassed => out.put_u8(18),
         LateMessage::Yields(ms) => {
             out.put_u8(19);
+            out.put_u32(ms);
+        }
+        LateMessage::OtherYields(node, ms) => {
+            out.put_u8(20);
+            out.put_u64(node.0);
             out.put_u32(ms);
         }
     }

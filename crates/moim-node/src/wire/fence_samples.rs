@@ -32,6 +32,7 @@ pub(super) fn messages() -> Vec<Message> {
         FenceMessage::Late(LateMessage::Confirm(NodeId(2))),
         FenceMessage::Late(LateMessage::Bypassed),
         FenceMessage::Late(LateMessage::Yields(5_000)),
+        FenceMessage::Late(LateMessage::OtherYields(NodeId(2), 5_000)),
         FenceMessage::Finished(vec![(place, ROUND)]),
     ];
     let groups = group_messages().into_iter().map(|it| FenceMessage::Group(place, ROUND, it));
