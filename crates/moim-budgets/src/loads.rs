@@ -36,19 +36,19 @@ const HSET: &str = "hset key:# f0 # f1 # f2 # f3 # f4 # f5 # f6 # f7 # f8 # f9 #
 const ZADD: &str = "zadd key:# 0 m0 1 m1 2 m2 3 m3 4 m4 5 m5 6 m6 7 m7 8 m8 9 m9";
 
 pub(crate) const LOADS: &[Load] = &[
-    Load::new("get", [SET, "get key:#"], 6, 17_500),
-    Load::new("get-alone", [SET, "get key:#"], 15, 24_500).alone(),
-    Load::new("get-counter", [INCR, "get key:#"], 10, 19_000),
-    Load::new("hget", [HSET, "hget key:# f5"], 15, 24_000),
+    Load::new("get", [SET, "get key:#"], 6, 8_000),
+    Load::new("get-alone", [SET, "get key:#"], 15, 18_000).alone(),
+    Load::new("get-counter", [INCR, "get key:#"], 10, 9_000),
+    Load::new("hget", [HSET, "hget key:# f5"], 15, 14_000),
     Load::new("set", [SET, SET], 21, 37_000),
-    Load::new("set-alone", [SET, SET], 41, 58_000).alone(),
-    Load::new("incr", [INCR, INCR], 230, 160_000),
-    Load::new("incr-alone", [INCR, INCR], 255, 209_000).alone(),
-    Load::new("incr-one-key", ["incr key", "incr key"], 50, 37_000),
-    Load::new("hset", [HSET, "hset key:# f5 new-#"], 225, 178_000),
-    Load::new("zadd", [ZADD, "zadd key:# 1# m5"], 225, 174_000),
-    Load::new("consistent-get", [SET, "get key:#"], 56, 45_000).consistent(),
-    Load::new("consistent-set", [SET, SET], 109, 70_000).consistent(),
+    Load::new("set-alone", [SET, SET], 41, 53_000).alone(),
+    Load::new("incr", [INCR, INCR], 230, 135_500),
+    Load::new("incr-alone", [INCR, INCR], 255, 181_500).alone(),
+    Load::new("incr-one-key", ["incr key", "incr key"], 50, 31_500),
+    Load::new("hset", [HSET, "hset key:# f5 new-#"], 225, 152_500),
+    Load::new("zadd", [ZADD, "zadd key:# 1# m5"], 225, 149_000),
+    Load::new("consistent-get", [SET, "get key:#"], 56, 42_500).consistent(),
+    Load::new("consistent-set", [SET, SET], 109, 65_500).consistent(),
 ];
 
 impl Load {
