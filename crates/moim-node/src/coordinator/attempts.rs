@@ -178,6 +178,8 @@ impl AttemptOp {
             && !admitted.sloppy
             && admitted.r.resolve(admitted.sets.in_force) >= majority(admitted.sets.in_force)
             && programs.iter().any(|program| program.keys.len() > 1)
+            // A wide step locks the keys of a blocking read, and locks need disk space.
+            && !programs.iter().any(|program| program.code.wants_wake_up)
             && policy.is_some_and(|it| it.has_wide_steps(turn.feature_level()))
     }
 
