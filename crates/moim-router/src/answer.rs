@@ -12,26 +12,26 @@ use moim_node::update;
 
 use crate::{LocalNode, Plan, Router, failure};
 
-/// What a command asked for.
+/// The form of reply that a command needs.
 #[derive(Debug)]
 pub enum Shape {
     /// The string, or null. A collection is an error.
     Value,
-    /// The same for one key of `MGET`, where a collection is null too.
+    /// Like [`Self::Value`], for one key of `MGET`. A collection is null too.
     StringOrNull,
     /// `OK` for a write.
     Ok,
-    /// What this command, which reads one key, makes of the key.
+    /// The result of running this command on the key that was read.
     Read(OwnedArguments),
     /// The reply of a program.
     Program,
-    /// The same for `MGET`, whose hits and misses are counted.
+    /// The reply of a program for `MGET`. Its hits and misses are counted.
     Values,
-    /// The same for a program that may have to be sent again.
+    /// The reply of a program that may have to be sent again.
     Plan(Box<Plan>),
-    /// What this function makes of the answer to an update.
+    /// This function converts the result of an update into the reply.
     Updated(fn(update::Reply) -> Reply),
-    /// The reply that the client's protocol makes.
+    /// The client's protocol builds the reply.
     Custom(Box<dyn CustomShape>),
 }
 
@@ -106,8 +106,8 @@ impl Shape {
 /// A read that loads more bytes of pages runs in a step, which shares its limit with other steps.
 const PAGE_BYTES_MAX: u64 = 1 << 20;
 
-/// Runs a command that reads one key on what a quorum read has found. Returns `None` if it needs the elements of a large
-/// collection, so that the slot's owner must run it.
+/// Runs a command that reads one key on the result of a quorum read. Returns `None` if the command needs the elements of a large
+/// collection. The slot's owner must then run it.
 pub(crate) fn read(
     command: &OwnedArguments,
     found: &Found,
@@ -131,12 +131,12 @@ pub(crate) fn read(
     })
 }
 
-/// The reply to an outcome that no request of this kind has.
+/// The error for an outcome that does not match its request.
 pub fn mismatch() -> Reply {
     Reply::error("ERR the node's answer does not match the request; please report this")
 }
 
-/// The one live version, or none; several are a conflict.
+/// Returns the live version, if there is one. Several live versions are a conflict.
 pub fn single(mut found: Found) -> Result<Option<Version>, Failure> {
     match found.versions.len() {
         0 | 1 => Ok(found.versions.pop()),

@@ -16,7 +16,7 @@ use crate::sync::oneshot;
 use crate::table::{Command, Handler};
 use crate::{Connection, Job, LocalFuture, Router};
 
-/// What a handler has decided.
+/// The result of a handler: a route, or an error reply.
 pub type Decided = Result<Route, Reply>;
 
 /// A command that needs several requests in turn.
@@ -39,9 +39,9 @@ pub enum Route {
 /// A command that a connection has received and checked.
 #[derive(Clone, Copy)]
 pub struct Call<'a> {
-    /// Its row.
+    /// The command's row in the command table.
     pub command: &'static Command,
-    /// Its words, including its name.
+    /// The arguments, including the command's name.
     pub arguments: Arguments<'a>,
     /// The connection.
     pub connection: &'a Connection,
@@ -59,17 +59,17 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// An argument; the command's name is the first.
+    /// Returns an argument. The command's name has index 0.
     pub(crate) fn get(&self, index: usize) -> &'a [u8] {
         self.arguments.get(index)
     }
 
-    /// How many arguments, the name included.
+    /// The number of arguments, including the name.
     pub(crate) fn len(&self) -> usize {
         self.arguments.len()
     }
 
-    /// Whether an argument is this word, in any case.
+    /// Whether an argument equals this word, ignoring case.
     pub(crate) fn is(&self, index: usize, word: &str) -> bool {
         self.arguments.is(index, word)
     }
@@ -79,7 +79,7 @@ impl<'a> Call<'a> {
         self.arguments.integer(index)
     }
 
-    /// An argument as a text; what is no UTF-8 is replaced.
+    /// Returns an argument as text. Invalid UTF-8 is replaced.
     pub(crate) fn text(&self, index: usize) -> String {
         String::from_utf8_lossy(self.get(index)).into_owned()
     }
@@ -93,14 +93,14 @@ impl<'a> Call<'a> {
         self.policy(Namespace::is_consistent) == Some(true)
     }
 
-    /// Looks at the policy of the connection's namespace, if it still exists.
+    /// Reads the policy of the connection's namespace, if it still exists.
     pub(crate) fn policy<T>(&self, look: impl FnOnce(&Namespace) -> T) -> Option<T> {
         let namespace = self.connection.session.borrow().namespace;
         self.router().node.namespaces(|all| all.get(namespace).map(look))
     }
 }
 
-/// Runs a command that was checked when it was queued, and waits for its end.
+/// Runs a command that was checked when it was queued, and returns its reply.
 pub(crate) async fn run_at_once(connection: &Connection, arguments: Arguments<'_>) -> Reply {
     let route = match connection.client.find(arguments) {
         Ok(command) => Call { command, arguments, connection }.run(),

@@ -15,7 +15,7 @@ use moim_node::tracking::Caller;
 use crate::table::Command;
 use crate::{LocalFuture, Route, Routing, table};
 
-/// Names a command of a connection: they are counted from 0.
+/// The sequence number of a command on its connection, starting at 0.
 pub type CommandNumber = u64;
 
 /// The half of a connection that has the socket, the user, the subscriptions and the statistics.

@@ -111,7 +111,7 @@ impl Routing {
         self.executing_bytes.get() > 0
     }
 
-    /// About how many bytes `MULTI` and `WATCH` have it keep, until `EXEC` has ended.
+    /// The approximate memory of the queued commands and watched keys. It counts until `EXEC` has ended.
     pub fn kept_bytes(&self) -> usize {
         self.session.borrow().kept_bytes() + self.executing_bytes.get()
     }

@@ -18,10 +18,10 @@ use crate::answer::Shape;
 use crate::order::LaneId;
 use crate::{CommandNumber, Connection, PipelineOrder, Role, Route, Task, answer, code_of};
 
-/// Waiting requests of a lane travel together until they have this many keys.
+/// Waiting requests of a lane are batched until the batch has this many keys.
 const BATCH_KEYS: usize = 1_024;
 
-/// The same for their bytes.
+/// A batch is also full at this many bytes.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// A request, and how it is answered.
@@ -67,7 +67,7 @@ impl SentJob {
 }
 
 impl Job {
-    /// A job that has nothing to do with locks.
+    /// Creates a job that neither takes nor releases a lock.
     pub fn plain(request: Request, shape: Shape) -> Self {
         Self { request, shape, role: Role::Plain }
     }
@@ -110,7 +110,7 @@ impl Job {
     }
 }
 
-/// Where the reply to a job goes.
+/// The destination of a job's reply.
 #[derive(Debug)]
 enum Destination {
     Command(CommandNumber),
@@ -451,7 +451,7 @@ impl Connection {
         (waiting.drain(..programs.len().max(1)).collect(), programs)
     }
 
-    /// The program that does what a job does, if there is one.
+    /// Returns a program with the same effect as the job, if there is one.
     fn program_of(&self, LaneId(namespace, _): LaneId, job: &Job) -> Option<Program> {
         let key = &*job.request.key;
         let conflict = || self.router.node.namespaces(|all| Some(all.get(namespace)?.conflict));

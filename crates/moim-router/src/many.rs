@@ -35,7 +35,7 @@ impl Drop for Executing {
     }
 }
 
-/// A job for each key of a command, which `make` makes of the arguments and the key's position.
+/// Runs a job for each key of a command. `make` builds the job from the arguments and the key's position.
 pub(crate) fn route(
     call: &Call<'_>,
     make: impl Fn(Arguments<'_>, usize) -> Job + 'static,

@@ -19,13 +19,13 @@ use moim_node::{Outcome, Request};
 
 use crate::{Callback, Host};
 
-/// Requests of one command that run at once; the rest of them wait for these.
+/// The most concurrent requests of one command.
 pub(crate) const WINDOW: usize = 1_024;
 
-/// The same where a command needs only a little of what each of them brings.
+/// The most concurrent requests of a command that keeps only a small part of each outcome.
 const FEW: usize = 64;
 
-/// A command submits values of about this many bytes at once; the rest of them wait for these.
+/// One command has values of about this many bytes in flight.
 pub const BATCH_BYTES: usize = 512 << 10;
 
 /// Pipelined and large writes wait while the disk's queue is this full, in percent.
@@ -34,7 +34,7 @@ pub const DISK_PAUSE_PERCENT: u64 = 50;
 /// How often a paused connection checks whether it may go on.
 pub const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A way to hand a request to the node.
+/// A function that submits a request to the node.
 type Submit<'a> = &'a dyn Fn(Request, Callback);
 
 /// The node of this thread. It also has the methods of its [`Host`].
@@ -56,7 +56,7 @@ impl LocalNode {
         Self(host)
     }
 
-    /// Hands a request in and waits for its end.
+    /// Submits a request and waits for its outcome.
     pub async fn request(&self, request: Request) -> Outcome {
         let mut outcomes = self.all(vec![request]).await;
         outcomes.pop().expect("one request has one outcome")
@@ -117,7 +117,7 @@ impl LocalNode {
         }
     }
 
-    /// Hands requests in, a few at a time, and shows each outcome in order until one is refused: what they hold is not kept.
+    /// Submits requests in small batches, and visits their outcomes in order until the visitor fails. The outcomes are not kept.
     pub(crate) async fn for_each<E>(
         &self,
         requests: Vec<Request>,
@@ -190,12 +190,12 @@ impl LocalNode {
         result
     }
 
-    /// Looks at the cluster record.
+    /// Calls a function with the cluster record.
     pub fn record<T>(&self, look: impl FnOnce(Option<&ClusterRecord>) -> T) -> T {
         look(self.borrow_record().as_deref())
     }
 
-    /// Looks at the policies of the namespaces.
+    /// Calls a function with the namespace policies.
     pub fn namespaces<T>(&self, look: impl FnOnce(&Namespaces) -> T) -> T {
         look(self.borrow_node().namespaces())
     }
@@ -216,7 +216,7 @@ impl LocalNode {
     }
 }
 
-/// Outcomes of requests that run at once.
+/// Collects the outcomes of concurrent requests.
 struct PendingOutcomes {
     outcomes: Vec<Option<Outcome>>,
     missing: usize,

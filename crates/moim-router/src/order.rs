@@ -23,10 +23,10 @@ use moim_core::ring::Slot;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct LaneId(pub(crate) NamespaceId, pub(crate) Option<Slot>);
 
-/// What a command may have to do with locks.
+/// The effect that a command may have on a client's lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Nothing.
+    /// It neither takes nor releases a lock.
     Plain,
     /// It may take a lock: `SET NX` and its relatives.
     Acquire,
@@ -123,7 +123,7 @@ impl<T> Order<T> {
         }
     }
 
-    /// A request has its reply.
+    /// Stops counting a request that has its reply.
     pub(crate) fn leave(&mut self, role: Role) {
         let at = self.roles.iter().position(|(known, _)| *known == role);
         let at = at.expect("a request leaves after it has entered");

@@ -1,4 +1,4 @@
-//! [`Plan`]: a program as this node sends it to the owner of its slot, and sends it again with what the owner asks for.
+//! [`Plan`]: sends a program to the owner of its slot, and sends it again if the owner needs more data.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::keyspace::Walk;
 use crate::legacy::across;
 use crate::{Connection, Job, LocalNode, Role, Router, consistent, oversized, script};
 
-/// How often a program is sent again because it needs something more.
+/// The most times that a program is sent again with more data.
 const ROUNDS_MAX: usize = 100;
 
 /// The most bytes of the keys that are listed for one program.
@@ -67,10 +67,10 @@ pub fn code_of(
     }
 }
 
-/// A program on its way.
+/// A program, with the state that is needed to send it again.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Has the namespace and the levels.
+    /// A template request with the namespace and the levels.
     template: Request,
     program: Program,
     /// The SHA-1 and text of each script that the program calls by its SHA-1.
@@ -168,12 +168,12 @@ impl Plan {
         outcome.needs_more() || (self.is_divisible && outcome.exceeds_step())
     }
 
-    /// The keys that it names.
+    /// The keys that the program names.
     pub(crate) fn keys(&self) -> &[Bytes] {
         &self.program.keys
     }
 
-    /// The job that runs it. It must name a key.
+    /// Returns the job that runs the program. The program must name a key.
     pub(crate) fn into_job(self, role: Role) -> Job {
         // The patterns of `SORT` can lead to other slots, as a script can.
         let is_sort =
@@ -194,13 +194,13 @@ impl Plan {
         Request { key, action: Action::Run(program), ..self.template }
     }
 
-    /// Runs it and returns its reply.
+    /// Runs the program and returns its reply.
     pub(crate) async fn run(self, connection: &Connection) -> Reply {
         let outcome = self.attempt(connection).await;
         self.resume(connection, outcome).await
     }
 
-    /// Runs it on this node, on keys of any slots. See [`across`].
+    /// Runs the program on this node, on keys of any slots. See [`across`].
     pub(crate) async fn run_across(
         &mut self,
         connection: &Connection,
@@ -220,7 +220,7 @@ impl Plan {
         too_many_rounds()
     }
 
-    /// Goes on from the outcome of an attempt until the program has its reply.
+    /// Continues from the outcome of an attempt until the program has its reply.
     pub(crate) async fn resume(mut self, connection: &Connection, outcome: Outcome) -> Reply {
         let reply = self.run_rounds(connection, outcome).await;
         if !self.is_divisible || oversized::limit_of(&reply).is_none() {
@@ -276,7 +276,7 @@ impl Plan {
         }
     }
 
-    /// Adds what an outcome asks for. Returns false if it asks for nothing.
+    /// Adds the data that an outcome requests. Returns false if it requests none.
     async fn supply(&mut self, connection: &Connection, outcome: &Outcome) -> Result<bool, Reply> {
         let Outcome::Ran(ProgramResult::Needs(need)) = outcome else { return Ok(false) };
         let walk = || Walk::of(connection, self.template.clone());

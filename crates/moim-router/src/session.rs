@@ -9,25 +9,25 @@ use moim_node::program;
 use crate::tokens::Tokens;
 use crate::{Call, Decided, Route, Routing};
 
-/// Keys that one connection may watch.
+/// The most keys that one connection may watch.
 pub(crate) const WATCHED_MAX: usize = 10_000;
 
 /// The options and the transaction of a connection.
 #[derive(Debug)]
 pub struct Session {
-    /// Which protocol it speaks.
+    /// The version of RESP.
     pub protocol: Protocol,
-    /// Where its keys live.
+    /// The selected namespace.
     pub namespace: NamespaceId,
-    /// Its read level, if not the namespace's.
+    /// The read level, if it overrides the namespace's.
     pub read: Option<Level>,
-    /// Its write level, if not the namespace's.
+    /// The write level, if it overrides the namespace's.
     pub write: Option<Level>,
     /// Its tokens of consistent namespaces.
     pub(crate) tokens: Tokens,
-    /// Commands since `MULTI`.
+    /// The commands that were queued since `MULTI`.
     pub transaction: Option<Transaction>,
-    /// Keys whose change makes `EXEC` do nothing.
+    /// The watched keys. `EXEC` aborts if one has changed.
     pub(crate) watched: Vec<Watched>,
 }
 
@@ -46,7 +46,7 @@ impl Default for Session {
 }
 
 impl Session {
-    /// About how many bytes it keeps for `MULTI` and `WATCH`.
+    /// The approximate memory of the queued commands and watched keys.
     pub fn kept_bytes(&self) -> usize {
         let watched = |watched: &Watched| watched.key.len() + size_of::<Watched>();
         let queued = self.transaction.as_ref().map_or(0, Transaction::bytes);
@@ -76,9 +76,9 @@ impl Session {
 pub struct Transaction {
     commands: Vec<OwnedArguments>,
     bytes: usize,
-    /// One of them was refused, so `EXEC` must be too.
+    /// Whether a command was rejected. `EXEC` then fails too.
     pub broken: bool,
-    /// Whether one of them is `SELECT`.
+    /// Whether a queued command is `SELECT`.
     pub(crate) selects: bool,
 }
 
@@ -96,12 +96,12 @@ impl Transaction {
         fits
     }
 
-    /// How many are queued.
+    /// The number of queued commands.
     pub fn queued(&self) -> usize {
         self.commands.len()
     }
 
-    /// Bytes they take.
+    /// The memory of the queued commands, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -112,12 +112,12 @@ impl Transaction {
     }
 }
 
-/// A key as it was when it was watched.
+/// The state of a key at the time of `WATCH`.
 #[derive(Clone, Debug)]
 pub(crate) struct Watched {
     pub(crate) namespace: NamespaceId,
     pub(crate) key: Bytes,
-    /// What the read found.
+    /// The state that the read returned.
     pub(crate) seen: program::Watched,
 }
 
@@ -144,7 +144,7 @@ impl Routing {
                 i32::MAX
             )),
             Some(_) => Reply::error("ERR DB index is out of range"),
-            // What looks like a number that Redis would not read gets Redis's words for it.
+            // A malformed number gets the same error text as in Redis.
             None if name.starts_with(|first: char| first.is_ascii_digit() || first == '-') => {
                 not_an_integer()
             }

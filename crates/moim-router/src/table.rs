@@ -12,7 +12,7 @@ use crate::{Call, Decided, consistent, keyspace, route, script, session, transac
 
 type Function = fn(&Call<'_>) -> Decided;
 
-/// The code that decides what a connection does for a command.
+/// The handler of a command.
 #[derive(Clone, Copy, Debug)]
 pub enum Handler {
     /// A function of the router.
@@ -79,7 +79,7 @@ pub fn find(arguments: Arguments<'_>) -> Option<&'static Command> {
     named(arguments.get(0), None).or_else(|| named(arguments.get(0), Some(arguments.get(1))))
 }
 
-/// The command with this name, in any case.
+/// Looks up a command by name, ignoring case.
 pub(crate) fn named(name: &[u8], subcommand: Option<&[u8]>) -> Option<&'static Command> {
     with_full_name(name, subcommand, |name| BY_NAME.get(name).copied())
 }

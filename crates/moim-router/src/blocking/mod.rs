@@ -30,7 +30,7 @@ use queues::{Queues, WaiterId};
 
 use crate::{Client, Connection, Router};
 
-/// All waits may take the memory for clients' buffers divided by this.
+/// Waits may use the memory of the client buffers divided by this number.
 const MEMORY_DIVISOR: usize = 4;
 
 /// The memory of waiting for one key, apart from the key itself, in bytes.
@@ -69,7 +69,7 @@ pub struct Waits {
 }
 
 impl Waits {
-    /// The memory that they take.
+    /// The memory of all waits.
     pub fn bytes(&self) -> usize {
         self.bytes.get()
     }

@@ -25,7 +25,7 @@ struct Pop {
     connection: Connection,
     row: &'static Command,
     command: OwnedArguments,
-    /// Has the namespace and the levels.
+    /// A template request with the namespace and the levels.
     template: Request,
     /// The distinct keys to pop from, in order.
     sources: Vec<WaitedKey>,

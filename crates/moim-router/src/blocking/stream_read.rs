@@ -26,7 +26,7 @@ const GATHERED_BYTES_MAX: usize = 16 << 20;
 struct Reading {
     connection: Connection,
     command: OwnedArguments,
-    /// Has the namespace and the levels.
+    /// A template request with the namespace and the levels.
     template: Request,
     /// The positions of the keys among the arguments.
     places: Range<usize>,

@@ -74,7 +74,7 @@ pub(crate) fn not_atomic(command: &str) -> Reply {
     ))
 }
 
-/// Refuses a level about data centres, because a majority counts the owners in all of them.
+/// Rejects a data centre level, because a majority counts the owners in all data centres.
 pub fn check_level(level: Option<Level>) -> Result<(), Reply> {
     let Some(level @ (Level::LocalOne | Level::LocalQuorum | Level::EachQuorum)) = level else {
         return Ok(());
@@ -85,7 +85,7 @@ pub fn check_level(level: Option<Level>) -> Result<(), Reply> {
     )))
 }
 
-/// Refuses a command with keys if the connection has brought such a level from another namespace.
+/// Rejects a command with keys if the connection chose such a level while it used another namespace.
 pub(crate) fn check_session(
     node: &LocalNode,
     session: &Session,

@@ -15,7 +15,7 @@ use crate::answer::mismatch;
 use crate::blocking::Wait;
 use crate::{Call, Connection, Decided, Route, failure};
 
-/// The options behind the key.
+/// The options after the key.
 #[derive(Default)]
 struct Options {
     after: Option<Hlc>,
@@ -60,7 +60,7 @@ fn stamp(text: &str) -> Result<Hlc, Reply> {
 struct Watcher {
     connection: Connection,
     command: OwnedArguments,
-    /// Has the namespace and the key.
+    /// A template request with the namespace and the key.
     template: Request,
     is_prefix: bool,
 }

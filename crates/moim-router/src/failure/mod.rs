@@ -64,7 +64,7 @@ pub(crate) fn with_slot_remedy(error: &[u8], namespace: NamespaceId, node: &Loca
     Reply::error([error, b". ", slot_remedy(namespace, node).as_bytes()].concat())
 }
 
-/// How to get keys of a namespace into one slot.
+/// Returns advice on how to put keys of a namespace into one slot.
 pub fn slot_remedy(namespace: NamespaceId, node: &LocalNode) -> String {
     let level = node.feature_level();
     let setting = node.namespaces(|all| all.get(namespace).map(|it| one_slot_remedy(it, level)));
@@ -81,7 +81,7 @@ pub fn namespace_name(id: NamespaceId, node: &LocalNode) -> String {
     })
 }
 
-/// Whether an error leaves open if a write was done.
+/// Whether a write may have been applied despite this error.
 pub fn is_in_doubt(error: &Reply) -> bool {
     let code = error.error_text().and_then(|text| text.split(|byte| *byte == b' ').next());
     matches!(code, Some(b"TIMEOUT" | b"UNAVAILABLE"))
@@ -123,7 +123,7 @@ pub fn is_transient(reply: &Reply) -> bool {
     reply.has_code(&["OVERLOADED", "NOTREADY", "TRYAGAIN", "NOQUORUM"])
 }
 
-/// The error before there is a ring.
+/// The error while the node has no ring yet.
 pub fn not_ready(node: &LocalNode) -> Reply {
     match node.readiness() {
         Err(why) => reply(&why, NamespaceId(0), node),

@@ -16,15 +16,15 @@ use moim_node::{Outcome, Request};
 use crate::LocalNode;
 use crate::keyspace::Walk;
 
-/// How long the sums are waited for, in milliseconds. Without them it only takes longer.
+/// The timeout for the counts, in milliseconds. Without them, a command is slower but still correct.
 const WAIT_MS: u32 = 500;
 
-/// What the partitions of one namespace hold; those that hold nothing are left out.
+/// The key counts of one namespace, by partition. Empty partitions are omitted.
 pub type Counts = BTreeMap<Partition, PartitionValues>;
 
 impl Walk {
-    /// What the partitions of the walk hold of each of these namespaces; `None` where too few owners can say: they are
-    /// away, or run a version that cannot.
+    /// Returns the key counts of each namespace in the walk's partitions. An entry is `None` if too few owners answer, because
+    /// they are unreachable or run an older version.
     pub async fn counts(&self, namespaces: &[NamespaceId]) -> Vec<Option<Counts>> {
         self.counts_at(namespaces, |_| self.template.r).await
     }
@@ -77,20 +77,20 @@ impl Walk {
         Request { namespace, action, timeout_ms: Some(WAIT_MS), ..self.template.clone() }
     }
 
-    /// The same of the walk's namespace alone.
+    /// Returns the counts of the walk's own namespace.
     pub async fn own_counts(&self) -> Option<Counts> {
         self.current_counts(&[self.template.namespace]).await.pop().flatten()
     }
 
-    /// Leaves out partitions that hold nothing.
+    /// Removes the empty partitions from the walk.
     pub async fn pass_over_empty(&mut self) {
         if let Some(counts) = self.own_counts().await {
             self.partitions.retain(|partition| counts.contains_key(partition));
         }
     }
 
-    /// How many keys there are for sure in some partitions of the walk, which leave it: those in whose counts nothing is
-    /// expiring just now, and on which owners agree.
+    /// Removes the partitions with exact counts from the walk, and returns their number of keys. A count is exact if the owners
+    /// agree on it and none of its keys is in the current expiry slice.
     pub(crate) async fn take_counted(&mut self) -> u64 {
         let namespace = self.template.namespace;
         let siblings = |policy: &Namespace| policy.conflict == Conflict::Siblings;
@@ -114,14 +114,14 @@ impl Walk {
     }
 }
 
-/// Keys of a namespace, about: what has expired in a slice that has not passed is reckoned by its share of time.
+/// An estimate of a namespace's keys. A partly expired time slice counts in proportion to its remaining time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Population {
     /// The number of keys.
     pub keys: u64,
     /// The number of keys that have an expiry.
     pub expires: u64,
-    /// What those that expire have left on average, in milliseconds.
+    /// The average remaining lifetime of the keys with an expiry, in milliseconds.
     pub ttl_ms: u64,
 }
 
@@ -151,7 +151,7 @@ impl Population {
     }
 }
 
-/// The databases of a store by the names that `INFO` gives them: `db0` to `db15`, and namespaces of other names.
+/// Returns the namespaces with their names in `INFO`: `db0` to `db15`, and the named ones.
 pub fn databases(node: &LocalNode) -> Vec<(String, NamespaceId)> {
     node.namespaces(|namespaces| {
         let mut all: Vec<_> = namespaces.all().map(|one| (one.name.as_str(), one.id())).collect();

@@ -23,53 +23,52 @@ use moim_node::{Outcome, Request};
 use crate::answer::mismatch;
 use crate::{Call, Connection, Decided, LocalNode, Route, Router, failure};
 
-/// Partitions asked at once.
+/// The number of partitions that are listed concurrently.
 const PARTITIONS_AT_ONCE: usize = 64;
 
-/// Pages that one `SCAN` looks at, at the most, before it answers with what it has: bounds the wait for an answer from
-/// a store that holds few keys.
+/// The most pages that one `SCAN` reads. This limits its latency in a namespace with few keys.
 const SCAN_PAGES_MAX: usize = 1_024;
 
-/// Pages after which whoever wants more keys asks where there are any.
+/// After this many pages, a scan fetches the key counts so that it can skip empty partitions.
 const PAGES_UNTIL_COUNTED: usize = 32;
 
-/// The least keys of a page: entries that are deleted count too.
+/// The smallest page size. Deleted keys count towards the size of a page.
 pub const PAGE_KEYS_MIN: u16 = 16;
 
-/// Keys of one page when all are wanted.
+/// The page size of a command that lists all keys.
 const PAGE_KEYS: u16 = 1_000;
 
-/// The share of the output limit at which `SCAN` answers with what it has, as one over this: a page comes on top.
+/// `SCAN` stops when its reply reaches the output limit divided by this number. The last page can exceed that size.
 const SCAN_BYTES_SHARE: usize = 4;
 
-/// What `SCAN` returns when the client does not say how many.
+/// The default `COUNT` of `SCAN`.
 const SCAN_COUNT_DEFAULT: usize = 10;
 
-/// Steps of matching after which others have their turn: less than a millisecond.
+/// Pattern matching yields to other tasks after this many steps, which take less than a millisecond.
 const STEPS_AT_ONCE: usize = 1 << 18;
 
-/// Bytes of a key that are matched before the steps are looked at: with the longest pattern, about as many as there may be.
+/// The step count is checked after this many bytes of a key. With the longest pattern, they use about all steps before a yield.
 const PART_BYTES: usize = 4_096;
 
 /// The most bytes of the header of an array.
 const HEADER_BYTES_MAX: usize = 24;
 
-/// Where a page begins: a partition and a hash.
+/// The start of a page: a partition and a hash.
 type PagePosition = (Partition, u32);
 
-/// The partitions a command speaks for, and whose keys it wants.
+/// The partitions and the namespace that a command lists.
 #[derive(Clone)]
 pub struct Walk {
     /// The router that sends its requests.
     pub router: Rc<Router>,
-    /// In order.
+    /// The partitions, in ascending order.
     pub partitions: Vec<Partition>,
-    /// A request to be made into one for a page.
+    /// The template for page requests.
     pub template: Request,
 }
 
 impl Walk {
-    /// Over the partitions that a command on this connection speaks for.
+    /// Creates a walk over the partitions that this connection's commands cover.
     pub fn new(connection: &Connection) -> Result<Self, Reply> {
         Self::of(connection, connection.request(b"", Action::Get))
     }
@@ -89,7 +88,7 @@ impl Walk {
         self
     }
 
-    /// The same with the namespace and levels of a request.
+    /// Like [`Self::new`], with the namespace and levels of a request.
     pub(crate) fn of(connection: &Connection, template: Request) -> Result<Self, Reply> {
         let router = &connection.router;
         if !connection.client.is_on_cluster_port() {
@@ -100,7 +99,7 @@ impl Walk {
         Ok(Self { router: Rc::clone(router), partitions, template })
     }
 
-    /// Over all partitions.
+    /// Creates a walk over all partitions.
     pub(crate) fn everywhere(router: &Rc<Router>, template: Request) -> Result<Self, Reply> {
         let node = &router.node;
         let partitions =
@@ -157,7 +156,7 @@ impl Walk {
         Request { action: Action::Keys { partition, from_hash, limit }, ..self.template.clone() }
     }
 
-    /// One page of each of these partitions, in their order.
+    /// Reads one page of each of these partitions, and returns the pages in the same order.
     async fn pages(&self, wanted: &[PagePosition], limit: u16) -> Result<Vec<KeysPage>, Reply> {
         let requests =
             wanted.iter().map(|(partition, from)| self.request(*partition, *from, limit));
@@ -175,7 +174,7 @@ impl Walk {
         }
     }
 
-    /// All pages of all partitions. `visit` may stop the walk.
+    /// Visits all pages of all partitions. `visit` may stop the walk.
     pub(crate) async fn each_page(
         &self,
         visit: impl AsyncFnMut(Vec<Bytes>) -> Result<ControlFlow<()>, Reply>,
@@ -213,7 +212,7 @@ impl Walk {
     }
 }
 
-/// How far a walk has come.
+/// The progress of a walk.
 pub struct Position {
     /// The next page of each partition that is not finished.
     open: VecDeque<PagePosition>,
@@ -221,7 +220,7 @@ pub struct Position {
     pub pages: u64,
 }
 
-/// Picks the keys that match a pattern. That may take long, so others have their turn now and then.
+/// Selects the keys that match a pattern. Matching can be slow, so it yields to other tasks regularly.
 struct Sieve {
     node: LocalNode,
     pattern: Glob,
@@ -230,7 +229,7 @@ struct Sieve {
 }
 
 impl Sieve {
-    /// For the pattern at this place among the arguments.
+    /// Creates a filter for the pattern at this argument index.
     fn new(call: &Call<'_>, index: usize) -> Result<Self, Reply> {
         Self::of(call.get(index), &call.router().node)
     }
@@ -298,7 +297,7 @@ pub(crate) fn dbsize(call: &Call<'_>) -> Decided {
     )))
 }
 
-/// What stands behind the cursor of `SCAN`.
+/// The options after the cursor of `SCAN`.
 struct ScanOptions {
     sieve: Option<Sieve>,
     count: usize,
@@ -331,7 +330,8 @@ pub(crate) fn scan(call: &Call<'_>) -> Decided {
     })))
 }
 
-/// A cursor as Redis up to 7.2 reads it, with `strtoul`: an empty one is 0, signs are taken, and so are leading zeros.
+/// Parses a cursor with the rules of `strtoul`, as Redis up to 7.2 does. An empty cursor is 0. Signs and leading zeros are
+/// allowed.
 fn cursor(text: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(text).ok()?;
     let (negative, digits) = match text.strip_prefix('-') {
@@ -397,11 +397,11 @@ impl Walk {
         self.node().for_each(reads, pick).await.map(|()| picked)
     }
 
-    /// Keys from a cursor on; the next cursor comes first.
+    /// Returns the next cursor, and the keys from this cursor on.
     async fn scan(&self, cursor: u64, count: usize) -> Result<(u64, Vec<Bytes>), Reply> {
         let (number, hash) = split_cursor(cursor);
         let number_of = |partition: Partition| u64::from(partition.get());
-        // A partition that is no longer this node's is passed over; its keys are with whom leads it now.
+        // The scan skips a partition that this node no longer leads. The new leader lists its keys.
         let ahead = self.partitions.iter().filter(|partition| number_of(**partition) >= number);
         let from = |partition| (partition, if number_of(partition) == number { hash } else { 0 });
         let mut open: VecDeque<PagePosition> = ahead.copied().map(from).collect();
@@ -412,8 +412,8 @@ impl Walk {
         Ok((next, keys))
     }
 
-    /// At least `count` keys from the `open` places, or what `pages_max` pages hold of them, or as many as make a reply of
-    /// a fair size, or all. Leaves open what was not looked at, in order.
+    /// Reads keys from the `open` positions. It stops when it has `count` keys, has read `pages_max` pages, or has filled the
+    /// reply. The unread positions stay in `open`, in order.
     pub async fn gather(
         &self,
         open: &mut VecDeque<PagePosition>,
@@ -429,14 +429,14 @@ impl Walk {
                 counted = true;
                 if let Some(counts) = self.own_counts().await {
                     open.retain(|(partition, _)| counts.contains_key(partition));
-                    // From here on every page brings keys.
+                    // Only partitions with keys remain after this.
                     pages_max = usize::MAX;
                     continue;
                 }
             }
             let window: Vec<PagePosition> = open.drain(..open.len().min(at_once)).collect();
             seen += window.len();
-            // One more than is missing, as the last of a full page is left for the next.
+            // Ask for one extra key, because the last key of a full page is left for the next page.
             let missing = u16::try_from(count - keys.len()).unwrap_or(u16::MAX);
             let limit = missing.saturating_add(1).clamp(PAGE_KEYS_MIN, PAGE_KEYS);
             let pages = self.pages(&window, limit).await?;
@@ -451,7 +451,7 @@ impl Walk {
                     break;
                 }
             }
-            // No more than a page's worth: if the first is cut off, the others are asked for again.
+            // Ask for at most one page of keys in total. If the first partition has more, the others must be read again.
             let missing = count.saturating_sub(keys.len()).min(PAGE_KEYS.into());
             at_once = next_window(at_once, missing, keys.len(), seen);
         }
@@ -459,13 +459,13 @@ impl Walk {
     }
 }
 
-/// How many partitions to ask next: as many as the keys found so far suggest, or twice as many while there are none.
+/// Estimates from the keys found so far how many partitions to ask next. The number doubles while no key was found.
 fn next_window(at_once: usize, missing: usize, found: usize, seen: usize) -> usize {
     let guess = if found == 0 { 2 * at_once } else { (missing * seen).div_ceil(found) };
     guess.clamp(1, PARTITIONS_AT_ONCE)
 }
 
-/// The keys of one slot, for `CLUSTER COUNTKEYSINSLOT` and `GETKEYSINSLOT`: up to `limit`.
+/// Returns up to `limit` keys of one slot, for `CLUSTER COUNTKEYSINSLOT` and `GETKEYSINSLOT`.
 pub async fn keys_of_slot(walk: Walk, slot: u16, limit: usize) -> Result<Vec<Bytes>, Reply> {
     let mut found = Vec::new();
     let only_slot = walk.node().only_slot(walk.template.namespace);

@@ -23,16 +23,16 @@ use crate::order::LaneId;
 use crate::program::{rules_of, run_here};
 use crate::{Call, Connection, LocalNode, Plan, Route, code_of, failure};
 
-/// How often a program starts again because other clients wrote its home slot's keys.
+/// The limit on attempts. A program starts again if another client writes its home slot's keys.
 const ATTEMPTS_MAX: usize = 64;
 
-/// How often one attempt reads further keys.
+/// The most rounds in which one attempt reads further keys.
 const READS_MAX: usize = 100;
 
-/// What a program across slots may write.
+/// The writes that a program across slots may make.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Writes {
-    /// Anything, with this home slot.
+    /// It may write any key. This is its home slot.
     Home(LaneId),
     /// It may only delete keys, each by itself.
     Deletions,
@@ -59,7 +59,7 @@ pub(crate) fn command(call: &Call<'_>) -> Route {
     Route::Task(Box::pin(async move { plan.run_across(&connection, writes).await }))
 }
 
-/// What one run has read, answered and changed.
+/// The reads, the reply and the edits of one run.
 struct Run {
     seen: BTreeMap<Bytes, Watched>,
     result: ProgramResult,
@@ -256,7 +256,7 @@ fn forbidden(
     match (&edit.value, writes) {
         (NewValue::Deleted, _) => None,
         (_, Writes::Deletions) => Some(cross_slot(&edit.key)),
-        // Writing the whole collection would undo what other clients have done to it since the read.
+        // Writing the whole collection would undo the changes of other clients since the read.
         (NewValue::Collection(_), Writes::Home(_)) if !edit.independent => {
             let error = b"CROSSSLOT the transaction changes collections in several slots that depend on each other; \
                 nothing was changed";

@@ -19,16 +19,16 @@ use crate::answer::{mismatch, single};
 use crate::legacy::{across, uninterrupted};
 use crate::{Call, Connection, Decided, LocalNode, Route, code_of, consistent, failure, route};
 
-/// Copies that one rename makes before it gives up: each but the first means that somebody has written the source since.
+/// The most copies that one rename makes. It copies again if another client has written the source.
 const COPIES_PER_RENAME_MAX: usize = 16;
 
-/// A key whose value another is to have.
+/// The source and the target of a copy or rename.
 struct Move {
-    /// Reads the source.
+    /// The request that reads the source.
     from: Request,
-    /// Would read the target.
+    /// The request that reads the target.
     to: Request,
-    /// Whether a value at the target is left alone.
+    /// Whether an existing target keeps its value.
     if_missing: bool,
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn copy_across(call: &Call<'_>) -> Decided {
     })))
 }
 
-/// `MOVE key namespace`: as `RENAMENX`, to the same name elsewhere.
+/// `MOVE key namespace` works like `RENAMENX` to the same name in another namespace.
 pub(crate) fn move_away(call: &Call<'_>) -> Decided {
     let from = call.connection.request(call.get(1), Action::Get);
     let namespace = call.connection.namespace_named(call.get(2))?;
@@ -114,7 +114,7 @@ pub(crate) fn move_away(call: &Call<'_>) -> Decided {
     }))
 }
 
-/// What became of a [`Move`].
+/// The result of a [`Move`].
 enum Moved {
     Done,
     NoSource,
@@ -173,7 +173,7 @@ impl Move {
         Ok(if written { Moved::Done } else { Moved::TargetTaken })
     }
 
-    /// Copies until the source is still what was copied, and deletes it then: what others write to it is renamed as well.
+    /// Copies the source, and deletes it if it is unchanged. Otherwise it copies again, so concurrent writes are renamed too.
     async fn rename(&self, connection: &Connection) -> Result<Moved, Reply> {
         let mut context = None;
         for copies in 0..COPIES_PER_RENAME_MAX {
@@ -238,14 +238,14 @@ impl Move {
             && delete_if_equal(&self.to, &copy, connection).await?)
     }
 
-    /// A rename to itself changes nothing, but the key must be there.
+    /// Renaming a key to itself changes nothing, but the key must exist.
     async fn stay(&self, connection: &Connection) -> Result<Moved, Reply> {
         let found = read(&self.from, connection).await?;
         Ok(if found.is_some() { Moved::TargetTaken } else { Moved::NoSource })
     }
 
-    /// Writes the target, with the expiry of the source, and says whether it did. `copied` is the context of the copy
-    /// before, which this one replaces.
+    /// Writes the target with the source's expiry, and returns whether it was written. `copied` is the context of the previous
+    /// copy, which this write replaces.
     async fn write(
         &self,
         source: &Source,
@@ -329,7 +329,7 @@ async fn read(request: &Request, connection: &Connection) -> Result<Option<Sourc
     }
 }
 
-/// Deletes the key that a request names, if it still has the value that was read. Returns whether it had.
+/// Deletes the request's key if it still has the value that was read. Returns whether it was deleted.
 async fn delete_if_equal(
     request: &Request,
     source: &Source,
@@ -388,7 +388,7 @@ pub(crate) fn msetnx(call: &Call<'_>) -> Decided {
     })))
 }
 
-/// Whether `MSETNX` goes on after this outcome; if not, its reply.
+/// Checks whether `MSETNX` continues after this outcome. Otherwise returns its reply.
 fn goes_on(outcome: Outcome, namespace: NamespaceId, node: &LocalNode) -> Result<(), Reply> {
     match outcome {
         Outcome::Found(found) if found.versions.is_empty() => Ok(()),

@@ -60,7 +60,7 @@ pub(super) const SOURCE_CHANGED: &str = "TRYAGAIN the source changed";
 /// Its methods return [`Reply::NullArray`] if the source has changed, as `EXEC` does.
 struct Copier<'a> {
     connection: &'a Connection,
-    /// Has the namespace and the levels.
+    /// A template request with the namespace and the levels.
     template: Request,
     /// The client's command.
     code: Code,

@@ -26,19 +26,19 @@ use crate::keyspace::Walk;
 use crate::program::keys_max;
 use crate::{Call, Connection, Decided, Plan, Role, Route, Router, failure};
 
-/// Texts that a node remembers; beyond it the oldest are forgotten, and sent again.
+/// The most scripts that a node caches. It evicts the oldest first.
 const TEXTS_MAX: usize = 2_000;
 
-/// Bytes of all texts together.
+/// The most bytes of all cached scripts.
 const TEXTS_BYTES_MAX: usize = 32 << 20;
 
-/// The longest script.
+/// The most bytes of one script.
 const TEXT_BYTES_MAX: usize = 1 << 20;
 
-/// Digits of a SHA-1.
+/// The length of a SHA-1 in hexadecimal digits.
 const SHA_DIGITS: usize = 40;
 
-/// A SHA-1 and the text that has it.
+/// The SHA-1 and the text of a script.
 pub(crate) type NamedText = (&'static str, &'static str);
 
 /// The texts of scripts by their SHA-1.
@@ -69,7 +69,7 @@ impl Scripts {
         *self.reaches.entry(hash).or_insert_with(|| Reach::of(text))
     }
 
-    /// How many there are, and their bytes.
+    /// Returns the number of cached scripts and their total size.
     pub fn held(&self) -> (usize, usize) {
         (self.texts.len(), self.bytes)
     }
@@ -151,7 +151,8 @@ pub(crate) fn known(router: &Router, call: &ScriptCall<'_>) -> Option<(String, B
     Some((sha, text))
 }
 
-/// The same for any script: a new text is compiled and stored, and an unknown SHA-1 is looked up in the cluster.
+/// Returns the SHA-1 and text of a call's script. A new text is compiled and stored, and an unknown SHA-1 is looked up in the
+/// cluster.
 pub(crate) async fn learn(
     router: &Router,
     arguments: Arguments<'_>,
@@ -173,7 +174,8 @@ pub(crate) async fn learn(
     Ok((save(router, call.script).await?, Bytes::copy_from_slice(call.script)))
 }
 
-/// Compiles a script and stores it here and for the other nodes. If the latter fails, they have their clients send it.
+/// Compiles a script, caches it, and stores it in the cluster. If storing fails, other nodes reply `NOSCRIPT` and clients send
+/// the text again.
 pub async fn save(router: &Router, text: &[u8]) -> Result<String, Reply> {
     check_length(text)?;
     router.node.compile(text)?;
@@ -184,13 +186,13 @@ pub async fn save(router: &Router, text: &[u8]) -> Result<String, Reply> {
     Ok(sha)
 }
 
-/// A request for the text that a SHA-1 names, where all nodes keep those that were loaded.
+/// Returns a request for the script with this SHA-1 in the hidden namespace.
 fn shared(sha: &str, action: Action) -> Request {
     let key = Bytes::copy_from_slice(sha.as_bytes());
     Request { namespace: SCRIPTS, key, action, r: None, w: None, timeout_ms: None }
 }
 
-/// Remembers a text that was loaded at another node, if there is one of this name.
+/// Fetches and caches a script that was loaded through another node, if it exists.
 async fn fetch(router: &Router, sha: &[u8]) {
     let known = router.scripts.borrow().get(sha).is_some();
     let Some(sha) = std::str::from_utf8(sha).ok().filter(|sha| sha.len() == SHA_DIGITS && !known)

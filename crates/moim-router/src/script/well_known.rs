@@ -3,14 +3,14 @@
 
 use crate::script::NamedText;
 
-/// Each under its SHA-1, byte for byte as clients have it.
+/// The SHA-1 and the exact text of each script.
 pub(crate) const WELL_KNOWN: [NamedText; 6] = [
-    // The usual compare and delete.
+    // The usual script that deletes a key if it has a given value.
     (
         "b70c2384248f88e6b75b9f89241a180f856ad852",
         r#"if redis.call("get",KEYS[1]) == ARGV[1] then return redis.call("del",KEYS[1]) else return 0 end"#,
     ),
-    // The lock release of redis-py.
+    // redis-py releases a lock.
     (
         "c3f8721cbb97f72bc19e972846bd7aaf91901658",
         r"
@@ -22,7 +22,7 @@ pub(crate) const WELL_KNOWN: [NamedText; 6] = [
         return 1
     ",
     ),
-    // The lock extend of redis-py up to 8.1.
+    // redis-py up to 8.1 extends a lock.
     (
         "a4e8783852e6b949f9ef3a97212805108459a890",
         r#"
@@ -46,7 +46,7 @@ pub(crate) const WELL_KNOWN: [NamedText; 6] = [
         return 1
     "#,
     ),
-    // The lock reacquire of redis-py up to 8.1.
+    // redis-py up to 8.1 reacquires a lock.
     (
         "1cac51482acf5858da00f6d685d68f886cd6b6b2",
         r"
@@ -58,7 +58,7 @@ pub(crate) const WELL_KNOWN: [NamedText; 6] = [
         return 1
     ",
     ),
-    // The lock extend of redis-py.
+    // Later versions of redis-py extend a lock.
     (
         "f335028e570b0f7f958d558097d9857b8dd9b09b",
         r#"
@@ -85,7 +85,7 @@ pub(crate) const WELL_KNOWN: [NamedText; 6] = [
         return 1
     "#,
     ),
-    // The lock reacquire of redis-py.
+    // Later versions of redis-py reacquire a lock.
     (
         "86adac77e1e4eac7090cbbe12386ad98a2b4124c",
         r"

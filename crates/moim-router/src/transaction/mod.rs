@@ -36,7 +36,7 @@ pub(crate) fn multi(call: &Call<'_>) -> Decided {
     Ok(Route::Done(Reply::OK))
 }
 
-/// Queues a command behind `MULTI`.
+/// Queues a command after `MULTI`.
 pub fn queue(connection: &Routing, arguments: Arguments<'_>) -> Reply {
     let bytes_max = connection.router.settings.transaction_bytes_max;
     let mut session = connection.session.borrow_mut();
@@ -87,11 +87,11 @@ pub(crate) fn watch(call: &Call<'_>) -> Decided {
     })))
 }
 
-/// What these keys hold now.
+/// Reads the current state of these keys.
 async fn look(connection: &Connection, reads: Vec<Request>) -> Result<Vec<Watched>, Reply> {
     let node = &connection.router.node;
     let since_ms = node.now().wall_ms;
-    // Copies of their own: keys of requests share memory that is larger than they are.
+    // The keys are copied, because a request's key keeps a larger shared buffer alive.
     let own = |read: &Request| (read.namespace, Bytes::copy_from_slice(&read.key));
     let keys: Vec<_> = reads.iter().map(own).collect();
     let (mut keys, mut all) = (keys.into_iter(), Vec::with_capacity(reads.len()));

@@ -62,7 +62,7 @@ pub(crate) enum Kind {
 pub(crate) struct Item {
     command: OwnedArguments,
     pub(crate) row: &'static Command,
-    /// Has the namespace and the levels that hold for the command.
+    /// A template request with the command's namespace and levels.
     pub(crate) template: Request,
     pub(crate) kind: Kind,
     /// The SHA-1 and text of the script that it calls.
@@ -145,7 +145,7 @@ struct Execution<'a> {
 }
 
 impl Execution<'_> {
-    /// Everything up to the end of the main step. An error is the reply to `EXEC`, and means that nothing else is to be done.
+    /// Runs the transaction up to the end of its main step. An error ends the transaction, and is the reply to `EXEC`.
     async fn run_main_step(
         &mut self,
         commands: Vec<OwnedArguments>,
@@ -589,7 +589,7 @@ impl Execution<'_> {
         }
     }
 
-    /// Keeps the reply to a command. Beyond the output limit commands still run, and an error stands for each reply.
+    /// Stores a command's reply. Above the output limit, commands still run, but errors replace their replies.
     fn answer(&mut self, at: usize, mut reply: Reply) {
         let (connection, item) = (self.connection, &mut self.items[at]);
         if let Some((split, first)) = item.split.take() {
@@ -620,7 +620,7 @@ impl Execution<'_> {
     }
 }
 
-/// The replies to the commands of a program; `None` if it was not done.
+/// Returns the replies to a program's commands, or `None` if the program did not run.
 fn elements(reply: &Reply) -> Option<Vec<EncodedReply>> {
     if let Reply::Encoded(array) = reply { array.elements() } else { None }
 }

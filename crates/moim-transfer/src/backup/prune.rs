@@ -1,4 +1,4 @@
-//! Removes old backups, and the data files that nothing names any more.
+//! Removes old backups, and the data files that no backup or journal references.
 //!
 //! Backups and other prunes may run meanwhile. These rules keep the files safe without a lock:
 //!
@@ -63,7 +63,7 @@ pub struct PrunePlan {
     ended_runs: Vec<Run>,
 }
 
-/// Finds out what a prune removes, and changes nothing.
+/// Plans a prune without changing any file.
 pub fn plan_prune(place: &Place, retention: Retention, job: &Job) -> Result<PrunePlan> {
     let mut planner = Planner { place, job, verdicts: BTreeMap::new() };
     for _ in 0..ATTEMPTS_MAX {

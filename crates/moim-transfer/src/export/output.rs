@@ -1,4 +1,4 @@
-//! Where an export writes its pages.
+//! The file or stream to which an export writes its pages.
 //!
 //! An export to `FILE` appends to `FILE.partial`. Every few seconds it syncs that file, and then records its length and
 //! the position in `FILE.partial.json`. A later run cuts the file to that length and continues there, unless
@@ -253,7 +253,7 @@ fn open_partial(
     Ok(Target::File(path, file))
 }
 
-/// Opens or creates a file for writing. If `model` exists, nobody can read the file who cannot read `model`.
+/// Opens or creates a file for writing. If `model` exists, only the users who can read `model` can read the file.
 fn open_like(path: &Path, model: &Path) -> io::Result<File> {
     let model = fs::metadata(model).ok();
     let mut options = File::options();

@@ -11,7 +11,7 @@ use crate::{Cluster, Error, Result};
 
 /// A cluster, as an import sees it. Each method retries temporary failures.
 pub trait Target: Send + Sync {
-    /// Tells this cluster from others.
+    /// Returns the identity of the cluster.
     fn id(&self) -> String;
 
     /// The names of the namespaces.

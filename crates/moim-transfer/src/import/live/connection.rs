@@ -1,6 +1,6 @@
 //! A blocking connection to a Redis server (RESP2).
 //!
-//! Failures that may pass, such as a closed connection or a server that is loading, have the kind `Unavailable`.
+//! Temporary failures, such as a closed connection or a server that is loading, have the kind `Unavailable`.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs as _};

@@ -1,4 +1,4 @@
-//! Checks what a source reveals about itself: its kind, its identity, and whether its data is current.
+//! Checks the kind and identity of a source, and whether its data is current.
 
 use std::time::{Duration, Instant};
 

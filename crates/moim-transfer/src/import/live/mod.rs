@@ -218,7 +218,7 @@ struct Copier<'a> {
 }
 
 impl Copier<'_> {
-    /// Runs the import, and starts it again after a failure that may pass.
+    /// Runs the import, and starts it again after a temporary failure.
     fn run(&mut self, cut_over: Option<&Interrupt>) -> Result<()> {
         let job = &self.import.job;
         let mut result = self.attempt(cut_over);
@@ -336,7 +336,7 @@ impl Copier<'_> {
         comparison.finish(|finding| {
             source_keys += u64::from(finding.is_in_source);
             match (finding.difference, finding.is_in_ledger) {
-                // Keys that others have written stay.
+                // Keys that other clients have written stay.
                 (_, false) if !finding.is_in_source => Ok(()),
                 // Neither side shows the key, but a killed import may have left a part of it in Moim.
                 (None, true) if !finding.is_in_source => expiring.push(finding.id.to_vec()),
