@@ -115,7 +115,7 @@ def details(runs: Runs) -> str:
 
 
 def measure(options: Namespace, command: str, page: str) -> str:
-    """Returns the tables. With `--document`, it also writes them into the page."""
+    """Returns the tables. With `--document`, it also writes the figures into the page, without the goals."""
     provide(Etcd.programs)
     etcd, moim = Etcd("etcd", ETCD), Moim("moim", "Moim", options.binary, settings={"NODE_ENGINE": options.engine})
     moim.flags = ["--namespace", "spread:mode=consistent,n=3", "--namespace", "single:mode=consistent,n=3,slots=one"]
@@ -132,8 +132,8 @@ def measure(options: Namespace, command: str, page: str) -> str:
             pauses = longest_writes(etcd, subjects[:1], fault, keys) + longest_writes(moim, subjects[1:], fault, keys)
             rows.append([f"longest write when a node is {fault}, s", *(f"{pause:.2f}" for pause in pauses), "about 1"])
     facts = {**machine.facts(options, Etcd.programs), "keys": f"{keys:,} in each store, with values of {SIZE:,} bytes"}
-    text = "\n".join([ratios(runs), report.table(["figure", ETCD, SPREAD, ONE_SLOT, "goal"], rows), details(runs),
-                      f"Printed by `{command}` on\n", *(f"- {name}: {value}" for name, value in facts.items()), ""])
+    headings = ["figure", ETCD, SPREAD, ONE_SLOT]
     if options.document:
-        document.write_section(page, MARKERS, text)
-    return text
+        without_goals = report.table(headings, [row[:-1] for row in rows])
+        document.write_section(page, MARKERS, "\n".join([without_goals, details(runs), document.method(command, facts)]))
+    return "\n".join([ratios(runs), report.table([*headings, "goal"], rows), details(runs), report.facts(facts)])

@@ -197,11 +197,10 @@ def measure(options: Namespace, command: str, page: str) -> str:
     facts = {**machine.facts(options, peers),
              "keys": f"{options.keys:,} of each kind, of which the loads use {min(options.keys, USED_KEYS_MAX):,}"}
     text = "\n".join([cpu_table(runs), report.table(["operations/s", *STORES], rates),
-                      report.table(["bytes of memory for one copy of", *STORES], sizes), f"Printed by `{command}` on\n",
-                      *(f"- {name}: {value}" for name, value in facts.items()), ""])
+                      report.table(["bytes of memory for one copy of", *STORES], sizes), document.method(command, facts)])
     root = os.path.dirname(os.path.dirname(page))
     sections = {page: text, **{os.path.join(root, name): readme_section(runs, name) for name in READMES}}
     if options.document:
         for path, section in sections.items():
             document.write_section(path, MARKERS, section)
-    return "\n".join(sections.values())
+    return "\n".join([*sections.values(), report.facts(facts)])

@@ -206,8 +206,13 @@ def details(costs: Costs) -> str:
     return report.table(["load and store", "CPU µs/op", "op/s", "disk B/op per replica", "log B/op per replica"], rows)
 
 
+def documented(costs: Costs) -> Costs:
+    """Omits the loads that other tables of the page have. `moim plan` takes its prices for hashes from the remaining rows."""
+    return {(name, store): rounds for (name, store), rounds in costs.items() if name in ("HSET", "HGETALL") or "large" in name}
+
+
 def measure(options: Namespace, command: str, page: str) -> str:
-    """Returns the tables. With `--document`, it also writes them into the page."""
+    """Returns the tables. With `--document`, it also writes the figures into the page, without the goals."""
     provide(PROGRAMS)
     moim = Moim("moim", "Moim", options.binary, settings={"NODE_MEMORY_BYTES": MEMORY_BYTES, "NODE_ENGINE": options.engine})
     moim.flags = ["--namespace", f"{JOBS_DATABASE}:slots=one"]
@@ -218,8 +223,6 @@ def measure(options: Namespace, command: str, page: str) -> str:
         costs = run_rounds(options, moim, valkey, kvrocks)
     facts = {**machine.facts(options, {**Valkey.programs, **Kvrocks.programs}),
              "elements": f"{SMALL_ELEMENTS} in a small collection, {options.elements:,} in a large one"}
-    text = "\n".join([goals(costs), details(costs), f"Printed by `{command}` on\n",
-                      *(f"- {name}: {value}" for name, value in facts.items()), ""])
     if options.document:
-        document.write_section(page, MARKERS, text)
-    return text
+        document.write_section(page, MARKERS, "\n".join([details(documented(costs)), document.method(command, facts)]))
+    return "\n".join([goals(costs), details(costs), report.facts(facts)])

@@ -1,8 +1,7 @@
 """docs/performance.md: the part between the markers, and the plots beside it. The tables of each stage are printed only."""
-import os, re
+import os, re, textwrap
 
-import alternatives, plot, report
-from goals import STAGE
+import alternatives, plot
 from processes import Trouble
 
 BEGIN, END = "<!-- figures: begin -->", "<!-- figures: end -->"
@@ -17,7 +16,7 @@ def write(results, command, directory):
     with open(path) as page:
         text = page.read()
     if alternatives.STAGE in results.stages():
-        table = f"{alternatives.table(results)}\nPrinted by `{command}` on\n\n{report.machine(results)}"
+        table = f"{alternatives.table(results)}\n{method(command, results.machine()['facts'])}"
         text = replaced(text, ALTERNATIVES, table)
     plots = draw(results)
     if plots:
@@ -47,10 +46,14 @@ def replaced(text: str, markers: tuple[str, str], content: str) -> str:
     return f"{before}{begin}\n\n{content}\n{end}{after}"
 
 
+def method(command: str, facts: dict[str, str]) -> str:
+    """Returns the paragraph that says how a table was measured. The commit appears only in the terminal."""
+    listed = " ".join(f"{name.capitalize()}: {value}." for name, value in facts.items() if name != "commit")
+    return f"Measured with `{command}`.\n{textwrap.fill(listed, 140, break_on_hyphens=False)}\n"
+
+
 def generated(results, command, plots):
-    parts = [f"Printed by `{command}` on", "", report.machine(results)]
-    if STAGE in results.stages():
-        parts += ["### Goals", "", report.goals(results)]
+    parts = [method(command, results.machine()["facts"])]
     for name in plots:
         parts += [f"![{name.removesuffix('.svg').replace('-', ' ')}]({name})", ""]
     return "\n".join(parts)
@@ -58,11 +61,6 @@ def generated(results, command, plots):
 
 def draw(results):
     plots = {}
-    if STAGE in results.stages():
-        plots["performance-cpu.svg"] = plot.bars("Server CPU per operation, all processes, µs", [
-            (test, [(results.label(STAGE, subject), results.median(STAGE, test, subject, "cpu_us"))
-                    for subject in results.subjects(STAGE, test)])
-            for test in results.tests(STAGE) if "%" not in test])
     for prefix, what in BY_STAGE.items():
         stages = sorted((int(name.removeprefix(prefix)), name) for name in results.stages() if name.startswith(prefix))
         if len(stages) > 1:

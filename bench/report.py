@@ -71,8 +71,11 @@ def storage(results, name):
 
 
 def machine(results):
-    record = results.machine()
-    return "\n".join(f"- {name}: {value}" for name, value in record["facts"].items()) + "\n"
+    return facts(results.machine()["facts"])
+
+
+def facts(by_name: dict[str, str]) -> str:
+    return "".join(f"- {name}: {value}\n" for name, value in by_name.items())
 
 
 def whole(results):

@@ -163,8 +163,15 @@ class Tests(unittest.TestCase):
         again.add(kind="round", stage="figures", test="GET P1", round=1, at=None, subjects={})
         self.assertEqual(Results(results.path).rounds("figures", "GET P1"), 2)
 
+    def test_the_method_of_a_table_names_no_commit(self):
+        text = document.method("make bench", {"date": "today", "commit": "0123abcd", "memory": "1 GiB"})
+        self.assertEqual(text, "Measured with `make bench`.\nDate: today. Memory: 1 GiB.\n")
+
     def test_the_document_keeps_what_people_wrote(self):
-        results = measured(self.directory, {"redis": 10.0, "moim": 25.0})
+        results = measured(self.directory, {})
+        for stage in ("keys-10", "keys-100"):
+            subjects = {"moim": {"label": "Moim", "cpu_us": 25.0}}
+            results.add(kind="round", stage=stage, test="GET P1", round=0, at=None, subjects=subjects)
         path = os.path.join(self.directory, "performance.md")
         with open(path, "w") as page:
             page.write(f"# Ours\n\n{document.BEGIN}\nold\n{document.END}\n\nafter\n")
