@@ -171,6 +171,7 @@ function line({ field, colour, isFaint }, { points, stepMs }, x, y) {
  */
 function roundUp(highest) {
   if (highest <= 2) return 2;
+  if (highest <= 4) return 4;
   const power = 10 ** Math.floor(Math.log10(highest));
   return power * ([1.2, 1.6, 2, 3, 4, 6, 8].find((factor) => factor * power >= highest) ?? 10);
 }

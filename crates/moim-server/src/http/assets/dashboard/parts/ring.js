@@ -16,6 +16,9 @@ const OUTER = 140;
 const INNER = 112;
 const LABEL_CHARS_MAX = 10;
 
+/** A longer label is rotated, because it would touch its neighbours. */
+const UPRIGHT_CHARS_MAX = 2;
+
 /**
  * @typedef {object} Segment
  * @property {string} colour a colour class
@@ -95,20 +98,32 @@ export function ringDrawing(ring, top, describe, centre) {
 function segment(partition, { colour, label, nextColour, mark, isDimmed }, from, width) {
   const [start, middle, end] = [from + 0.5, from + width / 2, from + width - 0.5];
   const [x, y] = position(middle, (OUTER + INNER) / 2);
-  // Labels on the left are turned over, so that none is upside down.
-  const side = middle < -0.01 ? -1 : 1;
-  const placement = { x: side * (OUTER + 7), transform: `rotate(${middle - side * 90})` };
-  const letters = [...label];
-  const name = letters.length > LABEL_CHARS_MAX ? `…${letters.slice(1 - LABEL_CHARS_MAX).join("")}` : label;
   return svg(
     `g.segment.${colour}${isDimmed ? ".dimmed" : ""}${mark ? ".marked" : ""}`,
     {},
     svg("title", {}, text().ring.segment(String(partition), label)),
     svg("path", { d: band(start, end, INNER, OUTER) }),
     nextColour && svg(`path.move.${nextColour}`, { d: band(start, end, INNER - 13, INNER - 4) }),
-    svg(side < 0 ? "text.label.left" : "text.label", placement, name),
+    segmentLabel(label, middle),
     mark && [svg("circle", { cx: x, cy: y, r: 8 }), svg("text.mark", { x, y }, mark)],
   );
+}
+
+/**
+ * @param {string} label
+ * @param {number} degrees the middle of the segment
+ */
+function segmentLabel(label, degrees) {
+  const letters = [...label];
+  if (letters.length <= UPRIGHT_CHARS_MAX) {
+    const [x, y] = position(degrees, OUTER + 13);
+    return svg("text.label.upright", { x, y }, label);
+  }
+  // Labels on the left are turned over, so that none is upside down.
+  const side = degrees < -0.01 ? -1 : 1;
+  const placement = { x: side * (OUTER + 7), transform: `rotate(${degrees - side * 90})` };
+  const name = letters.length > LABEL_CHARS_MAX ? `…${letters.slice(1 - LABEL_CHARS_MAX).join("")}` : label;
+  return svg(side < 0 ? "text.label.left" : "text.label", placement, name);
 }
 
 /**

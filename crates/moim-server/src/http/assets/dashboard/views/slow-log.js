@@ -31,7 +31,9 @@ export function slowLogPanel({ interval_ms, members }, node) {
       ? table({ id: "slow", label: title, limit: node ? 8 : 20 }, columns, rows)
       : h("p.empty", {}, words.empty);
   });
-  const missing = members.length - (log.data?.nodes ?? members.length);
+  // The reply does not name the missing nodes, but a node with entries is not among them.
+  const hasReported = log.data?.entries.some((entry) => entry.node === node);
+  const missing = hasReported ? 0 : members.length - (log.data?.nodes ?? members.length);
   return panel(
     "slow",
     title,
