@@ -1,76 +1,351 @@
-//! The server: the only crate of Moim with a runtime, sockets and configuration (INV-1).
+//! A server from start to stop. It takes a configuration, runs each of its nodes on a thread, and
+//! shuts them down in order.
 //!
-//! One thread drives one node. Tasks of a single-threaded runtime queue inputs, and the turn task
-//! runs after them and passes all inputs to the node. Start reading at `turn.rs`. A server runs one
-//! node or several, which share nothing.
+//! At startup it converts data of earlier versions, and then opens the ports, the data directory,
+//! the identity, the storage engine, the node, the peer links and the client listeners.
 //!
-//! A module may import only the modules in the rows below its own. `cargo xtask tidy` checks this,
-//! and takes the order from this table.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`server`] | start, stop, ports, the data directory and the node's identity |
-//! | `alone` | a node without peers or ports |
-//! | [`http`] | the HTTP API, `/metrics` and the dashboard |
-//! | [`resp`] | the Redis protocol, and the Memcached protocol on the same connections |
-//! | `identity` | users and their passwords, for all protocols |
-//! | `functions` | the function libraries, for all protocols |
-//! | `agreement` | changes a setting in the cluster record |
-//! | `one_slot` | switches a namespace to one slot |
-//! | `memory` | the memory that each part uses, and its budget |
-//! | `turn` | the node's loop |
-//! | `handle` | [`NodeHandle`], through which tasks reach the node |
-//! | `disk` | commits and reads on other threads |
-//! | `links` | connections to peers |
-//! | `shards` | the other nodes of this server |
-//! | `inbox` | inputs that wait for the next turn |
-//! | [`net`] | listening, connection limits and TLS, for all protocols |
-//! | [`config`] | settings from the file, flags and environment |
-//! | `stats` | counters of the loop, the disk and the links |
-//! | `latency` | the latency of reads and writes |
-//! | [`metrics`] | metric types, and the names of the node's and the engine's metrics |
-//! | [`context_text`] | the causal context as text for clients |
-//! | `allowance` | the memory and CPU time that the system allows this process |
-//! | `audit` | logs refusals and administrative actions |
-//! | `log_limit` | limits how often a lasting condition is logged |
-//! | `out` | the queue of bytes for a socket |
-//! | `buffer_pool` | reuses the memory of overwritten values |
-//! | `clock` | the time that a node gets in each turn |
-//! | [`platform`] | the calls that differ between operating systems |
-//! | [`commit`] | the commit that the program was built from |
+//! At shutdown it fails the readiness check, stops accepting clients, disconnects the existing
+//! ones, rejects new requests and finishes those in progress. It then flushes the links, stops the
+//! committer and closes the engine.
 
-mod agreement;
-mod allowance;
-mod alone;
-mod audit;
-mod buffer_pool;
-mod clock;
-pub mod commit;
-pub mod config;
-pub mod context_text;
-mod disk;
-mod functions;
-mod handle;
-pub mod http;
-mod identity;
-mod inbox;
-mod latency;
-mod links;
-mod log_limit;
-mod memory;
-pub mod metrics;
-pub mod net;
-mod one_slot;
-mod out;
-pub mod platform;
-pub mod resp;
-pub mod server;
-mod shards;
-mod stats;
-mod turn;
+mod chores;
+mod clients;
+mod copies;
+mod data_loss_log;
+mod descriptors;
+mod directory;
+mod divergence_log;
+mod engine;
+mod error;
+mod file_size;
+mod home;
+mod listeners;
+mod node;
+pub(crate) mod proven;
+mod removal;
+mod reserve;
+mod ring_change_log;
+mod run_marker;
+mod salvage;
+mod session;
+mod settings;
+mod space;
+mod stopping;
+mod transfer_log;
+mod upgrade;
+mod usage;
 
-pub use alone::alone;
-pub use handle::NodeHandle;
-pub use identity::PasswordDigest;
-pub use moim_node::membership::PROTOCOL as PEER_PROTOCOL;
-pub use server::DISK_FORMAT;
+use std::future::Future;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::oneshot;
+use tracing::{error, info, warn};
+use tracing_subscriber::Layer as _;
+use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+
+pub use self::directory::DISK_FORMAT;
+pub use self::error::ServerError;
+use self::home::Home;
+pub use self::listeners::{Addresses, Listeners};
+use self::node::ShardServer;
+pub use self::session::HAS_LEFT;
+pub use self::stopping::Stop;
+use self::stopping::{StopGuard, Stopping};
+use crate::config::{Allowance, Config};
+use crate::net::Certificates;
+use crate::shards::Shards;
+
+/// The environment variable that sets the log level.
+const LOG_VARIABLE: &str = "MOIM_LOG";
+
+/// The most memory that a process was seen to use beyond a small budget.
+const BESIDE_BUDGET_BYTES: u64 = 105 << 20;
+
+/// Budgets of at least this size use pages of 2 MiB, which save a read 5 to 15 % of its time.
+/// Partly used pages waste 30 to 45 MB at any budget, which would break a smaller one.
+const LARGE_PAGES_FROM_BYTES: u64 = 512 << 20;
+
+/// A server whose ports and data are open, and which does not serve yet.
+pub struct Server {
+    nodes: Vec<ShardServer>,
+    certificates: Option<Arc<Certificates>>,
+    // The lock of the shards' parent directory. It must be dropped last.
+    _home: Option<moim_storage::files::lock::Lock>,
+}
+
+impl std::fmt::Debug for Server {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Server").field("addresses", &self.addresses()).finish_non_exhaustive()
+    }
+}
+
+/// Prepares this process for a server, and opens the server's ports and data. Logs to stderr.
+pub fn start(mut config: Config) -> Result<Server, ServerError> {
+    start_log();
+    file_size::handle_limit();
+    for warning in config.warnings() {
+        warn!("{warning}");
+    }
+    descriptors::provide(&mut config.node);
+    compare_memory(config.node.memory_bytes);
+    if config.node.memory_bytes < LARGE_PAGES_FROM_BYTES {
+        do_without_large_pages();
+    }
+    Server::open(config)
+}
+
+/// Serves on this thread until SIGTERM or SIGINT. SIGHUP reloads the TLS files.
+pub fn run(server: Server) -> Result<(), ServerError> {
+    let certificates = server.certificates.clone();
+    server.serve(async {
+        tokio::spawn(reload_on_hangup(certificates));
+        let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
+        let (Ok(mut terminate), Ok(mut interrupt)) = signals else {
+            warn!("failed to install signal handlers: this server will stop without waiting for requests in progress");
+            return std::future::pending().await;
+        };
+        tokio::select! {
+            _ = terminate.recv() => info!("SIGTERM: stopping"),
+            _ = interrupt.recv() => info!("SIGINT: stopping"),
+        }
+        Stop::Gently
+    })
+}
+
+async fn reload_on_hangup(certificates: Option<Arc<Certificates>>) {
+    let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
+    while hangup.recv().await.is_some() {
+        if let Some(certificates) = &certificates {
+            info!("SIGHUP: reading the TLS files");
+            certificates.request_reload();
+        } else {
+            info!("SIGHUP: there is nothing to reload, because TLS is off");
+        }
+    }
+}
+
+/// Logs the process's memory limit and its budget, and warns if the budget does not fit.
+fn compare_memory(budget_bytes: u64) {
+    let Some(Allowance { bytes, source }) = Allowance::of_this_process() else { return };
+    let (budget_mib, allowed_mib, source) = (budget_bytes >> 20, bytes >> 20, source.display());
+    info!(budget_mib, allowed_mib, %source, "memory");
+    if budget_bytes > bytes / 5 * 4 || budget_bytes + BESIDE_BUDGET_BYTES > bytes {
+        warn!(
+            "the memory budget is {budget_mib} MiB and the process needs more than its budget, but the system kills \
+             it above {allowed_mib} MiB ({source}). Allow it twice node.memory_bytes, or lower that setting"
+        );
+    }
+}
+
+/// Disables transparent huge pages for the whole process. Existing pages are not affected.
+fn do_without_large_pages() {
+    if let Err(error) = crate::platform::disable_huge_pages() {
+        warn!(%error, "failed to disable transparent huge pages: this process may exceed its memory budget by a few \
+         dozen MB");
+    }
+}
+
+/// Logs to stderr at the level in `MOIM_LOG`, which is `info` by default. Does nothing if a log
+/// already exists.
+pub fn start_log() {
+    let wanted = std::env::var(LOG_VARIABLE).unwrap_or_else(|_unset| "info".to_owned());
+    let filter = log_filter(&wanted);
+    let wrong = filter.as_ref().err().map(ToString::to_string);
+    let filter = filter.unwrap_or_else(|_wrong| Targets::new().with_default(LevelFilter::INFO));
+    let lines = tracing_subscriber::fmt::layer()
+        .with_writer(std::io::stderr)
+        // Otherwise a failed write to stderr is reported on stderr, which panics. The log is often
+        // on the disk that is full or broken.
+        .log_internal_errors(false)
+        .with_target(false);
+    // A program that embeds a server may have set up its own log.
+    tracing_subscriber::registry().with(lines.with_filter(filter)).try_init().ok();
+    if let Some(wrong) = wrong {
+        warn!(
+            "{LOG_VARIABLE}={wanted} is not understood ({wrong}); use error, warn, info, debug or trace"
+        );
+    }
+}
+
+/// Parses a level, or levels by module: `info,moim_server::links=debug`. It tolerates spaces and an
+/// extra comma.
+fn log_filter(wanted: &str) -> Result<Targets, ParseError> {
+    let parts: Vec<&str> =
+        wanted.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
+    if parts.is_empty() {
+        Ok(Targets::new().with_default(LevelFilter::INFO))
+    } else {
+        parts.join(",").parse()
+    }
+}
+
+/// A server that runs on its own thread. Dropping it stops the server gracefully.
+#[derive(Debug)]
+pub struct Running {
+    addresses: Addresses,
+    stop: Option<oneshot::Sender<Stop>>,
+    thread: Option<JoinHandle<Result<(), ServerError>>>,
+}
+
+impl Running {
+    /// Where it listens.
+    pub fn addresses(&self) -> Addresses {
+        self.addresses
+    }
+
+    /// Stops it and waits for its end.
+    pub fn stop(mut self, how: Stop) -> Result<(), ServerError> {
+        self.end(how)
+    }
+
+    fn end(&mut self, how: Stop) -> Result<(), ServerError> {
+        let Some(thread) = self.thread.take() else { return Ok(()) };
+        if let Some(stop) = self.stop.take() {
+            // Sending fails if the server has ended already. `join` then returns its result.
+            stop.send(how).ok();
+        }
+        thread
+            .join()
+            .unwrap_or_else(|_panic| Err(ServerError::Crashed("its thread panicked".to_owned())))
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if let Err(error) = self.end(Stop::Gently) {
+            warn!("a server stopped with an error: {error}");
+        }
+    }
+}
+
+impl Server {
+    /// Opens the ports and the data that a configuration names.
+    pub fn open(config: Config) -> Result<Self, ServerError> {
+        // The upgrade may take minutes. The ports are still closed, so clients go to other nodes at
+        // once.
+        engine::upgrade(&config)?;
+        let listeners = Listeners::open(&config.node)?;
+        Self::with_listeners(config, listeners)
+    }
+
+    /// Like [`Self::open`], with ports that are already open.
+    pub fn with_listeners(config: Config, listeners: Listeners) -> Result<Self, ServerError> {
+        let certificates = Certificates::load(&config.node)?;
+        let home = Home::open(&config.node)?;
+        let mut nodes = Vec::new();
+        let parts = config.into_shards().zip(home.directories).zip(listeners.into_nodes());
+        for ((config, directory), (ports, addresses)) in parts {
+            nodes.push(ShardServer::open(
+                config,
+                directory,
+                ports,
+                addresses,
+                certificates.clone(),
+            )?);
+        }
+        Ok(Self { nodes, certificates, _home: home.lock })
+    }
+
+    /// Where its first node listens.
+    pub fn addresses(&self) -> Addresses {
+        self.nodes[0].addresses
+    }
+
+    /// Serves on a thread of its own.
+    pub fn spawn(self) -> Result<Running, ServerError> {
+        let addresses = self.addresses();
+        let (stop, stopped) = oneshot::channel();
+        let serve = move || self.serve(async { stopped.await.unwrap_or(Stop::Gently) });
+        let thread = std::thread::Builder::new().name("moim-node".to_owned()).spawn(serve);
+        let thread =
+            thread.map_err(|error| ServerError::System { what: "start a thread", error })?;
+        Ok(Running { addresses, stop: Some(stop), thread: Some(thread) })
+    }
+
+    /// Serves until `stop` is ready. The first node runs on this thread, and each other node has its own thread. If one
+    /// node ends, all nodes stop.
+    pub fn serve(self, stop: impl Future<Output = Stop>) -> Result<(), ServerError> {
+        let shards = Shards::new(self.nodes.iter().map(ShardServer::id).collect());
+        let stopping = Stopping::new();
+        let ended = std::thread::scope(|scope| {
+            // If anything fails here, the running nodes must not wait forever.
+            let guard = StopGuard(&stopping);
+            let mut nodes = self.nodes.into_iter().enumerate();
+            let first = nodes.next();
+            let mut threads = Vec::new();
+            for (number, node) in nodes {
+                let (shard, stopping) = (shards.shard(number), &stopping);
+                let serve = move || {
+                    let _guard = StopGuard(stopping);
+                    node.serve(&shard, stopping, stopping.clone().told())
+                };
+                let thread = std::thread::Builder::new().name(format!("moim-node-{number}"));
+                let thread = thread.spawn_scoped(scope, serve);
+                threads.push(
+                    thread
+                        .map_err(|error| ServerError::System { what: "start a thread", error })?,
+                );
+            }
+            let told = stopping.clone().told();
+            let stop = async {
+                if let Some(certificates) = self.certificates {
+                    tokio::spawn(certificates.watch());
+                }
+                tokio::select! {
+                    how = stop => how,
+                    how = told => how,
+                }
+            };
+            let first =
+                first.map(|(number, node)| node.serve(&shards.shard(number), &stopping, stop));
+            drop(guard);
+            let crashed = || ServerError::Crashed("its thread panicked".to_owned());
+            let others = threads
+                .into_iter()
+                .map(|thread| thread.join().unwrap_or_else(|_panic| Err(crashed())));
+            Ok::<Vec<_>, ServerError>(first.into_iter().chain(others).collect())
+        })?;
+        info!("stopped");
+        outcome(ended)
+    }
+}
+
+/// Returns the first error, and logs the others.
+fn outcome(ended: Vec<Result<(), ServerError>>) -> Result<(), ServerError> {
+    let mut errors = ended.into_iter().filter_map(Result::err);
+    let first = errors.next();
+    errors.for_each(|other| error!("another node of this server stopped with an error: {other}"));
+    first.map_or(Ok(()), Err)
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+
+    use super::*;
+
+    #[test]
+    fn the_log_is_as_fine_as_people_say() {
+        let finest = |wanted: &str| {
+            let filter = log_filter(wanted).unwrap();
+            let levels = [Level::TRACE, Level::DEBUG, Level::INFO, Level::WARN, Level::ERROR];
+            levels.into_iter().find(|level| filter.would_enable("moim_server::links", level))
+        };
+        for (wanted, level) in [
+            ("info", Some(Level::INFO)),
+            ("WARN", Some(Level::WARN)),
+            ("", Some(Level::INFO)),
+            ("off", None),
+            (" debug, ", Some(Level::DEBUG)),
+            ("error, moim_server::links=trace", Some(Level::TRACE)),
+            ("error,moim_node=trace", Some(Level::ERROR)),
+        ] {
+            assert_eq!(finest(wanted), level, "{wanted:?}");
+        }
+        assert!(log_filter("moim_server=loud").is_err());
+    }
+}
