@@ -99,7 +99,8 @@ lint:
 reference: export MOIM_UPDATE_REFERENCE = 1
 reference: bootstrap
 	$(CARGO) test -p moim-api --lib reference
-	$(CARGO) test -p moim --bin moim reference_figures
+	$(CARGO) test -p moim-tools --lib reference_figures
+	$(CARGO) test -p moim-tools --lib reference
 	$(CARGO) test -p moim --bin moim reference
 
 sim: SEEDS = 20000

@@ -13,6 +13,8 @@ use hyper::{Method, StatusCode};
 use moim_commands::acl::{Denial, Permissions, Reason, Rights};
 use moim_core::object::Collection;
 use moim_node::membership::ClusterRecord;
+use moim_runtime::audit::Actor;
+use moim_runtime::identity::{DEFAULT_USER, Identity, LoginError, User};
 
 use super::document::Verb;
 use super::problem::{Kind, Refusal};
@@ -20,8 +22,6 @@ pub(super) use super::rights::check_command;
 use super::rights::{self, Requirement};
 use super::routes::{self, Page, Route};
 use super::site::Site;
-use crate::audit::Actor;
-use crate::identity::{DEFAULT_USER, Identity, LoginError, User};
 
 /// A logged path or query is cut after this many characters.
 const LOGGED_CHARS_MAX: usize = 300;
@@ -255,8 +255,9 @@ impl Drop for AdminRequest<'_> {
 
 #[cfg(test)]
 mod tests {
+    use moim_runtime::identity::PasswordDigest;
+
     use super::*;
-    use crate::identity::PasswordDigest;
 
     #[test]
     fn the_configured_password_is_accepted_in_both_schemes_and_under_any_name() {

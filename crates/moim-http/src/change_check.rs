@@ -13,6 +13,7 @@ use moim_core::merkle::Place;
 use moim_node::api::Intent;
 use moim_node::membership::Change;
 use moim_node::{Assessment, Node, Outcome, Survey, keyspace};
+use moim_runtime::agreement;
 use moim_storage::{Engine, Family, PageLimit};
 use tokio::time::{Instant, sleep};
 
@@ -20,7 +21,6 @@ use super::operation::unexpected;
 use super::problem::{Kind, Refusal};
 use super::query::Query;
 use super::site::Site;
-use crate::agreement;
 
 /// How long the survey is repeated while a member has neither answered nor been declared down.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);

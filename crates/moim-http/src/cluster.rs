@@ -18,6 +18,7 @@ use moim_node::redundancy::CopyCounts;
 use moim_node::status::{
     MemberState, MemberView, PeerState, PeerView, TransferView, WriteRetryView,
 };
+use moim_runtime::metrics;
 use moim_storage::EngineStats;
 
 use super::document::{self, Addresses, Local, Nodes, Status, Task, Tasks};
@@ -30,7 +31,6 @@ use super::ring::Shares;
 use super::ring_change;
 use super::site::Site;
 use super::upgrade;
-use crate::metrics;
 
 /// The most write retries that `/v1/tasks` lists.
 const TASKS_MAX: usize = 1_000;
@@ -216,7 +216,7 @@ fn glance(node: &Node) -> Status {
     let machines: BTreeSet<_> = members.iter().map(|info| info.member.machine).collect();
     Status {
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        commit: Some(crate::commit::get().to_owned()),
+        commit: Some(moim_runtime::commit::get().to_owned()),
         node: node.info().member.node.to_string(),
         cluster: record.map(|record| format!("{:016x}", record.cluster)),
         ring_version: ring.map(moim_core::ring::Ring::version),

@@ -9,6 +9,8 @@ use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, Request, StatusCode, header};
 use moim_commands::acl::Permissions;
+use moim_runtime::clock;
+use moim_runtime::links::Cut;
 
 use super::access::{AdminRequest, Caller};
 use super::guard::{self, Gate, Pass};
@@ -21,8 +23,6 @@ use super::{
     batch, body, cluster, dashboard, health, history, hot, keys, lock, namespaces, neighbours,
     overview, readiness, recovery, repair, ring, ring_change, upgrade, usage, users, value, watch,
 };
-use crate::clock;
-use crate::links::Cut;
 
 /// Answers one request of the client at `from`.
 pub(super) async fn answer(site: &Rc<Site>, from: IpAddr, request: Request<Incoming>) -> HttpReply {

@@ -109,9 +109,10 @@ fn kind(failure: &Failure) -> Kind {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use moim_core::quorum::Level;
     use moim_node::api::{NotReady, ReplicaError};
+
+    use super::*;
 
     fn of(failure: &Failure, intent: Intent) -> Refusal {
         problem(failure, intent, |node| (node.0 == 2).then(|| "10.0.0.2:8379".to_owned()))

@@ -5,14 +5,14 @@ use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use moim_node::api::Intent;
 use moim_node::membership::LIBRARIES_BYTES_MAX;
+use moim_runtime::agreement::NotAgreed;
+use moim_runtime::functions::{self, Catalog, Existing, FunctionError};
 
 use super::body;
 use super::problem::{Kind, Refusal};
 use super::query::Query;
 use super::reply::{self, HttpResult};
 use super::site::Site;
-use crate::agreement::NotAgreed;
-use crate::functions::{self, Catalog, Existing, FunctionError};
 
 /// The largest body. A payload has a few bytes for each library in addition to its code.
 const BODY_BYTES_MAX: u64 = 2 * LIBRARIES_BYTES_MAX as u64;

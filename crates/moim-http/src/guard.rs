@@ -105,8 +105,9 @@ fn plain(address: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use hyper::Request;
+
+    use super::*;
 
     fn check(gate: &Gate<'_>, method: &str, headers: &[(&str, &str)]) -> Result<Pass, Refusal> {
         let mut request = Request::builder().method(method).uri("/v1/status");

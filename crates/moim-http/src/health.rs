@@ -7,6 +7,7 @@ use hyper::http::request::Parts;
 use moim_node::Node;
 use moim_node::redundancy::CopyCounts;
 use moim_node::status::{MemberState, MemberView};
+use moim_runtime::metrics::{self, Metric, MetricKind, Sample, count};
 
 use super::cluster::engine_stats;
 use super::neighbours;
@@ -15,7 +16,6 @@ use super::query::Query;
 use super::readiness;
 use super::reply::{self, HttpResult};
 use super::site::Site;
-use crate::metrics::{self, Metric, MetricKind, Sample, count};
 
 /// Answers `/metrics`.
 pub(super) async fn stats(site: &Rc<Site>, request: &Parts) -> HttpResult {
@@ -67,7 +67,7 @@ async fn of_shard(site: &Site) -> Result<(String, Vec<Metric>), Refusal> {
 fn build() -> Metric {
     let version = Sample::new(1.0).label("version", env!("CARGO_PKG_VERSION"));
     Metric {
-        samples: vec![version.label("commit", crate::commit::get())],
+        samples: vec![version.label("commit", moim_runtime::commit::get())],
         ..Metric::gauge("moim_build_info", "The program's version and commit.", 1.0)
     }
 }

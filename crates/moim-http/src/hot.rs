@@ -17,6 +17,7 @@ use moim_core::{NamespaceId, NodeId};
 use moim_node::api::{Action, HeatAnswer, Intent};
 use moim_node::heat::{self, HeatReport};
 use moim_node::{Node, Outcome, Request};
+use moim_runtime::metrics::count;
 
 use super::access::Caller;
 use super::cluster::copies;
@@ -25,7 +26,6 @@ use super::operation::unexpected;
 use super::query::Query;
 use super::reply::{self, HttpResult};
 use super::site::Site;
-use crate::metrics::count;
 
 /// The number of keys, and of partitions, in the response.
 const SHOWN_MAX: usize = 16;

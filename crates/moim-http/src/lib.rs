@@ -76,13 +76,10 @@ mod watch;
 #[cfg(test)]
 mod tests;
 
+pub use listen::{Requests, serve};
 use moim_api::{document, duration, percent};
-
-pub(crate) use listen::{Requests, serve};
 pub use settings::Settings;
 pub use site::{Context, Experiments};
-
-pub use crate::links::Cut;
 
 const _: () = assert!(
     document::PAIR_BYTES_DEFAULT == moim_node::namespace::PAIR_BYTES_DEFAULT,

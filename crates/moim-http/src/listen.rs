@@ -10,6 +10,10 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use moim_api::record::DEADLINE_HEADER;
+use moim_runtime::net::{
+    Admission, Protocol, Rejection, Service, SharedStream, Stream, accept_forever,
+};
+use moim_runtime::shards::ShardTask;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, spawn_local};
@@ -22,8 +26,6 @@ use super::patience::Patient;
 use super::plain::Plain;
 use super::presence::Presence;
 use super::site::{Context, Site};
-use crate::net::{Admission, Protocol, Rejection, Service, SharedStream, Stream, accept_forever};
-use crate::shards::ShardTask;
 
 /// The maximum number of headers in a request.
 const HEADERS_MAX: usize = 64;
@@ -35,21 +37,17 @@ const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nConn
     \"detail\":\"the limit of HTTP connections is reached; retry later\"}";
 
 /// Where requests come from.
-pub(crate) struct Requests {
+pub struct Requests {
     /// The port, which the first node of a server has.
-    pub(crate) listener: Option<TcpListener>,
+    pub listener: Option<TcpListener>,
     /// The requests that the first node sends to the other shards.
-    pub(crate) tasks: mpsc::Receiver<ShardTask>,
+    pub tasks: mpsc::Receiver<ShardTask>,
 }
 
 /// Serves HTTP until `stop` is ready, and then gives running requests a short time to finish.
 ///
 /// Must run inside a [`tokio::task::LocalSet`]: nothing here leaves the thread of its node.
-pub(crate) async fn serve(
-    requests: Requests,
-    context: Rc<Context>,
-    stop: impl Future<Output = ()>,
-) {
+pub async fn serve(requests: Requests, context: Rc<Context>, stop: impl Future<Output = ()>) {
     let site = Rc::new(Site::new(context));
     let sampler = sampler(Rc::clone(&site));
     let stopping = watch::Sender::new(false);

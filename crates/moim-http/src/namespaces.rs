@@ -9,6 +9,10 @@ use moim_node::api::Intent;
 use moim_node::limits::{NamespaceUsage, Traffic};
 use moim_node::membership::Change;
 use moim_node::namespace::{Namespace, Slots, WhenFull};
+use moim_runtime::agreement::await_end_of_eviction;
+use moim_runtime::config::{check_name, with_settings};
+use moim_runtime::metrics::used_namespaces;
+use moim_runtime::one_slot::{self, NotSwitched};
 use serde_json::{Map, Value};
 
 use super::access::Caller;
@@ -23,10 +27,6 @@ use super::reply::{self, HttpResult};
 use super::ring_change::agree_on;
 use super::site::Site;
 use super::value::bad_path;
-use crate::agreement::await_end_of_eviction;
-use crate::config::{check_name, with_settings};
-use crate::metrics::used_namespaces;
-use crate::one_slot::{self, NotSwitched};
 
 /// The largest JSON body for a policy.
 const BODY_BYTES_MAX: u64 = 16 * 1_024;

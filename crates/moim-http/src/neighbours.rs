@@ -10,13 +10,13 @@ use std::time::Duration;
 use hyper::Uri;
 use hyper::http::request::Parts;
 use moim_core::NodeId;
+use moim_runtime::shards::ShardTask;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::problem::{Kind, Refusal};
 use super::site::Site;
-use crate::shards::ShardTask;
 
 /// The timeout for a task, so that a shard that hangs does not block the answers of the others.
 const TASK_TIMEOUT: Duration = Duration::from_secs(5);

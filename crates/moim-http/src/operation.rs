@@ -15,6 +15,7 @@ use moim_node::api::{Action, Expiry, Failure, Found, Intent};
 use moim_node::consistent::Token;
 use moim_node::program::COPIED_BYTES_MAX;
 use moim_node::{Outcome, Request};
+use moim_runtime::context_text;
 
 use super::document::Sibling;
 use super::duration;
@@ -22,7 +23,6 @@ use super::failure::too_large;
 use super::problem::{Kind, Refusal, respond};
 use super::reply::{self, HttpReply, HttpResult};
 use super::site::Site;
-use crate::context_text;
 
 const TOKEN: HeaderName = HeaderName::from_static("x-moim-token");
 

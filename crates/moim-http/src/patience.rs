@@ -7,10 +7,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use moim_runtime::net::SharedStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
-
-use crate::net::SharedStream;
 
 /// A stream whose writes fail when nothing could be written for a while.
 #[derive(Debug)]

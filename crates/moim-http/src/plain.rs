@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use hyper::body::Incoming;
 use hyper::{Request, header};
+use moim_runtime::net::{PlainConnection, Protocol};
 use moim_tls::Mode;
 
 use super::problem::{Kind, respond};
@@ -14,7 +15,6 @@ use super::reply::{self, HttpReply};
 use super::routes::{self, Page};
 use super::site::Site;
 use super::{body, dispatch};
-use crate::net::{PlainConnection, Protocol};
 
 /// An extension that marks a request that arrived without TLS.
 #[derive(Clone, Copy, Debug)]

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
 
-use crate::net::Stream;
+use moim_runtime::net::Stream;
 
 /// A second handle of a client's socket, which travels in the extensions of a request.
 #[derive(Clone, Debug)]

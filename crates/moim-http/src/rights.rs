@@ -6,9 +6,9 @@
 use hyper::Method;
 use moim_commands::Kind;
 use moim_commands::acl::{Action, Denial, Permissions, Reason, Rights};
+use moim_resp::command_named;
 
 use super::routes::Page;
-use crate::resp::command_named;
 
 /// The rights that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -259,9 +259,10 @@ fn version(held: &Version, wall_ms: u64, with_value: bool) -> ReplicaVersion {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use moim_core::MachineId;
     use moim_core::ring::{Member, PartitionCount};
+
+    use super::*;
 
     #[test]
     fn runs_cover_every_partition_once() {

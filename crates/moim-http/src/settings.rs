@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::identity::PasswordDigest;
+use moim_runtime::identity::PasswordDigest;
 
 /// Settings of the HTTP server.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,6 +7,13 @@ use std::time::Instant;
 
 use moim_core::NodeId;
 use moim_node::api::{Failure, Intent, NotReady};
+use moim_resp::RedisServer;
+use moim_runtime::handle::NodeHandle;
+use moim_runtime::identity::Identity;
+use moim_runtime::links::{Cut, Links};
+use moim_runtime::metrics::{Histogram, Metric, RecentTotals, Totals};
+use moim_runtime::net::{ConnectionLimit, Transport};
+use moim_runtime::shards::Shard;
 use moim_storage::Engine;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
@@ -17,13 +24,6 @@ use super::overview::{Results, Streams};
 use super::problem::{Kind, Refusal};
 use super::settings::Settings;
 use super::watch::Watchers;
-use crate::handle::NodeHandle;
-use crate::identity::Identity;
-use crate::links::{Cut, Links};
-use crate::metrics::{Histogram, Metric, RecentTotals, Totals};
-use crate::net::{ConnectionLimit, Transport};
-use crate::resp::RedisServer;
-use crate::shards::Shard;
 
 /// The dependencies of the HTTP server.
 pub struct Context {
@@ -48,13 +48,13 @@ pub struct Context {
     /// The hooks for experiments, if they are enabled. Without them, the paths `/v1/dev/…` do not exist.
     pub experiments: Option<Experiments>,
     /// Where the other nodes of this server are found.
-    pub(crate) shard: Shard,
+    pub shard: Shard,
     /// This node's use of TLS.
-    pub(crate) transport: Rc<Transport>,
+    pub transport: Rc<Transport>,
     /// This node's connections to its peers.
-    pub(crate) links: Rc<Links>,
+    pub links: Rc<Links>,
     /// This node's Redis server, for its connections and its slow log.
-    pub(crate) redis: Weak<RedisServer>,
+    pub redis: Weak<RedisServer>,
 }
 
 impl Context {

@@ -4,6 +4,8 @@ use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use moim_node::api::Intent;
+use moim_resp::command_kind;
+use moim_runtime::identity::{ChangeError, Edit, Editor, User, random_password};
 
 use super::access::Caller;
 use super::operation::unexpected;
@@ -14,8 +16,6 @@ use super::reply::{self, HttpResult};
 use super::site::Site;
 use super::value::bad_path;
 use super::{body, document};
-use crate::identity::{ChangeError, Edit, Editor, User, random_password};
-use crate::resp::command_kind;
 
 /// The largest JSON body with rules.
 const BODY_BYTES_MAX: u64 = 128 << 10;
@@ -151,7 +151,7 @@ fn describe(user: &User) -> document::User {
     document::User {
         name: user.name.clone(),
         enabled: user.is_enabled,
-        nopass: user.passwords == crate::identity::Passwords::NotNeeded,
+        nopass: user.passwords == moim_runtime::identity::Passwords::NotNeeded,
         passwords: user.digests().len(),
         rules: rules.split(' ').map(str::to_owned).collect(),
         password: None,

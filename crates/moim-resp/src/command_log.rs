@@ -13,16 +13,19 @@ pub(crate) const ENTRIES_MAX: i64 = 10_000;
 
 /// One logged command.
 #[derive(Clone, Debug)]
-pub(crate) struct Entry {
+pub struct Entry {
     /// Counts the entries of this log.
     pub(crate) number: u64,
     /// When it was logged, in Unix microseconds. Each entry of a log has a later time than the one before.
-    pub(crate) logged_us: u64,
+    pub logged_us: u64,
     /// The command's duration in microseconds, or its size in bytes.
-    pub(crate) amount: u64,
-    pub(crate) command: &'static str,
-    pub(crate) peer: SocketAddr,
-    pub(crate) client: String,
+    pub amount: u64,
+    /// The command's name, as in `config|get`.
+    pub command: &'static str,
+    /// The client's address.
+    pub peer: SocketAddr,
+    /// The name that the client has given itself.
+    pub client: String,
 }
 
 /// The logs of one node.
@@ -99,7 +102,7 @@ impl CommandLog {
         let earliest_us = self.entries.borrow().front().map_or(0, |last| last.logged_us + 1);
         self.entries.borrow_mut().push_front(Entry {
             number: self.next_number.replace(self.next_number.get() + 1),
-            logged_us: crate::clock::wall_micros().max(earliest_us),
+            logged_us: moim_runtime::clock::wall_micros().max(earliest_us),
             amount,
             command: command::at(index).name,
             peer: connection.peer,

@@ -1,9 +1,9 @@
 //! Writes replies to a connection's output without copying large values.
 
 pub(crate) use moim_commands::{Protocol, Reply};
+use moim_runtime::out::Out;
 
 use super::memcached::binary;
-use crate::out::Out;
 
 /// Values of this size and above are handed to the kernel by reference. A smaller one is cheaper to copy.
 pub(super) const SHARED_BYTES_MIN: usize = 1 << 10;

@@ -16,7 +16,7 @@
 //! |---|---|
 //! | `redis_server` | state that all connections share |
 //! | `connection`, `worker` | one connection's shared state, and its task |
-//! | `router_host`, `router_client` | the services that the router needs from the node and from a connection |
+//! | `router_client` | the services that the router needs from a connection |
 //! | `flow`, `retry_codes` | the order of replies; the codes that make clients retry |
 //! | `window`, `throttle`, `reply_sizes` | limits on the work in progress, for one connection and for all |
 //! | `client_ids` | the ids of connections, which are unique in the cluster |
@@ -50,7 +50,6 @@ mod redis_server;
 mod reply_sizes;
 mod retry_codes;
 mod router_client;
-mod router_host;
 mod service;
 mod session;
 mod settings;
@@ -63,11 +62,10 @@ mod tracking;
 mod window;
 mod worker;
 
+pub use command::{CommandReference, command_kind, command_named, script_runner};
+pub use command_log::Entry as LoggedCommand;
 use moim_commands::{arguments, glob, number};
-
-pub use command::CommandReference;
-pub(crate) use command::{command_kind, command_named, script_runner};
 pub use redis_server::RedisServer;
-pub(crate) use service::RedisService;
+pub use service::RedisService;
 pub use settings::{Port, RespSettings};
 pub use stats::{CommandStats, Denials, LATENCY_BOUNDS_MICROS, RespStats};

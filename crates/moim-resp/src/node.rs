@@ -10,9 +10,8 @@ use moim_node::membership::{FeatureLevel, MemberInfo};
 use moim_node::pubsub::Subscriptions;
 use moim_node::status::{MemberState, NodeStats, PeerState, PeerView};
 use moim_router::{Host, LocalNode};
-
-use crate::handle::{ChannelListener, NodeHandle};
-use crate::latency::Reads;
+use moim_runtime::handle::{ChannelListener, NodeHandle};
+use moim_runtime::latency::Reads;
 use moim_script::ScriptRunner;
 
 /// The disk counts as busy when its queue is this full, in percent.

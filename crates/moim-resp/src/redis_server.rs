@@ -10,6 +10,12 @@ use std::time::{Duration, Instant};
 use moim_node::pubsub::Kind;
 use moim_router::failure;
 use moim_router::{LocalNode, Router};
+use moim_runtime::audit::Audit;
+use moim_runtime::handle::NodeHandle;
+use moim_runtime::identity::Identity;
+use moim_runtime::memory::Ledger;
+use moim_runtime::net::{Stream, turn_away};
+use moim_runtime::shards::Shard;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
@@ -31,12 +37,6 @@ use super::throttle::Throttle;
 use super::topology::{SlotTable, Topology};
 use super::tracking::Tracking;
 use super::worker;
-use crate::audit::Audit;
-use crate::handle::NodeHandle;
-use crate::identity::Identity;
-use crate::memory::Ledger;
-use crate::net::{Stream, turn_away};
-use crate::shards::Shard;
 
 /// The maximum number of pooled buffers. Active connections borrow them, and idle connections hold none.
 const POOL_BUFFERS_MAX: usize = 64;
@@ -97,9 +97,9 @@ pub struct RedisServer {
     pub(crate) configuration: RefCell<Configuration>,
     pub(crate) functions: RefCell<command::CachedCatalog>,
     /// The memory usage of the node's parts, once the server has supplied the ledger.
-    pub(crate) memory: OnceCell<Ledger>,
+    pub memory: OnceCell<Ledger>,
     /// This node's shard. If it is unset, the node is the server's only one.
-    pub(crate) shard: OnceCell<Shard>,
+    pub shard: OnceCell<Shard>,
     pub(crate) started: Instant,
     /// A random number, chosen at startup, that identifies this run in `INFO`.
     pub(crate) run_id: u64,
@@ -182,7 +182,7 @@ impl RedisServer {
     }
 
     /// Makes the ids of later connections unique in the cluster. Without this call they count from 1.
-    pub(crate) fn use_unique_client_ids(&self) {
+    pub fn use_unique_client_ids(&self) {
         self.client_ids.start(self.node.own().member.node, self.router.draw());
     }
 
@@ -258,6 +258,11 @@ impl RedisServer {
         self.connections.borrow().len()
     }
 
+    /// Returns the latest entries of the slow log, newest first.
+    pub fn slow_commands(&self, count: usize) -> Vec<crate::LoggedCommand> {
+        self.logs.slow.latest(count)
+    }
+
     pub(crate) fn is_draining(&self) -> bool {
         self.stopping.get() == Stopping::Draining
     }
@@ -267,7 +272,7 @@ impl RedisServer {
     }
 
     /// Whether any connection has unsent replies.
-    pub(crate) fn has_unsent(&self) -> bool {
+    pub fn has_unsent(&self) -> bool {
         let connections = self.connections.borrow();
         connections.values().any(|it| it.seen.output.get() > 0 || it.flow.borrow().is_ready())
     }

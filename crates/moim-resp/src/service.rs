@@ -2,17 +2,20 @@
 
 use std::rc::Rc;
 
+use moim_runtime::net::{Rejection, Service, Stream};
+
 use super::memcached;
 use super::redis_server::{FULL, RedisServer};
 use super::settings::Port;
-use crate::net::{Rejection, Service, Stream};
 
 const TLS_REQUIRED: &str = "ERR this node requires TLS: connect with rediss:// or redis-cli --tls";
 
 /// One of a node's Redis ports, or its Memcached port.
-pub(crate) struct RedisService {
-    pub(crate) server: Rc<RedisServer>,
-    pub(crate) port: Port,
+pub struct RedisService {
+    /// The state that the node's connections share.
+    pub server: Rc<RedisServer>,
+    /// The port on which the connections arrive.
+    pub port: Port,
 }
 
 impl Service for RedisService {

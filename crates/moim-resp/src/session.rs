@@ -2,8 +2,9 @@
 
 use std::rc::Rc;
 
+use moim_runtime::identity::User;
+
 use super::command::{Monitor, WrittenKeys};
-use crate::identity::User;
 
 /// The state of a connection's conversation.
 #[derive(Debug)]

@@ -1,9 +1,8 @@
 //! The settings of the Redis ports.
 
 use moim_node::namespace::PAIR_BYTES_MAX;
-
-use crate::config::{Config, DurabilityKind, Memory, PipelineOrder};
-use crate::identity::PasswordDigest;
+use moim_runtime::config::{Config, DurabilityKind, Memory, PipelineOrder};
+use moim_runtime::identity::PasswordDigest;
 
 /// The long timeout is this many times `node.request_timeout_ms`.
 const LONG_TIMEOUT_FACTOR: u32 = 10;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use moim_commands::acl::Reason;
+use moim_runtime::metrics::{Metric, MetricKind, Sample, count};
 
 use super::memcached::MemcachedStats;
 use super::tracking::TrackingStats;
-use crate::metrics::{Metric, MetricKind, Sample, count};
 
 /// The upper bounds of the latency buckets, in microseconds. One more bucket holds all larger
 /// values.
@@ -347,7 +347,7 @@ mod tests {
         assert_eq!(filled, [0, 1, LATENCY_BOUNDS_MICROS.len() - 1, LATENCY_BOUNDS_MICROS.len()]);
         assert_eq!(get.buckets[0], 2);
         let stats = RespStats { commands: vec![get], ..RespStats::default() };
-        let text = crate::metrics::print(stats.metrics());
+        let text = moim_runtime::metrics::print(stats.metrics());
         for line in [
             r#"moim_redis_command_seconds_bucket{command="get",le="0.00005"} 2"#,
             r#"moim_redis_command_seconds_bucket{command="get",le="0.0001"} 3"#,

@@ -25,7 +25,7 @@ const REPORT_TIMEOUT_MS: u32 = 2_000;
 
 /// Why a change has not taken effect.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NotAgreed {
+pub enum NotAgreed {
     /// The change is not possible in this cluster.
     #[error("{0}")]
     Refused(String),
@@ -39,7 +39,7 @@ pub(crate) enum NotAgreed {
 }
 
 /// Asks for a change, and waits until it is decided and all connected members have the new record.
-pub(crate) async fn agree(
+pub async fn agree(
     handle: &NodeHandle,
     change: &Change,
     is_decided: impl Fn(&Node) -> bool,
@@ -60,10 +60,7 @@ pub(crate) async fn agree(
 }
 
 /// Waits until a namespace that was switched to `reject` can lose no more keys.
-pub(crate) async fn await_end_of_eviction(
-    handle: &NodeHandle,
-    id: NamespaceId,
-) -> Result<(), String> {
+pub async fn await_end_of_eviction(handle: &NodeHandle, id: NamespaceId) -> Result<(), String> {
     let deadline = Instant::now() + ENDING_WAIT;
     let holds = |test: fn(&Namespace) -> bool| {
         handle.view(|node| node.namespaces().get(id).is_some_and(test))
@@ -86,7 +83,7 @@ pub(crate) async fn await_end_of_eviction(
 }
 
 /// Asks all members for the reports that the check of a change needs. An error has the outcome of the request.
-pub(crate) async fn survey(handle: &NodeHandle) -> Result<Survey, Box<Outcome>> {
+pub async fn survey(handle: &NodeHandle) -> Result<Survey, Box<Outcome>> {
     let request = Request {
         namespace: NamespaceId(0),
         key: Bytes::new(),

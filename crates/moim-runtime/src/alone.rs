@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use moim_node::{Boot, BootError, Node};
-use moim_script::Limits;
+use moim_script::ScriptRunner;
 use moim_storage::Engine;
 
 use crate::clock::Clock;
@@ -12,7 +12,6 @@ use crate::disk::Disk;
 use crate::handle::NodeHandle;
 use crate::inbox::Inbox;
 use crate::links::Trust;
-use crate::resp::script_runner;
 use crate::turn::TurnTask;
 
 /// Creates a node without peers on the current thread. The future is the node's loop; spawn it on
@@ -20,12 +19,13 @@ use crate::turn::TurnTask;
 pub fn alone(
     boot: Boot,
     engine: Arc<dyn Engine>,
+    scripts: ScriptRunner,
 ) -> Result<(NodeHandle, impl Future<Output = ()> + 'static), BootError> {
     let clock = Clock::start();
     let node = Node::new(clock.now(), boot)?;
     let inbox = Rc::<Inbox>::default();
     let disk = Disk::inline(engine, Rc::clone(&inbox));
-    let handle = NodeHandle::new(node, clock, inbox, script_runner(Limits::default()));
+    let handle = NodeHandle::new(node, clock, inbox, scripts);
     let links = handle.links(Trust::in_anybody());
     Ok((handle.clone(), TurnTask::new(handle, disk, links).run()))
 }

@@ -27,12 +27,13 @@ const UNKNOWN_USER: &str = "(unknown)";
 
 /// The client that asked for something.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Actor<'a> {
+pub struct Actor<'a> {
     /// `None` if it gave a name that is no user's.
-    pub(crate) user: Option<&'a str>,
-    pub(crate) address: IpAddr,
+    pub user: Option<&'a str>,
+    /// The client's address.
+    pub address: IpAddr,
     /// Where it asked: `toplevel`, `multi` and `lua`, as Redis names them, or `http` or `memcached`.
-    pub(crate) context: &'static str,
+    pub context: &'static str,
 }
 
 impl fmt::Display for Actor<'_> {
@@ -51,20 +52,26 @@ impl fmt::Display for Actor<'_> {
 
 /// An entry of `ACL LOG`.
 #[derive(Clone, Debug)]
-pub(crate) struct Entry {
-    pub(crate) count: u64,
-    pub(crate) reason: &'static str,
-    pub(crate) context: &'static str,
-    pub(crate) object: Bytes,
-    pub(crate) user: String,
-    pub(crate) last: Instant,
+pub struct Entry {
+    /// The number of refusals that this entry stands for.
+    pub count: u64,
+    /// The kind of refusal, as Redis names it.
+    pub reason: &'static str,
+    /// See [`Actor::context`].
+    pub context: &'static str,
+    /// The command, key or channel that was refused.
+    pub object: Bytes,
+    /// The user's name.
+    pub user: String,
+    /// The time of the latest refusal.
+    pub last: Instant,
     /// The last client, as a line of `CLIENT LIST`.
-    pub(crate) client: String,
+    pub client: String,
 }
 
 /// See the module's documentation.
 #[derive(Debug, Default)]
-pub(crate) struct Audit {
+pub struct Audit {
     /// The latest comes first.
     entries: Mutex<VecDeque<Entry>>,
     logins: Mutex<Budget>,
@@ -74,7 +81,7 @@ pub(crate) struct Audit {
 
 impl Audit {
     /// Records a wrong password, or a login of a user that is off or does not exist.
-    pub(crate) fn failed_login(&self, actor: Actor<'_>, client: String) {
+    pub fn failed_login(&self, actor: Actor<'_>, client: String) {
         self.add_entry(actor, "auth", Bytes::from_static(b"AUTH"), client);
         let line =
             format!("refused the login of {actor}: wrong name or password, or the user is off");
@@ -84,7 +91,7 @@ impl Audit {
     }
 
     /// Records a request that the user's rules forbid. `request` names its command or route.
-    pub(crate) fn denial(&self, actor: Actor<'_>, request: &str, denial: &Denial, client: String) {
+    pub fn denial(&self, actor: Actor<'_>, request: &str, denial: &Denial, client: String) {
         let (reason, missing) = match denial.reason {
             Reason::Command => ("command", format!("the rule +{}", denial.object.escape_ascii())),
             Reason::Key => ("key", "access to a key".to_owned()),
@@ -100,15 +107,14 @@ impl Audit {
     }
 
     /// Logs an administrative action that a client can repeat quickly.
-    pub(crate) fn action(&self, actor: Actor<'_>, action: &str) {
+    pub fn action(&self, actor: Actor<'_>, action: &str) {
         if let Some(line) = self.actions.lock().admit(format!("{actor} {action}"), Instant::now()) {
             info!("{line}");
         }
     }
 
     /// Logs a change of users, namespaces or the ring. These lines are never omitted.
-    #[expect(clippy::unused_self, reason = "callers need not know which lines are limited")]
-    pub(crate) fn cluster_change(&self, actor: Actor<'_>, action: &str) {
+    pub fn cluster_change(&self, actor: Actor<'_>, action: &str) {
         info!("{actor} {action}");
     }
 
@@ -130,12 +136,12 @@ impl Audit {
     }
 
     /// The latest entries of `ACL LOG`.
-    pub(crate) fn entries(&self, count: usize) -> Vec<Entry> {
+    pub fn entries(&self, count: usize) -> Vec<Entry> {
         self.entries.lock().iter().take(count).cloned().collect()
     }
 
     /// Empties `ACL LOG`.
-    pub(crate) fn clear_entries(&self) {
+    pub fn clear_entries(&self) {
         self.entries.lock().clear();
     }
 }

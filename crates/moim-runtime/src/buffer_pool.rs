@@ -4,7 +4,7 @@
 //! touches two cold cache lines each time, and two more for the value's reference count. So the loop
 //! keeps the buffers that it frees, and writes the next value of the same size into one of them.
 //!
-//! Each node's thread has its own pool, limited to [`POOL_BYTES_MAX`].
+//! Each node's thread has its own pool, limited to `POOL_BYTES_MAX`.
 
 use std::cell::RefCell;
 
@@ -50,7 +50,7 @@ struct BufferPool {
 }
 
 /// Copies a short-lived key into a shared allocation.
-pub(crate) fn key(bytes: &[u8]) -> Bytes {
+pub fn key(bytes: &[u8]) -> Bytes {
     if bytes.len() > KEY_BYTES_MAX {
         return Bytes::copy_from_slice(bytes);
     }
@@ -64,12 +64,12 @@ pub(crate) fn key(bytes: &[u8]) -> Bytes {
 }
 
 /// A copy of a value, with room in front of it for its header.
-pub(crate) fn draft(value: &[u8]) -> Draft {
+pub fn draft(value: &[u8]) -> Draft {
     Draft::new_in(buffer(Draft::bytes_for(value)), value)
 }
 
 /// Like [`draft`], for a value that may have Memcached flags. Such a value gets a new buffer.
-pub(crate) fn draft_with_item(value: &[u8], item: ItemMeta) -> Draft {
+pub fn draft_with_item(value: &[u8], item: ItemMeta) -> Draft {
     if item == ItemMeta::NONE { draft(value) } else { Draft::with_item(value, item) }
 }
 

@@ -1,5 +1,6 @@
 //! Reads the wall clock and the monotonic clock to give a node its [`Now`], once per turn.
 
+use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -8,18 +9,18 @@ use tokio::time::Instant;
 
 /// Both clocks of a node. The monotonic one counts from the server's start.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Clock {
+pub struct Clock {
     origin: Instant,
 }
 
 impl Clock {
     /// Starts the monotonic clock.
-    pub(crate) fn start() -> Self {
+    pub fn start() -> Self {
         Self { origin: Instant::now() }
     }
 
     /// Reads both clocks.
-    pub(crate) fn now(self) -> Now {
+    pub fn now(self) -> Now {
         Now { mono_ms: millis(self.origin.elapsed()), wall_ms: wall_ms() }
     }
 
@@ -35,31 +36,34 @@ impl Clock {
 }
 
 /// The largest shift that an experiment may ask for: 365 days, in milliseconds.
-pub(crate) const SHIFT_MS_MAX: u64 = 365 * 86_400_000;
+pub const SHIFT_MS_MAX: u64 = 365 * 86_400_000;
 
 /// The milliseconds that are added to the machine's wall clock. Only experiments set this.
 static SHIFT_MS: AtomicI64 = AtomicI64::new(0);
 
-#[cfg(test)]
 thread_local! {
     /// The time that the wall clock shows on this thread, if a test has stopped it.
-    pub(crate) static STOPPED_AT_MS: std::cell::Cell<Option<u64>> = const { std::cell::Cell::new(None) };
+    static STOPPED_AT_MS: Cell<Option<u64>> = const { Cell::new(None) };
+}
+
+/// Stops this thread's wall clock at a Unix time, for a test. `None` lets the clock run again.
+pub fn stop_at(wall_ms: Option<u64>) {
+    STOPPED_AT_MS.set(wall_ms);
 }
 
 /// Makes the wall clock of this process wrong by this many milliseconds.
-pub(crate) fn shift(by_ms: i64) {
+pub fn shift(by_ms: i64) {
     SHIFT_MS.store(by_ms, Ordering::Relaxed);
 }
 
 /// The wall clock in Unix milliseconds. It is 0 for a clock set before 1970, which the node then
 /// does not trust.
-pub(crate) fn wall_ms() -> u64 {
+pub fn wall_ms() -> u64 {
     wall_micros() / 1_000
 }
 
 /// The same in microseconds.
-pub(crate) fn wall_micros() -> u64 {
-    #[cfg(test)]
+pub fn wall_micros() -> u64 {
     if let Some(wall_ms) = STOPPED_AT_MS.get() {
         return wall_ms * 1_000;
     }

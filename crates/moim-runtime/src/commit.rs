@@ -10,6 +10,7 @@ pub fn set(commit: &'static str) {
     COMMIT.get_or_init(|| commit);
 }
 
-pub(crate) fn get() -> &'static str {
+/// Returns the commit, or `unknown` if it was not set.
+pub fn get() -> &'static str {
     COMMIT.get().copied().unwrap_or("unknown")
 }

@@ -42,8 +42,9 @@ fn key_tag(namespace: NamespaceId, key: &[u8]) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use moim_core::clock::Hlc;
+
+    use super::*;
 
     #[test]
     fn a_context_returns_with_its_own_key_only() {

@@ -23,14 +23,14 @@ pub(crate) type ReplyCallback = Box<dyn FnOnce(Outcome)>;
 
 /// Receives events from the node's loop.
 #[derive(Default)]
-pub(crate) struct Listener<T>(OnceCell<Box<dyn Fn(T)>>);
+pub struct Listener<T>(OnceCell<Box<dyn Fn(T)>>);
 
 /// Receives the events of pub/sub after each pass of the node's loop.
-pub(crate) type ChannelListener = Listener<Vec<ChannelEvent>>;
+pub type ChannelListener = Listener<Vec<ChannelEvent>>;
 
 impl<T> Listener<T> {
     /// Sets the function that receives the events. A node has one.
-    pub(crate) fn set(&self, listen: impl Fn(T) + 'static) {
+    pub fn set(&self, listen: impl Fn(T) + 'static) {
         assert!(self.0.set(Box::new(listen)).is_ok(), "a node has one Redis server");
     }
 
@@ -55,31 +55,35 @@ pub struct NodeHandle {
 
 /// The state that the loop shares with all handles.
 #[derive(Debug)]
-pub(crate) struct HandleState {
-    pub(crate) node: RefCell<Node>,
+pub struct HandleState {
+    /// The node. Do not hold a borrow across an `await`.
+    pub node: RefCell<Node>,
     pub(crate) clock: Clock,
-    pub(crate) inbox: Rc<Inbox>,
+    /// The inputs for the next turn.
+    pub inbox: Rc<Inbox>,
     pub(crate) waiting: RefCell<Waiting>,
     /// The token of the request whose callback is running.
     pub(crate) reply_token: Cell<Option<Token>>,
     /// The number of requests that were submitted, except those of backups and imports.
     client_requests: Cell<u64>,
-    pub(crate) channel_listener: ChannelListener,
+    /// Receives the node's pub/sub events.
+    pub channel_listener: ChannelListener,
     /// Told when the node has adopted a cluster record, before any client runs another command.
-    pub(crate) record_listener: Listener<()>,
-    pub(crate) stats: LoopStats,
+    pub record_listener: Listener<()>,
+    /// The counters of the node's loop.
+    pub stats: LoopStats,
     scripts: ScriptRunner,
     /// Held during a change of the function libraries.
     pub(crate) libraries_lock: tokio::sync::Mutex<()>,
     /// Set when the server begins to stop. It still serves connected clients, but reports that it
     /// is not ready.
-    pub(crate) leaving: Cell<bool>,
+    pub leaving: Cell<bool>,
     /// Tracks the readiness probes.
-    pub(crate) readiness: ReadinessAsked,
+    pub readiness: ReadinessAsked,
     /// Notified once if the node stops serving while its server keeps running.
-    pub(crate) halted: Notify,
+    pub halted: Notify,
     /// Notified when the node is no longer a member of its cluster.
-    pub(crate) left: Notify,
+    pub left: Notify,
 }
 
 /// How long a prober counts as active after its last probe. Load balancers probe at least every
@@ -88,14 +92,14 @@ const ASKED_FOR: Duration = Duration::from_mins(1);
 
 /// The times of the last successful readiness probe, and of the last repeated one.
 #[derive(Debug, Default)]
-pub(crate) struct ReadinessAsked {
+pub struct ReadinessAsked {
     first: Cell<Option<Instant>>,
     again: Cell<Option<Instant>>,
 }
 
 impl ReadinessAsked {
     /// Records a successful probe.
-    pub(crate) fn note(&self) {
+    pub fn note(&self) {
         let now = Some(Instant::now());
         if self.first.get().is_some() {
             self.again.set(now);
@@ -104,13 +108,14 @@ impl ReadinessAsked {
     }
 
     /// Whether the node is being probed repeatedly.
-    pub(crate) fn is_asked(&self) -> bool {
+    pub fn is_asked(&self) -> bool {
         self.again.get().is_some_and(|at| at.elapsed() < ASKED_FOR)
     }
 }
 
 impl NodeHandle {
-    pub(crate) fn new(node: Node, clock: Clock, inbox: Rc<Inbox>, scripts: ScriptRunner) -> Self {
+    /// Wraps a node. It makes no progress until a `TurnTask` runs with this handle.
+    pub fn new(node: Node, clock: Clock, inbox: Rc<Inbox>, scripts: ScriptRunner) -> Self {
         let (node, waiting) = (RefCell::new(node), RefCell::default());
         let stats = LoopStats::default();
         let (leaving, halted, left) = (Cell::default(), Notify::new(), Notify::new());
@@ -136,17 +141,28 @@ impl NodeHandle {
     }
 
     /// The node's connections to its peers, none so far.
-    pub(crate) fn links(&self, trust: Trust) -> Rc<Links> {
+    pub fn links(&self, trust: Trust) -> Rc<Links> {
         let node = self.clone();
         Links::new(move || node.view(Node::hello), trust, Rc::clone(&self.shared.inbox))
     }
 
     /// Returns the mailbox through which other threads send inputs.
-    pub(crate) fn mailbox(&self) -> Arc<Mailbox> {
+    pub fn mailbox(&self) -> Arc<Mailbox> {
         self.shared.inbox.mailbox()
     }
 
-    pub(crate) fn shared(&self) -> &HandleState {
+    /// Returns the number of requests that wait for their outcome.
+    pub fn waiting_requests(&self) -> usize {
+        self.shared.waiting.borrow().len()
+    }
+
+    /// Drops the callbacks of all waiting requests without calling them.
+    pub fn drop_waiting_requests(&self) {
+        self.shared.waiting.take();
+    }
+
+    /// Returns the state that all clones of this handle share.
+    pub fn shared(&self) -> &HandleState {
         &self.shared
     }
 
@@ -159,7 +175,7 @@ impl NodeHandle {
     }
 
     /// Like [`Self::submit`]. If the request only reads, any owner that has reached the token `after` may answer it.
-    pub(crate) fn submit_after(&self, request: Request, after: Token, reply: ReplyCallback) {
+    pub fn submit_after(&self, request: Request, after: Token, reply: ReplyCallback) {
         self.shared.client_requests.update(|count| count + 1);
         let id = self.shared.waiting.borrow_mut().insert(reply, Instant::now());
         self.shared.inbox.push(Input::RequestAfter(id, Box::new(request), after));
@@ -184,7 +200,7 @@ impl NodeHandle {
     }
 
     /// The token of the request whose callback is running. Only answers of consistent namespaces have one.
-    pub(crate) fn reply_token(&self) -> Option<Token> {
+    pub fn reply_token(&self) -> Option<Token> {
         self.shared.reply_token.get()
     }
 
@@ -210,7 +226,7 @@ impl NodeHandle {
     }
 
     /// Like [`Self::submit`], but the request causes no keyspace notifications.
-    pub(crate) fn submit_silently(&self, request: Request, reply: Box<dyn FnOnce(Outcome)>) {
+    pub fn submit_silently(&self, request: Request, reply: Box<dyn FnOnce(Outcome)>) {
         if self.view(|node| node.notifier(request.namespace).is_none()) {
             return self.submit(request, reply);
         }
@@ -228,7 +244,7 @@ impl NodeHandle {
 
     /// Submits a request of a backup or an import, and returns the future of its outcome. The request causes no keyspace
     /// notifications, and is served even while its namespace is being restored.
-    pub(crate) fn transfer(&self, request: Request) -> impl Future<Output = Outcome> + use<> {
+    pub fn transfer(&self, request: Request) -> impl Future<Output = Outcome> + use<> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let reply = Box::new(move |outcome| drop(sender.send(outcome)));
         let id = self.shared.waiting.borrow_mut().insert(reply, Instant::now());
@@ -237,7 +253,7 @@ impl NodeHandle {
     }
 
     /// The number of requests that clients have submitted. Backups and imports slow down while it grows.
-    pub(crate) fn client_requests(&self) -> u64 {
+    pub fn client_requests(&self) -> u64 {
         self.shared.client_requests.get()
     }
 
@@ -256,7 +272,7 @@ impl NodeHandle {
     }
 
     /// The engine for scripts.
-    pub(crate) fn scripts(&self) -> &ScriptRunner {
+    pub fn scripts(&self) -> &ScriptRunner {
         &self.shared.scripts
     }
 

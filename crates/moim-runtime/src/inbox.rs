@@ -5,7 +5,7 @@
 //!
 //! The queue needs no limit of its own. A connection submits the commands of one read and then waits,
 //! the disk only answers requests, and the node rejects requests beyond `operations_max`. While the
-//! loop is busy, further requests wait in the kernel's socket buffers. [`Inbox::waited`] returns how
+//! loop is busy, further requests wait in the kernel's socket buffers. `Inbox::waited` returns how
 //! long.
 
 use std::cell::{Cell, RefCell};
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 /// Inputs for one node.
 #[derive(Debug, Default)]
-pub(crate) struct Inbox {
+pub struct Inbox {
     local: RefCell<Vec<Input>>,
     woken: Cell<bool>,
     mailbox: Arc<Mailbox>,
@@ -37,7 +37,7 @@ const IDLE: Duration = Duration::from_micros(500);
 
 /// The side of an [`Inbox`] that other threads may use.
 #[derive(Debug, Default)]
-pub(crate) struct Mailbox {
+pub struct Mailbox {
     letters: Mutex<Letters>,
     arrived: Notify,
 }
@@ -69,7 +69,7 @@ impl Inbox {
     }
 
     /// Records that a client connection had input.
-    pub(crate) fn hear(&self) {
+    pub fn hear(&self) {
         self.heard.set(self.heard.get() + 1);
     }
 

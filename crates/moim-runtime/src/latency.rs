@@ -24,7 +24,7 @@ const SHOWN: std::ops::RangeInclusive<u32> = 3..=12;
 
 /// Latencies of one kind, on one thread.
 #[derive(Debug)]
-pub(crate) struct Latencies {
+pub struct Latencies {
     buckets: [Cell<u64>; BUCKETS],
     sum_us: Cell<u64>,
 }
@@ -43,16 +43,18 @@ impl Latencies {
         self.sum_us.set(self.sum_us.get().saturating_add(us));
     }
 
-    pub(crate) fn count(&self) -> u64 {
+    /// Returns the number of recorded requests.
+    pub fn count(&self) -> u64 {
         self.buckets.iter().map(Cell::get).sum()
     }
 
-    pub(crate) fn snapshot(&self) -> Snapshot {
+    /// Copies the current counts.
+    pub fn snapshot(&self) -> Snapshot {
         Snapshot(self.buckets.each_ref().map(Cell::get))
     }
 
     /// Returns the upper bound in microseconds and the count of each non-empty bucket.
-    pub(crate) fn filled(&self) -> impl Iterator<Item = (u64, u64)> {
+    pub fn filled(&self) -> impl Iterator<Item = (u64, u64)> {
         let filled = self.buckets.iter().enumerate().filter(|(_, bucket)| bucket.get() > 0);
         filled.map(|(at, bucket)| (bound_us(at), bucket.get()))
     }
@@ -74,17 +76,18 @@ impl Latencies {
 
 /// The counts of a histogram at one moment.
 #[derive(Debug)]
-pub(crate) struct Snapshot([u64; BUCKETS]);
+pub struct Snapshot([u64; BUCKETS]);
 
 impl Snapshot {
     /// Returns the latencies that were observed after an earlier snapshot.
-    pub(crate) fn since(&self, earlier: &Self) -> Self {
+    #[must_use]
+    pub fn since(&self, earlier: &Self) -> Self {
         Self(std::array::from_fn(|at| self.0[at].saturating_sub(earlier.0[at])))
     }
 
     /// Returns the upper bound of the bucket that contains a percentile, or `None` if the histogram
     /// is empty.
-    pub(crate) fn percentile_us(&self, percent: u64) -> Option<u64> {
+    pub fn percentile_us(&self, percent: u64) -> Option<u64> {
         let rank = (self.0.iter().sum::<u64>() * percent).div_ceil(100).max(1);
         let mut below = 0;
         let at = self.0.iter().position(|count| {
@@ -97,11 +100,11 @@ impl Snapshot {
 
 /// Read latencies, by the source of the result.
 #[derive(Debug, Default)]
-pub(crate) struct Reads {
+pub struct Reads {
     /// Reads for which no replica waited for its disk.
-    pub(crate) memory: Latencies,
+    pub memory: Latencies,
     /// Reads for which a replica waited for its disk.
-    pub(crate) disk: Latencies,
+    pub disk: Latencies,
 }
 
 impl Reads {
@@ -110,7 +113,7 @@ impl Reads {
     }
 
     /// Returns the counts of both kinds together.
-    pub(crate) fn snapshot(&self) -> Snapshot {
+    pub fn snapshot(&self) -> Snapshot {
         let (memory, disk) = (self.memory.snapshot(), self.disk.snapshot());
         Snapshot(std::array::from_fn(|at| memory.0[at] + disk.0[at]))
     }

@@ -19,7 +19,7 @@ const STRANGERS_WINDOW: Duration = Duration::from_mins(1);
 
 /// Remembers when each line was last logged.
 #[derive(Debug, Default)]
-pub(crate) struct LogLimit {
+pub struct LogLimit {
     /// By subject and text.
     logged: BTreeMap<(String, String), Instant>,
     /// The start of the current window for rejected connections, and the lines logged in it.
@@ -28,7 +28,7 @@ pub(crate) struct LogLimit {
 
 impl LogLimit {
     /// Whether to log this text about this subject now.
-    pub(crate) fn admits(&mut self, subject: &str, text: &str) -> bool {
+    pub fn admits(&mut self, subject: &str, text: &str) -> bool {
         let line = (subject.to_owned(), text.to_owned());
         if self.logged.get(&line).is_some_and(|at| at.elapsed() < REPEAT_INTERVAL) {
             return false;

@@ -13,8 +13,9 @@ use crate::metrics::{self, Metric, MetricKind, Sample, count};
 
 /// Reports the memory usage of each part. It does not keep the engine open when the server stops.
 #[derive(Clone)]
-pub(crate) struct Ledger {
-    pub(crate) budget: Memory,
+pub struct Ledger {
+    /// Each part's share of the memory.
+    pub budget: Memory,
     handle: NodeHandle,
     engine: Weak<dyn Engine>,
     links: Rc<Links>,
@@ -23,28 +24,28 @@ pub(crate) struct Ledger {
 /// The memory that each part holds, in bytes of allocated blocks. The process's resident memory
 /// also includes hints, gossip, flush and compaction buffers, and the allocator's reserves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Used {
+pub struct Used {
     /// Objects in memory.
-    pub(crate) objects: u64,
+    pub objects: u64,
     /// The storage engine, without values that are among the objects.
-    pub(crate) engine: u64,
+    pub engine: u64,
     /// Writes that wait for their sync.
-    pub(crate) unsynced: u64,
+    pub unsynced: u64,
     /// Copies owed to nodes that do not answer.
-    pub(crate) owed: u64,
+    pub owed: u64,
     /// Buffers and subscriptions of Redis clients' connections.
-    pub(crate) clients: u64,
+    pub clients: u64,
     /// Messages that wait for peers to read them, and published messages that wait to be delivered.
-    pub(crate) peers: u64,
+    pub peers: u64,
     /// Merkle trees.
-    pub(crate) trees: u64,
+    pub trees: u64,
     /// The mapped parts of the executable and its libraries.
-    pub(crate) program: u64,
+    pub program: u64,
 }
 
 impl Used {
     /// Returns the parts with their names. A part that has a budget has the same name there.
-    pub(crate) fn parts(&self) -> [(&'static str, u64); 8] {
+    pub fn parts(&self) -> [(&'static str, u64); 8] {
         [
             ("objects", self.objects),
             ("engine", self.engine),
@@ -58,7 +59,7 @@ impl Used {
     }
 
     /// Returns the total of all parts.
-    pub(crate) fn sum(&self) -> u64 {
+    pub fn sum(&self) -> u64 {
         self.parts().iter().map(|(_, bytes)| bytes).sum()
     }
 }
@@ -70,7 +71,8 @@ impl fmt::Debug for Ledger {
 }
 
 impl Ledger {
-    pub(crate) fn new(
+    /// Creates the ledger of one node. It does not keep the engine open.
+    pub fn new(
         budget: Memory,
         handle: NodeHandle,
         engine: &Arc<dyn Engine>,
@@ -80,7 +82,7 @@ impl Ledger {
     }
 
     /// Returns the current usage. The caller supplies the size of the clients' buffers.
-    pub(crate) fn used(&self, clients: u64) -> Used {
+    pub fn used(&self, clients: u64) -> Used {
         let stats = self.handle.view(moim_node::Node::stats);
         let objects = stats.cache_bytes;
         let engine = self.engine.upgrade().map_or(0, |engine| {
@@ -100,7 +102,8 @@ impl Ledger {
         }
     }
 
-    pub(crate) fn metrics(&self, clients: u64) -> Vec<Metric> {
+    /// Returns the usage and the budget as metrics. `clients` is the size of the clients' buffers.
+    pub fn metrics(&self, clients: u64) -> Vec<Metric> {
         let by_part = |name, help, parts: &[(&'static str, u64)]| Metric {
             name,
             help,

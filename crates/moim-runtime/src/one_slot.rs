@@ -27,7 +27,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(400);
 
 /// Why a namespace does not have one slot.
 #[derive(Debug)]
-pub(crate) enum NotSwitched {
+pub enum NotSwitched {
     /// It keeps its slots, for this reason.
     Refused(String),
     /// The members have not decided in time.
@@ -35,7 +35,7 @@ pub(crate) enum NotSwitched {
 }
 
 /// Switches a namespace to one slot, and waits until all connected members have adopted that.
-pub(crate) async fn switch(handle: &NodeHandle, policy: &Namespace) -> Result<(), NotSwitched> {
+pub async fn switch(handle: &NodeHandle, policy: &Namespace) -> Result<(), NotSwitched> {
     for _ in 0..RETRIES {
         match attempt(handle, policy).await {
             Err(NotSwitched::Refused(_)) => sleep(RETRY_PAUSE).await,
@@ -80,14 +80,14 @@ fn has_one_slot(node: &Node, id: NamespaceId) -> bool {
 }
 
 /// Namespaces that the configuration gives one slot and the cluster record does not.
-pub(crate) fn unmet(node: &Node) -> Vec<Namespace> {
+pub fn unmet(node: &Node) -> Vec<Namespace> {
     let configured = node.configured_namespaces().all().filter(|it| it.slots == Slots::One);
     let in_force = configured.filter_map(|policy| node.namespaces().by_name(&policy.name));
     in_force.filter(|policy| policy.slots != Slots::One).cloned().collect()
 }
 
 /// Switches the namespaces that the configuration gives one slot, once all members are there.
-pub(crate) async fn follow_configuration(handle: NodeHandle) {
+pub async fn follow_configuration(handle: NodeHandle) {
     let waits = |node: &Node| {
         let is_away = || node.peers().iter().any(|peer| peer.state != PeerState::Up);
         node.readiness().is_err() || (!unmet(node).is_empty() && is_away())

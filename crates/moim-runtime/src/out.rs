@@ -18,7 +18,7 @@ const OWN_BYTES_KEPT: usize = 1 << 20;
 
 /// A queue of outgoing frames.
 #[derive(Debug, Default)]
-pub(crate) struct Out {
+pub struct Out {
     own: Vec<u8>,
     /// The number of bytes of `own` that have been written to the socket.
     taken: usize,
@@ -29,34 +29,34 @@ pub(crate) struct Out {
 
 impl Out {
     /// Returns the number of bytes not yet written to the socket.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.own.len() - self.taken + self.shared_bytes
     }
 
     /// Returns the buffer to which small parts are appended.
-    pub(crate) fn own(&mut self) -> &mut Vec<u8> {
+    pub fn own(&mut self) -> &mut Vec<u8> {
         &mut self.own
     }
 
     /// Appends bytes without copying them.
-    pub(crate) fn share(&mut self, bytes: Bytes) {
+    pub fn share(&mut self, bytes: Bytes) {
         self.shared_bytes += bytes.len();
         self.shared.push_back((self.own.len(), bytes));
     }
 
     /// Whether nothing waits.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.bytes() == 0
     }
 
     /// Returns the memory in use, including shared parts.
-    pub(crate) fn memory_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         self.own.capacity() + self.shared_bytes
     }
 
     /// Calls `write` once, with as many slices as one call allows. Returns the bytes written, and
     /// whether those were all that it offered.
-    pub(crate) fn write(
+    pub fn write(
         &mut self,
         write: impl FnOnce(&[IoSlice<'_>]) -> std::io::Result<usize>,
     ) -> std::io::Result<(usize, bool)> {

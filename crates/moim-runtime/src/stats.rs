@@ -11,7 +11,7 @@ use crate::metrics::Metric;
 
 /// The loop's counters since the start.
 #[derive(Debug, Default)]
-pub(crate) struct LoopStats {
+pub struct LoopStats {
     /// Turns of the node.
     pub(crate) turns: Cell<u64>,
     /// Inputs that they took.
@@ -19,14 +19,14 @@ pub(crate) struct LoopStats {
     /// The client connections that had input, each counted once per pass.
     pub(crate) heard: Cell<u64>,
     /// How long reads took.
-    pub(crate) reads: Reads,
+    pub reads: Reads,
     /// How long successful writes and programs took.
-    pub(crate) writes: Latencies,
+    pub writes: Latencies,
 }
 
 /// The committer's counters since the start.
 #[derive(Debug, Default)]
-pub(crate) struct DiskStats {
+pub struct DiskStats {
     groups: AtomicU64,
     batches: AtomicU64,
     micros: AtomicU64,
@@ -37,7 +37,7 @@ pub(crate) struct DiskStats {
 
 /// The links' traffic since the start, and their current state.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct LinkStats {
+pub struct LinkStats {
     /// Connections now, and links to other nodes of this server.
     pub(crate) links: usize,
     /// Messages to other nodes of this server, since the start.
@@ -77,7 +77,8 @@ impl LoopStats {
         self.heard.set(self.heard.get() + connections as u64);
     }
 
-    pub(crate) fn metrics(&self) -> Vec<Metric> {
+    /// Returns the counters as metrics.
+    pub fn metrics(&self) -> Vec<Metric> {
         vec![
             Metric::counter("moim_turns_total", "Turns of the node's loop.", self.turns.get()),
             Metric::counter(
@@ -114,7 +115,8 @@ impl DiskStats {
         self.retries.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn metrics(&self) -> Vec<Metric> {
+    /// Returns the counters as metrics.
+    pub fn metrics(&self) -> Vec<Metric> {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let seconds = |name, help, counter| {
             let seconds = Duration::from_micros(read(counter)).as_secs_f64();
@@ -158,8 +160,9 @@ fn micros(took: Duration) -> u64 {
 }
 
 impl LinkStats {
+    /// Returns the counters as metrics.
     #[expect(clippy::cast_precision_loss, reason = "levels, exact up to 2^53")]
-    pub(crate) fn metrics(&self) -> Vec<Metric> {
+    pub fn metrics(&self) -> Vec<Metric> {
         vec![
             Metric::gauge("moim_peer_links", "Open connections to peers.", self.links as f64),
             Metric::counter(

@@ -29,7 +29,7 @@ const MARK_RETRY_MS: u64 = 10_000;
 
 /// The task that runs a node's turns.
 #[derive(Debug)]
-pub(crate) struct TurnTask {
+pub struct TurnTask {
     handle: NodeHandle,
     disk: Disk,
     links: Rc<Links>,
@@ -57,7 +57,7 @@ impl std::fmt::Debug for SettingsStore {
 }
 
 /// Marks the data directory with a feature level, before the disk gets anything that older versions cannot read.
-pub(crate) struct LevelMark {
+pub struct LevelMark {
     /// Writes the mark durably. It blocks the loop, once for each level.
     write: Box<dyn Fn(FeatureLevel) -> Result<(), String>>,
     written: FeatureLevel,
@@ -66,7 +66,8 @@ pub(crate) struct LevelMark {
 }
 
 impl LevelMark {
-    pub(crate) fn new(write: impl Fn(FeatureLevel) -> Result<(), String> + 'static) -> Self {
+    /// Creates a mark from a function that writes a level durably.
+    pub fn new(write: impl Fn(FeatureLevel) -> Result<(), String> + 'static) -> Self {
         Self {
             write: Box::new(write),
             written: FeatureLevel::BASE,
@@ -109,7 +110,8 @@ impl std::fmt::Debug for Ended {
 }
 
 impl TurnTask {
-    pub(crate) fn new(handle: NodeHandle, disk: Disk, links: Rc<Links>) -> Self {
+    /// Connects a node to its disk and its links. [`Self::run`] starts the loop.
+    pub fn new(handle: NodeHandle, disk: Disk, links: Rc<Links>) -> Self {
         let busy_pings = Rc::new(handle.view(|node| BusyPings::new(&links, node.options())));
         let pings = Rc::clone(&busy_pings);
         handle.scripts().on_progress(move |now| pings.on_progress(now));
@@ -132,12 +134,14 @@ impl TurnTask {
     }
 
     /// The node has a data directory, which is marked with its feature level.
-    pub(crate) fn marking(self, level_mark: Option<LevelMark>) -> Self {
+    #[must_use]
+    pub fn marking(self, level_mark: Option<LevelMark>) -> Self {
         Self { level_mark, ..self }
     }
 
     /// Sets the function that stores the settings which the node adopts from its cluster.
-    pub(crate) fn storing_settings(
+    #[must_use]
+    pub fn storing_settings(
         self,
         store: impl Fn(&Settings) -> Result<(), String> + 'static,
     ) -> Self {
@@ -145,7 +149,7 @@ impl TurnTask {
     }
 
     /// Runs a turn whenever input arrives or a timer is due. Never returns.
-    pub(crate) async fn run(mut self) {
+    pub async fn run(mut self) {
         self.pass();
         let sleep = tokio::time::sleep_until(Instant::now());
         tokio::pin!(sleep);
@@ -296,22 +300,21 @@ impl TurnTask {
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
+    use std::sync::Arc;
 
     use bytes::Bytes;
     use moim_core::ring::Member;
     use moim_core::{MachineId, NamespaceId, NodeId};
+    use moim_node::Boot;
     use moim_node::Request;
     use moim_node::api::{Action, Expiry, Failure, Found, ReadId};
     use moim_node::membership::MemberInfo;
+    use moim_script::{Environment, Limits, ScriptRunner};
     use moim_storage::Family;
     use moim_storage::faulty::FaultyEngine;
     use moim_storage::memory::MemoryEngine;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::task::LocalSet;
-
-    use std::sync::Arc;
-
-    use moim_node::Boot;
 
     use super::*;
     use crate::alone;
@@ -336,6 +339,16 @@ mod tests {
         Boot { ..Boot::on_empty_disk(info) }
     }
 
+    fn scripts() -> ScriptRunner {
+        let environment = Environment {
+            call: |_, _, _| unreachable!("these tests run no scripts"),
+            permits: |_, _| None,
+            wall_micros: crate::clock::wall_micros,
+            redis_version: "7.0.0",
+        };
+        ScriptRunner::new(environment, Limits::default())
+    }
+
     fn request(action: Action) -> Request {
         let key = Bytes::from_static(b"key");
         Request { namespace: NamespaceId(0), key, action, r: None, w: None, timeout_ms: None }
@@ -349,7 +362,8 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let local = LocalSet::new();
         local.block_on(&runtime, async {
-            let (handle, task) = alone(boot(), Arc::new(MemoryEngine::new(None))).unwrap();
+            let (handle, task) =
+                alone(boot(), Arc::new(MemoryEngine::new(None)), scripts()).unwrap();
             drop(tokio::task::spawn_local(task));
             test(handle).await
         })

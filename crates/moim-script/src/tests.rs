@@ -1,5 +1,5 @@
 //! Tests of programs and of the limits of scripts. The replies of scripts are tested in
-//! `moim-server/tests/resp/scripts.txt`, which is also run against Redis.
+//! `moim-resp/tests/resp/scripts.txt`, which is also run against Redis.
 
 use std::time::Duration;
 

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use moim_node::{Input, Node};
+use moim_runtime::disk::{CompactionLimiter, JUDGE_EVERY};
+use moim_runtime::handle::NodeHandle;
+use moim_runtime::log_limit::LogLimit;
 use moim_storage::Engine;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
 use super::directory::Notes;
 use super::engine::PassedTime;
-use crate::disk::{CompactionLimiter, JUDGE_EVERY};
-use crate::handle::NodeHandle;
-use crate::log_limit::LogLimit;
 
 /// How often it is looked whether the node has become ready.
 const LOOK: Duration = Duration::from_millis(10);

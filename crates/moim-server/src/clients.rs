@@ -13,8 +13,18 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use moim_http::Requests;
 use moim_node::Node;
 use moim_node::membership::Hello;
+use moim_resp::{Port, RedisServer, RedisService, RespSettings};
+use moim_runtime::config::Memory;
+use moim_runtime::handle::NodeHandle;
+use moim_runtime::inbox::Mailbox;
+use moim_runtime::memory::Ledger;
+use moim_runtime::metrics::{Metric, count};
+use moim_runtime::net::{Admission, ConnectionLimit, Listener, Protocol};
+use moim_runtime::shards::ShardTask;
+use moim_runtime::shards::{ON_THEIR_WAY_MAX, Shard, ShardHandle};
 use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc};
@@ -23,16 +33,6 @@ use tokio::task::{JoinHandle, spawn_local};
 use super::error::ServerError;
 use super::listeners::{Ports, again};
 use super::session::NodeSession;
-use crate::config::Memory;
-use crate::handle::NodeHandle;
-use crate::http::{self, Requests};
-use crate::inbox::Mailbox;
-use crate::memory::Ledger;
-use crate::metrics::{Metric, count};
-use crate::net::{Admission, ConnectionLimit, Listener, Protocol};
-use crate::resp::{Port, RedisServer, RedisService, RespSettings};
-use crate::shards::ShardTask;
-use crate::shards::{ON_THEIR_WAY_MAX, Shard, ShardHandle};
 
 /// Takes over a socket that a listener has accepted.
 type Acceptor = Box<dyn Fn(TcpStream)>;
@@ -139,7 +139,11 @@ impl Clients {
             http.as_ref().map(|http| super::listeners::adopt(again(http)?)).transpose()?;
         let requests = Requests { listener: serving, tasks: inbox.tasks };
         let serving_http =
-            spawn_local(http::serve(requests, context, async move { closed.notified().await }));
+            spawn_local(moim_http::serve(
+                requests,
+                context,
+                async move { closed.notified().await },
+            ));
         Ok(Self { listeners, limit, shard, server, close_http, serving_http, http })
     }
 
@@ -265,11 +269,11 @@ fn http_context(
     session: &NodeSession,
     redis: Weak<RedisServer>,
     of_clients: impl Fn() -> Vec<Metric> + 'static,
-) -> http::Context {
+) -> moim_http::Context {
     let node = &session.config.node;
     let links = Rc::clone(&session.links);
     let injected_latency = Arc::clone(&session.injected_latency);
-    let experiments = http::Experiments {
+    let experiments = moim_http::Experiments {
         cut: Rc::new(move |cut| links.cut(cut)),
         slow_disk: Rc::new(move |read_ms, commit_ms| injected_latency.set(read_ms, commit_ms)),
     };
@@ -304,7 +308,7 @@ fn http_context(
         ];
         parts.into_iter().flatten().collect()
     };
-    http::Context {
+    moim_http::Context {
         handle: session.handle.clone(),
         engine: Arc::clone(&session.engine),
         front_stats: Rc::new(stats),
@@ -313,9 +317,9 @@ fn http_context(
         set_aside_s: session.set_aside.clone(),
         is_former_member: session.is_former_member,
         started: Instant::now(),
-        settings: http::Settings {
+        settings: moim_http::Settings {
             password: (!node.password.is_empty())
-                .then(|| crate::identity::PasswordDigest::of(node.password.as_bytes())),
+                .then(|| moim_runtime::identity::PasswordDigest::of(node.password.as_bytes())),
             has_peer_secret: node.has_own_peer_secret(),
             recovers_access: node.recover_access,
             short_secrets: node.short_secrets().map(str::to_owned).collect(),
@@ -324,7 +328,7 @@ fn http_context(
             stop_patience: Duration::from_millis(node.stop_timeout_ms.into()),
             files_max: super::descriptors::limit(),
             connections_reduced: super::descriptors::are_connections_reduced(),
-            ..http::Settings::default()
+            ..moim_http::Settings::default()
         },
         experiments: node.experiments.then_some(experiments),
         shard: session.shard.clone(),
@@ -335,7 +339,7 @@ fn http_context(
 }
 
 /// Returns the files from which this node read its password and peer secret.
-fn credentials(node: &crate::config::NodeConfig) -> moim_api::document::Credentials {
+fn credentials(node: &moim_runtime::config::NodeConfig) -> moim_api::document::Credentials {
     let path = |file: &std::path::Path| {
         std::path::absolute(file).unwrap_or_default().display().to_string()
     };
@@ -351,8 +355,9 @@ mod tests {
     use std::net::{SocketAddr, TcpStream};
     use std::time::Duration;
 
-    use crate::config::{Config, EngineKind};
-    use crate::server::{Server, Stop};
+    use moim_runtime::config::{Config, EngineKind};
+
+    use crate::{Server, Stop};
 
     /// Sends a request and reads the status of its reply; the rest is left to be read.
     fn ask(at: SocketAddr, line: &str, body: &str) -> (String, TcpStream) {

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use moim_node::Node;
+use moim_runtime::handle::NodeHandle;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info};
-
-use crate::handle::NodeHandle;
 
 /// The interval at which the node is asked.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);

@@ -6,10 +6,9 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use moim_runtime::config::NodeConfig;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
-
-use crate::config::NodeConfig;
 
 /// Files and peer connections get a quarter of all descriptors, and at least this many.
 const KEPT_MIN: u64 = 256;

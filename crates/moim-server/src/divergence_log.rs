@@ -9,12 +9,11 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use moim_node::consistent::{Change, ChangeKind, Divergence};
+use moim_runtime::handle::NodeHandle;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::error;
-
-use crate::handle::NodeHandle;
 
 /// The interval at which the node is asked for its reports.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

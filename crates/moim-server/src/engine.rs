@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use moim_node::{keyspace, wire};
+use moim_runtime::config::{Config, EngineKind, Memory, NodeConfig};
 use moim_storage::lsm::{DiskLsm, LsmOptions};
 use moim_storage::memory::MemoryEngine;
 use moim_storage::salvage::{Ending, check_log_tail};
@@ -18,7 +19,6 @@ use super::home::Home;
 use super::run_marker::{self, LastRun};
 use super::space::Space;
 use super::{salvage, settings, upgrade};
-use crate::config::{Config, EngineKind, Memory, NodeConfig};
 
 /// A compaction needs room for up to one table of each of its inputs, and a flush for up to two and a half memory
 /// tables. Both must fit into the tenth of the disk that stays free, so they are smaller on disks below 16 GiB.

@@ -5,9 +5,8 @@ use std::path::PathBuf;
 
 use moim_node::BootError;
 use moim_node::gossip::Duplicate;
+use moim_runtime::config::ConfigError;
 use moim_storage::StorageError;
-
-use crate::config::ConfigError;
 
 /// The reason why a server failed to start, or stopped. Each message names the cause and the
 /// remedy.

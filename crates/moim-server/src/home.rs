@@ -16,6 +16,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use moim_core::MachineId;
+use moim_runtime::config::NodeConfig;
 use moim_storage::files::lock::Lock;
 use toml::Table;
 
@@ -23,7 +24,6 @@ use super::directory::{
     Directory, ENGINE_DIRECTORY, IDENTITY_FILE, LOCK_FILE, bad, draw, fault, lock, make, write,
 };
 use super::error::ServerError;
-use crate::config::NodeConfig;
 
 const SERVER_FILE: &str = "server.toml";
 

@@ -20,8 +20,9 @@ mod error;
 mod file_size;
 mod home;
 mod listeners;
+mod log;
 mod node;
-pub(crate) mod proven;
+mod proven;
 mod removal;
 mod reserve;
 mod ring_change_log;
@@ -39,28 +40,22 @@ use std::future::Future;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+pub use moim_node::membership::PROTOCOL as PEER_PROTOCOL;
+use moim_runtime::config::{Allowance, Config};
+use moim_runtime::net::Certificates;
+use moim_runtime::shards::Shards;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tracing::{error, info, warn};
-use tracing_subscriber::Layer as _;
-use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
-use tracing_subscriber::layer::SubscriberExt as _;
-use tracing_subscriber::util::SubscriberInitExt as _;
 
 pub use self::directory::DISK_FORMAT;
 pub use self::error::ServerError;
 use self::home::Home;
 pub use self::listeners::{Addresses, Listeners};
+pub use self::log::start_log;
 use self::node::ShardServer;
-pub use self::session::HAS_LEFT;
 pub use self::stopping::Stop;
 use self::stopping::{StopGuard, Stopping};
-use crate::config::{Allowance, Config};
-use crate::net::Certificates;
-use crate::shards::Shards;
-
-/// The environment variable that sets the log level.
-const LOG_VARIABLE: &str = "MOIM_LOG";
 
 /// The most memory that a process was seen to use beyond a small budget.
 const BESIDE_BUDGET_BYTES: u64 = 105 << 20;
@@ -143,43 +138,9 @@ fn compare_memory(budget_bytes: u64) {
 
 /// Disables transparent huge pages for the whole process. Existing pages are not affected.
 fn do_without_large_pages() {
-    if let Err(error) = crate::platform::disable_huge_pages() {
+    if let Err(error) = moim_runtime::platform::disable_huge_pages() {
         warn!(%error, "failed to disable transparent huge pages: this process may exceed its memory budget by a few \
          dozen MB");
-    }
-}
-
-/// Logs to stderr at the level in `MOIM_LOG`, which is `info` by default. Does nothing if a log
-/// already exists.
-pub fn start_log() {
-    let wanted = std::env::var(LOG_VARIABLE).unwrap_or_else(|_unset| "info".to_owned());
-    let filter = log_filter(&wanted);
-    let wrong = filter.as_ref().err().map(ToString::to_string);
-    let filter = filter.unwrap_or_else(|_wrong| Targets::new().with_default(LevelFilter::INFO));
-    let lines = tracing_subscriber::fmt::layer()
-        .with_writer(std::io::stderr)
-        // Otherwise a failed write to stderr is reported on stderr, which panics. The log is often
-        // on the disk that is full or broken.
-        .log_internal_errors(false)
-        .with_target(false);
-    // A program that embeds a server may have set up its own log.
-    tracing_subscriber::registry().with(lines.with_filter(filter)).try_init().ok();
-    if let Some(wrong) = wrong {
-        warn!(
-            "{LOG_VARIABLE}={wanted} is not understood ({wrong}); use error, warn, info, debug or trace"
-        );
-    }
-}
-
-/// Parses a level, or levels by module: `info,moim_server::links=debug`. It tolerates spaces and an
-/// extra comma.
-fn log_filter(wanted: &str) -> Result<Targets, ParseError> {
-    let parts: Vec<&str> =
-        wanted.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
-    if parts.is_empty() {
-        Ok(Targets::new().with_default(LevelFilter::INFO))
-    } else {
-        parts.join(",").parse()
     }
 }
 
@@ -320,32 +281,4 @@ fn outcome(ended: Vec<Result<(), ServerError>>) -> Result<(), ServerError> {
     let first = errors.next();
     errors.for_each(|other| error!("another node of this server stopped with an error: {other}"));
     first.map_or(Ok(()), Err)
-}
-
-#[cfg(test)]
-mod tests {
-    use tracing::Level;
-
-    use super::*;
-
-    #[test]
-    fn the_log_is_as_fine_as_people_say() {
-        let finest = |wanted: &str| {
-            let filter = log_filter(wanted).unwrap();
-            let levels = [Level::TRACE, Level::DEBUG, Level::INFO, Level::WARN, Level::ERROR];
-            levels.into_iter().find(|level| filter.would_enable("moim_server::links", level))
-        };
-        for (wanted, level) in [
-            ("info", Some(Level::INFO)),
-            ("WARN", Some(Level::WARN)),
-            ("", Some(Level::INFO)),
-            ("off", None),
-            (" debug, ", Some(Level::DEBUG)),
-            ("error, moim_server::links=trace", Some(Level::TRACE)),
-            ("error,moim_node=trace", Some(Level::ERROR)),
-        ] {
-            assert_eq!(finest(wanted), level, "{wanted:?}");
-        }
-        assert!(log_filter("moim_server=loud").is_err());
-    }
 }

@@ -4,12 +4,12 @@
 use std::net::{IpAddr, SocketAddr, TcpListener};
 
 use moim_node::membership::MemberInfo;
+use moim_runtime::config::NodeConfig;
+use moim_runtime::net::Protocol;
 use socket2::SockRef;
 use tokio::net::TcpSocket;
 
 use super::error::ServerError;
-use crate::config::NodeConfig;
-use crate::net::Protocol;
 
 /// The listen backlog. It is large because all clients reconnect at once after a restart.
 const BACKLOG: u32 = 1_024;

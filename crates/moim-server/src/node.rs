@@ -13,6 +13,9 @@ use moim_node::keyspace::StoredTrees;
 use moim_node::membership::{MemberInfo, Settings};
 use moim_node::options::Options;
 use moim_node::{Boot, keyspace};
+use moim_runtime::config::{Config, DurabilityKind, EngineKind, Memory, NodeConfig};
+use moim_runtime::net::Certificates;
+use moim_runtime::shards::Shard;
 use moim_storage::salvage::Ending;
 use moim_storage::{Engine, Family, PageLimit, StorageError};
 use tokio::task::LocalSet;
@@ -25,9 +28,6 @@ use super::listeners::{Addresses, Ports};
 use super::session;
 use super::stopping::{Stop, Stopping};
 use super::{copies, engine, run_marker, settings};
-use crate::config::{Config, DurabilityKind, EngineKind, Memory, NodeConfig};
-use crate::net::Certificates;
-use crate::shards::Shard;
 
 /// The number of Merkle tree sums in one read at startup, which is about a megabyte.
 const TREES_PAGE_ENTRIES: usize = 16_384;

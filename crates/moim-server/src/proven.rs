@@ -6,11 +6,11 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use moim_core::NodeId;
+use moim_runtime::links::{PROVEN_MAX, ProofHistory};
 use toml::{Table, Value};
 
 use super::directory::{bad, fault, write};
 use super::error::ServerError;
-use crate::links::{PROVEN_MAX, ProofHistory};
 
 const PROVEN_FILE: &str = "proven.toml";
 
@@ -91,13 +91,13 @@ mod tests {
     #[test]
     fn a_peer_that_has_proven_the_secret_is_remembered() {
         let directory = tempfile::tempdir().unwrap();
-        let mut proven = Proven::read(directory.path()).unwrap();
-        assert!(proven.nodes().is_empty());
+        let mut history = ProofHistory::from(Proven::read(directory.path()).unwrap());
+        assert!(history.nodes.is_empty());
         for node in [7, u64::MAX, 7] {
-            proven.add(NodeId(node)).unwrap();
+            (history.record)(NodeId(node)).unwrap();
         }
-        let again = Proven::read(directory.path()).unwrap();
-        assert!(again.nodes().iter().eq(&[NodeId(7), NodeId(u64::MAX)]));
+        let again = ProofHistory::from(Proven::read(directory.path()).unwrap());
+        assert!(again.nodes.iter().eq(&[NodeId(7), NodeId(u64::MAX)]));
     }
 
     #[test]

@@ -77,7 +77,7 @@ fn can_spare(space: Space, limit_percent: u8) -> bool {
 }
 
 fn allocate(directory: &Path, bytes: u64) -> io::Result<OwnedFd> {
-    let file = crate::platform::unnamed_file(directory)?;
+    let file = moim_runtime::platform::unnamed_file(directory)?;
     rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
     Ok(file)
 }

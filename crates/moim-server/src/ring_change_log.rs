@@ -4,10 +4,9 @@
 use std::time::Duration;
 
 use moim_node::{Node, Waiting};
+use moim_runtime::handle::NodeHandle;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info, warn};
-
-use crate::handle::NodeHandle;
 
 /// The interval at which the node is asked what it waits for.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -6,13 +6,13 @@
 
 use std::io::ErrorKind;
 
+use moim_runtime::config::DurabilityKind;
 use moim_storage::Engine;
 use moim_storage::salvage::Ending;
 use toml::Table;
 use tracing::warn;
 
 use super::directory::{self, Directory};
-use crate::config::DurabilityKind;
 
 const FILE: &str = "running.toml";
 

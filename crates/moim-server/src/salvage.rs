@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use moim_node::namespace::Namespaces;
 use moim_node::salvage::{Repaired, Salvage};
+use moim_runtime::clock;
 use moim_storage::lsm::{DiskLsm, LsmOptions};
 use moim_storage::salvage::{Ending, Report};
 use moim_storage::tables::TableOptions;
@@ -15,7 +16,6 @@ use tracing::{error, info, warn};
 
 use super::directory::Directory;
 use super::error::ServerError;
-use crate::clock;
 
 /// How often data may be set aside within [`OFTEN`]. More damage means that the machine is faulty.
 const SET_ASIDE_MAX: usize = 3;

@@ -12,6 +12,19 @@ use moim_node::api::Failure;
 use moim_node::membership::FeatureLevel;
 use moim_node::status::PeerState;
 use moim_node::{Boot, Input, Node};
+use moim_runtime::HAS_LEFT;
+use moim_runtime::clock::Clock;
+use moim_runtime::config::{Config, DurabilityKind, EngineKind, Memory, NodeConfig};
+use moim_runtime::disk::{CompactionLimiter, Damage, Disk, Faults, InjectedLatency, Room, Syncing};
+use moim_runtime::handle::NodeHandle;
+use moim_runtime::inbox::Inbox;
+use moim_runtime::links::{Links, Trust};
+use moim_runtime::log_limit::LogLimit;
+use moim_runtime::net::{Certificates, Protocol, Transport, accept_forever};
+use moim_runtime::one_slot;
+use moim_runtime::shards::Shard;
+use moim_runtime::stats::DiskStats;
+use moim_runtime::turn::{LevelMark, TurnTask};
 use moim_storage::{Engine, StorageError};
 use tokio::task::{JoinError, JoinHandle, spawn_local};
 use tokio::time::sleep;
@@ -28,21 +41,6 @@ use super::removal;
 use super::space::{self, SpaceReading};
 use super::stopping::{Stop, Stopping};
 use super::{settings, usage};
-use crate::clock::Clock;
-use crate::config::{Config, DurabilityKind, EngineKind, Memory, NodeConfig};
-use crate::disk::{CompactionLimiter, Damage, Disk, Faults, InjectedLatency, Room, Syncing};
-use crate::handle::NodeHandle;
-use crate::inbox::Inbox;
-use crate::links::{Links, Trust};
-use crate::log_limit::LogLimit;
-use crate::net::{Certificates, Protocol, Transport, accept_forever};
-use crate::one_slot;
-use crate::shards::Shard;
-use crate::stats::DiskStats;
-use crate::turn::{LevelMark, TurnTask};
-
-/// The last word of a node that leaves its cluster, in the log.
-pub const HAS_LEFT: &str = "this node has left the cluster";
 
 /// How long a node that has left waits for idle clients. Peers serve its forwarded requests for
 /// five seconds.
@@ -170,7 +168,7 @@ pub(super) async fn serve(
     };
     turning.abort();
     // Requests that have not ended hold their connections, which hold the handle.
-    session.handle.shared().waiting.take();
+    session.handle.drop_waiting_requests();
     ended
 }
 
@@ -215,7 +213,7 @@ impl NodeSession {
         let node = Node::new(clock.now(), Boot { pages: disk.pages(), ..boot })?;
         check_level(&node)?;
         let limits = moim_script::Limits::with_steps(config.node.script_steps_max.into());
-        let scripts = crate::resp::script_runner(limits);
+        let scripts = moim_resp::script_runner(limits);
         let handle = NodeHandle::new(node, clock, inbox, scripts);
         let trust = trust(&config.node)?.over(Rc::clone(&transport));
         let links = handle.links(trust.encrypting(config.node.encrypt_peer_links));
@@ -518,7 +516,7 @@ impl NodeSession {
         sleep(LOOK).await;
         while !self.is_idle() || !(self.is_drained() || begun.elapsed() > DRAIN_WAIT) {
             if begun.elapsed() > patience {
-                let requests = self.handle.shared().waiting.borrow().len();
+                let requests = self.handle.waiting_requests();
                 warn!(
                     requests,
                     "stopping with requests in progress, because node.stop_timeout_ms has passed"
@@ -538,7 +536,7 @@ impl NodeSession {
 
     fn is_idle(&self) -> bool {
         let stats = self.handle.view(Node::stats);
-        let waiting = self.handle.shared().waiting.borrow().len();
+        let waiting = self.handle.waiting_requests();
         stats.operations == 0
             && stats.unsynced_bytes == 0
             && waiting == 0

@@ -12,12 +12,12 @@ use std::time::Duration;
 use moim_core::ring::Member;
 use moim_node::Node;
 use moim_node::membership::Settings;
+use moim_runtime::config::{Config, format_settings, parse_settings};
+use moim_runtime::handle::NodeHandle;
 use tracing::{info, warn};
 
 use super::directory::{bad, fault, write};
 use super::error::ServerError;
-use crate::config::{Config, format_settings, parse_settings};
-use crate::handle::NodeHandle;
 
 const SETTINGS_FILE: &str = "cluster-settings.toml";
 
@@ -143,9 +143,9 @@ fn overridden_placement(config: &Config, own: &Member, recorded: &Member) -> Vec
 #[cfg(test)]
 mod tests {
     use moim_core::{MachineId, NodeId};
+    use moim_runtime::config::Overrides;
 
     use super::*;
-    use crate::config::Overrides;
 
     fn config(settings: &[(&str, &str)], namespaces: &[&str]) -> Config {
         let mut overrides = Overrides::new();

@@ -11,14 +11,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use moim_runtime::config::NodeConfig;
+use moim_runtime::disk::Room;
+use moim_runtime::metrics::{Metric, count};
 use moim_storage::Engine;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::reserve::Reserve;
-use crate::config::NodeConfig;
-use crate::disk::Room;
-use crate::metrics::{Metric, count};
 
 /// The interval between measurements. It is shorter than that of `usage`, so each report has a new one.
 const CHECK_INTERVAL: Duration = Duration::from_millis(400);

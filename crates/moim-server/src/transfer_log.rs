@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use moim_node::Node;
 use moim_node::status::TransferView;
+use moim_runtime::handle::NodeHandle;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info};
-
-use crate::handle::NodeHandle;
 
 /// The interval at which the node is asked about its jobs.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);

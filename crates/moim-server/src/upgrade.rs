@@ -6,6 +6,7 @@
 
 use std::time::{Duration, Instant};
 
+use moim_runtime::config::NodeConfig;
 use moim_storage::StorageError;
 use moim_storage::format1::{self, Conversion};
 use moim_storage::tables::TableOptions;
@@ -14,7 +15,6 @@ use tracing::info;
 use super::directory::{BASE_DISK_FORMAT, Directory, ENGINE_DIRECTORY};
 use super::error::ServerError;
 use super::space::Space;
-use crate::config::NodeConfig;
 
 /// The new tables are larger by up to this fraction, because their blocks are smaller.
 const MORE_PART: u64 = 8;

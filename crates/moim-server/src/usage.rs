@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use moim_node::Input;
 use moim_node::heat::Usage;
+use moim_runtime::handle::NodeHandle;
 use moim_storage::Engine;
 use tokio::time::sleep;
 
 use super::space::SpaceReading;
-use crate::handle::NodeHandle;
 
 /// The interval between reports. The checks before a ring change rely on recent disk figures.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);

@@ -24,7 +24,7 @@ const PLACE_HELP: &str = "The place of the backups: a directory, s3://BUCKET/PRE
 
 /// `moim backup`.
 #[derive(Debug, Args)]
-pub(crate) struct Backup {
+pub struct Backup {
     #[command(subcommand)]
     verb: Verb,
 }
@@ -235,7 +235,8 @@ struct Prune {
 }
 
 impl Backup {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         let unlimited = Bandwidth { bytes_per_second: None };
         match self.verb {
             Verb::Create(it) => {

@@ -10,7 +10,7 @@ use crate::{Ended, print};
 /// `moim certificate`.
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("holders").args(["host", "client"]).required(true).multiple(true))]
-pub(crate) struct Arguments {
+pub struct Arguments {
     /// The directory for the files. It is created if necessary.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
@@ -28,7 +28,8 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         let hosts: Vec<_> = self.host.iter().map(|host| host.trim().to_owned()).collect();
         let node = (!hosts.is_empty()).then_some((NODE, Holder::Node(&hosts)));
         let clients = self.client.iter().map(|name| (name.as_str(), Holder::Client(name)));

@@ -6,7 +6,7 @@ use crate::print;
 
 /// The exit codes; scripts rely on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub enum Ending {
     /// The command succeeded.
     Done = 0,
     /// The command failed.
@@ -29,8 +29,9 @@ impl From<Ending> for ExitCode {
 
 /// The failure of a command.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Trouble {
-    pub(crate) ending: Ending,
+pub struct Trouble {
+    /// The exit code.
+    pub ending: Ending,
     /// The cause and the remedy.
     words: String,
     /// The message to print instead if `--json` was given.
@@ -43,12 +44,12 @@ impl Trouble {
     }
 
     /// A failure that has no exit code of its own.
-    pub(crate) fn failed(words: impl Into<String>) -> Self {
+    pub fn failed(words: impl Into<String>) -> Self {
         Self::new(Ending::Failed, words)
     }
 
     /// The command line is wrong.
-    pub(crate) fn usage(words: impl Into<String>) -> Self {
+    pub fn usage(words: impl Into<String>) -> Self {
         Self::new(Ending::Usage, words)
     }
 
@@ -74,7 +75,7 @@ impl Trouble {
     }
 
     /// Prints the failure on standard error.
-    pub(crate) fn report(&self) {
+    pub fn report(&self) {
         match &self.json {
             Some(json) => print::note(json),
             None => print::note(&format!("moim: {}", self.words)),

@@ -18,7 +18,7 @@ use crate::transfer::{self, Bandwidth};
 /// The arguments of `moim export`.
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
-pub(crate) struct Arguments {
+pub struct Arguments {
     /// The file to write. Its extension chooses the format: .jsonl, .csv, .rdb or .parquet. The default is standard
     /// output.
     #[arg(long, value_name = "FILE")]
@@ -65,7 +65,8 @@ fn rdb_version(text: &str) -> Result<u16, String> {
 }
 
 impl Arguments {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         let to = self.to.clone().filter(|path| path.as_os_str() != "-");
         transfer::run(self.bandwidth, self.connection.output, |job| {
             let request = self.request(to.as_ref())?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use moim_server::config::read_password;
+use moim_runtime::config::read_password;
 use moim_tls::Expected;
 use moim_transfer::import::file::{self, Table, TableValue};
 use moim_transfer::import::live::{self, Access, Consent, Url, Verification};
@@ -24,8 +24,9 @@ use crate::{Ended, print};
 /// The most keys that the summary names for each reason why keys were left out.
 const EXAMPLES_MAX: usize = 10;
 
+/// `moim import`.
 #[derive(Debug, Args)]
-pub(crate) struct Import {
+pub struct Import {
     #[arg(
         long,
         value_name = "SOURCE",
@@ -142,7 +143,8 @@ fn separator(text: &str) -> Result<char, String> {
 }
 
 impl Import {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         transfer::run(self.bandwidth, self.connection.output, |job| {
             let report = match self.from.to_str().filter(|from| from.contains("://")) {
                 Some(url) if self.server.verify => return self.verify(url, job),

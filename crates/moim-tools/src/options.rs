@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use moim_server::config::{hidden_characters, read_password};
+use moim_runtime::config::{hidden_characters, read_password};
 
 use crate::ending::Trouble;
 use crate::print;
@@ -17,37 +17,39 @@ pub(crate) const ADDRESS_DEV: &str = "127.0.0.1:8001";
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Args)]
-pub(crate) struct Output {
+pub struct Output {
     /// Print results and errors as JSON.
     #[arg(long)]
-    pub(crate) json: bool,
+    pub json: bool,
 }
 
 /// The node, the credentials and the output format.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Connection {
+pub struct Connection {
     /// The HTTP address of any node. The default is 127.0.0.1:7379 or, if nothing listens there, the first
     /// node of `moim dev`.
     #[arg(long, value_name = "HOST:PORT", env = "MOIM_ADDR")]
-    pub(crate) addr: Option<String>,
+    pub addr: Option<String>,
     /// The user to log in as. The default is the user `default`.
     #[arg(long, value_name = "NAME", env = "MOIM_USER")]
-    pub(crate) user: Option<String>,
+    pub user: Option<String>,
     /// A file with the password.
     #[arg(long, value_name = "FILE", env = "MOIM_PASSWORD_FILE")]
-    pub(crate) password_file: Option<PathBuf>,
+    pub password_file: Option<PathBuf>,
     /// The password. Only from the environment: other users of this machine can see command lines.
     #[arg(skip = std::env::var("MOIM_PASSWORD").ok())]
-    pub(crate) password: Option<String>,
+    pub password: Option<String>,
+    /// The TLS flags.
     #[command(flatten)]
-    pub(crate) tls: TlsFlags,
+    pub tls: TlsFlags,
+    /// The format of the output.
     #[command(flatten)]
-    pub(crate) output: Output,
+    pub output: Output,
 }
 
 impl Connection {
     /// Returns the password from the file or the environment.
-    pub(crate) fn secret(&self) -> Result<Option<String>, Trouble> {
+    pub fn secret(&self) -> Result<Option<String>, Trouble> {
         let Some(path) = &self.password_file else { return Ok(self.password.clone()) };
         let password = read_password(path)
             .map_err(|what| Trouble::usage(format!("--password-file {what}")))?;
@@ -60,10 +62,10 @@ impl Connection {
 
 /// The choice of a namespace.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct InNamespace {
+pub struct InNamespace {
     /// The namespace: 0 to 15, or a name.
     #[arg(short, long, value_name = "NAMESPACE", default_value = "0", env = "MOIM_NAMESPACE")]
-    pub(crate) namespace: String,
+    pub namespace: String,
 }
 
 /// How long to wait for replicas.
@@ -75,7 +77,7 @@ pub(crate) struct Patience {
 }
 
 /// Validates a duration, so that a mistake is a usage error. The server gets the original text.
-pub(crate) fn duration(text: &str) -> Result<String, String> {
+pub fn duration(text: &str) -> Result<String, String> {
     moim_api::duration::parse_ms(text).map(|_ms| text.to_owned())
 }
 

@@ -4,15 +4,15 @@
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
+pub(crate) use moim_api::words::{bytes, counted, visible};
 use serde::Serialize;
 
 use crate::ending::Trouble;
 
-pub(crate) use moim_api::words::{bytes, counted, visible};
-
 /// Whether standard output still has a reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reader {
+pub enum Reader {
+    /// The reader still accepts output.
     There,
     /// The reader has closed the pipe, as `head` does. This is no error, but the command can stop.
     Gone,
@@ -20,7 +20,7 @@ pub(crate) enum Reader {
 
 /// Writes bytes to standard output. The command fails if they cannot be written, for example to a
 /// full disk.
-pub(crate) fn raw(bytes: &[u8]) -> Result<Reader, Trouble> {
+pub fn raw(bytes: &[u8]) -> Result<Reader, Trouble> {
     let mut out = io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Ok(()) => Ok(Reader::There),
@@ -32,12 +32,12 @@ pub(crate) fn raw(bytes: &[u8]) -> Result<Reader, Trouble> {
 }
 
 /// Writes a line to standard output.
-pub(crate) fn line(text: &str) -> Result<Reader, Trouble> {
+pub fn line(text: &str) -> Result<Reader, Trouble> {
     raw(format!("{text}\n").as_bytes())
 }
 
 /// Writes a document to standard output, on one line.
-pub(crate) fn json(document: &impl Serialize) -> Result<Reader, Trouble> {
+pub fn json(document: &impl Serialize) -> Result<Reader, Trouble> {
     raw(json_line(document).as_bytes())
 }
 
@@ -47,14 +47,14 @@ pub(crate) fn json_line(document: &impl Serialize) -> String {
 }
 
 /// Writes a line to standard error.
-pub(crate) fn note(text: &str) {
+pub fn note(text: &str) {
     io::stderr().lock().write_all(format!("{text}\n").as_bytes()).ok();
 }
 
 /// Shows progress on standard error. A terminal gets one line that is updated, and a file gets a
 /// new line at intervals.
 #[derive(Debug)]
-pub(crate) struct Progress {
+pub struct Progress {
     is_terminal: bool,
     said: Instant,
 }
@@ -63,11 +63,13 @@ pub(crate) struct Progress {
 const SAY_EVERY: Duration = Duration::from_secs(5);
 
 impl Progress {
-    pub(crate) fn begin() -> Self {
+    /// Starts reporting. It prints nothing yet.
+    pub fn begin() -> Self {
         Self { is_terminal: io::stderr().is_terminal(), said: Instant::now() }
     }
 
-    pub(crate) fn say(&mut self, text: &str) {
+    /// Replaces the line on a terminal. Elsewhere it prints a line, unless it has printed one recently.
+    pub fn say(&mut self, text: &str) {
         if self.is_terminal {
             io::stderr().lock().write_all(format!("\r\x1b[K{text}").as_bytes()).ok();
         } else if self.said.elapsed() >= SAY_EVERY {
@@ -91,7 +93,7 @@ pub(crate) fn is_terminal() -> bool {
 }
 
 /// Rows as aligned columns; the first row is the heading. A column of numbers is aligned to the right.
-pub(crate) fn table(rows: &[Vec<String>]) -> String {
+pub fn table(rows: &[Vec<String>]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let layout: Vec<(usize, bool)> = (0..columns).map(|at| column(rows, at)).collect();
     let mut text = String::new();

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use moim_server::config::read_password;
+use moim_runtime::config::read_password;
 
 use crate::ending::{Ending, Trouble};
 use crate::{Ended, print};
@@ -16,14 +16,15 @@ const RANDOM_BYTES: usize = 32;
 
 /// `moim secret`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub struct Arguments {
     /// The file. Only its owner can read a new one.
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
 
 impl Arguments {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         let name = self.file.display();
         if self.file == Path::new("-") || fs::metadata(&self.file).is_ok_and(|it| !it.is_file()) {
             return Err(Trouble::usage(format!(

@@ -10,7 +10,7 @@ use crate::ending::Trouble;
 
 /// How to use TLS.
 #[derive(Clone, Debug, Default, Args)]
-pub(crate) struct TlsFlags {
+pub struct TlsFlags {
     /// Connect with TLS, and trust the system's authorities. The other TLS flags and an https:// address imply it.
     #[arg(long = "tls", id = "tls")]
     pub(crate) is_on: bool,
@@ -39,10 +39,7 @@ pub(crate) struct TlsFlags {
 
 impl TlsFlags {
     /// Returns the TLS configuration, or `None` if neither the flags nor the address ask for TLS.
-    pub(crate) fn config(
-        &self,
-        address: Option<&str>,
-    ) -> Result<Option<Arc<ClientConfig>>, Trouble> {
+    pub fn config(&self, address: Option<&str>) -> Result<Option<Arc<ClientConfig>>, Trouble> {
         let scheme = address.and_then(|address| address.trim().split_once("://"));
         let is_https = scheme.is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("https"));
         if !self.is_on && !is_https && self.authority.is_none() && self.certificate.is_none() {

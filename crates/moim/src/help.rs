@@ -3,9 +3,8 @@
 use std::path::PathBuf;
 
 use clap::CommandFactory as _;
-
-use crate::ending::{Ending, Trouble};
-use crate::{Ended, print};
+use moim_tools::ending::{Ending, Trouble};
+use moim_tools::{Ended, print};
 
 /// Returns advice if a user is likely to try `word` as a command. The parser suggests only similar spellings.
 pub(crate) fn advice(word: &str) -> Option<Trouble> {

@@ -1,39 +1,22 @@
-//! The `moim` program: the server, a local cluster for trying things out, and the commands for
-//! users and operators.
-//!
-//! Client commands use only public interfaces (INV-10). Results go to standard output, and
-//! everything else to standard error. `ending.rs` lists the exit codes.
+//! The `moim` program. This crate has the list of commands, the commands that run a server, and `moim bench`.
+//! The other commands are in `moim-tools`.
 
-mod autoscale;
-mod backup;
 mod bench;
-mod capacity;
-mod certificate;
-mod client;
-mod dev;
-mod doctor;
-mod ending;
-mod export;
 mod help;
-mod import;
 mod kubernetes;
-mod options;
-mod print;
 #[cfg(test)]
 mod reference;
-mod secret;
 mod server;
 mod systemd;
-mod tls;
-mod transfer;
 mod version;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-
-use crate::ending::{Ending, Trouble};
+use moim_tools::{
+    autoscale, backup, capacity, certificate, client, dev, doctor, export, import, secret,
+};
 
 /// How long the allocator keeps freed memory for reuse.
 const FREED_KEPT: Duration = Duration::from_secs(10);
@@ -146,7 +129,7 @@ enum Command {
 
 fn main() -> ExitCode {
     moim_alloc::keep_freed_for(FREED_KEPT);
-    moim_server::commit::set(version::COMMIT);
+    moim_runtime::commit::set(version::COMMIT);
     let words = client::user::escape_rules(std::env::args_os().collect());
     if let Some(trouble) = words.get(1).and_then(|word| help::advice(word.to_str()?)) {
         trouble.report();
@@ -155,7 +138,7 @@ fn main() -> ExitCode {
     let ended = match Arguments::parse_from(words).command {
         Command::Server(arguments) => arguments.run(),
         Command::Kubernetes(arguments) => arguments.run(),
-        Command::Dev(arguments) => arguments.run(),
+        Command::Dev(arguments) => arguments.run(version::caution().as_deref()),
         Command::Get(arguments) => arguments.run(),
         Command::Put(arguments) => arguments.run(),
         Command::Del(arguments) => arguments.run(),
@@ -192,9 +175,6 @@ fn main() -> ExitCode {
         }
     }
 }
-
-/// The result of a command.
-type Ended = Result<Ending, Trouble>;
 
 #[cfg(test)]
 mod tests {

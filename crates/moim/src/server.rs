@@ -2,11 +2,10 @@
 
 use std::path::PathBuf;
 
-use moim_server::config::{Config, Overrides, process_environment};
-
-use crate::Ended;
-use crate::ending::{Ending, Trouble};
-use crate::print;
+use moim_runtime::config::{Config, Overrides, process_environment};
+use moim_tools::Ended;
+use moim_tools::ending::{Ending, Trouble};
+use moim_tools::print;
 
 /// `moim server`.
 #[derive(Debug, clap::Args)]
@@ -101,9 +100,9 @@ impl Arguments {
             print::raw(config.print().as_bytes())?;
             return Ok(Ending::Done);
         }
-        let ended = moim_server::server::start(config).and_then(|server| {
+        let ended = moim_server::start(config).and_then(|server| {
             crate::systemd::start_notifying(server.addresses().http);
-            moim_server::server::run(server)
+            moim_server::run(server)
         });
         match ended {
             Ok(()) => Ok(Ending::Done),
@@ -176,7 +175,7 @@ mod tests {
     fn load(line: &str) -> Result<Config, String> {
         let words = std::iter::once("server").chain(line.split(' '));
         let arguments = Line::try_parse_from(words).map_err(|error| error.to_string())?.arguments;
-        let overrides = arguments.overrides().map_err(|trouble| trouble.words().to_owned())?;
+        let overrides = arguments.overrides().map_err(|trouble| trouble.to_string())?;
         Config::load(&overrides, []).map_err(|error| error.to_string())
     }
 

@@ -13,9 +13,8 @@ use std::{env, io};
 
 use moim_api::client::{Call, Client, Error, Reply};
 use moim_api::document::Problem;
+use moim_tools::client::probes::has_halted;
 use tracing::warn;
-
-use crate::client::probes::has_halted;
 
 /// The interval at which `/readyz` is polled during the start.
 const READY_INTERVAL: Duration = Duration::from_millis(200);

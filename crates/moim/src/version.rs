@@ -1,9 +1,9 @@
 //! `moim version`: prints the versions of the program, the peer protocol and the disk format.
 
-use crate::Ended;
-use crate::ending::Ending;
-use crate::options::Output;
-use crate::print;
+use moim_tools::Ended;
+use moim_tools::ending::Ending;
+use moim_tools::options::Output;
+use moim_tools::print;
 
 /// The commit that this program was built from, or `unknown`.
 pub(crate) const COMMIT: &str = env!("BUILD_COMMIT");

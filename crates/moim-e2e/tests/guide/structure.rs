@@ -107,7 +107,7 @@ fn check_link(language: &str, text: &str, target: &str) -> Result<()> {
 /// The section on the dashboard cites its panels in bold.
 #[test]
 fn the_dashboard_has_the_names_that_the_pages_cite() -> Result<()> {
-    let directory = checkout().join("crates/moim-server/src/http/assets/dashboard/text");
+    let directory = checkout().join("crates/moim-http/src/assets/dashboard/text");
     for (language, heading) in [("en", "## In the dashboard"), ("ko", "## 대시보드에서 보기")]
     {
         let texts = fs::read_to_string(directory.join(format!("{language}.js")))?;

@@ -10,11 +10,7 @@ use super::points::{POINTS_MAX, STEP_MS, rounded};
 /// Adds the other histories to this node's own, and omits the points after `until_ms`.
 ///
 /// All members observe the events of the cluster, so only their local events are taken.
-pub(in crate::http) fn merge(
-    own: History,
-    others: impl Iterator<Item = History>,
-    until_ms: u64,
-) -> History {
+pub(crate) fn merge(own: History, others: impl Iterator<Item = History>, until_ms: u64) -> History {
     let mut points = BTreeMap::<u64, Point>::new();
     let (mut local, cluster): (Vec<_>, Vec<_>) = own.events.into_iter().partition(|it| it.local);
     let mut add_points = |added: Vec<Point>| {

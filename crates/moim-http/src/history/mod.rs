@@ -17,6 +17,7 @@ use std::rc::Rc;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
 use moim_node::status::NodeStats;
+use moim_runtime::metrics;
 
 use self::events::EventLog;
 pub(super) use self::merge::merge;
@@ -27,7 +28,6 @@ use super::problem::Kind;
 use super::query::Query;
 use super::reply::{self, HttpResult};
 use super::site::{Context, Site};
-use crate::metrics;
 
 /// The history of one node.
 #[derive(Debug, Default)]

@@ -9,9 +9,8 @@ use std::time::Duration;
 use moim_api::document::Point;
 use moim_node::Now;
 use moim_node::status::NodeStats;
-
-use crate::latency::Snapshot;
-use crate::metrics::count;
+use moim_runtime::latency::Snapshot;
+use moim_runtime::metrics::count;
 
 /// The length of a period, in milliseconds.
 pub(super) const STEP_MS: u64 = 5_000;
@@ -116,8 +115,9 @@ pub(super) fn rounded(rate: f64) -> f64 {
 
 #[cfg(test)]
 mod tests {
+    use moim_runtime::latency::Latencies;
+
     use super::*;
-    use crate::latency::Latencies;
 
     /// Samples a node that serves ten reads a second.
     fn sample(points: &mut Points, mono_ms: u64, wall_ms: u64) {

@@ -10,20 +10,20 @@ use moim_api::record::{Cursor, RESTORE_HEADER};
 use moim_node::Node;
 use moim_node::membership::{BACKUP_ID_BYTES_MAX, BackupChange, Change, RestoreMark};
 use moim_node::namespace::SCRIPTS;
+use moim_runtime::identity::DEFAULT_USER;
 use serde::de::DeserializeOwned;
 
 use super::Scope;
 use super::pages::{Pages, Selection};
-use crate::http::access::Caller;
-use crate::http::document::{LastBackup, Restore, SavedUser, SavedUsers, Source};
-use crate::http::percent::{self, Plus};
-use crate::http::problem::{Kind, Refusal};
-use crate::http::query::Query;
-use crate::http::reply::{self, HttpResult};
-use crate::http::ring_change::agree_on;
-use crate::http::site::Site;
-use crate::http::{body, namespaces, users};
-use crate::identity::DEFAULT_USER;
+use crate::access::Caller;
+use crate::document::{LastBackup, Restore, SavedUser, SavedUsers, Source};
+use crate::percent::{self, Plus};
+use crate::problem::{Kind, Refusal};
+use crate::query::Query;
+use crate::reply::{self, HttpResult};
+use crate::ring_change::agree_on;
+use crate::site::Site;
+use crate::{body, namespaces, users};
 
 /// The largest JSON body. All users' rules fit, even if every byte is percent-encoded.
 const BODY_BYTES_MAX: u64 = 2 << 20;
@@ -34,7 +34,7 @@ pub(super) fn mark(site: &Site, scope: &Scope) -> Option<RestoreMark> {
 }
 
 /// The marks of all namespaces that are being restored, by name.
-pub(in crate::http) fn restores(node: &Node) -> BTreeMap<String, Restore> {
+pub(crate) fn restores(node: &Node) -> BTreeMap<String, Restore> {
     let marks = node.record().into_iter().flat_map(|record| &record.backups.restores);
     marks
         .filter_map(|(id, mark)| {
@@ -83,7 +83,7 @@ pub(super) fn source(site: &Site, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
     site.context.handle.view(|node| {
         node.admission().map_err(|failure| site.refuse(&failure, moim_node::api::Intent::Read))?;
-        let record = node.record().ok_or_else(crate::http::operation::unexpected)?;
+        let record = node.record().ok_or_else(crate::operation::unexpected)?;
         Ok(reply::json(&Source {
             cluster: format!("{:016x}", record.cluster),
             partitions: record.ring.partitions().get(),

@@ -22,9 +22,9 @@ use moim_node::namespace::PAIR_BYTES_MAX;
 use super::level_2;
 use super::pages::read_whole;
 use super::replace::{KeyWriter, NotWritten};
-use crate::http::document::RejectionReason;
-use crate::http::operation::unexpected;
-use crate::http::problem::Kind;
+use crate::document::RejectionReason;
+use crate::operation::unexpected;
+use crate::problem::Kind;
 
 /// A larger payload is decoded on another thread.
 const INLINE_BYTES_MAX: usize = 32 << 10;

@@ -22,13 +22,13 @@ use super::backup::document;
 use super::pages::read_whole;
 use super::read::record_of;
 use super::{Scope, TIMEOUT_MS, parts};
-use crate::http::access::{Caller, check_command};
-use crate::http::document::{Delta, DeltaRequest, DeltaState, Deltas, GroupPosition};
-use crate::http::operation::unexpected;
-use crate::http::problem::{Kind, Refusal};
-use crate::http::query::Query;
-use crate::http::reply::{self, HttpResult};
-use crate::http::site::Site;
+use crate::access::{Caller, check_command};
+use crate::document::{Delta, DeltaRequest, DeltaState, Deltas, GroupPosition};
+use crate::operation::unexpected;
+use crate::problem::{Kind, Refusal};
+use crate::query::Query;
+use crate::reply::{self, HttpResult};
+use crate::site::Site;
 
 /// The groups that are asked at once for their positions, and for their changes.
 const POSITIONS_AT_ONCE: usize = 64;

@@ -15,9 +15,9 @@ use moim_node::status::TransferReason;
 use moim_node::{Outcome, Request};
 
 use super::{Scope, TIMEOUT_MS};
-use crate::http::operation::unexpected;
-use crate::http::problem::Refusal;
-use crate::http::site::Site;
+use crate::operation::unexpected;
+use crate::problem::Refusal;
+use crate::site::Site;
 
 /// The partitions that one survey covers.
 pub(super) const SURVEY_PARTITIONS: u16 = 512;

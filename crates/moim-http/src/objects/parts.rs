@@ -21,12 +21,12 @@ use moim_node::membership::FeatureLevel;
 use super::Scope;
 use super::read::unreadable;
 use super::replace::{KeyWriter, NotWritten};
-use crate::http::access::Caller;
-use crate::http::document::RejectionReason;
-use crate::http::operation::unexpected;
-use crate::http::problem::{Kind, Refusal};
-use crate::http::reply::{self, HttpResult};
-use crate::http::site::Site;
+use crate::access::Caller;
+use crate::document::RejectionReason;
+use crate::operation::unexpected;
+use crate::problem::{Kind, Refusal};
+use crate::reply::{self, HttpResult};
+use crate::site::Site;
 
 /// A paged collection is read in parts if it would take more memory than this.
 const WHOLE_BYTES_MAX: u64 = if cfg!(test) { 0 } else { 16 << 20 };

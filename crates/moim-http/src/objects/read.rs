@@ -16,13 +16,13 @@ use sha2::{Digest as _, Sha256};
 use super::Scope;
 use super::pages::{Pages, SURVEY_PARTITIONS, Selection, bytes_of, survey};
 use super::parts;
-use crate::http::access::{Caller, check_command};
-use crate::http::document::Fingerprint;
-use crate::http::operation::unexpected;
-use crate::http::problem::{Kind, Refusal};
-use crate::http::query::Query;
-use crate::http::reply::{self, HttpResult};
-use crate::http::site::Site;
+use crate::access::{Caller, check_command};
+use crate::document::Fingerprint;
+use crate::operation::unexpected;
+use crate::problem::{Kind, Refusal};
+use crate::query::Query;
+use crate::reply::{self, HttpResult};
+use crate::site::Site;
 
 /// The default and the largest size that a client may ask for.
 const PAGE_BYTES: u32 = 1 << 20;

@@ -12,15 +12,15 @@ use moim_node::api::{Action, Expiry, Failure, Found, Intent};
 use moim_node::namespace::{Conflict, Namespace, PAIR_BYTES_MAX};
 use moim_node::program::{Program, Watched};
 use moim_node::{Outcome, Request};
+use moim_runtime::buffer_pool;
 
 use super::{Scope, TIMEOUT_MS};
-use crate::buffer_pool;
-use crate::http::document::RejectionReason;
-use crate::http::failure::too_large;
-use crate::http::operation::unexpected;
-use crate::http::presence::Presence;
-use crate::http::problem::{Kind, Refusal};
-use crate::http::site::Site;
+use crate::document::RejectionReason;
+use crate::failure::too_large;
+use crate::operation::unexpected;
+use crate::presence::Presence;
+use crate::problem::{Kind, Refusal};
+use crate::site::Site;
 
 /// The waits before the retries of one record. After the last, the batch fails and its client retries.
 const RETRY_WAITS: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(250)];

@@ -25,14 +25,14 @@ use tokio::task::JoinSet;
 
 use super::Scope;
 use super::replace::{NotWritten, replace};
-use crate::http::access::{Caller, check_command};
-use crate::http::body;
-use crate::http::document::{BatchProgress, RecordsWritten, RejectedRecord, RejectionReason};
-use crate::http::operation::unexpected;
-use crate::http::problem::{Kind, Refusal, respond};
-use crate::http::query::Query;
-use crate::http::reply::{self, HttpResult};
-use crate::http::site::Site;
+use crate::access::{Caller, check_command};
+use crate::body;
+use crate::document::{BatchProgress, RecordsWritten, RejectedRecord, RejectionReason};
+use crate::operation::unexpected;
+use crate::problem::{Kind, Refusal, respond};
+use crate::query::Query;
+use crate::reply::{self, HttpResult};
+use crate::site::Site;
 
 /// Only one larger batch is accepted at a time, and it must declare its length.
 const USUAL_BYTES_MAX: u64 = 20 << 20;
@@ -122,7 +122,7 @@ fn check_rights(
 ) -> Result<(), Refusal> {
     caller.check(site, "a record", |permissions| {
         if scope.id == SCRIPTS {
-            return crate::http::rights::check_script(permissions, record.versions.is_empty());
+            return crate::rights::check_script(permissions, record.versions.is_empty());
         }
         if record.versions.is_empty() {
             check_command(permissions, "del")?;

@@ -10,8 +10,8 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_local;
 use tokio::time::Instant;
 
-use crate::http::problem::{Kind, Refusal};
-use crate::http::reply;
+use crate::problem::{Kind, Refusal};
+use crate::reply;
 
 /// A document as JSON.
 #[derive(Clone, Debug)]

@@ -8,19 +8,19 @@ use hyper::http::request::Parts;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::sleep_until;
 
-use crate::http::access::Caller;
-use crate::http::events::{self, event};
-use crate::http::problem::Kind;
-use crate::http::query::Query;
-use crate::http::reply::{self, HttpResult};
-use crate::http::site::Site;
+use crate::access::Caller;
+use crate::events::{self, event};
+use crate::problem::Kind;
+use crate::query::Query;
+use crate::reply::{self, HttpResult};
+use crate::site::Site;
 
 /// The most streams of one server.
 const STREAMS_MAX: usize = 64;
 
 /// Limits the live streams of a server.
 #[derive(Debug)]
-pub(in crate::http) struct Streams {
+pub(crate) struct Streams {
     room: Arc<Semaphore>,
 }
 
@@ -31,7 +31,7 @@ impl Default for Streams {
 }
 
 /// Answers `/v1/cluster/live`.
-pub(in crate::http) fn stream(site: &Rc<Site>, caller: &Caller, request: &Parts) -> HttpResult {
+pub(crate) fn stream(site: &Rc<Site>, caller: &Caller, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
     let room = Arc::clone(&site.streams.room).try_acquire_owned().map_err(|_none_left| {
         let mut problem = Kind::Overloaded.because(format!(

@@ -5,15 +5,15 @@ use std::rc::Rc;
 use bytes::Bytes;
 use tokio::task::JoinSet;
 
-use crate::http::document::Nodes;
-use crate::http::site::Site;
-use crate::http::{cluster, history, neighbours, reply};
+use crate::document::Nodes;
+use crate::site::Site;
+use crate::{cluster, history, neighbours, reply};
 
 /// The number of reports that are made at the same time.
 const PARALLEL_MAX: usize = 16;
 
 /// Responds to requests until the future is dropped.
-pub(in crate::http) async fn serve(site: &Rc<Site>) {
+pub(crate) async fn serve(site: &Rc<Site>) {
     let (mut requests, mut running) = (site.context.links.report_requests(), JoinSet::new());
     while let Some(request) = requests.recv().await {
         if running.len() == PARALLEL_MAX {

@@ -16,15 +16,15 @@ use moim_api::doctor::{Silence, Source};
 use moim_api::document::{self, Problem};
 use moim_core::NodeId;
 use moim_node::wire::report;
+use moim_runtime::links::Links;
 use moim_tls::rustls::ClientConfig;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_local;
 
-use crate::http::plain::Unencrypted;
-use crate::http::problem::{Kind, Refusal};
-use crate::http::site::Site;
-use crate::links::Links;
+use crate::plain::Unencrypted;
+use crate::problem::{Kind, Refusal};
+use crate::site::Site;
 
 /// The timeout for each request.
 const TIMEOUT: Duration = Duration::from_secs(3);

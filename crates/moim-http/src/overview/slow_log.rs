@@ -10,11 +10,11 @@ use moim_api::document::{SlowCommand, SlowLog};
 
 use super::cache::Cached;
 use super::servers::{self, Access, ServerClient};
-use crate::http::problem::Refusal;
-use crate::http::query::Query;
-use crate::http::reply::{self, HttpResult};
-use crate::http::site::Site;
-use crate::http::{cluster, neighbours};
+use crate::problem::Refusal;
+use crate::query::Query;
+use crate::reply::{self, HttpResult};
+use crate::site::Site;
+use crate::{cluster, neighbours};
 
 /// The name of one server's log on the peer links.
 pub(super) const REPORT: &str = "/v1/slowlog";
@@ -23,7 +23,7 @@ const NODE_ENTRIES_MAX: usize = 32;
 const ENTRIES_MAX: usize = 1_000;
 
 /// Answers `/v1/cluster/slowlog`.
-pub(in crate::http) async fn show(site: &Rc<Site>, request: &Parts) -> HttpResult {
+pub(crate) async fn show(site: &Rc<Site>, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
     let cached = site.results.slow_log.get_or(gather(Rc::clone(site))).await?;
     Ok(reply::body(StatusCode::OK, "application/json", cached.json))
@@ -55,7 +55,7 @@ pub(super) async fn of_server(site: &Rc<Site>) -> SlowLog {
 
 fn of_node(site: &Site) -> SlowLog {
     let node = site.context.handle.view(|node| node.info().member.node);
-    let logged = site.context.redis.upgrade().map(|redis| redis.logs.slow.latest(NODE_ENTRIES_MAX));
+    let logged = site.context.redis.upgrade().map(|redis| redis.slow_commands(NODE_ENTRIES_MAX));
     let entries = logged.into_iter().flatten().map(|entry| SlowCommand {
         time_ms: entry.logged_us / 1_000,
         node: node.to_string(),

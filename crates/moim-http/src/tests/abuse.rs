@@ -7,8 +7,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::harness::{Server, Setup, read_reply, with, with_server};
-use crate::http::Settings;
-use crate::http::routes::ROUTES;
+use crate::Settings;
+use crate::routes::ROUTES;
 
 /// Returns a setup with short timeouts, so that the timeout tests are quick.
 fn impatient() -> Setup {
@@ -73,8 +73,10 @@ fn a_wrong_method_names_the_right_ones() {
 #[test]
 fn every_path_says_which_methods_it_takes() {
     let setup = || {
-        let settings =
-            Settings { password: Some(crate::PasswordDigest::of(b"p")), ..Settings::default() };
+        let settings = Settings {
+            password: Some(moim_runtime::identity::PasswordDigest::of(b"p")),
+            ..Settings::default()
+        };
         Setup { settings, ..Setup::default() }
     };
     with(setup(), |server| async move {
@@ -342,7 +344,7 @@ fn pages_of_other_sites_change_nothing() {
 #[test]
 fn a_password_is_asked_for_everywhere_but_at_the_probes() {
     let settings = Settings {
-        password: Some(crate::PasswordDigest::of(b"s3cret")),
+        password: Some(moim_runtime::identity::PasswordDigest::of(b"s3cret")),
         password_penalty: Duration::from_millis(1),
         ..Settings::default()
     };

@@ -1,9 +1,10 @@
 //! Tests of the routes that report on the server and the cluster.
 
-use super::harness::{Setup, read_reply, with, with_server};
-use crate::links::Cut;
 use moim_api::document;
+use moim_runtime::links::Cut;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::harness::{Setup, read_reply, with, with_server};
 
 fn read<T: serde::de::DeserializeOwned>(json: serde_json::Value) -> T {
     serde_json::from_value(json).unwrap()

@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 
 use super::harness::{Server, Setup, with, with_server};
 use super::users::{ADMIN, ask, create_app, with_password};
-use crate::http::Settings;
+use crate::Settings;
 
 /// Creates the consistent namespace `c`.
 pub(super) async fn create(server: &Server) {

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 use super::harness::{Server, with_server};
 use super::users::{ADMIN, ask, create_app, with_password};
-use crate::http::dashboard::FILES;
+use crate::dashboard::FILES;
 
 /// Lists the files below a directory, with `prefix` before each name.
 fn list(directory: &Path, prefix: &str) -> Vec<String> {
@@ -53,7 +53,7 @@ async fn await_history(server: &Server, condition: impl Fn(&Value) -> bool) -> V
 #[test]
 fn every_file_of_the_dashboard_is_served() {
     // Tests run in their crate's directory.
-    let on_disk = BTreeSet::from_iter(list(Path::new("src/http/assets/dashboard"), ""));
+    let on_disk = BTreeSet::from_iter(list(Path::new("src/assets/dashboard"), ""));
     let names = FILES.iter().map(|(name, _)| *name).chain(["index.html", "types.d.ts"]);
     assert_eq!(names.map(str::to_owned).collect::<BTreeSet<_>>(), on_disk);
     with_server(|server| async move {

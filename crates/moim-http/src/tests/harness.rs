@@ -11,6 +11,10 @@ use moim_core::{MachineId, NodeId};
 use moim_node::Boot;
 use moim_node::membership::MemberInfo;
 use moim_node::namespace::{Conflict, Namespace, Namespaces};
+use moim_runtime::alone;
+use moim_runtime::handle::NodeHandle;
+use moim_runtime::links::Cut;
+use moim_runtime::shards::Shard;
 use moim_storage::memory::MemoryEngine;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -18,10 +22,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinHandle, LocalSet, spawn_local};
 use tokio::time::timeout;
 
-use crate::http::{Context, Experiments, Requests, Settings, serve};
-use crate::links::Cut;
-use crate::shards::Shard;
-use crate::{NodeHandle, alone};
+use crate::{Context, Experiments, Requests, Settings, serve};
 
 /// Nothing in these tests takes longer.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -74,7 +75,9 @@ pub(super) fn with<F: Future<Output = ()>>(setup: Setup, test: impl FnOnce(Serve
 impl Server {
     async fn start(setup: Setup) -> Self {
         let engine = Arc::new(MemoryEngine::new(None));
-        let (handle, task) = alone(boot(setup.founding_members), Arc::clone(&engine) as _).unwrap();
+        let scripts = moim_resp::script_runner(moim_script::Limits::default());
+        let (handle, task) =
+            alone(boot(setup.founding_members), Arc::clone(&engine) as _, scripts).unwrap();
         drop(spawn_local(task));
         while setup.founding_members == 1 && handle.view(|node| node.readiness().is_err()) {
             tokio::task::yield_now().await;
@@ -100,8 +103,8 @@ impl Server {
             experiments: setup.faults.then_some(experiments),
             shard: Shard::alone(),
             redis: std::rc::Weak::new(),
-            transport: crate::net::Transport::plain(),
-            links: handle.links(crate::links::Trust::in_anybody()),
+            transport: moim_runtime::net::Transport::plain(),
+            links: handle.links(moim_runtime::links::Trust::in_anybody()),
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

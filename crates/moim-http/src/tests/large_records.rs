@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::harness::{Server, Setup, read_reply, with, with_server};
 use super::objects::{collection, collections, content_of, post, read, string};
-use crate::http::Settings;
+use crate::Settings;
 
 /// A list of numbers. A part has 128 items, and one write has up to 256.
 fn list(numbers: impl Iterator<Item = u32>) -> KeyRecord {

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use moim_api::record::{KeyRecord, ValueType, Version};
 use moim_commands::{Content, Stream, payload};
 use moim_core::object::stream::{Consumer, Counters, Cursor, Pending, StreamId};
+use moim_runtime::identity::PasswordDigest;
 use serde_json::{Value, json};
 
 use super::harness::{Reply, Server, Setup, with, with_server};
-use crate::PasswordDigest;
-use crate::http::Settings;
+use crate::Settings;
 
 /// A deadline in the year 2100.
 const LATER_MS: u64 = 4_102_444_800_000;

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::harness::Server;
 use super::users::{ADMIN, ask, with_password};
-use crate::http::routes::{self, ROUTES};
+use crate::routes::{self, ROUTES};
 
 /// Each request, with the commands and the action that it needs. `HEAD` needs the same as `GET`.
 ///
@@ -215,7 +215,7 @@ fn moims_own_commands_on_keys_are_in_the_categories_of_their_counterparts() {
         ("moim.watch", "string"),
         ("moim.del", "keyspace"),
     ] {
-        let command = crate::resp::command_named(name.as_bytes()).unwrap();
+        let command = moim_resp::command_named(name.as_bytes()).unwrap();
         assert!(command.categories().contains(&category), "{name}");
     }
 }

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use moim_runtime::identity::PasswordDigest;
 use serde_json::json;
 
 use super::harness::{Reply, Server, Setup, with};
-use crate::PasswordDigest;
-use crate::http::Settings;
-use crate::http::routes::ROUTES;
+use crate::Settings;
+use crate::routes::ROUTES;
 
 pub(super) const ADMIN: &str = "default:s3cret";
 

@@ -1,9 +1,10 @@
 //! Tests of the routes that read and write keys.
 
-use super::harness::{read_reply, with_server};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use tokio::io::AsyncWriteExt as _;
+
+use super::harness::{read_reply, with_server};
 
 #[test]
 fn a_value_comes_back_as_it_was_stored() {

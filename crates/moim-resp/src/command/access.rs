@@ -5,6 +5,8 @@ use std::rc::Rc;
 use moim_commands::acl::{Denial, Reason};
 use moim_node::pubsub::{Kind, SubscriberId};
 use moim_router::failure::namespace_name;
+use moim_runtime::audit::Actor;
+use moim_runtime::identity::{LoginError, User};
 
 use super::super::arguments::{Arguments, OwnedArguments};
 use super::super::connection::{Closing, Connection};
@@ -12,8 +14,6 @@ use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
 use super::super::settings::Port;
 use super::{Call, Command, Decided, client, table};
-use crate::audit::Actor;
-use crate::identity::{LoginError, User};
 
 /// Checks a command for a user in the connection's namespace.
 pub(super) fn check(

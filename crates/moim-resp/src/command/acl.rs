@@ -4,11 +4,13 @@ use std::rc::Rc;
 
 use moim_commands::acl::{CATEGORIES, Reason};
 use moim_router::failure;
+use moim_runtime::identity::{
+    ChangeError, DEFAULT_USER, Edit, Editor, Passwords, User, random_password,
+};
 
 use super::super::connection::Connection;
 use super::super::encode::Reply;
 use super::{Call, Decided, Route, command_kind, table, wrong_arity};
-use crate::identity::{ChangeError, DEFAULT_USER, Edit, Editor, Passwords, User, random_password};
 
 /// The bits of `ACL GENPASS` by default, and at most.
 const PASSWORD_BITS_DEFAULT: usize = 256;

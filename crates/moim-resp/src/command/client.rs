@@ -18,7 +18,7 @@ use super::client_filter::Filter;
 use super::conversation::client_name;
 use super::everywhere::Broadcast;
 use super::{Call, Decided, Route, reply_too_large, syntax_error};
-use crate::resp::command::tracking;
+use crate::command::tracking;
 
 pub(super) fn id(call: &Call<'_>) -> Decided {
     Ok(Route::Done(Reply::count(call.connection.id)))

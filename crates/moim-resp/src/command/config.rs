@@ -262,7 +262,7 @@ pub(super) fn set(call: &Call<'_>) -> Decided {
             return failed(maxmemory::LIMIT, &why);
         }
         if let Some(classes) = classes
-            && let Err(why) = server.node.handle().set_events(namespace, classes).await
+            && let Err(why) = super::events::set(server.node.handle(), namespace, classes).await
         {
             return failed(EVENTS, &why);
         }

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 use moim_commands::before_nul;
 use moim_core::NamespaceId;
 use moim_router::failure;
+use moim_runtime::identity::{DEFAULT_USER, LoginError};
 
 use super::super::connection::Closing;
 use super::super::encode::{Protocol, Reply};
 use super::super::number;
 use super::super::session::{Replies, Session};
 use super::{Call, Decided, Route, syntax_error, wrong_arity};
-use crate::identity::{DEFAULT_USER, LoginError};
 
 /// The latest version of Redis whose core commands Moim has.
 pub(crate) const REDIS_VERSION: &str = "8.4.0";

@@ -4,25 +4,22 @@ use moim_commands::events::Classes;
 use moim_core::NamespaceId;
 use moim_node::Node;
 use moim_node::membership::{Change, ClusterRecord};
+use moim_runtime::agreement::agree;
+use moim_runtime::handle::NodeHandle;
 
-use crate::agreement::agree;
-use crate::handle::NodeHandle;
-
-impl NodeHandle {
-    /// Changes `notify-keyspace-events` for the cluster, and waits until all connected members have the new value.
-    pub(super) async fn set_events(
-        &self,
-        namespace: NamespaceId,
-        classes: Classes,
-    ) -> Result<(), String> {
-        let change = Change::Events(ClusterRecord::events_entry(namespace), classes);
-        let version = |node: &Node| node.record().map_or(0, |record| record.version);
-        let asked_at = self.view(version);
-        // Another client may have replaced the value by the time that this node looks.
-        let is_decided = |node: &Node| {
-            node.record().is_some_and(|record| record.events_of(namespace) == classes)
-                || (version(node) > asked_at && !node.changes_asked().contains(&change))
-        };
-        agree(self, &change, is_decided).await.map_err(|error| error.to_string())
-    }
+/// Changes `notify-keyspace-events` for the cluster, and waits until all connected members have the new value.
+pub(super) async fn set(
+    handle: &NodeHandle,
+    namespace: NamespaceId,
+    classes: Classes,
+) -> Result<(), String> {
+    let change = Change::Events(ClusterRecord::events_entry(namespace), classes);
+    let version = |node: &Node| node.record().map_or(0, |record| record.version);
+    let asked_at = handle.view(version);
+    // Another client may have replaced the value by the time that this node looks.
+    let is_decided = |node: &Node| {
+        node.record().is_some_and(|record| record.events_of(namespace) == classes)
+            || (version(node) > asked_at && !node.changes_asked().contains(&change))
+    };
+    agree(handle, &change, is_decided).await.map_err(|error| error.to_string())
 }

@@ -1,4 +1,4 @@
-//! `FUNCTION` and `FCALL`. The libraries are in [`crate::functions`], and a call runs as a script.
+//! `FUNCTION` and `FCALL`. The libraries are in [`moim_runtime::functions`], and a call runs as a script.
 
 use std::rc::Rc;
 
@@ -6,15 +6,15 @@ use bytes::Bytes;
 use moim_commands::glob::Glob;
 use moim_commands::number;
 use moim_router::failure;
+use moim_runtime::agreement::NotAgreed;
+use moim_runtime::functions::{self, Catalog, Existing, FunctionError};
+use moim_runtime::handle::NodeHandle;
 use moim_script::Library;
 
 use super::super::arguments::{Arguments, OwnedArguments};
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
 use super::{Call, Decided, Route, scripting};
-use crate::agreement::NotAgreed;
-use crate::functions::{self, Catalog, Existing, FunctionError};
-use crate::handle::NodeHandle;
 
 /// The longest pattern of `FUNCTION LIST`.
 const PATTERN_BYTES_MAX: usize = 1_024;

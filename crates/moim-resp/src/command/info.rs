@@ -211,7 +211,7 @@ fn server(server: &RedisServer, Asker { port, .. }: Asker, lines: &mut Lines) {
     lines.put("process_id", std::process::id());
     lines.put("run_id", format_args!("{:040x}", server.run_id));
     lines.put("tcp_port", address.rsplit_once(':').map_or("0", |(_, port)| port));
-    lines.put("server_time_usec", crate::clock::wall_micros());
+    lines.put("server_time_usec", moim_runtime::clock::wall_micros());
     lines.put("uptime_in_seconds", uptime);
     lines.put("uptime_in_days", uptime / 86_400);
     lines.put("hz", 10);
@@ -219,7 +219,7 @@ fn server(server: &RedisServer, Asker { port, .. }: Asker, lines: &mut Lines) {
     lines.put("executable", "moim");
     lines.put("config_file", "");
     lines.put("moim_version", env!("CARGO_PKG_VERSION"));
-    lines.put("moim_commit", crate::commit::get());
+    lines.put("moim_commit", moim_runtime::commit::get());
     lines.put("moim_node", own.member.node);
     let (shard, shards) = server.place();
     lines.put("moim_shard", shard);

@@ -8,11 +8,11 @@ use moim_node::limits::NamespaceUsage;
 use moim_node::membership::Change;
 use moim_node::namespace::{Namespace, WhenFull};
 use moim_node::{Node, Survey};
+use moim_runtime::agreement::{agree, await_end_of_eviction, survey};
+use moim_runtime::config::{parse_size, with_settings};
 use toml::Table;
 
 use super::super::redis_server::RedisServer;
-use crate::agreement::{agree, await_end_of_eviction, survey};
-use crate::config::{parse_size, with_settings};
 
 pub(super) const LIMIT: &str = "maxmemory";
 pub(super) const POLICY: &str = "maxmemory-policy";

@@ -1,12 +1,13 @@
 //! `MEMORY` and `INFO memory`: how this node uses its memory.
 
+use moim_runtime::memory::Used;
+use moim_script::ScriptRunner;
+
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
 use super::info::{Asker, Lines};
 use super::maxmemory::Bound;
 use super::{Call, Decided, Route};
-use crate::memory::Used;
-use moim_script::ScriptRunner;
 
 /// The memory usage of the node, and of the process if the operating system reports it.
 struct MemoryNow {

@@ -44,6 +44,11 @@ mod wait;
 
 use std::rc::Rc;
 
+pub(crate) use access::{check_for_memcached, run_for_memcached};
+pub(crate) use config::Configuration;
+pub(crate) use everywhere::run_for_peer;
+pub(crate) use frequency::HotKeys;
+pub(crate) use function::CachedCatalog;
 pub(crate) use moim_commands::Flag;
 use moim_commands::acl::Denial;
 pub(crate) use moim_commands::program::reply_too_large;
@@ -52,6 +57,15 @@ use moim_node::namespace::Namespace;
 use moim_router::table::Handler;
 use moim_router::transaction;
 pub(crate) use moim_router::{Decided, Route};
+pub(crate) use monitor::{CommandFeed, Monitor};
+pub(crate) use random_key::OccupiedPartitions;
+pub use reference::CommandReference;
+pub use rule_names::command_kind;
+pub use scripting::script_runner;
+pub(crate) use sentinel::Sentinel;
+pub use table::named as command_named;
+pub(crate) use table::{Command, UNKNOWN, all, at};
+pub(crate) use wait::WrittenKeys;
 
 use super::arguments::Arguments;
 use super::connection::Connection;
@@ -60,20 +74,6 @@ use super::flow::CommandNumber;
 use super::redirect;
 use super::redis_server::RedisServer;
 use super::settings::Port;
-
-pub(crate) use access::{check_for_memcached, run_for_memcached};
-pub(crate) use config::Configuration;
-pub(crate) use everywhere::run_for_peer;
-pub(crate) use frequency::HotKeys;
-pub(crate) use function::CachedCatalog;
-pub(crate) use monitor::{CommandFeed, Monitor};
-pub(crate) use random_key::OccupiedPartitions;
-pub use reference::CommandReference;
-pub(crate) use rule_names::command_kind;
-pub(crate) use scripting::script_runner;
-pub(crate) use sentinel::Sentinel;
-pub(crate) use table::{Command, UNKNOWN, all, at, named as command_named};
-pub(crate) use wait::WrittenKeys;
 
 /// The result of looking up a command, including whether it may run.
 pub(crate) struct Found {

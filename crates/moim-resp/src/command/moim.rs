@@ -9,13 +9,13 @@ use moim_node::status::{MemberState, PeerState, PeerView};
 use moim_router::answer::mismatch;
 use moim_router::consistent;
 use moim_router::failure;
+use moim_runtime::buffer_pool;
+use moim_runtime::context_text;
 
 use super::super::encode::Reply;
 use super::super::node::ServerNode;
 use super::siblings::{hybrid_time, with_context};
 use super::{Call, Decided, Route, syntax_error, wrong_arity};
-use crate::buffer_pool;
-use crate::context_text;
 
 /// The arguments of `MOIM.GET`, `MOIM.PUT` and `MOIM.DEL` after the key and value.
 #[derive(Default)]

@@ -92,7 +92,7 @@ impl CommandFeed {
 fn line_start(connection: &Connection) -> String {
     let node = &connection.server.node;
     let database = client::database_number(connection.namespace(), node);
-    let micros = crate::clock::wall_micros();
+    let micros = moim_runtime::clock::wall_micros();
     format!("{}.{:06} [{database} {}]", micros / 1_000_000, micros % 1_000_000, connection.peer)
 }
 

@@ -148,7 +148,7 @@ pub(super) fn subcommand(call: &Call<'_>) -> Decided {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::command::table;
+    use crate::command::table;
 
     #[test]
     fn supported_commands_are_not_listed_as_refused() {

@@ -24,7 +24,7 @@ const OTHER_COMMANDS: &[&str] = &[
 const OTHER_CONTAINERS: [&str; 1] = ["hotkeys"];
 
 /// Looks up a name that a rule uses.
-pub(crate) fn command_kind(name: &str) -> Option<CommandKind> {
+pub fn command_kind(name: &str) -> Option<CommandKind> {
     let kind =
         |is_container| if is_container { CommandKind::Container } else { CommandKind::Plain };
     if let Some(command) = table::named(name.as_bytes()) {

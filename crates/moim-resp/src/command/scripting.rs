@@ -17,11 +17,11 @@ fn permits(keys: &Keys, arguments: Arguments<'_>) -> Option<bool> {
 }
 
 /// A script engine whose scripts call this server's commands.
-pub(crate) fn script_runner(limits: Limits) -> ScriptRunner {
+pub fn script_runner(limits: Limits) -> ScriptRunner {
     let environment = Environment {
         call: call_from_script,
         permits,
-        wall_micros: crate::clock::wall_micros,
+        wall_micros: moim_runtime::clock::wall_micros,
         redis_version: super::conversation::REDIS_VERSION,
     };
     ScriptRunner::new(environment, limits)

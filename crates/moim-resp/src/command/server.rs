@@ -17,7 +17,7 @@ pub(super) fn nothing(_call: &Call<'_>) -> Decided {
 }
 
 pub(super) fn time(_call: &Call<'_>) -> Decided {
-    let micros = crate::clock::wall_micros();
+    let micros = moim_runtime::clock::wall_micros();
     let parts = [(micros / 1_000_000).to_string(), (micros % 1_000_000).to_string()];
     Ok(Route::Done(Reply::Array(parts.into_iter().map(Reply::text).collect())))
 }

@@ -9,8 +9,7 @@ use moim_node::api::Found;
 use moim_node::{Outcome, Request};
 use moim_router::answer::{CustomShape, Shape, mismatch};
 use moim_router::{Job, LocalNode, Route, failure};
-
-use crate::context_text;
+use moim_runtime::context_text;
 
 /// Sends a request whose reply has the key's context. The reply to a read also has the siblings.
 pub(super) fn with_context(request: Request) -> Route {

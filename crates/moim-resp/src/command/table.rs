@@ -265,7 +265,7 @@ pub(crate) fn at(index: usize) -> &'static Command {
 }
 
 /// The command with this name, in any case; `name|sub` for subcommands.
-pub(crate) fn named(name: &[u8]) -> Option<&'static Command> {
+pub fn named(name: &[u8]) -> Option<&'static Command> {
     find_name(name, None).map(at)
 }
 

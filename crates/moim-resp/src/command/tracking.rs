@@ -1,4 +1,4 @@
-//! `CLIENT TRACKING`, `CLIENT CACHING`, `CLIENT TRACKINGINFO` and `CLIENT GETREDIR`. See [`crate::resp::tracking`].
+//! `CLIENT TRACKING`, `CLIENT CACHING`, `CLIENT TRACKINGINFO` and `CLIENT GETREDIR`. See [`crate::tracking`].
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -8,9 +8,9 @@ use moim_node::membership::FeatureLevel;
 use moim_router::failure;
 
 use super::{Call, Decided, Route, syntax_error};
-use crate::resp::connection::Connection;
-use crate::resp::encode::Reply;
-use crate::resp::tracking::{Mode, Options};
+use crate::connection::Connection;
+use crate::encode::Reply;
+use crate::tracking::{Mode, Options};
 
 /// The most prefixes of one connection.
 const PREFIXES_MAX: usize = 256;

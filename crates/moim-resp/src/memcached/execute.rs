@@ -25,15 +25,15 @@ use moim_router::Role;
 use moim_router::answer::Shape;
 use moim_router::failure;
 use moim_router::{code_of, many, route};
+use moim_runtime::buffer_pool;
 
 use super::reply::{ItemShape, Style, TOO_LARGE};
 use super::request::{Data, ItemRequest, Request, StatsGroup, Verb};
 use super::{MEMCACHED_VERSION, login, stats, text};
-use crate::buffer_pool;
-use crate::resp::command::{self, Decided, Route};
-use crate::resp::connection::{Closing, Connection};
-use crate::resp::encode::Reply;
-use crate::resp::flow::CommandNumber;
+use crate::command::{self, Decided, Route};
+use crate::connection::{Closing, Connection};
+use crate::encode::Reply;
+use crate::flow::CommandNumber;
 
 /// Decides what the connection does for a command.
 pub(crate) fn execute(

@@ -9,13 +9,13 @@ use std::time::Duration;
 use moim_commands::Arguments;
 use moim_core::NamespaceId;
 use moim_router::failure;
+use moim_runtime::identity::{LoginError, User};
 
 use super::request::{Data, Verb};
-use crate::identity::{LoginError, User};
-use crate::resp::command::Route;
-use crate::resp::connection::Connection;
-use crate::resp::encode::Reply;
-use crate::resp::redis_server::RedisServer;
+use crate::command::Route;
+use crate::connection::Connection;
+use crate::encode::Reply;
+use crate::redis_server::RedisServer;
 
 /// The user that `node.memcached_user` names, if it is set. The error is the reason to reject a new connection.
 pub(crate) fn assumed_user(server: &RedisServer) -> Result<Option<Rc<User>>, String> {

@@ -18,11 +18,11 @@ use moim_node::api::Failure;
 use moim_router::LocalNode;
 use moim_router::answer::{CustomShape, mismatch, single};
 use moim_router::failure;
+use moim_runtime::out::Out;
 
 use super::binary::ItemResponse;
-use crate::out::Out;
-use crate::resp::encode::{Reply, SHARED_BYTES_MIN};
-use crate::resp::redis_server::RedisServer;
+use crate::encode::{Reply, SHARED_BYTES_MIN};
+use crate::redis_server::RedisServer;
 
 /// Client libraries recognise this text, so it cannot name the limit.
 pub(super) const TOO_LARGE: &str = "SERVER_ERROR object too large for cache";

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use moim_runtime::metrics::{Metric, MetricKind, count};
+
 use super::MEMCACHED_VERSION;
 use super::request::{StatsGroup, Verb};
-use crate::metrics::{Metric, MetricKind, count};
-use crate::resp::command::maxmemory::Bound;
-use crate::resp::encode::Reply;
-use crate::resp::redis_server::RedisServer;
-use crate::resp::stats::CommandStats;
+use crate::command::maxmemory::Bound;
+use crate::encode::Reply;
+use crate::redis_server::RedisServer;
+use crate::stats::CommandStats;
 
 /// The counters that the Memcached port does not share with the Redis ports.
 #[derive(Clone, Debug, PartialEq, Eq)]

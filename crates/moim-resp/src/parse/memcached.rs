@@ -6,8 +6,8 @@
 //! A binary request has one argument: its header, extras and key. Its value is its data.
 
 use super::{ParseLimits, Parser, Progress, ProtocolError, STRANGER_BULK_BYTES_MAX, place};
-use crate::resp::memcached::binary::{HEADER_BYTES, Header};
-use crate::resp::memcached::{Data, Verb};
+use crate::memcached::binary::{HEADER_BYTES, Header};
+use crate::memcached::{Data, Verb};
 
 /// The longest line that lists keys to retrieve.
 const KEY_LIST_BYTES_MAX: usize = 8 << 20;

@@ -14,10 +14,10 @@
 mod memcached;
 mod refusal;
 
+pub(crate) use refusal::{ProtocolError, Spoiled};
+
 use super::arguments::{ArgumentSpan, Arguments, place};
 use super::number;
-
-pub(crate) use refusal::{ProtocolError, Spoiled};
 
 /// The limits on a client's input. All are in bytes except `arguments_max`.
 #[derive(Clone, Copy, Debug)]

@@ -1,7 +1,8 @@
 //! Tests of the parser with complete, split, invalid and random input.
 
-use super::*;
 use proptest::prelude::*;
+
+use super::*;
 
 const LIMITS: ParseLimits = ParseLimits {
     bulk_bytes_max: 1 << 20,

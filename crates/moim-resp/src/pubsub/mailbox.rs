@@ -7,9 +7,9 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use moim_node::pubsub::Publication;
+use moim_runtime::out::Out;
 
-use crate::out::Out;
-use crate::resp::encode::{self, Protocol, Reply};
+use crate::encode::{self, Protocol, Reply};
 
 /// A subscriber is disconnected if a message arrives while this many bytes wait for it. Redis has the same default.
 pub(crate) const BACKLOG_BYTES_MAX: usize = 32 << 20;

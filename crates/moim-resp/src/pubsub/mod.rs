@@ -12,6 +12,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use mailbox::Letter;
+pub(crate) use mailbox::{BACKLOG_BYTES_MAX, Mailbox, Push};
 use moim_core::NamespaceId;
 use moim_node::RequestId;
 use moim_node::pubsub::{
@@ -19,16 +21,13 @@ use moim_node::pubsub::{
     SurveyResult,
 };
 use moim_router::failure;
+use moim_runtime::log_limit::LogLimit;
 use tokio::sync::oneshot;
 use tracing::warn;
-
-use mailbox::Letter;
-pub(crate) use mailbox::{BACKLOG_BYTES_MAX, Mailbox, Push};
 
 use super::connection::{Closing, Connection};
 use super::encode::Reply;
 use super::redis_server::RedisServer;
-use crate::log_limit::LogLimit;
 
 /// All subscriptions may take the memory for clients' buffers divided by this.
 const SUBSCRIPTIONS_DIVISOR: usize = 2;

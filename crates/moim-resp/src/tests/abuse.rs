@@ -9,7 +9,7 @@ use proptest::test_runner::{Config, TestRunner};
 use tokio::io::AsyncWriteExt;
 
 use super::harness::{Client, Ports, encode, on_loop};
-use crate::resp::RespSettings;
+use crate::RespSettings;
 
 /// Runs a test against ports over a staged node.
 fn with<F: Future<Output = ()>>(settings: RespSettings, test: impl FnOnce(Ports) -> F) {

@@ -2,10 +2,11 @@
 
 use std::rc::Rc;
 
+use moim_runtime::config::PipelineOrder;
+
 use super::harness::{Client, Ports, on_loop};
 use super::staged::StagedNode;
-use crate::config::PipelineOrder;
-use crate::resp::RespSettings;
+use crate::RespSettings;
 
 /// Runs so many clients at once and returns what each of them returns.
 async fn compete<T: 'static, F: Future<Output = T> + 'static>(

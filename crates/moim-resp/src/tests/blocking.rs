@@ -4,7 +4,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::conversation::{Conversation, until};
 use super::harness::{Ports, on_loop};
-use crate::resp::RespSettings;
+use crate::RespSettings;
 
 fn check(lines: &[&str]) {
     on_loop(async {

@@ -3,11 +3,11 @@
 use std::rc::Rc;
 
 use moim_commands::acl::Permissions;
+use moim_runtime::identity::User;
 
 use super::harness::{Client, Ports, on_loop};
 use super::staged::StagedNode;
-use crate::identity::User;
-use crate::resp::RespSettings;
+use crate::RespSettings;
 
 /// The stamp of a group's write, counted from 0, while the staged clock stands still.
 fn stamp(write: u64) -> u64 {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::conversation::Conversation;
 use super::harness::{Client, Ports, encode, on_loop};
-use crate::resp::RespSettings;
+use crate::RespSettings;
 
 fn check(lines: &[&str]) {
     on_loop(async {
@@ -68,7 +68,7 @@ fn a_busy_key_has_a_higher_frequency_than_an_idle_one() {
 
 #[test]
 fn command_count_is_the_number_of_rows_without_subcommands() {
-    let rows = crate::resp::CommandReference::all();
+    let rows = crate::CommandReference::all();
     let count = rows.iter().filter(|row| !row.name.contains('|')).count();
     on_loop(async {
         let ports = Ports::of_node(RespSettings::default()).await;

@@ -9,16 +9,17 @@ use moim_core::ring::{Member, PartitionCount};
 use moim_core::{MachineId, NodeId};
 use moim_node::Boot;
 use moim_node::membership::MemberInfo;
+use moim_runtime::alone;
+use moim_runtime::handle::NodeHandle;
 use moim_storage::memory::MemoryEngine;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::LocalSet;
 
 use super::staged::StagedNode;
-use crate::resp::node::ServerNode;
-use crate::resp::parse::{ParseLimits, Parser, Progress};
-use crate::resp::{Port, RedisServer, RespSettings};
-use crate::{NodeHandle, alone};
+use crate::node::ServerNode;
+use crate::parse::{ParseLimits, Parser, Progress};
+use crate::{Port, RedisServer, RespSettings};
 
 /// How long a reply is awaited.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -27,7 +28,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 pub(super) fn on_loop<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let output = LocalSet::new().block_on(&runtime, future);
-    crate::clock::STOPPED_AT_MS.set(None);
+    moim_runtime::clock::stop_at(None);
     output
 }
 
@@ -105,7 +106,8 @@ pub(super) fn lone_boot() -> Boot {
 
 /// A node that is a cluster by itself, and keeps everything in memory.
 pub(super) async fn start_node(boot: Boot) -> NodeHandle {
-    let (handle, turns) = alone(boot, Arc::new(MemoryEngine::new(None))).unwrap();
+    let scripts = crate::script_runner(moim_script::Limits::default());
+    let (handle, turns) = alone(boot, Arc::new(MemoryEngine::new(None)), scripts).unwrap();
     tokio::task::spawn_local(turns);
     while handle.view(|node| node.readiness().is_err()) {
         tokio::task::yield_now().await;

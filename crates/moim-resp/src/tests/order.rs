@@ -5,7 +5,7 @@ use proptest::test_runner::{Config, TestRunner};
 
 use super::harness::{Client, Ports, on_loop};
 use super::staged::StagedNode;
-use crate::resp::RespSettings;
+use crate::RespSettings;
 
 /// Generates commands on a few keys, so that they often conflict.
 fn command() -> impl Strategy<Value = String> {

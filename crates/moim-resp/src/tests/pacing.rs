@@ -8,18 +8,18 @@ use moim_core::NamespaceId;
 use moim_node::api::{Action, Expiry};
 use moim_node::options::Options;
 use moim_node::{Boot, Node, Outcome, Request};
+use moim_runtime::clock::Clock;
+use moim_runtime::disk::{Disk, InjectedLatency, Syncing};
+use moim_runtime::handle::NodeHandle;
+use moim_runtime::inbox::Inbox;
+use moim_runtime::links::Trust;
+use moim_runtime::turn::TurnTask;
 use moim_storage::memory::MemoryEngine;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::spawn_local;
 
 use super::harness::{Client, Ports, encode, lone_boot, on_loop};
-use crate::NodeHandle;
-use crate::clock::Clock;
-use crate::disk::{Disk, InjectedLatency, Syncing};
-use crate::inbox::Inbox;
-use crate::links::Trust;
-use crate::resp::{RedisServer, RespSettings};
-use crate::turn::TurnTask;
+use crate::{RedisServer, RespSettings};
 
 const MIB: usize = 1 << 20;
 
@@ -48,7 +48,7 @@ fn with<F: Future<Output = ()>>(
         let engine = Arc::new(MemoryEngine::new(None));
         let disk = Disk::threaded(engine, Rc::clone(&inbox), Syncing::EveryGroup).unwrap();
         let latency = disk.injected_latency();
-        let scripts = crate::resp::script_runner(moim_script::Limits::default());
+        let scripts = crate::script_runner(moim_script::Limits::default());
         let handle = NodeHandle::new(node, clock, inbox, scripts);
         let links = handle.links(Trust::in_anybody());
         spawn_local(TurnTask::new(handle.clone(), disk, links).run());

@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use moim_runtime::identity::PasswordDigest;
+
 use super::harness::{Client, Ports, encode, on_loop};
-use crate::PasswordDigest;
-use crate::resp::RespSettings;
+use crate::RespSettings;
 
 /// A command that takes as long as `login_delay_ms` says.
 const SLOW: &str = "AUTH nobody x";

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::harness::{Client, Ports, encode, on_loop};
-use crate::resp::RespSettings;
+use crate::RespSettings;
 
 fn with<F: Future<Output = ()>>(settings: RespSettings, test: impl FnOnce(Ports) -> F) {
     on_loop(async {

@@ -3,7 +3,7 @@
 use super::conversation::{Conversation, until};
 use super::harness::{Client, Ports, on_loop};
 use super::staged::StagedNode;
-use crate::resp::RespSettings;
+use crate::RespSettings;
 
 async fn converse(ports: &Ports, lines: &[&str]) -> Vec<Client> {
     let mut conversation = Conversation::begin(ports).await;

@@ -19,11 +19,11 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use moim_node::status::PeerState;
+use moim_runtime::identity::PasswordDigest;
 
 use super::harness::{Client, Ports, encode, on_loop, words};
 use super::staged::StagedNode;
-use crate::PasswordDigest;
-use crate::resp::RespSettings;
+use crate::RespSettings;
 
 const SEPARATOR: &str = " ;; ";
 const ARROW: &str = " → ";

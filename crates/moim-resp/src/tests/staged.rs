@@ -25,11 +25,11 @@ use moim_node::pubsub::ChannelRequest;
 use moim_node::status::{MemberState, PeerState, PeerView};
 use moim_node::{Boot, Node, Now, Outcome, Request};
 use moim_router::{Callback, Host, LocalFuture};
+use moim_runtime::clock;
+use moim_runtime::handle::NodeHandle;
 
 use super::harness::{lone_boot, start_node};
-use crate::NodeHandle;
-use crate::clock::STOPPED_AT_MS;
-use crate::resp::node::ServerHost;
+use crate::node::ServerHost;
 
 /// The first time that the wall clock shows, in Unix milliseconds.
 const BEGIN_MS: u64 = 1_700_000_000_000;
@@ -94,7 +94,7 @@ impl StagedNode {
             stability_tick_ms: 3_600_000,
             ..Options::default()
         };
-        STOPPED_AT_MS.set(Some(BEGIN_MS));
+        clock::stop_at(Some(BEGIN_MS));
         let handle =
             start_node(Boot { info: member(1), run: 7, namespaces, options, ..lone_boot() }).await;
         Rc::new_cyclic(|this| Self {
@@ -117,7 +117,7 @@ impl StagedNode {
 
     /// Moves the wall clock forward.
     pub(crate) fn advance(&self, ms: u64) {
-        STOPPED_AT_MS.set(Some(self.now().wall_ms + ms));
+        clock::stop_at(Some(self.now().wall_ms + ms));
     }
 
     /// Sets the state of peer 2 or 3, as this node sees it.

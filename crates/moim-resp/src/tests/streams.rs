@@ -2,7 +2,7 @@
 
 use super::conversation::Conversation;
 use super::harness::{Ports, on_loop};
-use crate::resp::RespSettings;
+use crate::RespSettings;
 
 fn check(lines: &[&str]) {
     on_loop(async {

@@ -1,8 +1,9 @@
 //! The clock of a real node, as clients read it.
 
+use moim_runtime::clock::wall_micros;
+
 use super::harness::{Client, Ports, on_loop};
-use crate::clock::wall_micros;
-use crate::resp::RespSettings;
+use crate::RespSettings;
 
 #[test]
 fn time_and_info_have_microseconds() {

@@ -7,8 +7,8 @@ use moim_node::status::PeerState;
 
 use super::harness::{Client, Ports, on_loop};
 use super::staged::StagedNode;
-use crate::resp::RespSettings;
-use crate::resp::redirect::SLOTS_PER_CHANGE;
+use crate::RespSettings;
+use crate::redirect::SLOTS_PER_CHANGE;
 
 const MOVED: &str = "-MOVED 15495 127.0.0.1:7103";
 
@@ -68,7 +68,7 @@ fn no_command_with_keys_is_executed_for_a_redirected_slot() {
         assert_eq!(client.ask(&["GET a"]).await, [MOVED]);
         // A shard channel has the position of a key, but is none.
         assert_eq!(client.ask(&["SPUBLISH a m"]).await, [":0"]);
-        let with_keys = crate::resp::command::all().filter(|command| command.keys.0 != 0);
+        let with_keys = crate::command::all().filter(|command| command.keys.0 != 0);
         for command in with_keys.filter(|command| !command.has(moim_commands::Flag::PUBSUB)) {
             let mut words: Vec<&str> = command.name.split('|').collect();
             words.resize(usize::from(command.arity.unsigned_abs()), "{a}x");

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::resp::connection::Connection;
-use crate::resp::encode::{Protocol, Reply};
+use crate::connection::Connection;
+use crate::encode::{Protocol, Reply};
 
 /// The channel on which RESP2 connections receive invalidations.
 const CHANNEL: &str = "__redis__:invalidate";

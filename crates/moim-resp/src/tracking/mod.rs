@@ -28,14 +28,14 @@ use moim_commands::acl::Rights;
 use moim_core::NamespaceId;
 use moim_node::tracking::{Caller, Notice, TrackingEvent, VersionHash};
 use moim_router::failure::namespace_name;
-
-use super::connection::Connection;
-use super::redis_server::RedisServer;
 use recent::Recent;
 pub(crate) use stats::TrackingStats;
 use subscription::Subscription;
 use table::Table;
 pub(crate) use tracker::{Mode, Options, Tracker};
+
+use super::connection::Connection;
+use super::redis_server::RedisServer;
 
 /// The tracked keys may take the memory for clients' buffers divided by this. So may the invalidations that are held back.
 const MEMORY_DIVISOR: usize = 4;

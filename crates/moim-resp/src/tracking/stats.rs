@@ -1,7 +1,8 @@
 //! The metrics of client-side caching.
 
+use moim_runtime::metrics::{Metric, count};
+
 use super::Tracking;
-use crate::metrics::{Metric, count};
 
 /// See [`Self::metrics`] for the meaning of each figure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

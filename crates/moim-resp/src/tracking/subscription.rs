@@ -13,10 +13,10 @@ use moim_node::tracking::{Notice, Redirection, TrackingRequest};
 use tokio::sync::oneshot;
 
 use super::delivery::Invalidation;
-use crate::resp::client_ids;
-use crate::resp::connection::Connection;
-use crate::resp::encode::Reply;
-use crate::resp::redis_server::RedisServer;
+use crate::client_ids;
+use crate::connection::Connection;
+use crate::encode::Reply;
+use crate::redis_server::RedisServer;
 
 #[derive(Debug, Default)]
 pub(super) struct Subscription {

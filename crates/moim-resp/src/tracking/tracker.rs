@@ -10,9 +10,9 @@ use moim_node::tracking::Caller;
 
 use super::delivery::Held;
 use super::subscription::{Lease, Target};
-use crate::resp::command::Command;
-use crate::resp::connection::Connection;
-use crate::resp::encode::Reply;
+use crate::command::Command;
+use crate::connection::Connection;
+use crate::encode::Reply;
 
 /// The keys that a connection tracks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,11 +9,12 @@
 
 use std::collections::VecDeque;
 
-use crate::out::Out;
-use crate::resp::connection::Connection;
-use crate::resp::encode::{Reply, Syntax};
-use crate::resp::pubsub::Push;
-use crate::resp::redis_server::{RedisServer, SHARE_BYTES};
+use moim_runtime::out::Out;
+
+use crate::connection::Connection;
+use crate::encode::{Reply, Syntax};
+use crate::pubsub::Push;
+use crate::redis_server::{RedisServer, SHARE_BYTES};
 
 /// A piece of replies is full at this size. With one more reply it still fits into a buffer, unless
 /// that reply is large.

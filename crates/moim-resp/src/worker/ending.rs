@@ -13,10 +13,10 @@ use std::task::Context;
 use std::time::{Duration, Instant};
 
 use super::Worker;
-use crate::resp::command;
-use crate::resp::connection::Closing;
-use crate::resp::encode::Reply;
-use crate::resp::parse::Parser;
+use crate::command;
+use crate::connection::Closing;
+use crate::encode::Reply;
+use crate::parse::Parser;
 
 /// How long a client may keep writing after the last reply. Once it stops, it has the usual time to
 /// read replies.
@@ -93,7 +93,7 @@ impl Worker {
     pub(super) fn cork(&mut self) {
         self.corked = true;
         // If corking fails, the FIN follows shortly after the reply.
-        crate::platform::cork(self.stream.socket());
+        moim_runtime::platform::cork(self.stream.socket());
         self.connection.close(Closing::AfterReplies);
     }
 

@@ -8,7 +8,7 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use super::Worker;
-use crate::resp::redis_server::SHARE_BYTES;
+use crate::redis_server::SHARE_BYTES;
 
 /// A connection's use of the memory for commands.
 #[derive(Debug, Default)]

@@ -2,10 +2,10 @@
 
 use super::Worker;
 use super::pacing::Demand;
-use crate::resp::encode::{Reply, Syntax};
-use crate::resp::memcached::binary::{self, Frame};
-use crate::resp::memcached::{self, Verb};
-use crate::resp::parse::{ParseLimits, Progress, ProtocolError};
+use crate::encode::{Reply, Syntax};
+use crate::memcached::binary::{self, Frame};
+use crate::memcached::{self, Verb};
+use crate::parse::{ParseLimits, Progress, ProtocolError};
 
 impl Worker {
     /// Parses the next command in the protocol that the client has chosen.

@@ -29,27 +29,26 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use moim_router::failure;
-use moim_router::{Started, Task, route};
-use tokio::io::AsyncWrite;
-use tokio::time::Sleep;
-
-use crate::net::Stream;
-use crate::out::Out;
-use crate::resp::command::{self, Route};
-use crate::resp::connection::{Closing, Connection};
-use crate::resp::encode::{Reply, Syntax};
-use crate::resp::flow::{CommandNumber, Load};
-use crate::resp::parse::{ParseLimits, Parser, Progress, ProtocolError};
-use crate::resp::redis_server::SHARE_BYTES;
-use crate::resp::retry_codes::known_word;
-use crate::resp::settings::Port;
-use crate::resp::window::Window;
-
 use backlog::Backlog;
 use ending::LingeringClose;
 use intake::Intake;
+use moim_router::failure;
+use moim_router::{Started, Task, route};
+use moim_runtime::net::Stream;
+use moim_runtime::out::Out;
 use pacing::{Demand, Pacing};
+use tokio::io::AsyncWrite;
+use tokio::time::Sleep;
+
+use crate::command::{self, Route};
+use crate::connection::{Closing, Connection};
+use crate::encode::{Reply, Syntax};
+use crate::flow::{CommandNumber, Load};
+use crate::parse::{ParseLimits, Parser, Progress, ProtocolError};
+use crate::redis_server::SHARE_BYTES;
+use crate::retry_codes::known_word;
+use crate::settings::Port;
+use crate::window::Window;
 
 /// The maximum number of rounds in one poll, before the task yields to other connections.
 const ROUNDS_MAX: usize = 4;

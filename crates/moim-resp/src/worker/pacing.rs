@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use moim_router::{BATCH_BYTES, DISK_PAUSE_PERCENT, many};
 
 use super::Worker;
-use crate::resp::command::{Flag, Found, Route};
-use crate::resp::flow::{CommandNumber, Load};
-use crate::resp::node::{DISK_BUSY_PERCENT, DISK_FULL_PERCENT};
-use crate::resp::redis_server::SHARE_BYTES;
+use crate::command::{Flag, Found, Route};
+use crate::flow::{CommandNumber, Load};
+use crate::node::{DISK_BUSY_PERCENT, DISK_FULL_PERCENT};
+use crate::redis_server::SHARE_BYTES;
 
 /// Reads that a connection may have in progress however large the node's values are.
 const READS_MIN: usize = 32;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use moim_router::PAUSE_POLL_INTERVAL;
 
 use super::Worker;
-use crate::resp::connection::Closing;
+use crate::connection::Closing;
 
 /// The action that the server awaits from a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

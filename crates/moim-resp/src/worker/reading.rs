@@ -9,8 +9,8 @@ use bytes::BufMut as _;
 use tokio::io::{AsyncRead as _, AsyncReadExt as _, ReadBuf};
 
 use super::Worker;
-use crate::resp::connection::Closing;
-use crate::resp::redis_server::SHARE_BYTES;
+use crate::connection::Closing;
+use crate::redis_server::SHARE_BYTES;
 
 /// Room made for reading, in bytes.
 const READ_BYTES: usize = 16 << 10;

@@ -8,7 +8,7 @@ use super::{ClusterConfig, Config, NamespaceConfig, print};
 
 impl ClusterConfig {
     /// Returns the settings that a node starts with.
-    pub(crate) fn settings(&self) -> Result<Settings, String> {
+    pub fn settings(&self) -> Result<Settings, String> {
         let Self { partitions, max_clock_skew_ms, .. } = *self;
         Ok(Settings { partitions, max_clock_skew_ms, namespaces: self.namespaces()? })
     }
@@ -29,7 +29,7 @@ impl ClusterConfig {
 }
 
 /// Formats settings as the `[cluster]` table of a configuration file.
-pub(crate) fn format_settings(settings: &Settings) -> String {
+pub fn format_settings(settings: &Settings) -> String {
     let config = Config { cluster: ClusterConfig::of(settings), ..Config::default() };
     let mut text = "[cluster]\n".to_owned();
     for key in KEYS.iter().filter(|key| key.table == "cluster" && key.name != "name") {
@@ -40,7 +40,7 @@ pub(crate) fn format_settings(settings: &Settings) -> String {
 }
 
 /// Parses the output of [`format_settings`].
-pub(crate) fn parse_settings(text: &str) -> Result<Settings, String> {
+pub fn parse_settings(text: &str) -> Result<Settings, String> {
     let mut config = Config::default();
     config.read_toml(text)?;
     super::check::check_cluster(&config).map_err(|error| error.to_string())?;

@@ -35,23 +35,23 @@ use moim_api::document::SECRET_BYTES_MIN;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, PartitionCount};
 use moim_node::options::Options;
+pub use moim_router::PipelineOrder;
 use toml::{Table, Value};
 
-pub(crate) use self::cluster_file::{format_settings, parse_settings};
+pub use self::cluster_file::{format_settings, parse_settings};
 pub use self::environment::{PASSWORD_VARIABLES, process_environment};
 pub use self::error::ConfigError;
 use self::keys::KEYS;
 pub use self::memory::Memory;
 pub use self::namespaces::{Mode, NamespaceConfig};
-pub(crate) use self::namespaces::{check_name, with_settings};
+pub use self::namespaces::{check_name, with_settings};
 pub use self::reference::SettingReference;
 pub use self::setting::{DurabilityKind, EngineKind, OptionalAddress};
 pub use self::size_limit::SizeLimit;
-pub(crate) use self::size_limit::parse_size;
+pub use self::size_limit::parse_size;
 pub use self::text_file::{hidden_characters, read_password, read_text};
 pub use self::tls::TlsSetting;
 pub use crate::allowance::Allowance;
-pub use moim_router::PipelineOrder;
 
 /// The default configuration file. It is read only if it exists.
 pub const FILE_DEFAULT: &str = "moim.toml";
@@ -131,8 +131,8 @@ pub struct NodeConfig {
     pub peer_secret_file: PathBuf,
     pub peer_secret_also_file: PathBuf,
     /// The contents of those files.
-    pub(crate) peer_secret: String,
-    pub(crate) peer_secret_also: String,
+    pub peer_secret: String,
+    pub peer_secret_also: String,
     pub encrypt_peer_links: bool,
     pub allow_insecure: bool,
     pub recover_access: bool,
@@ -163,7 +163,7 @@ pub struct NodeConfig {
     pub tiny_pages: bool,
     pub experiments: bool,
     /// The settings that the node takes unchanged. Read only the fields that `keys` lists. The others have their defaults
-    /// here, and `server/node.rs` computes several of them.
+    /// here, and `moim-server/src/node.rs` computes several of them.
     pub options: Options,
 }
 
@@ -250,7 +250,7 @@ impl Default for NodeConfig {
 
 impl NodeConfig {
     /// Whether peers need a secret that the password does not give away.
-    pub(crate) fn has_own_peer_secret(&self) -> bool {
+    pub fn has_own_peer_secret(&self) -> bool {
         !self.peer_secret.is_empty() && !self.peer_secrets().contains(&self.password.as_str())
     }
 
@@ -265,14 +265,14 @@ impl NodeConfig {
     }
 
     /// The settings whose password or secret is short enough to be guessed.
-    pub(crate) fn short_secrets(&self) -> impl Iterator<Item = &'static str> {
+    pub fn short_secrets(&self) -> impl Iterator<Item = &'static str> {
         let is_short = |secret: &str| (1..SECRET_BYTES_MIN).contains(&secret.len());
         self.secrets().into_iter().filter_map(move |(key, secret)| is_short(secret).then_some(key))
     }
 
     /// Returns the secrets that this node accepts from peers. It proves the first one itself. The
     /// list is empty if there is no secret.
-    pub(crate) fn peer_secrets(&self) -> Vec<&str> {
+    pub fn peer_secrets(&self) -> Vec<&str> {
         let own = if self.peer_secret.is_empty() { &self.password } else { &self.peer_secret };
         let secrets = [own, &self.peer_secret_also].into_iter().filter(|_| !own.is_empty());
         secrets.filter(|secret| !secret.is_empty()).map(String::as_str).collect()
@@ -431,12 +431,12 @@ impl Config {
     }
 
     /// Whether a file, variable or flag set this key, even if only to its default value.
-    pub(crate) fn is_explicit(&self, path: &str) -> bool {
+    pub fn is_explicit(&self, path: &str) -> bool {
         self.explicit.contains(path)
     }
 
     /// Returns the configuration of each node of the server.
-    pub(crate) fn into_shards(self) -> impl Iterator<Item = Self> {
+    pub fn into_shards(self) -> impl Iterator<Item = Self> {
         (0..self.node.shards)
             .map(move |shard| Self { node: self.node.of_shard(shard), ..self.clone() })
     }

@@ -157,7 +157,7 @@ impl NamespaceConfig {
 
 /// Applies settings to a policy. They have the names and values of `[cluster.namespaces.NAME]`.
 /// `usual` supplies the defaults.
-pub(crate) fn with_settings(
+pub fn with_settings(
     policy: &Namespace,
     usual: &Namespace,
     settings: &Table,
@@ -182,7 +182,7 @@ pub(crate) fn with_settings(
 }
 
 /// Validates a namespace's name.
-pub(crate) fn check_name(name: &str) -> Result<(), String> {
+pub fn check_name(name: &str) -> Result<(), String> {
     let known = |letter: char| letter.is_ascii_alphanumeric() || "_-.".contains(letter);
     if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.chars().all(known) {
         return Err(format!(

@@ -25,7 +25,7 @@ pub(super) const UNITS: [(&str, u64); 10] = [
 pub struct SizeLimit(pub u64);
 
 /// Parses a whole number with one of these lower-case units. The result fits into a TOML integer.
-pub(crate) fn parse_size(text: &str, units: &[(&str, u64)]) -> Option<i64> {
+pub fn parse_size(text: &str, units: &[(&str, u64)]) -> Option<i64> {
     let (number, unit) =
         text.split_at(text.find(|it: char| !it.is_ascii_digit()).unwrap_or(text.len()));
     let (_, factor) = units.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit.trim()))?;

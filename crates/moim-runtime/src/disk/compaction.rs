@@ -25,7 +25,7 @@ const RATE_MIN: u64 = 16 << 20;
 const BYTES_PER_WRITTEN: u64 = 10;
 
 /// How often the compaction rate is adjusted. The node evaluates its clients' latency at the same interval.
-pub(crate) const JUDGE_EVERY: Duration = Duration::from_millis(1_000 / JUDGEMENTS_PER_SECOND);
+pub const JUDGE_EVERY: Duration = Duration::from_millis(1_000 / JUDGEMENTS_PER_SECOND);
 const JUDGEMENTS_PER_SECOND: u64 = 2;
 
 /// The write rate is averaged over about this many adjustments.
@@ -50,7 +50,7 @@ const NOT_DUE: u64 = u64::MAX;
 
 /// See the module's documentation.
 #[derive(Debug)]
-pub(crate) struct CompactionLimiter {
+pub struct CompactionLimiter {
     /// The highest rate that clients are known to tolerate.
     limit: AtomicU64,
     /// Whether there are no client requests.
@@ -101,7 +101,7 @@ impl CompactionLimiter {
     }
 
     /// Adjusts the rate to the clients' latency and the write rate. `written` counts the bytes written since the start.
-    pub(crate) fn judge(&self, limiter: &RateLimiterView, written: u64) {
+    pub fn judge(&self, limiter: &RateLimiterView, written: u64) {
         let new = written.saturating_sub(self.written.swap(written, Ordering::Relaxed));
         let each = self.written_each.load(Ordering::Relaxed);
         self.written_each.store(each - each / JUDGEMENTS + new / JUDGEMENTS, Ordering::Relaxed);
@@ -120,7 +120,8 @@ impl CompactionLimiter {
         self.limit.store(rate.clamp(RATE_MIN, RATE_MAX), Ordering::Relaxed);
     }
 
-    pub(crate) fn metric(&self) -> Metric {
+    /// Returns the current rate as a metric.
+    pub fn metric(&self) -> Metric {
         Metric::gauge(
             "moim_compaction_rate_bytes",
             "Current rate limit of compactions, in bytes per second.",

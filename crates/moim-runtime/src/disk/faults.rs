@@ -13,16 +13,16 @@ use tracing::error;
 
 /// Damage that was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Damage {
+pub struct Damage {
     /// The engine's error.
-    pub(crate) error: StorageError,
+    pub error: StorageError,
     /// Whether writes have become impossible, so that waiting cannot help.
-    pub(crate) is_final: bool,
+    pub is_final: bool,
 }
 
 /// The disk's faults. All threads that use the disk share this record.
 #[derive(Debug, Default)]
-pub(crate) struct Faults {
+pub struct Faults {
     damage: Mutex<Option<Damage>>,
     found: Notify,
     corrupt: AtomicU64,
@@ -62,7 +62,7 @@ impl Faults {
     }
 
     /// Waits until damage is found. A later call returns only when the damage becomes final.
-    pub(crate) async fn next_damage(&self) -> Damage {
+    pub async fn next_damage(&self) -> Damage {
         loop {
             self.found.notified().await;
             let damage = self.damage.lock();

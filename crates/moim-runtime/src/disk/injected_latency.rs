@@ -11,14 +11,14 @@ pub(crate) const DELAY_MS_MAX: u64 = 10_000;
 
 /// The injected delays, in milliseconds. Both start at zero.
 #[derive(Debug, Default)]
-pub(crate) struct InjectedLatency {
+pub struct InjectedLatency {
     read_ms: AtomicU64,
     commit_ms: AtomicU64,
 }
 
 impl InjectedLatency {
     /// Sets the added latency of each disk read and each group commit.
-    pub(crate) fn set(&self, read_ms: u64, commit_ms: u64) {
+    pub fn set(&self, read_ms: u64, commit_ms: u64) {
         self.read_ms.store(read_ms.min(DELAY_MS_MAX), Ordering::Relaxed);
         self.commit_ms.store(commit_ms.min(DELAY_MS_MAX), Ordering::Relaxed);
     }

@@ -3,13 +3,13 @@
 //!
 //! A committer thread makes groups of batches durable, as [`Syncing`] specifies. Batches that arrive meanwhile form the
 //! next group. A read that the engine can answer from memory is answered in the same pass of the loop, and other reads
-//! later ([`reads`]). An engine that keeps everything in memory needs no threads.
+//! later (`reads`). An engine that keeps everything in memory needs no threads.
 //!
 //! These rules always hold:
 //!
 //! - Batches reach the engine in the order of their ids.
 //! - After a failure, nothing more is applied.
-//! - A read sees every earlier batch that wrote the keys that it reads ([`barrier`]).
+//! - A read sees every earlier batch that wrote the keys that it reads (`barrier`).
 //!
 //! The last rule has one exception: reads do not wait for a batch that does not fit on a full disk. That batch is not
 //! acknowledged, and its values stay in the node's memory, where the node looks first.
@@ -40,19 +40,19 @@ use moim_node::api::{BatchId, ReadId};
 use moim_storage::{Batch, Durability, Engine, Family};
 
 use self::committer::{Committer, Observers};
-pub(crate) use self::compaction::{CompactionLimiter, JUDGE_EVERY};
-pub(crate) use self::faults::{Damage, Faults};
-pub(crate) use self::injected_latency::InjectedLatency;
+pub use self::compaction::{CompactionLimiter, JUDGE_EVERY};
+pub use self::faults::{Damage, Faults};
+pub use self::injected_latency::InjectedLatency;
 use self::readers::{ReadObserver, Readers};
 use self::reads::{Load, Read, Reads};
-pub(crate) use self::room::Room;
+pub use self::room::Room;
 use crate::inbox::Inbox;
 use crate::stats::DiskStats;
 
 /// When writes are synced. A synced write survives a power loss, and not only a crash of the
 /// process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Syncing {
+pub enum Syncing {
     /// Each group is synced before it counts as durable.
     EveryGroup,
     /// This often; a group counts once the operating system has it.
@@ -62,7 +62,7 @@ pub(crate) enum Syncing {
 }
 
 /// Where a node's effects on its disk go.
-pub(crate) struct Disk {
+pub struct Disk {
     engine: Arc<dyn Engine>,
     inbox: Rc<Inbox>,
     threads: Option<Threads>,
@@ -87,7 +87,7 @@ impl std::fmt::Debug for Disk {
 
 impl Disk {
     /// For an engine that never waits.
-    pub(crate) fn inline(engine: Arc<dyn Engine>, inbox: Rc<Inbox>) -> Self {
+    pub fn inline(engine: Arc<dyn Engine>, inbox: Rc<Inbox>) -> Self {
         let room = Arc::new(Room::new(inbox.mailbox()));
         let (faults, stats, injected_latency) = (Arc::default(), Arc::default(), Arc::default());
         let compaction = Arc::default();
@@ -96,7 +96,7 @@ impl Disk {
 
     /// Starts the threads for an engine that may block. Dropping the disk commits the queued
     /// batches and ends the threads.
-    pub(crate) fn threaded(
+    pub fn threaded(
         engine: Arc<dyn Engine>,
         inbox: Rc<Inbox>,
         syncing: Syncing,
@@ -124,33 +124,33 @@ impl Disk {
     }
 
     /// Makes the engine's compactions yield to clients.
-    pub(crate) fn throttle_compactions(&self) {
+    pub fn throttle_compactions(&self) {
         let compaction = Arc::clone(&self.compaction);
         self.engine.throttle_compactions(Arc::new(move |bytes| compaction.pause(bytes)));
     }
 
     /// How fast compactions go; outlives the disk.
-    pub(crate) fn compaction(&self) -> Arc<CompactionLimiter> {
+    pub fn compaction(&self) -> Arc<CompactionLimiter> {
         Arc::clone(&self.compaction)
     }
 
     /// Counters that outlive the disk.
-    pub(crate) fn stats(&self) -> Arc<DiskStats> {
+    pub fn stats(&self) -> Arc<DiskStats> {
         Arc::clone(&self.stats)
     }
 
     /// Returns the record of the disk's faults, which outlives the disk.
-    pub(crate) fn faults(&self) -> Arc<Faults> {
+    pub fn faults(&self) -> Arc<Faults> {
         Arc::clone(&self.faults)
     }
 
     /// How slow it is made to be; outlives the disk.
-    pub(crate) fn injected_latency(&self) -> Arc<InjectedLatency> {
+    pub fn injected_latency(&self) -> Arc<InjectedLatency> {
         Arc::clone(&self.injected_latency)
     }
 
     /// Returns the state of the disk's free space, which outlives the disk.
-    pub(crate) fn room(&self) -> Arc<Room> {
+    pub fn room(&self) -> Arc<Room> {
         Arc::clone(&self.room)
     }
 

@@ -50,7 +50,7 @@ struct State {
 
 impl Disk {
     /// Returns the source from which the node reads pages.
-    pub(crate) fn pages(&self) -> Arc<dyn PageSource> {
+    pub fn pages(&self) -> Arc<dyn PageSource> {
         let state = State { is_slow: false, busy_until: Instant::now(), deferred: BTreeMap::new() };
         Arc::new(DiskPages {
             engine: Arc::downgrade(&self.engine),

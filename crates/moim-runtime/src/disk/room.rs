@@ -12,7 +12,7 @@ use crate::inbox::Mailbox;
 
 /// The state of the disk, shared by the space watcher and the committer.
 #[derive(Debug)]
-pub(crate) struct Room {
+pub struct Room {
     mailbox: Arc<Mailbox>,
     seen: Mutex<RoomSeen>,
     /// A copy of the field in [`RoomSeen`] that can be read without the lock.
@@ -34,7 +34,7 @@ impl Room {
     }
 
     /// Records whether usage is above the limit.
-    pub(crate) fn set_low(&self, low: bool) {
+    pub fn set_low(&self, low: bool) {
         self.change(|seen| seen.low = low);
     }
 
@@ -44,7 +44,8 @@ impl Room {
         self.change(|seen| seen.stuck = stuck);
     }
 
-    pub(crate) fn is_stuck(&self) -> bool {
+    /// Whether the committer is waiting for disk space.
+    pub fn is_stuck(&self) -> bool {
         self.stuck.load(Ordering::Acquire)
     }
 

@@ -1,3 +1,5 @@
+use std::ops::Range;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::ThreadId;
 use std::time::Duration;
@@ -8,8 +10,6 @@ use moim_storage::faulty::FaultyEngine;
 use moim_storage::memory::MemoryEngine;
 use moim_storage::{Cached, EngineStats, Snapshot, StorageError, Write};
 use parking_lot::Mutex;
-use std::ops::Range;
-use std::path::Path;
 
 use super::*;
 

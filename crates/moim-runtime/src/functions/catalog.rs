@@ -16,24 +16,27 @@ const LIBRARIES_MAX: usize = 1_000;
 
 /// A library with the SHA-1 under which the owner of a slot caches its code.
 #[derive(Debug)]
-pub(crate) struct Entry {
-    pub(crate) library: Library,
-    pub(crate) sha: String,
+pub struct Entry {
+    /// The library's code and functions.
+    pub library: Library,
+    /// The SHA-1 digest under which the library runs as a script.
+    pub sha: String,
 }
 
 /// The rule for an existing library that has the name of a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Existing {
+pub enum Existing {
     /// It stays, and the new one is rejected.
     Reject,
     /// The same, but a new library with the same code is no error.
     RejectOtherCode,
+    /// The new library replaces it.
     Replace,
 }
 
 /// A set of libraries. No two of their functions have the same name.
 #[derive(Debug, Default)]
-pub(crate) struct Catalog {
+pub struct Catalog {
     libraries: BTreeMap<String, Rc<Entry>>,
     /// The library of each function and its position there, by the function's name in lower case.
     functions: BTreeMap<Vec<u8>, (Rc<Entry>, usize)>,
@@ -45,26 +48,23 @@ fn key_of(function: &LibraryFunction) -> Vec<u8> {
 
 impl Catalog {
     /// The libraries, sorted by name.
-    pub(crate) fn libraries(&self) -> impl ExactSizeIterator<Item = &Library> {
+    pub fn libraries(&self) -> impl ExactSizeIterator<Item = &Library> {
         self.libraries.values().map(|entry| &entry.library)
     }
 
-    pub(crate) fn function_count(&self) -> usize {
+    /// Returns the number of functions in all libraries.
+    pub fn function_count(&self) -> usize {
         self.functions.len()
     }
 
     /// Finds a function, whatever the case of its name.
-    pub(crate) fn find(&self, name: &[u8]) -> Option<(&Entry, &LibraryFunction)> {
+    pub fn find(&self, name: &[u8]) -> Option<(&Entry, &LibraryFunction)> {
         let (entry, at) = self.functions.get(&name.to_ascii_lowercase())?;
         Some((entry, &entry.library.functions[*at]))
     }
 
     /// Adds a library. After an error, the library that it should have replaced may be missing.
-    pub(crate) fn add(
-        &mut self,
-        library: Library,
-        existing: Existing,
-    ) -> Result<(), FunctionError> {
+    pub fn add(&mut self, library: Library, existing: Existing) -> Result<(), FunctionError> {
         let invalid = |text| Err(FunctionError::Invalid(text));
         if let Some(known) = self.libraries.get(&library.name) {
             let is_same = existing == Existing::RejectOtherCode && known.library == library;
@@ -92,7 +92,7 @@ impl Catalog {
     }
 
     /// Adds all libraries of another catalog. A function may move from one of the replaced libraries to another.
-    pub(crate) fn add_all(&mut self, new: &Self, existing: Existing) -> Result<(), FunctionError> {
+    pub fn add_all(&mut self, new: &Self, existing: Existing) -> Result<(), FunctionError> {
         for library in new.libraries() {
             let known = self.libraries.get(&library.name).map(|known| &known.library);
             match (known, existing) {
@@ -109,7 +109,7 @@ impl Catalog {
     }
 
     /// Removes a library, and returns it if it existed.
-    pub(crate) fn remove(&mut self, name: &str) -> Option<Rc<Entry>> {
+    pub fn remove(&mut self, name: &str) -> Option<Rc<Entry>> {
         let entry = self.libraries.remove(name)?;
         for function in &entry.library.functions {
             self.functions.remove(&key_of(function));
@@ -118,7 +118,7 @@ impl Catalog {
     }
 
     /// The payload of `FUNCTION DUMP`.
-    pub(crate) fn dump(&self) -> Bytes {
+    pub fn dump(&self) -> Bytes {
         payload::encode_libraries(self.libraries().map(|library| &library.code[..]))
     }
 
@@ -140,8 +140,8 @@ impl Catalog {
         out.into()
     }
 
-    /// Decodes the output of [`Self::encode`]. It stops at a malformed library, and logs that.
-    pub(crate) fn decode(encoded: &Bytes) -> Self {
+    /// Decodes the libraries of a cluster record. It stops at a malformed library, and logs that.
+    pub fn decode(encoded: &Bytes) -> Self {
         let (mut reader, mut catalog) = (Reader::new(encoded.clone()), Self::default());
         while reader.remaining() > 0 {
             let library = library(&mut reader).ok();

@@ -15,7 +15,7 @@ use moim_node::Node;
 use moim_node::membership::{Change, LIBRARIES_BYTES_MAX, Libraries};
 use moim_script::Library;
 
-pub(crate) use self::catalog::{Catalog, Existing};
+pub use self::catalog::{Catalog, Entry, Existing};
 use crate::agreement::{NotAgreed, agree};
 use crate::handle::NodeHandle;
 
@@ -24,10 +24,11 @@ const ATTEMPTS_MAX: usize = 50;
 
 /// Why the libraries were not changed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FunctionError {
+pub enum FunctionError {
     /// The request is wrong. This is Redis's error text, without `ERR`.
     #[error("{0}")]
     Invalid(String),
+    /// The cluster did not agree on the change.
     #[error(transparent)]
     NotAgreed(#[from] NotAgreed),
 }
@@ -40,7 +41,7 @@ impl From<Reply> for FunctionError {
 }
 
 /// Runs the code of a library to find its functions.
-pub(crate) fn compile(handle: &NodeHandle, code: Bytes) -> Result<Library, FunctionError> {
+pub fn compile(handle: &NodeHandle, code: Bytes) -> Result<Library, FunctionError> {
     if code.len() > LIBRARIES_BYTES_MAX {
         return Err(too_large());
     }
@@ -48,7 +49,7 @@ pub(crate) fn compile(handle: &NodeHandle, code: Bytes) -> Result<Library, Funct
 }
 
 /// Compiles the libraries in a payload of `FUNCTION DUMP`.
-pub(crate) async fn compile_payload(
+pub async fn compile_payload(
     handle: &NodeHandle,
     payload: &[u8],
 ) -> Result<Catalog, FunctionError> {
@@ -78,7 +79,7 @@ fn too_large() -> FunctionError {
 /// Changes the libraries, and waits until all connected members have them.
 ///
 /// The second argument of `edit` tells whether an earlier attempt may have taken effect.
-pub(crate) async fn change(
+pub async fn change(
     handle: &NodeHandle,
     edit: impl Fn(&mut Catalog, bool) -> Result<(), FunctionError>,
 ) -> Result<(), FunctionError> {
@@ -106,6 +107,6 @@ pub(crate) async fn change(
 }
 
 /// The libraries in a node's record.
-pub(crate) fn stored(node: &Node) -> Libraries {
+pub fn stored(node: &Node) -> Libraries {
     node.record().map(|record| record.libraries.clone()).unwrap_or_default()
 }

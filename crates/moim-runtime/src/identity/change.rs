@@ -32,22 +32,23 @@ const RULES_BYTES_MAX: usize = 32 << 10;
 
 /// A requested change of one user.
 #[derive(Clone, Copy)]
-pub(crate) enum Edit<'a> {
+pub enum Edit<'a> {
     /// Applies rules, and creates the user if it does not exist.
     Set(&'a [Vec<u8>]),
     /// Creates a user that must not exist yet.
     Create(&'a [Vec<u8>]),
+    /// Deletes the user.
     Delete,
 }
 
 impl Edit<'_> {
     /// The most rules in one change.
-    pub(crate) const RULES_MAX: usize = 2_000;
+    pub const RULES_MAX: usize = 2_000;
 }
 
 /// Why a change failed.
 #[derive(Debug)]
-pub(crate) enum ChangeError {
+pub enum ChangeError {
     /// The name or a rule is invalid.
     Invalid(String),
     /// The change is not possible in this cluster.
@@ -62,25 +63,32 @@ pub(crate) enum ChangeError {
 
 /// A user before and after a change.
 #[derive(Debug)]
-pub(crate) struct Changed {
-    pub(crate) before: Option<Rc<User>>,
-    pub(crate) after: Option<User>,
+pub struct Changed {
+    /// `None` if the user did not exist.
+    pub before: Option<Rc<User>>,
+    /// `None` if the user was deleted.
+    pub after: Option<User>,
 }
 
 /// Changes users on behalf of one client.
-pub(crate) struct Editor<'a> {
-    pub(crate) identity: &'a Identity,
-    pub(crate) handle: &'a NodeHandle,
-    pub(crate) commands: CommandLookup,
-    pub(crate) audit: &'a Audit,
-    pub(crate) actor: Actor<'a>,
+pub struct Editor<'a> {
+    /// Looks up the current users.
+    pub identity: &'a Identity,
+    /// The node that proposes the change.
+    pub handle: &'a NodeHandle,
+    /// Checks the command names in rules.
+    pub commands: CommandLookup,
+    /// Logs the change.
+    pub audit: &'a Audit,
+    /// The client that asked for the change.
+    pub actor: Actor<'a>,
     /// Whether a change may leave the cluster without an administrator.
-    pub(crate) allows_lockout: bool,
+    pub allows_lockout: bool,
 }
 
 impl Editor<'_> {
     /// Changes a user, and waits until all connected members have the change.
-    pub(crate) async fn edit(&self, name: &[u8], edit: Edit<'_>) -> Result<Changed, ChangeError> {
+    pub async fn edit(&self, name: &[u8], edit: Edit<'_>) -> Result<Changed, ChangeError> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             match self.handle.readiness() {

@@ -17,19 +17,19 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+pub use change::{ChangeError, Changed, Edit, Editor};
 use moim_node::membership::{ClusterRecord, UserEntry};
-
-pub(crate) use change::{ChangeError, Edit, Editor};
 pub use password::PasswordDigest;
-pub(crate) use password::{is_short, random_password};
-pub(crate) use user::{Passwords, User};
+pub(crate) use password::is_short;
+pub use password::random_password;
+pub use user::{Passwords, User};
 
 /// The user of a client that names none.
-pub(crate) const DEFAULT_USER: &str = "default";
+pub const DEFAULT_USER: &str = "default";
 
 /// The users as one node knows them.
 #[derive(Debug)]
-pub(crate) struct Identity {
+pub struct Identity {
     /// The user `default` while the record does not list it.
     default: Rc<User>,
     /// Whether the nodes have a secret other than the password of `default`.
@@ -42,7 +42,7 @@ pub(crate) struct Identity {
 
 /// Why a login failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum LoginError {
+pub enum LoginError {
     /// The user does not exist or is off, or the password is wrong. It holds the name if such a user exists. Any other
     /// name must not be logged, because it may be a misplaced password.
     Rejected(Option<String>),
@@ -52,19 +52,20 @@ pub(crate) enum LoginError {
 
 impl Identity {
     /// `password` is the configured password of `default`.
-    pub(crate) fn new(password: Option<PasswordDigest>, has_peer_secret: bool) -> Self {
+    pub fn new(password: Option<PasswordDigest>, has_peer_secret: bool) -> Self {
         let passwords = password.map_or(Passwords::NotNeeded, |it| Passwords::OneOf(vec![it]));
         let default = Rc::new(User::unrestricted_default(passwords));
         Self { default, has_peer_secret, recovers_access: false, parsed: RefCell::default() }
     }
 
     /// Makes this node ignore the stored rules of `default`, if `recovers_access` is set.
-    pub(crate) fn recovering(self, recovers_access: bool) -> Self {
+    #[must_use]
+    pub fn recovering(self, recovers_access: bool) -> Self {
         Self { recovers_access, ..self }
     }
 
     /// The user with this name, with the rules that this node applies.
-    pub(crate) fn find(&self, record: Option<&ClusterRecord>, name: &[u8]) -> Option<Rc<User>> {
+    pub fn find(&self, record: Option<&ClusterRecord>, name: &[u8]) -> Option<Rc<User>> {
         if self.recovers_access && name == DEFAULT_USER.as_bytes() {
             return Some(Rc::clone(&self.default));
         }
@@ -72,7 +73,7 @@ impl Identity {
     }
 
     /// Whether some user of the cluster can log in and change users.
-    pub(crate) fn has_administrator(&self, record: Option<&ClusterRecord>) -> bool {
+    pub fn has_administrator(&self, record: Option<&ClusterRecord>) -> bool {
         let is_administrator = |name: &str| {
             self.stored(record, name.as_bytes()).is_some_and(|user| user.is_administrator())
         };
@@ -81,7 +82,7 @@ impl Identity {
     }
 
     /// The user with this name, as the cluster has it.
-    pub(crate) fn stored(&self, record: Option<&ClusterRecord>, name: &[u8]) -> Option<Rc<User>> {
+    pub fn stored(&self, record: Option<&ClusterRecord>, name: &[u8]) -> Option<Rc<User>> {
         let name = str::from_utf8(name).ok()?;
         let Some((users, entry)) = record.and_then(|it| Some((&it.users, it.users.get(name)?)))
         else {
@@ -104,12 +105,12 @@ impl Identity {
     }
 
     /// The user `default`.
-    pub(crate) fn default_user(&self, record: Option<&ClusterRecord>) -> Rc<User> {
+    pub fn default_user(&self, record: Option<&ClusterRecord>) -> Rc<User> {
         self.find(record, DEFAULT_USER.as_bytes()).expect("the user default always exists")
     }
 
     /// All users as the cluster has them, sorted by name.
-    pub(crate) fn all(&self, record: Option<&ClusterRecord>) -> Vec<Rc<User>> {
+    pub fn all(&self, record: Option<&ClusterRecord>) -> Vec<Rc<User>> {
         let stored = record.into_iter().flat_map(|record| record.users.all());
         let mut names: Vec<&str> = stored.map(|(name, _)| name).chain([DEFAULT_USER]).collect();
         names.sort_unstable();
@@ -118,7 +119,7 @@ impl Identity {
     }
 
     /// Checks a name and a password.
-    pub(crate) fn log_in(
+    pub fn log_in(
         &self,
         record: Option<&ClusterRecord>,
         name: &[u8],

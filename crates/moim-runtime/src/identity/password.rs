@@ -34,8 +34,8 @@ impl PasswordDigest {
         Some(Self(digest))
     }
 
-    /// The digits that [`Self::from_hex`] reads.
-    pub(crate) fn to_hex(&self) -> String {
+    /// Returns the digest in hexadecimal.
+    pub fn to_hex(&self) -> String {
         hex(&self.0)
     }
 
@@ -52,7 +52,7 @@ impl std::fmt::Debug for PasswordDigest {
 }
 
 /// A password of hexadecimal digits with at least this many random bits.
-pub(crate) fn random_password(bits: usize) -> Result<String, String> {
+pub fn random_password(bits: usize) -> Result<String, String> {
     let mut bytes = vec![0; bits.div_ceil(8)];
     getrandom::fill(&mut bytes)
         .map_err(|error| format!("the system provides no random numbers: {error}"))?;

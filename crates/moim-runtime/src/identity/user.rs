@@ -15,7 +15,7 @@ const QUOTED_BYTES_MAX: usize = 256;
 
 /// How a user logs in.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Passwords {
+pub enum Passwords {
     /// Any password is accepted (`nopass`).
     NotNeeded,
     /// One of these is needed. The list may be empty.
@@ -24,16 +24,19 @@ pub(crate) enum Passwords {
 
 /// A user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct User {
-    pub(crate) name: String,
+pub struct User {
+    /// The name with which the user logs in.
+    pub name: String,
     /// See [`UserEntry::created`]. It is 0 for `default`, which always exists.
-    pub(crate) created: u64,
+    pub created: u64,
     /// Whether the user may log in. Turning a user off does not close its connections.
-    pub(crate) is_enabled: bool,
-    pub(crate) passwords: Passwords,
-    pub(crate) permissions: Arc<Permissions>,
+    pub is_enabled: bool,
+    /// The passwords that the user may give.
+    pub passwords: Passwords,
+    /// The commands, keys and channels that the user may use.
+    pub permissions: Arc<Permissions>,
     /// Whether the permissions forbid anything. The commands of other users skip all checks.
-    pub(crate) is_restricted: bool,
+    pub is_restricted: bool,
 }
 
 impl User {
@@ -50,7 +53,7 @@ impl User {
     }
 
     /// A user without a name, which may do nothing.
-    pub(crate) fn nobody() -> Self {
+    pub fn nobody() -> Self {
         Self::new("", 0)
     }
 
@@ -82,12 +85,13 @@ impl User {
         UserEntry { created: self.created, rules: rules.into() }
     }
 
-    pub(crate) fn is_default(&self) -> bool {
+    /// Whether this is the user `default`.
+    pub fn is_default(&self) -> bool {
         self.name == DEFAULT_USER
     }
 
     /// Whether a client is this user without a password.
-    pub(crate) fn is_open(&self) -> bool {
+    pub fn is_open(&self) -> bool {
         self.is_enabled && self.passwords == Passwords::NotNeeded
     }
 
@@ -107,7 +111,7 @@ impl User {
     }
 
     /// The digests of its passwords.
-    pub(crate) fn digests(&self) -> &[PasswordDigest] {
+    pub fn digests(&self) -> &[PasswordDigest] {
         match &self.passwords {
             Passwords::NotNeeded => &[],
             Passwords::OneOf(digests) => digests,
@@ -115,7 +119,7 @@ impl User {
     }
 
     /// Its rules as `ACL LIST` shows them. The password of `default` may be the cluster's secret, so its hash is hidden.
-    pub(crate) fn rules(&self) -> Vec<u8> {
+    pub fn rules(&self) -> Vec<u8> {
         if self.is_default() || self.passwords == Passwords::NotNeeded {
             return self.public_rules();
         }

@@ -133,7 +133,7 @@ impl Links {
 
     /// Checks that this node has moved from its former address and is not a copy. Dialing must have
     /// begun. `former` is dialed too, because the original may be the only node that is up.
-    pub(crate) async fn check_move(self: &Rc<Self>, former: Option<&str>) -> Result<(), Duplicate> {
+    pub async fn check_move(self: &Rc<Self>, former: Option<&str>) -> Result<(), Duplicate> {
         self.is_checking_move.set(true);
         let check = async {
             if let Some(former) = former {

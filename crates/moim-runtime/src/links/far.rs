@@ -37,7 +37,7 @@ pub enum Cut {
 
 impl Links {
     /// Cuts or restores links for an experiment. A cut link is closed, and does not reconnect until it is restored.
-    pub(crate) fn cut(&self, cut: Cut) {
+    pub fn cut(&self, cut: Cut) {
         match cut {
             Cut::Peer { node, is_cut: true } => self.cut_peers.borrow_mut().extend([node]),
             Cut::Peer { node, is_cut: false } => {
@@ -61,7 +61,7 @@ impl Links {
     }
 
     /// Delays the messages from other data centres, for experiments.
-    pub(crate) fn delay_far(&self, delay: Duration) {
+    pub fn delay_far(&self, delay: Duration) {
         self.far_delay.set(delay);
     }
 

@@ -15,7 +15,7 @@
 //! This converges to one link. By rule 1, a pair has two links only if both nodes dialed at the
 //! same time, and rule 2 then makes both keep the one that the smaller id dialed. The exception in
 //! rule 2 is wrong only while this node keeps a link that the peer has lost, and a silent link is
-//! closed after [`SILENCE_MAX`].
+//! closed after `SILENCE_MAX`.
 //!
 //! No message is lost when both nodes dial. By rule 3, a connection carries no message before its
 //! accepting side has confirmed it, so the discarded connection has carried only its handshake. A
@@ -81,9 +81,10 @@ use self::last_write::LastWrite;
 use self::link::{Link, LinkId};
 use self::local::Local;
 use self::outsiders::Outsiders;
+pub use self::reports::ReportRequest;
 use self::reports::Reports;
 pub(crate) use self::resume::ResumeGate;
-pub(crate) use self::trust::{PROVEN_MAX, ProofHistory, Trust};
+pub use self::trust::{PROVEN_MAX, ProofHistory, Trust};
 use crate::inbox::Inbox;
 use crate::log_limit::LogLimit;
 use crate::net::{Protocol, Stream};
@@ -104,7 +105,7 @@ const REFUSED_WAIT: Duration = Duration::from_secs(5);
 const REFUSED_MAX: usize = 1_000;
 
 /// All connections of a node to its peers.
-pub(crate) struct Links {
+pub struct Links {
     own: NodeId,
     run: u64,
     hello: Box<dyn Fn() -> Hello>,
@@ -227,7 +228,7 @@ impl Links {
 
     /// Routes messages for this server's other nodes within the process. Call it before sending
     /// anything.
-    pub(crate) fn share(&self, shard: Shard) {
+    pub fn share(&self, shard: Shard) {
         if shard.count() > 1 {
             self.local.set(Local::new(shard, self.own)).expect("it is said once");
         }
@@ -273,7 +274,7 @@ impl Links {
     }
 
     /// Periodically restores the links to the other nodes of this server.
-    pub(crate) async fn meet_neighbours(self: Rc<Self>) {
+    pub async fn meet_neighbours(self: Rc<Self>) {
         while let Some(local) = self.local.get() {
             tokio::time::sleep(local::MEET_EVERY).await;
             local.shard.connect();
@@ -281,7 +282,7 @@ impl Links {
     }
 
     /// Returns the traffic counters.
-    pub(crate) fn stats(&self) -> LinkStats {
+    pub fn stats(&self) -> LinkStats {
         let peers = self.peers.borrow();
         let standing = peers.values().filter(|link| link.stands()).count();
         LinkStats {
@@ -295,13 +296,13 @@ impl Links {
     }
 
     /// Whether nothing waits to be written.
-    pub(crate) fn is_flushed(&self) -> bool {
+    pub fn is_flushed(&self) -> bool {
         self.peers.borrow().values().all(|link| link.waiting_bytes() == 0)
     }
 
     /// Dials the configured addresses, now and in addition to the members of every record. If all
     /// members have moved at once, only the configuration has their addresses.
-    pub(crate) fn dial_configured(self: &Rc<Self>, addresses: Vec<String>) {
+    pub fn dial_configured(self: &Rc<Self>, addresses: Vec<String>) {
         self.configured.replace(addresses);
         self.dial(&self.configured_beside(&[]));
     }
@@ -317,7 +318,7 @@ impl Links {
     }
 
     /// Dials the members of this record, and stops dialing former members.
-    pub(crate) fn adopt(self: &Rc<Self>, record: &ClusterRecord) {
+    pub fn adopt(self: &Rc<Self>, record: &ClusterRecord) {
         if let Some(local) = self.local.get() {
             local.shard.introduce((self.hello)());
         }
@@ -391,7 +392,7 @@ impl Links {
     }
 
     /// Closes links on which nothing has arrived for too long. Runs for ever.
-    pub(crate) async fn watch(self: Rc<Self>) {
+    pub async fn watch(self: Rc<Self>) {
         loop {
             let begun = Instant::now();
             tokio::time::sleep(SILENCE_CHECK).await;

@@ -26,7 +26,7 @@ struct Outsider {
 
 impl Links {
     /// Returns the outsiders that have not become members.
-    pub(crate) fn outsiders(&self) -> Vec<document::Outsider> {
+    pub fn outsiders(&self) -> Vec<document::Outsider> {
         let (outsiders, members) = (self.outsiders.borrow(), self.members.borrow());
         let others = outsiders.0.iter().filter(|(_, it)| !members.contains_key(&it.node));
         let describe = |(address, it): (&String, &Outsider)| document::Outsider {

@@ -17,7 +17,7 @@ pub(super) const HEALTHY_AFTER: Duration = Duration::from_secs(10);
 
 impl Links {
     /// Returns the latest reason for a missing link that an operator can fix, such as a wrong secret.
-    pub(crate) fn distrust(&self) -> Option<String> {
+    pub fn distrust(&self) -> Option<String> {
         self.distrust.borrow().clone()
     }
 

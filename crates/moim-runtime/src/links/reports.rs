@@ -27,21 +27,21 @@ pub(super) struct Reports {
 
 /// Another server's request.
 #[derive(Debug)]
-pub(crate) struct ReportRequest {
+pub struct ReportRequest {
     peer: NodeId,
     id: u64,
     /// The HTTP path of the wanted report.
-    pub(crate) path: String,
+    pub path: String,
 }
 
 impl Links {
     /// Returns the peer's protocol version, if a link to it stands.
-    pub(crate) fn protocol_of(&self, peer: NodeId) -> Option<u16> {
+    pub fn protocol_of(&self, peer: NodeId) -> Option<u16> {
         self.peers.borrow().get(&peer).filter(|link| link.stands()).map(|link| link.protocol)
     }
 
     /// Requests the report at an HTTP path from the server of a peer.
-    pub(crate) async fn request_report(
+    pub async fn request_report(
         &self,
         peer: NodeId,
         path: String,
@@ -65,14 +65,14 @@ impl Links {
     }
 
     /// Returns the requests of other servers. Each must be passed to [`Self::respond`].
-    pub(crate) fn report_requests(&self) -> mpsc::Receiver<ReportRequest> {
+    pub fn report_requests(&self) -> mpsc::Receiver<ReportRequest> {
         let (sender, receiver) = mpsc::channel(QUEUED_MAX);
         self.reports.borrow_mut().incoming = Some(sender);
         receiver
     }
 
     /// Sends the response to a request, or the reason why there is none.
-    pub(crate) fn respond(&self, request: &ReportRequest, response: Result<Bytes, String>) {
+    pub fn respond(&self, request: &ReportRequest, response: Result<Bytes, String>) {
         let (role, content) = match response {
             Ok(json) if json.len() <= report::BYTES_MAX => (Role::Response, json),
             Ok(_) => {

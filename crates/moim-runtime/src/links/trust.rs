@@ -24,19 +24,21 @@ use crate::net::Transport;
 
 /// The number of remembered nodes, which is ten times the largest cluster. Once it is reached, every
 /// peer must give a proof.
-pub(crate) const PROVEN_MAX: usize = 10_000;
+pub const PROVEN_MAX: usize = 10_000;
 
 /// Durably records that a node has given a proof. It blocks, and its error is for the log.
 pub(crate) type RecordProof = Box<dyn FnMut(NodeId) -> Result<(), String> + Send>;
 
 /// The nodes that gave a proof before this start, and the function that records more.
-pub(crate) struct ProofHistory {
-    pub(crate) nodes: BTreeSet<NodeId>,
-    pub(crate) record: RecordProof,
+pub struct ProofHistory {
+    /// The nodes that must give a proof on every connection.
+    pub nodes: BTreeSet<NodeId>,
+    /// Called after a node's first proof.
+    pub record: RecordProof,
 }
 
 /// This node's secrets, and the peers that have proven them.
-pub(crate) struct Trust {
+pub struct Trust {
     /// The TLS settings, which decide whether peers also need a certificate.
     pub(super) transport: Rc<Transport>,
     /// This node's use of TLS on links without configured certificates.
@@ -67,7 +69,7 @@ pub(super) enum Method {
 
 impl Trust {
     /// Has no secret, and admits any peer.
-    pub(crate) fn in_anybody() -> Self {
+    pub fn in_anybody() -> Self {
         Self {
             transport: Transport::plain(),
             throwaway: Throwaway::Wanted,
@@ -80,7 +82,7 @@ impl Trust {
     }
 
     /// Admits peers that know one of these secrets. `kept` lists the nodes that have given a proof.
-    pub(crate) fn in_secrets(texts: &[&str], kept: impl Into<ProofHistory>) -> Self {
+    pub fn in_secrets(texts: &[&str], kept: impl Into<ProofHistory>) -> Self {
         let ProofHistory { nodes, record } = kept.into();
         Self {
             secrets: texts.iter().map(|text| Secret::new(text)).collect(),
@@ -91,12 +93,14 @@ impl Trust {
     }
 
     /// Uses these TLS settings for links.
-    pub(crate) fn over(self, transport: Rc<Transport>) -> Self {
+    #[must_use]
+    pub fn over(self, transport: Rc<Transport>) -> Self {
         Self { transport, ..self }
     }
 
     /// Applies the setting `node.encrypt_peer_links`.
-    pub(crate) fn encrypting(self, is_wanted: bool) -> Self {
+    #[must_use]
+    pub fn encrypting(self, is_wanted: bool) -> Self {
         Self { throwaway: if is_wanted { Throwaway::Wanted } else { Throwaway::Available }, ..self }
     }
 

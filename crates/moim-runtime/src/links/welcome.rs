@@ -21,7 +21,7 @@ const UNIDENTIFIED_MAX: usize = 128;
 
 impl Links {
     /// Handles a connection to the peer port.
-    pub(crate) async fn welcome(self: Rc<Self>, socket: TcpStream) {
+    pub async fn welcome(self: Rc<Self>, socket: TcpStream) {
         if self.is_closed() {
             return;
         }

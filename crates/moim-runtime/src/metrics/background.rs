@@ -6,7 +6,7 @@ use moim_node::status::{ComparisonView, TransferReason, TransferView};
 use super::{Metric, MetricKind, Sample, count};
 
 /// The transfers in progress, by reason.
-pub(crate) fn of_transfers(
+pub fn of_transfers(
     transfers: &[TransferView],
     is_change_stalled: bool,
     mono_ms: u64,
@@ -54,7 +54,7 @@ pub(crate) fn of_transfers(
 }
 
 /// The age of the oldest periodic comparison.
-pub(crate) fn of_comparisons(comparisons: &[ComparisonView]) -> Metric {
+pub fn of_comparisons(comparisons: &[ComparisonView]) -> Metric {
     Metric::gauge(
         "moim_comparison_age_seconds",
         "The longest time since this node found all data equal with a reachable co-owner. One node of each pair reports it.",
@@ -63,7 +63,7 @@ pub(crate) fn of_comparisons(comparisons: &[ComparisonView]) -> Metric {
 }
 
 /// How background work yields to clients, by reason.
-pub(crate) fn of_rate_limiter(limiter: &RateLimiterView) -> Vec<Metric> {
+pub fn of_rate_limiter(limiter: &RateLimiterView) -> Vec<Metric> {
     let shares = |name, help, value: fn(&ShareView) -> u64| Metric {
         name,
         help,

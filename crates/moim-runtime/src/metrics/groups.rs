@@ -5,7 +5,7 @@ use moim_node::consistent::GroupsView;
 use super::{Metric, count};
 
 /// One gauge for each field of the view.
-pub(crate) fn of_groups(groups: &GroupsView) -> [Metric; 9] {
+pub fn of_groups(groups: &GroupsView) -> [Metric; 9] {
     let GroupsView {
         owned,
         led,

@@ -22,15 +22,16 @@ mod staleness;
 mod storage;
 mod text;
 
-pub(crate) use background::{of_comparisons, of_rate_limiter, of_transfers};
-pub(crate) use groups::of_groups;
+pub use background::{of_comparisons, of_rate_limiter, of_transfers};
+pub use groups::of_groups;
 pub use histogram::{Buckets, Histogram};
-pub(crate) use namespaces::{of_namespaces, used_namespaces};
-pub(crate) use node::of_node;
-pub(crate) use process::{cpu_time, memory_bytes, of_process, open_files, program_bytes};
-pub(crate) use rates::{RecentTotals, Totals};
-pub(crate) use staleness::of_staleness;
-pub(crate) use storage::of_engine;
+pub use namespaces::{of_namespaces, used_namespaces};
+pub use node::of_node;
+pub(crate) use process::program_bytes;
+pub use process::{cpu_time, memory_bytes, of_process, open_files};
+pub use rates::{RecentTotals, Totals};
+pub use staleness::of_staleness;
+pub use storage::of_engine;
 pub use text::{CONTENT_TYPE, print};
 
 /// The type of a metric.
@@ -110,11 +111,7 @@ pub fn count(value: u64) -> f64 {
 }
 
 /// Adds `labels` to each sample of `metrics`, and merges the metrics into `all` by name.
-pub(crate) fn merge(
-    all: &mut Vec<Metric>,
-    metrics: Vec<Metric>,
-    labels: &[(&'static str, String)],
-) {
+pub fn merge(all: &mut Vec<Metric>, metrics: Vec<Metric>, labels: &[(&'static str, String)]) {
     for mut metric in metrics {
         metric.samples.iter_mut().for_each(|sample| sample.labels.extend_from_slice(labels));
         match all.iter_mut().find(|known| known.name == metric.name) {

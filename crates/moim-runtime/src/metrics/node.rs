@@ -9,7 +9,7 @@ use super::{Metric, count};
 macro_rules! node_metrics {
     ($($field:ident => $($kind:ident($name:literal, $help:literal)),+;)*) => {
         /// The metrics of a node's own counters.
-        pub(crate) fn of_node(stats: &NodeStats) -> Vec<Metric> {
+        pub fn of_node(stats: &NodeStats) -> Vec<Metric> {
             let NodeStats { $($field),* } = *stats;
             vec![$($($kind($name, $help, $field)),+),*]
         }

@@ -6,7 +6,7 @@ use super::{Metric, count};
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Memory, processor time, threads and open files. Empty where there is no `/proc`.
-pub(crate) fn of_process() -> Vec<Metric> {
+pub fn of_process() -> Vec<Metric> {
     let Ok(status) = std::fs::read_to_string("/proc/self/status") else { return Vec::new() };
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     vec![
@@ -38,19 +38,19 @@ pub(crate) fn of_process() -> Vec<Metric> {
 }
 
 /// Returns the CPU time of the process since it started.
-pub(crate) fn cpu_time() -> std::time::Duration {
+pub fn cpu_time() -> std::time::Duration {
     rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime)
         .try_into()
         .unwrap_or_default()
 }
 
 /// The open files and sockets of the process, or 0 where there is no `/proc`.
-pub(crate) fn open_files() -> u64 {
+pub fn open_files() -> u64 {
     std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count) as u64
 }
 
 /// Resident memory of the process, 0 where there is no `/proc`.
-pub(crate) fn memory_bytes() -> u64 {
+pub fn memory_bytes() -> u64 {
     std::fs::read_to_string("/proc/self/status")
         .map_or(0, |status| kilobytes(&status, "VmRSS:") * 1_024)
 }

@@ -9,22 +9,26 @@ const WINDOW: usize = 10;
 
 /// Counters at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Totals {
-    pub(crate) mono_ms: u64,
-    pub(crate) reads: u64,
-    pub(crate) writes: u64,
-    pub(crate) failures: u64,
+pub struct Totals {
+    /// The monotonic time of the sample.
+    pub mono_ms: u64,
+    /// The reads since the start.
+    pub reads: u64,
+    /// The writes since the start.
+    pub writes: u64,
+    /// The failed requests since the start.
+    pub failures: u64,
 }
 
 /// The counters of the last seconds, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct RecentTotals {
+pub struct RecentTotals {
     samples: VecDeque<Totals>,
 }
 
 impl RecentTotals {
     /// Keeps the counters of this moment.
-    pub(crate) fn sample(&mut self, totals: Totals) {
+    pub fn sample(&mut self, totals: Totals) {
         self.samples.push_back(totals);
         if self.samples.len() > WINDOW + 1 {
             self.samples.pop_front();
@@ -32,7 +36,7 @@ impl RecentTotals {
     }
 
     /// Reads, writes and failures a second.
-    pub(crate) fn per_second(&self) -> (f64, f64, f64) {
+    pub fn per_second(&self) -> (f64, f64, f64) {
         let (Some(first), Some(last)) = (self.samples.front(), self.samples.back()) else {
             return (0.0, 0.0, 0.0);
         };

@@ -5,7 +5,7 @@ use moim_node::status::{LAG_BOUNDS_MS, StalenessView};
 use super::{Metric, MetricKind, Sample, count};
 
 /// The measured share and age of stale reads.
-pub(crate) fn of_staleness(staleness: &StalenessView) -> Vec<Metric> {
+pub fn of_staleness(staleness: &StalenessView) -> Vec<Metric> {
     let StalenessView { samples, stale, unknown, lag_ms, lags } = *staleness;
     let counter = Metric::counter;
     let buckets = LAG_BOUNDS_MS.iter().map(|ms| ms * 1_000).zip(lags);

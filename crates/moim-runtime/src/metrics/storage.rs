@@ -7,7 +7,7 @@ use moim_storage::EngineStats;
 use super::{Metric, MetricKind, Sample, count};
 
 /// The metrics of the storage engine.
-pub(crate) fn of_engine(stats: &EngineStats) -> Vec<Metric> {
+pub fn of_engine(stats: &EngineStats) -> Vec<Metric> {
     let EngineStats {
         log_syncs,
         log_bytes,

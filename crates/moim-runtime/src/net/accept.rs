@@ -18,15 +18,16 @@ const NO_ROOM_WAIT: Duration = Duration::from_millis(100);
 
 /// A port on which a task accepts connections.
 #[derive(Debug)]
-pub(crate) struct Listener {
-    pub(crate) protocol: Protocol,
+pub struct Listener {
+    /// The protocol that the port serves.
+    pub protocol: Protocol,
     socket: std::net::TcpListener,
     accepting: AbortHandle,
 }
 
 impl Listener {
     /// Passes every connection to `serve`, starting when `is_ready` completes.
-    pub(crate) fn start(
+    pub fn start(
         protocol: Protocol,
         socket: std::net::TcpListener,
         is_ready: impl Future<Output = ()> + 'static,
@@ -42,7 +43,7 @@ impl Listener {
 
     /// Refuses new connections from now on. The server keeps the socket open in case the node starts
     /// anew, so the kernel would otherwise go on accepting clients whose commands are never read.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         self.accepting.abort();
         // It fails only if the socket has been shut already.
         drop(SockRef::from(&self.socket).shutdown(Shutdown::Both));
@@ -51,7 +52,7 @@ impl Listener {
 
 /// Passes every connection to `serve`, and never returns. If file descriptors run out, it keeps the listener and
 /// retries.
-pub(crate) async fn accept_forever(
+pub async fn accept_forever(
     listener: TcpListener,
     protocol: Protocol,
     mut serve: impl FnMut(TcpStream),

@@ -27,18 +27,20 @@ const LINGER: Duration = Duration::from_secs(2);
 
 /// The reason why a client is not served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Rejection {
+pub enum Rejection {
+    /// The connection limit is reached.
     TooManyConnections,
+    /// The client did not use TLS, which the port requires.
     TlsRequired,
 }
 
 /// A protocol's side of a port.
-pub(crate) trait Service: 'static {
+pub trait Service: 'static {
     /// Whether the service itself counts connections without TLS, and rejects them if TLS is required.
     const HANDLES_PLAIN: bool = false;
 
     /// Serves a connection until it ends.
-    async fn serve(&self, stream: Stream);
+    fn serve(&self, stream: Stream) -> impl Future<Output = ()>;
 
     /// Returns the error that a rejected client receives.
     fn reject(&self, why: Rejection) -> Vec<u8>;
@@ -46,7 +48,7 @@ pub(crate) trait Service: 'static {
 
 /// A limit on open connections, which several ports may share. Connections in their handshake count.
 #[derive(Debug, Default)]
-pub(crate) struct ConnectionLimit {
+pub struct ConnectionLimit {
     max: usize,
     /// Further connections that only this machine may open, so that an operator can still connect.
     reserved: usize,
@@ -61,20 +63,25 @@ struct Place {
 }
 
 /// Admits the clients of one port on one node.
-pub(crate) struct Admission<S> {
-    pub(crate) protocol: Protocol,
-    pub(crate) transport: Rc<Transport>,
-    pub(crate) limit: Rc<ConnectionLimit>,
-    pub(crate) service: S,
+pub struct Admission<S> {
+    /// The protocol that the port serves.
+    pub protocol: Protocol,
+    /// The node's TLS settings.
+    pub transport: Rc<Transport>,
+    /// The limit towards which the port's connections count.
+    pub limit: Rc<ConnectionLimit>,
+    /// Serves the admitted connections.
+    pub service: S,
 }
 
 impl ConnectionLimit {
-    pub(crate) fn new(max: usize, reserved: usize) -> Rc<Self> {
+    /// Creates a limit with no open connections.
+    pub fn new(max: usize, reserved: usize) -> Rc<Self> {
         Rc::new(Self { max, reserved, ..Self::default() })
     }
 
     /// The number of connections within the limit.
-    pub(crate) fn open(&self) -> usize {
+    pub fn open(&self) -> usize {
         self.open.get()
     }
 
@@ -100,7 +107,7 @@ impl Drop for Place {
 
 impl<S: Service> Admission<S> {
     /// Serves or rejects a new connection in a task of its own.
-    pub(crate) fn admit(self: &Rc<Self>, socket: TcpStream) {
+    pub fn admit(self: &Rc<Self>, socket: TcpStream) {
         // Without an address, the client has gone again.
         let Ok(from) = socket.peer_addr() else { return };
         let place = self.limit.enter(from);
@@ -147,7 +154,7 @@ impl<S: Service> Admission<S> {
 
 /// Sends a last message, and discards the client's input for a moment. Closing a socket with unread
 /// input would reset the connection, and the client could lose the message.
-pub(crate) async fn turn_away(mut stream: Stream, message: &[u8]) {
+pub async fn turn_away(mut stream: Stream, message: &[u8]) {
     let send = async {
         stream.write_all(message).await?;
         stream.shutdown().await?;

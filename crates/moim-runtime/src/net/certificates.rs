@@ -22,7 +22,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The TLS settings of a server that has TLS on.
 #[derive(Debug)]
-pub(crate) struct Certificates {
+pub struct Certificates {
     pub(super) mode: Mode,
     client_mode: Mode,
     paths: ServerPaths,
@@ -41,7 +41,7 @@ struct State {
 
 impl Certificates {
     /// Loads the files. Returns `None` if TLS is off.
-    pub(crate) fn load(node: &NodeConfig) -> Result<Option<Arc<Self>>, ConfigError> {
+    pub fn load(node: &NodeConfig) -> Result<Option<Arc<Self>>, ConfigError> {
         let Some((files, tls)) = node.load_tls()? else { return Ok(None) };
         let (mode, client_mode) = (node.tls_mode(), node.tls_client_certs);
         info!(
@@ -76,12 +76,12 @@ impl Certificates {
     }
 
     /// Has the files read now.
-    pub(crate) fn request_reload(&self) {
+    pub fn request_reload(&self) {
         self.reload_requested.notify_one();
     }
 
     /// Reloads the files whenever they change.
-    pub(crate) async fn watch(self: Arc<Self>) -> Infallible {
+    pub async fn watch(self: Arc<Self>) -> Infallible {
         let (mut log, mut last_error) = (LogLimit::default(), None);
         loop {
             let requested = self.reload_requested.notified();

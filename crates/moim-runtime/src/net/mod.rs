@@ -28,11 +28,11 @@ mod stream;
 pub(crate) mod tests;
 mod transport;
 
-pub(crate) use self::accept::{Listener, accept_forever};
-pub(crate) use self::admission::{Admission, ConnectionLimit, Rejection, Service, turn_away};
-pub(crate) use self::certificates::Certificates;
+pub use self::accept::{Listener, accept_forever};
+pub use self::admission::{Admission, ConnectionLimit, Rejection, Service, turn_away};
+pub use self::certificates::Certificates;
 pub(crate) use self::handshake::{HandshakeError, TLS_FIRST_BYTE};
-pub(crate) use self::protocol::Protocol;
-pub(crate) use self::stream::SharedStream;
+pub use self::protocol::Protocol;
+pub use self::stream::SharedStream;
 pub use self::stream::Stream;
-pub(crate) use self::transport::{PlainConnection, Transport};
+pub use self::transport::{PlainConnection, Transport};

@@ -6,17 +6,22 @@ use crate::config::NodeConfig;
 
 /// A protocol with its own port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Protocol {
+pub enum Protocol {
+    /// The Redis protocol, for clients that expect a single server.
     Redis,
+    /// The HTTP API and the dashboard.
     Http,
+    /// The Redis protocol, for Redis Cluster clients.
     Cluster,
+    /// Messages between nodes.
     Peer,
+    /// The Memcached protocols.
     Memcached,
 }
 
 impl Protocol {
     /// All protocols, in the order in which their ports are opened.
-    pub(crate) const ALL: [Self; 5] =
+    pub const ALL: [Self; 5] =
         [Self::Redis, Self::Http, Self::Cluster, Self::Peer, Self::Memcached];
 
     /// The name of its port in the log.
@@ -31,7 +36,7 @@ impl Protocol {
     }
 
     /// The setting with its address, and that address. Returns `None` if the port is off.
-    pub(crate) fn setting(self, node: &NodeConfig) -> Option<(&'static str, SocketAddr)> {
+    pub fn setting(self, node: &NodeConfig) -> Option<(&'static str, SocketAddr)> {
         Some(match self {
             Self::Redis => ("node.listen_redis", node.listen_redis),
             Self::Http => ("node.listen_http", node.listen_http),
@@ -42,7 +47,7 @@ impl Protocol {
     }
 
     /// Whether all nodes of a server share one port, which the first node owns.
-    pub(crate) fn is_shared(self) -> bool {
+    pub fn is_shared(self) -> bool {
         matches!(self, Self::Redis | Self::Http | Self::Memcached)
     }
 }

@@ -32,7 +32,7 @@ pub struct Stream {
 
 /// A stream that one task reads while others write.
 #[derive(Clone, Debug)]
-pub(crate) struct SharedStream(Rc<RefCell<Stream>>);
+pub struct SharedStream(Rc<RefCell<Stream>>);
 
 impl From<TcpStream> for Stream {
     fn from(socket: TcpStream) -> Self {
@@ -63,16 +63,17 @@ impl Stream {
     }
 
     /// The socket, for its addresses and options.
-    pub(crate) fn socket(&self) -> &TcpStream {
+    pub fn socket(&self) -> &TcpStream {
         &self.socket
     }
 
-    pub(crate) fn is_encrypted(&self) -> bool {
+    /// Whether the connection uses TLS.
+    pub fn is_encrypted(&self) -> bool {
         self.tls.is_some()
     }
 
     /// The memory that TLS holds for data in transit.
-    pub(crate) fn buffered_bytes(&self) -> usize {
+    pub fn buffered_bytes(&self) -> usize {
         self.tls.as_ref().map_or(0, |session| session.buffered_bytes())
     }
 
@@ -90,7 +91,7 @@ impl Stream {
     }
 
     /// Waits until there is something to read, and returns false if the connection ends instead.
-    pub(crate) fn poll_has_unread(&mut self, context: &mut Context<'_>) -> Poll<bool> {
+    pub fn poll_has_unread(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         let peeked = match &mut self.tls {
             None => self
                 .socket
@@ -120,7 +121,7 @@ impl Stream {
     }
 
     /// Tells the other side that nothing more will be written. Reading goes on.
-    pub(crate) fn close_write(&mut self) {
+    pub fn close_write(&mut self) {
         if let Some(session) = &mut self.tls {
             session.close(&self.socket);
         }
@@ -214,12 +215,13 @@ impl AsyncWrite for Stream {
 }
 
 impl SharedStream {
-    pub(crate) fn new(stream: Stream) -> Self {
+    /// Wraps a stream so that it can have several owners.
+    pub fn new(stream: Stream) -> Self {
         Self(Rc::new(RefCell::new(stream)))
     }
 
     /// The stream. It must not be held across an `await`.
-    pub(crate) fn get(&self) -> RefMut<'_, Stream> {
+    pub fn get(&self) -> RefMut<'_, Stream> {
         self.0.borrow_mut()
     }
 

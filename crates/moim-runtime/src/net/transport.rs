@@ -29,7 +29,7 @@ const PEER_HANDSHAKES_MAX: usize = 128;
 
 /// See the module's documentation.
 #[derive(Debug)]
-pub(crate) struct Transport {
+pub struct Transport {
     /// `None` if TLS is off.
     certificates: Option<Arc<Certificates>>,
     /// For peer links without configured certificates. It is generated at its first use.
@@ -49,11 +49,11 @@ pub(crate) struct Transport {
 
 /// Counts a connection without TLS until it is dropped.
 #[derive(Debug)]
-pub(crate) struct PlainConnection(Rc<Transport>);
+pub struct PlainConnection(Rc<Transport>);
 
 impl Transport {
     /// `clients_bytes` is the node's memory budget for clients, which bounds their concurrent handshakes.
-    pub(crate) fn new(certificates: Option<Arc<Certificates>>, clients_bytes: u64) -> Rc<Self> {
+    pub fn new(certificates: Option<Arc<Certificates>>, clients_bytes: u64) -> Rc<Self> {
         let slots = usize::try_from(clients_bytes).unwrap_or(usize::MAX) / handshake::BYTES_MAX;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let threads = (cores / 2).clamp(1, CLIENT_THREADS_MAX);
@@ -74,16 +74,17 @@ impl Transport {
     }
 
     /// Without TLS.
-    pub(crate) fn plain() -> Rc<Self> {
+    pub fn plain() -> Rc<Self> {
         Self::new(None, 0)
     }
 
-    pub(crate) fn mode(&self) -> Mode {
+    /// Returns whether TLS is off, optional or required.
+    pub fn mode(&self) -> Mode {
         self.certificates.as_ref().map_or(Mode::Off, |certificates| certificates.mode)
     }
 
     /// The part of `/v1/status` about TLS, if it is on.
-    pub(crate) fn status(&self) -> Option<document::Tls> {
+    pub fn status(&self) -> Option<document::Tls> {
         self.certificates.as_ref().map(|certificates| certificates.status())
     }
 
@@ -137,7 +138,7 @@ impl Transport {
 
     /// The configuration with which this node connects to other nodes, if TLS is on. It does not
     /// check names, so credentials must never be sent with it.
-    pub(crate) fn dialing_config(&self) -> Option<Arc<rustls::ClientConfig>> {
+    pub fn dialing_config(&self) -> Option<Arc<rustls::ClientConfig>> {
         Some(Arc::clone(&self.certificates.as_ref()?.current().dialing_peers))
     }
 
@@ -158,7 +159,7 @@ impl Transport {
 
     /// Counts a connection without TLS. If TLS is optional, the log names the address, so that an
     /// operator can find the remaining clients.
-    pub(crate) fn count_plain(
+    pub fn count_plain(
         self: &Rc<Self>,
         protocol: Protocol,
         from: Option<SocketAddr>,
@@ -181,7 +182,7 @@ impl Transport {
     }
 
     /// Counts and logs a connection that is rejected because it does not use TLS.
-    pub(crate) fn reject_plain(&self, protocol: Protocol, from: Option<SocketAddr>) {
+    pub fn reject_plain(&self, protocol: Protocol, from: Option<SocketAddr>) {
         increment(&self.plain_rejected);
         self.log_rejection(protocol, from, &"it does not use TLS, and node.tls is 'required'");
     }
@@ -203,7 +204,8 @@ impl Transport {
         self.rejection_log.borrow().has_said(part)
     }
 
-    pub(crate) fn metrics(&self) -> Vec<Metric> {
+    /// Returns the TLS metrics.
+    pub fn metrics(&self) -> Vec<Metric> {
         let status = self.status();
         let if_on = |name, help, value: fn(&document::Tls) -> u64| Metric {
             samples: status.iter().map(|status| Sample::new(count(value(status)))).collect(),

@@ -17,7 +17,7 @@ pub(crate) fn allowed_cores() -> Option<u32> {
 }
 
 /// Creates a file that no directory lists. It disappears when it is closed.
-pub(crate) fn unnamed_file(directory: &Path) -> io::Result<OwnedFd> {
+pub fn unnamed_file(directory: &Path) -> io::Result<OwnedFd> {
     Ok(rustix::fs::open(directory, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::WUSR)?)
 }
 

@@ -12,7 +12,8 @@ mod portable;
 use self::linux as system;
 #[cfg(not(target_os = "linux"))]
 use self::portable as system;
-pub(crate) use self::system::{allowed_cores, unnamed_file};
+pub(crate) use self::system::allowed_cores;
+pub use self::system::unnamed_file;
 pub use self::system::{process, signal_if};
 
 /// Whether a process runs.
@@ -38,7 +39,7 @@ pub struct ProcessInfo {
 }
 
 /// Holds back a socket's data until the socket is closed. Only Linux can do that, and a failure is harmless.
-pub(crate) fn cork(socket: &tokio::net::TcpStream) {
+pub fn cork(socket: &tokio::net::TcpStream) {
     #[cfg(target_os = "linux")]
     drop(socket2::SockRef::from(socket).set_tcp_cork(true));
     #[cfg(not(target_os = "linux"))]
@@ -46,7 +47,7 @@ pub(crate) fn cork(socket: &tokio::net::TcpStream) {
 }
 
 /// Turns off transparent huge pages for this process. Only Linux has them.
-pub(crate) fn disable_huge_pages() -> std::io::Result<()> {
+pub fn disable_huge_pages() -> std::io::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::thread::disable_transparent_huge_pages(true)?;
     Ok(())

@@ -21,7 +21,7 @@ pub(crate) fn allowed_cores() -> Option<u32> {
 }
 
 /// Creates a file that no directory lists. It disappears when it is closed.
-pub(crate) fn unnamed_file(directory: &Path) -> io::Result<OwnedFd> {
+pub fn unnamed_file(directory: &Path) -> io::Result<OwnedFd> {
     let path = directory.join(".unnamed");
     let file = File::create(&path)?;
     fs::remove_file(path)?;

@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tracing::info;
 
-pub(crate) use self::task::ShardTask;
+pub use self::task::ShardTask;
 use crate::audit::Audit;
 use crate::inbox::Mailbox;
 use crate::log_limit::LogLimit;
@@ -36,11 +36,11 @@ const WAITING_BYTES_MAX: usize = 32 << 20;
 const REFUSED_WAIT: Duration = Duration::from_secs(5);
 
 /// The capacity of a node's queues of client connections and of tasks. Nothing is handed over to a full queue.
-pub(crate) const ON_THEIR_WAY_MAX: usize = 256;
+pub const ON_THEIR_WAY_MAX: usize = 256;
 
 /// All nodes of a server.
 #[derive(Debug)]
-pub(crate) struct Shards {
+pub struct Shards {
     nodes: Vec<NodeId>,
     handles: Vec<Mutex<Option<ShardHandle>>>,
     /// The nodes that run but no longer serve. They have no links.
@@ -56,14 +56,15 @@ pub(crate) struct Shards {
 
 /// The channels to a running node.
 #[derive(Clone, Debug)]
-pub(crate) struct ShardHandle {
+pub struct ShardHandle {
     /// The node's current hello.
-    pub(crate) hello: Hello,
-    pub(crate) mailbox: Arc<Mailbox>,
+    pub hello: Hello,
+    /// Receives inputs for the shard's node.
+    pub mailbox: Arc<Mailbox>,
     /// Takes connections of Redis and Memcached clients.
-    pub(crate) clients: mpsc::Sender<(Protocol, std::net::TcpStream)>,
+    pub clients: mpsc::Sender<(Protocol, std::net::TcpStream)>,
     /// Receives tasks from the first node.
-    pub(crate) tasks: mpsc::Sender<ShardTask>,
+    pub tasks: mpsc::Sender<ShardTask>,
 }
 
 /// The link between two nodes.
@@ -77,14 +78,14 @@ struct Pair {
 
 /// One node's view of the nodes of its server. It may be the only node.
 #[derive(Clone, Debug)]
-pub(crate) struct Shard {
+pub struct Shard {
     shards: Arc<Shards>,
     number: usize,
 }
 
 impl Shards {
     /// Creates the shared state for these nodes. None of them is running yet.
-    pub(crate) fn new(nodes: Vec<NodeId>) -> Arc<Self> {
+    pub fn new(nodes: Vec<NodeId>) -> Arc<Self> {
         let count = nodes.len();
         let handles = nodes.iter().map(|_| Mutex::default()).collect();
         let pairs = (0..count * count.saturating_sub(1) / 2).map(|_| Mutex::default()).collect();
@@ -102,7 +103,7 @@ impl Shards {
     }
 
     /// Returns the shard with this number, counted from 0.
-    pub(crate) fn shard(self: &Arc<Self>, number: usize) -> Shard {
+    pub fn shard(self: &Arc<Self>, number: usize) -> Shard {
         assert!(number < self.nodes.len(), "a server knows its nodes");
         Shard { shards: Arc::clone(self), number }
     }
@@ -124,23 +125,22 @@ impl Shards {
 
 impl Shard {
     /// A server of one node.
-    #[cfg(test)]
-    pub(crate) fn alone() -> Self {
+    pub fn alone() -> Self {
         Shards::new(vec![NodeId(0)]).shard(0)
     }
 
     /// Returns this shard's number, counted from 0. The first shard listens on the shared ports.
-    pub(crate) fn number(&self) -> usize {
+    pub fn number(&self) -> usize {
         self.number
     }
 
     /// The server's log of refusals and administrative actions.
-    pub(crate) fn audit(&self) -> &Audit {
+    pub fn audit(&self) -> &Audit {
         &self.shards.audit
     }
 
     /// How many nodes the server has.
-    pub(crate) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.shards.nodes.len()
     }
 
@@ -150,24 +150,24 @@ impl Shard {
     }
 
     /// Returns the shard number of `node`, if it belongs to this server.
-    pub(crate) fn find(&self, node: NodeId) -> Option<usize> {
+    pub fn find(&self, node: NodeId) -> Option<usize> {
         self.shards.nodes.iter().position(|&known| known == node)
     }
 
     /// Whether the node with this number has halted.
-    pub(crate) fn has_retired(&self, number: usize) -> bool {
+    pub fn has_retired(&self, number: usize) -> bool {
         self.shards.is_retired(number)
     }
 
     /// Returns the first node that has not retired, starting at `from` and wrapping around. Returns this node if all
     /// have retired.
-    pub(crate) fn next_serving(&self, from: usize) -> usize {
+    pub fn next_serving(&self, from: usize) -> usize {
         let numbers = (from..from + self.count()).map(|number| number % self.count());
         { numbers }.find(|&number| !self.shards.is_retired(number)).unwrap_or(self.number)
     }
 
     /// Registers this node and links it to the others, until the returned guard is dropped.
-    pub(crate) fn enter(&self, handle: ShardHandle) -> Present {
+    pub fn enter(&self, handle: ShardHandle) -> Present {
         *self.shards.handles[self.number].lock() = Some(handle);
         self.connect();
         Present(self.clone())
@@ -230,7 +230,7 @@ impl Shard {
 
     /// Records whether this node, which has left the cluster, has delivered all its writes. Returns
     /// whether all serving nodes of the server have.
-    pub(crate) fn settle(&self, owes_nothing: bool) -> bool {
+    pub fn settle(&self, owes_nothing: bool) -> bool {
         let settled = &self.shards.settled;
         settled[self.number].store(owes_nothing, Ordering::Release);
         let is_over = |at: usize| settled[at].load(Ordering::Acquire) || self.shards.is_retired(at);
@@ -238,7 +238,7 @@ impl Shard {
     }
 
     /// Notes whether this node keeps data that the cluster may lack, and returns whether any node of the server has said so.
-    pub(crate) fn keeps_data(&self, keeps: bool) -> bool {
+    pub fn keeps_data(&self, keeps: bool) -> bool {
         self.shards.keeps_data.fetch_or(keeps, Ordering::AcqRel) || keeps
     }
 
@@ -262,7 +262,7 @@ impl Shard {
 
     /// Passes a client's connection to another node. Returns it if that node is absent or its queue
     /// is full.
-    pub(crate) fn hand_over(
+    pub fn hand_over(
         &self,
         other: usize,
         protocol: Protocol,
@@ -273,14 +273,14 @@ impl Shard {
     }
 
     /// Sends a task to another node. Returns whether it was queued.
-    pub(crate) fn ask(&self, other: usize, task: ShardTask) -> bool {
+    pub fn ask(&self, other: usize, task: ShardTask) -> bool {
         self.shards.handle(other).is_some_and(|handle| handle.tasks.try_send(task).is_ok())
     }
 }
 
 /// A guard that unregisters its node when it is dropped.
 #[derive(Debug)]
-pub(crate) struct Present(Shard);
+pub struct Present(Shard);
 
 impl Drop for Present {
     fn drop(&mut self) {

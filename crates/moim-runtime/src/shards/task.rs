@@ -11,10 +11,11 @@ type TaskFuture = Pin<Box<dyn Future<Output = ()>>>;
 ///
 /// The work receives that node's state, which cannot leave its thread. The type of the state is
 /// erased, because it belongs to a module above this one.
-pub(crate) struct ShardTask(Box<dyn FnOnce(Rc<dyn Any>) -> TaskFuture + Send>);
+pub struct ShardTask(Box<dyn FnOnce(Rc<dyn Any>) -> TaskFuture + Send>);
 
 impl ShardTask {
-    pub(crate) fn new<S, F>(work: impl FnOnce(Rc<S>) -> F + Send + 'static) -> Self
+    /// Wraps work that needs the other thread's state of type `S`.
+    pub fn new<S, F>(work: impl FnOnce(Rc<S>) -> F + Send + 'static) -> Self
     where
         S: 'static,
         F: Future<Output = ()> + 'static,
@@ -26,7 +27,7 @@ impl ShardTask {
     }
 
     /// Starts the work on the receiving node's thread.
-    pub(crate) fn start<S: 'static>(self, state: Rc<S>) -> TaskFuture {
+    pub fn start<S: 'static>(self, state: Rc<S>) -> TaskFuture {
         (self.0)(state)
     }
 }

@@ -4,8 +4,8 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use moim_server::config::{Config, EngineKind};
-use moim_server::server::{Addresses, Listeners, Running, Server, ServerError, Stop};
+use moim_runtime::config::{Config, EngineKind};
+use moim_server::{Addresses, Listeners, Running, Server, ServerError, Stop};
 use tempfile::TempDir;
 
 use crate::http;

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::PathBuf;
 
-use moim_server::config::EngineKind;
-use moim_server::server::{Server, ServerError};
+use moim_runtime::config::EngineKind;
+use moim_server::{Server, ServerError};
 
 use crate::cluster::{Cluster, until};
 

@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
 use moim_api::document::{KeyOwners, Nodes, Ring, Status};
-use moim_server::config::Config;
+use moim_runtime::config::Config;
 use serde::de::DeserializeOwned;
 
 use crate::cluster::{Cluster, until};
@@ -169,8 +169,8 @@ fn a_cut_is_between_servers() {
 /// With the persistent engine, acknowledged writes and the shards' identities survive a kill.
 #[test]
 fn a_server_with_two_shards_restarts_with_its_data() {
-    use moim_server::config::EngineKind;
-    use moim_server::server::Server;
+    use moim_runtime::config::EngineKind;
+    use moim_server::Server;
 
     let mut cluster = Cluster::start_with(1, |server, config| {
         two_shards(server, config);

@@ -3,8 +3,8 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use moim_server::config::EngineKind;
-use moim_server::server::Server;
+use moim_runtime::config::EngineKind;
+use moim_server::Server;
 
 use crate::cluster::{Cluster, until};
 use crate::http;
@@ -61,7 +61,7 @@ fn a_directory_in_use_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let cluster =
         Cluster::start_with(1, |_, config| config.node.data_dir = directory.path().to_owned());
-    let mut config = moim_server::config::Config::default();
+    let mut config = moim_runtime::config::Config::default();
     config.node.engine = EngineKind::Memory;
     config.node.data_dir = directory.path().to_owned();
     let port_0 = std::net::SocketAddr::from(([127, 0, 0, 1], 0));

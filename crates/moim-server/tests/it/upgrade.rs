@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use moim_node::keyspace::META_RECORD;
 use moim_node::wire::decode_record;
-use moim_server::config::Config;
-use moim_server::server::{Server, ServerError, Stop};
+use moim_runtime::config::Config;
+use moim_server::{Server, ServerError, Stop};
 use moim_storage::Family;
 use moim_storage::files::disk::DiskFiles;
 use moim_storage::format1::Format1;

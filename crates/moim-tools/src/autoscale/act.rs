@@ -69,7 +69,7 @@ impl OwnServer {
     /// copy.
     fn is_done(&self) -> bool {
         let log = std::fs::read_to_string(self.data.join("log"));
-        log.is_ok_and(|log| log.contains(moim_server::server::HAS_LEFT))
+        log.is_ok_and(|log| log.contains(moim_runtime::HAS_LEFT))
     }
 }
 
@@ -467,7 +467,7 @@ mod tests {
         assert_eq!(news(&mut actor, &sample(3)), "a:3 has left");
         assert_eq!(actor.follow(&sample(3)).unwrap(), None);
         assert!(data.exists(), "it has not said that the others have it all");
-        std::fs::write(data.join("log"), moim_server::server::HAS_LEFT).unwrap();
+        std::fs::write(data.join("log"), moim_runtime::HAS_LEFT).unwrap();
         assert_eq!(actor.follow(&sample(3)).unwrap(), None);
         assert!(!data.exists() && actor.children.is_empty());
     }

@@ -24,24 +24,21 @@ use self::decide::{Decision, Sample, decide, memory_ms};
 use self::observe::Observer;
 use self::policy::Policy;
 use self::serve::Recommended;
+pub use self::serve::metrics;
 use crate::Ended;
 use crate::client::node::Node;
 use crate::ending::{Ending, Trouble};
 use crate::options::Connection;
 use crate::{dev, print};
 
-#[cfg(test)]
-pub(crate) use self::serve::metrics;
-
 /// The default policy as a file, for the reference manual.
-#[cfg(test)]
-pub(crate) fn default_policy() -> String {
+pub fn default_policy() -> String {
     Policy::default().print()
 }
 
 /// `moim autoscale`.
 #[derive(Debug, Args)]
-pub(crate) struct Arguments {
+pub struct Arguments {
     /// The policy file, which says when to add and remove servers. --print-policy shows its keys.
     #[arg(long, value_name = "FILE", required_unless_present = "print_policy")]
     policy: Option<PathBuf>,
@@ -68,7 +65,8 @@ fn listener(text: &str) -> Result<SocketAddr, String> {
 }
 
 impl Arguments {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         let policy =
             self.policy.as_deref().map(Policy::read).transpose().map_err(Trouble::usage)?;
         let policy = policy.unwrap_or_default();

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use moim_server::config::read_text;
+use moim_runtime::config::read_text;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 

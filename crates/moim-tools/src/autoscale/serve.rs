@@ -15,7 +15,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
-use moim_server::metrics::{CONTENT_TYPE, Metric, count, print};
+use moim_runtime::metrics::{CONTENT_TYPE, Metric, count, print};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
@@ -96,7 +96,7 @@ fn respond(request: &Request<Incoming>, metrics: Option<&str>) -> Response<Strin
 }
 
 /// The body of a response to a scrape.
-pub(crate) fn metrics(recommended: u64, name: Option<&str>) -> String {
+pub fn metrics(recommended: u64, name: Option<&str>) -> String {
     let mut metric =
         Metric::gauge(METRIC, "Number of servers that the policy recommends.", count(recommended));
     metric.samples[0].labels.extend(name.map(|name| (LABEL, name.to_owned())));

@@ -106,7 +106,10 @@ pub(super) mod tests {
     fn the_reference_figures_are_those_of_the_manual() {
         let lines =
             [prices(&read("docs/performance.md")), large_clusters(&read("docs/large-clusters.md"))];
-        keep_current("crates/moim/src/capacity/figures.txt", &(lines.concat().join("\n") + "\n"));
+        keep_current(
+            "crates/moim-tools/src/capacity/figures.txt",
+            &(lines.concat().join("\n") + "\n"),
+        );
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! How much memory a cached copy takes, and how a server divides its budget.
 
-use moim_server::config::{Memory, NodeConfig};
+use moim_runtime::config::{Memory, NodeConfig};
 
 /// The header that is stored in the same allocation as the value.
 const HEADER_BYTES: f64 = 54.0;

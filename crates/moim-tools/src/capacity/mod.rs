@@ -33,7 +33,7 @@ use crate::print;
 Examples:
   moim plan --reads 1M --writes 200k --keys 50M --p99 10ms --availability 99.999% --zones 3
   moim plan --used 2TB --grow 3TB --disk 500GB --servers 10     would ten servers do?")]
-pub(crate) struct Arguments {
+pub struct Arguments {
     /// Reads per second.
     #[arg(long, value_name = "COUNT", default_value = "0", value_parser = amount::count)]
     reads: f64,
@@ -147,7 +147,8 @@ struct FailureFlags {
 }
 
 impl Arguments {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         let reports = self.measured.iter().map(|path| measured::read(path));
         let reports = reports.collect::<Result<Vec<_>, _>>();
         let answer = reports.and_then(|reports| self.answer(&reports)).map_err(|trouble| {

@@ -1,5 +1,6 @@
 //! The answer of `moim plan`, as text and as JSON.
 
+use moim_api::duration::print_ms;
 use serde::Serialize;
 
 use super::amount::{show, show_bytes, show_count, show_seconds, show_share};
@@ -10,7 +11,6 @@ use super::measured::Seen;
 use super::model::{Data, Model, Need, Resource, Usage, Workload};
 use super::remarks::DAY_SECONDS;
 use crate::print;
-use moim_api::duration::print_ms;
 
 /// The number of servers in the benchmark that the answer suggests.
 const SERVERS_MEASURED: f64 = 3.0;

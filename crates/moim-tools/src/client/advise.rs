@@ -37,7 +37,7 @@ const WEIGHT_TIMES_MIN: f64 = 0.5;
 
 /// `moim advise`.
 #[derive(Debug, Args)]
-pub(crate) struct Advise {
+pub struct Advise {
     #[command(flatten)]
     connection: Connection,
 }
@@ -60,7 +60,8 @@ struct Document {
 }
 
 impl Advise {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         let node = Node::choose(&self.connection)?;
         let copies = node.get::<Namespace>("/v1/namespaces/0")?.n;
         let advice = advise(&node.get("/v1/hot")?, &node.get("/v1/nodes")?, &copies);

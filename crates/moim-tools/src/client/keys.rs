@@ -14,7 +14,7 @@ use crate::print::{self, Reader};
 
 /// `moim keys`.
 #[derive(Debug, Args)]
-pub(crate) struct Keys {
+pub struct Keys {
     /// List only the keys that match this pattern, such as 'user:*'. A * matches any bytes, and a ? matches one byte.
     #[arg(conflicts_with = "prefix")]
     pattern: Option<String>,
@@ -34,7 +34,8 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         let node = Node::choose(&self.connection)?;
         let limit = self.limit.unwrap_or(1_000).to_string();
         let mut cursor = self.cursor.clone();

@@ -1,25 +1,25 @@
 //! The client commands. Each sends HTTP requests to a node and prints the result.
 
-pub(crate) mod advise;
+pub mod advise;
 pub(crate) mod copies;
 mod groups;
 mod hot;
-pub(crate) mod keys;
-pub(crate) mod members;
-pub(crate) mod namespace;
-pub(crate) mod node;
-pub(crate) mod probes;
-pub(crate) mod recovery;
-pub(crate) mod repair;
+pub mod keys;
+pub mod members;
+pub mod namespace;
+pub mod node;
+pub mod probes;
+pub mod recovery;
+pub mod repair;
 mod replicas;
-pub(crate) mod ring;
-pub(crate) mod status;
-pub(crate) mod upgrade;
-pub(crate) mod user;
-pub(crate) mod value;
+pub mod ring;
+pub mod status;
+pub mod upgrade;
+pub mod user;
+pub mod value;
 mod watch;
 
-pub(crate) use moim_api::client::path;
+pub use moim_api::client::path;
 
 /// The number of servers that are asked at the same time.
 const PARALLEL_MAX: usize = 64;

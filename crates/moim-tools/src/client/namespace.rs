@@ -1,11 +1,10 @@
 //! `moim namespace`: lists, creates, changes and deletes namespaces.
 
 use clap::{Args, Subcommand};
+use moim_api::client::Method;
 use moim_api::document::{self, ChangedNamespace, Namespaces, RingPlan};
 use moim_api::duration::print_ms;
 use moim_api::words;
-
-use moim_api::client::Method;
 use serde_json::Value;
 
 use super::members::{amount, warn};
@@ -17,7 +16,7 @@ use crate::print;
 
 /// `moim namespace`.
 #[derive(Debug, Args)]
-pub(crate) struct Namespace {
+pub struct Namespace {
     #[command(subcommand)]
     verb: Verb,
 }
@@ -113,7 +112,8 @@ fn setting(text: &str) -> Result<(String, Value), String> {
 }
 
 impl Namespace {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         match self.verb {
             Verb::List { usage, connection } => list(&connection, usage),
             Verb::Create(change) => change.apply(false),

@@ -5,7 +5,7 @@ use std::net::{Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use moim_api::client::{Call, Reply};
+pub use moim_api::client::{Call, Reply};
 use moim_api::client::{Client, Error, is_beyond_copies};
 use moim_api::document::Problem;
 use moim_tls::rustls::ClientConfig;
@@ -24,22 +24,23 @@ const PORT_OF_HTTPS: u16 = 443;
 
 /// The reason why a request got no response.
 #[derive(Debug)]
-pub(crate) enum NoResponse {
+pub enum NoResponse {
     /// The TLS handshake failed.
     Tls(String),
+    /// The request failed for another reason.
     Other(String),
 }
 
 /// A client of one node's HTTP API.
 #[derive(Debug)]
-pub(crate) struct Node {
+pub struct Node {
     client: Client,
     json: bool,
 }
 
 impl Node {
     /// Returns the node that the command line names, or a default one on this machine.
-    pub(crate) fn choose(connection: &Connection) -> Result<Self, Trouble> {
+    pub fn choose(connection: &Connection) -> Result<Self, Trouble> {
         let password = connection.secret()?;
         let address = match &connection.addr {
             Some(address) => host_and_port(address, listens).map_err(Trouble::usage)?,
@@ -52,7 +53,7 @@ impl Node {
     }
 
     /// The node at this address.
-    pub(crate) fn at(address: String, patience: Duration) -> Self {
+    pub fn at(address: String, patience: Duration) -> Self {
         Self { client: Client::new(address, None, patience), json: false }
     }
 
@@ -62,7 +63,8 @@ impl Node {
     }
 
     /// Another node of the same cluster, asked with the same password and TLS settings.
-    pub(crate) fn beside(&self, address: String, patience: Duration) -> Self {
+    #[must_use]
+    pub fn beside(&self, address: String, patience: Duration) -> Self {
         let password = self.client.password().map(str::to_owned);
         let user = self.user().map(str::to_owned);
         Self { client: Client::new(address, password, patience).with_user(user), json: false }
@@ -80,7 +82,7 @@ impl Node {
     }
 
     /// The HTTP client, with the address, credentials and TLS settings.
-    pub(crate) fn client(&self) -> &Client {
+    pub fn client(&self) -> &Client {
         &self.client
     }
 
@@ -105,12 +107,12 @@ impl Node {
     }
 
     /// Sends a request, and returns the response whatever its status.
-    pub(crate) fn call(&self, call: Call<'_>) -> Result<Reply, Trouble> {
+    pub fn call(&self, call: Call<'_>) -> Result<Reply, Trouble> {
         self.client.call(call).map_err(|error| self.as_asked(self.unreachable(&error)))
     }
 
     /// Sends a `GET` request. A failure is described without the address and without advice.
-    pub(crate) fn probe(&self, path: &str) -> Result<Reply, NoResponse> {
+    pub fn probe(&self, path: &str) -> Result<Reply, NoResponse> {
         let reply = self.client.call(Call { path: path.to_owned(), ..Call::default() });
         reply.map_err(|error| match error {
             Error::Timeout(_) => NoResponse::Other("the request timed out".to_owned()),
@@ -133,12 +135,12 @@ impl Node {
     }
 
     /// Fetches a document.
-    pub(crate) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Trouble> {
+    pub fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Trouble> {
         self.document(&self.call(Call { path: path.to_owned(), ..Call::default() })?)
     }
 
     /// The document that a reply carries.
-    pub(crate) fn document<T: DeserializeOwned>(&self, reply: &Reply) -> Result<T, Trouble> {
+    pub fn document<T: DeserializeOwned>(&self, reply: &Reply) -> Result<T, Trouble> {
         if !matches!(reply.status, 200..=202) {
             return Err(self.refused(reply));
         }

@@ -9,13 +9,14 @@ use crate::{Ended, print};
 
 /// `moim ready`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Ready {
+pub struct Ready {
     #[command(flatten)]
     connection: Connection,
 }
 
 impl Ready {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         let node = Node::choose(&self.connection)?;
         let reply = node.call(Call { path: "/readyz".to_owned(), ..Call::default() })?;
         if reply.status != 200 {
@@ -28,7 +29,7 @@ impl Ready {
 
 /// Whether a reply from `/healthz` says that a node has halted. A server at its limit of
 /// connections also returns 503, with another type of problem.
-pub(crate) fn has_halted(reply: &Reply) -> bool {
+pub fn has_halted(reply: &Reply) -> bool {
     let problem = serde_json::from_slice::<Problem>(&reply.body);
     problem.is_ok_and(|problem| problem.kind.ends_with(":not-ready"))
 }

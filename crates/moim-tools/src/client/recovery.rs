@@ -26,7 +26,7 @@ const STALLED_AFTER: Duration = Duration::from_mins(1);
 
 /// `moim cluster`.
 #[derive(Debug, Args)]
-pub(crate) struct Cluster {
+pub struct Cluster {
     #[command(subcommand)]
     verb: Verb,
 }
@@ -64,7 +64,8 @@ struct Recover {
 }
 
 impl Cluster {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         let Verb::Recover(recover) = self.verb;
         recover.run()
     }

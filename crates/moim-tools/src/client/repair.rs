@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `moim repair`.
 #[derive(Debug, Args)]
-pub(crate) struct Repair {
+pub struct Repair {
     /// Repair only this namespace.
     #[arg(long)]
     namespace: Option<String>,
@@ -51,7 +51,8 @@ struct Running {
 }
 
 impl Repair {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         let node = Node::choose(&self.connection)?;
         let json = node.json();
         let others = if self.here { Vec::new() } else { Self::others(&node)? };

@@ -22,7 +22,7 @@ const BAR_WIDTH: f64 = 30.0;
 
 /// `moim ring`.
 #[derive(Debug, Args)]
-pub(crate) struct Ring {
+pub struct Ring {
     /// Show this key's slot, partition and owners, what each owner holds, and whether they agree.
     /// This repairs nothing.
     #[arg(long, allow_hyphen_values = true)]
@@ -40,7 +40,8 @@ pub(crate) struct Ring {
 }
 
 impl Ring {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         let node = Node::choose(&self.connection)?;
         if let Some(file) = &self.since {
             return changes(&node, file);

@@ -28,7 +28,7 @@ const DELETES_MS_USUAL: u64 = 120_000;
 
 /// `moim status`.
 #[derive(Debug, Args)]
-pub(crate) struct Status {
+pub struct Status {
     /// Show the busiest keys and partitions, and each node's load compared with its fair share.
     #[arg(long)]
     hot: bool,
@@ -45,7 +45,7 @@ pub(crate) struct Status {
 
 /// `moim nodes`.
 #[derive(Debug, Args)]
-pub(crate) struct Nodes {
+pub struct Nodes {
     /// Show each member's heartbeat, and the members that suspect it.
     #[arg(long)]
     gossip: bool,
@@ -77,7 +77,8 @@ struct Member {
 }
 
 impl Status {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         let node = Node::choose(&self.connection)?;
         let report: watch::Report = if self.hot { hot::report } else { report };
         if self.watch {
@@ -108,7 +109,8 @@ fn report(node: &Node) -> Result<String, Trouble> {
 }
 
 impl Nodes {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         let node = Node::choose(&self.connection)?;
         let nodes: document::Nodes = node.get("/v1/nodes")?;
         if node.json() {

@@ -12,7 +12,7 @@ use crate::print;
 
 /// `moim upgrade`.
 #[derive(Debug, Args)]
-pub(crate) struct Upgrade {
+pub struct Upgrade {
     #[command(subcommand)]
     verb: Verb,
 }
@@ -26,7 +26,8 @@ enum Verb {
 }
 
 impl Upgrade {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         let (connection, method, path) = match self.verb {
             Verb::Status(connection) => (connection, Method::GET, "/v1/upgrade"),
             Verb::Finish(connection) => (connection, Method::POST, "/v1/upgrade/finish"),

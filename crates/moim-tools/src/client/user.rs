@@ -15,7 +15,7 @@ use crate::print;
 
 /// `moim user`.
 #[derive(Debug, Args)]
-pub(crate) struct User {
+pub struct User {
     #[command(subcommand)]
     verb: Verb,
 }
@@ -71,7 +71,7 @@ struct Deletion {
 
 /// Puts a space before each rule that begins with `-`, so that it is not taken for short flags. Clap's own support for such
 /// values would also take the flags after the rules for rules.
-pub(crate) fn escape_rules(mut words: Vec<OsString>) -> Vec<OsString> {
+pub fn escape_rules(mut words: Vec<OsString>) -> Vec<OsString> {
     if let [_, command, verb, rest @ ..] = &mut words[..]
         && command == "user"
         && (verb == "create" || verb == "set")
@@ -91,7 +91,8 @@ fn unescape(rule: &str) -> Result<String, Infallible> {
 }
 
 impl User {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         match self.verb {
             Verb::List(connection) => list(&connection),
             Verb::Create(change) => change.apply(Method::POST, false),
@@ -163,7 +164,7 @@ fn table(users: &[document::User]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser as _;
+    use clap::FromArgMatches as _;
 
     use super::*;
 
@@ -171,8 +172,9 @@ mod tests {
     fn rules_may_begin_with_a_hyphen_and_flags_may_follow_them() {
         let line = "moim user set app -@all +get --json -hget -keys --user admin";
         let words = escape_rules(line.split(' ').map(OsString::from).collect());
-        let crate::Command::User(User { verb: Verb::Set(Update { change, .. }) }) =
-            crate::Arguments::try_parse_from(words).unwrap().command
+        let command = User::augment_args(clap::Command::new("user"));
+        let matches = command.try_get_matches_from(&words[1..]).unwrap();
+        let Verb::Set(Update { change, .. }) = User::from_arg_matches(&matches).unwrap().verb
         else {
             panic!("it is `moim user set`");
         };

@@ -20,7 +20,7 @@ use crate::print;
 
 /// `moim get`.
 #[derive(Debug, Args)]
-pub(crate) struct Get {
+pub struct Get {
     /// The key.
     #[arg(allow_negative_numbers = true)]
     key: OsString,
@@ -39,7 +39,7 @@ pub(crate) struct Get {
 
 /// `moim put`.
 #[derive(Debug, Args)]
-pub(crate) struct Put {
+pub struct Put {
     /// The key.
     #[arg(allow_negative_numbers = true)]
     key: OsString,
@@ -68,7 +68,7 @@ pub(crate) struct Put {
 
 /// `moim del`.
 #[derive(Debug, Args)]
-pub(crate) struct Del {
+pub struct Del {
     /// The key.
     #[arg(allow_negative_numbers = true)]
     key: OsString,
@@ -115,7 +115,8 @@ struct Written<'a> {
 }
 
 impl Get {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         let node = Node::choose(&self.connection)?;
         let parameters = [("r", self.r.as_deref()), ("timeout", self.patience.timeout.as_deref())];
         let path = place(&self.namespace, &self.key, &parameters);
@@ -199,7 +200,8 @@ fn several(node: &Node, key: &OsString, reply: &Reply) -> Ended {
 }
 
 impl Put {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         let node = Node::choose(&self.connection)?;
         let body = if self.value == "-" {
             let mut bytes = Vec::new();
@@ -225,7 +227,8 @@ impl Put {
 }
 
 impl Del {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         let node = Node::choose(&self.connection)?;
         let parameters = [
             ("r", self.r.as_deref()),

@@ -49,7 +49,7 @@ pub(super) fn launch(home: &Home, plan: &Plan, number: u16) -> Result<Launched, 
     let log_from = log.metadata().map_err(fault)?.len();
     let mut command = Command::new(std::env::current_exe().map_err(fault)?);
     // These variables are exported for the client commands, usually for another cluster.
-    for (variable, _) in moim_server::config::PASSWORD_VARIABLES {
+    for (variable, _) in moim_runtime::config::PASSWORD_VARIABLES {
         command.env_remove(variable);
         if number == 1 && std::env::var_os(variable).is_some() {
             print::note(&format!(
@@ -175,7 +175,7 @@ fn check_alive(home: &Home, node: &mut Launched) -> Result<(), Trouble> {
 
 /// Whether the end of a node's log says that it has left the cluster.
 pub(super) fn says_that_it_left(home: &Home, number: u16) -> bool {
-    tail(&home.log(number), 0).is_ok_and(|words| words.contains(moim_server::server::HAS_LEFT))
+    tail(&home.log(number), 0).is_ok_and(|words| words.contains(moim_runtime::HAS_LEFT))
 }
 
 /// Returns the last lines of a log after the offset `from`.

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use moim_api::document::{Nodes, RingPlan};
+
 use super::launch::{launch, says_that_it_left, wait_until_ready};
 use super::plan::Plan;
 use super::process::Seen;
@@ -13,7 +15,6 @@ use crate::client::members::{Change, ChangeKind, find, follow_join, warn};
 use crate::client::node::Node;
 use crate::ending::{Ending, Trouble};
 use crate::print;
-use moim_api::document::{Nodes, RingPlan};
 
 /// The timeout for a new node to join.
 const JOIN_PATIENCE: Duration = Duration::from_mins(1);

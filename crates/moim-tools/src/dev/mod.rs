@@ -36,7 +36,7 @@ const DATA_DEFAULT: &str = "moim-data";
 
 /// `moim dev`.
 #[derive(Debug, Args)]
-pub(crate) struct Arguments {
+pub struct Arguments {
     /// The directory for the cluster's data and logs.
     #[arg(long, value_name = "DIR", default_value = DATA_DEFAULT, global = true)]
     data: PathBuf,
@@ -169,9 +169,10 @@ struct AnyNumbers {
 }
 
 impl Arguments {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command. `caution` is a warning about this build, which is shown when a cluster starts.
+    pub fn run(self, caution: Option<&str>) -> Ended {
         let Self { data, wishes, detach, play } = self;
-        let Some(play) = play else { return up::run(&data, &wishes, detach) };
+        let Some(play) = play else { return up::run(&data, &wishes, detach, caution) };
         if wishes != Wishes::default() || detach {
             return Err(Trouble::usage(
                 "subcommands of `moim dev` take only --data; the other flags apply when the cluster is started",

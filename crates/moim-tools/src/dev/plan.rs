@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-use moim_server::config::Allowance;
+use moim_runtime::config::Allowance;
 use serde::{Deserialize, Serialize};
 
 use super::Wishes;

@@ -1,7 +1,7 @@
 //! Identifies a process that `moim dev` started, so that signals cannot reach another process with the same id.
 
-pub(super) use moim_server::platform::ProcessState as Seen;
-use moim_server::platform::{self, ProcessInfo};
+pub(super) use moim_runtime::platform::ProcessState as Seen;
+use moim_runtime::platform::{self, ProcessInfo};
 use rustix::process::{Pid, Signal};
 use serde::{Deserialize, Serialize};
 

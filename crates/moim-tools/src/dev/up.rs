@@ -16,7 +16,7 @@ use super::process::Seen;
 use super::state::{Home, State};
 use crate::Ended;
 use crate::ending::{Ending, Trouble};
-use crate::{print, version};
+use crate::print;
 
 /// How long all nodes together may take to become ready.
 const READY_PATIENCE: Duration = Duration::from_mins(1);
@@ -32,11 +32,11 @@ const LOOK: Duration = Duration::from_millis(200);
 const ONE_SIGNAL: Duration = Duration::from_millis(500);
 
 /// Starts a cluster. Without `detach`, it waits until the cluster stops.
-pub(super) fn run(data: &Path, wishes: &Wishes, detach: bool) -> Ended {
+pub(super) fn run(data: &Path, wishes: &Wishes, detach: bool, caution: Option<&str>) -> Ended {
     let home = Home::make(data)?;
     let signals = Signals::listen()?;
     let (state, mut launched) = start_all(&home, wishes, &signals)?;
-    let said = print::raw(welcome(&home, &state, detach).as_bytes());
+    let said = print::raw(welcome(&home, &state, detach, caution).as_bytes());
     if detach {
         return said.map(|_reader| Ending::Done);
     }
@@ -285,7 +285,7 @@ fn data_flag(home: &Home) -> String {
 }
 
 /// Formats the addresses of the nodes, and some commands to try.
-fn welcome(home: &Home, state: &State, detached: bool) -> String {
+fn welcome(home: &Home, state: &State, detached: bool, caution: Option<&str>) -> String {
     let plan = &state.plan;
     let heading = ["node", "zone", "redis", "cluster", "dashboard", "pid"];
     let mut rows = vec![heading.map(str::to_owned).to_vec()];
@@ -317,8 +317,8 @@ fn welcome(home: &Home, state: &State, detached: bool) -> String {
     } else {
         format!("Logs are in {data}; data is only in memory and is lost when the nodes stop")
     };
-    let caution = version::caution()
-        .map_or_else(String::new, |caution| format!("\nThe nodes were {caution}."));
+    let caution =
+        caution.map_or_else(String::new, |caution| format!("\nThe nodes were {caution}."));
     let cli = if plan.tls {
         format!("redis-cli --tls --cacert {}", super::tls::authority(home).display())
     } else {
@@ -366,7 +366,7 @@ mod tests {
     fn the_welcome_ends_with_three_lines_to_try() {
         let directory = tempfile::tempdir().unwrap();
         let home = Home::make(directory.path()).unwrap();
-        let text = welcome(&home, &State::new(Plan::default()), false);
+        let text = welcome(&home, &State::new(Plan::default()), false, None);
         let tries: Vec<_> = text.lines().skip_while(|line| *line != "Try:").skip(1).collect();
         assert_eq!(tries.len(), 3, "{text}");
         assert_eq!(
@@ -375,7 +375,10 @@ mod tests {
         );
         assert!(text.contains("http://127.0.0.1:8003/"), "{text}");
         let pair = Plan { nodes: 2, ..Plan::default() };
-        assert!(!welcome(&home, &State::new(pair), false).contains("dev kill"), "reads would fail");
+        assert!(
+            !welcome(&home, &State::new(pair), false, None).contains("dev kill"),
+            "reads would fail"
+        );
     }
 
     /// Returns a cluster whose only process is `sleep`.

@@ -37,7 +37,7 @@ const TIMEOUT_MS_MAX: u64 = 600_000;
 supplies the list of members.
 Exit codes: 0 no problems (notes do not count), 1 warnings or critical findings, 2 usage, \
 5 no node answered.")]
-pub(crate) struct Doctor {
+pub struct Doctor {
     /// How long to wait for each answer, such as 2s or 500ms.
     // A server waits five seconds for a shard that hangs, so the default is longer than that.
     #[arg(long, value_name = "DURATION", default_value = "7s", value_parser = timeout)]
@@ -57,7 +57,8 @@ struct Report<'a> {
 }
 
 impl Doctor {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         let survey = match survey::take(&self.seeds()?, self.timeout) {
             Ok(survey) => survey,
             Err(silences) => {

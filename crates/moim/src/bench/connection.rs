@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use moim_tools::ending::Trouble;
 use tokio::io::AsyncWriteExt as _;
 
 use super::Shared;
@@ -17,7 +18,6 @@ use super::reply::Reply;
 use super::report::{Kind, Tally};
 use super::server::{Server, put_command, put_digits, put_head, put_length, put_word};
 use super::slots::SlotTable;
-use crate::ending::Trouble;
 
 /// The workload and its target.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use moim_server::net::Stream;
+use moim_runtime::net::Stream;
 use moim_tls::rustls::pki_types::ServerName;
 use moim_tls::rustls::{ClientConfig, ClientConnection, StreamOwned};
 use tokio::net::TcpStream;

@@ -29,19 +29,20 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use moim_api::document;
 use moim_api::duration::parse_ms;
+use moim_tools::Ended;
+use moim_tools::client::node::Node;
+use moim_tools::ending::{Ending, Trouble};
+use moim_tools::options::{Connection, InNamespace, Output, duration};
+use moim_tools::print;
+use moim_tools::tls::TlsFlags;
 
-use crate::Ended;
 use crate::bench::connection::Plan;
 use crate::bench::cpu::Cpu;
 use crate::bench::dialer::Dialer;
 use crate::bench::keys::Chooser;
 use crate::bench::report::{Report, Tally};
 use crate::bench::served::Served;
-use crate::client::node::Node;
-use crate::ending::{Ending, Trouble};
-use crate::options::{Connection, InNamespace, Output, duration};
-use crate::tls::TlsFlags;
-use crate::{print, version};
+use crate::version;
 
 /// The limit on connections. Each needs a socket on both sides.
 const CONNECTIONS_MAX: u64 = 10_000;

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use moim_tools::ending::Trouble;
+use moim_tools::print;
 use serde::Serialize;
 
 use super::connection::Plan;
 use super::cpu::Cpu;
 use super::served::Served;
-use crate::ending::Trouble;
-use crate::print;
 
 /// The type of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::io;
 use std::pin::Pin;
 use std::time::Duration;
 
-use moim_server::net::Stream;
+use moim_runtime::net::Stream;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::Sleep;
 

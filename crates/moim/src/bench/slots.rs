@@ -8,10 +8,10 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use moim_core::ring::{SLOTS, Slot};
+use moim_tools::ending::Trouble;
 
 use super::dialer::Dialer;
 use super::server::put_command;
-use crate::ending::Trouble;
 
 /// The timeout for fetching the table.
 const PATIENCE: Duration = Duration::from_secs(5);

@@ -5,9 +5,8 @@ use std::time::Duration;
 use std::{env, fmt, fs};
 
 use moim_api::client::{Call, Client, Method};
+use moim_tools::ending::Trouble;
 use serde_json::Value;
-
-use crate::ending::Trouble;
 
 /// The directory in which Kubernetes mounts the service account's files.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";

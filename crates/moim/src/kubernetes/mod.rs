@@ -29,17 +29,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fs, thread};
 
-use moim_server::config::{Config, Overrides, process_environment};
-use moim_server::server::{self, ServerError, Stop};
+use moim_runtime::config::{Config, Overrides, process_environment};
+use moim_server::{ServerError, Stop};
+use moim_tools::Ended;
+use moim_tools::client::node::{Call, Node};
+use moim_tools::ending::{Ending, Trouble};
+use moim_tools::options::Connection;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
 use self::api::{Api, ApiError};
 use self::pod::Pod;
-use crate::Ended;
-use crate::client::node::{Call, Node};
-use crate::ending::{Ending, Trouble};
-use crate::options::Connection;
 
 /// The timeout of a request to a server. The check of a ring change can take ten seconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -139,7 +139,7 @@ impl Context {
 
 impl Arguments {
     pub(crate) fn run(self) -> Ended {
-        server::start_log();
+        moim_server::start_log();
         let api = Api::in_pod().map_err(Trouble::usage)?;
         let pod = Pod::new(&self.pod, api.namespace(), self.founders).map_err(Trouble::usage)?;
         let settings = load(&self.overrides(&pod))?.node;
@@ -169,7 +169,7 @@ impl Arguments {
             if let Some(zone) = self.zone(&context.api, settings.data_dir.exists())? {
                 overrides.set("--zone-of", "node.zone", zone);
             }
-            let ended = server::start(load(&overrides)?).and_then(|server| {
+            let ended = moim_server::start(load(&overrides)?).and_then(|server| {
                 context.is_open.store(true, Ordering::SeqCst);
                 server.serve(async {
                     modes.changed().await.ok();

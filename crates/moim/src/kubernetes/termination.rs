@@ -7,13 +7,13 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use moim_api::document::{RingChange, Status};
+use moim_tools::client::{path, probes};
+use moim_tools::ending::{Ending, Trouble};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
 use super::api::ApiError;
 use super::{Context, Mode, RETRY_INTERVAL, WarningLog, post, restart};
-use crate::client::{path, probes};
-use crate::ending::{Ending, Trouble};
 
 /// How long a terminating server waits for the first answer of the Kubernetes API.
 const API_WAIT: Duration = Duration::from_mins(2);

@@ -13,14 +13,14 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use moim_api::document::{self, Nodes, Outsider, RingChange, RingPlan, Status};
+use moim_tools::client::node::Node;
+use moim_tools::client::path;
+use moim_tools::ending::Trouble;
 use tracing::info;
 
 use super::api::ApiError;
 use super::pod::Pod;
 use super::{Context, WarningLog, post};
-use crate::client::node::Node;
-use crate::client::path;
-use crate::ending::Trouble;
 
 /// The pause between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);

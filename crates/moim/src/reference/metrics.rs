@@ -31,7 +31,7 @@ pub(super) fn page(scraped: &str) -> Page {
     add_table(&mut page, scraped);
     page.add("## Autoscaler");
     page.add("`moim autoscale --listen PORT` serves its own `/metrics`.");
-    add_table(&mut page, &crate::autoscale::metrics(1, None));
+    add_table(&mut page, &moim_tools::autoscale::metrics(1, None));
     page
 }
 

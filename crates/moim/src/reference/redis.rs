@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use moim_server::resp::CommandReference;
+use moim_resp::CommandReference;
 
 use super::{Page, code_list, sentence};
 

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use moim_api::client::{Call, Client};
-use moim_server::config::{Config, EngineKind};
-use moim_server::server::{Listeners, Server, Stop};
+use moim_runtime::config::{Config, EngineKind};
+use moim_server::{Listeners, Server, Stop};
 
 const TIMEOUT: Duration = Duration::from_mins(2);
 

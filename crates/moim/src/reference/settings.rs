@@ -1,6 +1,6 @@
 //! The page of settings, from the server's table of keys and the autoscaler's policy.
 
-use moim_server::config::SettingReference;
+use moim_runtime::config::SettingReference;
 use toml::Value;
 
 use super::{Page, sentence};
@@ -45,7 +45,7 @@ pub(super) fn page() -> Page {
     page.add(
         "The autoscaler has a file of its own, which `--policy` names. These are its defaults.",
     );
-    page.add(format!("```toml\n{}```", crate::autoscale::default_policy()));
+    page.add(format!("```toml\n{}```", moim_tools::autoscale::default_policy()));
     page
 }
 

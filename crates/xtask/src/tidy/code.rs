@@ -107,7 +107,8 @@ pub(super) fn nothing_is_left_over(tree: &Tree) -> Findings {
 /// Checks that the server and the command line do not mention mutations. Mutations are deliberate bugs that test the
 /// simulator.
 pub(super) fn the_simulators_switches_stay_there(tree: &Tree) -> Findings {
-    let shipped = ["crates/moim-server/", "crates/moim/"];
+    let shipped = ["moim-runtime", "moim-resp", "moim-http", "moim-server", "moim-tools", "moim"]
+        .map(|name| format!("crates/{name}/"));
     let sources = shipped.iter().flat_map(|directory| tree.below(directory, ".rs"));
     sources
         .filter(|(_, text)| text.lines().any(|line| mentions(line, "Mutation")))

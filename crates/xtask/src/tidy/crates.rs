@@ -29,20 +29,65 @@ const EDGES: &[(&str, &[&str])] = &[
     ("moim-api", &["moim-core", "moim-tls"]),
     ("moim-script", &["moim-commands"]),
     (
-        "moim-server",
+        "moim-runtime",
         &[
-            "moim-core",
+            "moim-api",
             "moim-commands",
-            "moim-storage",
+            "moim-core",
             "moim-node",
             "moim-router",
-            "moim-api",
             "moim-script",
+            "moim-storage",
+            "moim-tls",
+        ],
+    ),
+    (
+        "moim-resp",
+        &["moim-commands", "moim-core", "moim-node", "moim-router", "moim-runtime", "moim-script"],
+    ),
+    (
+        "moim-http",
+        &[
+            "moim-api",
+            "moim-commands",
+            "moim-core",
+            "moim-node",
+            "moim-resp",
+            "moim-router",
+            "moim-runtime",
+            "moim-storage",
+            "moim-tls",
+        ],
+    ),
+    (
+        "moim-server",
+        &[
+            "moim-api",
+            "moim-core",
+            "moim-http",
+            "moim-node",
+            "moim-resp",
+            "moim-runtime",
+            "moim-script",
+            "moim-storage",
             "moim-tls",
         ],
     ),
     ("moim-transfer", &["moim-core", "moim-commands", "moim-api", "moim-tls"]),
-    ("moim", &["moim-alloc", "moim-core", "moim-api", "moim-server", "moim-tls", "moim-transfer"]),
+    // The tools cannot call a server (INV-10). They use the runtime for settings, processes and the format of metrics.
+    ("moim-tools", &["moim-api", "moim-runtime", "moim-tls", "moim-transfer"]),
+    (
+        "moim",
+        &[
+            "moim-alloc",
+            "moim-api",
+            "moim-core",
+            "moim-runtime",
+            "moim-server",
+            "moim-tls",
+            "moim-tools",
+        ],
+    ),
     // A black-box test: code shared with the server could hide a bug in both.
     ("moim-differential", &[]),
     ("moim-e2e", &[]),
@@ -167,7 +212,7 @@ pub(super) fn no_runtime_below_the_server(graph: &Graph) -> Findings {
     for name in STRICT.into_iter().chain(WITHOUT_RUNTIME) {
         for way in RUNTIMES.iter().filter_map(|runtime| graph.way(name, runtime)) {
             findings.push(format!(
-                "{}: only moim-server and the crates above it may depend on an async runtime (INV-1)",
+                "{}: only moim-runtime and the crates above it may depend on an async runtime (INV-1)",
                 way.join(" -> ")
             ));
         }

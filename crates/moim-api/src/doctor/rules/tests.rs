@@ -146,7 +146,7 @@ fn assert_findings(survey: &Survey, expected: &[(Severity, Check, &str)]) {
 #[track_caller]
 fn assert_translated(text: &str) {
     // Tests run in their crate's directory.
-    let path = "../moim-server/src/http/assets/dashboard/text/messages-ko.js";
+    let path = "../moim-http/src/assets/dashboard/text/messages-ko.js";
     let catalogue = std::fs::read_to_string(path).unwrap();
     let keys = catalogue.split('"').skip(1).step_by(2).filter(|key| key.ends_with('.'));
     for sentence in text.split_inclusive(". ").map(str::trim_end) {

@@ -17,7 +17,7 @@ pub(super) use response::ItemResponse;
 pub(crate) use response::send;
 
 use super::Verb;
-use crate::resp::encode::Reply;
+use crate::encode::Reply;
 
 /// The first byte of a request.
 pub(crate) const REQUEST_MAGIC: u8 = 0x80;

@@ -4,17 +4,17 @@ use std::rc::Rc;
 
 use moim_commands::Expiry;
 use moim_commands::memcached::{Kind, Operation};
+use moim_runtime::buffer_pool;
 
 use super::response::{self, ItemResponse, Status};
 use super::{HEADER_BYTES, Header};
-use crate::buffer_pool;
-use crate::resp::command::{self, Decided, Route};
-use crate::resp::connection::{Closing, Connection};
-use crate::resp::encode::Reply;
-use crate::resp::memcached::execute::{decide, item};
-use crate::resp::memcached::reply::Style;
-use crate::resp::memcached::request::{self, Data, ItemRequest, Request, StatsGroup, Verb};
-use crate::resp::memcached::{MEMCACHED_VERSION, login, stats, text};
+use crate::command::{self, Decided, Route};
+use crate::connection::{Closing, Connection};
+use crate::encode::Reply;
+use crate::memcached::execute::{decide, item};
+use crate::memcached::reply::Style;
+use crate::memcached::request::{self, Data, ItemRequest, Request, StatsGroup, Verb};
+use crate::memcached::{MEMCACHED_VERSION, login, stats, text};
 
 const SASL_LIST_MECHANISMS: u8 = 0x20;
 const SASL_AUTHENTICATE: u8 = 0x21;

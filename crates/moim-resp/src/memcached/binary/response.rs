@@ -6,12 +6,12 @@
 use bytes::{BufMut as _, Bytes};
 use moim_commands::memcached::{Answer, Kind, number};
 use moim_router::answer::mismatch;
+use moim_runtime::out::Out;
 
 use super::{Frame, HEADER_BYTES};
-use crate::out::Out;
-use crate::resp::encode::{Reply, SHARED_BYTES_MIN};
-use crate::resp::memcached::Verb;
-use crate::resp::memcached::reply::{NOT_A_NUMBER, OUT_OF_MEMORY, TOO_LARGE};
+use crate::encode::{Reply, SHARED_BYTES_MIN};
+use crate::memcached::Verb;
+use crate::memcached::reply::{NOT_A_NUMBER, OUT_OF_MEMORY, TOO_LARGE};
 
 /// The first byte of a response.
 const RESPONSE_MAGIC: u8 = 0x81;
@@ -145,7 +145,7 @@ pub(super) fn figures(frame: Frame, figures: &[(&str, String)]) -> Reply {
 
 /// The data that the response to an operation needs.
 #[derive(Debug)]
-pub(in crate::resp::memcached) struct ItemResponse {
+pub(in crate::memcached) struct ItemResponse {
     pub(super) frame: Frame,
     /// The key, if the response repeats it.
     pub(super) key: Option<Bytes>,
@@ -154,7 +154,7 @@ pub(in crate::resp::memcached) struct ItemResponse {
 }
 
 impl ItemResponse {
-    pub(in crate::resp::memcached) fn reply(&self, kind: Kind, answer: Answer) -> Reply {
+    pub(in crate::memcached) fn reply(&self, kind: Kind, answer: Answer) -> Reply {
         let (frame, key) = (self.frame, self.key.as_deref().unwrap_or_default());
         let item = match answer {
             Answer::Done(item) => item,
@@ -192,7 +192,7 @@ impl ItemResponse {
     }
 
     /// Whether the request counts as a hit or a miss.
-    pub(in crate::resp::memcached) fn is_read(&self) -> bool {
+    pub(in crate::memcached) fn is_read(&self) -> bool {
         matches!(self.frame.verb(), Verb::Get | Verb::Gat)
     }
 }

@@ -1,7 +1,8 @@
 //! Tests of a second process with the id of a linked peer.
 
-use super::*;
 use moim_node::message::MembershipMessage;
+
+use super::*;
 
 /// Sends data from one end to another until the task is aborted, as a live node does.
 fn keep_talking(from: &Rc<End>, to: u64) -> AbortHandle {

@@ -1,33 +1,49 @@
 //! Tests of which peers get a link to a node that has a secret.
 
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use moim_node::membership::{FeatureLevel, PROOFS_SINCE, Proof};
+use parking_lot::Mutex;
 
 use super::super::secret::{Expected, Hellos, Secret, Speaker};
 use super::*;
-use crate::server::proven::Proven;
 
 /// The time that an end has to close a rejected connection. It exceeds the timeout of a hello.
 const CLOSED_WITHIN: Duration = Duration::from_secs(20);
 
-/// Creates an end that proves the first secret and accepts all of them. Its directory is deleted at
-/// once, which must not lock out any peer.
-async fn exposed(id: u64, secrets: &str) -> Rc<End> {
-    exposed_on(tempfile::tempdir().unwrap().path(), id, secrets).await
+/// An empty history that fails to record proofs. That failure must not lock out any peer.
+pub(super) fn unwritable_history() -> ProofHistory {
+    ProofHistory {
+        nodes: BTreeSet::new(),
+        record: Box::new(|_| Err("the disk has failed".to_owned())),
+    }
 }
 
-/// Creates an end with these secrets and a data directory, which records the peers that have proven the secret.
-async fn exposed_on(disk: &Path, id: u64, secrets: &str) -> Rc<End> {
+/// A history that records proofs in `disk`, so that they survive a restart.
+fn history_on(disk: &Arc<Mutex<BTreeSet<NodeId>>>) -> ProofHistory {
+    let (nodes, disk) = (disk.lock().clone(), Arc::clone(disk));
+    let record = move |node| {
+        disk.lock().insert(node);
+        Ok(())
+    };
+    ProofHistory { nodes, record: Box::new(record) }
+}
+
+/// Creates an end that proves the first secret and accepts all of them.
+async fn exposed(id: u64, secrets: &str) -> Rc<End> {
+    exposed_with(unwritable_history(), id, secrets).await
+}
+
+async fn exposed_with(history: ProofHistory, id: u64, secrets: &str) -> Rc<End> {
     let secrets: Vec<_> = secrets.split_whitespace().collect();
-    let trust = Trust::in_secrets(&secrets, Proven::read(disk).unwrap());
+    let trust = Trust::in_secrets(&secrets, history);
     End::with(trust, id, id, "127.0.0.1:0").await
 }
 
 /// An end with a secret and with `node.encrypt_peer_links` off, so that a proxy can read its proofs.
 async fn unencrypted(id: u64) -> Rc<End> {
-    let disk = tempfile::tempdir().unwrap();
-    let trust = Trust::in_secrets(&["s"], Proven::read(disk.path()).unwrap());
+    let trust = Trust::in_secrets(&["s"], unwritable_history());
     End::with(trust.encrypting(false), id, id, "127.0.0.1:0").await
 }
 
@@ -224,8 +240,8 @@ fn strangers_without_a_proof_hear_a_hello_and_no_more() {
 #[test]
 fn older_members_are_let_in_until_they_have_given_a_proof() {
     run(async {
-        let disk = tempfile::tempdir().unwrap();
-        let a = exposed_on(disk.path(), 1, "s").await;
+        let disk = Arc::default();
+        let a = exposed_with(history_on(&disk), 1, "s").await;
         in_cluster(&a);
         let old = |id| of_old(id).frame.to_vec();
         let mut stream = TcpStream::connect(&a.address).await.unwrap();
@@ -244,7 +260,7 @@ fn older_members_are_let_in_until_they_have_given_a_proof() {
         assert!(a.linked(2), "its link stays");
         a.stop();
         // The old hello is rejected after a restart too.
-        let again = exposed_on(disk.path(), 1, "s").await;
+        let again = exposed_with(history_on(&disk), 1, "s").await;
         in_cluster(&again);
         assert!(answer_to(&again, |_| old(2)).await.is_empty());
         assert_nobody_came(&again).await;

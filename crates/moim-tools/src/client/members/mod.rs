@@ -16,8 +16,11 @@ mod cancel;
 mod change;
 mod progress;
 
+pub(crate) use add::command;
+pub(crate) use change::{Change, ChangeKind, follow_join};
 use clap::{Args, Subcommand};
 use moim_api::document::{self, Nodes};
+pub(crate) use progress::{amount, bar, show_if_waiting, warn};
 
 use super::node::Node;
 use crate::Ended;
@@ -25,13 +28,9 @@ use crate::ending::{Ending, Trouble};
 use crate::options::Connection;
 use crate::print;
 
-pub(crate) use add::command;
-pub(crate) use change::{Change, ChangeKind, follow_join};
-pub(crate) use progress::{amount, bar, show_if_waiting, warn};
-
 /// `moim node`.
 #[derive(Debug, Args)]
-pub(crate) struct Members {
+pub struct Members {
     #[command(subcommand)]
     what: What,
 }
@@ -101,7 +100,8 @@ struct How {
 }
 
 impl Members {
-    pub(crate) fn run(self) -> Ended {
+    /// Runs the command.
+    pub fn run(self) -> Ended {
         match self.what {
             What::Add(add) => add.run(),
             What::Leave(Named { node, how }) => how.ask(&node, ChangeKind::Leave),

@@ -1,4 +1,4 @@
-//! Checks that imports between the modules of `moim-server` run one way.
+//! Checks that imports between the modules of `moim-runtime` run one way.
 //!
 //! The table in the crate's `lib.rs` lists the modules from top to bottom. A module may import only
 //! the modules below it. Tests may import any module.
@@ -7,19 +7,19 @@ use super::Findings;
 use super::code::{before_tests, is_test, without_comment};
 use super::tree::Tree;
 
-const SERVER: &str = "crates/moim-server/src/";
+const RUNTIME: &str = "crates/moim-runtime/src/";
 
-/// No module of the server imports a module above it.
+/// No module of the runtime imports a module above it.
 pub(super) fn imports_run_one_way(tree: &Tree) -> Findings {
-    let root = format!("{SERVER}lib.rs");
+    let root = format!("{RUNTIME}lib.rs");
     let order = order(tree.file(&root).unwrap_or_default());
     let row = |module: &str| order.iter().position(|listed| *listed == module);
     let mut findings = Findings::new();
-    for (path, text) in tree.below(SERVER, ".rs") {
+    for (path, text) in tree.below(RUNTIME, ".rs") {
         if path == root || is_test(path) {
             continue;
         }
-        let from = identifier(&path[SERVER.len()..]);
+        let from = identifier(&path[RUNTIME.len()..]);
         let Some(from_row) = row(from) else {
             findings.push(format!(
                 "{path}: add `{from}` to the table in {root}, below the modules that import it"
@@ -61,31 +61,31 @@ mod tests {
     use super::*;
 
     const ROOT: &str = "//! | module | contents |\n//! |---|---|\n\
-                        //! | [`http`] | uses `disk` |\n//! | `disk` | the disk |\n";
+                        //! | [`turn`] | uses `disk` |\n//! | `disk` | the disk |\n";
 
     fn check(path: &str, text: &str) -> Findings {
-        let (root, path) = (format!("{SERVER}lib.rs"), format!("{SERVER}{path}"));
+        let (root, path) = (format!("{RUNTIME}lib.rs"), format!("{RUNTIME}{path}"));
         imports_run_one_way(&Tree::of(&[(&root, ROOT), (&path, text)]))
     }
 
     #[test]
     fn a_module_may_import_itself_and_the_modules_below() {
-        assert_eq!(check("http/mod.rs", "use crate::disk::Disk;\ncrate::http::f();"), [""; 0]);
+        assert_eq!(check("turn/mod.rs", "use crate::disk::Disk;\ncrate::turn::f();"), [""; 0]);
     }
 
     #[test]
     fn an_import_from_above_is_found() {
-        let findings = check("disk.rs", "\nlet kind = crate::http::Kind::Counter;");
-        assert!(findings[0].contains("disk.rs:2: `disk` imports `http`"), "{findings:?}");
-        assert_eq!(check("disk.rs", "use crate::{disk, http};").len(), 1);
+        let findings = check("disk.rs", "\nlet kind = crate::turn::Kind::Counter;");
+        assert!(findings[0].contains("disk.rs:2: `disk` imports `turn`"), "{findings:?}");
+        assert_eq!(check("disk.rs", "use crate::{disk, turn};").len(), 1);
         assert_eq!(check("disk.rs", "use crate::Reexported;").len(), 1);
     }
 
     #[test]
     fn tests_and_comments_may_name_any_module() {
-        assert_eq!(check("disk/tests.rs", "use crate::http;"), [""; 0]);
-        assert_eq!(check("disk.rs", "#[cfg(test)]\nmod tests {\nuse crate::http;\n}"), [""; 0]);
-        assert_eq!(check("disk.rs", "/// See [`crate::http`]."), [""; 0]);
+        assert_eq!(check("disk/tests.rs", "use crate::turn;"), [""; 0]);
+        assert_eq!(check("disk.rs", "#[cfg(test)]\nmod tests {\nuse crate::turn;\n}"), [""; 0]);
+        assert_eq!(check("disk.rs", "/// See [`crate::turn`]."), [""; 0]);
     }
 
     #[test]

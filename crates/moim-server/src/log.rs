@@ -1,0 +1,116 @@
+//! Sets up the log and its filter.
+
+use tracing::warn;
+use tracing_subscriber::Layer as _;
+use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+
+/// The environment variable that sets the log level.
+const LOG_VARIABLE: &str = "MOIM_LOG";
+
+/// Logs to stderr at the level in `MOIM_LOG`, which is `info` by default. Does nothing if a log
+/// already exists.
+pub fn start_log() {
+    let wanted = std::env::var(LOG_VARIABLE).unwrap_or_else(|_unset| "info".to_owned());
+    let filter = log_filter(&wanted);
+    let wrong = filter.as_ref().err().map(ToString::to_string);
+    let filter = filter.unwrap_or_else(|_wrong| Targets::new().with_default(LevelFilter::INFO));
+    let lines = tracing_subscriber::fmt::layer()
+        .with_writer(std::io::stderr)
+        // Otherwise a failed write to stderr is reported on stderr, which panics. The log is often
+        // on the disk that is full or broken.
+        .log_internal_errors(false)
+        .with_target(false);
+    // A program that embeds a server may have set up its own log.
+    tracing_subscriber::registry().with(lines.with_filter(filter)).try_init().ok();
+    if let Some(wrong) = wrong {
+        warn!(
+            "{LOG_VARIABLE}={wanted} is not understood ({wrong}); use error, warn, info, debug or trace"
+        );
+    }
+}
+
+/// Parses a level, or levels by module: `info,moim_runtime::links=debug`. It tolerates spaces and an
+/// extra comma.
+fn log_filter(wanted: &str) -> Result<Targets, ParseError> {
+    let parts: Vec<&str> =
+        wanted.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
+    if parts.is_empty() {
+        return Ok(Targets::new().with_default(LevelFilter::INFO));
+    }
+    let given: Targets = parts.join(",").parse()?;
+    let mut levels: Vec<_> = given.iter().collect();
+    // A later entry replaces an earlier one, so the name of the whole server must come first.
+    levels.sort_by_key(|&(name, _)| name != "moim_server");
+    let levels = levels
+        .into_iter()
+        .flat_map(|(name, level)| targets(name).into_iter().map(move |target| (target, level)));
+    Ok(given.clone().with_targets(levels))
+}
+
+/// Returns the targets that a name in the filter selects. Filters that were written for 0.3.0 and earlier name the
+/// modules of all four server crates below `moim_server`.
+fn targets(name: &str) -> Vec<String> {
+    if name == "moim_server" {
+        return [name, "moim_runtime", "moim_resp", "moim_http"].map(str::to_owned).into();
+    }
+    let current = name.strip_prefix("moim_server::").map(|path| match path.split("::").next() {
+        Some("resp" | "http" | "server") => format!("moim_{path}"),
+        _ => format!("moim_runtime::{path}"),
+    });
+    current.into_iter().chain([name.to_owned()]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+
+    use super::*;
+
+    #[test]
+    fn a_filter_sets_the_level_of_a_module() {
+        let finest = |wanted: &str| {
+            let filter = log_filter(wanted).unwrap();
+            let levels = [Level::TRACE, Level::DEBUG, Level::INFO, Level::WARN, Level::ERROR];
+            levels.into_iter().find(|level| filter.would_enable("moim_runtime::links", level))
+        };
+        for (wanted, level) in [
+            ("info", Some(Level::INFO)),
+            ("WARN", Some(Level::WARN)),
+            ("", Some(Level::INFO)),
+            ("off", None),
+            (" debug, ", Some(Level::DEBUG)),
+            ("error, moim_runtime::links=trace", Some(Level::TRACE)),
+            ("error,moim_node=trace", Some(Level::ERROR)),
+        ] {
+            assert_eq!(finest(wanted), level, "{wanted:?}");
+        }
+        assert!(log_filter("moim_server=loud").is_err());
+    }
+
+    #[test]
+    fn the_module_names_of_earlier_releases_select_the_same_code() {
+        let modules = [
+            "moim_runtime::links::dial",
+            "moim_resp::worker",
+            "moim_http::listen",
+            "moim_server::session",
+        ];
+        for (wanted, expected) in [
+            ("moim_server=debug", [true; 4]),
+            ("info,moim_server::links=debug", [true, false, false, false]),
+            ("moim_server::resp::worker=debug", [false, true, false, false]),
+            ("debug,moim_server::http=off", [true, true, false, true]),
+            ("moim_server::server=debug,moim_server=warn", [false, false, false, true]),
+            ("moim_http=debug,moim_server=warn", [false, false, true, false]),
+        ] {
+            let filter = log_filter(wanted).unwrap();
+            assert_eq!(
+                modules.map(|module| filter.would_enable(module, &Level::DEBUG)),
+                expected,
+                "{wanted}"
+            );
+        }
+    }
+}
