@@ -150,17 +150,7 @@ pub(super) async fn serve(
             Ok(())
         }
         () = session.handle.shared().left.notified() => {
-            session.close_doors(&mut clients);
-            session.let_go(&mut clients, LEFT_LINGER_MAX).await;
-            let is_over = tokio::select! {
-                () = session.hand_over() => true,
-                _ = &mut stop => false,
-            };
-            let ended = if is_over { session.judge_directory(is_useless) } else { Ok(()) };
-            session.warn_of_hand_over();
-            session.stopping.tell(Stop::Gently);
-            session.finish(&clients).await;
-            ended
+            session.stop_after_leaving(&mut clients, stop, is_useless).await
         }
         error = session.ruin(notes.as_ref()) => Err(ServerError::Storage(error)),
         ended = &mut turning => Err(ServerError::Crashed(describe(ended))),
@@ -382,6 +372,25 @@ impl NodeSession {
         self.stopping.tell(Stop::Gently);
         self.let_go(clients, Duration::MAX).await;
         self.finish(clients).await;
+    }
+
+    /// Stops a node that has left its cluster. It first hands over its remaining data, unless `stop` interrupts that.
+    async fn stop_after_leaving(
+        &self,
+        clients: &mut Clients,
+        stop: impl Future<Output = Stop>,
+        is_useless: bool,
+    ) -> Result<(), ServerError> {
+        self.close_doors(clients);
+        self.let_go(clients, LEFT_LINGER_MAX).await;
+        let ended = tokio::select! {
+            () = self.hand_over() => self.judge_directory(is_useless),
+            _ = stop => Ok(()),
+        };
+        self.warn_of_hand_over();
+        self.stopping.tell(Stop::Gently);
+        self.finish(clients).await;
+        ended
     }
 
     fn close_doors(&self, clients: &mut Clients) {

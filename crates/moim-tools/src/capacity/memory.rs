@@ -37,8 +37,7 @@ impl Budget {
         reason = "positive estimates"
     )]
     pub(super) fn of(total: f64, shards: f64) -> Self {
-        let mut node = NodeConfig::default();
-        node.memory_bytes = (total / shards) as u64;
+        let node = NodeConfig { memory_bytes: (total / shards) as u64, ..NodeConfig::default() };
         let Memory { objects_bytes, memtable_bytes, .. } = Memory::of(&node);
         let log = memtable_bytes as f64 * LOG_MEMTABLES * shards;
         Self { total, cache: objects_bytes as f64 * shards, log }
