@@ -12,14 +12,14 @@ WORKDIR /src
 COPY . .
 # The commit that `moim --version` shows. The build has no .git directory.
 ARG SOURCE_COMMIT
-RUN CARGO_PROFILE_RELEASE_STRIP=debuginfo cargo build --release --locked -p moim
+RUN CARGO_PROFILE_DIST_STRIP=debuginfo cargo build --profile dist --locked -p moim
 # Collect the root certificates, the licence notices and the directory for the data. An empty base also needs the libraries.
 ARG BASE_IMAGE
 RUN mkdir -p /files/etc/ssl/certs /files/usr/share/doc/moim /volume/data \
     && scripts/licence-notices >/files/usr/share/doc/moim/LICENSES \
     && cp /etc/ssl/certs/ca-certificates.crt /files/etc/ssl/certs/ \
     && if [ "$BASE_IMAGE" = scratch ]; then \
-         ldd target/release/moim >/tmp/libraries || exit; \
+         ldd target/dist/moim >/tmp/libraries || exit; \
          for word in $(cat /tmp/libraries); do \
            case $word in /*) cp --parents --dereference "$word" /files || exit ;; esac; \
          done; \
@@ -27,7 +27,7 @@ RUN mkdir -p /files/etc/ssl/certs /files/usr/share/doc/moim /volume/data \
 
 FROM ${BASE_IMAGE}
 COPY --from=build /files/ /
-COPY --from=build /src/target/release/moim /usr/local/bin/moim
+COPY --from=build /src/target/dist/moim /usr/local/bin/moim
 COPY --from=build --chown=65532:65532 /volume/ /
 USER 65532:65532
 WORKDIR /data

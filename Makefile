@@ -12,7 +12,7 @@ CARGO ?= cargo
 # Exported so that cargo uses this directory even if the user's cargo settings name another.
 export CARGO_TARGET_DIR := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)
 BINARIES = $(CARGO_TARGET_DIR)
-# `make dev` uses a profile that compiles quickly, and leaves out the feature `full`. Benchmarks and long runs use the release profile.
+# `make dev` uses a profile that compiles quickly, and leaves out the feature `full`. Cargo.toml explains the other profiles.
 PROFILE = dev-release
 ENGINE_ARGS = $(addprefix --engine ,$(ENGINE))
 # `make test` always runs the same seeds. `make sim` runs many more, and resumes where it was stopped.
@@ -24,14 +24,13 @@ CHANGED_FILES = $(shell git diff --name-only $$(git merge-base HEAD main 2>/dev/
 CRATES ?= $(foreach crate,$(wildcard crates/*),$(if $(filter $(crate)/%,$(CHANGED_FILES)),$(notdir $(crate))))
 # Current servers that `make test` also compares Moim with, if they are installed. See docs/internals/differential-testing.md.
 REFERENCES ?= $(wildcard $(BINARIES)/redis/bin/redis-server $(BINARIES)/valkey/bin/valkey-server)
-RELEASE_MOIM = $(or $(MOIM),$(BINARIES)/release/moim)
 
 .PHONY: help dev dist check test e2e lint reference sim differential soak bench budgets measure bootstrap static-checks
 .NOTPARALLEL:
 
 help:
 	@echo 'make dev           build Moim and start a three-node cluster on this machine'
-	@echo 'make dist          build a static program, a Debian package and an OCI image in target/dist'
+	@echo 'make dist          build a static program, a Debian package and an OCI image in target/packages'
 	@echo 'make check         quick check: format, lints, and the tests of the crates you changed; CRATES="moim-node"'
 	@echo 'make test          everything that must pass: format, lints, licences, docs, tests, comparison with Redis, simulation'
 	@echo 'make e2e           all scenarios on real processes, including the long ones; ARGS=crashes selects by name'
@@ -52,9 +51,9 @@ dist: BOOTSTRAP = --dist
 dist: TARGETS = $(shell uname -m)-unknown-linux-musl $(CROSS)
 dist: bootstrap
 	$(if $(MOIM),,rustup target add $(TARGETS))
-	$(if $(MOIM),,CARGO_PROFILE_RELEASE_DEBUG=false CARGO_PROFILE_RELEASE_STRIP=symbols \
-	  $(CARGO) build --release --locked -p moim $(addprefix --target ,$(TARGETS)))
-	scripts/dist $(or $(MOIM),$(foreach target,$(TARGETS),"$(BINARIES)/$(target)/release/moim"))
+	$(if $(MOIM),,CARGO_PROFILE_DIST_DEBUG=false CARGO_PROFILE_DIST_STRIP=symbols \
+	  $(CARGO) build --profile dist --locked -p moim $(addprefix --target ,$(TARGETS)))
+	scripts/dist $(or $(MOIM),$(foreach target,$(TARGETS),"$(BINARIES)/$(target)/dist/moim"))
 
 static-checks: BOOTSTRAP = --checks
 static-checks: bootstrap
@@ -90,7 +89,7 @@ e2e: BOOTSTRAP = --clients
 e2e: bootstrap
 	$(if $(MOIM),,$(CARGO) build --release -p moim)
 	$(CARGO) build -p moim-sim
-	MOIM="$(RELEASE_MOIM)" CARGO="$(CARGO)" scripts/e2e $(ARGS)
+	MOIM="$(or $(MOIM),$(BINARIES)/release/moim)" CARGO="$(CARGO)" scripts/e2e $(ARGS)
 
 lint:
 	@scripts/lint
@@ -118,15 +117,15 @@ soak:
 	PROPTEST_RNG_SEED=$$(od -An -N7 -tu8 /dev/urandom | tr -d ' ') PROPTEST_CASES=$(CASES) $(CARGO) test -p moim-core -p moim-node
 
 bench: bootstrap
-	$(CARGO) build --release -p moim
-	@python3 -B bench --binary "$(BINARIES)/release/moim" $(ENGINE_ARGS) $(ARGS)
+	$(CARGO) build --profile dist -p moim
+	@python3 -B bench --binary "$(BINARIES)/dist/moim" $(ENGINE_ARGS) $(ARGS)
 
 budgets: bootstrap
-	$(CARGO) run --release --quiet -p moim-budgets
+	$(CARGO) run --profile dist --quiet -p moim-budgets
 
 measure: bootstrap
-	$(if $(MOIM),,$(CARGO) build --release -p moim)
-	MOIM="$(RELEASE_MOIM)" $(CARGO) run --release --quiet -p moim-measure -- $(ARGS)
+	$(if $(MOIM),,$(CARGO) build --profile dist -p moim)
+	MOIM="$(or $(MOIM),$(BINARIES)/dist/moim)" $(CARGO) run --profile dist --quiet -p moim-measure -- $(ARGS)
 
 bootstrap:
 	@scripts/bootstrap $(BOOTSTRAP)

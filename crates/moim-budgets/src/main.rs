@@ -3,7 +3,7 @@
 //! Three nodes run in one thread, so the counts do not depend on the machine's load. They include all work of the nodes and
 //! the encoding of peer messages. They leave out the client's protocol, sockets and the storage engine.
 //!
-//! `make test` checks the allocations. `make budgets` also checks the instructions of a release build, with Valgrind. It
+//! `make test` checks the allocations. `make budgets` also checks the instructions of a `dist` build, with Valgrind. It
 //! leaves a profile of each load beside the program, for `callgrind_annotate`.
 #![expect(clippy::print_stdout, reason = "the result")]
 

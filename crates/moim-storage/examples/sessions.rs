@@ -5,7 +5,7 @@
 //! each. At the end, every live session is read back.
 //!
 //! ```text
-//! cargo run --release -p moim-storage --example sessions -- ENGINE [key=value …]
+//! cargo run --profile dist -p moim-storage --example sessions -- ENGINE [key=value …]
 //! ```
 //!
 //! ENGINE is `lsm` or `memory`. The keys are:

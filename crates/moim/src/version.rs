@@ -11,16 +11,16 @@ pub(crate) const COMMIT: &str = env!("BUILD_COMMIT");
 /// The text of `moim --version`.
 pub(crate) const BUILD: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
 
-/// The build profile of releases, which is the one to use for measurements.
-const SHIPPED: &str = "release";
+/// The build profiles for production.
+const OPTIMISED: [&str; 2] = ["release", "dist"];
 
-/// Returns a warning to print with measurements if this is not a release build.
+/// Returns a warning to print with measurements if this build is not fully optimised.
 pub(crate) fn caution() -> Option<String> {
     let profile = env!("MOIM_PROFILE");
-    (profile != SHIPPED).then(|| {
+    (!OPTIMISED.contains(&profile)).then(|| {
         format!(
             "built with the profile {profile}, which compiles quickly but runs slower; for \
-             measurements, use `cargo build --release -p moim`"
+             measurements, use `cargo build --profile dist -p moim`"
         )
     })
 }

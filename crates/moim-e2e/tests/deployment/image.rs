@@ -24,8 +24,8 @@ if [ $1 = tree ]; then
 fi
 test -f Cargo.lock -a -f .cargo/config.toml -a -f crates/moim/src/main.rs -a -f bench/measure/Cargo.toml
 test ! -e target -a ! -e .git
-mkdir -p target/release
-cp /prebuilt target/release/moim
+mkdir -p target/dist
+cp /prebuilt target/dist/moim
 ";
 
 const BUILD_IMAGE: &str = "
