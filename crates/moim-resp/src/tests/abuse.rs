@@ -146,20 +146,25 @@ fn a_hostile_pattern_leaves_others_their_turns() {
         let seen = Rc::clone(&longest);
         tokio::task::spawn_local(async move {
             loop {
-                let left = Instant::now();
+                let left = thread_time();
                 tokio::task::yield_now().await;
-                seen.set(seen.get().max(left.elapsed()));
+                seen.set(seen.get().max(thread_time().saturating_sub(left)));
             }
         });
         let pattern = format!("*{}b", "a".repeat(4_000));
         for request in [format!("KEYS {pattern}"), format!("SCAN 0 COUNT 1000 MATCH {pattern}")] {
             longest.set(Duration::ZERO);
-            let started = Instant::now();
+            let started = thread_time();
             assert!(hostile.ask(&[&request]).await[0].contains("[]"));
-            let (longest, all) = (longest.get(), started.elapsed());
+            let (longest, all) = (longest.get(), thread_time().saturating_sub(started));
             assert!(longest < all / 3, "others waited {longest:?} of {all:?}");
         }
     });
+}
+
+/// Returns this thread's CPU time, which does not grow while a busy machine runs other processes.
+fn thread_time() -> Duration {
+    rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap()
 }
 
 #[test]
