@@ -9,7 +9,7 @@
 //! - `pubsub` compares the replies and messages that several clients of pub/sub get.
 //! - `events` compares the keyspace notifications that a sequence causes.
 //! - `reference` identifies the server that Moim is compared with.
-//! - `servers` starts and stops the processes, `resp` is the client, and `run` loops over seeds.
+//! - `servers` starts the processes, and `run` loops over seeds. The harness and the client are those of `moim-e2e`.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "this is a command-line tool")]
 
@@ -19,18 +19,17 @@ mod linearizability;
 mod pubsub;
 mod reference;
 mod replies;
-mod resp;
 mod run;
 mod servers;
 
 use std::net::SocketAddr;
-use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
 use clap::{ArgGroup, Parser, ValueEnum, value_parser};
+use moim_e2e::resp;
 
 /// Compares a Moim cluster with Redis, and checks concurrent histories for linearizability.
 ///
@@ -58,9 +57,6 @@ struct Options {
     /// Use an empty running Redis as the reference. The test runs FLUSHALL
     #[arg(long, value_name = "IP:PORT")]
     redis_address: Option<SocketAddr>,
-    /// Choose free loopback ports from this range
-    #[arg(long, value_name = "FIRST-LAST", default_value = "23000-23999", value_parser = ports)]
-    ports: RangeInclusive<u16>,
     /// The first seed
     #[arg(long, default_value_t = 0)]
     seed: u64,
@@ -101,6 +97,7 @@ enum Mode {
 }
 
 fn main() -> ExitCode {
+    moim_e2e::hide_steps();
     match run::run(&Options::parse()) {
         Ok(0) => ExitCode::SUCCESS,
         Ok(_) => ExitCode::from(1),
@@ -109,13 +106,6 @@ fn main() -> ExitCode {
             ExitCode::from(2)
         }
     }
-}
-
-fn ports(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
-    text.split_once('-')
-        .and_then(|(first, last)| Some(first.parse().ok()?..=last.parse().ok()?))
-        .filter(|range| !range.is_empty() && *range.start() > 0)
-        .ok_or("expected a range such as 23000-23999")
 }
 
 fn duration(text: &str) -> Result<Duration, &'static str> {

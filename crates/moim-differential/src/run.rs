@@ -21,11 +21,11 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Runs the test and returns the number of distinct findings.
 pub(crate) fn run(options: &Options) -> Result<usize> {
     let mut features = Features::without(&options.without);
-    let mut servers = Servers::new(&options.ports)?;
+    let mut servers = Servers::new(options.moim.as_deref())?;
     let reference = start_reference(options, &mut features, &mut servers)?;
     let nodes = start_subject(options, &features, &mut servers)?;
     let mut run = Run { options, features, nodes, reference, totals: Totals::default() };
-    let result = run.all_seeds(&mut servers);
+    let result = run.all_seeds(&servers);
     run.totals.print_summary();
     // The exit of a server explains a failed connection better than the socket's error does.
     servers.check_running()?;
@@ -67,9 +67,9 @@ fn start_subject(
     features: &Features,
     servers: &mut Servers,
 ) -> Result<Vec<SocketAddr>> {
-    if let Some(binary) = &options.moim {
+    if options.moim.is_some() {
         let one_slot = features.has(generate::ONE_SLOT).then_some(generate::ONE_SLOT_DATABASE);
-        servers.start_moim(binary, &options.server_arguments, one_slot)
+        servers.start_moim(&options.server_arguments, one_slot)
     } else if options.against_redis {
         Ok(vec![servers.start_redis(&options.redis_server, &options.server_arguments)?])
     } else {
@@ -86,7 +86,7 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    fn all_seeds(&mut self, servers: &mut Servers) -> Result<()> {
+    fn all_seeds(&mut self, servers: &Servers) -> Result<()> {
         let options = self.options;
         let default_count = if options.duration.is_some() { u64::MAX } else { SEEDS_DEFAULT };
         let started = Instant::now();

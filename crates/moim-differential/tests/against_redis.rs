@@ -12,7 +12,7 @@ fn run(arguments: &[&str]) -> (Option<i32>, String) {
 
 #[test]
 fn redis_agrees_with_itself_and_is_linearizable() {
-    let (code, text) = run(&["--seeds", "50", "--ports", "23000-23299"]);
+    let (code, text) = run(&["--seeds", "50"]);
     assert_eq!(code, Some(0), "{text}");
     assert!(!text.contains("intended"), "an intended difference matches a reply of Redis: {text}");
     assert!(text.contains("50 seeds") && !text.contains(" 0 replies"), "{text}");
@@ -20,24 +20,15 @@ fn redis_agrees_with_itself_and_is_linearizable() {
 
 #[test]
 fn a_missing_command_is_found_and_shrunk() {
-    let (code, text) = run(&[
-        "replies",
-        "--without=scripts,transactions",
-        "--ports",
-        "23300-23599",
-        "--",
-        "--rename-command",
-        "STRLEN",
-        "",
-    ]);
+    let (code, text) =
+        run(&["replies", "--without=scripts,transactions", "--", "--rename-command", "STRLEN", ""]);
     assert_eq!(code, Some(1), "{text}");
     assert!(text.contains(" to 1 commands") && text.contains("STRLEN"), "{text}");
 }
 
 #[test]
 fn a_wrong_reply_to_a_concurrent_client_is_found() {
-    let (code, text) =
-        run(&["linearizability", "--ports", "23600-23999", "--", "--rename-command", "GETSET", ""]);
+    let (code, text) = run(&["linearizability", "--", "--rename-command", "GETSET", ""]);
     assert_eq!(code, Some(1), "{text}");
     assert!(text.contains("VIOLATION"), "{text}");
 }

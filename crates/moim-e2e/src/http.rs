@@ -7,7 +7,7 @@ use serde_json::Value;
 use ureq::Agent;
 use ureq::http::{HeaderMap, Request};
 
-use crate::redis::REPLY_TIMEOUT;
+use crate::resp::REPLY_TIMEOUT;
 
 const BODY_BYTES_MAX: u64 = 64 << 20;
 

@@ -1,6 +1,7 @@
 //! The harness for end-to-end scenarios: tests that run real `moim` processes and use them as
 //! clients and operators do. This crate depends on no other crate of Moim, so a scenario cannot
-//! share a mistake with the product.
+//! share a mistake with the product. The differential test, the tests of the command line and the
+//! measurements use this harness too.
 //!
 //! # Writing a scenario
 //!
@@ -64,6 +65,7 @@ mod network;
 mod ports;
 pub mod process;
 pub mod redis;
+pub mod resp;
 mod runbook;
 mod server;
 mod wait;

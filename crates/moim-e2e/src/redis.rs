@@ -1,16 +1,13 @@
-//! A small blocking Redis client (RESP2). It reads the maps, sets and pushes of RESP3 as arrays.
+//! The Redis client of scenarios. It simplifies the exact replies of [`crate::resp`]: all kinds of nil are equal, and
+//! the maps, sets and pushes of RESP3 are arrays.
 
-use std::fmt;
-use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::net::SocketAddr;
+use std::{fmt, io};
 
 use anyhow::Context as _;
 
-/// Longer than a server's own request timeout, so that the client receives the server's error.
-pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
-const REPLY_BYTES_MAX: usize = 64 << 20;
-const DEPTH_MAX: u32 = 8;
+use crate::resp;
+pub use crate::resp::{command, connect};
 
 /// A reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +65,27 @@ impl From<&str> for Reply {
     }
 }
 
+impl TryFrom<resp::Reply> for Reply {
+    type Error = io::Error;
+
+    fn try_from(exact: resp::Reply) -> io::Result<Self> {
+        use resp::Reply::{Aggregate, Blob, Line};
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        Ok(match exact {
+            Line(b'+', line) => Self::Status(text(&line)),
+            Line(b'-', line) => Self::Error(text(&line)),
+            Line(b'$' | b'*' | b'_', _) => Self::Nil,
+            Blob(b'$', bytes) => Self::Bulk(bytes),
+            Aggregate(_, items) => {
+                Self::Array(items.into_iter().map(Self::try_from).collect::<io::Result<_>>()?)
+            }
+            other => Self::Integer(other.as_integer().ok_or_else(|| {
+                io::Error::new(io::ErrorKind::InvalidData, format!("unexpected reply {other}"))
+            })?),
+        })
+    }
+}
+
 /// Formats the reply as `redis-cli` does.
 impl fmt::Display for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -89,14 +107,12 @@ impl fmt::Display for Reply {
 }
 
 /// A connection to one server.
-pub struct Connection {
-    stream: BufReader<TcpStream>,
-}
+pub struct Connection(resp::Connection);
 
 impl Connection {
     /// Connects, without authenticating.
     pub fn open(address: SocketAddr) -> io::Result<Self> {
-        Ok(Self { stream: BufReader::with_capacity(64 << 10, connect(address)?) })
+        resp::Connection::open(address).map(Self)
     }
 
     /// Sends a command, and fails if the reply is an error.
@@ -122,101 +138,25 @@ impl Connection {
 
     /// Sends raw bytes.
     pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.stream.get_mut().write_all(bytes)
+        self.0.send(bytes)
     }
 
     /// Reads the next reply.
     pub fn receive(&mut self) -> io::Result<Reply> {
-        self.reply(0)
+        self.0.read()?.try_into()
     }
 
-    fn reply(&mut self, depth: u32) -> io::Result<Reply> {
-        if depth > DEPTH_MAX {
-            return Err(malformed("arrays are nested too deeply"));
-        }
-        let line = self.line()?;
-        let (kind, rest) = line.split_at_checked(1).ok_or_else(|| malformed("an empty line"))?;
-        Ok(match kind {
-            "+" => Reply::Status(rest.to_owned()),
-            "-" => Reply::Error(rest.to_owned()),
-            ":" => Reply::Integer(rest.parse().map_err(|_not| malformed(&line))?),
-            "$" => self.bulk(length(rest)?)?,
-            "_" => Reply::Nil,
-            "*" | "~" | ">" | "%" => {
-                match length(rest)?.map(|it| if kind == "%" { 2 * it } else { it }) {
-                    None => Reply::Nil,
-                    Some(items) => Reply::Array(
-                        (0..items).map(|_| self.reply(depth + 1)).collect::<Result<_, _>>()?,
-                    ),
-                }
-            }
-            _ => return Err(malformed(&line)),
-        })
+    /// Whether the server has neither closed the connection nor sent an unread reply. Does not wait.
+    pub fn is_idle(&self) -> io::Result<bool> {
+        self.0.is_idle()
     }
-
-    fn line(&mut self) -> io::Result<String> {
-        let mut line = Vec::new();
-        self.stream.by_ref().take(REPLY_BYTES_MAX as u64).read_until(b'\n', &mut line)?;
-        let Some(line) = line.strip_suffix(b"\r\n") else {
-            return Err(io::Error::new(
-                ErrorKind::UnexpectedEof,
-                "the server closed the connection",
-            ));
-        };
-        Ok(String::from_utf8_lossy(line).into_owned())
-    }
-
-    fn bulk(&mut self, length: Option<usize>) -> io::Result<Reply> {
-        let Some(length) = length else { return Ok(Reply::Nil) };
-        let mut bytes = vec![0; length + 2];
-        self.stream.read_exact(&mut bytes)?;
-        if bytes.split_off(length) != b"\r\n" {
-            return Err(malformed("a bulk string is longer than its declared length"));
-        }
-        Ok(Reply::Bulk(bytes))
-    }
-}
-
-/// Opens a TCP connection with read and write timeouts.
-pub fn connect(address: SocketAddr) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&address, REPLY_TIMEOUT)?;
-    stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
-    stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
-    stream.set_nodelay(true)?;
-    Ok(stream)
-}
-
-/// Encodes a command.
-pub fn command<W: AsRef<[u8]>>(words: &[W]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words.iter().map(AsRef::as_ref) {
-        bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        bytes.extend_from_slice(word);
-        bytes.extend_from_slice(b"\r\n");
-    }
-    bytes
-}
-
-/// Parses a length. -1 means nil.
-fn length(text: &str) -> io::Result<Option<usize>> {
-    match text.parse::<i64>() {
-        Ok(-1) => Ok(None),
-        Ok(length) => match usize::try_from(length) {
-            Ok(length) if length <= REPLY_BYTES_MAX => Ok(Some(length)),
-            _ => Err(malformed(&format!("a length of {length}"))),
-        },
-        Err(_) => Err(malformed(&format!("'{text}' is not a length"))),
-    }
-}
-
-fn malformed(what: &str) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, format!("not the Redis protocol: {what}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    use std::io::Write as _;
     use std::net::{Ipv4Addr, TcpListener};
     use std::thread;
 
@@ -241,7 +181,13 @@ mod tests {
 
     #[test]
     fn malformed_replies_are_errors() {
-        for sent in [&b"HTTP/1.1 200 OK\r\n"[..], b"$2\r\nabc\r\n", b"$99999999999\r\n", b"+half"] {
+        for sent in [
+            &b"HTTP/1.1 200 OK\r\n"[..],
+            b"$2\r\nabc\r\n",
+            b"$99999999999\r\n",
+            b"+half",
+            b":x\r\n",
+        ] {
             assert!(receive(sent).is_err(), "{}", sent.escape_ascii());
         }
     }

@@ -73,7 +73,9 @@ impl Cluster {
         }
         let log = File::options().create(true).append(true).open(self.log_path(server))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        let process = command.spawn().with_context(|| format!("start server {server}"))?;
+        let process = command.spawn().with_context(|| {
+            format!("start {} as server {server}", command.get_program().display())
+        })?;
         self.processes.lock().insert(server, process);
         Ok(())
     }

@@ -70,18 +70,24 @@ impl Cluster {
 
     /// Like [`Self::new`], with several nodes in each server.
     pub fn with_shards(founders: u16, shards: u16) -> Result<Self> {
+        Self::with_program(&moim_binary()?, founders, shards)
+    }
+
+    /// Like [`Self::with_shards`], with another binary under test: an absolute path, or a name in `PATH`.
+    pub fn with_program(program: &Path, founders: u16, shards: u16) -> Result<Self> {
         let (ports, cleanup) = (Ports::reserve()?, Cleanup::new()?);
         let root = tempfile::Builder::new().prefix("moim-e2e-").tempdir()?.keep();
         cleanup.defer(&format!("rm -rf {}", quote(&root)))?;
         cleanup.defer(&cleanup.kill_command())?;
-        let program = moim_binary()?;
         fs::create_dir(root.join("bin"))?;
-        symlink(&program, root.join("bin/moim"))?;
+        if program.is_absolute() {
+            symlink(program, root.join("bin/moim"))?;
+        }
         let peers: Vec<_> = (1..=founders).map(|it| ports.addresses(it, shards).peer).collect();
         let server = |number| {
             let mut server = Server {
                 number,
-                program: program.clone(),
+                program: program.to_owned(),
                 wrapper: Vec::new(),
                 directory: root.join(format!("server-{number}")),
                 addresses: ports.addresses(number, shards),

@@ -1,26 +1,32 @@
-//! A blocking RESP2 and RESP3 client.
+//! The RESP2 and RESP3 client of all tests. Scenarios use it through [`crate::redis`].
 //!
 //! The parser keeps every type marker and rejects lengths that are not in canonical form. Two
 //! replies are therefore equal exactly when their bytes are equal.
 
 use std::fmt::{self, Write as _};
-use std::io::{self, BufRead, BufReader, Read as _, Write as _};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
-/// The time after which a silent server counts as stuck. It is generous for busy machines.
-const TIMEOUT: Duration = Duration::from_mins(2);
+/// The time after which a silent server counts as stuck. It exceeds a server's own request timeout, so that the client
+/// receives the server's error.
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_mins(2);
+const INPUT_BUFFER_BYTES: usize = 64 << 10;
+const LINE_BYTES_MAX: u64 = 64 << 20;
+const DEPTH_MAX: u32 = 256;
 /// A request up to this size fits into the socket's buffers even if the server does not read.
 const BUFFERED_BYTES_MAX: usize = 16 << 10;
 const SHOWN_BYTES_MAX: usize = 600;
 const SHOWN_ITEMS_MAX: usize = 24;
 
-pub(crate) type Bytes = Vec<u8>;
+/// An argument, or the contents of a reply.
+pub type Bytes = Vec<u8>;
 
+/// A reply, exactly as the server has sent it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Reply {
+pub enum Reply {
     /// A reply of one line, with its type marker. This includes `$-1` and `*-1`.
     Line(u8, Bytes),
     /// A string with a length prefix.
@@ -32,39 +38,45 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
-    pub(crate) fn status(text: &str) -> Self {
+    /// A simple string.
+    pub fn status(text: &str) -> Self {
         Self::Line(b'+', text.into())
     }
 
-    pub(crate) fn integer(number: impl fmt::Display) -> Self {
+    /// An integer.
+    pub fn integer(number: impl fmt::Display) -> Self {
         Self::Line(b':', number.to_string().into())
     }
 
     /// A bulk string, or the nil of RESP2.
-    pub(crate) fn bulk(value: Option<Bytes>) -> Self {
+    pub fn bulk(value: Option<Bytes>) -> Self {
         value.map_or_else(|| Self::Line(b'$', "-1".into()), |value| Self::Blob(b'$', value))
     }
 
-    pub(crate) fn as_integer(&self) -> Option<i64> {
+    /// The value of an integer.
+    pub fn as_integer(&self) -> Option<i64> {
         let Self::Line(b':', digits) = self else { return None };
         str::from_utf8(digits).ok()?.parse().ok()
     }
 
-    pub(crate) fn as_blob(&self) -> Option<&[u8]> {
+    /// The bytes of a string with a length prefix.
+    pub fn as_blob(&self) -> Option<&[u8]> {
         if let Self::Blob(_, bytes) = self { Some(bytes) } else { None }
     }
 
-    pub(crate) fn as_items(&self) -> Option<&[Self]> {
+    /// The items of an aggregate.
+    pub fn as_items(&self) -> Option<&[Self]> {
         if let Self::Aggregate(_, items) = self { Some(items) } else { None }
     }
 
-    pub(crate) fn as_error(&self) -> Option<String> {
+    /// The text of an error.
+    pub fn as_error(&self) -> Option<String> {
         let Self::Line(b'-', text) = self else { return None };
         Some(String::from_utf8_lossy(text).into_owned())
     }
 
     /// The name of the reply's type.
-    pub(crate) fn kind(&self) -> &'static str {
+    pub fn kind(&self) -> &'static str {
         match self {
             Self::Line(b'+', _) => "status",
             Self::Line(b'-', _) => "error",
@@ -84,12 +96,22 @@ impl Reply {
         }
     }
 
-    fn read(input: &mut impl BufRead) -> io::Result<Self> {
+    /// Parses one reply. An incomplete one is an error of the kind `UnexpectedEof`.
+    pub fn read(input: &mut impl BufRead) -> io::Result<Self> {
+        Self::read_nested(input, 0)
+    }
+
+    fn read_nested(input: &mut impl BufRead, depth: u32) -> io::Result<Self> {
         let mut line = Vec::new();
-        if input.read_until(b'\n', &mut line)? == 0 {
-            return Err(io::Error::other("the server closed the connection"));
+        let bytes_read = input.take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? as u64;
+        if !line.ends_with(b"\n") && bytes_read < LINE_BYTES_MAX {
+            return Err(io::Error::new(
+                ErrorKind::UnexpectedEof,
+                "the server closed the connection",
+            ));
         }
-        let invalid = || io::Error::other(format!("invalid reply {}", quote(&line)));
+        let invalid =
+            || io::Error::new(ErrorKind::InvalidData, format!("invalid reply {}", quote(&line)));
         let (&marker, text) =
             line.strip_suffix(b"\r\n").and_then(<[u8]>::split_first).ok_or_else(invalid)?;
         let length = || {
@@ -106,9 +128,11 @@ impl Reply {
                 input.read_exact(&mut end)?;
                 if &end == b"\r\n" { Ok(Self::Blob(marker, bytes)) } else { Err(invalid()) }
             }
-            b'*' | b'~' | b'%' | b'>' => {
+            b'*' | b'~' | b'%' | b'>' if depth < DEPTH_MAX => {
                 let count = length()? * if marker == b'%' { 2 } else { 1 };
-                let items = (0..count).map(|_| Self::read(input)).collect::<Result<_, _>>()?;
+                let items = (0..count)
+                    .map(|_| Self::read_nested(input, depth + 1))
+                    .collect::<Result<_, _>>()?;
                 Ok(Self::Aggregate(marker, items))
             }
             _ => Err(invalid()),
@@ -132,7 +156,7 @@ impl fmt::Display for Reply {
 }
 
 /// Formats a command as redis-cli accepts it, unless it is long enough to be abbreviated.
-pub(crate) fn show(arguments: &[Bytes]) -> String {
+pub fn show(arguments: &[Bytes]) -> String {
     list(arguments, " ", |argument| quote(argument))
 }
 
@@ -160,46 +184,62 @@ fn escape(bytes: &[u8]) -> String {
 }
 
 /// Splits a command at its spaces.
-pub(crate) fn words(text: &str) -> Vec<Bytes> {
+pub fn words(text: &str) -> Vec<Bytes> {
     text.split(' ').map(Bytes::from).collect()
 }
 
-pub(crate) struct Connection {
+/// A connection to one server. Methods that return a bare [`Reply`] report a failure as [`Reply::Missing`].
+pub struct Connection {
     address: SocketAddr,
     input: BufReader<TcpStream>,
 }
 
 impl Connection {
-    pub(crate) fn open(address: SocketAddr) -> Result<Self> {
-        let stream = TcpStream::connect_timeout(&address, TIMEOUT)
-            .with_context(|| format!("cannot connect to {address}"))?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        stream.set_write_timeout(Some(TIMEOUT))?;
-        Ok(Self { address, input: BufReader::new(stream) })
+    /// Connects, without authenticating.
+    pub fn open(address: SocketAddr) -> io::Result<Self> {
+        Ok(Self { address, input: BufReader::with_capacity(INPUT_BUFFER_BYTES, connect(address)?) })
+    }
+
+    pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.input.get_mut().write_all(bytes)
+    }
+
+    pub(crate) fn read(&mut self) -> io::Result<Reply> {
+        Reply::read(&mut self.input)
+    }
+
+    pub(crate) fn is_idle(&self) -> io::Result<bool> {
+        let stream = self.input.get_ref();
+        stream.set_nonblocking(true)?;
+        let is_silent =
+            stream.peek(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
+        stream.set_nonblocking(false)?;
+        Ok(is_silent && self.input.buffer().is_empty())
     }
 
     /// Sends a command that prepares a test and has to succeed.
-    pub(crate) fn require(&mut self, command: &str) -> Result<Reply> {
+    pub fn require(&mut self, command: &str) -> Result<Reply> {
         let reply = self.call(words(command));
         let failed = matches!(reply, Reply::Line(b'-', _) | Reply::Missing(_));
         ensure!(!failed, "{} answered {command} with {reply}", self.address);
         Ok(reply)
     }
 
-    pub(crate) fn call(&mut self, command: Vec<Bytes>) -> Reply {
+    /// Sends a command and returns its reply.
+    pub fn call(&mut self, command: Vec<Bytes>) -> Reply {
         self.pipeline(&[command]).remove(0)
     }
 
     /// Reads a reply or a message without sending anything.
-    pub(crate) fn receive(&mut self) -> Reply {
-        Reply::read(&mut self.input).unwrap_or_else(|error| Reply::Missing(error.to_string()))
+    pub fn receive(&mut self) -> Reply {
+        self.read().unwrap_or_else(|error| Reply::Missing(error.to_string()))
     }
 
     /// Sends the commands in one write and returns one reply for each of them.
-    pub(crate) fn pipeline(&mut self, commands: &[Vec<Bytes>]) -> Vec<Reply> {
+    pub fn pipeline(&mut self, commands: &[Vec<Bytes>]) -> Vec<Reply> {
+        let request = commands.iter().map(|words| command(words)).collect::<Vec<_>>().concat();
         let mut replies = Vec::new();
-        if let Err(error) = self.exchange(&encode(commands), commands.len(), &mut replies) {
+        if let Err(error) = self.exchange(&request, commands.len(), &mut replies) {
             replies.resize(commands.len(), Reply::Missing(error.to_string()));
         }
         replies
@@ -212,7 +252,7 @@ impl Connection {
         replies: &mut Vec<Reply>,
     ) -> io::Result<()> {
         if request.len() <= BUFFERED_BYTES_MAX {
-            self.input.get_mut().write_all(request)?;
+            self.send(request)?;
             return self.read_replies(count, replies);
         }
         // A server may stop reading until the client has taken the earlier replies.
@@ -228,23 +268,32 @@ impl Connection {
             // After an error the stream is out of step. Closing it also stops a blocked writer.
             let close =
                 |input: &BufReader<TcpStream>| drop(input.get_ref().shutdown(Shutdown::Both));
-            replies.push(Reply::read(&mut self.input).inspect_err(|_| close(&self.input))?);
+            replies.push(self.read().inspect_err(|_| close(&self.input))?);
         }
         Ok(())
     }
 }
 
-fn encode(commands: &[Vec<Bytes>]) -> Bytes {
-    let mut request = Vec::new();
-    for command in commands {
-        request.extend(format!("*{}\r\n", command.len()).bytes());
-        for argument in command {
-            request.extend(format!("${}\r\n", argument.len()).bytes());
-            request.extend(argument);
-            request.extend(b"\r\n");
-        }
+/// Opens a TCP connection with read and write timeouts.
+pub fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(&address, REPLY_TIMEOUT).map_err(|error| {
+        io::Error::new(error.kind(), format!("cannot connect to {address}: {error}"))
+    })?;
+    stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
+    stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+/// Encodes a command.
+pub fn command<W: AsRef<[u8]>>(words: &[W]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
+    for word in words.iter().map(AsRef::as_ref) {
+        bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
+        bytes.extend_from_slice(word);
+        bytes.extend_from_slice(b"\r\n");
     }
-    request
+    bytes
 }
 
 #[cfg(test)]
@@ -259,6 +308,15 @@ mod tests {
     fn nested_replies_keep_their_type_markers() {
         let reply = parse("*4\r\n$-1\r\n_\r\n%1\r\n+a\r\n,1.5\r\n$2\r\n\r\n\r\n").unwrap();
         assert_eq!(reply.to_string(), r#"*[$-1, _, %[+a, ,1.5], $"\r\n"]"#);
+    }
+
+    #[test]
+    fn an_incomplete_reply_differs_from_an_invalid_one() {
+        let whole = "*2\r\n$2\r\nab\r\n:1\r\n";
+        for end in 0..whole.len() {
+            assert_eq!(parse(&whole[..end]).unwrap_err().kind(), ErrorKind::UnexpectedEof, "{end}");
+        }
+        assert_eq!(parse(&"*1\r\n".repeat(100_000)).unwrap_err().kind(), ErrorKind::InvalidData);
     }
 
     #[test]
