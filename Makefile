@@ -2,12 +2,14 @@
 #
 #   ARGS="…"         extra arguments for dev, e2e, differential, bench and measure
 #   CRATES="…"       the crates that `make check` tests; by default those that differ from the main branch
+#   JOBS=3           the number of scenarios that `make e2e` runs at once; by default 1
 #   ENGINE=memory    the same as ARGS="--engine memory": nodes keep no data when they stop
 #   MOIM=PATH        a `moim` binary for `make e2e`, `make measure` and `make dist` to use instead of building one
 #   CROSS=TARGET     a second target for `make dist`, such as aarch64-unknown-linux-musl
 #   SIMULATION="…"   a command to run instead of the simulator's sweep
 
 ARGS ?=
+JOBS ?= 1
 CARGO ?= cargo
 # Exported so that cargo uses this directory even if the user's cargo settings name another.
 export CARGO_TARGET_DIR := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)
@@ -33,7 +35,7 @@ help:
 	@echo 'make dist          build a static program, a Debian package and an OCI image in target/packages'
 	@echo 'make check         quick check: format, lints, and the tests of the crates you changed; CRATES="moim-node"'
 	@echo 'make test          everything that must pass: format, lints, licences, docs, tests, comparison with Redis, simulation'
-	@echo 'make e2e           all scenarios on real processes, including the long ones; ARGS=crashes selects by name'
+	@echo 'make e2e           all scenarios on real processes, including the long ones; ARGS=crashes selects by name; JOBS=3'
 	@echo 'make lint          checks that need the internet or extra tools: advisories, unused dependencies, spelling'
 	@echo 'make reference     regenerate docs/reference and the API schemas from the code'
 	@echo 'make sim           a long run of the simulator; SEEDS=20000 OPERATIONS=2000'
@@ -89,7 +91,7 @@ e2e: BOOTSTRAP = --clients
 e2e: bootstrap
 	$(if $(MOIM),,$(CARGO) build --release -p moim)
 	$(CARGO) build -p moim-sim
-	MOIM="$(or $(MOIM),$(BINARIES)/release/moim)" CARGO="$(CARGO)" scripts/e2e $(ARGS)
+	MOIM="$(or $(MOIM),$(BINARIES)/release/moim)" CARGO="$(CARGO)" scripts/e2e --jobs $(JOBS) $(ARGS)
 
 lint:
 	@scripts/lint

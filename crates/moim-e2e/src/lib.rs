@@ -40,7 +40,9 @@
 //! [`wait_until`] instead of sleeping, and do not assert how long something takes. Use
 //! [`Server::long_timeouts`] where a single request must succeed. Match on error codes, exit codes
 //! and JSON fields rather than on the wording of messages. Mark a scenario `#[ignore = "long"]` if
-//! it takes more than half a minute, or needs root or a client library.
+//! it takes more than half a minute, or needs root or a client library. Add it to `alone.txt` if it
+//! cannot share the machine with other scenarios. Start the name of a variable that configures it
+//! with `MOIM_E2E_`, so that `make e2e` does not reuse a pass with another value.
 //!
 //! # Running scenarios
 //!
@@ -111,8 +113,18 @@ pub fn hide_steps() {
     ARE_STEPS_HIDDEN.store(true, Ordering::Relaxed);
 }
 
-/// The root of the checkout.
+/// Reports a file or directory to `scripts/e2e`, which repeats a passed scenario if that input has changed.
+fn input(path: PathBuf) -> PathBuf {
+    step!("input of the scenario: {}", path.display());
+    path
+}
+
+/// The root of the checkout. `make e2e` repeats a scenario that calls this function after a change of any file.
 pub fn checkout() -> PathBuf {
+    input(checkout_root())
+}
+
+fn checkout_root() -> PathBuf {
     // Cargo's value at run time comes first, because checkouts can share a target directory.
     let package = env::var_os("CARGO_MANIFEST_DIR");
     package.map_or_else(|| env!("CARGO_MANIFEST_DIR").into(), PathBuf::from).join("../..")
@@ -121,7 +133,7 @@ pub fn checkout() -> PathBuf {
 /// The binary under test.
 pub fn moim_binary() -> Result<PathBuf> {
     match env::var_os("MOIM").filter(|path| !path.is_empty()) {
-        Some(path) => fs::canonicalize(checkout().join(path))
+        Some(path) => fs::canonicalize(checkout_root().join(path))
             .context("the program that the variable MOIM names does not exist"),
         None => built_binary("moim"),
     }
@@ -129,7 +141,7 @@ pub fn moim_binary() -> Result<PathBuf> {
 
 /// A binary of the workspace that cargo built with the same profile as the running test.
 pub fn built_binary(package: &str) -> Result<PathBuf> {
-    let path = profile_directory()?.join(package);
+    let path = input(profile_directory()?.join(package));
     let remedy = format!("build it with `cargo build -p {package}`");
     fs::canonicalize(&path).with_context(|| format!("{} is missing; {remedy}", path.display()))
 }

@@ -13,7 +13,7 @@ use anyhow::{Result, anyhow};
 
 use crate::process::run;
 use crate::wait::TIMEOUT;
-use crate::{checkout, profile_directory, step};
+use crate::{checkout_root, input, profile_directory, step};
 
 const INSTALL_TIMEOUT: Duration = Duration::from_mins(15);
 
@@ -44,12 +44,12 @@ pub fn release(number: u32) -> Result<PathBuf> {
     let path = env::var_os(&variable).filter(|path| !path.is_empty());
     let path =
         path.ok_or_else(|| missing(&format!("{variable}=PATH, a binary of that release")))?;
-    Ok(fs::canonicalize(checkout().join(path))?)
+    Ok(fs::canonicalize(input(checkout_root().join(path)))?)
 }
 
 /// The path of a client program in this crate's `clients` directory.
 pub fn client_file(name: &str) -> PathBuf {
-    checkout().join("crates/moim-e2e/clients").join(name)
+    input(checkout_root().join("crates/moim-e2e/clients")).join(name)
 }
 
 /// Installs Python packages into a virtual environment, and returns its interpreter.
@@ -69,7 +69,13 @@ pub fn node_modules(packages: &[&str]) -> Result<PathBuf> {
 }
 
 /// Runs a script in a directory from [`install`], such as a compiler. A failure is not a skip.
+///
+/// The script runs once for each installation, because another scenario may be using its result.
 pub fn build(directory: &Path, script: &str) -> Result<()> {
+    once(&directory.join("built"), script, || run_script(directory, script))
+}
+
+fn run_script(directory: &Path, script: &str) -> Result<()> {
     step!("{script}");
     let mut shell = Command::new("sh");
     run(shell.args(["-ec", script]).current_dir(directory), INSTALL_TIMEOUT)?.successful().map(drop)
@@ -80,21 +86,60 @@ pub fn build(directory: &Path, script: &str) -> Result<()> {
 /// The directory is kept under cargo's target directory. It is reused until the files or the
 /// script change. If the script fails, the scenario is skipped, so the script should only download.
 pub fn install(name: &str, files: &[(&str, &str)], script: &str) -> Result<PathBuf> {
+    let directory = cache()?.join(name);
+    once(&directory.join("installed"), &format!("{files:?}\n{script}"), || {
+        if directory.exists() {
+            fs::remove_dir_all(&directory)?;
+        }
+        fs::create_dir(&directory)?;
+        files.iter().try_for_each(|(file, text)| fs::write(directory.join(file), text))?;
+        available(&format!("{name}, which failed to install"), run_script(&directory, script))
+    })?;
+    Ok(directory)
+}
+
+fn cache() -> Result<PathBuf> {
     let cache = profile_directory()?.join("e2e-clients");
     fs::create_dir_all(&cache)?;
-    let lock = File::create(cache.join(format!("{name}.lock")))?;
+    Ok(cache)
+}
+
+/// Runs `work` unless the file `stamp` shows that it has succeeded with this recipe.
+///
+/// All installations take the same lock, because they share the caches of package managers such as Maven.
+fn once(stamp: &Path, recipe: &str, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    let is_done = || fs::read_to_string(stamp).is_ok_and(|done| done == recipe);
+    if is_done() {
+        return Ok(());
+    }
+    let lock = File::create(cache()?.join("lock"))?;
     lock.lock()?;
-    let (directory, recipe) = (cache.join(name), format!("{files:?}\n{script}"));
-    let stamp = directory.join("installed");
-    if fs::read_to_string(&stamp).is_ok_and(|installed| installed == recipe) {
-        return Ok(directory);
+    if !is_done() {
+        work()?;
+        fs::write(stamp, recipe)?;
     }
-    if directory.exists() {
-        fs::remove_dir_all(&directory)?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn concurrent_scenarios_install_and_build_once() {
+        let name = format!("test-{}", fastrand::u64(..));
+        let prepare = |version| {
+            let directory = install(&name, &[("log", version)], "echo installed >>log").unwrap();
+            build(&directory, "echo built >>log").unwrap();
+            let log = fs::read_to_string(directory.join("log")).unwrap();
+            assert_eq!(log, format!("{version}installed\nbuilt\n"));
+            directory
+        };
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| prepare("1"));
+            }
+        });
+        fs::remove_dir_all(prepare("2")).unwrap();
     }
-    fs::create_dir(&directory)?;
-    files.iter().try_for_each(|(file, text)| fs::write(directory.join(file), text))?;
-    available(&format!("{name}, which failed to install"), build(&directory, script))?;
-    fs::write(stamp, recipe)?;
-    Ok(directory)
 }

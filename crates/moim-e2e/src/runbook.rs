@@ -14,7 +14,7 @@ use std::{fmt, fs};
 use anyhow::{Context as _, Result, ensure};
 
 use crate::process::Finished;
-use crate::{Cluster, checkout, step};
+use crate::{Cluster, checkout_root, input, step};
 
 /// The `sh` blocks of a page that have not been run yet.
 ///
@@ -30,7 +30,7 @@ pub struct Runbook {
 impl Runbook {
     /// Reads `docs/runbooks/NAME.md`.
     pub fn open(name: &str) -> Result<Self> {
-        let path = checkout().join(format!("docs/runbooks/{name}.md"));
+        let path = input(checkout_root().join(format!("docs/runbooks/{name}.md")));
         let page = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
         let blocks = VecDeque::from(code_blocks(&page, "sh"));
         ensure!(!blocks.is_empty(), "the runbook {name} has no `sh` block");
