@@ -4,31 +4,25 @@
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use moim_api::document::{Addresses, KeysPage, Node, Nodes, Repair, Repairs};
+use moim_e2e::{Cluster, Reply, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// A server that ends with the test.
-struct Server {
-    child: Child,
-    address: String,
-    redis: String,
-    _data: tempfile::TempDir,
-}
+const PROGRAM: &str = env!("CARGO_BIN_EXE_moim");
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
-    }
+/// A single server with its HTTP address.
+struct Server {
+    cluster: Cluster,
+    address: String,
 }
 
 fn moim(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_moim"));
+    let mut command = Command::new(PROGRAM);
     for (name, _) in
         std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("MOIM_"))
     {
@@ -67,29 +61,22 @@ fn serve() -> Server {
 
 /// Starts a server with more settings. `login` has the flags that its clients need.
 fn serve_with(settings: &[&str], login: &[&str]) -> Server {
-    let data = tempfile::tempdir().unwrap();
-    let free: Vec<_> = (0..4).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    let address = |at: usize| free[at].local_addr().unwrap().to_string();
-    let (redis, cluster, http, peer) = (address(0), address(1), address(2), address(3));
-    drop(free);
-    let child = moim(&["server", "--engine", "memory", "--namespace", "carts:conflict=siblings"])
-        .args(["--listen-redis", &redis, "--listen-cluster", &cluster, "--listen-http", &http])
-        .args(["--listen-peer", &peer, "--data"])
-        .arg(data.path())
-        .args(settings)
-        .current_dir(data.path())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
-    let server = Server { child, address: http, redis, _data: data };
-    let began = Instant::now();
-    let status = [&["status", "--addr", &server.address], login].concat();
-    while !run(&status).stdout.starts_with(b"state    serving") {
-        assert!(began.elapsed() < Duration::from_secs(30), "the server does not become ready");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    server
+    let cluster = Cluster::with_program(Path::new(PROGRAM), 1, 1).unwrap();
+    cluster.configure(1, |server| {
+        server.found.clear();
+        server.settings.clear();
+        server.flag("--engine", "memory");
+        server.flag("--namespace", "carts:conflict=siblings");
+        server.flags.extend(settings.iter().copied().map(str::to_owned));
+    });
+    cluster.restart(&[1]).unwrap();
+    let address = cluster.addresses(1).http.to_string();
+    let status = [&["status", "--addr", &address], login].concat();
+    wait_until("the status is serving", || {
+        Ok(run(&status).stdout.starts_with(b"state    serving"))
+    })
+    .unwrap();
+    Server { cluster, address }
 }
 
 #[test]
@@ -146,9 +133,7 @@ fn a_password_may_have_any_letters() {
 #[test]
 fn get_prints_a_collection_as_json() {
     let server = serve();
-    let mut client = TcpStream::connect(&server.redis).unwrap();
-    client.write_all(b"RPUSH jobs b a\r\n").unwrap();
-    assert_eq!(BufReader::new(client).lines().next().unwrap().unwrap(), ":2");
+    assert_eq!(server.cluster.call(1, &["RPUSH", "jobs", "b", "a"]).unwrap(), Reply::Integer(2));
 
     let list = r#"{"type":"list","base64":false,"expires_ms":null,"items":["b","a"]}"#;
     assert_eq!(done(&["get", "jobs", "--addr", &server.address]).trim_end(), list);
@@ -411,14 +396,12 @@ fn a_repair_without_some_nodes_is_not_done() {
 
 #[test]
 fn a_cluster_survives_injected_faults() {
-    let directory = tempfile::tempdir().unwrap();
-    let data = directory.path().join("cluster");
-    let cluster = Cluster { data: data.to_str().unwrap(), base_port: free_base_port() };
-    let port = cluster.base_port.to_string();
+    let cluster = DevCluster::new();
+    let port = cluster.harness.base_port().to_string();
     let started = done(&[
         "dev",
         "--data",
-        cluster.data,
+        &cluster.data,
         "--engine",
         "memory",
         "--base-port",
@@ -426,18 +409,18 @@ fn a_cluster_survives_injected_faults() {
         "--detach",
     ]);
     assert!(started.contains("Try:"), "{started}");
-    let http = |number: u16| format!("127.0.0.1:{}", cluster.base_port + 1_000 + number);
+    let http = |number: u16| cluster.harness.addresses(number).http.to_string();
 
     done(&["put", "greeting", "hello", "--addr", &http(1)]);
     assert_eq!(done(&["get", "greeting", "--addr", &http(2)]), "hello");
-    let again = run(&["dev", "--data", cluster.data]);
+    let again = run(&["dev", "--data", &cluster.data]);
     assert_eq!(code(&again), 1);
     assert!(err(&again).contains("running already"), "{}", err(&again));
 
     cluster.play("kill", &["2"]);
     assert_eq!(cluster.states(), ["running", "gone", "running"]);
     assert_eq!(
-        code(&run(&["dev", "--data", cluster.data, "kill", "2"])),
+        code(&run(&["dev", "--data", &cluster.data, "kill", "2"])),
         1,
         "nobody is there to kill"
     );
@@ -462,19 +445,17 @@ fn a_cluster_survives_injected_faults() {
     }
     cluster.play("stop", &[]);
     assert_eq!(cluster.states(), ["gone", "gone", "gone"]);
-    let ended = ended_twice_at_once(cluster.data);
+    let ended = ended_twice_at_once(&cluster.data);
     assert!(!ended.contains("killed") && ended.contains("stopped"), "{ended}");
 }
 
 #[test]
 fn a_watch_survives_the_node_that_it_asks_and_ends_with_its_reader() {
-    let directory = tempfile::tempdir().unwrap();
-    let data = directory.path().join("cluster");
-    let cluster = Cluster { data: data.to_str().unwrap(), base_port: free_base_port() };
-    let port = cluster.base_port.to_string();
-    done(&["dev", "--data", cluster.data, "--engine", "memory", "--base-port", &port, "--detach"]);
+    let cluster = DevCluster::new();
+    let port = cluster.harness.base_port().to_string();
+    done(&["dev", "--data", &cluster.data, "--engine", "memory", "--base-port", &port, "--detach"]);
     cluster.play("wait", &[]);
-    let first = format!("127.0.0.1:{}", cluster.base_port + 1_001);
+    let first = cluster.harness.addresses(1).http.to_string();
     let watch = ["status", "--watch", "--interval", "100ms", "--json", "--addr", &first];
     let mut child = moim(&watch).stdout(Stdio::piped()).spawn().unwrap();
     let mut askers = BufReader::new(child.stdout.take().unwrap()).lines().map(|line| {
@@ -491,21 +472,19 @@ fn a_watch_survives_the_node_that_it_asks_and_ends_with_its_reader() {
 
 #[test]
 fn a_cluster_goes_on_with_the_nodes_that_it_had() {
-    let directory = tempfile::tempdir().unwrap();
-    let data = directory.path().join("cluster");
-    let cluster = Cluster { data: data.to_str().unwrap(), base_port: free_base_port() };
-    let port = cluster.base_port.to_string();
-    let http = |number: u16| format!("127.0.0.1:{}", cluster.base_port + 1_000 + number);
-    done(&["dev", "--data", cluster.data, "--nodes", "2", "--base-port", &port, "--detach"]);
+    let cluster = DevCluster::new();
+    let port = cluster.harness.base_port().to_string();
+    let http = |number: u16| cluster.harness.addresses(number).http.to_string();
+    done(&["dev", "--data", &cluster.data, "--nodes", "2", "--base-port", &port, "--detach"]);
     done(&["put", "greeting", "hello", "--addr", &http(1)]);
     cluster.play("add", &[]);
     assert_eq!(done(&["get", "greeting", "--addr", &http(3)]), "hello");
     cluster.play("remove", &["1"]);
     assert_eq!(cluster.states(), ["running", "running"]);
-    let gone = run(&["dev", "--data", cluster.data, "start", "1"]);
+    let gone = run(&["dev", "--data", &cluster.data, "start", "1"]);
     assert!(err(&gone).contains("this cluster has nodes 2, 3"), "{}", err(&gone));
     cluster.play("stop", &[]);
-    let again = done(&["dev", "--data", cluster.data, "--detach"]);
+    let again = done(&["dev", "--data", &cluster.data, "--detach"]);
     assert!(!again.contains(&http(1)) && again.contains(&http(3)), "{again}");
     assert_eq!(done(&["get", "greeting", "--addr", &http(2)]), "hello");
 }
@@ -531,45 +510,28 @@ fn ended_twice_at_once(data: &str) -> String {
     format!("{}\n{}", rest.join("\n"), err(&output))
 }
 
-/// A cluster that is stopped with the test.
-struct Cluster<'a> {
-    data: &'a str,
-    base_port: u16,
+/// The directory and the ports for `moim dev`. Its nodes are stopped when the test ends.
+struct DevCluster {
+    data: String,
+    harness: Cluster,
 }
 
-impl Cluster<'_> {
+impl DevCluster {
+    fn new() -> Self {
+        let harness = Cluster::with_program(Path::new(PROGRAM), 0, 1).unwrap();
+        let data = harness.root().join("cluster").display().to_string();
+        harness.defer(&format!("'{PROGRAM}' dev --data '{data}' stop")).unwrap();
+        Self { data, harness }
+    }
+
     fn play(&self, what: &str, nodes: &[&str]) {
-        done(&[&["dev", "--data", self.data, what], nodes].concat());
+        done(&[&["dev", "--data", &self.data, what], nodes].concat());
     }
 
     fn states(&self) -> Vec<String> {
-        let printed = done(&["dev", "--data", self.data, "status", "--json"]);
+        let printed = done(&["dev", "--data", &self.data, "status", "--json"]);
         let nodes: serde_json::Value = serde_json::from_str(&printed).unwrap();
         let states = nodes.as_array().unwrap().iter();
         states.map(|node| node["state"].as_str().unwrap().to_owned()).collect()
     }
-}
-
-impl Drop for Cluster<'_> {
-    fn drop(&mut self) {
-        if Path::new(self.data).join("dev.json").exists() {
-            run(&["dev", "--data", self.data, "stop"]);
-        }
-    }
-}
-
-/// Returns a base port at which the twelve ports of three nodes are probably free.
-fn free_base_port() -> u16 {
-    /// Tests run in parallel, so a base is never given out twice.
-    static LAST: std::sync::Mutex<u16> = std::sync::Mutex::new(0);
-    let is_free = |base: &u16| {
-        let ports = [0, 100, 1_000, 2_000]
-            .into_iter()
-            .flat_map(|distance| (1..=3).map(move |node| distance + node));
-        ports.clone().all(|port| TcpListener::bind(("127.0.0.1", base + port)).is_ok())
-    };
-    let start = 12_000 + u16::try_from(std::process::id() % 100).unwrap() * 100;
-    let mut last = LAST.lock().unwrap();
-    *last = (start.max(*last + 10)..30_000).step_by(10).find(is_free).expect("some ports are free");
-    *last
 }

@@ -6,33 +6,18 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail the test")]
 
-mod cluster;
-
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use rustix::process::Signal;
-
-use cluster::{Cluster, Connection, NODES, PATIENCE};
+use moim_e2e::{Cluster, Connection, Reply, wait_until};
 
 const CLIENTS: usize = 3;
 /// The writes of each client between two faults.
 const WRITES: usize = 60;
 const VALUE_BYTES: usize = 2_048;
-
-impl Connection {
-    /// Whether the node has closed the idle connection.
-    pub(crate) fn has_ended(&mut self) -> bool {
-        let stream = self.0.get_mut();
-        stream.set_nonblocking(true).unwrap();
-        let looked = stream.peek(&mut [0]);
-        stream.set_nonblocking(false).unwrap();
-        !matches!(looked, Err(error) if error.kind() == io::ErrorKind::WouldBlock)
-    }
-}
 
 /// The state that the clients share.
 #[derive(Default)]
@@ -57,12 +42,12 @@ impl Clients {
                     return;
                 }
                 let open = connection.take().map_or_else(
-                    || Connection::open(nodes[node % NODES]),
-                    |mut open| {
-                        if open.has_ended() {
-                            Err(io::ErrorKind::NotConnected.into())
-                        } else {
+                    || Connection::open(nodes[node % nodes.len()]),
+                    |open| {
+                        if open.is_idle().unwrap() {
                             Ok(open)
+                        } else {
+                            Err(io::ErrorKind::NotConnected.into())
                         }
                     },
                 );
@@ -73,7 +58,7 @@ impl Clients {
                     continue;
                 };
                 match open.call(&["SET", &key, &value(&key)]) {
-                    Ok((line, _)) if line == "+OK" => {
+                    Ok(reply) if reply.is_ok() => {
                         is_written = true;
                         connection = Some(open);
                     }
@@ -91,13 +76,11 @@ impl Clients {
     /// Waits until every client has written some more.
     fn go_on(&self) {
         let counts = || self.written.each_ref().map(|written| written.load(Ordering::Relaxed));
-        let (before, began) = (counts(), Instant::now());
-        while counts().iter().zip(before).any(|(now, before)| *now < before + WRITES) {
-            let failed = self.failed.lock().unwrap();
-            assert!(began.elapsed() < PATIENCE, "clients stand still; {:?}", failed.last());
-            drop(failed);
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        let goals = counts().map(|before| before + WRITES);
+        wait_until("every client has written more", || {
+            Ok(counts().iter().zip(goals).all(|(now, goal)| *now >= goal))
+        })
+        .unwrap_or_else(|error| panic!("{error}; {:?}", self.failed.lock().unwrap().last()));
     }
 }
 
@@ -108,44 +91,43 @@ fn value(key: &str) -> String {
 }
 
 /// Kills one node, and stops another with SIGTERM. Returns the commands that failed during the second step.
-fn disturb(cluster: &mut Cluster, clients: &Clients) -> Vec<String> {
+fn disturb(cluster: &Cluster, clients: &Clients) -> Vec<String> {
     clients.go_on();
-    cluster.end(0, Signal::KILL);
+    cluster.kill(&[1]).unwrap();
     clients.go_on();
-    cluster.launch(0);
-    cluster.await_ready(0);
+    cluster.restart(&[1]).unwrap();
     clients.go_on();
     clients.failed.lock().unwrap().clear();
-    let status = cluster.end(1, Signal::TERM);
-    assert!(status.success(), "{status}\n{}", cluster.log(1));
+    cluster.stop(2).unwrap();
     clients.go_on();
-    cluster.launch(1);
-    cluster.await_ready(1);
+    cluster.restart(&[2]).unwrap();
     clients.go_on();
     std::mem::take(&mut clients.failed.lock().unwrap())
 }
 
 #[test]
 fn a_kill_loses_nothing_and_a_gentle_stop_fails_nothing() {
-    play(Cluster::start(1, &[]));
+    play(1);
 }
 
 #[test]
 fn so_it_is_with_servers_of_two_nodes() {
-    play(Cluster::start(2, &[]));
+    play(2);
 }
 
-fn play(mut cluster: Cluster) {
-    let nodes: Vec<_> = (0..NODES).map(|node| cluster.at(node, "redis")).collect();
+fn play(shards: u16) {
+    let cluster = Cluster::with_shards(3, shards).unwrap();
+    cluster.configure_all(|server| server.set("node.memtable_bytes", 4 << 20));
+    cluster.start_founders().unwrap();
+    let nodes = [1, 2, 3].map(|server| cluster.addresses(server).redis);
     let clients = Clients::default();
     let failed = std::thread::scope(|scope| {
         for client in 0..CLIENTS {
             let (clients, nodes) = (&clients, &nodes);
             scope.spawn(move || clients.run(client, nodes));
         }
-        let disturbed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            disturb(&mut cluster, &clients)
-        }));
+        let disturbed =
+            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| disturb(&cluster, &clients)));
         clients.enough.store(true, Ordering::Relaxed);
         disturbed.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     });
@@ -153,14 +135,10 @@ fn play(mut cluster: Cluster) {
     let acknowledged = clients.acknowledged.into_inner().unwrap();
     for place in nodes {
         let mut connection = Connection::open(place).unwrap();
-        assert_eq!(connection.call(&["MOIM.LEVEL", "READ", "2"]).unwrap().0, "+OK");
+        assert!(connection.call(&["MOIM.LEVEL", "READ", "2"]).unwrap().is_ok());
         for key in &acknowledged {
-            let (line, found) = connection.call(&["GET", key]).unwrap();
-            assert_eq!(
-                (line.as_str(), found),
-                ("$2048", value(key).into_bytes()),
-                "{key} at {place}"
-            );
+            let found = connection.call(&["GET", key]).unwrap();
+            assert_eq!(found, Reply::from(value(key).as_str()), "{key} at {place}");
         }
     }
 }
