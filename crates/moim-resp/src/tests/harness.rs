@@ -1,5 +1,6 @@
 //! Test servers, and a client that turns their replies into readable text.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -7,6 +8,7 @@ use std::time::Duration;
 
 use moim_core::ring::{Member, PartitionCount};
 use moim_core::{MachineId, NodeId};
+use moim_e2e::resp::{Reply, command};
 use moim_node::Boot;
 use moim_node::membership::MemberInfo;
 use moim_runtime::alone;
@@ -140,10 +142,13 @@ impl Client {
         let mut answers = Vec::new();
         while answers.len() < replies {
             let mut rest = self.unread.as_slice();
-            if let Some(answer) = show(&mut rest) {
-                self.unread = rest.to_vec();
-                answers.push(answer);
-                continue;
+            match Reply::read(&mut rest) {
+                Ok(reply) => {
+                    self.unread = rest.to_vec();
+                    answers.push(show(&reply));
+                    continue;
+                }
+                Err(error) => assert_eq!(error.kind(), ErrorKind::UnexpectedEof, "{error}"),
             }
             let mut more = Vec::with_capacity(64 << 10);
             match tokio::time::timeout(PATIENCE, self.stream.read_buf(&mut more)).await {
@@ -184,52 +189,27 @@ pub(super) fn words(line: &str) -> Vec<Vec<u8>> {
 }
 
 pub(super) fn encode(request: &str) -> Vec<u8> {
-    let words = words(request);
-    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        bytes.extend(format!("${}\r\n", word.len()).bytes());
-        bytes.extend(word);
-        bytes.extend(b"\r\n");
-    }
-    bytes
+    command(&words(request))
 }
 
-fn line<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let end = rest.windows(2).position(|pair| pair == b"\r\n")?;
-    let line = &rest[..end];
-    *rest = &rest[end + 2..];
-    Some(line)
-}
-
-/// The first reply of these bytes as a script shows it, if it is whole.
-fn show(rest: &mut &[u8]) -> Option<String> {
-    let header = line(rest)?;
-    let (kind, text) = header.split_first()?;
-    let text = String::from_utf8_lossy(text).into_owned();
-    let count = || text.parse::<usize>().ok();
-    Some(match kind {
-        b'+' | b'-' | b':' | b',' | b'#' | b'(' => format!("{}{text}", char::from(*kind)),
-        b'_' => "_".to_owned(),
-        b'$' if text == "-1" => "nil".to_owned(),
-        b'*' if text == "-1" => "nil*".to_owned(),
-        b'$' | b'=' => {
-            let length = count()?;
-            let bytes = rest.get(..length)?;
-            rest.get(length..length + 2)?;
-            *rest = &rest[length + 2..];
-            let mark = if *kind == b'=' { "=" } else { "" };
-            format!("{mark}\"{}\"", bytes.escape_ascii())
+/// Formats a reply as a script shows it.
+fn show(reply: &Reply) -> String {
+    let list =
+        |items: &[Reply], separator| items.iter().map(show).collect::<Vec<_>>().join(separator);
+    match reply {
+        Reply::Line(b'$', _) => "nil".to_owned(),
+        Reply::Line(b'*', _) => "nil*".to_owned(),
+        Reply::Line(marker, text) => {
+            format!("{}{}", char::from(*marker), String::from_utf8_lossy(text))
         }
-        b'*' | b'~' | b'>' => {
-            let items = (0..count()?).map(|_| show(rest)).collect::<Option<Vec<_>>>()?;
-            let mark = if *kind == b'*' { String::new() } else { char::from(*kind).to_string() };
-            format!("{mark}[{}]", items.join(" "))
-        }
-        b'%' => {
-            let pair = |_| Some(format!("{}={}", show(rest)?, show(rest)?));
-            let pairs = (0..count()?).map(pair).collect::<Option<Vec<_>>>()?;
+        Reply::Blob(b'$', bytes) => format!("\"{}\"", bytes.escape_ascii()),
+        Reply::Blob(_, bytes) => format!("=\"{}\"", bytes.escape_ascii()),
+        Reply::Aggregate(b'*', items) => format!("[{}]", list(items, " ")),
+        Reply::Aggregate(b'%', items) => {
+            let pairs: Vec<_> = items.chunks(2).map(|pair| list(pair, "=")).collect();
             format!("{{{}}}", pairs.join(" "))
         }
-        other => panic!("no such reply: {}", char::from(*other)),
-    })
+        Reply::Aggregate(marker, items) => format!("{}[{}]", char::from(*marker), list(items, " ")),
+        Reply::Missing(cause) => panic!("no reply: {cause}"),
+    }
 }
