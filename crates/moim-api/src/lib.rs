@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`document`] | the JSON bodies of requests and responses |
 //! | [`record`] | whole keys in the binary encoding of backups and imports |
+//! | [`resp`] | commands and replies of the Redis protocol, for the benchmark and the import |
 //! | [`duration`] | durations as text, such as `30m` |
 //! | [`percent`] | percent-encoding of paths and queries |
 //! | [`words`] | sizes, counts and users' text, formatted for people |
@@ -21,4 +22,5 @@ pub mod document;
 pub mod duration;
 pub mod percent;
 pub mod record;
+pub mod resp;
 pub mod words;

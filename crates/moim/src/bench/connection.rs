@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use moim_api::resp::{put_command, put_digits, put_head, put_length, put_word};
 use moim_tools::ending::Trouble;
 use tokio::io::AsyncWriteExt as _;
 
@@ -16,7 +17,7 @@ use super::dialer::Dialer;
 use super::keys::Chooser;
 use super::reply::Reply;
 use super::report::{Kind, Tally};
-use super::server::{Server, put_command, put_digits, put_head, put_length, put_word};
+use super::server::Server;
 use super::slots::SlotTable;
 
 /// The workload and its target.

@@ -1,6 +1,6 @@
 //! Classifies Redis replies for the benchmark: success, missing key, or error.
 
-use std::str::FromStr;
+use moim_api::resp::{Header, LINE_BYTES_MAX};
 
 /// The meaning of a reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,29 +25,22 @@ pub(crate) fn take(bytes: &[u8]) -> Result<Option<(Reply, usize)>, NoReply> {
     let Some(end) = bytes.windows(2).position(|pair| pair == b"\r\n") else {
         return if bytes.len() > LINE_BYTES_MAX { Err(NoReply) } else { Ok(None) };
     };
-    let (line, after) = (&bytes[1..end], end + 2);
-    match bytes[0] {
-        b'+' | b'#' | b',' => Ok(Some((Reply::Good, after))),
-        b':' => Ok(Some((Reply::Number(number(line)?), after))),
-        b'_' => Ok(Some((Reply::Nothing, after))),
-        b'-' => Ok(Some((Reply::Error(String::from_utf8_lossy(line).into_owned()), after))),
-        b'$' if line == b"-1" => Ok(Some((Reply::Nothing, after))),
-        b'$' => {
-            let length: usize = number(line)?;
+    let after = end + 2;
+    match Header::parse(&bytes[..end]).ok_or(NoReply)? {
+        Header::Text(_) => Ok(Some((Reply::Good, after))),
+        Header::Integer(number) => Ok(Some((Reply::Number(number), after))),
+        Header::Null => Ok(Some((Reply::Nothing, after))),
+        Header::Error(text) => {
+            Ok(Some((Reply::Error(String::from_utf8_lossy(text).into_owned()), after)))
+        }
+        Header::Bulk(length) => {
             let whole = after.checked_add(length).and_then(|end| end.checked_add(2));
             let whole = whole.ok_or(NoReply)?;
             Ok((bytes.len() >= whole).then_some((Reply::Good, whole)))
         }
-        _ => Err(NoReply),
+        Header::Array(_) => Err(NoReply),
     }
 }
-
-fn number<N: FromStr>(line: &[u8]) -> Result<N, NoReply> {
-    std::str::from_utf8(line).ok().and_then(|text| text.parse().ok()).ok_or(NoReply)
-}
-
-/// The longest line, which is ample for an error message.
-const LINE_BYTES_MAX: usize = 64 * 1024;
 
 #[cfg(test)]
 mod tests {
@@ -67,6 +60,7 @@ mod tests {
         assert_eq!(take(b":two\r\n"), Err(NoReply));
         assert_eq!(take(b"$3\r\nab"), Ok(None));
         assert_eq!(take(b""), Ok(None));
+        assert_eq!(take(b"\r\n"), Err(NoReply));
         assert_eq!(take(b"HTTP/1.1 400\r\n"), Err(NoReply));
         assert_eq!(take(b"$99999999999999999999\r\n"), Err(NoReply));
     }

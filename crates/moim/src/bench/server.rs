@@ -1,4 +1,4 @@
-//! One connection to a server that speaks the Redis protocol. It sends encoded commands and reads their replies.
+//! One connection to a server that speaks the Redis protocol. It reads replies without copying their values.
 
 use std::io;
 use std::pin::Pin;
@@ -62,55 +62,5 @@ impl Server {
                 }
             }
         }
-    }
-}
-
-/// Encodes a command.
-pub(super) fn put_command(out: &mut Vec<u8>, words: &[&[u8]]) {
-    put_head(out, words.len());
-    for word in words {
-        put_word(out, word);
-    }
-}
-
-pub(super) fn put_head(out: &mut Vec<u8>, words: usize) {
-    put_length(out, b'*', words);
-}
-
-pub(super) fn put_word(out: &mut Vec<u8>, word: &[u8]) {
-    put_length(out, b'$', word.len());
-    out.extend_from_slice(word);
-    out.extend_from_slice(b"\r\n");
-}
-
-pub(super) fn put_length(out: &mut Vec<u8>, kind: u8, length: usize) {
-    let mut digits = [0; 20];
-    let begin = put_digits(&mut digits, length as u64);
-    out.push(kind);
-    out.extend_from_slice(&digits[begin..]);
-    out.extend_from_slice(b"\r\n");
-}
-
-/// Writes a number at the end of `room`, and returns the index of its first digit.
-pub(super) fn put_digits(room: &mut [u8], mut number: u64) -> usize {
-    let mut at = room.len();
-    while at > 0 && (number > 0 || at == room.len()) {
-        at -= 1;
-        room[at] = b'0' + u8::try_from(number % 10).expect("a digit");
-        number /= 10;
-    }
-    at
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn commands_say_how_long_each_word_is() {
-        let mut out = Vec::new();
-        put_command(&mut out, &[b"GET", b"", &[b'k'; 120]]);
-        let expected = format!("*3\r\n$3\r\nGET\r\n$0\r\n\r\n$120\r\n{}\r\n", "k".repeat(120));
-        assert_eq!(String::from_utf8(out).unwrap(), expected);
     }
 }

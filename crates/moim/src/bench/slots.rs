@@ -3,15 +3,15 @@
 //! The benchmark reads it once, before the load starts. If the cluster changes during the run, `-MOVED` replies count
 //! as errors.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, BufRead, BufReader, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+use moim_api::resp::{Header, put_command, read_line, read_string};
 use moim_core::ring::{SLOTS, Slot};
 use moim_tools::ending::Trouble;
 
 use super::dialer::Dialer;
-use super::server::put_command;
 
 /// The timeout for fetching the table.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -64,30 +64,25 @@ pub(super) fn fetch(
     }
     put_command(&mut out, command);
     stream.write_all(&out)?;
-    let mut bytes = Vec::new();
-    let mut piece = [0; 16 * 1024];
-    while bytes.len() < TABLE_BYTES_MAX {
-        let text = String::from_utf8_lossy(&bytes);
-        let rest = if password.is_some() { text.strip_prefix("+OK\r\n") } else { Some(&*text) };
-        match rest.and_then(|rest| bulk(rest).transpose()) {
-            Some(done) => return done,
-            None if text.starts_with('-') => return Err(io::Error::other(text.trim().to_owned())),
-            None => {}
-        }
-        match stream.read(&mut piece)? {
-            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            length => bytes.extend_from_slice(&piece[..length]),
-        }
+    let mut input = BufReader::new(stream);
+    if password.is_some() {
+        read_text(&mut input)?;
     }
-    Err(io::Error::other("the reply is incomplete"))
+    read_text(&mut input)
 }
 
-/// Parses a bulk string. Returns `None` if it is incomplete.
-fn bulk(text: &str) -> io::Result<Option<String>> {
-    let Some((head, rest)) = text.split_once("\r\n") else { return Ok(None) };
-    let length = head.strip_prefix('$').and_then(|length| length.parse::<usize>().ok());
-    let length = length.ok_or_else(|| io::Error::other(head.to_owned()))?;
-    Ok(rest.get(..length).map(str::to_owned))
+/// Reads a status or a string. Any other reply is an error.
+fn read_text(input: &mut dyn BufRead) -> io::Result<String> {
+    let (line, text) =
+        (read_line(input)?, |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned());
+    match Header::parse(&line) {
+        Some(Header::Text(status)) => Ok(text(status)),
+        Some(Header::Bulk(length @ ..=TABLE_BYTES_MAX)) => Ok(text(&read_string(input, length)?)),
+        Some(Header::Bulk(length)) => Err(io::Error::other(format!(
+            "the reply has {length} bytes, and the limit is {TABLE_BYTES_MAX}"
+        ))),
+        _ => Err(io::Error::other(text(&line))),
+    }
 }
 
 /// Masters and table. A line is `ID HOST:PORT@BUS[,NAME] FLAGS MASTER PING PONG EPOCH LINK SLOT|FROM-TO …`.
@@ -151,8 +146,9 @@ c3 127.0.0.1:7003@17003 slave a1 0 0 1 connected\n";
 
     #[test]
     fn a_bulk_string_is_awaited_whole() {
-        assert_eq!(bulk("$5\r\nab").unwrap(), None);
-        assert_eq!(bulk("$2\r\nab\r\n").unwrap().as_deref(), Some("ab"));
+        let bulk = |text: &str| read_text(&mut BufReader::with_capacity(1, text.as_bytes()));
+        assert!(bulk("$5\r\nab").is_err());
+        assert_eq!(bulk("$2\r\nab\r\n").unwrap(), "ab");
         assert!(bulk("-ERR no\r\n").is_err());
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use moim_api::record::Bytes;
+use moim_api::resp::{Header, not_redis, put_command, read_line, read_string};
 use moim_tls::rustls::{ClientConnection, StreamOwned};
 
 use super::Access;
@@ -24,7 +25,6 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const BUFFER_BYTES: usize = 64 << 10;
-const LINE_BYTES_MAX: u64 = 64 << 10;
 const DEPTH_MAX: u8 = 16;
 
 /// The codes of errors after which the same command may succeed.
@@ -139,12 +139,7 @@ impl Connection {
 
     /// Adds a command to those that [`Self::flush`] sends.
     pub(super) fn queue(&mut self, words: &[&[u8]]) {
-        write!(self.queued, "*{}\r\n", words.len()).ok();
-        for word in words {
-            write!(self.queued, "${}\r\n", word.len()).ok();
-            self.queued.extend_from_slice(word);
-            self.queued.extend_from_slice(b"\r\n");
-        }
+        put_command(&mut self.queued, words);
     }
 
     pub(super) fn flush(&mut self) -> Result<()> {
@@ -283,24 +278,6 @@ fn dial(access: &Access, address: &str) -> Result<Box<dyn Stream>> {
     Ok(Box::new(StreamOwned::new(tls, socket)))
 }
 
-pub(super) fn not_redis() -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, "the server does not speak the Redis protocol")
-}
-
-/// Reads the next line that is not empty. A master sends empty lines while it prepares a snapshot.
-pub(super) fn read_line(input: &mut dyn BufRead) -> io::Result<Vec<u8>> {
-    let mut line = Vec::new();
-    while line.is_empty() || line == b"\n" {
-        line.clear();
-        if input.take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? == 0 {
-            return Err(not_redis());
-        }
-    }
-    let length = line.strip_suffix(b"\r\n").ok_or_else(not_redis)?.len();
-    line.truncate(length);
-    Ok(line)
-}
-
 /// Memory grows with the bytes that arrive, not with the lengths that the server declares.
 fn read_reply(input: &mut dyn BufRead, depth: u8) -> io::Result<Reply> {
     read_reply_after(&read_line(input)?, input, depth)
@@ -312,30 +289,20 @@ pub(super) fn read_reply_after(
     input: &mut dyn BufRead,
     depth: u8,
 ) -> io::Result<Reply> {
-    let (kind, rest) = line.split_first().ok_or_else(not_redis)?;
-    let number = str::from_utf8(rest).ok().and_then(|text| text.parse::<i64>().ok());
-    Ok(match (kind, number.map(usize::try_from)) {
-        (b'+', _) => Reply::Text(Bytes::copy_from_slice(rest)),
-        (b'-', _) => Reply::Error(visible(rest)),
-        (b':', _) => Reply::Integer(number.ok_or_else(not_redis)?),
-        (b'$' | b'*', Some(Err(_negative))) => Reply::Null,
-        (b'$', Some(Ok(length))) if length > VALUE_BYTES_MAX => {
+    Ok(match Header::parse(line).ok_or_else(not_redis)? {
+        Header::Text(text) => Reply::Text(Bytes::copy_from_slice(text)),
+        Header::Error(text) => Reply::Error(visible(text)),
+        Header::Integer(integer) => Reply::Integer(integer),
+        Header::Null => Reply::Null,
+        Header::Bulk(length) if length > VALUE_BYTES_MAX => {
             io::copy(&mut input.take(length as u64 + 2), &mut io::sink())?;
             Reply::TooLong
         }
-        (b'$', Some(Ok(length))) => {
-            let mut bytes = Vec::with_capacity(length.min(BUFFER_BYTES) + 2);
-            input.take(length as u64 + 2).read_to_end(&mut bytes)?;
-            if bytes.get(length..) != Some(b"\r\n") {
-                return Err(not_redis());
-            }
-            bytes.truncate(length);
-            Reply::Text(bytes.into())
-        }
-        (b'*', Some(Ok(count))) if depth < DEPTH_MAX => Reply::Array(
+        Header::Bulk(length) => Reply::Text(read_string(input, length)?.into()),
+        Header::Array(count) if depth < DEPTH_MAX => Reply::Array(
             (0..count).map(|_| read_reply(input, depth + 1)).collect::<io::Result<_>>()?,
         ),
-        _ => return Err(not_redis()),
+        Header::Array(_) => return Err(not_redis()),
     })
 }
 

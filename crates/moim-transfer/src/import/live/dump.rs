@@ -4,9 +4,10 @@ use std::io::Write as _;
 use std::path::Path;
 
 use moim_api::record::Bytes;
+use moim_api::resp::{Header, read_line};
 use moim_commands::payload::{self, Checksum, DumpError, PieceReader};
 
-use super::connection::{Connection, Reply, read_line, read_reply_after};
+use super::connection::{Connection, Reply, read_reply_after};
 use crate::Result;
 use crate::import::entry::Item;
 use crate::import::file::rdb::describe_type;
@@ -31,9 +32,8 @@ pub(super) enum Dump {
 impl Dump {
     pub(super) fn receive(connection: &mut Connection, directory: &Path) -> Result<Self> {
         let line = connection.read_with(read_line)?;
-        let length =
-            str::from_utf8(&line).ok().and_then(|it| it.strip_prefix('$')?.parse::<usize>().ok());
-        if let Some(length) = length.filter(|length| *length > MEMORY_BYTES_MAX)
+        if let Some(Header::Bulk(length)) = Header::parse(&line)
+            && length > MEMORY_BYTES_MAX
             && connection
                 .read_with(|input| Ok(input.fill_buf()?.first().copied()))?
                 .is_some_and(PieceReader::can_read)

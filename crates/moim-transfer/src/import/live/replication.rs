@@ -11,7 +11,9 @@ use std::convert::Infallible;
 use std::io::{self, BufRead};
 use std::time::{Duration, Instant};
 
-use super::connection::{Connection, Reply, not_redis, read_line};
+use moim_api::resp::{not_redis, read_line};
+
+use super::connection::{Connection, Reply};
 use super::feed::{Feed, Shared};
 use crate::import::file::rdb::{END_MARK_BYTES, stream_database};
 use crate::{Error, ErrorKind, Result};
