@@ -256,7 +256,7 @@ fn a_joiner_says_once_that_members_of_release_1_must_be_upgraded() -> Result<()>
         cluster.restart(&[server])
     };
     upgrade(1)?;
-    cluster.configure(4, |server| server.env("MOIM_LOG", "info,moim_server::links=debug"));
+    cluster.configure(4, |server| server.env("MOIM_LOG", "info,moim_runtime::links=debug"));
     cluster.launch(4)?;
     await_log(&cluster, 4, "upgrade all members first")?;
     eventually("the joiner has retried several times", || {
