@@ -6,7 +6,6 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -60,8 +59,6 @@ pub(super) struct Readings(Rc<States>);
 struct State {
     key: Bytes,
     collection: Collection,
-    /// Keeps the pages readable until the last part, even if a consistent group deletes the key.
-    reader: Option<Arc<PagedVersion>>,
     /// The first rank of each part so far, and of the next one.
     starts: Vec<usize>,
     until: Instant,
@@ -116,8 +113,7 @@ impl Readings {
         }
         let (key, collection) = (Bytes::copy_from_slice(key), collection.unloaded());
         let until = Instant::now() + IDLE_MAX;
-        let reader = collection.base_version().map(PagedVersion::register_reader);
-        states.insert(id, State { key, collection, reader, starts, until, is_waiting: false });
+        states.insert(id, State { key, collection, starts, until, is_waiting: false });
     }
 
     fn renew_waiting(&self, namespace: NamespaceId) {
@@ -150,7 +146,6 @@ impl Readings {
         if let Some(state) = self.0.borrow_mut().get_mut(&id) {
             state.until = Instant::now() + if next.is_some() { IDLE_MAX } else { REPEAT_MAX };
             state.starts.extend(next.filter(|_| state.starts.len() == index + 1));
-            state.reader.take_if(|_| next.is_none());
             state.is_waiting = index == 0 && next.is_some();
         }
         if index > 0 {

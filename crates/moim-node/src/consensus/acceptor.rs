@@ -175,14 +175,13 @@ impl Group {
         for (key, object) in &entry.collections {
             put_object(data_key(key), object, cx.turn);
         }
-        for row in &entry.rows {
-            cx.turn.store.write_group_row(row_write(self.place, row));
-        }
+        self.postponed.write_rows(self.place, &entry.rows, cx.turn);
         self.append(entry, cx);
     }
 
     pub(super) fn append(&mut self, entry: &Arc<Entry>, cx: &mut Context<'_>) {
         self.log.push(Arc::clone(entry), &mut cx.turn.store.log_bytes);
+        self.garbage.note(&entry.rows, cx.turn.now.mono_ms);
         cx.shared.logged.push_back((cx.turn.now.mono_ms, self.place, entry.state.index));
     }
 

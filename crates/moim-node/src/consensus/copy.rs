@@ -24,6 +24,7 @@ use crate::group::{Entry, GroupMessage, Page, State};
 use crate::keyspace;
 use crate::membership::{FeatureLevel, recoveries};
 use crate::message::OpId;
+use crate::mutations::{Mutation, PageMutation};
 use crate::owners::Owners;
 use crate::rule::Rule;
 
@@ -161,6 +162,7 @@ impl Group {
         self.hard.is_copying = cx.turn.keeps(Rule::MarkedCopy);
         self.hard.copied = None;
         self.clear_damage(cx.turn);
+        self.forget_rows(cx.turn);
         self.hard.store(self.place, &mut cx.turn.store);
         self.log.clear(&mut cx.turn.store.log_bytes);
         self.generation = cx.shared.next_number();
@@ -368,7 +370,8 @@ impl Group {
         start: &Bytes,
         cx: &mut Context<'_>,
     ) {
-        let [keys, rows] = keyspace::group_ranges(self.place);
+        let [keys, mut rows] = keyspace::group_ranges(self.place);
+        rows.end = keyspace::group_row(self.place, &keyspace::LOCAL_ROWS.to_be_bytes());
         let start = if start.is_empty() { &keys.start } else { start };
         let range = match () {
             () if !self.has_keys() || self.applied() == 0 => None,
@@ -402,6 +405,9 @@ impl Group {
             });
             let last = rows.last().filter(|_| more || rows.len() < listed);
             let next = last.map(|(key, _)| keyspace::after(key)).or_else(|| read.then.clone());
+            if !cx.turn.has_bug(Mutation::Pages(PageMutation::PostponedRowsCopied)) {
+                rows.retain(|(key, _)| !self.postponed.contains(key));
+            }
             Page { rows, next, before: read.before, after: self.applied() }
         });
         cx.send(read.asker.0, self.place, GroupMessage::Page(read.asker.1, page));

@@ -9,10 +9,12 @@ use moim_core::merkle::Place;
 use super::batch::Batch;
 use super::catch_up::Lag;
 use super::copy::{Copy, CopyProgress};
+use super::garbage::Garbage;
 use super::hard_state::HardState;
 use super::leader::Lead;
 use super::loading::Loads;
 use super::log::Log;
+use super::postponed::Postponed;
 use super::requests::Waiter;
 use super::shared::Context;
 use super::voters::Voters;
@@ -51,6 +53,8 @@ pub(super) struct Group {
     pub(super) claimed: moim_commands::KeySet,
     pub(super) wants: Wants,
     pub(super) loads: Loads,
+    pub(super) garbage: Garbage,
+    pub(super) postponed: Postponed,
     /// The reads with a token that wait for the disk.
     pub(super) local: Option<Box<Batch>>,
     /// The watchers that wait for a write, each with the time at which it stops waiting.
@@ -89,6 +93,8 @@ impl Group {
             claimed: moim_commands::KeySet::default(),
             wants: Wants::default(),
             loads: Loads::default(),
+            garbage: Garbage::default(),
+            postponed: Postponed::default(),
             local: None,
             watchers: Vec::new(),
             asked: (0, 0),
@@ -106,6 +112,12 @@ impl Group {
     /// Whether the keys on this node are the result of the entries that it has applied.
     pub(super) fn has_keys(&self) -> bool {
         !self.hard.is_copying && self.copy.is_none()
+    }
+
+    /// Drops the state that describes the group's rows, because the caller deletes them.
+    pub(super) fn forget_rows(&mut self, turn: &mut Turn) {
+        self.garbage = Garbage::default();
+        self.postponed.clear(self.place, turn);
     }
 
     /// Whether this owner leaves the group to the others, because its disk is full and theirs are not.

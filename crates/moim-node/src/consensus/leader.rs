@@ -124,6 +124,7 @@ impl Group {
         for waiter in batch.take_watchers() {
             self.add_watcher(waiter, cx);
         }
+        batch.collect_garbage(&mut self.garbage, cx.turn);
         let Some(proposal) = batch.propose(cx) else { return };
         self.wants.sweep |= proposal.has_more_expired;
         if proposal.entry.is_none() && !cx.turn.keeps(Rule::ConfirmedReads) {

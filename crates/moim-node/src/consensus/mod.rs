@@ -19,6 +19,7 @@
 //! | `loading` | requests that wait for the elements of large collections |
 //! | `log`, `watch` | the latest entries, and the watchers that read them |
 //! | `catch_up`, `copy` | fetching missed entries, and copying all keys if no log reaches back |
+//! | `garbage`, `postponed` | deleting the pages of large trims, and keeping deleted pages for this node's readers |
 //! | `histories` | noticing that owners have applied different entries |
 //! | `ownership` | loading the groups, and following the cluster record and this node's disk |
 //! | `salvage` | keys that were salvaged from a damaged disk |
@@ -31,6 +32,7 @@ mod batch;
 mod catch_up;
 mod clock;
 mod copy;
+mod garbage;
 mod group;
 mod hard_state;
 mod histories;
@@ -38,6 +40,7 @@ mod leader;
 mod loading;
 mod log;
 mod ownership;
+mod postponed;
 mod requests;
 pub(crate) mod salvage;
 mod shared;

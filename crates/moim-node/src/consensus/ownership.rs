@@ -15,6 +15,7 @@ use super::Consensus;
 use super::copy::CopyProgress;
 use super::group::Group;
 use super::hard_state::{self, HardState};
+use super::postponed::delete_marked;
 use super::shared::{Context, Read};
 use crate::api::ListedPage;
 use crate::keyspace;
@@ -40,8 +41,8 @@ enum Loading {
     /// The cluster has no consistent namespace.
     #[default]
     Unused,
-    /// The stored states and entries that have been read so far.
-    Reading(Vec<(Bytes, Bytes)>),
+    /// The stored states and entries that have been read so far, and the start of the next page.
+    Reading(Vec<(Bytes, Bytes)>, Bytes),
     Done,
 }
 
@@ -68,12 +69,12 @@ impl Consensus {
         let is_used = record.level >= FeatureLevel::LEVEL_2 && turn.placement.has_groups();
         match self.ownership.loading {
             Loading::Unused if is_used => {
-                self.ownership.loading = Loading::Reading(Vec::new());
+                self.ownership.loading = Loading::Reading(Vec::new(), keyspace::groups_range().0);
                 turn.groups_moving = 1;
                 self.read_groups(turn);
             }
             Loading::Unused if is_named => self.mark_loss(turn),
-            Loading::Unused | Loading::Reading(_) => {}
+            Loading::Unused | Loading::Reading(..) => {}
             Loading::Done => {
                 self.drop_groups(turn);
                 if is_named {
@@ -95,16 +96,19 @@ impl Consensus {
     }
 
     fn read_groups(&mut self, turn: &mut Turn) {
-        let Loading::Reading(stored) = &self.ownership.loading else { return };
-        let (first, to) = keyspace::groups_range();
-        let from = stored.last().map_or(first, |(key, _)| keyspace::after(key));
+        let Loading::Reading(_, from) = &self.ownership.loading else { return };
+        let (from, to) = (from.clone(), keyspace::groups_range().1);
         self.shared.list(Read::Groups, Family::Meta, from, to, PAGE_KEYS, turn);
     }
 
     pub(super) fn on_groups_listed(&mut self, page: Option<ListedPage>, turn: &mut Turn) {
-        let Loading::Reading(stored) = &mut self.ownership.loading else { return };
+        let Loading::Reading(stored, next) = &mut self.ownership.loading else { return };
         let is_last = page.as_ref().is_some_and(|page| !page.more);
-        stored.extend(page.into_iter().flat_map(|page| page.entries));
+        let entries = page.unwrap_or_default().entries;
+        if let Some((last, _)) = entries.last() {
+            *next = keyspace::after(last);
+        }
+        stored.extend(entries.into_iter().filter(|(key, _)| !delete_marked(key, turn)));
         if !is_last {
             return self.read_groups(turn);
         }
@@ -187,6 +191,7 @@ impl Consensus {
             // A node that has left keeps its disk as it is.
             if !turn.has_left() {
                 group.clear_damage(turn);
+                group.forget_rows(turn);
                 hard_state::delete(place, &mut turn.store);
                 with_keys.extend((group.applied() > 0 || group.hard.is_copying).then_some(place));
             }

@@ -9,7 +9,7 @@ use moim_core::merkle::Place;
 
 use super::Consensus;
 use super::group::Group;
-use super::shared::Context;
+use super::shared::{Context, Read};
 use crate::group::{ConsensusMessage, GroupMessage};
 use crate::membership::recoveries;
 use crate::message::Message;
@@ -21,6 +21,9 @@ const TICK_MS: u64 = 200;
 
 /// The most groups for which one tick asks for an entry.
 const ASKED_PER_TICK: usize = 512;
+
+/// The most groups in which one tick deletes or converts rows.
+const TIDIED_PER_TICK: usize = 4;
 
 /// The time after which an owner asks again for an entry, in milliseconds.
 const ASK_AGAIN_MS: u64 = 600;
@@ -42,6 +45,8 @@ const STALLED_MS: u64 = 30_000;
 pub(super) struct Upkeep {
     /// The last group for which an entry was requested. The next tick starts after it.
     cursor: Option<Place>,
+    /// The last group that was tidied.
+    tidied: Option<Place>,
     next_report_mono_ms: u64,
     /// The peers that have reported their progress since this node started.
     heard: BTreeSet<NodeId>,
@@ -79,7 +84,24 @@ impl Consensus {
         if turn.admission().is_ok() {
             self.ask_for_entries(turn);
         }
+        self.tidy_groups(turn);
         self.watch_start(turn);
+    }
+
+    fn tidy_groups(&mut self, turn: &mut Turn) {
+        let untidy = self.groups.values().filter(|group| group.is_untidy(turn.now.mono_ms));
+        let mut places: Vec<Place> = untidy.map(|group| group.place).collect();
+        let later = places.partition_point(|&place| Some(place) <= self.upkeep.tidied);
+        places.rotate_left(later);
+        // The limit counts only the groups that have written something, or will.
+        let mut room = TIDIED_PER_TICK;
+        for place in places {
+            self.upkeep.tidied = Some(place);
+            room -= usize::from(self.with_group(place, turn, Group::tidy) == Some(true));
+            if room == 0 {
+                break;
+            }
+        }
     }
 
     /// Tells peers how far this node is in the groups that it shares with them.
@@ -172,6 +194,32 @@ impl Group {
             || (recoveries(applied) < recoveries(version)
                 && recoveries(made()) < recoveries(version))
             || (is_moving && applied < version && turn.placement.awaits_group(self.place))
+    }
+
+    /// Whether the leader has work on rows that no request asks for.
+    fn has_background_work(&self, now_ms: u64) -> bool {
+        self.garbage.is_due(now_ms)
+    }
+
+    fn is_untidy(&self, now_ms: u64) -> bool {
+        !self.postponed.is_empty() || self.has_background_work(now_ms)
+    }
+
+    /// Deletes the rows that this owner no longer needs, and starts an entry for background work. Returns whether it did either.
+    fn tidy(&mut self, cx: &mut Context<'_>) -> bool {
+        let (own, writes) = (cx.turn.own(), cx.turn.store.batch_len());
+        let is_page = |read: &Read| matches!(read, Read::Page(place, _) if *place == self.place);
+        if !cx.shared.reads.values().any(is_page) {
+            self.postponed.release(self.place, cx.turn);
+        }
+        let is_first = self.voters(cx.turn).all().find(|&it| cx.turn.can_ask(it)) == Some(own);
+        let wants_entry = self.has_background_work(cx.turn.now.mono_ms)
+            && (self.lead.is_some() || (is_first && self.lag.is_none()))
+            && self.can_lead(cx.turn);
+        if wants_entry {
+            self.on_want(own, self.applied(), false, cx);
+        }
+        wants_entry || cx.turn.store.batch_len() > writes
     }
 
     fn need(&self, turn: &Turn) -> Option<Need> {

@@ -8,6 +8,7 @@ use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::object::Header;
+use moim_core::object::paged::{NAME_BYTES, Name};
 
 use super::RequestKey;
 use crate::membership::recoveries;
@@ -253,6 +254,23 @@ fn change(reader: &mut Reader) -> Result<LoggedChange, DecodeError> {
 }
 
 impl RowWrite {
+    /// Converts a write of a volume's row. Without a value, the row is deleted.
+    pub(crate) fn of_volume((key, row): (Bytes, Option<Bytes>)) -> Self {
+        let name = key.slice(key.len() - size_of::<u128>() - NAME_BYTES..);
+        match row {
+            Some(row) => Self::Put(name, row),
+            None => Self::Delete(name),
+        }
+    }
+
+    /// Returns the volume and the row, if the write changes one row of a volume.
+    pub(crate) fn in_volume(&self) -> Option<(u128, Name)> {
+        let (Self::Put(name, _) | Self::Delete(name)) = self else { return None };
+        let (id, name) = name.split_first_chunk().filter(|(_, it)| it.len() == NAME_BYTES)?;
+        // The id 0 is that of the index of deadlines.
+        Some(u128::from_be_bytes(*id)).filter(|&id| id != 0).zip(Name::of_key(name))
+    }
+
     fn put(&self, out: &mut Vec<u8>) {
         match self {
             Self::Put(name, value) => {

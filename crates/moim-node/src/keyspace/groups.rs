@@ -17,6 +17,12 @@ pub(crate) const META_GROUPS: &[u8] = b"group/";
 /// The serial in the epoch of every object that a group has written.
 pub(crate) const LOGGED_SERIAL: u32 = u32::MAX;
 
+/// The rows from this id on are the node's own. They are not part of the group, so a copy leaves them out.
+pub(crate) const LOCAL_ROWS: u128 = u128::MAX << u64::BITS;
+
+/// The byte that follows the group in the key of a marker. The slots for entries have 0 and 1.
+const MARKER: u8 = 2;
+
 const DEADLINES: [u8; 16] = [0; 16];
 
 pub(super) fn place_bytes(place: Place) -> [u8; PLACE_BYTES] {
@@ -29,6 +35,18 @@ pub(super) fn place_bytes(place: Place) -> [u8; PLACE_BYTES] {
 /// Returns the meta key of a group's state, or of its slot for entries with an even or an odd index.
 pub(crate) fn group_key(place: Place, is_odd: Option<bool>) -> Bytes {
     [META_GROUPS, &place_bytes(place), is_odd.map(u8::from).as_slice()].concat().into()
+}
+
+/// Returns the meta key which tells the next run to delete the row with this name, or all rows with this id.
+pub(crate) fn group_marker(place: Place, name: &[u8]) -> Bytes {
+    [META_GROUPS, &place_bytes(place), &[MARKER], name].concat().into()
+}
+
+/// Returns the persisted key or the prefix of the rows that a meta key marks, if it is the marker of a group.
+pub fn marked_group_rows(key: &[u8]) -> Option<Bytes> {
+    let (place, rest) = key.strip_prefix(META_GROUPS)?.split_at_checked(PLACE_BYTES)?;
+    let name = rest.strip_prefix(&[MARKER]).filter(|name| name.len() >= size_of::<u128>())?;
+    Some([ROWS, place, name].concat().into())
 }
 
 /// Returns the start and exclusive end of the meta keys of all groups.

@@ -25,9 +25,10 @@ pub(crate) use self::fences::{
     META_FENCE_LOCKS, META_FENCE_LOST, META_FENCE_PROMISE, META_FENCE_VOTE, fence_key,
 };
 pub use self::fences::{META_FENCES, is_always_synced};
+pub use self::groups::marked_group_rows;
 pub(crate) use self::groups::{
-    LOGGED_SERIAL, META_GROUPS, group_deadline_name, group_deadlines, group_key, group_ranges,
-    group_row, groups_range, is_logged, split_group_deadline,
+    LOCAL_ROWS, LOGGED_SERIAL, META_GROUPS, group_deadline_name, group_deadlines, group_key,
+    group_marker, group_ranges, group_row, groups_range, is_logged, split_group_deadline,
 };
 pub(crate) use self::limits::{
     DERIVED_END, POSITIONS_END, StoredLimits, counted_write, eviction_time_write, key_at,

@@ -1,4 +1,5 @@
-//! Deliberate bugs in the life cycle of volumes. Each fails a scenario in `pages/tests.rs`.
+//! Deliberate bugs in the life cycle of volumes. Each fails a scenario in `pages/tests.rs`, or in the simulator's
+//! `large_groups` if it concerns a consistent group.
 
 /// A rule of volumes that is switched off. Random runs rarely depend on these rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -15,8 +16,14 @@ pub enum PageMutation {
     DroppedVolumeUnmarked,
     /// A node reads pages only from its disk, which may not have the latest batches yet.
     UnsyncedPagesUnread,
-    /// A follower lets its group delete the pages of a version that is in use.
-    LoggedPagesUnrescued,
+    /// An owner lets its group delete the pages of a version that is in use.
+    GroupReadersIgnored,
+    /// An owner postpones a deletion of its group without a marker, so a crash leaks the rows.
+    PostponedRowsUnmarked,
+    /// The copy of a group includes the rows whose deletion the source has postponed.
+    PostponedRowsCopied,
+    /// A leader keeps the pages of a conversion that an earlier leader has left unfinished.
+    UnfinishedConversionKept,
     /// A renamed collection takes over a volume although the old key still has it.
     RenamedVolumeShared,
     /// The deletion of the old key drops a volume that the new key has taken over.

@@ -9,7 +9,7 @@
 //! - A volume that no stub names has a marker, like staged rows. It is deleted when none of its versions is in use.
 //! - A renamed collection takes over the volume of its old key only in the batch that replaces that key.
 //!
-//! The volumes of a consistent group change only through its entries, and have no staged versions.
+//! The volumes of a consistent group change only through its entries. `consensus` has their rules.
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -151,21 +151,14 @@ impl Pages {
         }
     }
 
-    /// Like [`Self::note_write`], for a write of a consistent group.
-    pub(crate) fn note_logged_write(&self, batch: BatchId, write: &Write) {
-        self.note_write(batch, write);
-        if let Write::Put { key, .. } | Write::Delete { key, .. } = write
-            && let Some((volume, _)) =
-                keyspace::split_row(key).and_then(|(prefix, _)| self.volumes.get(prefix))
-            && !self.bugs.has(Mutation::Pages(PageMutation::LoggedPagesUnrescued))
-        {
-            volume.before_write(key, matches!(write, Write::Delete { .. }));
-        }
-        if let Write::DeleteRange { from, .. } = write
-            && let Some((volume, _)) = self.volumes.get(from)
-        {
-            volume.before_deletion();
-        }
+    /// Returns the volume with this prefix, if one of its versions is in use.
+    pub(crate) fn in_use(&self, prefix: &[u8]) -> Option<&Arc<Volume>> {
+        self.volumes.get(prefix).map(|(volume, _)| volume).filter(|it| it.oldest_in_use().is_some())
+    }
+
+    /// Returns the volume with this prefix, for reading its rows.
+    pub(crate) fn volume(&mut self, prefix: &Bytes) -> Arc<Volume> {
+        Arc::clone(&self.entry(prefix).0)
     }
 
     pub(crate) fn note_durable(&self, batch: BatchId) {

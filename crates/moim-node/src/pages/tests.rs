@@ -273,22 +273,6 @@ fn new_pages_are_readable_before_their_batch_is_synced() {
 }
 
 #[test]
-fn a_follower_keeps_the_pages_that_its_leader_deletes() {
-    check(PageMutation::LoggedPagesUnrescued, |rig| {
-        let (old, write) = (rig.open("a"), rig.change());
-        rig.write_group(vec![("a", write)]);
-        let (mut rows, mut writes) = (Vec::new(), Vec::new());
-        old.base_version().unwrap().volume().collect(1, 2, usize::MAX, &mut rows);
-        add_writes(rows, &mut writes);
-        for write in writes {
-            rig.store.write_group_row(write);
-        }
-        rig.sync();
-        is_readable(&old)
-    });
-}
-
-#[test]
 fn a_renamed_collection_takes_over_its_volume_in_either_order() {
     let renames = |rig: &mut Rig, order| {
         let (volume, mut writes) = (rig.prefix("a"), rig.rename());

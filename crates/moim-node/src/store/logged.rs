@@ -108,7 +108,7 @@ impl Store {
 
     /// Writes or deletes rows of a group. A load that is reading those rows learns of the change.
     pub(crate) fn write_group_row(&mut self, write: Write) {
-        self.pages.note_logged_write(self.next_batch, &write);
+        self.pages.note_write(self.next_batch, &write);
         match &write {
             _ if self.logged.rows.is_empty() => {}
             Write::Put { key, value, .. } => self.note_row(key, Some(value.clone())),

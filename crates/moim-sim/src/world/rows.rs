@@ -33,7 +33,11 @@ impl Disk {
 
     pub(super) fn pages_of(&self, data_key: &[u8], stub: &Collection) -> VolumeRows {
         let mut rows = VolumeRows::default();
-        rows.add(self.rows(data_key, stub));
+        let (from, to) = (Bytes::from_static(b"group/"), Bytes::from_static(b"group0"));
+        let meta = self.list(Family::Meta, &from, &to, usize::MAX).entries;
+        let deleted: BTreeSet<_> =
+            meta.iter().filter_map(|(key, _)| keyspace::marked_group_rows(key)).collect();
+        rows.add(self.rows(data_key, stub).into_iter().filter(|(key, _)| !deleted.contains(key)));
         rows
     }
 

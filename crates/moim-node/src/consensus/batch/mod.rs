@@ -39,7 +39,7 @@ use super::shared::Context;
 use super::voters::Voters;
 use crate::api::Outcome;
 use crate::consistent::STAMP_STEP;
-use crate::group::{Answer, LoggedChange, RequestKey, State};
+use crate::group::{Answer, LoggedChange, RequestKey, RowWrite, State};
 use crate::pubsub::Publication;
 use crate::rule::Rule;
 use crate::turn::Turn;
@@ -99,6 +99,8 @@ pub(super) struct Batch {
     clock: Hlc,
     time: Hlc,
     changes: Vec<LoggedChange>,
+    /// The writes of background work. They precede the rows of the changed keys.
+    rows: Vec<RowWrite>,
     replies: BTreeMap<RequestKey, Bytes>,
     /// The keyspace notifications that are not part of a reply.
     messages: Vec<Publication>,
@@ -131,6 +133,7 @@ impl Batch {
             clock: Hlc::ZERO,
             time: base.time,
             changes: Vec::new(),
+            rows: Vec::new(),
             replies: BTreeMap::new(),
             messages: Vec::new(),
             bytes: 0,

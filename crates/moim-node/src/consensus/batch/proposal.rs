@@ -11,6 +11,7 @@ use super::Batch;
 use super::expiry::deadline_ms;
 use super::keys::Key;
 use crate::api::Failure;
+use crate::consensus::garbage::Garbage;
 use crate::consensus::requests::Waiter;
 use crate::consensus::shared::{Context, answer_after};
 use crate::group::{Answer, Contents, Entry, LoggedKind, Reply, RowWrite, State};
@@ -41,6 +42,16 @@ pub(in crate::consensus) struct Proposal {
 }
 
 impl Batch {
+    /// Adds the deletion of some garbage, if the batch makes an entry in any case.
+    pub(in crate::consensus) fn collect_garbage(&mut self, garbage: &mut Garbage, turn: &mut Turn) {
+        if self.needs_entry {
+            let changed = self.keys.values().filter(|slot| slot.is_changed);
+            let written = changed.filter_map(|slot| slot.stored.as_ref()?.large()?.location());
+            let is_written = |id| written.clone().any(|it| it.rows == id);
+            self.rows.extend(garbage.collect(self.place, is_written, turn));
+        }
+    }
+
     /// Ends the batch. Returns `None` if there is nothing to vote on.
     pub(in crate::consensus) fn propose(mut self, cx: &mut Context<'_>) -> Option<Proposal> {
         if self.needs_entry && self.time == self.base.time {
@@ -92,6 +103,7 @@ impl Batch {
             before: self.base.time,
             changes: std::mem::take(&mut self.changes),
             replies: std::mem::take(&mut self.replies).into_iter().collect(),
+            rows: std::mem::take(&mut self.rows),
             ..Contents::default()
         };
         let mut large = Vec::new();
@@ -140,14 +152,11 @@ impl Batch {
 fn write_pages(slot: &Key, writes: &mut Vec<RowWrite>) -> Option<Collection> {
     let (new, mut rows) = (slot.header()?.large()?, Vec::new());
     let (volume, base) = new.base_version().map(|it| (it.volume(), it.position()))?;
-    let until = volume.oldest_in_use().unwrap_or(0).min(base.number);
-    let collected = volume.collect(base.collected, until, 8 * pages::COLLECTED_ROWS, &mut rows);
+    // Each owner keeps the pages that its own readers need (see `postponed`).
+    let collected =
+        volume.collect(base.collected, base.number, 8 * pages::COLLECTED_ROWS, &mut rows);
     let paged = new.write_pages(collected, &mut rows);
-    let name = |key: Bytes| key.slice(volume.prefix().len() - size_of::<u128>()..);
-    writes.extend(rows.into_iter().map(|(key, row)| match row {
-        Some(row) => RowWrite::Put(name(key), row),
-        None => RowWrite::Delete(name(key)),
-    }));
+    writes.extend(rows.into_iter().map(RowWrite::of_volume));
     Some(paged)
 }
 

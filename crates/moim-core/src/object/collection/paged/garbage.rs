@@ -36,9 +36,15 @@ pub(super) fn encode(list: &[Garbage]) -> Bytes {
     out.into()
 }
 
+fn decode(list: Bytes) -> impl Iterator<Item = Garbage> {
+    let mut reader = Reader::new(list);
+    let numbers = std::iter::from_fn(move || reader.varint("dropped page").ok()).skip(1);
+    numbers.map(|it| Garbage { id: it >> 1, has_children: it & 1 == 1 })
+}
+
 impl Volume {
     /// Deletes about `rows_max` rows of the garbage of the versions after `collected`, up to the version `until`. Returns
-    /// the last version whose garbage is gone. It stops early if a read fails.
+    /// the last version whose garbage is gone. It stops early if a read fails. Each list is written after its pages.
     pub fn collect(
         self: &Arc<Self>,
         mut collected: u64,
@@ -69,9 +75,12 @@ impl Volume {
 
     /// A list that is missing was collected before a restart.
     pub(super) fn read_garbage(&self, name: Name) -> Vec<Garbage> {
-        let mut reader = Reader::new(self.read(name).unwrap_or_default());
-        let numbers = std::iter::from_fn(|| reader.varint("dropped page").ok()).skip(1);
-        numbers.map(|it| Garbage { id: it >> 1, has_children: it & 1 == 1 }).collect()
+        decode(self.read(name).unwrap_or_default()).collect()
+    }
+
+    /// Whether a list of garbage has a whole subtree, or more than this many pages.
+    pub fn lists_more_than(list: &Bytes, pages: usize) -> bool {
+        decode(list.clone()).enumerate().any(|(at, page)| page.has_children || at >= pages)
     }
 
     pub(super) fn children_of(self: &Arc<Self>, page: Garbage) -> Vec<Garbage> {

@@ -17,7 +17,6 @@
 //! | `read` | the contents that commands see |
 //! | `rebuild` | merging and copying in bounded steps |
 //! | `mirror` | fetching another node's state by comparing sums |
-//! | `rescue` | keeping a deleted collection readable for a backup |
 //! | `inspect` | checking a volume, and reading a damaged one |
 
 mod background;
@@ -27,7 +26,6 @@ mod mirror;
 mod miss;
 mod read;
 mod rebuild;
-mod rescue;
 pub(super) mod scan_index;
 #[cfg(test)]
 mod tests;
@@ -51,8 +49,7 @@ pub use self::rebuild::{PagedDraft, Rebuild};
 pub(super) use self::trees::Trees;
 use self::version::EncodedPages;
 pub use self::version::PagedVersion;
-pub(super) use self::volume::Name;
-pub use self::volume::{NAME_BYTES, PageSource, PageWrites, Pager, Position, Shape, Volume};
+pub use self::volume::{NAME_BYTES, Name, PageSource, PageWrites, Pager, Position, Shape, Volume};
 use super::element::WriteId;
 use super::head::Head;
 use super::tree::{Labeller, Tree};

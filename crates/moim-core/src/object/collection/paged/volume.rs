@@ -1,6 +1,5 @@
 //! A *volume* is the set of rows in which one node stores one paged collection.
 
-use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -9,7 +8,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use bytes::Bytes;
 
 use super::super::Size;
-use super::PagedVersion;
 use super::background::{Background, Jobs};
 use super::miss::{Miss, admit_read};
 
@@ -101,17 +99,20 @@ impl Pager {
 
 /// The name of a row within its volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Name {
+pub enum Name {
+    /// The roots of the stored version.
     Root,
     /// The pages that the version with this number has dropped.
     Garbage(u64),
+    /// The page with this id.
     Page(u64),
     /// A copy of the root's label, for a salvage that has lost the root.
     Label,
 }
 
 impl Name {
-    pub(super) fn of_key(key: &[u8]) -> Option<Self> {
+    /// Parses the end of a persisted key.
+    pub fn of_key(key: &[u8]) -> Option<Self> {
         match *key.last_chunk::<NAME_BYTES>()? {
             [0, ..] => Some(Self::Root),
             [1, number @ ..] => Some(Self::Garbage(u64::from_be_bytes(number))),
@@ -139,8 +140,6 @@ pub(super) struct Pin {
     pub(super) position: Position,
     /// Whether its pages were deleted nevertheless.
     pub(super) is_revoked: AtomicBool,
-    /// Its pages that another node has decided to delete, by id.
-    pub(super) rescued: Mutex<BTreeMap<u64, Bytes>>,
 }
 
 /// See the module's documentation.
@@ -149,22 +148,13 @@ pub struct Volume {
     pub(crate) pager: Arc<Pager>,
     prefix: Bytes,
     pins: Mutex<Vec<Weak<Pin>>>,
-    pub(super) readers: Mutex<Vec<Weak<PagedVersion>>>,
-    /// The pages whose deletion [`Self::before_write`] has seen since the last list of garbage.
-    deleted: Mutex<Vec<u64>>,
 }
 
 impl Volume {
     /// Returns the volume whose persisted keys start with `prefix`. Only its own versions keep its garbage on disk, so a node
     /// must not have two values for one prefix.
     pub fn new(pager: &Arc<Pager>, prefix: Bytes) -> Arc<Self> {
-        Arc::new(Self {
-            pager: Arc::clone(pager),
-            prefix,
-            pins: Mutex::default(),
-            readers: Mutex::default(),
-            deleted: Mutex::default(),
-        })
+        Arc::new(Self { pager: Arc::clone(pager), prefix, pins: Mutex::default() })
     }
 
     /// Returns the start of its persisted keys.
@@ -172,7 +162,8 @@ impl Volume {
         &self.prefix
     }
 
-    pub(crate) fn key(&self, name: Name) -> Bytes {
+    /// Returns the persisted key of a row.
+    pub fn key(&self, name: Name) -> Bytes {
         let (tag, number) = match name {
             Name::Root => (0, 0),
             Name::Garbage(number) => (1, number),
@@ -183,37 +174,16 @@ impl Volume {
     }
 
     /// Reads a row, or raises a [`Miss`]. Only pages are deferred, because the other rows can change meanwhile.
-    pub(crate) fn read(&self, name: Name) -> Option<Bytes> {
+    pub fn read(&self, name: Name) -> Option<Bytes> {
         let may_defer = admit_read() && matches!(name, Name::Page(_));
-        let row =
-            self.pager.source.read(&self.key(name), may_defer).unwrap_or_else(|miss| miss.raise());
-        let (None, Name::Page(id)) = (&row, name) else { return row };
-        self.live_pins().iter().find_map(|pin| locked(&pin.upgrade()?.rescued).get(&id).cloned())
+        self.pager.source.read(&self.key(name), may_defer).unwrap_or_else(|miss| miss.raise())
     }
 
-    /// Announces a write that the leader of a consistent group has made. The leader does not know which versions this node
-    /// uses, so their deleted pages move into memory. [`Self::collect`] writes each list after the pages that it has listed.
-    pub fn before_write(&self, key: &[u8], is_deletion: bool) {
-        let number = match Name::of_key(key) {
-            Some(Name::Page(id)) if is_deletion => return locked(&self.deleted).push(id),
-            Some(Name::Garbage(number)) => number,
-            _ => return,
-        };
-        let deleted = std::mem::take(&mut *locked(&self.deleted));
-        let pins: Vec<_> = self
-            .live_pins()
-            .iter()
-            .filter_map(Weak::upgrade)
-            .filter(|pin| pin.position.number < number)
-            .collect();
-        for id in deleted {
-            let users = || pins.iter().filter(|pin| id < pin.position.next_id);
-            if users().next().is_some()
-                && let Ok(Some(page)) = self.pager.source.read(&self.key(Name::Page(id)), false)
-            {
-                users().for_each(|pin| drop(locked(&pin.rescued).insert(id, page.clone())));
-            }
-        }
+    /// Whether a version in use has the page that the version `dropped_by` lists as garbage.
+    pub fn is_in_use(&self, page: u64, dropped_by: u64) -> bool {
+        let has_page =
+            |pin: Arc<Pin>| pin.position.number < dropped_by && page < pin.position.next_id;
+        self.live_pins().iter().filter_map(Weak::upgrade).any(has_page)
     }
 
     fn live_pins(&self) -> MutexGuard<'_, Vec<Weak<Pin>>> {
@@ -223,7 +193,7 @@ impl Volume {
     }
 
     pub(super) fn pin(&self, position: Position) -> Arc<Pin> {
-        let pin = Arc::new(Pin { position, is_revoked: false.into(), rescued: Mutex::default() });
+        let pin = Arc::new(Pin { position, is_revoked: false.into() });
         self.live_pins().push(Arc::downgrade(&pin));
         pin
     }

@@ -352,33 +352,3 @@ fn two_copies_that_have_lost_different_rows_give_all_elements_and_no_removed_one
     disk.audited();
     assert_eq!(damaged, disk.rows.0.lock().unwrap().len(), "exactly the rows in use are needed");
 }
-
-#[test]
-fn an_old_state_stays_readable_if_another_node_decides_to_delete_its_pages() {
-    let (mut cluster, start) = filled(Kind::SortedSet, 100);
-    let mut disk = Disk::with(&start, Shape::TINY);
-    let old = disk.open();
-    disk.store(&changed(&mut cluster, 0, &disk.open(), |it| it.remove_range(0..80)));
-    disk.write(|writes| {
-        disk.volume.collect(0, 2, usize::MAX, writes);
-        for (key, row) in writes {
-            disk.volume.before_write(key, row.is_none());
-        }
-    });
-    assert_eq!(run(|| old.resident()), start);
-}
-
-#[test]
-fn only_a_registered_reader_keeps_the_pages_of_a_deleted_volume() {
-    for is_registered in [true, false] {
-        let (mut cluster, start) = filled(Kind::SortedSet, 500);
-        let mut disk = Disk::with(&start, Shape { paged_bytes: 0, ..Shape::DEFAULT });
-        disk.store(&changed(&mut cluster, 0, &disk.open(), |it| put(it, 7, 9)));
-        let (expected, state) = (disk.audited(), disk.open());
-        let _reader =
-            Some(state.base_version().unwrap().register_reader()).filter(|_| is_registered);
-        disk.volume.before_deletion();
-        disk.rows.0.lock().unwrap().clear();
-        assert_eq!(attempt(|| state.resident()).ok(), is_registered.then_some(expected));
-    }
-}
