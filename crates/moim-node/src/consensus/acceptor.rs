@@ -85,6 +85,7 @@ impl Group {
             return self.reject(ballot, cx);
         }
         self.served = Some((ballot.node, cx.turn.now.mono_ms));
+        self.archive.is_leading &= entry.is_none() || ballot.node == cx.turn.own();
         self.step_down_for(ballot, cx);
         let batch = match entry {
             Some(entry) => self.accept(round, entry, cx),
@@ -119,11 +120,25 @@ impl Group {
         let is_known =
             |(held, it): &(Ballot, Arc<Entry>)| *held == ballot && it.state.index == index;
         if !self.hard.accepted.as_ref().is_some_and(is_known) {
+            if self.waits_for_disk(1, cx) {
+                self.early = Some((round, entry));
+                return None;
+            }
             store_entry(self.place, &entry, &mut cx.turn.store);
         }
         self.hard.promised = self.hard.promised.max(ballot);
         self.hard.accepted = Some((ballot, entry));
         Some(self.store_votes(cx.turn))
+    }
+
+    /// Accepts the entry that had to wait, if it is the next one now.
+    pub(super) fn accept_early(&mut self, cx: &mut Context<'_>) {
+        let applied = self.applied();
+        if let Some((round, entry)) = self.early.take_if(|(_, it)| it.state.index <= applied + 1)
+            && entry.state.index > applied
+        {
+            self.on_accept(round, Some(entry), cx);
+        }
     }
 
     pub(super) fn on_chosen(&mut self, ballot: Ballot, index: u64, cx: &mut Context<'_>) {
@@ -181,6 +196,7 @@ impl Group {
 
     pub(super) fn append(&mut self, entry: &Arc<Entry>, cx: &mut Context<'_>) {
         self.log.push(Arc::clone(entry), &mut cx.turn.store.log_bytes);
+        self.gap_mono_ms = None;
         self.garbage.note(&entry.rows, cx.turn.now.mono_ms);
         cx.shared.logged.push_back((cx.turn.now.mono_ms, self.place, entry.state.index));
     }

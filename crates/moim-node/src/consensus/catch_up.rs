@@ -18,7 +18,10 @@ const FETCHES_MAX: usize = 32;
 const COPIES_MAX: usize = 16;
 
 /// One answer takes no further entry once it has this many bytes.
-const ENTRIES_BYTES: usize = 1 << 20;
+pub(super) const ENTRIES_BYTES: usize = 1 << 20;
+
+/// The fetch of a large group pauses while this part of `unsynced_bytes_max` waits for the disk.
+const UNSYNCED_PART: u64 = 2;
 
 /// A fetch that has no answer after this many milliseconds goes to the next owner.
 const ANSWER_MS: u64 = 500;
@@ -80,6 +83,24 @@ pub(super) struct Lag {
     /// An owner that is ahead, but whose log does not reach back.
     holder: Option<NodeId>,
     is_urgent: bool,
+    /// Whether the next question waits for this node's disk.
+    is_paused: bool,
+    /// The size of the entries so far.
+    fetched_bytes: u64,
+}
+
+/// Returns the first entries that have at most `bytes_max` together, and at least one.
+pub(super) fn first_entries(
+    entries: impl Iterator<Item = Arc<Entry>>,
+    bytes_max: usize,
+) -> Vec<Arc<Entry>> {
+    let mut bytes = 0;
+    let fits = |entry: &Arc<Entry>| {
+        let is_first = bytes == 0;
+        bytes += entry.encoded().len();
+        is_first || bytes <= bytes_max
+    };
+    entries.take_while(fits).collect()
 }
 
 impl Consensus {
@@ -120,7 +141,16 @@ impl Group {
         }
         let lag = self.lag.get_or_insert_with(|| {
             let tried = Owners::new();
-            Box::new(Lag { index, source, until_mono_ms: None, tried, holder: None, is_urgent })
+            Box::new(Lag {
+                index,
+                source,
+                until_mono_ms: None,
+                tried,
+                holder: None,
+                is_urgent,
+                is_paused: false,
+                fetched_bytes: 0,
+            })
         });
         (lag.index, lag.is_urgent) = (lag.index.max(index), lag.is_urgent || is_urgent);
         cx.shared.fetches.request(self.place, is_urgent);
@@ -129,12 +159,41 @@ impl Group {
     /// Asks the source for the next entries, or ends the fetch if there are none.
     fn fetch(&mut self, cx: &mut Context<'_>) {
         let (applied, may_fetch) = (self.applied(), self.has_keys() && !self.abstains(cx.turn));
+        let is_paused = self.waits_for_disk(UNSYNCED_PART, cx);
         let Some(lag) = self.lag.as_mut().filter(|lag| lag.index > applied && may_fetch) else {
             return self.end_fetch(cx);
         };
+        (lag.is_paused, lag.until_mono_ms) = (is_paused, None);
+        if is_paused {
+            return;
+        }
         lag.until_mono_ms = Some(cx.turn.now.mono_ms + ANSWER_MS);
         cx.send(lag.source, self.place, GroupMessage::Fetch(applied));
         cx.tick(self.place);
+    }
+
+    pub(super) fn resume_fetch(&mut self, cx: &mut Context<'_>) {
+        if self.lag.as_ref().is_some_and(|lag| lag.is_paused) {
+            self.fetch(cx);
+        }
+    }
+
+    /// Whether this owner would keep a large group waiting if it led, because its fetch takes long.
+    pub(super) fn is_far_behind(&self, turn: &Turn) -> bool {
+        self.lag.as_ref().is_some_and(|lag| {
+            let is_long =
+                self.gap_mono_ms.is_some() || lag.fetched_bytes >= turn.options.pages.turn_bytes;
+            is_long && lag.index > self.applied() && self.is_large(turn)
+        })
+    }
+
+    fn count_fetched(&mut self, entries: &[Arc<Entry>], cx: &mut Context<'_>) {
+        if let Some(lag) = &mut self.lag {
+            lag.fetched_bytes += entries.iter().map(|it| it.encoded().len() as u64).sum::<u64>();
+        }
+        if self.is_far_behind(cx.turn) {
+            self.resign(cx);
+        }
     }
 
     pub(super) fn end_fetch(&mut self, cx: &mut Context<'_>) {
@@ -142,15 +201,12 @@ impl Group {
         cx.shared.fetches.release(self.place);
     }
 
-    /// Sends the entries after an index, as far as the log has them.
+    /// Sends the entries after an index, as far as the log or the archive has them.
     pub(super) fn on_fetch(&mut self, from: NodeId, after: u64, cx: &mut Context<'_>) {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
-        for entry in self.log.after(after).filter(|_| self.has_keys()) {
-            bytes += entry.encoded().len();
-            if bytes > ENTRIES_BYTES && !entries.is_empty() {
-                break;
-            }
-            entries.push(Arc::clone(entry));
+        let logged = self.log.after(after).filter(|_| self.has_keys());
+        let entries = first_entries(logged.cloned(), ENTRIES_BYTES);
+        if entries.is_empty() && self.read_archive(from, after, cx) {
+            return;
         }
         let applied = if self.has_keys() { self.applied() } else { 0 };
         cx.send(from, self.place, GroupMessage::Entries(entries, applied));
@@ -174,11 +230,8 @@ impl Group {
             self.apply(entry, cx);
         }
         let applied = self.applied();
-        if let Some((round, entry)) = self.early.take_if(|(_, it)| it.state.index <= applied + 1)
-            && entry.state.index > applied
-        {
-            self.on_accept(round, Some(entry), cx);
-        }
+        self.accept_early(cx);
+        self.count_fetched(entries, cx);
         let is_awaited = |lag: &&mut Box<Lag>| lag.source == from && lag.until_mono_ms.is_some();
         let Some(lag) = self.lag.as_mut().filter(is_awaited) else {
             return self.note_ahead(from, index, false, cx);
@@ -204,8 +257,17 @@ impl Group {
             return self.fetch(cx);
         }
         let (holder, index, is_urgent) = (lag.holder, lag.index, lag.is_urgent);
+        let holder = holder.filter(|_| index > self.applied() + 1);
+        if holder.is_some()
+            && self.waits_for_archive(cx.turn)
+            && let Some(lag) = &mut self.lag
+        {
+            (lag.tried, lag.until_mono_ms) = (Owners::new(), Some(cx.turn.now.mono_ms + ANSWER_MS));
+            self.resign(cx);
+            return cx.tick(self.place);
+        }
         self.end_fetch(cx);
-        if let Some(holder) = holder.filter(|_| index > self.applied() + 1) {
+        if let Some(holder) = holder {
             self.want_copy(holder, is_urgent, cx);
         }
     }

@@ -5,6 +5,9 @@
 //! Entries only set and delete, so the result is the state after the last of them. The source's log therefore only has to
 //! last for one page, however long the copy takes. Meanwhile the owner neither accepts entries nor leads.
 //!
+//! New rows can lie ahead of the copy, as at the end of a queue. So a large group takes twice as many bytes of pages as of entries,
+//! and reaches the end at any rate of writes. The leader's `archive` keeps the entries that it has not applied yet.
+//!
 //! A copy that is interrupted continues at its next page, with any source. From feature level 3 on, it also does so after a
 //! restart. It starts again only if no owner has the entries since its last page.
 
@@ -31,6 +34,9 @@ use crate::rule::Rule;
 /// A page is assumed to have this many bytes for each key.
 const KEY_BYTES: u64 = 128;
 
+/// A page of a large group's rows has this many times `catch_up_page_bytes`.
+const LARGE_PAGE_FACTOR: u64 = 4;
+
 /// A question that has no answer after this many milliseconds goes to the next owner.
 const ANSWER_MS: u64 = 1_000;
 
@@ -51,6 +57,8 @@ pub(super) struct Copy {
     step: Step,
     /// The last entry that this attempt has applied on top of the pages.
     last: Option<Arc<Entry>>,
+    /// The bytes of pages to take before the next entries.
+    owed_bytes: u64,
     failures: usize,
     /// The owners that have not answered the current question in time.
     late: Owners,
@@ -114,6 +122,7 @@ pub(super) struct PageRead {
     before: State,
     /// Where the next page starts if this one reaches the end of its range.
     then: Option<Bytes>,
+    bytes_max: u64,
 }
 
 /// The owner that takes the copy.
@@ -128,8 +137,15 @@ impl Group {
             self.end_fetch(cx);
             self.early = None;
             let (late, without_entries) = (Owners::new(), Owners::new());
-            let copy =
-                Copy { source, step: Step::Queued, last: None, failures: 0, late, without_entries };
+            let copy = Copy {
+                source,
+                step: Step::Queued,
+                last: None,
+                owed_bytes: 0,
+                failures: 0,
+                late,
+                without_entries,
+            };
             self.copy = Some(Box::new(copy));
         }
         cx.shared.copies.request(self.place, is_urgent);
@@ -196,12 +212,13 @@ impl Group {
 
     /// Asks for whatever the copy needs next, or ends it.
     fn continue_copy(&mut self, cx: &mut Context<'_>) {
-        let abstains = self.abstains(cx.turn);
+        let must_wait = self.abstains(cx.turn) || self.waits_for_disk(UNSYNCED_PART, cx);
         let Some(copy) = &mut self.copy else { return };
         let answer_ms = self.copy_progress.as_ref().map_or(ANSWER_MS, |it| it.answer_ms);
         let (turn, until_ms, copied) =
             (&cx.turn, cx.turn.now.mono_ms + answer_ms, self.hard.copied.as_ref());
-        if abstains || turn.store.unsynced_bytes() > turn.options.unsynced_bytes_max / UNSYNCED_PART
+        if must_wait
+            || turn.store.unsynced_bytes() > turn.options.unsynced_bytes_max / UNSYNCED_PART
         {
             copy.step = Step::Paused;
         } else if copied
@@ -209,7 +226,9 @@ impl Group {
         {
             // A forced recovery may have continued from an earlier entry.
             self.restart_copy(cx);
-        } else if let Some(copied) = copied.filter(|it| it.replayed < it.until) {
+        } else if let Some(copied) = copied
+            .filter(|it| it.replayed < it.until && (copy.owed_bytes == 0 || it.next.is_none()))
+        {
             copy.step = Step::Entries(until_ms);
             cx.send(copy.source, self.place, GroupMessage::Fetch(copied.replayed));
         } else if let Some(next) = copied.map_or(Some(Bytes::new()), |it| it.next.clone()) {
@@ -294,6 +313,12 @@ impl Group {
             is_later && are_own && page.before.index >= replayed.max(1)
         };
         let Some(page) = page.filter(is_usable) else { return self.change_source(cx) };
+        if let Some(copy) = &mut self.copy {
+            let bytes: usize = page.rows.iter().map(|(key, value)| key.len() + value.len()).sum();
+            // A page can be empty, if the source has left out deleted rows.
+            let bytes = cx.turn.options.catch_up_page_bytes.max(bytes as u64);
+            copy.owed_bytes = copy.owed_bytes.saturating_sub(bytes);
+        }
         for (key, value) in page.rows {
             let key = Bytes::copy_from_slice(&key);
             if keyspace::place_of_row(&key).is_some() {
@@ -342,8 +367,12 @@ impl Group {
             }
             last = Some(Arc::clone(entry));
         }
+        let is_large = self.is_large(cx.turn);
         let Some(copy) = &mut self.copy else { return };
         if let Some(last) = last {
+            if is_large {
+                copy.owed_bytes = entries.iter().map(|it| 2 * it.encoded().len() as u64).sum();
+            }
             let replayed = copy.last.insert(last).state.index;
             self.advance_copy(Copied { replayed, ..copied }, cx);
         } else if entries.is_empty() {
@@ -352,7 +381,7 @@ impl Group {
             let is_ahead = index > start;
             let is_repeated = is_ahead && copy.without_entries.contains(&from);
             copy.without_entries.extend(is_ahead.then_some(from));
-            if is_repeated {
+            if is_repeated && !self.waits_for_archive(cx.turn) {
                 self.restart_copy(cx);
             } else {
                 self.change_source(cx);
@@ -382,9 +411,17 @@ impl Group {
             return cx.send(from, self.place, GroupMessage::Page(op, None));
         };
         let (generation, before) = (self.generation, self.hard.applied);
-        let read = Read::Page(self.place, PageRead { asker: (from, op), generation, before, then });
-        let limit = cx.turn.options.catch_up_page_bytes.div_ceil(KEY_BYTES);
-        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+        let mut bytes_max = cx.turn.options.catch_up_page_bytes;
+        let mut limit = usize::try_from(bytes_max.div_ceil(KEY_BYTES)).unwrap_or(usize::MAX);
+        if then.is_none() && self.is_large(cx.turn) {
+            // The pages of collections are far larger than keys, so most rows of a full listing would be read in vain.
+            (bytes_max, limit) =
+                (LARGE_PAGE_FACTOR * bytes_max, self.page_rows.max(limit.div_ceil(16)));
+        }
+        let read = Read::Page(
+            self.place,
+            PageRead { asker: (from, op), generation, before, then, bytes_max },
+        );
         cx.shared.list(read, Family::Data, start.clone(), end.clone(), limit, cx.turn);
     }
 
@@ -399,10 +436,11 @@ impl Group {
         let page = page.map(|ListedPage { entries: mut rows, more }| {
             let (mut bytes, listed) = (0, rows.len());
             rows.retain(|(key, value)| {
-                let fits = bytes < cx.turn.options.catch_up_page_bytes;
+                let fits = bytes < read.bytes_max;
                 bytes += (key.len() + value.len()) as u64;
                 fits
             });
+            self.page_rows = if rows.len() < listed { rows.len() } else { listed + listed / 4 } + 1;
             let last = rows.last().filter(|_| more || rows.len() < listed);
             let next = last.map(|(key, _)| keyspace::after(key)).or_else(|| read.then.clone());
             if !cx.turn.has_bug(Mutation::Pages(PageMutation::PostponedRowsCopied)) {

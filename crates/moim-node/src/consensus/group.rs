@@ -6,6 +6,7 @@ use std::sync::Arc;
 use moim_core::NodeId;
 use moim_core::merkle::Place;
 
+use super::archive::Archive;
 use super::batch::Batch;
 use super::catch_up::Lag;
 use super::copy::{Copy, CopyProgress};
@@ -30,13 +31,18 @@ pub(super) struct Group {
     /// The batch with the first applied entry that was made under the record of the last one.
     pub(super) record_batch: BatchId,
     pub(super) log: Log,
+    pub(super) archive: Archive,
     /// Whether the last entry is in the log only because the last entry always stays.
     pub(super) is_last_entry_old: bool,
     /// The leader of the last round that this owner has voted in, and the time of that vote.
     pub(super) served: Option<(NodeId, u64)>,
-    /// An entry that this owner can accept once it has caught up.
+    /// An entry that this owner can accept once it has caught up, or once its disk has.
     pub(super) early: Option<(Round, Arc<Entry>)>,
     pub(super) lag: Option<Box<Lag>>,
+    /// Since when no owner has supplied the next entry.
+    pub(super) gap_mono_ms: Option<u64>,
+    /// The number of rows that the next page for another owner's copy is likely to have, or 0 before the first.
+    pub(super) page_rows: usize,
     pub(super) copy: Option<Box<Copy>>,
     /// How far the attempts to copy the keys have come, until one succeeds.
     pub(super) copy_progress: Option<Box<CopyProgress>>,
@@ -79,10 +85,13 @@ impl Group {
             hard: HardState::default(),
             record_batch: BatchId::default(),
             log: Log::default(),
+            archive: Archive::default(),
             is_last_entry_old: false,
             served: None,
             early: None,
             lag: None,
+            gap_mono_ms: None,
+            page_rows: 0,
             copy: None,
             copy_progress: None,
             generation: 0,
@@ -117,6 +126,7 @@ impl Group {
     /// Drops the state that describes the group's rows, because the caller deletes them.
     pub(super) fn forget_rows(&mut self, turn: &mut Turn) {
         self.garbage = Garbage::default();
+        self.archive.trim(self.place, 0, turn);
         self.postponed.clear(self.place, turn);
     }
 

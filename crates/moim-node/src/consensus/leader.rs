@@ -84,7 +84,15 @@ impl Group {
             Some(lead) => has_majority(&lead.voters),
             None => has_majority(&self.voters(turn)),
         };
-        has_majority && self.has_keys() && turn.admission().is_ok() && !self.abstains(turn)
+        let is_stalled = self.is_disk_behind(1, turn)
+            && turn.store.sync_behind_ms(turn.now.mono_ms)
+                >= u64::from(turn.options.request_timeout_ms / 2);
+        let is_slow = is_stalled || self.is_far_behind(turn);
+        has_majority
+            && self.has_keys()
+            && turn.admission().is_ok()
+            && !self.abstains(turn)
+            && !is_slow
     }
 
     /// Takes the leader's next steps.
@@ -93,6 +101,11 @@ impl Group {
         if has_work && self.lead.as_ref().is_none_or(|lead| lead.is_idle()) {
             if !self.can_lead(cx.turn) {
                 return self.resign(cx);
+            }
+            if self.waits_for_disk(1, cx) || self.archive.delays_batch(cx.turn) {
+                self.keep_ballot_alive(cx);
+                self.restamp_old_requests(cx.turn);
+                return cx.wake_on_tick(self.place);
             }
             let Some(lead) = &mut self.lead else { return self.prepare(0, cx) };
             let mut batch = Batch::new(self.place, self.hard.applied, cx);
@@ -137,9 +150,11 @@ impl Group {
         self.round = self.round.max(self.hard.promised.round) + 1;
         let turn = &cx.turn;
         let (record, node, run) = (turn.placement.version(), turn.own(), turn.run);
+        let voters = self.voters(turn);
+        self.archive.begin_ballot(&voters, node);
         self.lead = Some(Box::new(Lead {
             ballot: Ballot { record, round: self.round, node, run },
-            voters: self.voters(turn),
+            voters,
             phase: Phase::Idle,
             round: 0,
             since_mono_ms: 0,
@@ -156,6 +171,11 @@ impl Group {
         let Some(lead) = &mut self.lead else { return };
         (lead.phase, lead.round, lead.since_mono_ms) = (phase, lead.round + 1, cx.turn.now.mono_ms);
         lead.votes.clear();
+        if let Phase::Voting(proposal) = &lead.phase
+            && let Some(entry) = &proposal.entry
+        {
+            self.archive.note_proposal(lead.round, entry, cx.turn.now.mono_ms);
+        }
         self.ask(cx);
         cx.tick(self.place);
     }
@@ -251,6 +271,9 @@ impl Group {
     }
 
     pub(super) fn on_accepted(&mut self, from: NodeId, round: &Round, cx: &mut Context<'_>) {
+        if self.lead.as_ref().is_some_and(|lead| lead.ballot == round.ballot) {
+            self.archive.note_vote(from, round);
+        }
         let Some(lead) = self.lead.as_mut().filter(|lead| lead.is_in(round)) else { return };
         if !matches!(lead.phase, Phase::Voting(_)) {
             return;

@@ -88,13 +88,13 @@ impl Consensus {
     /// Drops the oldest entries of all groups while they are too old or take too much memory.
     pub(super) fn trim_logs(&mut self, turn: &mut Turn) {
         let (bytes_max, keep_ms) = (turn.options.log_bytes(), u64::from(turn.options.log_keep_ms));
-        let bytes = &mut turn.store.log_bytes;
         while let Some(&(applied_ms, place, index)) = self.shared.logged.front()
-            && (*bytes > bytes_max || applied_ms + keep_ms <= turn.now.mono_ms)
+            && (turn.store.log_bytes > bytes_max || applied_ms + keep_ms <= turn.now.mono_ms)
         {
             self.shared.logged.pop_front();
             if let Some(group) = self.groups.get_mut(&place) {
-                group.log.trim(index, bytes);
+                group.archive_entries(index, turn);
+                group.log.trim(index, &mut turn.store.log_bytes);
                 group.is_last_entry_old = index == group.hard.applied.index;
             }
         }

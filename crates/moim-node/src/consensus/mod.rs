@@ -19,6 +19,7 @@
 //! | `loading` | requests that wait for the elements of large collections |
 //! | `log`, `watch` | the latest entries, and the watchers that read them |
 //! | `catch_up`, `copy` | fetching missed entries, and copying all keys if no log reaches back |
+//! | `archive`, `pacing` | the older entries of a large group on the leader's disk, and waiting for a slow disk |
 //! | `garbage`, `postponed` | deleting the pages of large trims, and keeping deleted pages for this node's readers |
 //! | `histories` | noticing that owners have applied different entries |
 //! | `ownership` | loading the groups, and following the cluster record and this node's disk |
@@ -28,6 +29,7 @@
 //! | `views` | counts of keys, and the status |
 
 mod acceptor;
+mod archive;
 mod batch;
 mod catch_up;
 mod clock;
@@ -40,6 +42,7 @@ mod leader;
 mod loading;
 mod log;
 mod ownership;
+mod pacing;
 mod postponed;
 mod requests;
 pub(crate) mod salvage;
@@ -125,7 +128,11 @@ impl Consensus {
                 group.on_chosen(ballot, index, cx);
                 group.note_ahead(from, index, false, cx);
             }
-            GroupMessage::Fetch(after) => group.on_fetch(from, after, cx),
+            GroupMessage::Fetch(after) => {
+                // A copy that is interrupted applies its last entry again.
+                group.archive.note_need(from, after);
+                group.on_fetch(from, after, cx);
+            }
             GroupMessage::Entries(entries, applied) => {
                 if let Some(first) = entries.first() {
                     group.compare_predecessor(from, first, cx);
@@ -180,6 +187,11 @@ impl Consensus {
             Some(Read::Page(place, read)) => {
                 self.with_group(place, turn, |group, cx| group.send_page(&read, page, cx));
             }
+            Some(Read::Archive(place, asker, generation)) => {
+                self.with_group(place, turn, |it, cx| {
+                    it.send_archived(asker, generation, page, cx)
+                });
+            }
             Some(Read::Key(..)) | None => {}
         }
     }
@@ -207,7 +219,7 @@ impl Consensus {
             return false;
         }
         self.start_transfers(turn);
-        let mut has_advanced = false;
+        let mut has_advanced = !self.shared.paused.is_empty() && self.resume_paused(turn);
         while let Some(place) = self.shared.next_ready(turn) {
             has_advanced = true;
             self.with_group(place, turn, |group, cx| {

@@ -38,6 +38,10 @@ pub(super) struct Shared {
     is_ready: BTreeSet<Place>,
     /// The groups to look at on the next tick.
     due: BTreeSet<Place>,
+    /// Those of them that continue then.
+    sleeping: BTreeSet<Place>,
+    /// The groups that wait for the disk, each with the batch that was durable when it paused.
+    pub(super) paused: BTreeMap<Place, BatchId>,
     pub(super) unannounced: BTreeSet<Place>,
     pub(super) reads: BTreeMap<ReadId, Read>,
     /// The listings that start when this batch is durable.
@@ -67,6 +71,8 @@ pub(super) enum Read {
     Deadlines(Place, u64),
     /// A page for another owner's copy.
     Page(Place, PageRead),
+    /// Archived entries for this owner. The number is the group's generation.
+    Archive(Place, NodeId, u64),
 }
 
 /// Everything outside a group that the group works with.
@@ -112,6 +118,9 @@ impl Shared {
     }
 
     pub(super) fn take_due(&mut self) -> BTreeSet<Place> {
+        for place in std::mem::take(&mut self.sleeping) {
+            self.wake(place);
+        }
         std::mem::take(&mut self.due)
     }
 
@@ -146,6 +155,12 @@ impl Context<'_> {
             self.turn.timers.set(self.turn.now.mono_ms + TICK_MS, Timer::Groups);
         }
         self.shared.due.insert(place);
+    }
+
+    /// Lets a group continue on the next tick.
+    pub(super) fn wake_on_tick(&mut self, place: Place) {
+        self.shared.sleeping.insert(place);
+        self.tick(place);
     }
 
     /// Sends a message that does not depend on this node's disk.

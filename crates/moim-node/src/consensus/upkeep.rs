@@ -139,7 +139,10 @@ impl Consensus {
             self.report(&[from], turn);
         }
         for (place, index) in groups {
-            self.with_group(place, turn, |group, cx| group.note_ahead(from, index, false, cx));
+            self.with_group(place, turn, |group, cx| {
+                group.archive.note_need(from, index + 1);
+                group.note_ahead(from, index, false, cx);
+            });
         }
     }
 
@@ -202,12 +205,13 @@ impl Group {
     }
 
     fn is_untidy(&self, now_ms: u64) -> bool {
-        !self.postponed.is_empty() || self.has_background_work(now_ms)
+        !self.postponed.is_empty() || !self.archive.is_empty() || self.has_background_work(now_ms)
     }
 
     /// Deletes the rows that this owner no longer needs, and starts an entry for background work. Returns whether it did either.
     fn tidy(&mut self, cx: &mut Context<'_>) -> bool {
         let (own, writes) = (cx.turn.own(), cx.turn.store.batch_len());
+        self.trim_archive(cx.turn);
         let is_page = |read: &Read| matches!(read, Read::Page(place, _) if *place == self.place);
         if !cx.shared.reads.values().any(is_page) {
             self.postponed.release(self.place, cx.turn);
