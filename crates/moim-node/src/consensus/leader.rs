@@ -5,7 +5,7 @@ use std::sync::Arc;
 use moim_commands::program::ScriptEngine;
 use moim_core::NodeId;
 
-use super::batch::{Batch, Progress, Proposal};
+use super::batch::{Batch, Conversion, Progress, Proposal};
 use super::group::{Group, Wants};
 use super::shared::{Context, DELAY_MS};
 use super::voters::Voters;
@@ -42,6 +42,7 @@ pub(super) struct Lead {
     /// The last index that was chosen under this ballot, and whether the other owners have been told.
     chosen: (u64, bool),
     retries: u8,
+    pub(super) conversion: Conversion,
 }
 
 #[derive(Debug)]
@@ -113,6 +114,9 @@ impl Group {
                 (batch.locks.has_parked, batch.locks.claimed) = (true, self.claimed.clone());
             }
             batch.take(&mut self.queue, cx);
+            if let Some(key) = lead.conversion.key() {
+                batch.want(key, cx);
+            }
             batch.serve(std::mem::take(&mut self.wants), &lead.voters, cx);
             (lead.phase, lead.since_mono_ms) =
                 (Phase::Running(Box::new(batch)), cx.turn.now.mono_ms);
@@ -137,8 +141,21 @@ impl Group {
         for waiter in batch.take_watchers() {
             self.add_watcher(waiter, cx);
         }
+        self.propose(*batch, cx);
+    }
+
+    /// Adds background work to a batch that has ended, and starts the vote on it.
+    fn propose(&mut self, mut batch: Batch, cx: &mut Context<'_>) {
+        let Some(lead) = &mut self.lead else { return };
+        batch.convert(&mut lead.conversion, cx);
         batch.collect_garbage(&mut self.garbage, cx.turn);
-        let Some(proposal) = batch.propose(cx) else { return };
+        let makes_entry = batch.makes_entry();
+        let Some(proposal) = batch.propose(cx) else {
+            if makes_entry {
+                lead.conversion = Conversion::default();
+            }
+            return;
+        };
         self.wants.sweep |= proposal.has_more_expired;
         if proposal.entry.is_none() && !cx.turn.keeps(Rule::ConfirmedReads) {
             return proposal.finish(cx);
@@ -163,6 +180,7 @@ impl Group {
             votes: Owners::new(),
             chosen: (0, true),
             retries,
+            conversion: Conversion::default(),
         }));
         self.enter(Phase::Preparing(Vec::new()), cx);
     }

@@ -1,6 +1,7 @@
 //! The state that all groups of a node share: their timers, disk reads and budgets.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_core::NodeId;
@@ -52,6 +53,8 @@ pub(super) struct Shared {
     pub(super) copies: Slots,
     /// The entries in all logs, oldest first: when each was applied, its group and its index.
     pub(super) logged: VecDeque<(u64, Place, u64)>,
+    /// The group that converts a collection to pages holds a clone of this.
+    pub(super) conversion_permit: Arc<()>,
     pub(super) clocks: Clocks,
     pub(super) divergences: Divergences,
     pub(super) wake_ups: WakeUps,

@@ -202,6 +202,7 @@ impl Group {
     /// Whether the leader has work on rows that no request asks for.
     fn has_background_work(&self, now_ms: u64) -> bool {
         self.garbage.is_due(now_ms)
+            || self.lead.as_ref().is_some_and(|it| it.conversion.key().is_some())
     }
 
     fn is_untidy(&self, now_ms: u64) -> bool {

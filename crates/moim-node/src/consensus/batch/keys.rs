@@ -11,6 +11,7 @@ use moim_core::object::{
 use moim_storage::Family;
 
 use super::Batch;
+use super::proposal::ENTRY_BYTES_MAX;
 use crate::api::Effect;
 use crate::consensus::loading::Lack;
 use crate::consensus::requests::Waiter;
@@ -26,7 +27,7 @@ use crate::turn::Turn;
 /// The approximate bytes that a change takes in an entry besides its key and value.
 const CHANGE_BYTES: u64 = 64;
 
-/// The rows of a collection up to this size become pages. All those pages must fit into one entry.
+/// A new collection up to this size is written as pages, which must fit into one entry. A larger one needs a `conversion`.
 const CONVERTED_MAX: Size = Size { elements: 1 << 17, bytes: 12 << 20 };
 
 /// One key of a batch.
@@ -56,7 +57,11 @@ impl Key {
 
     /// Gives the stored large collection its elements.
     fn fill(&mut self, whole: &Collection, turn: &mut Turn) -> Result<(), Miss> {
-        let whole = turn.store.large.indexed(&self.target.data_key, whole)?;
+        let (key, stub) = (&self.target.data_key, self.stored.as_ref().and_then(Header::large));
+        // An equal state may come from before a conversion, or from another node. A write must start from the stored pages.
+        let paged = stub.filter(|it| it.location().is_some_and(|it| it.is_paged));
+        let opened = paged.map(|stub| turn.store.open(key, stub)).transpose()?;
+        let whole = turn.store.large.indexed(key, opened.as_ref().unwrap_or(whole))?;
         debug_assert!(!self.is_changed, "a changed collection has its elements");
         if let Some(current) = &mut self.current {
             current.header = Header::Collection(whole.clone());
@@ -65,10 +70,21 @@ impl Key {
         Ok(())
     }
 
+    /// Whether `new` continues stored rows that are too many to convert in one turn.
+    fn keeps_many_rows(&self, new: &Collection, turn: &Turn) -> bool {
+        self.stored.as_ref().and_then(Header::large).is_some_and(|old| {
+            let bytes = old.size().memory_bytes().min(new.size().memory_bytes());
+            bytes > 2 * turn.options.pages.turn_bytes
+                && turn.needs_conversion(old)
+                && old.shares_writer_with(new)
+        })
+    }
+
     /// Returns a large collection in the form in which the entry writes it, and with its contents.
     fn writable(&self, new: Collection, turn: &mut Turn) -> Result<Collection, Miss> {
         let fits = new.size().elements <= CONVERTED_MAX.elements
-            && new.size().bytes <= CONVERTED_MAX.bytes;
+            && new.size().bytes <= CONVERTED_MAX.bytes
+            && !self.keeps_many_rows(&new, turn);
         if !(new.is_paged() || (fits && turn.may_convert() && turn.belongs_in_pages(&new))) {
             return Ok(new);
         }
@@ -76,7 +92,7 @@ impl Key {
             &self.target.data_key,
             self.stored.as_ref().and_then(Header::large),
             &new,
-            u64::MAX,
+            2 * ENTRY_BYTES_MAX as u64,
         )?;
         attempt(|| paged.to_large(turn.own()).indexed())
     }
@@ -84,7 +100,7 @@ impl Key {
 
 impl Batch {
     /// Starts to load a key, unless the batch has it or it belongs to another group.
-    pub(super) fn want(&mut self, key: &[u8], cx: &mut Context<'_>) {
+    pub(in crate::consensus) fn want(&mut self, key: &[u8], cx: &mut Context<'_>) {
         self.want_locks(key, cx);
         let (place, turn) = (self.place, &mut *cx.turn);
         if self.keys.contains_key(key)

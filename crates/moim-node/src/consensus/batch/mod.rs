@@ -11,8 +11,10 @@
 //! | `locks` | the requests of wide steps, and the requests that wait for their locks |
 //! | `expiry` | deleting expired keys and fields |
 //! | `delta` | returning the changed keys to a backup |
+//! | `conversion` | turning the rows of a large collection into pages |
 //! | `proposal` | making the entry, and answering when it is chosen |
 
+mod conversion;
 mod delta;
 mod expiry;
 mod keys;
@@ -28,6 +30,7 @@ use moim_commands::program::ScriptEngine;
 use moim_core::clock::Hlc;
 use moim_core::merkle::Place;
 
+pub(super) use self::conversion::Conversion;
 use self::expiry::Sweep;
 use self::keys::Key;
 pub(super) use self::proposal::Proposal;
@@ -215,6 +218,10 @@ impl Batch {
     /// Whether further commands must wait for the next batch. Every batch runs at least one.
     fn is_full(&self, cx: &Context<'_>) -> bool {
         self.has_run() && (self.bytes >= BYTES_MAX || self.is_out_of_memory || cx.shared.is_spent())
+    }
+
+    pub(super) fn makes_entry(&self) -> bool {
+        self.needs_entry || self.time != self.base.time
     }
 
     fn has_run(&self) -> bool {

@@ -22,7 +22,7 @@ use crate::turn::{Task, Turn};
 use crate::wire::FRAME_BYTES_MAX;
 
 /// The size limit of an entry. It must fit into a frame.
-const ENTRY_BYTES_MAX: usize = FRAME_BYTES_MAX - (1 << 20);
+pub(super) const ENTRY_BYTES_MAX: usize = FRAME_BYTES_MAX - (1 << 20);
 
 /// The rows of a collection up to this length are deleted one by one. Deleting a range makes the engine flush sooner.
 const DELETED_SINGLY_MAX: u64 = 1_024;
@@ -45,10 +45,14 @@ impl Batch {
     /// Adds the deletion of some garbage, if the batch makes an entry in any case.
     pub(in crate::consensus) fn collect_garbage(&mut self, garbage: &mut Garbage, turn: &mut Turn) {
         if self.needs_entry {
+            let volumes = self.written_volumes();
             let changed = self.keys.values().filter(|slot| slot.is_changed);
             let written = changed.filter_map(|slot| slot.stored.as_ref()?.large()?.location());
-            let is_written = |id| written.clone().any(|it| it.rows == id);
-            self.rows.extend(garbage.collect(self.place, is_written, turn));
+            let is_converted =
+                |id| self.rows.contains(&RowWrite::DeleteAll(id)) || volumes.contains(&id);
+            let is_written = |id| written.clone().any(|it| it.rows == id) || is_converted(id);
+            let rows = garbage.collect(self.place, is_written, turn);
+            self.rows.extend(rows);
         }
     }
 
@@ -95,6 +99,15 @@ impl Batch {
         })
     }
 
+    /// The volumes of the changed collections.
+    fn written_volumes(&self) -> BTreeSet<u128> {
+        let changed = self.keys.values().filter(|slot| slot.is_changed);
+        changed
+            .filter_map(|slot| slot.header()?.large()?.base_version())
+            .map(pages::id_of)
+            .collect()
+    }
+
     /// Returns the entry's contents, and the large collections that it changes.
     fn contents(&mut self, turn: &Turn) -> (Contents, Vec<(Bytes, Collection)>) {
         let (index, record) = (self.base.index + 1, turn.placement.version());
@@ -107,11 +120,7 @@ impl Batch {
             ..Contents::default()
         };
         let mut large = Vec::new();
-        let changed = self.keys.values().filter(|slot| slot.is_changed);
-        let volumes: BTreeSet<u128> = changed
-            .filter_map(|slot| slot.header()?.large()?.base_version())
-            .map(pages::id_of)
-            .collect();
+        let volumes = self.written_volumes();
         for (key, slot) in self.keys.iter().filter(|(_, slot)| slot.is_changed) {
             let keys =
                 contents.state.keys + State::count_of(key) * u64::from(slot.current.is_some());
