@@ -126,6 +126,9 @@ impl Group {
         let now_ms = cx.shared.clocks.now_ms(&lead.voters, cx.turn);
         let progress = batch.run((&self.log, &lead.voters), now_ms, scripts, cx);
         batch.take_lacks().into_iter().for_each(|lack| self.load(lack, cx));
+        if progress == Progress::Computes {
+            return cx.wake_on_tick(self.place);
+        }
         let Some(lead) = self.lead.as_mut().filter(|_| progress != Progress::Waits) else {
             return cx.tick(self.place);
         };

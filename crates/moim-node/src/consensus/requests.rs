@@ -205,7 +205,7 @@ impl Group {
         }
         self.local = Some(local);
         match progress {
-            Progress::Waits => {}
+            Progress::Waits | Progress::Computes => {}
             Progress::Ended => self.restart_local_reads(cx),
             Progress::Failed => self.refuse_local_reads(cx.turn),
         }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use moim_commands::{Edit, Held, NewValue, Value};
 use moim_core::NodeId;
 use moim_core::clock::{Actor, Dot, Epoch, Hlc};
-use moim_core::object::paged::{Miss, attempt};
+use moim_core::object::paged::{Allowance, Miss, attempt};
 use moim_core::object::{
     Author, Collection, Content, Contents, Header, Object, Size, Stamp, Version,
 };
@@ -301,6 +301,7 @@ impl Batch {
         if contents.is_paged() && contents.kind() < moim_core::object::Kind::List {
             self.bytes += contents.changes() * turn.options.pages.page_bytes;
         }
+        let mut is_prepared = true;
         let revise = || {
             let revised = Collection::revise(held, &contents, &author).indexed_after(contents);
             if !(revised.can_be_large() && (is_large || revised.is_paged())) {
@@ -308,19 +309,43 @@ impl Batch {
             }
             let large = revised.large_after(held.and_then(Header::large), turn.own(), 0).0;
             if large.is_renamed() && self.has_old_key_of(&large) {
-                large.update_indexes();
+                Allowance::blocking(u64::MAX).attempt(|| large.update_indexes())?;
                 if large.writable_base().is_some() {
                     return Ok(large.indexed());
                 }
             }
-            slot.writable(large, turn)
+            let writable = slot.writable(large.clone(), turn);
+            is_prepared = !matches!(writable, Err(Miss::Later));
+            if is_prepared { writable } else { Ok(large) }
         };
         let Ok(Ok(revised)) = attempt(revise) else {
             self.has_failed = true;
             return;
         };
+        self.unprepared.extend((!is_prepared).then(|| slot.target.shared_key()));
         let stored = StoredObject { header: Header::Collection(revised), encoded: Bytes::new() };
         self.change(key, stamp, Some(stored), LoggedKind::Collection);
+    }
+
+    /// Takes the pages that another thread has computed for changed keys.
+    pub(super) fn prepare_pages(&mut self, turn: &mut Turn) {
+        for key in std::mem::take(&mut self.unprepared) {
+            let Some(slot) = self.keys.get_mut(&key) else { continue };
+            let Some(new) = slot.header().and_then(Header::large).cloned() else { continue };
+            match Allowance::blocking(u64::MAX)
+                .with_background()
+                .attempt(|| slot.writable(new, turn))
+            {
+                Ok(Ok(new)) => {
+                    slot.current = Some(StoredObject {
+                        header: Header::Collection(new),
+                        encoded: Bytes::new(),
+                    });
+                }
+                Ok(Err(Miss::Later)) => self.unprepared.push(key),
+                _ => self.has_failed = true,
+            }
+        }
     }
 
     /// Whether the batch has renamed this collection from its stored version, so that the new key can take over the pages.

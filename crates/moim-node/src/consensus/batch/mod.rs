@@ -59,6 +59,8 @@ const BYTES_MAX: u64 = 1 << 20;
 pub(super) enum Progress {
     /// The batch waits for the disk.
     Waits,
+    /// The batch waits for another thread, which computes a large removal.
+    Computes,
     /// The batch has run its requests, or as many as fit.
     Ended,
     /// A key could not be read.
@@ -96,6 +98,10 @@ pub(super) struct Batch {
     wanted: Wanted,
     /// Whether those collections do not fit beside the ones that the batch has changed.
     is_out_of_memory: bool,
+    /// Whether another thread computes a removal for the current request.
+    is_computing: bool,
+    /// The changed keys whose pages another thread computes. No command may run meanwhile.
+    unprepared: Vec<Bytes>,
     answers: Vec<(Waiter, Answer)>,
     watchers: Vec<Waiter>,
     /// The leader's clock, and the last stamp.
@@ -131,6 +137,8 @@ impl Batch {
             rounds: 0,
             wanted: Wanted::default(),
             is_out_of_memory: false,
+            is_computing: false,
+            unprepared: Vec::new(),
             answers: Vec::new(),
             watchers: Vec::new(),
             clock: Hlc::ZERO,
@@ -192,8 +200,12 @@ impl Batch {
     ) -> Progress {
         self.clock = self.clock.max(Hlc::from_millis(now_ms));
         loop {
+            self.prepare_pages(cx.turn);
             if self.has_failed {
                 return Progress::Failed;
+            }
+            if std::mem::take(&mut self.is_computing) || !self.unprepared.is_empty() {
+                return Progress::Computes;
             }
             if self.awaited > 0 {
                 return Progress::Waits;

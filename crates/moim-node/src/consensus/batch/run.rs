@@ -10,6 +10,7 @@ use bytes::Bytes;
 use moim_commands::events::{Class, events_of_set};
 use moim_commands::program::{ProgramResult, ScriptEngine};
 use moim_commands::{Edit, Keys, NewValue, Refusal, Rules, Value};
+use moim_core::object::paged::Allowance;
 use moim_core::object::stream::IdLane;
 use moim_core::object::{Context as VersionContext, Draft, Header, Object};
 use moim_core::ring::Slot;
@@ -202,7 +203,7 @@ impl Batch {
                     }
                     self.results.push(outcome?);
                     (self.rounds, self.wanted) = (0, Wanted::default());
-                    if self.is_full(cx) {
+                    if self.is_full(cx) || !self.unprepared.is_empty() {
                         break;
                     }
                 }
@@ -441,6 +442,11 @@ impl Batch {
                     self.record(keys.into_edits().collect(), cx.turn);
                     return Some(outcome);
                 }
+                // The result is of use only if no other write changes the collection meanwhile.
+                Run::Deferred if !self.is_local && cx.turn.store.pages.pager.is_computing() => {
+                    self.is_computing = true;
+                    return None;
+                }
                 Run::Deferred => {
                     self.await_pages(&used);
                     return None;
@@ -498,7 +504,7 @@ impl Batch {
             now_ms: self.now_ms(),
             rounds: self.rounds.max(round),
             edits: Edits::Replacing,
-            pages,
+            pages: if self.is_local { pages } else { pages.with_background() },
         };
         runner.run(work, keys, scripts, (&mut self.wanted, turn.own(), &turn.options))
     }
@@ -514,7 +520,9 @@ impl Batch {
         if let Some(failure) = lack_of_room(&edits, voters, turn) {
             return Outcome::Failed(failure);
         }
-        self.record(edits, turn);
+        let mut pages = Allowance::blocking(u64::MAX).with_background();
+        let recorded = pages.attempt(|| self.record(edits, turn));
+        self.has_failed |= recorded.is_err();
         self.bytes += runner::reply_bytes(&outcome) / 4;
         outcome
     }
