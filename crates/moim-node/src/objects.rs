@@ -73,6 +73,19 @@ pub enum KeyState {
     Object(Bytes),
     /// The value did not fit into the answer.
     Omitted,
+    /// A paged collection with this digest. The node that has asked [keeps](crate::Node::kept_state) it from its own copy.
+    Paged(u128),
+}
+
+/// A node's version of a [`KeyState::Paged`].
+#[derive(Debug)]
+pub enum KeptState {
+    /// Its pages stay on disk while this value exists.
+    Kept(Found),
+    /// The node has not applied it so far.
+    Awaited,
+    /// The node does not have it.
+    Missing,
 }
 
 /// Returns the live values of a [`KeyState::Object`], or `None` if it cannot be decoded.

@@ -17,7 +17,9 @@ use crate::document::{
     Namespaces, Problem, RecordsWritten, Restore, SavedUser, SavedUsers, Source, Status,
 };
 use crate::percent;
-use crate::record::{COMPLETE_FOR_HEADER, Cursor, INCOMPLETE_HEADER, KeyRecord, NEXT_HEADER};
+use crate::record::{
+    Bytes, COMPLETE_FOR_HEADER, Cursor, INCOMPLETE_HEADER, KeyRecord, NEXT_HEADER,
+};
 
 /// Why a request failed.
 #[derive(Debug)]
@@ -102,6 +104,8 @@ pub struct GroupDelta {
     pub position: Option<String>,
     /// The current values of the keys. A record without a value stands for a deleted key.
     pub records: Vec<KeyRecord>,
+    /// The changed keys that are too large for the records, each with the start of its page.
+    pub skipped: Vec<(Bytes, Cursor)>,
 }
 
 impl Client {
@@ -179,9 +183,10 @@ impl Client {
         &self,
         namespace: &str,
         groups: &[GroupPosition],
+        is_final: bool,
     ) -> Result<Option<Vec<GroupDelta>>, RequestError> {
-        let body =
-            serde_json::to_vec(&DeltaRequest { groups: groups.to_vec() }).map_err(malformed)?;
+        let body = serde_json::to_vec(&DeltaRequest { groups: groups.to_vec(), is_final })
+            .map_err(malformed)?;
         let is_unsupported =
             |kind: &str| kind.ends_with(":no-such-path") || kind.ends_with(":not-served");
         let reply =
@@ -195,7 +200,12 @@ impl Client {
             let records =
                 KeyRecord::decode_all(STANDARD.decode(delta.records).map_err(malformed)?.into());
             let records = records.collect::<Result<_, _>>().map_err(malformed)?;
-            Ok(GroupDelta { state: delta.state, position: delta.position, records })
+            let skipped = delta.skipped.into_iter().map(|it| {
+                let from = it.from.parse().map_err(|_invalid| malformed("a cursor is invalid"))?;
+                Ok((STANDARD.decode(it.key).map_err(malformed)?.into(), from))
+            });
+            let skipped = skipped.collect::<Result<_, RequestError>>()?;
+            Ok(GroupDelta { state: delta.state, position: delta.position, records, skipped })
         });
         decoded.collect::<Result<_, _>>().map(Some)
     }

@@ -36,7 +36,7 @@ pub use self::history::{Event, History, Point, SlowCommand, SlowLog};
 pub use self::hot::{Hot, HotKey, HotNode, HotPartition};
 pub use self::objects::{
     BatchProgress, Fingerprint, LastBackup, RecordsWritten, RejectedRecord, RejectionReason,
-    Restore, SavedUser, SavedUsers,
+    Restore, SavedUser, SavedUsers, SkippedKey,
 };
 pub use self::objects::{Delta, DeltaRequest, DeltaState, Deltas, GroupPosition, Source};
 pub use self::overview::{Member, MemberReport, Overview, Totals, Usage};

@@ -145,6 +145,9 @@ pub struct Source {
 pub struct DeltaRequest {
     /// The groups. The response may cover only the first of them.
     pub groups: Vec<GroupPosition>,
+    /// Whether the client has read all pages. Only then does a delta have the first parts of very large keys.
+    #[serde(default)]
+    pub is_final: bool,
 }
 
 /// A position in the log of one group.
@@ -175,6 +178,18 @@ pub struct Delta {
     pub position: Option<String>,
     /// The current values of the keys, as records in base64. A record without a value stands for a deleted key.
     pub records: String,
+    /// The changed keys that are too large for the records.
+    pub skipped: Vec<SkippedKey>,
+}
+
+/// A changed key that the client must read from a page before its last delta.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct SkippedKey {
+    /// The key, in base64.
+    pub key: String,
+    /// The cursor of a page that starts with the key.
+    pub from: String,
 }
 
 /// How a delta relates to the log of its group.
@@ -186,7 +201,7 @@ pub enum DeltaState {
     Current,
     /// The log has further changes.
     Behind,
-    /// The records are all changed keys, but some were too large for one answer, and were read later.
+    /// The returned position was the end of the log, but some changed keys were skipped.
     TooLarge,
     /// The log no longer reaches back to the requested position.
     Gone,

@@ -8,22 +8,20 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
-use moim_api::record::KeyRecord;
+use moim_api::record::{Cursor, KeyRecord};
 use moim_commands::acl::{Permissions, Rights};
 use moim_core::clock::Hlc;
-use moim_core::object::Collection;
 use moim_node::api::{Action, Failure, Found, Intent};
 use moim_node::consistent::Operation;
 use moim_node::membership::FeatureLevel;
-use moim_node::objects::{self, KeyState, Objects};
+use moim_node::objects::{self, KeptState, KeyState, Objects};
 use moim_node::{Outcome, Request};
 
 use super::backup::document;
-use super::pages::read_whole;
 use super::read::record_of;
-use super::{Scope, TIMEOUT_MS, parts};
+use super::{Scope, TIMEOUT_MS};
 use crate::access::{Caller, check_command};
-use crate::document::{Delta, DeltaRequest, DeltaState, Deltas, GroupPosition};
+use crate::document::{Delta, DeltaRequest, DeltaState, Deltas, GroupPosition, SkippedKey};
 use crate::operation::unexpected;
 use crate::problem::{Kind, Refusal};
 use crate::query::Query;
@@ -37,6 +35,10 @@ const CHANGES_AT_ONCE: usize = 8;
 /// A response takes no further groups after this time, or once it has this many bytes.
 const WORK_TIME: Duration = Duration::from_secs(1);
 const RESPONSE_BYTES: usize = 8 << 20;
+
+/// How long a final delta waits until this node has applied its last entry, and the interval at which it looks.
+const APPLY_TIME: Duration = Duration::from_secs(1);
+const APPLY_POLL: Duration = Duration::from_millis(5);
 
 /// Answers `POST /v1/deltas/{namespace}`.
 pub(super) async fn answer(
@@ -66,18 +68,29 @@ pub(super) async fn answer(
             outcomes
                 .push(keys.get(&group.partition).map(|key| ask(site, scope, key.clone(), action)));
         }
-        for outcome in outcomes {
-            let without_position = |state| Delta { state, position: None, records: String::new() };
+        for (group, outcome) in some.iter().zip(outcomes) {
+            let without_position = |state| Delta {
+                state,
+                position: None,
+                records: String::new(),
+                skipped: Vec::new(),
+            };
             let delta = match outcome {
                 None => without_position(DeltaState::Current),
                 Some(outcome) => match outcome.await {
-                    Outcome::Objects(objects) => describe(site, caller, scope, *objects).await?,
+                    Outcome::Objects(objects) => {
+                        describe(site, caller, scope, group.partition, *objects, asked.is_final)
+                            .await?
+                    }
                     Outcome::Failed(Failure::HistoryGone) => without_position(DeltaState::Gone),
                     other => return Err(refusal(site, other)),
                 },
             };
             bytes += delta.records.len();
             groups.push(delta);
+            if bytes >= RESPONSE_BYTES {
+                break;
+            }
         }
         if bytes >= RESPONSE_BYTES || began.elapsed() >= WORK_TIME {
             break;
@@ -134,76 +147,91 @@ fn ask<'a>(
     })
 }
 
-/// Encodes a delta. It reads the keys that the leader has omitted, one by one. A very large key gets only its first part.
+/// Encodes a delta. A final one has the first part of each very large key that this node has at the delta's position.
 async fn describe(
     site: &Site,
     caller: &Caller,
     scope: &Scope,
+    partition: u16,
     objects: Objects,
+    is_final: bool,
 ) -> Result<Delta, Refusal> {
     let Objects::Delta(delta) = objects else { return Err(unexpected()) };
-    let mut state = if delta.has_more { DeltaState::Behind } else { DeltaState::Current };
-    let (mut keys, mut first_parts) = (Vec::with_capacity(delta.keys.len()), Vec::new());
-    for (key, value) in delta.keys {
+    let (mut whole, mut large, until) = (Vec::new(), Vec::new(), Instant::now() + APPLY_TIME);
+    for (key, state) in delta.keys {
         let check = |it: &Permissions| it.check_key(&key, Rights::READ);
         caller.check(site, "the changes of a group", check)?;
-        let mut fetched = None;
-        if value == KeyState::Omitted {
-            state = if delta.has_more { DeltaState::Behind } else { DeltaState::TooLarge };
-            let found = fetch(site, scope, &key).await?;
-            if let Some(large) = &found.collection
-                && found.unfinished().is_none()
-                && parts::is_divided(site, scope, &key, large)
-            {
-                site.transfers.readings.begin(scope, &key, large).await?.encode(&mut first_parts);
-                continue;
+        match state {
+            KeyState::Deleted => whole.push((key, None)),
+            KeyState::Object(encoded) => whole.push((key, Some(encoded))),
+            KeyState::Paged(digest) if is_final => {
+                large.push((key, kept(site, digest, until).await))
             }
-            fetched = Some(found);
+            KeyState::Paged(_) | KeyState::Omitted => large.push((key, None)),
         }
-        keys.push((key, value, fetched));
     }
-    let wall_ms = site.context.handle.now().wall_ms;
-    let records = if keys.is_empty() && first_parts.is_empty() {
+    let (mut out, mut skipped, wall_ms) =
+        (Vec::new(), Vec::new(), site.context.handle.now().wall_ms);
+    if !whole.is_empty() {
+        let encode = move || encode(whole, &mut large, wall_ms).map(|out| (out, large));
+        (out, large) = tokio::task::spawn_blocking(encode).await.or(Err(unexpected()))??;
+    }
+    for (key, found) in large {
+        let Some(found) = found.filter(|_| is_final) else {
+            let from = Cursor { partition, hash: moim_node::keyspace::key_hash(&key) }.to_string();
+            skipped.push(SkippedKey { key: STANDARD.encode(key), from });
+            continue;
+        };
+        let record = match found.collection.as_ref().filter(|_| found.unfinished().is_none()) {
+            Some(collection) => site.transfers.readings.begin(scope, &key, collection).await?,
+            None => KeyRecord::deletion(key),
+        };
+        record.encode(&mut out);
+    }
+    let records = if out.is_empty() {
         String::new()
     } else {
-        tokio::task::spawn_blocking(move || encode(first_parts, keys, wall_ms))
-            .await
-            .map_err(|_panic| unexpected())??
+        tokio::task::spawn_blocking(move || STANDARD.encode(out)).await.or(Err(unexpected()))?
     };
-    let position = Some(delta.position.as_u64().to_string());
-    Ok(Delta { state, position, records })
+    let state = match () {
+        () if delta.has_more => DeltaState::Behind,
+        () if skipped.is_empty() => DeltaState::Current,
+        () => DeltaState::TooLarge,
+    };
+    Ok(Delta { state, position: Some(delta.position.as_u64().to_string()), records, skipped })
 }
 
-/// Reads a key with all its elements.
-async fn fetch(site: &Site, scope: &Scope, key: &Bytes) -> Result<Found, Refusal> {
-    let found = match ask(site, scope, key.clone(), Action::Fetch).await {
-        Outcome::Found(found) => found,
-        other => return Err(refusal(site, other)),
-    };
-    if found.collection.as_ref().is_none_or(Collection::has_elements) {
-        return Ok(found);
+/// Returns the version of a paged collection that a delta has named, unless this node does not get it in time.
+async fn kept(site: &Site, digest: u128, until: Instant) -> Option<Found> {
+    loop {
+        match site.context.handle.view(|node| node.kept_state(digest)) {
+            KeptState::Kept(found) => return Some(found),
+            KeptState::Awaited if Instant::now() < until => tokio::time::sleep(APPLY_POLL).await,
+            KeptState::Awaited | KeptState::Missing => return None,
+        }
     }
-    let why = "a large key was deleted while it was read; retry the request";
-    read_whole(site, scope, key, false).await?.ok_or_else(|| Kind::Unfinished.because(why))
 }
 
-/// Appends the keys to the records in `out`, and returns all of them in Base64.
+/// Returns the records of encoded objects and deletions. It moves bitmaps in blocks to `large`, because a few blocks can stand for
+/// a very long string.
 fn encode(
-    mut out: Vec<u8>,
-    keys: Vec<(Bytes, KeyState, Option<Found>)>,
+    keys: Vec<(Bytes, Option<Bytes>)>,
+    large: &mut Vec<(Bytes, Option<Found>)>,
     wall_ms: u64,
-) -> Result<String, Refusal> {
-    for (key, value, fetched) in keys {
-        let found = match value {
-            KeyState::Object(encoded) => {
-                Some(objects::decode_found(encoded, wall_ms).ok_or_else(unexpected)?)
-            }
-            KeyState::Deleted | KeyState::Omitted => fetched,
-        };
+) -> Result<Vec<u8>, Refusal> {
+    let mut out = Vec::new();
+    for (key, encoded) in keys {
+        let found = encoded
+            .map(|it| objects::decode_found(it, wall_ms).ok_or_else(unexpected))
+            .transpose()?;
+        if found.as_ref().is_some_and(Found::is_bitmap) {
+            large.push((key, found));
+            continue;
+        }
         let record = found.map_or(Ok(None), |found| record_of((key.clone(), found), wall_ms))?;
         record.unwrap_or_else(|| KeyRecord::deletion(key)).encode(&mut out);
     }
-    Ok(STANDARD.encode(out))
+    Ok(out)
 }
 
 fn refusal(site: &Site, outcome: Outcome) -> Refusal {

@@ -61,9 +61,10 @@ struct State {
     collection: Collection,
     /// The first rank of each part so far, and of the next one.
     starts: Vec<usize>,
+    began: Instant,
     until: Instant,
-    /// Whether the client has only the first of several parts. It may be reading an earlier key of the same page.
-    is_waiting: bool,
+    /// The clients that have not read the last part. They may be reading another key meanwhile.
+    readers: usize,
 }
 
 /// Whether a page should have only the first part of this collection.
@@ -105,21 +106,25 @@ impl Readings {
         if states.is_empty() {
             tokio::task::spawn_local(drop_idle(Rc::downgrade(&self.0)));
         }
-        let starts = states.remove(&id).map_or_else(|| vec![0], |known| known.starts);
+        let (starts, readers) = states
+            .remove(&id)
+            .map_or_else(|| (vec![0], 1), |known| (known.starts, known.readers + 1));
         if states.len() >= STATES_MAX
             && let Some((&first, _)) = states.iter().min_by_key(|(_, state)| state.until)
         {
             states.remove(&first);
         }
         let (key, collection) = (Bytes::copy_from_slice(key), collection.unloaded());
-        let until = Instant::now() + IDLE_MAX;
-        states.insert(id, State { key, collection, starts, until, is_waiting: false });
+        let (began, until) = (Instant::now(), Instant::now() + IDLE_MAX);
+        states.insert(id, State { key, collection, starts, began, until, readers });
     }
 
-    fn renew_waiting(&self, namespace: NamespaceId) {
+    /// Renews the states that may wait for the client of `id`. An older state belongs to a client that has gone.
+    fn renew_waiting(&self, id @ (namespace, _): (NamespaceId, u64)) {
         let mut states = self.0.borrow_mut();
+        let Some(began) = states.get(&id).map(|state| state.began) else { return };
         for (_, state) in states.range_mut((namespace, 0)..=(namespace, u64::MAX)) {
-            if state.is_waiting {
+            if state.readers > 0 && began <= state.began + IDLE_MAX {
                 state.until = Instant::now() + IDLE_MAX;
             }
         }
@@ -144,12 +149,13 @@ impl Readings {
         let (value, next) =
             tokio::task::spawn_blocking(encode).await.or(Err(unexpected()))?.map_err(refusal)?;
         if let Some(state) = self.0.borrow_mut().get_mut(&id) {
-            state.until = Instant::now() + if next.is_some() { IDLE_MAX } else { REPEAT_MAX };
+            state.readers = state.readers.saturating_sub(next.is_none().into());
+            state.until = Instant::now()
+                + if next.is_some() || state.readers > 0 { IDLE_MAX } else { REPEAT_MAX };
             state.starts.extend(next.filter(|_| state.starts.len() == index + 1));
-            state.is_waiting = index == 0 && next.is_some();
         }
         if index > 0 {
-            self.renew_waiting(id.0);
+            self.renew_waiting(id);
         }
         let part = Some(Part { token: id.1, index: index as u64, is_last: next.is_none() });
         Ok(KeyRecord {
@@ -266,10 +272,18 @@ mod tests {
                     readings.keep(id, b"key", &list);
                     assert!(readings.read(id, 0).await.is_ok());
                 }
+                // Another client reads all of the second key.
+                readings.keep(second, b"key", &list);
+                assert!(readings.read(second, 1).await.is_ok());
                 let now = Instant::now();
                 readings.0.borrow_mut().get_mut(&second).unwrap().until = now;
                 assert!(readings.read(first, 1).await.is_ok());
                 assert!(readings.0.borrow()[&second].until >= now + IDLE_MAX);
+
+                readings.0.borrow_mut().get_mut(&first).unwrap().began += 2 * IDLE_MAX;
+                readings.0.borrow_mut().get_mut(&second).unwrap().until = now;
+                assert!(readings.read(first, 1).await.is_ok());
+                assert_eq!(readings.0.borrow()[&second].until, now, "a later backup keeps the key");
             })
             .await;
     }

@@ -168,6 +168,7 @@ impl Group {
         if cx.turn.store.allow_delay(writes_before, until_ms) {
             cx.turn.timers.set(until_ms, Timer::Updates);
         }
+        cx.turn.store.take_snapshots(self.place, entry);
         self.notify_watchers(entry, cx);
     }
 

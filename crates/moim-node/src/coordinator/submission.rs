@@ -20,6 +20,7 @@ use crate::consistent::Token;
 use crate::group::{Answer, ConsensusMessage, Reply, RequestKey, Route, Submission};
 use crate::membership::FeatureLevel;
 use crate::message::{Message, OpId};
+use crate::objects::Objects;
 use crate::owners::{OwnerSets, Owners, majority};
 use crate::rule::Rule;
 use crate::stored::StoredObject;
@@ -310,7 +311,14 @@ impl Coordinator {
             (Reply::Current(_), _) | (_, Purpose::Listing(_)) => {
                 return self.reject_reply(op, turn);
             }
-            (Reply::Outcome(outcome), _) => outcome,
+            (Reply::Outcome(outcome), _) => {
+                if let Outcome::Objects(objects) = &outcome
+                    && let Objects::Delta(delta) = &**objects
+                {
+                    turn.store.keep_snapshots(op.submission.place, delta, turn.now.mono_ms);
+                }
+                outcome
+            }
             (Reply::Object(encoded, now_ms), purpose) => {
                 let Ok(stored) = encoded.map(StoredObject::decode).transpose() else {
                     return self.reject_reply(op, turn);

@@ -7,9 +7,14 @@ use super::Node;
 use crate::api::ReplicaError;
 use crate::group::ConsensusMessage;
 use crate::message::OverviewMessage;
-use crate::objects::{Answer, Part};
+use crate::objects::{Answer, KeptState, Part};
 
 impl Node {
+    /// Returns the paged collection with this digest, if a recent delta has named it.
+    pub fn kept_state(&self, digest: u128) -> KeptState {
+        self.turn.store.snapshot(digest, self.turn.now.wall_ms)
+    }
+
     /// Lets the groups follow the cluster record and the name of this node's disk.
     pub(super) fn follow_groups(&mut self) {
         self.consensus.follow(self.ring_change.disk(), &mut self.turn);

@@ -19,6 +19,7 @@ mod logged;
 mod observed;
 mod paged;
 mod sizes;
+mod snapshots;
 mod writes;
 
 #[cfg(test)]
@@ -124,6 +125,7 @@ pub(crate) struct Store {
     /// The memory that the logs of consistent groups take. It counts towards `bytes_max`.
     pub(crate) log_bytes: u64,
     logged: logged::Logged,
+    snapshots: snapshots::Snapshots,
     pub(crate) observed: Observed,
     pub(crate) locks: crate::locks::LockIndex,
     pub(crate) leased: leased::Leased,
@@ -169,6 +171,7 @@ impl Store {
             pinned: BTreeMap::new(),
             log_bytes: 0,
             logged: logged::Logged::default(),
+            snapshots: snapshots::Snapshots::default(),
             observed: Observed::default(),
             locks: crate::locks::LockIndex::default(),
             leased: leased::Leased::default(),

@@ -42,6 +42,7 @@ impl Store {
         for key in self.write_pages(|pages, writes| pages.tidy(mono_ms, writes)) {
             self.large.forget(&key);
         }
+        self.release_snapshots(mono_ms);
         self.large.evict_pages(mono_ms);
     }
 
@@ -71,6 +72,13 @@ impl Store {
             Some(own) => self.open(key, own)?.base_version().cloned().ok_or(Miss::Unreadable),
             None => Ok(self.pages.create(key, self.rows.next_id())),
         }
+    }
+
+    /// Returns an empty volume for a fetched collection of a consistent group. It is not part of the group's rows.
+    pub(crate) fn create_local_volume(&mut self, key: &[u8]) -> PagedVersion {
+        // The first local id is that of the group's archive.
+        let number = moim_core::fingerprint(&self.rows.next_id().to_be_bytes()).max(1);
+        self.pages.create(key, crate::keyspace::LOCAL_ROWS | u128::from(number))
     }
 
     /// Applies the delta of a write to the stored pages of `key`, if the write was made from that state. The result then

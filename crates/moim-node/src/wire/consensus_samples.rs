@@ -70,7 +70,12 @@ fn answers(outcomes: Vec<Outcome>) -> impl Iterator<Item = Answer> {
         ChangeKind::Expired,
     ];
     let changes = kinds.map(|kind| Change { stamp: time(), key: "k".into(), kind }).into();
-    let states = [KeyState::Deleted, KeyState::Object("object".into()), KeyState::Omitted];
+    let states = [
+        KeyState::Deleted,
+        KeyState::Object("object".into()),
+        KeyState::Omitted,
+        KeyState::Paged(7),
+    ];
     let keys = states.map(|state| ("k".into(), state)).into();
     let outcomes = outcomes.into_iter().chain([
         Outcome::Changes(Changes { changes, position: time() }),

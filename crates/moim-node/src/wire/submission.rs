@@ -212,6 +212,10 @@ fn put_delta(out: &mut Vec<u8>, delta: &Delta) {
                 out.put_length_prefixed(encoded);
             }
             KeyState::Omitted => out.put_u8(2),
+            KeyState::Paged(digest) => {
+                out.put_u8(3);
+                out.put_u128(*digest);
+            }
         }
     }
 }
@@ -224,6 +228,7 @@ fn delta(reader: &mut Reader) -> Result<Delta, DecodeError> {
             0 => Ok((key, KeyState::Deleted)),
             1 => Ok((key, KeyState::Object(reader.slice("object")?))),
             2 => Ok((key, KeyState::Omitted)),
+            3 => Ok((key, KeyState::Paged(reader.u128("digest")?))),
             _ => Err(DecodeError::Invalid("state of a key")),
         }
     })?;

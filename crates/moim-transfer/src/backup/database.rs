@@ -33,6 +33,7 @@ pub trait Database {
         &self,
         namespace: &str,
         groups: &[GroupPosition],
+        is_final: bool,
     ) -> Result<Option<Vec<GroupDelta>>>;
     /// Replaces the keys of these records, if the restore mark has the expected position.
     fn write_records(
@@ -99,8 +100,9 @@ impl Database for Cluster {
         &self,
         namespace: &str,
         groups: &[GroupPosition],
+        is_final: bool,
     ) -> Result<Option<Vec<GroupDelta>>> {
-        self.retry(|client| client.read_deltas(namespace, groups))
+        self.retry(|client| client.read_deltas(namespace, groups, is_final))
     }
 
     fn write_records(

@@ -1,14 +1,14 @@
 //! Returns the keys that have changed since a position in the log, with their values at one moment. A backup needs that to
 //! turn pages from different moments into a snapshot.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use moim_core::clock::Hlc;
 use moim_core::object::{Header, Object};
 
 use super::keys::Key;
-use super::{Batch, KEYS_MAX};
+use super::{BYTES_MAX, Batch, KEYS_MAX};
 use crate::api::{Failure, Outcome};
 use crate::consensus::log::Log;
 use crate::consensus::shared::Context;
@@ -25,14 +25,18 @@ const VALUES_BYTES_MAX: u64 = 40 << 20;
 /// The values are copied several times on their way to the backup, so they may take only this part of a step's memory.
 const VALUES_PART: u64 = 8;
 
+/// The most digests in one delta. The backup gets the first part of each such collection at once.
+const DIGESTS_MAX: usize = 16;
+
 /// The approximate bytes that the encoding adds to each element of a collection.
 const ELEMENT_BYTES: u64 = 16;
 
 impl Batch {
-    /// Returns `None` if the request has to wait for keys.
+    /// Returns `None` if the request has to wait for keys. An owner gets only the digests of large paged collections.
     pub(super) fn delta(
         &mut self,
         after: Option<Hlc>,
+        is_for_owner: bool,
         log: &Log,
         cx: &mut Context<'_>,
     ) -> Option<Outcome> {
@@ -52,7 +56,12 @@ impl Batch {
         let values_bytes_max = VALUES_BYTES_MAX.min(memory_bytes / VALUES_PART);
         let mut room_bytes = values_bytes_max;
         let mut included = Vec::new();
-        for key in &keys {
+        let digests = if is_for_owner {
+            self.digests(&keys, cx.turn.options.pages.turn_bytes)
+        } else {
+            BTreeMap::new()
+        };
+        for key in keys.iter().filter(|key| !digests.contains_key(*key)) {
             let large_bytes = self
                 .keys
                 .get(key)
@@ -70,10 +79,13 @@ impl Batch {
             self.keep_elements(&included, cx.turn);
             return None;
         }
-        self.bytes += values_bytes_max - room_bytes;
+        // An entry stores only the last state of a collection, so the batch must end after a digest.
+        self.bytes +=
+            values_bytes_max - room_bytes + if digests.is_empty() { 0 } else { BYTES_MAX };
         let state = |key: Bytes| {
             let fits = included.binary_search(&key).is_ok();
-            let state = if fits { self.state_of(&key) } else { KeyState::Omitted };
+            let other = digests.get(&key).map_or(KeyState::Omitted, |&it| KeyState::Paged(it));
+            let state = if fits { self.state_of(&key) } else { other };
             (key, state)
         };
         Some(Outcome::Objects(Box::new(Objects::Delta(Delta {
@@ -81,6 +93,18 @@ impl Batch {
             position: stopped_at.unwrap_or(self.time),
             has_more: stopped_at.is_some(),
         }))))
+    }
+
+    /// Returns the digests of the largest paged collections among these keys that take more memory than `bytes_min`.
+    fn digests(&self, keys: &BTreeSet<Bytes>, bytes_min: u64) -> BTreeMap<Bytes, u128> {
+        let large =
+            keys.iter().filter_map(|key| Some((key, self.keys.get(key)?.header()?.large()?)));
+        let paged =
+            large.filter(|(_, it)| it.is_paged() || it.location().is_some_and(|it| it.is_paged));
+        let mut paged: Vec<_> =
+            paged.filter(|(_, it)| it.size().memory_bytes() > bytes_min).collect();
+        paged.sort_by_key(|(_, it)| std::cmp::Reverse(it.size().memory_bytes()));
+        paged.into_iter().take(DIGESTS_MAX).map(|(key, it)| (key.clone(), it.digest())).collect()
     }
 
     /// Returns the keys that have changed since `after`, and the position at which a limit has ended the search. Returns

@@ -14,8 +14,8 @@ use super::room::Reservation;
 use super::stage::is_disk_behind;
 use super::{JobResult, Transfer};
 use crate::api::ReplicaError;
+use crate::keyspace;
 use crate::replica::Replica;
-
 use crate::turn::Turn;
 
 /// A build is spilled after the work of this many turns.
@@ -114,6 +114,12 @@ pub(super) fn start_for(
     turn: &mut Turn,
 ) -> Option<PagedVersion> {
     let staged = turn.store.pages.staged(key).cloned();
+    if keyspace::place_of(key).is_some_and(|(it, ..)| turn.placement.is_consistent(it.namespace)) {
+        // Only the entries of a group may change its volumes.
+        return Some(
+            staged.map_or_else(|| turn.store.create_local_volume(key), |it| it.unloaded()),
+        );
+    }
     staged
         .or_else(|| turn.store.start_for(key, held.and_then(Header::large), wanted).ok())
         .map(|it| it.unloaded())

@@ -60,8 +60,7 @@ const TICK_MS: u64 = 50;
 /// The interval at which expired state is dropped while no transfer runs, in milliseconds.
 const IDLE_TICK_MS: u64 = 500;
 
-/// An owner of a consistent group fetches a collection with more memory than this only after it has waited for the log.
-const FETCHED_BYTES_MAX: u64 = 16 << 20;
+/// A read waits this many milliseconds for the log of a consistent group to update this node's copy.
 const LOG_WAIT_MS: u64 = 2_000;
 
 /// A job has at least this many milliseconds to take the result of a background computation.
@@ -190,18 +189,22 @@ impl CatchUps {
 
 /// Whether a state is fetched as pages. A node that only reads a collection fetches it into memory if it fits.
 fn is_mirrored(target: &Target, stub: &Collection, is_read: bool, turn: &Turn) -> bool {
+    if turn.placement.is_consistent(target.namespace) {
+        return exceeds_memory(stub, turn);
+    }
     let fits = stub.size().memory_bytes() <= turn.options.cache_bytes / 4;
-    turn.belongs_in_pages(stub)
-        && !turn.placement.is_consistent(target.namespace)
-        && (!is_read || !fits || turn.placement.owns(target))
+    turn.belongs_in_pages(stub) && (!is_read || !fits || turn.placement.owns(target))
 }
 
-/// Whether a read should wait for the log of a consistent group to update this node's copy. A fetch from another owner would
-/// hold the whole collection in memory.
-fn arrives_by_log(job: &Job, target: &Target, own: Option<&Collection>, turn: &Turn) -> bool {
-    turn.placement.is_consistent(target.namespace)
-        && own.is_some_and(|it| it.is_paged() && it.size().memory_bytes() > FETCHED_BYTES_MAX)
-        && turn.now.wall_ms < job.arrived.millis() + LOG_WAIT_MS
+/// Whether a collection of a consistent group is too large to be fetched into memory.
+fn exceeds_memory(stub: &Collection, turn: &Turn) -> bool {
+    stub.location().is_some_and(|it| it.is_paged)
+        && stub.size().memory_bytes() > turn.options.page_bytes_min()
+}
+
+/// Whether only the log of a consistent group may bring this state. An owner does not fetch a second copy of a very large key.
+fn arrives_by_log(target: &Target, stub: &Collection, turn: &Turn) -> bool {
+    turn.placement.owns_group(target.place()) && exceeds_memory(stub, turn)
 }
 
 fn encode(large: &Collection) -> Bytes {
@@ -343,12 +346,13 @@ impl Replica {
                 return Some(Ok(None));
             }
             // Like any source, this node may supply a later state.
-            let is_logged = is_read && arrives_by_log(job, &catch_up.target, loaded.as_ref(), turn);
+            let is_logged = is_read && arrives_by_log(&catch_up.target, stub, turn);
             let may_supply = is_logged || (is_read && source == own);
             if may_supply && loaded.as_ref().is_some_and(|it| it.has_seen(stub)) {
                 return Some(Ok(loaded));
             } else if is_logged && source != own {
-                return None;
+                let is_late = turn.now.wall_ms >= job.arrived.millis() + LOG_WAIT_MS;
+                return is_late.then_some(Err(ReplicaError::CatchUp));
             }
         }
         match (unloaded, wanted) {

@@ -135,7 +135,7 @@ pub fn create(
 
     let backup = manifest.summary();
     // Below feature level 3 there are no snapshots, so their lack is no reason for the alert.
-    let has_failed = |name: &String| !matches!(database.read_deltas(name, &[]), Ok(None));
+    let has_failed = |name: &String| !matches!(database.read_deltas(name, &[], false), Ok(None));
     if backup.complete
         && !backup.without_snapshot.first().is_some_and(has_failed)
         && let Err(error) = database.report_backup(backup.started_ms)

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use moim_api::client::{Page, PageRequest};
+use moim_api::client::PageRequest;
 use moim_api::document::Fingerprint;
 use moim_api::record::{Cursor, KeyRecord, Part, SCRIPTS};
 use moim_core::backup::Choice;
@@ -224,14 +224,17 @@ impl<'a> Copier<'a> {
             let gives_up = |snapshot: &Snapshot<'_>| snapshot.has_gap() && attempts_left > 0;
             while let Some(from) = entry.next.clone().filter(|_| !gives_up(&snapshot)) {
                 let builder = self.read_file(&mut entry, |entry, page| {
-                    snapshot.follow(&page.records, &mut |builder| patch(entry, builder))
+                    snapshot.follow(page, &mut |builder| patch(entry, builder))
                 })?;
                 upload(&mut entry, builder, from, false)?;
             }
-            snapshot.finish(&mut |builder| patch(&mut entry, builder))?;
+            if !gives_up(&snapshot) {
+                snapshot.end(&mut |builder| patch(&mut entry, builder))?;
+            }
             if gives_up(&snapshot) {
                 continue;
             }
+            snapshot.finish(&mut |builder| patch(&mut entry, builder))?;
             // Release 3 ignores `is_patch`, and restores the files in this order.
             entry.segment.files.sort_by_key(|file| file.is_patch);
             snapshot.describe(&mut entry.segment);
@@ -252,11 +255,12 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// Reads pages until they fill a file or the segment ends, and moves the entry's cursor on.
+    /// Reads pages until they fill a file or the segment ends, and moves the entry's cursor on. `after_page` gets the records
+    /// of each page. It is also called without records after each part of a very large key.
     fn read_file(
         &self,
         entry: &mut Entry,
-        mut after_page: impl FnMut(&mut Entry, &Page) -> Result<()>,
+        mut after_page: impl FnMut(&mut Entry, &[KeyRecord]) -> Result<()>,
     ) -> Result<Builder> {
         let mut builder = Builder::default();
         while let Some(from) = &entry.next
@@ -279,7 +283,7 @@ impl<'a> Copier<'a> {
 
             for record in &page.records {
                 builder.add(record);
-                self.read_parts(entry, &mut builder, record)?;
+                self.read_parts(entry, &mut builder, record, &mut after_page)?;
                 if let Some(observation) = &mut entry.observation {
                     observation.add(record);
                 }
@@ -287,7 +291,7 @@ impl<'a> Copier<'a> {
             entry.next = page.next.map(|cursor| cursor.to_string());
             let bytes: usize = page.records.iter().map(KeyRecord::bytes).sum();
             self.job.advance(page.records.len() as u64, bytes as u64)?;
-            after_page(entry, &page)?;
+            after_page(entry, &page.records)?;
         }
         Ok(builder)
     }
@@ -298,6 +302,7 @@ impl<'a> Copier<'a> {
         entry: &mut Entry,
         builder: &mut Builder,
         first: &KeyRecord,
+        after_part: &mut impl FnMut(&mut Entry, &[KeyRecord]) -> Result<()>,
     ) -> Result<()> {
         let mut part = first.part;
         while let Some(next) = part.and_then(Part::next) {
@@ -311,6 +316,7 @@ impl<'a> Copier<'a> {
             builder.add(&record);
             self.job.advance(0, record.bytes() as u64)?;
             part = record.part;
+            after_part(entry, &[])?;
         }
         Ok(())
     }

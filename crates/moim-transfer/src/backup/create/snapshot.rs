@@ -4,14 +4,17 @@
 //! first. It then repeatedly asks for the current values of the keys that have changed since, and
 //! saves them as patches. After the last page, it asks until the leader returns all remaining
 //! changes at one position. The pages and the patches together are the group's state there.
+//!
+//! A very large key may change all the time, so the backup only notes its name until the last page. It then takes the first part,
+//! which makes the node keep that version. It reads the other parts after the last delta, when the log no longer matters.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Instant;
 
-use moim_api::client::GroupDelta;
+use moim_api::client::{GroupDelta, PageRequest};
 use moim_api::document::{DeltaState, GroupPosition};
-use moim_api::record::{Bytes, KeyRecord, Part};
+use moim_api::record::{Bytes, Cursor, KeyRecord, Part};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::CreateOptions;
@@ -26,6 +29,9 @@ const ROUNDS_MAX: usize = 1_000;
 
 /// The most final rounds in which the changed keys may be too large to be read at one position.
 const TOO_LARGE_ROUNDS_MAX: usize = 5;
+
+/// The most bytes of a key that a request names as its prefix.
+const PREFIX_BYTES_MAX: usize = 256;
 
 /// Uploads a patch file.
 type Save<'a> = &'a mut dyn FnMut(Builder) -> Result<()>;
@@ -45,6 +51,12 @@ pub(super) struct Snapshot<'a> {
     /// The patches that are not saved yet, and their size.
     patches: BTreeMap<Bytes, KeyRecord>,
     patch_bytes: usize,
+    /// The changed keys that were too large for a delta, each with the start of its page.
+    skipped: BTreeMap<Bytes, Cursor>,
+    /// The token of each patch in parts. The node keeps those versions.
+    divided: BTreeMap<Bytes, u64>,
+    /// Whether all pages have been read.
+    is_final: bool,
     /// The hashes of the keys in the pages. They serve only to count the keys.
     paged: Vec<u64>,
     /// Whether each patched key exists, by its hash.
@@ -71,6 +83,9 @@ impl<'a> Snapshot<'a> {
             next_round: Instant::now() + options.log_interval,
             patches: BTreeMap::new(),
             patch_bytes: 0,
+            skipped: BTreeMap::new(),
+            divided: BTreeMap::new(),
+            is_final: false,
             paged: Vec::new(),
             patched: BTreeMap::new(),
         };
@@ -97,10 +112,18 @@ impl<'a> Snapshot<'a> {
         Ok(())
     }
 
-    /// Reads the last changes, and saves the remaining patches.
-    pub(super) fn finish(&mut self, save: Save<'_>) -> Result<()> {
+    /// Reads the last changes.
+    pub(super) fn end(&mut self, save: Save<'_>) -> Result<()> {
+        self.read_skipped(save)?;
+        self.is_final = true;
         self.is_exact &= self.catch_up(TOO_LARGE_ROUNDS_MAX, save)?;
-        self.save(save)
+        Ok(())
+    }
+
+    /// Saves the remaining patches.
+    pub(super) fn finish(&mut self, save: Save<'_>) -> Result<()> {
+        self.save(save)?;
+        self.divided.values().try_for_each(|&token| self.save_parts(token, save))
     }
 
     /// Sets the number of keys of a finished segment, and whether it is a snapshot.
@@ -121,6 +144,9 @@ impl<'a> Snapshot<'a> {
                 return Ok(is_exact);
             }
             let states = self.round(&groups, save)?;
+            if self.is_final {
+                self.read_skipped(save)?;
+            }
             let with = |wanted| states.iter().filter(move |it| it.1 == wanted).map(|it| it.0);
             groups = with(DeltaState::Behind).collect();
             if with(DeltaState::TooLarge).next().is_some() {
@@ -144,7 +170,8 @@ impl<'a> Snapshot<'a> {
                 after: self.positions.get(&partition).cloned(),
             };
             let asked: Vec<_> = rest.iter().map(position).collect();
-            let Some(deltas) = self.database.read_deltas(self.namespace, &asked)? else {
+            let Some(deltas) = self.database.read_deltas(self.namespace, &asked, self.is_final)?
+            else {
                 self.is_exact = false;
                 self.positions.clear();
                 return Ok(Vec::new());
@@ -155,9 +182,6 @@ impl<'a> Snapshot<'a> {
             for (&partition, delta) in rest.iter().zip(deltas) {
                 states.push((partition, delta.state));
                 self.add(partition, delta, save)?;
-                if self.patch_bytes >= self.options.file_bytes {
-                    self.save(save)?;
-                }
             }
         }
         Ok(states)
@@ -172,35 +196,65 @@ impl<'a> Snapshot<'a> {
         if delta.state == DeltaState::Gone {
             (self.is_exact, self.has_gap) = (false, true);
         }
-        let bytes: usize = delta.records.iter().map(KeyRecord::bytes).sum();
-        self.patch_bytes += bytes;
-        for record in delta.records {
-            self.patched.insert(xxh3_64(&record.key), !record.versions.is_empty());
-            if record.part.is_some() {
-                let replaced = self.patches.remove(&record.key);
-                self.patch_bytes -= record.bytes() + replaced.map_or(0, |record| record.bytes());
-                self.save_parts(&record, save)?;
-                continue;
-            }
-            // The map's key is a copy, so that it does not keep an old response in memory.
-            let replaced = self.patches.insert(Bytes::copy_from_slice(&record.key), record);
-            self.patch_bytes -= replaced.map_or(0, |record| record.bytes());
-        }
-        self.job.advance(0, bytes as u64)
+        self.skipped.extend(delta.skipped);
+        self.add_patches(delta.records, save)
     }
 
-    /// Reads the remaining parts of a very large key, and saves all parts in files of their own.
-    fn save_parts(&self, first: &KeyRecord, save: Save<'_>) -> Result<()> {
-        let (mut builder, mut part) = (Builder::default(), first.part);
-        builder.add(first);
-        while let Some(next) = part.and_then(Part::next) {
+    fn add_patches(&mut self, records: Vec<KeyRecord>, save: Save<'_>) -> Result<()> {
+        self.job.advance(0, records.iter().map(|record| record.bytes() as u64).sum())?;
+        for record in records {
+            // The key is a copy, so that it does not keep an old response in memory.
+            let key = Bytes::copy_from_slice(&record.key);
+            self.patched.insert(xxh3_64(&key), !record.versions.is_empty());
+            self.skipped.remove(&key);
+            self.divided.remove(&key);
+            self.patch_bytes -= self.patches.remove(&key).map_or(0, |replaced| replaced.bytes());
+            if let Some(part) = record.part.filter(|part| !part.is_last) {
+                self.divided.insert(key, part.token);
+            } else {
+                self.patch_bytes += record.bytes();
+                self.patches.insert(key, record);
+            }
+        }
+        if self.patch_bytes >= self.options.file_bytes { self.save(save) } else { Ok(()) }
+    }
+
+    /// Reads the skipped keys from pages. A later delta names a key again if it changes meanwhile.
+    fn read_skipped(&mut self, save: Save<'_>) -> Result<()> {
+        while let Some((key, from)) = self.skipped.pop_first() {
+            let request = PageRequest {
+                from,
+                to_partition: Some(from.partition.saturating_add(1)),
+                prefix: &key[..key.len().min(PREFIX_BYTES_MAX)],
+                bytes: Some(1),
+                accepts_parts: true,
+                ..PageRequest::default()
+            };
+            // The cursor stays while the node fetches the key from an owner.
+            let page = loop {
+                self.job.interrupt.check()?;
+                let page = self.database.read_page(self.namespace, &request)?;
+                if page.next != Some(from) {
+                    break page;
+                }
+            };
+            let record = page.records.into_iter().find(|record| record.key == key);
+            self.add_patches(vec![record.unwrap_or_else(|| KeyRecord::deletion(key))], save)?;
+        }
+        Ok(())
+    }
+
+    /// Reads all parts of a very large key, and saves them in files of their own.
+    fn save_parts(&self, token: u64, save: Save<'_>) -> Result<()> {
+        let (mut builder, mut part) = (Builder::default(), Some((token, 0)));
+        while let Some(next) = part {
             if builder.record_bytes >= self.options.file_bytes {
                 save(std::mem::take(&mut builder))?;
             }
             let record = self.database.read_part(self.namespace, next)?;
             builder.add(&record);
             self.job.advance(0, record.bytes() as u64)?;
-            part = record.part;
+            part = record.part.and_then(Part::next);
         }
         save(builder)
     }

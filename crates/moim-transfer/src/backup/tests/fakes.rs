@@ -124,6 +124,7 @@ pub(super) struct MemoryCluster {
     /// The expired values that each fingerprint still counts.
     pub(super) expired_values: Variable<u64>,
     pub(super) records_read: Variable<usize>,
+    pub(super) parts_read: Variable<usize>,
     pub(super) records_written: Variable<usize>,
     pub(super) reported_ms: Variable<Option<u64>>,
     /// The namespace and the position of each key that a client has changed, in order.
@@ -177,11 +178,16 @@ impl MemoryCluster {
         self.log_start.set(self.log.lock().len());
     }
 
-    fn delta(&self, namespace: &str, group: &GroupPosition) -> GroupDelta {
+    fn delta(&self, namespace: &str, group: &GroupPosition, is_final: bool) -> GroupDelta {
         let (log, contents) = (self.log.lock(), self.contents.lock());
         let after = group.after.as_ref().map_or(log.len(), |it| it.parse().unwrap());
         if after < self.log_start.get() {
-            return GroupDelta { state: DeltaState::Gone, position: None, records: Vec::new() };
+            return GroupDelta {
+                state: DeltaState::Gone,
+                position: None,
+                records: Vec::new(),
+                skipped: Vec::new(),
+            };
         }
         let is_own =
             |at: &usize| log[*at].0 == namespace && log[*at].1.partition == group.partition;
@@ -195,8 +201,15 @@ impl MemoryCluster {
             let deletion = || KeyRecord::deletion(at.1.hash.to_string().into());
             contents.records.get(at).cloned().unwrap_or_else(deletion)
         };
-        let records = keys.into_iter().map(current).collect();
-        GroupDelta { state, position: Some(position.to_string()), records }
+        let (large, records): (Vec<_>, _) =
+            keys.into_iter().map(current).partition(|it| it.part.is_some() && !is_final);
+        let skipped = large.iter().map(|it| (it.key.clone(), self::position(&it.key))).collect();
+        let state = if state == DeltaState::Current && !large.is_empty() {
+            DeltaState::TooLarge
+        } else {
+            state
+        };
+        GroupDelta { state, position: Some(position.to_string()), records, skipped }
     }
 
     /// Creates a key in namespace 0 with this write time, and deletes it after some operations.
@@ -230,6 +243,7 @@ impl Database for MemoryCluster {
         let part = Some(moim_api::record::Part { token, index, is_last: index == 2 });
         let mut record = self.with(|it| KeyRecord { part, ..it.records[&at].clone() })?;
         record.versions[0].value.truncate(1);
+        self.parts_read.update(|count| count + 1);
         Ok(record)
     }
 
@@ -281,9 +295,11 @@ impl Database for MemoryCluster {
         &self,
         namespace: &str,
         groups: &[GroupPosition],
+        is_final: bool,
     ) -> Result<Option<Vec<GroupDelta>>> {
         self.gate.pass()?;
-        let deltas = groups.iter().take(DELTA_GROUPS).map(|group| self.delta(namespace, group));
+        let deltas =
+            groups.iter().take(DELTA_GROUPS).map(|group| self.delta(namespace, group, is_final));
         Ok((!self.lacks_deltas.get()).then(|| deltas.collect()))
     }
 

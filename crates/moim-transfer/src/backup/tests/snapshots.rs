@@ -63,6 +63,30 @@ fn a_copy_that_is_no_snapshot_is_kept_and_fails_the_command_only_on_request() {
     }
 }
 
+/// Writes a key in parts before each of the next operations.
+fn write_large_key(world: &World, writes: usize) {
+    let part = Some(moim_api::record::Part { token: 0, index: 0, is_last: false });
+    let list = KeyRecord::new("0".into(), moim_api::record::ValueType::List, "items".into(), 0);
+    world.source.write("carts", KeyRecord { part, ..list });
+    if writes > 0 {
+        let clone = world.clone();
+        world.gate.after(1, move || write_large_key(&clone, writes - 1));
+    }
+}
+
+#[test]
+fn a_key_in_parts_is_patched_once_however_often_it_changes() {
+    let parts_read = (0..80).map(|writes| {
+        let world = with_one_large_group(&World::new());
+        write_large_key(&world, writes);
+        assert!(world.create().unwrap().backup.without_snapshot.is_empty());
+        world.gate.reset();
+        world.source.parts_read.get()
+    });
+    // The page has the first of the three parts.
+    assert!(parts_read.collect::<std::collections::BTreeSet<_>>().into_iter().eq([2, 5]));
+}
+
 /// Changes the group, and makes the snapshots of later backups fail.
 fn overload(world: &World) {
     transaction(&world.source);
