@@ -12,9 +12,6 @@ use crate::{Expiry, Reply};
 /// The most bytes of a bitmap in blocks that one command reads as a string. No other string is longer.
 const JOINED_BYTES_MAX: usize = 16 << 20;
 
-/// The longest bitmap of a namespace whose backups save it as one string.
-const SAVED_BYTES_MAX: u64 = 128 << 20;
-
 /// A string in either of its forms.
 #[derive(Clone, Debug)]
 pub(crate) enum Bits {
@@ -170,14 +167,6 @@ impl Keys {
                 edit(self)
             };
         };
-        let limit_bytes = self.rules.collection_bytes_max.min(SAVED_BYTES_MAX);
-        if self.rules.limits_paged && length as u64 > limit_bytes && length > bitmap.len() {
-            return Err(self.refuse_with(format!(
-                "OOM the bitmap would have {length} bytes, and one in a consistent namespace may have {limit_bytes}; \
-                 nothing was changed. Use several keys, or an available namespace"
-            )));
-        }
-
         for &(offset, bytes) in parts {
             self.check_pair((key.len() + bytes.len()) as u64)?;
             charge_bytes(self, (bytes.len() + 8 * Bitmap::BLOCK_BYTES) as u64)?;

@@ -181,10 +181,7 @@ impl Keys {
         };
         let (bytes, limit_bytes) =
             (contents.size().memory_bytes(), self.rules.collection_bytes_max);
-        if bytes > limit_bytes
-            && bytes > size.memory_bytes()
-            && (self.rules.limits_paged || !contents.is_paged())
-        {
+        if bytes > limit_bytes && bytes > size.memory_bytes() && !contents.is_paged() {
             return Err(self.refuse_with(format!(
                 "OOM the collection would take {bytes} bytes of memory, and one collection may take {limit_bytes}; \
                  nothing was changed. Remove elements, use several keys, or raise node.memory_bytes on all servers"

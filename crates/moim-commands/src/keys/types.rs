@@ -205,10 +205,8 @@ pub struct Rules {
     pub ttl: TtlPolicy,
     /// The most bytes of a key together with its string, or with one element of its collection.
     pub pair_bytes_max: u64,
-    /// The most memory that the decoded elements of one collection may take, in bytes.
+    /// The most memory that the decoded elements of one unpaged collection may take, in bytes.
     pub collection_bytes_max: u64,
-    /// Whether that limit also holds for a paged collection, because a backup of the namespace must hold it in memory.
-    pub limits_paged: bool,
     /// Whether the caller can store [renamed](Contents::renamed) contents. Otherwise `RENAME` copies the elements.
     pub renames_pages: bool,
     /// Bit commands store a string in blocks if it has more bytes, or exceeds the pair limit. `None` allows no blocks.
@@ -230,7 +228,6 @@ impl Default for Rules {
             ttl,
             pair_bytes_max: 1 << 20,
             collection_bytes_max: u64::MAX,
-            limits_paged: false,
             renames_pages: false,
             whole_bitmap_bytes_max: None,
             slot: None,

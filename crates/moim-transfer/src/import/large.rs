@@ -159,7 +159,7 @@ impl LargeValue {
             Err(DumpError::TooLong) => {
                 let limit = text::bytes(VALUE_BYTES_MAX as u64);
                 return Ok(too_large(format!(
-                    "a value of more than {limit} needs an available namespace with paged collections"
+                    "a value of more than {limit} needs paged collections"
                 )));
             }
             result => result.map_err(|it| self.unreadable(it))?,

@@ -29,7 +29,7 @@ pub trait Target: Send + Sync {
     /// Reads a later part of a key of which a page has the first.
     fn read_part(&self, namespace: &str, part: (u64, u64)) -> Result<KeyRecord>;
 
-    /// The most bytes of a key with one element, if the namespace may have collections of any size.
+    /// The most bytes of a key with one element, if the namespace exists.
     fn pair_limit_of_parts(&self, namespace: &str) -> Result<Option<u64>>;
 
     /// Loads a function library as `FUNCTION LOAD REPLACE` does. If the cluster rejects the code, returns the reason.
@@ -79,7 +79,7 @@ impl Target for Cluster {
 
     fn pair_limit_of_parts(&self, namespace: &str) -> Result<Option<u64>> {
         let policies = self.retry(moim_api::client::Client::namespaces)?;
-        let policy = policies.into_iter().find(|it| it.name == namespace && !it.is_consistent());
+        let policy = policies.into_iter().find(|it| it.name == namespace);
         Ok(policy.map(|it| it.max_pair_bytes))
     }
 

@@ -398,7 +398,6 @@ impl Batch {
         let collection_bytes_max = turn.options.collection_bytes_max;
         let rules = Rules {
             collection_bytes_max,
-            limits_paged: true,
             renames_pages: true,
             // A watch reports the value of a whole string, so blocks begin only at the pair limit.
             whole_bitmap_bytes_max: rules.whole_bitmap_bytes_max.map(|_| u64::MAX),

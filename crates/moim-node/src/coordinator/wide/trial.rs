@@ -77,7 +77,6 @@ impl Step {
             slot: None,
             reads_before_writes: true,
             collection_bytes_max: turn.options.collection_bytes_max,
-            limits_paged: self.is_consistent,
             fullness: turn.fullness(namespace),
             whole_bitmap_bytes_max: if self.is_consistent {
                 Some(u64::MAX)
