@@ -1,8 +1,9 @@
 //! Consistent namespaces on real servers.
 //!
 //! `commands` and `coordination` are short. `histories`, `locks_and_watches` and `failover` inject faults, and
-//! `operations`, `copies` and `data_loss` cover the work of an operator.
+//! `operations`, `copies` and `data_loss` cover the work of an operator. `backlog` has a list that is larger than memory.
 
+mod backlog;
 mod commands;
 mod coordination;
 mod copies;

@@ -84,7 +84,7 @@ impl Stage {
         Self { world, namespace, timeout_ms: None, nodes: nodes.try_into().unwrap() }
     }
 
-    fn send(&mut self, node: usize, key: Bytes, action: Action) -> u64 {
+    pub(super) fn send(&mut self, node: usize, key: Bytes, action: Action) -> u64 {
         let (namespace, r, w, timeout_ms) = (self.namespace, None, None, self.timeout_ms);
         self.world.begin_request(node, Request { namespace, key, action, r, w, timeout_ms })
     }
@@ -129,7 +129,7 @@ impl Stage {
             .collect()
     }
 
-    fn slow_pages(&mut self, page_ms: u64) {
+    pub(super) fn slow_pages(&mut self, page_ms: u64) {
         self.world.servers.iter_mut().for_each(|server| server.page_slow_us = page_ms * MS);
     }
 
@@ -155,7 +155,7 @@ impl Stage {
         self.world.nodes().map(|node| field(&node.stats())).sum()
     }
 
-    fn tally(&self, what: &str) -> u64 {
+    pub(super) fn tally(&self, what: &str) -> u64 {
         self.world.tally.get(what).copied().unwrap_or(0)
     }
 

@@ -7,6 +7,7 @@ mod commands;
 mod damage;
 mod histories;
 mod large_cluster;
+mod large_groups;
 mod loads;
 mod long_transfers;
 mod named;
