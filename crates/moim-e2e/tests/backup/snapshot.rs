@@ -114,6 +114,7 @@ fn a_busy_list_that_is_too_large_for_a_snapshot_is_still_backed_up() -> Result<(
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();
         server.set("node.memory_bytes", 800 << 20);
+        server.set("node.paged_collection_bytes", 1_u64 << 40);
         server.flag("--namespace", "1:mode=consistent,slots=one");
     })?;
     let (mut connection, item) = (select(&cluster, 2, "1")?, "x".repeat(500_000));
