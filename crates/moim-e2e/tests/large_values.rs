@@ -1,5 +1,7 @@
 //! Bitmaps in blocks and paged collections, through each protocol and each kind of transfer.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -67,6 +69,56 @@ fn a_bitmap_in_blocks_is_a_string_for_clients_backups_and_exports() -> Result<()
         moim(&cluster, &format!("export -n 0 --prefix {{d}}dense --to dense.{format}"))?;
         moim(&cluster, &format!("import --state-dir state --from dense.{format} -n 1"))?;
         ensure!(call(client, "GET {d}dense")? == dense, "{format}");
+    }
+    Ok(())
+}
+
+/// Sends one Memcached command, and returns the first line of its reply.
+fn memcached(cluster: &Cluster, command: &str) -> Result<String> {
+    let (mut socket, mut reply) =
+        (TcpStream::connect(cluster.addresses(2).memcached())?, Vec::new());
+    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.write_all(format!("{command}\r\nquit\r\n").as_bytes())?;
+    socket.read_to_end(&mut reply)?;
+    Ok(String::from_utf8_lossy(&reply).lines().next().unwrap_or_default().to_owned())
+}
+
+#[test]
+fn a_bitmap_in_blocks_has_a_cas_token_and_shows_its_value_in_an_inspection() -> Result<()> {
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.serve_memcached();
+    })?;
+    let client = &mut cluster.redis(1)?;
+    let token =
+        || memcached(&cluster, "gets k").map(|it| it.split(' ').skip(4).collect::<String>());
+    let cas = |token: &str| memcached(&cluster, &format!("cas k 0 0 1 {token}\r\nx"));
+    // The blocks are stored whole, as rows, and in pages.
+    for length in [3, 20_000, 1_000_000] {
+        client.expect(&["SET", "k", &"o".repeat(length)])?;
+        check(client, &[("SETBIT k 7 0", 1)])?;
+        let old = token()?;
+        check(client, &[("SETBIT k 7 1", 0), ("SETBIT k 7 0", 1)])?;
+        ensure!(cas(&old)? == "EXISTS", "{length} bytes");
+
+        cluster.await_equal_replicas(&["k"])?;
+        for query in ["values=true", "preview=true"] {
+            let response = cluster.get(3, &format!("/v1/ring/key/0/k?{query}"))?;
+            let document: serde_json::Value = serde_json::from_slice(&response.body)?;
+            for replica in (0..3).map(|at| &document["replicas"][at]) {
+                let version = &replica["versions"][0];
+                ensure!(
+                    replica["type"].is_null() && version["value_bytes"] == length,
+                    "{document}"
+                );
+                ensure!(version["value"].as_str().is_some_and(|it| it.starts_with("bm9v")));
+            }
+        }
+
+        let current = token()?;
+        ensure!(memcached(&cluster, "touch k 9000")? == "TOUCHED");
+        ensure!(matches!(call(client, "TTL k")?, Reply::Integer(1..=9_000)));
+        ensure!(cas(&current)? == "STORED", "{length} bytes");
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use moim_commands::acl::Rights;
 use moim_core::NodeId;
 use moim_core::object::{Collection, Content, Context, Version};
 use moim_core::ring::{self, Copies};
-use moim_node::api::{Action, Intent, ReplicaCopy};
+use moim_node::api::{Action, Found, Intent, ReplicaCopy};
 use moim_node::membership::ClusterRecord;
 use moim_node::{Outcome, Request};
 
@@ -158,11 +158,14 @@ pub(super) async fn key_owners(
         w: None,
         timeout_ms: query.timeout_ms()?,
     };
-    let inspection = match site.context.handle.request(asked).await {
+    let mut inspection = match site.context.handle.request(asked).await {
         Outcome::Inspected(inspection) => inspection,
         Outcome::Failed(failure) => return Err(site.refuse(&failure, Intent::Read)),
         _ => return Err(unexpected()),
     };
+    if with_values {
+        join_bitmaps(site, &place, &mut inspection.copies, query.timeout_ms()?).await;
+    }
     let copies = inspection.copies.iter();
     for (_, copy) in copies.clone().filter(|_| with_values) {
         if let ReplicaCopy::Held(_, _, collection) = copy {
@@ -181,6 +184,31 @@ pub(super) async fn key_owners(
         Some(room) => reply::json_in(room, StatusCode::OK, &owners),
         None => reply::json(&owners),
     })
+}
+
+/// Replaces each copy of a bitmap in blocks with its string. Owners send a large bitmap without its blocks, so such a copy
+/// gets its string only if a read of the key returns the same version.
+async fn join_bitmaps(
+    site: &Site,
+    place: &NamespacedKey,
+    copies: &mut [(NodeId, ReplicaCopy)],
+    timeout_ms: Option<u32>,
+) {
+    let mut current = None;
+    for (_, copy) in copies {
+        let ReplicaCopy::Held(_, versions, collection) = copy else { continue };
+        let Some(blocks) = collection.take_if(|it| it.is_bitmap()) else { continue };
+        let mut own =
+            Found { versions: versions.clone(), collection: Some(blocks), ..Found::default() };
+        own.join_blocks();
+        if own.is_bitmap() && current.is_none() {
+            let wanted = super::operation::Wanted { timeout_ms, ..Default::default() };
+            current = Some(super::operation::read(site, place, wanted).await.unwrap_or_default());
+        }
+        let dot = |found: &Found| found.versions.first().map(|it| it.dot);
+        let found = current.clone().filter(|it| dot(it) == dot(&own)).unwrap_or(own);
+        (*versions, *collection) = (found.versions, found.collection);
+    }
 }
 
 fn replica(
@@ -208,6 +236,7 @@ fn replica(
                 .collect(),
             kind: collection
                 .as_ref()
+                .filter(|held| !held.is_bitmap())
                 .and_then(Collection::kind)
                 .map(|kind| KeyType::Collection(kind).name().to_owned()),
             collection: collection

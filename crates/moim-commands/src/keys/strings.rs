@@ -18,9 +18,10 @@ impl Keys {
             Held::Missing => Ok(None),
             Held::Value(value) => Ok(Some(value)),
             held if held.is_bitmap() => {
-                let (expires_ms, bits) =
-                    (held.expires_ms(), Bits::Blocks(self.blocks_of(key, held)?));
-                Ok(Some(Value::new(self.read_part(&bits, 0..bits.len())?, expires_ms)))
+                let (expires_ms, bitmap) = (held.expires_ms(), self.blocks_of(key, held)?);
+                let (implied_nonce, bits) = (bitmap.nonce(), Bits::Blocks(bitmap));
+                let bytes = self.read_part(&bits, 0..bits.len())?;
+                Ok(Some(Value { implied_nonce, ..Value::new(bytes, expires_ms) }))
             }
             Held::Collection(_) | Held::OmittedCollection { .. } | Held::Stub { .. } => {
                 Err(wrong_type())

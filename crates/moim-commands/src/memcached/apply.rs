@@ -4,6 +4,7 @@ use bytes::Bytes;
 use moim_core::object::ItemMeta;
 
 use super::{Answer, Item, Kind, Operation, number};
+use crate::keys::Bits;
 use crate::{Arguments, Expiry, KeyType, Keys, OwnedArguments, Reply, Value, table};
 
 /// Runs an encoded operation, and returns its encoded answer.
@@ -101,6 +102,10 @@ impl Operation {
         let (earlier_ms, expires_ms) = (held.expires_ms, self.deadline_of(keys, &held));
         if expires_ms == earlier_ms {
             return Ok(self.answer_with(&held, Some(earlier_ms)));
+        }
+        if let (Some(Bits::Blocks(_)), Some(expiry)) = (keys.bits(key)?, self.expiry) {
+            keys.set_expiry(key, expiry)?;
+            return Ok(self.answer_with(&Value { expires_ms, ..held }, Some(earlier_ms)));
         }
         self.put(
             keys,

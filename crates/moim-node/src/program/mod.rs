@@ -9,7 +9,7 @@ use moim_commands::program::{Access, Code, ProgramResult, ScriptCall, StepLimit,
 use moim_commands::publish::Publication;
 use moim_commands::{EncodedReply, Held, KeyType, Protocol, Refusal, Reply, Value};
 use moim_core::clock::Dot;
-use moim_core::object::{Bitmap, Collection, Content, Context};
+use moim_core::object::{Bitmap, Collection, Content, Context, ItemMeta};
 
 use crate::api::{Failure, Found, Outcome};
 
@@ -205,6 +205,7 @@ impl Found {
             && let [version] = &mut self.versions[..]
         {
             version.content = Content::Value(bitmap.read(0..bitmap.len()).into());
+            version.item = ItemMeta::new(0, bitmap.nonce());
             self.collection = None;
         }
     }

@@ -15,7 +15,7 @@ use super::element::{Body, Key};
 use super::overwrite::{self, BLOCK_BITS};
 use super::sum::{MISSING, Sum, origin_of};
 use super::{Collection, Contents, Element, Kind, Merge, union};
-use crate::object::Stamp;
+use crate::object::{ItemMeta, Stamp};
 
 const BLOCK_BYTES: usize = Bitmap::BLOCK_BYTES;
 
@@ -137,6 +137,17 @@ impl Bitmap {
     pub fn counted_bytes_max(&self) -> u64 {
         let paged_bytes = 16 * (BLOCK_BYTES as u64 + self.0.written().bytes);
         self.0.bytes().min(if self.0.is_paged() { paged_bytes } else { u64::MAX })
+    }
+
+    /// Returns the nonce of its CAS token, or 0 if a block has changed since it was read. The nonce depends on the writes
+    /// of the blocks, so a new deadline keeps it.
+    pub fn nonce(&self) -> u32 {
+        if self.0.is_new() || self.0.adds_elements() {
+            return 0;
+        }
+        let stored = self.0.stored();
+        let blocks = 0..stored.partition_point(|it| it.kind().is_some());
+        ItemMeta::with_random_nonce(0, stored.summary_of(blocks).sum).nonce()
     }
 
     /// Returns the blocks and the record of their changes.
@@ -280,6 +291,22 @@ mod tests {
 
     fn set_bits(string: &[u8]) -> Vec<usize> {
         (0..8 * string.len()).filter(|bit| string[bit / 8] & 0x80 >> (bit % 8) != 0).collect()
+    }
+
+    #[test]
+    fn the_nonce_changes_with_each_write_of_a_block_but_not_with_the_deadline() {
+        let mut cluster = cluster_after(&[SetBit(3)]);
+        let read = |cluster: &Cluster| match &cluster.replicas[0].object {
+            Some(Object::Collection(it)) => Bitmap::of(it.contents()).unwrap(),
+            other => panic!("{other:?}"),
+        };
+        let (first, mut contents) = (read(&cluster).nonce(), read(&cluster).into_contents());
+        contents.set_expires_ms(1 << 45);
+        cluster.store(0, &contents, false);
+        assert_eq!(read(&cluster).nonce(), first);
+        cluster.write(0, ClearBit(3));
+        cluster.write(0, SetBit(3));
+        assert_ne!(read(&cluster).nonce(), first);
     }
 
     #[test]
