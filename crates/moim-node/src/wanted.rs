@@ -33,6 +33,8 @@ pub(crate) struct Wanted {
     pub(crate) page_bytes: u64,
     /// How many of them had to wait for a page.
     pub(crate) deferrals: u32,
+    /// The program need not run again until the pager has ended this many background computations.
+    pub(crate) awaited_computations: usize,
 }
 
 impl Wanted {

@@ -301,6 +301,8 @@ pub struct Plan {
     pub fences: bool,
     /// The sizes of pages, if they are so small that the clients reach them.
     pub pages: Option<PageShape>,
+    /// A removal of this many elements from a paged collection runs as a background job.
+    pub background_removals_min: usize,
     /// Whether the `lww` namespaces begin with read leases.
     pub leases: bool,
     /// Whether the nodes' limits are low enough for requests to reach them.
@@ -394,6 +396,11 @@ fn draw_threshold(profile: Profile, workload: Workload, random: &Random) -> Opti
 /// The usual and the longest latency of a network, in microseconds.
 const LATENCIES_US: [(u64, u64); 4] =
     [(200, 3_000), (500, 10_000), (3_000, 20_000), (1_000, 150_000)];
+
+/// Lower seeds use the threshold of a server, because tests depend on their course.
+fn draw_background_removals(seed: u64, random: &Random) -> usize {
+    if seed < 1_900_000 { 1_024 } else { *random.fork("removals").pick(&[1, 1, 2, 1_024]) }
+}
 
 /// Draws pages of one to four elements, and transfers that take many turns.
 fn draw_pages(random: &Random) -> PageShape {
@@ -582,6 +589,7 @@ impl Plan {
             by_centre: draw_centres(&shape, random),
             fences: settings.fences,
             pages: settings.pages.then(|| draw_pages(random)),
+            background_removals_min: draw_background_removals(settings.seed, random),
             leases: settings.leases && !upgrades,
             groups: None,
             shape,

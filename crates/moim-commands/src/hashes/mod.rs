@@ -82,7 +82,7 @@ fn hdel(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let key = arguments.get(1);
     let mut hash = keys.hash(key)?;
     charge_removal(keys, arguments.len() - 2);
-    let removed = arguments.skip(2).filter(|name| hash.remove(name)).count();
+    let removed = hash.remove_all(arguments.skip(2));
     keys.save(key, hash)?;
     Ok(Reply::count(removed))
 }

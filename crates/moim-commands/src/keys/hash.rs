@@ -149,6 +149,17 @@ impl Hash {
         self.field(name).is_some() && self.contents.remove(name).is_some()
     }
 
+    /// Removes fields, and returns the number of those that existed.
+    pub fn remove_all<'a>(
+        &mut self,
+        names: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
+    ) -> usize {
+        if self.hidden() > 0 {
+            return names.filter(|name| self.remove(name)).count();
+        }
+        self.contents.remove_names(names)
+    }
+
     /// A field that is set after it has expired inherits neither its position, its sum nor its deadline.
     fn remove_if_hidden(&mut self, name: &[u8]) {
         if self.hidden() > 0 && self.field(name).is_none() {

@@ -49,6 +49,14 @@ impl Set {
         self.0.remove(member).is_some()
     }
 
+    /// Removes members, and returns the number of those that existed.
+    pub fn remove_all<'a>(
+        &mut self,
+        names: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
+    ) -> usize {
+        self.0.remove_names(names)
+    }
+
     /// Removes the members with these ranks, which must ascend and exist.
     pub fn remove_ranks(&mut self, ranks: &[usize]) {
         self.0.remove_ranks(ranks);

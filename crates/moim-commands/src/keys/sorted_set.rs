@@ -73,6 +73,14 @@ impl SortedSet {
         self.0.remove(member).is_some()
     }
 
+    /// Removes members, and returns the number of those that existed.
+    pub fn remove_all<'a>(
+        &mut self,
+        names: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
+    ) -> usize {
+        self.0.remove_names(names)
+    }
+
     /// Removes the members with these ranks.
     pub fn remove_range(&mut self, ranks: Range<usize>) {
         self.0.remove_by_score(ranks);

@@ -64,7 +64,7 @@ fn srem(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let key = arguments.get(1);
     let mut set = keys.members(key)?;
     charge_removal(keys, arguments.len() - 2);
-    let removed = arguments.skip(2).filter(|member| set.remove(member)).count();
+    let removed = set.remove_all(arguments.skip(2));
     keys.save(key, set)?;
     Ok(Reply::count(removed))
 }
@@ -81,8 +81,11 @@ fn spop(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let mut ranks = random::distinct(keys, set.len(), count.unwrap_or(1));
     charge_removal(keys, ranks.len());
     ranks.sort_unstable();
-    let mut popped: Vec<Bytes> = ranks.iter().filter_map(|&rank| set.at(rank).cloned()).collect();
+    // A large removal loads the pages outside the node's turn, so it comes first.
+    let before = set.clone();
     set.remove_ranks(&ranks);
+    let mut popped: Vec<Bytes> =
+        ranks.iter().filter_map(|&rank| before.at(rank).cloned()).collect();
     keys.save(key, set)?;
     Ok(if count.is_some() { Reply::Set(listed(popped)) } else { Reply::value(popped.pop()) })
 }

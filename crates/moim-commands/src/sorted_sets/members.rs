@@ -127,11 +127,7 @@ pub(super) fn zrem(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, R
     let (key, names) = (arguments.get(1), arguments.skip(2));
     let mut set = keys.sorted_set(key)?;
     keys.spend_on_removal(names.clone().map(|name| CHANGE_NS + lookup_ns(name)).sum());
-    let before = set.len();
-    for name in names {
-        set.remove(name);
-    }
-    let removed = before - set.len();
+    let removed = set.remove_all(names);
     keys.save(key, set)?;
     Ok(Reply::count(removed))
 }

@@ -50,6 +50,7 @@ impl World {
         }
         self.turns += 1;
         self.set_page_errors(node);
+        self.run_page_jobs(node);
         let old_batch = self.batch_of_old_disk(node);
         let server = &mut self.servers[node];
         server.turn_planned = false;

@@ -30,6 +30,7 @@ pub(crate) struct Disk {
     logged: Option<Logged>,
     /// The source from which the running node reads pages.
     pub(super) pages: Option<Arc<DiskPages>>,
+    pub(super) jobs: Option<super::pages::Jobs>,
 }
 
 impl Disk {
@@ -52,8 +53,9 @@ impl Disk {
     }
 
     /// Returns the source of pages for a node that starts.
-    pub(super) fn serve_pages(&mut self, random: Random) -> Arc<DiskPages> {
-        let pages = DiskPages::new(self, random);
+    pub(super) fn serve_pages(&mut self, random: Random, removals_min: usize) -> Arc<DiskPages> {
+        let (pages, jobs) = DiskPages::new(self, random, removals_min);
+        self.jobs = Some(jobs);
         Arc::clone(self.pages.insert(pages))
     }
 

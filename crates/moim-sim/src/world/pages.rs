@@ -1,10 +1,11 @@
 //! The source from which a simulated node reads the pages of collections, and the checks of those pages.
 
 use std::collections::BTreeMap;
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use moim_core::object::paged::{Miss, NAME_BYTES, PageSource};
+use moim_core::object::paged::{Background, Miss, NAME_BYTES, PageSource};
 use moim_node::keyspace;
 use moim_storage::{Family, Write};
 
@@ -15,9 +16,37 @@ use crate::random::Random;
 /// Reads of a thousand that are deferred, if the node allows it.
 const DEFERRED: u32 = 100;
 
+/// Turns of a thousand before which the next background job ends.
+const JOB_ENDS: u32 = 600;
+
+type Job = Box<dyn FnOnce() + Send>;
+
+#[derive(Debug)]
+struct JobSender {
+    queue: Sender<Job>,
+    removals_min: usize,
+}
+
+impl Background for JobSender {
+    fn spawn(&self, job: Job) {
+        drop(self.queue.send(job));
+    }
+
+    fn removals_min(&self) -> usize {
+        self.removals_min
+    }
+}
+
+/// The background jobs of one node. They refer to its [`DiskPages`], which therefore must not own them.
+#[derive(Debug)]
+pub(super) struct Jobs {
+    queue: Receiver<Job>,
+    random: Random,
+}
+
 /// The pages on one disk. Like a real engine, it shows a write only once that is synced.
 #[derive(Debug)]
-pub(crate) struct DiskPages(Mutex<State>);
+pub(crate) struct DiskPages(Mutex<State>, Arc<JobSender>);
 
 #[derive(Debug)]
 struct State {
@@ -28,10 +57,13 @@ struct State {
 }
 
 impl DiskPages {
-    pub(super) fn new(disk: &Disk, random: Random) -> Arc<Self> {
+    pub(super) fn new(disk: &Disk, random: Random, removals_min: usize) -> (Arc<Self>, Jobs) {
         let rows =
             disk.all(Family::Data).filter(|(key, _)| keyspace::is_row_of_volume(key)).collect();
-        Arc::new(Self(Mutex::new(State { rows, random, errors: 0 })))
+        let (sender, queue) = channel();
+        let jobs = Jobs { queue, random: random.fork("jobs") };
+        let sender = Arc::new(JobSender { queue: sender, removals_min });
+        (Arc::new(Self(Mutex::new(State { rows, random, errors: 0 }), sender)), jobs)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -58,6 +90,10 @@ impl DiskPages {
 }
 
 impl PageSource for DiskPages {
+    fn background(&self) -> Option<Arc<dyn Background>> {
+        Some(Arc::<JobSender>::clone(&self.1))
+    }
+
     fn read(&self, key: &Bytes, may_defer: bool) -> Result<Option<Bytes>, Miss> {
         let State { rows, random, errors } = &mut *self.state();
         if may_defer && random.chance(DEFERRED) {
@@ -68,6 +104,17 @@ impl PageSource for DiskPages {
 }
 
 impl World {
+    /// Runs some of a node's background jobs, in order.
+    pub(super) fn run_page_jobs(&mut self, node: usize) {
+        while let Some(jobs) = &mut self.servers[node].disk.jobs
+            && jobs.random.chance(JOB_ENDS)
+            && let Ok(job) = jobs.queue.try_recv()
+        {
+            job();
+            self.count("background jobs on pages");
+        }
+    }
+
     /// Lets the reads of pages in a node's next turn fail as often as its other reads.
     pub(super) fn set_page_errors(&self, node: usize) {
         let server = &self.servers[node];

@@ -125,6 +125,7 @@ pub(crate) struct Common {
     pub(crate) nodes: usize,
     pub(crate) namespaces: Namespaces,
     pub(crate) options: Options,
+    pub(crate) background_removals_min: usize,
     /// The lowest id.
     pub(crate) lowest: NodeId,
 }
@@ -323,7 +324,7 @@ impl Server {
             stored_batch: self.disk.get(Family::Meta, META_BATCH),
             stored_votes: self.disk.get(Family::Meta, META_VOTES),
             stored_bookmarks: self.disk.get(Family::Meta, META_BOOKMARKS),
-            pages: self.disk.serve_pages(self.random.fork("pages")),
+            pages: self.disk.serve_pages(self.random.fork("pages"), common.background_removals_min),
             stored_fences: self.disk.fences(),
             stored_leftovers: self.disk.get(Family::Meta, META_LEFTOVERS),
             stored_former_record: self.disk.get(Family::Meta, META_FORMER_RECORD),

@@ -354,10 +354,12 @@ impl Revision {
         for writer in &mut self.head.writers {
             writer.elements -= trim.removed.get(&writer.actor).unwrap_or(&0);
         }
-        if within_cuts.is_some() {
+        self.add_receipts(&trim.numbers, contents);
+        if let Some(mut incremented) = within_cuts {
             self.head.recount(&self.elements);
+            incremented.retain(|it| find(&trim.delta.touched, it.key()).1.is_none());
+            self.add_receipts(&incremented, contents);
         }
-        self.add_receipts(within_cuts.as_ref().unwrap_or(&trim.incremented), contents);
     }
 
     /// Returns the incremented members between these pairs of elements, as far as their receipts fit. This reads only

@@ -364,6 +364,11 @@ impl Step {
             (_, Some(program)) if self.is_as_watched(program, turn) => Work::Program(program),
             _ => return Run::Rejected(Outcome::Ran(ProgramResult::WatchedKeyChanged)),
         };
+        let pager = &turn.store.pages.pager;
+        if !pager.has_computed(waiter.wanted.awaited_computations) {
+            return Run::Deferred;
+        }
+        let computations = pager.computations();
         self.keys.limit_pairs(waiter.admitted.pair_bytes_max);
         self.keys
             .allow_publishing(turn.feature_level() >= crate::membership::FeatureLevel::LEVEL_2);
@@ -371,10 +376,7 @@ impl Step {
             now_ms: turn.now.wall_ms,
             rounds: self.rounds,
             edits: Edits::Joined,
-            pages: waiter
-                .wanted
-                .allowance(true, &turn.store.pages.pager, &turn.options)
-                .with_background(),
+            pages: waiter.wanted.allowance(true, pager, &turn.options).with_background(),
         };
         let run = runner.run(
             work,
@@ -382,6 +384,9 @@ impl Step {
             scripts,
             (&mut waiter.wanted, turn.own(), &turn.options),
         );
+        if pager.computations() > computations {
+            waiter.wanted.awaited_computations = pager.computations();
+        }
         *spent_ns += self.keys.spent_ns();
         // The server pings the peers while a script runs.
         if let Some(fencing) = &mut self.fencing

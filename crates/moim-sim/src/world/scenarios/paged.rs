@@ -144,6 +144,7 @@ impl Scene {
             latency_us: (200, 3_000),
             sync_us: (150, 2_000),
             logged: false,
+            background_removals_min: if seed.is_multiple_of(2) { 1 } else { 1_024 },
             groups,
             ..Plan::draw(&settings, &mut Random::new(seed))
         };
@@ -339,7 +340,13 @@ fn further_seeds_pass() {
 
 #[test]
 fn renames_trims_and_bits_survive_single_faults() {
-    SEEDS.for_each(|seed| Scene::available(seed).assert_acts_as_one_redis(seed));
+    let mut jobs = 0;
+    for seed in SEEDS {
+        let mut scene = Scene::available(seed);
+        scene.assert_acts_as_one_redis(seed);
+        jobs += scene.world.tally.get("background jobs on pages").unwrap_or(&0);
+    }
+    assert!(jobs > 10, "only {jobs} background jobs have run");
 }
 
 #[test]

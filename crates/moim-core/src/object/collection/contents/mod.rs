@@ -8,7 +8,6 @@ mod tests;
 mod trim;
 
 use std::ops::Range;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -19,7 +18,7 @@ pub use self::patch::Diverged;
 pub(super) use self::trim::Trim;
 use super::Size;
 use super::element::{Body, Element, Float, Key, Kind};
-use super::paged::{Lineage, Memo, Trees};
+use super::paged::{Lineage, Trees};
 use super::place::Place;
 use super::sum::{Amount, Sum};
 use super::tree::Tree;
@@ -60,14 +59,12 @@ pub struct Contents {
 pub(super) struct PagedOrigin {
     pub(super) lineage: Lineage,
     pub(super) digest: u128,
-    /// The contents without a long range of ranks in the order of scores.
-    trim: Memo<Range<usize>, Contents>,
-    has_postponed_trim: AtomicBool,
+    trims: trim::Trims,
 }
 
 impl PagedOrigin {
     pub(super) fn new(lineage: Lineage, digest: u128) -> Self {
-        Self { lineage, digest, trim: Memo::default(), has_postponed_trim: false.into() }
+        Self { lineage, digest, trims: trim::Trims::default() }
     }
 }
 

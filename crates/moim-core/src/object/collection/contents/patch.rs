@@ -156,7 +156,7 @@ impl Contents {
         }
     }
 
-    fn put_pending(&mut self, element: Element) {
+    pub(super) fn put_pending(&mut self, element: Element) {
         self.ordinal = self.ordinal.max(element.ordinal());
         let new = Arc::new(element);
         let old = match find(&self.elements, new.key()) {

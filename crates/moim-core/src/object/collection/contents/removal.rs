@@ -6,8 +6,11 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::super::tree::{is_many, keeps_few};
 use super::indexes::score_rank;
+use super::trim::Selection;
 use super::{Contents, Element, Elements, Kind, find};
 
 /// Up to this many elements are removed one by one.
@@ -71,6 +74,27 @@ impl Contents {
 
     /// Removes the elements with these ranks, which must ascend and exist.
     pub fn remove_ranks(&mut self, ranks: &[usize]) {
+        if self.trim(ranks.len(), || Selection::Ranks(ranks.into())).is_none() {
+            self.remove_ranks_now(ranks);
+        }
+    }
+
+    /// Removes the fields or members with these names, and returns the number of those that existed.
+    pub fn remove_names<'a>(
+        &mut self,
+        names: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
+    ) -> usize {
+        let before = self.len();
+        let select = || Selection::Names(names.clone().map(Bytes::copy_from_slice).collect());
+        if self.trim(names.len(), select).is_none() {
+            for name in names {
+                self.remove(name);
+            }
+        }
+        before - self.len()
+    }
+
+    pub(super) fn remove_ranks_now(&mut self, ranks: &[usize]) {
         if ranks.len() <= REMOVED_SINGLY_MAX {
             for &rank in ranks.iter().rev() {
                 self.remove_at(rank);
@@ -93,12 +117,14 @@ impl Contents {
 
     /// Removes the elements that have these ranks in the order of scores.
     pub fn remove_by_score(&mut self, score_ranks: Range<usize>) {
-        let index = self.score_index();
-        let score_ranks = score_ranks.start..score_ranks.end.min(index.len());
-        if let Some(trimmed) = self.trimmed_in_background(score_ranks.clone()) {
-            *self = trimmed;
-            return;
+        let ranks = score_ranks.start..score_ranks.end.min(self.score_index().len());
+        if self.trim(ranks.len(), || Selection::ScoreRanks(ranks.clone())).is_none() {
+            self.remove_by_score_now(ranks);
         }
+    }
+
+    pub(super) fn remove_by_score_now(&mut self, score_ranks: Range<usize>) {
+        let index = self.score_index();
         if self.is_paged()
             && self.kind == Kind::SortedSet
             && keeps_few(self.len(), SCATTERED_COST * (self.len() - score_ranks.len()))
@@ -125,7 +151,7 @@ impl Contents {
                 .collect::<Vec<_>>()
         };
         if ranks.len() <= REMOVED_SINGLY_MAX {
-            return self.remove_ranks(&ranks);
+            return self.remove_ranks_now(&ranks);
         }
         let removed = self.take(&ranks);
         if let Some(index) = Arc::make_mut(&mut self.by_score).get_mut() {

@@ -9,7 +9,6 @@ use bytes::{BufMut, Bytes};
 
 use super::super::Collection;
 use super::super::head::Head;
-use super::super::paged::Paged;
 use super::super::tree::Changes;
 use super::assembly::{decode_list, put_list};
 use super::{Assembly, Size};
@@ -84,8 +83,9 @@ impl Collection {
             _ => Some(find(reader.u128("digest before a delta").ok()?)?),
         };
         let mut assembly = Assembly::new(self, before.as_ref());
+        let ranges = || reader.clone().count("number of removed ranges", usize::MAX).unwrap_or(0);
         if let Some(old) = before.as_ref().and_then(Self::paged)
-            && Paged::is_large_removal(&old.elements, self.size().elements)
+            && old.is_large_removal(&old.elements, self.size().elements.try_into().ok()?, ranges)
         {
             let (mut assembly, reader) = (assembly.clone(), reader.clone());
             let apply = move || {

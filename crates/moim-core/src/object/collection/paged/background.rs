@@ -5,28 +5,66 @@
 //! page. A computation stores nothing, so its result can always be dropped or computed again.
 
 use std::fmt::Debug;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use super::miss::background_allowance;
 use super::volume::locked;
-use super::{Miss, PagedVersion, Trees};
-
-/// A removal of fewer elements is computed within a turn.
-pub(crate) const BACKGROUND_REMOVALS_MIN: usize = 1_024;
+use super::{Miss, PagedVersion, Pager, Trees};
 
 /// Runs jobs outside the turns of a node.
 pub trait Background: Debug + Send + Sync {
     /// Runs a job after the current turn, and after all earlier jobs.
     fn spawn(&self, job: Box<dyn FnOnce() + Send>);
+
+    /// A removal of fewer elements is computed within a turn. Must be at least 1.
+    fn removals_min(&self) -> usize {
+        1_024
+    }
 }
 
 /// The jobs of one pager.
 #[derive(Debug)]
 pub(super) struct Jobs {
     background: Arc<dyn Background>,
-    pub(super) computing: Arc<AtomicUsize>,
-    pub(super) freeing: Arc<AtomicUsize>,
+    pub(super) computing: Arc<JobCounts>,
+    pub(super) freeing: Arc<JobCounts>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct JobCounts {
+    pub(super) spawned: AtomicUsize,
+    pub(super) ended: AtomicUsize,
+}
+
+impl JobCounts {
+    pub(super) fn is_busy(&self) -> bool {
+        self.ended.load(SeqCst) < self.spawned.load(SeqCst)
+    }
+}
+
+/// Counts a job as ended when it is dropped, so also after a panic.
+struct Running(Arc<JobCounts>);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.ended.fetch_add(1, SeqCst);
+    }
+}
+
+/// Fails a computation whose job has ended without a result. Its key would otherwise wait for ever.
+struct Promise<R>(Arc<OnceLock<Result<R, Miss>>>);
+
+impl<R> Promise<R> {
+    fn keep(self, result: Result<R, Miss>) {
+        _ = self.0.set(result);
+    }
+}
+
+impl<R> Drop for Promise<R> {
+    fn drop(&mut self) {
+        _ = self.0.set(Err(Miss::Unreadable));
+    }
 }
 
 impl Jobs {
@@ -34,12 +72,12 @@ impl Jobs {
         Arc::new(Self { background, computing: Arc::default(), freeing: Arc::default() })
     }
 
-    fn spawn(&self, counter: &Arc<AtomicUsize>, job: impl FnOnce() + Send + 'static) {
-        let counter = Arc::clone(counter);
-        counter.fetch_add(1, Relaxed);
+    fn spawn(&self, counts: &Arc<JobCounts>, job: impl FnOnce() + Send + 'static) {
+        counts.spawned.fetch_add(1, SeqCst);
+        let running = Running(Arc::clone(counts));
         self.background.spawn(Box::new(move || {
             job();
-            counter.fetch_sub(1, Relaxed);
+            drop(running);
         }));
     }
 }
@@ -71,7 +109,7 @@ impl<K, R: Send + Sync> Default for Memo<K, R> {
     }
 }
 
-impl<K: PartialEq, R: Clone + Send + Sync> Memo<K, R> {
+impl<K: Clone + PartialEq, R: Clone + Send + Sync> Memo<K, R> {
     /// Starts `compute` on the pages of `base`, and raises [`Miss::Later`] until it can return the result. Returns `None` if
     /// the running work cannot wait, or if the memo has another input. The caller must then do the work itself.
     pub(crate) fn get(
@@ -87,9 +125,9 @@ impl<K: PartialEq, R: Clone + Send + Sync> Memo<K, R> {
         }
         let computation = slot.get_or_insert_with(|| {
             let (result, pinned) = (Arc::new(OnceLock::new()), base.clone());
-            let shared = Arc::clone(&result);
+            let promise = Promise(Arc::clone(&result));
             jobs.spawn(&jobs.computing, move || {
-                _ = shared.set(allowance.attempt(compute));
+                promise.keep(allowance.attempt(compute));
                 drop(pinned);
             });
             let (loaded, jobs) = (Arc::clone(&base.trees), Arc::clone(jobs));
@@ -101,15 +139,38 @@ impl<K: PartialEq, R: Clone + Send + Sync> Memo<K, R> {
         Some(result.unwrap_or(Err(Miss::Later)).unwrap_or_else(|miss| miss.raise()))
     }
 
+    pub(crate) fn input(&self) -> Option<K> {
+        locked(&self.0).as_ref().map(|it| it.input.clone())
+    }
+
+    pub(crate) fn clear(&self) {
+        let computation = locked(&self.0).take();
+        drop(computation);
+    }
+
     /// Returns the result of a computation that has succeeded.
     pub(super) fn finished(&self) -> Option<R> {
         locked(&self.0).as_ref()?.result.get()?.clone().ok()
     }
 }
 
+impl Pager {
+    /// Returns the number of background computations that have been queued. They end in that order.
+    pub fn computations(&self) -> usize {
+        self.jobs.as_ref().map_or(0, |it| it.computing.spawned.load(SeqCst))
+    }
+
+    /// Whether this many background computations have ended.
+    pub fn has_computed(&self, count: usize) -> bool {
+        self.jobs.as_ref().is_none_or(|it| it.computing.ended.load(SeqCst) >= count)
+    }
+}
+
 impl PagedVersion {
-    /// Whether the running work can wait for a background computation on these pages.
-    pub(crate) fn has_background(&self) -> bool {
-        self.volume().pager.jobs.is_some() && background_allowance().is_some()
+    /// Whether a removal of this many elements needs a background job, and the running work can wait for one.
+    pub(crate) fn removes_in_background(&self, count: usize) -> bool {
+        let jobs = self.volume().pager.jobs.as_ref();
+        jobs.is_some_and(|it| count >= it.background.removals_min())
+            && background_allowance().is_some()
     }
 }

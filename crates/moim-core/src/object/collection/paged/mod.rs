@@ -38,7 +38,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 pub use self::background::Background;
-pub(super) use self::background::{BACKGROUND_REMOVALS_MIN, Memo};
+pub(super) use self::background::Memo;
 pub(super) use self::garbage::Garbage;
 pub(super) use self::inspect::Gap;
 pub use self::inspect::{VolumeRows, is_intact};
@@ -127,10 +127,18 @@ impl Paged {
         self.trees.get_or_init(|| Arc::new(self.lineage.known.with_elements(&self.elements)))
     }
 
-    /// Whether shrinking the `old` elements to this length needs a background job.
-    pub(super) fn is_large_removal(old: &Tree, new_len: u64) -> bool {
-        new_len.saturating_add(BACKGROUND_REMOVALS_MIN as u64) <= old.len() as u64
-            && old.summary().has_scanned()
+    /// Whether shrinking the `old` elements to this length needs a background job. Without an index, the work depends on
+    /// the number of places that change, and not on the length of a removed range.
+    pub(super) fn is_large_removal(
+        &self,
+        old: &Tree,
+        new_len: usize,
+        places: impl FnOnce() -> usize,
+    ) -> bool {
+        let base = &self.lineage.base;
+        base.removes_in_background(old.len().saturating_sub(new_len))
+            && (old.summary().has_indexed()
+                || base.removes_in_background(places().saturating_mul(base.shape().width.into())))
     }
 
     /// Lets a background job compute the trees and the pages that result from a large removal.
@@ -138,7 +146,9 @@ impl Paged {
         let Lineage { base, known, is_direct } = &self.lineage;
         if !is_direct
             || self.trees.get().is_some()
-            || !Self::is_large_removal(&known.elements, self.elements.len() as u64)
+            || !self.is_large_removal(&known.elements, self.elements.len(), || {
+                self.elements.changed_leaves()
+            })
         {
             return;
         }

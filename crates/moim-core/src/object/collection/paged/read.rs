@@ -39,11 +39,13 @@ impl Paged {
                 expires_ms,
                 origin,
             );
-            if kind == Kind::Stream && !self.is_reconciled {
+            let contents = if kind == Kind::Stream && !self.is_reconciled {
                 stream::reconcile(contents, &trees.elements)
             } else {
                 bitmap::reconcile(contents, &current)
-            }
+            };
+            contents.start_trims();
+            contents
         })
     }
 

@@ -78,12 +78,12 @@ impl Pager {
 
     /// Whether a background computation is running or queued.
     pub fn is_computing(&self) -> bool {
-        self.jobs.as_ref().is_some_and(|it| it.computing.load(Relaxed) > 0)
+        self.jobs.as_ref().is_some_and(|it| it.computing.is_busy())
     }
 
     /// Whether [`Self::loaded_bytes`] includes pages that a background job is about to free.
     pub fn is_freeing(&self) -> bool {
-        self.jobs.as_ref().is_some_and(|it| it.freeing.load(Relaxed) > 0)
+        self.jobs.as_ref().is_some_and(|it| it.freeing.is_busy())
     }
 
     /// Reads a row for another node. This may wait for the disk.

@@ -57,6 +57,15 @@ impl Tree {
         slice
     }
 
+    /// Counts the leaves that are not pages.
+    pub(crate) fn changed_leaves(&self) -> usize {
+        match self.cell.node.get().filter(|_| self.is_in_memory()) {
+            Some(Node::Leaf(_)) => 1,
+            Some(Node::Branch(children)) => children.iter().map(Self::changed_leaves).sum(),
+            None => 0,
+        }
+    }
+
     fn is_in_memory(&self) -> bool {
         matches!(self.cell.origin, Origin::Memory(_))
     }
