@@ -36,8 +36,8 @@ mod pruning;
 pub use collection::Diverged;
 pub use collection::paged;
 pub use collection::{
-    AddedRow, Assembly, DamagedCopies, Location, PageResult, Row, RowChanges, RowName, Size,
-    WeakCollection,
+    AddedRow, Assembly, DamagedCopies, Location, MergeProgress, PageResult, Row, RowChanges,
+    RowName, Size, WeakCollection,
 };
 pub use collection::{
     Amount, Author, Bitmap, BlockWrite, Collection, Contents, Element, Increments, Kind, Merge,

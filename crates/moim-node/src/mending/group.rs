@@ -18,7 +18,7 @@ use moim_core::merkle::Place;
 use moim_core::object::{Header, Location, Object};
 use moim_storage::{Family, Write};
 
-use super::collection::{Merge, Source};
+use super::collection::{Merge, Outdated, Source};
 use super::reads::next_key;
 use super::{Action, Next};
 use crate::group::State;
@@ -115,6 +115,8 @@ impl GroupJob {
         self.save_bookmark(turn);
         if let Next::Read(reads) = &next {
             self.asked = reads.iter().map(|(owner, _)| *owner).collect();
+        } else if let Next::Fetch(owner, ..) = next {
+            self.asked = std::iter::once(owner).collect();
         }
         next
     }
@@ -164,7 +166,8 @@ impl GroupJob {
         if let Some((merge, _)) = &mut self.merge {
             let merged = match merge.advance(pages.pop(), turn) {
                 ControlFlow::Continue(next) => return Some(next),
-                ControlFlow::Break(merged) => merged,
+                ControlFlow::Break(Ok(merged)) => merged,
+                ControlFlow::Break(Err(Outdated)) => return Some(Next::End(None)),
             };
             let (merge, old) = self.merge.take()?;
             let new = merged.map(|it| StoredObject {
@@ -309,10 +312,14 @@ impl GroupJob {
             Some(StoredRows { id: it.header.large()?.location()?.rows, state: None })
         });
         let large = new.as_ref().and_then(|it| it.header.large());
-        let rows = turn.store.write_rows(|rows, writes| rows.replace(key, old_rows, large, writes));
-        let stub = large
-            .zip(rows)
-            .map(|(it, rows)| it.to_stub(Location { node: turn.own(), rows, is_paged: false }));
+        let volume =
+            turn.store.write_pages(|pages, writes| pages.store_mended(key, large?, writes));
+        let unpaged = large.filter(|it| !it.is_paged());
+        let rows =
+            turn.store.write_rows(|rows, writes| rows.replace(key, old_rows, unpaged, writes));
+        let stub = large.zip(rows.or(volume)).map(|(it, rows)| {
+            it.to_stub(Location { node: turn.own(), rows, is_paged: it.is_paged() })
+        });
         if let Some(stub) = &stub {
             // A job that starts again must not bring back the elements that this merge has dropped.
             store_summary(&LostWrites::none(), &lost_writes::scope_of(key, stub).start, turn);

@@ -73,6 +73,8 @@ enum Wait {
 enum Next {
     /// The job continues with one page for each of these reads.
     Read(Vec<(NodeId, RawRead)>),
+    /// The job continues with rows of a paged copy. Such reads have no order, so each has its key and a number.
+    Fetch(NodeId, RawRead, (Bytes, u64)),
     /// The job continues in a later turn.
     Yield,
     /// The job continues when the replica has joined this object into the copy with this data key.
@@ -161,6 +163,13 @@ impl Mending {
                     }
                 }
                 *wait = Wait::Pages(Round::begin(reads, turn));
+            }
+            Next::Fetch(owner, read, (key, number)) => {
+                if self.progress.is_new_fetch(key, number) {
+                    self.supplier.progress += 1;
+                    self.progress.moved_mono_ms = now_ms;
+                }
+                *wait = Wait::Pages(Round::begin(vec![(owner, read)], turn));
             }
             Next::Yield => *wait = Wait::Until(now_ms + 1),
             Next::Join(key, object) => {

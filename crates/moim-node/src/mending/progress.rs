@@ -12,6 +12,8 @@ use crate::recovery::{RawRead, RawRecords};
 pub(super) struct Progress {
     /// The furthest start of a read, for each owner and for the end of each range.
     furthest: BTreeMap<(NodeId, RawRecords, Bytes), Bytes>,
+    /// The most reads of pages that a merge of each key has made.
+    fetches: BTreeMap<Bytes, u64>,
     /// The number that each owner has last reported.
     reported: BTreeMap<NodeId, u64>,
     pub(super) moved_mono_ms: u64,
@@ -26,6 +28,12 @@ impl Progress {
             furthest.clone_from(&read.from);
         }
         is_new
+    }
+
+    /// Returns whether no earlier merge of this key has made so many reads of pages.
+    pub(super) fn is_new_fetch(&mut self, key: Bytes, number: u64) -> bool {
+        let most = self.fetches.entry(key).or_default();
+        number > std::mem::replace(most, number.max(*most))
     }
 
     /// Records the number in an owner's page. The owner may be this node.

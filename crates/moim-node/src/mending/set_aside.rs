@@ -138,8 +138,8 @@ struct Restore {
     /// The owners, starting with this node.
     owners: Owners,
     step: Step,
-    /// The rows that the last merge has read. Its result counts only if their owners still have them afterwards.
-    read_rows: Vec<Location>,
+    /// The rows that the last merge has read, with their digests. Its result counts only if they are unchanged afterwards.
+    read_rows: Vec<(Location, u128)>,
     merged: Option<Collection>,
 }
 
@@ -179,7 +179,10 @@ impl Restore {
                     Some(next)
                 }
                 ControlFlow::Break(merged) => {
-                    (self.merged, self.step) = (merged, Step::SetAside);
+                    if merged.is_err() {
+                        self.read_rows.clear();
+                    }
+                    (self.merged, self.step) = (merged.ok().flatten(), Step::SetAside);
                     Some(self.read(RawRecords::SetAside))
                 }
             },
@@ -211,7 +214,8 @@ impl Restore {
                 _ => None,
             });
         let sources: Vec<_> = sources.collect();
-        let rows: Vec<_> = sources.iter().filter_map(|source| source.copy.location()).collect();
+        let rows: Vec<_> =
+            sources.iter().filter_map(|it| Some((it.copy.location()?, it.copy.digest()))).collect();
         if rows != self.read_rows {
             let merge = Merge::new(self.key.clone(), RawRecords::Data, sources);
             (self.read_rows, self.merged, self.step) = (rows, None, Step::Merge(Box::new(merge)));

@@ -10,6 +10,7 @@
 //! - A renamed collection takes over the volume of its old key only in the batch that replaces that key.
 //!
 //! The volumes of a consistent group change only through its entries. `consensus` has their rules.
+//! Only mending stages a new volume for a group, while that group is closed.
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -107,7 +108,7 @@ pub(crate) fn is_renamed_from(renamed: &Collection, stub: &Collection) -> bool {
     })
 }
 
-fn add_writes(rows: PageWrites, writes: &mut Vec<Write>) {
+pub(crate) fn add_writes(rows: PageWrites, writes: &mut Vec<Write>) {
     let family = Family::Data;
     writes.extend(rows.into_iter().map(|(key, row)| match row {
         Some(value) => Write::Put { family, key, value },
@@ -250,6 +251,28 @@ impl Pages {
                 || (self.bugs.has(Mutation::Pages(PageMutation::RenamedVolumeShared))
                     && own.is_none())
         })
+    }
+
+    /// Postpones the expiry of a key's staged versions. Returns false if a draft can no longer be staged after `base`.
+    pub(crate) fn keep_staging(&mut self, key: &[u8], base: &PagedVersion, mono_ms: u64) -> bool {
+        if let Some((_, until_ms)) = self.staged.get_mut(key) {
+            *until_ms = mono_ms + STAGED_MS;
+        }
+        !self.locked.contains(key) && self.can_follow(key, None, base)
+    }
+
+    /// Stores a mended collection of a consistent group, if it is paged. Returns the id of its volume.
+    pub(crate) fn store_mended(
+        &mut self,
+        key: &Bytes,
+        mended: &Collection,
+        writes: &mut Vec<Write>,
+    ) -> Option<u128> {
+        let stored = self.replace(key, None, Some(mended), writes)?;
+        let version = stored.base_version()?;
+        // From now on, only the group's entries may delete its garbage.
+        self.entry(version.volume().prefix()).1 = State::Unwritten;
+        Some(id_of(version))
     }
 
     /// Writes a draft as a staged version. [`Self::can_follow`] must hold for its base.

@@ -70,7 +70,7 @@ impl Store {
             pages::prefix_of(key, own).is_some_and(is_usable) && own.shares_writer_with(wanted)
         }) {
             Some(own) => self.open(key, own)?.base_version().cloned().ok_or(Miss::Unreadable),
-            None => Ok(self.pages.create(key, self.rows.next_id())),
+            None => Ok(self.create_volume(key)),
         }
     }
 
@@ -79,6 +79,11 @@ impl Store {
         // The first local id is that of the group's archive.
         let number = moim_core::fingerprint(&self.rows.next_id().to_be_bytes()).max(1);
         self.pages.create(key, crate::keyspace::LOCAL_ROWS | u128::from(number))
+    }
+
+    /// Returns the empty version of a new volume.
+    pub(crate) fn create_volume(&mut self, key: &Bytes) -> PagedVersion {
+        self.pages.create(key, self.rows.next_id())
     }
 
     /// Applies the delta of a write to the stored pages of `key`, if the write was made from that state. The result then

@@ -73,8 +73,8 @@ pub use counter::{Increments, Merge};
 pub use element::{Element, Kind};
 pub(super) use encoding::{KIND_COLLECTION, KIND_LARGE};
 pub use large::{
-    AddedRow, Assembly, DamagedCopies, Location, PageResult, Row, RowChanges, RowName, Size,
-    WeakCollection,
+    AddedRow, Assembly, DamagedCopies, Location, MergeProgress, PageResult, Row, RowChanges,
+    RowName, Size, WeakCollection,
 };
 pub use revise::Author;
 pub use sum::Amount;

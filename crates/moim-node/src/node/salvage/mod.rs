@@ -23,6 +23,7 @@
 //! No counter is reused. Epochs and ids of rows include a random number of the run. The node's peers raise its
 //! generation and its batch number, as after the loss of a whole disk.
 
+mod only_copy;
 mod pass;
 mod replay;
 

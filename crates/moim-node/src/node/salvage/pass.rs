@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use moim_core::merkle::{Place, Trees};
-use moim_core::object::paged::{NAME_BYTES, is_intact};
-use moim_core::object::{Assembly, Collection, DamagedCopies, Header, Object};
+use moim_core::object::paged::{NAME_BYTES, Shape, is_intact};
+use moim_core::object::{Assembly, Collection, Header};
 use moim_core::ring::Partition;
 use moim_storage::{Batch, Durability, Engine, Family, PageLimit, StorageError, Write};
 
+use super::only_copy::keep_remains;
 use super::replay::Recorder;
 use super::{PAGE, refill_writes, scan};
 use crate::consensus::salvage::{self as groups, Census};
@@ -128,7 +129,7 @@ impl<'a> Pass<'a> {
         }
         if (self.doubts.is_only_copy)(key) {
             return match header.large() {
-                Some(stub) => self.keep_remaining_rows(key, stub),
+                Some(stub) => keep_remains(self.engine, key, stub, Shape::DEFAULT),
                 None => Ok(Some(header)),
             };
         }
@@ -199,40 +200,6 @@ impl<'a> Pass<'a> {
             let unused = page.into_iter().filter(|(key, _)| !is_used(key));
             self.apply(unused.map(|(key, _)| Write::Delete { family, key }).collect())
         })
-    }
-
-    /// Replaces a large collection with the elements that are left of it, and returns the new stub.
-    fn keep_remaining_rows(
-        &self,
-        key: &Bytes,
-        stub: &Collection,
-    ) -> Result<Option<Header>, StorageError> {
-        let (family, (from, to)) = (Family::Data, keyspace::rows_of_stub(key, stub));
-        let mut copies = DamagedCopies::default();
-        copies.add_copy(stub);
-        scan(self.engine, family, (from.clone(), to.clone()), |page| {
-            copies.add_rows(page);
-            Ok(())
-        })?;
-        let Some((whole, location)) = copies.merge(|_, _, _| true).zip(stub.location()) else {
-            return Ok(None);
-        };
-        self.apply(vec![Write::DeleteRange { family, from: from.clone(), to }])?;
-        let (stub, mut written) =
-            (whole.to_stub(moim_core::object::Location { is_paged: false, ..location }), 0);
-        while (written as u64) < stub.size().elements {
-            let rows = whole.rows(written, PAGE.bytes_max as u64);
-            written += rows.len();
-            let puts = rows.into_iter().map(|(name, value)| Write::Put {
-                family,
-                key: keyspace::row_key(&from, &name),
-                value,
-            });
-            self.apply(puts.collect())?;
-        }
-        let StoredObject { header, encoded } = StoredObject::new(Object::Collection(stub));
-        self.apply(vec![Write::Put { family, key: key.clone(), value: encoded }])?;
-        Ok(Some(header))
     }
 
     /// Keeps the rows of the objects that this or an earlier salvage has set aside, and marks their partitions.
@@ -376,6 +343,27 @@ mod tests {
             let page = Write::Delete { family, key: rows.last().unwrap().clone() };
             engine.apply(&[vec![page]], Durability::Written).unwrap();
             assert!(!is_kept());
+        });
+    }
+
+    #[test]
+    fn the_only_copy_of_a_paged_list_keeps_its_items_in_pages() {
+        crate::pages::tests::with_paged_list(|engine, key, rows| {
+            let family = Family::Data;
+            let stored =
+                || StoredObject::decode(engine.get(family, &key).unwrap().unwrap()).unwrap();
+            let old = stored().header.large().unwrap().clone();
+            let root = Write::Delete { family, key: rows[0].clone() };
+            engine.apply(&[vec![root]], Durability::Written).unwrap();
+            keep_remains(engine, &key, &old, Shape::TINY).unwrap();
+            let new = stored().header.large().unwrap().clone();
+            let prefix = crate::pages::prefix_of(&key, &new).unwrap();
+            assert!(
+                is_intact(&new, |name| engine.get(family, &keyspace::row_key(&prefix, name)))
+                    .unwrap()
+            );
+            assert_eq!(new.size(), old.size());
+            assert!(rows.iter().all(|row| engine.get(family, row).unwrap().is_none()));
         });
     }
 }

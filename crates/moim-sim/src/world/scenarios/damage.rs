@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use moim_core::NamespaceId;
+use moim_core::object::paged::{NAME_BYTES, Shape};
 use moim_node::recovery::RecoveryRequest;
 use moim_node::status::{STALLED_MS, TransferReason};
 use moim_node::{Input, keyspace};
@@ -108,6 +109,32 @@ fn a_list_keeps_its_items_and_its_pops_if_each_owner_has_lost_other_rows() {
         stage.await_recovery();
         stage.retry(a, &format!("rpush {{t}}list {}", item(777)));
         stage.assert_list(&(0..ITEMS - 1).chain([777]).collect::<Vec<_>>());
+    }
+}
+
+#[test]
+fn a_paged_list_is_mended_into_pages_although_a_root_is_lost_and_owners_crash() {
+    for (namespace, crashes) in namespaces().into_iter().flat_map(|it| [(it, 0), (it, 3)]) {
+        let mut stage = Stage::new(namespace, |it| it.pages = Shape::TINY);
+        let [a, b, c] = stage.nodes;
+        stage.fill(a, "{t}list");
+        stage.retry(a, "rpop {t}list");
+        let mut losses = [(a, 22), (b, 22), (c, 33)].map(|(node, it)| vec![stage.lose(node, it)]);
+        let page = stage.record(c, 11).0;
+        let root = [&page[..page.len() - NAME_BYTES], &[0; NAME_BYTES]].concat().into();
+        losses[2].push(Write::Delete { family: Family::Data, key: root });
+        stage.damage(losses);
+        stage.begin_recovery();
+        for node in stage.nodes.into_iter().take(crashes) {
+            wait(&mut stage.world, 2 * SECOND_US);
+            stage.restart_now(node);
+        }
+        stage.await_recovery();
+        assert_eq!(stage.retry(a, "llen {t}list"), ":99\r\n");
+        assert!(keyspace::is_row_of_volume(&stage.record(a, 22).0), "the list is no longer paged");
+        stage.retry(a, &format!("rpush {{t}}list {}", item(777)));
+        stage.assert_list(&(0..ITEMS - 1).chain([777]).collect::<Vec<_>>());
+        assert_eq!(stage.world.damaged_pages(), None);
     }
 }
 

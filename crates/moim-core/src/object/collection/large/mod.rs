@@ -22,7 +22,7 @@ mod tests;
 
 pub use assembly::Assembly;
 pub(super) use assembly::allows;
-pub use damaged::DamagedCopies;
+pub use damaged::{DamagedCopies, MergeProgress};
 pub(super) use delta::rename_delta;
 pub use page::PageResult;
 pub use rows::{AddedRow, Row, RowChanges, RowName};

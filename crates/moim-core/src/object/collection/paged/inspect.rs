@@ -1,16 +1,13 @@
-//! Checks volumes, and finds the elements that are left in a damaged one.
+//! Checks that volumes are complete and valid.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 
-use super::super::tree::{Label, Node, PageReader, Role, Summary, Tree, base_of};
-use super::super::{Collection, Element};
-use super::{
-    Miss, NAME_BYTES, Name, PageSource, PagedVersion, Pager, Shape, Trees, Volume, attempt,
-};
-use crate::codec::Reader;
+use super::super::Collection;
+use super::super::tree::{Node, Summary, Tree};
+use super::{Miss, NAME_BYTES, Name, PageSource, Pager, Shape, Trees, Volume, attempt};
 
 /// All rows of one volume, in memory.
 #[derive(Clone, Debug, Default)]
@@ -19,17 +16,6 @@ pub struct VolumeRows(BTreeMap<Bytes, Bytes>);
 impl PageSource for VolumeRows {
     fn read(&self, key: &Bytes, _may_defer: bool) -> Result<Option<Bytes>, Miss> {
         Ok(self.0.get(key).cloned())
-    }
-}
-
-/// The keys above the first element, up to and including the second. `None` is an end of the collection.
-#[derive(Debug)]
-pub(crate) struct Gap(Option<Arc<Element>>, Option<Arc<Element>>);
-
-impl Gap {
-    pub(crate) fn contains(&self, element: &Element) -> bool {
-        self.0.as_ref().is_none_or(|after| after.key() < element.key())
-            && self.1.as_ref().is_none_or(|last| element.key() <= last.key())
     }
 }
 
@@ -102,41 +88,6 @@ impl VolumeRows {
         };
         attempt(audit).unwrap_or(Err("a page is missing or damaged"))
     }
-
-    /// Returns the elements that can still be read, and the keys of the lost pages.
-    /// In place of a lost branch, it takes the newest leaves with its keys.
-    pub(crate) fn remaining_elements(self, stub: &Collection) -> (Vec<Arc<Element>>, Vec<Gap>) {
-        let (volume, names) = self.into_volume();
-        let mut remains = Remains::default();
-        let version = attempt(|| volume.open(stub)).ok().and_then(|it| it.base_version().cloned());
-        match &version {
-            Some(version) => remains.read(&version.trees.elements, None),
-            None => remains.gaps.push(Gap(None, None)),
-        }
-        let Remains { mut found, gaps, bases } = remains;
-        if gaps.is_empty() {
-            return (found, gaps);
-        }
-        let leaves =
-            attempt(|| possible_leaves(&volume, &names, version, bases)).unwrap_or_default();
-        // The first key of each leaf that was taken, by its last key.
-        let mut taken = BTreeMap::new();
-        for items in &leaves {
-            let is_lost = |it: &&Arc<Element>| {
-                gaps.iter().any(|gap| gap.contains(it))
-                    && taken.range(it.key()..).next().is_none_or(|(_, first)| it.key() < *first)
-            };
-            let lost: Vec<_> = items.iter().filter(is_lost).collect();
-            taken.extend(
-                lost.last()
-                    .copied()
-                    .zip(lost.first().copied())
-                    .map(|(last, first)| (last.key(), first.key())),
-            );
-            found.extend(lost.into_iter().cloned());
-        }
-        (found, gaps)
-    }
 }
 
 /// Returns the ids of the pages that the versions up to `until` list as garbage.
@@ -151,61 +102,6 @@ fn dropped(volume: &Arc<Volume>, names: &[Name], until: u64) -> BTreeSet<u64> {
         }
     }
     ids
-}
-
-/// Returns the leaves that may be part of a version, newest first. The `bases` of patches are outdated.
-fn possible_leaves(
-    volume: &Arc<Volume>,
-    names: &[Name],
-    version: Option<PagedVersion>,
-    mut bases: BTreeSet<u64>,
-) -> Vec<Vec<Arc<Element>>> {
-    let (number, next_id) = version
-        .as_ref()
-        .map_or((u64::MAX, u64::MAX), |it| (it.position().number, it.position().next_id));
-    let copied_label = || {
-        let mut reader = Reader::new(volume.read(Name::Label)?);
-        reader.u8("label format").and_then(|_| Label::take(&mut reader)).ok()?
-    };
-    let label = version.map_or_else(copied_label, |it| it.label);
-    let source = PageReader::new(volume, Role::Elements, label.as_ref());
-    let dropped = dropped(volume, names, number);
-    let leaf = |&name: &Name| {
-        let Name::Page(id) = name else { return None };
-        let row = volume
-            .read(name)
-            .filter(|_| id < next_id && !dropped.contains(&id) && !bases.contains(&id))?;
-        bases.extend(base_of(&row));
-        match source.decode_row(id, &row)? {
-            (Role::Elements, Node::Leaf(items)) => Some(items),
-            _ => None,
-        }
-    };
-    names.iter().rev().filter_map(leaf).collect()
-}
-
-/// The readable part of a damaged tree.
-#[derive(Default)]
-struct Remains {
-    found: Vec<Arc<Element>>,
-    gaps: Vec<Gap>,
-    /// The bases of the pages that were visited.
-    bases: BTreeSet<u64>,
-}
-
-impl Remains {
-    fn read(&mut self, tree: &Tree, mut after: Option<Arc<Element>>) {
-        self.bases.extend(tree.page_ids().and_then(|ids| ids.base));
-        match attempt(|| tree.node()) {
-            Ok(Node::Leaf(items)) => self.found.extend_from_slice(items),
-            Ok(Node::Branch(children)) => {
-                for child in children {
-                    self.read(child, std::mem::replace(&mut after, child.bound().cloned()));
-                }
-            }
-            Err(_) => self.gaps.push(Gap(after, tree.bound().cloned())),
-        }
-    }
 }
 
 /// Returns the ids of the rows that store the root of a tree.

@@ -17,7 +17,8 @@
 //! | `read` | the contents that commands see |
 //! | `rebuild` | merging and copying in bounded steps |
 //! | `mirror` | fetching another node's state by comparing sums |
-//! | `inspect` | checking a volume, and reading a damaged one |
+//! | `inspect` | checking a volume |
+//! | `remains` | reading a damaged volume |
 
 mod background;
 mod garbage;
@@ -26,6 +27,7 @@ mod mirror;
 mod miss;
 mod read;
 mod rebuild;
+mod remains;
 pub(super) mod scan_index;
 #[cfg(test)]
 mod tests;
@@ -40,12 +42,14 @@ use bytes::Bytes;
 pub use self::background::Background;
 pub(super) use self::background::Memo;
 pub(super) use self::garbage::Garbage;
-pub(super) use self::inspect::Gap;
 pub use self::inspect::{VolumeRows, is_intact};
 pub use self::mirror::Mirror;
 pub(super) use self::miss::count_loaded;
 pub use self::miss::{Allowance, Miss, attempt};
+pub(super) use self::rebuild::work_of;
 pub use self::rebuild::{PagedDraft, Rebuild};
+pub use self::remains::FetchedRows;
+pub(super) use self::remains::{Queue, Remains};
 pub(super) use self::trees::Trees;
 use self::version::EncodedPages;
 pub use self::version::PagedVersion;

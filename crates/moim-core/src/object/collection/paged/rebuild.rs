@@ -32,12 +32,12 @@ pub struct PagedDraft {
     pub work_bytes: u64,
 }
 
-pub(super) fn work_of(element: &Element) -> u64 {
+pub(crate) fn work_of(element: &Element) -> u64 {
     Size { elements: 1, bytes: element.bytes() }.memory_bytes()
 }
 
 impl PagedDraft {
-    pub(super) fn new(base: PagedVersion) -> Self {
+    pub(crate) fn new(base: PagedVersion) -> Self {
         Self::of(Paged::of(base).lineage)
     }
 
@@ -84,8 +84,21 @@ impl PagedDraft {
         self.work_bytes += work_bytes;
     }
 
+    /// Adds elements after the last one. After a miss the draft is unchanged.
+    pub(crate) fn append(&mut self, added: &[Arc<Element>]) {
+        let mut elements = self.elements().clone();
+        for element in added {
+            elements.insert(elements.len(), Arc::clone(element));
+        }
+        self.set(&elements, 0);
+    }
+
     /// Returns the collection, unless the head lacks a writer. A merge has no `outline` yet, and its head is pruned.
-    pub(super) fn finish(&self, mut head: Head, outline: Option<Outline>) -> Option<Collection> {
+    pub(in crate::object::collection) fn finish(
+        &self,
+        mut head: Head,
+        outline: Option<Outline>,
+    ) -> Option<Collection> {
         self.lineage.known.count_into(&mut head).then_some(())?;
         let outline = outline.unwrap_or_else(|| {
             head.prune();

@@ -94,7 +94,7 @@ impl PagedVersion {
         Self { trees: Arc::new(self.trees.map(change)), ..self.clone() }
     }
 
-    pub(super) fn shape(&self) -> Shape {
+    pub(crate) fn shape(&self) -> Shape {
         self.volume.pager.shape
     }
 

@@ -111,6 +111,18 @@ pub enum Name {
 }
 
 impl Name {
+    pub(super) fn encode(self) -> [u8; NAME_BYTES] {
+        let (tag, number) = match self {
+            Self::Root => (0, 0),
+            Self::Garbage(number) => (1, number),
+            Self::Page(id) => (2, id),
+            Self::Label => (3, 0),
+        };
+        let mut name = [tag; NAME_BYTES];
+        name[1..].copy_from_slice(&number.to_be_bytes());
+        name
+    }
+
     /// Parses the end of a persisted key.
     pub fn of_key(key: &[u8]) -> Option<Self> {
         match *key.last_chunk::<NAME_BYTES>()? {
@@ -164,13 +176,7 @@ impl Volume {
 
     /// Returns the persisted key of a row.
     pub fn key(&self, name: Name) -> Bytes {
-        let (tag, number) = match name {
-            Name::Root => (0, 0),
-            Name::Garbage(number) => (1, number),
-            Name::Page(id) => (2, id),
-            Name::Label => (3, 0),
-        };
-        [&self.prefix[..], &[tag], &number.to_be_bytes()].concat().into()
+        [&self.prefix[..], &name.encode()].concat().into()
     }
 
     /// Reads a row, or raises a [`Miss`]. Only pages are deferred, because the other rows can change meanwhile.

@@ -2,6 +2,7 @@
 
 mod background;
 mod costs;
+mod damage;
 mod renames;
 
 use std::collections::BTreeMap;
@@ -13,8 +14,7 @@ use proptest::prelude::*;
 
 use super::super::laws::{any_write, history, play};
 use super::super::testing::{Cluster, join};
-use super::super::tree::base_of;
-use super::super::{DamagedCopies, Kind, Location};
+use super::super::{Kind, Location};
 use super::*;
 use crate::NodeId;
 use crate::object::{Header, JoinResult, Object};
@@ -322,33 +322,4 @@ fn an_old_state_holds_back_garbage_and_eviction_frees_memory() {
     assert!((all_bytes / 3..=all_bytes / 2 + 1).contains(&disk.volume.pager.loaded_bytes()));
     drop((old, cluster));
     assert_eq!((disk.volume.pager.loaded_bytes(), disk.volume.oldest_in_use()), (0, None));
-}
-
-#[test]
-fn two_copies_that_have_lost_different_rows_give_all_elements_and_no_removed_one() {
-    let (mut cluster, start) = filled(Kind::List, 14);
-    let mut disk = Disk::with(&start, Shape::TINY);
-    let state = changed(&mut cluster, 0, &disk.open(), |it| it.remove_range(2..7));
-    disk.store(&state);
-    let (rows, mut damaged) = (disk.rows.0.lock().unwrap().clone(), 0);
-    for (at, first) in rows.keys().enumerate() {
-        let read = |name: &[u8]| Ok::<_, ()>(rows.get(name).filter(|_| name != first).cloned());
-        damaged += usize::from(is_intact(&disk.stub, read) == Ok(false));
-        // A patch and its base are one page.
-        let is_other_page =
-            |key: &&Bytes| base_of(&rows[*key]).map(Name::Page) != Name::of_key(first);
-        for second in rows.keys().skip(at + 1).filter(is_other_page) {
-            let mut copies = DamagedCopies::default();
-            for lost in [first, second] {
-                copies.add_copy(&disk.stub);
-                copies.add_rows(rows.clone().into_iter().filter(|(key, _)| key != lost));
-            }
-            assert_eq!(
-                copies.merge(|_, _, _| false).unwrap().contents(),
-                run(|| state.resident()).contents()
-            );
-        }
-    }
-    disk.audited();
-    assert_eq!(damaged, disk.rows.0.lock().unwrap().len(), "exactly the rows in use are needed");
 }

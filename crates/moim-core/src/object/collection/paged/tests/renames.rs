@@ -78,8 +78,6 @@ fn a_renamed_volume_that_has_lost_its_root_keeps_its_elements() {
     let mut disk = Disk::with(&start, Shape::TINY);
     disk.store(&renamed(&disk.open(), |_| {}).1);
     disk.write(|writes| writes.push((disk.volume.key(Name::Root), None)));
-    let mut copies = DamagedCopies::default();
-    copies.add_copy(&disk.stub);
-    copies.add_rows(disk.rows.0.lock().unwrap().clone());
-    assert_eq!(copies.merge(|_, _, _| false).unwrap().contents(), start.contents());
+    let rows = disk.rows.0.lock().unwrap().clone();
+    assert_eq!(damage::mended(&disk.stub, &[rows]).0.contents(), start.contents());
 }

@@ -1,0 +1,120 @@
+//! Reads the elements that are left in a damaged volume, in order and a page at a time.
+//!
+//! A first walk over the tree finds the *gaps*, which are the keys of its unreadable pages. A second walk returns the
+//! elements. For the keys of the gaps, it uses leaves that the tree no longer reaches.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `fetched` | getting the rows |
+//! | `orphans` | finding and reading the leaves for the gaps |
+
+mod fetched;
+mod orphans;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+pub use self::fetched::FetchedRows;
+use self::orphans::Orphans;
+use super::super::tree::{Node, Tree};
+use super::super::{Collection, Element};
+use super::{Miss, Pager, Shape, Volume, attempt};
+
+/// Elements in storage order.
+pub(crate) type Queue = VecDeque<Arc<Element>>;
+
+/// The keys above the first element, up to and including the second. `None` is an end of the collection.
+type Gap = (Option<Arc<Element>>, Option<Arc<Element>>);
+
+/// Returns `None` if the work meets a page that is lost or damaged.
+fn if_readable<R>(work: impl FnOnce() -> R) -> Option<R> {
+    match attempt(work) {
+        Ok(result) => Some(result),
+        Err(Miss::Unreadable) => None,
+        Err(miss) => miss.raise(),
+    }
+}
+
+/// A position in a damaged tree.
+#[derive(Debug)]
+struct Walk {
+    /// The subtrees that are left, from the last to the next.
+    unread: Vec<Tree>,
+    /// The end of the keys that were passed.
+    passed: Option<Arc<Element>>,
+    gaps: Vec<Gap>,
+}
+
+impl Walk {
+    fn new(root: Option<&Tree>) -> Self {
+        let gaps = root.is_none().then_some((None, None)).into_iter().collect();
+        Self { unread: root.map(Tree::unloaded).into_iter().collect(), passed: None, gaps }
+    }
+
+    /// Reads the next page, and returns its elements if it is a leaf.
+    fn step(&mut self) -> Queue {
+        let Some(tree) = self.unread.last().cloned() else { return Queue::new() };
+        let node = if_readable(|| tree.node());
+        self.unread.pop();
+        if let Some(Node::Branch(children)) = node {
+            self.unread.extend(children.iter().rev().cloned());
+            return Queue::new();
+        }
+        let last = tree.bound().map(|it| Arc::new(it.separator()));
+        let after = std::mem::replace(&mut self.passed, last.clone());
+        if let Some(Node::Leaf(items)) = node {
+            return items.clone().into();
+        }
+        match self.gaps.last_mut() {
+            Some((_, end)) if *end == after => *end = last,
+            _ => self.gaps.push((after, last)),
+        }
+        Queue::new()
+    }
+
+    fn has_gap_at(&self, element: &Element) -> bool {
+        let is_before = |end: &Arc<Element>| end.key() < element.key();
+        let at = self.gaps.partition_point(|(_, last)| last.as_ref().is_some_and(is_before));
+        self.gaps.get(at).is_some_and(|(after, _)| after.as_ref().is_none_or(is_before))
+    }
+}
+
+/// The reader of one volume. Its methods must run in an attempt, and may be repeated after a miss.
+#[derive(Debug)]
+pub(crate) struct Remains {
+    survey: Walk,
+    walk: Walk,
+    orphans: Orphans,
+}
+
+impl Remains {
+    pub(crate) fn open(stub: &Collection, rows: &Arc<FetchedRows>, shape: Shape) -> Self {
+        let volume = Volume::new(&Pager::new(Arc::<FetchedRows>::clone(rows), shape), Bytes::new());
+        let whole = if_readable(|| volume.open(stub));
+        let version = whole.as_ref().and_then(Collection::base_version);
+        let root = version.map(|it| &it.trees.elements);
+        let orphans = Orphans::new(volume, Arc::clone(rows), version);
+        Self { survey: Walk::new(root), walk: Walk::new(root), orphans }
+    }
+
+    /// Does a little work to fill an empty queue. Returns true instead if each queue has its next element or has ended.
+    pub(crate) fn fill(&mut self, [of_tree, of_orphans]: &mut [Queue; 2]) -> bool {
+        if let Some(tree) = self.survey.unread.last() {
+            self.orphans.outdated.extend(tree.page_ids().and_then(|ids| ids.base));
+            self.survey.step();
+            return false;
+        }
+        if of_tree.is_empty() && !self.walk.unread.is_empty() {
+            *of_tree = self.walk.step();
+            return false;
+        }
+        self.survey.gaps.is_empty() || self.orphans.fill(of_orphans, &self.survey)
+    }
+
+    /// Whether an element would be in a lost page. The reader must have reached its key.
+    pub(crate) fn may_have_lost(&self, element: &Element) -> bool {
+        self.walk.has_gap_at(element)
+    }
+}
