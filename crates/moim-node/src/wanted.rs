@@ -14,6 +14,7 @@ use moim_commands::program::StepLimit;
 use moim_commands::{Keys, Refusal, Reply, Want};
 use moim_core::object::paged::{Allowance, Pager};
 
+use crate::mutations::{Mutation, PageMutation};
 use crate::options::Options;
 
 /// When a step loads a collection, it also loads its other stubs that take up to this much memory, in bytes. That saves a
@@ -45,6 +46,9 @@ impl Wanted {
     /// Returns the limit for the pages of the program's next run. The pages that running programs hold beyond the cache count
     /// against it, down to a minimum.
     pub(crate) fn allowance(&self, may_defer: bool, pager: &Pager, options: &Options) -> Allowance {
+        if options.has_bug(Mutation::Pages(PageMutation::ProgramsUnlimited)) {
+            return Allowance::blocking(u64::MAX);
+        }
         let held_bytes =
             used_page_bytes(pager, options).saturating_sub(options.cache_bytes + self.page_bytes);
         let bytes_max =

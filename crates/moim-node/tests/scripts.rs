@@ -29,6 +29,7 @@ use moim_node::exchange::ExchangeQuestion;
 use moim_node::keyspace::{StoredTrees, TREES_END};
 use moim_node::membership::{Hello, MemberInfo};
 use moim_node::message::Message;
+use moim_node::mutations::{Mutation, PageMutation};
 use moim_node::namespace::{Conflict, Namespace, Namespaces, PAIR_BYTES_MAX};
 use moim_node::options::Options;
 use moim_node::program::Watched;
@@ -537,7 +538,7 @@ fn name(message: &Message) -> String {
     format!("{}{detail}", &text[..end])
 }
 
-fn run(script: &str) -> String {
+fn run(script: &str, mutation: Option<Mutation>) -> String {
     let mut world = None;
     let mut out = String::new();
     for line in script.lines() {
@@ -555,6 +556,7 @@ fn run(script: &str) -> String {
                 staleness_one_in: 0,
                 fences: false,
                 counts_sizes: false,
+                mutation,
                 ..Options::default()
             };
             if limit.ends_with(" unpaged") {
@@ -611,11 +613,29 @@ fn every_script_matches_its_recorded_output() {
     let record = std::env::var_os("MOIM_RECORD").is_some();
     for path in paths {
         let script = std::fs::read_to_string(&path).unwrap();
-        let output = run(&script);
+        let output = run(&script, None);
         if record {
             std::fs::write(&path, &output).unwrap();
         } else {
             assert!(output == script, "the output of {} has changed:\n{output}", path.display());
         }
+    }
+}
+
+#[test]
+fn scripts_notice_broken_rules_of_pages() {
+    for (mutation, script) in [
+        (
+            PageMutation::ConversionMissesWrites,
+            include_str!("scripts/173_long_builds_keep_a_key_available.txt"),
+        ),
+        (PageMutation::BelowLevel3, include_str!("scripts/173_pages_need_level_3.txt")),
+        (
+            PageMutation::HintsUnlimited,
+            include_str!("scripts/173_fallbacks_reject_huge_collections.txt"),
+        ),
+    ] {
+        let output = std::panic::catch_unwind(|| run(script, Some(Mutation::Pages(mutation))));
+        assert!(!output.is_ok_and(|it| it == script), "{mutation:?} is not noticed");
     }
 }

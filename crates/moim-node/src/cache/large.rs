@@ -15,7 +15,7 @@ use moim_core::object::paged::{Allowance, Miss, PagedVersion, Pager, attempt};
 use moim_core::object::{Assembly, Collection, Header, Object, WeakCollection};
 
 use super::lengths::Lengths;
-use crate::mutations::{Bugs, Mutation};
+use crate::mutations::{Bugs, Mutation, PageMutation};
 use crate::options::Options;
 use crate::stored::StoredObject;
 
@@ -113,7 +113,10 @@ impl LargeCollections {
     /// Evicts pages if they take too much memory. It starts with the collection that was used least recently.
     pub(crate) fn evict_pages(&mut self, mono_ms: u64) {
         let excess_bytes = self.pager.loaded_bytes().saturating_sub(self.page_bytes_max());
-        if excess_bytes == 0 || mono_ms < self.eviction_mono_ms {
+        if excess_bytes == 0
+            || mono_ms < self.eviction_mono_ms
+            || self.bugs.has(Mutation::Pages(PageMutation::NeverEvicted))
+        {
             return;
         }
         self.eviction_mono_ms = mono_ms + EVICTION_MS;

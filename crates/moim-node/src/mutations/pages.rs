@@ -1,5 +1,5 @@
-//! Deliberate bugs in the life cycle of volumes. Each fails a scenario in `pages/tests.rs`, or in the simulator's
-//! `large_groups` if it concerns a consistent group.
+//! Deliberate bugs in a node's use of pages. Each fails a scenario in `pages/tests.rs`, a script in `tests/scripts`, or the
+//! simulator's `large_groups`.
 
 /// A rule of volumes that is switched off. Random runs rarely depend on these rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,4 +30,16 @@ pub enum PageMutation {
     RenamedVolumeDropped,
     /// A renamed collection takes over a volume that has staged versions.
     RenameIgnoresStagedPages,
+    /// The cache never evicts a page.
+    NeverEvicted,
+    /// A program may load any number of pages.
+    ProgramsUnlimited,
+    /// A conversion of rows to pages ignores the writes since its start.
+    ConversionMissesWrites,
+    /// A node writes pages although the feature level allows a rollback.
+    BelowLevel3,
+    /// A fallback takes a paged collection of any size.
+    HintsUnlimited,
+    /// A write does not wait for a build whose staged pages it would delete.
+    BuildsUnprotected,
 }

@@ -224,6 +224,12 @@ impl Pages {
         self.renames.contains_key(prefix)
     }
 
+    /// Whether the writes of a key must wait for a transfer.
+    pub(crate) fn holds_writes(&self, key: &[u8]) -> bool {
+        self.locked.contains(key)
+            && !self.bugs.has(Mutation::Pages(PageMutation::BuildsUnprotected))
+    }
+
     /// Returns the last staged version of a key.
     pub(crate) fn staged(&self, key: &[u8]) -> Option<&PagedVersion> {
         self.staged.get(key).map(|(version, _)| version)

@@ -45,6 +45,7 @@ impl PageSource for Disk {
 struct Rig {
     store: Store,
     disk: Arc<Disk>,
+    options: Options,
     now_ms: u64,
 }
 
@@ -76,7 +77,8 @@ impl Rig {
             Arc::<Disk>::clone(&disk),
             &options,
         );
-        let (mut rig, mut list) = (Self { store, disk, now_ms: 0 }, Contents::new(Kind::List));
+        let (mut rig, mut list) =
+            (Self { store, disk, options, now_ms: 0 }, Contents::new(Kind::List));
         for name in ["a", "b"] {
             rig.store.note_loaded(&key(name), None, true);
         }
@@ -305,6 +307,35 @@ fn a_rename_does_not_overwrite_staged_pages() {
         rig.write_group(writes);
         rig.survives_a_crash()
             && (staged.base_version().unwrap().is_revoked() || is_readable(&staged))
+    });
+}
+
+#[test]
+fn the_cache_evicts_pages_beyond_its_size() {
+    check(PageMutation::NeverEvicted, |rig| {
+        rig.store.large.bytes_max = rig.store.pages.pager.loaded_bytes() / 2;
+        rig.sync();
+        rig.store.pages.pager.loaded_bytes() <= rig.store.large.bytes_max
+    });
+}
+
+#[test]
+fn a_program_cannot_load_more_pages_than_its_limit() {
+    check(PageMutation::ProgramsUnlimited, |rig| {
+        (rig.options.step_bytes_max, rig.options.pages.turn_bytes) = (2_000, 0);
+        let (state, wanted) = (rig.open("a").unloaded(), crate::wanted::Wanted::default());
+        let mut allowance = wanted.allowance(true, &rig.store.pages.pager, &rig.options);
+        allowance.attempt(|| state.resident()) == Err(Miss::TooLarge)
+    });
+}
+
+#[test]
+fn a_write_waits_for_a_build_that_has_staged_pages() {
+    check(PageMutation::BuildsUnprotected, |rig| {
+        let (_staged, write, held) =
+            (rig.stage("a"), rig.change(), rig.store.peek_header(&key("a")));
+        rig.store.pages.locked.insert(key("a"));
+        rig.store.join_paged(&key("a"), held.as_ref(), &write.header, true) == Err(Miss::Later)
     });
 }
 

@@ -199,7 +199,7 @@ impl Store {
                 _ => return Ok(None),
             },
         };
-        if self.pages.locked.contains(key) {
+        if self.pages.holds_writes(key) {
             return Err(Miss::Later);
         }
         if needs_pages(&result) {

@@ -7,17 +7,22 @@ use moim_core::object::{Collection, Header};
 use super::Turn;
 use crate::api::DiskRoom;
 use crate::membership::FeatureLevel;
+use crate::mutations::{Mutation, PageMutation};
 
 impl Turn {
+    fn allows_pages(&self) -> bool {
+        self.feature_level() >= FeatureLevel::LEVEL_3
+            || self.has_bug(Mutation::Pages(PageMutation::BelowLevel3))
+    }
+
     /// Whether the feature level allows pages, and the collection is large enough for them.
     pub(crate) fn belongs_in_pages(&self, collection: &Collection) -> bool {
-        self.feature_level() >= FeatureLevel::LEVEL_3
-            && self.options.pages.is_paged(collection.size(), false)
+        self.allows_pages() && self.options.pages.is_paged(collection.size(), false)
     }
 
     /// Whether rows may become pages. That takes room for both, so it must not hold up the removals that free a full disk.
     pub(crate) fn may_convert(&self) -> bool {
-        self.feature_level() >= FeatureLevel::LEVEL_3 && self.disk_room == DiskRoom::Enough
+        self.allows_pages() && self.disk_room == DiskRoom::Enough
     }
 
     /// Whether the rows of this node's stub should become pages. Its writes go on as rows meanwhile.

@@ -23,6 +23,7 @@ impl World {
             "delete" => Change::Delete(self.namespace(node(1), words[2])),
             "one-slot" => Change::OneSlot(self.namespace(node(1), words[2])),
             "cancel" => Change::Cancel(self.node(node(1)).record().expect("in a cluster").version),
+            "raise-to-2" => Change::Raise(FeatureLevel::LEVEL_2),
             "raise" => Change::Raise(FeatureLevel::LATEST),
             _ => return false,
         };

@@ -11,6 +11,7 @@ use moim_core::object::{Collection, Header};
 
 use super::build::start_for;
 use super::stage::is_disk_behind;
+use crate::mutations::{Mutation, PageMutation};
 use crate::replica::Replica;
 use crate::stored::StoredObject;
 use crate::turn::Turn;
@@ -35,6 +36,9 @@ impl Conversion {
             || !turn.store.pages.can_follow(&key, own, self.rebuild.draft.base())
         {
             return false;
+        }
+        if turn.has_bug(Mutation::Pages(PageMutation::ConversionMissesWrites)) {
+            self.snapshot = self.latest.clone();
         }
         let turn_bytes = turn.options.pages.turn_bytes;
         match Allowance::deferring(u64::MAX).attempt(|| self.copy(turn_bytes)) {

@@ -45,6 +45,7 @@ use super::{Replica, Work};
 use crate::api::{BatchId, Effect, ListedPage, ReadId, ReplicaError};
 use crate::keyspace;
 use crate::message::{LONG_HELD, Message, OpId, WriteResult};
+use crate::mutations::{Mutation, PageMutation};
 use crate::status::{NodeStats, WriteRetryView};
 use crate::stored::StoredObject;
 use crate::target::{Asker, Target};
@@ -336,7 +337,10 @@ impl Replica {
     ) -> Result<(), ReplicaError> {
         let is_too_large =
             stub.size().bytes > crate::program::COPIED_BYTES_MAX && turn.belongs_in_pages(stub);
-        if is_too_large && !turn.placement.owns(target) {
+        if is_too_large
+            && !turn.placement.owns(target)
+            && !turn.has_bug(Mutation::Pages(PageMutation::HintsUnlimited))
+        {
             Err(ReplicaError::HintsFull(crate::program::COPIED_BYTES_MAX))
         } else {
             Ok(())

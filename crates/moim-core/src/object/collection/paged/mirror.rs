@@ -16,7 +16,7 @@ use super::super::large::{RowCodec, allows};
 use super::super::tree::{Diff, Difference, Node, Tree};
 use super::super::{Collection, Element};
 use super::rebuild::{VISIT_BYTES, work_of};
-use super::{Allowance, PagedDraft, PagedVersion};
+use super::{Allowance, PagedDraft, PagedVersion, Rule};
 use crate::codec::{DecodeError, Put, Reader};
 
 /// The most spans in one request.
@@ -192,8 +192,8 @@ impl Mirror {
     pub fn finish(&self) -> Option<Collection> {
         let (own, kind) = (self.draft.elements(), self.stub.kind());
         let first = own.get(own.partition_point(|it| it.kind().is_some() && it.kind() < kind))?;
-        let is_equal =
-            (own.len() as u64, Some(own.summary().sum)) == (self.stub.size().elements, self.sum);
+        let is_equal = own.len() as u64 == self.stub.size().elements
+            && (Some(own.summary().sum) == self.sum || !Rule::MirrorSum.holds());
         (is_equal && first.kind() == kind).then_some(())?;
         self.draft.finish(self.stub.0.head.clone(), Some(self.stub.0.outline))
     }

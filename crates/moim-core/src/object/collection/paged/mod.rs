@@ -19,6 +19,7 @@
 //! | `mirror` | fetching another node's state by comparing sums |
 //! | `inspect` | checking a volume |
 //! | `remains` | reading a damaged volume |
+//! | `rule` | the rules that tests switch off |
 
 mod background;
 mod garbage;
@@ -28,6 +29,7 @@ mod miss;
 mod read;
 mod rebuild;
 mod remains;
+mod rule;
 pub(super) mod scan_index;
 #[cfg(test)]
 mod tests;
@@ -50,6 +52,7 @@ pub(super) use self::rebuild::work_of;
 pub use self::rebuild::{PagedDraft, Rebuild};
 pub use self::remains::FetchedRows;
 pub(super) use self::remains::{Queue, Remains};
+pub(super) use self::rule::Rule;
 pub(super) use self::trees::Trees;
 use self::version::EncodedPages;
 pub use self::version::PagedVersion;

@@ -10,7 +10,7 @@ use super::super::head::{Head, Rank, Writer};
 use super::super::large::allows;
 use super::super::tree::{Diff, Difference, Summary, Tree, writer_hash};
 use super::super::{Collection, Element, Outline, Size};
-use super::{Allowance, Lineage, Miss, PageWrites, Paged, PagedVersion};
+use super::{Allowance, Lineage, Miss, PageWrites, Paged, PagedVersion, Rule};
 use crate::object::{Header, JoinError};
 
 /// The work of passing an element or a subtree without changing it, as a number of bytes.
@@ -174,7 +174,9 @@ impl Pass {
                     tree.get(0).expect("a subtree is not empty")
                 }
             };
-            if seen.as_ref().is_none_or(|(_, they_saw)| they_saw(removed.id)) {
+            if seen.as_ref().is_none_or(|(_, they_saw)| they_saw(removed.id))
+                || !Rule::MergeKeepsUnseen.holds()
+            {
                 elements.remove(at);
             }
             work_bytes += work_of(removed);
@@ -256,7 +258,8 @@ impl Rebuild {
             own.elements == 0
                 || writer.is_some_and(|it| mark == ours.mark || it.could_add(oldest, mark))
         };
-        self.unfiltered = (!ours.writers.iter().all(keeps_all)).then_some(0);
+        self.unfiltered =
+            (!ours.writers.iter().all(keeps_all) && Rule::DeletionFilters.holds()).then_some(0);
         Self { outline: None, ..self }
     }
 

@@ -8,7 +8,7 @@ use super::super::contents::{ranks_with, sort_key};
 use super::super::head::Head;
 use super::super::tree::{Finger, Tree, keeps_few, writer_hash};
 use super::super::{Element, sum};
-use super::scan_index;
+use super::{Rule, scan_index};
 
 /// A removed range of up to this many elements is visited without a look at its summaries.
 const VISITED_MAX: usize = 8;
@@ -143,7 +143,9 @@ impl IndexChanges {
         let mut finger = index.finger();
         let mut ranks: Vec<_> = self.removed.iter().map(|it| rank_in(&mut finger, it)).collect();
         ranks.sort_unstable();
-        index.remove_ranks(&ranks, |_| {});
+        if Rule::IndexFollowsRemovals.holds() {
+            index.remove_ranks(&ranks, |_| {});
+        }
         for element in self.added {
             index.insert(rank_in(&mut index.finger(), &element), element);
         }

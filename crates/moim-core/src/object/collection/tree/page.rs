@@ -10,7 +10,7 @@ use bytes::{BufMut, Bytes};
 
 use super::super::element::WriteId;
 use super::super::large::{ROW_FORMAT, RowCodec};
-use super::super::paged::{Miss, Name, Volume, count_loaded};
+use super::super::paged::{Miss, Name, Rule, Volume, count_loaded};
 use super::patch::{Base, PAGE_HEADER_BYTES, base_of};
 use super::{Cell, Element, Label, Node, Origin, Summary, Tree};
 use crate::codec::{DecodeError, Put, Reader};
@@ -152,7 +152,9 @@ impl Page {
         let row = self.row.get_or_init(|| {
             source.volume.read(Name::Page(id)).unwrap_or_else(|| Miss::Unreadable.raise())
         });
-        let page = source.expand(id, row).filter(|(page, _)| checksum(page) == self.checksum);
+        let page = source
+            .expand(id, row)
+            .filter(|(page, _)| checksum(page) == self.checksum || !Rule::PageChecksum.holds());
         let Some((encoded, base)) = page else { Miss::Unreadable.raise() };
         let node = match source.decode(id, encoded.clone()) {
             Ok((_, node)) if (node.len(), node.height()) == (tree.len, tree.cell.height) => node,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::super::paged::{Garbage, Name, PageWrites, Shape};
+use super::super::paged::{Garbage, Name, PageWrites, Rule, Shape};
 use super::{Base, Element, Node, PageReader, Role, Tree, is_same_key, pack};
 
 /// A page has room for this many items, however long their names are. Its parent stores a copy of its last name.
@@ -74,7 +74,8 @@ impl<'a> PageWriter<'a> {
             let nodes = if children.is_empty() {
                 // Packing can fill a page a little too much. Its next change should not have to split it.
                 let slack_bytes = if run.len() == 1 { shape.page_bytes / 4 } else { 0 };
-                pack(items, shape.page_bytes + slack_bytes, |it| weight(it, shape), is_same_key)
+                let stay_together = |a: &_, b: &_| is_same_key(a, b) && Rule::KeyInOneLeaf.holds();
+                pack(items, shape.page_bytes + slack_bytes, |it| weight(it, shape), stay_together)
                     .map(Node::Leaf)
                     .collect()
             } else {
@@ -130,7 +131,8 @@ impl<'a> PageWriter<'a> {
         };
         // The new tree cannot refer to a child of a branch that was never read.
         let node = old.cell.node.get();
-        let rows = Garbage::of(ids, old.is_branch() && node.is_none());
+        let rows =
+            Garbage::of(ids, old.is_branch() && node.is_none() && Rule::SubtreeIsGarbage.holds());
         self.garbage.extend(rows.map(|row| (row.id, row)));
         if let Some(Node::Branch(children)) = node {
             for child in children {

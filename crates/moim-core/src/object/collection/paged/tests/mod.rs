@@ -4,6 +4,7 @@ mod background;
 mod costs;
 mod damage;
 mod renames;
+mod rules;
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

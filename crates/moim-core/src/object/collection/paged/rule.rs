@@ -1,0 +1,35 @@
+//! Rules of trees and pages that this crate's tests switch off, to prove that they notice. Other builds always keep them.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rule {
+    /// A page must match the checksum in its parent.
+    PageChecksum,
+    /// Concurrent elements with the same key are in one leaf.
+    KeyInOneLeaf,
+    /// An index loses the entries of removed elements.
+    IndexFollowsRemovals,
+    /// A trim lists the pages below an unread branch as garbage too.
+    SubtreeIsGarbage,
+    /// A mirror is complete only if its sum equals that of the source.
+    MirrorSum,
+    /// A merge keeps the elements that the other side has not seen.
+    MergeKeepsUnseen,
+    /// A merge with a concurrent deletion filters every page.
+    DeletionFilters,
+}
+
+#[cfg(test)]
+thread_local! {
+    pub(super) static BROKEN: std::cell::Cell<Option<Rule>> = const { std::cell::Cell::new(None) };
+}
+
+impl Rule {
+    #[inline]
+    pub(crate) fn holds(self) -> bool {
+        #[cfg(test)]
+        let broken = BROKEN.get();
+        #[cfg(not(test))]
+        let broken = None;
+        broken != Some(self)
+    }
+}
