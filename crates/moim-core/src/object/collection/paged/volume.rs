@@ -44,7 +44,7 @@ pub struct Shape {
 impl Shape {
     /// The sizes for a server.
     pub const DEFAULT: Self =
-        Self { paged_bytes: 1 << 20, page_bytes: 8 << 10, width: 32, turn_bytes: 2 << 20 };
+        Self { paged_bytes: 128 << 10, page_bytes: 8 << 10, width: 32, turn_bytes: 2 << 20 };
 
     /// Sizes with which tests reach deep trees and long transfers with a few elements.
     pub const TINY: Self = Self { paged_bytes: 600, page_bytes: 300, width: 3, turn_bytes: 3_000 };
