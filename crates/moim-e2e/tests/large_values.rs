@@ -127,6 +127,19 @@ fn a_bitmap_in_blocks_has_a_cas_token_and_shows_its_value_in_an_inspection() -> 
 }
 
 #[test]
+fn a_hash_of_15_kib_logs_only_its_changes_and_shows_its_fields_in_an_inspection() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    cluster.redis(1)?.expect(&["HSET", "k", "long", &"x".repeat(15_000)])?;
+    cluster.await_equal_replicas(&["k"])?;
+    ensure!(logged_bytes(&cluster, 40, |it| format!("HSET k short {it}"))? < 12_000.0);
+    cluster.await_equal_replicas(&["k"])?;
+    let response = cluster.get(3, "/v1/ring/key/0/k?values=true")?;
+    let document: serde_json::Value = serde_json::from_slice(&response.body)?;
+    ensure!((0..3).all(|at| document["replicas"][at]["collection"].is_object()), "{document}");
+    Ok(())
+}
+
+#[test]
 #[ignore = "long"]
 fn a_large_sorted_set_is_changed_renamed_and_trimmed_with_small_writes() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;

@@ -164,7 +164,7 @@ pub(super) async fn key_owners(
         _ => return Err(unexpected()),
     };
     if with_values {
-        join_bitmaps(site, &place, &mut inspection.copies, query.timeout_ms()?).await;
+        complete_copies(site, &place, &mut inspection.copies, query.timeout_ms()?).await;
     }
     let copies = inspection.copies.iter();
     for (_, copy) in copies.clone().filter(|_| with_values) {
@@ -186,9 +186,12 @@ pub(super) async fn key_owners(
     })
 }
 
-/// Replaces each copy of a bitmap in blocks with its string. Owners send a large bitmap without its blocks, so such a copy
-/// gets its string only if a read of the key returns the same version.
-async fn join_bitmaps(
+/// An inspection shows the elements of a collection of up to this many bytes.
+const SHOWN_BYTES_MAX: u64 = 16 << 10;
+
+/// Gives the copies their elements, and replaces each bitmap in blocks with its string. Owners send a large collection
+/// without its elements, so such a copy gets them only if a read of the key returns the same version.
+async fn complete_copies(
     site: &Site,
     place: &NamespacedKey,
     copies: &mut [(NodeId, ReplicaCopy)],
@@ -197,11 +200,14 @@ async fn join_bitmaps(
     let mut current = None;
     for (_, copy) in copies {
         let ReplicaCopy::Held(_, versions, collection) = copy else { continue };
-        let Some(blocks) = collection.take_if(|it| it.is_bitmap()) else { continue };
+        let is_shown = |it: &mut Collection| {
+            it.is_bitmap() || (it.is_large() && it.size().bytes <= SHOWN_BYTES_MAX)
+        };
+        let Some(held) = collection.take_if(is_shown) else { continue };
         let mut own =
-            Found { versions: versions.clone(), collection: Some(blocks), ..Found::default() };
+            Found { versions: versions.clone(), collection: Some(held), ..Found::default() };
         own.join_blocks();
-        if own.is_bitmap() && current.is_none() {
+        if own.lacks_elements() && current.is_none() {
             let wanted = super::operation::Wanted { timeout_ms, ..Default::default() };
             current = Some(super::operation::read(site, place, wanted).await.unwrap_or_default());
         }
@@ -242,7 +248,7 @@ fn replica(
             collection: collection
                 .as_ref()
                 .filter(|held| {
-                    with_values && !held.is_large() && !held.is_bitmap() && held.is_live(wall_ms)
+                    with_values && held.is_resident() && !held.is_bitmap() && held.is_live(wall_ms)
                 })
                 .map(|held| collection::document(&held.contents())),
             ..shown

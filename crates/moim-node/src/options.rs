@@ -72,7 +72,7 @@ pub struct Options {
     /// header take about a quarter of this size.
     pub cached_value_large_bytes: usize,
     /// A collection whose elements take more than this many bytes is *large*. It is stored as one
-    /// row for each element, and its writes travel as deltas.
+    /// row for each element, and its writes travel as deltas. Feature level 3 lowers this size (see `turn/paging`).
     pub large_collection_bytes: u64,
     /// The sizes of pages, and of the collections that are stored in them from feature level 3 on.
     pub pages: moim_core::object::paged::Shape,

@@ -1,15 +1,36 @@
-//! Decides when this node stores a collection in pages.
+//! Decides when this node stores a collection as rows or in pages.
 
 use bytes::Bytes;
 use moim_core::object::paged::{Allowance, Miss};
-use moim_core::object::{Collection, Header};
+use moim_core::object::{Collection, Contents, Header, Kind};
 
 use super::Turn;
 use crate::api::DiskRoom;
 use crate::membership::FeatureLevel;
 use crate::mutations::{Mutation, PageMutation};
 
+/// From feature level 3 on, most collections are large above this many bytes, because a fenced write logs a whole one twice.
+const WHOLE_BYTES_MAX: u64 = 4 << 10;
+
 impl Turn {
+    /// Whether `contents` of this many bytes are stored as a large collection in place of `held`.
+    pub(crate) fn is_large(&self, contents: &Contents, bytes: u64, held: Option<&Header>) -> bool {
+        if self.feature_level() < FeatureLevel::LEVEL_3
+            || self.options.large_collection_bytes <= WHOLE_BYTES_MAX
+            || contents.kind() == Kind::Bitmap
+        {
+            return self.store.large.is_large(bytes, held);
+        }
+        let old = held.and_then(Header::large);
+        if contents.expires_ms() == 0 {
+            return bytes > WHOLE_BYTES_MAX / if old.is_some() { 2 } else { 1 };
+        }
+        // A write to an expired key keeps the old elements for a merge only if they are stored whole.
+        self.store
+            .large
+            .is_large(bytes, held.filter(|_| old.is_some_and(|it| it.expires_ms() != 0)))
+    }
+
     fn allows_pages(&self) -> bool {
         self.feature_level() >= FeatureLevel::LEVEL_3
             || self.has_bug(Mutation::Pages(PageMutation::BelowLevel3))

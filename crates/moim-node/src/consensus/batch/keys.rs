@@ -295,7 +295,7 @@ impl Batch {
             fresh: actor(stamp, moim_core::fingerprint(&slot.target.data_key)),
         };
         let is_large =
-            turn.store.large.is_large(contents.bytes(), held) && !moim_core::hidden::is_hidden(key);
+            turn.is_large(&contents, contents.bytes(), held) && !moim_core::hidden::is_hidden(key);
         self.bytes += contents.written().memory_bytes() + contents.changes() * CHANGE_BYTES;
         self.bytes += if is_large || slot.is_changed { 0 } else { contents.bytes() };
         if contents.is_paged() && contents.kind() < moim_core::object::Kind::List {

@@ -75,7 +75,7 @@ pub(super) fn revised(
         turn.epochs.confirm(key, node, &collection);
     }
     // Hidden elements count too. Their size takes O(n), so it is computed only if the visible elements are few.
-    let is_large = |bytes| turn.store.large.is_large(bytes, held);
+    let is_large = |bytes| turn.is_large(contents, bytes, held);
     if collection.can_be_large()
         && !crate::keyspace::is_hidden(key)
         && (collection.is_paged()
