@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use super::super::paged::{Memo, Miss};
+use super::super::paged::{Memo, Miss, may_defer};
 use super::super::revise::pairs;
 use super::super::sum;
 use super::super::tree::is_same_key;
@@ -126,7 +126,10 @@ impl Contents {
         }
         let start = Self { origin: self.origin.clone(), ..trims.start.get()?.clone() };
         // If an earlier program has made changes, this one starts the next step, and a job on this state would be wasted.
-        if (self.changes > 0 || self.is_renamed) && !trims.was_postponed.swap(true, Relaxed) {
+        if (self.changes > 0 || self.is_renamed)
+            && may_defer()
+            && !trims.was_postponed.swap(true, Relaxed)
+        {
             Miss::Later.raise();
         }
         let selection = select();

@@ -97,6 +97,11 @@ pub(super) fn admit_read() -> bool {
     }
 }
 
+/// Whether the running work may be deferred for another reason than a background job.
+pub(crate) fn may_defer() -> bool {
+    CURRENT.get().is_some_and(|it| it.pause_bytes.is_some())
+}
+
 /// Returns the allowance for a background job, if the running work can wait for one.
 pub(super) fn background_allowance() -> Option<Allowance> {
     let current = CURRENT.get().filter(|it| it.has_background)?;
