@@ -22,9 +22,9 @@ pub fn alone(
     scripts: ScriptRunner,
 ) -> Result<(NodeHandle, impl Future<Output = ()> + 'static), BootError> {
     let clock = Clock::start();
-    let node = Node::new(clock.now(), boot)?;
     let inbox = Rc::<Inbox>::default();
     let disk = Disk::inline(engine, Rc::clone(&inbox));
+    let node = Node::new(clock.now(), Boot { pages: disk.pages(), ..boot })?;
     let handle = NodeHandle::new(node, clock, inbox, scripts);
     let links = handle.links(Trust::in_anybody());
     Ok((handle.clone(), TurnTask::new(handle, disk, links).run()))
