@@ -57,7 +57,7 @@ fn machine(node: u64, now: Now, policy: &Namespace) -> Machine {
         ..Boot::on_empty_disk(info(node))
     };
     let node = Node::new(now, boot).expect("a node starts on an empty disk");
-    let links = std::array::from_fn(|_| (Vec::new(), bundle::Bundling::new(node.hello().protocol)));
+    let links = std::array::from_fn(|_| (Vec::new(), bundle::Bundling::default()));
     Machine { node, inputs: Vec::new(), links }
 }
 

@@ -168,10 +168,12 @@ fn peers_without_the_secret_are_rejected() -> Result<()> {
             Ok(ready.text().contains("secret") && cluster.log(1)[logged..].contains("secret"))
         })?;
     }
-    // Release 1 sent no proof. Its hello is tried with a member's id and with an unknown id.
+    // A hello without a proof is tried with a member's id and with an unknown id.
     let of_member = read_hello(&mut connect(cluster.addresses(2).peer)?)?;
     for node in [None, Some(7)] {
-        let hello = as_release_1(&of_member, node)?;
+        let of_release_1 = without_challenge(&of_member, 0x0101, node)?;
+        ensure!(!is_accepted(&cluster, 1, &of_release_1)?, "release 1 was accepted");
+        let hello = without_challenge(&of_member, 0x0107, node)?;
         ensure!(is_accepted(&cluster, 5, &hello)?, "the hello is not valid even without a secret");
         ensure!(!is_accepted(&cluster, 1, &hello)?, "a hello without a proof was accepted");
     }
@@ -206,8 +208,8 @@ fn read_hello(stream: &mut TcpStream) -> Result<Vec<u8>> {
     Ok(body.split_off(4))
 }
 
-/// Rewrites a hello in the format of release 1 (docs/internals/peer-protocol.md), optionally with another id.
-fn as_release_1(hello: &[u8], node: Option<u64>) -> Result<Vec<u8>> {
+/// Ends a hello after the sender's description (docs/internals/peer-protocol.md), and replaces its version and optionally its id.
+fn without_challenge(hello: &[u8], protocol: u16, node: Option<u64>) -> Result<Vec<u8>> {
     // Kind, protocol, cluster, settings and run; then node, machine, weight and six strings.
     const NODE_OFFSET: usize = 1 + 2 + 9 + 8 + 8;
     let mut end = NODE_OFFSET + 8 + 8 + 4;
@@ -217,7 +219,7 @@ fn as_release_1(hello: &[u8], node: Option<u64>) -> Result<Vec<u8>> {
         end += 1 + usize::from(length);
     }
     let mut body = hello.get(..end).context("the hello is too short")?.to_vec();
-    body[1..3].copy_from_slice(&[1, 1]);
+    body[1..3].copy_from_slice(&protocol.to_be_bytes());
     if let Some(node) = node {
         body[NODE_OFFSET..NODE_OFFSET + 8].copy_from_slice(&node.to_be_bytes());
     }

@@ -1,4 +1,4 @@
-//! Rolling upgrades from earlier releases under load. The variables `RELEASE_1` to `RELEASE_3`
+//! Upgrades from earlier releases, mostly under load. The variables `RELEASE_1` to `RELEASE_3`
 //! name the binaries of those releases.
 
 use std::path::Path;
@@ -14,19 +14,68 @@ const SCRIPT: &str = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS
 
 #[test]
 #[ignore = "long"]
-fn no_command_fails_in_a_rolling_upgrade_from_release_1() -> Result<()> {
-    upgrade_in_turn(&needs::release(1)?)
+fn a_stopped_cluster_of_release_1_opens_with_all_its_data() -> Result<()> {
+    let (old, new) = (needs::release(1)?, moim_binary()?);
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.program.clone_from(&old);
+        server.flag("--namespace", "carts:conflict=siblings");
+    })?;
+    let keys: Vec<_> = (0..50).map(|number| format!("key-{number}")).collect();
+    for key in &keys {
+        eventually("a write succeeds", || cluster.call(1, &["SET", key, key, "EX", "86400"]))?;
+        cluster.call(2, &["INCR", "counter"])?;
+    }
+    cluster.call(1, &["SET", "deleted", "old"])?;
+    for (server, item) in [(1, "milk"), (2, "eggs")] {
+        let mut connection = cluster.redis(server)?;
+        ensure!(connection.call(&["SELECT", "carts"])?.is_ok());
+        ensure!(connection.call(&["MOIM.PUT", "cart", item])?.error().is_none());
+    }
+
+    step!("a server that is upgraded alone rejects the others, which still serve");
+    cluster.stop(3)?;
+    cluster.configure(3, |server| server.program.clone_from(&new));
+    cluster.launch(3)?;
+    let remedy = "stop all servers that run 0.1.0";
+    wait_until("its log names the remedy", || Ok(cluster.log(3).contains(remedy)))?;
+    ensure!(cluster.call(1, &["DEL", "deleted"])? == Reply::Integer(1));
+
+    step!("all servers stop, and start with this version");
+    ALL.into_iter().try_for_each(|server| cluster.stop(server))?;
+    cluster.configure_all(|server| server.program.clone_from(&new));
+    cluster.restart(&ALL)?;
+    cluster.await_all_up(&ALL)?;
+    ensure_data_of_release_1(&cluster, &keys)?;
+    cluster.moim(&["upgrade", "finish"])?.successful()?;
+    ensure_data_of_release_1(&cluster, &keys)?;
+    ensure!(cluster.call(3, &["INCR", "counter"])? == Reply::Integer(51));
+    Ok(())
+}
+
+fn ensure_data_of_release_1(cluster: &Cluster, keys: &[String]) -> Result<()> {
+    for server in ALL {
+        let mut connection = cluster.redis(server)?;
+        for key in keys {
+            let (value, ttl) = (connection.call(&["GET", key])?, connection.call(&["TTL", key])?);
+            ensure!(value == Reply::from(key.as_str()), "{key} is {value} on server {server}");
+            ensure!(matches!(ttl, Reply::Integer(1..)), "{key} has TTL {ttl}");
+        }
+        ensure!(connection.call(&["GET", "counter"])? == Reply::from("50"));
+        ensure!(connection.call(&["EXISTS", "deleted"])? == Reply::Integer(0));
+        ensure!(connection.call(&["SELECT", "carts"])?.is_ok());
+        let cart = connection.call(&["MOIM.GET", "cart"])?.to_string();
+        ensure!(cart.contains("milk") && cart.contains("eggs"), "a sibling is missing: {cart}");
+    }
+    Ok(())
 }
 
 #[test]
 #[ignore = "long"]
 fn no_command_fails_in_a_rolling_upgrade_from_release_2() -> Result<()> {
-    upgrade_in_turn(&needs::release(2)?)
-}
-
-fn upgrade_in_turn(old: &Path) -> Result<()> {
+    let old = needs::release(2)?;
     let cluster = Cluster::start_with(3, |server| {
-        server.program = old.into();
+        server.program.clone_from(&old);
         server.flag("--namespace", "carts:conflict=siblings");
     })?;
     let new = moim_binary()?;

@@ -174,8 +174,7 @@ pub(crate) fn forget_deleted(
 /// The default size limit for key and value together, in bytes.
 pub const PAIR_BYTES_DEFAULT: u64 = 1 << 20;
 
-/// The default size limit of release 1. That release compares the limit when nodes connect, so the
-/// fingerprint uses this value if no limit is set.
+/// The size limit that the fingerprint uses if none is set. It must be the same in all releases.
 const PAIR_BYTES_DEFAULT_BEFORE: u64 = 10_240;
 
 /// The largest limit that can be set: 16 MiB, so that a few siblings of that size still fit into one frame.

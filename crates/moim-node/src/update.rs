@@ -1,7 +1,7 @@
 //! Read-modify-write operations on one key, expressed as enum variants rather than as Redis
 //! commands.
 //!
-//! Releases 1 and 2 forward these to the key's owner instead of commands, and the server uses them
+//! Release 2 forwards these to the key's owner instead of commands, and the server uses them
 //! for changes that have no Redis command. They call the same functions as the commands do. New
 //! commands get no variant here.
 

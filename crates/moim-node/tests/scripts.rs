@@ -111,7 +111,7 @@ struct World {
     contexts: BTreeMap<String, Context>,
     /// The state of each watched key at the time of the watch.
     watched: BTreeMap<String, Watched>,
-    /// The nodes that claim to speak the protocol of release 1.
+    /// The nodes that claim to speak the protocol of release 2.
     old: BTreeSet<u64>,
     /// Old copies of disks.
     backups: BTreeMap<u64, MemoryEngine>,
@@ -250,7 +250,7 @@ impl World {
         }
         let hello = |id: u64| {
             let hello = self.machines[&id].node.as_ref()?.hello();
-            let protocol = if self.old.contains(&id) { 0x0101 } else { hello.protocol };
+            let protocol = if self.old.contains(&id) { 0x0105 } else { hello.protocol };
             Some(Hello { protocol, ..hello })
         };
         let (Some(hello_a), Some(hello_b)) = (hello(a), hello(b)) else { return };

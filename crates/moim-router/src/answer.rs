@@ -8,7 +8,6 @@ use moim_core::object::paged::Allowance;
 use moim_node::Outcome;
 use moim_node::api::{Failure, Found};
 use moim_node::program::outcome_of;
-use moim_node::update;
 
 use crate::{LocalNode, Plan, Router, failure};
 
@@ -29,8 +28,6 @@ pub enum Shape {
     Values,
     /// The reply of a program that may have to be sent again.
     Plan(Box<Plan>),
-    /// This function converts the result of an update into the reply.
-    Updated(fn(update::Reply) -> Reply),
     /// The client's protocol builds the reply.
     Custom(Box<dyn CustomShape>),
 }
@@ -96,7 +93,6 @@ impl Shape {
                     None => Reply::Encoded(reply),
                 }
             }
-            (Self::Updated(answer), Outcome::Updated(reply)) => answer(reply),
             (_, other) => {
                 debug_assert!(false, "the node answered {other:?} to a request for {self:?}");
                 mismatch()

@@ -96,11 +96,6 @@ pub trait Host: std::fmt::Debug {
         self.borrow_node().feature_level()
     }
 
-    /// Whether no member is known to run release 1, which runs no programs.
-    fn do_all_run_programs(&self) -> bool {
-        self.borrow_node().do_all_run_programs()
-    }
-
     /// Whether the node serves.
     fn readiness(&self) -> Result<(), Failure> {
         self.borrow_node().readiness()

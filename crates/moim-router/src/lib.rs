@@ -25,7 +25,6 @@
 //! | `wide` | which programs may use keys of several slots |
 //! | `oversized` | the second attempt of a program that is too large for one step |
 //! | `legacy` | the routes across slots that take several requests and are not atomic |
-//! | `first_release` | the requests for a cluster with a member of release 1 |
 //! | [`answer`], [`failure`] | turning outcomes into replies |
 //! | `sync` | a channel and a lock for futures on one thread |
 
@@ -39,7 +38,6 @@ mod connection;
 pub mod consistent;
 mod dispatch;
 pub mod failure;
-mod first_release;
 mod host;
 pub mod keyspace;
 mod legacy;

@@ -28,8 +28,8 @@ use crate::legacy::moves;
 use crate::program::keys_max;
 use crate::table::Command;
 use crate::{
-    Call, Connection, Decided, Job, Plan, Role, Route, Routing, consistent, failure, first_release,
-    legacy, many, table, wide,
+    Call, Connection, Decided, Job, Plan, Role, Route, Routing, consistent, failure, legacy, many,
+    table, wide,
 };
 
 pub(crate) fn get(call: &Call<'_>) -> Decided {
@@ -124,17 +124,11 @@ pub(crate) fn run(call: &Call<'_>) -> Decided {
     if is_consistent && count > 0 {
         return consistent::route(call, template, is_one_slot);
     }
-    let is_old = first_release::is_member(&connection.router.node);
-    if command.has(Flag::PER_KEY)
-        && (count == 1 || !is_one_slot || is_old || !fits_one_step(call, count))
-    {
+    if command.has(Flag::PER_KEY) && (count == 1 || !is_one_slot || !fits_one_step(call, count)) {
         return per_key(call, template);
     }
-    if is_old && let Some(job) = first_release::job(connection, &template, command, arguments)? {
-        return Ok(Route::One(job));
-    }
     // A command whose number of keys is invalid has no keys, so this node answers it.
-    if count == 0 || !is_one_slot || is_old || count > keys_max(&connection.router.node) {
+    if count == 0 || !is_one_slot || count > keys_max(&connection.router.node) {
         return legacy::route(call);
     }
     Ok(Route::One(program_job(connection, &template, command, OwnedArguments::copy(arguments))))
@@ -202,7 +196,6 @@ pub fn is_deletion(name: &[u8]) -> bool {
 fn per_key(call: &Call<'_>, template: Request) -> Decided {
     let (command, connection) = (call.command, call.connection.clone());
     let together = together_of(call)?;
-    let is_old = first_release::is_member(&connection.router.node);
     let reports_misses = reports_misses(&connection, &template);
     let make = move |arguments: Arguments<'_>, at| {
         let key = arguments.get(at);
@@ -227,7 +220,6 @@ fn per_key(call: &Call<'_>, template: Request) -> Decided {
             Together::Sum if !command.has(Flag::WRITE) && !reports_misses => {
                 Job::plain(request(read_of(command)), Shape::Read(alone()))
             }
-            Together::Sum if is_old => first_release::deletion(request(Action::Get)),
             Together::Sum => program_job(&connection, &template, command, alone()),
         }
     };

@@ -22,7 +22,6 @@ mod home;
 mod listeners;
 mod log;
 mod node;
-mod proven;
 mod removal;
 mod reserve;
 mod ring_change_log;

@@ -14,7 +14,7 @@ use moim_node::status::PeerState;
 use moim_node::{Boot, Input, Node};
 use moim_runtime::HAS_LEFT;
 use moim_runtime::clock::Clock;
-use moim_runtime::config::{Config, DurabilityKind, EngineKind, Memory, NodeConfig};
+use moim_runtime::config::{Config, DurabilityKind, EngineKind, Memory};
 use moim_runtime::disk::{CompactionLimiter, Damage, Disk, Faults, InjectedLatency, Room, Syncing};
 use moim_runtime::handle::NodeHandle;
 use moim_runtime::inbox::Inbox;
@@ -36,7 +36,6 @@ use super::directory::Notes;
 use super::engine::{self, PassedTime};
 use super::error::ServerError;
 use super::listeners::Ports;
-use super::proven::Proven;
 use super::removal;
 use super::space::{self, SpaceReading};
 use super::stopping::{Stop, Stopping};
@@ -205,7 +204,7 @@ impl NodeSession {
         let limits = moim_script::Limits::with_steps(config.node.script_steps_max.into());
         let scripts = moim_resp::script_runner(limits);
         let handle = NodeHandle::new(node, clock, inbox, scripts);
-        let trust = trust(&config.node)?.over(Rc::clone(&transport));
+        let trust = Trust::in_secrets(&config.node.peer_secrets()).over(Rc::clone(&transport));
         let links = handle.links(trust.encrypting(config.node.encrypt_peer_links));
         if config.node.experiments {
             links.delay_far(Duration::from_millis(config.node.far_delay_ms.into()));
@@ -551,15 +550,6 @@ impl NodeSession {
             && waiting == 0
             && self.links.is_flushed()
     }
-}
-
-/// Returns the rules for authenticating peers.
-fn trust(node: &NodeConfig) -> Result<Trust, ServerError> {
-    let secrets = node.peer_secrets();
-    if secrets.is_empty() {
-        return Ok(Trust::in_anybody());
-    }
-    Ok(Trust::in_secrets(&secrets, Proven::read(&node.data_dir)?))
 }
 
 fn syncing(config: &Config) -> Syncing {

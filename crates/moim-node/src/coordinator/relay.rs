@@ -10,7 +10,6 @@ use smallvec::SmallVec;
 
 use super::Coordinator;
 use crate::admitted::AdmittedRequest;
-use crate::membership::RELAYS_SINCE;
 use crate::turn::Turn;
 
 /// Each relay, with the owners that it passes the write on to.
@@ -26,10 +25,9 @@ impl Coordinator {
         let groups = admitted.sets.voters_for(admitted.w, &admitted.centres);
         let counted = groups.iter().fold(0, |all, atomic| all | atomic.in_force | atomic.next);
         let owners = admitted.owners.iter().enumerate();
-        let can_relay = |node| turn.can_ask(node) && turn.peers.speaks(node, RELAYS_SINCE);
         let of_centre = |&centre: &u32| {
             let of_centre = owners.clone().filter(move |(at, _)| centre >> at & 1 == 1);
-            let mut able = of_centre.map(|(_, &node)| node).filter(|&node| can_relay(node));
+            let mut able = of_centre.map(|(_, &node)| node).filter(|&node| turn.can_ask(node));
             let first = able.next()?;
             let others: Vec<_> = able.collect();
             (!others.is_empty()).then_some((first, others))

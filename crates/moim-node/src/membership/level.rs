@@ -5,20 +5,20 @@
 
 use std::fmt;
 
-use super::PROTOCOL;
+use super::{PROTOCOL, PROTOCOL_MIN};
 
 /// A feature level, which determines the formats and messages that a cluster's members may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FeatureLevel(u8);
 
 /// The oldest peer protocol that supports each level, starting with the first.
-const PROTOCOLS: [u16; 3] = [0x0100, 0x0106, 0x0107];
+const PROTOCOLS: [u16; 3] = [PROTOCOL_MIN, 0x0106, 0x0107];
 
 const _: () =
     assert!(FeatureLevel::LATEST.protocol() <= PROTOCOL, "the latest level needs a newer protocol");
 
 impl FeatureLevel {
-    /// Releases 1 and 2 can read every byte on disk and on the wire.
+    /// Release 2 can read every byte on disk and on the wire.
     pub const BASE: Self = Self(1);
 
     /// Adds steps, collections, users, and namespaces with one slot.

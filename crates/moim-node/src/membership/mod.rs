@@ -47,20 +47,8 @@ use crate::namespace::{Namespace, NamespaceEntry, only_slot};
 /// The version of the peer protocol. Peers with another major version (the upper byte) are refused.
 pub const PROTOCOL: u16 = 0x0107;
 
-/// The version from which peers accept short messages in bundles (`wire::bundle`).
-pub(crate) const BUNDLES_SINCE: u16 = 0x0101;
-
-/// The version from which nodes read revisions (kinds 4 to 6 of an object) and run programs.
-pub(crate) const REVISIONS_SINCE: u16 = 0x0102;
-
-/// The version from which nodes take part in ring changes.
-pub const RING_CHANGES_SINCE: u16 = 0x0103;
-
-/// The version from which nodes relay writes within their data centre.
-pub(crate) const RELAYS_SINCE: u16 = 0x0104;
-
-/// The version from which nodes prove to each other that they know the cluster's secret.
-pub const PROOFS_SINCE: u16 = 0x0105;
+/// The oldest version that a peer may speak, which is that of release 2.
+pub const PROTOCOL_MIN: u16 = 0x0105;
 
 /// The version from which nodes take part in a forced recovery.
 pub(crate) const RECOVERY_SINCE: u16 = 0x0106;
@@ -84,17 +72,8 @@ pub const SECRETS_MAX: usize = 2;
 const DIFFERENCES_LISTED_MAX: usize = 5;
 
 const _: () = {
-    let since = [
-        BUNDLES_SINCE,
-        REVISIONS_SINCE,
-        RING_CHANGES_SINCE,
-        RELAYS_SINCE,
-        PROOFS_SINCE,
-        RECOVERY_SINCE,
-        SETTINGS_SINCE,
-        KEY_EXCHANGE_SINCE,
-        DUPLICATES_SINCE,
-    ];
+    let since =
+        [PROTOCOL_MIN, RECOVERY_SINCE, SETTINGS_SINCE, KEY_EXCHANGE_SINCE, DUPLICATES_SINCE];
     let mut at = 0;
     while at < since.len() {
         assert!(since[at] <= PROTOCOL, "this version supports every feature that it requires");
@@ -269,10 +248,10 @@ pub struct Hello {
     pub protocol: u16,
     /// The sender's cluster, if it has adopted a record.
     pub cluster: Option<u64>,
-    /// A hash of the settings that release 1 requires to be equal on every node.
+    /// A hash of all cluster settings, including the size limits.
     pub settings: u64,
     /// A hash of the settings that must be equal, without the limits that can change node by node.
-    /// Release 1 does not send it.
+    /// Only a peer below [`PROTOCOL_MIN`] omits it.
     pub agreed: Option<u64>,
     /// A random number drawn when the process started. It tells apart two processes with one node
     /// id.
@@ -311,6 +290,8 @@ pub enum Proof {
 pub enum HelloRejection {
     /// The peer speaks a different major version.
     Protocol(u16),
+    /// The peer speaks this version, which is below [`PROTOCOL_MIN`].
+    TooOld(u16),
     /// The peer speaks this version, which is too old for the cluster's feature level.
     Level(u16, FeatureLevel),
     /// The peer belongs to another cluster.
@@ -333,6 +314,11 @@ impl std::fmt::Display for HelloRejection {
             Self::Protocol(theirs) => {
                 write!(f, "it speaks peer protocol {theirs:#06x} and this node speaks {PROTOCOL:#06x}: upgrade the older one")
             }
+            Self::TooOld(theirs) => write!(
+                f,
+                "it runs Moim 0.1.0 (peer protocol {theirs:#06x}), and this version needs at least {PROTOCOL_MIN:#06x}: \
+                 stop all servers that run 0.1.0, and start them with this version; they keep their data"
+            ),
             Self::Level(theirs, level) => write!(
                 f,
                 "it runs an older version of Moim (peer protocol {theirs:#06x}), and this cluster is at feature level {level}, \

@@ -9,7 +9,8 @@ use super::Node;
 use crate::api::Effect;
 use crate::keyspace;
 use crate::membership::{
-    ClusterRecord, FoundingStep, Hello, HelloRejection, MemberInfo, PROTOCOL, SETTINGS_SINCE,
+    ClusterRecord, FoundingStep, Hello, HelloRejection, MemberInfo, PROTOCOL, PROTOCOL_MIN,
+    SETTINGS_SINCE,
 };
 use crate::message::{MembershipMessage, Message};
 use crate::stability::Stability;
@@ -90,6 +91,7 @@ impl Node {
             _ if hello.protocol >> 8 != PROTOCOL >> 8 => {
                 Err(HelloRejection::Protocol(hello.protocol))
             }
+            _ if hello.protocol < PROTOCOL_MIN => Err(HelloRejection::TooOld(hello.protocol)),
             (Some(ours), _) if hello.protocol < ours.level.protocol() => {
                 Err(HelloRejection::Level(hello.protocol, ours.level))
             }

@@ -65,9 +65,7 @@ use crate::eviction::Eviction;
 use crate::fence::Fence;
 use crate::invalidation::Invalidation;
 use crate::leases::Leases;
-use crate::membership::{
-    ClusterRecord, FeatureLevel, Hello, MemberInfo, PROTOCOL, REVISIONS_SINCE,
-};
+use crate::membership::{ClusterRecord, FeatureLevel, Hello, MemberInfo, PROTOCOL};
 use crate::mending::Mending;
 use crate::message::Message;
 use crate::metering::Metering;
@@ -343,12 +341,6 @@ impl Node {
     /// The cluster's feature level; the lowest until this node has adopted a record.
     pub fn feature_level(&self) -> FeatureLevel {
         self.turn.feature_level()
-    }
-
-    /// Whether no member is known to run release 1, which does not support programs.
-    pub fn do_all_run_programs(&self) -> bool {
-        self.feature_level() >= FeatureLevel::LEVEL_2
-            || self.turn.peers.speak_since(REVISIONS_SINCE)
     }
 
     /// The highest feature level of a record that this node has handed to its disk, as the cluster's record or as a vote. It rises

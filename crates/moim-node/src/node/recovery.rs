@@ -9,9 +9,7 @@ use moim_core::ring::Partition;
 use super::Node;
 use crate::api::Effect;
 use crate::keyspace;
-use crate::membership::{
-    ClusterRecord, Hello, HelloRejection, RING_CHANGES_SINCE, are_recovered_apart, recoveries,
-};
+use crate::membership::{ClusterRecord, Hello, HelloRejection, are_recovered_apart, recoveries};
 use crate::mending::{self, Action};
 use crate::message::{MembershipMessage, Message};
 use crate::recovery::{RawRecords, RecoveryMessage, RecoveryOutcome, RemovalView};
@@ -141,9 +139,6 @@ impl Node {
             self.turn.effects.push(Effect::Disconnect(node, HelloRejection::Fenced.to_string()));
             self.on_peer_down(node);
         }
-        // A lost member that ran release 1 must not keep the survivors from ending the ring
-        // change.
-        self.turn.peers.forget_older(RING_CHANGES_SINCE);
     }
 
     /// Whether this node is a survivor in a forced record, but has meanwhile adopted another ring

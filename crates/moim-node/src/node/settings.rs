@@ -135,10 +135,7 @@ impl Node {
     }
 
     fn agrees_with(&self, hello: &Hello) -> bool {
-        match hello.agreed {
-            Some(theirs) => theirs == self.agreed_hash(),
-            None => hello.settings == self.full_hash(),
-        }
+        hello.agreed == Some(self.agreed_hash())
     }
 
     /// Returns the hash of the settings that must be equal on all members.
@@ -146,7 +143,7 @@ impl Node {
         self.hash_with(self.turn.placement.namespaces().fingerprint_without_limits())
     }
 
-    /// Returns the hash that release 1 compares, which includes the size limits.
+    /// Returns the hash of all settings, including the size limits.
     pub(super) fn full_hash(&self) -> u64 {
         self.hash_with(self.turn.placement.namespaces().fingerprint())
     }

@@ -353,13 +353,6 @@ impl Peers {
         spoken.is_none_or(|spoken| spoken >= protocol)
     }
 
-    /// Whether no peer is known to speak a protocol version older than this one. A peer that has
-    /// not connected since this node started is assumed to be upgraded, so that a member that is
-    /// down for a long time does not block new features.
-    pub(crate) fn speak_since(&self, protocol: u16) -> bool {
-        self.by_id.values().all(|peer| peer.protocol.is_none_or(|spoken| spoken >= protocol))
-    }
-
     /// Forgets the protocol version of peers that are older than this version. Returns the
     /// connected ones with their versions. Such peers are rejected from now on, so their next
     /// connection will have a newer version.

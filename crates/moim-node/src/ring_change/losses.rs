@@ -1,7 +1,7 @@
 //! Adds losses to the cluster record when a removal ends, and takes them out when their time is
 //! over.
 //!
-//! [`crate::membership::Loss`] explains what a listed loss does. Releases 1 and 2 know no such
+//! [`crate::membership::Loss`] explains what a listed loss does. Release 2 knows no such
 //! list, so it stays empty at feature level 1. A removed node that returns to such a cluster keeps
 //! its data instead of handing it over.
 

@@ -50,7 +50,7 @@ use moim_core::{NamespaceId, NodeId};
 
 use crate::api::{DiskRoom, ListedPage, ReadId};
 use crate::copies::Refill;
-use crate::membership::{Change, ClusterRecord, FeatureLevel, RING_CHANGES_SINCE};
+use crate::membership::{Change, ClusterRecord, FeatureLevel};
 use crate::message::{MembershipMessage, Message};
 use crate::mutations::Mutation;
 use crate::peers::Rotation;
@@ -237,11 +237,6 @@ impl RingChange {
         match change {
             Change::OneSlot(namespace) => one_slot::check(*namespace, turn),
             Change::Raise(level) => level::check(*level, turn),
-            // A queued join can be cancelled while an old version holds it up.
-            Change::Cancel(_) => Ok(()),
-            _ if !turn.peers.speak_since(RING_CHANGES_SINCE) => {
-                Err("a member runs an older version of Moim: upgrade it first".to_owned())
-            }
             _ => Ok(()),
         }
     }
@@ -302,9 +297,6 @@ impl RingChange {
         let is_next = record.next.as_ref().is_some_and(|ring| ring.member(turn.own()).is_some());
         let is_member = record.is_in_force(turn.own()) || is_next;
         if self.attempt.is_some() || now < self.free_mono_ms || !is_member {
-            return;
-        }
-        if !turn.peers.speak_since(RING_CHANGES_SINCE) {
             return;
         }
         if let Some(next) = self.next_record(&record, turn) {

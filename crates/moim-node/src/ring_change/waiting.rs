@@ -11,7 +11,7 @@ use moim_core::NodeId;
 
 use super::join::Room;
 use super::{RingChange, plan};
-use crate::membership::{Change, ClusterRecord, MemberInfo, RING_CHANGES_SINCE};
+use crate::membership::{Change, ClusterRecord, MemberInfo};
 use crate::status::{MemberState, MoveProgress, PeerState, STALLED_MS};
 use crate::turn::Turn;
 
@@ -50,8 +50,6 @@ pub enum Obstacle {
     },
     /// The change needs this member, which is down.
     Down(MemberInfo),
-    /// This member runs a version without ring changes.
-    OldVersion(MemberInfo),
     /// This member cannot store the data that moves to it.
     DiskFull(MemberInfo),
     /// This member must finish its refill first.
@@ -81,11 +79,6 @@ impl fmt::Display for Obstacle {
                 "{} is down: start it, or if it is gone for good, run `moim node remove {}`",
                 name(info),
                 info.member.node
-            ),
-            Self::OldVersion(info) => write!(
-                f,
-                "{} runs a version of Moim that cannot change the ring: upgrade it, or run `moim node cancel`",
-                name(info)
             ),
             Self::DiskFull(info) => write!(
                 f,
@@ -163,12 +156,10 @@ pub(crate) fn down_members(turn: &Turn) -> BTreeSet<NodeId> {
     down.map(|view| view.info.member.node).collect()
 }
 
-/// Whether this node is connected to a majority of the voters, and all of them support ring
-/// changes.
+/// Whether this node is connected to a majority of the voters.
 pub(super) fn can_vote(turn: &Turn) -> bool {
     let is_away = |node| node != turn.own() && !turn.peers.is_connected(node);
-    turn.peers.speak_since(RING_CHANGES_SINCE)
-        && turn.record().is_some_and(|record| no_majority(record, is_away).is_none())
+    turn.record().is_some_and(|record| no_majority(record, is_away).is_none())
 }
 
 /// Returns the obstacle if the voters that are not missing are no majority.
@@ -275,11 +266,7 @@ impl RingChange {
         if let Some(obstacle) = no_majority(record, is_away) {
             return vec![obstacle];
         }
-        let old = record
-            .members
-            .iter()
-            .filter(|it| !turn.peers.speaks(it.member.node, RING_CHANGES_SINCE));
-        let mut obstacles: Vec<_> = old.cloned().map(Obstacle::OldVersion).collect();
+        let mut obstacles = Vec::new();
         let is_running = record.next.is_some() && turn.record().is_some();
         let awaited = plan::awaited(record).into_iter().filter(|_| is_running);
         let awaited: Vec<_> = awaited.filter_map(|node| record.member(node)).collect();

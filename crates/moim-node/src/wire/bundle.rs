@@ -3,11 +3,10 @@
 //! its length and checksum would cost more than the message.
 //!
 //! A bundle is `kind (u8)` followed, for each message, by its length (u16) and its body, starting
-//! with its kind. Peers accept bundles from protocol version 1.1 on.
+//! with its kind.
 
 use crate::fenced::{self, FenceMessage};
 use crate::group::{self, ConsensusMessage};
-use crate::membership::BUNDLES_SINCE;
 use crate::message::{Message, ReadResult};
 
 use super::{CHECKSUM_BYTES, DecodeError, LENGTH_BYTES, kind, put_message};
@@ -28,25 +27,18 @@ const _: () =
     assert!(FULL_BYTES + 2 * KEY_BYTES_MAX < BYTES_MAX, "one more message must always fit");
 
 /// Tracks the unfinished bundle at the end of a buffer of frames.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Bundling {
-    /// Whether the peer accepts bundles.
-    is_known: bool,
     /// The offset of the unfinished bundle.
     open: Option<usize>,
 }
 
 impl Bundling {
-    /// Creates the state for a peer that speaks this version of the protocol.
-    pub fn new(protocol: u16) -> Self {
-        Self { is_known: protocol >= BUNDLES_SINCE, open: None }
-    }
-
     /// Appends a message to the bundle at the end of `frames`, starting one if necessary. Returns
     /// `false` if the message cannot be bundled. The caller must then call [`Self::finish`] and
     /// append the message itself.
     pub fn push(&mut self, message: &Message, frames: &mut Vec<u8>) -> bool {
-        if !self.is_known || !is_short(message) {
+        if !is_short(message) {
             return false;
         }
         if self.open.is_some_and(|start| frames.len() - start >= FULL_BYTES) {
@@ -144,7 +136,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::membership::PROTOCOL;
     use crate::wire::samples::messages as all_messages;
     use crate::wire::{checked, decode, decode_said, encode};
 
@@ -170,8 +161,8 @@ mod tests {
         (taken, count)
     }
 
-    fn sent(protocol: u16, messages: &[Message]) -> Vec<u8> {
-        let (mut bundling, mut frames) = (Bundling::new(protocol), Vec::new());
+    fn sent(messages: &[Message]) -> Vec<u8> {
+        let (mut bundling, mut frames) = (Bundling::default(), Vec::new());
         for message in messages {
             if !bundling.push(message, &mut frames) {
                 bundling.finish(&mut frames);
@@ -199,19 +190,13 @@ mod tests {
         for _ in 0..6 {
             all = [&all[..], &short, &short, &all].concat();
         }
-        let (came, count) = taken(&sent(PROTOCOL, &all));
+        let (came, count) = taken(&sent(&all));
         assert!(came == all, "in their order");
         let long = all.iter().filter(|message| !is_short(message)).count();
         assert!(count > long && count < all.len(), "{count} frames, {long} long messages");
         let many: Vec<_> = short.iter().cycle().take(20_000).cloned().collect();
-        let (came, count) = taken(&sent(PROTOCOL, &many));
+        let (came, count) = taken(&sent(&many));
         assert!(came == many && count < 50, "{count} frames");
-    }
-
-    #[test]
-    fn a_peer_that_does_not_know_bundles_gets_none() {
-        let (came, count) = taken(&sent(BUNDLES_SINCE - 1, &all_messages()));
-        assert_eq!((came.len(), came), (count, all_messages()));
     }
 
     proptest! {

@@ -45,7 +45,7 @@ pub(super) fn hello(reader: &mut Reader) -> Result<Hello, DecodeError> {
     let cluster = reader.u64("cluster")?;
     let (settings, run) = (reader.u64("settings")?, reader.u64("run")?);
     let info = member(reader)?;
-    // Hellos from release 1 end here.
+    // Hellos from release 1 end here. They are decoded so that the rejection can name the remedy.
     let agreed = (reader.remaining() > 0).then(|| reader.u64("agreed settings")).transpose()?;
     let cluster = has_cluster.then_some(cluster);
     // Hellos of versions up to 0x0102 end here. Those versions know only the first record.

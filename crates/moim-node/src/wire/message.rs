@@ -12,7 +12,7 @@ use super::{
 };
 use crate::api::ReplicaError;
 use crate::exchange::Answer;
-use crate::message::{LONG_HELD, Message, OpId, ReadPart, ReadResult, WriteBack, WriteResult};
+use crate::message::{Message, OpId, ReadPart, ReadResult, WriteBack, WriteResult};
 
 #[expect(clippy::too_many_lines, reason = "one arm for each kind of message")]
 pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
@@ -179,9 +179,7 @@ fn fields(kind: u8, op: OpId, mut reader: Reader) -> Result<Message, DecodeError
         kind::FORWARD => {
             let budget_ms = reader.u32("budget")?;
             let request = Box::new(request::take(&mut reader)?);
-            // Messages from release 1 end here.
-            let says_limit = reader.remaining() > 0;
-            let pair_bytes_max = if says_limit { reader.u64("limit")? } else { 0 };
+            let pair_bytes_max = reader.u64("limit")?;
             Ok(Message::Forward { op, request, budget_ms, pair_bytes_max })
         }
         kind::FORWARD_REPLY => {
@@ -240,9 +238,7 @@ pub(super) fn write_result(reader: &mut Reader) -> Result<WriteResult, DecodeErr
         0 => Ok(WriteResult::Stored),
         1 => {
             let by = Hlc::from_u64(reader.u64("time")?);
-            // Messages from release 1 end here.
-            let says_since = reader.remaining() > 0;
-            let held_ms = if says_since { reader.u32("time held")? } else { LONG_HELD };
+            let held_ms = reader.u32("time held")?;
             Ok(WriteResult::Superseded { by, held_ms })
         }
         2 => Ok(WriteResult::Refused(outcome::why(reader)?)),

@@ -217,42 +217,6 @@ fn a_transaction_keeps_its_order_with_other_slots_unless_the_order_is_slot() {
 }
 
 #[test]
-fn beside_release_1_commands_on_one_key_travel_as_updates() {
-    let commands = [
-        "SET k 5 NX",
-        "SET k 6 NX GET",
-        "SETNX k 7",
-        "INCR k",
-        "DECRBY k 2",
-        "INCRBYFLOAT k 0.5",
-        "APPEND k x",
-        "SETRANGE k 0 y",
-        "INCR k",
-        "GETSET k 1",
-        "EXPIRE k 100 NX",
-        "GETEX k PERSIST",
-        "PERSIST k",
-        "GETEX k",
-        "MSET {t}a 1 {t}b 2",
-        "RENAME {t}a {t}c",
-        "DEL {t}a {t}b",
-        "GETDEL k",
-        "DEL k",
-    ];
-    on_loop(async {
-        let mut replies = Vec::new();
-        for has_first_release in [false, true] {
-            let staged = StagedNode::start().await;
-            staged.has_first_release.set(has_first_release);
-            let ports = Ports::of_staged(&staged, RespSettings::default()).await;
-            replies.push(ask(&ports, &commands).await);
-            assert_eq!(staged.programs_run.get() == 0, has_first_release);
-        }
-        assert_eq!(replies[0], replies[1]);
-    });
-}
-
-#[test]
 fn a_namespace_or_a_low_level_makes_commands_go_key_by_key() {
     for (choice, programs) in
         [("SELECT 0", 2), ("SELECT 14", 0), ("MOIM.LEVEL READ ONE WRITE ONE", 0)]

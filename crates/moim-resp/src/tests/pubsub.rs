@@ -84,7 +84,7 @@ fn a_subscription_above_a_limit_is_rejected_whole() {
 fn pubsub_needs_the_feature_level() {
     on_loop(async {
         let staged = StagedNode::start().await;
-        staged.has_first_release.set(true);
+        staged.has_level_1.set(true);
         converse(&Ports::of_staged(&staged, RespSettings::default()).await, &[
             "0: SUBSCRIBE a → -ERR SUBSCRIBE needs a higher feature level…",
             "0: PUBLISH a m → -ERR PUBLISH needs a higher feature level…",

@@ -52,8 +52,8 @@ pub(crate) struct StagedNode {
     ready: Cell<bool>,
     filling: Cell<bool>,
     in_progress: Cell<usize>,
-    /// Whether a member runs release 1.
-    pub(crate) has_first_release: Cell<bool>,
+    /// Whether the router sees feature level 1.
+    pub(crate) has_level_1: Cell<bool>,
     /// Whether the router sees feature level 2, which has no wide steps.
     pub(crate) has_level_2: Cell<bool>,
     /// The keys of the first requests, in the order in which they were answered.
@@ -106,7 +106,7 @@ impl StagedNode {
             ready: Cell::new(true),
             filling: Cell::new(false),
             in_progress: Cell::new(0),
-            has_first_release: Cell::new(false),
+            has_level_1: Cell::new(false),
             has_level_2: Cell::new(false),
             answered: RefCell::default(),
             programs_run: Cell::new(0),
@@ -266,17 +266,13 @@ impl Host for StagedNode {
     }
 
     fn feature_level(&self) -> FeatureLevel {
-        if self.has_first_release.get() {
+        if self.has_level_1.get() {
             FeatureLevel::BASE
         } else if self.has_level_2.get() {
             FeatureLevel::LEVEL_2
         } else {
             self.handle.feature_level()
         }
-    }
-
-    fn do_all_run_programs(&self) -> bool {
-        !self.has_first_release.get()
     }
 
     fn readiness(&self) -> Result<(), Failure> {

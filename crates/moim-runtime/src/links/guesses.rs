@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::PROVEN_MAX;
+/// The most sources that are exempt from the shared limit. It is ten times the largest cluster.
+const PROVEN_MAX: usize = 10_000;
 
 /// The limit for one source. It is above the rate at which a node with a wrong secret retries.
 pub(super) const PER_SOURCE: Rate = Rate { per_second: 2, burst: 20 };

@@ -6,7 +6,6 @@ use std::io::{ErrorKind, IoSlice};
 use std::time::Duration;
 
 use bytes::Bytes;
-use moim_core::NodeId;
 use moim_core::codec::DecodeError;
 use moim_node::membership::{FeatureLevel, Hello, HelloRejection, Proof};
 use moim_node::wire::{self, Greeting, HELLO_BYTES_MAX, LENGTH_BYTES};
@@ -38,10 +37,8 @@ pub(super) enum HelloError {
     OtherSecret,
     /// The proof was not checked, because a limit on wrong proofs is reached.
     TooManyGuesses,
-    /// The peer is not a member, and its version is too old to prove the secret.
-    OldStranger(NodeId),
-    /// The peer has given a proof before, but now runs a version without proofs.
-    OldAgain(NodeId),
+    /// The peer's protocol version is no longer supported.
+    TooOld(u16),
     /// The peer's protocol version is too old for the cluster's feature level.
     BelowLevel(u16, FeatureLevel),
     /// The other side requires TLS, and this node has it off.
@@ -90,16 +87,7 @@ impl fmt::Display for HelloError {
                  second for one address and {} for all",
                 PER_SOURCE.per_second, IN_TOTAL.per_second
             ),
-            Self::OldStranger(node) => write!(
-                f,
-                "it runs an older version that cannot prove the cluster's secret, and {node} is not a known member: \
-                 upgrade all members first"
-            ),
-            Self::OldAgain(node) => write!(
-                f,
-                "it runs an older version that cannot prove the cluster's secret, but node {node} has proven it \
-                 before: upgrade that node again, or find the process that uses its id"
-            ),
+            Self::TooOld(protocol) => HelloRejection::TooOld(*protocol).fmt(f),
         }
     }
 }
@@ -112,8 +100,7 @@ impl HelloError {
             Self::NoSecretHere
                 | Self::NoSecretThere
                 | Self::OtherSecret
-                | Self::OldStranger(_)
-                | Self::OldAgain(_)
+                | Self::TooOld(_)
                 | Self::BelowLevel(..)
                 | Self::NoTlsHere
                 | Self::NoTlsThere

@@ -44,25 +44,24 @@ impl Links {
         theirs: &SentHello,
     ) -> Result<Option<PendingProof>, HelloError> {
         let is_asked = theirs.hello.challenge.is_some();
-        let method = self.proof_method(&theirs.hello)?;
-        let challenge = if method == Method::Waived { None } else { self.trust.challenge()? };
+        let method = self.trust.method(&theirs.hello)?;
+        let challenge = self.trust.challenge()?;
         let own = SentHello::new(Hello { challenge, ..(self.hello)() });
         let binding = stream.channel_binding().map_err(HelloError::Io)?;
         let hellos = Hellos { accepting: &theirs.frame, dialing: &own.frame, binding: &binding };
         let (proof, pending) = match method {
-            Method::Waived => (None, None),
-            Method::Impossible => (Some(Proof::NoSecret), None),
+            Method::Impossible => (Proof::NoSecret, None),
             Method::Direct => {
                 let (proof, expected) = self.trust.direct_proofs(Speaker::Dialing, hellos);
-                (Some(proof), Some(PendingProof::Direct(expected)))
+                (proof, Some(PendingProof::Direct(expected)))
             }
             Method::KeyExchange => {
                 let exchange = self.trust.key_exchange(Speaker::Dialing, hellos)?;
-                (Some(exchange.shares()), Some(PendingProof::KeyExchange(exchange)))
+                (exchange.shares(), Some(PendingProof::KeyExchange(exchange)))
             }
         };
         let mut frames = own.frame.to_vec();
-        if let Some(proof) = proof.filter(|_| is_asked) {
+        if is_asked {
             wire::encode_proof(&proof, &mut frames);
         }
         // A node without the secret sends its hello too, so that the peer can log the reason.
@@ -82,9 +81,8 @@ impl Links {
     ) -> Result<(), HelloError> {
         let proven = pending.complete(reader).await;
         match &proven {
-            Ok(()) => self.trust.remember(link.peer).await,
-            // The peer may have preferred another connection.
-            Err(HelloError::Closed) => {}
+            // A peer that closes the connection may have preferred another one.
+            Ok(()) | Err(HelloError::Closed) => {}
             Err(why) => self.log_handshake_failure(&link.address, why),
         }
         proven

@@ -121,7 +121,7 @@ impl Link {
             advertised: hello.info.peer_address.clone(),
             opened: Instant::now(),
             address,
-            bundling: RefCell::new(Bundling::new(hello.protocol)),
+            bundling: RefCell::default(),
             hello: RefCell::new(Some(hello)),
             stream: SharedStream::new(stream),
             plain,

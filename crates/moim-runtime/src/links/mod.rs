@@ -84,7 +84,7 @@ use self::outsiders::Outsiders;
 pub use self::reports::ReportRequest;
 use self::reports::Reports;
 pub(crate) use self::resume::ResumeGate;
-pub use self::trust::{PROVEN_MAX, ProofHistory, Trust};
+pub use self::trust::Trust;
 use crate::inbox::Inbox;
 use crate::log_limit::LogLimit;
 use crate::net::{Protocol, Stream};

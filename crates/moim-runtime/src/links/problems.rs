@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use moim_node::membership::RING_CHANGES_SINCE;
 use tracing::{debug, info, warn};
 
 use super::Links;
@@ -79,10 +78,7 @@ impl Links {
         }
         self.note_rejection(link);
         let peer = format!("the member at {}", link.advertised);
-        if own.joins && link.protocol < RING_CHANGES_SINCE {
-            self.refuse(link.peer);
-            self.report(&peer, "it runs an older version of Moim that cannot add servers: upgrade all members first");
-        } else if !own.joins && link.agreed.is_none_or(|theirs| Some(theirs) == own.agreed) {
+        if !own.joins && link.agreed == own.agreed {
             self.report(
                 &peer,
                 "its cluster does not know this node. If this node has lost its identity.toml, restore that file; otherwise \

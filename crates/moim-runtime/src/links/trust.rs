@@ -1,43 +1,19 @@
 //! Decides which peers must prove the cluster's secret, and how.
 //!
-//! A node that has a secret demands a proof from every peer, on any address. Two exceptions let a
-//! cluster be upgraded node by node, and both end when its feature level is raised:
-//!
-//! - A peer of release 2 proves the secret without a key exchange.
-//! - A member of release 1, which has no proofs, is admitted as long as it has never given one.
-//!   Nodes that have given a proof are remembered across restarts.
+//! A node that has a secret demands a proof from every peer, on any address. A peer of release 2
+//! proves the secret without a key exchange, which is accepted until the feature level is raised.
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::cell::Cell;
 use std::rc::Rc;
-use std::sync::Arc;
 
-use moim_core::NodeId;
-use moim_node::membership::{FeatureLevel, Hello, KEY_EXCHANGE_SINCE, PROOFS_SINCE, Proof};
+use moim_node::membership::{FeatureLevel, Hello, KEY_EXCHANGE_SINCE, PROTOCOL_MIN, Proof};
 use moim_node::wire::Throwaway;
-use parking_lot::Mutex;
-use tracing::{info, warn};
 
 use super::hello::HelloError;
 use super::secret::{self, Expected, Hellos, KeyExchange, Secret, Speaker};
 use crate::net::Transport;
 
-/// The number of remembered nodes, which is ten times the largest cluster. Once it is reached, every
-/// peer must give a proof.
-pub const PROVEN_MAX: usize = 10_000;
-
-/// Durably records that a node has given a proof. It blocks, and its error is for the log.
-pub(crate) type RecordProof = Box<dyn FnMut(NodeId) -> Result<(), String> + Send>;
-
-/// The nodes that gave a proof before this start, and the function that records more.
-pub struct ProofHistory {
-    /// The nodes that must give a proof on every connection.
-    pub nodes: BTreeSet<NodeId>,
-    /// Called after a node's first proof.
-    pub record: RecordProof,
-}
-
-/// This node's secrets, and the peers that have proven them.
+/// This node's secrets and its rules for authenticating peers.
 pub struct Trust {
     /// The TLS settings, which decide whether peers also need a certificate.
     pub(super) transport: Rc<Transport>,
@@ -47,11 +23,6 @@ pub struct Trust {
     secrets: Vec<Secret>,
     /// The cluster's feature level, as far as this node knows it.
     level: Cell<FeatureLevel>,
-    proven: RefCell<BTreeSet<NodeId>>,
-    /// Stores additions to `proven`.
-    kept: Option<Arc<Mutex<RecordProof>>>,
-    /// Members that were admitted without a proof. Each is logged once.
-    unproven: RefCell<BTreeSet<NodeId>>,
 }
 
 /// How two nodes prove the secret to each other.
@@ -59,8 +30,6 @@ pub struct Trust {
 pub(super) enum Method {
     /// This node has no secret.
     Impossible,
-    /// The peer is a member whose version has no proofs.
-    Waived,
     /// The peer's version has proofs but no key exchange.
     Direct,
     /// Both nodes run a key exchange first.
@@ -75,21 +44,12 @@ impl Trust {
             throwaway: Throwaway::Wanted,
             secrets: Vec::new(),
             level: Cell::new(FeatureLevel::BASE),
-            proven: RefCell::default(),
-            kept: None,
-            unproven: RefCell::default(),
         }
     }
 
-    /// Admits peers that know one of these secrets. `kept` lists the nodes that have given a proof.
-    pub fn in_secrets(texts: &[&str], kept: impl Into<ProofHistory>) -> Self {
-        let ProofHistory { nodes, record } = kept.into();
-        Self {
-            secrets: texts.iter().map(|text| Secret::new(text)).collect(),
-            proven: RefCell::new(nodes),
-            kept: Some(Arc::new(Mutex::new(record))),
-            ..Self::in_anybody()
-        }
+    /// Admits peers that know one of these secrets, or any peer if there are none.
+    pub fn in_secrets(texts: &[&str]) -> Self {
+        Self { secrets: texts.iter().map(|text| Secret::new(text)).collect(), ..Self::in_anybody() }
     }
 
     /// Uses these TLS settings for links.
@@ -130,40 +90,14 @@ impl Trust {
     }
 
     /// Returns the method for the sender of a hello, or the reason why its version is too old.
-    pub(super) fn method(&self, hello: &Hello, is_member: bool) -> Result<Method, HelloError> {
-        let (node, level) = (hello.info.member.node, self.level.get());
+    pub(super) fn method(&self, hello: &Hello) -> Result<Method, HelloError> {
+        let level = self.level.get();
         match hello.protocol {
+            protocol if protocol < PROTOCOL_MIN => Err(HelloError::TooOld(protocol)),
             _ if self.secrets.is_empty() => Ok(Method::Impossible),
             protocol if protocol < level.protocol() => Err(HelloError::BelowLevel(protocol, level)),
             KEY_EXCHANGE_SINCE.. => Ok(Method::KeyExchange),
-            PROOFS_SINCE.. => Ok(Method::Direct),
-            _ if !is_member => Err(HelloError::OldStranger(node)),
-            _ if self.has_proven(node) => Err(HelloError::OldAgain(node)),
-            _ => {
-                if self.unproven.borrow_mut().insert(node) {
-                    info!(%node, "admitted a member without a proof of the secret, because its version has none; upgrade it");
-                }
-                Ok(Method::Waived)
-            }
-        }
-    }
-
-    fn has_proven(&self, node: NodeId) -> bool {
-        let proven = self.proven.borrow();
-        // A cluster that has had this many members finished its upgrade long ago.
-        proven.contains(&node) || proven.len() >= PROVEN_MAX
-    }
-
-    /// Durably records that a node has given a proof.
-    pub(super) async fn remember(&self, node: NodeId) {
-        if self.has_proven(node) {
-            return;
-        }
-        self.proven.borrow_mut().insert(node);
-        let Some(kept) = self.kept.clone() else { return };
-        let keep = move || kept.lock()(node);
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(keep).await {
-            warn!(%node, "failed to record that the node has proven the cluster's secret: {error}");
+            _ => Ok(Method::Direct),
         }
     }
 }

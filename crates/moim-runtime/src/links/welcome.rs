@@ -45,8 +45,8 @@ impl Links {
             Ok(own) => hello::in_time(self.greet(stream, &own)).await,
             Err(why) => Err(why),
         };
-        let (theirs, has_proven) = match greeted {
-            Ok(greeted) => greeted,
+        let theirs = match greeted {
+            Ok(theirs) => theirs,
             // A dialer that already has a link sends nothing, and neither does a port scanner.
             Err(HelloError::Closed) => return None,
             Err(HelloError::NoTlsThere) => {
@@ -75,30 +75,23 @@ impl Links {
             }
             return None;
         }
-        if has_proven {
-            self.trust.remember(node).await;
-        }
         Some(theirs)
     }
 
     /// Receives the peer's hello, and exchanges proofs. This side proves the secret only after the
-    /// peer has. Returns the peer's hello, and whether the peer gave a proof.
-    async fn greet(
-        &self,
-        stream: &mut Stream,
-        own: &SentHello,
-    ) -> Result<(Hello, bool), HelloError> {
+    /// peer has. Returns the peer's hello.
+    async fn greet(&self, stream: &mut Stream, own: &SentHello) -> Result<Hello, HelloError> {
         let from = stream.socket().peer_addr().map_err(|_gone| HelloError::Closed)?.ip();
         let theirs = hello::hear(stream).await?;
         let binding = stream.channel_binding().map_err(HelloError::Io)?;
         let hellos = Hellos { accepting: &own.frame, dialing: &theirs.frame, binding: &binding };
         let is_asked = theirs.hello.challenge.is_some();
-        let (proof, expected) = match self.proof_method(&theirs.hello)? {
+        let (proof, expected) = match self.trust.method(&theirs.hello)? {
             Method::Impossible if is_asked => {
                 hello::say_proof(stream, &Proof::NoSecret)?;
                 return Err(HelloError::NoSecretHere);
             }
-            Method::Impossible | Method::Waived => return Ok((theirs.hello, false)),
+            Method::Impossible => return Ok(theirs.hello),
             Method::Direct => self.trust.direct_proofs(Speaker::Accepting, hellos),
             Method::KeyExchange => {
                 let shares = hello::hear_proof(stream).await?;
@@ -120,13 +113,7 @@ impl Links {
             }
             _ => {}
         }
-        checked.map(|()| (theirs.hello, true))
-    }
-
-    /// Returns how this node and the sender of a hello prove the secret to each other.
-    pub(super) fn proof_method(&self, theirs: &Hello) -> Result<Method, HelloError> {
-        let is_member = self.members.borrow().contains_key(&theirs.info.member.node);
-        self.trust.method(theirs, is_member)
+        checked.map(|()| theirs.hello)
     }
 
     fn log_refused(&self, from: Option<SocketAddr>, why: &str) {

@@ -21,7 +21,7 @@ use crate::coordinator::sibling_write::seen_in;
 use crate::coordinator::{Coordinator, Job, Origin};
 use crate::limits::is_eviction;
 use crate::locks::overwrite;
-use crate::membership::{FeatureLevel, REVISIONS_SINCE};
+use crate::membership::FeatureLevel;
 use crate::mutations::Mutation;
 use crate::namespace::Conflict;
 use crate::program::runner::{adds_data, outcome_of_miss};
@@ -344,8 +344,7 @@ fn observe(held: Option<&Header>, turn: &mut Turn) {
 }
 
 /// The blind write on which a revision of `held` is based. If the key was missing, the base is
-/// above every forgotten deletion and below every write in progress. Release 1 cannot read
-/// revisions, so none is written until all members are upgraded.
+/// above every forgotten deletion and below every write in progress.
 fn base_of(
     place: Place,
     key: &[u8],
@@ -353,7 +352,7 @@ fn base_of(
     complete: Hlc,
     turn: &Turn,
 ) -> Option<Stamp> {
-    if !turn.peers.speak_since(REVISIONS_SINCE) || turn.has_bug(Mutation::RevisionsAsWrites) {
+    if turn.has_bug(Mutation::RevisionsAsWrites) {
         return None;
     }
     let may_be_evicted = |held: &Header| {

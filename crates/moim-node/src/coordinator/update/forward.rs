@@ -17,12 +17,10 @@ use std::collections::VecDeque;
 use moim_core::NodeId;
 
 use crate::admitted::{AdmittedRequest, unavailable};
-use crate::api::{Action, Failure, Intent, NotReady, Outcome, ReplicaError, Request};
+use crate::api::{Failure, Intent, NotReady, Outcome, ReplicaError, Request};
 use crate::coordinator::{Coordinator, Job, Operation, Origin};
-use crate::membership::REVISIONS_SINCE;
 use crate::message::{Message, OpId};
 use crate::turn::Turn;
-use crate::update::Update;
 
 /// A request that was forwarded to another coordinator.
 #[derive(Debug)]
@@ -104,11 +102,6 @@ impl Coordinator {
         debug_assert_ne!(node, turn.own(), "a node forwarded a request to itself");
         op.started_mono_ms = turn.now.mono_ms;
         op.request.timeout_ms = Some(budget_ms.saturating_sub(RETURN_MS).max(1));
-        if op.request.action == Action::Update(Update::Take)
-            && !turn.peers.speak_since(REVISIONS_SINCE)
-        {
-            op.request.action = Action::Update(Update::Delete);
-        }
         let request = Box::new(op.request.clone());
         let id = self.register(deadline_mono_ms, Operation::Forward(Box::new(op)), turn);
         turn.send_plain(node, Message::Forward { op: id, request, budget_ms, pair_bytes_max });

@@ -6,7 +6,6 @@ use moim_core::NodeId;
 use crate::admitted::AdmittedRequest;
 use crate::api::{Action, Failure, NotReady};
 use crate::coordinator::{Coordinator, Job, Origin};
-use crate::membership::REVISIONS_SINCE;
 use crate::mutations::Mutation;
 use crate::namespace::Conflict;
 use crate::turn::Turn;
@@ -100,14 +99,12 @@ impl Coordinator {
         turn.peers.connected().into_iter().find(|&node| !is_out(node))
     }
 
-    /// Whether a peer can coordinate this request. Older versions do not support programs, so
-    /// during a rolling upgrade the first upgraded owner runs them. A request with a local level
+    /// Whether a peer can coordinate this request. A request with a local level
     /// must stay in this data centre, because a remote coordinator would count its own.
     fn can_take(node: NodeId, admitted: &AdmittedRequest, action: &Action, turn: &Turn) -> bool {
-        let is_known = action.programs().is_empty() || turn.peers.speaks(node, REVISIONS_SINCE);
         let is_local = admitted.w.is_local() || (action.is_serialised() && admitted.r.is_local());
         let is_near = || turn.placement.may_be_fallback(node, turn.own(), &admitted.target);
-        turn.can_ask(node) && is_known && (!(is_local && admitted.has_near_owners()) || is_near())
+        turn.can_ask(node) && (!(is_local && admitted.has_near_owners()) || is_near())
     }
 
     /// Whether this node may coordinate a write of this key. A node that is not an owner always

@@ -5,19 +5,18 @@ use std::path::Path;
 use moim_node::wire::{self, Greeting, Throwaway, TlsOffer};
 
 use super::super::encryption::THROWAWAY_BYTE;
-use super::proofs::unwritable_history;
 use super::*;
 use crate::config::{NodeConfig, TlsSetting};
 use crate::net::tests::{directory, settings, transport};
 
 async fn end(id: u64, secret: &str, node: &NodeConfig) -> Rc<End> {
-    let trust = Trust::in_secrets(&[secret], unwritable_history());
+    let trust = Trust::in_secrets(&[secret]);
     End::with(trust.over(transport(node)), id, id, "127.0.0.1:0").await
 }
 
 /// A node without a certificate.
 async fn end_with(id: u64, throwaway: Throwaway) -> Rc<End> {
-    let mut trust = Trust::in_secrets(&["s"], unwritable_history());
+    let mut trust = Trust::in_secrets(&["s"]);
     trust.throwaway = throwaway;
     End::with(trust, id, id, "127.0.0.1:0").await
 }

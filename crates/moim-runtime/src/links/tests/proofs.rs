@@ -1,10 +1,6 @@
 //! Tests of which peers get a link to a node that has a secret.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-
-use moim_node::membership::{FeatureLevel, PROOFS_SINCE, Proof};
-use parking_lot::Mutex;
+use moim_node::membership::{FeatureLevel, PROTOCOL_MIN, Proof};
 
 use super::super::secret::{Expected, Hellos, Secret, Speaker};
 use super::*;
@@ -12,38 +8,16 @@ use super::*;
 /// The time that an end has to close a rejected connection. It exceeds the timeout of a hello.
 const CLOSED_WITHIN: Duration = Duration::from_secs(20);
 
-/// An empty history that fails to record proofs. That failure must not lock out any peer.
-pub(super) fn unwritable_history() -> ProofHistory {
-    ProofHistory {
-        nodes: BTreeSet::new(),
-        record: Box::new(|_| Err("the disk has failed".to_owned())),
-    }
-}
-
-/// A history that records proofs in `disk`, so that they survive a restart.
-fn history_on(disk: &Arc<Mutex<BTreeSet<NodeId>>>) -> ProofHistory {
-    let (nodes, disk) = (disk.lock().clone(), Arc::clone(disk));
-    let record = move |node| {
-        disk.lock().insert(node);
-        Ok(())
-    };
-    ProofHistory { nodes, record: Box::new(record) }
-}
-
 /// Creates an end that proves the first secret and accepts all of them.
 async fn exposed(id: u64, secrets: &str) -> Rc<End> {
-    exposed_with(unwritable_history(), id, secrets).await
-}
-
-async fn exposed_with(history: ProofHistory, id: u64, secrets: &str) -> Rc<End> {
     let secrets: Vec<_> = secrets.split_whitespace().collect();
-    let trust = Trust::in_secrets(&secrets, history);
+    let trust = Trust::in_secrets(&secrets);
     End::with(trust, id, id, "127.0.0.1:0").await
 }
 
 /// An end with a secret and with `node.encrypt_peer_links` off, so that a proxy can read its proofs.
 async fn unencrypted(id: u64) -> Rc<End> {
-    let trust = Trust::in_secrets(&["s"], unwritable_history());
+    let trust = Trust::in_secrets(&["s"]);
     End::with(trust.encrypting(false), id, id, "127.0.0.1:0").await
 }
 
@@ -59,11 +33,6 @@ fn in_cluster_at(end: &End, level: FeatureLevel) {
     end.links.adopt(&ClusterRecord { level, ..ClusterRecord::new(1, ring, members) });
     // No node listens at those addresses.
     end.links.dial(&[]);
-}
-
-/// The hello of a node of the first release.
-fn of_old(id: u64) -> SentHello {
-    SentHello::new(Hello { protocol: 0x0101, agreed: None, ..hello(id, id) })
 }
 
 fn proof_frame(proof: &Proof) -> Vec<u8> {
@@ -167,7 +136,7 @@ fn reflected_and_replayed_proofs_are_rejected() {
 }
 
 fn of_release_2(id: u64, challenge: Option<[u8; 32]>) -> SentHello {
-    SentHello::new(Hello { protocol: PROOFS_SINCE, challenge, ..hello(id, id) })
+    SentHello::new(Hello { protocol: PROTOCOL_MIN, challenge, ..hello(id, id) })
 }
 
 #[test]
@@ -198,22 +167,39 @@ fn a_peer_of_release_2_is_linked_with_a_direct_proof() {
     });
 }
 
+/// Asserts that the sender of a hello gets neither a link nor a proof, whichever side dials.
+async fn assert_rejected(end: &End, old: &SentHello, remedy: &str) {
+    assert!(answer_to(end, |_| old.frame.to_vec()).await.is_empty());
+    assert!(end.links.log.borrow().has_said(remedy));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    end.links.dial(&[(listener.local_addr().unwrap().to_string(), None)]);
+    let (mut stream, _) = listener.accept().await.unwrap();
+    stream.write_all(&old.frame).await.unwrap();
+    assert_eq!(stream.read(&mut [0; 8]).await.unwrap_or(0), 0, "closed without a reply");
+    let is_reported = || end.links.distrust().is_some_and(|it| it.contains(remedy));
+    until("the readiness check has the remedy", is_reported).await;
+    end.links.dial(&[]);
+    assert_nobody_came(end).await;
+}
+
 #[test]
-fn older_versions_get_neither_a_link_nor_a_proof_once_the_level_is_raised() {
+fn a_peer_of_release_2_is_rejected_once_the_level_is_raised() {
     run(async {
         let a = exposed(1, "s").await;
         in_cluster_at(&a, FeatureLevel::LEVEL_2);
-        for old in [of_old(2), of_release_2(2, Some([7; 32]))] {
-            assert!(answer_to(&a, |_| old.frame.to_vec()).await.is_empty());
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            a.links.dial(&[(listener.local_addr().unwrap().to_string(), None)]);
-            let (mut stream, _) = listener.accept().await.unwrap();
-            stream.write_all(&old.frame).await.unwrap();
-            assert_eq!(stream.read(&mut [0; 8]).await.unwrap_or(0), 0, "closed without a reply");
+        assert_rejected(&a, &of_release_2(2, Some([7; 32])), "upgrade that node").await;
+    });
+}
+
+#[test]
+fn a_member_of_release_1_is_rejected_with_or_without_a_secret() {
+    run(async {
+        let old = SentHello::new(Hello { protocol: 0x0101, agreed: None, ..hello(2, 2) });
+        for secret in ["s", ""] {
+            let a = exposed(1, secret).await;
+            in_cluster(&a);
+            assert_rejected(&a, &old, "stop all servers that run 0.1.0").await;
         }
-        a.links.dial(&[]);
-        assert!(a.links.log.borrow().has_said("upgrade that node"));
-        assert_nobody_came(&a).await;
     });
 }
 
@@ -238,63 +224,10 @@ fn strangers_without_a_proof_hear_a_hello_and_no_more() {
 }
 
 #[test]
-fn older_members_are_let_in_until_they_have_given_a_proof() {
-    run(async {
-        let disk = Arc::default();
-        let a = exposed_with(history_on(&disk), 1, "s").await;
-        in_cluster(&a);
-        let old = |id| of_old(id).frame.to_vec();
-        let mut stream = TcpStream::connect(&a.address).await.unwrap();
-        hello::hear(&mut stream).await.unwrap();
-        stream.write_all(&old(2)).await.unwrap();
-        assert_eq!(hear_frame(&mut stream).await, frame(&Message::Pong));
-        assert!(a.linked(2));
-        drop(stream);
-        until("it is gone", || !a.linked(2)).await;
-        assert!(answer_to(&a, |_| old(4)).await.is_empty(), "4 is no member");
-        // The peer is upgraded, and proves the secret.
-        let b = exposed(2, "s").await;
-        b.dial(&[&a]);
-        until("they are linked", || a.linked(2) && b.linked(1)).await;
-        assert!(answer_to(&a, |_| old(2)).await.is_empty());
-        assert!(a.linked(2), "its link stays");
-        a.stop();
-        // The old hello is rejected after a restart too.
-        let again = exposed_with(history_on(&disk), 1, "s").await;
-        in_cluster(&again);
-        assert!(answer_to(&again, |_| old(2)).await.is_empty());
-        assert_nobody_came(&again).await;
-    });
-}
-
-#[test]
-fn an_older_peer_that_is_dialed_is_linked_if_it_is_a_member() {
-    run(async {
-        let a = exposed(1, "s").await;
-        for is_member in [false, true] {
-            if is_member {
-                in_cluster(&a);
-            }
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let address = listener.local_addr().unwrap().to_string();
-            a.links.dial(&[(address.clone(), None)]);
-            let (mut stream, _) = listener.accept().await.unwrap();
-            stream.write_all(&of_old(2).frame).await.unwrap();
-            let answered = hello::hear(&mut stream).await;
-            assert_eq!(answered.is_ok(), is_member);
-            let Ok(answered) = answered else { continue };
-            assert_eq!(answered.hello.challenge, None, "nobody is there to read it");
-            stream.write_all(&frame(&Message::Pong)).await.unwrap();
-            until("it is linked", || a.linked(2)).await;
-        }
-    });
-}
-
-#[test]
 fn a_stranger_who_guesses_fast_gets_no_more_answers_and_the_node_still_dials_out() {
     run(async {
         let (a, b) = (exposed(1, "s").await, exposed(2, "s").await);
-        let stranger = Hello { protocol: PROOFS_SINCE, challenge: Some([1; 32]), ..hello(9, 9) };
+        let stranger = Hello { protocol: PROTOCOL_MIN, challenge: Some([1; 32]), ..hello(9, 9) };
         let guess =
             [&SentHello::new(stranger).frame[..], &proof_frame(&Proof::Code([0; 32]))].concat();
         let mut answers = 0;

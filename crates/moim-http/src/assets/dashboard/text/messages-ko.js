@@ -272,8 +272,6 @@ export const PHRASES = {
     "노드 {1}개 중 {0}개만 투표할 수 있어 과반수인 {2}개에 못 미칩니다(빠진 노드: {3})",
   "{} is down: start it, or if it is gone for good, run {}":
     "{0} 노드가 내려가 있습니다. 다시 시작하고, 되살릴 수 없다면 {1} 명령을 실행하세요",
-  "{} runs a version of Moim that cannot change the ring: upgrade it, or run {}":
-    "{0} 노드는 링을 바꿀 수 없는 버전입니다. 업그레이드하거나 {1} 명령을 실행하세요",
   "the disk of {} is full: free space on it, add a server ({}), or run {}":
     "{0} 노드의 디스크가 가득 찼습니다. 공간을 비우거나 서버를 추가하거나({1}) {2} 명령을 실행하세요",
   "{} is refilling after data loss: the change continues when the refill is done (see {})":
