@@ -290,9 +290,7 @@ impl RingChange {
         };
         self.drop_what_is_done(&record, turn);
         let now = turn.now.mono_ms;
-        if self.attempt.as_ref().is_some_and(|attempt| attempt.is_over(now)) {
-            self.attempt = None;
-        }
+        self.end_overdue_attempt(now);
         // A joining node has no vote, but it proposes its new disk if it has lost the old one.
         let is_next = record.next.as_ref().is_some_and(|ring| ring.member(turn.own()).is_some());
         let is_member = record.is_in_force(turn.own()) || is_next;

@@ -4,6 +4,8 @@
 //! A vote is durable before it is sent. A member whose disk was lost, or is an old copy, may have
 //! forgotten its promises. It votes again only when a record names the disk that it has now.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::register::{Acceptor, Ballot, Proposer};
@@ -35,15 +37,20 @@ pub(super) struct Attempt {
     until_mono_ms: u64,
     /// Whether the attempt must complete a record that an acceptor has accepted before.
     is_bound: bool,
-}
-
-impl Attempt {
-    pub(super) fn is_over(&self, mono_ms: u64) -> bool {
-        self.until_mono_ms <= mono_ms
-    }
+    /// The acceptors that have not answered the current phase.
+    awaited: BTreeSet<NodeId>,
+    /// Whether a majority has promised, so that the second phase has begun.
+    is_accepting: bool,
 }
 
 impl RingChange {
+    /// Ends the attempt if it has timed out, and notes which members did not vote.
+    pub(super) fn end_overdue_attempt(&mut self, mono_ms: u64) {
+        if let Some(attempt) = self.attempt.take_if(|it| it.until_mono_ms <= mono_ms) {
+            self.watch.missing_votes = attempt.awaited;
+        }
+    }
+
     /// Proposes the record that comes after `current`.
     pub(super) fn propose(
         &mut self,
@@ -63,7 +70,14 @@ impl RingChange {
         self.free_mono_ms = until_mono_ms + back_off_ms(ballot);
         let version = next.version;
         say_to_all(&proposer, version, &Vote::Prepare, turn);
-        self.attempt = Some(Attempt { version, proposer, until_mono_ms, is_bound: false });
+        self.attempt = Some(Attempt {
+            version,
+            awaited: proposer.acceptors().collect(),
+            proposer,
+            until_mono_ms,
+            is_bound: false,
+            is_accepting: false,
+        });
     }
 
     /// Handles a vote, or a request for one. Returns the next record if the vote decides it.
@@ -94,7 +108,12 @@ impl RingChange {
             Vote::Promise(accepted) => {
                 let attempt = self.attempt_of(version, ballot)?;
                 attempt.is_bound |= accepted.is_some();
+                if !attempt.is_accepting {
+                    attempt.awaited.remove(&from);
+                }
                 let record = attempt.proposer.promised(from, accepted)?;
+                attempt.is_accepting = true;
+                attempt.awaited.extend(attempt.proposer.acceptors());
                 let level = level_of(&record);
                 if !attempt.is_bound
                     && level > turn.feature_level()
@@ -107,7 +126,11 @@ impl RingChange {
                 }
                 say_to_all(&attempt.proposer, version, &Vote::Accept(record), turn);
             }
-            Vote::Accepted => return self.attempt_of(version, ballot)?.proposer.accepted(from),
+            Vote::Accepted => {
+                let attempt = self.attempt_of(version, ballot)?;
+                attempt.awaited.remove(&from);
+                return attempt.proposer.accepted(from);
+            }
             Vote::Refused(later) => {
                 self.round = self.round.max(later.round);
                 if self.attempt_of(version, ballot).is_some() {

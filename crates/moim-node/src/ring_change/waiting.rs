@@ -57,8 +57,9 @@ pub enum Obstacle {
     /// This node does not ask to join, because its share does not fit on its disk. The text has the
     /// figures.
     NoRoomToJoin(String),
-    /// A majority answers, but has not decided on a queued change.
-    Undecided,
+    /// A majority answers, but has not decided on a change. These members did not vote in this
+    /// node's last attempt that timed out. The list is empty if there was none, as on a joiner.
+    Undecided(Vec<MemberInfo>),
     /// These members are unfinished, and no member has reported progress for [`STALLED_MS`].
     NoProgress(Vec<MemberInfo>),
 }
@@ -95,9 +96,15 @@ impl fmt::Display for Obstacle {
                 "this server does not join, because it {figures}. Free space, or restart it with a lower --weight, or insist \
                  with --set node.force_join=true"
             ),
-            Self::Undecided => f.write_str(
+            Self::Undecided(missing) if missing.is_empty() => f.write_str(
                 "the members have not agreed on the change: if this lasts, run `moim doctor`, or withdraw the change with \
                  `moim node cancel`",
+            ),
+            Self::Undecided(missing) => write!(
+                f,
+                "the members have not agreed on the change (no vote in time from {}): check the disks and the load there \
+                 with `moim doctor`, or withdraw the change with `moim node cancel`",
+                list(missing)
             ),
             Self::NoProgress(unfinished) if unfinished.is_empty() => f.write_str(
                 "all data has moved, but the members have not agreed to end the change: if this lasts, run `moim doctor`",
@@ -187,6 +194,8 @@ pub(super) struct Watch {
     full_mono_ms: BTreeMap<NodeId, u64>,
     /// Since when there has been an obstacle that needs an operator.
     blocked_mono_ms: Option<u64>,
+    /// The members that did not vote in this node's last attempt that timed out.
+    pub(super) missing_votes: BTreeSet<NodeId>,
 }
 
 impl RingChange {
@@ -278,12 +287,24 @@ impl RingChange {
             }
         }
         let idle_ms = self.watch.progressed_mono_ms.map_or(0, |since| mono_ms - since);
+        let missing = &self.watch.missing_votes;
+        let undecided = || {
+            Obstacle::Undecided(
+                missing.iter().filter_map(|&it| record.member(it).cloned()).collect(),
+            )
+        };
         if obstacles.is_empty() && is_running && idle_ms >= STALLED_MS {
             let is_done = |node| self.progress.get(&node).is_some_and(|it| it.left == 0);
             let unfinished = awaited.into_iter().filter(|info| !is_done(info.member.node));
-            obstacles.push(Obstacle::NoProgress(unfinished.cloned().collect()));
+            let unfinished: Vec<_> = unfinished.cloned().collect();
+            let awaits_votes = unfinished.is_empty() && !missing.is_empty();
+            obstacles.push(if awaits_votes {
+                undecided()
+            } else {
+                Obstacle::NoProgress(unfinished)
+            });
         } else if obstacles.is_empty() && !is_running && idle_ms >= ALARM_MS {
-            obstacles.push(Obstacle::Undecided);
+            obstacles.push(undecided());
         }
         obstacles
     }

@@ -278,6 +278,8 @@ export const PHRASES = {
     "{0} 노드가 잃은 데이터를 다시 채우는 중입니다. 끝나면 변경이 계속됩니다({1} 참고)",
   "the members have not agreed on the change: if this lasts, run {}, or withdraw the change with {}":
     "노드들이 아직 변경에 합의하지 않았습니다. 계속되면 {0} 명령을 실행하거나 {1} 명령으로 취소하세요",
+  "the members have not agreed on the change (no vote in time from {}): check the disks and the load there with {}, or withdraw the change with {}":
+    "노드들이 아직 변경에 합의하지 않았습니다(제때 투표하지 않은 노드: {0}). {1} 명령으로 그 노드의 디스크와 부하를 점검하거나 {2} 명령으로 취소하세요",
   "all data has moved, but the members have not agreed to end the change: if this lasts, run {}":
     "데이터는 모두 옮겼지만 노드들이 아직 변경 종료에 합의하지 않았습니다. 계속되면 {0} 명령을 실행하세요",
   "no data has moved for over {} (unfinished: {}): run {} to check disks, clocks and links, or run {}":
