@@ -89,7 +89,7 @@ impl Shape {
             (_, Outcome::Ran(ProgramResult::WatchedKeyChanged)) => Reply::NullArray,
             (_, Outcome::Ran(ProgramResult::Done { reply, .. })) => {
                 match reply.error_text().filter(|error| is_cross_slot(error)) {
-                    Some(error) => failure::with_slot_remedy(error, namespace, node),
+                    Some(error) => failure::with_script_remedy(error, namespace, node),
                     None => Reply::Encoded(reply),
                 }
             }

@@ -64,6 +64,19 @@ pub(crate) fn with_slot_remedy(error: &[u8], namespace: NamespaceId, node: &Loca
     Reply::error([error, b". ", slot_remedy(namespace, node).as_bytes()].concat())
 }
 
+/// An error about a script that uses several slots, with the ways to avoid it.
+///
+/// If the namespace has wide steps, only the cluster port rejects such a script.
+pub(crate) fn with_script_remedy(error: &[u8], namespace: NamespaceId, node: &LocalNode) -> Reply {
+    let level = node.feature_level();
+    if !node.namespaces(|all| all.get(namespace).is_some_and(|it| it.has_wide_steps(level))) {
+        return with_slot_remedy(error, namespace, node);
+    }
+    let plain_port = b". Use a client without cluster mode on the plain Redis port, where a script may use any slots. \
+        The cluster port needs one slot";
+    with_slot_remedy(&[error, plain_port].concat(), namespace, node)
+}
+
 /// Returns advice on how to put keys of a namespace into one slot.
 pub fn slot_remedy(namespace: NamespaceId, node: &LocalNode) -> String {
     let level = node.feature_level();

@@ -278,5 +278,5 @@ fn plan(
 
 /// The error for a script that names keys of several slots.
 pub(crate) fn cross_slot(connection: &Connection, namespace: NamespaceId) -> Reply {
-    failure::with_slot_remedy(failure::SCRIPT_ACROSS_SLOTS, namespace, &connection.router.node)
+    failure::with_script_remedy(failure::SCRIPT_ACROSS_SLOTS, namespace, &connection.router.node)
 }
