@@ -267,3 +267,34 @@ fn status_shows_partitions_without_a_copy_while_the_rest_is_served() -> Result<(
     await_counts(&cluster, 1, "0", |it| it.complete == it.partitions)?;
     written.verify(&cluster, &[1, 7])
 }
+
+#[test]
+fn the_status_counts_a_collection_as_one_key_and_includes_the_commit_log() -> Result<()> {
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    let members: Vec<_> = (0..2_000).map(|number| format!("member-{number:040}")).collect();
+    let mut command = vec!["SADD", "set"];
+    command.extend(members.iter().map(String::as_str));
+    eventually("a write succeeds", || cluster.call(1, &command))?;
+    cluster.call(1, &["MSET", "kept", "1", "deleted", "2"])?;
+    cluster.call(1, &["DEL", "deleted"])?;
+    let node = cluster.node_id(1)?;
+    eventually("the table has both figures", || {
+        let table = cluster.moim(&["status"])?.successful()?.stdout;
+        let row = |start: &str, part: &str| {
+            let lines =
+                table.lines().filter(|it| it.trim_start().starts_with(start) && it.contains(part));
+            lines
+                .flat_map(|it| it.split("  "))
+                .map(str::trim)
+                .filter(|it| !it.is_empty())
+                .collect::<Vec<_>>()
+        };
+        let cells: Vec<_> = row("node", "share").into_iter().zip(row(&node, "*")).collect();
+        ensure!(cells.contains(&("keys", "2")), "{table}");
+        ensure!(
+            cells.iter().any(|&(name, size)| name == "disk" && size.ends_with("iB")),
+            "{table}"
+        );
+        Ok(())
+    })
+}

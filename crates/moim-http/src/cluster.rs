@@ -131,8 +131,10 @@ fn local(site: &Site, engine: &EngineStats) -> Local {
         site.rates.borrow().per_second();
     let (disk_available_bytes, disk_size_bytes) = (site.context.disk_space)();
     Local {
+        keys: site.context.handle.view(Node::stored_keys),
         keys_estimate: engine.keys_estimate,
         disk_bytes: engine.tables_bytes,
+        commit_log_bytes: Some(engine.log_live_bytes),
         set_aside_s: site.context.set_aside_s.clone(),
         blocked_partitions: site.context.handle.view(Node::blocked_partitions),
         lost_cluster_record: site.context.is_former_member

@@ -34,8 +34,9 @@ pub(super) async fn watch(handle: NodeHandle, engine: Arc<dyn Engine>, space: Sp
             last = next;
         }
         let (disk_available_bytes, disk_size_bytes) = space.space();
+        let keys = handle.view(moim_node::Node::stored_keys).unwrap_or(stats.keys_estimate);
         handle.input(Input::Usage(Usage {
-            keys: stats.keys_estimate,
+            keys,
             data_bytes: stats.tables_bytes,
             live_bytes: stats.live_bytes + stats.memtable_bytes,
             disk_available_bytes,

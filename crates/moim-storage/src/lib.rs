@@ -257,6 +257,8 @@ pub struct EngineStats {
     pub log_syncs: u64,
     /// Bytes written to the commit log since the start.
     pub log_bytes: u64,
+    /// Bytes in the live segments of the commit log now, without their unused space.
+    pub log_live_bytes: u64,
     /// Bytes in memory tables now.
     pub memtable_bytes: u64,
     /// Sorted-string tables now.

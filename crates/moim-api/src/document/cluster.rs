@@ -241,10 +241,14 @@ pub struct Shard {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Local {
-    /// Estimated keys on disk, including deleted ones that are not reclaimed yet.
+    /// The keys that it stores. Each sibling counts as a key. It is null until the node has counted them at feature level 3.
+    pub keys: Option<u64>,
+    /// Estimated keys on disk, including deleted ones that are not reclaimed yet, and the parts of large collections.
     pub keys_estimate: u64,
     /// Bytes of tables on disk.
     pub disk_bytes: u64,
+    /// Bytes of the commit log that are not in tables yet. Versions before 0.4.0 omit it.
+    pub commit_log_bytes: Option<u64>,
     /// Disk space. At `low`, new values are rejected. At `exhausted`, writes wait.
     #[cfg_attr(test, schemars(extend("enum" = ["enough", "low", "exhausted"])))]
     pub disk_room: String,

@@ -47,6 +47,11 @@ impl Node {
         self.metering.usage(namespace, &self.turn)
     }
 
+    /// The number of keys that this node stores. It is unknown until the node has counted them at feature level 3.
+    pub fn stored_keys(&self) -> Option<u64> {
+        self.turn.store.counted_keys()
+    }
+
     /// The eviction time of each tree that has one. Checkers use them.
     pub fn eviction_times(&self) -> BTreeMap<Place, Hlc> {
         self.turn.store.evicted.all().map(|(place, time)| (place, time.until)).collect()

@@ -84,6 +84,13 @@ impl Store {
         self.recount.is_some()
     }
 
+    /// Returns the number of keys, once all trees have been counted.
+    pub(crate) fn counted_keys(&self) -> Option<u64> {
+        let is_first_count =
+            self.recount.as_ref().is_some_and(|it| it.positions.end == POSITIONS_END);
+        (self.is_counting && !is_first_count).then(|| self.sizes.keys())
+    }
+
     /// Counts the replacement of an object. `old` has the header and the length of the record.
     pub(super) fn count_change(
         &mut self,

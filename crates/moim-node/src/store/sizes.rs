@@ -66,6 +66,12 @@ impl Sizes {
         self.namespaces.get(&namespace).unwrap_or(&EMPTY)
     }
 
+    /// Returns the number of keys in all trees.
+    pub(super) fn keys(&self) -> u64 {
+        let trees = self.namespaces.values().flat_map(|sizes| sizes.trees.values());
+        trees.map(Footprint::keys).fold(0, u64::saturating_add)
+    }
+
     /// Sets the partitions for which this node is the evictor.
     pub(crate) fn assign(&mut self, namespace: NamespaceId, assigned: Vec<bool>) {
         let sizes = self.namespaces.entry(namespace).or_default();

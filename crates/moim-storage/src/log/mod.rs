@@ -323,6 +323,11 @@ impl<F: Files> CommitLog<F> {
         Ok(())
     }
 
+    /// Returns the bytes in the live segments, without their unused space.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.position).sum()
+    }
+
     /// Whether a segment was started since the last call.
     pub(crate) fn take_has_begun(&mut self) -> bool {
         std::mem::take(&mut self.has_begun)

@@ -15,6 +15,7 @@ pub(super) fn of<F: Files, T: Tables>(inner: &Inner<F, T>) -> EngineStats {
         let writer = inner.writer.lock();
         stats.log_syncs += writer.log.syncs();
         stats.log_bytes += writer.log.written_bytes();
+        stats.log_live_bytes = writer.log.live_bytes();
         let has_failed = writer.log.check().is_err() || writer.flushing.check().is_err();
         stats.writes_stopped |= u64::from(has_failed);
     }

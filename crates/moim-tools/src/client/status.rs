@@ -378,11 +378,13 @@ fn rows(members: &[Member]) -> Vec<Vec<String>> {
             print::visible(node.dc.as_bytes()),
             print::visible(node.zone.as_bytes()),
             print::percent(node.share),
-            figure(&|local| local.keys_estimate.to_string()),
+            figure(&|local| local.keys.unwrap_or(local.keys_estimate).to_string()),
             figure(&|local| print::rate(local.reads_per_second)),
             figure(&|local| print::rate(local.writes_per_second)),
             figure(&|local| local.p99_ms.map_or_else(|| "–".to_owned(), |ms| format!("{ms} ms"))),
-            figure(&|local| print::bytes(local.disk_bytes)),
+            figure(&|local| {
+                print::bytes(local.disk_bytes.saturating_add(local.commit_log_bytes.unwrap_or(0)))
+            }),
             figure(&|local| print::bytes(local.disk_available_bytes)),
             figure(&|local| print::bytes(local.memory_bytes)),
             node.tasks.to_string(),

@@ -86,6 +86,7 @@ interface Member {
 }
 
 interface Local {
+  keys: number | null;
   keys_estimate: number;
   memory_bytes: number;
   cache_bytes: number;

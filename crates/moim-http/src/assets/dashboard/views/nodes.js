@@ -86,7 +86,7 @@ function nodeColumns(overview) {
     { title: words.state, sortKey: (it) => stateRank(stateOf(it, overview)), cell: (it) => state(it, overview) },
     { title: words.zone, sortKey: place, cell: (it) => inlineText(place(it)) },
     { title: words.share, isNumber: true, sortKey: ({ seen }) => seen.share, cell: ({ seen }) => percent(seen.share) },
-    figureColumn(words.keys, (local) => local.keys_estimate),
+    figureColumn(words.keys, (local) => local.keys ?? local.keys_estimate),
     figureColumn(words.requests, (local) => local.reads_per_second + local.writes_per_second),
     figureColumn(
       "p99",
