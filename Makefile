@@ -23,7 +23,10 @@ OPERATIONS ?= 2000
 CASES ?= 20000
 SWEEP = sweep --seeds $(SEEDS) --operations $(OPERATIONS)
 CHANGED_FILES = $(shell git diff --name-only $$(git merge-base HEAD main 2>/dev/null || echo HEAD); git ls-files --others --exclude-standard)
-CRATES ?= $(foreach crate,$(wildcard crates/*),$(if $(filter $(crate)/%,$(CHANGED_FILES)),$(notdir $(crate))))
+CHANGED_CRATES = $(foreach crate,$(wildcard crates/*),$(if $(filter $(crate)/%,$(CHANGED_FILES)),$(notdir $(crate))))
+# The integration tests of the server's crates are in moim-server, and those of the tools are in moim.
+CRATES ?= $(sort $(CHANGED_CRATES) $(if $(filter moim-runtime moim-resp moim-http,$(CHANGED_CRATES)),moim-server) \
+  $(if $(filter moim-tools,$(CHANGED_CRATES)),moim))
 # Current servers that `make test` also compares Moim with, if they are installed. See docs/internals/differential-testing.md.
 REFERENCES ?= $(wildcard $(BINARIES)/redis/bin/redis-server $(BINARIES)/valkey/bin/valkey-server)
 
