@@ -21,6 +21,10 @@ use crate::options::Options;
 /// round of reads for each of them.
 pub(crate) const PREFETCHED_BYTES_MAX: u64 = 1 << 20;
 
+/// A program runs again after each background removal, so its work grows with the square of their number. A program that
+/// starts more than this many does all its removals within a turn.
+const COMPUTATIONS_MAX: u32 = 4;
+
 /// Returns the memory of the pages that count against new work. The pages of a finished removal must not make it fail.
 pub(crate) fn used_page_bytes(pager: &Pager, options: &Options) -> u64 {
     pager.loaded_bytes().min(if pager.is_freeing() { options.cache_bytes } else { u64::MAX })
@@ -36,6 +40,8 @@ pub(crate) struct Wanted {
     pub(crate) deferrals: u32,
     /// The program need not run again until the pager has ended this many background computations.
     pub(crate) awaited_computations: usize,
+    /// The number of runs that have started such a computation.
+    computations: u32,
 }
 
 impl Wanted {
@@ -60,6 +66,19 @@ impl Wanted {
         };
         allowance.loaded_bytes = self.page_bytes;
         allowance
+    }
+
+    /// Lets the next run leave large removals to another thread, unless the program has too many of them.
+    pub(crate) fn allow_background(&self, pages: Allowance) -> Allowance {
+        if self.computations > COMPUTATIONS_MAX { pages } else { pages.with_background() }
+    }
+
+    /// Notes whether a run has started a computation. `before` is the pager's count from before that run.
+    pub(crate) fn note_computations(&mut self, before: usize, pager: &Pager) {
+        if pager.computations() > before {
+            self.awaited_computations = pager.computations();
+            self.computations += 1;
+        }
     }
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {

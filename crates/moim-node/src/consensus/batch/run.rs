@@ -502,14 +502,18 @@ impl Batch {
         let turn = &*cx.turn;
         keys.set_locked(self.locked_near(key, turn));
         keys.set_fencing_number(fencing_number(self.next_stamp(turn)));
-        let pages = self.wanted.allowance(may_defer, &turn.store.pages.pager, &turn.options);
+        let pager = &turn.store.pages.pager;
+        let pages = self.wanted.allowance(may_defer, pager, &turn.options);
         let runner = Runner {
             now_ms: self.now_ms(),
             rounds: self.rounds.max(round),
             edits: Edits::Replacing,
-            pages: if self.is_local { pages } else { pages.with_background() },
+            pages: if self.is_local { pages } else { self.wanted.allow_background(pages) },
         };
-        runner.run(work, keys, scripts, (&mut self.wanted, turn.own(), &turn.options))
+        let computations = pager.computations();
+        let run = runner.run(work, keys, scripts, (&mut self.wanted, turn.own(), &turn.options));
+        self.wanted.note_computations(computations, pager);
+        run
     }
 
     fn finish_command(

@@ -372,11 +372,12 @@ impl Step {
         self.keys.limit_pairs(waiter.admitted.pair_bytes_max);
         self.keys
             .allow_publishing(turn.feature_level() >= crate::membership::FeatureLevel::LEVEL_2);
+        let pages = waiter.wanted.allowance(true, pager, &turn.options);
         let runner = Runner {
             now_ms: turn.now.wall_ms,
             rounds: self.rounds,
             edits: Edits::Joined,
-            pages: waiter.wanted.allowance(true, pager, &turn.options).with_background(),
+            pages: waiter.wanted.allow_background(pages),
         };
         let run = runner.run(
             work,
@@ -384,9 +385,7 @@ impl Step {
             scripts,
             (&mut waiter.wanted, turn.own(), &turn.options),
         );
-        if pager.computations() > computations {
-            waiter.wanted.awaited_computations = pager.computations();
-        }
+        waiter.wanted.note_computations(computations, pager);
         *spent_ns += self.keys.spent_ns();
         // The server pings the peers while a script runs.
         if let Some(fencing) = &mut self.fencing

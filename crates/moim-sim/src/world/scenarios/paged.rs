@@ -423,3 +423,23 @@ fn a_refill_that_fetches_one_key_for_minutes_raises_no_alarm() {
     assert!(seconds > Some(STALLED_MS / 1_000 + 15), "the refill has taken {seconds:?} s");
     assert!(stage.items(c, "{t}list").into_iter().eq(0..ITEMS));
 }
+
+/// With a job for each removal, the transaction would run a hundred times and miss its timeout.
+#[test]
+fn a_transaction_with_many_large_removals_starts_few_background_jobs() {
+    let groups =
+        Groups { has_one_slot: false, owners: 3, log_keep_ms: 10_000, log_bytes_max: 1 << 20 };
+    let members: Vec<_> = (0..200).map(|it| it.to_string()).collect();
+    let fill = format!("sadd {{t}}a {}", members.join(" "));
+    let removals: Vec<_> = members[..100].iter().map(|it| format!("srem {{t}}a {it}")).collect();
+    for groups in [None, Some(groups)] {
+        // With an even seed, every removal counts as large.
+        let (mut scene, mut model) = (Scene::of_four_nodes(0, groups), Model::new());
+        for lines in [fill.as_str(), &removals.join(";"), "sort {t}a"] {
+            assert_eq!(scene.call(0, lines, None), model.run(lines));
+            wait(&mut scene.world, SECOND_US);
+        }
+        let jobs = scene.world.tally["background jobs on pages"];
+        assert!((5..50).contains(&jobs), "{jobs} background jobs have run");
+    }
+}
