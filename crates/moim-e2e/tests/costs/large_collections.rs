@@ -1,37 +1,10 @@
 //! Runs the same jobs on a sorted set and a stream of two sizes. It compares the bytes that the jobs log, and prints their
 //! processor time. `MOIM_E2E_ELEMENTS` sets the larger size, which is 500,000 by default.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-use std::{fs, thread};
-
 use anyhow::{Result, bail, ensure};
-use moim_e2e::{Cluster, Reply, step};
+use moim_e2e::{Cluster, Reply};
 
-const ALL: [u16; 3] = [1, 2, 3];
-
-/// The processor time of each thread of the running servers, by its directory.
-struct Times(BTreeMap<std::path::PathBuf, Duration>);
-
-impl Times {
-    fn of(cluster: &Cluster, servers: &[u16]) -> Result<Self> {
-        let mut times = BTreeMap::new();
-        for &server in servers {
-            for task in fs::read_dir(format!("/proc/{}/task", cluster.pid(server)?))?.flatten() {
-                let text = fs::read_to_string(task.path().join("schedstat")).unwrap_or_default();
-                let ns = text.split(' ').next().and_then(|it| it.parse().ok());
-                times.extend(ns.map(|ns| (task.path(), Duration::from_nanos(ns))));
-            }
-        }
-        Ok(Self(times))
-    }
-
-    fn since(self, before: &Self) -> impl Iterator<Item = Duration> {
-        self.0.into_iter().map(|(task, time)| {
-            time.saturating_sub(before.0.get(&task).copied().unwrap_or_default())
-        })
-    }
-}
+use crate::{ALL, meter};
 
 struct Jobs {
     cluster: Cluster,
@@ -76,50 +49,18 @@ impl Jobs {
 
     /// Runs commands one after the other. `N` stands for the number of a member.
     fn small(&mut self, what: &'static str, count: u16, line: &str) -> Result<()> {
-        let logged = || self.cluster.metric(1, "moim_storage_log_bytes_total");
-        let (mut client, logged_before) = (self.cluster.redis(1)?, logged()?);
-        let before = Times::of(&self.cluster, &ALL)?;
-        for at in 1..=usize::from(count) {
-            let line = line.replace('N', &format!("{:012}", at * 7_919 % self.size));
-            client.expect(&line.split(' ').collect::<Vec<_>>())?;
-        }
-        let time = Times::of(&self.cluster, &ALL)?.since(&before).sum::<Duration>() / count.into();
-        let bytes = (logged()? - logged_before) / f64::from(count);
-        step!(
-            "cost at {}: {what}: {time:.2?} on all servers, {bytes:.0} bytes logged on one",
-            self.size
-        );
+        let line = |at: usize| line.replace('N', &format!("{:012}", at * 7_919 % self.size));
+        let bytes =
+            meter::commands(&self.cluster, &format!("{what} at {}", self.size), count, line)?;
         self.logged.push((what, bytes * f64::from(count)));
         Ok(())
     }
 
-    /// Prints the most processor time that a thread of a server has used while a `PING` waited there.
     fn stall<T>(&self, what: &str, job: impl FnOnce() -> Result<T>) -> Result<T> {
-        let (is_done, cluster) = (&std::sync::OnceLock::new(), &self.cluster);
-        let probe = |server| -> Result<Duration> {
-            let (mut client, mut longest) = (cluster.redis(server)?, Duration::ZERO);
-            let mut before = Times::of(cluster, &[server])?;
-            while is_done.get().is_none() {
-                thread::sleep(Duration::from_millis(5));
-                client.expect(&["PING"])?;
-                longest =
-                    Times::of(cluster, &[server])?.since(&before).fold(longest, Duration::max);
-                before = Times::of(cluster, &[server])?;
-            }
-            Ok(longest)
-        };
-        thread::scope(|scope| {
-            let probes = ALL.map(|server| scope.spawn(move || probe(server)));
-            let result = job();
-            let equal = cluster.await_equal_replicas(&["board", "stream"]);
-            is_done.get_or_init(|| ());
-            let stalls = probes.into_iter().map(|it| it.join().expect("a probe does not panic"));
-            step!(
-                "cost at {}: {what}: stalls of {:.0?}",
-                self.size,
-                stalls.collect::<Result<Vec<_>>>()?
-            );
-            equal.and(result)
+        meter::stall(&self.cluster, &format!("{what} at {}", self.size), || {
+            let result = job()?;
+            self.cluster.await_equal_replicas(&["board", "stream"])?;
+            Ok(result)
         })
     }
 

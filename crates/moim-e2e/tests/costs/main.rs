@@ -1,0 +1,8 @@
+//! Runs the same jobs at two sizes. The scenarios check results and logged bytes. They only print processor times, which
+//! `--nocapture` shows.
+
+mod large_collections;
+mod many_keys;
+mod meter;
+
+const ALL: [u16; 3] = [1, 2, 3];
