@@ -477,6 +477,13 @@ fn a_slow_fetch_of_pages_fails_no_request() {
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
+/// The simulated backup read the pages of a collection only after the whole backup had ended.
+#[test]
+fn a_backup_has_the_elements_of_paged_collections() {
+    let report = run(Settings { pages: true, ..Settings::of_seed(1_910_002) });
+    assert_eq!(report.violations, [], "{}", report.reproduce());
+}
+
 /// The repairs of lock tables took all of a node's operations, so every recovery was rejected as overload.
 #[test]
 fn repairs_leave_room_for_the_recovery_of_a_step() {

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::backup::{Choice, RangeRead, RangeSurvey};
+use moim_core::object::paged::attempt;
 use moim_core::ring::Partition;
 use moim_node::api::{Action, Found};
 use moim_node::membership::FeatureLevel;
@@ -206,7 +207,11 @@ impl Act<'_> {
             }
             // The smallest page has 16 keys.
             let query = Query::Page { partition, from_hash, limit: 1 };
-            let Objects::Page(page) = self.ask(id, query)? else { return None };
+            let Objects::Page(mut page) = self.ask(id, query)? else { return None };
+            // The pages of a collection are read at once, because later writes can delete them.
+            for collection in page.entries.iter_mut().filter_map(|(_, it)| it.collection.as_mut()) {
+                *collection = attempt(|| collection.resident()).ok()?;
+            }
             entries.extend(page.entries);
             next = page.next_hash;
         }
