@@ -564,3 +564,11 @@ fn a_yield_reaches_a_node_behind_a_cut_link() {
         assert_eq!(report.violations, [], "{}", report.reproduce());
     }
 }
+
+/// A step waited for a fallback to copy its list, although both owners were reachable again.
+#[test]
+fn a_step_asks_returned_owners_to_load_its_collection() {
+    let workload = Some(Workload::Fenced);
+    let report = run(Settings { workload, pages: true, ..Settings::of_seed(1_920_302) });
+    assert_eq!(report.violations, [], "{}", report.reproduce());
+}

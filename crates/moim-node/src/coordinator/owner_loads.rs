@@ -211,6 +211,12 @@ impl Coordinator {
                     op.repeat_mono_ms = Some(turn.now.mono_ms + waited_ms / 4);
                     op.votes.awaited().for_each(|owner| op.ask(id, owner, turn));
                 }
+                // An owner that has returned is ready sooner than a fallback, which must copy the collection.
+                if op.admitted.is_fenced {
+                    for owner in op.votes.await_returned(|node| turn.can_ask(node)) {
+                        op.ask(id, owner, turn);
+                    }
+                }
                 self.updates.note(op.part, Event::Slow);
                 Self::check_load_at(id, CHECK_MS, op, turn);
                 self.judge_loads(id, turn);
