@@ -572,3 +572,17 @@ fn a_step_asks_returned_owners_to_load_its_collection() {
     let report = run(Settings { workload, pages: true, ..Settings::of_seed(1_920_302) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
+
+/// Two new owners had not heard of the end of a ring change, and left their group out of a count.
+#[test]
+fn a_count_includes_a_group_that_has_just_moved() {
+    let workload = Some(Workload::Consistent);
+    let report = run(Settings {
+        workload,
+        pages: true,
+        late_peers: true,
+        batched_reads: true,
+        ..Settings::of_seed(1_950_116)
+    });
+    assert_eq!(report.violations, [], "{}", report.reproduce());
+}

@@ -63,7 +63,11 @@ impl Consensus {
         let groups = self.groups.range(Place { partition: first, namespace }..).map(|(_, it)| it);
         let groups = groups.filter(|group| group.place.namespace == namespace);
         let policy = turn.placement.policy(namespace).ok_or(ReplicaError::Namespace)?;
-        let groups = groups.filter(|it| turn.placement.is_in_force(it.place.partition, policy));
+        // Groups that have moved here count too, because the coordinator may already know that the ring change has ended.
+        let groups = groups.filter(|it| {
+            turn.placement.is_in_force(it.place.partition, policy)
+                || (turn.placement.owns_group(it.place) && it.is_witness())
+        });
         if !self.may_count(turn) || !groups.clone().all(|group| group.is_witness()) {
             return Err(ReplicaError::NotReady);
         }
