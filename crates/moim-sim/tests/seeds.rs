@@ -586,3 +586,11 @@ fn a_count_includes_a_group_that_has_just_moved() {
     });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
+
+/// The simulator sent its last reads to a node that had left the cluster.
+#[test]
+fn the_last_reads_go_to_members() {
+    let workload = Some(Workload::Consistent);
+    let report = run(Settings { workload, pages: true, ..Settings::of_seed(1_950_099) });
+    assert_eq!(report.violations, [], "{}", report.reproduce());
+}

@@ -106,7 +106,7 @@ impl Act<'_> {
 
     fn must_succeed(
         &mut self,
-        node: usize,
+        mut node: usize,
         round: usize,
         mut call: Call,
         token: Option<usize>,
@@ -119,6 +119,11 @@ impl Act<'_> {
                 return Ok(reply);
             }
             outcome = ended.outcome;
+            // A leave that was still queued can end during the last requests.
+            let members = self.world.members();
+            if !members.contains(&node) {
+                node = members[0];
+            }
             if let Call::Put(_, value) = &mut call {
                 self.values += 1;
                 *value = self.values;
