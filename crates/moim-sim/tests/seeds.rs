@@ -594,3 +594,17 @@ fn the_last_reads_go_to_members() {
     let report = run(Settings { workload, pages: true, ..Settings::of_seed(1_950_099) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
+
+/// A restarted node led in place of an owner whose yield it had missed. It kept its waiters when that owner led again.
+#[test]
+fn the_end_of_a_missed_yield_wakes_the_waiters() {
+    let workload = Some(Workload::Collections);
+    let report = run(Settings {
+        workload,
+        pages: true,
+        late_peers: true,
+        batched_reads: true,
+        ..Settings::of_seed(1_900_416)
+    });
+    assert_eq!(report.violations, [], "{}", report.reproduce());
+}

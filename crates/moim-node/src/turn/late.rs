@@ -41,6 +41,8 @@ pub(crate) struct LatePeers {
     bypasses_until_mono_ms: u64,
     /// How many of this node and its co-owners were bypassed at the last tick.
     bypassed: usize,
+    /// Whether a peer has ended its yield since the last tick. This node may have missed the beginning.
+    has_yield_ended: bool,
     /// Whether this turn has had news after which waiting requests may take another route.
     pub(crate) is_changed: bool,
 }
@@ -126,7 +128,8 @@ impl Turn {
         let bypassed = co_owners.chain([self.own()]).filter(|&it| self.is_bypassed(it)).count();
         self.late.usual_delay_ms =
             delays.get(delays.len().saturating_sub(1) / 2).copied().unwrap_or(0);
-        std::mem::replace(&mut self.late.bypassed, bypassed) != bypassed
+        let has_yield_ended = std::mem::take(&mut self.late.has_yield_ended);
+        std::mem::replace(&mut self.late.bypassed, bypassed) != bypassed || has_yield_ended
     }
 
     /// Probes a peer, unless a probe is under way. With a `witness`, the peer is bypassed if both nodes find it late.
@@ -224,6 +227,7 @@ impl Turn {
 
     fn note_yield(&mut self, node: NodeId, ms: u32) {
         let until_ms = self.now.mono_ms + u64::from(ms.min(YIELD_MS));
+        self.late.has_yield_ended |= ms == 0;
         if let Some(peer) = self.peers.get_mut(node) {
             peer.lateness.yields_until_mono_ms = until_ms;
             self.note_bypass(until_ms);
