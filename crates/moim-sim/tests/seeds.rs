@@ -608,3 +608,18 @@ fn the_end_of_a_missed_yield_wakes_the_waiters() {
     });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
+
+/// Both survivors were copying a group from the lost members, and then asked each other for its keys for ever.
+#[test]
+fn a_recovery_reopens_a_group_that_no_survivor_has() {
+    let workload = Some(Workload::Consistent);
+    let report = run(Settings {
+        workload,
+        pages: true,
+        late_peers: true,
+        batched_reads: true,
+        leases: true,
+        ..Settings::of_seed(1_950_294)
+    });
+    assert_eq!(report.violations, [], "{}", report.reproduce());
+}

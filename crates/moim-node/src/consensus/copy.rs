@@ -292,7 +292,26 @@ impl Group {
                 (copy.source, copy.step) = (source, Step::Paused);
                 cx.tick(self.place);
             }
-            _ => self.end_copy(cx),
+            _ => {
+                self.end_copy(cx);
+                let has_asked_all = self.voters(cx.turn).all().all(|it| cx.turn.can_ask(it));
+                if has_asked_all && self.hard.copied.is_none() && self.hard.damaged.is_none() {
+                    self.abandon_copy(cx);
+                }
+            }
+        }
+    }
+
+    /// Empties a group for which no other owner has usable keys, so that a forced recovery can reopen it. The first entry
+    /// after a recovery continues from the best of all survivors, so an empty owner cannot hide their keys.
+    pub(super) fn abandon_copy(&mut self, cx: &mut Context<'_>) {
+        let HardState { promised, lost_until, applied, ref accepted, .. } = self.hard;
+        let voted = accepted.as_ref().map_or(0, |(ballot, _)| ballot.record).max(applied.record);
+        if recoveries(voted) < recoveries(cx.turn.placement.version()) {
+            self.drop_keys(cx);
+            self.hard = HardState { promised, lost_until, ..HardState::default() };
+            self.hard.store(self.place, &mut cx.turn.store);
+            self.copy_progress = None;
         }
     }
 

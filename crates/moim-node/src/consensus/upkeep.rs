@@ -278,17 +278,6 @@ impl Group {
         }
     }
 
-    /// Empties a group whose other owners are all gone, so that a forced recovery can reopen it.
-    fn abandon_copy(&mut self, cx: &mut Context<'_>) {
-        if recoveries(self.hard.applied.record) < recoveries(cx.turn.placement.version()) {
-            self.drop_keys(cx);
-            let promised = self.hard.promised;
-            self.hard = super::hard_state::HardState { promised, ..Default::default() };
-            self.hard.store(self.place, &mut cx.turn.store);
-            self.copy_progress = None;
-        }
-    }
-
     /// Handles an owner's request for an entry after the index that it has applied.
     pub(super) fn on_want(
         &mut self,
