@@ -28,6 +28,9 @@ const DEADLINES_US_MAX: u64 = 15_000_000;
 /// The number of retries, and the delay between them, for limits so tight that two concurrent
 /// requests reach them.
 const OVERLOADS_MAX: usize = 5;
+
+/// The timeout of a read that may have to copy a collection in tiny pages.
+const TINY_PAGES_TIMEOUT_MS: u32 = 2_800;
 const AFTER_OVERLOAD_US: u64 = 100_000;
 
 /// Exceeds the number of probes. The values of a probe's attempts are this far apart.
@@ -191,6 +194,10 @@ impl Stage {
 
     pub(crate) fn must_succeed(&mut self, intention: &Intention) -> Option<Operation> {
         let mut intention = intention.clone();
+        // With tiny pages, a node needs two round trips and a sync for each element that it copies.
+        if self.world.plan.pages.is_some() && intention.call.is_read() {
+            intention.timeout_ms.get_or_insert(TINY_PAGES_TIMEOUT_MS);
+        }
         let mut operation = self.world.ask_and_wait(intention.clone());
         for _ in 0..OVERLOADS_MAX {
             if !self.world.plan.tight || !operation.met_overload() {

@@ -623,3 +623,18 @@ fn a_recovery_reopens_a_group_that_no_survivor_has() {
     });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
+
+/// A node that was no owner needed more than a second to copy 144 elements in tiny pages.
+#[test]
+fn the_audit_waits_for_a_copy_in_tiny_pages() {
+    let workload = Some(Workload::Collections);
+    let report = run(Settings {
+        workload,
+        fences: false,
+        pages: true,
+        late_peers: true,
+        batched_reads: true,
+        ..Settings::of_seed(1_900_375)
+    });
+    assert_eq!(report.violations, [], "{}", report.reproduce());
+}
