@@ -165,7 +165,7 @@ async fn describe(
             KeyState::Deleted => whole.push((key, None)),
             KeyState::Object(encoded) => whole.push((key, Some(encoded))),
             KeyState::Paged(digest) if is_final => {
-                large.push((key, kept(site, digest, until).await))
+                large.push((key, kept(site, digest, until).await));
             }
             KeyState::Paged(_) | KeyState::Omitted => large.push((key, None)),
         }
@@ -174,7 +174,8 @@ async fn describe(
         (Vec::new(), Vec::new(), site.context.handle.now().wall_ms);
     if !whole.is_empty() {
         let encode = move || encode(whole, &mut large, wall_ms).map(|out| (out, large));
-        (out, large) = tokio::task::spawn_blocking(encode).await.or(Err(unexpected()))??;
+        (out, large) =
+            tokio::task::spawn_blocking(encode).await.map_err(|_cause| unexpected())??;
     }
     for (key, found) in large {
         let Some(found) = found.filter(|_| is_final) else {
@@ -191,7 +192,9 @@ async fn describe(
     let records = if out.is_empty() {
         String::new()
     } else {
-        tokio::task::spawn_blocking(move || STANDARD.encode(out)).await.or(Err(unexpected()))?
+        tokio::task::spawn_blocking(move || STANDARD.encode(out))
+            .await
+            .map_err(|_cause| unexpected())?
     };
     let state = match () {
         () if delta.has_more => DeltaState::Behind,

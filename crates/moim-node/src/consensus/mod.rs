@@ -189,7 +189,7 @@ impl Consensus {
             }
             Some(Read::Archive(place, asker, generation)) => {
                 self.with_group(place, turn, |it, cx| {
-                    it.send_archived(asker, generation, page, cx)
+                    it.send_archived(asker, generation, page, cx);
                 });
             }
             Some(Read::Key(..)) | None => {}

@@ -283,19 +283,14 @@ impl World {
         let founders = servers.iter().take(plan.nodes);
         let lowest = founders.map(Server::id).min().expect("a cluster has nodes");
         let namespaces = namespaces(&plan);
+        let Plan { nodes, background_removals_min, .. } = plan;
         let mut world = Self {
             now_us: 0,
             steps: 0,
             turns: 0,
             queue: Queue::new(),
             servers,
-            common: Common {
-                nodes: plan.nodes,
-                namespaces,
-                options,
-                lowest,
-                background_removals_min: plan.background_removals_min,
-            },
+            common: Common { nodes, namespaces, options, background_removals_min, lowest },
             watch: Watch::default(),
             network: Network::new(random.fork("network"), manners),
             first_start_us: Vec::new(),

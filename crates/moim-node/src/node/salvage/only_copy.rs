@@ -30,7 +30,7 @@ pub(super) fn keep_remains(
     let clear =
         || apply(vec![Write::DeleteRange { family, from: prefix.clone(), to: end.clone() }]);
     clear()?;
-    let Some(whole) = merge(engine, stub, (from.clone(), to.clone()), &prefix, shape)? else {
+    let Some(whole) = merge(engine, stub, &(from.clone(), to.clone()), &prefix, shape)? else {
         return Ok(None);
     };
     let stub = whole.to_stub(Location { rows, is_paged: whole.is_paged(), ..old });
@@ -58,7 +58,7 @@ pub(super) fn keep_remains(
 fn merge(
     engine: &dyn Engine,
     stub: &Collection,
-    old: (Bytes, Bytes),
+    old: &(Bytes, Bytes),
     prefix: &Bytes,
     shape: Shape,
 ) -> Result<Option<Collection>, StorageError> {
