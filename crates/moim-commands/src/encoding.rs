@@ -3,8 +3,6 @@
 //! Moim stores all values of a type in the same way. It reports the encoding that Redis would choose for a new key
 //! with the same value, because tools and tests ask for it.
 
-use moim_core::object::Bitmap;
-
 use crate::sets::INTSET_MEMBERS_MAX;
 use crate::{Contents, Kind, number};
 
@@ -76,7 +74,7 @@ impl Thresholds {
             Kind::List => "quicklist",
             Kind::Counter => "int",
             Kind::Stream => "stream",
-            Kind::Bitmap => of_blocks(&Bitmap::of(contents.clone()).unwrap_or_default()),
+            Kind::Bitmap => "raw",
             Kind::Hash if fits(self.hash_entries, self.hash_bytes) => {
                 contents.next_field_deadline_ms().map_or("listpack", |_| "listpackex")
             }
@@ -107,9 +105,4 @@ pub fn of_string(string: &[u8]) -> &'static str {
         None if string.len() <= EMBEDDED_BYTES_MAX => "embstr",
         None => "raw",
     }
-}
-
-/// The encoding of a string in blocks.
-pub(crate) fn of_blocks(bitmap: &Bitmap) -> &'static str {
-    if bitmap.len() > EMBEDDED_BYTES_MAX { "raw" } else { of_string(&bitmap.read(0..bitmap.len())) }
 }

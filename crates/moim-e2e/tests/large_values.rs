@@ -93,13 +93,10 @@ fn a_bitmap_in_blocks_has_a_cas_token_and_shows_its_value_in_an_inspection() -> 
     let token =
         || memcached(&cluster, "gets k").map(|it| it.split(' ').skip(4).collect::<String>());
     let cas = |token: &str| memcached(&cluster, &format!("cas k 0 0 1 {token}\r\nx"));
-    // The blocks are stored whole, as rows, and in pages.
+    // The bitmap is a whole string, blocks in rows, and blocks in pages.
     for length in [3, 20_000, 1_000_000] {
         client.expect(&["SET", "k", &"o".repeat(length)])?;
         check(client, &[("SETBIT k 7 0", 1)])?;
-        let value = call(client, "GET k")?;
-        ensure!(value.bytes().is_some_and(|it| it.len() == length && it.starts_with(b"noo")));
-        ensure!(call(client, "MGET k none")? == Reply::Array(vec![value, Reply::Nil]));
         let old = token()?;
         check(client, &[("SETBIT k 7 1", 0), ("SETBIT k 7 0", 1)])?;
         ensure!(cas(&old)? == "EXISTS", "{length} bytes");

@@ -58,16 +58,14 @@ impl Shape {
     ) -> Reply {
         let failed = |failure| failure::reply(&failure, namespace, node);
         match (self, outcome) {
-            (Self::Value | Self::StringOrNull | Self::Custom(_), Outcome::Found(mut found))
-                if found.is_bitmap() =>
-            {
+            (Self::Custom(shape), Outcome::Found(mut found)) if found.is_bitmap() => {
                 found.join_blocks();
                 if found.is_bitmap() {
                     return Reply::error(
                         "TOOLARGE a command may read 16 MiB of a bitmap as a string. Read it in parts with GETRANGE",
                     );
                 }
-                self.reply(Outcome::Found(found), namespace, node)
+                shape.reply(Outcome::Found(found), namespace, node)
             }
             (Self::Custom(shape), outcome) => shape.reply(outcome, namespace, node),
             (Self::Value, Outcome::Found(found)) if found.collection.is_some() => wrong_type(),

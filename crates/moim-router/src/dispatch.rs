@@ -54,8 +54,7 @@ impl SentJob {
                     connection.answer(&Shape::Program, outcome, self.namespace)
                 }
             },
-            (shape, Some(request)) if matches!(&outcome, Outcome::Found(it) if it.is_large_bitmap()) =>
-            {
+            (shape, Some(request)) if matches!(&outcome, Outcome::Found(it) if it.is_bitmap()) => {
                 let Job { request, shape, .. } = connection.bitmap_read(Job::plain(request, shape));
                 connection.answer(&shape, connection.ask(request).await, self.namespace)
             }
@@ -278,7 +277,7 @@ impl Connection {
         }
         let read = matches!(request.action, Action::Get).then(|| request.clone());
         let reply = move |outcome| match (read, outcome) {
-            (Some(request), Outcome::Found(found)) if found.is_large_bitmap() => {
+            (Some(request), Outcome::Found(found)) if found.is_bitmap() => {
                 let job = connection.bitmap_read(Job { request, shape, role });
                 connection.send(lane, Queued { job, to });
             }
@@ -493,7 +492,7 @@ impl Connection {
                 Shape::Read(command) => self
                     .read(command, request, outcome.clone())
                     .map_err(|program| Job { request: *program, shape: Shape::Program, role }),
-                _ if matches!(outcome, Outcome::Found(found) if found.is_large_bitmap()) => {
+                _ if matches!(outcome, Outcome::Found(found) if found.is_bitmap()) => {
                     Err(self.bitmap_read(Job { request, shape, role }))
                 }
                 _ => Ok(self.answer(&shape, outcome.clone(), lane.0)),

@@ -6,7 +6,7 @@ use crate::keys::Bits;
 use crate::payload::{self, DumpError};
 use crate::table::{Command, Function};
 use crate::work::Work;
-use crate::{Arguments, Expiry, KeyType, Keys, Reply, syntax_error};
+use crate::{Arguments, Expiry, KeyType, Keys, Kind, Reply, syntax_error};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
@@ -173,7 +173,7 @@ fn encoding(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     if keys.kind(key)? == Some(KeyType::String) {
         return Ok(Reply::word(match keys.bits(key)?.unwrap_or_default() {
             Bits::Whole(string) => encoding::of_string(&string),
-            Bits::Blocks(bitmap) => encoding::of_blocks(&bitmap),
+            Bits::Blocks(_) => encoding::of_large(Kind::Bitmap),
         }));
     }
     let Some(contents) = keys.collection(key)? else { return Ok(Reply::Null) };

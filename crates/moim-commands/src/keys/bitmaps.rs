@@ -198,15 +198,7 @@ impl Keys {
             Held::Value(value) if value.item.flags() == 0 => (value.bytes, value.expires_ms),
             _ => return Ok(None),
         };
-        let uses_blocks = match write {
-            PartWrite::ChangesBytes => false,
-            // Only blocks can merge assigned bits. A consistent namespace has no concurrent writes, and no threshold.
-            PartWrite::ChangesBits(_) if self.rules.whole_bitmap_bytes_max != Some(u64::MAX) => {
-                self.allows_blocks(key)
-            }
-            _ => self.uses_blocks(key, length.max(bytes.len())),
-        };
-        if !uses_blocks {
+        if write == PartWrite::ChangesBytes || !self.uses_blocks(key, length.max(bytes.len())) {
             return Ok(None);
         }
         charge_bytes(self, bytes.len() as u64)?;
@@ -218,11 +210,8 @@ impl Keys {
     /// Whether a bit command stores a string of this length in blocks.
     pub(crate) fn uses_blocks(&self, key: &[u8], length: usize) -> bool {
         let is_long = |bytes_max| length as u64 > bytes_max || !self.fits_pair(key, length);
-        self.rules.whole_bitmap_bytes_max.is_some_and(is_long) && self.allows_blocks(key)
-    }
-
-    fn allows_blocks(&self, key: &[u8]) -> bool {
-        self.rules.whole_bitmap_bytes_max.is_some() && self.fits_pair(key, 2 * Bitmap::BLOCK_BYTES)
+        self.rules.whole_bitmap_bytes_max.is_some_and(is_long)
+            && self.fits_pair(key, 2 * Bitmap::BLOCK_BYTES)
     }
 
     pub(crate) fn fits_pair(&self, key: &[u8], length: usize) -> bool {
@@ -326,6 +315,7 @@ mod tests {
     fn the_overwrites_of_a_growing_block_do_not_count_against_the_pair_limit() {
         let mut keys = keys_with_blocks();
         keys.limit_pairs(2_100);
+        run(&mut keys, &command("SETBIT a 100000 1")).unwrap();
         for field in 0..500 {
             let reply = run(&mut keys, &command(&format!("BITFIELD a SET u8 #{} 1", 2 * field)));
             assert_eq!(show(&reply.unwrap()), "[0]");

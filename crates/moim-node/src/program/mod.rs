@@ -194,13 +194,6 @@ impl Found {
         self.collection.as_ref().is_some_and(Collection::is_bitmap)
     }
 
-    /// Whether the key holds a bitmap whose blocks a read does not bring.
-    pub fn is_large_bitmap(&self) -> bool {
-        self.is_bitmap()
-            && (self.collection.as_ref().is_some_and(Collection::is_large)
-                || self.unfinished().is_some())
-    }
-
     /// Replaces a bitmap in blocks with its string, if the blocks are in memory and it has at most [`COPIED_BYTES_MAX`].
     pub fn join_blocks(&mut self) {
         let blocks = self

@@ -380,25 +380,19 @@ fn both_sides_of_a_split_keep_their_bits_and_fields_of_one_block() {
 }
 
 #[test]
-fn both_sides_of_a_split_keep_their_changes_of_small_bitmaps() {
+fn a_later_write_of_a_small_string_wins_over_a_bit_that_the_other_side_cleared() {
     let (mut scene, mut model) = (Scene::available(1), Model::new());
-    for key in ["{t}c", "{t}d", "{t}e"] {
-        model.0.load(key.into(), Held::Missing);
-    }
-    let start = "set {t}a oooo;set {t}b oooo;setbit {t}c 1 1;setbit {t}c 2 1;setbit {t}d 1 1";
+    let start = "set {t}a 11;set {t}b 11";
     assert_eq!(scene.call(0, start, None), model.run(start));
-    let writes = [
-        "setbit {t}a 7 0;setbit {t}b 7 0;setbit {t}c 1 0;setbit {t}d 5 1;bitfield {t}e set u8 0 65",
-        "setbit {t}a 6 0;setbit {t}b 3 1;setbit {t}c 2 0;setbit {t}d 1 0;bitfield {t}e set u8 8 66",
-    ];
+    let writes = ["setbit {t}a 15 0;setbit {t}b 15 0", "getset {t}a zz;getdel {t}b"];
     for ((node, level), lines) in scene.split(2).into_iter().zip(writes) {
         scene.call(node, lines, level);
         model.run(lines);
-        wait(&mut scene.world, SECOND_US);
+        wait(&mut scene.world, 5 * SECOND_US);
     }
     scene.heal();
     scene.assert_settles();
-    let read = "get {t}a;get {t}b;get {t}c;get {t}d;get {t}e";
+    let read = "get {t}a;get {t}b";
     assert_eq!(scene.call(0, read, None), model.run(read));
 }
 
