@@ -638,3 +638,17 @@ fn the_audit_waits_for_a_copy_in_tiny_pages() {
     });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
+
+/// The simulator audited the pages of a group that an owner had just begun to copy.
+#[test]
+fn the_audit_of_pages_waits_for_copies_of_groups() {
+    let workload = Some(Workload::Across);
+    let report = run(Settings {
+        workload,
+        pages: true,
+        late_peers: true,
+        batched_reads: true,
+        ..Settings::of_seed(1_931_364)
+    });
+    assert_eq!(report.violations, [], "{}", report.reproduce());
+}

@@ -65,6 +65,10 @@ impl Act<'_> {
 
     pub(super) fn audit(&mut self) -> Verdict {
         self.settle(RECOVERY_SECONDS_MAX + SETTLING_US_MAX / 1_000_000)?;
+        // The copy of a group lacks pages until it has ended.
+        self.world.run_until_nodes(SETTLING_US_MAX, |world| {
+            world.nodes().all(|node| node.groups().copying == 0)
+        });
         if let Some(what) = self.world.damaged_pages() {
             return Err((Property::CopiesConverge, what));
         }
