@@ -194,8 +194,9 @@ fn commands_on_whole_keys_work_on_large_collections() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
-fn a_collection_at_its_memory_limit_takes_no_more_elements() -> Result<()> {
+fn an_unpaged_collection_at_its_memory_limit_takes_no_more_elements() -> Result<()> {
     let cluster = Cluster::start_with(3, |server| {
+        server.set("node.paged_collection_bytes", 1_u64 << 40);
         server.long_timeouts();
         server.set("node.cache_bytes", 1 << 20);
     })?;

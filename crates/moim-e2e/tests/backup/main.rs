@@ -121,6 +121,8 @@ fn the_runbook_recovers_a_lost_cluster_and_then_deleted_keys() -> Result<()> {
     ensure!(app.expect(&["GET", "KEY"])?.text().as_deref() == Some("value"));
     runbook.run_next(&cluster)?;
 
+    // A restore begins only in an empty namespace.
+    cluster.call(1, &["DEL", "KEY"])?;
     let mark = r#"{"backup": "abandoned"}"#;
     ensure!(cluster.put(1, "/v1/restores/0", mark)?.status < 300);
     runbook.substitute("ADDRESS", cluster.addresses(1).http);
