@@ -142,8 +142,10 @@ fn a_majority_that_lost_its_disks_gets_its_votes_back() -> Result<()> {
     }
     cluster.await_connected(&[1, 2, 3], 3)?;
     cluster.launch(4)?;
-    eventually("the successor names the remedy", || {
-        ensure!(cluster.log(4).contains("moim cluster recover"), "its log has no reason");
+    eventually("the successor refers to the doctor, who names the remedy", || {
+        ensure!(cluster.log(4).contains("moim doctor"), "its log has no reason");
+        let report = cluster.moim(&["doctor"])?.stdout;
+        ensure!(report.contains("moim cluster recover"), "{report}");
         Ok(())
     })?;
 
