@@ -652,3 +652,17 @@ fn the_audit_of_pages_waits_for_copies_of_groups() {
     });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
+
+/// A join merged into a running leave. The group rejected writes while most of its next owners were copying it.
+#[test]
+fn a_group_serves_while_most_of_its_owners_are_replaced() {
+    let workload = Some(Workload::Consistent);
+    let report = run(Settings {
+        workload,
+        pages: true,
+        late_peers: true,
+        batched_reads: true,
+        ..Settings::of_seed(1_950_643)
+    });
+    assert_eq!(report.violations, [], "{}", report.reproduce());
+}

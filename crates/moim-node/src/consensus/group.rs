@@ -13,6 +13,7 @@ use super::copy::{Copy, CopyProgress};
 use super::garbage::Garbage;
 use super::hard_state::HardState;
 use super::leader::Lead;
+use super::learners::Learners;
 use super::loading::Loads;
 use super::log::Log;
 use super::postponed::Postponed;
@@ -46,6 +47,7 @@ pub(super) struct Group {
     pub(super) copy: Option<Box<Copy>>,
     /// How far the attempts to copy the keys have come, until one succeeds.
     pub(super) copy_progress: Option<Box<CopyProgress>>,
+    pub(super) learners: Learners,
     /// Changes whenever the keys are dropped. A page that was read meanwhile is not sent.
     pub(super) generation: u64,
     pub(super) lead: Option<Box<Lead>>,
@@ -94,6 +96,7 @@ impl Group {
             page_rows: 0,
             copy: None,
             copy_progress: None,
+            learners: Learners::default(),
             generation: 0,
             lead: None,
             round: 0,

@@ -149,11 +149,12 @@ impl Group {
 
     /// Adds background work to a batch that has ended, and starts the vote on it.
     fn propose(&mut self, mut batch: Batch, cx: &mut Context<'_>) {
+        let record = self.record_of_next_entry(cx.turn);
         let Some(lead) = &mut self.lead else { return };
         batch.convert(&mut lead.conversion, cx);
         batch.collect_garbage(&mut self.garbage, cx.turn);
         let makes_entry = batch.makes_entry();
-        let Some(proposal) = batch.propose(cx) else {
+        let Some(proposal) = batch.propose(record, cx) else {
             if makes_entry {
                 lead.conversion = Conversion::default();
             }
@@ -296,13 +297,16 @@ impl Group {
             self.archive.note_vote(from, round);
         }
         let Some(lead) = self.lead.as_mut().filter(|lead| lead.is_in(round)) else { return };
-        if !matches!(lead.phase, Phase::Voting(_)) {
-            return;
-        }
+        let Phase::Voting(proposal) = &lead.phase else { return };
         if !lead.votes.contains(&from) {
             lead.votes.push(from);
         }
-        if !lead.voters.is_quorum(|node| lead.votes.contains(&node)) {
+        let has_voted = |node| lead.votes.contains(&node);
+        let is_before_move =
+            proposal.entry.as_ref().is_some_and(|it| it.state.record < lead.ballot.record);
+        let is_chosen = lead.voters.is_quorum(has_voted)
+            || (is_before_move && lead.voters.is_current_majority(has_voted));
+        if !is_chosen {
             return;
         }
         let Phase::Voting(proposal) = std::mem::replace(&mut lead.phase, Phase::Idle) else {

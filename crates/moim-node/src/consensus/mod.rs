@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `group`, `hard_state` | an owner's state for one group, and its durable part |
 //! | `voters` | quorums, also while a partition moves and after a forced recovery |
+//! | `learners` | choosing entries without the new owners, until they have copied the group |
 //! | `acceptor` | voting, and applying chosen entries |
 //! | `leader` | taking over a group, and the rounds of votes |
 //! | `requests` | queueing, relaying and refusing requests, and reads with a token |
@@ -39,6 +40,7 @@ mod group;
 mod hard_state;
 mod histories;
 mod leader;
+mod learners;
 mod loading;
 mod log;
 mod ownership;
@@ -110,6 +112,9 @@ impl Consensus {
             GroupMessage::Promise(round, wall_ms, promise) => {
                 cx.shared.clocks.note(from, &round, wall_ms, cx.turn);
                 group.compare_history(from, promise.applied, cx);
+                if !promise.is_copying {
+                    group.note_applied_by(from, promise.applied.index, cx.turn);
+                }
                 group.on_promise(from, &round, promise, cx);
             }
             GroupMessage::Accept(round, chosen, entry) => {
@@ -139,7 +144,10 @@ impl Consensus {
                 }
                 group.on_entries(from, &entries, applied, cx);
             }
-            GroupMessage::WantEntry(after) => group.on_want(from, after, false, cx),
+            GroupMessage::WantEntry(after) => {
+                group.note_wanted_entry(from, after, cx.turn);
+                group.on_want(from, after, false, cx);
+            }
             GroupMessage::WantSweep(applied) => group.on_want(from, applied, true, cx),
             GroupMessage::WantPage(op, start) => group.on_want_page(from, op, &start, cx),
             GroupMessage::Page(op, page) => {

@@ -15,6 +15,7 @@ use super::Consensus;
 use super::copy::CopyProgress;
 use super::group::Group;
 use super::hard_state::{self, HardState};
+use super::learners::Learners;
 use super::postponed::delete_marked;
 use super::shared::{Context, Read};
 use crate::api::ListedPage;
@@ -209,6 +210,7 @@ impl Consensus {
                 self.with_group(place, turn, |group, cx| {
                     group.start_over(cx);
                     (group.served, group.asked) = (None, (0, 0));
+                    group.learners = Learners::default();
                 });
             }
         }

@@ -141,6 +141,7 @@ impl Consensus {
         for (place, index) in groups {
             self.with_group(place, turn, |group, cx| {
                 group.archive.note_need(from, index + 1);
+                group.note_applied_by(from, index, cx.turn);
                 group.note_ahead(from, index, false, cx);
             });
         }
@@ -192,11 +193,13 @@ impl Group {
     pub(super) fn needs_entry(&self, turn: &Turn) -> bool {
         let (version, applied) = (turn.placement.version(), self.hard.applied.record);
         let made = || turn.placement.policy(self.place.namespace).map_or(0, |policy| policy.made);
-        let is_moving = turn.record().is_some_and(|record| record.next.is_some());
-        (1..=version).contains(&self.hard.lost_until)
+        let named = self.record_of_next_entry(turn);
+        // A new owner always asks, because its request tells the others that it has the keys.
+        let may_ask = || named == version || self.voters(turn).is_new(turn.own());
+        (1..=named).contains(&self.hard.lost_until)
             || (recoveries(applied) < recoveries(version)
                 && recoveries(made()) < recoveries(version))
-            || (is_moving && applied < version && turn.placement.awaits_group(self.place))
+            || (self.is_before_move(turn) && turn.placement.awaits_group(self.place) && may_ask())
     }
 
     /// Whether the leader has work on rows that no request asks for.
@@ -288,6 +291,10 @@ impl Group {
     ) {
         if self.has_keys() && self.applied() > applied {
             return self.on_fetch(from, applied, cx);
+        }
+        // An entry would not complete the new owner's move yet.
+        if !is_sweep && self.waits_for_learners(cx.turn) && self.voters(cx.turn).is_new(from) {
+            return;
         }
         if self.lead.is_some() || self.leader_before(cx.turn.own(), cx.turn).is_none() {
             *(if is_sweep { &mut self.wants.sweep } else { &mut self.wants.entry }) = true;

@@ -2,7 +2,7 @@
 //!
 //! While a partition moves, a quorum needs a majority of the current owners and a majority of the next ones. A member
 //! that was removed still counts in the size of a majority, because it may have voted. Only a forced recovery takes
-//! members out of the count.
+//! members out of the count. The module `learners` describes the entries that need only the current owners.
 
 use moim_core::NodeId;
 use moim_core::merkle::Place;
@@ -52,8 +52,17 @@ impl Voters {
     /// Whether the owners for which `has_voted` holds form a quorum.
     pub(super) fn is_quorum(&self, has_voted: impl Fn(NodeId) -> bool) -> bool {
         let votes = mask(&self.owners, has_voted);
-        let is_majority = |set: u32| set == 0 || 2 * (votes & set).count_ones() > set.count_ones();
-        votes != 0 && is_majority(self.current) && is_majority(self.next)
+        votes != 0 && [self.current, self.next].iter().all(|&it| it == 0 || is_majority(votes, it))
+    }
+
+    /// Whether the owners for which `has_voted` holds are a majority of the current owners.
+    pub(super) fn is_current_majority(&self, has_voted: impl Fn(NodeId) -> bool) -> bool {
+        is_majority(mask(&self.owners, has_voted), self.current)
+    }
+
+    /// Whether this node is only a next owner, and there are current owners to copy from.
+    pub(super) fn is_new(&self, node: NodeId) -> bool {
+        self.current != 0 && mask(&self.owners, |it| it == node) & self.next & !self.current != 0
     }
 
     /// The number of current owners, and of those that this node can reach.
@@ -66,6 +75,10 @@ impl Voters {
     pub(super) fn precedes(&self, one: NodeId, other: NodeId) -> bool {
         one != other && self.all().find(|&node| node == one || node == other) == Some(one)
     }
+}
+
+fn is_majority(votes: u32, set: u32) -> bool {
+    2 * (votes & set).count_ones() > set.count_ones()
 }
 
 fn mask(owners: &[NodeId], is_in: impl Fn(NodeId) -> bool) -> u32 {

@@ -24,7 +24,7 @@ pub struct State {
     pub index: u64,
     /// The entry's last stamp.
     pub time: Hlc,
-    /// The version of the cluster record under which the entry was made.
+    /// The version of the cluster record under which the entry was made. While new owners copy the group, it is one less.
     pub record: u64,
     /// The number of keys in the low 36 bits, and the number of hidden keys above them.
     pub keys: u64,

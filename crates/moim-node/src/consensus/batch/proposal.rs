@@ -56,8 +56,12 @@ impl Batch {
         }
     }
 
-    /// Ends the batch. Returns `None` if there is nothing to vote on.
-    pub(in crate::consensus) fn propose(mut self, cx: &mut Context<'_>) -> Option<Proposal> {
+    /// Ends the batch, whose entry names this version of the cluster record. Returns `None` if there is nothing to vote on.
+    pub(in crate::consensus) fn propose(
+        mut self,
+        record: u64,
+        cx: &mut Context<'_>,
+    ) -> Option<Proposal> {
         if self.needs_entry && self.time == self.base.time {
             self.stamp(cx.turn);
         }
@@ -66,7 +70,7 @@ impl Batch {
             return (!self.answers.is_empty() || self.sweep.is_early)
                 .then(|| Proposal { answers: self.answers, ..Proposal::default() });
         }
-        let (mut contents, large) = self.contents(cx.turn);
+        let (mut contents, large) = self.contents(record, cx.turn);
         let mut encoded = contents.encode();
         // A command is not refused for the size of its reply, which only a repeated request needs.
         if encoded.len() > ENTRY_BYTES_MAX
@@ -109,8 +113,8 @@ impl Batch {
     }
 
     /// Returns the entry's contents, and the large collections that it changes.
-    fn contents(&mut self, turn: &Turn) -> (Contents, Vec<(Bytes, Collection)>) {
-        let (index, record) = (self.base.index + 1, turn.placement.version());
+    fn contents(&mut self, record: u64, turn: &Turn) -> (Contents, Vec<(Bytes, Collection)>) {
+        let index = self.base.index + 1;
         let mut contents = Contents {
             state: State { index, time: self.time, record, ..self.base },
             before: self.base.time,

@@ -153,7 +153,10 @@ impl Stage<'_> {
 
     /// Starts to give the group all five nodes as owners.
     fn begin_move(&mut self) {
-        let asked = self.nodes[2];
+        self.begin_move_at(self.nodes[2]);
+    }
+
+    fn begin_move_at(&mut self, asked: usize) {
         let node = self.act.world.servers[asked].node.as_ref().unwrap();
         let policy = Namespace {
             n: Copies::from(5),
@@ -370,6 +373,25 @@ fn the_current_owners_do_not_go_on_without_the_next_ones() {
         stage.read(c);
     };
     check(scenario, &[Rule::NextOwnersVote]);
+}
+
+#[test]
+fn a_group_accepts_writes_while_its_new_owners_lack_the_keys() {
+    let scenario = |stage: &mut Stage<'_>| {
+        let [a, b, c, fourth, fifth] = stage.nodes;
+        let entries = stage.lose_everywhere(Kind::Entries);
+        stage.sever(&[c], &[a, b, fourth, fifth]);
+        stage.begin_move_at(a);
+        assert!(stage.increment(a) && stage.increment(b));
+        let moving = stage.version(a);
+        stage.deliver_again(entries);
+        stage.reconnect(&[c], &[a, b, fourth, fifth]);
+        let has_ended = |world: &World| world.servers[c].record_version > moving;
+        assert!(stage.act.world.run_until(30_000 * MS, has_ended));
+        stage.sever(&[a, b], &[c, fourth, fifth]);
+        assert!(stage.increment(c));
+    };
+    check(scenario, &[]);
 }
 
 #[test]
