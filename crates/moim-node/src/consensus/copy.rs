@@ -60,6 +60,8 @@ pub(super) struct Copy {
     /// The bytes of pages to take before the next entries.
     owed_bytes: u64,
     failures: usize,
+    /// Whether a question of this attempt has timed out. The late owner may have usable keys.
+    has_timed_out: bool,
     /// The owners that have not answered the current question in time.
     late: Owners,
     /// The owners whose logs do not reach back to the last page.
@@ -143,6 +145,7 @@ impl Group {
                 last: None,
                 owed_bytes: 0,
                 failures: 0,
+                has_timed_out: false,
                 late,
                 without_entries,
             };
@@ -262,6 +265,7 @@ impl Group {
         let others = self.voters(cx.turn).reachable_others(cx.turn);
         if let (Some(copy), Some(progress)) = (&mut self.copy, &mut self.copy_progress) {
             copy.late.push(copy.source);
+            copy.has_timed_out = true;
             if copy.late.len() >= others.len() {
                 copy.late.clear();
                 progress.answer_ms = (2 * progress.answer_ms).min(ANSWER_MS_MAX);
@@ -293,9 +297,10 @@ impl Group {
                 cx.tick(self.place);
             }
             _ => {
+                let have_all_answered =
+                    !copy.has_timed_out && self.voters(cx.turn).all().all(|it| cx.turn.can_ask(it));
                 self.end_copy(cx);
-                let has_asked_all = self.voters(cx.turn).all().all(|it| cx.turn.can_ask(it));
-                if has_asked_all && self.hard.copied.is_none() && self.hard.damaged.is_none() {
+                if have_all_answered && self.hard.copied.is_none() && self.hard.damaged.is_none() {
                     self.abandon_copy(cx);
                 }
             }
