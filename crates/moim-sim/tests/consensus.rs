@@ -7,7 +7,7 @@ use moim_sim::plan::{Settings, Workload};
 use moim_sim::run::run;
 
 /// The rules that random runs catch, each with a seed from which the search starts.
-const IN_SEEDS: [(Rule, u64); 17] = [
+const IN_SEEDS: [(Rule, u64); 16] = [
     (Rule::DurableVotes, 5),
     (Rule::CurrentLeader, 5),
     (Rule::Recovery, 3),
@@ -22,13 +22,12 @@ const IN_SEEDS: [(Rule, u64); 17] = [
     (Rule::WatchByLogTime, 1),
     (Rule::WatchSeesDeletions, 1),
     (Rule::Replay, 3),
-    (Rule::MarkedCopy, 21),
     (Rule::TokenReached, 1),
     (Rule::ReportedGaps, 1),
 ];
 
 /// The rules that the scenarios in `src/world/consistent/scenarios.rs` catch.
-const IN_SCENARIOS: [Rule; 13] = [
+const IN_SCENARIOS: [Rule; 14] = [
     Rule::Promise,
     Rule::HighestBallot,
     Rule::SameBallot,
@@ -41,6 +40,7 @@ const IN_SCENARIOS: [Rule; 13] = [
     Rule::MoveWaits,
     Rule::NamedDisk,
     Rule::LostVotes,
+    Rule::MarkedCopy,
     Rule::CopyKeepsVotes,
 ];
 

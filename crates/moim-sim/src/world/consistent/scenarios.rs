@@ -347,6 +347,28 @@ fn an_owner_keeps_its_promise_while_it_takes_a_copy() {
 }
 
 #[test]
+fn an_owner_that_restarts_during_a_copy_does_not_read_its_dropped_keys() {
+    let scenario = |stage: &mut Stage<'_>| {
+        let [a, b, c, ..] = stage.nodes;
+        // C falls behind the logs of the others. It then drops its keys, and gets no page.
+        let messages = stage.lose(Kind::Consensus, between(&[a, b], &[c]));
+        assert!((0..4).all(|_| stage.increment(a)));
+        stage.wait(3_000 * MS);
+        stage.lose_everywhere(Kind::Page);
+        stage.deliver_again(messages);
+        stage.wait(2_000 * MS);
+        stage.lose(Kind::Consensus, between(&[a, b], &[c]));
+        stage.act.world.crash_now(c, false);
+        stage.act.world.start(c);
+        stage.wait(3_000 * MS);
+        let (sent, entry) = stage.act.begin(c, 0, Call::ReadAll, Some(0), None);
+        let ended = stage.act.await_end(sent);
+        stage.act.record(entry, &ended);
+    };
+    check(scenario, &[Rule::MarkedCopy]);
+}
+
+#[test]
 fn the_next_owners_do_not_go_on_without_the_current_ones() {
     let scenario = |stage: &mut Stage<'_>| {
         let [a, b, c, fourth, fifth] = stage.nodes;
