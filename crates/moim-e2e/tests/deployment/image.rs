@@ -68,6 +68,8 @@ fn the_image_builds_and_runs_the_services_of_the_compose_file() -> Result<()> {
     host.step(&format!(
         "install -d -o 65532 secret; {BUILDAH} from --pull-never --name probe moim:0.4.0"
     ))?;
+    // Buildah 1.28 chooses at random between a mount and the image's own volume at the same path.
+    host.step(&format!("{BUILDAH} config --volume /data- probe"))?;
     host.step(&format!(
         "{run} {} probe -- moim {}",
         mount_secret(&secret)?,
