@@ -75,6 +75,42 @@ fn a_copy_is_reported_while_it_is_stalled_and_continues_after_a_restart() -> Res
 
 #[test]
 #[ignore = "long"]
+fn writes_continue_while_most_of_the_next_owners_copy_the_group() -> Result<()> {
+    let cluster = Cluster::start_with(3, |server| {
+        server.flag("--namespace", format!("{NAMESPACE}:mode=consistent,slots=one,n=1"));
+        server.long_timeouts();
+    })?;
+    let value = "v".repeat(100_000);
+    for key in 0..400 {
+        await_reply(&cluster, 1, &format!("SET {key} {value}"), "OK")?;
+    }
+    // The restart empties the log, so that the new owners need a copy.
+    cluster.kill(&ALL)?;
+    cluster.restart(&ALL)?;
+    cluster.await_all_up(&ALL)?;
+    await_reply(&cluster, 1, "SET count 0", "OK")?;
+    cluster.slow_disks("read=1200ms")?;
+    cluster.moim(&["namespace", "set", NAMESPACE, "n=3"])?.successful()?;
+
+    let mut connection = connect(&cluster, 1)?;
+    for count in 1..=200 {
+        check(&mut connection, "INCR count", &format!("(integer) {count}"))?;
+    }
+    for server in ALL {
+        ensure!(cluster.metric(server, "moim_groups_copied_total")? < 1.0, "a write has waited");
+    }
+    cluster.slow_disks("")?;
+    cluster.await_stable_ring(&ALL, 3)?;
+    for server in ALL {
+        cluster.kill(&[server])?;
+        await_reply(&cluster, server % 3 + 1, "INCRBY count 0", "(integer) 200")?;
+        cluster.restart(&[server])?;
+    }
+    await_reply(&cluster, 1, "DBSIZE", "(integer) 401")
+}
+
+#[test]
+#[ignore = "long"]
 fn different_histories_raise_an_alarm_and_the_discarded_writes_are_saved() -> Result<()> {
     let cluster = start()?;
     await_reply(&cluster, 1, "SET first 1", "OK")?;
