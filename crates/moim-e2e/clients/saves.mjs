@@ -23,6 +23,8 @@ async function serve(port) {
   app.get("/page", (request, response) => response.end(request.session.cart ?? "nobody"));
   app.get("/logout", (request, response) => request.session.destroy(() => response.end()));
   const server = app.listen(0, "127.0.0.1");
+  // Otherwise the server may close an idle connection just as the agent reuses it.
+  server.keepAliveTimeout = 0;
   await new Promise((listening) => server.once("listening", listening));
   return { port: server.address().port, stop: () => (server.close(), client.destroy()) };
 }

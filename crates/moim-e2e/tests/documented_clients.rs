@@ -58,5 +58,7 @@ fn the_java_example_works() -> Result<()> {
 fn the_go_example_works() -> Result<()> {
     let download = "go mod init example && go get github.com/redis/go-redis/v9@v9.24.1";
     let library = needs::install("go-redis", &[], download)?;
+    // The first compilation can take longer than an example may run.
+    needs::build(&library, "go build github.com/redis/go-redis/v9")?;
     run_example("go", "main.go", &library, r#"cp "$LIBRARY"/go.* . && go run main.go"#)
 }
