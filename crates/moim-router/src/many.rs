@@ -3,7 +3,8 @@
 
 use moim_commands::behaviour::Together;
 use moim_commands::program::reply_too_large;
-use moim_commands::{Arguments, OwnedArguments};
+use moim_commands::{Arguments, Flag, OwnedArguments};
+use moim_core::ring::Slot;
 use moim_node::api::Action;
 
 use crate::node::WINDOW;
@@ -47,6 +48,12 @@ pub(crate) fn route(
         && let Some(at) = places.next()
     {
         return Route::One(make(call.arguments, at));
+    }
+    if places.len() > WINDOW && together == Together::Sum && call.command.has(Flag::WRITE) {
+        // Deletions in one slot share a step, but only if they are in the same window.
+        let mut places: Vec<usize> = places.collect();
+        places.sort_by_cached_key(|&at| Slot::of_key(call.get(at)));
+        return job_for_each(call.connection, call.arguments, places.into_iter(), make, together);
     }
     job_for_each(call.connection, call.arguments, places, make, together)
 }
