@@ -47,6 +47,13 @@ impl WriteOp {
         }
     }
 
+    /// Ends that order if one copy is enough under a new cluster record. This node may now be the only owner.
+    pub(super) fn stop_holding_sufficient_copy(&mut self) {
+        if self.votes.needed() <= 1 {
+            self.own_copy = OwnCopy::AtOnce;
+        }
+    }
+
     /// Sends the waiting write to this node's replica once another node has answered.
     pub(super) fn advance_own_copy(&mut self, turn: &mut Turn) {
         let OwnCopy::Last(waiting) = &mut self.own_copy else { return };

@@ -166,6 +166,7 @@ impl Coordinator {
         op.origin = Some(origin);
         Self::place_anew(&mut op.admitted, turn);
         op.votes = op.votes.again_among(votes_of(&op.admitted, turn));
+        op.stop_holding_sufficient_copy();
         self.send_round(op, None, turn);
     }
 
