@@ -1,10 +1,13 @@
-//! When a plain write may use fallbacks.
+//! When a plain write may use fallbacks, and when its coordinator stores it.
 
 use moim_core::object::Draft;
 use moim_core::quorum::Level;
+use moim_core::ring::Copies;
 use moim_node::api::{Action, Expiry};
+use moim_node::membership::Change;
+use moim_node::namespace::Namespace;
 use moim_node::rule::FenceRule;
-use moim_node::{Outcome, Request, keyspace};
+use moim_node::{Input, Outcome, Request, keyspace};
 
 use super::{Act, Cut, MOMENT_US, MS, NOTICE_US, PATIENCE_US, Scenario, between, check};
 
@@ -128,6 +131,30 @@ fn fallbacks_replace_two_owners_with_stalled_disks() {
             act.world.servers[owner].disk_slow_us = 10_000 * MS;
         }
         act.sets_within(a, Level::Quorum, 800 * MS)
+    };
+    check(scenario, &[]);
+}
+
+#[test]
+fn no_write_fails_while_its_coordinator_becomes_the_only_owner() {
+    let scenario: Scenario = |act, [a, ..]| {
+        let policy = |act: &Act<'_>| {
+            let node = act.world.servers[a].node.as_ref().unwrap();
+            node.namespaces().get(act.namespace).unwrap().clone()
+        };
+        let (original, mut writes) = (policy(act), Vec::new());
+        let single = Namespace { n: Copies::from(1), ..original.wanted() };
+        act.world.hand(a, Input::ChangeRing(Change::Define(Box::new(single))));
+        // The writes overlap, so one of them has no answer yet when the change ends.
+        while policy(act).n.total() > 1 {
+            assert!(writes.len() < 40_000, "the change does not end");
+            writes.push(act.begin_set(a, Level::Quorum).0);
+            act.world.run_until(MS / 2, |_| false);
+        }
+        let have_succeeded =
+            writes.into_iter().all(|it| matches!(act.outcome(it), Some(Outcome::Written { .. })));
+        act.world.hand(a, Input::ChangeRing(Change::Define(Box::new(original))));
+        have_succeeded
     };
     check(scenario, &[]);
 }
