@@ -147,6 +147,19 @@ impl AttemptOp {
         })
     }
 
+    /// Whether a majority is missing only because owners have just reported this node as silent. A node that was paused
+    /// finds such reports when it continues, and the owners withdraw them when they hear from it.
+    fn is_briefly_unheard(&self, turn: &Turn) -> bool {
+        let AdmittedRequest { owners, sets, .. } = &self.job.admitted;
+        let since_ms = turn.now.mono_ms.saturating_sub(turn.options.silence_ms.into());
+        let may_hear = |it| {
+            turn.is_linked(it)
+                || (turn.can_ask(it) && turn.link_changed_mono_ms(it) > Some(since_ms))
+        };
+        !sets.voters().is_reached(Level::Quorum, owners, |it| turn.is_linked(it))
+            && sets.voters().is_reached(Level::Quorum, owners, may_hear)
+    }
+
     /// Whether the request may run without a leader.
     fn may_merge(&self, turn: &Turn) -> bool {
         let (admitted, is_read) = (&self.job.admitted, self.request.action.is_read());
@@ -299,7 +312,8 @@ impl Coordinator {
         let is_in_doubt = op.doubted.is_some() && turn.keeps(FenceRule::NoRerun);
         let has_time = turn.now.mono_ms < op.job.admitted.deadline_mono_ms;
         // Owners that have only just fallen silent may be busy.
-        let may_return = turn.peers.is_majority_briefly_silent() && !op.may_merge(turn);
+        let may_return = (turn.peers.is_majority_briefly_silent() || op.is_briefly_unheard(turn))
+            && !op.may_merge(turn);
         if is_in_doubt || (has_time && (may_return || (op.has_able_owner && !op.insists))) {
             (op.declined, op.has_able_owner, op.insists) = (Owners::new(), false, true);
             self.wait_for_attempt(op, PAUSE_MS, turn);

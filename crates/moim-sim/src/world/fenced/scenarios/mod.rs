@@ -350,6 +350,21 @@ fn a_plain_write_that_has_reached_one_owner_erases_no_later_increments() {
 }
 
 #[test]
+fn a_request_waits_while_the_owners_have_only_just_stopped_hearing_its_node() {
+    let scenario: Scenario = |act, [a, b, c, d, e]| {
+        // The other nodes report D as silent after 300 ms, as they do when it is paused.
+        let links = [a, b, c, e].map(|to| (d, to));
+        act.cut(&links, Cut::Hold);
+        act.wait(550 * MS);
+        let look = act.send_commands(d, 0, &["incr n"]);
+        act.wait(MOMENT_US);
+        act.heal(&links);
+        act.reply(look).is_some() && act.ends_with("1")
+    };
+    check(scenario, &[]);
+}
+
+#[test]
 fn one_failed_link_causes_no_change_of_leader() {
     let scenario: Scenario = |act, [a, b, ..]| {
         act.cut(&between(&[a], &[b]), Cut::Lose);
