@@ -41,6 +41,9 @@ const DOWN_FACTOR_IDLE: u64 = 64;
 /// An idle compactor rewrites a table if this fraction of it lies in deleted ranges.
 const ERASED_PART: u64 = 8;
 
+/// The fraction while writers are idle. No other compaction then frees the partitions that a joining node has taken.
+const ERASED_PART_IDLE: u64 = 32;
+
 /// The fraction while the disk is short of space.
 const ERASED_PART_SHORT: u64 = 64;
 
@@ -97,11 +100,12 @@ pub(super) fn choose<F: Files>(levels: &Levels<F>, limits: Limits) -> Option<Pla
     if runs.is_some() && levels.runs().count() >= RUNS_URGENT {
         return runs;
     }
+    let erased_part = if limits.writers_idle { ERASED_PART_IDLE } else { ERASED_PART };
     from_expired(levels, EXPIRED_PERCENT_URGENT)
         .or_else(|| {
             runs.into_iter().chain(from_overfull(levels, limits)).min_by_key(|plan| plan.cost)
         })
-        .or_else(|| from_erased(levels, ERASED_PART))
+        .or_else(|| from_erased(levels, erased_part))
         .or_else(|| from_expired(levels, EXPIRED_PERCENT))
 }
 

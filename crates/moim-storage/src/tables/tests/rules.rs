@@ -102,6 +102,23 @@ fn a_deleted_range_gives_its_space_back() {
     assert_eq!(page.entries.len(), 50);
 }
 
+/// The tenth server takes a tenth of each other server's data.
+#[test]
+fn a_deleted_tenth_gives_its_space_back_when_writers_are_idle() {
+    let files = MemoryFiles::default();
+    let options = TableOptions { table_bytes: 4 << 20, ..options() };
+    let tables = TableEngine::open(files.clone(), options, None).unwrap();
+    bring(&tables, &(0..200).map(|key| put(key, noise(key, 2_000))).collect::<Vec<_>>()).unwrap();
+    tables.compact().unwrap();
+    let before = files_bytes(&files);
+    tables.drop_range(Family::Data, &50_u64.to_be_bytes()..&70_u64.to_be_bytes()).unwrap();
+    settle(&tables);
+    assert!(files_bytes(&files) >= before, "a busy engine has rewritten the table");
+    tables.set_idle(true);
+    settle(&tables);
+    assert!(files_bytes(&files) < before / 100 * 94, "{} of {before}", files_bytes(&files));
+}
+
 /// A deletion in Moim is a short value that replaces a long one, and far too small to be worth a compaction by itself.
 #[test]
 fn short_of_space_small_deletions_free_space_without_using_much() {
