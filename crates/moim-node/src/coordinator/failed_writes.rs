@@ -47,7 +47,7 @@ impl WriteOp {
         }
     }
 
-    /// Ends that order if one copy is enough under a new cluster record. This node may now be the only owner.
+    /// Lets this node store the write at once if one copy is enough under a new cluster record. It may now be the only owner.
     pub(super) fn stop_holding_sufficient_copy(&mut self) {
         if self.votes.needed() <= 1 {
             self.own_copy = OwnCopy::AtOnce;
