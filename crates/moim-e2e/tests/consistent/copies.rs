@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use moim_e2e::{Cluster, eventually, eventually_within, wait_until};
+use moim_e2e::{Cluster, Reply, eventually, eventually_within, wait_until};
 
 use crate::{ALL, NAMESPACE, await_reply, check, connect};
 
@@ -71,6 +71,39 @@ fn a_copy_is_reported_while_it_is_stalled_and_continues_after_a_restart() -> Res
     cluster.await_all_up(&ALL)?;
     cluster.await_connected(&ALL, 3)?;
     await_reply(&cluster, 3, "DBSIZE", "(integer) 400")
+}
+
+#[test]
+#[ignore = "long"]
+fn queued_copies_keep_their_old_keys_when_the_sources_are_lost() -> Result<()> {
+    let cluster = Cluster::start_with(3, |server| {
+        server.flag("--namespace", format!("{NAMESPACE}:mode=consistent"));
+        server.long_timeouts();
+    })?;
+    let write_all =
+        || (0..200).try_for_each(|key| await_reply(&cluster, 1, &format!("SET {key} v"), "OK"));
+    (0..2).try_for_each(|_| write_all())?;
+    cluster.kill(&[3])?;
+    (0..3).try_for_each(|_| write_all())?;
+    // The restart empties the logs, so that server 3 needs a copy of every group.
+    cluster.kill(&[1, 2])?;
+    cluster.launch(1)?;
+    cluster.launch(2)?;
+    await_reply(&cluster, 1, "DBSIZE", "(integer) 200")?;
+    slow_sources(&cluster, "read=1200ms")?;
+    cluster.launch(3)?;
+    wait_until("most copies are queued", || {
+        Ok(cluster.metric(3, "moim_groups_copying").is_ok_and(|it| it > 100.0))
+    })?;
+
+    cluster.kill(&[1, 2])?;
+    eventually("the recovery is accepted", || {
+        cluster.moim_at(3, &["cluster", "recover", "--accept-data-loss"])?.successful()
+    })?;
+    let count = eventually("the groups reopen", || connect(&cluster, 3)?.expect(&["DBSIZE"]))?;
+    // Only the sixteen copies that had begun have dropped their keys.
+    ensure!(matches!(count, Reply::Integer(160..)), "DBSIZE returns {count}");
+    Ok(())
 }
 
 #[test]

@@ -197,6 +197,11 @@ impl Group {
         match copy.step {
             Step::Queued => return,
             Step::Draining(id) if cx.turn.is_listing_before(id) => {}
+            // The source has failed while the copy was queued, so this owner's keys may be the last ones.
+            Step::Draining(_) if !self.hard.is_copying && !cx.turn.can_ask(copy.source) => {
+                self.copy_progress = None;
+                return self.end_copy(cx);
+            }
             Step::Draining(_) => {
                 self.drop_keys(cx);
                 self.continue_copy(cx);
@@ -264,9 +269,11 @@ impl Group {
     fn note_late_source(&mut self, cx: &mut Context<'_>) {
         let others = self.voters(cx.turn).reachable_others(cx.turn);
         if let (Some(copy), Some(progress)) = (&mut self.copy, &mut self.copy_progress) {
+            // The owners are asked in turn. If one is late again, the others were late too or had no keys.
+            let is_repeated = copy.late.contains(&copy.source);
             copy.late.push(copy.source);
             copy.has_timed_out = true;
-            if copy.late.len() >= others.len() {
+            if is_repeated || copy.late.len() >= others.len() {
                 copy.late.clear();
                 progress.answer_ms = (2 * progress.answer_ms).min(ANSWER_MS_MAX);
             }
