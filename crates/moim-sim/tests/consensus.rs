@@ -26,7 +26,7 @@ const IN_SEEDS: [(Rule, u64); 16] = [
     (Rule::ReportedGaps, 1),
 ];
 
-/// The rules that the scenarios in `src/world/consistent/scenarios.rs` catch.
+/// The rules that the scenarios in `src/world/consistent/scenarios` catch.
 const IN_SCENARIOS: [Rule; 14] = [
     Rule::Promise,
     Rule::HighestBallot,

@@ -122,6 +122,15 @@ impl Consensus {
         })
     }
 
+    /// The groups whose keys this node has dropped for a copy, and of whose owners it reaches no majority.
+    pub(crate) fn stranded_copies(&self, turn: &Turn) -> impl Iterator<Item = Place> {
+        let is_present = |node| node == turn.own() || turn.can_ask(node);
+        let copying = self.groups.values().filter(|group| group.hard.is_copying);
+        copying
+            .filter(move |group| !group.voters(turn).is_current_majority(is_present))
+            .map(|group| group.place)
+    }
+
     /// Adds the votes and the keys of the groups to this node's report before a ring change.
     pub(crate) fn add_to(&self, mut fitness: Fitness, turn: &Turn) -> Fitness {
         let mut keys = BTreeMap::<NamespaceId, u64>::new();

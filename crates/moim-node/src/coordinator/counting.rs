@@ -31,9 +31,12 @@ impl CountingOp {
     pub(crate) fn waits_for(&self, node: NodeId) -> bool {
         self.answers.iter().any(|(member, answer)| *member == node && answer.is_none())
     }
-}
 
-impl CountingOp {
+    /// Whether the record has changed since the members were asked. A new owner may have answered before it had its keys.
+    fn is_outdated(&self, turn: &Turn) -> bool {
+        self.job.admitted.record != turn.placement.version()
+    }
+
     /// Whether further answers are unnecessary: either R owners of every partition have certainly
     /// answered, or all members have.
     fn is_complete(&self) -> bool {
@@ -95,6 +98,12 @@ impl Coordinator {
         if op.is_complete()
             && let Some(Operation::Counting(op)) = self.operations.remove(id)
         {
+            if op.is_outdated(turn) {
+                let mut job = op.job;
+                Self::place_anew(&mut job.admitted, turn);
+                let first = job.admitted.target.partition;
+                return self.begin_counting(job, first, turn);
+            }
             self.answer_counting(*op, turn);
         }
     }
@@ -127,6 +136,9 @@ impl Coordinator {
     /// only for the partitions that it owns. If fewer than R owners of a partition answered, the
     /// error is their number.
     fn join_sums(op: &CountingOp, turn: &Turn) -> Result<CountsPage, u8> {
+        if op.is_outdated(turn) {
+            return Err(0);
+        }
         let admitted = &op.job.admitted;
         let policy = turn.placement.policy(admitted.target.namespace);
         let Some((ring, policy)) = turn.placement.ring().zip(policy) else { return Err(0) };

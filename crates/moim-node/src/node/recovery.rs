@@ -34,7 +34,8 @@ impl Node {
         match message {
             RecoveryMessage::Ask { op, holds } => {
                 let own = (self.ring_change.disk(), self.kept_record > turn.placement.version());
-                let without_vote = self.consensus.without_vote(turn).collect();
+                let stranded = self.consensus.stranded_copies(turn);
+                let without_vote = self.consensus.without_vote(turn).chain(stranded).collect();
                 let groups = (without_vote, self.consensus.unmended_partitions(turn));
                 self.recovery.on_ask(from, op, holds, own, groups, turn);
             }

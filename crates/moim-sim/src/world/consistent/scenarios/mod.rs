@@ -3,6 +3,8 @@
 //!
 //! A, B and C are the owners of the group, in order of preference. A leads it when a scenario begins.
 
+mod transfers;
+
 use moim_core::ring::Copies;
 use moim_node::Input;
 use moim_node::membership::Change;
@@ -157,13 +159,35 @@ impl Stage<'_> {
     }
 
     fn begin_move_at(&mut self, asked: usize) {
+        self.set_owners(asked, 5);
+        self.wait(8_000 * MS);
+    }
+
+    fn set_owners(&mut self, asked: usize, count: u8) {
         let node = self.act.world.servers[asked].node.as_ref().unwrap();
         let policy = Namespace {
-            n: Copies::from(5),
+            n: Copies::from(count),
             ..node.namespaces().get(namespace()).unwrap().wanted()
         };
         self.act.world.hand(asked, Input::ChangeRing(Change::Define(Box::new(policy))));
-        self.wait(8_000 * MS);
+    }
+
+    /// Leaves the group with A as its only owner.
+    fn keep_only_a(&mut self) {
+        self.set_owners(self.nodes[0], 1);
+        self.wait(20_000 * MS);
+        assert_eq!(self.act.owners(0), self.nodes[..1]);
+    }
+
+    /// Lets C fall behind the logs of the others. It then drops its keys, and gets no page.
+    fn stall_copy_of_c(&mut self) {
+        let [a, b, c, ..] = self.nodes;
+        let messages = self.lose(Kind::Consensus, between(&[a, b], &[c]));
+        assert!((0..4).all(|_| self.increment(a)));
+        self.wait(3_000 * MS);
+        self.lose_everywhere(Kind::Page);
+        self.deliver_again(messages);
+        self.wait(2_000 * MS);
     }
 
     /// Lets B and C choose an increment. A does not learn of it, and still thinks that it leads.
@@ -350,13 +374,7 @@ fn an_owner_keeps_its_promise_while_it_takes_a_copy() {
 fn an_owner_that_restarts_during_a_copy_does_not_read_its_dropped_keys() {
     let scenario = |stage: &mut Stage<'_>| {
         let [a, b, c, ..] = stage.nodes;
-        // C falls behind the logs of the others. It then drops its keys, and gets no page.
-        let messages = stage.lose(Kind::Consensus, between(&[a, b], &[c]));
-        assert!((0..4).all(|_| stage.increment(a)));
-        stage.wait(3_000 * MS);
-        stage.lose_everywhere(Kind::Page);
-        stage.deliver_again(messages);
-        stage.wait(2_000 * MS);
+        stage.stall_copy_of_c();
         stage.lose(Kind::Consensus, between(&[a, b], &[c]));
         stage.act.world.crash_now(c, false);
         stage.act.world.start(c);
