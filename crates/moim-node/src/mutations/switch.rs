@@ -11,7 +11,13 @@ pub(crate) struct Bugs(Option<Mutation>);
 impl Bugs {
     #[inline]
     pub(crate) fn has(self, bug: Mutation) -> bool {
-        self.0 == Some(bug)
+        self.enabled() == Some(bug)
+    }
+
+    /// Returns the enabled bug. In a shipped program this is always `None`, so the compiler removes the bugs.
+    #[inline]
+    pub(crate) fn enabled(self) -> Option<Mutation> {
+        self.0.filter(|_| cfg!(any(test, debug_assertions, feature = "mutations")))
     }
 }
 

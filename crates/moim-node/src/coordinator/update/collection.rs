@@ -66,7 +66,7 @@ pub(super) fn revised(
     };
     let stable = (turn.feature_level() >= FeatureLevel::LEVEL_3)
         .then(|| turn.stable_until(part.target.place()));
-    let collection = match turn.options.mutation {
+    let collection = match turn.options.bugs().enabled() {
         None => Collection::revise_with_history(held, contents, &author, stable),
         Some(mutation) => revised_wrongly(mutation, held, contents, author, stable),
     };
