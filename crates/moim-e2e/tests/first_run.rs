@@ -65,6 +65,25 @@ fn moim_dev_injects_faults_and_resizes_the_cluster() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn moim_dev_keeps_its_flags_if_its_first_start_is_interrupted() -> Result<()> {
+    for signal in ["TERM", "KILL"] {
+        let cluster = Cluster::new(4)?;
+        cluster.defer(&format!("cd '{}' && bin/moim dev stop", cluster.root().display()))?;
+        let script = format!(
+            "moim dev --nodes 4 --base-port {} & starter=$!
+             until grep -qs '\"4\"' moim-data/dev.json; do sleep 0.01; done
+             kill -{signal} $starter; wait $starter || true
+             moim dev stop && moim dev --detach",
+            cluster.base_port()
+        );
+        cluster.shell(1, &script)?.successful()?;
+        cluster.await_all_up(&[1, 2, 3, 4])?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
 fn redis_benchmark_runs_without_errors_or_warnings() -> Result<()> {
     needs::program("redis-benchmark")?;
     let cluster = Cluster::new(3)?;

@@ -83,7 +83,7 @@ fn signal(data: &Path, nodes: &[u16], signal: Signal, done: impl Fn(u16) -> Stri
 }
 
 pub(super) fn not_running(number: u16) -> Trouble {
-    Trouble::failed(format!("node {number} is not running: `moim dev start {number}` starts it"))
+    Trouble::failed(format!("node {number} is stopped or paused: run `moim dev start {number}`"))
 }
 
 /// `moim dev start`.
@@ -172,7 +172,8 @@ fn set_cut(data: &Path, nodes: &[u16], away: Option<(&str, &str)>) -> Ended {
             Some((_, from)) => format!(
                 "node {number} is cut off from {from}; clients still reach it; `moim dev heal {number}` reconnects it"
             ),
-            None => format!("node {number} reaches the others again"),
+            None if state.cut.is_empty() => format!("node {number} reaches the others again"),
+            None => format!("node {number} reaches the nodes that are not cut off"),
         });
     }
     Ok(Ending::Done)

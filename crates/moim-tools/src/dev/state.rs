@@ -18,7 +18,7 @@ const LOCK_FILE: &str = "dev.lock";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct State {
     pub(super) plan: Plan,
-    /// Whether all nodes have been ready once: from then on the plan is fixed.
+    /// Whether the plan is fixed. This is false only after a first start has failed.
     pub(super) is_founded: bool,
     /// Whether it was stopped on purpose.
     pub(super) is_stopped: bool,

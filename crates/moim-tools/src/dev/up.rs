@@ -69,7 +69,8 @@ fn prepare(home: &Home, earlier: Option<&State>, wishes: &Wishes) -> Result<Stat
     if plan.tls {
         super::tls::prepare(home)?;
     }
-    Ok(State { is_founded: founded.is_some(), ..State::new(plan) })
+    // The nodes found the cluster even if this process is killed.
+    Ok(State { is_founded: true, ..State::new(plan) })
 }
 
 /// Starts every node, and waits until all are ready. If one fails, all are stopped.
@@ -85,22 +86,22 @@ fn start_all(
     let started = launch_all(home, &mut state, &mut launched);
     // Subcommands in other terminals may run while the nodes start.
     drop(lock);
+    let mut is_interrupted = false;
     let ready = started.and_then(|()| {
-        wait_until_ready(home, &state.plan, &mut launched, READY_PATIENCE, || signals.heard())
+        wait_until_ready(home, &state.plan, &mut launched, READY_PATIENCE, || {
+            is_interrupted = signals.heard();
+            is_interrupted
+        })
     });
-    let founded = ready.and_then(|()| {
-        let _lock = home.lock()?;
-        let founded = State { is_founded: true, ..home.state()? };
-        home.write(&founded).map(|()| founded)
-    });
-    let trouble = match founded {
+    let trouble = match ready.and_then(|()| home.state()) {
         Ok(founded) => return Ok((founded, launched)),
         Err(trouble) => trouble,
     };
     stop_processes(&state, || false)?;
     reap(&mut launched);
-    // The new flags did not work, so the next start uses the earlier state.
-    let before = earlier.unwrap_or_else(|| State::new(Plan::default()));
+    // If the new flags did not work, the next start does not use them. An interrupted start may have founded the cluster.
+    let first = State { is_founded: is_interrupted, ..State::new(state.plan) };
+    let before = earlier.filter(|state| state.is_founded).unwrap_or(first);
     let before = State { is_stopped: true, ..before };
     if let Err(another) = home.lock().and_then(|_lock| home.write(&before)) {
         another.report();
@@ -113,7 +114,7 @@ fn launch_all(home: &Home, state: &mut State, launched: &mut Vec<Launched>) -> R
         let node = launch(home, &state.plan, number)?;
         state.processes.insert(number, node.process.clone());
         launched.push(node);
-        // Each process is recorded at once, so that it can be stopped even if this process dies.
+        // Each process is recorded at once, so that it can be stopped if this process dies later.
         home.write(state)?;
     }
     Ok(())
