@@ -1,6 +1,6 @@
 //! Help beyond `--help`: shell completions, man pages, and advice for commands that other programs have.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::CommandFactory as _;
 use moim_tools::ending::{Ending, Trouble};
@@ -50,9 +50,19 @@ pub(crate) struct ManPages {
 
 impl ManPages {
     pub(crate) fn run(self) -> Ended {
+        let mut command = crate::Arguments::command().disable_help_subcommand(true);
+        command.build();
         std::fs::create_dir_all(&self.directory)
-            .and_then(|()| clap_mangen::generate_to(crate::Arguments::command(), &self.directory))
+            .and_then(|()| write_pages(&command, &self.directory))
             .map_err(|error| Trouble::failed(format!("{}: {error}", self.directory.display())))?;
         Ok(Ending::Done)
     }
+}
+
+/// Writes the pages of a command and its subcommands. Each footer has the program's name and version.
+fn write_pages(command: &clap::Command, directory: &Path) -> std::io::Result<()> {
+    let source = concat!("moim ", env!("CARGO_PKG_VERSION"));
+    clap_mangen::Man::new(command.clone()).source(source).generate_to(directory)?;
+    let mut shown = command.get_subcommands().filter(|it| !it.is_hide_set());
+    shown.try_for_each(|subcommand| write_pages(subcommand, directory))
 }

@@ -101,7 +101,7 @@ impl Answer {
 
     /// Says which figures are measured, simulated or calculated.
     pub(super) fn evidence(&self) -> Vec<Vec<String>> {
-        let Model { costs, workload, data_centres, .. } = &self.model;
+        let Model { costs, data_centres, .. } = &self.model;
         let mut rows =
             vec![("measured", "the size of a copy, and how often compactions write it".to_owned())];
         let rate = self.usage.requests_per_node;
@@ -112,12 +112,6 @@ impl Answer {
                 _ => format!("on three nodes; at {} requests/s a node takes {} times the prices above", show_count(rate), show(costs.factor_at(rate))),
             };
             rows.push(("measured", format!("CPU time, {how}")));
-        }
-        if workload.is_hash {
-            rows.push((
-                "measured",
-                "HSET with merging steps; the default fenced steps cost more".to_owned(),
-            ));
         }
         if self.simulated.is_some() && self.wanted.p99_ms.is_some() {
             rows.push((

@@ -266,7 +266,8 @@ pub(super) fn peer_addresses(survey: &Survey) -> Vec<Finding> {
         };
         let (server, _) = running.remove(at);
         let problem = format!(
-            "The server runs, but has no peer connection to {}. Its advertised peer address is {}.",
+            "The server runs, but has no peer connection to {}. Its advertised peer address is {}. \
+             The network may be split.",
             list(others),
             server.nodes[0].addresses.peer
         );
