@@ -19,8 +19,8 @@ const PROGRAM_BYTES_MAX: usize = 8 << 20;
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
-    "publish" 3 [PUBSUB LOADING STALE FAST SINCE_STEPS] (0 0 0) PubSub "2.0.0" publish, "Sends a message to the subscribers of a channel on all nodes.";
-    "spublish" 3 [PUBSUB LOADING STALE FAST SINCE_STEPS] (1 1 1 [not_key]) PubSub "7.0.0" publish, "Sends a message to the subscribers of a shard channel on all nodes.";
+    "publish" 3 [PUBSUB LOADING STALE FAST SINCE_LEVEL_2] (0 0 0) PubSub "2.0.0" publish, "Sends a message to the subscribers of a channel on all nodes.";
+    "spublish" 3 [PUBSUB LOADING STALE FAST SINCE_LEVEL_2] (1 1 1 [not_key]) PubSub "7.0.0" publish, "Sends a message to the subscribers of a shard channel on all nodes.";
 };
 
 /// A message and its channel.

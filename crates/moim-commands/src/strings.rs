@@ -38,7 +38,7 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
         events: Events::Sets { expires: false }, together: Together::Ok;
     "msetnx" -3 [WRITE DENYOOM] (1 -1 2 [OW insert]) {MULTI_SHARD AGG_MIN} String "1.0.1" msetnx, "Sets several keys if none of them exists.",
         events: Events::Sets { expires: false }, lock: Lock::Acquires;
-    "msetex" -4 [WRITE DENYOOM MOVABLEKEYS SINCE_STEPS] (0 0 0 [OW update]) + CountedPairs(1) {MULTI_SHARD ALL_SUCCEEDED} String "8.4.0" msetex, "Sets several keys with one expiry, optionally only if all or none of them exist.",
+    "msetex" -4 [WRITE DENYOOM MOVABLEKEYS SINCE_LEVEL_2] (0 0 0 [OW update]) + CountedPairs(1) {MULTI_SHARD ALL_SUCCEEDED} String "8.4.0" msetex, "Sets several keys with one expiry, optionally only if all or none of them exist.",
         events: Events::Of(events::of_msetex), lock: Lock::Of(Lock::of_msetex), level_3: |_| true;
     "append" 3 [WRITE DENYOOM FAST] (1 1 1 [RW insert]) String "2.0.0" append, "Appends to a value.";
     "strlen" 2 [READONLY FAST] (1 1 1 [RO]) String "2.2.0" strlen, "Returns the length of a value.";

@@ -196,7 +196,7 @@ const MESSAGE_BYTES: u64 = 56;
 
 /// The kind of a question, which its answer must match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum QuestionKind {
     Begin,
     Spans,
     Slices,
@@ -209,17 +209,17 @@ pub(crate) enum Step {
 }
 
 impl ExchangeQuestion {
-    pub(crate) fn step(&self) -> Step {
+    pub(crate) fn step(&self) -> QuestionKind {
         match self {
-            Self::Begin => Step::Begin,
-            Self::Spans(_) => Step::Spans,
-            Self::Slices(..) => Step::Slices,
-            Self::Leaves(..) => Step::Leaves,
-            Self::Entries(_) => Step::Entries,
-            Self::Object { .. } => Step::Object,
-            Self::Done(_) => Step::Done,
-            Self::Bulk(_) => Step::Bulk,
-            Self::EvictionTimes(..) => Step::EvictionTimes,
+            Self::Begin => QuestionKind::Begin,
+            Self::Spans(_) => QuestionKind::Spans,
+            Self::Slices(..) => QuestionKind::Slices,
+            Self::Leaves(..) => QuestionKind::Leaves,
+            Self::Entries(_) => QuestionKind::Entries,
+            Self::Object { .. } => QuestionKind::Object,
+            Self::Done(_) => QuestionKind::Done,
+            Self::Bulk(_) => QuestionKind::Bulk,
+            Self::EvictionTimes(..) => QuestionKind::EvictionTimes,
         }
     }
 
@@ -240,17 +240,17 @@ impl ExchangeQuestion {
 
 impl Answer {
     /// Whether this is a valid answer to a question of the given kind.
-    pub(crate) fn is_to(&self, step: Step) -> bool {
+    pub(crate) fn is_to(&self, step: QuestionKind) -> bool {
         let own = match self {
-            Self::Begun(_) => Step::Begin,
-            Self::Spans(..) => Step::Spans,
-            Self::Slices(_) => Step::Slices,
-            Self::Leaves(_) => Step::Leaves,
-            Self::Entries { .. } => Step::Entries,
-            Self::Object(_) => Step::Object,
-            Self::Done => Step::Done,
-            Self::Bulk { .. } => Step::Bulk,
-            Self::EvictionTimes(_) => Step::EvictionTimes,
+            Self::Begun(_) => QuestionKind::Begin,
+            Self::Spans(..) => QuestionKind::Spans,
+            Self::Slices(_) => QuestionKind::Slices,
+            Self::Leaves(_) => QuestionKind::Leaves,
+            Self::Entries { .. } => QuestionKind::Entries,
+            Self::Object(_) => QuestionKind::Object,
+            Self::Done => QuestionKind::Done,
+            Self::Bulk { .. } => QuestionKind::Bulk,
+            Self::EvictionTimes(_) => QuestionKind::EvictionTimes,
             Self::Passed(_) => return true,
         };
         own == step
@@ -301,14 +301,14 @@ mod tests {
             Answer::Bulk { objects: Vec::new(), next: None },
         ];
         let steps = [
-            Step::Begin,
-            Step::Spans,
-            Step::Slices,
-            Step::Leaves,
-            Step::Entries,
-            Step::Object,
-            Step::Done,
-            Step::Bulk,
+            QuestionKind::Begin,
+            QuestionKind::Spans,
+            QuestionKind::Slices,
+            QuestionKind::Leaves,
+            QuestionKind::Entries,
+            QuestionKind::Object,
+            QuestionKind::Done,
+            QuestionKind::Bulk,
         ];
         for (at, answer) in answers.iter().enumerate() {
             let fitting: Vec<_> = steps.into_iter().filter(|&step| answer.is_to(step)).collect();

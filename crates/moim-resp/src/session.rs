@@ -19,7 +19,7 @@ pub(crate) struct Session {
     pub(crate) library: (String, String),
     /// Whether it wants replies.
     pub(crate) replies: Replies,
-    /// What it set by `CLIENT NO-EVICT` and `NO-TOUCH`: they are remembered and shown, and have no effect.
+    /// The flags of `CLIENT NO-EVICT` and `NO-TOUCH`. They are reported, but have no effect.
     pub(crate) marks: Marks,
     /// The keys whose copies `WAIT` counts.
     pub(crate) written: WrittenKeys,

@@ -148,7 +148,7 @@ fn check_feature_level(
 ) -> Result<(), Reply> {
     let (needed, subject) = if command.needs_level_3(arguments) {
         (FeatureLevel::LEVEL_3, "this use of ")
-    } else if command.has(Flag::SINCE_STEPS) {
+    } else if command.has(Flag::SINCE_LEVEL_2) {
         (FeatureLevel::LEVEL_2, "")
     } else {
         return Ok(());

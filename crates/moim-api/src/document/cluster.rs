@@ -27,7 +27,7 @@ pub struct Namespace {
     /// How concurrent writes are resolved.
     #[cfg_attr(test, schemars(extend("enum" = ["lww", "siblings"])))]
     pub conflict: String,
-    /// How keys are assigned to slots. Releases 1 and 2 omit it.
+    /// How keys are assigned to slots. Versions before 0.3.0 omit it.
     #[cfg_attr(test, schemars(extend("enum" = ["by-key", "one"])))]
     #[serde(default = "by_key")]
     pub slots: String,
@@ -109,7 +109,7 @@ pub struct Namespaces {
     /// The namespaces in the order of their ids, numbered ones first.
     pub namespaces: Vec<Namespace>,
     /// The namespaces that the configuration defines, without later changes. A server that joins
-    /// must define the same. Release 1 omits it.
+    /// must define the same. Version 0.1.0 omits it.
     #[serde(default)]
     pub configured: Option<Vec<Namespace>>,
     /// The figures of the namespaces that have a limit or are in use, by name.
@@ -173,8 +173,8 @@ pub struct Status {
     /// Copies of the default namespace when all members are up. `redundancy` counts the live ones.
     pub copies: u8,
     /// The live copies, for each group of namespaces with the same owners. The first group includes
-    /// namespace 0. The list is empty before the node is in a cluster, and releases 1 and 2 omit
-    /// it.
+    /// namespace 0. The list is empty before the node is in a cluster, and versions before
+    /// 0.3.0 omit it.
     pub redundancy: Vec<CopyCounts>,
     /// The removals of the last week that left partitions without a copy.
     pub losses: Vec<Loss>,
@@ -187,11 +187,11 @@ pub struct Status {
     /// The ring change that is in progress or requested, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ring_change: Option<RingChange>,
-    /// The feature level, once the cluster is founded. Releases 1 and 2 omit it.
+    /// The feature level, once the cluster is founded. Versions before 0.3.0 omit it.
     pub upgrade: Option<Upgrade>,
     /// This node's own data and traffic.
     pub local: Local,
-    /// The server's process. Releases 1 and 2 omit it.
+    /// The server's process. Versions before 0.3.0 omit it.
     pub server: Option<Server>,
     /// All running nodes of this server, including this one.
     pub shards: Vec<Shard>,
@@ -290,8 +290,8 @@ pub struct Local {
     pub hints_bytes: u64,
     /// The age of the oldest hint.
     pub hints_oldest_ms: u64,
-    /// The keys that its anti-entropy exchanges have found to differ since it started. Releases 1
-    /// and 2 omit it.
+    /// The keys that its anti-entropy exchanges have found to differ since it started. Versions
+    /// before 0.3.0 omit it.
     pub exchanged_keys: Option<u64>,
     /// Running refills, repairs and handoffs of hints.
     #[serde(default)]

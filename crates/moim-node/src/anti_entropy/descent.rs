@@ -16,7 +16,7 @@ use super::{
     SPAN_PARTS, SPANS_MAX,
 };
 use crate::api::ReplicaError;
-use crate::exchange::{Answer, ExchangeQuestion, SliceGroups, SliceSum, Span, Step, Terms};
+use crate::exchange::{Answer, ExchangeQuestion, QuestionKind, SliceGroups, SliceSum, Span, Terms};
 use crate::keyspace;
 use crate::message::{Message, OpId};
 use crate::rule::EvictionRule;
@@ -152,14 +152,16 @@ impl Exchange {
     }
 
     /// Returns to the state before a failed step, so that the step runs again.
-    pub(super) fn undo(&mut self, step: Step) {
+    pub(super) fn undo(&mut self, step: QuestionKind) {
         if let Some(bulk) = &mut self.bulk {
             return bulk.drop_page();
         }
         for span in self.asked.drain(..).rev() {
             self.frontier.push_front(span);
         }
-        if let Some(work) = self.work.take_if(|_| matches!(step, Step::Slices | Step::Leaves)) {
+        if let Some(work) =
+            self.work.take_if(|_| matches!(step, QuestionKind::Slices | QuestionKind::Leaves))
+        {
             self.differing.push_front(work.partition);
         }
         if let Some(work) = &mut self.work {

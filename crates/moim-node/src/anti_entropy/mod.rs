@@ -61,7 +61,7 @@ use moim_core::clock::Hlc;
 pub(crate) use answer::{check_terms, tree_roots};
 
 use crate::api::{ListedPage, ReadId};
-use crate::exchange::{BulkPage, PageOfEntries, Step, Terms};
+use crate::exchange::{BulkPage, PageOfEntries, QuestionKind, Terms};
 use crate::message::OpId;
 use crate::target::Asker;
 use crate::turn::Timer;
@@ -150,7 +150,7 @@ pub(crate) struct Question {
     exchange: u64,
     /// When the object that it carries was read from disk.
     pub(crate) begun: Option<Hlc>,
-    step: Step,
+    step: QuestionKind,
     /// The object being transferred, or `None` for a step of the descent.
     transfer: Option<ObjectTransfer>,
 }

@@ -8,7 +8,7 @@ use moim_core::NodeId;
 
 use super::AntiEntropy;
 use crate::api::ReplicaError;
-use crate::exchange::Step;
+use crate::exchange::QuestionKind;
 use crate::turn::{Timer, Turn};
 
 /// The most retries without a finished page in between.
@@ -24,10 +24,10 @@ pub(super) fn is_passing(why: &ReplicaError) -> bool {
 
 impl AntiEntropy {
     /// Schedules the failed `step` again, or ends the exchange because of `why`.
-    pub(super) fn retry(&mut self, peer: NodeId, step: Step, why: &str, turn: &mut Turn) {
+    pub(super) fn retry(&mut self, peer: NodeId, step: QuestionKind, why: &str, turn: &mut Turn) {
         let id = self.exchanges.draw();
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
-        if step == Step::Begin || exchange.retries >= RETRIES_MAX {
+        if step == QuestionKind::Begin || exchange.retries >= RETRIES_MAX {
             return self.end_exchange(peer, Some(why), turn);
         }
         // With a new id, the exchange ignores the answers to its other open questions.

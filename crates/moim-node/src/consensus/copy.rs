@@ -54,7 +54,7 @@ const UNSYNCED_PART: u64 = 4;
 #[derive(Debug)]
 pub(super) struct Copy {
     source: NodeId,
-    step: Step,
+    phase: Phase,
     /// The last entry that this attempt has applied on top of the pages.
     last: Option<Arc<Entry>>,
     /// The bytes of pages to take before the next entries.
@@ -103,7 +103,7 @@ impl CopyProgress {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
+enum Phase {
     /// The copy waits for a slot.
     Queued,
     /// The keys are dropped when the listings before this one have ended.
@@ -141,7 +141,7 @@ impl Group {
             let (late, without_entries) = (Owners::new(), Owners::new());
             let copy = Copy {
                 source,
-                step: Step::Queued,
+                phase: Phase::Queued,
                 last: None,
                 owed_bytes: 0,
                 failures: 0,
@@ -162,9 +162,9 @@ impl Group {
             copied.until = copied.until.max(copied.replayed);
             copied.replayed = copied.replayed.min(copied.until.saturating_sub(1));
             self.log.clear(&mut cx.turn.store.log_bytes);
-            copy.step = Step::Paused;
+            copy.phase = Phase::Paused;
         } else {
-            copy.step = Step::Draining(cx.turn.store.next_read());
+            copy.phase = Phase::Draining(cx.turn.store.next_read());
         }
         self.watch_copy(cx);
     }
@@ -194,20 +194,20 @@ impl Group {
 
     pub(super) fn watch_copy(&mut self, cx: &mut Context<'_>) {
         let Some(copy) = &self.copy else { return };
-        match copy.step {
-            Step::Queued => return,
-            Step::Draining(id) if cx.turn.is_listing_before(id) => {}
+        match copy.phase {
+            Phase::Queued => return,
+            Phase::Draining(id) if cx.turn.is_listing_before(id) => {}
             // The source has failed while the copy was queued, so this owner's keys may be the last ones.
-            Step::Draining(_) if !self.hard.is_copying && !cx.turn.can_ask(copy.source) => {
+            Phase::Draining(_) if !self.hard.is_copying && !cx.turn.can_ask(copy.source) => {
                 self.copy_progress = None;
                 return self.end_copy(cx);
             }
-            Step::Draining(_) => {
+            Phase::Draining(_) => {
                 self.drop_keys(cx);
                 self.continue_copy(cx);
             }
-            Step::Paused => self.continue_copy(cx),
-            Step::Page(_, until_ms) | Step::Entries(until_ms) => {
+            Phase::Paused => self.continue_copy(cx),
+            Phase::Page(_, until_ms) | Phase::Entries(until_ms) => {
                 if !cx.turn.can_ask(copy.source) {
                     self.change_source(cx);
                 } else if until_ms <= cx.turn.now.mono_ms {
@@ -228,7 +228,7 @@ impl Group {
         if must_wait
             || turn.store.unsynced_bytes() > turn.options.unsynced_bytes_max / UNSYNCED_PART
         {
-            copy.step = Step::Paused;
+            copy.phase = Phase::Paused;
         } else if copied
             .is_some_and(|it| recoveries(it.record) < recoveries(turn.placement.version()))
         {
@@ -237,11 +237,11 @@ impl Group {
         } else if let Some(copied) = copied
             .filter(|it| it.replayed < it.until && (copy.owed_bytes == 0 || it.next.is_none()))
         {
-            copy.step = Step::Entries(until_ms);
+            copy.phase = Phase::Entries(until_ms);
             cx.send(copy.source, self.place, GroupMessage::Fetch(copied.replayed));
         } else if let Some(next) = copied.map_or(Some(Bytes::new()), |it| it.next.clone()) {
             let op = cx.turn.next_op();
-            copy.step = Step::Page(op, until_ms);
+            copy.phase = Phase::Page(op, until_ms);
             cx.send(copy.source, self.place, GroupMessage::WantPage(op, next));
         } else if let Some(last) = copy.last.take() {
             self.end_copy(cx);
@@ -300,7 +300,7 @@ impl Group {
         let after = others.iter().position(|&owner| owner == copy.source).map_or(0, |at| at + 1);
         match others.get(after).or_else(|| others.first()) {
             Some(&source) if copy.failures < FAILURES_MAX.max(2 * others.len()) => {
-                (copy.source, copy.step) = (source, Step::Paused);
+                (copy.source, copy.phase) = (source, Phase::Paused);
                 cx.tick(self.place);
             }
             _ => {
@@ -328,7 +328,7 @@ impl Group {
     }
 
     pub(super) fn on_page(&mut self, op: OpId, page: Option<Page>, cx: &mut Context<'_>) {
-        let is_awaited = |copy: &Copy| matches!(copy.step, Step::Page(it, _) if it == op);
+        let is_awaited = |copy: &Copy| matches!(copy.phase, Phase::Page(it, _) if it == op);
         if !self.copy.as_deref().is_some_and(is_awaited) {
             return;
         }
@@ -380,7 +380,7 @@ impl Group {
         cx: &mut Context<'_>,
     ) {
         let is_awaited =
-            |copy: &&Copy| copy.source == from && matches!(copy.step, Step::Entries(_));
+            |copy: &&Copy| copy.source == from && matches!(copy.phase, Phase::Entries(_));
         let Some(copied) =
             self.copy.as_deref().filter(is_awaited).and_then(|_| self.hard.copied.clone())
         else {

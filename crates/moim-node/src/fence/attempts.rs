@@ -1,4 +1,4 @@
-//! Admits the attempts of requests at a leader, and answers them.
+//! Handles the requests that coordinators submit to a leader. Each submission of a request is an *attempt*.
 //!
 //! A request must run at most once, although an attempt can arrive after a later one has run elsewhere. So a leader admits
 //! only attempts that were sent after its takeover, which they prove by quoting its clock. Any later attempt has then come

@@ -75,7 +75,7 @@ impl SetAsideJob {
         Next::End(None)
     }
 
-    /// Leaves the partition of the current object to the next pass, because a step has failed.
+    /// Leaves the partition of the current object to the next pass, because a phase has failed.
     pub(super) fn skip(&mut self) -> Next {
         let Some(restore) = self.current.take() else { return Next::End(None) };
         self.partitions.remove(&restore.partition);
@@ -111,7 +111,7 @@ impl SetAsideJob {
             partition,
             own,
             owners,
-            step: Step::SetAside,
+            phase: Phase::SetAside,
             read_rows: Vec::new(),
             merged: None,
         })
@@ -137,14 +137,14 @@ struct Restore {
     own: StoredObject,
     /// The owners, starting with this node.
     owners: Owners,
-    step: Step,
+    phase: Phase,
     /// The rows that the last merge has read, with their digests. Its result counts only if they are unchanged afterwards.
     read_rows: Vec<(Location, u128)>,
     merged: Option<Collection>,
 }
 
 #[derive(Debug)]
-enum Step {
+enum Phase {
     /// The owners are asked for the copies that they have set aside.
     SetAside,
     /// They have answered with these copies, and are asked for their intact ones.
@@ -167,26 +167,26 @@ impl Restore {
                 .map(|mut it| StoredObject::decode(it.listed.entries.pop()?.1).ok())
                 .collect()
         };
-        match std::mem::replace(&mut self.step, Step::Join) {
-            Step::SetAside => {
-                self.step = Step::Intact(objects(pages));
+        match std::mem::replace(&mut self.phase, Phase::Join) {
+            Phase::SetAside => {
+                self.phase = Phase::Intact(objects(pages));
                 Some(self.read(RawRecords::Data))
             }
-            Step::Intact(damaged) => self.choose(&damaged, &objects(pages), turn),
-            Step::Merge(mut merge) => match merge.advance(pages.pop(), turn) {
+            Phase::Intact(damaged) => self.choose(&damaged, &objects(pages), turn),
+            Phase::Merge(mut merge) => match merge.advance(pages.pop(), turn) {
                 ControlFlow::Continue(next) => {
-                    self.step = Step::Merge(merge);
+                    self.phase = Phase::Merge(merge);
                     Some(next)
                 }
                 ControlFlow::Break(merged) => {
                     if merged.is_err() {
                         self.read_rows.clear();
                     }
-                    (self.merged, self.step) = (merged.ok().flatten(), Step::SetAside);
+                    (self.merged, self.phase) = (merged.ok().flatten(), Phase::SetAside);
                     Some(self.read(RawRecords::SetAside))
                 }
             },
-            Step::Join => None,
+            Phase::Join => None,
         }
     }
 
@@ -218,7 +218,7 @@ impl Restore {
             sources.iter().filter_map(|it| Some((it.copy.location()?, it.copy.digest()))).collect();
         if rows != self.read_rows {
             let merge = Merge::new(self.key.clone(), RawRecords::Data, sources);
-            (self.read_rows, self.merged, self.step) = (rows, None, Step::Merge(Box::new(merge)));
+            (self.read_rows, self.merged, self.phase) = (rows, None, Phase::Merge(Box::new(merge)));
             return Some(Next::Yield);
         }
         let merged = self.merged.clone()?;

@@ -31,7 +31,7 @@ impl CommandReference {
                 group: command.group.name(),
                 arity: command.arity,
                 flags: flags.map(|(_, name)| *name).collect(),
-                needs_upgrade: command.has(Flag::SINCE_STEPS),
+                needs_upgrade: command.has(Flag::SINCE_LEVEL_2),
                 summary: command.summary,
             }
         };

@@ -64,7 +64,7 @@ enum Reading {
 }
 
 /// The next action after a round has ended.
-enum Step {
+enum NextAction {
     /// Ask these nodes.
     Ask(Vec<(NodeId, Part)>),
     /// Get the elements of this stub, which this node has returned.
@@ -82,12 +82,12 @@ impl ObjectsOp {
         self.holds_watermark.then_some(self.job.admitted.begun)
     }
 
-    fn step(&mut self, turn: &Turn) -> Step {
+    fn step(&mut self, turn: &Turn) -> NextAction {
         let (admitted, (first, last)) = (&self.job.admitted, self.query.partitions());
         let mut partitions = turn.partitions_in_force().all().skip(first.get().into());
         let has_moved = |at| at <= last && !turn.placement.is_known_at(admitted.record, at);
         if turn.halted.is_some() || partitions.any(has_moved) {
-            return Step::Finish(self.failure(vec![(turn.own(), ReplicaError::NotReady)]));
+            return NextAction::Finish(self.failure(vec![(turn.own(), ReplicaError::NotReady)]));
         }
         match &mut self.reading {
             Reading::Page(page) => page.step(admitted, &self.silence, turn),
@@ -135,13 +135,13 @@ impl Coordinator {
         let deadline = op.job.admitted.deadline_mono_ms;
         loop {
             let mut questions = match op.step(turn) {
-                Step::Ask(questions) => questions,
-                Step::Fetch(holder, wanted) => {
+                NextAction::Ask(questions) => questions,
+                NextAction::Fetch(holder, wanted) => {
                     let id = self.register(deadline, Operation::Objects(op), turn);
                     let wanted = Box::new((wanted.0, wanted.1, deadline));
                     return turn.tasks.push_back(Task::Fetch(id, holder, wanted));
                 }
-                Step::Finish(outcome) => return self.finish(op.job.origin, outcome, turn),
+                NextAction::Finish(outcome) => return self.finish(op.job.origin, outcome, turn),
             };
             for (node, _) in questions.iter().filter(|(node, _)| !turn.can_ask(*node)) {
                 op.silence.add(*node, turn.why_not(*node));

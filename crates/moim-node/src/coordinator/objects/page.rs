@@ -7,7 +7,7 @@ use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::object::{Collection, JoinError, JoinResult, Object};
 
-use super::{Silence, Step, members};
+use super::{NextAction, Silence, members};
 use crate::admitted::AdmittedRequest;
 use crate::api::{Found, Outcome, ReplicaError};
 use crate::keyspace;
@@ -149,15 +149,15 @@ impl PageRead {
         admitted: &AdmittedRequest,
         silence: &Silence,
         turn: &Turn,
-    ) -> Step {
+    ) -> NextAction {
         let owners = &admitted.owners[..usize::from(admitted.sets.in_force)];
         let coverage = match silence.coverage(admitted, owners, &[], turn) {
             Ok(coverage) => coverage,
-            Err(failure) => return Step::Finish(failure),
+            Err(failure) => return NextAction::Finish(failure),
         };
         if let Some((&round, rest)) = self.rounds_left.split_first() {
             (self.round, self.rounds_left) = (Some(round), rest);
-            return Step::Ask(self.questions(round, owners, silence, turn));
+            return NextAction::Ask(self.questions(round, owners, silence, turn));
         }
         let answered = self.complete.iter().filter(|(owner, _)| !silence.has(*owner));
         let complete = if turn.has_bug(Mutation::PagesKeepForgottenHints) {
@@ -168,7 +168,7 @@ impl PageRead {
         if let Some((key, copy)) = self.join_keys(complete.unwrap_or(Hlc::ZERO), turn.now.wall_ms) {
             let Some(copy) = copy else {
                 let missing = std::iter::once((turn.own(), ReplicaError::CatchUp));
-                return Step::Finish(crate::admitted::unavailable(
+                return NextAction::Finish(crate::admitted::unavailable(
                     crate::api::Intent::Read,
                     admitted.w,
                     (1, 0),
@@ -176,11 +176,11 @@ impl PageRead {
                 ));
             };
             let target = Target::new(admitted.target.namespace, &key, admitted.target.partition);
-            return Step::Fetch(copy.0, Box::new((target, copy.1)));
+            return NextAction::Fetch(copy.0, Box::new((target, copy.1)));
         }
         let entries = std::mem::take(&mut self.entries);
         let page = Page { entries, next_hash: self.end, coverage };
-        Step::Finish(Outcome::Objects(Box::new(Objects::Page(page))))
+        NextAction::Finish(Outcome::Objects(Box::new(Objects::Page(page))))
     }
 
     fn questions(

@@ -7,7 +7,7 @@ use moim_core::NodeId;
 use moim_core::merkle::Cell;
 use moim_core::ring::Partition;
 
-use super::{Silence, Step, members};
+use super::{NextAction, Silence, members};
 use crate::admitted::AdmittedRequest;
 use crate::api::{Failure, Outcome};
 use crate::objects::{Objects, Part, Summary};
@@ -42,7 +42,7 @@ impl SurveyRead {
         admitted: &AdmittedRequest,
         silence: &Silence,
         turn: &Turn,
-    ) -> Step {
+    ) -> NextAction {
         let part = match self.asked {
             None => Part::HintedPartitions,
             Some(Part::HintedPartitions) => Part::Roots,
@@ -50,14 +50,14 @@ impl SurveyRead {
                 let all = turn.partitions_in_force().all();
                 let range = all.filter(|partition| self.partitions.contains(partition));
                 let summaries = range.map(|at| self.summary(at, admitted, silence, turn));
-                return Step::Finish(match summaries.collect() {
+                return NextAction::Finish(match summaries.collect() {
                     Ok(summaries) => Outcome::Objects(Box::new(Objects::Survey(summaries))),
                     Err(failure) => failure,
                 });
             }
         };
         self.asked = Some(part.clone());
-        Step::Ask(members(turn).map(|node| (node, part.clone())).collect())
+        NextAction::Ask(members(turn).map(|node| (node, part.clone())).collect())
     }
 
     fn summary(
