@@ -89,8 +89,9 @@ impl HotKeyLoad {
         let mut last = 0;
         while !self.is_over.load(SeqCst) {
             let minimum = self.written.load(SeqCst).max(last);
-            let other = || command(&["GET", &format!("other:{}", fastrand::u32(..10_000))]);
-            let pairs = (0..8).flat_map(|_| [command(&["GET", "hot"]), other()]);
+            // Reads of one key that wait together count once, so the other key is repeated too.
+            let other = command(&["GET", &format!("other:{}", fastrand::u32(..10_000))]);
+            let pairs = (0..8).flat_map(|_| [command(&["GET", "hot"]), other.clone()]);
             connection.send(&pairs.collect::<Vec<_>>().concat())?;
             for _ in 0..8 {
                 let (hot, other) = (connection.receive()?, connection.receive()?);

@@ -52,12 +52,8 @@ fn growing_to_twelve_servers_moves_little_data_and_spreads_the_work() -> Result<
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     cluster.fill(KEYS.into())?;
     let (mut moved, mut minimum) = (0.0, 0.0);
-    let mut measure = |last: u16, change: &dyn Fn() -> Result<()>| {
-        let metric = "moim_background_bytes_total{reason=\"refill\"}";
-        let sent = || (1..last).map(|server| cluster.metric(server, metric)).sum::<Result<f64>>();
-        let before = sent()?;
-        change()?;
-        moved += sent()? - before;
+    let mut measure = |last: u16, change: &(dyn Fn() -> Result<()> + Sync)| {
+        moved += moved_bytes(&cluster, last, change)?;
         // One server's share of three copies, at 2,130 bytes for a key, its value and its header.
         minimum += f64::from(KEYS) * 2_130.0 * 3.0 / f64::from(last);
         Ok(())
@@ -68,8 +64,32 @@ fn growing_to_twelve_servers_moves_little_data_and_spreads_the_work() -> Result<
     }
     under_load(&cluster, || (4..=12).rev().try_for_each(|it| measure(it, &|| cluster.leave(it))))?;
     cluster.await_stable_ring(&[1, 2, 3], 3)?;
-    ensure!(moved <= 1.15 * minimum, "{:.2} times the minimum was moved", moved / minimum);
+    step!("{:.2} times the minimum was moved", moved / minimum);
+    ensure!((0.85..=1.15).contains(&(moved / minimum)));
     Ok(())
+}
+
+/// Runs `change`, in which the server `last` joins or leaves. Returns the bytes that all servers have copied.
+fn moved_bytes(
+    cluster: &Cluster,
+    last: u16,
+    change: impl FnOnce() -> Result<()> + Send,
+) -> Result<f64> {
+    let of = |server| cluster.metric(server, "moim_background_bytes_total{reason=\"refill\"}");
+    let of_others = || (1..last).map(of).sum::<Result<f64>>();
+    let mut of_last = of(last).unwrap_or(0.0);
+    let before = of_others()? + of_last;
+    thread::scope(|scope| {
+        // A server exits when it has left, so its counter is read during the change.
+        let change = scope.spawn(change);
+        while !change.is_finished() {
+            thread::sleep(Duration::from_millis(100));
+            of_last = of(last).unwrap_or(of_last);
+        }
+        change.join().expect("the change does not panic")
+    })?;
+    // The sender and the receiver both count each byte.
+    Ok((of_others()? + of_last - before) / 2.0)
 }
 
 /// Under uniform writes, the busiest replica may get at most 5 % more requests than the mean.
