@@ -44,6 +44,7 @@ fn a_bitmap_in_blocks_is_a_string_for_clients_backups_and_exports() -> Result<()
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     let client = &mut cluster.redis(2)?;
     check(client, &[("SETBIT {d}a 15999999 1", 0), ("BITOP NOT {d}b {d}a", 2_000_000)])?;
+    cluster.await_equal_replicas(&["{d}b"])?;
     ensure!(
         logged_bytes(&cluster, 40, |it| format!("SETBIT {{d}}b {} 0", it * 399_989))? < 20_000.0
     );
@@ -149,6 +150,7 @@ fn a_large_sorted_set_is_changed_renamed_and_trimmed_with_small_writes() -> Resu
     cluster.await_equal_replicas(&["{z}new"])?;
     let add = |it| format!("ZADD {{z}}new {0} member:{0:012}+", it * 7_919 % 140_000);
     ensure!(logged_bytes(&cluster, 200, add)? < 16_000.0);
+    cluster.await_equal_replicas(&["{z}new"])?;
     ensure!(logged_bytes(&cluster, 1, |_| "RENAME {z}new {z}live".into())? < 200_000.0);
     cluster.await_equal_replicas(&["{z}live"])?;
     cluster.kill(&[1, 2, 3])?;
