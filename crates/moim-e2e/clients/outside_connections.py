@@ -65,7 +65,7 @@ def late_reader():
 
 def limits():
     # A million keys may take longer than the five seconds that redis-py 8 waits, and then it sends them again.
-    r = redis.Redis(port=PLAIN, socket_timeout=60)
+    r = redis.Redis(port=PLAIN, socket_timeout=600)
     r.ping()
     before = r.client_id()
     try:
