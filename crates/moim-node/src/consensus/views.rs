@@ -122,7 +122,7 @@ impl Consensus {
         })
     }
 
-    /// The groups whose keys this node has dropped for a copy, and of whose owners it reaches no majority.
+    /// The groups that this node is copying while most of their owners are unreachable. It has dropped their old keys.
     pub(crate) fn stranded_copies(&self, turn: &Turn) -> impl Iterator<Item = Place> {
         let is_present = |node| node == turn.own() || turn.can_ask(node);
         let copying = self.groups.values().filter(|group| group.hard.is_copying);

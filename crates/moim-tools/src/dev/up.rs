@@ -69,7 +69,7 @@ fn prepare(home: &Home, earlier: Option<&State>, wishes: &Wishes) -> Result<Stat
     if plan.tls {
         super::tls::prepare(home)?;
     }
-    // The nodes found the cluster even if this process is killed.
+    // The plan is fixed at once, because the nodes form a cluster even if this process is killed.
     Ok(State { is_founded: true, ..State::new(plan) })
 }
 
