@@ -5,7 +5,7 @@
 //!
 //! # Writing a scenario
 //!
-//! Scenarios are ordinary tests in `tests/`, one file for each subject.
+//! Scenarios are ordinary tests in `tests/`, one module for each subject. `tests/main.rs` lists the modules.
 //!
 //! ```ignore
 //! use anyhow::{Result, ensure};
@@ -49,7 +49,7 @@
 //! ```text
 //! make e2e                     # all of them; ARGS=disk selects by name
 //! cargo build -p moim          # cargo does not rebuild the server for this crate
-//! cargo test -p moim-e2e --test FILE -- --include-ignored --nocapture NAME
+//! cargo test -p moim-e2e --test scenarios -- --include-ignored --nocapture FILE::NAME
 //! ```
 //!
 //! The binary under test is the one that the variable `MOIM` names, or else the `moim` that cargo

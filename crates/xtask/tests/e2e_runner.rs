@@ -7,14 +7,13 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Reports two test binaries. `alone.txt` names `guide`.
-const CARGO: &str = r#"for name in guide shared; do
-    echo "{\"executable\": \"$STUBS/$name\", \"target\": {\"name\": \"$name\", \"kind\": [\"test\"]}}"
-done"#;
+/// Reports the test binary.
+const CARGO: &str =
+    r#"echo "{\"executable\": \"$STUBS/tests\", \"target\": {\"kind\": [\"test\"]}}""#;
 
-/// A test binary with two scenarios. Each logs its start and its end, and runs the file with its name in between.
-const TESTS: &str = r#"[ "$1" != --list ] || exec printf 'a: test\nb: test\n'
-cd "$STUBS"; name=${0##*/}-$4
+/// A test binary with four scenarios. Each logs its start and its end, and runs the file with its name in between.
+const TESTS: &str = r#"[ "$1" != --list ] || exec printf '%s: test\n' guide::a guide::b shared::a shared::b
+cd "$STUBS"; name=${4%::*}-${4#*::}
 echo "+$name" >>events
 [ ! -e "$name" ] || . "./$name"
 echo "-$name" >>events
@@ -27,8 +26,7 @@ impl Stubs {
         let stubs = Self(Path::new(env!("CARGO_TARGET_TMPDIR")).join("e2e-runner").join(name));
         fs::remove_dir_all(&stubs.0).ok();
         fs::create_dir_all(&stubs.0).unwrap();
-        for (name, script) in [("cargo", CARGO), ("guide", TESTS), ("shared", TESTS), ("moim", "")]
-        {
+        for (name, script) in [("cargo", CARGO), ("tests", TESTS), ("moim", "")] {
             stubs.write(name, script);
         }
         stubs
@@ -73,7 +71,7 @@ fn a_scenario_runs_again_when_an_input_changes() {
     stubs.write("shared-a", r#"echo "input of the scenario: $STUBS/page""#);
     let runs = |line| !stubs.run(line, 0).0.is_empty();
     assert!(runs("scripts/e2e shared::a"));
-    for input in ["moim", "shared", "page"] {
+    for input in ["moim", "tests", "page"] {
         stubs.write(input, &format!("{TESTS} # changed"));
         assert!(runs("scripts/e2e shared::a"), "{input}");
     }

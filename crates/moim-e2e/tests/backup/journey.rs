@@ -13,8 +13,8 @@ use moim_e2e::{
 };
 use serde_json::Value;
 
-use crate::dataset::Dataset;
-use crate::storage::Storage;
+use crate::backup::dataset::Dataset;
+use crate::backup::storage::Storage;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_mins(20);
 

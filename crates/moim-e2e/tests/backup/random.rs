@@ -388,7 +388,7 @@ fn random_transfers_agree_with_the_model() -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn random_transfers_of_large_keys_agree_with_the_model_on_three_servers() -> Result<()> {
-    let first = crate::number_from_environment("MOIM_E2E_SEED", 1)?;
+    let first = crate::backup::number_from_environment("MOIM_E2E_SEED", 1)?;
     (first..first + 3)
         .try_for_each(|seed| run(seed, 3, 17_000, 70).with_context(|| format!("seed {seed}")))
 }

@@ -3,8 +3,8 @@
 use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, Reply, eventually, step, wait_until};
 
-use crate::client::{ALL, Client};
-use crate::{AVAILABLE, CONSISTENT, with_consistent_namespace};
+use crate::caching::client::{ALL, Client};
+use crate::caching::{AVAILABLE, CONSISTENT, with_consistent_namespace};
 
 struct Scene<'a> {
     cluster: &'a Cluster,

@@ -3,8 +3,8 @@
 use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, Reply, eventually, step, wait_until};
 
-use crate::client::{ALL, Client};
-use crate::{AVAILABLE, CONSISTENT, with_consistent_namespace};
+use crate::caching::client::{ALL, Client};
+use crate::caching::{AVAILABLE, CONSISTENT, with_consistent_namespace};
 
 const SCRIPT: &str = "EVAL_RO return(redis.call('get',ARGV[1])) 0";
 

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, wait_until};
 
-use crate::client::Client;
+use crate::caching::client::Client;
 
 #[test]
 fn a_leased_read_is_tracked() -> Result<()> {

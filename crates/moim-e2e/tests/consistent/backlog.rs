@@ -9,7 +9,7 @@ use std::{fs, thread};
 use anyhow::{Context as _, Result, ensure};
 use moim_e2e::{Cluster, Connection, Reply, eventually, step, wait_until_within};
 
-use crate::{NAMESPACE, check, connect};
+use crate::consistent::{NAMESPACE, check, connect};
 
 const MEMORY_BYTES: u64 = 128 << 20;
 const JOB_BYTES: usize = 50_000;

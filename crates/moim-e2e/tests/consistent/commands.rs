@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use moim_e2e::redis::command;
 use moim_e2e::{Cluster, Reply, eventually};
 
-use crate::{ALL, NAMESPACE, await_reply, check, connect, sample, start};
+use crate::consistent::{ALL, NAMESPACE, await_reply, check, connect, sample, start};
 
 #[test]
 fn types_scripts_transactions_blocking_pops_and_notifications_work() -> Result<()> {

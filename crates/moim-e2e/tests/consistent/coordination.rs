@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use moim_e2e::http::{self, Response};
 use moim_e2e::{Cluster, Connection, Reply, eventually};
 
-use crate::{NAMESPACE, check, connect, start};
+use crate::consistent::{NAMESPACE, check, connect, start};
 
 #[test]
 fn locks_conditions_tokens_and_watches_work_across_servers() -> Result<()> {
@@ -99,7 +99,7 @@ fn check_tokens(cluster: &Cluster) -> Result<()> {
     // The leader may have answered that read, so the cut is repeated until server 3 has applied the write.
     eventually("server 3 answers alone", || {
         cluster.heal()?;
-        cluster.await_all_up(&crate::ALL)?;
+        cluster.await_all_up(&crate::consistent::ALL)?;
         check(&mut connect(cluster, 3)?, "SET {profile}later text", "OK")?;
         cluster.cut(3)?;
         cluster.await_connected(&[3], 1)?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, Reply, eventually, eventually_within, wait_until};
 
-use crate::{ALL, NAMESPACE, await_reply, check, connect};
+use crate::consistent::{ALL, NAMESPACE, await_reply, check, connect};
 
 const STALLED: &str = "moim_transfers_stalled{reason=\"group\"}";
 const WRITTEN: &str = "moim_storage_log_bytes_total";

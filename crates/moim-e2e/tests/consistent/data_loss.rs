@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, eventually};
 
-use crate::{ALL, check, connect, sample, start, with_namespace};
+use crate::consistent::{ALL, check, connect, sample, start, with_namespace};
 
 fn await_sample(cluster: &Cluster, server: u16) -> Result<()> {
     eventually("all keys can be read", || sample::verify(&mut connect(cluster, server)?))

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, Connection, eventually, step};
 
-use crate::{ALL, connect, with_namespace};
+use crate::consistent::{ALL, connect, with_namespace};
 
 /// With this many keys, every server leads the groups of some.
 const KEYS: u32 = 100;

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use moim_e2e::process::Background;
 use moim_e2e::{Cluster, wait_until};
 
-use crate::ALL;
+use crate::consistent::ALL;
 
 /// The founders and the server that joins.
 pub(crate) const SERVERS: [u16; 4] = [1, 2, 3, 4];

@@ -5,8 +5,8 @@ use moim_e2e::process::Background;
 use moim_e2e::{Cluster, Server, TIMEOUT, needs, step};
 use serde_json::{Value, json};
 
-use crate::faults::{self, SERVERS};
-use crate::{NAMESPACE, with_namespace};
+use crate::consistent::faults::{self, SERVERS};
+use crate::consistent::{NAMESPACE, with_namespace};
 
 const FILES: [(&str, &str); 2] = [
     ("histories.go", include_str!("../../clients/consistent/histories.go")),

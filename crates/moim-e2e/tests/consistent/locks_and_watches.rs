@@ -8,8 +8,8 @@ use anyhow::{Context as _, Result, ensure};
 use moim_e2e::process::Background;
 use moim_e2e::{Cluster, TIMEOUT, needs, step};
 
-use crate::faults::{self, SERVERS, records};
-use crate::{ALL, NAMESPACE, with_namespace};
+use crate::consistent::faults::{self, SERVERS, records};
+use crate::consistent::{ALL, NAMESPACE, with_namespace};
 
 const POM: (&str, &str) = ("pom.xml", include_str!("../../clients/consistent/pom.xml"));
 const DOWNLOAD: &str =

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use moim_e2e::process::Background;
 use moim_e2e::{Cluster, Connection, Reply, Server, eventually, needs, redis};
 
-use crate::{NAMESPACE, check, connect, sample, start, with_namespace};
+use crate::consistent::{NAMESPACE, check, connect, sample, start, with_namespace};
 
 #[test]
 #[ignore = "long"]
@@ -36,7 +36,7 @@ fn a_restore_keeps_the_keys_the_mode_and_the_order_of_fencing_numbers() -> Resul
     source.moim(&["backup", "create", "--to", &place, "-n", "jobs"])?.successful()?;
     source.moim(&["backup", "verify", "--from", &place])?.successful()?;
     let after_backup = lock(&mut connection)?;
-    source.kill(&crate::ALL)?;
+    source.kill(&crate::consistent::ALL)?;
 
     let target = Cluster::start_with(3, Server::long_timeouts)?;
     target.moim(&["backup", "restore", "--from", &place])?.successful()?;

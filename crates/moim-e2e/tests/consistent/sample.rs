@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use moim_e2e::{Connection, Reply};
 
-use crate::check;
+use crate::consistent::check;
 
 /// A write, a read, and the reply to the read.
 const KEYS: [(&str, &str, &str); 10] = [

@@ -4,7 +4,7 @@
 use anyhow::{Result, bail, ensure};
 use moim_e2e::{Cluster, Reply};
 
-use crate::{ALL, meter};
+use crate::costs::{ALL, meter};
 
 struct Jobs {
     cluster: Cluster,

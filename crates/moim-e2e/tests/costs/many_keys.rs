@@ -7,7 +7,7 @@ use anyhow::{Result, bail, ensure};
 use moim_e2e::redis::command;
 use moim_e2e::{Cluster, Reply, wait_until_within};
 
-use crate::meter;
+use crate::costs::meter;
 
 fn start(memory_bytes: u64) -> Result<Cluster> {
     Cluster::start_with(3, |server| {

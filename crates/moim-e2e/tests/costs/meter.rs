@@ -8,7 +8,7 @@ use std::{fs, thread};
 use anyhow::Result;
 use moim_e2e::{Cluster, step};
 
-use crate::ALL;
+use crate::costs::ALL;
 
 /// The processor time of each thread of the running servers, by its directory.
 struct Times(BTreeMap<std::path::PathBuf, Duration>);

@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use moim_e2e::{Cluster, Workload, Writer, eventually, step, wait_until};
 use serde_json::{Value, json};
 
-use crate::browser::{Browser, ENTER, HOME};
+use crate::dashboard::browser::{Browser, ENTER, HOME};
 
 const PASSWORD: &str = "a-password-that-is-long";
 const HOSTILE: &str = "<img src=x onerror=window.injected=1>";

@@ -4,8 +4,8 @@ use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, eventually, moim_binary, needs};
 use serde_json::Value;
 
-use crate::host::Host;
-use crate::{control_plane, items, read, text};
+use crate::deployment::host::Host;
+use crate::deployment::{control_plane, items, read, text};
 
 /// Starts one server with a password and a key.
 fn start_server() -> Result<Cluster> {

@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 use moim_e2e::{eventually, http};
 use serde_json::{Value, json};
 
-use crate::host::Host;
+use crate::deployment::host::Host;
 
 /// The address at which pods reach the API. It exists only inside the scenario's network.
 pub(crate) const API_IP: &str = "198.18.0.1";

@@ -10,8 +10,8 @@ use anyhow::{Context as _, Result, ensure};
 use moim_e2e::{Connection, checkout, eventually, moim_binary, needs};
 use serde_json::Value;
 
-use crate::host::Host;
-use crate::{items, text};
+use crate::deployment::host::Host;
+use crate::deployment::{items, text};
 
 const BUILDAH: &str = "buildah --root \"$PWD/store\" --runroot \"$PWD/run\" --storage-driver vfs";
 

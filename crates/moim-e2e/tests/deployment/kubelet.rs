@@ -18,9 +18,9 @@ use moim_e2e::{http, moim_binary, needs, step};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::control_plane::{API_IP, call, get, path};
-use crate::host::Host;
-use crate::{items, text};
+use crate::deployment::control_plane::{API_IP, call, get, path};
+use crate::deployment::host::Host;
+use crate::deployment::{items, text};
 
 const RESTART_DELAY: Duration = Duration::from_secs(2);
 

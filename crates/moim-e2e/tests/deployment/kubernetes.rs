@@ -9,10 +9,10 @@ use moim_e2e::process::run;
 use moim_e2e::{TIMEOUT, checkout, code_blocks, eventually_within, http, needs, step};
 use serde_json::Value;
 
-use crate::control_plane::{self, API_IP};
-use crate::host::Host;
-use crate::kubelet::{Kubelet, address};
-use crate::{items, read, text};
+use crate::deployment::control_plane::{self, API_IP};
+use crate::deployment::host::Host;
+use crate::deployment::kubelet::{Kubelet, address};
+use crate::deployment::{items, read, text};
 
 /// A rolling update waits for each pod in turn.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_mins(15);

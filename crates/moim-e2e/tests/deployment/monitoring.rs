@@ -9,7 +9,7 @@ use moim_e2e::process::{Background, run};
 use moim_e2e::{Cluster, TIMEOUT, checkout, eventually, eventually_within, http, needs};
 use serde_json::Value;
 
-use crate::{items, read, text};
+use crate::deployment::{items, read, text};
 
 /// An alert fires only after its condition has held for minutes.
 const ALERT_TIMEOUT: Duration = Duration::from_mins(10);

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use moim_e2e::process::run;
 use moim_e2e::{Cluster, TIMEOUT, Workload, Writer, moim_binary, needs, wait_until};
 
-use crate::read;
+use crate::deployment::read;
 
 /// Receives the notifications of server 1, as systemd would with a watchdog of half a second.
 fn listen(cluster: &Cluster) -> Result<UnixDatagram> {

@@ -11,8 +11,8 @@ use anyhow::{Result, bail, ensure};
 use moim_e2e::redis::command;
 use moim_e2e::{Cluster, Connection, LinkQuality, Reply, step};
 
-use crate::history::{items, number};
-use crate::setup::{Setup, Testbed};
+use crate::fenced::history::{items, number};
+use crate::fenced::setup::{Setup, Testbed};
 
 /// The round trip of the first owner while a request is interrupted. It is below `node.silence_ms`.
 const ROUND_TRIP: Duration = Duration::from_millis(200);

@@ -6,7 +6,7 @@ use std::{fs, thread};
 use anyhow::Result;
 use moim_e2e::Server;
 
-use crate::load::Load;
+use crate::fenced::load::Load;
 
 /// With the wait for progress, this outlasts a request's timeout. Connections stay open, so old messages arrive late.
 pub(crate) const SHORT: Duration = Duration::from_millis(1_500);

@@ -8,10 +8,10 @@ use anyhow::{Result, ensure};
 use moim_e2e::{step, wait_until};
 use parking_lot::Mutex;
 
-use crate::history::{Client, Operation};
-use crate::report::{Period, Report};
-use crate::setup::Testbed;
-use crate::workloads::WORKLOADS;
+use crate::fenced::history::{Client, Operation};
+use crate::fenced::report::{Period, Report};
+use crate::fenced::setup::Testbed;
+use crate::fenced::workloads::WORKLOADS;
 
 /// The clients of a workload start their rounds at the same ticks, so that a low rate still makes them race.
 const TICK_MS: u64 = 200;

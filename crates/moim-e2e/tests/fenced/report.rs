@@ -7,8 +7,8 @@ use std::{env, fmt, fs, thread};
 use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, step};
 
-use crate::history::Operation;
-use crate::workloads::{Anomalies, WORKLOADS};
+use crate::fenced::history::Operation;
+use crate::fenced::workloads::{Anomalies, WORKLOADS};
 
 /// How many examples the report shows for each kind of anomaly, and for the errors of each workload.
 const EXAMPLES_MAX: usize = 3;

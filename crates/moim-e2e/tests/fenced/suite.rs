@@ -3,10 +3,10 @@
 use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, Server, eventually, moim_binary, needs};
 
-use crate::faults::{Fault, LONG, SHORT};
-use crate::load::{self, Load};
-use crate::setup::{Setup, Testbed};
-use crate::workloads::kind;
+use crate::fenced::faults::{Fault, LONG, SHORT};
+use crate::fenced::load::{self, Load};
+use crate::fenced::setup::{Setup, Testbed};
+use crate::fenced::workloads::kind;
 
 fn survives(servers: u16, schedule: impl FnOnce(&Load<'_>) -> Result<()>) -> Result<()> {
     load::run(&Setup::this_build()?.start(servers)?, schedule)?.ensure_clean()

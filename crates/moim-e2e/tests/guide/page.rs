@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result, bail, ensure};
 use moim_e2e::checkout;
 
-use crate::varying::Varying;
+use crate::guide::varying::Varying;
 
 pub(crate) const LANGUAGES: [&str; 2] = ["en", "ko"];
 

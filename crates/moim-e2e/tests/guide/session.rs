@@ -9,8 +9,8 @@ use moim_e2e::process::run;
 use moim_e2e::{Cluster, SERVERS_MAX, needs, step};
 use parking_lot::Mutex;
 
-use crate::page::{LANGUAGES, Page, Step};
-use crate::varying::normalize;
+use crate::guide::page::{LANGUAGES, Page, Step};
+use crate::guide::varying::normalize;
 
 /// The time limit for all commands of a page.
 const TIMEOUT: Duration = Duration::from_mins(30);

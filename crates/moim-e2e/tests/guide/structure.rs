@@ -6,9 +6,9 @@ use std::fs;
 use anyhow::{Context as _, Result, ensure};
 use moim_e2e::checkout;
 
-use crate::SCENARIOS;
-use crate::page::{LANGUAGES, Page, directory};
-use crate::varying::normalize;
+use crate::guide::SCENARIOS;
+use crate::guide::page::{LANGUAGES, Page, directory};
+use crate::guide::varying::normalize;
 
 const INDEX: &str = "README";
 

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use moim_e2e::redis::command;
 use moim_e2e::{Connection, Reply, eventually, wait_until};
 
-use crate::redis::Redis;
+use crate::import::redis::Redis;
 
 const PIPELINE: usize = 200;
 

@@ -7,9 +7,9 @@ use anyhow::{Result, ensure};
 use moim_e2e::process::Background;
 use moim_e2e::{Cluster, Connection, Reply, Server, needs, step, wait_until_within};
 
-use crate::redis::Redis;
-use crate::sources::while_repeating;
-use crate::{await_following, import, start_import};
+use crate::import::redis::Redis;
+use crate::import::sources::while_repeating;
+use crate::import::{await_following, import, start_import};
 
 const PATIENCE: Duration = Duration::from_mins(20);
 
@@ -218,7 +218,7 @@ fn readers_always_see_a_whole_sorted_set_while_its_source_changes() -> Result<()
             Ok(scores.len() > 3)
         })
     })?;
-    crate::cut_over(following)?;
+    crate::import::cut_over(following)?;
     import(&cluster, &source.url(), "--verify")?.successful().map(drop)
 }
 

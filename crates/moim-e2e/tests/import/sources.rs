@@ -7,8 +7,8 @@ use anyhow::{Result, ensure};
 use moim_e2e::process::Signal;
 use moim_e2e::{Cluster, Reply, Server, TIMEOUT, needs, wait_until};
 
-use crate::redis::Redis;
-use crate::{await_following, cut_over, import, start_import};
+use crate::import::redis::Redis;
+use crate::import::{await_following, cut_over, import, start_import};
 
 fn info(server: &Redis, section: &str) -> Result<String> {
     Ok(server.connect()?.expect(&["INFO", section])?.text().unwrap_or_default())
@@ -160,9 +160,9 @@ fn writes_to_the_source_fail_a_cut_over_and_give_a_plain_copy_a_warning() -> Res
 fn verify_names_each_difference_and_changes_nothing() -> Result<()> {
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
     let source = Redis::start(&cluster, 10, "")?;
-    crate::data::fill(&[&source], 90)?;
+    crate::import::data::fill(&[&source], 90)?;
     source.run("MSET missing 1 value 1 deadline 1")?;
-    source.connect()?.expect(&["FUNCTION", "LOAD", crate::LIBRARY])?;
+    source.connect()?.expect(&["FUNCTION", "LOAD", crate::import::LIBRARY])?;
     import(&cluster, &source.url(), "")?.successful()?;
     import(&cluster, &source.url(), "--verify")?.successful()?;
     for command in ["DEL missing", "SET value 2", "EXPIRE deadline 9999", "FUNCTION FLUSH"] {

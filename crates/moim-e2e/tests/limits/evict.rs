@@ -3,7 +3,9 @@
 use anyhow::{Result, bail, ensure};
 use moim_e2e::{Connection, Reply, eventually, step, wait_until};
 
-use crate::{BOUNDED, MIB, VALUE_BYTES, await_size, connect, figure, fill, memcached, run, start};
+use crate::limits::{
+    BOUNDED, MIB, VALUE_BYTES, await_size, connect, figure, fill, memcached, run, start,
+};
 
 const SMALL_CACHE: &str = "max_bytes=1MiB,when_full=evict";
 

@@ -8,7 +8,7 @@ use moim_e2e::{
     Cluster, SmallDisk, TIMEOUT, Workload, Writer, needs, step, wait_until, wait_until_within,
 };
 
-use crate::{BOUNDED, MIB, await_size, configure};
+use crate::limits::{BOUNDED, MIB, await_size, configure};
 
 const LIMIT: u64 = 4 * MIB;
 const FLOOD_BYTES: u64 = 20 * LIMIT;

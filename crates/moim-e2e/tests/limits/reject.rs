@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, Connection, Reply, eventually, wait_until};
 
-use crate::{BOUNDED, MIB, VALUE_BYTES, connect, figure, memcached, run, start};
+use crate::limits::{BOUNDED, MIB, VALUE_BYTES, connect, figure, memcached, run, start};
 
 /// Twelve jobs exceed the limit, and nine do not.
 const JOBS: usize = 12;

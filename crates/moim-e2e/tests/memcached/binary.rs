@@ -6,8 +6,8 @@ use std::net::TcpStream;
 use anyhow::{Context as _, Result, ensure};
 use moim_e2e::Cluster;
 
-use crate::libraries::start_memcached;
-use crate::{ALL, connect, start};
+use crate::memcached::libraries::start_memcached;
+use crate::memcached::{ALL, connect, start};
 
 const GET: u8 = 0x00;
 const SET: u8 = 0x01;

@@ -8,8 +8,8 @@ use anyhow::{Result, ensure};
 use moim_e2e::process::{Background, Finished, run};
 use moim_e2e::{Cluster, TIMEOUT, eventually, needs, step};
 
-use crate::client::Client;
-use crate::{ALL, SAME, connect, start, transcript};
+use crate::memcached::client::Client;
+use crate::memcached::{ALL, SAME, connect, start, transcript};
 
 /// Runs the command that `make` returns for the addresses of the running servers. Its output must contain `success`.
 fn run_suite(success: &str, make: impl Fn(&Cluster, &[SocketAddr]) -> Command) -> Result<()> {
@@ -210,7 +210,7 @@ fn random_pipelines_get_the_same_replies_as_from_memcached() -> Result<()> {
     let cluster = start(3, |_| {})?;
     cluster.await_all_up(&ALL)?;
     let (_process, mut reference) = start_memcached(&cluster, 4)?;
-    let mut clients = crate::connect_all(&cluster)?;
+    let mut clients = crate::memcached::connect_all(&cluster)?;
     let mut random = fastrand::Rng::with_seed(1);
     for round in 0..1_000 {
         let commands: Vec<_> = (0..8).map(|_| random_command(&mut random)).collect();

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result, bail, ensure};
 use moim_e2e::{Connection, Reply};
 
-use crate::client::Client;
+use crate::memcached::client::Client;
 
 type Tokens = BTreeMap<String, String>;
 

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use moim_e2e::redis::command;
 use moim_e2e::{Cluster, Connection, Reply, Server, eventually};
 
-use crate::{check, count_probes, probe, run};
+use crate::one_server::{check, count_probes, probe, run};
 
 #[test]
 fn commands_about_the_server_cover_all_nodes() -> Result<()> {

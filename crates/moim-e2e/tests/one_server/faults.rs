@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, Reply, Server, eventually, needs};
 
-use crate::{check, count_probes, probe, run};
+use crate::one_server::{check, count_probes, probe, run};
 
 #[test]
 #[ignore = "long"]

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use moim_e2e::process::Background;
 use moim_e2e::{Cluster, Reply, Server, eventually, needs, wait_until};
 
-use crate::check;
+use crate::one_server::check;
 
 fn port(cluster: &Cluster, server: u16) -> String {
     cluster.addresses(server).redis.port().to_string()

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use moim_e2e::Reply;
 
 use super::{Anomalies, Placed, Workload, by_subject, check_order, kind, succeeded};
-use crate::history::{Client, Operation, items, number};
+use crate::fenced::history::{Client, Operation, items, number};
 
 pub(super) const WORKLOAD: Workload = Workload {
     name: "bank",

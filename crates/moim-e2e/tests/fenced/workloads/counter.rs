@@ -1,7 +1,7 @@
 //! Clients increment and read one counter. Each value must come from exactly one increment.
 
 use super::{Anomalies, Placed, Workload, check_order, kind, of_kind, succeeded};
-use crate::history::{Client, Operation, number};
+use crate::fenced::history::{Client, Operation, number};
 
 pub(super) const WORKLOAD: Workload =
     Workload { name: "counter", prepare: &["SET", "@", "0"], round, finish: read, check };

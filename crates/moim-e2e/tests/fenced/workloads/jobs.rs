@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use moim_e2e::Reply;
 
 use super::{Anomalies, by_subject, kind, succeeded};
-use crate::history::Operation;
+use crate::fenced::history::Operation;
 
 /// `jobs_of` returns the jobs in the reply to a pop or a drain.
 pub(super) fn check(

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use moim_e2e::Reply;
 
 use super::{Anomalies, Workload, by_subject, kind, of_kind};
-use crate::history::{Client, Operation};
+use crate::fenced::history::{Client, Operation};
 
 pub(super) const WORKLOAD: Workload =
     Workload { name: "lock", prepare: &["DEL", "@"], round, finish, check };

@@ -14,7 +14,7 @@ mod stream;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use crate::history::{Client, Operation};
+use crate::fenced::history::{Client, Operation};
 
 pub(crate) const WORKLOADS: [Workload; 6] = [
     bank::WORKLOAD,

@@ -5,7 +5,7 @@
 use moim_e2e::Reply;
 
 use super::{Anomalies, Workload, jobs, kind, of_kind, succeeded};
-use crate::history::{Client, Operation, items};
+use crate::fenced::history::{Client, Operation, items};
 
 pub(super) const WORKLOAD: Workload =
     Workload { name: "queue", prepare: &["DEL", "@"], round, finish, check };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use moim_e2e::Reply;
 
 use super::{Anomalies, Workload, by_subject, kind, succeeded};
-use crate::history::{Client, Operation, items};
+use crate::fenced::history::{Client, Operation, items};
 
 pub(super) const WORKLOAD: Workload =
     Workload { name: "set", prepare: &["DEL", "@"], round, finish: read_in_step, check };

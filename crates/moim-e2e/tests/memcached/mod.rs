@@ -17,7 +17,7 @@ use std::thread;
 use anyhow::{Context as _, Result, bail, ensure};
 use moim_e2e::{Cluster, Reply, Server, eventually, moim_binary, needs, wait_until};
 
-use crate::client::Client;
+use self::client::Client;
 
 const ALL: [u16; 3] = [1, 2, 3];
 

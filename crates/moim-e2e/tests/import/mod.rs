@@ -11,8 +11,8 @@ use anyhow::{Result, ensure};
 use moim_e2e::process::{Background, Finished, Signal};
 use moim_e2e::{Cluster, Reply, Server, TIMEOUT, eventually, needs, step, wait_until};
 
-use crate::data::{Changer, Contents, contents, ensure_equal, fill};
-use crate::redis::Redis;
+use self::data::{Changer, Contents, contents, ensure_equal, fill};
+use self::redis::Redis;
 
 /// The databases that the scenarios use.
 const DATABASES: [&str; 2] = ["0", "3"];

@@ -1,0 +1,87 @@
+//! All scenarios, linked as one program. Each module is one subject.
+
+mod across_slots;
+mod applications;
+mod backup;
+mod bad_input;
+mod blocking_pops;
+mod caching;
+mod client_libraries;
+mod cluster_clients;
+mod collections;
+mod command_limits;
+mod consistency;
+mod consistent;
+mod costs;
+mod crashes;
+mod damage;
+mod dashboard;
+mod deployment;
+mod disk_faults;
+mod doctor;
+mod documented_clients;
+mod environment;
+mod export;
+mod fenced;
+mod first_change;
+mod first_run;
+mod full_disks;
+mod functions;
+mod guide;
+mod harness;
+mod heavy_load;
+mod identity;
+mod import;
+mod large_cluster;
+mod large_collections;
+mod large_values;
+mod larger_than_memory;
+mod limits;
+mod long_transfers;
+mod lost_disk;
+mod memcached;
+mod merges;
+mod network_faults;
+mod notifications;
+mod one_server;
+mod oversized;
+mod paused_server;
+mod placement;
+mod pubsub;
+mod read_leases;
+mod recovery;
+mod ring_checks;
+mod scaling;
+mod simulator;
+mod slow_loads;
+mod slow_scripts;
+mod split;
+mod status;
+mod streams;
+mod tls;
+mod upgrades;
+mod users;
+
+/// The compiler ignores a file that no module declares, so its scenarios would never run.
+#[test]
+fn every_file_is_a_module() -> anyhow::Result<()> {
+    let mut parents = vec![moim_e2e::checkout().join("crates/moim-e2e/tests/main.rs")];
+    while let Some(parent) = parents.pop() {
+        let source = std::fs::read_to_string(&parent)?;
+        for entry in std::fs::read_dir(parent.with_file_name(""))? {
+            let path = entry?.path();
+            if path.join("mod.rs").exists() {
+                parents.push(path.join("mod.rs"));
+            } else if path == parent || path.extension().is_none_or(|extension| extension != "rs") {
+                continue;
+            }
+            let declaration = format!("mod {};", path.file_stem().unwrap_or_default().display());
+            anyhow::ensure!(
+                source.contains(&declaration),
+                "{} lacks `{declaration}`",
+                parent.display()
+            );
+        }
+    }
+    Ok(())
+}
