@@ -5,6 +5,7 @@
 #   JOBS=3           the number of scenarios that `make e2e` runs at once; by default 1
 #   ENGINE=memory    the same as ARGS="--engine memory": nodes keep no data when they stop
 #   MOIM=PATH        a `moim` binary for `make e2e`, `make measure` and `make dist` to use instead of building one
+#   PROFILE=dist     the Cargo profile of bench, budgets and measure; by default tune, or dist with ARGS=--document
 #   CROSS=TARGET     a second target for `make dist`, such as aarch64-unknown-linux-musl
 #   SIMULATION="…"   a command to run instead of the simulator's sweep
 
@@ -121,16 +122,21 @@ differential: bootstrap
 soak:
 	PROPTEST_RNG_SEED=$$(od -An -N7 -tu8 /dev/urandom | tr -d ' ') PROPTEST_CASES=$(CASES) $(CARGO) test -p moim-core -p moim-node
 
-bench: bootstrap
-	$(CARGO) build --profile dist -p moim
-	@python3 -B bench --binary "$(BINARIES)/dist/moim" $(ENGINE_ARGS) $(ARGS)
+# Published figures describe the program that ships.
+bench budgets measure: PROFILE = $(if $(filter --document,$(ARGS)),dist,tune)
 
+bench: bootstrap
+	$(CARGO) build --profile $(PROFILE) -p moim
+	@python3 -B bench --binary "$(BINARIES)/$(PROFILE)/moim" $(ENGINE_ARGS) $(ARGS)
+
+# `-p moim` selects the server's features, so that `make bench` reuses the compiled crates. The server is not built.
 budgets: bootstrap
-	$(CARGO) run --profile dist --quiet -p moim-budgets
+	$(CARGO) build --profile $(PROFILE) -p moim -p moim-budgets --bin moim-budgets
+	@"$(BINARIES)/$(PROFILE)/moim-budgets"
 
 measure: bootstrap
-	$(if $(MOIM),,$(CARGO) build --profile dist -p moim)
-	MOIM="$(or $(MOIM),$(BINARIES)/dist/moim)" $(CARGO) run --profile dist --quiet -p moim-measure -- $(ARGS)
+	$(if $(MOIM),,$(CARGO) build --profile $(PROFILE) -p moim)
+	MOIM="$(or $(MOIM),$(BINARIES)/$(PROFILE)/moim)" $(CARGO) run --profile tune --quiet -p moim-measure -- $(ARGS)
 
 bootstrap:
 	@scripts/bootstrap $(BOOTSTRAP)

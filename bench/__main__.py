@@ -54,7 +54,7 @@ def parse(arguments):
     parser = argparse.ArgumentParser(prog="bench", description=__doc__,
                                      formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
-    add("--binary", default=os.path.join(ROOT, "target/dist/moim"))
+    add("--binary", default=os.path.join(ROOT, "target/tune/moim"))
     add("--engine", default="lsm")
     add("--full", action="store_true", help="five rounds of ten seconds, and every sweep")
     add("--rounds", type=int)

@@ -11,8 +11,8 @@ pub(crate) const COMMIT: &str = env!("BUILD_COMMIT");
 /// The text of `moim --version`.
 pub(crate) const BUILD: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
 
-/// The build profiles for production.
-const OPTIMISED: [&str; 2] = ["release", "dist"];
+/// The build profiles that optimise the server fully.
+const OPTIMISED: [&str; 3] = ["release", "tune", "dist"];
 
 /// Returns a warning to print with measurements if this build is not fully optimised.
 pub(crate) fn caution() -> Option<String> {
