@@ -12,6 +12,8 @@ pub const LEASE_MS: u64 = 200;
 /// A grantor honours a lease for this many milliseconds. That allows each clock to run 10 % fast or slow.
 pub const GRANT_MS: u64 = 250;
 
+const _: () = assert!(LEASE_MS * 11 <= GRANT_MS * 9, "a lease ends first on the holder");
+
 /// With leases, a request waits at least this many milliseconds before a fallback replaces a reachable owner. That owner
 /// may be waiting for a holder that still returns the old value.
 pub(crate) const STAND_IN_MS_MIN: u64 = GRANT_MS + 50;

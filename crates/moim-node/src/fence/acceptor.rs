@@ -163,6 +163,10 @@ impl Group {
             self.promised = round.ballot;
             self.store_promise(cx.turn);
         }
+        assert!(
+            self.promised == round.ballot || !cx.turn.keeps(FenceRule::Promise),
+            "an owner promises only the highest ballot that it has admitted"
+        );
         let promise = Promise {
             voted: self.voted,
             entry: self.vote.as_ref().map(|vote| Arc::clone(&vote.entry)),
@@ -184,6 +188,10 @@ impl Group {
         }
         let source = accept.source.unwrap_or_else(|| cx.turn.own());
         if round == self.voted {
+            debug_assert!(
+                self.vote.as_ref().is_none_or(|vote| accept.entry.as_ref() == Some(&vote.entry)),
+                "the entry of a round never changes"
+            );
             self.vote.iter_mut().for_each(|vote| vote.source = source);
             return self.reply(round, self.batch, GroupMessage::Accepted, cx.turn);
         }
@@ -213,6 +221,18 @@ impl Group {
     }
 
     fn cast_vote(&mut self, round: RoundId, vote: Option<Vote>, cx: &mut Context<'_>) {
+        if cx.turn.keeps(FenceRule::Promise) {
+            assert!(round.ballot >= self.promised, "an owner never votes below its promise");
+            assert!(
+                round > self.voted,
+                "an owner votes once in a round, and never in an earlier one"
+            );
+        }
+        assert_eq!(
+            round.ballot.record,
+            cx.turn.placement.version(),
+            "an owner votes only under the record that it has adopted"
+        );
         self.replace_vote(round, vote, cx);
         self.store_vote(cx.turn);
         self.reply(round, self.batch, GroupMessage::Accepted, cx.turn);

@@ -212,6 +212,7 @@ impl Group {
     /// Passes a request that has not run to the queue of its slot.
     pub(super) fn run(&mut self, attempt: Attempt, turn: &mut Turn) {
         let Some(lead) = &self.lead else { return };
+        assert!(lead.since_mono_ms.is_some(), "no request runs before the takeover is complete");
         let may_pass_on = self.may_pass_on(&attempt, turn);
         let Attempt { id, mut request, pair_bytes_max, checks_expiry, budget_ms, .. } = attempt;
         let sent_mono_ms = if turn.keeps(FenceRule::Deadline) {

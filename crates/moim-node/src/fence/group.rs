@@ -5,6 +5,7 @@ use moim_core::clock::Hlc;
 use moim_core::merkle::Place;
 use moim_core::quorum::Level;
 
+use super::Shared;
 use super::acceptor::{Candidate, Vote};
 use super::held_reads::HeldRead;
 use super::leader::Lead;
@@ -63,6 +64,20 @@ impl Group {
             stragglers: Vec::new(),
             is_watched: false,
         }
+    }
+
+    /// Checks the state between two events. Only debug builds do so, because a step has about twenty events.
+    pub(super) fn check_invariants(&self, shared: &Shared) {
+        let is_open = || shared.open.contains(&self.place);
+        debug_assert!(
+            self.voted.ballot <= self.promised,
+            "a vote is also a promise for its ballot"
+        );
+        debug_assert!(
+            !is_open() || self.vote.as_ref().is_some_and(|vote| !vote.is_stored()),
+            "a vote is open only until its entry is stored or replaced"
+        );
+        debug_assert!(self.held_reads.is_empty() || is_open(), "reads wait only for an open vote");
     }
 
     pub(super) fn is_idle(&self) -> bool {

@@ -203,6 +203,7 @@ impl Group {
         let Some(lead) = self.lead.as_mut().filter(|it| matches!(it.phase, Phase::Idle)) else {
             return;
         };
+        assert!(lead.since_mono_ms.is_some(), "a leader proposes steps only after its takeover");
         let wants_seal = std::mem::take(&mut lead.wants_seal) && !lead.is_sealed;
         if lead.proposals.is_empty() && !wants_seal {
             return;
@@ -225,6 +226,15 @@ impl Group {
     /// Begins a phase, and sends its question.
     pub(super) fn enter(&mut self, phase: Phase, cx: &mut Context<'_>) {
         let Some(lead) = &mut self.lead else { return };
+        assert!(
+            lead.phase.batch().is_none_or(|batch| batch.steps.is_empty()),
+            "a leader has one entry in flight, and decides its steps before the next round"
+        );
+        debug_assert!(
+            !matches!(phase, Phase::Storing(_))
+                || self.voters.is_majority(|owner| lead.round.agreed.contains(&owner)),
+            "an entry is stored only after a majority has voted for it"
+        );
         lead.round.id.number += u64::from(!matches!(phase, Phase::Storing(_)));
         lead.round.since_mono_ms = cx.turn.now.mono_ms;
         lead.round.agreed.clear();
@@ -345,6 +355,11 @@ impl Group {
     fn finish_entry(&mut self, mut batch: Batch, cx: &mut Context<'_>) {
         let Some(lead) = &mut self.lead else { return };
         let (now_ms, round) = (cx.turn.now.mono_ms, &lead.round);
+        debug_assert!(
+            self.voters.is_majority(|owner| round.agreed.contains(&owner)),
+            "a round is finished only after a majority has agreed"
+        );
+        debug_assert!(round.id > self.finished, "a leader finishes its rounds in order");
         lead.is_sealed = true;
         (self.finished, self.notice_mono_ms) = (round.id, Some(now_ms + NOTICE_MS));
         decide(&batch.steps, &Ok(round.agreed.clone()), cx.turn);

@@ -100,7 +100,10 @@ impl Fence {
             None if ownership::owns(place, turn) => self.groups.insert(Group::new(place, turn)),
             None => return None,
         };
+        let promised = group.promised;
         let result = work(group, &mut Context { shared: &mut self.shared, turn });
+        debug_assert!(group.promised >= promised, "a promise never falls");
+        group.check_invariants(&self.shared);
         if !group.is_watched && !group.is_idle() {
             group.is_watched = true;
             self.watched.push(place);

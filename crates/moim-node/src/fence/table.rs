@@ -31,6 +31,10 @@ impl Groups {
 
     /// Adds a group whose place has none.
     pub(super) fn insert(&mut self, group: Group) -> &mut Group {
+        debug_assert!(
+            !self.contains_key(&group.place),
+            "a place has only one promise and one vote"
+        );
         let (partition, namespace) =
             (usize::from(group.place.partition.get()), group.place.namespace);
         self.0.resize_with(self.0.len().max(partition + 1), Row::new);

@@ -48,6 +48,10 @@ impl Group {
     pub(super) fn judge_promises(&mut self, cx: &mut Context<'_>) {
         let Some(lead) = &self.lead else { return };
         let Phase::Preparing(promises) = &lead.phase else { return };
+        debug_assert!(
+            self.voters.is_majority(|owner| promises.iter().any(|it| it.0 == owner)),
+            "a takeover needs the promises of a majority"
+        );
         let turn = &mut *cx.turn;
         let may_wait = turn.now.mono_ms < lead.round.since_mono_ms + ALL_PROMISES_MS
             && self.voters.all().any(|it| lead.round.awaits(it, turn) && !turn.has_stalled(it));
@@ -70,6 +74,7 @@ impl Group {
     /// Completes the takeover, and admits the attempts that have waited for it.
     pub(super) fn begin_to_serve(&mut self, since_mono_ms: u64, cx: &mut Context<'_>) {
         let Some(lead) = &mut self.lead else { return };
+        assert!(lead.since_mono_ms.is_none(), "a ballot has only one takeover");
         (lead.phase, lead.since_mono_ms) = (Phase::Idle, Some(since_mono_ms));
         cx.shared.ready.push(self.place);
         for attempt in std::mem::take(&mut lead.waiting) {

@@ -57,6 +57,7 @@ impl Granted {
 
     /// Promises the wanted keys whose copies a quorum read would get at once.
     fn promise(&mut self, recalls: &Recalls, is_reserved: impl Fn(&Target) -> bool, turn: &Turn) {
+        assert!(!self.is_revoked || self.wanted.is_empty(), "a revoked lease gets no promises");
         self.wanted.retain(|(target, until_mono_ms)| {
             match turn.store.cached_header(&target.data_key) {
                 Some((copy, batch))
@@ -108,6 +109,7 @@ impl Leases {
         if !may_lease || is_outdated {
             return Vec::new();
         }
+        assert!(self.records.is_empty(), "no lease is granted or renewed while a record waits");
         let lease = self.granted.entry(id).or_insert_with(|| Granted::new(turn));
         if lease.is_revoked {
             return Vec::new();
@@ -174,7 +176,9 @@ impl Leases {
                 send(id, LeaseMessage::Revoke, turn);
             }
             let unused_ms = if lease.is_revoked || !turn.can_ask(id.0) { 0 } else { UNUSED_MS_MAX };
-            now_ms < lease.until_mono_ms + unused_ms
+            let stays = now_ms < lease.until_mono_ms + unused_ms;
+            debug_assert!(stays || lease.recalls.is_empty(), "no recall outlasts its lease");
+            stays
         });
     }
 
@@ -187,6 +191,10 @@ impl Leases {
         for (&id, lease) in &mut self.granted {
             lease.promise(&self.recalls, &is_reserved, turn);
             lease.send_next(id, turn);
+            debug_assert!(
+                lease.recalls.iter().all(|recall| recall.message.is_some()),
+                "a recall is sent in the turn that opens it"
+            );
         }
         let due = |lease: &Granted| {
             let recall = lease.recalls.front().map(|recall| recall.until_mono_ms);

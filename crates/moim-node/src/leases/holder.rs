@@ -21,6 +21,8 @@ use crate::turn::Turn;
 /// The interval between renewals, in milliseconds.
 const RENEWAL_MS: u64 = 50;
 
+const _: () = assert!(RENEWAL_MS < LEASE_MS, "a holder renews a lease before it ends");
+
 /// A holder renews a lease for this many milliseconds after the last read.
 const ACTIVE_MS: u64 = 1_000;
 
@@ -91,6 +93,7 @@ impl Leases {
         now: Now,
         turn: &Turn,
     ) -> bool {
+        assert!(needed > 0, "a read under leases needs at least one promise");
         let (key, copy) = (key_hash(target), copy_hash(target, copy));
         let is_same = |promised: &u64| *promised == copy || !turn.keeps(LeaseRule::SameCopy);
         let mut count = 0;
@@ -153,6 +156,10 @@ impl Leases {
         }
         lease.promises.extend(grant.promised);
         if let Some(asked) = grant.renewal {
+            debug_assert!(
+                asked.mono_ms <= turn.now.mono_ms || !turn.keeps(LeaseRule::SameLease),
+                "a renewal quotes a past time of the holder"
+            );
             lease.renewed = Some(if turn.keeps(LeaseRule::FromAsking) { asked } else { turn.now });
         }
     }

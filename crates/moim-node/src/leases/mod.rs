@@ -160,6 +160,10 @@ impl Leases {
         is_reserved: impl Fn(&Target) -> bool,
         turn: &mut Turn,
     ) {
+        debug_assert!(
+            turn.store.leased.is_on || self.granted.values().all(|it| it.promised.is_empty()),
+            "the store reports its changes while any key is promised"
+        );
         self.recall_changes(turn);
         let due = [
             self.send_grants(is_reserved, turn),

@@ -49,13 +49,18 @@ impl Recalls {
     }
 
     pub(super) fn close(&mut self, recall: &Recall) {
-        self.by_place.remove(&(recall.place, recall.serial));
-        self.by_key.remove(&(recall.key, recall.serial));
+        let had_place = self.by_place.remove(&(recall.place, recall.serial));
+        let had_key = self.by_key.remove(&(recall.key, recall.serial));
+        assert!(had_place && had_key, "a recall is closed only once");
         self.needs_check = true;
     }
 
     /// Whether a copy is durable and not locked, and no holder may still read an earlier one.
     pub(super) fn may_reveal(&self, target: &Target, batch: BatchId, turn: &Turn) -> bool {
+        assert!(
+            turn.store.leased.changed.is_empty(),
+            "writes and votes recall their keys before a copy is promised or returned"
+        );
         let is_recalled = !self.by_key.is_empty() && {
             let has = |key| self.by_key.range((key, 0)..=(key, u64::MAX)).next().is_some();
             has(key_hash(target)) || has(ALL_KEYS)
@@ -69,6 +74,10 @@ impl Recalls {
 
     /// Sends a reply, or keeps it. Beyond the limit it is dropped, like a lost message.
     pub(super) fn send(&mut self, reply: QuorumReply, turn: &mut Turn) {
+        assert!(
+            turn.store.leased.changed.is_empty(),
+            "writes and votes recall their keys before a reply leaves"
+        );
         let rule = match reply.message {
             Message::WriteReply { .. } => LeaseRule::WritesWait,
             Message::AtomicWriteReply(_) | Message::Fence(_) => LeaseRule::StepsWait,

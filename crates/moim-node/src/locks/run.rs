@@ -4,6 +4,7 @@ use bytes::Bytes;
 use moim_commands::program::ProgramResult;
 use moim_commands::{Held, KeySet, Keys, NewValue, Reply, Value};
 use moim_core::object::Header;
+use moim_core::ring::Slot;
 
 use super::request::needs_key;
 use super::{Lock, LockReply, LockRequest, SlotWrites, State, Table, Verb, hidden_edit, table};
@@ -113,6 +114,11 @@ impl LockRequest {
 
     /// Replaces the step's lock in its home with the record, if there is one.
     fn store_record(&self, record: &Bytes, keys: &mut Keys, host: &Host<'_>) {
+        debug_assert_eq!(
+            Slot::of_key(host.table),
+            self.lock.home,
+            "a step commits only in its home"
+        );
         if record.is_empty() || !host.options.keeps(WideRule::Record) {
             return table::remove(keys, host.table, self.lock.id);
         }
@@ -157,6 +163,12 @@ impl LockRequest {
                 Ok(LockReply::Busy(holder.id.origin.0, holder.keys.clone()))
             }
             None if !(host.has_earlier_waiters && host.options.keeps(WideRule::Turns)) => {
+                debug_assert!(
+                    table
+                        .blocking(host.lacks_majority)
+                        .all(|it| it.id == lock.id || !it.keys.intersects(&lock.keys)),
+                    "a slot never grants a key that another step holds"
+                );
                 table::store(keys, host.table, &lock);
                 Ok(LockReply::Granted(host.own, host.is_first_owner))
             }
@@ -169,6 +181,11 @@ impl LockRequest {
 fn write(slot: &SlotWrites, keys: &mut Keys, host: &Host<'_>) -> Result<(), Reply> {
     let mut result = Ok(());
     for write in &slot.writes {
+        debug_assert_eq!(
+            Slot::of_key(&write.key),
+            Slot::of_key(host.table),
+            "a slot receives only the writes of its own keys"
+        );
         let applied = match host.headers {
             Some(header_of) => write.merge(keys, header_of(&write.key), slot.begun, host),
             None => write.apply(keys),

@@ -177,6 +177,8 @@ impl Step {
 impl Coordinator {
     /// Starts the writes of everything that the step's requests have changed.
     pub(super) fn commit(&mut self, step: &mut Step, turn: &mut Turn) {
+        assert!(!step.is_writing, "a step commits once in each attempt");
+        debug_assert!(!step.is_waiting(), "a step commits only after its reads have ended");
         let conflict = step.admitted.conflict;
         step.release_unchanged(turn);
         step.ask_for_promises(turn);
@@ -202,6 +204,7 @@ impl Coordinator {
 
     /// Sends the edits of a merging step to the replicas.
     fn write_edits(&mut self, step: &mut Step, edits: Vec<Edit>, turn: &mut Turn) {
+        debug_assert!(!step.admitted.is_fenced, "a fenced step writes only after a vote");
         let is_atomic = edits.len() > 1
             && turn.feature_level() >= FeatureLevel::LEVEL_2
             && !turn.has_bug(Mutation::StepsKeyByKey);
@@ -288,7 +291,12 @@ impl Coordinator {
             unchanged_since: unchanged_since(held, turn).filter(|_| !edit.changed),
             ..version_of(edit.value)
         };
-        StoredObject::new(Object::Lww(self.new_version(target, new, turn)))
+        let version = self.new_version(target, new, turn);
+        debug_assert!(
+            !step.admitted.is_fenced || held.is_none_or(|held| held.written() < version.written),
+            "a fenced write is stamped later than the version that it replaces"
+        );
+        StoredObject::new(Object::Lww(version))
     }
 
     /// The base for a key that a wide step overwrites. It ranks at the time of that step.

@@ -146,6 +146,11 @@ impl Coordinator {
     /// Proposes a fenced step. If its edits were rejected, only the requests that ran before them go on.
     pub(super) fn propose(&mut self, step: &mut Step, mut edits: Vec<Edit>, turn: &mut Turn) {
         let Some(mut fencing) = step.fencing.take() else { return };
+        debug_assert!(step.admitted.is_fenced, "a fenced step reads a majority");
+        debug_assert!(
+            step.ran.iter().all(|waiter| waiter.ballot() == Some(fencing.ballot)),
+            "the requests of a step were admitted under its ballot"
+        );
         if let Some(failed) = step.failed.take_if(|_| fencing.before_edits > 0) {
             for waiter in step.ran.split_off(fencing.before_edits) {
                 self.answer_waiter(waiter, failed.clone(), turn);

@@ -89,6 +89,26 @@ fn page_bytes(edit: &Edit, turn: &Turn) -> u64 {
 }
 
 impl Step {
+    /// Checks that the step has the locks that its commit needs.
+    fn check_locks(&self, edits: &[Edit], turn: &Turn) {
+        let is_granted = |slot| self.slots.get(&slot).is_some_and(|it| it.grantor.is_some());
+        debug_assert!(self.is_own(), "only the executor commits a step");
+        debug_assert!(
+            is_granted(self.lock.home),
+            "a step commits only after it has locked its home"
+        );
+        if turn.keeps(WideRule::LockThenRead) && turn.keeps(WideRule::RunAgain) {
+            debug_assert!(
+                self.keys.keys().all(|key| is_granted(Slot::of_key(key))),
+                "a step has locks in every slot that it has read"
+            );
+            debug_assert!(
+                edits.iter().all(|edit| is_granted(Slot::of_key(&edit.key))),
+                "a step has locks in every slot that it writes"
+            );
+        }
+    }
+
     pub(super) fn finish_of(&self, slot: Slot) -> Verb {
         let writes = self.delivery.record.0.get(&slot).cloned().unwrap_or_default();
         Verb::Finish { is_forced: self.forces_writes() && !writes.writes.is_empty(), writes }
@@ -121,6 +141,14 @@ impl Step {
 
     /// Sends `Finish` to the slots that may have a lock of the step.
     pub(super) fn begin_delivery(&mut self) {
+        assert!(
+            !matches!(self.phase, Phase::Finishing | Phase::Ending),
+            "a step is decided only once"
+        );
+        debug_assert_eq!(
+            self.awaited, 0,
+            "a step unlocks its keys only after all its calls have ended"
+        );
         self.phase = Phase::Finishing;
         self.keys.clear();
         let locked = self.slots.iter().filter(|(_, it)| {
@@ -159,6 +187,7 @@ impl Coordinator {
 
     pub(super) fn begin_commit(&mut self, step: &mut Step, trial: Trial, turn: &mut Turn) {
         let edits: Vec<_> = trial.keys.into_edits().collect();
+        step.check_locks(&edits, turn);
         if let Some(failed) = self.lack_of_room_for(step, &edits, turn) {
             return self.reject_step(step, failed, turn);
         }
@@ -257,6 +286,7 @@ impl Coordinator {
 
     /// Unlocks the keys of a step that has not committed. Its requests start again.
     pub(super) fn cancel(&mut self, step: &mut Step, turn: &mut Turn) {
+        debug_assert!(step.is_own(), "a recovery leaves the decision to the home");
         for work in std::mem::take(&mut step.works) {
             self.queue_work(work, turn);
         }

@@ -142,7 +142,8 @@ impl Wide {
 
     fn add_step(&mut self, step: Step) {
         self.ready.insert(step.number);
-        self.steps.insert(step.number, Box::new(step));
+        let replaced = self.steps.insert(step.number, Box::new(step));
+        assert!(replaced.is_none(), "the number of a step is never used again");
     }
 }
 

@@ -33,6 +33,7 @@ pub(super) struct Verification {
 
 impl Step {
     pub(super) fn begin_verification(&mut self, turn: &Turn) {
+        assert!(self.slots.is_empty(), "an optimistic step takes no locks");
         let last = std::mem::take(&mut self.verification);
         (self.verification.tries, self.verification.keys) = (last.tries + 1, self.keys.len());
         self.phase = Phase::Verifying;

@@ -215,7 +215,8 @@ impl Queue {
     pub(super) fn release(&mut self, step: &mut Step) {
         let hashes = std::mem::take(&mut step.named);
         for hash in &hashes {
-            self.running_keys.remove(hash);
+            let was_running = self.running_keys.remove(hash);
+            assert!(was_running, "only one running step of an executor names a key");
         }
         if !hashes.is_disjoint(&self.blocked_keys) {
             self.unblock();

@@ -305,6 +305,7 @@ impl Step {
 
     /// Continues a recovery with the answer of the home.
     pub(super) fn end_closing(&mut self, turn: &mut Turn) {
+        assert!(!self.is_own(), "only a recovery closes a step");
         match self.delivery.home_reply.take() {
             Some(Ok(LockReply::Closed)) => self.warn_if_record_is_lost(turn),
             Some(Ok(LockReply::Record(encoded)))
