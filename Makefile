@@ -1,16 +1,15 @@
 # `make help` lists the targets. Variables:
 #
-#   ARGS="…"         extra arguments for dev, e2e, differential, bench and measure
+#   ARGS="…"         extra arguments for dev, e2e, release-check, differential, bench and measure
 #   CRATES="…"       the crates that `make check` tests; by default those that differ from the main branch
-#   JOBS=3           the number of scenarios that `make e2e` runs at once; by default 1
+#   JOBS=3           the number of scenarios that `make e2e` runs at once; by default 5
 #   ENGINE=memory    the same as ARGS="--engine memory": nodes keep no data when they stop
-#   MOIM=PATH        a `moim` binary for `make e2e`, `make measure` and `make dist` to use instead of building one
+#   MOIM=PATH        a `moim` binary for e2e, release-check, measure and dist to use instead of building one
 #   PROFILE=dist     the Cargo profile of bench, budgets and measure; by default tune, or dist with ARGS=--document
 #   CROSS=TARGET     a second target for `make dist`, such as aarch64-unknown-linux-musl
 #   SIMULATION="…"   a command to run instead of the simulator's sweep
 
 ARGS ?=
-JOBS ?= 1
 CARGO ?= cargo
 # Exported so that cargo uses this directory even if the user's cargo settings name another.
 export CARGO_TARGET_DIR := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)
@@ -30,8 +29,10 @@ CRATES ?= $(sort $(CHANGED_CRATES) $(if $(filter moim-runtime moim-resp moim-htt
   $(if $(filter moim-tools,$(CHANGED_CRATES)),moim))
 # Current servers that `make test` also compares Moim with, if they are installed. See docs/internals/differential-testing.md.
 REFERENCES ?= $(wildcard $(BINARIES)/redis/bin/redis-server $(BINARIES)/valkey/bin/valkey-server)
+TEST_STAGES = static-checks test-docs test-build test-crates test-redis test-simulator
 
-.PHONY: help dev dist check test e2e lint reference sim differential soak bench budgets measure bootstrap static-checks
+.PHONY: $(TEST_STAGES)
+.PHONY: help dev dist check test e2e release-check lint reference sim differential soak bench budgets measure bootstrap
 .NOTPARALLEL:
 
 help:
@@ -39,7 +40,8 @@ help:
 	@echo 'make dist          build a static program, a Debian package and an OCI image in target/packages'
 	@echo 'make check         quick check: format, lints, and the tests of the crates you changed; CRATES="moim-node"'
 	@echo 'make test          everything that must pass: format, lints, licences, docs, tests, comparison with Redis, simulation'
-	@echo 'make e2e           all scenarios on real processes, including the long ones; ARGS=crashes selects by name; JOBS=3'
+	@echo 'make e2e           every feature and kind of fault on real processes, at small sizes; ARGS=crashes selects by name'
+	@echo 'make release-check the scenarios of e2e, and also their full sizes, applications, Kubernetes and a fresh clone'
 	@echo 'make lint          checks that need the internet or extra tools: advisories, unused dependencies, spelling'
 	@echo 'make reference     regenerate docs/reference and the API schemas from the code'
 	@echo 'make sim           a long run of the simulator; SEEDS=20000 OPERATIONS=2000'
@@ -75,27 +77,43 @@ check: static-checks
 	$(if $(filter moim-e2e,$(CRATES)),$(CARGO) build -p moim)
 	$(if $(strip $(CRATES)),$(CARGO) test $(addprefix -p ,$(CRATES)),@echo 'No crate differs from main, so no tests were run. Name crates with CRATES=.')
 
-test: static-checks
+test:
+	@MAKE="$(MAKE)" scripts/stages $(TEST_STAGES)
+
+test-docs:
 	scripts/check-dependencies
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --workspace --no-deps
+
+# This also builds the programs that the later stages run.
+test-build:
+	$(CARGO) test --workspace --no-run
+
+test-crates:
 	$(CARGO) test --workspace
-# `cargo test` has built the programs below. On a slow machine the differential test runs fewer seeds instead of taking longer.
+
+# On a slow machine the differential test runs fewer seeds instead of taking longer.
+test-redis:
 	"$(BINARIES)/debug/moim-differential" --moim "$(BINARIES)/debug/moim" --seeds 300 --duration 25s
 	for server in $(REFERENCES); do \
 	  "$(BINARIES)/debug/moim-differential" replies --moim "$(BINARIES)/debug/moim" --redis-server "$$server" --seeds 300 --duration 15s || exit; \
 	done
 	"$(BINARIES)/debug/moim-differential" replies --moim "$(BINARIES)/debug/moim" --seeds 150 --duration 15s -- \
 		--set=node.experiments=true --set=node.tiny_pages=true --set=node.cache_bytes=1048576
+
 # The debug build of the simulator has its assertions on.
+test-simulator:
 	$(or $(SIMULATION),"$(BINARIES)/debug/moim-sim" $(SWEEP))
 	$(if $(SIMULATION),,"$(BINARIES)/debug/moim-sim" sweep --seeds 48 --batched-reads)
 	$(if $(SIMULATION),,"$(BINARIES)/debug/moim-sim" sweep --seeds 48 --batched-reads --workload leases)
 
-e2e: BOOTSTRAP = --clients
-e2e: bootstrap
-	$(if $(MOIM),,$(CARGO) build --release -p moim)
-	$(CARGO) build -p moim-sim
-	MOIM="$(or $(MOIM),$(BINARIES)/release/moim)" CARGO="$(CARGO)" scripts/e2e --jobs $(JOBS) $(ARGS)
+e2e: PROFILE = tune
+e2e: TIER = e2e
+release-check: PROFILE = dist
+release-check: TIER = release
+e2e release-check:
+	@scripts/bootstrap --$(TIER)
+	$(if $(MOIM),,$(CARGO) build --profile $(PROFILE) -p moim)
+	MOIM="$(or $(MOIM),$(BINARIES)/$(PROFILE)/moim)" CARGO="$(CARGO)" scripts/e2e --tier $(TIER) $(addprefix --jobs ,$(JOBS)) $(ARGS)
 
 lint:
 	@scripts/lint

@@ -41,15 +41,17 @@ def read(connection, count):
 
 
 def pipelines():
+    sets = int(sys.argv[3])
+    gets = sets // 5
     with connect() as connection:
         began = time.time()
-        connection.sendall(command("GET", "pipeline:none") * 200_000)
-        equal(read(connection, 5 * 200_000), b"$-1\r\n" * 200_000, "200,000 GET written at once")
-        print(f"200,000 GET written before the first answer is read: {time.time() - began:.1f} s")
+        connection.sendall(command("GET", "pipeline:none") * gets)
+        equal(read(connection, 5 * gets), b"$-1\r\n" * gets, f"{gets} GET written at once")
+        print(f"{gets} GET written before the first answer is read: {time.time() - began:.1f} s")
         began = time.time()
-        connection.sendall(b"".join(command("SET", f"pipeline:{i % 1000}", i) for i in range(1_000_000)))
-        equal(read(connection, 5 * 1_000_000), b"+OK\r\n" * 1_000_000, "1,000,000 SET written at once")
-        print(f"1,000,000 SET written before the first answer is read: {time.time() - began:.1f} s")
+        connection.sendall(b"".join(command("SET", f"pipeline:{i % 1000}", i) for i in range(sets)))
+        equal(read(connection, 5 * sets), b"+OK\r\n" * sets, f"{sets} SET written at once")
+        print(f"{sets} SET written before the first answer is read: {time.time() - began:.1f} s")
 
 
 def late_reader():
@@ -76,11 +78,11 @@ def limits():
     else:
         raise AssertionError("SET of 20 MB was taken")
     equal(r.client_id(), before, "the connection after a SET of 20 MB")
-    keys = [f"key:{i}" for i in range(1_100_000)]
+    keys = [f"key:{i}" for i in range(int(sys.argv[3]) // 10 * 11)]
     r.mset({keys[0]: 1, keys[-1]: 1})
     began = time.time()
-    equal(r.delete(*keys), 2, "DEL of 1,100,000 keys")
-    print(f"DEL of 1,100,000 keys: {time.time() - began:.1f} s")
+    equal(r.delete(*keys), 2, f"DEL of {len(keys)} keys")
+    print(f"DEL of {len(keys)} keys: {time.time() - began:.1f} s")
 
 
 def work():

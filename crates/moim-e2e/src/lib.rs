@@ -12,7 +12,7 @@
 //! use moim_e2e::{Cluster, Workload, Writer, eventually};
 //!
 //! #[test]
-//! #[ignore = "long"] // Without this line, `make test` runs the scenario too.
+//! #[ignore = "long"] // The scenario's tier.
 //! fn a_killed_server_loses_no_write() -> Result<()> {
 //!     let cluster = Cluster::start_with(3, |server| server.set("node.memtable_bytes", 2 << 20))?;
 //!     let writer = Writer::start(&cluster, &[1, 2, 3], Workload::default());
@@ -39,15 +39,35 @@
 //! A scenario must pass on a slow, busy machine. Wait for a condition with [`eventually`] or
 //! [`wait_until`] instead of sleeping, and do not assert how long something takes. Use
 //! [`Server::long_timeouts`] where a single request must succeed. Match on error codes, exit codes
-//! and JSON fields rather than on the wording of messages. Mark a scenario `#[ignore = "long"]` if
-//! it takes more than half a minute, or needs root or a client library. Add it to `alone.txt` if it
-//! cannot share the machine with other scenarios. Start the name of a variable that configures it
-//! with `MOIM_E2E_`, so that `make e2e` does not reuse a pass with another value.
+//! and JSON fields rather than on the wording of messages. Start the name of a variable that
+//! configures a scenario with `MOIM_E2E_`, so that `make e2e` does not reuse a pass with another value.
+//!
+//! # Tiers
+//!
+//! The reason in a scenario's `ignore` attribute names the lowest tier that runs it.
+//!
+//! | Reason | Runs in | For |
+//! |---|---|---|
+//! | no attribute | `make test` | about twenty scenarios that take seconds, and need neither root nor a client library |
+//! | `long` | `make e2e` | every feature and every kind of fault, at a small size |
+//! | `release` | `make release-check` | full sizes, application suites, Kubernetes, and programs that must be compiled |
+//! | `checkers` | `make e2e ARGS="--tier checkers"` | proofs that a checker finds the faults of an earlier release |
+//!
+//! Several scenarios run at once. A second word, as in `"long, timed"`, changes that.
+//!
+//! | Word | The scenario | It runs beside |
+//! |---|---|---|
+//! | `idle` | waits for minutes, and tolerates a busy machine | the others, without counting as a job |
+//! | `timed` | has a light load, and depends on short timeouts | timed and idle scenarios |
+//! | `alone` | has a heavy load, and depends on short timeouts or has its full size | no other scenario |
+//!
+//! `scripts/e2e` does not start if any scenario has another reason. A large scenario is one function
+//! with two tests: a `release` test at full size, and a `long` test at about a twentieth of it.
 //!
 //! # Running scenarios
 //!
 //! ```text
-//! make e2e                     # all of them; ARGS=disk selects by name
+//! make e2e ARGS=disk           # the scenarios with this word in their names
 //! cargo build -p moim          # cargo does not rebuild the server for this crate
 //! cargo test -p moim-e2e --test scenarios -- --include-ignored --nocapture FILE::NAME
 //! ```

@@ -117,6 +117,7 @@ fn a_bulk_load_in_a_transaction_is_divided_unless_it_has_one_slot() -> Result<()
 }
 
 #[test]
+#[ignore = "long"]
 fn later_calls_do_not_overtake_the_first_script_that_leaves_its_slot() -> Result<()> {
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
     let mut client = cluster.redis(1)?;
@@ -134,6 +135,7 @@ fn later_calls_do_not_overtake_the_first_script_that_leaves_its_slot() -> Result
 }
 
 #[test]
+#[ignore = "long"]
 fn mset_is_atomic_on_the_cluster_port_of_a_consistent_namespace() -> Result<()> {
     let cluster = Cluster::start_with(1, |server| {
         server.long_timeouts();

@@ -64,32 +64,32 @@ fn run_python(packages: &[&str], arguments: &[&str]) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn celery_runs_tasks_chains_chords_and_remote_control() -> Result<()> {
     // Celery imports `packaging` only for its Redis transport.
     run_python(&["celery", "redis", "packaging"], &["with_celery"])
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn huey_runs_tasks_schedules_and_pipelines() -> Result<()> {
     run_python(&["huey", "redis"], &["with_huey"])
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn dramatiq_runs_tasks_retries_and_pipelines() -> Result<()> {
     run_python(&["dramatiq", "redis"], &["with_dramatiq"])
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn rq_runs_jobs_dependencies_and_retries() -> Result<()> {
     run_python(&["rq"], &["with_rq"])
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn asynq_runs_schedules_retries_and_cancels_tasks() -> Result<()> {
     let source = ("main.go", include_str!("../clients/applications/with_asynq.go"));
     let download = "go mod init tasks && go get github.com/hibiken/asynq@v0.26.0";
@@ -104,7 +104,7 @@ fn asynq_runs_schedules_retries_and_cancels_tasks() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn redisson_announces_every_expired_entry() -> Result<()> {
     needs::program("javac")?;
     let pom = ("pom.xml", include_str!("../clients/consistent/pom.xml"));
@@ -135,19 +135,19 @@ fn run_spring_session(repository: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn spring_session_shares_renames_and_expires_sessions() -> Result<()> {
     run_spring_session("default")
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn spring_session_finds_indexed_sessions_and_reports_their_end() -> Result<()> {
     run_spring_session("indexed")
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn socket_io_reaches_the_clients_of_all_servers() -> Result<()> {
     let script = "npm install --no-fund --no-audit socket.io socket.io-client @socket.io/redis-adapter redis";
     let directory = needs::install("node-socket-io", &[("package.json", "{}")], script)?;
@@ -171,38 +171,38 @@ fn run_node(packages: &[&str], file: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn bullmq_runs_jobs_and_flows_and_reports_their_events() -> Result<()> {
     run_node(&["bullmq", "ioredis"], "with_bullmq.js")
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn bull_runs_jobs_with_priorities_delays_and_retries() -> Result<()> {
     run_node(&["bull@4.16.5"], "with_bull.js")
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn bee_queue_runs_jobs_with_delays_and_retries() -> Result<()> {
     run_node(&["bee-queue@2.0.0"], "with_bee_queue.js")
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn node_resque_runs_queues_schedules_and_failures() -> Result<()> {
     run_node(&["node-resque@9.7.1"], "with_node_resque.js")
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn saq_runs_unique_scheduled_and_retried_jobs() -> Result<()> {
     // SAQ imports `typing_extensions` without declaring it.
     run_python(&["saq==0.26.4", "redis==6.4.0", "typing-extensions"], &["with_saq"])
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn django_cacheops_invalidates_the_queries_of_a_changed_row() -> Result<()> {
     run_python(&["django-cacheops==7.2", "django==5.2.20"], &["with_cacheops"])
 }
@@ -220,7 +220,7 @@ fn run_script(interpreter: &str, file: &str, arguments: &[&str]) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn sidekiq_runs_jobs_schedules_retries_and_remote_control() -> Result<()> {
     needs::program("sidekiq")?;
     run_script("ruby", "with_sidekiq.rb", &[])
@@ -237,7 +237,7 @@ fn require_php(library: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn symfony_invalidates_its_cache_by_tag() -> Result<()> {
     require_php("Symfony/Component/Cache")?;
     run_script("php", "with_symfony.php", &[])
@@ -249,33 +249,33 @@ fn run_laravel(part: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn laravel_runs_queued_jobs_chains_and_retries() -> Result<()> {
     run_laravel("queue")
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn laravel_flushes_its_cache_by_tag() -> Result<()> {
     run_laravel("cache")
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn django_channels_sends_to_channels_and_groups() -> Result<()> {
     run_python(&["channels-redis"], &["with_channels", "core"])?;
     run_python(&["channels-redis"], &["with_channels", "pubsub"])
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn the_moving_window_of_limits_admits_exactly_its_limit() -> Result<()> {
     run_python(&["limits", "redis"], &["with_limits"])
 }
 
 /// `MOIM_E2E_REQUESTS` sets another number of requests than the default of 100,000.
 #[test]
-#[ignore = "long"]
+#[ignore = "release, alone"]
 fn redis_benchmark_runs_all_its_tests() -> Result<()> {
     needs::program("redis-benchmark")?;
     run_on_clusters(|cluster| {

@@ -35,7 +35,7 @@ fn run_with_redis_py(file: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn redis_py_works_with_resp2_resp3_and_asyncio() -> Result<()> {
     run_with_redis_py("redis_py.py")
 }
@@ -47,7 +47,7 @@ fn exporters_cluster_clients_and_test_suites_get_the_replies_they_expect() -> Re
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn locks_rate_limiters_and_transactions_hold_while_a_server_is_killed() -> Result<()> {
     let python = needs::python(&["redis", "limits", "django-redis"])?;
     let packages = ["ioredis", "redis", "redlock", "redis-semaphore", "rate-limiter-flexible"];
@@ -70,19 +70,29 @@ fn locks_rate_limiters_and_transactions_hold_while_a_server_is_killed() -> Resul
     Ok(())
 }
 
-#[test]
-#[ignore = "long"]
-fn saves_and_logouts_are_not_undone_by_concurrent_session_refreshes() -> Result<()> {
+fn race_saves_and_refreshes(rounds: &str) -> Result<()> {
     let python = needs::python(&["redis"])?;
     let modules = needs::node_modules(&["express", "express-session", "connect-redis", "redis"])?;
     for servers in 1..=3 {
         let cluster = Cluster::start_with(servers, Server::long_timeouts)?;
         symlink(&modules, cluster.root().join("node_modules"))?;
         for (interpreter, file) in [(Path::new("node"), "saves.mjs"), (&*python, "saves.py")] {
-            finish(Background::start(&mut script(&cluster, interpreter, file, &["10000"]))?)?;
+            finish(Background::start(&mut script(&cluster, interpreter, file, &[rounds]))?)?;
         }
     }
     Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_few_saves_and_logouts_are_not_undone_by_session_refreshes() -> Result<()> {
+    race_saves_and_refreshes("500")
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn saves_and_logouts_are_not_undone_by_concurrent_session_refreshes() -> Result<()> {
+    race_saves_and_refreshes("10000")
 }
 
 /// Starts one step of `outside_connections.py`.
@@ -92,15 +102,25 @@ fn connection_step(cluster: &Cluster, name: &str, arguments: &[&str]) -> Result<
     Background::start(python.args([name, &cluster.base_port().to_string()]).args(arguments))
 }
 
-#[test]
-#[ignore = "long"]
-fn huge_pipelines_huge_commands_and_late_readers_are_served() -> Result<()> {
+fn serve_demanding_clients(size: &str) -> Result<()> {
     // Client buffers get a sixteenth of the memory, and these pipelines need the default amount.
     let cluster = Cluster::start_with(3, |server| server.set("node.memory_bytes", 1 << 30))?;
     let late_reader = connection_step(&cluster, "late", &[])?;
-    finish(connection_step(&cluster, "pipelines", &[])?)?;
-    finish(connection_step(&cluster, "limits", &[])?)?;
+    finish(connection_step(&cluster, "pipelines", &[size])?)?;
+    finish(connection_step(&cluster, "limits", &[size])?)?;
     finish(late_reader)
+}
+
+#[test]
+#[ignore = "long, timed"]
+fn long_pipelines_huge_commands_and_late_readers_are_served() -> Result<()> {
+    serve_demanding_clients("50000")
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn huge_pipelines_huge_commands_and_late_readers_are_served() -> Result<()> {
+    serve_demanding_clients("1000000")
 }
 
 #[test]
@@ -123,7 +143,7 @@ fn a_cluster_client_is_redirected_to_a_server_that_is_back() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn a_cluster_client_moves_away_from_a_server_whose_disk_fails() -> Result<()> {
     needs::program("prlimit")?;
     let cluster = Cluster::start_with(3, |server| {

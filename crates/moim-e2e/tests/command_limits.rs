@@ -5,7 +5,7 @@ use std::{fs, thread};
 use anyhow::{Context as _, Result, bail, ensure};
 use moim_e2e::redis::command;
 use moim_e2e::{
-    Cluster, Connection, Reply, TIMEOUT, eventually, step, wait_until, wait_until_within,
+    Cluster, Connection, Reply, Server, TIMEOUT, eventually, step, wait_until, wait_until_within,
 };
 
 const ALL: [u16; 3] = [1, 2, 3];
@@ -14,14 +14,12 @@ const ALL: [u16; 3] = [1, 2, 3];
 const DATABASES: [&str; 2] = ["1", "2"];
 
 fn start(memory_bytes: u64) -> Result<Cluster> {
-    start_with_pages(memory_bytes, true)
+    start_with(memory_bytes, |_| {})
 }
 
-fn start_with_pages(memory_bytes: u64, is_paged: bool) -> Result<Cluster> {
+fn start_with(memory_bytes: u64, configure: impl Fn(&mut Server)) -> Result<Cluster> {
     Cluster::start_with(3, |server| {
-        if !is_paged {
-            server.set("node.paged_collection_bytes", 1_u64 << 40);
-        }
+        configure(server);
         server.long_timeouts();
         server.set("node.memory_bytes", memory_bytes);
         server.flag("--namespace", "1:slots=one");
@@ -95,20 +93,34 @@ fn ensure_within_budget(cluster: &Cluster, memory_bytes: u64) -> Result<()> {
 
 #[test]
 #[ignore = "long"]
-fn commands_on_many_large_lists_stay_within_the_memory_budget() -> Result<()> {
-    use_many_large_lists(true)?;
-    use_many_large_lists(false)
+fn commands_work_on_more_lists_than_the_cache_holds() -> Result<()> {
+    use_many_large_lists(true, 2_500, Some(2 << 20))?;
+    use_many_large_lists(false, 2_500, Some(2 << 20))
 }
 
-fn use_many_large_lists(is_paged: bool) -> Result<()> {
+#[test]
+#[ignore = "release, alone"]
+fn commands_on_many_large_lists_stay_within_the_memory_budget() -> Result<()> {
+    use_many_large_lists(true, 50_000, None)?;
+    use_many_large_lists(false, 50_000, None)
+}
+
+fn use_many_large_lists(is_paged: bool, item_bytes: usize, cache_bytes: Option<u64>) -> Result<()> {
     const MEMORY_BYTES: u64 = 128 << 20;
-    let cluster = start_with_pages(MEMORY_BYTES, is_paged)?;
+    let cluster = start_with(MEMORY_BYTES, |server| {
+        if !is_paged {
+            server.set("node.paged_collection_bytes", 1_u64 << 40);
+        }
+        if let Some(bytes) = cache_bytes {
+            server.set("node.cache_bytes", bytes);
+        }
+    })?;
     let keys: Vec<_> = (0..14).map(|number| format!("list{number}")).collect();
     let each = |format: &'static str| keys.iter().map(move |key| format.replace("KEY", key));
     for database in DATABASES {
         let mut client = connect(&cluster, database)?;
         for start in each("RPUSH KEY") {
-            fill(&mut client, &start, 400, 10, |_| "j".repeat(50_000))?;
+            fill(&mut client, &start, 400, 10, |_| "j".repeat(item_bytes))?;
         }
         restart_all(&cluster)?;
         let mut client = connect(&cluster, database)?;
@@ -130,14 +142,10 @@ fn use_many_large_lists(is_paged: bool) -> Result<()> {
     Ok(())
 }
 
-#[test]
-#[ignore = "long"]
-fn the_backup_of_a_busy_consistent_list_stays_within_the_memory_budget() -> Result<()> {
-    const MEMORY_BYTES: u64 = 256 << 20;
-    const JOBS: usize = 1_300;
-    let cluster = start(MEMORY_BYTES)?;
+fn back_up_a_busy_list(jobs: usize, memory_bytes: u64) -> Result<()> {
+    let cluster = start(memory_bytes)?;
     let (mut client, job) = (connect(&cluster, "2")?, |at| format!("{at:050000}"));
-    fill(&mut client, "RPUSH jobs", JOBS, 10, job)?;
+    fill(&mut client, "RPUSH jobs", jobs, 10, job)?;
     for (server, is_busy) in [(1, false), (2, true), (3, true)] {
         let name = format!("copy{server}");
         let mut backup =
@@ -149,18 +157,30 @@ fn the_backup_of_a_busy_consistent_list_stays_within_the_memory_budget() -> Resu
             Ok(!backup.is_running()?)
         })?;
         backup.wait(TIMEOUT)?.successful()?;
-        ensure_within_budget(&cluster, MEMORY_BYTES)?;
+        ensure_within_budget(&cluster, memory_bytes)?;
 
         let restore = ["backup", "restore", "--from", &name, "-n", "2", "--into", &name];
         cluster.spawn_moim(1, &restore)?.wait(10 * TIMEOUT)?.successful()?;
         let mut copy = connect(&cluster, &name)?;
-        for at in (0..=JOBS).step_by(20) {
-            let expected = if at < JOBS { Some(job(at)) } else { is_busy.then(|| "later".into()) };
+        for at in (0..=jobs).step_by(20) {
+            let expected = if at < jobs { Some(job(at)) } else { is_busy.then(|| "later".into()) };
             let item = copy.expect(&["LINDEX", "jobs", &at.to_string()])?;
             ensure!(item.text() == expected, "item {at} differs");
         }
     }
     Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn the_backup_of_a_busy_consistent_list_is_complete() -> Result<()> {
+    back_up_a_busy_list(60, 64 << 20)
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn the_backup_of_a_busy_consistent_list_stays_within_the_memory_budget() -> Result<()> {
+    back_up_a_busy_list(1_300, 256 << 20)
 }
 
 /// Removes most of a sorted set of `members`, and of a list and a set that are a fifth as large. Checks the result on disk.
@@ -195,36 +215,48 @@ fn remove_most_elements(members: usize) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn large_removals_survive_a_restart() -> Result<()> {
     remove_most_elements(20_000)
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release, alone"]
 fn removals_from_half_a_million_members_are_not_refused() -> Result<()> {
     remove_most_elements(500_000)
 }
 
-#[test]
-#[ignore = "long"]
-fn a_trim_does_not_write_the_items_that_it_keeps() -> Result<()> {
+fn trim_half_of_a_list(item_bytes: u16) -> Result<()> {
     let cluster = start(1 << 30)?;
     let logged = || cluster.metric(1, "moim_storage_log_bytes_total");
     for database in DATABASES {
         let mut client = connect(&cluster, database)?;
         client.expect(&words("MOIM.LEVEL READ ALL WRITE ALL"))?;
-        fill(&mut client, "RPUSH jobs", 3_000, 10, |_| "j".repeat(60_000))?;
+        fill(&mut client, "RPUSH jobs", 3_000, 10, |_| "j".repeat(item_bytes.into()))?;
         let before = logged()?;
         check(&mut client, "LTRIM jobs 0 1449", "OK")?;
         check(&mut client, "LLEN jobs", "(integer) 1450")?;
         let bytes = logged()? - before;
-        ensure!(bytes < 5e6, "the trim has logged {bytes} bytes");
+        ensure!(bytes < 83.0 * f64::from(item_bytes), "the trim has logged {bytes} bytes");
         check(&mut client, "DEL jobs", "(integer) 1")?;
     }
     Ok(())
 }
 
 #[test]
+#[ignore = "long"]
+fn a_trim_of_small_items_does_not_write_the_items_that_it_keeps() -> Result<()> {
+    trim_half_of_a_list(3_000)
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn a_trim_does_not_write_the_items_that_it_keeps() -> Result<()> {
+    trim_half_of_a_list(60_000)
+}
+
+#[test]
+#[ignore = "long"]
 fn one_entry_does_not_wake_all_consumers_of_a_group() -> Result<()> {
     const CONSUMERS: usize = 200;
     let cluster = start(256 << 20)?;
@@ -262,9 +294,10 @@ fn one_entry_does_not_wake_all_consumers_of_a_group() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_flush_resumes_after_a_failure() -> Result<()> {
     const KEYS: usize = 3_000;
-    let cluster = Cluster::start_with(3, moim_e2e::Server::long_timeouts)?;
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     let mut client = cluster.redis_at(1, "ALL")?;
     fill(&mut client, "MSET", KEYS, 500, |at| format!("{{{}}}{at} value", at % 30))?;
     ensure!(array_length(client.expect(&["KEYS", "*"])?)? == KEYS);
@@ -288,13 +321,22 @@ fn a_flush_resumes_after_a_failure() -> Result<()> {
     check(&mut client, "DBSIZE", "(integer) 0")
 }
 
+fn list_keys(count: usize, memory_bytes: u64) -> Result<()> {
+    let cluster = start(memory_bytes)?;
+    let mut client = cluster.redis(1)?;
+    fill(&mut client, "MSET", count, 250, |at| format!("{{{}}}{at} value", at / 250))?;
+    ensure!(array_length(client.expect(&["KEYS", "*"])?)? == count);
+    ensure_within_budget(&cluster, memory_bytes)
+}
+
 #[test]
 #[ignore = "long"]
+fn listing_many_keys_stays_within_the_memory_budget() -> Result<()> {
+    list_keys(50_000, 64 << 20)
+}
+
+#[test]
+#[ignore = "release, alone"]
 fn listing_a_million_keys_stays_within_the_memory_budget() -> Result<()> {
-    const MEMORY_BYTES: u64 = 256 << 20;
-    let cluster = start(MEMORY_BYTES)?;
-    let mut client = cluster.redis(1)?;
-    fill(&mut client, "MSET", 1_000_000, 250, |at| format!("{{{}}}{at} value", at / 250))?;
-    ensure!(array_length(client.expect(&["KEYS", "*"])?)? == 1_000_000);
-    ensure_within_budget(&cluster, MEMORY_BYTES)
+    list_keys(1_000_000, 256 << 20)
 }

@@ -19,6 +19,7 @@ fn start_with_carts(servers: u16) -> Result<Cluster> {
 }
 
 #[test]
+#[ignore = "long"]
 fn pipelined_transactions_on_different_slots_take_effect_in_order() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     cluster.await_all_up(&ALL)?;
@@ -263,6 +264,7 @@ fn count_hints(cluster: &Cluster, servers: &[u16]) -> Result<u64> {
 }
 
 #[test]
+#[ignore = "long"]
 fn values_expire_on_every_server() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     outlive(&cluster, "key", "ALL", || ensure_everywhere(&cluster, "key", &Reply::from("v")))?;
@@ -270,6 +272,7 @@ fn values_expire_on_every_server() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn values_expire_on_a_server_that_was_down() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     let bring_back = || {
@@ -297,6 +300,7 @@ fn values_expire_on_a_server_that_was_down() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_value_that_a_server_missed_expires_after_its_return() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     cluster.kill(&[3])?;

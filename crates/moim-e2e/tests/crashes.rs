@@ -25,7 +25,7 @@ fn clients_continue_while_one_server_is_killed() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release, alone"]
 fn clients_continue_under_full_load_while_one_server_is_killed() -> Result<()> {
     let pause = Duration::ZERO;
     kill_one_server(Workload { keys: 100_000, clients: 6, pause, ..Workload::default() })
@@ -60,6 +60,7 @@ fn kill_one_server(workload: Workload) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn reads_repair_a_server_that_missed_writes() -> Result<()> {
     // Anti-entropy gets almost no bandwidth, so only reads can repair.
     let cluster = Cluster::start_with(3, |server| {
@@ -101,15 +102,12 @@ fn no_write_is_lost_when_all_servers_are_killed_at_once() -> Result<()> {
     writer.stop()?.verify(&cluster, &ALL)
 }
 
-#[test]
-#[ignore = "long"]
-fn no_write_is_lost_in_forty_random_faults() -> Result<()> {
+fn survive_faults(workload: Workload, mut kinds: Vec<u8>) -> Result<()> {
     let cluster = Cluster::start(3)?;
-    let workload =
-        Workload { keys: 20_000, clients: 6, pause: Duration::ZERO, ..Workload::default() };
     let writer = Writer::start(&cluster, &ALL, workload);
-    for _ in 0..40 {
-        inject_random_fault(&cluster)?;
+    fastrand::shuffle(&mut kinds);
+    for kind in kinds {
+        inject_fault(&cluster, kind)?;
         writer.rebalance();
         sleep_randomly();
     }
@@ -119,7 +117,24 @@ fn no_write_is_lost_in_forty_random_faults() -> Result<()> {
     eventually("every replica has every write", || written.verify_at(&cluster, &ALL, "ONE"))
 }
 
-fn inject_random_fault(cluster: &Cluster) -> Result<()> {
+#[test]
+#[ignore = "long"]
+fn no_write_is_lost_in_one_fault_of_each_kind() -> Result<()> {
+    let workload = Workload { keys: 5_000, ..Workload::default() };
+    survive_faults(workload, (0..FAULT_KINDS).collect())
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn no_write_is_lost_in_forty_random_faults() -> Result<()> {
+    let workload =
+        Workload { keys: 20_000, clients: 6, pause: Duration::ZERO, ..Workload::default() };
+    survive_faults(workload, (0..40).map(|_| fastrand::u8(..FAULT_KINDS)).collect())
+}
+
+const FAULT_KINDS: u8 = 6;
+
+fn inject_fault(cluster: &Cluster, kind: u8) -> Result<()> {
     let one = fastrand::u16(1..=3);
     let other = one % 3 + 1;
     let kill_for_a_while = |servers: &[u16]| {
@@ -127,7 +142,7 @@ fn inject_random_fault(cluster: &Cluster) -> Result<()> {
         sleep_randomly();
         cluster.restart(servers)
     };
-    match fastrand::u8(..6) {
+    match kind {
         0 => kill_for_a_while(&[one]),
         1 => kill_for_a_while(&[one, other]),
         2 => kill_for_a_while(&ALL),
@@ -136,7 +151,7 @@ fn inject_random_fault(cluster: &Cluster) -> Result<()> {
             sleep_randomly();
             cluster.resume(one)
         }
-        kind => {
+        _ => {
             cluster.cut(one)?;
             sleep_randomly();
             if kind == 5 {
@@ -156,7 +171,7 @@ fn sleep_randomly() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn client_libraries_recover_from_a_killed_and_a_paused_server() -> Result<()> {
     let cluster = Cluster::start(3)?;
     let mut clients = Libraries::start(&cluster, Mode::Plain)?;
@@ -168,7 +183,7 @@ fn client_libraries_recover_from_a_killed_and_a_paused_server() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn a_resumed_server_holds_requests_until_it_has_reconnected() -> Result<()> {
     let cluster = Cluster::start(3)?;
     let mut connection = cluster.redis(3)?;
@@ -186,14 +201,14 @@ fn a_resumed_server_holds_requests_until_it_has_reconnected() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn no_command_fails_in_a_rolling_restart() -> Result<()> {
     let cluster = Cluster::start_with(3, |it| it.flag("--namespace", "carts:conflict=siblings"))?;
     restart_in_turn(&cluster, |_| {})
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn a_wiped_server_never_reports_an_existing_key_as_missing() -> Result<()> {
     let cluster = Cluster::start(3)?;
     let id = cluster.node_id(2)?;

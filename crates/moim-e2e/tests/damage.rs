@@ -179,6 +179,7 @@ fn a_value_with_a_flipped_bit_on_every_server_is_corrected_by_a_recovery() -> Re
 }
 
 #[test]
+#[ignore = "long"]
 fn wider_damage_with_the_checksum_of_one_bit_is_not_served() -> Result<()> {
     // The polynomial of CRC-32 leaves the checksum as it is. One more flipped bit follows it.
     const ERROR: [u8; 6] = [0x41, 0x06, 0x71, 0xdb, 0x01, 0x01];
@@ -199,6 +200,7 @@ fn wider_damage_with_the_checksum_of_one_bit_is_not_served() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_damaged_last_record_is_not_denied_after_a_power_failure() -> Result<()> {
     let cluster = start(3, |_| {})?;
     cluster.kill(&[3])?;
@@ -226,6 +228,7 @@ fn a_damaged_last_record_is_not_denied_after_a_power_failure() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_recovery_merges_tables_that_have_lost_different_blocks() -> Result<()> {
     let cluster = start(3, |server| {
         server.set("node.log_rest_ms", 2_000);
@@ -267,6 +270,7 @@ fn a_recovery_merges_tables_that_have_lost_different_blocks() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_lost_record_on_every_server_waits_for_the_runbook() -> Result<()> {
     let cluster = start(3, |_| {})?;
     cluster.kill(&ALL)?;
@@ -290,6 +294,7 @@ fn a_lost_record_on_every_server_waits_for_the_runbook() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_large_hash_survives_damage_that_misses_it_on_one_server() -> Result<()> {
     let cluster = start(3, |_| {})?;
     let mut connection = cluster.redis_at(1, "ALL")?;
@@ -382,6 +387,7 @@ fn one_server_recovers_from_each_kind_of_damage_by_itself() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn servers_without_their_data_found_no_new_cluster() -> Result<()> {
     let cluster = Cluster::start(3)?;
     cluster.call(1, &["SET", "key", "value"])?;
@@ -403,6 +409,7 @@ fn servers_without_their_data_found_no_new_cluster() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_single_server_keeps_its_undamaged_keys() -> Result<()> {
     let cluster = start(1, |_| {})?;
     cluster.kill(&[1])?;
@@ -440,6 +447,7 @@ fn tear_last_write(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_server_with_a_torn_last_record_serves_while_another_is_down() -> Result<()> {
     let cluster = start(3, |_| {})?;
     cluster.kill(&[3])?;
@@ -450,6 +458,7 @@ fn a_server_with_a_torn_last_record_serves_while_another_is_down() -> Result<()>
 }
 
 #[test]
+#[ignore = "long"]
 fn a_server_that_lost_power_does_not_deny_its_unsynced_writes() -> Result<()> {
     let cluster = start(3, |server| server.set("node.durability", "interval"))?;
     cluster.kill(&[3])?;
@@ -479,6 +488,7 @@ fn a_server_that_lost_power_does_not_deny_its_unsynced_writes() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn servers_that_lose_power_together_need_no_operator() -> Result<()> {
     let cluster = start(3, |server| server.set("node.durability", "interval"))?;
     cluster.kill(&ALL)?;
@@ -518,6 +528,7 @@ fn salvage_single_server(bytes: usize) -> Result<Cluster> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_recovery_corrects_a_flipped_bit_in_a_table_of_a_single_server() -> Result<()> {
     let cluster = salvage_single_server(1)?;
     await_blocked(&cluster, 1)?;
@@ -526,6 +537,7 @@ fn a_recovery_corrects_a_flipped_bit_in_a_table_of_a_single_server() -> Result<(
 }
 
 #[test]
+#[ignore = "long"]
 fn a_joining_server_is_no_source_for_lost_keys() -> Result<()> {
     let cluster = salvage_single_server(16)?;
     await_blocked(&cluster, 1)?;
@@ -545,6 +557,7 @@ fn a_joining_server_is_no_source_for_lost_keys() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_namespace_with_one_copy_waits_for_a_recovery_and_keeps_its_other_data() -> Result<()> {
     let cluster = start(3, |server| {
         server.flag("--namespace", "1:n=1");
@@ -576,6 +589,7 @@ fn a_namespace_with_one_copy_waits_for_a_recovery_and_keeps_its_other_data() -> 
 }
 
 #[test]
+#[ignore = "long"]
 fn a_namespace_with_one_copy_also_waits_if_the_cluster_record_is_lost() -> Result<()> {
     let cluster = Cluster::start_with(3, |server| {
         server.flag("--namespace", "1:n=1");
@@ -596,6 +610,7 @@ fn a_namespace_with_one_copy_also_waits_if_the_cluster_record_is_lost() -> Resul
 }
 
 #[test]
+#[ignore = "long"]
 fn snapshots_of_running_servers_do_not_count_as_a_power_failure() -> Result<()> {
     let cluster = start(3, |server| server.set("node.durability", "interval"))?;
     let restored = [1, 2];
@@ -630,6 +645,7 @@ fn snapshots_of_running_servers_do_not_count_as_a_power_failure() -> Result<()> 
 }
 
 #[test]
+#[ignore = "long"]
 fn the_removal_of_a_dead_server_ends_the_wait_after_a_power_failure() -> Result<()> {
     let cluster = start(3, |server| server.set("node.durability", "interval"))?;
     let dead = cluster.node_id(3)?;
@@ -652,6 +668,7 @@ fn the_removal_of_a_dead_server_ends_the_wait_after_a_power_failure() -> Result<
 }
 
 #[test]
+#[ignore = "long"]
 fn a_namespace_with_one_copy_waits_for_a_recovery_after_the_loss_of_a_disk() -> Result<()> {
     let cluster = Cluster::start_with(3, |server| {
         server.set("cluster.partitions", 256);
@@ -695,6 +712,7 @@ fn a_namespace_with_one_copy_waits_for_a_recovery_after_the_loss_of_a_disk() -> 
 }
 
 #[test]
+#[ignore = "long"]
 fn a_recovery_keeps_a_transaction_that_only_one_damaged_log_has() -> Result<()> {
     let cluster = start(3, Server::long_timeouts)?;
     let item = |namespace, number| value(namespace, KEYS + number);

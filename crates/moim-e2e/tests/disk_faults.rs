@@ -14,7 +14,7 @@ const DISK_MIB: u32 = 128;
 const LOW_BYTES: u64 = 9 << 20;
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, alone"]
 fn a_full_disk_rejects_writes_until_there_is_room_again() -> Result<()> {
     let cluster = Cluster::new(3)?;
     let disks = ALL.map(|server| cluster.mount_small_disk(server, DISK_MIB));

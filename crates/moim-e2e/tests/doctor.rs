@@ -231,7 +231,7 @@ fn repair_and_confirm(cluster: &Cluster, mut runbook: Runbook) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, idle"]
 fn runbook_for_a_clock_that_is_ahead() -> Result<()> {
     let cluster = start_cluster(|_| Ok(()))?;
     let writer = Writer::start(&cluster, &[1, 2], Workload::default());
@@ -266,7 +266,7 @@ fn runbook_for_a_clock_that_is_ahead() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, idle"]
 fn runbook_for_a_clock_that_is_behind() -> Result<()> {
     let cluster = start_cluster(|_| Ok(()))?;
     let writer = Writer::start(&cluster, &[1, 2], Workload::default());

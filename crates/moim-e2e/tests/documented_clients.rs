@@ -44,7 +44,7 @@ fn the_node_example_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn the_java_example_works() -> Result<()> {
     needs::program("javac")?;
     let pom = ("pom.xml", include_str!("../clients/pipelines/pom.xml"));
@@ -54,7 +54,7 @@ fn the_java_example_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn the_go_example_works() -> Result<()> {
     let download = "go mod init example && go get github.com/redis/go-redis/v9@v9.24.1";
     let library = needs::install("go-redis", &[], download)?;

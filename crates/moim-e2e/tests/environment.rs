@@ -12,6 +12,7 @@ use moim_e2e::{Cluster, Reply, Server, eventually, needs, redis};
 const PAIR_BYTES_MAX: usize = 1 << 20;
 
 #[test]
+#[ignore = "long"]
 fn files_with_byte_order_marks_and_windows_line_ends_are_read() -> Result<()> {
     let utf16 = |text: &str| -> Vec<u8> {
         [0xfeff].into_iter().chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect()
@@ -33,6 +34,7 @@ fn files_with_byte_order_marks_and_windows_line_ends_are_read() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_ignored_variable_stops_a_new_server_but_not_a_member() -> Result<()> {
     for shards in [1, 2] {
         let cluster = Cluster::with_shards(1, shards)?;
@@ -88,6 +90,7 @@ fn create_cgroup(cluster: &Cluster, limit_bytes: u64) -> Result<PathBuf> {
 }
 
 #[test]
+#[ignore = "long"]
 fn load_balancers_scrapers_and_shells_get_what_they_expect() -> Result<()> {
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
     let exchange = |request: &str| -> Result<String> {
@@ -122,6 +125,7 @@ fn load_balancers_scrapers_and_shells_get_what_they_expect() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_error_for_a_large_value_names_a_remedy_that_works() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     for bytes in [11_000, PAIR_BYTES_MAX - "page".len()] {

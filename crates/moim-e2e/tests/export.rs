@@ -132,7 +132,7 @@ fn redis_loads_an_rdb_file_and_import_reads_each_format_back() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn each_rdb_version_loads_into_the_server_that_it_is_for() -> Result<()> {
     needs::program("micromamba")?;
     let cluster = filled_cluster()?;

@@ -43,7 +43,7 @@ fn the_patch_applies_and_adds_exactly_the_code_of_the_page() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release, alone"]
 fn the_patched_crate_is_formatted_and_passes_its_tests() -> Result<()> {
     let copy = patched_copy(".cargo Cargo.toml Cargo.lock rustfmt.toml crates bench/measure")?;
     // The copy reuses the compiled dependencies in the checkout's target directory. It needs another version number,

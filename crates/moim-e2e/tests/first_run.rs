@@ -82,9 +82,7 @@ fn moim_dev_keeps_its_flags_if_its_first_start_is_interrupted() -> Result<()> {
     Ok(())
 }
 
-#[test]
-#[ignore = "long"]
-fn redis_benchmark_runs_without_errors_or_warnings() -> Result<()> {
+fn run_redis_benchmark(requests: &str) -> Result<()> {
     needs::program("redis-benchmark")?;
     let cluster = Cluster::new(3)?;
     cluster.start_with_moim_dev()?;
@@ -92,7 +90,7 @@ fn redis_benchmark_runs_without_errors_or_warnings() -> Result<()> {
     // Without `-r`, all requests use one key.
     for keys in [&[][..], &["-r", "100000"]] {
         let mut benchmark = cluster.command("redis-benchmark");
-        benchmark.args(["-p", &port, "--csv", "-t", "set,get", "-d", "2048", "-n", "200000"]);
+        benchmark.args(["-p", &port, "--csv", "-t", "set,get", "-d", "2048", "-n", requests]);
         benchmark.args(["-c", "50", "-P", "16"]).args(keys);
         let output = run(&mut benchmark, Duration::from_mins(20))?.successful()?.output();
         step!("{output}");
@@ -105,6 +103,19 @@ fn redis_benchmark_runs_without_errors_or_warnings() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long, alone"]
+fn a_short_redis_benchmark_has_no_errors_or_warnings() -> Result<()> {
+    run_redis_benchmark("10000")
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn redis_benchmark_runs_without_errors_or_warnings() -> Result<()> {
+    run_redis_benchmark("200000")
+}
+
+#[test]
+#[ignore = "long"]
 fn moim_ring_shows_what_each_replica_stores() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     cluster.redis_at(1, "ALL")?.expect(&["SET", "foo", "bar", "EX", "36000"])?;
@@ -130,7 +141,7 @@ fn moim_ring_shows_what_each_replica_stores() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release, alone"]
 fn a_fresh_clone_builds_passes_and_installs_without_a_cpp_compiler() -> Result<()> {
     let cluster = Cluster::new(3)?;
     let (clone, stubs) = (cluster.root().join("clone"), cluster.root().join("stubs"));

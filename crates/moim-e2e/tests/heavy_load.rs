@@ -10,11 +10,9 @@ use moim_e2e::{Cluster, Reply, wait_until};
 
 /// The client sends its whole pipeline before it reads a reply. Halfway through, all disks stall
 /// for longer than the request timeout.
-#[test]
-#[ignore = "long"]
-fn a_bulk_load_is_slowed_down_and_never_rejected() -> Result<()> {
+fn load_in_bulk(counts: [usize; 3]) -> Result<()> {
     let cluster = Cluster::start(3)?;
-    for (count, bytes) in [(50_000, 2_048), (1_000, 100_000), (50, 1_000_000)] {
+    for (count, bytes) in counts.into_iter().zip([2_048, 100_000, 1_000_000]) {
         let (mut loader, value) = (cluster.redis(1)?, vec![b'x'; bytes]);
         let key = |number: usize| format!("{bytes}:{number}");
         for number in 0..count {
@@ -36,20 +34,34 @@ fn a_bulk_load_is_slowed_down_and_never_rejected() -> Result<()> {
     Ok(())
 }
 
-/// One key gets half of all reads while a client counts it up.
 #[test]
-#[ignore = "long"]
-fn a_hot_key_is_reported_and_its_shared_reads_are_never_stale() -> Result<()> {
-    let cluster = Cluster::start(12)?;
+#[ignore = "long, timed"]
+fn a_small_bulk_load_outlasts_a_stall_of_all_disks() -> Result<()> {
+    load_in_bulk([2_500, 50, 4])
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn a_bulk_load_is_slowed_down_and_never_rejected() -> Result<()> {
+    load_in_bulk([50_000, 1_000, 50])
+}
+
+/// One key gets half of all reads while a client counts it up.
+fn read_a_hot_key(servers: u16, reads: u64) -> Result<()> {
+    let cluster = Cluster::start(servers)?;
     let load = HotKeyLoad::default();
     thread::scope(|scope| {
         let (cluster, load) = (&cluster, &load);
         let mut clients = vec![scope.spawn(|| load.write(cluster))];
-        clients.extend((0..96).map(|client| scope.spawn(move || load.read(cluster, client))));
+        clients.extend(
+            (1..=servers)
+                .flat_map(|it| [it; 8])
+                .map(|it| scope.spawn(move || load.read(cluster, it))),
+        );
         let reported = wait_until("the key is reported and has been read often", || {
             let hottest = &cluster.json(1, "/v1/hot")?["keys"][0];
             let is_reported = hottest["key"] == "hot" && hottest["share"].as_f64() >= Some(0.3);
-            let is_enough = load.reads.load(SeqCst) > 100_000 && load.written.load(SeqCst) > 200;
+            let is_enough = load.reads.load(SeqCst) > reads && load.written.load(SeqCst) > 200;
             Ok(is_reported && is_enough
                 || clients.iter().any(thread::ScopedJoinHandle::is_finished))
         });
@@ -59,6 +71,18 @@ fn a_hot_key_is_reported_and_its_shared_reads_are_never_stale() -> Result<()> {
     })?;
     ensure!(cluster.metric(1, "moim_reads_shared_total")? > 0.0, "no quorum read was shared");
     Ok(())
+}
+
+#[test]
+#[ignore = "long, alone"]
+fn a_hot_key_on_four_servers_is_reported_and_never_stale() -> Result<()> {
+    read_a_hot_key(4, 5_000)
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn a_hot_key_is_reported_and_its_shared_reads_are_never_stale() -> Result<()> {
+    read_a_hot_key(12, 100_000)
 }
 
 #[derive(Default)]
@@ -84,8 +108,8 @@ impl HotKeyLoad {
     }
 
     /// A read must return at least the last acknowledged value, and the last that this client read.
-    fn read(&self, cluster: &Cluster, client: u16) -> Result<()> {
-        let mut connection = cluster.redis(client % 12 + 1)?;
+    fn read(&self, cluster: &Cluster, server: u16) -> Result<()> {
+        let mut connection = cluster.redis(server)?;
         let mut last = 0;
         while !self.is_over.load(SeqCst) {
             let minimum = self.written.load(SeqCst).max(last);
@@ -110,7 +134,7 @@ impl HotKeyLoad {
     }
 }
 
-/// Twelve servers and their clients share one machine, so servers may shed load.
+/// All servers and their clients share one machine, so servers may shed load.
 fn is_overloaded(reply: &Reply) -> bool {
     reply.error().is_some_and(|error| error.contains("OVERLOADED "))
 }

@@ -37,13 +37,7 @@ fn start_program(program: &Path, servers: u16, shards: u16) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// The variable `MOIM_E2E_LAYOUT` chooses another size, such as `5x2`.
-#[test]
-#[ignore = "long"]
-fn ninety_six_nodes_lose_no_write_through_a_pause_a_kill_a_join_and_a_leave() -> Result<()> {
-    let layout = env::var("MOIM_E2E_LAYOUT").unwrap_or_else(|_| "12x8".to_owned());
-    let (servers, shards) = layout.split_once('x').context("the layout is not SERVERSxSHARDS")?;
-    let (servers, shards): (u16, u16) = (servers.parse()?, shards.parse()?);
+fn lose_no_write(servers: u16, shards: u16) -> Result<()> {
     ensure!(servers >= 5, "the scenario needs at least five servers");
     let (cluster, nodes) = (start(servers, shards)?, servers * shards);
     let others = u64::from(nodes - shards);
@@ -75,6 +69,21 @@ fn ninety_six_nodes_lose_no_write_through_a_pause_a_kill_a_join_and_a_leave() ->
     let seconds = cluster.running().into_iter().map(of).sum::<Result<f64>>()?;
     step!("the running servers have used {seconds:.0} s of CPU time");
     Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn ten_nodes_lose_no_write_through_a_pause_a_kill_a_join_and_a_leave() -> Result<()> {
+    lose_no_write(5, 2)
+}
+
+/// The variable `MOIM_E2E_LAYOUT` chooses another size, such as `6x4`.
+#[test]
+#[ignore = "release, alone"]
+fn ninety_six_nodes_lose_no_write_through_a_pause_a_kill_a_join_and_a_leave() -> Result<()> {
+    let layout = env::var("MOIM_E2E_LAYOUT").unwrap_or_else(|_| "12x8".to_owned());
+    let (servers, shards) = layout.split_once('x').context("the layout is not SERVERSxSHARDS")?;
+    lose_no_write(servers.parse()?, shards.parse()?)
 }
 
 #[test]

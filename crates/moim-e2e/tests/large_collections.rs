@@ -1,6 +1,6 @@
 //! A queue and a leaderboard of a million elements survive a restart, a lost disk and a ring change.
 //!
-//! `MOIM_E2E_ELEMENTS` sets another number of elements.
+//! `MOIM_E2E_ELEMENTS` sets another number of elements for the release check.
 
 use std::fs;
 use std::ops::Range;
@@ -107,10 +107,8 @@ fn start(count: usize, paged: bool) -> Result<(Cluster, Expected)> {
     Ok((cluster, expected))
 }
 
-#[test]
-#[ignore = "long"]
-fn a_queue_and_a_leaderboard_survive_a_restart_a_lost_disk_and_a_ring_change() -> Result<()> {
-    let (cluster, mut expected) = start(elements()?, false)?;
+fn survive_faults(count: usize) -> Result<()> {
+    let (cluster, mut expected) = start(count, false)?;
     step!("a write stores only its own element");
     let logged = || cluster.metric(2, "moim_storage_log_bytes_total");
     let before = logged()?;
@@ -147,6 +145,18 @@ fn a_queue_and_a_leaderboard_survive_a_restart_a_lost_disk_and_a_ring_change() -
     cluster.await_stable_ring(&[2, 3, 4], 3)?;
     expected.rotate(&mut cluster.redis(4)?, 10)?;
     expected.verify_disk(&cluster, 4)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_medium_queue_and_leaderboard_survive_a_restart_a_lost_disk_and_a_ring_change() -> Result<()> {
+    survive_faults(50_000)
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn a_queue_and_a_leaderboard_survive_a_restart_a_lost_disk_and_a_ring_change() -> Result<()> {
+    survive_faults(elements()?)
 }
 
 #[test]

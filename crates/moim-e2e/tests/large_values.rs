@@ -40,6 +40,7 @@ fn logged_bytes(cluster: &Cluster, count: u32, line: impl Fn(u32) -> String) -> 
 }
 
 #[test]
+#[ignore = "long"]
 fn a_bitmap_in_blocks_is_a_string_for_clients_backups_and_exports() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     let client = &mut cluster.redis(2)?;
@@ -85,6 +86,7 @@ fn memcached(cluster: &Cluster, command: &str) -> Result<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_bitmap_in_blocks_has_a_cas_token_and_shows_its_value_in_an_inspection() -> Result<()> {
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();
@@ -125,6 +127,7 @@ fn a_bitmap_in_blocks_has_a_cas_token_and_shows_its_value_in_an_inspection() -> 
 }
 
 #[test]
+#[ignore = "long"]
 fn a_hash_of_15_kib_logs_only_its_changes_and_shows_its_fields_in_an_inspection() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     cluster.redis(1)?.expect(&["HSET", "k", "long", &"x".repeat(15_000)])?;

@@ -1,8 +1,8 @@
 //! A list, a stream with a group, a hash and a sorted set that are each larger than the memory of a server.
 //!
-//! `MOIM_E2E_COLLECTION_MB` sets the size of each. The default is 2,000. `MOIM_E2E_ELEMENT_BYTES` sets the size of an
-//! element. The default is 16,000, and smaller elements take longer. The elements compress well, so the tables need
-//! little disk. `--nocapture` shows the progress.
+//! `MOIM_E2E_COLLECTION_MB` sets the size of each in the release check. The default is 2,000.
+//! `MOIM_E2E_ELEMENT_BYTES` sets the size of an element. The default is 16,000, and smaller elements take longer. The
+//! elements compress well, so the tables need little disk. `--nocapture` shows the progress.
 
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -16,7 +16,6 @@ use moim_e2e::{Cluster, Connection, Reply, Server, step, wait_until};
 
 const ALL: [u16; 3] = [1, 2, 3];
 const KEYS: [&str; 4] = ["list", "stream", "hash", "board"];
-const MEMORY_BYTES: u64 = 256 << 20;
 
 /// The bytes of an element, and the elements in one command.
 static ELEMENT_BYTES: LazyLock<usize> =
@@ -253,11 +252,6 @@ fn run_moim(cluster: &Cluster, server: u16, words: &[&str]) -> Result<()> {
     })
 }
 
-fn configure(server: &mut Server) {
-    server.long_timeouts();
-    server.set("node.memory_bytes", MEMORY_BYTES);
-}
-
 fn lose_a_disk(cluster: &Cluster, expected: &mut Expected) -> Result<()> {
     let directory = cluster.directory(3);
     let identity = fs::read(directory.join("identity.toml"))?;
@@ -285,10 +279,11 @@ fn split(cluster: &Cluster, expected: &mut Expected) -> Result<()> {
     expected.rotate(&mut cluster.redis(3)?)
 }
 
-#[test]
-#[ignore = "long"]
-fn four_collections_survive_faults_and_a_restore_within_the_memory_budget() -> Result<()> {
-    let megabytes = setting("MOIM_E2E_COLLECTION_MB", 2_000);
+fn survive_faults_and_a_restore(megabytes: usize, memory_bytes: u64) -> Result<()> {
+    let configure = |server: &mut Server| {
+        server.long_timeouts();
+        server.set("node.memory_bytes", memory_bytes);
+    };
     let cluster = Cluster::start_with(3, configure)?;
 
     let mut expected = Expected::filled(&cluster, megabytes * 1_000_000 / *ELEMENT_BYTES)?;
@@ -329,6 +324,18 @@ fn four_collections_survive_faults_and_a_restore_within_the_memory_budget() -> R
     expected.verify(&mut target.redis(1)?)?;
     report(&target, "the restored keys are complete")?;
     let peak_mib = PEAK_MIB.load(Relaxed);
-    ensure!(peak_mib << 20 <= MEMORY_BYTES * 3 / 2, "a server has used {peak_mib} MiB");
+    ensure!(peak_mib << 20 <= memory_bytes * 3 / 2, "a server has used {peak_mib} MiB");
     Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn four_collections_larger_than_the_cache_survive_faults_and_a_restore() -> Result<()> {
+    survive_faults_and_a_restore(25, 96 << 20)
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn four_collections_survive_faults_and_a_restore_within_the_memory_budget() -> Result<()> {
+    survive_faults_and_a_restore(setting("MOIM_E2E_COLLECTION_MB", 2_000), 256 << 20)
 }

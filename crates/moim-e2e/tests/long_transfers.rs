@@ -143,6 +143,7 @@ fn interrupt(cluster: &Cluster, receiver: u16, bytes: u32, delays: &str) -> Resu
 
 /// A scan of the one partition takes longer than twice the clock skew.
 #[test]
+#[ignore = "long"]
 fn a_refill_that_outlasts_its_horizon_ends() -> Result<()> {
     let data = Data { keys: 0, one_slot_keys: 40_000, list_items: 0 };
     let cluster = start(data)?;
@@ -193,14 +194,14 @@ fn a_refill_and_a_join_resume_after_kills() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release, alone"]
 fn a_refill_and_a_join_of_six_million_keys_resume_after_kills() -> Result<()> {
     let data = Data { keys: 5_000_000, one_slot_keys: 1_000_000, list_items: 200_000 };
     refill_and_join(data, 120 << 20, "read=2ms&commit=2ms")
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, idle"]
 fn a_refill_without_progress_is_reported_everywhere() -> Result<()> {
     let cluster = start(Data { keys: 5_000, one_slot_keys: 0, list_items: 0 })?;
     cluster.kill(&[3])?;

@@ -52,7 +52,6 @@ mod read_leases;
 mod recovery;
 mod ring_checks;
 mod scaling;
-mod simulator;
 mod slow_loads;
 mod slow_scripts;
 mod split;

@@ -37,7 +37,7 @@ fn expect(cluster: &Cluster, server: u16, commands: &str, expected: &str) -> Res
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, idle"]
 fn a_split_neither_loses_writes_nor_brings_back_removed_counts() -> Result<()> {
     let cluster = Cluster::in_namespaces(5, 5)?;
     cluster.configure_all(|server| {
@@ -99,7 +99,7 @@ fn a_split_neither_loses_writes_nor_brings_back_removed_counts() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, idle"]
 fn a_server_that_is_cut_off_with_a_fast_clock_reclaims_nothing() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     run(&cluster, 1, "SET string live EX 3600; HSET hash field live; EXPIRE hash 3600")?;

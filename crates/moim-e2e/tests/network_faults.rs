@@ -26,7 +26,7 @@ fn heal(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn a_majority_continues_and_a_minority_rejects_strict_writes() -> Result<()> {
     let cluster = start(Cluster::in_namespaces(3, 3)?)?;
     let mut clients = Libraries::start(&cluster, Mode::Plain)?;
@@ -51,7 +51,7 @@ fn a_majority_continues_and_a_minority_rejects_strict_writes() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn clients_recover_from_links_that_work_in_one_direction() -> Result<()> {
     let cluster = start(Cluster::in_namespaces(3, 3)?)?;
     let mut clients = Libraries::start(&cluster, Mode::Plain)?;
@@ -69,7 +69,7 @@ fn clients_recover_from_links_that_work_in_one_direction() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn no_command_fails_on_slow_or_lossy_links() -> Result<()> {
     let cluster = start(Cluster::with_proxies(3)?)?;
     let good = LinkQuality::default();
@@ -96,7 +96,7 @@ fn no_command_fails_on_slow_or_lossy_links() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn five_servers_survive_two_faults_at_once() -> Result<()> {
     let cluster = start(Cluster::in_namespaces(5, 5)?)?;
     let mut clients = Libraries::start(&cluster, Mode::WithStrict)?;
@@ -148,7 +148,7 @@ fn await_no_hints(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn joins_during_a_cut_end_in_one_ring() -> Result<()> {
     let cluster = start(Cluster::in_namespaces(3, 6)?)?;
     let network = cluster.network();
@@ -182,7 +182,7 @@ fn joins_during_a_cut_end_in_one_ring() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn a_server_removed_during_a_cut_hands_over_its_hints_before_it_exits() -> Result<()> {
     let cluster = start(Cluster::in_namespaces(5, 5)?)?;
     let network = cluster.network();

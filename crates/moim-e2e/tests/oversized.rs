@@ -67,6 +67,7 @@ fn a_watched_transaction_above_each_limit_is_divided() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_divided_transaction_keeps_its_database_and_its_place_in_the_pipeline() -> Result<()> {
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
     let mut client = cluster.redis(1)?;

@@ -82,7 +82,7 @@ fn refreshes_through_the_other_servers_see_no_error() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn the_client_recipe_reads_the_sessions_of_a_paused_server() -> Result<()> {
     let (python, cluster) = (needs::python(&["redis"])?, start()?);
     let page = fs::read_to_string(checkout().join("docs/large-clusters.md"))?;

@@ -34,6 +34,7 @@ fn the_replica_count_of_a_namespace_changes_under_load() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_keys_of_a_deleted_namespace_do_not_come_back() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     ensure!(cluster.redis(2)?.call(&["SELECT", "profiles"])?.error().is_some());

@@ -39,6 +39,7 @@ fn switch(cluster: &Cluster, is_on: bool) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn local_reads_keep_the_order_and_the_rules_of_their_connection() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     let client = &mut cluster.redis(1)?;
@@ -135,6 +136,7 @@ fn leased_reads_are_monitored_and_see_every_kind_of_change() -> Result<()> {
 
 /// The servers wait half a minute before they give up on a silent peer, so a `SET` that needed the peer would take that long.
 #[test]
+#[ignore = "long"]
 fn without_leases_no_plain_set_waits_for_a_paused_or_killed_owner() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     let keys: Vec<String> = (0..20).map(|number| format!("key{number}")).collect();
@@ -163,7 +165,7 @@ fn without_leases_no_plain_set_waits_for_a_paused_or_killed_owner() -> Result<()
 
 /// A lease lasts at least 150 ms after its holder fails. A busy machine can delay any request, so one quick `SET` is enough.
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn a_failed_owner_delays_plain_writes_only_in_a_namespace_with_leases() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     for (is_on, is_killed) in [(false, false), (false, true), (true, false), (true, true)] {

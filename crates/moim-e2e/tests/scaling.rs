@@ -1,5 +1,6 @@
 //! The cluster grows and shrinks under load, by command or through `moim autoscale`.
 
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 use std::{fs, thread};
@@ -18,7 +19,8 @@ const RESIZE_TIMEOUT: Duration = Duration::from_mins(10);
 /// Runs `change` while clients write through servers 1 and 2 and read each write back. No request
 /// may fail, no read may be stale, and all servers must return every write afterwards.
 fn under_load(cluster: &Cluster, change: impl FnOnce() -> Result<()>) -> Result<()> {
-    let workload = Workload { prefix: "checked", read_back: true, ..Workload::default() };
+    let workload =
+        Workload { prefix: "checked", keys: 100, read_back: true, ..Workload::default() };
     let writer = Writer::start(cluster, &[1, 2], workload);
     writer.await_writes(100)?;
     change()?;
@@ -46,27 +48,38 @@ fn three_servers_become_six_and_three_again() -> Result<()> {
     before.verify(&cluster, &[1, 2, 4])
 }
 
-#[test]
-#[ignore = "long"]
-fn growing_to_twelve_servers_moves_little_data_and_spreads_the_work() -> Result<()> {
+fn grow_and_shrink(keys: u32, stages: &[RangeInclusive<u16>]) -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
-    cluster.fill(KEYS.into())?;
+    cluster.fill(keys.into())?;
     let (mut moved, mut minimum) = (0.0, 0.0);
     let mut measure = |last: u16, change: &(dyn Fn() -> Result<()> + Sync)| {
         moved += moved_bytes(&cluster, last, change)?;
         // One server's share of three copies, at 2,130 bytes for a key, its value and its header.
-        minimum += f64::from(KEYS) * 2_130.0 * 3.0 / f64::from(last);
+        minimum += f64::from(keys) * 2_130.0 * 3.0 / f64::from(last);
         Ok(())
     };
-    for mut servers in [4..=6, 7..=12] {
+    for mut servers in stages.iter().cloned() {
         under_load(&cluster, || servers.try_for_each(|it| measure(it, &|| cluster.join(&[it]))))?;
-        ensure_even_work(&cluster)?;
+        ensure_even_work(&cluster, keys)?;
     }
-    under_load(&cluster, || (4..=12).rev().try_for_each(|it| measure(it, &|| cluster.leave(it))))?;
+    let mut added = stages.iter().cloned().flatten().rev();
+    under_load(&cluster, || added.try_for_each(|it| measure(it, &|| cluster.leave(it))))?;
     cluster.await_stable_ring(&[1, 2, 3], 3)?;
     step!("{:.2} times the minimum was moved", moved / minimum);
     ensure!((0.85..=1.15).contains(&(moved / minimum)));
     Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn growing_to_five_servers_moves_little_data_and_spreads_the_work() -> Result<()> {
+    grow_and_shrink(5_000, &[4..=5])
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn growing_to_twelve_servers_moves_little_data_and_spreads_the_work() -> Result<()> {
+    grow_and_shrink(KEYS, &[4..=6, 7..=12])
 }
 
 /// Runs `change`, in which the server `last` joins or leaves. Returns the bytes that all servers have copied.
@@ -93,29 +106,27 @@ fn moved_bytes(
 }
 
 /// Under uniform writes, the busiest replica may get at most 5 % more requests than the mean.
-fn ensure_even_work(cluster: &Cluster) -> Result<()> {
+fn ensure_even_work(cluster: &Cluster, keys: u32) -> Result<()> {
     let requests = || -> Result<Vec<f64>> {
         let of = |server| cluster.metric(server, "moim_replica_requests_total");
         cluster.running().into_iter().map(of).collect()
     };
     let before = requests()?;
     // This writes every key once, so the result does not depend on the machine's speed.
-    cluster.fill(KEYS.into())?;
+    cluster.fill(keys.into())?;
     let each: Vec<f64> = requests()?.iter().zip(before).map(|(now, before)| now - before).collect();
     let mean = each.iter().sum::<f64>() / f64::from(u16::try_from(each.len())?);
     ensure!(each.iter().all(|count| *count <= 1.05 * mean), "requests for each server: {each:?}");
     Ok(())
 }
 
-#[test]
-#[ignore = "long"]
-fn doubling_the_servers_halves_the_disk_use_of_each() -> Result<()> {
-    let cluster = Cluster::start_with(5, |server| {
+fn double_the_servers(founders: u16, keys: u64) -> Result<()> {
+    let cluster = Cluster::start_with(founders, |server| {
         server.long_timeouts();
         // An idle server soon flushes its memory table and compacts.
         server.set("node.log_rest_ms", 2_000);
     })?;
-    cluster.fill(200_000)?;
+    cluster.fill(keys)?;
     let mut last = 0;
     let total = eventually("the tables stop changing", || {
         thread::sleep(Duration::from_secs(10));
@@ -124,7 +135,7 @@ fn doubling_the_servers_halves_the_disk_use_of_each() -> Result<()> {
         Ok(total)
     })?;
     // Each server starts at 80 % of a quota, and may miss its target by 2 % of the quota.
-    let quota = total / 5 * 100 / 80;
+    let quota = total / u64::from(founders) * 100 / 80;
     let await_use = |percent: u64| {
         eventually_within(RESIZE_TIMEOUT, &format!("each server uses {percent} %"), || {
             let used: Vec<u64> =
@@ -134,8 +145,22 @@ fn doubling_the_servers_halves_the_disk_use_of_each() -> Result<()> {
         })
     };
     await_use(80)?;
-    under_load(&cluster, || (6..=10).try_for_each(|server| cluster.join(&[server])))?;
+    under_load(&cluster, || {
+        (founders + 1..=2 * founders).try_for_each(|server| cluster.join(&[server]))
+    })?;
     await_use(40)
+}
+
+#[test]
+#[ignore = "long, idle"]
+fn doubling_three_servers_halves_the_disk_use_of_each() -> Result<()> {
+    double_the_servers(3, 10_000)
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn doubling_the_servers_halves_the_disk_use_of_each() -> Result<()> {
+    double_the_servers(5, 200_000)
 }
 
 /// The size of each server's tables. The commit log does not grow with the data, so it is left out.
@@ -150,7 +175,7 @@ fn table_bytes(cluster: &Cluster) -> Result<Vec<u64>> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn autoscale_adds_servers_under_load_and_removes_them_afterwards() -> Result<()> {
     let cluster = Cluster::new(3)?;
     cluster.configure_all(Server::long_timeouts);
@@ -195,7 +220,7 @@ fn autoscale_adds_servers_under_load_and_removes_them_afterwards() -> Result<()>
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, alone"]
 fn ring_changes_end_although_servers_are_killed() -> Result<()> {
     let cluster = Cluster::start(3)?;
     let written = Writer::fill(&cluster, &[1, 2], Workload { keys: KEYS, ..Workload::default() })?;

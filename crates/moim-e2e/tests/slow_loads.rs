@@ -97,7 +97,7 @@ fn with_small_cache(server: &mut Server) {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn every_job_that_leaves_a_backlog_reaches_its_consumer() -> Result<()> {
     let cluster = Cluster::start_with(3, |server| {
         with_small_cache(server);
@@ -137,7 +137,7 @@ fn ensure_serves_other_keys(cluster: &Cluster, namespace: &str, server: u16) -> 
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn a_slot_serves_its_other_keys_while_a_list_loads() -> Result<()> {
     let cluster = Cluster::start_with(3, unpaged)?;
     let jobs = fill(&mut connect(&cluster, 1, AVAILABLE)?, "jobs", 40_000, 10)?;
@@ -153,7 +153,7 @@ fn a_slot_serves_its_other_keys_while_a_list_loads() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn a_new_leader_keeps_its_ballot_and_serves_other_keys_while_it_loads() -> Result<()> {
     let cluster = Cluster::start_with(3, unpaged)?;
     let jobs = fill(&mut connect(&cluster, 1, CONSISTENT)?, "jobs", 40_000, 10)?;
@@ -187,7 +187,7 @@ fn a_new_leader_keeps_its_ballot_and_serves_other_keys_while_it_loads() -> Resul
 
 /// Only the first owner is upgraded. The other two load a collection because it asks them for a page.
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn an_upgraded_owner_loses_no_job_beside_release_3() -> Result<()> {
     let old = needs::release(3)?;
     let cluster = Cluster::start_with(3, |server| {
@@ -208,7 +208,7 @@ fn an_upgraded_owner_loses_no_job_beside_release_3() -> Result<()> {
 
 /// Each read of a key takes almost half of the timeout, so a pop can reach its turn just before its deadline.
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn a_consistent_pop_that_waits_for_slow_reads_loses_no_job() -> Result<()> {
     let cluster = Cluster::start_with(3, unpaged)?;
     let lists = ["a", "b", "c", "d"];

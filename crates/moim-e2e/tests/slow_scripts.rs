@@ -17,7 +17,7 @@ fn with_slow_scripts(server: &mut Server) {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn no_node_looks_silent_during_or_after_a_slow_script() -> Result<()> {
     let cluster = Cluster::with_shards(3, 2)?;
     cluster.configure_all(with_slow_scripts);
@@ -43,7 +43,7 @@ fn no_node_looks_silent_during_or_after_a_slow_script() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn a_node_that_is_stopped_during_a_script_falls_silent() -> Result<()> {
     let cluster = Cluster::start_with(3, with_slow_scripts)?;
     cluster.await_all_up(&[1, 2, 3])?;
@@ -69,7 +69,7 @@ const SELL: &str = "local s = ('a'):rep(1e5) for _ = 1, tonumber(ARGV[1]) do loc
                     redis.call('decr', KEYS[1]) return 1";
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn a_slow_script_and_quick_ones_sell_the_last_item_once() -> Result<()> {
     let cluster = Cluster::start_with(3, |server| {
         with_slow_scripts(server);

@@ -15,7 +15,6 @@ const COLLECTIONS: [&str; 5] = ["hash", "set", "zset", "list", "stream"];
 const COUNTERS: [&str; 3] = ["preset", "created", "window"];
 const PRESET: usize = 1_000;
 
-const SPLIT: Duration = Duration::from_mins(1);
 /// The time between two rounds of a side. It keeps the collections small on a fast machine.
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -74,7 +73,12 @@ impl Writes {
     }
 
     /// Writes for the duration of the split. Returns the entries that this side has read for each stream's group.
-    fn work(&mut self, mut client: Connection, side: &str) -> Result<Vec<BTreeSet<String>>> {
+    fn work(
+        &mut self,
+        mut client: Connection,
+        side: &str,
+        duration: Duration,
+    ) -> Result<Vec<BTreeSet<String>>> {
         let (start, mut delivered) = (Instant::now(), vec![BTreeSet::new(); GROUPS]);
         self.remove(&mut client, &format!("{side}-old"))?;
         for round in 0.. {
@@ -84,7 +88,7 @@ impl Writes {
                 for (group, delivered) in delivered.iter_mut().enumerate() {
                     delivered.extend(read_group(&mut client, group)?);
                 }
-                if start.elapsed() >= SPLIT {
+                if start.elapsed() >= duration {
                     break;
                 }
             }
@@ -147,9 +151,7 @@ fn split(cluster: &Cluster) -> Result<()> {
     cluster.await_connected(&[2, 3], 2)
 }
 
-#[test]
-#[ignore = "long"]
-fn a_minute_of_writes_on_both_sides_of_a_split_loses_nothing() -> Result<()> {
+fn write_on_both_sides(duration: Duration) -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     let (mut client, mut sides) =
         (cluster.redis_at(1, "ALL")?, [Writes::default(), Writes::default()]);
@@ -171,8 +173,8 @@ fn a_minute_of_writes_on_both_sides_of_a_split_loses_nothing() -> Result<()> {
     let [minority, majority] = &mut sides;
     let (alone, other) = (cluster.redis_at(1, "ONE")?, cluster.redis(2)?);
     let delivered = thread::scope(|scope| {
-        let minority = scope.spawn(|| minority.work(alone, "side0"));
-        let majority = majority.work(other, "side1");
+        let minority = scope.spawn(|| minority.work(alone, "side0", duration));
+        let majority = majority.work(other, "side1", duration);
         anyhow::Ok([minority.join().expect("the client does not panic")?, majority?])
     })?;
     step!("the sides have written {} and {} rounds", sides[0].added, sides[1].added);
@@ -197,6 +199,18 @@ fn a_minute_of_writes_on_both_sides_of_a_split_loses_nothing() -> Result<()> {
         ensure!(skipped.is_empty(), "the group of stream {group} skipped {skipped:?}");
     }
     cluster.ensure_repair_converges(3)
+}
+
+#[test]
+#[ignore = "long"]
+fn writes_of_all_types_on_both_sides_of_a_short_split_lose_nothing() -> Result<()> {
+    write_on_both_sides(Duration::from_secs(3))
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn a_minute_of_writes_on_both_sides_of_a_split_loses_nothing() -> Result<()> {
+    write_on_both_sides(Duration::from_mins(1))
 }
 
 #[test]

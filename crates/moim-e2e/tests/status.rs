@@ -269,6 +269,7 @@ fn status_shows_partitions_without_a_copy_while_the_rest_is_served() -> Result<(
 }
 
 #[test]
+#[ignore = "long"]
 fn the_status_counts_a_collection_as_one_key_and_includes_the_commit_log() -> Result<()> {
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
     let members: Vec<_> = (0..2_000).map(|number| format!("member-{number:040}")).collect();

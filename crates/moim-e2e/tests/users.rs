@@ -204,6 +204,7 @@ fn runbook_for_a_cluster_without_an_administrator() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn short_passwords_and_secrets_are_reported_and_the_doctor_still_succeeds() -> Result<()> {
     let cluster = Cluster::new(1)?;
     let secret = cluster.write_file("secret", "b")?;

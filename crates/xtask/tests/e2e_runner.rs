@@ -11,13 +11,17 @@ use std::process::Command;
 const CARGO: &str =
     r#"echo "{\"executable\": \"$STUBS/tests\", \"target\": {\"kind\": [\"test\"]}}""#;
 
-/// A test binary with four scenarios. Each logs its start and its end, and runs the file with its name in between.
-const TESTS: &str = r#"[ "$1" != --list ] || exec printf '%s: test\n' guide::a guide::b shared::a shared::b
+/// A test binary whose scenarios and their reasons are in the file `reasons`. Each scenario logs its start and its end, and runs
+/// the file with its name in between.
+const TESTS: &str = r#"[ "$1" != --list ] || exec sed -n 's/ .*/: test/p' "$STUBS/reasons"
+[ "$2" != --exact ] || exec sed 's/^[^ ]*/test & ... ignored,/' "$STUBS/reasons"
 cd "$STUBS"; name=${4%::*}-${4#*::}
 echo "+$name" >>events
 [ ! -e "$name" ] || . "./$name"
 echo "-$name" >>events
 echo 'test result: ok. 1 passed'"#;
+
+const REASONS: &str = "guide::a long, alone\nguide::b long, alone\nshared::a long\nshared::b long";
 
 struct Stubs(PathBuf);
 
@@ -29,7 +33,12 @@ impl Stubs {
         for (name, script) in [("cargo", CARGO), ("tests", TESTS), ("moim", "")] {
             stubs.write(name, script);
         }
+        stubs.list(REASONS);
         stubs
+    }
+
+    fn list(&self, reasons: &str) {
+        fs::write(self.0.join("reasons"), format!("{reasons}\n")).unwrap();
     }
 
     fn write(&self, name: &str, script: &str) {
@@ -58,11 +67,51 @@ impl Stubs {
 fn an_interrupted_run_resumes() {
     let stubs = Stubs::new("interrupted");
     stubs.write("shared-b", "kill $PPID; sleep 180");
-    assert_eq!(stubs.run("scripts/e2e shared", 130).0, "+shared-a -shared-a +shared-b");
+    assert_eq!(stubs.run("scripts/e2e shared --jobs 1", 130).0, "+shared-a -shared-a +shared-b");
     stubs.write("shared-b", "");
     let (events, output) = stubs.run("scripts/e2e shared", 0);
     assert_eq!(events, "+shared-b -shared-b");
     assert!(output.contains("[2 of 2] shared::b passed"), "{output}");
+    let times = fs::read_to_string(stubs.0.join("e2e-logs/times.txt")).unwrap();
+    assert!(times.contains(" shared::a\n") && times.contains(" shared::b\n"), "{times}");
+}
+
+#[test]
+fn a_run_fails_if_the_server_changes_meanwhile() {
+    let stubs = Stubs::new("replaced");
+    stubs.write("shared-b", "echo >>moim");
+    stubs.run("scripts/e2e shared", 1);
+}
+
+#[test]
+fn each_tier_runs_its_own_scenarios_and_rejects_an_unknown_reason() {
+    let stubs = Stubs::new("tiers");
+    stubs.list("a::a long\nb::b release\nc::c checkers");
+    assert_eq!(stubs.run("scripts/e2e", 0).0, "+a-a -a-a");
+    assert_eq!(stubs.run("scripts/e2e b::b", 2).0, "");
+    let (events, _) = stubs.run("scripts/e2e --tier release --again --jobs 1", 0);
+    assert_eq!(events, "+a-a -a-a +b-b -b-b");
+    assert_eq!(stubs.run("scripts/e2e --tier checkers", 0).0, "+c-c -c-c");
+    for reason in ["lnog", "long, alnoe"] {
+        stubs.list(&format!("a::a long\nb::b {reason}"));
+        assert_eq!(stubs.run("scripts/e2e --again", 2).0, "");
+    }
+}
+
+#[test]
+fn timed_scenarios_overlap_only_with_timed_and_idle_ones() {
+    let stubs = Stubs::new("timed");
+    stubs.list("a::a long, timed\nb::b long, timed\nc::c long\nd::d long, idle");
+    let await_end = |name| {
+        format!("for _ in $(seq 1800); do grep -qe -{name} events && break; sleep 0.1; done")
+    };
+    stubs.write("a-a", &await_end("b-b"));
+    stubs.write("c-c", "sleep 0.3");
+    stubs.write("d-d", &await_end("a-a"));
+    let (events, _) = stubs.run("scripts/e2e", 0);
+    let before = |one, other| events.find(one).unwrap() < events.find(other).unwrap();
+    assert!(before("-c-c", "+a-a") && before("-c-c", "+b-b"), "{events}");
+    assert!(events.ends_with("-b-b -a-a -d-d"), "{events}");
 }
 
 #[test]

@@ -30,14 +30,22 @@ fn number_from_environment(name: &str, default: u64) -> Result<u64> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_backup_in_a_directory_is_restored_into_a_cluster_of_another_size() -> Result<()> {
     let target = Cluster::start_with(2, Server::long_timeouts)?;
     Journey::new(Dataset(360), Storage::directory()?, target)?.run(Duration::ZERO)
 }
 
-/// A cluster that has been running for a while rejects old versions, unlike a new one.
 #[test]
 #[ignore = "long"]
+fn a_small_backup_in_s3_is_restored_into_five_nodes() -> Result<()> {
+    let (storage, target) = (Storage::s3()?, Cluster::start_with(5, Server::long_timeouts)?);
+    Journey::new(Dataset(10_000), storage, target)?.run(Duration::from_secs(30))
+}
+
+/// A cluster that has been running for a while rejects old versions, unlike a new one.
+#[test]
+#[ignore = "release, alone"]
 fn a_backup_in_s3_is_restored_into_five_nodes_that_have_run_for_ten_minutes() -> Result<()> {
     let dataset = Dataset(number_from_environment("MOIM_E2E_KEYS", 200_000)?);
     let target_age = Duration::from_secs(number_from_environment("MOIM_E2E_TARGET_AGE_S", 600)?);

@@ -24,6 +24,7 @@ fn value(cluster: &Cluster, key: &str) -> Result<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_user_who_may_only_read_backs_up_and_exports() -> Result<()> {
     let cluster = start()?;
     cluster.call(1, &["ACL", "SETUSER", "reader", "on", "nopass", "%R~*", "+@read"])?;
@@ -66,6 +67,7 @@ fn keys_of_an_encrypted_backup_are_listed_and_restored_into_a_namespace_in_use()
 }
 
 #[test]
+#[ignore = "long"]
 fn an_unfinished_restore_is_visible_and_the_rest_can_be_restored() -> Result<()> {
     let cluster = start()?;
     // A namespace with siblings rejects a list.
@@ -94,6 +96,7 @@ fn an_unfinished_restore_is_visible_and_the_rest_can_be_restored() -> Result<()>
 }
 
 #[test]
+#[ignore = "long"]
 fn a_mistyped_bucket_creates_no_directory() -> Result<()> {
     let cluster = Cluster::new(1)?;
     let finished = moim(&cluster, "backup create --to s3:bucket/moim")?.exited_with(2)?;

@@ -380,6 +380,7 @@ fn run(seed: u64, servers: u16, large_items: u32, steps: usize) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_transfers_agree_with_the_model() -> Result<()> {
     run(0, 1, 300, 30)
 }
@@ -387,6 +388,12 @@ fn random_transfers_agree_with_the_model() -> Result<()> {
 /// A list of this size is written in two parts.
 #[test]
 #[ignore = "long"]
+fn a_few_random_transfers_of_large_keys_agree_with_the_model() -> Result<()> {
+    run(1, 3, 17_000, 10)
+}
+
+#[test]
+#[ignore = "release"]
 fn random_transfers_of_large_keys_agree_with_the_model_on_three_servers() -> Result<()> {
     let first = crate::backup::number_from_environment("MOIM_E2E_SEED", 1)?;
     (first..first + 3)

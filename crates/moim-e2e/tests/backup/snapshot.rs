@@ -67,6 +67,7 @@ fn audit(connection: &mut Connection) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_backup_of_a_consistent_group_has_no_part_of_a_transaction() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     for (name, slots) in [("one", "slots=one"), ("tagged", "slots=by-key")] {

@@ -6,6 +6,7 @@ use moim_e2e::{Cluster, wait_until};
 use crate::caching::client::Client;
 
 #[test]
+#[ignore = "long"]
 fn a_leased_read_is_tracked() -> Result<()> {
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();

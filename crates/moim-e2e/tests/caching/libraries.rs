@@ -63,7 +63,7 @@ impl Program {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn the_caches_of_three_libraries_follow_writes_through_a_split_and_kills() -> Result<()> {
     let directory = needs::install("caching-clients", &FILES, DOWNLOAD)?;
     needs::build(&directory, BUILD)?;

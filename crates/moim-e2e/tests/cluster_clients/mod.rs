@@ -39,7 +39,7 @@ const NEW_NODE: u16 = 4;
 const SHOWN: usize = 5;
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release, timed"]
 fn five_cluster_clients_lose_no_command_while_servers_change() -> Result<()> {
     let directory = client::install()?;
     let cluster = Cluster::start(3)?;

@@ -1,6 +1,6 @@
 //! A list that is larger than the memory of a server, and a bitmap of 512 MiB.
 //!
-//! `MOIM_E2E_COLLECTION_MB` sets the size of the list. The default is three times the memory budget.
+//! `MOIM_E2E_COLLECTION_MB` sets the size of the list in the release check. The default is three times the memory budget.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -134,11 +134,12 @@ fn lose_disk(
     fs::create_dir(&directory)?;
     fs::write(directory.join("identity.toml"), identity)?;
     cluster.launch(owner)?;
+    let part_bytes = f64::from(u32::try_from(jobs.0.len() * JOB_BYTES / 8)?);
     for victim in [owner, other] {
         jobs.push_until(client, "a part of the group is copied", || {
             Ok(cluster
                 .metric(owner, "moim_storage_log_bytes_total")
-                .is_ok_and(|bytes| bytes > 50e6)
+                .is_ok_and(|bytes| bytes > part_bytes)
                 || is_ready(cluster, owner))
         })?;
         check_memory(cluster, &format!("server {victim} is killed during the copy"))?;
@@ -168,11 +169,7 @@ fn verify_backup(place: &str, end_min: usize) -> Result<()> {
     check_memory(&target, "the backup is restored")
 }
 
-#[test]
-#[ignore = "long"]
-fn a_list_larger_than_memory_survives_a_failover_a_lost_disk_and_a_backup() -> Result<()> {
-    let megabytes: usize =
-        std::env::var("MOIM_E2E_COLLECTION_MB").map_or(Ok(400), |it| it.parse())?;
+fn survive_faults_and_a_backup(megabytes: usize) -> Result<()> {
     let cluster = Cluster::start_with(4, |server| {
         server.long_timeouts();
         server.set("node.memory_bytes", MEMORY_BYTES);
@@ -223,4 +220,18 @@ fn a_list_larger_than_memory_survives_a_failover_a_lost_disk_and_a_backup() -> R
     check_memory(&cluster, "the list is trimmed")?;
     cluster.kill(&cluster.running())?;
     verify_backup(&place, end_min)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_long_list_survives_a_failover_a_lost_disk_and_a_backup() -> Result<()> {
+    survive_faults_and_a_backup(20)
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn a_list_larger_than_memory_survives_a_failover_a_lost_disk_and_a_backup() -> Result<()> {
+    survive_faults_and_a_backup(
+        std::env::var("MOIM_E2E_COLLECTION_MB").map_or(Ok(400), |it| it.parse())?,
+    )
 }

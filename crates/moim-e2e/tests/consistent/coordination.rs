@@ -7,6 +7,7 @@ use moim_e2e::{Cluster, Connection, Reply, eventually};
 use crate::consistent::{NAMESPACE, check, connect, start};
 
 #[test]
+#[ignore = "long"]
 fn locks_conditions_tokens_and_watches_work_across_servers() -> Result<()> {
     let cluster = start()?;
     check_locks(&cluster)?;

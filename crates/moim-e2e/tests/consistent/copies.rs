@@ -26,7 +26,7 @@ fn slow_sources(cluster: &Cluster, delays: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, idle"]
 fn a_copy_is_reported_while_it_is_stalled_and_continues_after_a_restart() -> Result<()> {
     const BYTES: f64 = 400.0 * 10_000.0;
     let cluster = start()?;

@@ -22,7 +22,7 @@ fn longest_gap(connection: &mut Connection) -> Result<Duration> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn writes_continue_while_a_server_is_killed_or_paused() -> Result<()> {
     let cluster = Cluster::start_with(3, with_namespace)?;
     let mut connection = connect(&cluster, 1)?;
@@ -41,7 +41,7 @@ fn writes_continue_while_a_server_is_killed_or_paused() -> Result<()> {
 
 /// Without periodic reports, a server that waits for one would become ready only after 30 seconds.
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn a_restarted_server_is_ready_before_the_next_periodic_report() -> Result<()> {
     let cluster = Cluster::start_with(3, |server| {
         with_namespace(server);

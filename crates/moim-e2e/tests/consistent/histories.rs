@@ -57,7 +57,7 @@ fn record_and_check_with(
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release, timed"]
 fn histories_are_linearizable_during_faults() -> Result<()> {
     let (report, example) = record_and_check(with_namespace)?;
     ensure!(report["illegal"] == json!([]), "{report}\nthe first illegal history: {example:#}");
@@ -70,7 +70,7 @@ fn histories_are_linearizable_during_faults() -> Result<()> {
 
 /// With one replica for reads and writes, both sides of a cut answer, so a violation does not depend on luck.
 #[test]
-#[ignore = "long"]
+#[ignore = "release, timed"]
 fn the_same_check_finds_a_violation_in_an_available_namespace() -> Result<()> {
     let (report, _) = record_and_check(|server| {
         server.flag("--namespace", format!("{NAMESPACE}:r=ONE,w=ONE"));
@@ -80,7 +80,7 @@ fn the_same_check_finds_a_violation_in_an_available_namespace() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release, timed"]
 fn no_read_under_a_lease_is_stale_during_faults() -> Result<()> {
     let configure = |server: &mut Server| {
         server.flag("--namespace", format!("{NAMESPACE}:sloppy=false,read_leases=true"));

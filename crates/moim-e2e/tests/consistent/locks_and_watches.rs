@@ -16,7 +16,7 @@ const DOWNLOAD: &str =
     "mvn --batch-mode --quiet dependency:copy-dependencies -DoutputDirectory=jars";
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release, timed"]
 fn locks_have_one_holder_and_watchers_see_each_change_once_during_faults() -> Result<()> {
     needs::program("javac")?;
     let jars = needs::install("redisson", &[POM], DOWNLOAD)?.join("jars/*");

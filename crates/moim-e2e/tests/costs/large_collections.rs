@@ -1,5 +1,5 @@
 //! Runs the same jobs on a sorted set and a stream of two sizes. It compares the bytes that the jobs log, and prints their
-//! processor time. `MOIM_E2E_ELEMENTS` sets the larger size, which is 500,000 by default.
+//! processor time. `MOIM_E2E_ELEMENTS` sets the larger size of the release check, 500,000 by default.
 
 use anyhow::{Result, bail, ensure};
 use moim_e2e::{Cluster, Reply};
@@ -115,14 +115,25 @@ fn run_jobs(size: usize) -> Result<Vec<(&'static str, f64)>> {
     Ok(jobs.logged)
 }
 
-#[test]
-#[ignore = "long"]
-fn small_jobs_log_at_most_three_times_as_much_at_ten_times_the_size() -> Result<()> {
+fn compare_with_a_tenth(size: usize) -> Result<()> {
     /// The log is written in whole sectors, and background jobs write to it too.
     const NOISE_BYTES: f64 = 65_536.0;
-    let size = std::env::var("MOIM_E2E_ELEMENTS").map_or(Ok(500_000), |text| text.parse())?;
     for ((what, small), (_, large)) in run_jobs(size / 10)?.into_iter().zip(run_jobs(size)?) {
         ensure!(large <= 3.0 * small + NOISE_BYTES, "{what} has logged {small} and {large} bytes");
     }
     Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn small_jobs_log_little_more_on_a_medium_collection() -> Result<()> {
+    compare_with_a_tenth(25_000)
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn small_jobs_log_at_most_three_times_as_much_at_ten_times_the_size() -> Result<()> {
+    compare_with_a_tenth(
+        std::env::var("MOIM_E2E_ELEMENTS").map_or(Ok(500_000), |text| text.parse())?,
+    )
 }

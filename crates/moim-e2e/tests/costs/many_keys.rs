@@ -5,15 +5,12 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, bail, ensure};
 use moim_e2e::redis::command;
-use moim_e2e::{Cluster, Reply, wait_until_within};
+use moim_e2e::{Cluster, Reply, Server, wait_until_within};
 
 use crate::costs::meter;
 
-fn start(memory_bytes: u64) -> Result<Cluster> {
-    Cluster::start_with(3, |server| {
-        server.long_timeouts();
-        server.set("node.memory_bytes", memory_bytes);
-    })
+fn start() -> Result<Cluster> {
+    Cluster::start_with(3, Server::long_timeouts)
 }
 
 /// Sends `count` commands in pipelines of `depth`.
@@ -37,20 +34,22 @@ fn pipeline(
 }
 
 /// Fills twice the cache with hashes of one size. Returns the bytes that a write of one field logs.
-fn write_to_hashes(hash_kib: usize) -> Result<f64> {
-    let cluster = start(128 << 20)?;
-    let (hashes, fields) = (40_000 / hash_kib, hash_kib * 5);
+fn write_to_hashes(total_kib: usize, hash_kib: usize) -> Result<f64> {
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.set("node.memory_bytes", 128 << 20);
+        server.set("node.cache_bytes", total_kib / 2 * 1_024);
+    })?;
+    let (hashes, fields) = (total_kib / hash_kib, hash_kib * 5);
     let pairs: Vec<_> = (0..fields).map(|at| format!("f{at} {at:0180}")).collect();
     pipeline(&cluster, hashes, 2, |at| format!("HSET h{at} {}", pairs.join(" ")))?;
     let write = |at: usize| format!("HSET h{} f{} {at:0180}", at % hashes, at * 7_919 % fields);
     meter::commands(&cluster, &format!("HSET on hashes of {hash_kib} KiB"), 500, write)
 }
 
-#[test]
-#[ignore = "long"]
-fn a_write_to_a_medium_hash_logs_less_than_a_small_hash_can_hold() -> Result<()> {
+fn write_to_medium_hashes(total_kib: usize) -> Result<()> {
     for hash_kib in [15, 20, 200, 2_000] {
-        let bytes = write_to_hashes(hash_kib)?;
+        let bytes = write_to_hashes(total_kib, hash_kib)?;
         ensure!(bytes < 16_384.0, "a write to {hash_kib} KiB has logged {bytes} bytes");
     }
     Ok(())
@@ -58,9 +57,19 @@ fn a_write_to_a_medium_hash_logs_less_than_a_small_hash_can_hold() -> Result<()>
 
 #[test]
 #[ignore = "long"]
-fn a_million_keys_are_counted_and_flushed() -> Result<()> {
-    for keys in [100_000, 1_000_000] {
-        let cluster = start(256 << 20)?;
+fn a_write_to_a_medium_hash_logs_little_with_a_small_cache() -> Result<()> {
+    write_to_medium_hashes(4_000)
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn a_write_to_a_medium_hash_logs_less_than_a_small_hash_can_hold() -> Result<()> {
+    write_to_medium_hashes(40_000)
+}
+
+fn count_and_flush(sizes: &[usize]) -> Result<()> {
+    for &keys in sizes {
+        let cluster = start()?;
         pipeline(&cluster, keys, 1_000, |at| format!("SET k{at} value"))?;
         meter::commands(&cluster, &format!("INFO at {keys}"), 100, |_| "INFO".into())?;
         let mut client = cluster.redis(1)?;
@@ -75,6 +84,18 @@ fn a_million_keys_are_counted_and_flushed() -> Result<()> {
     Ok(())
 }
 
+#[test]
+#[ignore = "long"]
+fn many_keys_are_counted_and_flushed() -> Result<()> {
+    count_and_flush(&[50_000])
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn a_million_keys_are_counted_and_flushed() -> Result<()> {
+    count_and_flush(&[100_000, 1_000_000])
+}
+
 fn await_empty(cluster: &Cluster) -> Result<()> {
     wait_until_within(Duration::from_mins(30), "the database is empty", || {
         // Frequent counts would add to the measured time.
@@ -83,18 +104,16 @@ fn await_empty(cluster: &Cluster) -> Result<()> {
     })
 }
 
-#[test]
-#[ignore = "long"]
-fn all_keys_with_one_deadline_are_announced() -> Result<()> {
-    for keys in [20_000, 200_000] {
-        let cluster = start(256 << 20)?;
+fn announce_one_deadline(sizes: &[usize]) -> Result<()> {
+    for &keys in sizes {
+        let cluster = start()?;
         cluster.call(1, &["CONFIG", "SET", "notify-keyspace-events", "Ex"])?;
         let mut subscriber = cluster.redis(2)?;
         subscriber.expect(&["SUBSCRIBE", "__keyevent@0__:expired"])?;
         // The first round shows how long this machine needs to write the keys.
         let began = Instant::now();
         pipeline(&cluster, keys, 1_000, |at| format!("SET k{at} value"))?;
-        let deadline = SystemTime::now() + began.elapsed() * 2;
+        let deadline = SystemTime::now() + began.elapsed() * 2 + Duration::from_secs(5);
         let deadline_ms = deadline.duration_since(UNIX_EPOCH)?.as_millis();
         pipeline(&cluster, keys, 1_000, |at| format!("SET k{at} value PXAT {deadline_ms}"))?;
         std::thread::sleep(deadline.duration_since(SystemTime::now()).unwrap_or_default());
@@ -108,4 +127,16 @@ fn all_keys_with_one_deadline_are_announced() -> Result<()> {
         })?;
     }
     Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn ten_thousand_keys_with_one_deadline_are_announced() -> Result<()> {
+    announce_one_deadline(&[10_000])
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn all_keys_with_one_deadline_are_announced() -> Result<()> {
+    announce_one_deadline(&[20_000, 200_000])
 }

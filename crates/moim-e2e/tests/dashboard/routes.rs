@@ -129,6 +129,7 @@ fn the_overview_is_complete_when_clients_need_certificates() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_slow_log_and_the_resources_of_another_server_are_reported() -> Result<()> {
     let cluster = Cluster::start_with(2, Server::long_timeouts)?;
     let (id, mut connection) = (cluster.node_id(2)?, cluster.redis(2)?);
@@ -157,6 +158,7 @@ fn the_slow_log_and_the_resources_of_another_server_are_reported() -> Result<()>
 }
 
 #[test]
+#[ignore = "long"]
 fn a_preview_has_the_length_and_the_first_elements_of_each_type() -> Result<()> {
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
     let script = "for i = 1, 50 do local text = string.rep('x', 600) .. i

@@ -50,7 +50,7 @@ fn the_backup_timer_is_valid_and_its_commands_work() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release, alone"]
 fn the_backup_cron_job_is_accepted_and_its_commands_work() -> Result<()> {
     let host = Host::enter()?;
     control_plane::start(&host)?;

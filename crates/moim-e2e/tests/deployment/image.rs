@@ -38,7 +38,7 @@ const BUILD_IMAGE: &str = "
     printf 'FROM scratch\\nCOPY . /\\nENV PATH=/bin CARGO_HOME=/cargo\\n' >base.Dockerfile";
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn the_image_builds_and_runs_the_services_of_the_compose_file() -> Result<()> {
     needs::program("buildah")?;
     let host = Host::enter()?;

@@ -144,7 +144,7 @@ fn documented(words: &str) -> Result<String> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release, alone"]
 fn the_chart_installs_grows_upgrades_shrinks_and_stops() -> Result<()> {
     let host = Host::enter()?;
     let mut kubernetes = Kubernetes::start(&host)?;
@@ -195,7 +195,7 @@ fn the_chart_installs_grows_upgrades_shrinks_and_stops() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release, alone"]
 fn an_upgrade_keeps_the_generated_secret_and_waits_for_a_server_that_is_down() -> Result<()> {
     let host = Host::enter()?;
     let mut kubernetes = Kubernetes::start(&host)?;
@@ -234,7 +234,7 @@ fn an_upgrade_keeps_the_generated_secret_and_waits_for_a_server_that_is_down() -
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release, alone"]
 fn an_upgrade_finishes_although_new_pods_reject_the_tls_clients_of_old_pods() -> Result<()> {
     let host = Host::enter()?;
     let mut kubernetes = Kubernetes::start(&host)?;
@@ -248,7 +248,7 @@ fn an_upgrade_finishes_although_new_pods_reject_the_tls_clients_of_old_pods() ->
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release, alone"]
 fn a_cluster_without_a_peer_secret_gets_one_only_in_the_documented_steps() -> Result<()> {
     let host = Host::enter()?;
     let mut kubernetes = Kubernetes::start(&host)?;
@@ -272,7 +272,7 @@ fn a_cluster_without_a_peer_secret_gets_one_only_in_the_documented_steps() -> Re
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release, alone"]
 fn the_manifests_keep_the_size_and_replace_lost_servers() -> Result<()> {
     let host = Host::enter()?;
     let mut kubernetes = Kubernetes::start(&host)?;
@@ -306,7 +306,7 @@ fn the_manifests_keep_the_size_and_replace_lost_servers() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release, alone"]
 fn a_cluster_of_release_2_moves_to_the_manifests_and_to_the_chart() -> Result<()> {
     needs::release(2)?;
     let host = Host::enter()?;
@@ -326,7 +326,7 @@ fn a_cluster_of_release_2_moves_to_the_manifests_and_to_the_chart() -> Result<()
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release, alone"]
 fn a_cluster_of_release_2_survives_a_plain_apply_of_the_new_manifest() -> Result<()> {
     needs::release(2)?;
     let host = Host::enter()?;
@@ -338,7 +338,7 @@ fn a_cluster_of_release_2_survives_a_plain_apply_of_the_new_manifest() -> Result
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release, alone"]
 fn the_manifests_match_the_chart_which_rejects_contradictions() -> Result<()> {
     let host = Host::enter()?;
     let script = checkout().join("scripts/render-kubernetes");

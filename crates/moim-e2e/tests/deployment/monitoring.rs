@@ -108,7 +108,7 @@ fn start_prometheus(cluster: &Cluster, at: SocketAddr) -> Result<Background> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, idle"]
 fn prometheus_fills_the_dashboard_and_alerts_when_a_server_is_killed() -> Result<()> {
     needs::program("prometheus")?;
     let cluster = start_with_tls(3, Some("sesame"))?;

@@ -28,6 +28,7 @@ fn receive(socket: &UnixDatagram) -> Result<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_server_tells_systemd_that_it_is_ready_only_when_it_can_serve() -> Result<()> {
     let cluster = Cluster::new(2)?;
     let socket = listen(&cluster)?;

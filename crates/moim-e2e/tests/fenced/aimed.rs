@@ -33,13 +33,13 @@ macro_rules! scenarios {
     ($($name:ident,)*) => {$(
         mod $name {
             #[test]
-            #[ignore = "long"]
+            #[ignore = "long, timed"]
             fn holds() -> anyhow::Result<()> {
                 super::$name(&super::Setup::this_build()?)
             }
 
             #[test]
-            #[ignore = "long"]
+            #[ignore = "checkers, timed"]
             fn fails_on_release_3() -> anyhow::Result<()> {
                 super::ensure_release_3_fails(super::$name)
             }

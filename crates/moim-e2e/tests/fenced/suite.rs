@@ -8,10 +8,6 @@ use crate::fenced::load::{self, Load};
 use crate::fenced::setup::{Setup, Testbed};
 use crate::fenced::workloads::kind;
 
-fn survives(servers: u16, schedule: impl FnOnce(&Load<'_>) -> Result<()>) -> Result<()> {
-    load::run(&Setup::this_build()?.start(servers)?, schedule)?.ensure_clean()
-}
-
 /// The fault hits the first owner, then its successor, and then the first owner for longer.
 fn fail_owners(load: &Load<'_>, fault: fn(u16) -> Fault) -> Result<()> {
     let [first, second, _] = load.testbed.owners;
@@ -56,76 +52,29 @@ fn change_ring(load: &Load<'_>) -> Result<()> {
     load.await_progress(None)
 }
 
-#[test]
-#[ignore = "long"]
-fn three_nodes_survive_kills() -> Result<()> {
-    survives(3, |load| fail_owners(load, Fault::Kill))
+/// One cluster suffers every kind of fault in turn. The ring changes last, because that moves the slots.
+fn survives_every_fault(servers: u16) -> Result<()> {
+    let report = load::run(&Setup::this_build()?.start(servers)?, |load| {
+        fail_owners(load, Fault::Kill)?;
+        fail_owners(load, Fault::Pause)?;
+        fail_owners(load, Fault::CutNode)?;
+        cut_links(load)?;
+        lose_disks(load)?;
+        change_ring(load)
+    })?;
+    report.ensure_clean()
 }
 
 #[test]
-#[ignore = "long"]
-fn five_nodes_survive_kills() -> Result<()> {
-    survives(5, |load| fail_owners(load, Fault::Kill))
+#[ignore = "long, timed"]
+fn three_nodes_survive_every_fault() -> Result<()> {
+    survives_every_fault(3)
 }
 
 #[test]
-#[ignore = "long"]
-fn three_nodes_survive_pauses() -> Result<()> {
-    survives(3, |load| fail_owners(load, Fault::Pause))
-}
-
-#[test]
-#[ignore = "long"]
-fn five_nodes_survive_pauses() -> Result<()> {
-    survives(5, |load| fail_owners(load, Fault::Pause))
-}
-
-#[test]
-#[ignore = "long"]
-fn three_nodes_survive_node_cuts() -> Result<()> {
-    survives(3, |load| fail_owners(load, Fault::CutNode))
-}
-
-#[test]
-#[ignore = "long"]
-fn five_nodes_survive_node_cuts() -> Result<()> {
-    survives(5, |load| fail_owners(load, Fault::CutNode))
-}
-
-#[test]
-#[ignore = "long"]
-fn three_nodes_survive_link_cuts() -> Result<()> {
-    survives(3, cut_links)
-}
-
-#[test]
-#[ignore = "long"]
-fn five_nodes_survive_link_cuts() -> Result<()> {
-    survives(5, cut_links)
-}
-
-#[test]
-#[ignore = "long"]
-fn three_nodes_survive_lost_disks() -> Result<()> {
-    survives(3, lose_disks)
-}
-
-#[test]
-#[ignore = "long"]
-fn five_nodes_survive_lost_disks() -> Result<()> {
-    survives(5, lose_disks)
-}
-
-#[test]
-#[ignore = "long"]
-fn three_nodes_survive_ring_changes() -> Result<()> {
-    survives(3, change_ring)
-}
-
-#[test]
-#[ignore = "long"]
-fn five_nodes_survive_ring_changes() -> Result<()> {
-    survives(5, change_ring)
+#[ignore = "long, timed"]
+fn five_nodes_survive_every_fault() -> Result<()> {
+    survives_every_fault(5)
 }
 
 fn survives_across_slots(servers: u16, policy: &str) -> Result<()> {
@@ -142,31 +91,31 @@ fn survives_across_slots(servers: u16, policy: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn three_nodes_stay_atomic_across_slots() -> Result<()> {
     survives_across_slots(3, "mode=available")
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn three_nodes_stay_atomic_across_slots_in_a_consistent_namespace() -> Result<()> {
     survives_across_slots(3, "mode=consistent")
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn five_nodes_stay_atomic_across_slots() -> Result<()> {
     survives_across_slots(5, "mode=available")
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn five_nodes_stay_atomic_across_slots_in_a_consistent_namespace() -> Result<()> {
     survives_across_slots(5, "mode=consistent")
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn an_upgrade_under_load_can_be_undone_and_ends_with_fenced_steps() -> Result<()> {
     let (old, new) = (needs::release(3)?, moim_binary()?);
     let cluster = Cluster::in_namespaces(3, 3)?;
@@ -203,7 +152,7 @@ fn an_upgrade_under_load_can_be_undone_and_ends_with_fenced_steps() -> Result<()
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn the_checkers_accept_a_consistent_namespace() -> Result<()> {
     let testbed = Setup::this_build()?.with_policy("mode=consistent").start(3)?;
     load::run(&testbed, fail_first_owner)?.ensure_clean()
@@ -211,7 +160,7 @@ fn the_checkers_accept_a_consistent_namespace() -> Result<()> {
 
 /// With one replica for reads and writes, both sides of a cut answer, so every workload has anomalies.
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn the_checkers_reject_a_namespace_without_quorums() -> Result<()> {
     let testbed = Setup::this_build()?.with_policy("r=ONE,w=ONE").start(3)?;
     load::run(&testbed, |load| load.inject(Fault::CutNode(testbed.owners[0]), LONG))?.ensure_found(
@@ -228,7 +177,7 @@ fn the_checkers_reject_a_namespace_without_quorums() -> Result<()> {
 
 /// In release 3, both ends of a cut link run the slot's commands.
 #[test]
-#[ignore = "long"]
+#[ignore = "checkers, timed"]
 fn the_checkers_reject_release_3() -> Result<()> {
     let testbed = Setup::release_3()?.start(3)?;
     let fault = Fault::CutLink(testbed.owners[0], testbed.owners[1]);

@@ -25,7 +25,7 @@ macro_rules! scenarios {
         const SCENARIOS: &[&str] = &[$(stringify!($name)),*];
         $(
             #[test]
-            #[ignore = "long"]
+            #[ignore = "long, timed"]
             fn $name() -> anyhow::Result<()> {
                 session::check(&stringify!($name).replace('_', "-"))
             }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use moim_e2e::process::run;
-use moim_e2e::{Cluster, SERVERS_MAX, needs, step};
+use moim_e2e::{Cluster, SERVERS_MAX, eventually_within, needs, step};
 use parking_lot::Mutex;
 
 use crate::guide::page::{LANGUAGES, Page, Step};
@@ -37,7 +37,9 @@ static RUNNING: Mutex<()> = Mutex::new(());
 pub(crate) fn check(name: &str) -> Result<()> {
     ["bash", "curl", "jq", "redis-cli"].into_iter().try_for_each(needs::program)?;
     let _running = RUNNING.lock();
-    let is_free = TcpListener::bind(DEFAULT_ADDRESS).map(drop).context("another server uses it");
+    // The scenario of another page may hold the port for a moment.
+    let bind = || Ok(TcpListener::bind(DEFAULT_ADDRESS).map(drop)?);
+    let is_free = eventually_within(Duration::from_secs(5), "no other server uses it", bind);
     needs::available("the free port 7379", is_free)?;
     let page = Page::open("en", name)?;
     let is_recording = env::var_os("MOIM_RECORD").is_some();

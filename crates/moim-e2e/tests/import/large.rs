@@ -110,13 +110,8 @@ fn a_long_list_replaces_a_value_in_a_consistent_namespace() -> Result<()> {
     ensure_list(&mut connection, 140_000)
 }
 
-/// `MOIM_E2E_COLLECTION_MB` sets another size.
-#[test]
-#[ignore = "long"]
-fn a_large_hash_moves_from_redis_through_each_format_in_little_memory() -> Result<()> {
+fn move_a_hash_through_each_format(megabytes: u64) -> Result<()> {
     const MEMORY_MIB_MAX: u64 = 128;
-    let megabytes: u64 =
-        std::env::var("MOIM_E2E_COLLECTION_MB").map_or(Ok(200), |it| it.parse())?;
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
     let source = Redis::start(&cluster, 10, "--rdbcompression no")?;
     let script =
@@ -153,6 +148,21 @@ fn a_large_hash_moves_from_redis_through_each_format_in_little_memory() -> Resul
 }
 
 #[test]
+#[ignore = "long"]
+fn a_hash_of_ten_megabytes_moves_from_redis_through_each_format() -> Result<()> {
+    move_a_hash_through_each_format(10)
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn a_large_hash_moves_from_redis_through_each_format_in_little_memory() -> Result<()> {
+    move_a_hash_through_each_format(
+        std::env::var("MOIM_E2E_COLLECTION_MB").map_or(Ok(200), |it| it.parse())?,
+    )
+}
+
+#[test]
+#[ignore = "long"]
 fn a_killed_import_of_a_large_list_is_repeated_at_once_and_no_reader_sees_a_part() -> Result<()> {
     const ITEMS: i64 = 100_000;
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
@@ -169,6 +179,7 @@ fn a_killed_import_of_a_large_list_is_repeated_at_once_and_no_reader_sees_a_part
 }
 
 #[test]
+#[ignore = "long"]
 fn a_resumed_import_deletes_an_unfinished_key_that_the_source_has_deleted() -> Result<()> {
     // Without paging, the parts go to the key itself and do not expire.
     let cluster = Cluster::start_with(1, |server| {
@@ -281,13 +292,10 @@ fn a_stream_above_the_memory_limit_is_restored() -> Result<()> {
 }
 
 /// The list is in a consistent namespace, and the stream in an available one. Each server is a data centre.
-#[test]
-#[ignore = "long"]
-fn a_million_items_and_a_full_stream_are_restored_across_a_delay_with_two_kills() -> Result<()> {
-    const ITEMS: i64 = 1_000_000;
+fn restore_across_a_delay(items: i64, memory_bytes: u64, backup_rate: &str) -> Result<()> {
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();
-        server.set("node.memory_bytes", 800 << 20);
+        server.set("node.memory_bytes", memory_bytes);
         server.set("node.paged_collection_bytes", 1_u64 << 40);
         server.set("node.dc", format!("dc-{}", server.number));
         server.set("node.far_delay_ms", 75);
@@ -300,7 +308,7 @@ fn a_million_items_and_a_full_stream_are_restored_across_a_delay_with_two_kills(
     };
     let run = |words: &[&str]| cluster.spawn_moim(1, words)?.wait(PATIENCE)?.successful();
     step!("the list is imported");
-    write_list(&cluster, ITEMS)?;
+    write_list(&cluster, items)?;
     start_import(&cluster, "list.jsonl", "-n 1")?.wait(PATIENCE)?.successful()?;
     step!("the stream is filled");
     fill_stream(&mut select("0")?)?;
@@ -313,7 +321,7 @@ fn a_million_items_and_a_full_stream_are_restored_across_a_delay_with_two_kills(
     for files in [1, 2] {
         step!("the backup is killed after {files} files");
         // Reading the files back at this rate keeps the command running.
-        let slow = [&create[..], &["--verify", "--bytes-per-second", "3MB"]].concat();
+        let slow = [&create[..], &["--verify", "--bytes-per-second", backup_rate]].concat();
         let mut running = cluster.spawn_moim(1, &slow)?;
         wait_until_within(PATIENCE, "a file is stored", || {
             let stored = std::fs::read_dir(cluster.root().join("backups/data"))
@@ -345,5 +353,17 @@ fn a_million_items_and_a_full_stream_are_restored_across_a_delay_with_two_kills(
     run(&restore)?;
     step!("the keys are compared");
     ensure!(describe_stream(&mut select("0")?)? == before);
-    ensure_list(&mut select("1")?, ITEMS)
+    ensure_list(&mut select("1")?, items)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_list_and_a_full_stream_are_restored_across_a_delay_with_two_kills() -> Result<()> {
+    restore_across_a_delay(50_000, 64 << 20, "150KB")
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn a_million_items_and_a_full_stream_are_restored_across_a_delay_with_two_kills() -> Result<()> {
+    restore_across_a_delay(1_000_000, 800 << 20, "3MB")
 }

@@ -123,12 +123,13 @@ fn keys_of_all_types_move_from_a_busy_redis_and_back() -> Result<()> {
 
 /// `IMPORT_KEYS` sets another size.
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn a_hundred_thousand_keys_move_from_a_busy_redis_and_back() -> Result<()> {
     move_in_and_back(env::var("IMPORT_KEYS").map_or(Ok(100_000), |keys| keys.parse())?)
 }
 
 #[test]
+#[ignore = "long"]
 fn a_snapshot_is_checked_first_and_its_import_resumes() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     let source = Redis::start(&cluster, 10, "")?;

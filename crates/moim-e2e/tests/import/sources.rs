@@ -50,6 +50,7 @@ pub(crate) fn while_repeating<T>(
 }
 
 #[test]
+#[ignore = "long"]
 fn a_followed_master_sends_no_keys_in_its_snapshot_and_can_fail_over() -> Result<()> {
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
     let master = Redis::start(&cluster, 10, "--rdbcompression no")?;
@@ -79,6 +80,7 @@ fn a_followed_master_sends_no_keys_in_its_snapshot_and_can_fail_over() -> Result
 }
 
 #[test]
+#[ignore = "long"]
 fn a_master_that_shuts_down_does_not_wait_in_vain_for_the_import() -> Result<()> {
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
     let master = Redis::start(&cluster, 10, "--shutdown-timeout 25")?;
@@ -92,6 +94,7 @@ fn a_master_that_shuts_down_does_not_wait_in_vain_for_the_import() -> Result<()>
 }
 
 #[test]
+#[ignore = "long"]
 fn a_restart_of_the_source_deletes_nothing_without_consent() -> Result<()> {
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
     let source = Redis::start(&cluster, 10, "")?;
@@ -157,6 +160,7 @@ fn writes_to_the_source_fail_a_cut_over_and_give_a_plain_copy_a_warning() -> Res
 }
 
 #[test]
+#[ignore = "long"]
 fn verify_names_each_difference_and_changes_nothing() -> Result<()> {
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
     let source = Redis::start(&cluster, 10, "")?;
@@ -187,6 +191,7 @@ fn verify_names_each_difference_and_changes_nothing() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_import_counts_the_keys_whose_life_the_namespace_shortens() -> Result<()> {
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
     cluster.moim(&["namespace", "set", "0", "max_ttl_ms=600000"])?.successful()?;
@@ -199,6 +204,7 @@ fn an_import_counts_the_keys_whose_life_the_namespace_shortens() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_sentinel_is_rejected_without_the_advice_to_retry() -> Result<()> {
     let cluster = Cluster::start(1)?;
     let sentinel = Redis::start_sentinel(&cluster, 10)?;

@@ -10,6 +10,7 @@ use crate::limits::{
 const SMALL_CACHE: &str = "max_bytes=1MiB,when_full=evict";
 
 #[test]
+#[ignore = "long"]
 fn a_lower_limit_shrinks_a_cache_while_it_serves() -> Result<()> {
     let cluster = start("when_full=reject")?;
     let mut client = connect(&cluster, 1)?;
@@ -81,6 +82,7 @@ fn await_message(subscriber: &mut Connection, wanted: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_eviction_is_announced_and_invalidates_the_caches_of_clients() -> Result<()> {
     let cluster = start(SMALL_CACHE)?;
     let (mut client, mut invalidations, mut events) =
@@ -102,6 +104,7 @@ fn an_eviction_is_announced_and_invalidates_the_caches_of_clients() -> Result<()
 }
 
 #[test]
+#[ignore = "long"]
 fn a_returning_server_brings_back_no_old_value_and_no_part_of_a_collection() -> Result<()> {
     let cluster = start(SMALL_CACHE)?;
     let (mut client, value) = (connect(&cluster, 1)?, ".".repeat(VALUE_BYTES));

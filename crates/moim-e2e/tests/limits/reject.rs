@@ -66,6 +66,7 @@ fn check_allow_oom(client: &mut Connection) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn config_set_does_not_limit_or_evict_the_keys_of_an_unlimited_namespace() -> Result<()> {
     let cluster = start("when_full=reject")?;
     let mut client = connect(&cluster, 1)?;
@@ -91,11 +92,13 @@ fn a_full_queue_rejects_new_data_and_can_be_drained() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_consistent_namespace_has_a_limit_too() -> Result<()> {
     fill_and_drain("mode=consistent,slots=one")
 }
 
 #[test]
+#[ignore = "long"]
 fn impossible_limits_are_rejected() -> Result<()> {
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();

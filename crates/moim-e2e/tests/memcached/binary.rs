@@ -116,6 +116,7 @@ impl Client {
 }
 
 #[test]
+#[ignore = "long"]
 fn binary_clients_share_items_and_tokens_with_text_clients() -> Result<()> {
     let cluster = start(1, |_| {})?;
     let (mut client, mut text) = (Client::of(&cluster, 1)?, connect(&cluster, 1)?);
@@ -154,6 +155,7 @@ fn binary_clients_share_items_and_tokens_with_text_clients() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn binary_clients_log_in_with_sasl_and_obey_their_users_rules() -> Result<()> {
     let cluster = start(1, |server| server.password = Some("sesame".to_owned()))?;
     cluster.call(1, &["ACL", "SETUSER", "app", "on", ">secret", "~app:*", "%W~log:*", "+@all"])?;

@@ -77,7 +77,7 @@ fn run_binary_client(interpreter: &str, file: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn phps_sessions_work_with_their_defaults() -> Result<()> {
     let check = run(Command::new("php").args(["-r", "new Memcached();"]), TIMEOUT);
     needs::available("php-memcached", check.and_then(Finished::successful))?;
@@ -85,7 +85,7 @@ fn phps_sessions_work_with_their_defaults() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn dalli_works_with_its_defaults() -> Result<()> {
     let check = run(Command::new("ruby").args(["-e", "require 'dalli'"]), TIMEOUT);
     needs::available("ruby-dalli", check.and_then(Finished::successful))?;
@@ -93,7 +93,7 @@ fn dalli_works_with_its_defaults() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn pymemcaches_integration_tests_pass() -> Result<()> {
     let python = needs::python(&["pymemcache", "pytest", "django"])?;
     run_suite(" passed", |cluster, addresses| {

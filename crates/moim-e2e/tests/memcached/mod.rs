@@ -114,6 +114,7 @@ fn concurrent_cas_and_incr_on_all_nodes_lose_no_update() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn clients_log_in_and_obey_their_users_rules() -> Result<()> {
     let cluster = start(1, |server| server.password = Some("pass word".to_owned()))?;
     cluster.call(1, &["ACL", "SETUSER", "app", "on", ">secret", "~app:*", "+get", "+set"])?;

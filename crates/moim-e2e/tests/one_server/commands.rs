@@ -7,6 +7,7 @@ use moim_e2e::{Cluster, Connection, Reply, Server, eventually};
 use crate::one_server::{check, count_probes, probe, run};
 
 #[test]
+#[ignore = "long"]
 fn commands_about_the_server_cover_all_nodes() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     clients(&cluster, 2)?;

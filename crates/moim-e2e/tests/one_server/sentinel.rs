@@ -96,7 +96,7 @@ fn ioredis_survives_the_loss_of_its_master() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn lettuce_survives_the_loss_of_its_master() -> Result<()> {
     needs::program("javac")?;
     let pom = ("pom.xml", include_str!("../../clients/pipelines/pom.xml"));

@@ -30,7 +30,7 @@ const PROGRAMS: [&str; 4] =
     ["venv/bin/python client.py", "node client.js", "java -cp jars/*:. Client", "./client-go"];
 
 #[test]
-#[ignore = "long"]
+#[ignore = "release"]
 fn four_libraries_work_over_tls_as_a_restricted_user() -> Result<()> {
     let directory = needs::install("tls-clients", &FILES, DOWNLOAD)?;
     needs::build(&directory, BUILD)?;

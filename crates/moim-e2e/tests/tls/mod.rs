@@ -260,20 +260,14 @@ fn check_commands_name_the_remedy(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-#[test]
-#[ignore = "long"]
-fn idle_slow_and_half_open_connections_stay_within_the_budget() -> Result<()> {
-    const BUDGET_BYTES: u64 = 256 << 20;
-    let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
-    if files.is_some_and(|files| files < 18_000) {
-        return Err(needs::missing("a limit of 18,000 open files"));
-    }
+fn hold_connections(idle: u16, half_open: u16, budget_bytes: u64) -> Result<()> {
     let cluster = start(1, |server| {
-        server.set("node.memory_bytes", BUDGET_BYTES);
-        server.set("node.redis_connections_max", 12_000);
+        server.set("node.memory_bytes", budget_bytes);
+        server.set("node.redis_connections_max", idle / 5 * 6);
     })?;
     let (redis, before) = (cluster.addresses(1).redis, cluster.resident_bytes(1)?);
-    let mut crowd = spawn_raw(&cluster, "crowd", &[redis], &["10000", "1500", "8"])?;
+    let mut crowd =
+        spawn_raw(&cluster, "crowd", &[redis], &[&idle.to_string(), &half_open.to_string(), "8"])?;
     let mut peak = 0;
     moim_e2e::wait_until_within(5 * TIMEOUT, "all connections are open", || {
         crowd.ensure_running()?;
@@ -285,11 +279,27 @@ fn idle_slow_and_half_open_connections_stay_within_the_budget() -> Result<()> {
     ensure!(served.stdout.trim() == "+PONG");
     wait_until("the half-open handshakes are dropped", || {
         peak = peak.max(cluster.resident_bytes(1)?);
-        Ok(metric(&cluster, 1, "moim_tls_handshake_failures_total")? >= 1_500.0)
+        Ok(metric(&cluster, 1, "moim_tls_handshake_failures_total")? >= f64::from(half_open))
     })?;
     step!("resident memory: {} MiB before, {} MiB at the peak", before >> 20, peak >> 20);
-    ensure!(peak <= BUDGET_BYTES, "{peak} bytes are resident");
+    ensure!(peak <= budget_bytes, "{peak} bytes are resident");
     crowd.wait(TIMEOUT)?.successful().map(drop)
+}
+
+#[test]
+#[ignore = "long"]
+fn hundreds_of_idle_slow_and_half_open_connections_stay_within_the_budget() -> Result<()> {
+    hold_connections(500, 75, 64 << 20)
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn idle_slow_and_half_open_connections_stay_within_the_budget() -> Result<()> {
+    let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
+    if files.is_some_and(|files| files < 18_000) {
+        return Err(needs::missing("a limit of 18,000 open files"));
+    }
+    hold_connections(10_000, 1_500, 256 << 20)
 }
 
 #[test]
