@@ -8,11 +8,11 @@ use moim_core::object::Header;
 use super::Node;
 use crate::admitted::AdmittedRequest;
 use crate::api::BatchId;
-use crate::coordinator::CachedCopy;
 use crate::digests::{DigestReply, DigestRequest};
 use crate::fence::Fence;
 use crate::keyspace;
 use crate::message::{Message, OpId, ReadPart};
+use crate::quorums::CachedCopy;
 use crate::replica::Replica;
 use crate::target::Target;
 use crate::turn::Turn;
@@ -29,7 +29,7 @@ impl Node {
             let complete = serve(&read.target, header, batch, read.is_use, &self.fence, turn)?;
             Some(CachedCopy { stored, complete })
         };
-        self.coordinator.send_read_batches(own_copy, &mut self.turn)
+        self.coordinator.quorums_mut().send_read_batches(own_copy, &mut self.turn)
     }
 
     pub(super) fn on_read_digests(&mut self, from: NodeId, id: OpId, requests: Vec<DigestRequest>) {

@@ -26,7 +26,7 @@ impl Node {
                 self.fence.on_message(from, place, round, message, turn);
             }
             FenceMessage::Wide(crate::locks::WideMessage::Locked(reply)) => {
-                self.coordinator.note_locked(&reply);
+                self.coordinator.quorums_mut().note_locked(&reply);
                 self.on_message(from, *reply);
             }
             FenceMessage::Wide(message) => self.coordinator.on_wide_message(from, message, turn),
@@ -39,23 +39,25 @@ impl Node {
         match body {
             // A duplicate of an attempt that was answered must not run.
             CallBody::Attempt(attempt) => {
-                if from == turn.own() || self.coordinator.is_new_forward(from, op) {
+                if from == turn.own() || self.coordinator.delivery_mut().is_new_forward(from, op) {
                     self.fence.on_attempt(caller, attempt, turn);
                 }
             }
             CallBody::Poll(place, id) => self.fence.on_poll(caller, place, id, turn),
             CallBody::Answer(clock, answer) => {
                 turn.hear_clock(from, clock);
-                self.coordinator.on_attempt_answer(op, answer, turn);
+                self.coordinator.delivery_mut().on_attempt_answer(op, answer, turn);
             }
-            CallBody::Undeliverable => self.coordinator.on_undeliverable(op, turn),
+            CallBody::Undeliverable => self.coordinator.delivery_mut().on_undeliverable(op, turn),
         }
     }
 
     /// Relays a call between two nodes whose link has failed.
     fn pass_call_on(&mut self, from: NodeId, call: Call) {
         let (turn, is_attempt) = (&mut self.turn, matches!(call.body, CallBody::Attempt(_)));
-        if call.from != from || (is_attempt && !self.coordinator.is_new_forward(from, call.op)) {
+        if call.from != from
+            || (is_attempt && !self.coordinator.delivery_mut().is_new_forward(from, call.op))
+        {
             return;
         }
         if is_attempt {
@@ -77,7 +79,7 @@ impl Node {
         if self.turn.send_pulses() {
             self.follow_links();
             for target in self.replica.take_orphans(&self.turn) {
-                self.coordinator.repair_orphan(&target, &mut self.turn);
+                self.coordinator.delivery_mut().repair_orphan(&target, &mut self.turn);
             }
         }
     }
@@ -100,19 +102,22 @@ impl Node {
 
     fn follow_links(&mut self) {
         self.fence.watch_groups(&mut self.turn);
-        self.coordinator.reroute_attempts(&mut self.turn);
+        self.coordinator.delivery_mut().reroute_attempts(&mut self.turn);
     }
 
     pub(super) fn on_fence_task(&mut self, task: FenceTask) {
         let turn = &mut self.turn;
         match task {
-            FenceTask::Run(admitted) => self.coordinator.run_fenced(admitted, turn),
+            FenceTask::Run(admitted) => self.coordinator.delivery_mut().run_fenced(admitted, turn),
             FenceTask::Propose(proposal) => self.fence.on_proposal(proposal, turn),
             FenceTask::Check(job) => self.replica.check_entry(job, turn),
             FenceTask::Checked(vote, result) => self.fence.on_checked(vote, result, turn),
             FenceTask::Store(job) => self.replica.store_entry(job, turn),
             FenceTask::Stored(vote, result) => self.fence.on_stored(vote, result, turn),
-            FenceTask::Decided(op, result) => self.coordinator.on_decided(op, result),
+            FenceTask::Decided(op, result) => {
+                let (slots, quorums) = self.coordinator.slots_mut();
+                slots.on_decided(op, result, quorums);
+            }
             FenceTask::Ended(ticket, outcome) => self.fence.on_ended(ticket, outcome, turn),
             FenceTask::Read(asker, namespace, key, want) => {
                 self.replica.on_read(asker, (namespace, &key), want, turn);

@@ -36,13 +36,13 @@ impl Node {
         match message {
             // A duplicate of an attempt that was refused must not run.
             ConsensusMessage::Submit(op, submission) => {
-                if from == turn.own() || self.coordinator.is_new_forward(from, op) {
+                if from == turn.own() || self.coordinator.delivery_mut().is_new_forward(from, op) {
                     self.consensus.on_submit(from, op, submission, turn);
                 }
             }
             ConsensusMessage::Answer(op, answer) => {
                 if let Some(answer) = self.consensus.on_answer(op, answer, turn) {
-                    self.coordinator.on_answer(op, answer, turn);
+                    self.coordinator.delivery_mut().on_answer(op, answer, turn);
                 }
             }
             ConsensusMessage::Group(place, message) => {

@@ -34,16 +34,18 @@ impl Node {
                 turn.reject_as_restoring(id);
             }
             Input::Request(id, request) if prefers_waiting(&request, &turn.options) => {
-                self.coordinator.coordinate_for_client(id, request, turn);
+                self.coordinator.delivery_mut().coordinate_for_client(id, request, turn);
             }
-            Input::Request(id, request) => self.coordinator.on_request(id, request, turn),
+            Input::Request(id, request) => {
+                self.coordinator.delivery_mut().on_request(id, request, turn);
+            }
             Input::SilentRequest(id, request) | Input::TransferRequest(id, request) => {
-                self.coordinator.on_silent_request(id, *request, turn);
+                self.coordinator.delivery_mut().on_silent_request(id, *request, turn);
             }
             Input::RequestAfter(id, request, token)
                 if request.action.is_read() && !turn.awaits_restore(&request) =>
             {
-                self.coordinator.on_request_after(id, *request, token, turn);
+                self.coordinator.delivery_mut().on_request_after(id, *request, token, turn);
             }
             Input::RequestAfter(id, request, _) => self.on_input(Input::Request(id, *request)),
             Input::Channels(request) => self.channels.on_request(*request, turn),
@@ -77,18 +79,18 @@ impl Node {
         let turn = &mut self.turn;
         match timer {
             Timer::Deadline(id) => self.on_deadline(id),
-            Timer::ReadRetry(id) => self.coordinator.on_read_retry(id, turn),
-            Timer::ReadBatch(id) => self.coordinator.on_late_read_batch(id, turn),
-            Timer::ReadAgain(id) => self.coordinator.on_read_again(id, turn),
-            Timer::WriteAgain(id) => self.coordinator.on_write_again(id, turn),
-            Timer::Restamp(id) => self.coordinator.on_restamp(id, turn),
-            Timer::SlowLoad(id) => self.coordinator.on_slow_load(id, turn),
-            Timer::OwnersLate(id) => self.coordinator.on_owners_late(id, turn),
+            Timer::ReadRetry(id) => self.coordinator.quorums_mut().on_read_retry(id, turn),
+            Timer::ReadBatch(id) => self.coordinator.quorums_mut().on_late_read_batch(id, turn),
+            Timer::ReadAgain(id) => self.coordinator.quorums_mut().on_read_again(id, turn),
+            Timer::WriteAgain(id) => self.coordinator.quorums_mut().on_write_again(id, turn),
+            Timer::Restamp(id) => self.coordinator.quorums_mut().on_restamp(id, turn),
+            Timer::SlowLoad(id) => self.coordinator.quorums_mut().on_slow_load(id, turn),
+            Timer::OwnersLate(id) => self.coordinator.quorums_mut().on_owners_late(id, turn),
             // Every turn ends by advancing the deadlines, the steps and the deliveries.
             Timer::Expiry | Timer::Updates | Timer::Channels => {}
-            Timer::Submission(id) => self.coordinator.on_submission_timer(id, turn),
-            Timer::Attempt(id) => self.coordinator.on_attempt_timer(id, turn),
-            Timer::SlowAttempt(id) => self.coordinator.on_slow_attempt(id, turn),
+            Timer::Submission(id) => self.coordinator.delivery_mut().on_submission_timer(id, turn),
+            Timer::Attempt(id) => self.coordinator.delivery_mut().on_attempt_timer(id, turn),
+            Timer::SlowAttempt(id) => self.coordinator.delivery_mut().on_slow_attempt(id, turn),
             Timer::Probe(peer) => turn.advance_probe(peer),
             Timer::Fence => self.fence.on_tick(turn),
             Timer::Wide => self.coordinator.on_wide_tick(turn),
@@ -144,7 +146,7 @@ impl Node {
             Task::MakeSibling(write) => self.replica.work(Work::MakeSibling(write), turn),
             Task::MakeSiblings(writes) => self.replica.on_atomic_siblings(writes, turn),
             Task::SiblingMade(number, made) => {
-                self.coordinator.on_sibling_made(number, made, turn);
+                self.coordinator.quorums_mut().on_sibling_made(number, made, turn);
             }
             Task::RetryWrite(owner, lacking) => {
                 self.replica.add_write_retry(owner, *lacking, turn);
@@ -159,6 +161,7 @@ impl Node {
             Task::Publish(publication) => {
                 self.channels.on_request(ChannelRequest::Publish { id: None, publication }, turn);
             }
+            Task::Referral => drop(self.coordinator.continue_referral(turn)),
             Task::Evict(victims) => self.replica.evict_all(victims, turn),
             Task::Fence(task) => self.on_fence_task(*task),
             Task::QuorumReply(reply) => self.leases.send_reply(*reply, turn),
@@ -215,12 +218,23 @@ impl Node {
                 self.on_read(asker, (namespace, &key), (want, is_use));
             }
             Message::ReadReply { op, result, from_disk, complete } => {
-                self.coordinator.on_read_reply(from, op, result, from_disk, complete, turn);
+                self.coordinator
+                    .quorums_mut()
+                    .on_read_reply(from, op, result, from_disk, complete, turn);
             }
             Message::ReadDigests(id, requests) => self.on_read_digests(from, id, requests),
-            Message::Digests(id, replies) => self.coordinator.on_digests(from, id, replies, turn),
+            Message::Digests(id, replies) => {
+                self.coordinator.quorums_mut().on_digests(from, id, replies, turn);
+            }
             Message::Forward { op, request, budget_ms, pair_bytes_max } => {
-                self.coordinator.on_forward(from, op, *request, budget_ms, pair_bytes_max, turn);
+                self.coordinator.delivery_mut().on_forward(
+                    from,
+                    op,
+                    *request,
+                    budget_ms,
+                    pair_bytes_max,
+                    turn,
+                );
             }
             Message::ForwardReply { op, outcome } => self.on_forward_reply(from, op, outcome),
             Message::Overview(message) => self.on_overview(from, message),
@@ -232,8 +246,10 @@ impl Node {
                 self.mending.on_joined(op, result.is_ok());
                 self.anti_entropy.on_exchange_reply(from, op, result, turn);
             }
-            Message::Handover { op } => self.coordinator.on_handover(from, op),
-            Message::HandedOver { op } => self.coordinator.on_handed_over(from, op, turn),
+            Message::Handover { op } => self.coordinator.delivery_mut().on_handover(from, op),
+            Message::HandedOver { op } => {
+                self.coordinator.delivery_mut().on_handed_over(from, op, turn);
+            }
             Message::Membership(message) => self.on_membership(from, message),
             Message::Channels(message) => self.channels.on_message(from, *message, turn),
             Message::Limits(message) => self.on_limits(from, *message),
@@ -249,17 +265,17 @@ impl Node {
 
     fn on_catch_up(&mut self, from: NodeId, message: CatchUpMessage) {
         match message {
-            CatchUpMessage::Page(op, page) if self.coordinator.awaits_load(op) => {
+            CatchUpMessage::Page(op, page) if self.coordinator.quorums().awaits_load(op) => {
                 let refusal = WriteResult::Refused(ReplicaError::CatchUp);
                 let result = page.map_or(refusal, |_| WriteResult::Stored);
-                self.coordinator.on_load_reply(from, op, result, &mut self.turn);
+                self.coordinator.quorums_mut().on_load_reply(from, op, result, &mut self.turn);
             }
             message => self.replica.on_catch_up(from, message, &mut self.turn),
         }
     }
 
     fn on_forward_reply(&mut self, from: NodeId, op: OpId, outcome: crate::api::Outcome) {
-        self.coordinator.on_forward_reply(from, op, outcome, &mut self.turn);
+        self.coordinator.delivery_mut().on_forward_reply(from, op, outcome, &mut self.turn);
     }
 
     fn on_atomic_write_reply(&mut self, from: NodeId, results: Vec<(OpId, WriteResult)>) {
@@ -309,38 +325,38 @@ impl Node {
                 self.replica.on_keys(asker, namespace, (partition, from_hash, limit), turn);
             }
             OverviewMessage::KeysReply { op, result } => {
-                self.coordinator.on_keys_reply(from, op, result, turn);
+                self.coordinator.quorums_mut().on_keys_reply(from, op, result, turn);
             }
             OverviewMessage::Count { op, namespace, from: first, budget_ms } => {
                 let asker = turn.asker(from, op, budget_ms);
                 Replica::on_count(asker, namespace, first, turn);
             }
             OverviewMessage::CountReply { op, result } => {
-                self.coordinator.on_count_reply(from, op, result, turn);
+                self.coordinator.quorums_mut().on_count_reply(from, op, result, turn);
             }
             OverviewMessage::Objects { op, question } => {
                 let asker = turn.asker(from, op, question.budget_ms);
                 self.replica.on_objects(asker, *question, turn);
             }
             OverviewMessage::ObjectsReply { op, result } => {
-                self.coordinator.on_objects_reply(from, op, *result, turn);
+                self.coordinator.quorums_mut().on_objects_reply(from, op, *result, turn);
             }
             OverviewMessage::Heat { op } => {
                 let fitness = self.consensus.add_to(self.ring_change.fitness(turn), turn);
-                self.coordinator.on_heat(from, op, fitness, turn);
+                self.coordinator.quorums_mut().on_heat(from, op, fitness, turn);
             }
             OverviewMessage::HeatReply { report, .. } if turn.joins() => {
                 self.ring_change.on_report(from, report);
             }
             OverviewMessage::HeatReply { op, report } => {
-                self.coordinator.on_heat_reply(from, op, Ok(report), turn);
+                self.coordinator.quorums_mut().on_heat_reply(from, op, Ok(report), turn);
             }
         }
     }
 
     fn on_write(&mut self, asker: Asker, at: (NamespaceId, &[u8]), object: Bytes) {
         let (is_own, turn) = (asker.node == self.turn.own(), &mut self.turn);
-        match is_own.then(|| self.coordinator.written(asker.op, &object)).flatten() {
+        match is_own.then(|| self.coordinator.quorums().written(asker.op, &object)).flatten() {
             Some(own) => {
                 let key = (own.target.namespace, own.target.key());
                 debug_assert_eq!(key, at, "an operation has one key");
@@ -372,7 +388,7 @@ impl Node {
         // A hinted read looks in the hint store, so it cannot take the shortcut for owners.
         let is_own = asker.node == self.turn.own() && want.0 != ReadPart::Hinted;
         let turn = &mut self.turn;
-        match is_own.then(|| self.coordinator.read_target(asker.op)).flatten() {
+        match is_own.then(|| self.coordinator.quorums().read_target(asker.op)).flatten() {
             Some(own) => {
                 debug_assert_eq!((own.namespace, own.key()), at, "an operation has one key");
                 self.replica.on_own_read(asker, own, want, turn);
@@ -383,7 +399,8 @@ impl Node {
 
     fn on_write_reply(&mut self, from: NodeId, op: OpId, result: WriteResult) {
         let turn = &mut self.turn;
-        if let Some(result) = self.coordinator.on_write_reply(from, op, result, turn) {
+        if let Some(result) = self.coordinator.quorums_mut().on_write_reply(from, op, result, turn)
+        {
             self.replica.on_delivery(from, op, &result, turn);
         }
     }
@@ -406,7 +423,9 @@ impl Node {
     /// Handles the timeout of an operation.
     fn on_deadline(&mut self, id: OpId) {
         let turn = &mut self.turn;
-        if !self.coordinator.on_deadline(id, turn) && !self.anti_entropy.question_failed(id, turn) {
+        if !self.coordinator.delivery_mut().on_deadline(id, turn)
+            && !self.anti_entropy.question_failed(id, turn)
+        {
             self.replica.delivery_failed(id, turn);
         }
     }
@@ -414,12 +433,12 @@ impl Node {
     /// Handles the reply of a peer that runs an older version and does not understand the request.
     fn on_unsupported(&mut self, from: NodeId, id: OpId) {
         let turn = &mut self.turn;
-        if !self.coordinator.refused(id, from, ReplicaError::Unsupported, turn)
+        if !self.coordinator.delivery_mut().refused(id, from, ReplicaError::Unsupported, turn)
             && !self.anti_entropy.question_failed(id, turn)
             && !self.replica.delivery_failed(id, turn)
         {
             // Such a peer never hands over keys, so do not wait for it.
-            self.coordinator.on_handed_over(from, id, turn);
+            self.coordinator.delivery_mut().on_handed_over(from, id, turn);
         }
     }
 

@@ -29,7 +29,7 @@ struct RunningSteps<'a> {
 impl Steps for RunningSteps<'_> {
     fn is_busy(&self, place: Place, turn: &Turn) -> bool {
         (self.fence.has_open_vote(place)
-            || self.coordinator.has_updates_in(place, turn)
+            || self.coordinator.slots().has_any_in(place, turn)
             || turn.store.locks.tables().any(|(locked, ..)| locked == place))
             && turn.keeps(EvictionRule::Steps)
     }
@@ -105,7 +105,11 @@ impl Node {
     /// Called before the node reports its progress in a ring change.
     pub(super) fn advance_end_of_eviction(&mut self) {
         let oldest = || {
-            let all = [self.coordinator.oldest(), self.fence.oldest(), self.replica.oldest_load()];
+            let all = [
+                self.coordinator.quorums().oldest(),
+                self.fence.oldest(),
+                self.replica.oldest_load(),
+            ];
             all.into_iter().flatten().min()
         };
         self.eviction.advance_ending(oldest, &mut self.turn);

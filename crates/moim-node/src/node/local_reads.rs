@@ -8,9 +8,9 @@ use moim_core::quorum::Level;
 
 use super::Node;
 use crate::api::{Found, Now};
-use crate::coordinator::Origin;
 use crate::lease::LocalRead;
 use crate::owners::{Owners, majority};
+use crate::quorums::Origin;
 use crate::replica::Replica;
 use crate::rule::LeaseRule;
 use crate::stored::StoredObject;
@@ -39,7 +39,7 @@ impl Node {
     fn read_one(&mut self, read: LocalRead, r: Level, key: &[u8], now: Now) -> Option<Found> {
         let target = self.local_target(read.namespace, key)?;
         let copy = self.local_copy(&target, r, now, true)?;
-        if !copy.is_leased && self.coordinator.needs_sample(now.mono_ms, &self.turn) {
+        if !copy.is_leased && self.coordinator.quorums_mut().needs_sample(now.mono_ms, &self.turn) {
             return None;
         }
         Some(self.answer_client(&target, &copy, read.is_use, now))
@@ -78,7 +78,8 @@ impl Node {
     /// Answers the waiting reads of steps under leases, and starts quorum reads for the rest.
     pub(super) fn read_for_steps(&mut self) {
         let now = self.turn.now;
-        for job in self.coordinator.take_step_reads() {
+        let (slots, _) = self.coordinator.slots_mut();
+        for job in slots.take_step_reads() {
             let (target, r) = (&job.admitted.target, job.admitted.r);
             // A step that finds no value also needs to know how far the other owners are complete.
             let is_live = |it: &StoredObject| it.header.created_ms(now.wall_ms).is_some();
@@ -86,7 +87,7 @@ impl Node {
                 .local_copy(target, r, now, false)
                 .filter(|it| it.stored.as_ref().is_some_and(is_live));
             let (Some(copy), Origin::Step(part)) = (copy, &job.origin) else {
-                self.coordinator.begin_read(job, &mut self.turn);
+                self.coordinator.quorums_mut().begin_read(job, &mut self.turn);
                 continue;
             };
             self.count_read(target, &copy, job.admitted.is_use, now);
@@ -95,7 +96,7 @@ impl Node {
             }
             let stored = copy.stored.as_ref();
             let complete = Replica::seen_until(target, stored.map(|it| &it.header), &self.turn);
-            self.coordinator.finish_read(
+            self.coordinator.quorums_mut().finish_read(
                 Origin::Step(part.with_complete(complete)),
                 stored,
                 false,

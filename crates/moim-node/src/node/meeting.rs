@@ -124,7 +124,7 @@ impl Node {
     /// Stops all operations from waiting for `node`, which will send no more replies.
     fn give_up_on(&mut self, node: NodeId) {
         let turn = &mut self.turn;
-        self.coordinator.give_up_on(node, turn);
+        self.coordinator.delivery_mut().give_up_on(node, turn);
         self.replica.give_up_on(node, turn);
         self.consensus.give_up_relays(turn);
         self.anti_entropy.give_up_on(node, turn);
@@ -148,10 +148,10 @@ impl Node {
             self.turn.send_plain(node, Message::Ping);
         }
         if self.turn.review_delays() {
-            self.coordinator.renew_wake_ups(&mut self.turn);
+            self.coordinator.delivery_mut().renew_wake_ups(&mut self.turn);
         }
         for node in self.turn.peers.take_overdue(self.turn.now.mono_ms, &self.turn.options) {
-            self.coordinator.give_up_on(node, &mut self.turn);
+            self.coordinator.delivery_mut().give_up_on(node, &mut self.turn);
             self.channels.give_up_on(node, &mut self.turn);
         }
         self.channels.on_tick(&mut self.turn);

@@ -194,7 +194,7 @@ impl Node {
         // The start of the turn may have queued local messages, even if there were no inputs or
         // timers.
         self.run_local();
-        self.coordinator.check_deadlines(&mut self.turn);
+        self.coordinator.delivery_mut().check_deadlines(&mut self.turn);
         self.run_local();
         self.follow_groups();
         self.advance_mending();
@@ -205,7 +205,7 @@ impl Node {
         self.follow_late_peers();
         self.run_local();
         // A group's answer can start a step, and the other way round.
-        while self.coordinator.advance_updates(scripts, &mut self.turn)
+        while self.coordinator.advance_slots(scripts, &mut self.turn)
             || self.fence.advance(&mut self.turn)
             || self.consensus.advance(scripts, &mut self.turn)
             || self.coordinator.advance_wide(scripts, &mut self.turn)
@@ -221,7 +221,7 @@ impl Node {
         self.invalidation.advance(&mut self.turn);
         self.run_local();
         self.turn.plan_deadlines();
-        self.coordinator.hand_over_keys(&mut self.turn);
+        self.coordinator.delivery_mut().hand_over_keys(&mut self.turn);
         self.announce_drain();
         self.continue_changes();
         self.replica.drop_leftovers(&mut self.turn);
@@ -273,7 +273,7 @@ impl Node {
         self.run_tasks();
         self.coordinator.begin_turn(&mut self.turn);
         let (coordinator, replica) = (&self.coordinator, &self.replica);
-        self.turn.prefetch(inputs, |op| coordinator.prefetch(op));
+        self.turn.prefetch(inputs, |op| coordinator.quorums().prefetch(op));
         self.turn.prefetch_loaded(inputs, |id| replica.key_of(id));
     }
 
@@ -376,7 +376,7 @@ impl Node {
     fn low_watermark(&self) -> Hlc {
         assert!(self.turn.tasks.is_empty(), "the low watermark would miss queued tasks");
         let sources = [
-            self.coordinator.oldest(),
+            self.coordinator.quorums().oldest(),
             self.replica.oldest(),
             self.anti_entropy.oldest(),
             self.fence.oldest(),

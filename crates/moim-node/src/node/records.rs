@@ -113,9 +113,9 @@ impl Node {
         self.ring_change.record_changed(before, turn);
         self.anti_entropy.ring_changed(turn);
         self.replica.ring_changed(before, dropped, turn);
-        self.coordinator.ring_changed(before, turn);
+        self.coordinator.delivery_mut().ring_changed(before, turn);
         if turn.placement.ring().map(Ring::version) != ring_before {
-            self.coordinator.claim_keys_again(
+            self.coordinator.delivery_mut().claim_keys_again(
                 (record.version == before + 1).then_some(&former_co_owners[..]),
                 turn,
             );
@@ -239,9 +239,9 @@ impl Node {
     fn check_switches(&mut self) {
         let Some(record) = self.turn.record().filter(|it| !it.switching.is_empty()) else { return };
         let owed = self.replica.owed_among(&record.switching, &self.turn);
-        let oldest = [self.coordinator.oldest(), self.replica.oldest_load()];
+        let oldest = [self.coordinator.quorums().oldest(), self.replica.oldest_load()];
         let queued = record.switching.iter().filter(|&&id| {
-            self.coordinator.has_updates_of(id)
+            self.coordinator.slots().has_any_of(id)
                 || self.fence.has_open_votes_in(id)
                 || self.turn.store.locks.tables().any(|(place, ..)| place.namespace == id)
                 || self.consensus.has_unapplied_writes(id, &self.turn)

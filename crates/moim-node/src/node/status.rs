@@ -128,7 +128,7 @@ impl Node {
 
     /// The results of the staleness checks.
     pub fn staleness(&self) -> StalenessView {
-        self.coordinator.staleness()
+        self.coordinator.quorums().staleness()
     }
 
     /// Up to what time deletions, expired values and old vector clock pairs may be forgotten.
@@ -214,8 +214,8 @@ impl Node {
             lease_promises: self.leases.promises() as u64,
             open_votes: self.fence.open_votes() as u64,
             locked_slots: self.turn.store.locks.tables().count() as u64,
-            oldest_lock_seconds: self.coordinator.oldest_lock_ms(&self.turn) / 1_000,
-            shed_per_mille: u64::from(self.coordinator.shed_per_mille()),
+            oldest_lock_seconds: self.coordinator.wide().oldest_lock_ms(&self.turn) / 1_000,
+            shed_per_mille: u64::from(self.coordinator.quorums().shed_per_mille()),
             unsynced_bytes: store.unsynced_bytes(),
             operations: self.operations() as u64,
             settled_lag_ms: self.stability.lag_ms(&self.turn),

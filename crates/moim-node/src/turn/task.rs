@@ -29,6 +29,8 @@ pub(crate) enum Task {
     Fetch(OpId, NodeId, Box<(Target, Collection, u64)>),
     /// Gives the coordinator those elements.
     Fetched(OpId, NodeId, Result<Collection, ReplicaError>),
+    /// Lets the coordinator continue a request that one of its parts has referred to a higher one.
+    Referral,
     /// Asks the replica to evict keys.
     Evict(Vec<super::Victim>),
     /// Continues a fenced step.
