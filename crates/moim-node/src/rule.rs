@@ -91,7 +91,7 @@ rules! {
 rules! {
     /// A rule of fenced steps. [`Mutation::Unfenced`](crate::mutations::Mutation) switches it off.
     FenceRule:
-    /// A step goes through its group whenever an owner has a majority.
+    /// A step is fenced whenever an owner has a majority.
     Fence "fence",
     /// An owner takes no part in a ballot below the one that it has promised.
     Promise "fence-promise",
@@ -129,7 +129,7 @@ rules! {
     OwnersFirst "fence-owners-first",
     /// A node sends its requests through a peer if only its own link to the first owner is down.
     Relay "fence-relay",
-    /// An owner leaves a group to the next one while its fetch of a large collection is slow.
+    /// An owner leaves a partition to the next one while its fetch of a large collection is slow.
     SlowFetch "fence-slow-fetch",
     /// The coordinator of a plain write stores its own copy only after another node has answered.
     OwnLast "fence-own-last",

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use moim_core::NodeId;
 use moim_core::merkle::Place;
 
-use super::group::Group;
+use super::partition::FencedPartition;
 use super::settling::Settling;
 use super::{Context, Fence};
 use crate::api::{BatchId, DiskRoom, ReplicaError};
@@ -68,15 +68,17 @@ impl Fence {
         result: Result<Vec<StepWrite>, ReplicaError>,
         turn: &mut Turn,
     ) {
-        self.with_group(place, turn, |group, cx| {
-            let Some(candidate) = group.candidate.take_if(|it| it.round == round) else { return };
+        self.with_partition(place, turn, |partition, cx| {
+            let Some(candidate) = partition.candidate.take_if(|it| it.round == round) else {
+                return;
+            };
             match result {
-                Ok(writes) if round > group.voted && group.admits(round, cx) => {
+                Ok(writes) if round > partition.voted && partition.admits(round, cx) => {
                     let vote = Vote::new(candidate.entry, candidate.source, Some(writes), cx.turn);
-                    group.cast_vote(round, Some(vote), cx);
+                    partition.cast_vote(round, Some(vote), cx);
                 }
                 Ok(_) => {}
-                Err(why) => group.refuse(round, why, cx.turn),
+                Err(why) => partition.refuse(round, why, cx.turn),
             }
         });
     }
@@ -88,22 +90,22 @@ impl Fence {
         result: Result<BatchId, ReplicaError>,
         turn: &mut Turn,
     ) {
-        self.with_group(place, turn, |group, cx| {
-            if let Some(vote) = group.vote.as_mut().filter(|_| group.voted == round) {
+        self.with_partition(place, turn, |partition, cx| {
+            if let Some(vote) = partition.vote.as_mut().filter(|_| partition.voted == round) {
                 vote.stage = result.clone().map_or(Stage::Open(None), Stage::Stored);
                 if vote.is_stored() {
-                    group.memory.remember(place, &vote.entry, cx);
+                    partition.memory.remember(place, &vote.entry, cx);
                     cx.shared.open.remove(&place);
-                    group.answer_reads(cx);
+                    partition.answer_reads(cx);
                 }
             }
             match result {
                 // A later leader has replaced the vote, so this owner does not remember the entry's replies.
-                Ok(_) if group.voted.ballot != round.ballot => {
-                    group.refuse(round, ReplicaError::NotReady, cx.turn);
+                Ok(_) if partition.voted.ballot != round.ballot => {
+                    partition.refuse(round, ReplicaError::NotReady, cx.turn);
                 }
-                Ok(batch) => group.reply(round, batch, GroupMessage::Stored, cx.turn),
-                Err(why) => group.refuse(round, why, cx.turn),
+                Ok(batch) => partition.reply(round, batch, GroupMessage::Stored, cx.turn),
+                Err(why) => partition.refuse(round, why, cx.turn),
             }
         });
     }
@@ -111,17 +113,17 @@ impl Fence {
     /// Drops the entries that a majority has stored or replaced.
     pub(crate) fn on_finished(&mut self, rounds: Vec<(Place, RoundId)>, turn: &mut Turn) {
         for (place, round) in rounds {
-            self.with_group(place, turn, |group, cx| {
-                if round >= group.voted && group.vote.is_some() {
-                    group.replace_vote(round, None, cx);
-                    group.store_vote(cx.turn);
+            self.with_partition(place, turn, |partition, cx| {
+                if round >= partition.voted && partition.vote.is_some() {
+                    partition.replace_vote(round, None, cx);
+                    partition.store_vote(cx.turn);
                 }
             });
         }
     }
 }
 
-impl Group {
+impl FencedPartition {
     /// The reason why this owner cannot vote now. It is also a reason not to lead.
     pub(super) fn inability(&self, cx: &Context<'_>) -> Option<ReplicaError> {
         if cx.turn.disk_room == DiskRoom::Exhausted {

@@ -7,7 +7,7 @@
 use moim_core::NodeId;
 use moim_core::merkle::Place;
 
-use super::group::Group;
+use super::partition::FencedPartition;
 use super::{Context, Fence};
 use crate::api::{DiskRoom, Failure, Intent, NotReady, Outcome, Queue, ReplicaError};
 use crate::fenced::{Admitted, Answer, Attempt, Call, CallBody, FenceMessage, FenceTask, Ticket};
@@ -55,7 +55,9 @@ impl Fence {
         let taken =
             turn.placement.partition_of(namespace, &attempt.request.key).and_then(|partition| {
                 let place = Place { partition, namespace };
-                self.with_group(place, turn, |group, cx| group.on_attempt(caller, attempt, cx))
+                self.with_partition(place, turn, |partition, cx| {
+                    partition.on_attempt(caller, attempt, cx);
+                })
             });
         if taken.is_none() {
             let failure = Failure::NotReady(NotReady::Stopping);
@@ -67,7 +69,7 @@ impl Fence {
 
     /// Tells the sender of an attempt if the attempt or its answer was lost.
     pub(crate) fn on_poll(&self, caller: Caller, place: Place, id: RequestKey, turn: &mut Turn) {
-        let pending = self.groups.get(&place).and_then(|it| it.lead.as_ref()?.pending.get(&id));
+        let pending = self.partitions.get(&place).and_then(|it| it.lead.as_ref()?.pending.get(&id));
         if pending.is_none_or(|pending| pending.caller.op != caller.op) {
             caller.answer(Answer::Unknown, turn);
         }
@@ -75,8 +77,8 @@ impl Fence {
 
     /// Answers a request that has left its step.
     pub(crate) fn on_ended(&mut self, ticket: Ticket, outcome: Outcome, turn: &mut Turn) {
-        let Some(group) = self.groups.get_mut(&ticket.place) else { return };
-        let lead = group.lead.as_mut().filter(|lead| lead.ballot() == ticket.ballot);
+        let Some(partition) = self.partitions.get_mut(&ticket.place) else { return };
+        let lead = partition.lead.as_mut().filter(|lead| lead.ballot() == ticket.ballot);
         let Some(pending) = lead.and_then(|lead| lead.pending.remove(&ticket.id)) else { return };
         let answer = match outcome {
             _ if ticket.needs_more_time => Answer::Locked,
@@ -88,7 +90,7 @@ impl Fence {
             {
                 Answer::Declined(failure)
             }
-            Outcome::Failed(failure) if !ticket.has_run => rejection(group, failure),
+            Outcome::Failed(failure) if !ticket.has_run => rejection(partition, failure),
             // A retry has joined the first attempt, whose reply no entry has. Another attempt could still run.
             _ if pending.is_retry && !ticket.is_retry && !pending.is_proposed => Answer::Again,
             outcome => Answer::Done(outcome),
@@ -98,26 +100,26 @@ impl Fence {
 }
 
 /// The answer to a request that has failed without any effect.
-fn rejection(group: &Group, failure: Failure) -> Answer {
+fn rejection(partition: &FencedPartition, failure: Failure) -> Answer {
     let is_away = |(_, why): &(NodeId, ReplicaError)| {
         use ReplicaError::{Disk, NoAnswer, NotReady, Unreachable};
         matches!(why, Unreachable | NoAnswer(_) | NotReady | Disk)
     };
     match &failure {
         Failure::NotReady(NotReady::Stopping) | Failure::DiskFull { .. } => {
-            group.no_majority(failure)
+            partition.no_majority(failure)
         }
         Failure::Unavailable { intent: Intent::Read, missing, .. }
             if missing.len() > 1 && missing.iter().all(is_away) =>
         {
-            group.no_majority(failure)
+            partition.no_majority(failure)
         }
         Failure::Overloaded { queue: Queue::SyncDelay, .. } => Answer::Declined(failure),
         _ => Answer::Failed(failure),
     }
 }
 
-impl Group {
+impl FencedPartition {
     /// The answer of an owner that cannot get the votes of a majority.
     pub(super) fn no_majority(&self, failure: Failure) -> Answer {
         if self.vote.is_some() { Answer::Unsettled(failure) } else { Answer::NoMajority(failure) }

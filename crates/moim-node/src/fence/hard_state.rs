@@ -1,4 +1,4 @@
-//! The part of a group's state that an owner keeps on disk: its promise, and its last vote.
+//! The part of a partition's state that an owner keeps on disk: its promise, and its last vote.
 
 use std::sync::Arc;
 
@@ -9,8 +9,8 @@ use moim_storage::{Family, Write};
 
 use super::Fence;
 use super::acceptor::Vote;
-use super::group::Group;
 use super::ownership::Ownership;
+use super::partition::FencedPartition;
 use crate::fenced::{Entry, RoundId};
 use crate::group::Ballot;
 use crate::keyspace::{self, META_FENCE_LOST, META_FENCE_PROMISE, META_FENCE_VOTE};
@@ -26,7 +26,7 @@ enum Stored {
 }
 
 impl Fence {
-    /// Restores the groups from the meta keys in [`keyspace::META_FENCES`].
+    /// Restores the partitions from the meta keys in [`keyspace::META_FENCES`].
     pub(crate) fn restore(&mut self, stored: Vec<(Bytes, Bytes)>, turn: &mut Turn) {
         for (key, value) in stored {
             if let (META_FENCE_LOST, Ok(version)) = (&key[..], value[..].try_into()) {
@@ -37,15 +37,15 @@ impl Fence {
             let decoded = decode(&key, Bytes::copy_from_slice(&value));
             turn.stats.undecodable += u64::from(decoded.is_err());
             let restored = decoded.ok().and_then(|(place, stored)| {
-                self.with_group(place, turn, |group, cx| match stored {
-                    Stored::Promise(ballot) => group.promised = group.promised.max(ballot),
+                self.with_partition(place, turn, |partition, cx| match stored {
+                    Stored::Promise(ballot) => partition.promised = partition.promised.max(ballot),
                     Stored::Vote(round, entry) => {
                         let vote = entry.map(|it| Vote::new(it, cx.turn.own(), None, cx.turn));
-                        group.replace_vote(round, vote, cx);
+                        partition.replace_vote(round, vote, cx);
                     }
                 })
             });
-            // A crash can come between a record and the removal of the groups that it takes away.
+            // A crash can come between a record and the removal of the partitions that it takes away.
             if restored.is_none() {
                 turn.store.write(Write::Delete { family: Family::Meta, key });
             }
@@ -75,7 +75,7 @@ fn decode(key: &Bytes, value: Bytes) -> Result<(Place, Stored), DecodeError> {
     Ok((place, stored))
 }
 
-impl Group {
+impl FencedPartition {
     pub(super) fn store_promise(&mut self, turn: &mut Turn) {
         let mut value = Vec::with_capacity(ROUND_BYTES);
         consensus::put_ballot(&mut value, self.promised);

@@ -9,7 +9,7 @@ use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
 use moim_core::merkle::Place;
 
-use super::group::Group;
+use super::partition::FencedPartition;
 use super::{Context, Fence};
 use crate::api::ReplicaError;
 use crate::fenced::FenceTask;
@@ -30,14 +30,14 @@ pub(super) struct HeldRead {
 }
 
 impl Fence {
-    /// Whether this owner has voted for an entry of a group and has not stored it.
+    /// Whether this owner has voted for an entry of a partition and has not stored it.
     pub(crate) fn has_open_vote(&self, place: Place) -> bool {
         self.shared.open.contains(&place)
     }
 
     /// Whether such an entry writes this key.
     pub(crate) fn has_open_vote_on(&self, place: Place, key: &[u8]) -> bool {
-        let vote = || self.groups.get(&place)?.vote.as_ref();
+        let vote = || self.partitions.get(&place)?.vote.as_ref();
         self.has_open_vote(place) && vote().is_some_and(|vote| vote.entry.writes_key(key))
     }
 
@@ -62,14 +62,18 @@ impl Fence {
         let partition = turn.placement.partition_of(namespace, key);
         let place = partition.map(|partition| Place { partition, namespace });
         let Some(place) = place.filter(|it| self.shared.open.contains(it)) else { return false };
-        let held = self.with_group(place, turn, |group, cx| {
-            let is_written = group.vote.as_ref().is_some_and(|vote| vote.entry.writes_key(key));
-            if !is_written || !group.will_settle(cx) {
+        let held = self.with_partition(place, turn, |partition, cx| {
+            let is_written = partition.vote.as_ref().is_some_and(|vote| vote.entry.writes_key(key));
+            if !is_written || !partition.will_settle(cx) {
                 return false;
             }
             if cx.shared.held_reads < cx.turn.options.reads_waiting_max {
                 cx.shared.held_reads += 1;
-                group.held_reads.push(HeldRead { asker, key: Bytes::copy_from_slice(key), want });
+                partition.held_reads.push(HeldRead {
+                    asker,
+                    key: Bytes::copy_from_slice(key),
+                    want,
+                });
             } else {
                 refuse(asker, ReplicaError::Overloaded, cx.turn);
             }
@@ -79,7 +83,7 @@ impl Fence {
     }
 }
 
-impl Group {
+impl FencedPartition {
     /// Whether the vote will probably be settled soon.
     fn will_settle(&self, cx: &Context<'_>) -> bool {
         let turn = &*cx.turn;

@@ -9,7 +9,7 @@ use moim_core::NodeId;
 use moim_core::clock::Hlc;
 
 use super::attempts::Pending;
-use super::group::{Group, envelope};
+use super::partition::{FencedPartition, envelope};
 use super::recall::Retries;
 use super::settling::NOTICE_MS;
 use super::{Context, Fence};
@@ -45,7 +45,7 @@ pub(super) struct Lead {
     pub(super) since_mono_ms: Option<u64>,
     /// Whether a majority has voted in this leader's last entry, so that no earlier vote can be chosen any more.
     is_sealed: bool,
-    /// Whether the leader must seal the group even without a step.
+    /// Whether the leader must seal the partition even without a step.
     pub(super) wants_seal: bool,
     pub(super) pending: BTreeMap<RequestKey, Pending>,
     /// The attempts that wait for the takeover.
@@ -179,7 +179,8 @@ impl Lead {
 impl Fence {
     /// Queues a step that has run for the next round.
     pub(crate) fn on_proposal(&mut self, step: Proposal, turn: &mut Turn) {
-        let lead = self.groups.get_mut(&step.place).and_then(|group| group.lead.as_mut());
+        let lead =
+            self.partitions.get_mut(&step.place).and_then(|partition| partition.lead.as_mut());
         let Some(lead) = lead.filter(|lead| lead.ballot() == step.ballot) else {
             return decide(&[step.op], &Err(deposed()), turn);
         };
@@ -197,7 +198,7 @@ impl Fence {
     }
 }
 
-impl Group {
+impl FencedPartition {
     /// Starts the next round, if the leader has work and no round.
     pub(super) fn start_round(&mut self, cx: &mut Context<'_>) {
         let Some(lead) = self.lead.as_mut().filter(|it| matches!(it.phase, Phase::Idle)) else {

@@ -1,4 +1,4 @@
-//! Keeps the groups in step with the cluster record and with this node's disk.
+//! Keeps the partitions in step with the cluster record and with this node's disk.
 //!
 //! A ballot is valid only under its record, so every leader takes over again after a new one. A node that has lost its disk
 //! has forgotten its promises. It does not vote until a record names its new disk, because that ends all ballots.
@@ -6,7 +6,7 @@
 use moim_core::NamespaceId;
 use moim_core::merkle::Place;
 
-use super::group::{Group, Voters};
+use super::partition::{FencedPartition, Voters};
 use super::{Context, Fence};
 use crate::rule::FenceRule;
 use crate::turn::Turn;
@@ -15,7 +15,7 @@ use crate::turn::Turn;
 /// a record needs, and an available namespace must not wait for an operator.
 const UNNAMED_MS_MAX: u64 = 5_000;
 
-/// The record and the disk that the groups follow.
+/// The record and the disk that the partitions follow.
 #[derive(Debug, Default)]
 pub(super) struct Ownership {
     /// The record's version and the disk's name when they were last looked at.
@@ -32,7 +32,7 @@ impl Ownership {
     }
 }
 
-/// Whether this node is a current or next owner of a group.
+/// Whether this node is a current or next owner of a partition.
 pub(super) fn owns(place: Place, turn: &Turn) -> bool {
     turn.fences()
         && place.partition.get() < turn.placement.partition_count()
@@ -57,36 +57,36 @@ impl Fence {
             ownership.lose_votes_before(record.version, turn);
         }
         let cx = &mut Context { shared: &mut self.shared, turn };
-        self.groups.retain(|place, group| {
-            group.follow_record(cx);
+        self.partitions.retain(|place, partition| {
+            partition.follow_record(cx);
             // The votes on an old or damaged disk may have been replaced long ago.
             let stays = owns(place, cx.turn) && !has_lost_votes;
             if !stays {
-                group.replace_vote(group.voted, None, cx);
-                group.delete_hard_state(cx.turn);
-                cx.shared.remembered_bytes -= group.memory.bytes();
+                partition.replace_vote(partition.voted, None, cx);
+                partition.delete_hard_state(cx.turn);
+                cx.shared.remembered_bytes -= partition.memory.bytes();
             }
             stays
         });
-        self.watched.retain(|place| self.groups.contains_key(place));
-        self.shared.remembered.retain(|(_, place)| self.groups.contains_key(place));
+        self.watched.retain(|place| self.partitions.contains_key(place));
+        self.shared.remembered.retain(|(_, place)| self.partitions.contains_key(place));
     }
 
     /// Ends all steps, because the node has halted.
     pub(crate) fn end_all(&mut self, turn: &mut Turn) {
         let cx = &mut Context { shared: &mut self.shared, turn };
-        self.groups.values_mut().for_each(|group| group.resign(None, cx));
+        self.partitions.values_mut().for_each(|partition| partition.resign(None, cx));
     }
 
     /// The number of votes that keep a ring change from ending. The next owners may not know their entries.
     pub(crate) fn votes_before_move(&self, turn: &Turn) -> u64 {
-        let is_late = |group: &&Group| {
-            group.vote.is_some()
-                && group.voters.sets.is_moving()
-                && group.voted.ballot.record < turn.placement.version()
+        let is_late = |partition: &&FencedPartition| {
+            partition.vote.is_some()
+                && partition.voters.sets.is_moving()
+                && partition.voted.ballot.record < turn.placement.version()
                 && turn.keeps(FenceRule::MoveWaits)
         };
-        self.busy_groups().filter(is_late).count() as u64
+        self.busy_partitions().filter(is_late).count() as u64
     }
 
     /// Whether a vote may still add keys to a namespace.
@@ -95,7 +95,7 @@ impl Fence {
     }
 }
 
-impl Group {
+impl FencedPartition {
     fn follow_record(&mut self, cx: &mut Context<'_>) {
         self.resign(None, cx);
         (self.voters, self.candidate) = (Voters::of(self.place, cx.turn), None);

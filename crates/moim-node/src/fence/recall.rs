@@ -10,8 +10,8 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::merkle::Place;
 
-use super::group::{Group, Voters, envelope};
 use super::leader::RESEND_MS;
+use super::partition::{FencedPartition, Voters, envelope};
 use super::{Context, Fence};
 use crate::api::Failure;
 use crate::fenced::{Answer, Attempt, Doubt, Entry, GroupMessage, Recollection, RoundId};
@@ -25,7 +25,7 @@ use crate::wire::submission::decode_outcome;
 /// Replies are remembered for this many request timeouts.
 const MEMORY_TIMEOUTS: u64 = 4;
 
-/// The replies of all groups may take this part of the cache's size, but at least [`MEMORY_BYTES_MIN`].
+/// The replies of all partitions may take this part of the cache's size, but at least [`MEMORY_BYTES_MIN`].
 const MEMORY_PART: u64 = 16;
 const MEMORY_BYTES_MIN: u64 = 4 << 20;
 
@@ -136,14 +136,14 @@ impl Fence {
             && stored_ms + keep_ms(shared.remembered_bytes) <= turn.now.mono_ms
         {
             shared.remembered.pop_front();
-            if let Some(group) = self.groups.get_mut(&place) {
-                shared.remembered_bytes -= group.memory.forget_oldest(stored_ms);
+            if let Some(partition) = self.partitions.get_mut(&place) {
+                shared.remembered_bytes -= partition.memory.forget_oldest(stored_ms);
             }
         }
     }
 }
 
-impl Group {
+impl FencedPartition {
     /// Asks the owners about a request.
     pub(super) fn recall(&mut self, attempt: Attempt, doubt: Doubt, cx: &mut Context<'_>) {
         let Some(lead) = &mut self.lead else { return };

@@ -1,11 +1,11 @@
 //! Ends the votes that no later entry replaces.
 //!
-//! A leader whose group has become idle tells the owners that the last entry is finished. An owner that hears nothing asks
-//! the leader. If the leader is gone, it asks another owner to take the group over, which finishes or replaces the entry.
+//! A leader whose partition has become idle tells the owners that the last entry is finished. An owner that hears nothing asks
+//! the leader. If the leader is gone, it asks another owner to take the partition over, which finishes or replaces the entry.
 
 use moim_core::NodeId;
 
-use super::group::{Group, envelope};
+use super::partition::{FencedPartition, envelope};
 use super::{Context, Shared};
 use crate::fenced::{FenceMessage, GroupMessage, RoundId};
 use crate::owners::Owners;
@@ -33,7 +33,7 @@ pub(super) struct Settling {
     refusals: usize,
 }
 
-impl Group {
+impl FencedPartition {
     pub(super) fn announce_finished(&mut self, cx: &mut Context<'_>) {
         let is_due = |at_ms: &mut u64| *at_ms <= cx.turn.now.mono_ms || cx.turn.is_stopping();
         if self.notice_mono_ms.take_if(is_due).is_some() {
@@ -50,7 +50,7 @@ impl Group {
         let Some(vote) = &mut self.vote else { return };
         let (now_ms, leader) = (turn.now.mono_ms, self.promised.node);
         let age_ms = now_ms - vote.since_mono_ms;
-        // The group may go on without this owner. A takeover by this owner would then only compete with the leader.
+        // The partition may go on without this owner. A takeover by this owner would then only compete with the leader.
         let is_cut_off = || self.voters.is_partly_cut_off(turn);
         let is_overdue = age_ms >= STORED_MS
             || (!vote.is_stored()

@@ -3,7 +3,7 @@
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 
-use super::group::Group;
+use super::partition::FencedPartition;
 use crate::fenced::{RoundId, StepWrite};
 use crate::owners::Owners;
 use crate::turn::{Task, Turn};
@@ -30,7 +30,7 @@ impl Stragglers {
     }
 }
 
-impl Group {
+impl FencedPartition {
     /// Records the owners that lack the entry which has just been finished.
     pub(super) fn add_stragglers(
         &mut self,

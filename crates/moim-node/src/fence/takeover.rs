@@ -1,12 +1,12 @@
-//! Takes a group over with a new ballot, and decides which entry the new leader must finish first.
+//! Takes a partition over with a new ballot, and decides which entry the new leader must finish first.
 
 use std::sync::Arc;
 
 use moim_core::NodeId;
 
 use super::Context;
-use super::group::{Group, Voters};
 use super::leader::{Lead, Phase};
+use super::partition::{FencedPartition, Voters};
 use crate::fenced::{Entry, Promise, RoundId};
 use crate::group::Ballot;
 use crate::rule::FenceRule;
@@ -15,7 +15,7 @@ use crate::turn::Turn;
 /// A leader waits this many milliseconds for the other promises before it finishes an entry that may not be chosen.
 const ALL_PROMISES_MS: u64 = 100;
 
-impl Group {
+impl FencedPartition {
     /// Returns this owner's lead, and starts a takeover if it has none.
     pub(super) fn lead_or_take_over(&mut self, cx: &mut Context<'_>) -> &mut Lead {
         if self.lead.is_none() {
@@ -65,7 +65,7 @@ impl Group {
         turn.stats.fence_takeovers += 1;
         match unfinished {
             Some(entry) => self.propose_again(entry, cx),
-            // No request has run in this group, so an attempt of any age is fresh.
+            // No request has run in this partition, so an attempt of any age is fresh.
             None if is_unused => self.begin_to_serve(0, cx),
             None => self.begin_to_serve(cx.turn.now.mono_ms, cx),
         }

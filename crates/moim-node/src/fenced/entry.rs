@@ -1,4 +1,4 @@
-//! The writes and replies of the steps that a group decides together, and their encoding on disk and on the wire.
+//! The writes and replies of the steps that a partition decides together, and their encoding on disk and on the wire.
 
 use bytes::{BufMut, Bytes};
 use moim_core::clock::Hlc;

@@ -28,7 +28,7 @@ pub enum FenceMessage {
     Late(LateMessage),
     /// A message between a client's node and a leader. Any other receiver passes it on.
     Call(Call),
-    /// A message between the owners of a group, about one round.
+    /// A message between the owners of a partition, about one round.
     Group(Place, RoundId, GroupMessage),
     /// These rounds are finished, so their entries and all earlier ones can be dropped.
     Finished(Vec<(Place, RoundId)>),
@@ -37,7 +37,7 @@ pub enum FenceMessage {
 }
 
 impl FenceMessage {
-    /// Whether the message describes the sender's state or links, and so belongs to no group.
+    /// Whether the message describes the sender's state or links, and so belongs to no partition.
     pub(crate) fn is_about_sender(&self) -> bool {
         matches!(self, Self::Pulse(..) | Self::Busy(_) | Self::Late(_))
     }
@@ -52,7 +52,7 @@ pub enum LateMessage {
     Confirm(NodeId),
     /// The sender takes its requests to other owners than the receiver.
     Bypassed,
-    /// The other owners should lead the sender's groups for this many milliseconds.
+    /// The other owners should lead the sender's partitions for this many milliseconds.
     Yields(u32),
     /// This node yields for this many milliseconds. The sender relays the receiver's requests to it.
     OtherYields(NodeId, u32),
@@ -83,7 +83,7 @@ pub struct Call {
 /// The content of a [`Call`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallBody {
-    /// Asks the receiver to lead the group and to run a request.
+    /// Asks the receiver to lead the partition and to run a request.
     Attempt(Box<Attempt>),
     /// Asks for [`Answer::Unknown`] if the receiver is not working on this request.
     Poll(Place, RequestKey),
@@ -157,7 +157,7 @@ pub struct RoundId {
     pub number: u64,
 }
 
-/// A message between the owners of a group.
+/// A message between the owners of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupMessage {
     /// Asks for a promise to reject lower ballots.

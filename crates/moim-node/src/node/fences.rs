@@ -101,7 +101,7 @@ impl Node {
     }
 
     fn follow_links(&mut self) {
-        self.fence.watch_groups(&mut self.turn);
+        self.fence.watch_partitions(&mut self.turn);
         self.coordinator.delivery_mut().reroute_attempts(&mut self.turn);
     }
 

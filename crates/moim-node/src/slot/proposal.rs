@@ -1,5 +1,5 @@
 //! The coordinator's part in a fenced step. The step reads a majority and runs as usual, and then proposes its writes
-//! and replies to its group (`fence`) instead of sending them to the replicas.
+//! and replies to its fenced partition (`fence`) instead of sending them to the replicas.
 
 use bytes::Bytes;
 use moim_commands::Edit;
@@ -200,7 +200,7 @@ impl Slots {
         (step.fencing, step.awaited) = (Some(fencing), 1);
     }
 
-    /// Continues a step that its group has stored or given up.
+    /// Continues a step that the owners have stored or given up.
     pub(crate) fn on_decided(
         &mut self,
         op: OpId,

@@ -76,7 +76,7 @@ fn is_short(message: &Message) -> bool {
         Message::WriteReply { .. } => true,
         Message::Read { key, .. } => key.len() <= KEY_BYTES_MAX,
         Message::ReadReply { result, .. } => matches!(result, ReadResult::Digest(_)),
-        Message::Fence(message) => is_short_in_fenced_group(message),
+        Message::Fence(message) => is_short_in_fenced_partition(message),
         Message::Consensus(message) => {
             use group::GroupMessage::{Accept, Accepted, Chosen};
             matches!(
@@ -88,7 +88,7 @@ fn is_short(message: &Message) -> bool {
     }
 }
 
-fn is_short_in_fenced_group(message: &FenceMessage) -> bool {
+fn is_short_in_fenced_partition(message: &FenceMessage) -> bool {
     use fenced::GroupMessage::{Accept, Accepted, Commit, Confirm, Prepare, Stored};
     match message {
         FenceMessage::Group(.., Prepare | Confirm | Accepted | Commit | Stored) => true,

@@ -1,4 +1,4 @@
-//! An owner's state for one group, and the group's majorities.
+//! An owner's state for one partition, and the partition's majorities.
 
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
@@ -18,9 +18,9 @@ use crate::message::Message;
 use crate::owners::{OwnerSets, Owners, majority};
 use crate::turn::{NOTHING, Turn};
 
-/// An owner's state for one group.
+/// An owner's state for one partition.
 #[derive(Debug)]
-pub(super) struct Group {
+pub(super) struct FencedPartition {
     pub(super) place: Place,
     pub(super) voters: Voters,
     pub(super) promised: Ballot,
@@ -45,7 +45,7 @@ pub(super) struct Group {
     pub(super) is_watched: bool,
 }
 
-impl Group {
+impl FencedPartition {
     pub(super) fn new(place: Place, turn: &Turn) -> Self {
         Self {
             place,
@@ -104,7 +104,7 @@ pub(super) fn envelope(place: Place, round: RoundId, message: GroupMessage) -> M
     Message::Fence(Box::new(FenceMessage::Group(place, round, message)))
 }
 
-/// The owners of a group under the adopted record. A member that was removed still counts, because it may have voted.
+/// The owners of a partition under the adopted record. A member that was removed still counts, because it may have voted.
 #[derive(Debug)]
 pub(super) struct Voters {
     pub(super) owners: Owners,
