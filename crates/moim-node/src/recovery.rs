@@ -44,7 +44,7 @@ pub struct RecoveryPlan {
     pub survivors: Vec<MemberInfo>,
     /// The survivors that have lost their disks, and get their votes back.
     pub emptied: BTreeSet<NodeId>,
-    /// The members that are fenced.
+    /// The members that are excluded.
     pub lost: Vec<MemberInfo>,
     /// The risk in each namespace.
     pub namespaces: Vec<NamespaceRisk>,
@@ -237,12 +237,12 @@ pub struct BlockedRefill {
     pub is_salvaged: bool,
 }
 
-/// The state of a node that was removed or fenced while it may have held the only copy of some
+/// The state of a node that was removed or excluded while it may have held the only copy of some
 /// data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RemovalView {
     /// Whether a forced recovery has left the node out.
-    pub is_fenced: bool,
+    pub is_excluded: bool,
     /// Whether there is nothing more to hand over.
     pub is_done: bool,
     /// What the hand-over waits for.

@@ -80,7 +80,7 @@ pub enum ServerError {
         /// Where its data is.
         data: PathBuf,
     },
-    /// The node was removed or fenced, and its directory may hold data that the cluster lacks.
+    /// The node was removed or excluded, and its directory may hold data that the cluster lacks.
     #[error(
         "the node in {data} {kept} This data is not handed over, because values that were deleted in the meantime would come back. \
          The directory is unchanged: delete it only if you accept the loss. To join again, start with an empty directory (--data) and \

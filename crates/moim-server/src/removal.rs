@@ -1,4 +1,4 @@
-//! The messages of a node that was removed or fenced while it was away, about the data in its
+//! The messages of a node that was removed or excluded while it was away, about the data in its
 //! directory.
 
 use moim_node::recovery::RemovalView;
@@ -48,7 +48,7 @@ pub(super) fn kept(removal: &RemovalView) -> Option<String> {
 }
 
 fn fate(removal: &RemovalView) -> &'static str {
-    if removal.is_fenced {
+    if removal.is_excluded {
         "was fenced by `moim cluster recover`"
     } else {
         "was removed from its cluster"
@@ -66,7 +66,7 @@ mod tests {
         let only = kept(&RemovalView { kept_only_copies: 3, ..done.clone() }).unwrap();
         assert!(only.starts_with("was removed") && only.contains("only copy of 3 partitions"));
         assert!(!only.contains("another copy"), "{only}");
-        let newer = kept(&RemovalView { kept_newer_copies: 4, is_fenced: true, ..done }).unwrap();
+        let newer = kept(&RemovalView { kept_newer_copies: 4, is_excluded: true, ..done }).unwrap();
         assert!(newer.starts_with("was fenced") && newer.contains("holds 4 partitions"));
         assert!(!newer.contains("only copy"), "{newer}");
     }

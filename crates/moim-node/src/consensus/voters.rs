@@ -26,7 +26,7 @@ impl Voters {
         let policy = turn.placement.policy(place.namespace);
         let found = policy.map(|policy| turn.placement.owners_for(place.partition, policy));
         let (owners, sets) = found.unwrap_or_else(|| (Owners::new(), OwnerSets::at_rest(0)));
-        let counted = mask(&owners, |node| turn.record().is_none_or(|it| !it.is_fenced(node)));
+        let counted = mask(&owners, |node| turn.record().is_none_or(|it| !it.is_excluded(node)));
         let present = mask(&owners, |node| !turn.placement.is_gone(node));
         let (mut current, mut next) = (sets.voters().in_force & counted, sets.next & counted);
         if next != 0 && !turn.keeps(Rule::CurrentOwnersVote) {

@@ -1,4 +1,4 @@
-//! How a forced recovery shows in the cluster record: which members vote, and which are fenced.
+//! How a forced recovery shows in the cluster record: which members vote, and which are excluded.
 //!
 //! The members that a recovery leaves out may still be running, and may go on deciding records of
 //! their own. A recovery therefore raises the version so far that they can never catch up. In
@@ -11,9 +11,9 @@
 //! └ the number of recoveries
 //! ```
 //!
-//! The ordinary rule that the higher version wins then does the fencing. No format changes, so a
+//! The ordinary rule that the higher version wins then excludes the lost members. No format changes, so a
 //! cluster can be recovered at every feature level, and a member that runs an older release is
-//! fenced too.
+//! excluded too.
 
 use moim_core::NodeId;
 
@@ -35,7 +35,7 @@ pub(crate) fn recovered_version(before: u64, random: u64) -> u64 {
     ((recoveries(before) + 1) * LINEAGES + random % LINEAGES) * LINEAGE_VERSIONS
 }
 
-/// Whether two versions come from separate recoveries of one cluster. Neither side may fence the
+/// Whether two versions come from separate recoveries of one cluster. Neither side may exclude the
 /// other, because both have been told to carry on.
 pub(crate) fn are_recovered_apart(one: u64, other: u64) -> bool {
     recoveries(one) == recoveries(other) && one / LINEAGE_VERSIONS != other / LINEAGE_VERSIONS
@@ -49,20 +49,20 @@ impl ClusterRecord {
 
     /// Whether a recovery has left out this member. The record lists it until its partitions have
     /// moved, but it must not serve.
-    pub fn is_fenced(&self, node: NodeId) -> bool {
+    pub fn is_excluded(&self, node: NodeId) -> bool {
         self.gone.contains(&node) && self.has_unrecovered_ring()
     }
 
-    /// Whether a node has no part in the cluster, because it is not a member or is fenced.
-    pub fn excludes(&self, node: NodeId) -> bool {
-        self.member(node).is_none() || self.is_fenced(node)
+    /// Whether a node has no part in the cluster, because it is not a member or is excluded.
+    pub fn is_outsider(&self, node: NodeId) -> bool {
+        self.member(node).is_none() || self.is_excluded(node)
     }
 
     /// Returns the members that vote on the next version: those in the ring in force, except for
-    /// fenced ones.
+    /// excluded ones.
     pub fn voters(&self) -> Vec<NodeId> {
         let in_force = self.ring.members().iter().map(|member| member.node);
-        let voters: Vec<_> = in_force.clone().filter(|&node| !self.is_fenced(node)).collect();
+        let voters: Vec<_> = in_force.clone().filter(|&node| !self.is_excluded(node)).collect();
         // A register needs acceptors, even if the last survivor has been removed.
         if voters.is_empty() { in_force.collect() } else { voters }
     }

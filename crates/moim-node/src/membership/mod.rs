@@ -303,7 +303,7 @@ pub enum HelloRejection {
     /// The peer is not a member of the cluster.
     Stranger,
     /// A forced recovery has left it out.
-    Fenced,
+    Excluded,
     /// It and this node were recovered separately.
     RecoveredApart,
 }
@@ -348,7 +348,7 @@ impl std::fmt::Display for HelloRejection {
                 "it has this node's own id: a data directory was copied; give the copy a fresh directory",
             ),
             Self::Stranger => f.write_str("it is not a member of this cluster"),
-            Self::Fenced => f.write_str(
+            Self::Excluded => f.write_str(
                 "`moim cluster recover` has fenced it: it can join again only with an empty data directory",
             ),
             Self::RecoveredApart => f.write_str(

@@ -27,7 +27,7 @@ impl Node {
                 // differences.
                 return self.send_settings(node);
             }
-            if matches!(refused, HelloRejection::Stranger | HelloRejection::Fenced)
+            if matches!(refused, HelloRejection::Stranger | HelloRejection::Excluded)
                 && hello.cluster.is_some()
             {
                 // The peer was removed while it was away. Send it the record, so that it finds out.

@@ -20,7 +20,7 @@
 //! | `settings` | comparing cluster settings with peers, and adopting them when joining |
 //! | `records` | reacting to a new cluster record |
 //! | `record_spread` | sending and fetching the record |
-//! | `recovery` | forced recovery, and fencing the members that it leaves out |
+//! | `recovery` | forced recovery, and excluding the lost members |
 //! | `changes` | checking a ring change before it starts, cancelling it, and explaining why it waits |
 //! | `gossip` | sending heartbeats and acting on gossip |
 //! | `transfers` | tracking the progress of data transfers |

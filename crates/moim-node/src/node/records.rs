@@ -26,7 +26,7 @@ use crate::wire;
 const EARLY_MAX: usize = 4_096;
 
 impl Node {
-    /// Whether this node has left its cluster, or was removed or fenced. The server should stop it
+    /// Whether this node has left its cluster, or was removed or excluded. The server should stop it
     /// once it has delivered its hints and finished its [hand-over](Self::removal).
     pub fn has_left(&self) -> bool {
         self.turn.has_left()
@@ -40,7 +40,7 @@ impl Node {
     /// Whether all connected members have adopted this node's record.
     pub fn is_record_everywhere(&self) -> bool {
         let version = self.turn.placement.version();
-        let is_member = |peer: &NodeId| self.record().is_some_and(|it| !it.excludes(*peer));
+        let is_member = |peer: &NodeId| self.record().is_some_and(|it| !it.is_outsider(*peer));
         let mut connected = self.turn.peers.connected().into_iter().filter(is_member);
         connected.all(|peer| self.turn.peers.record_of(peer) >= version)
     }
@@ -122,7 +122,7 @@ impl Node {
         }
         turn.effects.push(Effect::Adopted(Box::new(record)));
         self.follow_groups();
-        self.disconnect_fenced();
+        self.disconnect_excluded();
         self.refuse_older_peers();
         let moved = std::mem::take(&mut self.moved_early);
         self.members_moved(&moved);
@@ -148,7 +148,7 @@ impl Node {
     pub(super) fn screen(&mut self, from: NodeId, message: Message) -> Option<Message> {
         let (own, theirs) = (self.own_record(), self.turn.peers.record_of(from));
         debug_assert_ne!(own, theirs, "a peer with the same record needs no screening");
-        if self.turn.record().is_some_and(|record| record.is_fenced(from)) {
+        if self.turn.record().is_some_and(|record| record.is_excluded(from)) {
             return None;
         }
         if theirs > own {

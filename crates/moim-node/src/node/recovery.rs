@@ -1,5 +1,5 @@
 //! Connects a forced recovery to the rest of the node: its messages, the records that the node may
-//! adopt, the peers that it fences, and the mending of damaged copies.
+//! adopt, the peers that it excludes, and the mending of damaged copies.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ impl Node {
         self.recovery.outcome(id)
     }
 
-    /// Returns the state of the hand-over, if this node was removed or fenced while it may have
+    /// Returns the state of the hand-over, if this node was removed or excluded while it may have
     /// held the only copy of some data.
     pub fn removal(&self) -> Option<RemovalView> {
         self.replica.removal(&self.turn)
@@ -122,22 +122,22 @@ impl Node {
             hello.cluster.is_some() && recoveries(hello.record) < recoveries(ours.version);
         if are_recovered_apart(ours.version, hello.record) {
             Err(HelloRejection::RecoveredApart)
-        } else if ours.is_fenced(node) || (is_from_before && ours.excludes(node)) {
-            Err(HelloRejection::Fenced)
+        } else if ours.is_excluded(node) || (is_from_before && ours.is_outsider(node)) {
+            Err(HelloRejection::Excluded)
         } else {
             Ok(())
         }
     }
 
-    /// Sends the record to connected peers that it fences, and disconnects them.
-    pub(super) fn disconnect_fenced(&mut self) {
+    /// Sends the record to connected peers that it excludes, and disconnects them.
+    pub(super) fn disconnect_excluded(&mut self) {
         let has_fenced =
-            |record: &&ClusterRecord| record.gone.iter().any(|&node| record.is_fenced(node));
+            |record: &&ClusterRecord| record.gone.iter().any(|&node| record.is_excluded(node));
         let Some(record) = self.turn.record().filter(has_fenced).cloned() else { return };
-        for node in self.turn.peers.connected().into_iter().filter(|&it| record.is_fenced(it)) {
+        for node in self.turn.peers.connected().into_iter().filter(|&it| record.is_excluded(it)) {
             let message = MembershipMessage::Record(Box::new(record.clone()));
             self.turn.send_plain(node, Message::Membership(message));
-            self.turn.effects.push(Effect::Disconnect(node, HelloRejection::Fenced.to_string()));
+            self.turn.effects.push(Effect::Disconnect(node, HelloRejection::Excluded.to_string()));
             self.on_peer_down(node);
         }
     }
@@ -148,7 +148,7 @@ impl Node {
     pub(super) fn has_strayed_from(&self, record: &ClusterRecord) -> bool {
         self.turn.record().is_some_and(|ours| {
             recoveries(ours.version) < recoveries(record.version)
-                && !record.excludes(self.turn.own())
+                && !record.is_outsider(self.turn.own())
                 && ours.ring != record.ring
                 && ours.next.as_ref() != Some(&record.ring)
         })

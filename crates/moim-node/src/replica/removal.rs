@@ -1,4 +1,4 @@
-//! The data of a node that learns that it was removed or fenced while it was away.
+//! The data of a node that learns that it was removed or excluded while it was away.
 //!
 //! A member that leaves in an orderly way drops its data, because the ring change has copied it. A
 //! removed node has no such assurance. It stores the last record in which it was a member, and
@@ -96,7 +96,7 @@ impl Removal {
         let next = self.former.next.as_ref().map(|ring| (ring, factors.next));
         let rings = [(&self.former.ring, factors.in_force)].into_iter().chain(next);
         let owned = rings.filter(|(ring, copies)| ring.holds(own, place.partition, copies));
-        let damage = |ring| Damage::of(ring, place.partition, policy, |node| now.excludes(node));
+        let damage = |ring| Damage::of(ring, place.partition, policy, |node| now.is_outsider(node));
         owned.map(damage).max().unwrap_or(Damage::None)
     }
 
@@ -143,7 +143,7 @@ impl Removal {
             return;
         };
         if now.member(turn.own()).is_some() {
-            // The losses are listed when the partitions of the fenced members have moved.
+            // The losses are listed when the partitions of the excluded members have moved.
             self.view.wait = Some(RemovalWait::Recovery);
             return;
         }
@@ -238,15 +238,15 @@ impl Replica {
     /// may lack some of its data. Must be called before `later` is stored.
     pub(crate) fn prepare_removal(&mut self, later: &ClusterRecord, turn: &mut Turn) {
         let own = turn.own();
-        let is_excluded = later.excludes(own) && !turn.has_left() && self.removal.is_none();
-        let Some(former) = turn.record().filter(|_| is_excluded) else { return };
+        let is_outsider = later.is_outsider(own) && !turn.has_left() && self.removal.is_none();
+        let Some(former) = turn.record().filter(|_| is_outsider) else { return };
         if later.version == former.version + 1 && !former.gone.contains(&own) {
             // The ring change has waited for this node, and has copied its data.
             return;
         }
         let removal = Removal::new(former.clone(), turn);
         let is_damaged = |place| removal.damage(place, later, own) > Damage::None;
-        if removal.is_fenced_by(later) || removal.places().any(is_damaged) {
+        if removal.is_excluded_by(later) || removal.places().any(is_damaged) {
             let key = Bytes::from_static(keyspace::META_FORMER_RECORD);
             let value = wire::encode_record(former);
             turn.store.write(Write::Put { family: Family::Meta, key, value });
@@ -297,12 +297,12 @@ impl Replica {
 
     pub(crate) fn removal(&self, turn: &Turn) -> Option<RemovalView> {
         let (removal, now) = (self.removal.as_ref()?, turn.record().filter(|_| turn.has_left())?);
-        Some(RemovalView { is_fenced: removal.is_fenced_by(now), ..removal.view.clone() })
+        Some(RemovalView { is_excluded: removal.is_excluded_by(now), ..removal.view.clone() })
     }
 }
 
 impl Removal {
-    fn is_fenced_by(&self, record: &ClusterRecord) -> bool {
+    fn is_excluded_by(&self, record: &ClusterRecord) -> bool {
         recoveries(record.version) > recoveries(self.former.version)
     }
 }

@@ -75,7 +75,7 @@ impl Survey {
     fn has_closed_group(&self, record: &ClusterRecord, policy: &Namespace) -> bool {
         let is_closed = |partition| {
             let owners = record.ring.holders_of(partition, &policy.n);
-            let owners = owners.filter(|&owner| !record.is_fenced(owner));
+            let owners = owners.filter(|&owner| !record.is_excluded(owner));
             let place = Place { partition, namespace: policy.id() };
             let missing = owners.clone().filter(|&owner| self.lacks(record, owner, place));
             owners.clone().count() > 0 && 2 * missing.count() >= owners.count()

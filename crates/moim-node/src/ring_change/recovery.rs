@@ -14,7 +14,7 @@
 //!
 //! A hold is kept in memory. It ends when the leader gives up, or by itself, so a refused recovery
 //! leaves no trace. A dry run holds no member. [`crate::membership::recoveries`] explains how the
-//! forced record fences the lost members.
+//! forced record excludes the lost members.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -73,7 +73,7 @@ impl Recovery {
     pub(crate) fn begin(&mut self, request: RecoveryRequest, turn: &mut Turn) {
         let own = turn.own();
         let is_member =
-            |record: &&ClusterRecord| !record.excludes(own) && !record.gone.contains(&own);
+            |record: &&ClusterRecord| !record.is_outsider(own) && !record.gone.contains(&own);
         let Some(record) = turn.record().filter(is_member).filter(|_| turn.admission().is_ok())
         else {
             return self.end(request.id, Err(RecoveryRefused::NotMember));
@@ -112,7 +112,9 @@ impl Recovery {
         (mut without_vote, unmended): (BTreeSet<Place>, BTreeSet<Partition>),
         turn: &mut Turn,
     ) {
-        let Some(record) = turn.record().filter(|record| !record.excludes(leader)) else { return };
+        let Some(record) = turn.record().filter(|record| !record.is_outsider(leader)) else {
+            return;
+        };
         let is_busy = is_adopting
             || turn.copies.is_rejoining()
             || turn.admission().is_err()

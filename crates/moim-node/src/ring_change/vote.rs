@@ -151,7 +151,8 @@ impl RingChange {
     /// names its current disk.
     pub(crate) fn has_vote(&self, turn: &Turn) -> bool {
         let own = turn.own();
-        let is_voter = |record: &&ClusterRecord| record.is_in_force(own) && !record.is_fenced(own);
+        let is_voter =
+            |record: &&ClusterRecord| record.is_in_force(own) && !record.is_excluded(own);
         turn.record().filter(is_voter).is_some_and(|record| self.is_disk_named(record, own))
     }
 

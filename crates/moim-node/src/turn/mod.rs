@@ -307,7 +307,7 @@ impl Turn {
 
     /// Whether this node has been removed from the cluster.
     pub(crate) fn has_left(&self) -> bool {
-        self.record().is_some_and(|record| record.excludes(self.own()))
+        self.record().is_some_and(|record| record.is_outsider(self.own()))
     }
 
     /// Whether the server is stopping, so that the node accepts no new requests.
@@ -320,7 +320,7 @@ impl Turn {
         if let Some(reason) = &self.halted {
             return Err(Failure::Stopped(reason.clone()));
         }
-        if self.is_stopping() || self.record().is_some_and(|it| it.is_fenced(self.own())) {
+        if self.is_stopping() || self.record().is_some_and(|it| it.is_excluded(self.own())) {
             return Err(Failure::NotReady(NotReady::Stopping));
         }
         if self.adopted {

@@ -93,7 +93,7 @@ impl Watch {
     fn probe(&mut self, id: RequestKey, turn: &mut Turn) -> Option<u64> {
         let (executor, now_ms) = (id.origin.0, turn.now.mono_ms);
         let is_removed =
-            turn.record().is_some_and(|it| it.excludes(executor)) && !turn.can_ask(executor);
+            turn.record().is_some_and(|it| it.is_outsider(executor)) && !turn.can_ask(executor);
         if is_removed {
             self.ended.get_or_insert_with(|| turn.clock.last());
         }

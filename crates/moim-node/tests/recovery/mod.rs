@@ -37,7 +37,7 @@ impl World {
         let Some(removal) = removal else {
             return "holds nothing that the cluster lacks".to_owned();
         };
-        let fate = if removal.is_fenced { "fenced" } else { "removed" };
+        let fate = if removal.is_excluded { "fenced" } else { "removed" };
         let stage = if removal.is_done { "done" } else { "not done" };
         let wait = removal.wait.map(|wait| format!(" ({wait})")).unwrap_or_default();
         format!(

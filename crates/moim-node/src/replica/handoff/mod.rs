@@ -131,9 +131,9 @@ impl Replica {
         self.leave(dropped, turn);
         // The writes that the old members accepted among themselves must not reach a recovered
         // cluster.
-        let is_fenced = self.removal(turn).is_some_and(|removal| removal.is_fenced);
+        let is_excluded = self.removal(turn).is_some_and(|removal| removal.is_excluded);
         self.write_retries.keep_for(|target, owner| {
-            !is_fenced && turn.placement.owners_to_have(target).contains(&owner)
+            !is_excluded && turn.placement.owners_to_have(target).contains(&owner)
         });
         let members = turn.placement.other_members();
         self.hints.wait_only_for(&members);

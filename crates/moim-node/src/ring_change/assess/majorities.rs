@@ -20,7 +20,7 @@ pub(super) fn check(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut A
         let (mut closed, mut absent) = (0, BTreeSet::new());
         for &partition in &group.partitions {
             let owners = proposal.before.ring.holders_of(partition, &policy.n);
-            let owners: Vec<_> = owners.filter(|&it| !proposal.before.is_fenced(it)).collect();
+            let owners: Vec<_> = owners.filter(|&it| !proposal.before.is_excluded(it)).collect();
             let has_majority = 2 * owners.iter().filter(|it| can_vote(it)).count() > owners.len();
             if !has_majority && owners.iter().any(|owner| removed.contains(owner)) {
                 closed += 1;

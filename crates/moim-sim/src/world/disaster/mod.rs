@@ -253,7 +253,7 @@ impl Disaster<'_> {
         let lost = self.lost.clone();
         self.until("the lost members are out of the ring", |world| {
             let is_at_rest =
-                |it: &ClusterRecord| it.next.is_none() && lost.iter().all(|&id| it.excludes(id));
+                |it: &ClusterRecord| it.next.is_none() && lost.iter().all(|&id| it.is_outsider(id));
             let is_done = |it: &Node| it.record().is_some_and(is_at_rest) && it.readiness().is_ok();
             survivors.iter().all(|&it| world.servers[it].node.as_ref().is_some_and(is_done))
         })?;
@@ -298,7 +298,7 @@ impl Disaster<'_> {
             return Err(fork(format!("the survivor n{node} was fenced")));
         }
         let is_recovered = |it: &ClusterRecord| {
-            recoveries(it.version) == 1 && lost.iter().all(|&id| it.excludes(id))
+            recoveries(it.version) == 1 && lost.iter().all(|&id| it.is_outsider(id))
         };
         let rings: Vec<_> = self.world.nodes().filter_map(Node::record).collect();
         if !rings.iter().all(|record| is_recovered(record) && record.ring == rings[0].ring) {
