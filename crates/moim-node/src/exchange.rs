@@ -71,14 +71,14 @@ pub struct SliceGroups {
     pub groups: [u64; GROUPS],
 }
 
-/// A page of the entries in some slices of a tree.
+/// A chunk of the entries in some slices of a tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PageOfEntries {
+pub struct ChunkOfEntries {
     /// The tree.
     pub place: Place,
     /// The slices that differ.
     pub slices: Vec<Slice>,
-    /// The first key hash that the page covers.
+    /// The first key hash that the chunk covers.
     pub from_hash: u32,
     /// The exclusive upper bound of the key hashes, or `None` for no bound.
     pub below: Option<u32>,
@@ -89,15 +89,15 @@ pub struct PageOfEntries {
 /// The number of partitions in a *run*. Refill works run by run, and identifies each run by its index.
 pub(crate) const RUN_PARTITIONS: u16 = 256;
 
-const _: () = assert!(RUN_PARTITIONS == 4 * 64, "`BulkPage::empty` has a bit for each of a run");
+const _: () = assert!(RUN_PARTITIONS == 4 * 64, "`BulkChunk::empty` has a bit for each of a run");
 
-/// A bulk page includes the values that expire within this many milliseconds after its horizon, because they may leave
+/// A bulk chunk includes the values that expire within this many milliseconds after its horizon, because they may leave
 /// the trees before those are compared.
 pub(crate) const SOON_MS: u64 = 60_000;
 
-/// A refilling node's request for one page of a bulk transfer.
+/// A refilling node's request for one chunk of a bulk transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BulkPage {
+pub struct BulkChunk {
     /// The persisted key at which to start.
     pub from: Bytes,
     /// The last partition, inclusive. A request covers at most 256 partitions.
@@ -106,7 +106,7 @@ pub struct BulkPage {
     pub empty: [u64; 4],
 }
 
-impl BulkPage {
+impl BulkChunk {
     /// Whether the asking node has no data in a partition, and so needs all of it.
     pub(crate) fn is_empty(&self, partition: Partition) -> bool {
         let Some(before) = self.last.get().checked_sub(partition.get()) else { return false };
@@ -133,7 +133,7 @@ pub enum ExchangeQuestion {
     /// Asks which leaves differ in these groups of [`Slice::NEVER`].
     Leaves(Place, Vec<(u8, [u64; GROUPS])>),
     /// Asks which of these entries the peer has, and for the objects that the asking node lacks.
-    Entries(PageOfEntries),
+    Entries(ChunkOfEntries),
     /// Asks the receiver to join this object, and to return the result if its own copy had more.
     Object {
         /// The key's namespace.
@@ -147,7 +147,7 @@ pub enum ExchangeQuestion {
     Done(Partition),
     /// Asks for the objects that the trees do not count, and for all objects of partitions that the asking node has no
     /// data in.
-    Bulk(BulkPage),
+    Bulk(BulkChunk),
     /// Asks for the eviction times in this inclusive range of partitions. It is sent from feature level 3.
     EvictionTimes(Partition, Partition),
 }
@@ -177,11 +177,11 @@ pub enum Answer {
     Object(Option<Bytes>),
     /// Acknowledges [`ExchangeQuestion::Done`].
     Done,
-    /// One page of a bulk transfer.
+    /// One chunk of a bulk transfer.
     Bulk {
         /// Persisted keys and encoded objects.
         objects: Vec<(Bytes, Bytes)>,
-        /// The key at which the next page starts, or `None` after the last page.
+        /// The key at which the next chunk starts, or `None` after the last chunk.
         next: Option<Bytes>,
     },
     /// The answering node has dropped slices up to this time in Unix milliseconds, so the question needs a later
@@ -230,10 +230,10 @@ impl ExchangeQuestion {
                 Self::Spans(spans) => 12 * spans.len() as u64,
                 Self::Slices(_, slices) => 21 * slices.len() as u64,
                 Self::Leaves(_, groups) => 129 * groups.len() as u64,
-                Self::Entries(page) => 8 * page.entries.len() as u64,
+                Self::Entries(chunk) => 8 * chunk.entries.len() as u64,
                 Self::Object { key, object, .. } => (key.len() + object.len()) as u64,
                 Self::Begin | Self::Done(_) | Self::EvictionTimes(..) => 0,
-                Self::Bulk(page) => page.from.len() as u64 + 34,
+                Self::Bulk(chunk) => chunk.from.len() as u64 + 34,
             }
     }
 }
@@ -275,12 +275,12 @@ impl Answer {
     }
 }
 
-/// Returns the hash of a page's last key. The page has all keys with lower hashes, but may lack some with this one. If
+/// Returns the hash of a chunk's last key. The chunk has all keys with lower hashes, but may lack some with this one. If
 /// all its keys have the same hash, which takes crafted collisions, that hash is skipped so that listing makes
 /// progress.
 pub(crate) fn last_whole_hash<T>(keys: &[(u32, T)]) -> Option<u32> {
     let (first, last) = (keys.first()?.0, keys.last()?.0);
-    debug_assert!(first <= last, "the keys of a page must be in hash order");
+    debug_assert!(first <= last, "the keys of a chunk must be in hash order");
     if first == last { last.checked_add(1) } else { Some(last) }
 }
 

@@ -11,14 +11,14 @@ use moim_core::ring::Partition;
 use crate::api::Found;
 use crate::stored::without_bytes;
 
-/// The page or survey that an [`Action::Objects`](crate::api::Action::Objects) reads.
+/// The chunk or survey that an [`Action::Objects`](crate::api::Action::Objects) reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Query {
-    /// A page of one partition. It contains only keys that start with the request's key.
-    Page {
+    /// A chunk of one partition. It contains only keys that start with the request's key.
+    Chunk {
         /// The partition.
         partition: Partition,
-        /// The first hash to read (see [`crate::keyspace::key_hash`]), or 0 for the first page.
+        /// The first hash to read (see [`crate::keyspace::key_hash`]), or 0 for the first chunk.
         from_hash: u32,
         /// The approximate number of keys to read.
         limit: u16,
@@ -36,7 +36,7 @@ impl Query {
     /// The first and the last partition that the query reads.
     pub(crate) fn partitions(self) -> (Partition, Partition) {
         match self {
-            Self::Page { partition, .. } => (partition, partition),
+            Self::Chunk { partition, .. } => (partition, partition),
             Self::Survey { first, last } => (first, last),
         }
     }
@@ -45,8 +45,8 @@ impl Query {
 /// The result of a [`Query`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Objects {
-    /// The result of a [`Query::Page`].
-    Page(Page),
+    /// The result of a [`Query::Chunk`].
+    Chunk(Chunk),
     /// The result of a [`Query::Survey`], in the order of the partitions.
     Survey(Vec<Summary>),
     /// The result of an [`Operation::Delta`](crate::consistent::Operation).
@@ -107,12 +107,12 @@ pub(crate) fn found(object: &Object, wall_ms: u64) -> Found {
 
 /// The live keys in a range of hashes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page {
+pub struct Chunk {
     /// The keys in hash order, with their live values. A collection has all its elements.
     pub entries: Vec<(Bytes, Found)>,
-    /// The first hash of the next page, or `None` after the partition's last page.
+    /// The first hash of the next chunk, or `None` after the partition's last chunk.
     pub next_hash: Option<u32>,
-    /// Which writes the page is certain to contain.
+    /// Which writes the chunk is certain to contain.
     pub coverage: Coverage,
 }
 
@@ -130,7 +130,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Whether a page of the partition would have no key.
+    /// Whether a chunk of the partition would have no key.
     pub fn is_empty(&self) -> bool {
         self.values == 0 && self.fingerprint.is_some()
     }
@@ -207,7 +207,7 @@ pub enum Answer {
     Partitions(Vec<(Partition, Cell)>),
 }
 
-/// A page of one node's keys, including the deleted ones.
+/// A chunk of one node's keys, including the deleted ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listing {
     /// The keys, in hash order.

@@ -82,9 +82,9 @@ pub struct Options {
     /// The most memory that the large collections of one program may take, in bytes. The same limit holds for all running
     /// steps together. Should be at least twice `collection_bytes_max`, so that `LMOVE` works on any two lists.
     pub step_bytes_max: u64,
-    /// The size of the pages in which a large collection is fetched, loaded and staged, in bytes.
+    /// The size of the chunks in which a large collection is fetched, loaded and staged, in bytes.
     /// It bounds the length of a turn.
-    pub catch_up_page_bytes: u64,
+    pub catch_up_chunk_bytes: u64,
     /// The memory for the latest entries of all consistent groups, or `None` for a quarter of `cache_bytes`.
     pub log_bytes_max: Option<u64>,
     /// How long an entry of a consistent group stays in memory, in milliseconds.
@@ -269,7 +269,7 @@ impl Options {
         pages: moim_core::object::paged::Shape::DEFAULT,
         collection_bytes_max: Self::large_cache_bytes(256 << 20),
         step_bytes_max: 2 * Self::large_cache_bytes(256 << 20),
-        catch_up_page_bytes: 256 << 10,
+        catch_up_chunk_bytes: 256 << 10,
         catch_up_waiting_bytes_max: 32 << 20,
         disk_used_percent_max: 90,
         checks_join_room: false,

@@ -158,10 +158,10 @@ pub enum RecoveryMessage {
         /// The attempt.
         op: OpId,
     },
-    /// Asks for a page of stored records, even if they are damaged. It needs feature level 3.
+    /// Asks for a chunk of stored records, even if they are damaged. It needs feature level 3.
     Read(OpId, RawRead),
     /// The answer to a `Read`.
-    Page(OpId, RawPage),
+    Chunk(OpId, RawChunk),
 }
 
 /// A range of the records on an owner's disk.
@@ -190,7 +190,7 @@ pub enum RawRecords {
 
 /// The first records of a [`RawRead`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RawPage {
+pub struct RawChunk {
     /// The records.
     pub listed: ListedPage,
     /// The sender's copy of the group after the read, if it has one.

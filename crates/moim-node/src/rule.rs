@@ -76,7 +76,7 @@ rules! {
     NamedDisk "named-disk",
     /// Its promises count only after it has applied an entry that was made under such a record.
     LostVotes "lost-votes",
-    /// The entries that were chosen while pages were copied are applied on top of the pages.
+    /// The entries that were chosen while chunks were copied are applied on top of the chunks.
     Replay "replay",
     /// A copy in progress is marked on disk.
     MarkedCopy "marked-copy",

@@ -692,7 +692,7 @@ impl Plan {
             options.cached_value_large_bytes = 0;
         }
         if let Some(bytes) = self.large_collection_bytes {
-            (options.large_collection_bytes, options.catch_up_page_bytes) = (bytes, PAGE_BYTES);
+            (options.large_collection_bytes, options.catch_up_chunk_bytes) = (bytes, PAGE_BYTES);
         }
         // Reports of sizes would change the course of the kept seeds.
         options.counts_sizes = self.workload == Workload::Cache;

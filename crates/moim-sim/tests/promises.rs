@@ -183,7 +183,7 @@ const REVISIONS: [(Mutation, u64); 5] = [
 /// Rules of collections, and a profile and seed from which to look for a run that misses each.
 const COLLECTIONS: [(Mutation, Profile, u64); 8] = [
     (Mutation::DeltaOnAnyState, Profile::StandIns, 3),
-    (Mutation::PagesUnaccounted, Profile::StandIns, 3),
+    (Mutation::ChunksUnaccounted, Profile::StandIns, 3),
     (Mutation::RowsLeftBehind, Profile::StandIns, 3),
     (Mutation::WakeUpsDropped, Profile::Calm, 1),
     (Mutation::ElementsRankedByTime, Profile::StandIns, 2),
@@ -194,13 +194,13 @@ const COLLECTIONS: [(Mutation, Profile, u64); 8] = [
 
 /// Rules whose absence the scenarios in `src/world/scenarios` notice.
 const IN_SCENARIOS: [Mutation; 20] = [
-    Mutation::PagesSkipHints,
-    Mutation::PagesReadHintsLast,
-    Mutation::PagesHoldNoWatermark,
-    Mutation::PagesTrustOneOwner,
-    Mutation::PagesIgnoreDeletions,
-    Mutation::PagesTolerateSilence,
-    Mutation::PagesKeepForgottenHints,
+    Mutation::BackupSkipsHints,
+    Mutation::BackupReadsHintsLast,
+    Mutation::BackupHoldsNoWatermark,
+    Mutation::BackupTrustsOneOwner,
+    Mutation::BackupIgnoresDeletions,
+    Mutation::BackupToleratesSilence,
+    Mutation::BackupKeepsForgottenHints,
     Mutation::CompleteUnrecorded,
     Mutation::EpochAlwaysContinued,
     Mutation::SharesUndated,

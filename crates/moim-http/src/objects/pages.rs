@@ -144,14 +144,14 @@ impl<'a> Pages<'a> {
                 break;
             }
             let from_hash = if replies.is_empty() { self.cursor.hash } else { 0 };
-            let query = Query::Page { partition: summary.partition, from_hash, limit };
+            let query = Query::Chunk { partition: summary.partition, from_hash, limit };
             replies.push(ask(self.site, self.scope, &self.selection, query));
         }
         let mut entries = Vec::new();
         for reply in replies {
             let outcome = reply.await;
             self.is_fetching = is_fetching(self.site, &outcome);
-            let Objects::Page(page) = objects_of(self.site, outcome)? else {
+            let Objects::Chunk(page) = objects_of(self.site, outcome)? else {
                 return Err(unexpected());
             };
             self.coverage = self.coverage.and(page.coverage);
@@ -185,9 +185,9 @@ pub(super) async fn read_whole(
 ) -> Result<Option<Found>, Refusal> {
     let slot = site.context.handle.view(|node| Some(node.namespaces().get(scope.id)?.slot_of(key)));
     let Some(partition) = slot.map(|slot| scope.partitions.of(slot)) else { return Ok(None) };
-    let query = Query::Page { partition, from_hash: moim_node::keyspace::key_hash(key), limit: 1 };
+    let query = Query::Chunk { partition, from_hash: moim_node::keyspace::key_hash(key), limit: 1 };
     let selection = Selection { prefix: key.clone(), w: None, allow_incomplete };
-    let Objects::Page(page) = objects_of(site, ask(site, scope, &selection, query).await)? else {
+    let Objects::Chunk(page) = objects_of(site, ask(site, scope, &selection, query).await)? else {
         return Err(unexpected());
     };
     Ok(page.entries.into_iter().find(|(name, _)| name == key).map(|(_, found)| found))
@@ -204,7 +204,7 @@ pub(super) async fn survey(
     let query = Query::Survey { first: partition(range.start)?, last: partition(range.end - 1)? };
     match objects_of(site, ask(site, scope, selection, query).await)? {
         Objects::Survey(summaries) => Ok(summaries),
-        Objects::Page(_) | Objects::Delta(_) => Err(unexpected()),
+        Objects::Chunk(_) | Objects::Delta(_) => Err(unexpected()),
     }
 }
 

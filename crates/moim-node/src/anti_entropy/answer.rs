@@ -7,14 +7,14 @@ use moim_core::merkle::{GROUPS, Place, Slice};
 use moim_core::ring::Partition;
 use moim_core::{NamespaceId, NodeId};
 
-use super::entries::{PageEntry, entries_of};
+use super::entries::{ChunkEntry, entries_of};
 use super::schedule::keeps_passed_slices;
 use super::{
-    AntiEntropy, Comparison, PAGE_BYTES_MAX, PAGE_ENTRIES_MAX, PageRead, SLICES_MAX, SPANS_MAX,
+    AntiEntropy, CHUNK_BYTES_MAX, CHUNK_ENTRIES_MAX, ChunkRead, Comparison, SLICES_MAX, SPANS_MAX,
 };
 use crate::api::{BatchId, ListedPage, ReplicaError};
 use crate::exchange::{
-    Answer, ExchangeQuestion, PageOfEntries, SliceGroups, SliceSum, Span, Terms,
+    Answer, ChunkOfEntries, ExchangeQuestion, SliceGroups, SliceSum, Span, Terms,
 };
 use crate::keyspace;
 use crate::message::Message;
@@ -54,10 +54,12 @@ impl AntiEntropy {
             ExchangeQuestion::Leaves(place, groups) => {
                 Self::differing_leaves(asker.node, terms, place, &groups, turn)
             }
-            ExchangeQuestion::Entries(page) => {
-                return self.begin_asked_page(asker, terms, page, turn);
+            ExchangeQuestion::Entries(chunk) => {
+                return self.begin_asked_chunk(asker, terms, chunk, turn);
             }
-            ExchangeQuestion::Bulk(page) => return self.begin_asked_bulk(asker, terms, page, turn),
+            ExchangeQuestion::Bulk(chunk) => {
+                return self.begin_asked_bulk(asker, terms, chunk, turn);
+            }
             ExchangeQuestion::Done(partition) => {
                 Self::note_equal(&asked_by(asker.node, terms), partition, terms.theirs, turn);
                 Answer::Done
@@ -142,16 +144,16 @@ impl AntiEntropy {
         Answer::Leaves(leaves.collect())
     }
 
-    fn begin_asked_page(
+    fn begin_asked_chunk(
         &mut self,
         asker: Asker,
         terms: &Terms,
-        page: PageOfEntries,
+        chunk: ChunkOfEntries,
         turn: &mut Turn,
     ) {
         let refused = match () {
             () if !turn.may_list() => Some(ReplicaError::Overloaded),
-            () if !Self::is_compared(asker.node, terms, page.place, turn) => {
+            () if !Self::is_compared(asker.node, terms, chunk.place, turn) => {
                 Some(ReplicaError::NotReady)
             }
             () => None,
@@ -159,24 +161,24 @@ impl AntiEntropy {
         if let Some(why) = refused {
             return Self::answer_exchange(asker, Err(why), NOTHING, turn);
         }
-        let Place { partition, namespace } = page.place;
-        let (from, mut to) = keyspace::data_range(partition, namespace, page.from_hash);
-        if let Some(below) = page.below {
+        let Place { partition, namespace } = chunk.place;
+        let (from, mut to) = keyspace::data_range(partition, namespace, chunk.from_hash);
+        if let Some(below) = chunk.below {
             (to, _) = keyspace::data_range(partition, namespace, below);
         }
-        let id = turn.list((from, to), PAGE_ENTRIES_MAX);
-        self.pages.insert(id, PageRead::Asked(asker, Box::new((*terms, page))));
+        let id = turn.list((from, to), CHUNK_ENTRIES_MAX);
+        self.chunks.insert(id, ChunkRead::Asked(asker, Box::new((*terms, chunk))));
     }
 
-    /// Answers a peer's question once the page that it needs has been read.
-    pub(crate) fn on_asked_page(
+    /// Answers a peer's question once the chunk that it needs has been read.
+    pub(crate) fn on_asked_chunk(
         asker: Asker,
-        (terms, question): &(Terms, PageOfEntries),
-        page: Result<ListedPage, String>,
+        (terms, question): &(Terms, ChunkOfEntries),
+        chunk: Result<ListedPage, String>,
         turn: &mut Turn,
     ) {
-        let result = match page {
-            Ok(page) => Ok(compare_page(question, terms.no_room, page)),
+        let result = match chunk {
+            Ok(chunk) => Ok(compare_chunk(question, terms.no_room, chunk)),
             Err(_) => Err(ReplicaError::Disk),
         };
         let reveals = turn.store.last_batch();
@@ -249,9 +251,9 @@ pub(crate) fn tree_roots(horizon_ms: u64, turn: &Turn) -> BTreeMap<Place, u64> {
 }
 
 /// Reports which of the peer's entries this node also has. Unless the peer has `no_room`, it also returns the objects
-/// that the peer did not list, up to the last key that fits in the page.
-fn compare_page(question: &PageOfEntries, no_room: bool, page: ListedPage) -> Answer {
-    let (entries, mut complete_below) = entries_of(page, question.place, &question.slices);
+/// that the peer did not list, up to the last key that fits in the chunk.
+fn compare_chunk(question: &ChunkOfEntries, no_room: bool, chunk: ListedPage) -> Answer {
+    let (entries, mut complete_below) = entries_of(chunk, question.place, &question.slices);
     let held: BTreeSet<u64> = entries.iter().map(|entry| entry.sum).collect();
     let named: BTreeSet<u64> = question.entries.iter().copied().collect();
     let mut present = vec![0_u8; question.entries.len().div_ceil(8)];
@@ -262,12 +264,12 @@ fn compare_page(question: &PageOfEntries, no_room: bool, page: ListedPage) -> An
     }
     let mut objects = Vec::new();
     let (mut bytes, mut last_hash) = (0, None);
-    for PageEntry { key_hash, key, encoded, sum } in entries {
+    for ChunkEntry { key_hash, key, encoded, sum } in entries {
         if no_room || named.contains(&sum) || objects.last().is_some_and(|(last, _)| *last == key) {
             continue;
         }
-        // A page never splits keys with the same hash.
-        if bytes >= PAGE_BYTES_MAX && last_hash != Some(key_hash) {
+        // A chunk never splits keys with the same hash.
+        if bytes >= CHUNK_BYTES_MAX && last_hash != Some(key_hash) {
             complete_below = Some(key_hash);
             break;
         }
@@ -276,6 +278,6 @@ fn compare_page(question: &PageOfEntries, no_room: bool, page: ListedPage) -> An
         objects.push((key, encoded));
     }
     let gets_on = complete_below.is_none_or(|end| end > question.from_hash);
-    debug_assert!(gets_on, "the page makes no progress");
+    debug_assert!(gets_on, "the chunk makes no progress");
     Answer::Entries { present, objects, complete_below }
 }

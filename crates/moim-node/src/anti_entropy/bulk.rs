@@ -10,11 +10,11 @@
 //! A comparison therefore counts towards a refill only after the bulk transfer from the same peer (INV-7).
 //!
 //! If the node has some data in a partition, for example after a restored backup, live `lww` values are left to the
-//! tree comparison, so that only differences are sent. If it has none, they are sent in the peer's disk order, one page
+//! tree comparison, so that only differences are sent. If it has none, they are sent in the peer's disk order, one chunk
 //! per question, and the trees then differ only by the writes made in the meantime. Objects with siblings are always
 //! sent whole, including their live values, because a context without the values that it covers would delete them.
 //!
-//! The position of a transfer is in [`crate::copies`], so a failed exchange loses at most one page.
+//! The position of a transfer is in [`crate::copies`], so a failed exchange loses at most one chunk.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,10 +24,12 @@ use moim_core::merkle::Slice;
 use moim_core::object::Object;
 
 use super::entries::ObjectTransfer;
-use super::{AntiEntropy, OBJECTS_IN_FLIGHT_FILL_MAX, PAGE_BYTES_MAX, PAGE_ENTRIES_MAX, PageRead};
+use super::{
+    AntiEntropy, CHUNK_BYTES_MAX, CHUNK_ENTRIES_MAX, ChunkRead, OBJECTS_IN_FLIGHT_FILL_MAX,
+};
 use crate::api::{ListedPage, ReplicaError};
 use crate::copies::ScanNeed;
-use crate::exchange::{Answer, BulkPage, ExchangeQuestion, SOON_MS, Terms};
+use crate::exchange::{Answer, BulkChunk, ExchangeQuestion, SOON_MS, Terms};
 use crate::keyspace;
 use crate::rate_limiter::{Grant, Reason};
 use crate::target::Asker;
@@ -47,34 +49,34 @@ pub(super) struct BulkAnswers {
     /// Bytes already sent that the rate limiter has not granted yet. An answer's size is known only after it has been
     /// read.
     unpaid_bytes: u64,
-    deferred: BTreeMap<u64, (Asker, Box<(Terms, BulkPage)>)>,
+    deferred: BTreeMap<u64, (Asker, Box<(Terms, BulkChunk)>)>,
     next: u64,
-    /// The average size of the entries in the last page that was read, in bytes.
+    /// The average size of the entries in the last chunk that was read, in bytes.
     entry_bytes: Option<usize>,
 }
 
 impl BulkAnswers {
     /// Estimates the number of entries that fill an answer when all of them are sent.
     fn whole_entries(&self) -> usize {
-        let entries = self.entry_bytes.map_or(0, |bytes| PAGE_BYTES_MAX / bytes.max(1));
-        entries.clamp(WHOLE_ENTRIES_MIN, PAGE_ENTRIES_MAX)
+        let entries = self.entry_bytes.map_or(0, |bytes| CHUNK_BYTES_MAX / bytes.max(1));
+        entries.clamp(WHOLE_ENTRIES_MIN, CHUNK_ENTRIES_MAX)
     }
 }
 
-/// The state of the page that is being received from one peer.
+/// The state of the chunk that is being received from one peer.
 #[derive(Debug, Default)]
 pub(super) struct BulkTransfer {
     /// Whether the cursor has been positioned for this exchange.
     pub(super) is_prepared: bool,
-    /// The start of the page after this one, or `None` if this is the last.
+    /// The start of the chunk after this one, or `None` if this is the last.
     next: Option<Bytes>,
     todo: VecDeque<(ObjectTransfer, Bytes)>,
     in_flight: usize,
 }
 
 impl BulkTransfer {
-    /// Abandons the current page, so that it is requested again.
-    pub(super) fn drop_page(&mut self) {
+    /// Abandons the current chunk, so that it is requested again.
+    pub(super) fn drop_chunk(&mut self) {
         *self = Self { is_prepared: self.is_prepared, ..Self::default() };
     }
 }
@@ -104,21 +106,21 @@ impl AntiEntropy {
         self.go_on(peer, turn);
     }
 
-    /// Requests the next page from a peer. After the last page, starts comparing trees.
+    /// Requests the next chunk from a peer. After the last chunk, starts comparing trees.
     pub(super) fn ask_bulk(&mut self, peer: NodeId, turn: &mut Turn) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let first = keyspace::partition(exchange.span.0);
-        let Some((page, horizon_ms)) = first.and_then(|at| turn.copies.bulk.next_page(peer, at))
+        let Some((chunk, horizon_ms)) = first.and_then(|at| turn.copies.bulk.next_chunk(peer, at))
         else {
             exchange.bulk = None;
             return self.go_on(peer, turn);
         };
         let terms =
             Terms { horizon_ms: horizon_ms.max(exchange.terms.horizon_ms), ..exchange.terms };
-        self.put_question_on(peer, terms, ExchangeQuestion::Bulk(page), None, turn);
+        self.put_question_on(peer, terms, ExchangeQuestion::Bulk(chunk), None, turn);
     }
 
-    /// Handles a received page by joining its objects into the local replica.
+    /// Handles a received chunk by joining its objects into the local replica.
     pub(super) fn on_bulk(
         &mut self,
         peer: NodeId,
@@ -137,7 +139,7 @@ impl AntiEntropy {
         self.join_bulk(peer, turn);
     }
 
-    /// Continues after one object of a page has been joined.
+    /// Continues after one object of a chunk has been joined.
     pub(super) fn joined_bulk(&mut self, peer: NodeId, turn: &mut Turn) {
         if let Some(bulk) = self.bulk(peer) {
             bulk.in_flight -= 1;
@@ -165,15 +167,15 @@ impl AntiEntropy {
             );
         }
         if self.bulk(peer).is_some_and(|bulk| bulk.in_flight == 0) {
-            self.end_bulk_page(peer, turn);
+            self.end_bulk_chunk(peer, turn);
         }
     }
 
-    fn end_bulk_page(&mut self, peer: NodeId, turn: &mut Turn) {
+    fn end_bulk_chunk(&mut self, peer: NodeId, turn: &mut Turn) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let Some(first) = keyspace::partition(exchange.span.0) else { return };
         let next = exchange.bulk.as_mut().and_then(|bulk| bulk.next.take());
-        exchange.note_page(turn.copies.bulk.advance(
+        exchange.note_chunk(turn.copies.bulk.advance(
             peer,
             exchange.peer_filled,
             first,
@@ -184,12 +186,12 @@ impl AntiEntropy {
         self.go_on(peer, turn);
     }
 
-    /// Handles a refilling peer's request for a page, either now or when the rate limiter allows.
+    /// Handles a refilling peer's request for a chunk, either now or when the rate limiter allows.
     pub(super) fn begin_asked_bulk(
         &mut self,
         asker: Asker,
         terms: &Terms,
-        page: BulkPage,
+        chunk: BulkChunk,
         turn: &mut Turn,
     ) {
         let bulk_answers = &self.exchanges.bulk_answers;
@@ -198,14 +200,14 @@ impl AntiEntropy {
         let Grant::Wait(wait_ms) = turn.rate_limiter.grant(turn.now.mono_ms, Reason::Refill, bytes)
         else {
             self.exchanges.bulk_answers.unpaid_bytes -= bytes;
-            return self.read_asked_bulk(asker, terms, page, turn);
+            return self.read_asked_bulk(asker, terms, chunk, turn);
         };
         if self.exchanges.bulk_answers.deferred.len() >= DEFERRED_MAX {
             return Self::answer_exchange(asker, Err(ReplicaError::Overloaded), NOTHING, turn);
         }
         let number = self.exchanges.bulk_answers.next;
         self.exchanges.bulk_answers.next += 1;
-        self.exchanges.bulk_answers.deferred.insert(number, (asker, Box::new((*terms, page))));
+        self.exchanges.bulk_answers.deferred.insert(number, (asker, Box::new((*terms, chunk))));
         turn.timers.set(turn.now.mono_ms + u64::from(wait_ms), Timer::BulkAnswer(number));
     }
 
@@ -223,17 +225,17 @@ impl AntiEntropy {
             return;
         };
         if asker.until_mono_ms > turn.now.mono_ms {
-            let (terms, page) = *question;
-            self.begin_asked_bulk(asker, &terms, page, turn);
+            let (terms, chunk) = *question;
+            self.begin_asked_bulk(asker, &terms, chunk, turn);
         }
     }
 
-    fn read_asked_bulk(&mut self, asker: Asker, terms: &Terms, page: BulkPage, turn: &mut Turn) {
-        let (_, to) = keyspace::partitions_range(page.last, page.last);
-        let from = page.from.clone();
+    fn read_asked_bulk(&mut self, asker: Asker, terms: &Terms, chunk: BulkChunk, turn: &mut Turn) {
+        let (_, to) = keyspace::partitions_range(chunk.last, chunk.last);
+        let from = chunk.from.clone();
         // Whole objects fill an answer quickly, so read fewer entries to avoid wasted reads.
         let whole_entries = self.exchanges.bulk_answers.whole_entries();
-        let limit = if page.empty == [0; 4] { PAGE_ENTRIES_MAX } else { whole_entries };
+        let limit = if chunk.empty == [0; 4] { CHUNK_ENTRIES_MAX } else { whole_entries };
         if from >= to {
             let answer = Answer::Bulk { objects: Vec::new(), next: None };
             return Self::answer_exchange(asker, Ok(answer), turn.store.last_batch(), turn);
@@ -242,23 +244,23 @@ impl AntiEntropy {
             return Self::answer_exchange(asker, Err(ReplicaError::Overloaded), NOTHING, turn);
         }
         let id = turn.list((from, to), limit);
-        self.pages.insert(id, PageRead::Bulk(asker, Box::new((*terms, page))));
+        self.chunks.insert(id, ChunkRead::Bulk(asker, Box::new((*terms, chunk))));
     }
 
-    /// Answers a bulk question once its page has been read.
+    /// Answers a bulk question once its chunk has been read.
     pub(crate) fn on_asked_bulk(
         &mut self,
         asker: Asker,
-        question: &(Terms, BulkPage),
-        page: Result<ListedPage, String>,
+        question: &(Terms, BulkChunk),
+        chunk: Result<ListedPage, String>,
         turn: &mut Turn,
     ) {
-        let result = match page {
-            Ok(page) => {
-                let bytes: usize = page.entries.iter().map(|(key, it)| key.len() + it.len()).sum();
+        let result = match chunk {
+            Ok(chunk) => {
+                let bytes: usize = chunk.entries.iter().map(|(key, it)| key.len() + it.len()).sum();
                 let known = &mut self.exchanges.bulk_answers.entry_bytes;
-                *known = bytes.checked_div(page.entries.len()).or(*known);
-                Ok(Self::bulk_of(asker.node, question, page, turn))
+                *known = bytes.checked_div(chunk.entries.len()).or(*known);
+                Ok(Self::bulk_of(asker.node, question, chunk, turn))
             }
             Err(_) => Err(ReplicaError::Disk),
         };
@@ -269,14 +271,14 @@ impl AntiEntropy {
 
     fn bulk_of(
         peer: NodeId,
-        (terms, question): &(Terms, BulkPage),
-        page: ListedPage,
+        (terms, question): &(Terms, BulkChunk),
+        chunk: ListedPage,
         turn: &Turn,
     ) -> Answer {
         let (mut objects, mut bytes) = (Vec::new(), 0);
-        let last = page.entries.last().filter(|_| page.more);
+        let last = chunk.entries.last().filter(|_| chunk.more);
         let mut next = last.map(|(last, _)| keyspace::after(last));
-        for (persisted, encoded) in page.entries {
+        for (persisted, encoded) in chunk.entries {
             let Some((place, ..)) = keyspace::place_of(&persisted) else { continue };
             if !Self::is_compared(peer, terms, place, turn)
                 || !(question.is_empty(place.partition)
@@ -288,13 +290,13 @@ impl AntiEntropy {
             bytes += persisted.len() + encoded.len();
             let last = keyspace::after(&persisted);
             objects.push((persisted, encoded));
-            if bytes >= PAGE_BYTES_MAX {
+            if bytes >= CHUNK_BYTES_MAX {
                 next = Some(last);
                 break;
             }
         }
         let gets_on = next.as_ref().is_none_or(|next| *next > question.from);
-        debug_assert!(gets_on, "the page makes no progress");
+        debug_assert!(gets_on, "the chunk makes no progress");
         Answer::Bulk { objects, next }
     }
 }

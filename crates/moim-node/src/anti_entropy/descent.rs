@@ -9,7 +9,7 @@ use moim_core::ring::Partition;
 use moim_core::{NamespaceId, NodeId};
 
 use super::bulk::BulkTransfer;
-use super::entries::{HashRange, ObjectTransfer, Page};
+use super::entries::{Chunk, HashRange, ObjectTransfer};
 use super::retry::is_passing;
 use super::{
     AntiEntropy, Comparison, PARTITIONS_AT_ONCE, Question, SLICES_MAX, SMALL_TREE_ENTRIES,
@@ -47,13 +47,13 @@ pub(crate) struct Exchange {
     pub(super) peer_full: bool,
     /// Differing partitions up to this one are repaired after the others, because an earlier exchange failed in it.
     pub(super) repair_last: Option<Partition>,
-    /// The retries since the last finished page.
+    /// The retries since the last finished chunk.
     pub(super) retries: u8,
     pub(super) view: ExchangeView,
     /// The bytes of this exchange that the rate limiter has granted.
     pub(super) paid_bytes: u64,
-    /// The bytes of this exchange when its last page ended.
-    paged_bytes: u64,
+    /// The bytes of this exchange when its last chunk ended.
+    counted_bytes: u64,
 }
 
 /// The state of the partition that is being repaired.
@@ -63,8 +63,8 @@ pub(super) struct PartitionWork {
     /// For each namespace, the groups of non-expiring values that differ and whose leaves remain to be compared.
     leaves: BTreeMap<NamespaceId, Vec<u8>>,
     pub(super) ranges: VecDeque<HashRange>,
-    pub(super) page: Option<Page>,
-    /// When reading began for the page that is being read or sent.
+    pub(super) chunk: Option<Chunk>,
+    /// When reading began for the chunk that is being read or sent.
     pub(super) reading_since: Option<Hlc>,
     /// The namespace whose leaves are in the outstanding question.
     asking: Option<NamespaceId>,
@@ -85,7 +85,7 @@ impl PartitionWork {
             partition,
             leaves,
             ranges,
-            page: None,
+            chunk: None,
             reading_since: None,
             asking: None,
             apart: Vec::new(),
@@ -127,7 +127,7 @@ impl Exchange {
             retries: 0,
             view: ExchangeView::new(reason, mono_ms),
             paid_bytes: 0,
-            paged_bytes: 0,
+            counted_bytes: 0,
         }
     }
 
@@ -144,9 +144,9 @@ impl Exchange {
         self.work.as_ref().map(|work| work.partition)
     }
 
-    /// Records the end of a page. Its bytes count as progress if no earlier attempt had finished it.
-    pub(super) fn note_page(&mut self, is_new: bool) {
-        let bytes = self.view.bytes - std::mem::replace(&mut self.paged_bytes, self.view.bytes);
+    /// Records the end of a chunk. Its bytes count as progress if no earlier attempt had finished it.
+    pub(super) fn note_chunk(&mut self, is_new: bool) {
+        let bytes = self.view.bytes - std::mem::replace(&mut self.counted_bytes, self.view.bytes);
         self.view.new_bytes += if is_new { bytes } else { 0 };
         self.retries = 0;
     }
@@ -154,7 +154,7 @@ impl Exchange {
     /// Returns to the state before a failed step, so that the step runs again.
     pub(super) fn undo(&mut self, step: QuestionKind) {
         if let Some(bulk) = &mut self.bulk {
-            return bulk.drop_page();
+            return bulk.drop_chunk();
         }
         for span in self.asked.drain(..).rev() {
             self.frontier.push_front(span);
@@ -165,7 +165,7 @@ impl Exchange {
             self.differing.push_front(work.partition);
         }
         if let Some(work) = &mut self.work {
-            (work.page, work.reading_since) = (None, None);
+            (work.chunk, work.reading_since) = (None, None);
         }
     }
 
@@ -240,7 +240,7 @@ impl AntiEntropy {
         exchange.terms.horizon_ms = horizon_ms;
         match exchange.next_step(turn) {
             ExchangeStep::Probe => self.ask_whether_filled(peer, turn),
-            ExchangeStep::Bulk | ExchangeStep::Range => self.begin_page(peer, turn),
+            ExchangeStep::Bulk | ExchangeStep::Range => self.begin_chunk(peer, turn),
             ExchangeStep::EvictionTimes => self.ask_eviction_times(peer, turn),
             ExchangeStep::Spans => self.ask_spans(peer, turn),
             ExchangeStep::Slices(partition) => self.ask_slices(peer, partition, turn),

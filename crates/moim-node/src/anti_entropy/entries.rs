@@ -1,4 +1,4 @@
-//! The last stage of an exchange on the asking side: comparing pages of entries and transferring the objects that
+//! The last stage of an exchange on the asking side: comparing chunks of entries and transferring the objects that
 //! differ.
 //!
 //! An object is sent to one of the two replicas and joined there like any other write. If that replica had more, the
@@ -14,10 +14,10 @@ use moim_core::merkle::{Place, Slice, entry_hash};
 use moim_core::object::Object;
 
 use super::{
-    AntiEntropy, OBJECTS_IN_FLIGHT_FILL_MAX, OBJECTS_IN_FLIGHT_MAX, PAGE_ENTRIES_MAX, PageRead,
+    AntiEntropy, CHUNK_ENTRIES_MAX, ChunkRead, OBJECTS_IN_FLIGHT_FILL_MAX, OBJECTS_IN_FLIGHT_MAX,
 };
 use crate::api::ListedPage;
-use crate::exchange::{ExchangeQuestion, PageOfEntries, last_whole_hash};
+use crate::exchange::{ChunkOfEntries, ExchangeQuestion, last_whole_hash};
 use crate::keyspace;
 use crate::rate_limiter::{Grant, Reason};
 use crate::turn::Timer;
@@ -60,19 +60,19 @@ impl HashRange {
     }
 }
 
-/// A page of entries that is being reconciled.
+/// A chunk of entries that is being reconciled.
 #[derive(Debug, Default)]
-pub(super) struct Page {
-    /// The page covers the hashes below this one, or the whole range if `None`.
+pub(super) struct Chunk {
+    /// The chunk covers the hashes below this one, or the whole range if `None`.
     end: Option<u32>,
-    entries: Vec<PageEntry>,
+    entries: Vec<ChunkEntry>,
     todo: VecDeque<(ObjectTransfer, Bytes)>,
     in_flight: usize,
 }
 
 /// A version that a tree counts, with its key and encoded object.
 #[derive(Debug)]
-pub(super) struct PageEntry {
+pub(super) struct ChunkEntry {
     pub(super) sum: u64,
     pub(super) key_hash: u32,
     pub(super) key: Bytes,
@@ -99,15 +99,15 @@ impl ObjectTransfer {
     }
 }
 
-/// Returns the entries of a page that belong to `slices`, and the hash below which the page is complete.
+/// Returns the entries of a chunk that belong to `slices`, and the hash below which the chunk is complete.
 pub(super) fn entries_of(
-    page: ListedPage,
+    chunk: ListedPage,
     place: Place,
     slices: &[Slice],
-) -> (Vec<PageEntry>, Option<u32>) {
+) -> (Vec<ChunkEntry>, Option<u32>) {
     let mut entries = Vec::new();
-    let mut hashes = Vec::with_capacity(page.entries.len());
-    for (persisted, encoded) in page.entries {
+    let mut hashes = Vec::with_capacity(chunk.entries.len());
+    for (persisted, encoded) in chunk.entries {
         let Some((_, key_hash, key)) = keyspace::split_data_key(&persisted) else { continue };
         hashes.push((key_hash, ()));
         // Treat an undecodable object as missing. Reads of the key report the error.
@@ -116,20 +116,20 @@ pub(super) fn entries_of(
         for version in counts.filter(|version| slices.contains(&Slice::of(version))) {
             let sum = entry_hash(place.namespace, &key, version.stamp());
             let (key, encoded) = (key.clone(), encoded.clone());
-            entries.push(PageEntry { sum, key_hash, key, encoded });
+            entries.push(ChunkEntry { sum, key_hash, key, encoded });
         }
     }
-    let end = if page.more { last_whole_hash(&hashes) } else { None };
+    let end = if chunk.more { last_whole_hash(&hashes) } else { None };
     entries.retain(|entry| end.is_none_or(|end| entry.key_hash < end));
     (entries, end)
 }
 
 impl AntiEntropy {
-    /// Starts the next page of the current range, as soon as the rate limiter allows.
-    pub(super) fn begin_page(&mut self, peer: NodeId, turn: &mut Turn) {
+    /// Starts the next chunk of the current range, as soon as the rate limiter allows.
+    pub(super) fn begin_chunk(&mut self, peer: NodeId, turn: &mut Turn) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let reason = if exchange.fills() { Reason::Refill } else { Reason::Repair };
-        // Charge the rate limiter for the previous page now, because its size is known only after
+        // Charge the rate limiter for the previous chunk now, because its size is known only after
         // the transfer.
         debug_assert!(
             exchange.paid_bytes <= exchange.view.bytes,
@@ -141,7 +141,7 @@ impl AntiEntropy {
             Grant::Go => exchange.paid_bytes += bytes,
             Grant::Wait(wait_ms) => {
                 let at = turn.now.mono_ms + u64::from(wait_ms);
-                return turn.timers.set(at, Timer::ExchangePage(peer, id));
+                return turn.timers.set(at, Timer::ExchangeChunk(peer, id));
             }
         }
         if self.exchanges.get_mut(peer).is_some_and(|exchange| exchange.bulk.is_some()) {
@@ -158,12 +158,12 @@ impl AntiEntropy {
         if let Some(work) = self.exchanges.get_mut(peer).and_then(|running| running.work.as_mut()) {
             work.reading_since = Some(since);
         }
-        let read = turn.list((from, to), PAGE_ENTRIES_MAX);
-        self.pages.insert(read, PageRead::Own(peer, id));
+        let read = turn.list((from, to), CHUNK_ENTRIES_MAX);
+        self.chunks.insert(read, ChunkRead::Own(peer, id));
     }
 
     /// Continues an exchange that the rate limiter had paused.
-    pub(crate) fn on_page_due(&mut self, peer: NodeId, exchange: u64, turn: &mut Turn) {
+    pub(crate) fn on_chunk_due(&mut self, peer: NodeId, exchange: u64, turn: &mut Turn) {
         if self.exchanges.get_mut(peer).is_some_and(|running| running.id == exchange) {
             self.go_on(peer, turn);
         }
@@ -173,30 +173,32 @@ impl AntiEntropy {
         self.exchanges.get_mut(peer)?.work.as_mut()?.ranges.front_mut()
     }
 
-    fn page(&mut self, peer: NodeId) -> Option<&mut Page> {
-        self.exchanges.get_mut(peer)?.work.as_mut()?.page.as_mut()
+    fn chunk(&mut self, peer: NodeId) -> Option<&mut Chunk> {
+        self.exchanges.get_mut(peer)?.work.as_mut()?.chunk.as_mut()
     }
 
-    /// Sends the peer this node's entries for a page, once they have been read.
-    pub(crate) fn on_own_page(
+    /// Sends the peer this node's entries for a chunk, once they have been read.
+    pub(crate) fn on_own_chunk(
         &mut self,
         peer: NodeId,
         exchange: u64,
-        page: Result<ListedPage, String>,
+        chunk: Result<ListedPage, String>,
         turn: &mut Turn,
     ) {
         if self.exchanges.get_mut(peer).is_none_or(|running| running.id != exchange) {
             return;
         }
-        let Ok(page) = page else { return self.end_exchange(peer, Some("its disk failed"), turn) };
+        let Ok(chunk) = chunk else {
+            return self.end_exchange(peer, Some("its disk failed"), turn);
+        };
         let Some(range) = self.range(peer) else { return };
         let (place, slices, from_hash) = (range.place, range.slices.clone(), range.from_hash);
-        let (entries, end) = entries_of(page, place, &slices);
+        let (entries, end) = entries_of(chunk, place, &slices);
         let below = end.or(range.below);
         let sums = entries.iter().map(|entry| entry.sum).collect();
-        let question = PageOfEntries { place, slices, from_hash, below, entries: sums };
+        let question = ChunkOfEntries { place, slices, from_hash, below, entries: sums };
         if let Some(work) = self.exchanges.get_mut(peer).and_then(|running| running.work.as_mut()) {
-            work.page = Some(Page { end, entries, ..Page::default() });
+            work.chunk = Some(Chunk { end, entries, ..Chunk::default() });
         }
         self.question(peer, ExchangeQuestion::Entries(question), turn);
     }
@@ -215,47 +217,47 @@ impl AntiEntropy {
         if complete_below.is_some_and(|below| below <= from_hash) {
             return self.end_exchange(peer, Some("its pages make no progress"), turn);
         }
-        let Some(page) = self.page(peer) else { return };
-        page.end = [page.end, complete_below].into_iter().flatten().min();
+        let Some(chunk) = self.chunk(peer) else { return };
+        chunk.end = [chunk.end, complete_below].into_iter().flatten().min();
         let mut named = BTreeSet::new();
         // A key that differs needs a transfer in only one direction, because either direction ends
         // with the join on both nodes. Fetch first, because a peer with a full disk can still send.
         for (key, object) in objects {
             if named.insert(key.clone()) {
-                page.todo.push_back((ObjectTransfer { is_here: true, namespace, key }, object));
+                chunk.todo.push_back((ObjectTransfer { is_here: true, namespace, key }, object));
             }
         }
-        for (at, entry) in std::mem::take(&mut page.entries).into_iter().enumerate() {
+        for (at, entry) in std::mem::take(&mut chunk.entries).into_iter().enumerate() {
             let is_present = present.get(at / 8).is_some_and(|bits| bits & (1 << (at % 8)) != 0);
-            let is_answered = page.end.is_none_or(|end| entry.key_hash < end);
+            let is_answered = chunk.end.is_none_or(|end| entry.key_hash < end);
             if is_answered && !is_present && named.insert(entry.key.clone()) {
                 let transfer = ObjectTransfer { is_here: false, namespace, key: entry.key };
-                page.todo.push_back((transfer, entry.encoded));
+                chunk.todo.push_back((transfer, entry.encoded));
             }
         }
-        let keys = page.todo.len() as u64;
+        let keys = chunk.todo.len() as u64;
         self.progress(peer, |view| view.keys += keys);
         turn.stats.exchanged_keys += keys;
         self.run_transfers(peer, turn);
     }
 
-    /// Sends queued objects up to the in-flight limit, and ends the page after the last one.
+    /// Sends queued objects up to the in-flight limit, and ends the chunk after the last one.
     fn run_transfers(&mut self, peer: NodeId, turn: &mut Turn) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let is_full = exchange.peer_full;
         let most =
             if exchange.fills() { OBJECTS_IN_FLIGHT_FILL_MAX } else { OBJECTS_IN_FLIGHT_MAX };
-        while let Some(page) = self.page(peer) {
-            if page.in_flight >= most {
+        while let Some(chunk) = self.chunk(peer) {
+            if chunk.in_flight >= most {
                 return;
             }
-            let Some((transfer, object)) = page.todo.pop_front() else { break };
+            let Some((transfer, object)) = chunk.todo.pop_front() else { break };
             if is_full && !transfer.is_here && moim_core::object::is_plain_value(&object) {
                 // The object would be rejected like the previous one.
                 self.is_not_given(peer);
                 continue;
             }
-            page.in_flight += 1;
+            chunk.in_flight += 1;
             let (namespace, key) = (transfer.namespace, transfer.key.clone());
             self.put_question(
                 peer,
@@ -264,8 +266,8 @@ impl AntiEntropy {
                 turn,
             );
         }
-        if self.page(peer).is_some_and(|page| page.in_flight == 0) {
-            self.end_page(peer, turn);
+        if self.chunk(peer).is_some_and(|chunk| chunk.in_flight == 0) {
+            self.end_chunk(peer, turn);
         }
     }
 
@@ -277,27 +279,28 @@ impl AntiEntropy {
         more: Option<Bytes>,
         turn: &mut Turn,
     ) {
-        let Some(page) = self.page(peer) else { return self.joined_bulk(peer, turn) };
-        page.in_flight -= 1;
+        let Some(chunk) = self.chunk(peer) else { return self.joined_bulk(peer, turn) };
+        chunk.in_flight -= 1;
         if let Some(object) = more {
-            page.todo
+            chunk
+                .todo
                 .push_front((ObjectTransfer { is_here: !transfer.is_here, ..transfer }, object));
         }
         self.run_transfers(peer, turn);
     }
 
-    fn end_page(&mut self, peer: NodeId, turn: &mut Turn) {
+    fn end_chunk(&mut self, peer: NodeId, turn: &mut Turn) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let Some(work) = &mut exchange.work else { return };
         work.reading_since = None;
-        let end = work.page.take().and_then(|page| page.end);
+        let end = work.chunk.take().and_then(|chunk| chunk.end);
         let range = work.ranges.front();
         let is_new = range.is_some_and(|it| self.reached.note(peer, it.place, it.from_hash));
         match (end, work.ranges.front_mut()) {
             (Some(end), Some(range)) => range.from_hash = end,
             _ => drop(work.ranges.pop_front()),
         }
-        exchange.note_page(is_new);
+        exchange.note_chunk(is_new);
         self.go_on(peer, turn);
     }
 }

@@ -8,7 +8,7 @@
 //! 1. Compare sums over ranges of partitions, and split each range that differs into sixteen parts.
 //! 2. In a partition that differs, compare the slices and their groups.
 //! 3. Compare the leaves of the groups that differ.
-//! 4. Compare the entries of the leaves that differ, page by page.
+//! 4. Compare the entries of the leaves that differ, chunk by chunk.
 //! 5. Transfer the objects, which both sides join like any other write.
 //!
 //! The traffic is therefore proportional to the differences. A step without an answer is retried. If the exchange
@@ -16,7 +16,7 @@
 //!
 //! Invariants:
 //!
-//! - A node runs at most one exchange with each peer, and the size of every page, list and set of outstanding questions
+//! - A node runs at most one exchange with each peer, and the size of every chunk, list and set of outstanding questions
 //!   is limited.
 //! - A message that reveals data is sent only once the latest batch is durable, so a result of "equal" survives a
 //!   crash.
@@ -61,7 +61,7 @@ use moim_core::clock::Hlc;
 pub(crate) use answer::{check_terms, tree_roots};
 
 use crate::api::{ListedPage, ReadId};
-use crate::exchange::{BulkPage, PageOfEntries, QuestionKind, Terms};
+use crate::exchange::{BulkChunk, ChunkOfEntries, QuestionKind, Terms};
 use crate::message::OpId;
 use crate::target::Asker;
 use crate::turn::Timer;
@@ -81,18 +81,18 @@ pub(crate) struct AntiEntropy {
     /// Questions that are waiting for an answer.
     questions: BTreeMap<OpId, Question>,
     /// Outstanding disk reads, and the purpose of each.
-    pages: BTreeMap<ReadId, PageRead>,
+    chunks: BTreeMap<ReadId, ChunkRead>,
 }
 
-/// The purpose of reading a page of data.
+/// The purpose of reading a chunk of data.
 #[derive(Debug)]
-enum PageRead {
+enum ChunkRead {
     /// This node is comparing with a peer, in the exchange with this id.
     Own(NodeId, u64),
     /// A peer is comparing with this node.
-    Asked(Asker, Box<(Terms, PageOfEntries)>),
+    Asked(Asker, Box<(Terms, ChunkOfEntries)>),
     /// A peer is refilling from this node.
-    Bulk(Asker, Box<(Terms, BulkPage)>),
+    Bulk(Asker, Box<(Terms, BulkChunk)>),
 }
 
 /// The most spans in one question.
@@ -109,19 +109,19 @@ const SPAN_PARTS: u16 = 16;
 /// The most differing slices of one partition in an answer. The rest are left to the next exchange.
 const SLICES_MAX: usize = 512;
 
-/// The most local entries that a node reads for one page.
-const PAGE_ENTRIES_MAX: usize = 1_024;
+/// The most local entries that a node reads for one chunk.
+const CHUNK_ENTRIES_MAX: usize = 1_024;
 
-/// The limit on the object bytes in one page, which a single large object may exceed. The receiver joins a page in one
+/// The limit on the object bytes in one chunk, which a single large object may exceed. The receiver joins a chunk in one
 /// or two turns, during which its clients wait.
-const PAGE_BYTES_MAX: usize = 128 << 10;
+const CHUNK_BYTES_MAX: usize = 128 << 10;
 
 /// A local tree with at most this many entries is compared as one range, without comparing leaves. Listing that many
 /// entries costs no more than sending the sums of 256 leaves.
 const SMALL_TREE_ENTRIES: u64 = 256;
 
 const _: () =
-    assert!(SMALL_TREE_ENTRIES < PAGE_ENTRIES_MAX as u64, "a small tree must fit in one page");
+    assert!(SMALL_TREE_ENTRIES < CHUNK_ENTRIES_MAX as u64, "a small tree must fit in one chunk");
 
 /// The most objects in flight in one exchange. The next constant is the limit for a refill.
 const OBJECTS_IN_FLIGHT_MAX: usize = 64;
@@ -205,20 +205,20 @@ impl AntiEntropy {
         self.end_exchange(node, Some("no answer"), turn);
     }
 
-    /// Handles a page read from disk, if anti-entropy requested it.
+    /// Handles a chunk read from disk, if anti-entropy requested it.
     pub(crate) fn on_listed(
         &mut self,
         id: ReadId,
-        page: Result<ListedPage, String>,
+        chunk: Result<ListedPage, String>,
         turn: &mut Turn,
     ) {
-        match self.pages.remove(&id) {
-            Some(PageRead::Own(peer, exchange)) => self.on_own_page(peer, exchange, page, turn),
-            Some(PageRead::Asked(asker, question)) => {
-                Self::on_asked_page(asker, &question, page, turn);
+        match self.chunks.remove(&id) {
+            Some(ChunkRead::Own(peer, exchange)) => self.on_own_chunk(peer, exchange, chunk, turn),
+            Some(ChunkRead::Asked(asker, question)) => {
+                Self::on_asked_chunk(asker, &question, chunk, turn);
             }
-            Some(PageRead::Bulk(asker, question)) => {
-                self.on_asked_bulk(asker, &question, page, turn);
+            Some(ChunkRead::Bulk(asker, question)) => {
+                self.on_asked_bulk(asker, &question, chunk, turn);
             }
             None => {}
         }

@@ -1,4 +1,4 @@
-//! Remembers which pages of entries earlier exchanges have compared, to tell progress from repeated work.
+//! Remembers which chunks of entries earlier exchanges have compared, to tell progress from repeated work.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use moim_core::ring::Partition;
 /// The most leaves that are remembered. Above it, the record starts again.
 const LEAVES_MAX: usize = 1 << 16;
 
-/// For each unfinished partition, the highest hash at which a finished page began in each leaf.
+/// For each unfinished partition, the highest hash at which a finished chunk began in each leaf.
 #[derive(Debug, Default)]
 pub(super) struct Reached {
     by_partition: BTreeMap<(NodeId, Partition), BTreeMap<(Place, u32), u32>>,
@@ -17,7 +17,7 @@ pub(super) struct Reached {
 }
 
 impl Reached {
-    /// Records a finished page. Returns whether it lies beyond the earlier pages of its leaf.
+    /// Records a finished chunk. Returns whether it lies beyond the earlier chunks of its leaf.
     pub(super) fn note(&mut self, peer: NodeId, place: Place, from_hash: u32) -> bool {
         if self.leaves >= LEAVES_MAX {
             *self = Self::default();
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_is_progress_only_once_until_its_partition_is_equal() {
+    fn a_chunk_is_progress_only_once_until_its_partition_is_equal() {
         let partition = crate::keyspace::partition(7).unwrap();
         let (peer, place) = (NodeId(2), Place { partition, namespace: NamespaceId(0) });
         let mut reached = Reached::default();

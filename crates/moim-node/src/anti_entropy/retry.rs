@@ -11,7 +11,7 @@ use crate::api::ReplicaError;
 use crate::exchange::QuestionKind;
 use crate::turn::{Timer, Turn};
 
-/// The most retries without a finished page in between.
+/// The most retries without a finished chunk in between.
 const RETRIES_MAX: u8 = 3;
 
 /// The pause before a retry, in milliseconds.
@@ -33,6 +33,6 @@ impl AntiEntropy {
         // With a new id, the exchange ignores the answers to its other open questions.
         (exchange.id, exchange.retries) = (id, exchange.retries + 1);
         exchange.undo(step);
-        turn.timers.set(turn.now.mono_ms + PAUSE_MS, Timer::ExchangePage(peer, id));
+        turn.timers.set(turn.now.mono_ms + PAUSE_MS, Timer::ExchangeChunk(peer, id));
     }
 }

@@ -44,7 +44,7 @@ pub enum Outcome {
     Keys(KeysPage),
     /// The number of values in each partition.
     Counts(CountsPage),
-    /// A page or a survey for a backup.
+    /// A chunk or a survey for a backup.
     Objects(Box<Objects>),
     /// Each member's load report, or the reason why it is missing.
     Heat(Vec<(NodeId, HeatAnswer)>),

@@ -87,7 +87,7 @@ pub enum Action {
     /// Reads objects for a backup, including the writes that only fallbacks hold. The request's write level says which
     /// writes the result must contain. Returns [`Outcome::Objects`](super::Outcome::Objects). Requires [`crate::membership::FeatureLevel::LEVEL_2`].
     Objects {
-        /// The page or survey to read.
+        /// The chunk or survey to read.
         query: Query,
         /// Whether to return a result even if too few nodes answer.
         allow_incomplete: bool,
@@ -133,7 +133,7 @@ impl Action {
     /// Whether the action goes to the leader of its group in a consistent namespace.
     pub(crate) fn needs_leader(&self) -> bool {
         match self {
-            Self::Keys { .. } | Self::Objects { query: Query::Page { .. }, .. } => true,
+            Self::Keys { .. } | Self::Objects { query: Query::Chunk { .. }, .. } => true,
             Self::Idle => false,
             _ => self.is_of_key(),
         }

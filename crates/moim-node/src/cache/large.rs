@@ -22,8 +22,8 @@ use crate::stored::StoredObject;
 /// The index by digest is cleaned when it has twice its live entries, and at least this many.
 const CLEANED_ENTRIES_MIN: usize = 64;
 
-/// A delta may add as many bytes as this many pages. The replicas fetch a larger write in pages.
-const DELTA_PAGES_MAX: u64 = 64;
+/// A delta may add as many bytes as this many chunks. The replicas fetch a larger write in chunks.
+const DELTA_CHUNKS_MAX: u64 = 64;
 
 /// An eviction frees this part of the memory for pages, in addition to the excess.
 const EVICTED_PART: u64 = 32;
@@ -87,7 +87,7 @@ impl LargeCollections {
             reserved_bytes: 0,
             bytes_max,
             threshold_bytes: options.large_collection_bytes,
-            delta_bytes_max: options.catch_up_page_bytes.saturating_mul(DELTA_PAGES_MAX),
+            delta_bytes_max: options.catch_up_chunk_bytes.saturating_mul(DELTA_CHUNKS_MAX),
             node: NodeId(0),
             pager,
             eviction_mono_ms: 0,
@@ -190,7 +190,7 @@ impl LargeCollections {
     /// Returns the assembled collection, unless its elements do not match its stub.
     pub(crate) fn finish(&self, assembly: Assembly) -> Option<Collection> {
         let is_unchecked = self.bugs.has(Mutation::DeltaOnAnyState)
-            || self.bugs.has(Mutation::PagesUnaccounted)
+            || self.bugs.has(Mutation::ChunksUnaccounted)
             || self.bugs.has(Mutation::RowsLeftBehind);
         let elements = assembly.stub().size().elements;
         let whole = assembly.finish(self.node).ok()?;

@@ -1,15 +1,15 @@
 //! Replaces an owner's keys by a copy, while the group goes on choosing entries.
 //!
-//! The owner marks the copy on disk, drops its keys, and keeps its votes. It then takes pages from an owner that is
-//! ahead. The pages are read at different moments, so after each page it applies the entries up to that page's moment.
+//! The owner marks the copy on disk, drops its keys, and keeps its votes. It then takes chunks from an owner that is
+//! ahead. The chunks are read at different moments, so after each chunk it applies the entries up to that chunk's moment.
 //! Entries only set and delete, so the result is the state after the last of them. The source's log therefore only has to
-//! last for one page, however long the copy takes. Meanwhile the owner neither accepts entries nor leads.
+//! last for one chunk, however long the copy takes. Meanwhile the owner neither accepts entries nor leads.
 //!
-//! New rows can lie ahead of the copy, as at the end of a queue. So a large group takes twice as many bytes of pages as of entries,
+//! New rows can lie ahead of the copy, as at the end of a queue. So a large group takes twice as many bytes of chunks as of entries,
 //! and reaches the end at any rate of writes. The leader's `archive` keeps the entries that it has not applied yet.
 //!
-//! A copy that is interrupted continues at its next page, with any source. From feature level 3 on, it also does so after a
-//! restart. It starts again only if no owner has the entries since its last page.
+//! A copy that is interrupted continues at its next chunk, with any source. From feature level 3 on, it also does so after a
+//! restart. It starts again only if no owner has the entries since its last chunk.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use super::group::Group;
 use super::hard_state::{Copied, HardState};
 use super::shared::{Context, Read};
 use crate::api::{ListedPage, ReadId};
-use crate::group::{Entry, GroupMessage, Page, State};
+use crate::group::{Chunk, Entry, GroupMessage, State};
 use crate::keyspace;
 use crate::membership::{FeatureLevel, recoveries};
 use crate::message::OpId;
@@ -31,11 +31,11 @@ use crate::mutations::{Mutation, PageMutation};
 use crate::owners::Owners;
 use crate::rule::Rule;
 
-/// A page is assumed to have this many bytes for each key.
+/// A chunk is assumed to have this many bytes for each key.
 const KEY_BYTES: u64 = 128;
 
-/// A page of a large group's rows has this many times `catch_up_page_bytes`.
-const LARGE_PAGE_FACTOR: u64 = 4;
+/// A chunk of a large group's rows has this many times `catch_up_chunk_bytes`.
+const LARGE_CHUNK_FACTOR: u64 = 4;
 
 /// A question that has no answer after this many milliseconds goes to the next owner.
 const ANSWER_MS: u64 = 1_000;
@@ -55,16 +55,16 @@ const UNSYNCED_PART: u64 = 4;
 pub(super) struct Copy {
     source: NodeId,
     phase: Phase,
-    /// The last entry that this attempt has applied on top of the pages.
+    /// The last entry that this attempt has applied on top of the chunks.
     last: Option<Arc<Entry>>,
-    /// The bytes of pages to take before the next entries.
+    /// The bytes of chunks to take before the next entries.
     owed_bytes: u64,
     failures: usize,
     /// Whether a question of this attempt has timed out. The late owner may have usable keys.
     has_timed_out: bool,
     /// The owners that have not answered the current question in time.
     late: Owners,
-    /// The owners whose logs do not reach back to the last page.
+    /// The owners whose logs do not reach back to the last chunk.
     without_entries: Owners,
 }
 
@@ -74,10 +74,10 @@ pub(super) struct CopyProgress {
     pub(super) began_mono_ms: u64,
     /// When an attempt last got further than all earlier ones.
     pub(super) moved_mono_ms: u64,
-    /// The end of the furthest page so far.
+    /// The end of the furthest chunk so far.
     furthest: Bytes,
     answer_ms: u64,
-    /// The log of the dropped keys. It is kept until the first page shows whether the source has another history.
+    /// The log of the dropped keys. It is kept until the first chunk shows whether the source has another history.
     pub(super) dropped: Vec<Arc<Entry>>,
 }
 
@@ -93,8 +93,8 @@ impl CopyProgress {
         }
     }
 
-    /// Records a page that ends before `next`.
-    fn note_page(&mut self, next: Option<&Bytes>, now_ms: u64) {
+    /// Records a chunk that ends before `next`.
+    fn note_chunk(&mut self, next: Option<&Bytes>, now_ms: u64) {
         self.dropped = Vec::new();
         if let Some(next) = next.filter(|next| **next > self.furthest) {
             (self.furthest, self.moved_mono_ms) = (Bytes::copy_from_slice(next), now_ms);
@@ -110,19 +110,19 @@ enum Phase {
     Draining(ReadId),
     /// The next question is asked on the next tick.
     Paused,
-    /// The copy waits for this page until this time.
-    Page(OpId, u64),
+    /// The copy waits for this chunk until this time.
+    Chunk(OpId, u64),
     /// The copy waits for entries until this time.
     Entries(u64),
 }
 
-/// A page that is being read for another owner.
+/// A chunk that is being read for another owner.
 #[derive(Debug)]
-pub(super) struct PageRead {
+pub(super) struct ChunkRead {
     asker: (NodeId, OpId),
     generation: u64,
     before: State,
-    /// Where the next page starts if this one reaches the end of its range.
+    /// Where the next chunk starts if this one reaches the end of its range.
     then: Option<Bytes>,
     bytes_max: u64,
 }
@@ -207,7 +207,7 @@ impl Group {
                 self.continue_copy(cx);
             }
             Phase::Paused => self.continue_copy(cx),
-            Phase::Page(_, until_ms) | Phase::Entries(until_ms) => {
+            Phase::Chunk(_, until_ms) | Phase::Entries(until_ms) => {
                 if !cx.turn.can_ask(copy.source) {
                     self.change_source(cx);
                 } else if until_ms <= cx.turn.now.mono_ms {
@@ -241,8 +241,8 @@ impl Group {
             cx.send(copy.source, self.place, GroupMessage::Fetch(copied.replayed));
         } else if let Some(next) = copied.map_or(Some(Bytes::new()), |it| it.next.clone()) {
             let op = cx.turn.next_op();
-            copy.phase = Phase::Page(op, until_ms);
-            cx.send(copy.source, self.place, GroupMessage::WantPage(op, next));
+            copy.phase = Phase::Chunk(op, until_ms);
+            cx.send(copy.source, self.place, GroupMessage::WantChunk(op, next));
         } else if let Some(last) = copy.last.take() {
             self.end_copy(cx);
             (self.hard.is_copying, self.hard.copied, self.copy_progress) = (false, None, None);
@@ -257,7 +257,7 @@ impl Group {
         cx.shared.copies.release(self.place);
     }
 
-    /// Discards the pages so far, and queues a new copy.
+    /// Discards the chunks so far, and queues a new copy.
     fn restart_copy(&mut self, cx: &mut Context<'_>) {
         let Some(source) = self.copy.as_ref().map(|copy| copy.source) else { return };
         self.hard.copied = None;
@@ -281,7 +281,7 @@ impl Group {
         self.change_source(cx);
     }
 
-    /// Stores the position of the copy with the pages or entries that have just been written, and asks for more.
+    /// Stores the position of the copy with the chunks or entries that have just been written, and asks for more.
     fn advance_copy(&mut self, mut copied: Copied, cx: &mut Context<'_>) {
         if let Some(copy) = &mut self.copy {
             (copy.failures, copy.late, copy.without_entries) = (0, Owners::new(), Owners::new());
@@ -327,8 +327,8 @@ impl Group {
         }
     }
 
-    pub(super) fn on_page(&mut self, op: OpId, page: Option<Page>, cx: &mut Context<'_>) {
-        let is_awaited = |copy: &Copy| matches!(copy.phase, Phase::Page(it, _) if it == op);
+    pub(super) fn on_chunk(&mut self, op: OpId, chunk: Option<Chunk>, cx: &mut Context<'_>) {
+        let is_awaited = |copy: &Copy| matches!(copy.phase, Phase::Chunk(it, _) if it == op);
         if !self.copy.as_deref().is_some_and(is_awaited) {
             return;
         }
@@ -336,21 +336,21 @@ impl Group {
         let replayed = self.hard.copied.as_ref().map_or(0, |copied| copied.replayed);
         let has_accepted = self.hard.accepted.is_some();
         let is_own = |key: &Bytes| keyspace::group_ranges(place).iter().any(|it| it.contains(key));
-        let is_usable = |page: &Page| {
+        let is_usable = |chunk: &Chunk| {
             // The end of a copy discards the accepted entry, so the copy must include that entry's index.
-            let (theirs, own) = (page.before.progress(), applied.progress());
+            let (theirs, own) = (chunk.before.progress(), applied.progress());
             let is_later = theirs > own || (theirs == own && !has_accepted);
-            let are_own = page.rows.iter().map(|(key, _)| key).chain(&page.next).all(is_own);
-            is_later && are_own && page.before.index >= replayed.max(1)
+            let are_own = chunk.rows.iter().map(|(key, _)| key).chain(&chunk.next).all(is_own);
+            is_later && are_own && chunk.before.index >= replayed.max(1)
         };
-        let Some(page) = page.filter(is_usable) else { return self.change_source(cx) };
+        let Some(chunk) = chunk.filter(is_usable) else { return self.change_source(cx) };
         if let Some(copy) = &mut self.copy {
-            let bytes: usize = page.rows.iter().map(|(key, value)| key.len() + value.len()).sum();
-            // A page can be empty, if the source has left out deleted rows.
-            let bytes = cx.turn.options.catch_up_page_bytes.max(bytes as u64);
+            let bytes: usize = chunk.rows.iter().map(|(key, value)| key.len() + value.len()).sum();
+            // A chunk can be empty, if the source has left out deleted rows.
+            let bytes = cx.turn.options.catch_up_chunk_bytes.max(bytes as u64);
             copy.owed_bytes = copy.owed_bytes.saturating_sub(bytes);
         }
-        for (key, value) in page.rows {
+        for (key, value) in chunk.rows {
             let key = Bytes::copy_from_slice(&key);
             if keyspace::place_of_row(&key).is_some() {
                 let value = Bytes::copy_from_slice(&value);
@@ -360,18 +360,18 @@ impl Group {
             }
         }
         if let Some(progress) = &mut self.copy_progress {
-            progress.note_page(page.next.as_ref(), cx.turn.now.mono_ms);
+            progress.note_chunk(chunk.next.as_ref(), cx.turn.now.mono_ms);
         }
-        // The entry of the first page is applied too, so that the log has a last entry.
-        let (replayed, record) = (page.before.index - 1, cx.turn.placement.version());
+        // The entry of the first chunk is applied too, so that the log has a last entry.
+        let (replayed, record) = (chunk.before.index - 1, cx.turn.placement.version());
         let first = Copied { next: None, replayed, until: 0, record, is_durable: false };
         let copied = self.hard.copied.take().unwrap_or(first);
-        let until = copied.until.max(page.after).max(page.before.index);
-        let next = page.next.as_deref().map(Bytes::copy_from_slice);
+        let until = copied.until.max(chunk.after).max(chunk.before.index);
+        let next = chunk.next.as_deref().map(Bytes::copy_from_slice);
         self.advance_copy(Copied { next, until, ..copied }, cx);
     }
 
-    /// Applies entries on top of the pages. `index` is the one that their sender has applied.
+    /// Applies entries on top of the chunks. `index` is the one that their sender has applied.
     pub(super) fn replay(
         &mut self,
         from: NodeId,
@@ -407,7 +407,7 @@ impl Group {
             let replayed = copy.last.insert(last).state.index;
             self.advance_copy(Copied { replayed, ..copied }, cx);
         } else if entries.is_empty() {
-            // The pages are useless if an owner is ahead, and none has the entries since them. The owners are asked in turn,
+            // The chunks are useless if an owner is ahead, and none has the entries since them. The owners are asked in turn,
             // so a second such answer from one owner means that all reachable ones have been asked.
             let is_ahead = index > start;
             let is_repeated = is_ahead && copy.without_entries.contains(&from);
@@ -423,7 +423,7 @@ impl Group {
 
 /// The owner that supplies the copy.
 impl Group {
-    pub(super) fn on_want_page(
+    pub(super) fn on_want_chunk(
         &mut self,
         from: NodeId,
         op: OpId,
@@ -439,46 +439,47 @@ impl Group {
             () => rows.contains(start).then_some((&rows.end, None)),
         };
         let Some((end, then)) = range else {
-            return cx.send(from, self.place, GroupMessage::Page(op, None));
+            return cx.send(from, self.place, GroupMessage::Chunk(op, None));
         };
         let (generation, before) = (self.generation, self.hard.applied);
-        let mut bytes_max = cx.turn.options.catch_up_page_bytes;
+        let mut bytes_max = cx.turn.options.catch_up_chunk_bytes;
         let mut limit = usize::try_from(bytes_max.div_ceil(KEY_BYTES)).unwrap_or(usize::MAX);
         if then.is_none() && self.is_large(cx.turn) {
             // The pages of collections are far larger than keys, so most rows of a full listing would be read in vain.
             (bytes_max, limit) =
-                (LARGE_PAGE_FACTOR * bytes_max, self.page_rows.max(limit.div_ceil(16)));
+                (LARGE_CHUNK_FACTOR * bytes_max, self.chunk_rows.max(limit.div_ceil(16)));
         }
-        let read = Read::Page(
+        let read = Read::Chunk(
             self.place,
-            PageRead { asker: (from, op), generation, before, then, bytes_max },
+            ChunkRead { asker: (from, op), generation, before, then, bytes_max },
         );
         cx.shared.list(read, Family::Data, start.clone(), end.clone(), limit, cx.turn);
     }
 
-    pub(super) fn send_page(
+    pub(super) fn send_chunk(
         &mut self,
-        read: &PageRead,
-        page: Option<ListedPage>,
+        read: &ChunkRead,
+        chunk: Option<ListedPage>,
         cx: &mut Context<'_>,
     ) {
         let is_same = self.has_keys() && self.generation == read.generation;
-        let page = page.filter(|_| is_same && self.applied() >= read.before.index);
-        let page = page.map(|ListedPage { entries: mut rows, more }| {
+        let chunk = chunk.filter(|_| is_same && self.applied() >= read.before.index);
+        let chunk = chunk.map(|ListedPage { entries: mut rows, more }| {
             let (mut bytes, listed) = (0, rows.len());
             rows.retain(|(key, value)| {
                 let fits = bytes < read.bytes_max;
                 bytes += (key.len() + value.len()) as u64;
                 fits
             });
-            self.page_rows = if rows.len() < listed { rows.len() } else { listed + listed / 4 } + 1;
+            self.chunk_rows =
+                if rows.len() < listed { rows.len() } else { listed + listed / 4 } + 1;
             let last = rows.last().filter(|_| more || rows.len() < listed);
             let next = last.map(|(key, _)| keyspace::after(key)).or_else(|| read.then.clone());
             if !cx.turn.has_bug(Mutation::Pages(PageMutation::PostponedRowsCopied)) {
                 rows.retain(|(key, _)| !self.postponed.contains(key));
             }
-            Page { rows, next, before: read.before, after: self.applied() }
+            Chunk { rows, next, before: read.before, after: self.applied() }
         });
-        cx.send(read.asker.0, self.place, GroupMessage::Page(read.asker.1, page));
+        cx.send(read.asker.0, self.place, GroupMessage::Chunk(read.asker.1, chunk));
     }
 }

@@ -42,13 +42,13 @@ pub(super) struct Group {
     pub(super) lag: Option<Box<Lag>>,
     /// Since when no owner has supplied the next entry.
     pub(super) gap_mono_ms: Option<u64>,
-    /// The number of rows that the next page for another owner's copy is likely to have, or 0 before the first.
-    pub(super) page_rows: usize,
+    /// The number of rows that the next chunk for another owner's copy is likely to have, or 0 before the first.
+    pub(super) chunk_rows: usize,
     pub(super) copy: Option<Box<Copy>>,
     /// How far the attempts to copy the keys have come, until one succeeds.
     pub(super) copy_progress: Option<Box<CopyProgress>>,
     pub(super) learners: Learners,
-    /// Changes whenever the keys are dropped. A page that was read meanwhile is not sent.
+    /// Changes whenever the keys are dropped. A chunk that was read meanwhile is not sent.
     pub(super) generation: u64,
     pub(super) lead: Option<Box<Lead>>,
     /// The highest round of a ballot that this owner has seen.
@@ -93,7 +93,7 @@ impl Group {
             early: None,
             lag: None,
             gap_mono_ms: None,
-            page_rows: 0,
+            chunk_rows: 0,
             copy: None,
             copy_progress: None,
             learners: Learners::default(),

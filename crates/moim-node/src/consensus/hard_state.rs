@@ -32,20 +32,20 @@ pub(super) struct HardState {
     pub(super) is_copying: bool,
     /// Set while the keys that a copy must replace come from a salvage, and have not been dropped yet.
     pub(super) damaged: Option<DamagedKeys>,
-    /// How far the copy has come, once it has a page.
+    /// How far the copy has come, once it has a chunk.
     pub(super) copied: Option<Copied>,
 }
 
-/// The position of a copy. It is stored in the batch of each page and of the entries on top of them.
+/// The position of a copy. It is stored in the batch of each chunk and of the entries on top of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Copied {
-    /// Where the next page starts, or `None` after the last page.
+    /// Where the next chunk starts, or `None` after the last chunk.
     pub(super) next: Option<Bytes>,
-    /// The last entry that was applied on top of the pages.
+    /// The last entry that was applied on top of the chunks.
     pub(super) replayed: u64,
-    /// The highest index that a page may reflect.
+    /// The highest index that a chunk may reflect.
     pub(super) until: u64,
-    /// The version of the cluster record when the first page arrived.
+    /// The version of the cluster record when the first chunk arrived.
     pub(super) record: u64,
     /// Whether the position is stored on disk, which needs feature level 3.
     pub(super) is_durable: bool,
@@ -124,7 +124,7 @@ impl HardState {
     /// Like [`Self::decode`], but keeps as much as it can. The caller must discard the votes if a record was lost.
     pub(super) fn salvage(encoded: Bytes, slots: &[Bytes]) -> Self {
         let unusable = Self { is_copying: true, ..Self::default() };
-        // A copy must start again, because some of its pages may be lost.
+        // A copy must start again, because some of its chunks may be lost.
         Self::decode_with(encoded, slots, Ok)
             .map_or(unusable, |(state, _)| Self { copied: None, ..state })
     }

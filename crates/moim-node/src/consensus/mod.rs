@@ -149,12 +149,12 @@ impl Consensus {
                 group.on_want(from, after, false, cx);
             }
             GroupMessage::WantSweep(applied) => group.on_want(from, applied, true, cx),
-            GroupMessage::WantPage(op, start) => group.on_want_page(from, op, &start, cx),
-            GroupMessage::Page(op, page) => {
-                if let Some(page) = &page {
-                    group.compare_history(from, page.before, cx);
+            GroupMessage::WantChunk(op, start) => group.on_want_chunk(from, op, &start, cx),
+            GroupMessage::Chunk(op, chunk) => {
+                if let Some(chunk) = &chunk {
+                    group.compare_history(from, chunk.before, cx);
                 }
-                group.on_page(op, page, cx);
+                group.on_chunk(op, chunk, cx);
             }
         });
     }
@@ -192,8 +192,8 @@ impl Consensus {
                     }
                 });
             }
-            Some(Read::Page(place, read)) => {
-                self.with_group(place, turn, |group, cx| group.send_page(&read, page, cx));
+            Some(Read::Chunk(place, read)) => {
+                self.with_group(place, turn, |group, cx| group.send_chunk(&read, page, cx));
             }
             Some(Read::Archive(place, asker, generation)) => {
                 self.with_group(place, turn, |it, cx| {

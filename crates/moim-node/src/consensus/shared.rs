@@ -10,7 +10,7 @@ use moim_storage::Family;
 
 use super::catch_up::Slots;
 use super::clock::Clocks;
-use super::copy::PageRead;
+use super::copy::ChunkRead;
 use super::histories::Divergences;
 use super::loading::LoadedKeys;
 use crate::api::{BatchId, Effect, ReadId};
@@ -72,8 +72,8 @@ pub(super) enum Read {
     Key(Place, u64, Bytes),
     /// The earliest deadlines, for the batch with this number.
     Deadlines(Place, u64),
-    /// A page for another owner's copy.
-    Page(Place, PageRead),
+    /// A chunk for another owner's copy.
+    Chunk(Place, ChunkRead),
     /// Archived entries for this owner. The number is the group's generation.
     Archive(Place, NodeId, u64),
 }

@@ -216,8 +216,8 @@ impl Group {
     fn tidy(&mut self, cx: &mut Context<'_>) -> bool {
         let (own, writes) = (cx.turn.own(), cx.turn.store.batch_len());
         self.trim_archive(cx.turn);
-        let is_page = |read: &Read| matches!(read, Read::Page(place, _) if *place == self.place);
-        if !cx.shared.reads.values().any(is_page) {
+        let is_chunk = |read: &Read| matches!(read, Read::Chunk(place, _) if *place == self.place);
+        if !cx.shared.reads.values().any(is_chunk) {
             self.postponed.release(self.place, cx.turn);
         }
         let is_first = self.voters(cx.turn).all().find(|&it| cx.turn.can_ask(it)) == Some(own);

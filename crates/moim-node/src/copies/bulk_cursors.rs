@@ -1,14 +1,14 @@
 //! The positions of the bulk transfers of a refill or a move: one *cursor* for each peer and run of partitions.
 //!
 //! A cursor outlives the exchange that advances it, and `turn/bookmarks` persists it. A transfer therefore resumes at
-//! its last page after a timeout, and after a restart of either node.
+//! its last chunk after a timeout, and after a restart of either node.
 //!
 //! A finished scan does not always let a tree comparison count towards the refill:
 //!
 //! - A scan skips live values that the trees will bring. A value that expires before the comparison is in neither, but
 //!   may supersede an older version elsewhere. A scan therefore sends all values that expire up to a fixed time. If
 //!   the comparison comes later, the scan is repeated with a time that is further ahead.
-//! - A peer that was itself refilling may have received more data since. Its pages are read again once it has all.
+//! - A peer that was itself refilling may have received more data since. Its chunks are read again once it has all.
 //! - A partition in which this node rejected an object is scanned again.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +18,7 @@ use moim_core::NodeId;
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::ring::Partition;
 
-use crate::exchange::{BulkPage, RUN_PARTITIONS, SOON_MS};
+use crate::exchange::{BulkChunk, RUN_PARTITIONS, SOON_MS};
 use crate::keyspace;
 
 /// The most extra time that a first scan allows for its comparison, in milliseconds.
@@ -38,18 +38,18 @@ pub(crate) struct BulkCursors {
 /// The position of one scan.
 #[derive(Debug, PartialEq, Eq)]
 struct Cursor {
-    /// The next page to request, unless the scan is done.
-    page: BulkPage,
+    /// The next chunk to request, unless the scan is done.
+    chunk: BulkChunk,
     is_done: bool,
     /// When the scan began, in Unix milliseconds.
     began_ms: u64,
     /// The scan sends the values of all slices that end up to this time, in Unix milliseconds.
     covers_ms: u64,
-    /// The first page that the peer answered while it lacked data itself.
+    /// The first chunk that the peer answered while it lacked data itself.
     unfilled_from: Option<Bytes>,
     /// The partitions in which this node rejected an object, such as a deletion with a timestamp in the future.
     lacking: BTreeSet<Partition>,
-    /// Pages that start below this key repeat earlier work.
+    /// Chunks that start below this key repeat earlier work.
     furthest: Bytes,
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct ScanNeed {
 impl Cursor {
     /// Whether a value that the scan skipped may be missing from a comparison with this horizon.
     fn is_stale(&self, partition: Partition, horizon_ms: u64) -> bool {
-        horizon_ms > self.covers_ms && !self.page.is_empty(partition)
+        horizon_ms > self.covers_ms && !self.chunk.is_empty(partition)
     }
 }
 
@@ -98,7 +98,7 @@ impl BulkCursors {
         let unfilled_from = cursor.unfilled_from.take_if(|_| need.is_peer_filled);
         let mut wanted = need.wanted.iter().map(|&(partition, _)| partition);
         if !cursor.is_done {
-            cursor.page.from = unfilled_from.unwrap_or_else(|| cursor.page.from.clone());
+            cursor.chunk.from = unfilled_from.unwrap_or_else(|| cursor.chunk.from.clone());
         } else if unfilled_from.is_some() {
             self.begin(need, first_lead_ms, Bytes::new());
         } else if wanted.clone().any(|partition| cursor.lacking.contains(&partition)) {
@@ -115,14 +115,14 @@ impl BulkCursors {
         let name = (need.peer, run_of(need.last));
         let Some(&(first, _)) = need.wanted.first() else { return drop(self.by_run.remove(&name)) };
         let (from, _) = keyspace::partitions_range(first, need.last);
-        let mut page = BulkPage { from, last: need.last, empty: [0; 4] };
+        let mut chunk = BulkChunk { from, last: need.last, empty: [0; 4] };
         for &(partition, is_empty) in &need.wanted {
             if self.blank.as_mut().is_some_and(|blank| blank.remove(&partition)) || is_empty {
-                page.set_empty(partition);
+                chunk.set_empty(partition);
             }
         }
         let cursor = Cursor {
-            page,
+            chunk,
             is_done: false,
             began_ms: need.wall_ms,
             covers_ms: need.horizon_ms.saturating_add(SOON_MS).saturating_add(lead_ms),
@@ -133,13 +133,13 @@ impl BulkCursors {
         self.by_run.insert(name, cursor);
     }
 
-    /// Returns the next page to request in the run of a partition, and the lowest horizon for its question.
-    pub(crate) fn next_page(&self, peer: NodeId, of: Partition) -> Option<(BulkPage, u64)> {
+    /// Returns the next chunk to request in the run of a partition, and the lowest horizon for its question.
+    pub(crate) fn next_chunk(&self, peer: NodeId, of: Partition) -> Option<(BulkChunk, u64)> {
         let cursor = self.by_run.get(&(peer, run_of(of))).filter(|cursor| !cursor.is_done)?;
-        Some((cursor.page.clone(), cursor.covers_ms.saturating_sub(SOON_MS)))
+        Some((cursor.chunk.clone(), cursor.covers_ms.saturating_sub(SOON_MS)))
     }
 
-    /// Records that this node has rejected an object of the current page.
+    /// Records that this node has rejected an object of the current chunk.
     pub(crate) fn reject(&mut self, peer: NodeId, partition: Partition) {
         if let Some(cursor) = self.by_run.get_mut(&(peer, run_of(partition))) {
             cursor.lacking.insert(partition);
@@ -152,8 +152,8 @@ impl BulkCursors {
         cursor.is_some_and(|cursor| cursor.lacking.contains(&partition))
     }
 
-    /// Moves past a page whose objects are stored. `next` is the start of the next page, if there is one. Returns
-    /// whether the page was new work.
+    /// Moves past a chunk whose objects are stored. `next` is the start of the next chunk, if there is one. Returns
+    /// whether the chunk was new work.
     pub(crate) fn advance(
         &mut self,
         peer: NodeId,
@@ -164,12 +164,12 @@ impl BulkCursors {
     ) -> bool {
         let Some(cursor) = self.by_run.get_mut(&(peer, run_of(of))) else { return false };
         if !is_peer_filled {
-            cursor.unfilled_from.get_or_insert_with(|| cursor.page.from.clone());
+            cursor.unfilled_from.get_or_insert_with(|| cursor.chunk.from.clone());
         }
-        let is_new = cursor.page.from >= cursor.furthest;
+        let is_new = cursor.chunk.from >= cursor.furthest;
         if let Some(next) = next {
             cursor.furthest = cursor.furthest.clone().max(next.clone());
-            cursor.page.from = next;
+            cursor.chunk.from = next;
         } else {
             (cursor.is_done, cursor.furthest) = (true, keyspace::data_end());
             self.longest_ms = self.longest_ms.max(wall_ms.saturating_sub(cursor.began_ms));
@@ -195,12 +195,13 @@ impl BulkCursors {
         out.put_length_prefixed(&keyspace::encode_partitions(self.blank.iter().flatten().copied()));
         for (&(peer, _), cursor) in &self.by_run {
             out.put_u64(peer.0);
-            out.put_u16(cursor.page.last.get());
-            for number in cursor.page.empty.into_iter().chain([cursor.began_ms, cursor.covers_ms]) {
+            out.put_u16(cursor.chunk.last.get());
+            for number in cursor.chunk.empty.into_iter().chain([cursor.began_ms, cursor.covers_ms])
+            {
                 out.put_u64(number);
             }
             out.put_u8(cursor.is_done.into());
-            out.put_length_prefixed(&cursor.page.from);
+            out.put_length_prefixed(&cursor.chunk.from);
             out.put_length_prefixed(cursor.unfilled_from.as_deref().unwrap_or_default());
             out.put_length_prefixed(&keyspace::encode_partitions(cursor.lacking.iter().copied()));
         }
@@ -223,9 +224,9 @@ impl BulkCursors {
                 Some(reader.slice("unfilled position")?).filter(|it| !it.is_empty());
             let lacking = partitions(reader.slice("lacking partitions")?);
             let Some(last) = keyspace::partition(last) else { continue };
-            let (furthest, page) = (from.clone(), BulkPage { from, last, empty });
+            let (furthest, chunk) = (from.clone(), BulkChunk { from, last, empty });
             let cursor =
-                Cursor { page, is_done, began_ms, covers_ms, unfilled_from, lacking, furthest };
+                Cursor { chunk, is_done, began_ms, covers_ms, unfilled_from, lacking, furthest };
             by_run.insert((peer, run_of(last)), cursor);
         }
         Ok(Self { by_run, blank, longest_ms: 0 })
@@ -253,7 +254,7 @@ mod tests {
     }
 
     fn position(cursors: &BulkCursors) -> Option<Bytes> {
-        cursors.next_page(PEER, at(0)).map(|(page, _)| page.from)
+        cursors.next_chunk(PEER, at(0)).map(|(chunk, _)| chunk.from)
     }
 
     fn started() -> BulkCursors {
@@ -264,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_resumes_at_its_last_page_also_after_a_restart() {
+    fn a_scan_resumes_at_its_last_chunk_also_after_a_restart() {
         let mut cursors = started();
         cursors.reject(PEER, at(4));
         cursors.advance(PEER, false, at(0), Some(key(2)), 0);
@@ -278,12 +279,12 @@ mod tests {
     }
 
     #[test]
-    fn pages_from_a_refilling_peer_are_read_again_once_it_has_all_data() {
+    fn chunks_from_a_refilling_peer_are_read_again_once_it_has_all_data() {
         let mut cursors = started();
         cursors.advance(PEER, false, at(0), Some(key(2)), 0);
         cursors.prepare(&need(true, 0));
         assert_eq!(position(&cursors), Some(key(1)));
-        assert!(!cursors.advance(PEER, false, at(0), None, 0), "a repeated page is no progress");
+        assert!(!cursors.advance(PEER, false, at(0), None, 0), "a repeated chunk is no progress");
         assert_eq!(cursors.supplied(PEER, at(3), 0), Some(false));
         cursors.prepare(&need(false, 0));
         assert_eq!(position(&cursors), None, "the peer has not changed");
@@ -299,7 +300,7 @@ mod tests {
         assert_eq!(cursors.supplied(PEER, at(3), 100_000), None);
         assert_eq!(cursors.supplied(PEER, at(4), 100_000), Some(true), "it was sent whole");
         cursors.prepare(&need(true, 100_000));
-        assert_eq!(cursors.next_page(PEER, at(0)).unwrap().1, 300_000);
+        assert_eq!(cursors.next_chunk(PEER, at(0)).unwrap().1, 300_000);
         cursors.advance(PEER, true, at(0), None, 200_000);
         assert_eq!(cursors.supplied(PEER, at(3), 300_000), Some(true));
     }
@@ -322,7 +323,7 @@ mod tests {
         cursors.note_blank(|| [at(3)].into());
         for (peer, is_whole) in [(PEER, true), (NodeId(3), false)] {
             cursors.prepare(&ScanNeed { peer, ..need(true, 0) });
-            assert_eq!(cursors.next_page(peer, at(0)).unwrap().0.is_empty(at(3)), is_whole);
+            assert_eq!(cursors.next_chunk(peer, at(0)).unwrap().0.is_empty(at(3)), is_whole);
         }
     }
 }

@@ -142,10 +142,10 @@ pub enum GroupMessage {
     WantEntry(u64),
     /// Asks the leader to delete the keys that have expired. The sender has applied this index.
     WantSweep(u64),
-    /// Asks for a page of the group's keys, from this persisted key on. It is empty for the first page.
-    WantPage(OpId, Bytes),
-    /// Answers [`Self::WantPage`]. `None` means that the sender cannot supply pages.
-    Page(OpId, Option<Page>),
+    /// Asks for a chunk of the group's keys, from this persisted key on. It is empty for the first chunk.
+    WantChunk(OpId, Bytes),
+    /// Answers [`Self::WantChunk`]. `None` means that the sender cannot supply chunks.
+    Chunk(OpId, Option<Chunk>),
 }
 
 /// Identifies a round of votes. Each vote repeats it.
@@ -174,13 +174,13 @@ pub struct Promise {
 
 /// A part of a group's keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page {
+pub struct Chunk {
     /// Persisted keys with their values.
     pub rows: Vec<(Bytes, Bytes)>,
-    /// The persisted key at which the next page starts, or `None` after the last page.
+    /// The persisted key at which the next chunk starts, or `None` after the last chunk.
     pub next: Option<Bytes>,
-    /// The state that was durable before the page was read.
+    /// The state that was durable before the chunk was read.
     pub before: State,
-    /// The index that was applied after the page was read.
+    /// The index that was applied after the chunk was read.
     pub after: u64,
 }

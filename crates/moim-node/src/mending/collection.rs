@@ -12,7 +12,7 @@ use super::Next;
 use super::reads::next_key;
 use crate::keyspace;
 use crate::lost_writes::LostWrites;
-use crate::recovery::{RawPage, RawRead, RawRecords};
+use crate::recovery::{RawChunk, RawRead, RawRecords};
 use crate::turn::Turn;
 
 /// One owner's copy of a collection.
@@ -64,10 +64,10 @@ impl Merge {
         }
     }
 
-    /// Takes the page of the last step.
-    pub(super) fn advance(&mut self, page: Option<RawPage>, turn: &mut Turn) -> Flow {
-        if let Some(page) = page {
-            self.take(page);
+    /// Takes the chunk of the last step.
+    pub(super) fn advance(&mut self, chunk: Option<RawChunk>, turn: &mut Turn) -> Flow {
+        if let Some(chunk) = chunk {
+            self.take(chunk);
         }
         while self.reads.is_empty()
             && let Some(source) = self.unread.pop()
@@ -128,7 +128,7 @@ impl Merge {
     }
 
     fn stage_rows(&mut self, turn: &mut Turn) -> Flow {
-        let limits = (turn.options.catch_up_page_bytes, turn.now.mono_ms);
+        let limits = (turn.options.catch_up_chunk_bytes, turn.now.mono_ms);
         if turn.store.write_rows(|rows, writes| rows.stage(&self.key, limits, writes)) {
             ControlFlow::Break(Ok(self.merged.take()))
         } else {
@@ -153,7 +153,7 @@ impl Merge {
         self.losses.push((*owner, from, lost));
     }
 
-    fn take(&mut self, RawPage { listed, .. }: RawPage) {
+    fn take(&mut self, RawChunk { listed, .. }: RawChunk) {
         if let Some(rows) = self.fetching.take() {
             return rows.supply(listed.entries, listed.more);
         }

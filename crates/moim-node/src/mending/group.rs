@@ -26,7 +26,7 @@ use crate::keyspace;
 use crate::lost_writes::{self, LostWrites};
 use crate::membership::FeatureLevel;
 use crate::owners::Owners;
-use crate::recovery::{GroupCopy, RawPage, RawRead, RawRecords};
+use crate::recovery::{GroupCopy, RawChunk, RawRead, RawRecords};
 use crate::rows::StoredRows;
 use crate::stored::StoredObject;
 use crate::turn::{Turn, field_deadline_ms, key_deadline_ms};
@@ -69,7 +69,7 @@ enum Phase {
 #[derive(Debug)]
 pub(super) struct GroupJob {
     pub(super) place: Place,
-    /// The owners that the next pages come from.
+    /// The owners that the next chunks come from.
     asked: Owners,
     cursors: Vec<Cursor>,
     phase: Phase,
@@ -94,23 +94,23 @@ impl GroupJob {
         }
     }
 
-    /// Takes the pages of the last step. `own` is this node's copy now.
+    /// Takes the chunks of the last step. `own` is this node's copy now.
     pub(super) fn advance(
         &mut self,
-        pages: Vec<RawPage>,
+        chunks: Vec<RawChunk>,
         own: Option<GroupCopy>,
         turn: &mut Turn,
     ) -> Next {
         let Some(own) = own.filter(|copy| copy.damaged_until.is_some()) else {
             return Next::End(None);
         };
-        let is_unchanged = |(owner, page): (&NodeId, &RawPage)| {
-            self.cursors.iter().any(|it| it.owner == *owner && page.copy == Some(it.copy))
+        let is_unchanged = |(owner, chunk): (&NodeId, &RawChunk)| {
+            self.cursors.iter().any(|it| it.owner == *owner && chunk.copy == Some(it.copy))
         };
         let next = match self.phase {
-            Phase::Survey => self.survey(&pages, own, turn),
-            _ if !self.asked.iter().zip(&pages).all(is_unchanged) => Next::End(None),
-            _ => self.take(pages, turn).unwrap_or_else(|| self.continue_pass(turn)),
+            Phase::Survey => self.survey(&chunks, own, turn),
+            _ if !self.asked.iter().zip(&chunks).all(is_unchanged) => Next::End(None),
+            _ => self.take(chunks, turn).unwrap_or_else(|| self.continue_pass(turn)),
         };
         self.save_bookmark(turn);
         if let Next::Read(reads) = &next {
@@ -121,12 +121,12 @@ impl GroupJob {
         next
     }
 
-    fn survey(&mut self, pages: &[RawPage], own: GroupCopy, turn: &mut Turn) -> Next {
+    fn survey(&mut self, chunks: &[RawChunk], own: GroupCopy, turn: &mut Turn) -> Next {
         let (place, [keys, _]) = (self.place, keyspace::group_ranges(self.place));
         if !self.asked.iter().all(|&owner| turn.can_ask(owner)) {
             return Next::End(None);
         }
-        if pages.is_empty() {
+        if chunks.is_empty() {
             let read = RawRead {
                 records: RawRecords::Group(place),
                 to: keyspace::after(&keys.start),
@@ -134,17 +134,17 @@ impl GroupJob {
             };
             return Next::Read(self.asked.iter().map(|&owner| (owner, read.clone())).collect());
         }
-        let cursor = |(&owner, page): (&NodeId, &RawPage)| {
-            let is_damaged = page.copy?.damaged_until.is_some();
+        let cursor = |(&owner, chunk): (&NodeId, &RawChunk)| {
+            let is_damaged = chunk.copy?.damaged_until.is_some();
             Some(Cursor {
                 owner,
-                copy: page.copy?,
+                copy: chunk.copy?,
                 lost: if is_damaged { LostWrites::default() } else { LostWrites::none() },
                 listed: VecDeque::new(),
                 next: is_damaged.then(|| keys.start.clone()),
             })
         };
-        self.cursors = self.asked.iter().zip(pages).filter_map(cursor).collect();
+        self.cursors = self.asked.iter().zip(chunks).filter_map(cursor).collect();
         let Some(best) = self.cursors.iter().min_by_key(|it| Reverse(it.copy.rank())) else {
             return Next::End(None);
         };
@@ -161,10 +161,10 @@ impl GroupJob {
         self.continue_pass(turn)
     }
 
-    /// Passes the pages to the merge or to the cursors. Returns the next step if a merge has one.
-    fn take(&mut self, mut pages: Vec<RawPage>, turn: &mut Turn) -> Option<Next> {
+    /// Passes the chunks to the merge or to the cursors. Returns the next step if a merge has one.
+    fn take(&mut self, mut chunks: Vec<RawChunk>, turn: &mut Turn) -> Option<Next> {
         if let Some((merge, _)) = &mut self.merge {
-            let merged = match merge.advance(pages.pop(), turn) {
+            let merged = match merge.advance(chunks.pop(), turn) {
                 ControlFlow::Continue(next) => return Some(next),
                 ControlFlow::Break(Ok(merged)) => merged,
                 ControlFlow::Break(Err(Outdated)) => return Some(Next::End(None)),
@@ -177,7 +177,7 @@ impl GroupJob {
             self.write(&merge.key, old.as_ref(), new, turn);
         }
         let asked = self.cursors.iter_mut().filter(|it| self.asked.contains(&it.owner));
-        for (cursor, RawPage { listed, .. }) in asked.zip(pages) {
+        for (cursor, RawChunk { listed, .. }) in asked.zip(chunks) {
             cursor.next = next_key(&listed);
             if self.phase == Phase::Losses {
                 cursor
@@ -190,7 +190,7 @@ impl GroupJob {
         None
     }
 
-    /// Visits keys in order, until a cursor needs its next page.
+    /// Visits keys in order, until a cursor needs its next chunk.
     fn continue_pass(&mut self, turn: &mut Turn) -> Next {
         let [keys, _] = keyspace::group_ranges(self.place);
         while self.merge.is_none() {

@@ -31,7 +31,7 @@ use crate::api::DiskRoom;
 use crate::group::State;
 use crate::message::OpId;
 use crate::owners::Owners;
-use crate::recovery::{GroupCopy, RawPage, RawRead};
+use crate::recovery::{GroupCopy, RawChunk, RawRead};
 use crate::turn::{Timer, Turn};
 
 /// A job gives up after this many milliseconds without an answer.
@@ -64,14 +64,14 @@ enum Job {
 #[derive(Debug)]
 enum Wait {
     Until(u64),
-    Pages(Round),
+    Chunks(Round),
     /// The replica's answer to [`Action::Join`], until this time.
     Join(OpId, u64),
 }
 
 /// A job's next step.
 enum Next {
-    /// The job continues with one page for each of these reads.
+    /// The job continues with one chunk for each of these reads.
     Read(Vec<(NodeId, RawRead)>),
     /// The job continues with rows of a paged copy. Such reads have no order, so each has its key and a number.
     Fetch(NodeId, RawRead, (Bytes, u64)),
@@ -139,17 +139,17 @@ impl Mending {
             self.job = Some((Job::Group(Box::new(GroupJob::new(place, owners))), Wait::Until(0)));
         }
         let ((job, wait), now_ms) = (self.job.as_mut()?, turn.now.mono_ms);
-        let pages = match wait {
+        let chunks = match wait {
             Wait::Until(until_ms) | Wait::Join(_, until_ms) if now_ms < *until_ms => return None,
             Wait::Until(_) => Some(Vec::new()),
             Wait::Join(..) => None,
-            Wait::Pages(round) if round.has_failed(turn) => None,
-            Wait::Pages(round) => Some(round.take_pages(turn)?),
+            Wait::Chunks(round) if round.has_failed(turn) => None,
+            Wait::Chunks(round) => Some(round.take_chunks(turn)?),
         };
-        let next = match (job, pages) {
-            (Job::SetAside(job), Some(pages)) => job.advance(pages, turn),
+        let next = match (job, chunks) {
+            (Job::SetAside(job), Some(chunks)) => job.advance(chunks, turn),
             (Job::SetAside(job), None) => job.skip(),
-            (Job::Group(job), Some(pages)) => job.advance(pages, own_copy(job.place), turn),
+            (Job::Group(job), Some(chunks)) => job.advance(chunks, own_copy(job.place), turn),
             (Job::Group(_), None) => Next::End(None),
         };
         // This node may answer itself within the turn, so no input may follow.
@@ -162,14 +162,14 @@ impl Mending {
                         self.progress.moved_mono_ms = now_ms;
                     }
                 }
-                *wait = Wait::Pages(Round::begin(reads, turn));
+                *wait = Wait::Chunks(Round::begin(reads, turn));
             }
             Next::Fetch(owner, read, (key, number)) => {
                 if self.progress.is_new_fetch(key, number) {
                     self.supplier.progress += 1;
                     self.progress.moved_mono_ms = now_ms;
                 }
-                *wait = Wait::Pages(Round::begin(vec![(owner, read)], turn));
+                *wait = Wait::Chunks(Round::begin(vec![(owner, read)], turn));
             }
             Next::Yield => *wait = Wait::Until(now_ms + 1),
             Next::Join(key, object) => {
@@ -186,10 +186,10 @@ impl Mending {
     }
 
     /// Handles an owner's answer to a read.
-    pub(crate) fn on_page(&mut self, from: NodeId, op: OpId, page: RawPage, turn: &Turn) {
-        self.progress.note_report(from, page.progress, turn.now.mono_ms);
-        if let Some((_, Wait::Pages(round))) = &mut self.job {
-            round.on_page(from, op, page);
+    pub(crate) fn on_chunk(&mut self, from: NodeId, op: OpId, chunk: RawChunk, turn: &Turn) {
+        self.progress.note_report(from, chunk.progress, turn.now.mono_ms);
+        if let Some((_, Wait::Chunks(round))) = &mut self.job {
+            round.on_chunk(from, op, chunk);
         }
     }
 

@@ -12,7 +12,7 @@ use crate::recovery::{RawRead, RawRecords};
 pub(super) struct Progress {
     /// The furthest start of a read, for each owner and for the end of each range.
     furthest: BTreeMap<(NodeId, RawRecords, Bytes), Bytes>,
-    /// The most reads of pages that a merge of each key has made.
+    /// The most reads of chunks that a merge of each key has made.
     fetches: BTreeMap<Bytes, u64>,
     /// The number that each owner has last reported.
     reported: BTreeMap<NodeId, u64>,
@@ -30,13 +30,13 @@ impl Progress {
         is_new
     }
 
-    /// Returns whether no earlier merge of this key has made so many reads of pages.
+    /// Returns whether no earlier merge of this key has made so many reads of chunks.
     pub(super) fn is_new_fetch(&mut self, key: Bytes, number: u64) -> bool {
         let most = self.fetches.entry(key).or_default();
         number > std::mem::replace(most, number.max(*most))
     }
 
-    /// Records the number in an owner's page. The owner may be this node.
+    /// Records the number in an owner's chunk. The owner may be this node.
     pub(super) fn note_report(&mut self, owner: NodeId, progress: u64, mono_ms: u64) {
         if self.reported.insert(owner, progress).is_none_or(|before| before < progress) {
             self.moved_mono_ms = mono_ms;

@@ -19,7 +19,7 @@ use super::Next;
 use super::collection::{Merge, Source};
 use super::reads::next_key;
 use crate::owners::Owners;
-use crate::recovery::{RawPage, RawRead, RawRecords};
+use crate::recovery::{RawChunk, RawRead, RawRecords};
 use crate::stored::StoredObject;
 use crate::turn::Turn;
 use crate::{keyspace, lost_writes};
@@ -29,7 +29,7 @@ use crate::{keyspace, lost_writes};
 pub(super) struct SetAsideJob {
     /// The partitions that the pass finishes.
     partitions: BTreeSet<Partition>,
-    /// The rest of the current page, and the start of the next one.
+    /// The rest of the current chunk, and the start of the next one.
     listed: Vec<(Bytes, Bytes)>,
     next: Option<Bytes>,
     current: Option<Restore>,
@@ -47,14 +47,14 @@ impl SetAsideJob {
         })
     }
 
-    pub(super) fn advance(&mut self, mut pages: Vec<RawPage>, turn: &mut Turn) -> Next {
+    pub(super) fn advance(&mut self, mut chunks: Vec<RawChunk>, turn: &mut Turn) -> Next {
         if let Some(restore) = &mut self.current {
-            if let Some(next) = restore.advance(pages, turn) {
+            if let Some(next) = restore.advance(chunks, turn) {
                 return next;
             }
             discard(&restore.key, &restore.own, turn);
             self.current = None;
-        } else if let Some(RawPage { listed, .. }) = pages.pop() {
+        } else if let Some(RawChunk { listed, .. }) = chunks.pop() {
             (self.next, self.listed) = (next_key(&listed), listed.entries);
         }
         while let Some((key, value)) = self.listed.pop() {
@@ -160,20 +160,20 @@ impl Restore {
     }
 
     /// Returns `None` when the damaged copy is no longer needed.
-    fn advance(&mut self, mut pages: Vec<RawPage>, turn: &mut Turn) -> Option<Next> {
-        let objects = |pages: Vec<RawPage>| -> Vec<_> {
-            pages
+    fn advance(&mut self, mut chunks: Vec<RawChunk>, turn: &mut Turn) -> Option<Next> {
+        let objects = |chunks: Vec<RawChunk>| -> Vec<_> {
+            chunks
                 .into_iter()
                 .map(|mut it| StoredObject::decode(it.listed.entries.pop()?.1).ok())
                 .collect()
         };
         match std::mem::replace(&mut self.phase, Phase::Join) {
             Phase::SetAside => {
-                self.phase = Phase::Intact(objects(pages));
+                self.phase = Phase::Intact(objects(chunks));
                 Some(self.read(RawRecords::Data))
             }
-            Phase::Intact(damaged) => self.choose(&damaged, &objects(pages), turn),
-            Phase::Merge(mut merge) => match merge.advance(pages.pop(), turn) {
+            Phase::Intact(damaged) => self.choose(&damaged, &objects(chunks), turn),
+            Phase::Merge(mut merge) => match merge.advance(chunks.pop(), turn) {
                 ControlFlow::Continue(next) => {
                     self.phase = Phase::Merge(merge);
                     Some(next)

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use moim_core::clock::Hlc;
 use moim_core::{NamespaceId, NodeId};
 
-pub use self::catch_up::{CatchUpMessage, ElementPage, LoadRequest, PageRequest};
+pub use self::catch_up::{CatchUpMessage, ChunkRequest, ElementChunk, LoadRequest};
 pub use self::membership::{MembershipMessage, Vote};
 pub(crate) use self::overview::clamp_limit;
 pub use self::overview::{KeyEntries, OverviewMessage, ValueSums};

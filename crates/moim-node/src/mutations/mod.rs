@@ -44,20 +44,20 @@ pub enum Mutation {
     /// One node acknowledges data that its disk has not synced (breaks INV-2). The simulator
     /// enables this only on the node with the lowest id.
     FsyncSkippedOnOneNode,
-    /// A page of a backup ignores hints.
-    PagesSkipHints,
-    /// A page of a backup asks for hints after it has asked the owners.
-    PagesReadHintsLast,
-    /// A page of a backup does not hold back the low watermark.
-    PagesHoldNoWatermark,
-    /// A page of a backup does not fetch the copies whose digests differ.
-    PagesTrustOneOwner,
-    /// A page of a backup joins only the live copies of a key.
-    PagesIgnoreDeletions,
-    /// A page of a backup succeeds although W machines have not answered.
-    PagesTolerateSilence,
-    /// A page of a backup uses a hint that the owners would reject as forgotten.
-    PagesKeepForgottenHints,
+    /// A chunk of a backup ignores hints.
+    BackupSkipsHints,
+    /// A chunk of a backup asks for hints after it has asked the owners.
+    BackupReadsHintsLast,
+    /// A chunk of a backup does not hold back the low watermark.
+    BackupHoldsNoWatermark,
+    /// A chunk of a backup does not fetch the copies whose digests differ.
+    BackupTrustsOneOwner,
+    /// A chunk of a backup joins only the live copies of a key.
+    BackupIgnoresDeletions,
+    /// A chunk of a backup succeeds although W machines have not answered.
+    BackupToleratesSilence,
+    /// A chunk of a backup uses a hint that the owners would reject as forgotten.
+    BackupKeepsForgottenHints,
     /// A node goes on delivering messages to its subscribers after it has missed some.
     GapsIgnored,
     /// Every owner announces that a key has expired.
@@ -112,8 +112,8 @@ pub enum Mutation {
     StepsKeyByKey,
     /// A replica applies a delta although its copy is not the state that the delta was made from.
     DeltaOnAnyState,
-    /// A node that fetches a large collection takes its first page for all of it.
-    PagesUnaccounted,
+    /// A node that fetches a large collection takes its first chunk for all of it.
+    ChunksUnaccounted,
     /// The rows of removed elements stay on disk.
     RowsLeftBehind,
     /// A node writes a paged state although it has stored a later version than the state was made from.
@@ -203,13 +203,13 @@ pub const MUTATIONS: [Mutation; 66] = [
     Mutation::OneReporter,
     Mutation::ExpiryStaysInTrees,
     Mutation::FsyncSkippedOnOneNode,
-    Mutation::PagesSkipHints,
-    Mutation::PagesReadHintsLast,
-    Mutation::PagesHoldNoWatermark,
-    Mutation::PagesTrustOneOwner,
-    Mutation::PagesIgnoreDeletions,
-    Mutation::PagesTolerateSilence,
-    Mutation::PagesKeepForgottenHints,
+    Mutation::BackupSkipsHints,
+    Mutation::BackupReadsHintsLast,
+    Mutation::BackupHoldsNoWatermark,
+    Mutation::BackupTrustsOneOwner,
+    Mutation::BackupIgnoresDeletions,
+    Mutation::BackupToleratesSilence,
+    Mutation::BackupKeepsForgottenHints,
     Mutation::GapsIgnored,
     Mutation::ExpiryByEveryOwner,
     Mutation::ExpiryUnread,
@@ -233,7 +233,7 @@ pub const MUTATIONS: [Mutation; 66] = [
     Mutation::LateReadersJoin,
     Mutation::StepsKeyByKey,
     Mutation::DeltaOnAnyState,
-    Mutation::PagesUnaccounted,
+    Mutation::ChunksUnaccounted,
     Mutation::RowsLeftBehind,
     Mutation::PagesAfterAnyVersion,
     Mutation::StagedPagesKept,

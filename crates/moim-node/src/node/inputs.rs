@@ -106,8 +106,8 @@ impl Node {
                 self.mending.search(|| self.consensus.groups_to_mend(turn), turn);
                 self.watch_transfers();
             }
-            Timer::ExchangePage(peer, exchange) => {
-                self.anti_entropy.on_page_due(peer, exchange, turn);
+            Timer::ExchangeChunk(peer, exchange) => {
+                self.anti_entropy.on_chunk_due(peer, exchange, turn);
             }
             Timer::BulkAnswer(number) => self.anti_entropy.on_bulk_answer_due(number, turn),
             Timer::Limits => self.on_limits_tick(),
@@ -265,9 +265,9 @@ impl Node {
 
     fn on_catch_up(&mut self, from: NodeId, message: CatchUpMessage) {
         match message {
-            CatchUpMessage::Page(op, page) if self.coordinator.quorums().awaits_load(op) => {
+            CatchUpMessage::Chunk(op, chunk) if self.coordinator.quorums().awaits_load(op) => {
                 let refusal = WriteResult::Refused(ReplicaError::CatchUp);
-                let result = page.map_or(refusal, |_| WriteResult::Stored);
+                let result = chunk.map_or(refusal, |_| WriteResult::Stored);
                 self.coordinator.quorums_mut().on_load_reply(from, op, result, &mut self.turn);
             }
             message => self.replica.on_catch_up(from, message, &mut self.turn),
@@ -493,8 +493,8 @@ impl Node {
         if self.replica.awaits_rows(id) {
             return self.replica.on_rows(id, page, turn);
         }
-        if self.replica.awaits_removal_page(id) {
-            return self.replica.on_removal_page(page, turn);
+        if self.replica.awaits_removal_chunk(id) {
+            return self.replica.on_removal_chunk(page, turn);
         }
         if self.ring_change.awaits_page(id) {
             return self.ring_change.on_page(id, &page, turn);

@@ -49,7 +49,7 @@ impl Node {
                     self.mending.supplier().on_read(from, op, read, turn);
                 }
             }
-            RecoveryMessage::Page(op, page) => self.mending.on_page(from, op, page, turn),
+            RecoveryMessage::Chunk(op, chunk) => self.mending.on_chunk(from, op, chunk, turn),
         }
     }
 

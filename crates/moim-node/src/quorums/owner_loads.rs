@@ -5,8 +5,8 @@
 //! load the collection and to hold it. The owners and fallbacks count as they do for the write. If too few are ready in
 //! time, the step fails before it has run.
 //!
-//! Below feature level 3, a peer has no message for this. A request for the first page makes it load the collection too,
-//! but costs it the hashes of a page. It is therefore sent only if this node has itself just loaded the collection.
+//! Below feature level 3, a peer has no message for this. A request for the first chunk makes it load the collection too,
+//! but costs it the hashes of a chunk. It is therefore sent only if this node has itself just loaded the collection.
 
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
@@ -20,7 +20,7 @@ use super::{StepEvent, StepPart};
 use crate::admitted::{AdmittedRequest, unavailable};
 use crate::api::{Intent, ReplicaError};
 use crate::membership::FeatureLevel;
-use crate::message::{CatchUpMessage, LoadRequest, Message, OpId, PageRequest, WriteResult};
+use crate::message::{CatchUpMessage, ChunkRequest, LoadRequest, Message, OpId, WriteResult};
 use crate::turn::{Timer, Turn};
 
 /// A step lets other requests go first when a load has taken this many milliseconds.
@@ -61,7 +61,7 @@ impl LoadOp {
             let known = Some(wanted.clone());
             CatchUpMessage::Request(
                 id,
-                PageRequest { namespace, key, wanted, known, from: 0, spans: None },
+                ChunkRequest { namespace, key, wanted, known, from: 0, spans: None },
             )
         };
         turn.send_plain(node, Message::CatchUp(Box::new(message)));
@@ -154,7 +154,7 @@ impl Quorums {
         }
     }
 
-    /// Whether a page with this id answers a request that was sent in place of a [`LoadRequest`].
+    /// Whether a chunk with this id answers a request that was sent in place of a [`LoadRequest`].
     pub(crate) fn awaits_load(&self, id: OpId) -> bool {
         matches!(self.operations.get(id), Some(Operation::Load(_)))
     }
@@ -185,7 +185,7 @@ impl Quorums {
                 StepEvent::Loaded
             }
             Verdict::Impossible if op.has_level_3 => op.failure(),
-            // An owner that is behind has no page to send, but it may still take the write.
+            // An owner that is behind has no chunk to send, but it may still take the write.
             Verdict::Impossible => StepEvent::Loaded,
         };
         self.step_events.push_back((op.part, event));

@@ -1,7 +1,7 @@
 //! Answers the questions with which a coordinator reads a namespace for a backup (`coordinator/objects`).
 //!
 //! Objects are listed from disk, so a backup does not displace the cache. A listing never ends between two keys with the
-//! same hash, because the next page starts at a hash.
+//! same hash, because the next chunk starts at a hash.
 
 use bytes::Bytes;
 use moim_core::clock::Hlc;
@@ -115,12 +115,12 @@ impl Replica {
     pub(crate) fn on_objects_listed(
         &mut self,
         id: ReadId,
-        page: Result<ListedPage, String>,
+        chunk: Result<ListedPage, String>,
         turn: &mut Turn,
     ) {
         let Some(mut listing) = self.object_listings.remove(&id) else { return };
         let (asker, Place { partition, namespace }) = (listing.asker, listing.place);
-        let Ok(page) = page else {
+        let Ok(chunk) = chunk else {
             turn.stats.disk_reads_failed += 1;
             return reply(asker, Err(ReplicaError::Disk), turn);
         };
@@ -132,8 +132,8 @@ impl Replica {
         if !turn.placement.is_known_at(listing.record, partition) {
             return reply(asker, Err(ReplicaError::NotReady), turn);
         }
-        let last_key = page.entries.last().filter(|_| page.more).map(|(key, _)| key.clone());
-        listing.entries.extend(page.entries);
+        let last_key = chunk.entries.last().filter(|_| chunk.more).map(|(key, _)| key.clone());
+        listing.entries.extend(chunk.entries);
         if let Some(last_key) = last_key {
             let hash = keyspace::hash_of(&last_key);
             if keyspace::hash_of(&listing.entries[0].0) == hash {

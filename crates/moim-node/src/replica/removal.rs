@@ -15,7 +15,7 @@
 //! objects travel as ordinary writes, so newer versions win.
 //!
 //! The node drops nothing while it hands over or keeps a tree. After a restart it resumes at the
-//! last page that the owners acknowledged.
+//! last chunk that the owners acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,12 +34,12 @@ use crate::turn::Turn;
 use crate::{keyspace, wire};
 
 /// The objects that are read and sent at once.
-const PAGE_KEYS: usize = 128;
+const CHUNK_KEYS: usize = 128;
 
-/// How long the owners may take to store a page, in milliseconds.
-const PAGE_MS: u32 = 10_000;
+/// How long the owners may take to store a chunk, in milliseconds.
+const CHUNK_MS: u32 = 10_000;
 
-/// The pause before a page is tried again, in milliseconds.
+/// The pause before a chunk is tried again, in milliseconds.
 const RETRY_MS: u64 = 1_000;
 
 /// The hand-over by a removed node.
@@ -60,18 +60,18 @@ pub(super) struct Removal {
 
 #[derive(Debug)]
 enum Stage {
-    /// The next page is read at this time on the monotonic clock.
+    /// The next chunk is read at this time on the monotonic clock.
     Paused(u64),
     Reading(ReadId),
-    Sending(SentPage),
+    Sending(SentChunk),
 }
 
 #[derive(Debug)]
-struct SentPage {
+struct SentChunk {
     /// The writes that are not acknowledged yet, with the owners that they went to.
     awaited: BTreeMap<OpId, NodeId>,
     objects: u64,
-    /// The persisted key after the page.
+    /// The persisted key after the chunk.
     next: Bytes,
     until_mono_ms: u64,
 }
@@ -134,7 +134,7 @@ impl Removal {
         let count = |damage| kept.values().filter(|&&worst| worst == damage).count() as u64;
         self.view.kept_only_copies = count(Damage::Total);
         self.view.kept_newer_copies = count(Damage::Writes);
-        // The page that is on its way may have other owners now.
+        // The chunk that is on its way may have other owners now.
         (self.judged, self.lost, self.stage) = (now.version, lost, Stage::Paused(0));
     }
 
@@ -151,13 +151,13 @@ impl Removal {
             self.judge(now, turn);
         }
         match &self.stage {
-            Stage::Paused(until) if *until <= turn.now.mono_ms => self.read_page(turn),
-            Stage::Sending(page) => {
-                let is_late = page.until_mono_ms <= turn.now.mono_ms;
-                let mut owners = page.awaited.values().copied();
+            Stage::Paused(until) if *until <= turn.now.mono_ms => self.read_chunk(turn),
+            Stage::Sending(chunk) => {
+                let is_late = chunk.until_mono_ms <= turn.now.mono_ms;
+                let mut owners = chunk.awaited.values().copied();
                 if let Some(owner) = owners.find(|&it| is_late || !turn.peers.is_connected(it)) {
                     let why = if is_late {
-                        ReplicaError::NoAnswer(PAGE_MS)
+                        ReplicaError::NoAnswer(CHUNK_MS)
                     } else {
                         ReplicaError::Unreachable
                     };
@@ -172,9 +172,9 @@ impl Removal {
         (self.view.wait, self.stage) = (Some(wait), Stage::Paused(turn.now.mono_ms + RETRY_MS));
     }
 
-    /// Reads a page from the next tree that is not finished. The page may reach into later trees,
+    /// Reads a chunk from the next tree that is not finished. The chunk may reach into later trees,
     /// so empty trees cost no read each.
-    fn read_page(&mut self, turn: &mut Turn) {
+    fn read_chunk(&mut self, turn: &mut Turn) {
         let range = |place: &Place| keyspace::data_range(place.partition, place.namespace, 0);
         while self.lost.first().is_some_and(|place| range(place).1 <= self.from) {
             self.lost.pop_first();
@@ -183,15 +183,15 @@ impl Removal {
         let (id, from) = (turn.store.next_read(), start.max(self.from.clone()));
         self.stage = Stage::Reading(id);
         let (family, to) = (Family::Data, keyspace::data_end());
-        turn.effects.push(Effect::List { id, family, from, to, limit: PAGE_KEYS });
+        turn.effects.push(Effect::List { id, family, from, to, limit: CHUNK_KEYS });
     }
 
-    fn send_page(&mut self, page: ListedPage, turn: &mut Turn) {
-        let last = page.entries.last().filter(|_| page.more);
+    fn send_chunk(&mut self, chunk: ListedPage, turn: &mut Turn) {
+        let last = chunk.entries.last().filter(|_| chunk.more);
         let next = last.map_or_else(keyspace::data_end, |(key, _)| keyspace::after(key));
-        let until_mono_ms = turn.now.mono_ms + u64::from(PAGE_MS);
-        let mut sent = SentPage { awaited: BTreeMap::new(), objects: 0, next, until_mono_ms };
-        for (persisted, object) in page.entries {
+        let until_mono_ms = turn.now.mono_ms + u64::from(CHUNK_MS);
+        let mut sent = SentChunk { awaited: BTreeMap::new(), objects: 0, next, until_mono_ms };
+        for (persisted, object) in chunk.entries {
             let target = turn.placement.target_of(&persisted);
             let Some(target) = target.filter(|it| self.lost.contains(&it.place())) else {
                 continue;
@@ -202,24 +202,24 @@ impl Removal {
                     return self.retry(RemovalWait::Owner(owner, turn.why_not(owner)), turn);
                 }
                 let (op, key, object) = (turn.next_op(), target.shared_key(), object.clone());
-                let (namespace, budget_ms) = (target.namespace, PAGE_MS);
+                let (namespace, budget_ms) = (target.namespace, CHUNK_MS);
                 sent.awaited.insert(op, owner);
                 turn.send_plain(owner, Message::Write { op, namespace, key, object, budget_ms });
             }
         }
         self.stage = Stage::Sending(sent);
-        self.end_page(turn);
+        self.end_chunk(turn);
     }
 
-    /// Goes on to the next page if the owners have acknowledged every write of this one.
-    fn end_page(&mut self, turn: &mut Turn) {
-        if let Stage::Sending(page) = &self.stage
-            && page.awaited.is_empty()
+    /// Goes on to the next chunk if the owners have acknowledged every write of this one.
+    fn end_chunk(&mut self, turn: &mut Turn) {
+        if let Stage::Sending(chunk) = &self.stage
+            && chunk.awaited.is_empty()
         {
-            self.view.handed_over += page.objects;
-            (self.from, self.view.wait) = (page.next.clone(), None);
+            self.view.handed_over += chunk.objects;
+            (self.from, self.view.wait) = (chunk.next.clone(), None);
             (turn.bookmarks.removal, turn.bookmarks.is_changed) = (self.from.clone(), true);
-            self.read_page(turn);
+            self.read_chunk(turn);
         }
     }
 
@@ -260,7 +260,7 @@ impl Replica {
         self.removal = former.map(|former| Box::new(Removal::new(former, turn)));
     }
 
-    /// Starts the hand-over, or retries a page. Called on every tick.
+    /// Starts the hand-over, or retries a chunk. Called on every tick.
     pub(crate) fn continue_removal(&mut self, turn: &mut Turn) {
         if let Some(removal) = &mut self.removal {
             removal.go_on(turn);
@@ -268,16 +268,16 @@ impl Replica {
     }
 
     /// Whether the hand-over waits for this read.
-    pub(crate) fn awaits_removal_page(&self, id: ReadId) -> bool {
+    pub(crate) fn awaits_removal_chunk(&self, id: ReadId) -> bool {
         self.removal
             .as_ref()
             .is_some_and(|it| matches!(it.stage, Stage::Reading(read) if read == id))
     }
 
-    pub(crate) fn on_removal_page(&mut self, page: Result<ListedPage, String>, turn: &mut Turn) {
+    pub(crate) fn on_removal_chunk(&mut self, chunk: Result<ListedPage, String>, turn: &mut Turn) {
         let Some(removal) = &mut self.removal else { return };
-        match page {
-            Ok(page) => removal.send_page(page, turn),
+        match chunk {
+            Ok(chunk) => removal.send_chunk(chunk, turn),
             Err(error) => removal.retry(RemovalWait::Disk(error), turn),
         }
     }
@@ -285,10 +285,10 @@ impl Replica {
     /// Handles an owner's answer, if it is for a write of the hand-over.
     pub(super) fn on_removal_reply(&mut self, op: OpId, result: &WriteResult, turn: &mut Turn) {
         let Some(removal) = &mut self.removal else { return };
-        let Stage::Sending(page) = &mut removal.stage else { return };
-        let Some(owner) = page.awaited.remove(&op) else { return };
+        let Stage::Sending(chunk) = &mut removal.stage else { return };
+        let Some(owner) = chunk.awaited.remove(&op) else { return };
         match result {
-            WriteResult::Stored | WriteResult::Superseded { .. } => removal.end_page(turn),
+            WriteResult::Stored | WriteResult::Superseded { .. } => removal.end_chunk(turn),
             WriteResult::Refused(why) => {
                 removal.retry(RemovalWait::Owner(owner, why.clone()), turn);
             }

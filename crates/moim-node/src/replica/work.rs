@@ -13,7 +13,7 @@ use crate::exchange::Answer;
 use crate::keyspace;
 use crate::limits::tombstone;
 use crate::locks::marked;
-use crate::message::{Message, PageRequest, ReadPart, ReadResult, WriteResult};
+use crate::message::{ChunkRequest, Message, ReadPart, ReadResult, WriteResult};
 use crate::store::CacheLookup;
 use crate::stored::StoredObject;
 use crate::target::{Asker, Target};
@@ -43,8 +43,8 @@ pub(crate) enum Work {
     Read { asker: Asker, target: Target, want: ReadPart, is_use: bool, from_disk: bool },
     /// Run the work that waits for the elements of a large collection.
     CatchUp { target: Target },
-    /// Send the first page of the copy, which is a large collection.
-    Supply { asker: Asker, target: Target, request: Box<PageRequest> },
+    /// Send the first chunk of the copy, which is a large collection.
+    Supply { asker: Asker, target: Target, request: Box<ChunkRequest> },
     /// Create a new sibling version.
     MakeSibling(Box<NewSibling>),
     /// Send a hinted object to an owner.
@@ -211,7 +211,7 @@ impl Replica {
             Work::Read { asker, .. } => Self::refuse_read(asker, why, turn),
             Work::AtomicKey { number, .. } => self.refuse_atomic(number, &why, turn),
             Work::CatchUp { target } => self.refuse_catch_up(&target.data_key, &why, turn),
-            Work::Supply { asker, .. } => Self::send_page(asker, None, NOTHING, turn),
+            Work::Supply { asker, .. } => Self::send_chunk(asker, None, NOTHING, turn),
             Work::MakeSibling(write) => Self::not_made(&write, why, turn),
             Work::HandOff(handoff) => self.handoff_failed(&handoff, turn),
             Work::Release { target } => self.release_failed(&target, turn),

@@ -68,7 +68,7 @@ pub(crate) enum Timer {
     /// Start the anti-entropy exchanges that are due.
     ExchangeTick,
     /// The rate limiter now allows the exchange with this peer and number to continue.
-    ExchangePage(NodeId, u64),
+    ExchangeChunk(NodeId, u64),
     /// The rate limiter now allows this question from a refilling peer to be answered.
     BulkAnswer(u64),
     /// Resend the hints for an owner.

@@ -4,11 +4,11 @@ use bytes::BufMut;
 use moim_core::NamespaceId;
 use moim_core::codec::{DecodeError, Put, Reader};
 
-use crate::message::{CatchUpMessage, ElementPage, LoadRequest, OpId, PageRequest};
+use crate::message::{CatchUpMessage, ChunkRequest, ElementChunk, LoadRequest, OpId};
 
 const REQUEST: u8 = 0;
-const PAGE: u8 = 1;
-const NO_PAGE: u8 = 2;
+const CHUNK: u8 = 1;
+const NO_CHUNK: u8 = 2;
 const LOAD: u8 = 3;
 const RELEASE: u8 = 4;
 const SPANS: u8 = 5;
@@ -16,7 +16,7 @@ const SPANS: u8 = 5;
 pub(super) fn put(out: &mut Vec<u8>, message: &CatchUpMessage) {
     out.put_u8(super::kind::CATCH_UP);
     let (CatchUpMessage::Request(op, _)
-    | CatchUpMessage::Page(op, _)
+    | CatchUpMessage::Chunk(op, _)
     | CatchUpMessage::Load(op, _)
     | CatchUpMessage::Release(op, ..)) = message;
     out.put_u64(op.0);
@@ -32,12 +32,12 @@ pub(super) fn put(out: &mut Vec<u8>, message: &CatchUpMessage) {
                 out.put_length_prefixed(spans);
             }
         }
-        CatchUpMessage::Page(_, Some(page)) => {
-            out.put_u8(PAGE);
-            out.put_length_prefixed(&page.stub);
-            out.put_length_prefixed(&page.elements);
+        CatchUpMessage::Chunk(_, Some(chunk)) => {
+            out.put_u8(CHUNK);
+            out.put_length_prefixed(&chunk.stub);
+            out.put_length_prefixed(&chunk.elements);
         }
-        CatchUpMessage::Page(_, None) => out.put_u8(NO_PAGE),
+        CatchUpMessage::Chunk(_, None) => out.put_u8(NO_CHUNK),
         CatchUpMessage::Load(_, request) => {
             out.put_u8(LOAD);
             out.put_u32(request.namespace.0);
@@ -57,7 +57,7 @@ pub(super) fn take(reader: &mut Reader) -> Result<CatchUpMessage, DecodeError> {
     let op = OpId(reader.u64("operation")?);
     Ok(match reader.u8("step of a catch-up")? {
         step @ (REQUEST | SPANS) => {
-            let request = PageRequest {
+            let request = ChunkRequest {
                 namespace: NamespaceId(reader.u32("namespace")?),
                 key: reader.slice("key")?,
                 wanted: reader.slice("wanted state")?,
@@ -67,9 +67,9 @@ pub(super) fn take(reader: &mut Reader) -> Result<CatchUpMessage, DecodeError> {
             };
             CatchUpMessage::Request(op, request)
         }
-        PAGE => {
+        CHUNK => {
             let (stub, elements) = (reader.slice("stub")?, reader.slice("elements")?);
-            CatchUpMessage::Page(op, Some(ElementPage { stub, elements }))
+            CatchUpMessage::Chunk(op, Some(ElementChunk { stub, elements }))
         }
         LOAD => {
             let request = LoadRequest {
@@ -83,6 +83,6 @@ pub(super) fn take(reader: &mut Reader) -> Result<CatchUpMessage, DecodeError> {
         RELEASE => {
             CatchUpMessage::Release(op, NamespaceId(reader.u32("namespace")?), reader.slice("key")?)
         }
-        _ => CatchUpMessage::Page(op, None),
+        _ => CatchUpMessage::Chunk(op, None),
     })
 }

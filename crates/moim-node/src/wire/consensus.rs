@@ -9,7 +9,7 @@ use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
 
 use super::submission;
-use crate::group::{Ballot, ConsensusMessage, Entry, GroupMessage, Page, Promise, Round, State};
+use crate::group::{Ballot, Chunk, ConsensusMessage, Entry, GroupMessage, Promise, Round, State};
 use crate::keyspace;
 use crate::message::OpId;
 
@@ -93,15 +93,15 @@ fn put_group(out: &mut Vec<u8>, message: &GroupMessage) {
         }
         GroupMessage::WantEntry(after) => put_index(out, 8, *after),
         GroupMessage::WantSweep(applied) => put_index(out, 9, *applied),
-        GroupMessage::WantPage(op, from) => {
+        GroupMessage::WantChunk(op, from) => {
             out.put_u8(10);
             out.put_u64(op.0);
             out.put_length_prefixed(from);
         }
-        GroupMessage::Page(op, page) => {
+        GroupMessage::Chunk(op, chunk) => {
             out.put_u8(11);
             out.put_u64(op.0);
-            put_option(out, page.as_ref(), put_page);
+            put_option(out, chunk.as_ref(), put_chunk);
         }
     }
 }
@@ -136,8 +136,8 @@ fn group(reader: &mut Reader) -> Result<GroupMessage, DecodeError> {
         }
         8 => GroupMessage::WantEntry(index(reader)?),
         9 => GroupMessage::WantSweep(index(reader)?),
-        10 => GroupMessage::WantPage(op(reader)?, reader.slice("start of a page")?),
-        11 => GroupMessage::Page(op(reader)?, option(reader, page)?),
+        10 => GroupMessage::WantChunk(op(reader)?, reader.slice("start of a page")?),
+        11 => GroupMessage::Chunk(op(reader)?, option(reader, chunk)?),
         _ => return Err(DecodeError::Invalid("group message")),
     })
 }
@@ -182,19 +182,19 @@ fn entry(reader: &mut Reader) -> Result<Arc<Entry>, DecodeError> {
     Entry::decode(Bytes::copy_from_slice(&reader.slice("entry")?)).map(Arc::new)
 }
 
-fn put_page(out: &mut Vec<u8>, page: &Page) {
-    page.before.put(out);
-    out.put_varint(page.after);
-    put_option(out, page.next.as_ref(), |out, next| out.put_length_prefixed(next));
-    out.put_varint(page.rows.len() as u64);
-    for (key, value) in &page.rows {
+fn put_chunk(out: &mut Vec<u8>, chunk: &Chunk) {
+    chunk.before.put(out);
+    out.put_varint(chunk.after);
+    put_option(out, chunk.next.as_ref(), |out, next| out.put_length_prefixed(next));
+    out.put_varint(chunk.rows.len() as u64);
+    for (key, value) in &chunk.rows {
         out.put_length_prefixed(key);
         out.put_length_prefixed(value);
     }
 }
 
-fn page(reader: &mut Reader) -> Result<Page, DecodeError> {
-    Ok(Page {
+fn chunk(reader: &mut Reader) -> Result<Chunk, DecodeError> {
+    Ok(Chunk {
         before: State::take(reader)?,
         after: index(reader)?,
         next: option(reader, |it| it.slice("start of a page"))?,

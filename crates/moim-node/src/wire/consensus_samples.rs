@@ -10,8 +10,8 @@ use moim_core::merkle::Place;
 use crate::api::{Action, Expiry, Failure, Outcome, Request};
 use crate::consistent::{Change, ChangeKind, Changes, Operation, Precondition, Watch};
 use crate::group::{
-    Answer, Ballot, ConsensusMessage, Contents, Entry, GroupMessage, LoggedChange, LoggedKind,
-    Page, Promise, Reply, RequestKey, Round, Route, RowWrite, State, Submission,
+    Answer, Ballot, Chunk, ConsensusMessage, Contents, Entry, GroupMessage, LoggedChange,
+    LoggedKind, Promise, Reply, RequestKey, Round, Route, RowWrite, State, Submission,
 };
 use crate::keyspace;
 use crate::message::{Message, OpId};
@@ -138,11 +138,11 @@ fn of_owners(op: OpId) -> impl Iterator<Item = GroupMessage> {
         GroupMessage::Entries(vec![entry], 9),
         GroupMessage::WantEntry(8),
         GroupMessage::WantSweep(8),
-        GroupMessage::WantPage(op, "key".into()),
-        GroupMessage::Page(op, None),
-        GroupMessage::Page(
+        GroupMessage::WantChunk(op, "key".into()),
+        GroupMessage::Chunk(op, None),
+        GroupMessage::Chunk(
             op,
-            Some(Page { rows, next: Some("next".into()), before: state(), after: 10 }),
+            Some(Chunk { rows, next: Some("next".into()), before: state(), after: 10 }),
         ),
     ]
     .into_iter()

@@ -8,7 +8,7 @@ use moim_core::merkle::{GROUPS, Place, Slice};
 use moim_core::ring::Partition;
 
 use crate::exchange::{
-    Answer, BulkPage, ExchangeQuestion, PageOfEntries, SliceGroups, SliceSum, Span, Terms,
+    Answer, BulkChunk, ChunkOfEntries, ExchangeQuestion, SliceGroups, SliceSum, Span, Terms,
 };
 use crate::keyspace;
 
@@ -60,12 +60,12 @@ pub(super) fn put_ask(out: &mut Vec<u8>, ask: &ExchangeQuestion) {
             });
             put_place(out, *place);
         }
-        ExchangeQuestion::Entries(page) => {
-            put_list(out, 4, &page.entries, |out, &entry| out.put_u64(entry));
-            put_place(out, page.place);
-            out.put_u32(page.from_hash);
-            put_bound(out, page.below);
-            put_list(out, 0, &page.slices, |out, slice| {
+        ExchangeQuestion::Entries(chunk) => {
+            put_list(out, 4, &chunk.entries, |out, &entry| out.put_u64(entry));
+            put_place(out, chunk.place);
+            out.put_u32(chunk.from_hash);
+            put_bound(out, chunk.below);
+            put_list(out, 0, &chunk.slices, |out, slice| {
                 out.put_u64(slice.end_ms());
                 out.put_u8(slice.class());
             });
@@ -86,11 +86,11 @@ pub(super) fn put_ask(out: &mut Vec<u8>, ask: &ExchangeQuestion) {
             out.put_u16(first.get());
             out.put_u16(last.get());
         }
-        ExchangeQuestion::Bulk(page) => {
+        ExchangeQuestion::Bulk(chunk) => {
             out.put_u8(8);
-            out.put_u16(page.last.get());
-            page.empty.iter().for_each(|&word| out.put_u64(word));
-            out.put_slice(&page.from);
+            out.put_u16(chunk.last.get());
+            chunk.empty.iter().for_each(|&word| out.put_u64(word));
+            out.put_slice(&chunk.from);
         }
     }
 }
@@ -119,7 +119,7 @@ pub(super) fn ask(mut reader: Reader) -> Result<ExchangeQuestion, DecodeError> {
             let (from_hash, below) = (reader.u32("hash")?, bound(reader)?);
             reader.u8("slices")?;
             let slices = list(reader, slice)?;
-            ExchangeQuestion::Entries(PageOfEntries { place, slices, from_hash, below, entries })
+            ExchangeQuestion::Entries(ChunkOfEntries { place, slices, from_hash, below, entries })
         }
         5 => {
             let namespace = NamespaceId(reader.u32("namespace")?);
@@ -135,7 +135,7 @@ pub(super) fn ask(mut reader: Reader) -> Result<ExchangeQuestion, DecodeError> {
                 *word = reader.u64("empty partitions")?;
             }
             let from = reader.take("persisted key", reader.remaining())?;
-            ExchangeQuestion::Bulk(BulkPage { from, last, empty })
+            ExchangeQuestion::Bulk(BulkChunk { from, last, empty })
         }
         9 => ExchangeQuestion::EvictionTimes(partition(reader)?, partition(reader)?),
         _ => return Err(DecodeError::Invalid("question")),

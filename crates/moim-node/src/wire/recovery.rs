@@ -15,7 +15,7 @@ use crate::keyspace;
 use crate::membership::{LOSSES_MAX, Loss};
 use crate::message::OpId;
 use crate::recovery::{
-    BlockedRefill, GroupCopy, RawPage, RawRead, RawRecords, RecoveryMessage, Standing,
+    BlockedRefill, GroupCopy, RawChunk, RawRead, RawRecords, RecoveryMessage, Standing,
 };
 
 pub(super) fn put(out: &mut Vec<u8>, message: &RecoveryMessage) {
@@ -49,10 +49,10 @@ pub(super) fn put(out: &mut Vec<u8>, message: &RecoveryMessage) {
             out.put_u8(5);
             put_read(out, read);
         }
-        RecoveryMessage::Page(op, page) => {
+        RecoveryMessage::Chunk(op, chunk) => {
             out.put_u64(op.0);
             out.put_u8(6);
-            put_page(out, page);
+            put_chunk(out, chunk);
         }
     }
 }
@@ -75,7 +75,7 @@ pub(super) fn take(reader: &mut Reader) -> Result<RecoveryMessage, DecodeError> 
         }
         3 => Ok(RecoveryMessage::Release { op }),
         5 => Ok(RecoveryMessage::Read(op, read(reader)?)),
-        6 => Ok(RecoveryMessage::Page(op, page(reader)?)),
+        6 => Ok(RecoveryMessage::Chunk(op, chunk(reader)?)),
         _ => Err(DecodeError::Invalid("recovery step")),
     }
 }
@@ -107,7 +107,7 @@ fn read(reader: &mut Reader) -> Result<RawRead, DecodeError> {
     Ok(RawRead { records, from: reader.slice("first key")?, to: reader.slice("end of the keys")? })
 }
 
-fn put_page(out: &mut Vec<u8>, RawPage { listed, copy, progress }: &RawPage) {
+fn put_chunk(out: &mut Vec<u8>, RawChunk { listed, copy, progress }: &RawChunk) {
     out.put_varint(*progress);
     out.put_varint(listed.entries.len() as u64);
     for (key, value) in &listed.entries {
@@ -122,7 +122,7 @@ fn put_page(out: &mut Vec<u8>, RawPage { listed, copy, progress }: &RawPage) {
     });
 }
 
-fn page(reader: &mut Reader) -> Result<RawPage, DecodeError> {
+fn chunk(reader: &mut Reader) -> Result<RawChunk, DecodeError> {
     let progress = reader.varint("progress")?;
     let entries = consensus::list(reader, |it| Ok((it.slice("key")?, it.slice("value")?)))?;
     let listed = ListedPage { entries, more: consensus::flag(reader)? };
@@ -131,7 +131,7 @@ fn page(reader: &mut Reader) -> Result<RawPage, DecodeError> {
         let damaged_until = consensus::option(it, consensus::index)?.map(Hlc::from_u64);
         Ok(GroupCopy { applied, has_accepted, damaged_until })
     })?;
-    Ok(RawPage { listed, copy, progress })
+    Ok(RawChunk { listed, copy, progress })
 }
 
 fn blocked_refill(reader: &mut Reader) -> Result<BlockedRefill, DecodeError> {

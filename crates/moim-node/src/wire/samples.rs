@@ -15,7 +15,7 @@ use crate::api::{
     Action, BatchId, Expiry, Failure, Intent, NotReady, Outcome, Queue, ReplicaError, Request,
 };
 use crate::exchange::{
-    Answer, BulkPage, ExchangeQuestion, PageOfEntries, SliceGroups, SliceSum, Span, Terms,
+    Answer, BulkChunk, ChunkOfEntries, ExchangeQuestion, SliceGroups, SliceSum, Span, Terms,
 };
 use crate::gossip::entry::{GossipEntry, Heartbeat, PublishedState, Suspicion};
 use crate::heat::{HeatReport, HotKey, Usage};
@@ -27,7 +27,7 @@ use crate::message::{
 use crate::namespace::{Conflict, Namespace, NamespaceEntry};
 use crate::program::{Program, Watched};
 use crate::recovery::{
-    BlockedRefill, GroupCopy, RawPage, RawRead, RawRecords, RecoveryMessage, Standing,
+    BlockedRefill, GroupCopy, RawChunk, RawRead, RawRecords, RecoveryMessage, Standing,
 };
 use crate::update::{Condition, ExpiryCondition, Reply, Update, UpdateError};
 
@@ -334,7 +334,7 @@ fn recovery(op: OpId) -> [Message; 10] {
         read(RawRecords::SetAside),
         read(RawRecords::LostWrites(Some(place))),
         read(RawRecords::Group(place)),
-        RecoveryMessage::Page(op, RawPage { listed, copy, progress: 7 }),
+        RecoveryMessage::Chunk(op, RawChunk { listed, copy, progress: 7 }),
         ask(false),
         ask(true),
         RecoveryMessage::Answer { op, standing: Standing { blocked_refill, ..standing.clone() } },
@@ -541,7 +541,7 @@ fn exchanges() -> Vec<Message> {
     let groups = [7; GROUPS];
     let key = Bytes::from_static(b"key");
     let object = Bytes::from_static(b"object");
-    let page = PageOfEntries {
+    let chunk = ChunkOfEntries {
         place,
         slices: vec![slice, Slice::NEVER],
         from_hash: 5,
@@ -552,11 +552,11 @@ fn exchanges() -> Vec<Message> {
         ExchangeQuestion::Spans(vec![Span { first: partition, last: partition, sum: 3 }]),
         ExchangeQuestion::Slices(partition, vec![SliceSum { namespace, slice, sum: 9 }]),
         ExchangeQuestion::Leaves(place, vec![(3, groups)]),
-        ExchangeQuestion::Entries(page.clone()),
-        ExchangeQuestion::Entries(PageOfEntries { below: Some(8), ..page }),
+        ExchangeQuestion::Entries(chunk.clone()),
+        ExchangeQuestion::Entries(ChunkOfEntries { below: Some(8), ..chunk }),
         ExchangeQuestion::Object { namespace, key: key.clone(), object: object.clone() },
         ExchangeQuestion::Done(partition),
-        ExchangeQuestion::Bulk(BulkPage {
+        ExchangeQuestion::Bulk(BulkChunk {
             from: Bytes::from_static(b"from"),
             last: partition,
             empty: [5 << 60, 1, 0, 7],

@@ -164,7 +164,7 @@ fn put_reply(out: &mut Vec<u8>, reply: &Reply) {
         }
         Reply::Outcome(Outcome::Objects(objects)) => {
             let Objects::Delta(delta) = &**objects else {
-                unreachable!("a coordinator reads pages and surveys itself")
+                unreachable!("a coordinator reads chunks and surveys itself")
             };
             out.put_u8(DELTA);
             put_delta(out, delta);

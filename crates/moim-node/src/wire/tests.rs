@@ -9,7 +9,7 @@ use super::samples::{gossip_entries, info, messages, records};
 use crate::api::{Failure, Intent, Outcome, ReplicaError};
 use crate::membership::{ClusterRecord, PROTOCOL};
 use crate::message::{
-    CatchUpMessage, ElementPage, LoadRequest, MembershipMessage, PageRequest, ReadPart,
+    CatchUpMessage, ChunkRequest, ElementChunk, LoadRequest, MembershipMessage, ReadPart,
 };
 
 #[test]
@@ -288,8 +288,8 @@ fn a_peek_ends_in_a_byte_that_older_nodes_ignore() {
 }
 
 #[test]
-fn requests_and_pages_of_a_catch_up_round_trip() {
-    let request = |known| PageRequest {
+fn requests_and_chunks_of_a_catch_up_round_trip() {
+    let request = |known| ChunkRequest {
         namespace: NamespaceId(3),
         key: "k".into(),
         wanted: "wanted".into(),
@@ -297,16 +297,16 @@ fn requests_and_pages_of_a_catch_up_round_trip() {
         from: 300,
         spans: None,
     };
-    let page = ElementPage { stub: "stub".into(), elements: "elements".into() };
+    let chunk = ElementChunk { stub: "stub".into(), elements: "elements".into() };
     for step in [
         CatchUpMessage::Request(OpId(1), request(None)),
         CatchUpMessage::Request(OpId(2), request(Some("known".into()))),
         CatchUpMessage::Request(
             OpId(2),
-            PageRequest { spans: Some("spans".into()), ..request(None) },
+            ChunkRequest { spans: Some("spans".into()), ..request(None) },
         ),
-        CatchUpMessage::Page(OpId(3), Some(page)),
-        CatchUpMessage::Page(OpId(4), None),
+        CatchUpMessage::Chunk(OpId(3), Some(chunk)),
+        CatchUpMessage::Chunk(OpId(4), None),
         CatchUpMessage::Load(
             OpId(5),
             LoadRequest {

@@ -270,7 +270,7 @@ impl World {
         }
         if let Message::CatchUp(step) = &message {
             self.count("messages for catching up");
-            if let CatchUpMessage::Page(_, Some(page)) = &**step {
+            if let CatchUpMessage::Chunk(_, Some(page)) = &**step {
                 *self.tally.entry("bytes of fetched collections").or_default() +=
                     page.elements.len() as u64;
             }

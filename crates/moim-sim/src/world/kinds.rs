@@ -85,7 +85,7 @@ impl Kind {
                     GroupMessage::Accepted(..) => Self::Accepted,
                     GroupMessage::Chosen(..) => Self::Chosen,
                     GroupMessage::Entries(..) => Self::Entries,
-                    GroupMessage::Page(..) => Self::Page,
+                    GroupMessage::Chunk(..) => Self::Page,
                     _ => return false,
                 },
             },
@@ -127,7 +127,7 @@ impl Kind {
             Message::Lease(_, it) if matches!(**it, LeaseMessage::Revoke) => Self::Revoke,
             #[cfg(test)]
             Message::CatchUp(it)
-                if matches!(**it, moim_node::message::CatchUpMessage::Page(..)) =>
+                if matches!(**it, moim_node::message::CatchUpMessage::Chunk(..)) =>
             {
                 Self::Elements
             }

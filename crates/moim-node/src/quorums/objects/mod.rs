@@ -1,4 +1,4 @@
-//! Reads a namespace for a backup. For each key, a page has the last write that was acknowledged before the page began,
+//! Reads a namespace for a backup. For each key, a chunk has the last write that was acknowledged before the chunk began,
 //! or a later one. Four rules ensure that:
 //!
 //! 1. The coordinator first asks the nodes that are not owners for their hints, and then asks all owners. In a sloppy
@@ -8,18 +8,18 @@
 //!    after an older copy was read and before the deletion is read, and the deleted value would return.
 //! 3. One owner sends objects and the others send digests. The coordinator fetches the copies that differ and joins them,
 //!    including the deletions. It returns only the live values.
-//! 4. Fewer than W of the machines that may hold a write may fail to answer. Otherwise the page fails.
+//! 4. Fewer than W of the machines that may hold a write may fail to answer. Otherwise the chunk fails.
 //!
-//! A page repairs nothing. A *survey* asks the same two rounds for the roots of the Merkle trees. It finds the partitions
+//! A chunk repairs nothing. A *survey* asks the same two rounds for the roots of the Merkle trees. It finds the partitions
 //! that are empty, or unchanged since an earlier backup.
 //!
 //! | file | contents |
 //! |---|---|
-//! | `page` | the rounds of a page, and joining the copies of a key |
+//! | `chunk` | the rounds of a chunk, and joining the copies of a key |
 //! | `survey` | the rounds of a survey |
 //! | `silence` | counting the machines that did not answer |
 
-mod page;
+mod chunk;
 mod silence;
 mod survey;
 
@@ -27,7 +27,7 @@ use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::object::Collection;
 
-use self::page::PageRead;
+use self::chunk::ChunkRead;
 use self::silence::Silence;
 use self::survey::SurveyRead;
 use super::{Job, Operation, Quorums};
@@ -39,10 +39,10 @@ use crate::objects::{Answer, Part, Query, Question};
 use crate::target::Target;
 use crate::turn::{Task, Timer, Turn};
 
-/// How often a page starts again because a large collection was replaced before its elements were read.
+/// How often a chunk starts again because a large collection was replaced before its elements were read.
 const RESTARTS_MAX: u8 = 8;
 
-/// A page or a survey in progress. Each round has its own operation id, so a late answer to an earlier round is ignored.
+/// A chunk or a survey in progress. Each round has its own operation id, so a late answer to an earlier round is ignored.
 #[derive(Debug)]
 pub(crate) struct ObjectsOp {
     job: Job,
@@ -59,7 +59,7 @@ pub(crate) struct ObjectsOp {
 
 #[derive(Debug)]
 enum Reading {
-    Page(PageRead),
+    Chunk(ChunkRead),
     Survey(SurveyRead),
 }
 
@@ -90,7 +90,7 @@ impl ObjectsOp {
             return NextAction::Finish(self.failure(vec![(turn.own(), ReplicaError::NotReady)]));
         }
         match &mut self.reading {
-            Reading::Page(page) => page.step(admitted, &self.silence, turn),
+            Reading::Chunk(chunk) => chunk.step(admitted, &self.silence, turn),
             Reading::Survey(survey) => survey.step(admitted, &self.silence, turn),
         }
     }
@@ -112,8 +112,8 @@ impl Quorums {
         turn: &mut Turn,
     ) {
         let reading = match query {
-            Query::Page { from_hash, limit, .. } => {
-                Reading::Page(PageRead::new(from_hash, limit, turn))
+            Query::Chunk { from_hash, limit, .. } => {
+                Reading::Chunk(ChunkRead::new(from_hash, limit, turn))
             }
             Query::Survey { first, last } => Reading::Survey(SurveyRead::new(first..=last)),
         };
@@ -125,7 +125,7 @@ impl Quorums {
             pending: Vec::new(),
             asked_mono_ms: turn.now.mono_ms,
             restarts: 0,
-            holds_watermark: !turn.has_bug(Mutation::PagesHoldNoWatermark),
+            holds_watermark: !turn.has_bug(Mutation::BackupHoldsNoWatermark),
         };
         self.advance_objects(Box::new(op), turn);
     }
@@ -176,8 +176,8 @@ impl Quorums {
         let Some(at) = op.pending.iter().position(|node| *node == from) else { return };
         op.pending.remove(at);
         let taken = result.and_then(|answer| match (&mut op.reading, answer) {
-            (Reading::Page(page), Answer::Listing(listing)) => {
-                page.add_listing(from, listing, op.job.admitted.target.key(), turn)
+            (Reading::Chunk(chunk), Answer::Listing(listing)) => {
+                chunk.add_listing(from, listing, op.job.admitted.target.key(), turn)
             }
             (Reading::Survey(survey), Answer::Partitions(partitions)) => {
                 survey.add(from, partitions);
@@ -201,8 +201,8 @@ impl Quorums {
         let admitted = &op.job.admitted;
         let waited_ms = turn.now.mono_ms - op.asked_mono_ms;
         let has_waited_long = 4 * waited_ms >= admitted.deadline_mono_ms - admitted.started_mono_ms;
-        let is_page = matches!(op.reading, Reading::Page(_));
-        let owners = is_page.then(|| &admitted.owners[..usize::from(admitted.sets.in_force)]);
+        let is_chunk = matches!(op.reading, Reading::Chunk(_));
+        let owners = is_chunk.then(|| &admitted.owners[..usize::from(admitted.sets.in_force)]);
         if !op.silence.may_give_up(&op.pending, owners, has_waited_long, turn) {
             return watch_late(id, turn);
         }
@@ -212,7 +212,7 @@ impl Quorums {
         }
     }
 
-    /// Continues a page with the elements of a large collection.
+    /// Continues a chunk with the elements of a large collection.
     pub(super) fn on_objects_fetched(
         &mut self,
         id: OpId,
@@ -221,11 +221,11 @@ impl Quorums {
         turn: &mut Turn,
     ) {
         let Some(Operation::Objects(mut op)) = self.operations.remove(id) else { return };
-        let Reading::Page(page) = &mut op.reading else {
-            unreachable!("only a page fetches elements")
+        let Reading::Chunk(chunk) = &mut op.reading else {
+            unreachable!("only a chunk fetches elements")
         };
         match result {
-            Ok(whole) => page.add_elements(holder, whole),
+            Ok(whole) => chunk.add_elements(holder, whole),
             Err(why) if op.restarts >= RESTARTS_MAX => {
                 let outcome = op.failure(vec![(holder, why)]);
                 return self.finish(op.job.origin, outcome, turn);
@@ -233,7 +233,7 @@ impl Quorums {
             // The copy has been replaced or handed over, or its holder has failed. Other nodes may have received it
             // after they were asked, so all rounds are repeated.
             Err(why) => {
-                page.restart(turn);
+                chunk.restart(turn);
                 op.restarts += 1;
                 if why != ReplicaError::CatchUp {
                     op.silence.add(holder, why);

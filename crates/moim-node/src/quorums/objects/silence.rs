@@ -25,7 +25,7 @@ pub(super) struct Silence {
 
 impl Silence {
     pub(super) fn new(admitted: &AdmittedRequest, allow_incomplete: bool, turn: &Turn) -> Self {
-        let is_careless = turn.has_bug(Mutation::PagesTolerateSilence);
+        let is_careless = turn.has_bug(Mutation::BackupToleratesSilence);
         Self {
             failed: Vec::new(),
             acknowledgements: acknowledgements(admitted) + u8::from(is_careless),

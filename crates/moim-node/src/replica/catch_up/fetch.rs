@@ -1,4 +1,4 @@
-//! Fetches a large collection from the node that its stub names, one page at a time.
+//! Fetches a large collection from the node that its stub names, one chunk at a time.
 //!
 //! A fetch that fails keeps its elements, and the next fetch of the key continues with them. If the source has the same
 //! state, it continues at the next rank. Otherwise it starts at the first rank, and the source sends only the hashes of
@@ -14,14 +14,14 @@ use super::progress::Source;
 use super::room::Reservation;
 use super::{Transfer, encode, stub_of};
 use crate::api::ReplicaError;
-use crate::message::{CatchUpMessage, ElementPage, Message, OpId, PageRequest};
+use crate::message::{CatchUpMessage, ChunkRequest, ElementChunk, Message, OpId};
 use crate::mutations::Mutation;
 use crate::replica::Replica;
 use crate::target::Target;
 use crate::turn::Turn;
 
-/// How long a node waits for one page, in milliseconds. The source may first have to load the collection.
-const PAGE_MS: u64 = 60_000;
+/// How long a node waits for one chunk, in milliseconds. The source may first have to load the collection.
+const CHUNK_MS: u64 = 60_000;
 
 /// The same while the source is unreachable.
 const UNREACHABLE_MS: u64 = 2_000;
@@ -39,11 +39,11 @@ pub(super) struct Fetch {
     assembly: Assembly,
     /// The state that the assembly has started from.
     start: Option<Collection>,
-    /// The state of an earlier attempt, as long as the next page may consist of its elements.
+    /// The state of an earlier attempt, as long as the next chunk may consist of its elements.
     earlier: Option<Collection>,
-    /// The rank from which this attempt last went back to the first page.
+    /// The rank from which this attempt last went back to the first chunk.
     rewound_rank: usize,
-    /// Whether the current page is requested with all its elements.
+    /// Whether the current chunk is requested with all its elements.
     wants_all: bool,
     request: Request,
 }
@@ -66,7 +66,7 @@ impl Request {
     pub(super) fn is_due(&mut self, source: NodeId, turn: &Turn) -> Result<bool, ReplicaError> {
         let now_ms = turn.now.mono_ms;
         if now_ms
-            >= self.first_mono_ms + if turn.can_supply(source) { PAGE_MS } else { UNREACHABLE_MS }
+            >= self.first_mono_ms + if turn.can_supply(source) { CHUNK_MS } else { UNREACHABLE_MS }
         {
             return Err(ReplicaError::CatchUp);
         }
@@ -135,7 +135,7 @@ impl Fetch {
         }
     }
 
-    /// Goes back to the first page, and keeps the elements that have arrived.
+    /// Goes back to the first chunk, and keeps the elements that have arrived.
     fn rewind(&mut self, stub: &Collection) {
         self.earlier.get_or_insert_with(|| self.assembly.stub().clone());
         self.assembly.retarget(stub);
@@ -150,7 +150,7 @@ impl Fetch {
 
     fn ask(&self, target: &Target, turn: &mut Turn) {
         let known = self.earlier.as_ref().or(self.start.as_ref());
-        let request = PageRequest {
+        let request = ChunkRequest {
             namespace: target.namespace,
             key: target.shared_key(),
             wanted: encode(self.assembly.stub()),
@@ -162,7 +162,7 @@ impl Fetch {
         turn.send_plain(self.source, Message::CatchUp(Box::new(message)));
     }
 
-    /// Handles the source's answer that it no longer has the state. It supplies its current one from the first page on.
+    /// Handles the source's answer that it no longer has the state. It supplies its current one from the first chunk on.
     /// Returns whether the fetch continues, which it does if it has come further since the last such answer.
     fn follow_source(&mut self) -> bool {
         let rank = self.assembly.next_rank();
@@ -173,13 +173,13 @@ impl Fetch {
         is_further
     }
 
-    fn add(&mut self, page: ElementPage) -> Option<PageResult> {
-        let (supplied, wanted) = (stub_of(page.stub)?, self.assembly.stub());
+    fn add(&mut self, chunk: ElementChunk) -> Option<PageResult> {
+        let (supplied, wanted) = (stub_of(chunk.stub)?, self.assembly.stub());
         if supplied.digest() != wanted.digest() {
             (self.assembly.next_rank() == 0 && supplied.has_seen(wanted)).then_some(())?;
             self.assembly.retarget(&supplied);
         }
-        let result = self.assembly.add_page(page.elements).ok()?;
+        let result = self.assembly.add_page(chunk.elements).ok()?;
         let had_all = std::mem::replace(&mut self.wants_all, result == PageResult::Unaccounted);
         self.earlier.take_if(|_| self.wants_all);
         (!(had_all && self.wants_all)).then_some(result)
@@ -254,29 +254,29 @@ impl Replica {
         self.continue_catch_up(key, turn);
     }
 
-    /// Handles the answer to a request for a page.
-    pub(super) fn on_page(
+    /// Handles the answer to a request for a chunk.
+    pub(super) fn on_chunk(
         &mut self,
         from: NodeId,
         op: OpId,
-        page: Option<ElementPage>,
+        chunk: Option<ElementChunk>,
         turn: &mut Turn,
     ) {
         let asked = self.catch_ups.keys.iter().find(|(_, it)| {
             matches!(&it.transfer, Some((Transfer::Fetch(it), _)) if (it.source, it.request.op) == (from, op))
         });
         let Some(key) = &asked.map(|(key, _)| key.clone()) else {
-            return self.on_spans(from, op, page, turn);
+            return self.on_spans(from, op, chunk, turn);
         };
         let Some((fetch, target)) = self.fetch_of(key) else { return };
-        let Some(page) = page else {
+        let Some(chunk) = chunk else {
             if fetch.follow_source() {
                 return fetch.ask_next(target, turn);
             }
             return self.interrupt_fetch(key, turn);
         };
-        let stops_early = turn.has_bug(Mutation::PagesUnaccounted);
-        match fetch.add(page) {
+        let stops_early = turn.has_bug(Mutation::ChunksUnaccounted);
+        match fetch.add(chunk) {
             None => return self.fail_transfer(key, ReplicaError::CatchUp, turn),
             Some(PageResult::More) if stops_early => {}
             Some(PageResult::More | PageResult::Unaccounted) => {

@@ -57,7 +57,7 @@ enum Added {
 impl Load {
     fn read_page(&self, turn: &mut Turn) -> ReadId {
         let (from, to) = (self.from.clone(), keyspace::rows_range(&self.prefix).1);
-        let limit = usize::try_from(turn.options.catch_up_page_bytes.div_ceil(ROW_BYTES));
+        let limit = usize::try_from(turn.options.catch_up_chunk_bytes.div_ceil(ROW_BYTES));
         let (id, limit) = (turn.store.next_read(), limit.unwrap_or(usize::MAX));
         turn.effects.push(Effect::List { id, family: Family::Data, from, to, limit });
         id

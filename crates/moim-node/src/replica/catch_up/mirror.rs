@@ -8,7 +8,7 @@ use super::build::Goal;
 use super::fetch::Request;
 use super::{Transfer, encode, stub_of};
 use crate::api::ReplicaError;
-use crate::message::{CatchUpMessage, ElementPage, Message, OpId, PageRequest};
+use crate::message::{CatchUpMessage, ChunkRequest, ElementChunk, Message, OpId};
 use crate::replica::Replica;
 use crate::target::Target;
 use crate::turn::Turn;
@@ -41,7 +41,7 @@ impl Mirroring {
     }
 
     fn ask(&self, op: OpId, target: &Target, turn: &mut Turn) {
-        let request = PageRequest {
+        let request = ChunkRequest {
             namespace: target.namespace,
             key: target.shared_key(),
             wanted: encode(self.mirror.stub()),
@@ -67,7 +67,7 @@ impl Mirroring {
     }
 
     /// Takes an answer, and returns `None` if the fetch cannot continue.
-    fn add(&mut self, answer: Option<ElementPage>) -> Option<()> {
+    fn add(&mut self, answer: Option<ElementChunk>) -> Option<()> {
         self.request = None;
         let Some(answer) = answer else {
             // The source no longer has the state. It supplies its current one from the root on.
@@ -104,7 +104,7 @@ impl Replica {
         &mut self,
         from: NodeId,
         op: OpId,
-        answer: Option<ElementPage>,
+        answer: Option<ElementChunk>,
         turn: &mut Turn,
     ) {
         let asked = self.catch_ups.keys.iter_mut().find_map(|(key, catch_up)| {

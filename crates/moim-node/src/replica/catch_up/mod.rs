@@ -12,7 +12,7 @@
 //! |---|---|
 //! | `needs` | which work has to wait, and how it continues |
 //! | `load` | reading this node's rows |
-//! | `fetch`, `supply` | asking another node for pages, and answering such requests |
+//! | `fetch`, `supply` | asking another node for chunks, and answering such requests |
 //! | `stage` | writing the rows of a fetched collection |
 //! | `build`, `mirror` | fetching and merging paged collections in bounded memory |
 //! | `convert` | turning rows into pages while the key stays available |
@@ -228,9 +228,9 @@ impl Replica {
             }
             CatchUpMessage::Request(op, request) => {
                 let asker = turn.asker(from, op, turn.options.exchange_answer_ms);
-                self.on_page_request(asker, request, turn);
+                self.on_chunk_request(asker, request, turn);
             }
-            CatchUpMessage::Page(op, page) => self.on_page(from, op, page, turn),
+            CatchUpMessage::Chunk(op, chunk) => self.on_chunk(from, op, chunk, turn),
         }
     }
 

@@ -13,8 +13,8 @@ use crate::keyspace;
 use crate::replica::Replica;
 use crate::turn::{Purpose, Turn};
 
-/// The rows of a fetched collection are staged if its new elements take more than this many pages.
-const UNSTAGED_PAGES_MAX: u64 = 4;
+/// The rows of a fetched collection are staged if its new elements take more than this many chunks.
+const UNSTAGED_CHUNKS_MAX: u64 = 4;
 
 /// Staging pauses while this part of `unsynced_bytes_max` waits for the disk.
 const UNSYNCED_PART: u64 = 8;
@@ -76,7 +76,7 @@ impl Replica {
         let is_stored = !is_read || turn.placement.repairs(catch_up.target.place());
         turn.store.large.keep_unstored(key, &whole);
         let mut result = Ok(Some(whole.clone()));
-        if is_stored && added_bytes > UNSTAGED_PAGES_MAX * turn.options.catch_up_page_bytes {
+        if is_stored && added_bytes > UNSTAGED_CHUNKS_MAX * turn.options.catch_up_chunk_bytes {
             let bytes = usize::try_from(whole.size().bytes).unwrap_or(usize::MAX);
             match turn.check_room(&Header::Collection(whole.clone()), bytes, Purpose::WriteBack) {
                 Ok(()) => {
@@ -93,17 +93,17 @@ impl Replica {
         self.continue_catch_up(key, turn);
     }
 
-    /// Stages the next page of rows, if the disk keeps up.
+    /// Stages the next chunk of rows, if the disk keeps up.
     pub(super) fn stage(&mut self, key: &Bytes, turn: &mut Turn) {
         let is_full = turn.disk_room == DiskRoom::Exhausted;
 
-        let limits = (turn.options.catch_up_page_bytes, turn.now.mono_ms);
+        let limits = (turn.options.catch_up_chunk_bytes, turn.now.mono_ms);
         if is_full {
             turn.store.write_rows(|rows, writes| rows.discard(|staged, _| staged == key, writes));
         } else if is_disk_behind(turn) {
             return self.catch_ups.tick_within(1, turn);
         } else if !turn.store.write_rows(|rows, writes| rows.stage(key, limits, writes)) {
-            // Staging never repeats a page, so the time can stand for its position.
+            // Staging never repeats a chunk, so the time can stand for its position.
             self.catch_ups.progress.note(key, Source::Peer, turn.now.mono_ms, turn.now.mono_ms);
             return self.catch_ups.tick_within(1, turn);
         }

@@ -1,7 +1,7 @@
-//! Answers the requests of other nodes for the pages of a large collection.
+//! Answers the requests of other nodes for the chunks of a large collection.
 //!
 //! The source supplies exactly the stub's state if that is still in its memory. Otherwise it supplies its own copy,
-//! provided that the copy includes that state. All pages then come from one snapshot.
+//! provided that the copy includes that state. All chunks then come from one snapshot.
 
 use moim_core::object::paged::attempt;
 use moim_core::object::{Collection, Header};
@@ -9,13 +9,18 @@ use moim_core::object::{Collection, Header};
 use super::build::Goal;
 use super::{Need, TICK_MS, Transfer, Waiter, encode, stub_of};
 use crate::api::BatchId;
-use crate::message::{CatchUpMessage, ElementPage, Message, PageRequest};
+use crate::message::{CatchUpMessage, ChunkRequest, ElementChunk, Message};
 use crate::replica::{Replica, Work};
 use crate::target::{Asker, Target};
 use crate::turn::{NOTHING, Turn};
 
 impl Replica {
-    pub(super) fn on_page_request(&mut self, asker: Asker, request: PageRequest, turn: &mut Turn) {
+    pub(super) fn on_chunk_request(
+        &mut self,
+        asker: Asker,
+        request: ChunkRequest,
+        turn: &mut Turn,
+    ) {
         let digest = stub_of(request.wanted.clone()).map(|wanted| wanted.digest());
         let lent = |digest| self.catch_ups.lent.get(&digest).map(|(state, _)| state.clone());
         if let Some(state) = digest.and_then(|it| lent(it).or_else(|| turn.store.large.find(it))) {
@@ -25,20 +30,20 @@ impl Replica {
             Some(target) if request.from == 0 => {
                 self.work(Work::Supply { asker, target, request: Box::new(request) }, turn);
             }
-            _ => Self::send_page(asker, None, NOTHING, turn),
+            _ => Self::send_chunk(asker, None, NOTHING, turn),
         }
     }
 
-    /// Answers a request for the first page from this node's copy, which `batch` has written.
+    /// Answers a request for the first chunk from this node's copy, which `batch` has written.
     pub(in crate::replica) fn supply_own(
         &mut self,
-        (asker, target, request): (Asker, Target, Box<PageRequest>),
+        (asker, target, request): (Asker, Target, Box<ChunkRequest>),
         (held, batch): (Option<&Header>, BatchId),
         turn: &mut Turn,
     ) {
         let own = held.and_then(Header::large).zip(stub_of(request.wanted.clone()));
         let Some((own, _)) = own.filter(|(own, wanted)| own.has_seen(wanted)) else {
-            return Self::send_page(asker, None, NOTHING, turn);
+            return Self::send_chunk(asker, None, NOTHING, turn);
         };
         let opened = self.open_own(&target.data_key, held, turn);
         if let Some(state) = turn.store.large.find(own.digest()) {
@@ -49,7 +54,7 @@ impl Replica {
         let is_mirroring =
             matches!(transfer, Some(Transfer::Build(it)) if matches!(it.goal, Goal::Fetch(_)));
         if opened.is_err() || is_mirroring {
-            return Self::send_page(asker, None, NOTHING, turn);
+            return Self::send_chunk(asker, None, NOTHING, turn);
         }
         let limits = (asker.until_mono_ms, request.wanted.len());
         let work = Box::new(Work::Supply { asker, target: target.clone(), request });
@@ -59,13 +64,13 @@ impl Replica {
     fn supply(
         &mut self,
         asker: Asker,
-        request: &PageRequest,
+        request: &ChunkRequest,
         (state, reveals): (Collection, BatchId),
         turn: &mut Turn,
     ) {
         let to_usize = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
         let (known, bytes) =
-            (request.known.clone().and_then(stub_of), turn.options.catch_up_page_bytes);
+            (request.known.clone().and_then(stub_of), turn.options.catch_up_chunk_bytes);
         // The pages that a transfer reads must not fill the cache.
         let state = state.unloaded();
         let elements = match request.spans.clone() {
@@ -77,22 +82,27 @@ impl Replica {
         };
         let Some(elements) = elements else {
             self.catch_ups.lent.remove(&state.digest());
-            return Self::send_page(asker, None, NOTHING, turn);
+            return Self::send_chunk(asker, None, NOTHING, turn);
         };
-        Self::send_page(asker, Some(ElementPage { stub: encode(&state), elements }), reveals, turn);
+        Self::send_chunk(
+            asker,
+            Some(ElementChunk { stub: encode(&state), elements }),
+            reveals,
+            turn,
+        );
         let until_mono_ms = turn.now.mono_ms + u64::from(turn.options.exchange_answer_ms);
         self.catch_ups.lent.insert(state.digest(), (state, until_mono_ms));
         self.catch_ups.tick_within(TICK_MS, turn);
     }
 
-    /// Sends a page, or `None` if this node cannot supply the state.
-    pub(in crate::replica) fn send_page(
+    /// Sends a chunk, or `None` if this node cannot supply the state.
+    pub(in crate::replica) fn send_chunk(
         asker: Asker,
-        page: Option<ElementPage>,
+        chunk: Option<ElementChunk>,
         reveals: BatchId,
         turn: &mut Turn,
     ) {
-        let message = Message::CatchUp(Box::new(CatchUpMessage::Page(asker.op, page)));
+        let message = Message::CatchUp(Box::new(CatchUpMessage::Chunk(asker.op, chunk)));
         turn.send(asker.node, reveals, message);
     }
 }

@@ -287,7 +287,7 @@ impl Turn {
 
     fn read_deadline_pages(&mut self) {
         let durable = self.durable();
-        if let Some(from) = self.deadlines.window.next_page(self.store.last_batch(), durable) {
+        if let Some(from) = self.deadlines.window.next_chunk(self.store.last_batch(), durable) {
             let (id, to) = (self.store.next_read(), Bytes::from_static(&keyspace::DEADLINES_END));
             self.deadlines.window.note_read(id);
             self.effects.push(Effect::List {

@@ -88,7 +88,7 @@ impl Window {
     }
 
     /// Continues to refill a window that is half empty. Returns the key from which to read a page now.
-    pub(super) fn next_page(&mut self, last: BatchId, durable: BatchId) -> Option<Bytes> {
+    pub(super) fn next_chunk(&mut self, last: BatchId, durable: BatchId) -> Option<Bytes> {
         let end = self.end.as_ref().filter(|_| self.bytes <= self.bytes_max / 2)?;
         let new = || Refill { batch: last, read: None, changes: BTreeMap::new() };
         let refill = self.refill.get_or_insert_with(new);
@@ -146,7 +146,7 @@ mod tests {
                         all.remove(&removed);
                         window.note(removed, false);
                     }
-                    4 => if let Some(from) = window.next_page(BatchId(0), BatchId(0)) {
+                    4 => if let Some(from) = window.next_chunk(BatchId(0), BatchId(0)) {
                         window.note_read(ReadId(1));
                         let mut rest = all.range(from..).map(|row| (row.clone(), Bytes::new()));
                         let entries = rest.by_ref().take(4).collect();

@@ -1,7 +1,7 @@
 //! The last act of some runs: backups are read while clients write and nodes fail.
 //!
 //! The reader uses the rules of `moim backup`. It surveys each partition, skips it if it is empty, reuses its earlier result
-//! if its fingerprint is unchanged, and otherwise reads its pages. A failed request is retried on any node. [`Ledger`]
+//! if its fingerprint is unchanged, and otherwise reads its chunks. A failed request is retried on any node. [`Ledger`]
 //! judges each backup. After healing, a last backup must succeed.
 
 mod ledger;
@@ -38,7 +38,7 @@ const WRITES: usize = 25;
 /// How often a backup retries requests during faults before it gives up.
 const RETRIES_MAX: usize = 30;
 
-/// The timeout of a page. It lets the coordinator give up on slow nodes.
+/// The timeout of a chunk. It lets the coordinator give up on slow nodes.
 const TIMEOUT_MS: u32 = 3_000;
 
 /// The start of the keys of this act, and the hash tags that put them into two partitions.
@@ -205,15 +205,16 @@ impl Act<'_> {
             if self.random.chance(500) {
                 self.write();
             }
-            // The smallest page has 16 keys.
-            let query = Query::Page { partition, from_hash, limit: 1 };
-            let Objects::Page(mut page) = self.ask(id, query)? else { return None };
+            // The smallest chunk has 16 keys.
+            let query = Query::Chunk { partition, from_hash, limit: 1 };
+            let Objects::Chunk(mut chunk) = self.ask(id, query)? else { return None };
             // The pages of a collection are read at once, because later writes can delete them.
-            for collection in page.entries.iter_mut().filter_map(|(_, it)| it.collection.as_mut()) {
+            for collection in chunk.entries.iter_mut().filter_map(|(_, it)| it.collection.as_mut())
+            {
                 *collection = attempt(|| collection.resident()).ok()?;
             }
-            entries.extend(page.entries);
-            next = page.next_hash;
+            entries.extend(chunk.entries);
+            next = chunk.next_hash;
         }
         let mut read = RangeRead::new(before, surveyed_ms);
         for (_, found) in &entries {
@@ -235,7 +236,7 @@ impl Act<'_> {
             Objects::Survey(summaries) => summaries
                 .first()
                 .map(|it| RangeSurvey { values: it.values, fingerprint: it.fingerprint }),
-            Objects::Page(_) | Objects::Delta(_) => None,
+            Objects::Chunk(_) | Objects::Delta(_) => None,
         }
     }
 

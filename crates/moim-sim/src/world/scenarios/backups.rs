@@ -1,4 +1,4 @@
-//! Tests of the rules by which a backup reads a page. Each scenario must pass, and must fail when its rule is switched
+//! Tests of the rules by which a backup reads a chunk. Each scenario must pass, and must fail when its rule is switched
 //! off.
 
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use crate::world::clients::namespace;
 /// A delay that outlasts every scenario, in microseconds.
 const FOREVER_US: u64 = 10_000 * SECOND_US;
 
-/// The timeout of a page. It is long enough for a deletion to be forgotten meanwhile.
+/// The timeout of a chunk. It is long enough for a deletion to be forgotten meanwhile.
 const TIMEOUT_MS: u32 = 300_000;
 
 /// A cluster with fallbacks, and the key `k` in a strict or a sloppy namespace.
@@ -32,7 +32,7 @@ struct Scene {
 impl Scene {
     fn new(sloppy: bool, mutation: Option<Mutation>) -> Self {
         let mut world = founded_with(1, Profile::StandIns, mutation);
-        // This applies to the nodes that restart, which are the ones that read the pages.
+        // This applies to the nodes that restart, which are the ones that read the chunks.
         world.common.options.request_timeout_max_ms = TIMEOUT_MS;
         let key = Key { sloppy, ..Key::strict(Use::Register, "k") };
         let owners: Vec<_> = world.copies_of(&key, "k").into_iter().map(|(node, _)| node).collect();
@@ -90,11 +90,11 @@ impl Scene {
         }
     }
 
-    /// Reads the key's page, and returns its value, `missing` or `failed`.
-    fn page(&mut self) -> String {
-        let query = |partition| Query::Page { partition, from_hash: 0, limit: 16 };
-        let Some(Objects::Page(page)) = self.ask(query) else { return "failed".to_owned() };
-        let value = page.entries.first().and_then(|(_, found)| found.versions[0].value());
+    /// Reads the key's chunk, and returns its value, `missing` or `failed`.
+    fn chunk(&mut self) -> String {
+        let query = |partition| Query::Chunk { partition, from_hash: 0, limit: 16 };
+        let Some(Objects::Chunk(chunk)) = self.ask(query) else { return "failed".to_owned() };
+        let value = chunk.entries.first().and_then(|(_, found)| found.versions[0].value());
         String::from_utf8_lossy(value.map_or(&b"missing"[..], |value| &value[..])).into_owned()
     }
 
@@ -102,7 +102,7 @@ impl Scene {
     fn has_fingerprint(&mut self) -> Option<bool> {
         match self.ask(|partition| Query::Survey { first: partition, last: partition })? {
             Objects::Survey(summaries) => Some(summaries[0].fingerprint.is_some()),
-            Objects::Page(_) | Objects::Delta(_) => unreachable!("a survey returns summaries"),
+            Objects::Chunk(_) | Objects::Delta(_) => unreachable!("a survey returns summaries"),
         }
     }
 }
@@ -116,20 +116,20 @@ fn part_of(message: &Message) -> Option<&Part> {
 }
 
 #[test]
-fn a_page_has_a_write_that_only_fallbacks_hold() {
+fn a_chunk_has_a_write_that_only_fallbacks_hold() {
     let play = |mutation| {
         let mut scene = Scene::new(true, mutation);
         assert_eq!(scene.has_fingerprint(), Some(true));
         scene.write_to_fallbacks();
         assert_eq!(scene.has_fingerprint(), Some(false));
-        scene.page()
+        scene.chunk()
     };
     assert_eq!(play(None), "hinted");
-    assert_eq!(play(Some(Mutation::PagesSkipHints)), "missing");
+    assert_eq!(play(Some(Mutation::BackupSkipsHints)), "missing");
 }
 
 #[test]
-fn a_page_has_a_hint_that_is_delivered_while_it_is_read() {
+fn a_chunk_has_a_hint_that_is_delivered_while_it_is_read() {
     let play = |mutation| {
         let mut scene = Scene::new(true, mutation);
         scene.write_to_fallbacks();
@@ -138,30 +138,30 @@ fn a_page_has_a_hint_that_is_delivered_while_it_is_read() {
             (Message::Write { .. }, _) => SECOND_US / 5,
             _ => 0,
         });
-        let value = scene.page();
+        let value = scene.chunk();
         assert_eq!(scene.world.hints(), 0);
         value
     };
     assert_eq!(play(None), "hinted");
-    assert_eq!(play(Some(Mutation::PagesReadHintsLast)), "missing");
+    assert_eq!(play(Some(Mutation::BackupReadsHintsLast)), "missing");
 }
 
 #[test]
-fn a_page_joins_the_writes_and_deletions_that_its_coordinator_has_missed() {
+fn a_chunk_joins_the_writes_and_deletions_that_its_coordinator_has_missed() {
     let play = |value, mutation| {
         let mut scene = Scene::new(false, mutation);
         scene.write(scene.owners[1], Some("old"));
         scene.write_without(&[scene.owners[0]], scene.owners[1], value);
         assert_eq!(scene.has_fingerprint(), Some(false));
-        scene.page()
+        scene.chunk()
     };
     assert_eq!([play(Some("new"), None), play(None, None)], ["new", "missing"]);
-    assert_eq!(play(Some("new"), Some(Mutation::PagesTrustOneOwner)), "old");
-    assert_eq!(play(None, Some(Mutation::PagesIgnoreDeletions)), "old");
+    assert_eq!(play(Some("new"), Some(Mutation::BackupTrustsOneOwner)), "old");
+    assert_eq!(play(None, Some(Mutation::BackupIgnoresDeletions)), "old");
 }
 
 #[test]
-fn a_deletion_is_not_forgotten_while_a_page_holds_an_older_copy() {
+fn a_deletion_is_not_forgotten_while_a_chunk_holds_an_older_copy() {
     let play = |mutation| {
         let mut scene = Scene::new(false, mutation);
         scene.write(scene.owners[1], Some("old"));
@@ -170,14 +170,14 @@ fn a_deletion_is_not_forgotten_while_a_page_holds_an_older_copy() {
             Some(Part::Digests(_)) => 200 * SECOND_US,
             _ => 0,
         });
-        scene.page()
+        scene.chunk()
     };
     assert_eq!(play(None), "missing");
-    assert_eq!(play(Some(Mutation::PagesHoldNoWatermark)), "old");
+    assert_eq!(play(Some(Mutation::BackupHoldsNoWatermark)), "old");
 }
 
 #[test]
-fn a_page_fails_if_all_holders_of_a_write_may_be_silent() {
+fn a_chunk_fails_if_all_holders_of_a_write_may_be_silent() {
     let play = |sloppy, mutation| {
         let mut scene = Scene::new(sloppy, mutation);
         let holders = if sloppy {
@@ -190,21 +190,21 @@ fn a_page_fails_if_all_holders_of_a_write_may_be_silent() {
             scene.owners[1..].to_vec()
         };
         scene.world.crash_now(holders[0], false);
-        assert_eq!(scene.page(), "hinted", "one silent node is tolerated");
+        assert_eq!(scene.chunk(), "hinted", "one silent node is tolerated");
         scene.world.crash_now(holders[1], false);
-        (scene.page(), scene.has_fingerprint().is_some())
+        (scene.chunk(), scene.has_fingerprint().is_some())
     };
     for sloppy in [false, true] {
         assert_eq!(play(sloppy, None), ("failed".to_owned(), false));
         assert_eq!(
-            play(sloppy, Some(Mutation::PagesTolerateSilence)),
+            play(sloppy, Some(Mutation::BackupToleratesSilence)),
             ("missing".to_owned(), true)
         );
     }
 }
 
 #[test]
-fn a_page_ignores_a_forgotten_hint_on_an_old_disk() {
+fn a_chunk_ignores_a_forgotten_hint_on_an_old_disk() {
     let play = |mutation| {
         let mut scene = Scene::new(true, mutation);
         scene.write_to_fallbacks();
@@ -221,13 +221,13 @@ fn a_page_ignores_a_forgotten_hint_on_an_old_disk() {
         scene.world.crash_now(fallback, false);
         scene.world.servers[fallback].disk.replace(old_disk);
         scene.restart_without_repair(&[fallback]);
-        scene.page()
+        scene.chunk()
     };
     assert_eq!(play(None), "missing");
-    assert_eq!(play(Some(Mutation::PagesKeepForgottenHints)), "hinted");
+    assert_eq!(play(Some(Mutation::BackupKeepsForgottenHints)), "hinted");
 }
 
-/// The act passes, and its checks notice a page that misses writes or returns deleted values.
+/// The act passes, and its checks notice a chunk that misses writes or returns deleted values.
 #[test]
 fn backups_during_random_faults_are_complete() {
     let play = |seed, mutation| {
@@ -236,7 +236,7 @@ fn backups_during_random_faults_are_complete() {
     for seed in 1..=4 {
         assert_eq!(play(seed, None), Ok(()), "seed {seed}");
     }
-    for mutation in [Mutation::PagesTrustOneOwner, Mutation::PagesIgnoreDeletions] {
+    for mutation in [Mutation::BackupTrustsOneOwner, Mutation::BackupIgnoresDeletions] {
         let caught = (1..=60).any(|seed| play(seed, Some(mutation)).is_err());
         assert!(caught, "{mutation:?} went unnoticed");
     }

@@ -104,8 +104,8 @@ impl Backlog {
     fn open(&mut self, node: usize) -> Collection {
         let record = self.stage.world.latest_record().unwrap();
         let partition = record.partition_of(consistent::namespace(), KEY.as_bytes());
-        let query = Query::Page { partition, from_hash: 0, limit: 10 };
-        let Objects::Page(page) =
+        let query = Query::Chunk { partition, from_hash: 0, limit: 10 };
+        let Objects::Chunk(page) =
             self.ask(node, Action::Objects { query, allow_incomplete: false })
         else {
             panic!("the answer is not a page")

@@ -71,7 +71,7 @@ impl Stage {
         let options = &mut world.common.options;
         *options = Options {
             large_collection_bytes: 500,
-            catch_up_page_bytes: 640,
+            catch_up_chunk_bytes: 640,
             counts_sizes: false,
             ..Options::default()
         };

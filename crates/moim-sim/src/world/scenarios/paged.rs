@@ -399,7 +399,7 @@ fn a_later_write_of_a_small_string_wins_over_a_bit_that_the_other_side_cleared()
 #[test]
 fn a_refill_that_fetches_one_key_for_minutes_raises_no_alarm() {
     let mut stage =
-        Stage::new(AVAILABLE, |it| (it.pages, it.catch_up_page_bytes) = (Shape::TINY, 300));
+        Stage::new(AVAILABLE, |it| (it.pages, it.catch_up_chunk_bytes) = (Shape::TINY, 300));
     let [a, _, c] = stage.nodes;
     stage.fill(a, "{t}list");
     wait(&mut stage.world, SECOND_US);

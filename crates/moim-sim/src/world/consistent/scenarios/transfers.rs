@@ -12,7 +12,7 @@ use crate::world::GROUPS;
 
 fn has_rows(message: &Message) -> bool {
     let Message::Consensus(message) = message else { return false };
-    matches!(**message, ConsensusMessage::Group(_, GroupMessage::Page(_, Some(_))))
+    matches!(**message, ConsensusMessage::Group(_, GroupMessage::Chunk(_, Some(_))))
 }
 
 #[test]

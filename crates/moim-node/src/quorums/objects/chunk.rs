@@ -1,4 +1,4 @@
-//! The rounds of a page, and joining the copies of each key.
+//! The rounds of a chunk, and joining the copies of each key.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +12,12 @@ use crate::admitted::AdmittedRequest;
 use crate::api::{Found, Outcome, ReplicaError};
 use crate::keyspace;
 use crate::mutations::Mutation;
-use crate::objects::{Listed, Listing, Objects, Page, Part, Span, found};
+use crate::objects::{Chunk, Listed, Listing, Objects, Part, Span, found};
 use crate::target::Target;
 use crate::turn::Turn;
 
-/// A page ends once its large collections have this many bytes.
-const LARGE_BYTES_PER_PAGE: u64 = 1 << 20;
+/// A chunk ends once its large collections have this many bytes.
+const LARGE_BYTES_PER_CHUNK: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Round {
@@ -42,9 +42,9 @@ struct KeyCopy {
     is_owned: bool,
 }
 
-/// The answers for a page so far.
+/// The answers for a chunk so far.
 #[derive(Debug)]
-pub(super) struct PageRead {
+pub(super) struct ChunkRead {
     from_hash: u32,
     limit: u16,
     round: Option<Round>,
@@ -61,13 +61,13 @@ pub(super) struct PageRead {
     large_bytes: u64,
 }
 
-impl PageRead {
+impl ChunkRead {
     pub(super) fn new(from_hash: u32, limit: u16, turn: &Turn) -> Self {
-        let rounds_left: &[Round] = if turn.has_bug(Mutation::PagesSkipHints) {
+        let rounds_left: &[Round] = if turn.has_bug(Mutation::BackupSkipsHints) {
             &[Round::Owners, Round::Differences]
-        } else if turn.has_bug(Mutation::PagesReadHintsLast) {
+        } else if turn.has_bug(Mutation::BackupReadsHintsLast) {
             &[Round::Owners, Round::Differences, Round::Hints]
-        } else if turn.has_bug(Mutation::PagesTrustOneOwner) {
+        } else if turn.has_bug(Mutation::BackupTrustsOneOwner) {
             &[Round::Hints, Round::Owners]
         } else {
             &[Round::Hints, Round::Owners, Round::Differences]
@@ -120,7 +120,7 @@ impl PageRead {
     }
 
     fn add_copy(&mut self, holder: NodeId, key: (u32, Bytes), object: Object, turn: &Turn) {
-        let is_careless = turn.has_bug(Mutation::PagesIgnoreDeletions);
+        let is_careless = turn.has_bug(Mutation::BackupIgnoresDeletions);
         if is_careless && object.created_ms(turn.now.wall_ms).is_none() {
             return;
         }
@@ -160,7 +160,7 @@ impl PageRead {
             return NextAction::Ask(self.questions(round, owners, silence, turn));
         }
         let answered = self.complete.iter().filter(|(owner, _)| !silence.has(*owner));
-        let complete = if turn.has_bug(Mutation::PagesKeepForgottenHints) {
+        let complete = if turn.has_bug(Mutation::BackupKeepsForgottenHints) {
             None
         } else {
             answered.map(|(_, complete)| *complete).max()
@@ -179,8 +179,8 @@ impl PageRead {
             return NextAction::Fetch(copy.0, Box::new((target, copy.1)));
         }
         let entries = std::mem::take(&mut self.entries);
-        let page = Page { entries, next_hash: self.end, coverage };
-        NextAction::Finish(Outcome::Objects(Box::new(Objects::Page(page))))
+        let chunk = Chunk { entries, next_hash: self.end, coverage };
+        NextAction::Finish(Outcome::Objects(Box::new(Objects::Chunk(chunk))))
     }
 
     fn questions(
@@ -243,7 +243,7 @@ impl PageRead {
             let Some(object) = joined else { continue };
             self.large_bytes += object.large().map_or(0, |large| large.size().bytes);
             self.entries.push((key, found(&object, wall_ms)));
-            if self.large_bytes >= LARGE_BYTES_PER_PAGE {
+            if self.large_bytes >= LARGE_BYTES_PER_CHUNK {
                 self.end = [self.end, hash.checked_add(1)].into_iter().flatten().min();
             }
         }
