@@ -48,7 +48,7 @@ async fn lock(site: &Site, request: &Parts, place: &NamespacedKey) -> HttpResult
     }
     let lease = ttl_ms.to_string();
     match run(site, place, &query, &[b"moim.lock", &place.key, holder, lease.as_bytes()]).await? {
-        Some(fence) => Ok(reply::json(&Lock { fence })),
+        Some(fencing_number) => Ok(reply::json(&Lock { fence: fencing_number })),
         None => Err(Kind::Locked.because("another holder has the lock; retry later")),
     }
 }

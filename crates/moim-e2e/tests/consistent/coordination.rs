@@ -18,7 +18,7 @@ fn locks_conditions_tokens_and_watches_work_across_servers() -> Result<()> {
 
 fn lock(connection: &mut Connection, holder: &str, lease_ms: &str) -> Result<i64> {
     match connection.expect(&["MOIM.LOCK", "lock", holder, lease_ms])? {
-        Reply::Integer(fence) => Ok(fence),
+        Reply::Integer(fencing_number) => Ok(fencing_number),
         other => bail!("{holder} did not get the lock: {other}"),
     }
 }
@@ -31,15 +31,16 @@ fn ensure_status(response: Response, status: u16) -> Result<Response> {
 fn check_locks(cluster: &Cluster) -> Result<()> {
     let (mut ann, mut bob) = (connect(cluster, 1)?, connect(cluster, 2)?);
     let path = format!("/v1/lock/{NAMESPACE}/lock?holder=cy&ttl=1h");
-    let mut fences = vec![lock(&mut ann, "ann", "3600000")?, lock(&mut ann, "ann", "3600000")?];
+    let mut fencing_numbers =
+        vec![lock(&mut ann, "ann", "3600000")?, lock(&mut ann, "ann", "3600000")?];
     check(&mut bob, "MOIM.LOCK lock bob 3600000", "(nil)")?;
     check(&mut bob, "MOIM.UNLOCK lock bob", "(integer) 0")?;
     ensure_status(cluster.post(3, &path)?, 409)?;
     check(&mut ann, "MOIM.UNLOCK lock ann", "(integer) 1")?;
-    fences.push(lock(&mut bob, "bob", "100")?);
+    fencing_numbers.push(lock(&mut bob, "bob", "100")?);
     let taken = eventually("the lease ends", || ensure_status(cluster.post(3, &path)?, 200))?;
-    fences.push(taken.json()?["fence"].as_i64().context("no fencing number")?);
-    ensure!(fences.is_sorted_by(|a, b| a < b), "{fences:?}");
+    fencing_numbers.push(taken.json()?["fence"].as_i64().context("no fencing number")?);
+    ensure!(fencing_numbers.is_sorted_by(|a, b| a < b), "{fencing_numbers:?}");
     check(&mut ann, "GET lock", r#""cy""#)
 }
 

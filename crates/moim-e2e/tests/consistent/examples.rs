@@ -9,16 +9,18 @@ use moim_e2e::{Cluster, Server, TIMEOUT, checkout, code_blocks, eventually, need
 const BEFORE_FENCE: &str = " with fencing number ";
 
 /// Returns the lines of an output without their fencing numbers, and those numbers.
-fn split_fences(output: &str) -> Result<(Vec<&str>, Vec<u64>)> {
-    let (mut lines, mut fences) = (Vec::new(), Vec::new());
+fn split_fencing_numbers(output: &str) -> Result<(Vec<&str>, Vec<u64>)> {
+    let (mut lines, mut fencing_numbers) = (Vec::new(), Vec::new());
     for line in output.lines() {
         let parts = line.split_once(BEFORE_FENCE);
         lines.push(parts.map_or(line, |(text, _)| text));
-        if let Some((_, fence)) = parts {
-            fences.push(fence.parse().with_context(|| format!("no fencing number in: {line}"))?);
+        if let Some((_, fencing_number)) = parts {
+            fencing_numbers.push(
+                fencing_number.parse().with_context(|| format!("no fencing number in: {line}"))?,
+            );
         }
     }
-    Ok((lines, fences))
+    Ok((lines, fencing_numbers))
 }
 
 #[test]
@@ -47,11 +49,17 @@ fn the_examples_print_the_output_that_their_readme_shows() -> Result<()> {
         let mut command = cluster.command(&python);
         command.arg(directory.join(program)).arg("--ports").args(&ports);
         let output = run(&mut command, TIMEOUT)?.successful()?.stdout;
-        let (lines, fences) = split_fences(&output)?;
-        let (expected_lines, expected_fences) = split_fences(expected)?;
+        let (lines, fencing_numbers) = split_fencing_numbers(&output)?;
+        let (expected_lines, expected_fencing_numbers) = split_fencing_numbers(expected)?;
         ensure!(lines == expected_lines, "{program} printed:\n{output}");
-        ensure!(fences.len() == expected_fences.len(), "{program} printed:\n{output}");
-        ensure!(fences.is_sorted_by(|a, b| a < b), "the fencing numbers do not grow: {fences:?}");
+        ensure!(
+            fencing_numbers.len() == expected_fencing_numbers.len(),
+            "{program} printed:\n{output}"
+        );
+        ensure!(
+            fencing_numbers.is_sorted_by(|a, b| a < b),
+            "the fencing numbers do not grow: {fencing_numbers:?}"
+        );
     }
     Ok(())
 }

@@ -45,7 +45,7 @@ fn locks_have_one_holder_and_watchers_see_each_change_once_during_faults() -> Re
     for lock in ["redis-py", "redisson", "moim-lock"] {
         check_holds(lock, records(&output, lock)?)?;
     }
-    check_fences(records(&output, "fence")?)?;
+    check_fencing_numbers(records(&output, "fence")?)?;
     let written = records(&output, "written")?.iter().map(|it| it[0]).max().context("no write")?;
     for watcher in ["polled", "streamed"] {
         check_changes(watcher, &records(&output, watcher)?, written)?;
@@ -64,7 +64,7 @@ fn check_holds(lock: &str, mut holds: Vec<Vec<u64>>) -> Result<()> {
 }
 
 /// Each grant has a number and the times of its request and reply. A later request must get a higher number.
-fn check_fences(mut grants: Vec<Vec<u64>>) -> Result<()> {
+fn check_fencing_numbers(mut grants: Vec<Vec<u64>>) -> Result<()> {
     grants.sort();
     let mut latest_request = 0;
     for pair in grants.windows(2) {

@@ -25,7 +25,7 @@ fn a_restore_keeps_the_keys_the_mode_and_the_order_of_fencing_numbers() -> Resul
         "ann",
         "3600000",
     ])? {
-        Reply::Integer(fence) => Ok(fence),
+        Reply::Integer(fencing_number) => Ok(fencing_number),
         other => bail!("the lock was refused: {other}"),
     };
     source.moim(&["namespace", "create", "jobs", "mode=consistent"])?.successful()?;

@@ -7,7 +7,7 @@ use super::{Call, LOCK, Reply, Values};
 pub(super) struct Model {
     values: Values,
     /// The highest fencing number so far.
-    fence: u64,
+    fencing_number: u64,
     /// The earliest time at which the lock may expire, in microseconds.
     lease_end_us: u64,
     /// For each register, the positions of the watches since its last write.
@@ -35,8 +35,10 @@ impl Model {
         }
         match (next.run(step), step.reply) {
             (_, None) => {}
-            (Reply::Done(_), Some(&Reply::Done(Some(fence)))) if fence > self.fence => {
-                next.fence = fence;
+            (Reply::Done(_), Some(&Reply::Done(Some(fencing_number))))
+                if fencing_number > self.fencing_number =>
+            {
+                next.fencing_number = fencing_number;
             }
             (expected, Some(reply)) if expected == *reply => {}
             _ => return None,

@@ -213,9 +213,11 @@ mod tests {
 
     #[test]
     fn a_lock_has_one_holder_for_its_lease_and_growing_numbers() {
-        let second = |us, fence| {
-            let lock = |us, holder, fence| at(us, Call::Lock(holder), Reply::Done(Some(fence)));
-            passes(&[lock(0, 1, 7), lock(us, 2, fence)])
+        let second = |us, fencing_number| {
+            let lock = |us, holder, fencing_number| {
+                at(us, Call::Lock(holder), Reply::Done(Some(fencing_number)))
+            };
+            passes(&[lock(0, 1, 7), lock(us, 2, fencing_number)])
         };
         assert!(second(100, 8));
         assert!(!second(50, 8));

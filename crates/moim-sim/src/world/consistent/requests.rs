@@ -110,7 +110,9 @@ fn reply_of(call: Call, reply: &Bytes) -> Reply {
         Call::PutIfMissing(..) | Call::Pop => Reply::Value(value(reply)),
         Call::Exchange(..) => Reply::Value(value(&elements(reply)[0])),
         Call::Increment(_) => Reply::Sum(value(reply).unwrap_or(0)),
-        Call::Lock(_) => value(reply).map_or(Reply::NotDone, |fence| Reply::Done(Some(fence))),
+        Call::Lock(_) => {
+            value(reply).map_or(Reply::NotDone, |fencing_number| Reply::Done(Some(fencing_number)))
+        }
         Call::Unlock(_) if value(reply) == Some(0) => Reply::NotDone,
         _ => Reply::Done(None),
     }
