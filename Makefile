@@ -103,8 +103,6 @@ test-redis:
 # The debug build of the simulator has its assertions on.
 test-simulator:
 	$(or $(SIMULATION),"$(BINARIES)/debug/moim-sim" $(SWEEP))
-	$(if $(SIMULATION),,"$(BINARIES)/debug/moim-sim" sweep --seeds 48 --batched-reads)
-	$(if $(SIMULATION),,"$(BINARIES)/debug/moim-sim" sweep --seeds 48 --batched-reads --workload leases)
 
 e2e: PROFILE = tune
 e2e: TIER = e2e

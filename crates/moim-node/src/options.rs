@@ -244,7 +244,7 @@ impl Options {
         request_timeout_max_ms: 60_000,
         read_retry_ms: 50,
         read_hedge_ms_min: 3,
-        batches_reads: false,
+        batches_reads: true,
         ping_interval_ms: 100,
         pings_per_second_max: 1_000,
         silence_ms: 300,

@@ -111,8 +111,6 @@ struct World {
     contexts: BTreeMap<String, Context>,
     /// The state of each watched key at the time of the watch.
     watched: BTreeMap<String, Watched>,
-    /// The nodes that claim to speak the protocol of release 2.
-    old: BTreeSet<u64>,
     /// Old copies of disks.
     backups: BTreeMap<u64, MemoryEngine>,
     options: Options,
@@ -160,7 +158,7 @@ fn namespaces() -> Namespaces {
 
 impl World {
     /// Creates a cluster of `machines` machines with `shards` nodes each. `how` is `apart` if no
-    /// nodes are connected yet, and `old` if all run an older version.
+    /// nodes are connected yet.
     fn new(machines: u64, shards: u64, how: &str, options: Options) -> Self {
         let (count, apart) = (machines * shards, how == "apart");
         let mut world = Self {
@@ -173,7 +171,6 @@ impl World {
             answers: BTreeMap::new(),
             contexts: BTreeMap::new(),
             watched: BTreeMap::new(),
-            old: (1..=count).filter(|_| how == "old").collect(),
             backups: BTreeMap::new(),
             options,
             founders: usize::try_from(count).expect("a few"),
@@ -248,11 +245,7 @@ impl World {
         if self.cut.contains(&(a, b)) || self.cut.contains(&(b, a)) {
             return;
         }
-        let hello = |id: u64| {
-            let hello = self.machines[&id].node.as_ref()?.hello();
-            let protocol = if self.old.contains(&id) { 0x0105 } else { hello.protocol };
-            Some(Hello { protocol, ..hello })
-        };
+        let hello = |id: u64| self.machines[&id].node.as_ref().map(Node::hello);
         let (Some(hello_a), Some(hello_b)) = (hello(a), hello(b)) else { return };
         self.input(b, Input::PeerUp(Box::new(hello_a)));
         self.input(a, Input::PeerUp(Box::new(hello_b)));
@@ -454,7 +447,6 @@ impl World {
             _ if self.change_record(words) => {}
             "join" => self.add(node(1), 0, words.contains(&"unconfigured")),
             "found" => self.add(node(1), self.founders, words.contains(&"unconfigured")),
-            "fence" => self.options.fences = true,
             "paged-bytes" => self.options.pages.paged_bytes = node(1),
             "submit" => self.collects = false,
             "reads" => self.machines.get_mut(&node(1)).expect("known").steer_reads(words[2]),
@@ -483,7 +475,6 @@ impl World {
                 self.machines.get_mut(&node(1)).expect("known").skew_ms =
                     words[2].parse().expect("ms");
             }
-            "upgrade" | "roll-back" => self.change_version(node(1), words[0] == "roll-back"),
             "hang" => self.hang(node(1), node(2)),
             "delay" => drop(self.delayed.insert((node(1), node(2)), Vec::new())),
             "deliver" => {
@@ -552,13 +543,7 @@ fn run(script: &str, mutation: Option<Mutation>) -> String {
         if let Some(count) = command.strip_prefix("nodes ") {
             let (count, limit) = count.split_once(' ').unwrap_or((count, ""));
             // Staleness checks would clutter the traces of messages.
-            let mut options = Options {
-                staleness_one_in: 0,
-                fences: false,
-                counts_sizes: false,
-                mutation,
-                ..Options::default()
-            };
+            let mut options = Options { staleness_one_in: 0, mutation, ..Options::default() };
             if limit.ends_with(" unpaged") {
                 options.pages.paged_bytes = 1 << 40;
             }
@@ -581,7 +566,7 @@ fn run(script: &str, mutation: Option<Mutation>) -> String {
                 Some(("sweep_page_keys", Ok(keys))) => {
                     options.sweep_page_keys = keys.try_into().unwrap();
                 }
-                _ => assert!(["", "apart", "old"].contains(&limit), "no limit is {limit}"),
+                _ => assert!(["", "apart"].contains(&limit), "no limit is {limit}"),
             }
             // `3x2` means three machines with two nodes each.
             let (machines, shards) = count.split_once('x').unwrap_or((count, "1"));
@@ -629,7 +614,6 @@ fn scripts_notice_broken_rules_of_pages() {
             PageMutation::ConversionMissesWrites,
             include_str!("scripts/173_long_builds_keep_a_key_available.txt"),
         ),
-        (PageMutation::BelowLevel3, include_str!("scripts/173_pages_need_level_3.txt")),
         (
             PageMutation::HintsUnlimited,
             include_str!("scripts/173_fallbacks_reject_huge_collections.txt"),

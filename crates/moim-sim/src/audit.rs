@@ -7,7 +7,6 @@ use moim_core::object::Object;
 use moim_core::quorum::Level;
 use moim_node::api::{Inspection, ReplicaCopy};
 
-use crate::abilities;
 use crate::check::{Property, bundle, by_key};
 use crate::collection::Change;
 use crate::history::{Answer, Call, Key, Operation, Use, Value};
@@ -48,10 +47,8 @@ impl Stage {
         if self.world.plan.keeps_owed() && self.world.copies_given_up() == 0 {
             self.check_arrival()?;
         }
-        if abilities::REPAIRS {
-            // No client reads meanwhile, so the owners must find the differences themselves.
-            self.converge()?;
-        }
+        // No client reads meanwhile, so the owners must find the differences themselves.
+        self.converge()?;
         self.clear_deleted()?;
         self.end_repairs()?;
         self.audit_from = self.world.made() as u64;
@@ -243,11 +240,10 @@ impl Stage {
     fn are_equal(&self, inspection: &Inspection) -> bool {
         let soon_ms = self.world.wall_ms_max() + CONVERGENCE_US_MAX / 1_000;
         let content = |copy: &ReplicaCopy| match copy {
-            ReplicaCopy::Missing => Some((None, BTreeSet::new())),
-            ReplicaCopy::Held(context, versions, _) => {
+            ReplicaCopy::Missing => Some(BTreeSet::new()),
+            ReplicaCopy::Held(_, versions, _) => {
                 let live = versions.iter().filter(|version| version.is_live(soon_ms));
-                let live = live.map(|version| (version.written, version.dot)).collect();
-                Some(((!abilities::REPAIRS).then(|| context.clone()), live))
+                Some(live.map(|version| (version.written, version.dot)).collect())
             }
             ReplicaCopy::Unknown(_) => None,
         };
@@ -270,7 +266,7 @@ impl Stage {
             };
             let Some(inspection) = self.world.inspect(0, &key) else { continue };
             // A value that has expired everywhere need not arrive.
-            let is_over = abilities::FORGETS && !leaves_a_value(&write);
+            let is_over = !leaves_a_value(&write);
             let now_ms = self.world.wall_ms_max();
             let has = |copy: &ReplicaCopy| match copy {
                 ReplicaCopy::Held(_, versions, _) => {

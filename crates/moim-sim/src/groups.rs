@@ -89,7 +89,7 @@ impl Groups {
             *fault = Fault::LostDisk;
         }
         // The profiles of other workloads delete namespaces and keep disks full.
-        faults.retain(|(_, it)| !matches!(it, Fault::Namespace | Fault::Upgrade | Fault::LowDisk));
+        faults.retain(|(_, it)| !matches!(it, Fault::Namespace | Fault::LowDisk));
         if !is_calm && random.chance(TARGETED) {
             let total = faults.iter().map(|(weight, _)| weight).sum::<u32>().max(1);
             for (weight, _) in faults.iter_mut() {
@@ -100,7 +100,6 @@ impl Groups {
             plan.nemesis.pace = DENSE;
             plan.think_us = random.between(DENSE.think_ms.0 * 1_000, DENSE.think_ms.1 * 1_000);
         }
-        plan.upgrades = false;
     }
 
     /// Applies the limits of the log.

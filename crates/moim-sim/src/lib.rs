@@ -31,7 +31,6 @@
 //! - Every guarantee is judged by the levels of the requests involved.
 //! - Every checker has a test in which it reports a violation.
 
-mod abilities;
 mod audit;
 pub mod check;
 pub mod collection;

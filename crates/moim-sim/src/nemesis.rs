@@ -9,7 +9,6 @@
 //! ten seconds that a member is down, and repair on a schedule. A fault of a hundred milliseconds
 //! tests the first mechanism, and a fault of half a minute tests the others.
 
-use crate::abilities;
 use crate::profile::{Profile, Shape};
 use crate::random::Random;
 
@@ -86,8 +85,6 @@ pub enum Fault {
     Copies,
     /// A namespace is deleted, made anew, given other levels, or switched to one slot.
     Namespace,
-    /// A founder restarts with a later version, or the feature level is raised once all have.
-    Upgrade,
     /// An operator asks a node to compare its data with the other owners now.
     Repair,
 }
@@ -161,15 +158,10 @@ impl Nemesis {
     /// Chooses the faults of a run.
     pub fn draw(profile: Profile, shape: &Shape, random: &mut Random) -> Self {
         if profile != Profile::Nemesis {
-            let faults = shape.faults.iter().copied().filter(|&(_, fault)| is_borne(fault));
-            return Self { faults: faults.collect(), pace: shape.pace };
+            return Self { faults: shape.faults.to_vec(), pace: shape.pace };
         }
         let share = *random.pick(&[250, 400, 600, 1_000]);
-        let kept: Vec<_> = EVERYTHING
-            .iter()
-            .copied()
-            .filter(|&(_, fault)| random.chance(share) && is_borne(fault))
-            .collect();
+        let kept: Vec<_> = EVERYTHING.iter().copied().filter(|_| random.chance(share)).collect();
         let spread = |&(weight, fault): &(u32, Fault)| {
             (weight * u32::from(*random.pick(&[1_u8, 1, 2, 4])), fault)
         };
@@ -196,11 +188,6 @@ impl Nemesis {
     }
 }
 
-/// Whether nodes are able to tolerate this fault.
-fn is_borne(fault: Fault) -> bool {
-    fault != Fault::OldDisk || abilities::NOTICES_OLD_DISKS
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -211,7 +198,7 @@ mod tests {
         let drawn: Vec<Nemesis> = (0..200)
             .map(|seed| Nemesis::draw(Profile::Nemesis, &shape, &mut Random::new(seed)))
             .collect();
-        for &(_, fault) in EVERYTHING.iter().filter(|of| is_borne(of.1)) {
+        for &(_, fault) in EVERYTHING {
             let with = drawn.iter().filter(|nemesis| nemesis.has_any(&[fault])).count();
             assert!((20..180).contains(&with), "{fault:?} in {with} of 200");
         }

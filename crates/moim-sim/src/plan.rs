@@ -19,9 +19,6 @@ use moim_node::options::Options;
 /// not change the run.
 const LOGGED: u32 = 250;
 
-/// Runs of a thousand, of those in which namespaces change, that begin at the lowest feature level.
-const UPGRADES: u32 = 400;
-
 /// The runs per thousand in which one namespace has more copies than the others, if there are
 /// enough nodes.
 const WIDE: u32 = 500;
@@ -174,7 +171,6 @@ impl FromStr for Workload {
 
 /// Which run to make. The same settings make the same run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct Settings {
     /// The seed of all random choices.
     pub seed: u64,
@@ -188,15 +184,8 @@ pub struct Settings {
     pub ring_changes: Option<bool>,
     /// Whether the run ends with a lost majority and a forced recovery; drawn from the seed if `None`.
     pub recovery: Option<bool>,
-    /// Whether the nodes fence steps. Otherwise all steps merge, as they do below feature level 3.
-    pub fences: bool,
     /// Whether collections of a few elements are stored in tiny pages.
     pub pages: bool,
-    /// Whether requests go round stalled peers, as they do on a server. The fixed scenarios and the kept seeds depend on
-    /// runs without that.
-    pub late_peers: bool,
-    /// Whether the reads of a turn share messages, as they do on a server. The same tests depend on runs without that.
-    pub batched_reads: bool,
     /// Whether the `lww` namespaces have read leases, whatever the workload.
     pub leases: bool,
     /// A rule of the node that is switched off.
@@ -214,11 +203,6 @@ impl Settings {
         self.recovery.unwrap_or(is_drawn).then_some(random)
     }
 
-    /// Like [`Self::of_seed`], but all steps merge.
-    pub fn unfenced(seed: u64) -> Self {
-        Self { fences: false, ..Self::of_seed(seed) }
-    }
-
     /// A run of 2,000 requests with everything drawn from the seed.
     pub fn of_seed(seed: u64) -> Self {
         Self {
@@ -228,10 +212,7 @@ impl Settings {
             workload: None,
             ring_changes: None,
             recovery: None,
-            fences: true,
             pages: false,
-            late_peers: false,
-            batched_reads: false,
             leases: false,
             mutation: None,
             trace: false,
@@ -295,10 +276,6 @@ pub struct Plan {
     pub clock_pairs_max: usize,
     /// Whether a real storage engine mirrors each disk. It must recover the same data after every crash.
     pub logged: bool,
-    /// Whether the cluster is founded at the lowest feature level, and upgraded during the run.
-    pub upgrades: bool,
-    /// Whether the nodes fence steps.
-    pub fences: bool,
     /// The sizes of pages, if they are so small that the clients reach them.
     pub pages: Option<PageShape>,
     /// A removal of this many elements from a paged collection runs as a background job.
@@ -397,11 +374,6 @@ fn draw_threshold(profile: Profile, workload: Workload, random: &Random) -> Opti
 const LATENCIES_US: [(u64, u64); 4] =
     [(200, 3_000), (500, 10_000), (3_000, 20_000), (1_000, 150_000)];
 
-/// Lower seeds use the threshold of a server, because tests depend on their course.
-fn draw_background_removals(seed: u64, random: &Random) -> usize {
-    if seed < 1_900_000 { 1_024 } else { *random.fork("removals").pick(&[1, 1, 2, 1_024]) }
-}
-
 /// Draws pages of one to four elements, and transfers that take many turns.
 fn draw_pages(random: &Random) -> PageShape {
     let mut random = random.fork("pages");
@@ -437,11 +409,7 @@ impl Plan {
         let of_groups = &mut random.fork("groups");
         let drawn = Groups::draw_profile(of_groups);
         let is_one_fault = is_fenced && of_groups.chance(ONE_FAULT);
-        let drawn = match () {
-            () if is_one_fault => Profile::Calm,
-            () if is_fenced => drawn,
-            () => drawn.or_damage(settings.seed),
-        };
+        let drawn = if is_one_fault { Profile::Calm } else { drawn };
         let profile = settings.profile.unwrap_or(drawn);
         let has_changes = of_groups.chance(groups::RING_CHANGES) || needs_changes(profile);
         let ring_changes = settings.ring_changes.or(Some(has_changes && !is_one_fault));
@@ -461,10 +429,8 @@ impl Plan {
         let drawn = Some(Groups::draw_profile(of_cache)).filter(|&it| it != Profile::HourOff);
         let profile = settings.profile.or(drawn).unwrap_or(Profile::Lossy);
         let pages = settings.pages || of_cache.chance(PAGED_CACHES);
-        let mut plan = Self::draw_cluster(
-            &Settings { profile: Some(profile), fences: true, pages, ..*settings },
-            random,
-        );
+        let mut plan =
+            Self::draw_cluster(&Settings { profile: Some(profile), pages, ..*settings }, random);
         Groups::add_to(&mut plan, of_cache);
         plan.fit_to_fences();
         plan
@@ -482,7 +448,7 @@ impl Plan {
         plan.groups.iter_mut().for_each(|groups| groups.has_one_slot = false);
         plan.spaces = if is_sloppy || plan.profile == Profile::Calm { &[true] } else { &[false] };
         // A disk must not take the only record of a merging step with it.
-        let merges = plan.groups.is_none() && (is_sloppy || !plan.fences);
+        let merges = plan.groups.is_none() && is_sloppy;
         plan.nemesis.faults.retain(|&(_, it)| {
             it != Fault::DamagedDisks && !(merges && matches!(it, Fault::LostDisk | Fault::Remove))
         });
@@ -501,7 +467,6 @@ impl Plan {
         let settings = Settings {
             profile: settings.profile.or(Some(drawn)),
             ring_changes: settings.ring_changes.or_else(|| Some(of_leases.chance(400))),
-            fences: true,
             leases: true,
             ..*settings
         };
@@ -526,7 +491,7 @@ impl Plan {
 
     fn draw_cluster(settings: &Settings, random: &mut Random) -> Self {
         // Always draw a profile, so that naming the seed's own profile does not change its run.
-        let drawn = Profile::draw(random).or_damage(settings.seed);
+        let drawn = Profile::draw(random);
         let profile = settings.profile.unwrap_or(drawn);
         let rivals = &mut random.fork("rivals");
         let workload = draw_workload(profile, settings.workload, rivals, random);
@@ -539,8 +504,6 @@ impl Plan {
         if profile == Profile::OneCopy && random.fork("lost copies").chance(LOST_COPIES) {
             nemesis.faults.push((2, Fault::LostDisk));
         }
-        let upgrades = profile == Profile::Namespaces && random.fork("upgrades").chance(UPGRADES);
-        nemesis.faults.extend(upgrades.then_some((12, Fault::Upgrade)));
         let changes = &mut random.fork("ring changes");
         let drawn = changes.chance(RING_CHANGES);
         let has_changes = settings.ring_changes.unwrap_or_else(|| drawn || needs_changes(profile));
@@ -584,13 +547,11 @@ impl Plan {
                 .or_else(|| settings.pages.then_some(0)),
             clock_pairs_max: *random.fork("clocks").pick(&[4, 8, 32, 32]),
             logged: random.fork("logged").chance(LOGGED),
-            upgrades,
             tight: profile != Profile::Calm && random.chance(150),
             by_centre: draw_centres(&shape, random),
-            fences: settings.fences,
             pages: settings.pages.then(|| draw_pages(random)),
-            background_removals_min: draw_background_removals(settings.seed, random),
-            leases: settings.leases && !upgrades,
+            background_removals_min: *random.fork("background removals").pick(&[1, 1, 2, 1_024]),
+            leases: settings.leases,
             groups: None,
             shape,
             nemesis,
@@ -647,11 +608,7 @@ impl Plan {
     pub fn is_fenced_throughout(&self) -> bool {
         let unfences = [Fault::Copies, Fault::Namespace, Fault::OldDisk, Fault::DamagedDisks];
         let Shape { n, w, .. } = self.shape;
-        self.fences
-            && n > 1
-            && 2 * w > n
-            && self.profile != Profile::Centres
-            && !self.nemesis.has_any(&unfences)
+        n > 1 && 2 * w > n && self.profile != Profile::Centres && !self.nemesis.has_any(&unfences)
     }
 
     /// Whether nodes keep their write retries, because the run has no crash and no lost disk.
@@ -684,9 +641,8 @@ impl Plan {
 
     /// Returns the nodes' options.
     pub fn options(&self, mutation: Option<Mutation>) -> Options {
-        let Self { cache_bytes, clock_pairs_max, fences, .. } = *self;
-        let mut options =
-            Options { cache_bytes, clock_pairs_max, fences, mutation, ..Options::default() };
+        let Self { cache_bytes, clock_pairs_max, .. } = *self;
+        let mut options = Options { cache_bytes, clock_pairs_max, mutation, ..Options::default() };
         if cache_bytes < 1 << 20 {
             // Simulated values are small, but some must still be evicted before their headers.
             options.cached_value_large_bytes = 0;
@@ -694,9 +650,7 @@ impl Plan {
         if let Some(bytes) = self.large_collection_bytes {
             (options.large_collection_bytes, options.catch_up_chunk_bytes) = (bytes, PAGE_BYTES);
         }
-        // Reports of sizes would change the course of the kept seeds.
-        options.counts_sizes = self.workload == Workload::Cache;
-        if options.counts_sizes {
+        if self.workload == Workload::Cache {
             (options.eviction_margin_bytes, options.sweep_page_keys) = (0, 8);
             (options.exchange_interval_ms, options.sweep_period_ms) = (1_500, 2_000);
         }

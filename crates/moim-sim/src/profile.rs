@@ -7,7 +7,6 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::abilities;
 use crate::check::Property;
 use crate::nemesis::{AWAY, CROWDED, Fault, Pace, QUICK, ROLLING, STEADY};
 use crate::random::Random;
@@ -72,8 +71,7 @@ pub enum Profile {
     FullDisks,
     /// Several disks at once lose some of their records.
     DamagedDisks,
-    /// Large collections take seconds to load, and turns outlast `silence_ms`. A seed never draws this profile, so that the
-    /// kept seeds repeat their runs. Sweeps ask for it.
+    /// Large collections take seconds to load, and turns outlast `silence_ms`.
     SlowLoads,
 }
 
@@ -270,9 +268,6 @@ const CANCELLATIONS: Shape = Shape {
     ..USUAL
 };
 
-/// The number of runs in a thousand that have the profile [`Profile::Cancellations`].
-const CANCELLATION_RUNS: u32 = 50;
-
 const NAMESPACES: Shape = Shape { faults: NAMESPACE_FAULTS, pace: STEADY, ..USUAL };
 
 const HOUR_OFF: Shape = Shape {
@@ -294,21 +289,12 @@ const SLOW_LOADS: Shape = Shape {
     ..USUAL
 };
 
-/// Runs of a thousand that have the profile [`Profile::FullDisks`].
-const FULL_DISK_RUNS: u32 = 40;
-
 const DAMAGED_DISKS: Shape = Shape {
     nodes: &[5, 5, 6],
     faults: &[(5, Fault::DamagedDisks), (2, Fault::Crash), (1, Fault::Split), (1, Fault::Pause)],
     pace: STEADY,
     ..FIVE
 };
-
-/// The first seed that may draw [`Profile::DamagedDisks`]. Lower seeds keep the profiles with which they found bugs.
-const DAMAGE_SEEDS_FROM: u64 = 1_000_000;
-
-/// The number of runs in a thousand, from that seed on, that have the profile [`Profile::DamagedDisks`].
-const DAMAGE_RUNS: u32 = 50;
 
 impl Shape {
     /// Sometimes raises R, W or both to 3, if the shape has N=3 and R=W=2.
@@ -333,10 +319,7 @@ impl Shape {
 impl Profile {
     /// Chooses a profile. Profiles that find more bugs have higher weights.
     pub fn draw(random: &mut Random) -> Self {
-        // Drawn from a stream of its own, so that all other seeds keep their profile.
-        let has_full_disks = random.fork("full disks").chance(FULL_DISK_RUNS);
-        let has_cancellations = random.fork("cancellations").chance(CANCELLATION_RUNS);
-        let other = random.weighted(&[
+        random.weighted(&[
             (6, Self::Calm),
             (10, Self::Lossy),
             (10, Self::Partitions),
@@ -362,20 +345,11 @@ impl Profile {
             (6, Self::LostMembers),
             (8, Self::Namespaces),
             (6, Self::HourOff),
-        ]);
-        match () {
-            () if has_full_disks => Self::FullDisks,
-            () if has_cancellations => Self::Cancellations,
-            () => other,
-        }
-    }
-
-    /// Replaces a drawn profile with [`Self::DamagedDisks`] for some seeds.
-    #[must_use]
-    pub fn or_damage(self, seed: u64) -> Self {
-        let is_drawn =
-            seed >= DAMAGE_SEEDS_FROM && Random::new(seed).fork("damage").chance(DAMAGE_RUNS);
-        if is_drawn { Self::DamagedDisks } else { self }
+            (8, Self::FullDisks),
+            (10, Self::Cancellations),
+            (10, Self::DamagedDisks),
+            (6, Self::SlowLoads),
+        ])
     }
 
     /// Chooses which namespaces a run uses.
@@ -385,7 +359,7 @@ impl Profile {
         const BOTH: &[bool] = &[false, true];
         let all: [&'static [bool]; 3] =
             [if self == Self::StandIns { SLOPPY } else { STRICT }, SLOPPY, BOTH];
-        if abilities::STAND_INS { random.pick::<&'static [bool]>(&all) } else { STRICT }
+        random.pick::<&'static [bool]>(&all)
     }
 
     /// Returns the profile's parameters.
@@ -517,13 +491,10 @@ mod tests {
     #[test]
     fn names_lead_back_to_their_profile_and_each_is_drawn() {
         let mut random = Random::new(5);
-        let drawn: Vec<_> = (DAMAGE_SEEDS_FROM..)
-            .take(2_000)
-            .map(|seed| Profile::draw(&mut random).or_damage(seed))
-            .collect();
+        let drawn: Vec<_> = (0..2_000).map(|_| Profile::draw(&mut random)).collect();
         for profile in PROFILES {
             assert_eq!(profile.name().parse(), Ok(profile));
-            assert_eq!(drawn.contains(&profile), profile != Profile::SlowLoads, "{profile}");
+            assert!(drawn.contains(&profile), "{profile}");
         }
     }
 }

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::abilities;
 use crate::check::{Conditions, Findings, Levels, Property, Violation, judge};
 use crate::history::Key;
 use crate::nemesis::Fault;
@@ -89,14 +88,11 @@ impl Report {
         };
         let recovery = if self.settings.recovery == Some(true) { " --recovery" } else { "" };
         let paged = if self.settings.pages { " --paged" } else { "" };
-        let late = if self.settings.late_peers { " --late-peers" } else { "" };
-        let batched = if self.settings.batched_reads { " --batched-reads" } else { "" };
         let leases = if self.settings.leases { " --leases" } else { "" };
-        let unfenced = if self.settings.fences { "" } else { " --unfenced" };
         let mutation = mutation.map(|mutation| format!(" --mutation {}", mutation_name(mutation)));
         let mutation = mutation.unwrap_or_default();
         format!(
-            "moim-sim --seed {seed} --operations {operations}{profile}{workload}{ring}{recovery}{unfenced}{paged}{late}{batched}{leases}{mutation}"
+            "moim-sim --seed {seed} --operations {operations}{profile}{workload}{ring}{recovery}{paged}{leases}{mutation}"
         )
     }
 }
@@ -368,7 +364,7 @@ impl Stage {
         let levels = Levels {
             healed_from: self.audit_from,
             disks_lost: self.world.plan.disks_lost_max(),
-            forgets: abilities::FORGETS,
+            forgets: true,
             by_centre: self.world.plan.by_centre,
             ring_changes: self.world.plan.spares > 0,
             ..Levels::strict(shape.n, shape.r, shape.w)
@@ -378,9 +374,8 @@ impl Stage {
         let undisturbed = matches!(profile, Profile::Calm | Profile::Restarts) && is_fixed;
         let owners_stay =
             matches!(profile, Profile::Calm | Profile::Lossy | Profile::Contention) && is_fixed;
-        let upgrades = self.world.plan.upgrades;
         let is_fenced = self.world.plan.is_fenced_throughout();
-        Conditions { levels, undisturbed, owners_stay, is_fenced, upgrades, clock_pairs_max }
+        Conditions { levels, undisturbed, owners_stay, is_fenced, clock_pairs_max }
     }
 
     pub(crate) fn fail(&mut self, property: Property, what: String) {

@@ -51,7 +51,7 @@ const FOUND: &[(u64, &str)] = &[(
 )];
 
 fn settings(seed: u64) -> Settings {
-    Settings { operations: 500, workload: Some(Workload::Consistent), ..Settings::unfenced(seed) }
+    Settings { operations: 500, workload: Some(Workload::Consistent), ..Settings::of_seed(seed) }
 }
 
 #[test]

@@ -70,7 +70,7 @@ fn info(id: usize) -> MemberInfo {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let options = Options { staleness_one_in: 16, counts_sizes: false, ..Options::default() };
+        let options = Options { staleness_one_in: 16, ..Options::default() };
         let boot = |id: usize| Boot {
             seed,
             founding_members: NODES,

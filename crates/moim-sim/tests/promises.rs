@@ -12,13 +12,13 @@ use moim_sim::run::{Report, run};
 fn short(seed: u64, profile: Profile) -> Settings {
     let (profile, workload) = (Some(profile), Some(Workload::Usual));
     let ring_changes = Some(false);
-    Settings { operations: 400, profile, workload, ring_changes, ..Settings::unfenced(seed) }
+    Settings { operations: 400, profile, workload, ring_changes, ..Settings::of_seed(seed) }
 }
 
 #[test]
 fn a_seed_tells_the_same_story_every_time() {
     for profile in PROFILES {
-        let settings = Settings { trace: true, fences: true, ..short(7, profile) };
+        let settings = Settings { trace: true, ..short(7, profile) };
         let (first, second) = (run(settings).trace, run(settings).trace);
         assert!(first.lines().count() > 1_000, "{profile}: hardly anything happened");
         assert!(first == second, "{profile}: two runs of one seed differ");
@@ -254,7 +254,7 @@ fn paged_collections_need_their_rules() {
             profile,
             workload: Some(Workload::Collections),
             pages: true,
-            ..Settings::unfenced(seed)
+            ..Settings::of_seed(seed)
         };
         let is_caught = |&seed: &u64| {
             !run(Settings { mutation: Some(mutation), ..settings(seed) }).violations.is_empty()
@@ -317,7 +317,7 @@ fn cancelled_changes_keep_every_promise() {
     let mut unseen = vec!["running changes cancelled", "queued changes cancelled"];
     let saw_all = (1..=20).any(|seed| {
         let report =
-            run(Settings { profile: Some(Profile::Cancellations), ..Settings::unfenced(seed) });
+            run(Settings { profile: Some(Profile::Cancellations), ..Settings::of_seed(seed) });
         let violations: Vec<_> = report.violations.iter().map(ToString::to_string).collect();
         assert!(violations.is_empty(), "{}: {}", report.reproduce(), violations.join("\n"));
         unseen.retain(|fault| !report.faults.contains_key(fault));
@@ -330,7 +330,7 @@ fn cancelled_changes_keep_every_promise() {
 fn a_ring_that_changes_needs_its_rules() {
     for (mutation, profile, workload, seed) in RING_CHANGES {
         let (profile, workload, ring_changes) = (Some(profile), Some(workload), Some(true));
-        let settings = Settings { profile, workload, ring_changes, ..Settings::unfenced(seed) };
+        let settings = Settings { profile, workload, ring_changes, ..Settings::of_seed(seed) };
         let report = run(Settings { mutation: Some(mutation), ..settings });
         assert!(!report.violations.is_empty(), "{mutation:?} went unnoticed");
     }
@@ -341,7 +341,7 @@ fn commands_that_depend_on_reads_need_revisions() {
     for (mutation, first) in REVISIONS {
         let (profile, ring_changes) = (Some(Profile::Contention), Some(false));
         let caught = (first..first + 500).any(|seed| {
-            let settings = Settings { profile, ring_changes, ..Settings::unfenced(seed) };
+            let settings = Settings { profile, ring_changes, ..Settings::of_seed(seed) };
             !run(Settings { mutation: Some(mutation), ..settings }).violations.is_empty()
         });
         assert!(caught, "{mutation:?} went unnoticed");

@@ -222,7 +222,7 @@ const FOUND_IN_CHANGES: &[(u64, Profile, Workload, &str)] = &[
 fn bugs_found_during_ring_changes_stay_fixed() {
     for &(seed, profile, workload, found) in FOUND_IN_CHANGES {
         let (profile, workload, ring_changes) = (Some(profile), Some(workload), Some(true));
-        let report = run(Settings { profile, workload, ring_changes, ..Settings::unfenced(seed) });
+        let report = run(Settings { profile, workload, ring_changes, ..Settings::of_seed(seed) });
         let violations: Vec<String> = report.violations.iter().map(ToString::to_string).collect();
         let violations = violations.join("\n");
         assert!(violations.is_empty(), "{}\n{found}\n{violations}", report.reproduce());
@@ -234,7 +234,7 @@ fn bugs_found_earlier_stay_fixed() {
     for &(seed, profile, found) in FOUND {
         let (profile, workload) = (Some(profile), Some(Workload::Usual));
         let ring_changes = Some(false);
-        let settings = Settings { profile, workload, ring_changes, ..Settings::unfenced(seed) };
+        let settings = Settings { profile, workload, ring_changes, ..Settings::of_seed(seed) };
         let report = run(settings);
         let violations: Vec<String> = report.violations.iter().map(ToString::to_string).collect();
         assert!(
@@ -251,8 +251,7 @@ fn bugs_found_earlier_stay_fixed() {
 #[test]
 fn forced_recoveries_that_once_failed_succeed() {
     for seed in [1, 2, 10, 31] {
-        let settings =
-            Settings { operations: 60, recovery: Some(true), ..Settings::unfenced(seed) };
+        let settings = Settings { operations: 60, recovery: Some(true), ..Settings::of_seed(seed) };
         let report = run(settings);
         assert_eq!(report.violations, [], "{}", report.reproduce());
         assert_eq!(report.faults.get("forced recoveries"), Some(&1), "{}", report.reproduce());
@@ -263,7 +262,7 @@ fn forced_recoveries_that_once_failed_succeed() {
 /// transfer anyway, because it had no room for a write that it had missed in another partition.
 #[test]
 fn rescues_of_full_disks_that_once_stalled_finish() {
-    let reports = [248, 464].map(|seed| run(Settings::unfenced(seed)));
+    let reports = [248, 464].map(|seed| run(Settings::of_seed(seed)));
     for report in &reports {
         assert_eq!(report.violations, [], "{}", report.reproduce());
     }
@@ -306,7 +305,7 @@ const FOUND_AS_DRAWN: &[(u64, &str)] = &[
 #[test]
 fn runs_that_once_failed_pass() {
     for &(seed, found) in FOUND_AS_DRAWN {
-        let report = run(Settings::unfenced(seed));
+        let report = run(Settings::of_seed(seed));
         assert_eq!(report.violations, [], "{}\n{found}", report.reproduce());
     }
 }
@@ -314,14 +313,14 @@ fn runs_that_once_failed_pass() {
 /// A node on an old copy of its disk registered that disk's name after the current one, and lost its vote.
 #[test]
 fn a_node_on_an_old_disk_gets_its_vote_back() {
-    let report = run(Settings { workload: Some(Workload::Collections), ..Settings::unfenced(5) });
+    let report = run(Settings { workload: Some(Workload::Collections), ..Settings::of_seed(5) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
 /// The check expected a wake-up for a push that another data centre had made at a local level.
 #[test]
 fn waiting_clients_are_woken_within_their_data_centre() {
-    let report = run(Settings { workload: Some(Workload::Collections), ..Settings::unfenced(440) });
+    let report = run(Settings { workload: Some(Workload::Collections), ..Settings::of_seed(440) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
@@ -330,7 +329,7 @@ fn waiting_clients_are_woken_within_their_data_centre() {
 fn a_removed_node_hands_over_its_large_collections() {
     for seed in [410_318, 410_842, 411_904, 412_215] {
         let workload = Some(Workload::Collections);
-        let report = run(Settings { workload, operations: 500, ..Settings::unfenced(seed) });
+        let report = run(Settings { workload, operations: 500, ..Settings::of_seed(seed) });
         assert_eq!(report.violations, [], "{}", report.reproduce());
     }
 }
@@ -339,7 +338,7 @@ fn a_removed_node_hands_over_its_large_collections() {
 #[test]
 fn a_read_starts_again_if_its_write_back_loses_its_elements() {
     let workload = Some(Workload::Collections);
-    let report = run(Settings { workload, operations: 500, ..Settings::unfenced(411_115) });
+    let report = run(Settings { workload, operations: 500, ..Settings::of_seed(411_115) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
@@ -348,7 +347,7 @@ fn a_read_starts_again_if_its_write_back_loses_its_elements() {
 fn a_large_hash_that_is_created_again_is_not_rewritten_with_each_write() {
     for seed in [421_243, 421_543] {
         let workload = Some(Workload::Collections);
-        let report = run(Settings { workload, operations: 500, ..Settings::unfenced(seed) });
+        let report = run(Settings { workload, operations: 500, ..Settings::of_seed(seed) });
         assert_eq!(report.violations, [], "{}", report.reproduce());
     }
 }
@@ -357,7 +356,7 @@ fn a_large_hash_that_is_created_again_is_not_rewritten_with_each_write() {
 #[test]
 fn a_write_to_a_deleted_namespace_leaves_no_hint() {
     let workload = Some(Workload::Collections);
-    let report = run(Settings { workload, operations: 500, ..Settings::unfenced(701_786) });
+    let report = run(Settings { workload, operations: 500, ..Settings::of_seed(701_786) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
@@ -449,15 +448,15 @@ fn cache_seed(seed: u64) -> Settings {
 
 #[test]
 fn a_halt_ends_the_shared_reads_that_wait_for_a_lock() {
-    let report = run(Settings { batched_reads: true, ..cache_seed(1_303_153) });
+    let report = run(cache_seed(1_303_153));
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
 /// One owner had evicted the key and another was unreachable. A `SET` that clients had read got a later timestamp.
 #[test]
 fn an_eviction_does_not_make_a_write_appear_twice() {
-    for (seed, is_on) in [(1_303_124, false), (1_304_962, true), (1_301_097, true)] {
-        let report = run(Settings { late_peers: is_on, batched_reads: is_on, ..cache_seed(seed) });
+    for seed in [1_303_124, 1_304_962, 1_301_097] {
+        let report = run(cache_seed(seed));
         assert_eq!(report.violations, [], "{}", report.reproduce());
     }
 }
@@ -465,7 +464,7 @@ fn an_eviction_does_not_make_a_write_appear_twice() {
 /// A joining node counted the owners that had just restarted as damaged.
 #[test]
 fn a_restart_during_a_join_does_not_empty_a_cache() {
-    let report = run(Settings { pages: true, batched_reads: true, ..cache_seed(1_304_118) });
+    let report = run(Settings { pages: true, ..cache_seed(1_304_118) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
@@ -487,15 +486,9 @@ fn a_backup_has_the_elements_of_paged_collections() {
 /// The repairs of lock tables took all of a node's operations, so every recovery was rejected as overload.
 #[test]
 fn repairs_leave_room_for_the_recovery_of_a_step() {
-    for (seed, batched_reads) in [(1_500_530, false), (1_502_000, true)] {
+    for seed in [1_500_530, 1_502_000] {
         let settings = Settings { workload: Some(Workload::Across), ..Settings::of_seed(seed) };
-        let report = run(Settings {
-            fences: false,
-            late_peers: true,
-            leases: true,
-            batched_reads,
-            ..settings
-        });
+        let report = run(Settings { leases: true, ..settings });
         assert_eq!(report.violations, [], "{}", report.reproduce());
     }
 }
@@ -505,7 +498,7 @@ fn repairs_leave_room_for_the_recovery_of_a_step() {
 fn a_late_or_lost_announcement_does_not_leave_a_group_with_two_leaders() {
     for seed in [1_500_011, 1_500_282] {
         let settings = Settings { workload: Some(Workload::Across), ..Settings::of_seed(seed) };
-        let report = run(Settings { late_peers: true, batched_reads: true, ..settings });
+        let report = run(settings);
         assert_eq!(report.violations, [], "{}", report.reproduce());
     }
 }
@@ -515,7 +508,7 @@ fn a_late_or_lost_announcement_does_not_leave_a_group_with_two_leaders() {
 #[test]
 fn a_write_through_a_resumed_node_reaches_the_owners() {
     let settings = Settings { workload: Some(Workload::Across), ..Settings::of_seed(1_502_942) };
-    let report = run(Settings { late_peers: true, batched_reads: true, ..settings });
+    let report = run(settings);
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
@@ -523,7 +516,7 @@ fn a_write_through_a_resumed_node_reaches_the_owners() {
 #[test]
 fn a_write_through_a_reconnected_node_reaches_the_owners() {
     let settings = Settings { workload: Some(Workload::Across), ..Settings::of_seed(1_501_962) };
-    let report = run(Settings { late_peers: true, batched_reads: true, ..settings });
+    let report = run(settings);
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
@@ -532,21 +525,14 @@ fn a_write_through_a_reconnected_node_reaches_the_owners() {
 fn a_drifting_clock_does_not_order_a_write_before_an_acknowledged_one() {
     for (seed, is_on) in [(1_401_991, true), (1_404_367, false)] {
         let settings = Settings { workload: Some(Workload::Leases), ..Settings::of_seed(seed) };
-        let report =
-            run(Settings { late_peers: is_on, leases: is_on, batched_reads: true, ..settings });
+        let report = run(Settings { leases: is_on, ..settings });
         assert_eq!(report.violations, [], "{}", report.reproduce());
     }
 }
 
 fn fenced_seed_with_leases(seed: u64) -> Settings {
     let workload = Some(Workload::Fenced);
-    Settings {
-        workload,
-        late_peers: true,
-        batched_reads: true,
-        leases: true,
-        ..Settings::of_seed(seed)
-    }
+    Settings { workload, leases: true, ..Settings::of_seed(seed) }
 }
 
 /// Full disks had prevented a vote. They got room during the read, and a step took effect between two of its keys.
@@ -577,13 +563,7 @@ fn a_step_asks_returned_owners_to_load_its_collection() {
 #[test]
 fn a_count_includes_a_group_that_has_just_moved() {
     let workload = Some(Workload::Consistent);
-    let report = run(Settings {
-        workload,
-        pages: true,
-        late_peers: true,
-        batched_reads: true,
-        ..Settings::of_seed(1_950_116)
-    });
+    let report = run(Settings { workload, pages: true, ..Settings::of_seed(1_950_116) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
@@ -599,13 +579,7 @@ fn the_last_reads_go_to_members() {
 #[test]
 fn the_end_of_a_missed_yield_wakes_the_waiters() {
     let workload = Some(Workload::Collections);
-    let report = run(Settings {
-        workload,
-        pages: true,
-        late_peers: true,
-        batched_reads: true,
-        ..Settings::of_seed(1_900_416)
-    });
+    let report = run(Settings { workload, pages: true, ..Settings::of_seed(1_900_416) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
@@ -613,14 +587,8 @@ fn the_end_of_a_missed_yield_wakes_the_waiters() {
 #[test]
 fn a_recovery_reopens_a_group_that_no_survivor_has() {
     let workload = Some(Workload::Consistent);
-    let report = run(Settings {
-        workload,
-        pages: true,
-        late_peers: true,
-        batched_reads: true,
-        leases: true,
-        ..Settings::of_seed(1_950_294)
-    });
+    let report =
+        run(Settings { workload, pages: true, leases: true, ..Settings::of_seed(1_950_294) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
@@ -628,14 +596,7 @@ fn a_recovery_reopens_a_group_that_no_survivor_has() {
 #[test]
 fn the_audit_waits_for_a_copy_in_tiny_pages() {
     let workload = Some(Workload::Collections);
-    let report = run(Settings {
-        workload,
-        fences: false,
-        pages: true,
-        late_peers: true,
-        batched_reads: true,
-        ..Settings::of_seed(1_900_375)
-    });
+    let report = run(Settings { workload, pages: true, ..Settings::of_seed(1_900_375) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
@@ -643,13 +604,7 @@ fn the_audit_waits_for_a_copy_in_tiny_pages() {
 #[test]
 fn the_audit_of_pages_waits_for_copies_of_groups() {
     let workload = Some(Workload::Across);
-    let report = run(Settings {
-        workload,
-        pages: true,
-        late_peers: true,
-        batched_reads: true,
-        ..Settings::of_seed(1_931_364)
-    });
+    let report = run(Settings { workload, pages: true, ..Settings::of_seed(1_931_364) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
@@ -657,12 +612,6 @@ fn the_audit_of_pages_waits_for_copies_of_groups() {
 #[test]
 fn a_group_serves_while_most_of_its_owners_are_replaced() {
     let workload = Some(Workload::Consistent);
-    let report = run(Settings {
-        workload,
-        pages: true,
-        late_peers: true,
-        batched_reads: true,
-        ..Settings::of_seed(1_950_643)
-    });
+    let report = run(Settings { workload, pages: true, ..Settings::of_seed(1_950_643) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }

@@ -6,7 +6,7 @@ use moim_core::ring::{Member, Ring};
 use moim_core::{NamespaceId, NodeId};
 use moim_node::Node;
 use moim_node::api::Input;
-use moim_node::membership::{Change, FeatureLevel};
+use moim_node::membership::Change;
 use moim_node::namespace::{Namespace, Slots};
 
 use crate::World;
@@ -23,8 +23,6 @@ impl World {
             "delete" => Change::Delete(self.namespace(node(1), words[2])),
             "one-slot" => Change::OneSlot(self.namespace(node(1), words[2])),
             "cancel" => Change::Cancel(self.node(node(1)).record().expect("in a cluster").version),
-            "raise-to-2" => Change::Raise(FeatureLevel::LEVEL_2),
-            "raise" => Change::Raise(FeatureLevel::LATEST),
             _ => return false,
         };
         self.change(node(1), change);
@@ -78,14 +76,6 @@ impl World {
             Ok(()) => self.input(node, Input::ChangeRing(change)),
             Err(why) => writeln!(self.out, "refused: {why}").unwrap(),
         }
-    }
-
-    /// Restarts a node with an older version, or with this one.
-    pub(crate) fn change_version(&mut self, node: u64, is_old: bool) {
-        self.old.retain(|&old| old != node);
-        self.old.extend(is_old.then_some(node));
-        self.crash(node);
-        self.start(node);
     }
 
     /// The feature level as a node sees it, and the level that its data directory is marked with.

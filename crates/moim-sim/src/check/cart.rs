@@ -311,7 +311,6 @@ mod tests {
 
     const STRICT: Conditions = Conditions {
         is_fenced: false,
-        upgrades: false,
         levels: Levels::strict(3, 2, 2),
         undisturbed: false,
         owners_stay: false,

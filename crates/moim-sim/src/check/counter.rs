@@ -5,15 +5,14 @@
 //! includes the increments of both sides of a split.
 //!
 //! If steps are fenced or nothing fails, apart from graceful restarts, no two increments return the same
-//! sum. A cluster that starts at the lowest feature level keeps its counters as plain strings, so
-//! it promises the bounds only while nothing fails.
+//! sum.
 
 use super::{Conditions, Findings, Property};
 use crate::history::{Answer, Call, Operation};
 
 /// Judges one key.
 pub fn check(operations: &[&Operation], conditions: Conditions, findings: &mut Findings) {
-    let Conditions { levels, undisturbed, upgrades, .. } = conditions;
+    let Conditions { levels, undisturbed, .. } = conditions;
     let mut wrong = |promised: bool, what: String, shown: &[&Operation]| {
         findings.add(promised, Property::SumsAreRight, what, shown);
     };
@@ -25,12 +24,11 @@ pub fn check(operations: &[&Operation], conditions: Conditions, findings: &mut F
         let most = total(&|other| !other.is_void() && !later.before(other));
         if sum > most {
             let what = format!("{sum} is more than the {most} that were ever added");
-            wrong(undisturbed || !upgrades, what, &[later]);
+            wrong(true, what, &[later]);
         }
         let is_acknowledged =
             |other: &Operation| other.is_acknowledged_write() && other.before(later);
-        let is_promised =
-            |other: &Operation| undisturbed || (!upgrades && levels.reads(later, other));
+        let is_promised = |other: &Operation| undisturbed || levels.reads(later, other);
         let (seen, least) = (sum - delta(later), total(&is_acknowledged));
         if seen < least {
             let promised = total(&|other| is_acknowledged(other) && is_promised(other));
@@ -79,16 +77,10 @@ mod tests {
     fn judge(undisturbed: bool, tell: impl FnOnce(&mut Story)) -> usize {
         let mut story = Story::default();
         tell(&mut story);
-        let (owners_stay, upgrades, clock_pairs_max) = (false, false, 0);
+        let (owners_stay, clock_pairs_max) = (false, 0);
         let check = |operations: &[&Operation], levels, findings: &mut Findings| {
-            let conditions = Conditions {
-                levels,
-                undisturbed,
-                owners_stay,
-                is_fenced: false,
-                upgrades,
-                clock_pairs_max,
-            };
+            let conditions =
+                Conditions { levels, undisturbed, owners_stay, is_fenced: false, clock_pairs_max };
             check(operations, conditions, findings);
         };
         story.judge(check).0.len()

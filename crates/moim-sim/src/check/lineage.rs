@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_node::update::{Reply, Update};
 
 use super::{Findings, Levels, Property};
-use crate::abilities::REVISIONS;
 use crate::history::{Answer, Call, Operation, Value};
 
 /// Judges one key.
@@ -37,7 +36,7 @@ pub fn check(operations: &[&Operation], levels: Levels, findings: &mut Findings)
             let what = "this write was undone by an older write, or by a revision of one";
             let maker = key.marked(text);
             let shown: Vec<&Operation> = maker.into_iter().chain([write, read]).collect();
-            findings.add(REVISIONS && promised(write), property, what.to_owned(), &shown);
+            findings.add(promised(write), property, what.to_owned(), &shown);
         }
     }
 }

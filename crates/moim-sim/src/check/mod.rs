@@ -261,7 +261,6 @@ impl Findings {
 
 /// The circumstances of a run that affect its promises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "the conditions are independent of each other")]
 pub struct Conditions {
     /// The namespaces' levels.
     pub levels: Levels,
@@ -271,8 +270,6 @@ pub struct Conditions {
     pub owners_stay: bool,
     /// The steps of a strict namespace are fenced, whatever fails.
     pub is_fenced: bool,
-    /// The cluster starts at a feature level at which counters are plain strings.
-    pub upgrades: bool,
     /// Pairs of a clock beyond which the oldest are pruned.
     pub clock_pairs_max: usize,
 }

@@ -13,7 +13,6 @@ use moim_node::update::{Condition, Reply, Update, UpdateError};
 
 use super::order::{Span, Verdict, explain};
 use super::{Findings, Property};
-use crate::abilities::REVISIONS;
 use crate::history::{Answer, Call, Operation};
 
 /// The maximum number of requests that a violation shows.
@@ -40,7 +39,7 @@ pub fn check(operations: &[&Operation], findings: &mut Findings) {
             let known = requests.iter().filter(|of| !last.before(of)).copied();
             let mut shown: Vec<&Operation> = known.collect();
             shown.drain(..shown.len().saturating_sub(SHOWN_MAX));
-            findings.add(REVISIONS, Property::AnswersHaveAnOrder, what, &shown);
+            findings.add(true, Property::AnswersHaveAnOrder, what, &shown);
         }
     }
 }

@@ -173,7 +173,7 @@ impl Cluster {
             founding_members: NODES,
             partitions: PartitionCount::new(256).expect("a power of two"),
             namespaces,
-            options: Options { counts_sizes: false, ..Options::default() },
+            options: Options::default(),
         };
         machine.node = Some(Node::new(now, boot).expect("a disk that a node wrote"));
         for other in (0..NODES).filter(|&other| other != index) {

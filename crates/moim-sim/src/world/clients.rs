@@ -9,7 +9,6 @@ use moim_core::clock::{Hlc, VersionVector};
 use moim_core::object::Context;
 use moim_core::quorum::Level;
 use moim_node::api::{Action, Expiry, Failure, Found, Inspection, Intent};
-use moim_node::membership::FeatureLevel;
 use moim_node::namespace::Namespace;
 use moim_node::program::Program;
 use moim_node::update::{Condition, Reply, Update};
@@ -114,7 +113,7 @@ impl World {
             Call::Change(collection::Change::Get) if self.plan.large_collection_bytes.is_some() => {
                 Action::Fetch
             }
-            _ => self.sendable(action(&call, context, &key, id), coordinator),
+            _ => self.sendable(action(&call, context, &key, id)),
         };
         let first = match &action {
             Action::Run(program) => program.keys[0].clone(),
@@ -148,13 +147,11 @@ impl World {
         id
     }
 
-    /// Counts the form of an action. Below the feature level for pipelines, only the first program of one is sent.
-    fn sendable(&mut self, action: Action, coordinator: usize) -> Action {
-        let node = self.servers[coordinator].node.as_ref();
-        let has_pipelines = node.is_some_and(|node| node.feature_level() >= FeatureLevel::LEVEL_2);
+    /// Counts the form of an action. A pipeline of one program is sent as that program.
+    fn sendable(&mut self, action: Action) -> Action {
         match action {
-            Action::Pipeline(mut programs) if !has_pipelines || programs.len() == 1 => {
-                return self.sendable(Action::Run(Box::new(programs.swap_remove(0))), coordinator);
+            Action::Pipeline(mut programs) if programs.len() == 1 => {
+                return self.sendable(Action::Run(Box::new(programs.swap_remove(0))));
             }
             Action::Pipeline(_) => self.count("pipelines"),
             Action::Run(_) => self.count("programs"),

@@ -12,7 +12,7 @@ use moim_commands::OwnedArguments;
 use moim_commands::events::Classes;
 use moim_commands::program::{Code, ProgramResult};
 use moim_node::api::{Action, Expiry, Failure};
-use moim_node::membership::{Change, FeatureLevel};
+use moim_node::membership::Change;
 use moim_node::program::Program;
 use moim_node::pubsub::{ChannelEvent, Kind, SubscriberId};
 use moim_node::{Input, Node, Outcome};
@@ -80,11 +80,7 @@ impl World {
         let has_room = self.plan.profile != Profile::FullDisks;
         // Switching notifications on needs a majority, and a node that has lost its disk has no vote.
         let voters = self.nodes().filter(|it| !it.has_left() && it.has_vote()).count();
-        if !is_strong
-            || !has_room
-            || 2 * voters <= self.members().len()
-            || self.nodes().any(|it| it.feature_level() < FeatureLevel::LEVEL_2)
-        {
+        if !is_strong || !has_room || 2 * voters <= self.members().len() {
             return Ok(());
         }
         self.plan.nemesis.faults = FAULTS.into_iter().filter(|_| random.chance(600)).collect();

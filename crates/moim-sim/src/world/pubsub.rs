@@ -7,7 +7,6 @@
 use moim_commands::OwnedArguments;
 use moim_commands::program::{Code, ProgramResult};
 use moim_node::api::Action;
-use moim_node::membership::FeatureLevel;
 use moim_node::program::Program;
 use moim_node::pubsub::{ChannelEvent, ChannelRequest, Kind, Publication, SubscriberId};
 use moim_node::{Input, Outcome, RequestId};
@@ -69,11 +68,8 @@ impl World {
         listens(self)
     }
 
-    /// Plays the act on a cluster that is at rest, if its feature level has pub/sub.
+    /// Plays the act on a cluster that is at rest.
     pub(crate) fn play_pubsub(&mut self, mut random: Random) -> Result<(), (Property, String)> {
-        if self.nodes().any(|node| node.feature_level() < FeatureLevel::LEVEL_2) {
-            return Ok(());
-        }
         self.plan.nemesis.faults = FAULTS.into_iter().filter(|_| random.chance(600)).collect();
         let (members, sent, subscribers) = (self.members(), Vec::new(), Vec::new());
         let mut act = Act { world: self, random, members, sent, counted: None, subscribers };

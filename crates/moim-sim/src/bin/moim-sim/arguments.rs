@@ -40,13 +40,9 @@ Options:
                     the first three, chosen by the seed; a sweep uses each of the others for every eighth or sixteenth seed].
   --ring KIND       Whether nodes join and leave: changes or fixed [default: chosen by the seed].
   --recovery        End every run with a lost majority and a forced recovery [default: one in eight].
-  --unfenced        Let all steps merge, as below feature level 3 [default: every fifth seed of a sweep].
   --paged           Store collections of a few elements in tiny pages [default: in a sweep, every third seed of
                     the workloads that have collections].
-  --late-peers      Let requests go round stalled peers, as on a server [default: four seeds in seven of a sweep].
-  --batched-reads   Let the reads of a turn share messages, as on a server [default: in a sweep, eight seeds
-                    in eleven above 1000].
-  --leases          Turn read leases on [default: in a sweep, every seventh seed above 1000].
+  --leases          Turn read leases on [default: in a sweep, every seventh seed].
                     `--workload leases` makes short runs in which most requests are such reads.
   --mutation NAME   A deliberate bug to enable in the nodes.
   --keep-going      Continue a sweep after a failure.
@@ -91,10 +87,7 @@ pub(crate) struct Arguments {
     pub(crate) workload: Option<Workload>,
     pub(crate) ring_changes: Option<bool>,
     pub(crate) recovery: Option<bool>,
-    pub(crate) fences: bool,
     pub(crate) pages: bool,
-    pub(crate) late_peers: bool,
-    pub(crate) batched_reads: bool,
     pub(crate) leases: bool,
     pub(crate) mutation: Option<Mutation>,
     pub(crate) keep_going: bool,
@@ -117,10 +110,7 @@ impl Arguments {
             workload: None,
             ring_changes: None,
             recovery: None,
-            fences: true,
             pages: false,
-            late_peers: false,
-            batched_reads: false,
             leases: false,
             mutation: None,
             keep_going: false,
@@ -160,10 +150,7 @@ impl Arguments {
             "--profile" => self.profile = Some(value()?.parse()?),
             "--workload" => self.workload = Some(value()?.parse()?),
             "--recovery" => self.recovery = Some(true),
-            "--unfenced" => self.fences = false,
             "--paged" => self.pages = true,
-            "--late-peers" => self.late_peers = true,
-            "--batched-reads" => self.batched_reads = true,
             "--leases" => self.leases = true,
             "--ring" => self.ring_changes = Some(ring(&value()?)?),
             "--mutation" => self.mutation = Some(mutation(&value()?)?),
@@ -180,7 +167,6 @@ impl Arguments {
     pub(crate) fn settings(&self, seed: u64) -> Settings {
         let Self { operations, profile, workload, ring_changes, recovery, mutation, trace, .. } =
             *self;
-        let fences = self.fences;
         Settings {
             seed,
             operations,
@@ -188,10 +174,7 @@ impl Arguments {
             workload,
             ring_changes,
             recovery,
-            fences,
             pages: self.pages,
-            late_peers: self.late_peers,
-            batched_reads: self.batched_reads,
             leases: self.leases,
             mutation,
             trace,
@@ -216,13 +199,7 @@ impl Arguments {
             workload: self.workload.or(workload),
             profile: self.profile.or(profile),
             pages: self.pages || (workload.is_some() && seed.is_multiple_of(3)),
-            late_peers: self.late_peers || seed % 7 < 4,
-            batched_reads: self.batched_reads || (seed > 1_000 && seed % 11 < 8),
-            leases: self.leases || (seed > 1_000 && seed % 7 == 3),
-            fences: self.fences
-                && (self.workload.or(workload) == Some(Workload::Fenced)
-                    || self.leases
-                    || !seed.is_multiple_of(5)),
+            leases: self.leases || seed % 7 == 3,
             ..self.settings(seed)
         }
     }

@@ -115,24 +115,13 @@ fn is_caught(arguments: &Arguments, mutation: Mutation) -> bool {
             Mutation::PagesAfterAnyVersion
             | Mutation::StagedPagesKept
             | Mutation::StagedGarbageCollected
-            | Mutation::GarbageKept => Settings {
-                workload: Some(Workload::Collections),
-                pages: true,
-                fences: false,
-                ..settings
-            },
+            | Mutation::GarbageKept => {
+                Settings { workload: Some(Workload::Collections), pages: true, ..settings }
+            }
             Mutation::Evicting(_) => Settings { workload: Some(Workload::Cache), ..settings },
-            Mutation::Unlocked(_) => {
-                Settings { workload: Some(Workload::Across), fences: true, ..settings }
-            }
-            Mutation::Unfenced(_) => {
-                Settings { workload: Some(Workload::Fenced), fences: true, ..settings }
-            }
-            // Many of these rules matter only while steps merge.
-            _ if settings.workload == Some(Workload::Fenced) => {
-                Settings { workload: None, fences: false, ..settings }
-            }
-            _ => Settings { fences: false, ..settings },
+            Mutation::Unlocked(_) => Settings { workload: Some(Workload::Across), ..settings },
+            Mutation::Unfenced(_) => Settings { workload: Some(Workload::Fenced), ..settings },
+            _ => settings,
         }
     };
     let range = arguments.from..arguments.from.saturating_add(seeds);

@@ -47,15 +47,12 @@ fn reports_of_sizes_cause_no_pings() {
 }
 
 #[test]
-fn every_node_notices_a_pause_within_two_seconds_with_or_without_pulses() {
-    for fences in [true, false] {
-        let mut cluster =
-            Cluster::found_with(layout(6, 3), costs(), 1, |it| it.options.fences = fences);
-        Failure::Pause.begin(&mut cluster);
-        cluster.run_for(2 * SECOND);
-        for shard in &cluster.shards[3..] {
-            assert_eq!(shard.node.peers()[0].state, moim_node::status::PeerState::Silent);
-        }
+fn every_node_notices_a_pause_within_two_seconds() {
+    let mut cluster = founded(6, 3);
+    Failure::Pause.begin(&mut cluster);
+    cluster.run_for(2 * SECOND);
+    for shard in &cluster.shards[3..] {
+        assert_eq!(shard.node.peers()[0].state, moim_node::status::PeerState::Silent);
     }
 }
 

@@ -5,7 +5,7 @@
 //! | profile `calm`, with one fault at a time | sloppy | all requests are in one order, and healthy nodes return no error |
 //! | any faults | consistent | all requests are in one order |
 //! | any faults | strict | all programs that write are in one order |
-//! | any faults | sloppy, or `--unfenced` | each program takes effect once and as a whole, or not at all |
+//! | any faults | sloppy | each program takes effect once and as a whole, or not at all |
 //!
 //! | file | contents |
 //! |---|---|
@@ -82,9 +82,9 @@ impl<'world> Act<'world> {
         let (plan, sloppy) = (&world.plan, Namespace::new(SLOPPY).id());
         let (namespace, ordered) = match plan.spaces[0] {
             _ if plan.groups.is_some() => (super::consistent::namespace(), Ordered::All),
-            true if plan.fences && plan.profile == Profile::Calm => (sloppy, Ordered::All),
+            true if plan.profile == Profile::Calm => (sloppy, Ordered::All),
             true => (sloppy, Ordered::None),
-            false => (NamespaceId(0), if plan.fences { Ordered::Writes } else { Ordered::None }),
+            false => (NamespaceId(0), Ordered::Writes),
         };
         let (rounds, open, faulty_until_us) = Default::default();
         let next_fault_us = world.now_us + CALM_US;
@@ -111,7 +111,7 @@ impl<'world> Act<'world> {
     /// Whether at most one node or link fails at a time, so that the other nodes must serve.
     fn is_one_fault(&self) -> bool {
         let plan = &self.world.plan;
-        plan.profile == Profile::Calm && plan.spares == 0 && plan.groups.is_none() && plan.fences
+        plan.profile == Profile::Calm && plan.spares == 0 && plan.groups.is_none()
     }
 
     pub(crate) fn play(&mut self) -> Verdict {

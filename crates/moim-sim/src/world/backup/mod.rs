@@ -14,7 +14,6 @@ use moim_core::backup::{Choice, RangeRead, RangeSurvey};
 use moim_core::object::paged::attempt;
 use moim_core::ring::Partition;
 use moim_node::api::{Action, Found};
-use moim_node::membership::FeatureLevel;
 use moim_node::objects::{Objects, Query};
 use moim_node::{Outcome, Request};
 
@@ -72,10 +71,7 @@ impl World {
     /// Plays the act on a cluster that is at rest.
     pub(crate) fn play_backups(&mut self, mut random: Random) -> Result<(), (Property, String)> {
         // Full disks stay full, and a clock that was an hour ahead has expired the values of the next hour.
-        if self.plan.profile == Profile::FullDisks
-            || self.hour_off.is_some()
-            || self.nodes().any(|it| it.feature_level() < FeatureLevel::LEVEL_2)
-        {
+        if self.plan.profile == Profile::FullDisks || self.hour_off.is_some() {
             return Ok(());
         }
         let changes = RING_CHANGES.into_iter().filter(|it| self.plan.nemesis.has_any(&[*it]));

@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 
 use moim_core::NodeId;
 use moim_core::quorum::Level;
-use moim_node::membership::{Change, ClusterRecord, FeatureLevel, recoveries};
+use moim_node::membership::{Change, ClusterRecord, recoveries};
 use moim_node::recovery::{RecoveryOutcome, RecoveryRefused, RecoveryRequest};
 use moim_node::{Input, Node};
 
@@ -185,12 +185,6 @@ impl Disaster<'_> {
             let survivors = self.survivors();
             let leader = *self.random.pick(&survivors);
             last = self.ask(leader, attempt);
-            if let Some(Err(RecoveryRefused::OldVersion(old))) = last {
-                // A restart upgrades the node.
-                let old = self.world.index_of(old).expect("every member has a machine");
-                self.world.crash_now(old, false);
-                self.world.start(old);
-            }
             self.world.run_until_nodes(SECOND_US, |world| forced_record(world).is_some());
             let Some(forced) = forced_record(self.world).cloned() else { continue };
             self.world.count_fault("forced recoveries");
@@ -274,7 +268,7 @@ impl Disaster<'_> {
                 self.world.start(node);
             }
             let own = self.world.servers[node].node.as_ref().and_then(Node::record).cloned();
-            let Some(own) = own.filter(|_| forced.level >= FeatureLevel::LEVEL_2) else { continue };
+            let Some(own) = own else { continue };
             for key in self.keys.clone() {
                 let was_owner = |record| self.owners(record, &key).contains(&node);
                 if self.is_lost(forced, &key) && was_owner(forced) && was_owner(&own) {

@@ -14,7 +14,6 @@
 //! | `ring` | nodes that join, leave or change their weight |
 //! | `namespaces` | namespaces that are created, deleted or changed |
 //! | `repairs` | repairs on demand |
-//! | `upgrade` | a rolling upgrade, and raising the feature level |
 
 mod clocks;
 pub(super) mod damage;
@@ -24,7 +23,6 @@ mod machines;
 mod namespaces;
 mod repairs;
 mod ring;
-mod upgrade;
 
 use super::network::Link;
 use super::{Event, World};
@@ -150,7 +148,6 @@ impl World {
             Fault::Cancel => self.cancel_changes(node),
             Fault::Copies => self.change_copies(),
             Fault::Namespace => self.change_namespace(),
-            Fault::Upgrade => self.upgrade(lasts_us),
             Fault::ClockHourOff => self.set_clock_hour_off(node, lasts_us),
             Fault::Repair => self.ask_for_repair(node),
         }

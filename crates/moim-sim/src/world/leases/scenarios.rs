@@ -40,7 +40,6 @@ pub(super) fn founded<const N: usize>(
         profile: Some(if N == 5 { Profile::N5W3R3 } else { Profile::Calm }),
         workload: Some(Workload::Leases),
         ring_changes: Some(false),
-        batched_reads: !leases,
         mutation: without.map(Mutation::Lease),
         ..Settings::of_seed(seed)
     };

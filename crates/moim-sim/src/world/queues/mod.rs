@@ -11,7 +11,6 @@ use std::rc::Rc;
 
 use moim_core::object::{Collection, Object};
 use moim_core::quorum::Level;
-use moim_node::membership::FeatureLevel;
 
 use self::requests::{COUNTER, GROUPS, LIST, Request, STREAM};
 use super::World;
@@ -73,11 +72,8 @@ struct Act<'world> {
 }
 
 impl World {
-    /// Plays the act on a cluster that is at rest, if its feature level has collections.
+    /// Plays the act on a cluster that is at rest.
     pub(crate) fn play_queues(&mut self, mut random: Random) -> Verdict {
-        if self.nodes().any(|node| node.feature_level() < FeatureLevel::LEVEL_2) {
-            return Ok(());
-        }
         self.plan.nemesis.faults = FAULTS.into_iter().filter(|_| random.chance(600)).collect();
         let (members, sloppy) = (self.members(), *random.pick(self.plan.spaces));
         let clients = std::iter::repeat_with(Client::default).take(WORKERS + WAITERS).collect();

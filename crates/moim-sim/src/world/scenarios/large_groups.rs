@@ -45,7 +45,7 @@ fn readable_length(version: &Collection) -> Option<usize> {
 impl Backlog {
     fn new(items: u64, configure: impl FnOnce(&mut Options)) -> Self {
         let stage = Stage::new(consistent::namespace(), |it| {
-            (it.pages, it.counts_sizes, it.log_bytes_max) = (Shape::TINY, true, Some(8_000));
+            (it.pages, it.log_bytes_max) = (Shape::TINY, Some(8_000));
             (it.cache_bytes, it.collection_bytes_max) = (100_000, 80_000);
             configure(it);
         });

@@ -10,6 +10,7 @@ use moim_node::api::Action;
 use moim_node::mutations::Mutation;
 use moim_node::options::Options;
 use moim_node::program::Program;
+use moim_node::rule::FenceRule;
 use moim_node::status::{NodeStats, STALLED_MS, TransferReason};
 use moim_node::{Node, Outcome, Request};
 
@@ -72,7 +73,6 @@ impl Stage {
         *options = Options {
             large_collection_bytes: 500,
             catch_up_chunk_bytes: 640,
-            counts_sizes: false,
             ..Options::default()
         };
         configure(options);
@@ -168,12 +168,12 @@ impl Stage {
 /// Two consumers pop from two lists, of which the cache holds one. Returns the number of jobs that they have received, and
 /// the number that have left the lists.
 fn consume_two_backlogs(
-    (namespace, fences): (NamespaceId, bool),
+    namespace: NamespaceId,
     page_ms: u64,
     mutation: Option<Mutation>,
 ) -> (u64, u64) {
     let mut stage = Stage::new(namespace, |it| {
-        (it.cache_bytes, it.fences, it.mutation) = (50_000, fences, mutation);
+        (it.cache_bytes, it.mutation) = (50_000, mutation);
     });
     let ([_, b, c], lists) = (stage.nodes, ["{t}one", "other"]);
     for list in lists {
@@ -197,9 +197,12 @@ fn consume_two_backlogs(
 
 #[test]
 fn every_job_that_leaves_a_backlog_reaches_its_consumer() {
-    for namespace in [(AVAILABLE, true), (AVAILABLE, false), (consistent::namespace(), true)] {
+    let merging = Some(Mutation::Unfenced(FenceRule::Fence));
+    for (namespace, mutation) in
+        [(AVAILABLE, None), (AVAILABLE, merging), (consistent::namespace(), None)]
+    {
         for page_ms in [20, 50, 55, 60, 70, 90, 140, 300] {
-            let (received, popped) = consume_two_backlogs(namespace, page_ms, None);
+            let (received, popped) = consume_two_backlogs(namespace, page_ms, mutation);
             assert_eq!(received, popped, "{namespace:?}, pages of {page_ms} ms");
             assert!(received > 0, "{namespace:?}, pages of {page_ms} ms: no pop succeeded");
         }
@@ -207,7 +210,7 @@ fn every_job_that_leaves_a_backlog_reaches_its_consumer() {
     // One load fits into the timeout, and two in a row do not.
     let loses_jobs = |page_ms| {
         let (received, popped) =
-            consume_two_backlogs((AVAILABLE, false), page_ms, Some(Mutation::OwnersLoadLate));
+            consume_two_backlogs(AVAILABLE, page_ms, Some(Mutation::OwnersLoadLate));
         received < popped
     };
     assert!([55, 50, 60].into_iter().any(loses_jobs), "the scenario loses no job without the rule");

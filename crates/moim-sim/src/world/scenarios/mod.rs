@@ -41,11 +41,6 @@ fn founded_with(seed: u64, profile: Profile, mutation: Option<Mutation>) -> Worl
     founded_from(Settings { profile: Some(profile), mutation, ..Settings::of_seed(seed) })
 }
 
-/// A calm cluster in which all steps merge, so that a node serves them from the moment that it is cut off.
-fn founded_unfenced(mutation: Option<Mutation>) -> World {
-    founded_from(Settings { profile: Some(Profile::Calm), mutation, ..Settings::unfenced(1) })
-}
-
 fn founded_from(mut settings: Settings) -> World {
     (settings.workload, settings.ring_changes) = (Some(Workload::Usual), Some(false));
     let mut world = World::new(&settings);
