@@ -70,10 +70,10 @@ fn locks_rate_limiters_and_transactions_hold_while_a_server_is_killed() -> Resul
     Ok(())
 }
 
-fn race_saves_and_refreshes(rounds: &str) -> Result<()> {
+fn race_saves_and_refreshes(rounds: &str, sizes: &[u16]) -> Result<()> {
     let python = needs::python(&["redis"])?;
     let modules = needs::node_modules(&["express", "express-session", "connect-redis", "redis"])?;
-    for servers in 1..=3 {
+    for &servers in sizes {
         let cluster = Cluster::start_with(servers, Server::long_timeouts)?;
         symlink(&modules, cluster.root().join("node_modules"))?;
         for (interpreter, file) in [(Path::new("node"), "saves.mjs"), (&*python, "saves.py")] {
@@ -86,13 +86,13 @@ fn race_saves_and_refreshes(rounds: &str) -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn a_few_saves_and_logouts_are_not_undone_by_session_refreshes() -> Result<()> {
-    race_saves_and_refreshes("500")
+    race_saves_and_refreshes("500", &[3])
 }
 
 #[test]
 #[ignore = "release, alone"]
 fn saves_and_logouts_are_not_undone_by_concurrent_session_refreshes() -> Result<()> {
-    race_saves_and_refreshes("10000")
+    race_saves_and_refreshes("10000", &[1, 2, 3])
 }
 
 /// Starts one step of `outside_connections.py`.

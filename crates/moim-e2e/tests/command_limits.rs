@@ -14,12 +14,14 @@ const ALL: [u16; 3] = [1, 2, 3];
 const DATABASES: [&str; 2] = ["1", "2"];
 
 fn start(memory_bytes: u64) -> Result<Cluster> {
-    start_with(memory_bytes, |_| {})
+    start_with_pages(memory_bytes, true)
 }
 
-fn start_with(memory_bytes: u64, configure: impl Fn(&mut Server)) -> Result<Cluster> {
+fn start_with_pages(memory_bytes: u64, is_paged: bool) -> Result<Cluster> {
     Cluster::start_with(3, |server| {
-        configure(server);
+        if !is_paged {
+            server.set("node.paged_collection_bytes", 1_u64 << 40);
+        }
         server.long_timeouts();
         server.set("node.memory_bytes", memory_bytes);
         server.flag("--namespace", "1:slots=one");
@@ -94,27 +96,19 @@ fn ensure_within_budget(cluster: &Cluster, memory_bytes: u64) -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn commands_work_on_more_lists_than_the_cache_holds() -> Result<()> {
-    use_many_large_lists(true, 2_500, Some(2 << 20))?;
-    use_many_large_lists(false, 2_500, Some(2 << 20))
+    use_many_large_lists(true, 2_500, 64 << 20)?;
+    use_many_large_lists(false, 7_000, 64 << 20)
 }
 
 #[test]
 #[ignore = "release, alone"]
 fn commands_on_many_large_lists_stay_within_the_memory_budget() -> Result<()> {
-    use_many_large_lists(true, 50_000, None)?;
-    use_many_large_lists(false, 50_000, None)
+    use_many_large_lists(true, 50_000, 128 << 20)?;
+    use_many_large_lists(false, 50_000, 128 << 20)
 }
 
-fn use_many_large_lists(is_paged: bool, item_bytes: usize, cache_bytes: Option<u64>) -> Result<()> {
-    const MEMORY_BYTES: u64 = 128 << 20;
-    let cluster = start_with(MEMORY_BYTES, |server| {
-        if !is_paged {
-            server.set("node.paged_collection_bytes", 1_u64 << 40);
-        }
-        if let Some(bytes) = cache_bytes {
-            server.set("node.cache_bytes", bytes);
-        }
-    })?;
+fn use_many_large_lists(is_paged: bool, item_bytes: usize, memory_bytes: u64) -> Result<()> {
+    let cluster = start_with_pages(memory_bytes, is_paged)?;
     let keys: Vec<_> = (0..14).map(|number| format!("list{number}")).collect();
     let each = |format: &'static str| keys.iter().map(move |key| format.replace("KEY", key));
     for database in DATABASES {
@@ -137,7 +131,7 @@ fn use_many_large_lists(is_paged: bool, item_bytes: usize, cache_bytes: Option<u
         check(&mut client, "LLEN list1", "(integer) 401")?;
         check(&mut client, &format!("EXISTS {}", keys.join(" ")), "(integer) 14")?;
         check(&mut client, &format!("DEL {}", keys.join(" ")), "(integer) 14")?;
-        ensure_within_budget(&cluster, MEMORY_BYTES)?;
+        ensure_within_budget(&cluster, memory_bytes)?;
     }
     Ok(())
 }

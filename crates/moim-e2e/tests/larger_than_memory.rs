@@ -16,6 +16,7 @@ use moim_e2e::{Cluster, Connection, Reply, Server, step, wait_until};
 
 const ALL: [u16; 3] = [1, 2, 3];
 const KEYS: [&str; 4] = ["list", "stream", "hash", "board"];
+const MEMORY_BYTES: u64 = 256 << 20;
 
 /// The bytes of an element, and the elements in one command.
 static ELEMENT_BYTES: LazyLock<usize> =
@@ -279,10 +280,13 @@ fn split(cluster: &Cluster, expected: &mut Expected) -> Result<()> {
     expected.rotate(&mut cluster.redis(3)?)
 }
 
-fn survive_faults_and_a_restore(megabytes: usize, memory_bytes: u64) -> Result<()> {
+fn survive_faults_and_a_restore(megabytes: usize, cache_bytes: Option<u64>) -> Result<()> {
     let configure = |server: &mut Server| {
         server.long_timeouts();
-        server.set("node.memory_bytes", memory_bytes);
+        server.set("node.memory_bytes", MEMORY_BYTES);
+        if let Some(bytes) = cache_bytes {
+            server.set("node.cache_bytes", bytes);
+        }
     };
     let cluster = Cluster::start_with(3, configure)?;
 
@@ -324,18 +328,18 @@ fn survive_faults_and_a_restore(megabytes: usize, memory_bytes: u64) -> Result<(
     expected.verify(&mut target.redis(1)?)?;
     report(&target, "the restored keys are complete")?;
     let peak_mib = PEAK_MIB.load(Relaxed);
-    ensure!(peak_mib << 20 <= memory_bytes * 3 / 2, "a server has used {peak_mib} MiB");
+    ensure!(peak_mib << 20 <= MEMORY_BYTES * 3 / 2, "a server has used {peak_mib} MiB");
     Ok(())
 }
 
 #[test]
 #[ignore = "long"]
 fn four_collections_larger_than_the_cache_survive_faults_and_a_restore() -> Result<()> {
-    survive_faults_and_a_restore(25, 96 << 20)
+    survive_faults_and_a_restore(20, Some(16 << 20))
 }
 
 #[test]
 #[ignore = "release, alone"]
 fn four_collections_survive_faults_and_a_restore_within_the_memory_budget() -> Result<()> {
-    survive_faults_and_a_restore(setting("MOIM_E2E_COLLECTION_MB", 2_000), 256 << 20)
+    survive_faults_and_a_restore(setting("MOIM_E2E_COLLECTION_MB", 2_000), None)
 }

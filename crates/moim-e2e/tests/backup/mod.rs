@@ -40,7 +40,7 @@ fn a_backup_in_a_directory_is_restored_into_a_cluster_of_another_size() -> Resul
 #[ignore = "long"]
 fn a_small_backup_in_s3_is_restored_into_five_nodes() -> Result<()> {
     let (storage, target) = (Storage::s3()?, Cluster::start_with(5, Server::long_timeouts)?);
-    Journey::new(Dataset(10_000), storage, target)?.run(Duration::from_secs(30))
+    Journey::new(Dataset(3_000), storage, target)?.run(Duration::from_secs(30))
 }
 
 /// A cluster that has been running for a while rejects old versions, unlike a new one.

@@ -184,8 +184,8 @@ fn survive_faults_and_a_backup(megabytes: usize) -> Result<()> {
     let [leader, second, third, outsider] = roles(&cluster)?;
     let mut client = connect(&cluster, outsider)?;
     cluster.kill(&[leader])?;
-    // These writes are three times as large as the log in memory.
-    (0..40).try_for_each(|_| jobs.push(&mut client, BATCH))?;
+    // These writes are larger than the log in memory, and much smaller than the list.
+    (0..(megabytes / 4).min(40)).try_for_each(|_| jobs.push(&mut client, BATCH))?;
     cluster.launch(leader)?;
     jobs.push_until(&mut client, "the old leader is back", || Ok(is_ready(&cluster, leader)))?;
     ensure!(cluster.metric(leader, COPIES)? < 1.0, "the old leader has copied the whole group");
@@ -225,7 +225,7 @@ fn survive_faults_and_a_backup(megabytes: usize) -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn a_long_list_survives_a_failover_a_lost_disk_and_a_backup() -> Result<()> {
-    survive_faults_and_a_backup(20)
+    survive_faults_and_a_backup(64)
 }
 
 #[test]

@@ -47,8 +47,8 @@ fn write_to_hashes(total_kib: usize, hash_kib: usize) -> Result<f64> {
     meter::commands(&cluster, &format!("HSET on hashes of {hash_kib} KiB"), 500, write)
 }
 
-fn write_to_medium_hashes(total_kib: usize) -> Result<()> {
-    for hash_kib in [15, 20, 200, 2_000] {
+fn write_to_medium_hashes(total_kib: usize, hash_sizes_kib: &[usize]) -> Result<()> {
+    for &hash_kib in hash_sizes_kib {
         let bytes = write_to_hashes(total_kib, hash_kib)?;
         ensure!(bytes < 16_384.0, "a write to {hash_kib} KiB has logged {bytes} bytes");
     }
@@ -58,13 +58,13 @@ fn write_to_medium_hashes(total_kib: usize) -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn a_write_to_a_medium_hash_logs_little_with_a_small_cache() -> Result<()> {
-    write_to_medium_hashes(4_000)
+    write_to_medium_hashes(2_000, &[15, 200])
 }
 
 #[test]
 #[ignore = "release, alone"]
 fn a_write_to_a_medium_hash_logs_less_than_a_small_hash_can_hold() -> Result<()> {
-    write_to_medium_hashes(40_000)
+    write_to_medium_hashes(40_000, &[15, 20, 200, 2_000])
 }
 
 fn count_and_flush(sizes: &[usize]) -> Result<()> {

@@ -1,7 +1,7 @@
 //! Each scenario aims one fault at one request, on three servers.
 //!
-//! The sleeps only aim the fault. If a slow machine makes one miss, a correct cluster still passes. Each scenario also runs
-//! on release 3, where it must find wrong data. That shows that the fault can hit.
+//! The sleeps only aim the fault. If a slow machine makes one miss, a correct cluster still passes. The tier `checkers` runs
+//! each scenario on release 3, where it must find wrong data. That shows that the fault can hit.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
