@@ -51,7 +51,7 @@ fn machine(node: u64, now: Now, policy: &Namespace) -> Machine {
     let boot = Boot {
         run: node,
         seed: node,
-        options: Options { batches_reads: true, ..Options::default() },
+        options: Options::default(),
         founding_members: NODES,
         namespaces: Namespaces::new(policy, Vec::new()).expect("the policy is valid"),
         ..Boot::on_empty_disk(info(node))

@@ -18,8 +18,6 @@ pub struct Behaviour {
     pub peeks: bool,
     /// How its replies are combined if it has [`Flag::PER_KEY`] and is split.
     pub together: Together,
-    /// Whether a call with these arguments needs feature level 3.
-    pub level_3: fn(Arguments<'_>) -> bool,
 }
 
 impl Behaviour {
@@ -30,7 +28,6 @@ impl Behaviour {
         lock: Lock::Unrelated,
         peeks: false,
         together: Together::Sum,
-        level_3: |_| false,
     };
 }
 
@@ -169,10 +166,5 @@ impl<F> Command<F> {
             Misses::After(position) => at > position,
             Misses::If(condition) => condition(arguments),
         }
-    }
-
-    /// Whether a call with these arguments needs feature level 3.
-    pub fn needs_level_3(&self, arguments: Arguments<'_>) -> bool {
-        (self.behaviour.level_3)(arguments)
     }
 }

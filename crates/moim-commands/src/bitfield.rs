@@ -12,9 +12,9 @@ use crate::{Arguments, Keys, Reply, number, syntax_error};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
-    "bitfield" -2 [WRITE DENYOOM SINCE_LEVEL_2] (1 1 1 [RW access update variable_flags]) Bitmap "3.2.0" bitfield, "Reads, sets and increments integer fields of a value.",
+    "bitfield" -2 [WRITE DENYOOM] (1 1 1 [RW access update variable_flags]) Bitmap "3.2.0" bitfield, "Reads, sets and increments integer fields of a value.",
         events: Events::Own, misses: Misses::If(events::bitfield_only_reads);
-    "bitfield_ro" -2 [READONLY FAST SINCE_LEVEL_2] (1 1 1 [RO access]) Bitmap "6.0.0" bitfield_ro, "Reads integer fields of a value.";
+    "bitfield_ro" -2 [READONLY FAST] (1 1 1 [RO access]) Bitmap "6.0.0" bitfield_ro, "Reads integer fields of a value.";
 };
 
 /// The work of one operation, in nanoseconds.

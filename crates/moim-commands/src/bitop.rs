@@ -88,12 +88,6 @@ fn intersect(mut result: Vec<u8>, sources: &[Bytes]) -> Vec<u8> {
     fold(result, sources, |a, b| a & b)
 }
 
-/// Whether `BITOP` names one of the operators of Redis 8.2.
-pub(crate) fn has_newer_operator(arguments: Arguments<'_>) -> bool {
-    use Operator::{And, Not, Or, Xor};
-    Operator::parse(arguments).is_ok_and(|operator| !matches!(operator, And | Or | Xor | Not))
-}
-
 pub(crate) fn bitop(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
     let (operator, destination) = (Operator::parse(arguments)?, arguments.get(2));
     let sources = arguments.skip(3).map(|key| keys.bits(key).map(Option::unwrap_or_default));

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::behaviour::{Events, Misses};
-use crate::bitop::{bitop, has_newer_operator};
+use crate::bitop::bitop;
 use crate::events::Class;
 use crate::keys::{Bits, PartWrite};
 use crate::table::{Command, Function};
@@ -11,13 +11,12 @@ use crate::{Arguments, Keys, Reply, number, syntax_error};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
-    "setbit" 4 [WRITE DENYOOM SINCE_LEVEL_2] (1 1 1 [RW access update]) Bitmap "2.2.0" setbit, "Sets or clears one bit and returns its previous value.";
-    "getbit" 3 [READONLY FAST SINCE_LEVEL_2] (1 1 1 [RO access]) Bitmap "2.2.0" getbit, "Returns one bit of a value.";
-    "bitcount" -2 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) Bitmap "2.6.0" bitcount, "Counts the set bits of a value.",
-        level_3: |call| call.len() == 3;
-    "bitpos" -3 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) Bitmap "2.8.7" bitpos, "Finds the first set or clear bit of a value.";
-    "bitop" -4 [WRITE DENYOOM SINCE_LEVEL_2] (2 -1 1 [OW update] [RO access]) Bitmap "2.6.0" bitop, "Combines values bit by bit and stores the result.",
-        events: Events::Stores(Class::String, "set"), misses: Misses::After(2), level_3: has_newer_operator;
+    "setbit" 4 [WRITE DENYOOM] (1 1 1 [RW access update]) Bitmap "2.2.0" setbit, "Sets or clears one bit and returns its previous value.";
+    "getbit" 3 [READONLY FAST] (1 1 1 [RO access]) Bitmap "2.2.0" getbit, "Returns one bit of a value.";
+    "bitcount" -2 [READONLY] (1 1 1 [RO access]) Bitmap "2.6.0" bitcount, "Counts the set bits of a value.";
+    "bitpos" -3 [READONLY] (1 1 1 [RO access]) Bitmap "2.8.7" bitpos, "Finds the first set or clear bit of a value.";
+    "bitop" -4 [WRITE DENYOOM] (2 -1 1 [OW update] [RO access]) Bitmap "2.6.0" bitop, "Combines values bit by bit and stores the result.",
+        events: Events::Stores(Class::String, "set"), misses: Misses::After(2);
 };
 
 /// Redis rejects bit offsets from this one on, because its longest string has 512 MiB.

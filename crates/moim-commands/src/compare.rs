@@ -7,12 +7,11 @@ use crate::{Arguments, KeyType, Keys, Reply, wrong_arity};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
-    "digest" 2 [READONLY FAST SINCE_LEVEL_2] (1 1 1 [RO access]) String "8.4.0" digest, "Returns a hash of a value, for the conditions IFDEQ and IFDNE.",
-        level_3: |_| true;
-    "delex" -2 [WRITE FAST SINCE_LEVEL_2] (1 1 1 [RW delete variable_flags]) String "8.4.0" delex, "Deletes a key if its value or its digest meets a condition.",
-        events: Events::Deletes, lock: Lock::Deletes, level_3: |_| true;
-    "delifeq" 3 [WRITE FAST SINCE_LEVEL_2] (1 1 1 [RM delete]) String "9.0.0" delifeq, "Deletes a key if it has the given value.",
-        events: Events::Deletes, lock: Lock::Deletes, level_3: |_| true;
+    "digest" 2 [READONLY FAST] (1 1 1 [RO access]) String "8.4.0" digest, "Returns a hash of a value, for the conditions IFDEQ and IFDNE.";
+    "delex" -2 [WRITE FAST] (1 1 1 [RW delete variable_flags]) String "8.4.0" delex, "Deletes a key if its value or its digest meets a condition.",
+        events: Events::Deletes, lock: Lock::Deletes;
+    "delifeq" 3 [WRITE FAST] (1 1 1 [RM delete]) String "9.0.0" delifeq, "Deletes a key if it has the given value.",
+        events: Events::Deletes, lock: Lock::Deletes;
 };
 
 /// The number of hexadecimal digits of a digest.

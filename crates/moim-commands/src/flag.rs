@@ -45,8 +45,6 @@ impl Flag {
     pub const OVERWRITES: Self = Self(1 << 24);
     /// Internal: the command treats each key independently, so it can be split when its keys are in several slots.
     pub const PER_KEY: Self = Self(1 << 25);
-    /// Internal: nodes of release 2 do not know the command, so it needs a higher feature level.
-    pub const SINCE_LEVEL_2: Self = Self(1 << 26);
 
     /// The flags that `COMMAND` shows, with their names. Internal flags are not shown.
     pub const SHOWN: [(Self, &'static str); 18] = [

@@ -9,7 +9,7 @@ use crate::{Arguments, KeyType, Keys, Reply, syntax_error};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
-    "lcs" -3 [READONLY SINCE_LEVEL_2] (1 2 1 [RO access]) String "7.0.0" lcs, "Finds the longest common subsequence of two values.";
+    "lcs" -3 [READONLY] (1 2 1 [RO access]) String "7.0.0" lcs, "Finds the longest common subsequence of two values.";
 };
 
 /// The most cells of a table. Redis allows 512 MiB at four bytes for each cell.

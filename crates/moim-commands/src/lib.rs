@@ -15,14 +15,12 @@
 //! | [`events`] | keyspace notifications |
 //! | [`table`], `flag`, [`tip`], `key_places` | names, arities, flags and key positions |
 //! | [`behaviour`] | the optional fields of a row, such as its events |
-//! | `additions` | the options that need feature level 3 |
 //! | [`strings`], `compare`, [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `bitop`, `hyperloglog`, `lcs`, `hashes`, `sets`, `lists`, `sorted_sets`, `geo`, [`streams`], [`sort`], `locks` | the commands, one module for each group |
 //! | `range`, `random`, `scan`, `multi_pop`, `work` | the arguments and algorithms that commands on several kinds of collection share |
 //! | `content`, [`encoding`] | [`Content`]: a value of any type as plain data; the encoding that Redis would give it |
 //! | `reply`, [`arguments`], [`number`], [`decimal`], `double`, `sum`, [`glob`], [`payload`] | conversions to and from bytes |
 
 pub mod acl;
-mod additions;
 pub mod arguments;
 pub mod behaviour;
 mod bitfield;

@@ -19,8 +19,8 @@ const PROGRAM_BYTES_MAX: usize = 8 << 20;
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
-    "publish" 3 [PUBSUB LOADING STALE FAST SINCE_LEVEL_2] (0 0 0) PubSub "2.0.0" publish, "Sends a message to the subscribers of a channel on all nodes.";
-    "spublish" 3 [PUBSUB LOADING STALE FAST SINCE_LEVEL_2] (1 1 1 [not_key]) PubSub "7.0.0" publish, "Sends a message to the subscribers of a shard channel on all nodes.";
+    "publish" 3 [PUBSUB LOADING STALE FAST] (0 0 0) PubSub "2.0.0" publish, "Sends a message to the subscribers of a channel on all nodes.";
+    "spublish" 3 [PUBSUB LOADING STALE FAST] (1 1 1 [not_key]) PubSub "7.0.0" publish, "Sends a message to the subscribers of a shard channel on all nodes.";
 };
 
 /// A message and its channel.
@@ -84,7 +84,6 @@ pub fn check_name(name: &[u8]) -> Result<(), Reply> {
 /// The messages of the program that is running.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    is_allowed: bool,
     counts_subscribers: bool,
     pub(crate) publications: Vec<Publication>,
     bytes: usize,
@@ -99,11 +98,6 @@ impl Outbox {
 }
 
 impl Keys {
-    /// Says whether the cluster's feature level lets programs publish. By default it does not.
-    pub fn allow_publishing(&mut self, is_allowed: bool) {
-        self.outbox.is_allowed = is_allowed;
-    }
-
     /// Says whether the script that is about to run may use the reply of `PUBLISH`. Otherwise that reply is 0.
     pub fn count_subscribers(&mut self, is_needed: bool) {
         self.outbox.counts_subscribers = is_needed;
@@ -112,12 +106,6 @@ impl Keys {
 
 /// The reply counts the subscribers that the client's node found just before the script ran.
 fn publish(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
-    if !keys.outbox.is_allowed {
-        return Err(keys.refuse_with(
-            "ERR PUBLISH needs a higher feature level of the cluster; run `moim upgrade finish` once every node runs \
-             this version",
-        ));
-    }
     let publication = Publication::parse(arguments)?;
     keys.outbox.bytes += publication.weight();
     if keys.outbox.bytes > PROGRAM_BYTES_MAX {
@@ -152,16 +140,10 @@ mod tests {
         keys.end().map(|()| reply)
     }
 
-    fn allowed() -> Keys {
-        let mut keys = Keys::default();
-        keys.allow_publishing(true);
-        keys
-    }
-
     #[test]
     fn a_program_that_runs_again_publishes_its_messages_once() {
         let commands = || ["publish a 1", "incr n", "spublish b 2"].map(command).to_vec();
-        let mut keys = allowed();
+        let mut keys = Keys::default();
         assert!(matches!(run(&mut keys, commands()), Err(Unfinished::Unread(_))));
         keys.load("n".into(), Held::Missing);
         let mut result = run(&mut keys, commands()).unwrap();
@@ -176,7 +158,7 @@ mod tests {
     #[test]
     fn publishing_too_much_or_before_the_upgrade_refuses_the_program() {
         let large = OwnedArguments::of(&["publish", "a", &"x".repeat(PROGRAM_BYTES_MAX / 2)]);
-        let mut keys = allowed();
+        let mut keys = Keys::default();
         let too_much = run(&mut keys, vec![large.clone(), large.clone()]);
         assert!(matches!(too_much, Err(Unfinished::Refused(_))));
         assert!(run(&mut keys, vec![large]).is_ok(), "each program has the whole limit");

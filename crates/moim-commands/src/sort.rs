@@ -17,9 +17,9 @@ use crate::{
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
-    "sort" -2 [WRITE DENYOOM MOVABLEKEYS DANGEROUS SINCE_LEVEL_2] (1 1 1 [RO access] [RO access] [OW update]) + SortStore Generic "1.0.0" sort, "Sorts the elements of a list, set or sorted set, and returns or stores them.",
+    "sort" -2 [WRITE DENYOOM MOVABLEKEYS DANGEROUS] (1 1 1 [RO access] [RO access] [OW update]) + SortStore Generic "1.0.0" sort, "Sorts the elements of a list, set or sorted set, and returns or stores them.",
         events: Events::Stores(Class::List, "sortstore"), misses: Misses::FirstKey;
-    "sort_ro" -2 [READONLY MOVABLEKEYS DANGEROUS SINCE_LEVEL_2] (1 1 1 [RO access] [RO access]) + Patterns Generic "7.0.0" sort_ro, "Returns the sorted elements of a list, set or sorted set.";
+    "sort_ro" -2 [READONLY MOVABLEKEYS DANGEROUS] (1 1 1 [RO access] [RO access]) + Patterns Generic "7.0.0" sort_ro, "Returns the sorted elements of a list, set or sorted set.";
 };
 
 /// The work of putting one value into the result, in nanoseconds.

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use moim_core::object::{Amount, Bitmap};
 
-use crate::additions;
 use crate::behaviour::{Events, Lock, Misses, Together};
 use crate::compare::Comparison;
 use crate::events;
@@ -19,7 +18,7 @@ use crate::{
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
     "get" 2 [READONLY FAST] (1 1 1 [RO access]) String "1.0.0" get, "Returns the value of a key.";
     "set" -3 [WRITE DENYOOM] (1 1 1 [RW access update variable_flags]) String "1.0.0" set, "Sets the value of a key.",
-        events: Events::Of(events::of_set), misses: Misses::If(events::set_reads), lock: Lock::Of(Lock::of_set), level_3: additions::set_compares;
+        events: Events::Of(events::of_set), misses: Misses::If(events::set_reads), lock: Lock::Of(Lock::of_set);
     "setex" 4 [WRITE DENYOOM OVERWRITES] (1 1 1 [OW update]) String "2.0.0" setex, "Sets a value that expires after a number of seconds.",
         events: Events::Sets { expires: true };
     "psetex" 4 [WRITE DENYOOM OVERWRITES] (1 1 1 [OW update]) String "2.6.0" psetex, "Sets a value that expires after a number of milliseconds.",
@@ -38,8 +37,8 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
         events: Events::Sets { expires: false }, together: Together::Ok;
     "msetnx" -3 [WRITE DENYOOM] (1 -1 2 [OW insert]) {MULTI_SHARD AGG_MIN} String "1.0.1" msetnx, "Sets several keys if none of them exists.",
         events: Events::Sets { expires: false }, lock: Lock::Acquires;
-    "msetex" -4 [WRITE DENYOOM MOVABLEKEYS SINCE_LEVEL_2] (0 0 0 [OW update]) + CountedPairs(1) {MULTI_SHARD ALL_SUCCEEDED} String "8.4.0" msetex, "Sets several keys with one expiry, optionally only if all or none of them exist.",
-        events: Events::Of(events::of_msetex), lock: Lock::Of(Lock::of_msetex), level_3: |_| true;
+    "msetex" -4 [WRITE DENYOOM MOVABLEKEYS] (0 0 0 [OW update]) + CountedPairs(1) {MULTI_SHARD ALL_SUCCEEDED} String "8.4.0" msetex, "Sets several keys with one expiry, optionally only if all or none of them exist.",
+        events: Events::Of(events::of_msetex), lock: Lock::Of(Lock::of_msetex);
     "append" 3 [WRITE DENYOOM FAST] (1 1 1 [RW insert]) String "2.0.0" append, "Appends to a value.";
     "strlen" 2 [READONLY FAST] (1 1 1 [RO]) String "2.2.0" strlen, "Returns the length of a value.";
     "getrange" 4 [READONLY] (1 1 1 [RO access]) String "2.4.0" getrange, "Returns a part of a value.";

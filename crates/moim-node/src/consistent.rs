@@ -78,7 +78,7 @@ pub enum Operation {
     Changes(Watch),
     /// Reads the keys of the whole group that have changed since this position. With `None`, the result has only the
     /// current position. Returns an [`Objects::Delta`](crate::objects::Objects), or
-    /// [`Failure::HistoryGone`](crate::api::Failure). Requires feature level 3.
+    /// [`Failure::HistoryGone`](crate::api::Failure).
     Delta(Option<Hlc>),
 }
 

@@ -148,7 +148,7 @@ pub enum ExchangeQuestion {
     /// Asks for the objects that the trees do not count, and for all objects of partitions that the asking node has no
     /// data in.
     Bulk(BulkChunk),
-    /// Asks for the eviction times in this inclusive range of partitions. It is sent from feature level 3.
+    /// Asks for the eviction times in this inclusive range of partitions.
     EvictionTimes(Partition, Partition),
 }
 

@@ -13,7 +13,6 @@ use moim_core::quorum::Level;
 use moim_core::ring::{Copies, Slot};
 
 use crate::membership::ClusterRecord;
-use crate::membership::FeatureLevel;
 
 /// How concurrent versions are resolved. This is fixed when the namespace is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -115,7 +114,7 @@ pub struct Namespace {
     /// Whether the next healthy nodes stand in for unreachable owners and count towards R and W.
     /// Otherwise a request that reaches too few owners fails.
     pub sloppy: bool,
-    /// Whether owners may answer reads alone, under leases from other owners. It has no effect below feature level 3.
+    /// Whether owners may answer reads alone, under leases from other owners.
     pub read_leases: bool,
     /// The TTL of a value written without an expiry, in milliseconds. With `None`, such values
     /// never expire.
@@ -126,7 +125,7 @@ pub struct Namespace {
     pub max_ttl_ms: Option<u64>,
     /// The size limit for key and value together, in bytes, or `None` for [`PAIR_BYTES_DEFAULT`].
     pub max_pair_bytes: Option<u64>,
-    /// The size limit for one copy of all keys and values, in bytes. It applies from feature level 3.
+    /// The size limit for one copy of all keys and values, in bytes.
     pub max_bytes: Option<u64>,
     /// How the namespace stays within that limit. Only a strict, available `lww` namespace may evict.
     pub when_full: WhenFull,
@@ -295,7 +294,7 @@ impl Namespace {
     }
 
     /// The rules for commands on the keys of one of its slots.
-    pub fn rules(&self, slot: Slot, level: FeatureLevel) -> Rules {
+    pub fn rules(&self, slot: Slot) -> Rules {
         Rules {
             ttl: self.ttl(),
             pair_bytes_max: self.pair_bytes_max(),
@@ -303,21 +302,17 @@ impl Namespace {
             reads_before_writes: self.conflict == Conflict::Siblings,
             collections: match self.conflict {
                 Conflict::Siblings => Collections::Siblings,
-                Conflict::Lww if level < FeatureLevel::LEVEL_2 => Collections::NeedsUpgrade,
                 Conflict::Lww => Collections::Allowed,
             },
-            whole_bitmap_bytes_max: (self.conflict == Conflict::Lww
-                && level >= FeatureLevel::LEVEL_3)
+            whole_bitmap_bytes_max: (self.conflict == Conflict::Lww)
                 .then_some(crate::program::WHOLE_BITMAP_BYTES_MAX),
             ..Rules::default()
         }
     }
 
     /// Whether a program may use keys of several slots. A lock table is a hash, which a `siblings` namespace cannot store.
-    pub fn has_wide_steps(&self, level: FeatureLevel) -> bool {
-        level >= FeatureLevel::LEVEL_3
-            && self.slots == Slots::ByKey
-            && self.conflict == Conflict::Lww
+    pub fn has_wide_steps(&self) -> bool {
+        self.slots == Slots::ByKey && self.conflict == Conflict::Lww
     }
 
     /// The effective value of [`Self::key_by_key`].
@@ -529,9 +524,6 @@ impl Namespaces {
         let mut all = self.with(&record.namespaces);
         for (id, policy) in &mut all.by_id {
             policy.slots = if record.one_slot.contains(id) { Slots::One } else { Slots::ByKey };
-            if record.level < FeatureLevel::LEVEL_3 {
-                (policy.max_bytes, policy.when_full) = (None, WhenFull::Reject);
-            }
         }
         all.by_number = by_number(&all.by_id);
         all

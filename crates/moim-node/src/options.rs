@@ -4,7 +4,6 @@ use crate::mutations::Mutation;
 
 /// The settings of a node. The defaults suit a single data centre, and the simulator uses them too.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub struct Options {
     /// The default timeout of a request, in milliseconds.
     pub request_timeout_ms: u32,
@@ -18,9 +17,6 @@ pub struct Options {
     /// The shortest that a read waits before it asks another replica, in milliseconds. Must be
     /// below `read_retry_ms`.
     pub read_hedge_ms_min: u32,
-    /// Whether the reads of a turn share one message to each peer. A server always sets this. The simulator's kept seeds
-    /// need runs without it.
-    pub batches_reads: bool,
     /// The interval at which a quiet peer is pinged, in milliseconds.
     pub ping_interval_ms: u32,
     /// The maximum number of pings per second to all peers together. With many peers, each is
@@ -30,7 +26,7 @@ pub struct Options {
     /// several times `ping_interval_ms`.
     pub silence_ms: u32,
     /// The shortest time after which a peer that does not answer a probe is *late*, in milliseconds. Requests then
-    /// prefer other owners. With 0, no peer is late, and a read judges each replica only by its own history.
+    /// prefer other owners. Must be positive.
     pub late_ms: u32,
     /// The number of consecutive timeouts after which a peer is skipped until it sends a message.
     pub missed_deadlines_max: u32,
@@ -72,9 +68,9 @@ pub struct Options {
     /// header take about a quarter of this size.
     pub cached_value_large_bytes: usize,
     /// A collection whose elements take more than this many bytes is *large*. It is stored as one
-    /// row for each element, and its writes travel as deltas. Feature level 3 lowers this size (see `turn/paging`).
+    /// row for each element, and its writes travel as deltas. Most collections have a lower limit (see `turn/paging`).
     pub large_collection_bytes: u64,
-    /// The sizes of pages, and of the collections that are stored in them from feature level 3 on.
+    /// The sizes of pages, and of the collections that are stored in them .
     pub pages: moim_core::object::paged::Shape,
     /// The most memory that the decoded elements of one collection may take unless it is paged, in bytes. Must not
     /// exceed [`Self::large_cache_bytes`].
@@ -189,11 +185,6 @@ pub struct Options {
     /// The timeout of one question in an exchange, in milliseconds. It must allow for reading a
     /// page of entries from disk.
     pub exchange_answer_ms: u32,
-    /// Whether steps are fenced from feature level 3 on. Tests turn this off to run merging steps in every failure.
-    pub fences: bool,
-    /// Whether the node counts sizes and enforces their limits from feature level 3 on. Tests that depend on an exact
-    /// sequence of messages and disk reads turn this off.
-    pub counts_sizes: bool,
     /// The least margin above a node's share of an evicting namespace at which the node evicts in all its partitions, in
     /// bytes. At twice this margin it rejects writes. The margin lets a small cache absorb a burst.
     pub eviction_margin_bytes: u64,
@@ -244,7 +235,6 @@ impl Options {
         request_timeout_max_ms: 60_000,
         read_retry_ms: 50,
         read_hedge_ms_min: 3,
-        batches_reads: true,
         ping_interval_ms: 100,
         pings_per_second_max: 1_000,
         silence_ms: 300,
@@ -304,8 +294,6 @@ impl Options {
         background_bytes_per_second_max: 64 << 20,
         exchange_interval_ms: 10_000,
         exchange_answer_ms: 5_000,
-        fences: true,
-        counts_sizes: true,
         eviction_margin_bytes: 8 << 20,
         mutation: None,
     };
@@ -327,6 +315,7 @@ const _: () = {
         it.pause_ms < it.silence_ms + it.ping_interval_ms,
         "a pause would make peers look silent"
     );
+    assert!(it.late_ms > 0, "every peer would be late");
     assert!(it.gossip_fanout >= 2, "gossip would spread too slowly");
     assert!(it.suspicion_phi_lost < it.suspicion_phi, "a lost connection must lower the phi");
     assert!(it.clock_bound_ahead_ms < it.max_clock_skew_ms, "a restart would cause clock skew");

@@ -84,11 +84,6 @@ pub enum RecoveryRefused {
         /// All members that have a vote in the record.
         voters: usize,
     },
-    /// A survivor does not know how to take part.
-    #[error(
-        "node {0} runs an older version of Moim, which cannot take part in a recovery: upgrade it first"
-    )]
-    OldVersion(NodeId),
     /// A connected member did not answer.
     #[error(
         "node {0} is connected but does not answer, and every survivor must take part: try again, or stop that node if it \
@@ -158,7 +153,7 @@ pub enum RecoveryMessage {
         /// The attempt.
         op: OpId,
     },
-    /// Asks for a chunk of stored records, even if they are damaged. It needs feature level 3.
+    /// Asks for a chunk of stored records, even if they are damaged.
     Read(OpId, RawRead),
     /// The answer to a `Read`.
     Chunk(OpId, RawChunk),

@@ -67,7 +67,7 @@ pub enum Redirection {
     Closed(u64),
 }
 
-/// A request of the server. The server subscribes only from feature level 3.
+/// A request of the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TrackingRequest {
     /// Subscribes to the changes of all nodes. The answer is [`TrackingEvent::Subscribed`] with the same id.

@@ -1,9 +1,8 @@
 //! Read-modify-write operations on one key, expressed as enum variants rather than as Redis
 //! commands.
 //!
-//! Release 2 forwards these to the key's owner instead of commands, and the server uses them
-//! for changes that have no Redis command. They call the same functions as the commands do. New
-//! commands get no variant here.
+//! This version sends programs instead, but version 0.4.0 still sends updates. They call the same functions as the
+//! commands do. New commands get no variant here.
 
 use bytes::Bytes;
 pub use moim_commands::expiry::ExpiryCondition;

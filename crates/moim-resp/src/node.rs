@@ -6,7 +6,7 @@ use std::rc::Rc;
 use moim_core::NodeId;
 use moim_node::Input;
 use moim_node::api::DiskRoom;
-use moim_node::membership::{FeatureLevel, MemberInfo};
+use moim_node::membership::MemberInfo;
 use moim_node::pubsub::Subscriptions;
 use moim_node::status::{MemberState, NodeStats, PeerState, PeerView};
 use moim_router::{Host, LocalNode};
@@ -138,9 +138,9 @@ impl ServerNode {
         self.handle().view(|node| node.info().clone())
     }
 
-    /// The connected peers, if the feature level lets this node call their Redis servers.
+    /// The connected peers, once this node is in their cluster.
     pub(crate) fn callable_peers(&self) -> Vec<NodeId> {
-        if self.feature_level() < FeatureLevel::LEVEL_3 {
+        if self.borrow_record().is_none() {
             return Vec::new();
         }
         let connected =

@@ -1,7 +1,7 @@
 //! Calls to the Redis servers of the other nodes, for the commands that cover the whole cluster on the plain port.
 //!
 //! The nodes relay each call and its reply without reading them. A call is sent once, to every connected peer. The caller
-//! waits for the peers that are up, and stops waiting for one that falls silent. Below feature level 3 no peer is called.
+//! waits for the peers that are up, and stops waiting for one that falls silent.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

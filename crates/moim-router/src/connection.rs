@@ -5,18 +5,17 @@ use std::ops::Deref;
 use std::rc::Rc;
 
 use moim_commands::program::ProgramResult;
-use moim_commands::{Arguments, Flag, Reply};
+use moim_commands::{Flag, Reply};
 use moim_core::NamespaceId;
 use moim_core::ring::Slot;
 use moim_node::api::Action;
-use moim_node::membership::FeatureLevel;
 use moim_node::{Outcome, Request};
 
 use crate::blocking::Blocked;
 use crate::dispatch::Queued;
 use crate::order::{LaneId, Order};
 use crate::table::Command;
-use crate::{Client, LocalNode, Router, Session, consistent, failure};
+use crate::{Client, Router, Session, consistent, failure};
 
 /// A shared reference to a connection. It has the fields and methods of the connection's [`Routing`].
 #[derive(Clone)]
@@ -85,10 +84,12 @@ impl Routing {
         }
     }
 
-    /// Rejects a command that needs a higher feature level, or that cannot use the session's consistency levels.
-    pub fn check_levels(&self, command: &Command, arguments: Arguments<'_>) -> Result<(), Reply> {
+    /// Rejects a command that cannot use the session's consistency levels, and pub/sub on a node that has no cluster yet.
+    pub fn check_levels(&self, command: &Command) -> Result<(), Reply> {
         let (node, session) = (&self.router.node, self.session.borrow());
-        check_feature_level(node, session.namespace, command, arguments)?;
+        if command.has(Flag::PUBSUB) && node.borrow_record().is_none() {
+            node.admission().map_err(|why| failure::reply(&why, session.namespace, node))?;
+        }
         consistent::check_session(node, &session, command)
     }
 
@@ -137,29 +138,4 @@ impl Routing {
         let slot = self.router.node.namespaces(|all| Some(all.get(namespace)?.slot_of(key)));
         LaneId(namespace, slot.or_else(|| Some(Slot::of_key(key))))
     }
-}
-
-/// Rejects a command that a member with an older release would not understand.
-fn check_feature_level(
-    node: &LocalNode,
-    namespace: NamespaceId,
-    command: &Command,
-    arguments: Arguments<'_>,
-) -> Result<(), Reply> {
-    let (needed, subject) = if command.needs_level_3(arguments) {
-        (FeatureLevel::LEVEL_3, "this use of ")
-    } else if command.has(Flag::SINCE_LEVEL_2) {
-        (FeatureLevel::LEVEL_2, "")
-    } else {
-        return Ok(());
-    };
-    if node.feature_level() >= needed {
-        return Ok(());
-    }
-    // A node that has no cluster yet does not know the level.
-    node.admission().map_err(|why| failure::reply(&why, namespace, node))?;
-    Err(Reply::error(format!(
-        "ERR {subject}{} needs a higher feature level of the cluster; run `moim upgrade finish` once every node runs this version",
-        command.name.to_ascii_uppercase()
-    )))
 }

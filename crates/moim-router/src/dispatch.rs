@@ -9,7 +9,6 @@ use moim_commands::program::reply_too_large;
 use moim_commands::{OwnedArguments, Reply};
 use moim_core::NamespaceId;
 use moim_node::api::{Action, Expiry};
-use moim_node::membership::FeatureLevel;
 use moim_node::namespace::Conflict;
 use moim_node::program::Program;
 use moim_node::{Outcome, Request};
@@ -436,7 +435,7 @@ impl Connection {
             return (waiting.drain(..).collect(), Vec::new());
         }
         let (mut programs, mut keys, mut bytes) = (Vec::new(), 0, 0);
-        if waiting.len() > 1 && self.router.node.feature_level() >= FeatureLevel::LEVEL_2 {
+        if waiting.len() > 1 {
             let levels = |queued: &Queued| (queued.job.request.r, queued.job.request.w);
             for queued in waiting.iter().take_while(|queued| levels(queued) == levels(&waiting[0]))
             {

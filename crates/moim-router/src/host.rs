@@ -11,7 +11,7 @@ use moim_core::object::Draft;
 use moim_node::api::{Failure, Found};
 use moim_node::consistent::Token;
 use moim_node::lease::LocalRead;
-use moim_node::membership::{ClusterRecord, FeatureLevel};
+use moim_node::membership::ClusterRecord;
 use moim_node::pubsub::ChannelRequest;
 use moim_node::{Node, Now, Outcome, Request};
 
@@ -91,9 +91,9 @@ pub trait Host: std::fmt::Debug {
         Ref::filter_map(self.borrow_node(), Node::record).ok()
     }
 
-    /// The cluster's feature level.
-    fn feature_level(&self) -> FeatureLevel {
-        self.borrow_node().feature_level()
+    /// Whether commands across slots may use wide steps. Tests turn them off to run the routes of oversized commands.
+    fn allows_wide_steps(&self) -> bool {
+        true
     }
 
     /// Whether the node serves.

@@ -96,7 +96,7 @@ impl LocalNode {
             if window.len() + requests.len() + outcomes.len() > 1
                 && matches!(
                     window[0].action,
-                    Action::Put { .. } | Action::Delete { .. } | Action::Update(_) | Action::Run(_)
+                    Action::Put { .. } | Action::Delete { .. } | Action::Run(_)
                 )
                 && let Some(timeout_ms) = window[0].timeout_ms
             {

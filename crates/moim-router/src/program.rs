@@ -10,13 +10,12 @@ use moim_commands::program::{
     is_cross_slot,
 };
 use moim_commands::{
-    EncodedReply, KEYS_MAX, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, Rules,
+    EncodedReply, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, Rules,
 };
 use moim_core::NamespaceId;
 use moim_node::api::Action;
-use moim_node::membership::FeatureLevel;
 use moim_node::namespace::Namespace;
-use moim_node::program::{BASE_KEYS_MAX, Program, Watched, outcome_of};
+use moim_node::program::{Program, Watched, outcome_of};
 use moim_node::{Outcome, Request};
 
 use crate::answer::Shape;
@@ -33,11 +32,6 @@ const LISTED_BYTES_MAX: usize = 24 << 20;
 /// After programs have run on this node's connections for so many nanoseconds, the node's loop gets a turn.
 const LOCAL_WORK_NS_MAX: u64 = 5_000_000;
 
-/// The most keys that one program may name in this cluster.
-pub(crate) fn keys_max(node: &LocalNode) -> usize {
-    if node.feature_level() >= FeatureLevel::LEVEL_2 { KEYS_MAX } else { BASE_KEYS_MAX }
-}
-
 /// The code for commands of this connection.
 pub fn code_of(
     connection: &Connection,
@@ -47,7 +41,6 @@ pub fn code_of(
 ) -> Code {
     let (router, session) = (&connection.router, connection.session.borrow());
     let has_script = commands.iter().any(|command| ScriptCall::is_script(command.borrow()));
-    let has_answers = has_script && router.node.feature_level() >= FeatureLevel::LEVEL_3;
     Code {
         caller: connection.client.caller(&commands, false),
         permissions: has_script.then(|| connection.client.permissions()).flatten(),
@@ -60,7 +53,7 @@ pub fn code_of(
             .namespaces(|all| all.get(namespace).map(Namespace::ttl))
             .unwrap_or_default(),
         seed: router.draw(),
-        listings: Some(Listings { answers: has_answers.then(Arc::default), ..Listings::default() }),
+        listings: Some(Listings { answers: has_script.then(Arc::default), ..Listings::default() }),
         wants_wake_up: false,
         ignores_limit: false,
         may_span: connection.may_span(namespace),
@@ -92,10 +85,9 @@ impl Plan {
         Self::new(connection, template, Program::of(code, []))
     }
 
-    /// Lets the program add data to a full namespace. Below feature level 3 no namespace has a limit.
-    pub(crate) fn ignoring_limit(mut self, connection: &Connection) -> Self {
-        self.program.code.ignores_limit =
-            connection.router.node.feature_level() >= FeatureLevel::LEVEL_3;
+    /// Lets the program add data to a full namespace.
+    pub(crate) fn ignoring_limit(mut self) -> Self {
+        self.program.code.ignores_limit = true;
         self
     }
 
@@ -119,17 +111,10 @@ impl Plan {
         Self { template, program, texts: Vec::new(), deferred: Vec::new(), is_divisible: false }
     }
 
-    /// Adds the texts of its scripts. They are sent only if the owner asks for them, which release 2 does not do.
-    pub(crate) fn with_texts(
-        mut self,
-        texts: Vec<(String, Bytes)>,
-        router: &Router,
-    ) -> Result<Self, Reply> {
+    /// Adds the texts of its scripts. They are sent only if the owner asks for them.
+    pub(crate) fn with_texts(mut self, texts: Vec<(String, Bytes)>) -> Self {
         self.texts = texts;
-        if router.node.feature_level() < FeatureLevel::LEVEL_2 {
-            self.spell_out(true, router)?;
-        }
-        Ok(self)
+        self
     }
 
     /// Asks the owner for a wake-up if the program finds nothing (see [`crate::blocking`]).
@@ -206,7 +191,7 @@ impl Plan {
         connection: &Connection,
         writes: across::Writes,
     ) -> Reply {
-        if let Err(error) = self.spell_out(false, &connection.router) {
+        if let Err(error) = self.spell_out(&connection.router) {
             return error;
         }
         for _ in 0..ROUNDS_MAX {
@@ -285,7 +270,7 @@ impl Plan {
                 self.program.keys = std::mem::take(&mut self.deferred);
             }
             Need::Key(key) => self.program.keys.push(key),
-            Need::ScriptText => self.spell_out(false, &connection.router)?,
+            Need::ScriptText => self.spell_out(&connection.router)?,
             Need::Reply(ref words)
                 if let Some(question) = DatabaseQuestion::parse(words.borrow()) =>
             {
@@ -362,7 +347,7 @@ impl Plan {
     }
 
     /// Puts the texts of scripts in place of their SHA-1: in every call, or only in the first call of each script.
-    fn spell_out(&mut self, every_call: bool, router: &Router) -> Result<(), Reply> {
+    fn spell_out(&mut self, router: &Router) -> Result<(), Reply> {
         let (limit, mut bytes) = (router.settings.query_bytes_max, 0);
         let mut texts = std::mem::take(&mut self.texts);
         for command in &mut self.program.code.commands {
@@ -374,8 +359,7 @@ impl Plan {
                 call.is_some_and(|it| it.by_sha && arguments.is(1, sha))
             };
             if let Some(at) = texts.iter().position(is_called) {
-                let text = if every_call { texts[at].1.clone() } else { texts.swap_remove(at).1 };
-                *command = script::with_text(arguments, &text);
+                *command = script::with_text(arguments, &texts.swap_remove(at).1);
             }
             bytes += command.weight();
             if bytes > limit {
@@ -385,16 +369,14 @@ impl Plan {
                 )));
             }
         }
-        if !every_call {
-            // The owner may drop a script between two calls. Asked once more, this node sends the text again.
-            self.texts = self
-                .program
-                .code
-                .commands
-                .iter()
-                .filter_map(|it| script::text_of(it.borrow()))
-                .collect();
-        }
+        // The owner may drop a script between two calls. Asked once more, this node sends the text again.
+        self.texts = self
+            .program
+            .code
+            .commands
+            .iter()
+            .filter_map(|it| script::text_of(it.borrow()))
+            .collect();
         Ok(())
     }
 }
@@ -409,9 +391,7 @@ fn too_many_rounds() -> Reply {
 
 /// The rules of a namespace for a program that may use keys of any slot.
 pub(crate) fn rules_of(node: &LocalNode, namespace: NamespaceId) -> Rules {
-    let level = node.feature_level();
-    let rules =
-        |policy: &Namespace| Rules { slot: None, ..policy.rules(policy.slot_of(b""), level) };
+    let rules = |policy: &Namespace| Rules { slot: None, ..policy.rules(policy.slot_of(b"")) };
     node.namespaces(|all| all.get(namespace).map(rules)).unwrap_or_default()
 }
 
@@ -422,7 +402,6 @@ pub(crate) async fn run_here(
     keys: &mut Keys,
 ) -> Result<ProgramResult, Unfinished> {
     let (_turn, spent_ns) = (router.local_work.lock().await, &router.local_work_ns);
-    keys.allow_publishing(router.node.feature_level() >= FeatureLevel::LEVEL_2);
     keys.begin(router.node.now().wall_ms);
     let result = router.node.run_code(code, keys);
     spent_ns.set(spent_ns.get() + keys.spent_ns());

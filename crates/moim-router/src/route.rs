@@ -16,7 +16,8 @@ use moim_commands::events::Class;
 use moim_commands::expiry::Unit;
 use moim_commands::strings::Options;
 use moim_commands::{
-    Arguments, Flag, MoreKeys, OwnedArguments, Reply, WRITTEN_BYTES_MAX, sort, wrong_arity,
+    Arguments, Flag, KEYS_MAX, MoreKeys, OwnedArguments, Reply, WRITTEN_BYTES_MAX, sort,
+    wrong_arity,
 };
 use moim_node::Request;
 use moim_node::api::{Action, Expiry, Failure};
@@ -25,7 +26,6 @@ use moim_node::pubsub::Publication;
 
 use crate::answer::Shape;
 use crate::legacy::moves;
-use crate::program::keys_max;
 use crate::table::Command;
 use crate::{
     Call, Connection, Decided, Job, Plan, Role, Route, Routing, consistent, failure, legacy, many,
@@ -128,7 +128,7 @@ pub(crate) fn run(call: &Call<'_>) -> Decided {
         return per_key(call, template);
     }
     // A command whose number of keys is invalid has no keys, so this node answers it.
-    if count == 0 || !is_one_slot || count > keys_max(&connection.router.node) {
+    if count == 0 || !is_one_slot || count > KEYS_MAX {
         return legacy::route(call);
     }
     Ok(Route::One(program_job(connection, &template, command, OwnedArguments::copy(arguments))))
@@ -141,12 +141,11 @@ fn read_of(command: &Command) -> Action {
 
 /// Whether a command that can be split may run as one program.
 fn fits_one_step(call: &Call<'_>, keys: usize) -> bool {
-    let node = &call.router().node;
     let bytes: usize = call.arguments.skip(1).map(<[u8]>::len).sum();
     // In a `siblings` namespace `MSET` adds a sibling to each key, which no program does.
     let adds_siblings = call.command.has(Flag::OVERWRITES)
         && call.policy(|policy| policy.conflict) == Some(Conflict::Siblings);
-    keys <= keys_max(node) && bytes as u64 <= WRITTEN_BYTES_MAX / 2 && !adds_siblings
+    keys <= KEYS_MAX && bytes as u64 <= WRITTEN_BYTES_MAX / 2 && !adds_siblings
 }
 
 /// Whether a command on keys of several slots may run as one program.

@@ -32,9 +32,10 @@ impl Connection {
     }
 
     fn has_wide_steps_in(&self, namespace: NamespaceId) -> bool {
-        let (node, level) = (&self.router.node, self.router.node.feature_level());
+        let node = &self.router.node;
         self.has_wide_steps
-            && node.namespaces(|all| all.get(namespace).is_some_and(|it| it.has_wide_steps(level)))
+            && node.allows_wide_steps()
+            && node.namespaces(|all| all.get(namespace).is_some_and(Namespace::has_wide_steps))
     }
 
     /// Whether a script may name these keys together. On the cluster port they must share a slot.

@@ -60,7 +60,7 @@ impl std::fmt::Debug for SettingsStore {
 pub struct LevelMark {
     /// Writes the mark durably. It blocks the loop, once for each level.
     write: Box<dyn Fn(FeatureLevel) -> Result<(), String>>,
-    written: FeatureLevel,
+    written: Option<FeatureLevel>,
     retry_mono_ms: u64,
     log: LogLimit,
 }
@@ -68,21 +68,16 @@ pub struct LevelMark {
 impl LevelMark {
     /// Creates a mark from a function that writes a level durably.
     pub fn new(write: impl Fn(FeatureLevel) -> Result<(), String> + 'static) -> Self {
-        Self {
-            write: Box::new(write),
-            written: FeatureLevel::BASE,
-            retry_mono_ms: 0,
-            log: LogLimit::default(),
-        }
+        Self { write: Box::new(write), written: None, retry_mono_ms: 0, log: LogLimit::default() }
     }
 
     /// A failure does not stop the node: an older version still refuses to start, because it cannot read the cluster record.
     fn raise(&mut self, level: FeatureLevel, mono_ms: u64) {
-        if level <= self.written || mono_ms < self.retry_mono_ms {
+        if self.written == Some(level) || mono_ms < self.retry_mono_ms {
             return;
         }
         match (self.write)(level) {
-            Ok(()) => self.written = level,
+            Ok(()) => self.written = Some(level),
             Err(why) => {
                 if self.log.admits("mark", &why) {
                     error!(
@@ -193,9 +188,6 @@ impl TurnTask {
         self.now = shared.clock.now();
         let began = Instant::now();
         self.busy_pings.begin_pass(began.into_std());
-        if handle.view(Node::feature_level) >= FeatureLevel::LEVEL_3 {
-            self.busy_pings.allow_notices(began.into_std());
-        }
         self.links.allow_quiet(handle.view(Node::extra_quiet_ms));
         let waited_ms = shared.inbox.waited(began).as_millis();
         if waited_ms > 0 {

@@ -34,18 +34,21 @@ const IDENTITY_FORMAT: i64 = 1;
 
 /// The format version of the engine's files, keys and values (`docs/internals/disk-format.md`).
 /// Raise it if a program that knows only the previous version cannot read the new data.
-pub const DISK_FORMAT: u32 = disk_format_of(FeatureLevel::LATEST);
+pub const DISK_FORMAT: u32 = RAISED_DISK_FORMAT;
 
-/// The version that a directory has until its cluster's feature level is raised. Release 2 reads it.
-pub(super) const BASE_DISK_FORMAT: u32 = disk_format_of(FeatureLevel::BASE);
+/// The version of what a node writes at feature level 3.
+const BASE_DISK_FORMAT: u32 = 4;
 
-/// The version of what a node may write at a feature level.
-const fn disk_format_of(level: FeatureLevel) -> u32 {
-    match level {
-        FeatureLevel::BASE => 2,
-        FeatureLevel::LEVEL_2 => 3,
-        _ => 4,
-    }
+/// Format 4 in a directory that began to run at level 3 while its cluster record had a retired level. Version 0.4.0 would
+/// obey that record, so it must refuse the directory.
+const RAISED_DISK_FORMAT: u32 = 5;
+
+/// The version of release 1's data after its conversion, until the node first runs.
+pub(super) const CONVERTED_DISK_FORMAT: u32 = 2;
+
+/// The version of a directory whose node runs under a record of this level.
+fn disk_format_of(level: FeatureLevel) -> u32 {
+    if level.is_retired() { RAISED_DISK_FORMAT } else { BASE_DISK_FORMAT }
 }
 
 /// Held while a format file is read and written again: the node's loop and its chores both do that.
@@ -79,6 +82,11 @@ impl Notes {
     /// Whether [`Self::was_member`] has been recorded.
     pub(super) fn is_former_member(&self) -> bool {
         Format::read(&self.0).is_ok_and(|format| format.is_some_and(|format| format.was_member))
+    }
+
+    /// Whether the node has already run at level 3 under a record of a retired level.
+    pub(super) fn is_raised(&self) -> Result<bool, ServerError> {
+        Ok(Format::read(&self.0)?.is_some_and(|format| format.disk_format >= RAISED_DISK_FORMAT))
     }
 
     /// The node is about to write data of this feature level. Versions that cannot read it refuse the directory from now on.
@@ -182,7 +190,7 @@ impl Directory {
 
     /// From now on the first release refuses what the engine's directory holds.
     pub(super) fn note_disk_format(&self) -> Result<(), ServerError> {
-        self.change(|format| format.disk_format = format.disk_format.max(BASE_DISK_FORMAT))
+        self.change(|format| format.disk_format = format.disk_format.max(CONVERTED_DISK_FORMAT))
     }
 
     /// Records that other servers hold copies of the data, if `has_others` is true. The mark is never removed.
@@ -229,6 +237,8 @@ impl Directory {
             .map(|second| self.path.join(format!("{ASIDE_PREFIX}{second}")))
             .find(|aside| !aside.exists())
             .expect("there are more seconds than directories");
+        // A salvage writes records that versions before 0.4.0 cannot read.
+        self.notes().has_level(FeatureLevel::BASE)?;
         rename(&self.path, &self.salvaging(), &self.path.join(SALVAGED_DIRECTORY))?;
         rename(&self.path, &self.engine(), &aside)?;
         settle_salvage(&self.path).map(|()| aside)
@@ -483,11 +493,11 @@ mod tests {
         drop(Directory::open(path).unwrap());
         let file = path.join(FORMAT_FILE);
         let text = std::fs::read_to_string(&file).unwrap();
-        assert!(text.ends_with("disk_format = 2\n"), "{text}");
+        assert!(text.ends_with("disk_format = 4\n"), "{text}");
         for (text, error) in [
             (
-                "disk_format = 5",
-                "the data has disk format 5, and this version of Moim reads 1 to 4",
+                "disk_format = 6",
+                "the data has disk format 6, and this version of Moim reads 1 to 5",
             ),
             ("disk_format = 0", "the data has disk format 0"),
             ("", "has no disk_format"),
@@ -512,16 +522,16 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let directory = Directory::open(parent.path()).unwrap();
         directory.notes().has_level(FeatureLevel::BASE).unwrap();
-        assert_eq!(directory.disk_format().unwrap(), 2);
-        directory.notes().has_level(FeatureLevel::LEVEL_2).unwrap();
+        assert_eq!(directory.disk_format().unwrap(), 4);
+        assert!(!directory.notes().is_raised().unwrap());
+        directory.notes().has_level(FeatureLevel::new(2).unwrap()).unwrap();
         directory.notes().has_level(FeatureLevel::BASE).unwrap();
         directory.note_disk_format().unwrap();
         directory.note(true).unwrap();
         drop(directory);
         let directory = Directory::open(parent.path()).unwrap();
-        assert_eq!(directory.disk_format().unwrap(), 3);
-        directory.notes().has_level(FeatureLevel::LEVEL_3).unwrap();
-        assert_eq!(directory.disk_format().unwrap(), 4);
+        assert_eq!(directory.disk_format().unwrap(), 5);
+        assert!(directory.notes().is_raised().unwrap());
     }
 
     #[test]

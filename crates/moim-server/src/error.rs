@@ -153,15 +153,17 @@ pub enum ServerError {
         /// How many the configuration gives it.
         now: String,
     },
-    /// The configuration gives a namespace one slot, and the cluster's feature level does not allow that yet.
+    /// The cluster is below feature level 3, and a member still runs an older version.
     #[error(
-        "namespace '{namespace}' is configured with slots = 'one', which needs a higher feature level than this cluster has. \
-         Start without that setting, upgrade every node, run `moim upgrade finish`, and then \
-         `moim namespace set {namespace} slots=one`"
+        "this cluster is at feature level {level}, and the member at {address} runs an older version of Moim, so this \
+         version cannot start beside it. Start this server with its previous version again, upgrade all servers to 0.4.0, \
+         run `moim upgrade finish`, and then upgrade to this version. Or stop all servers, and start them with this version"
     )]
-    OneSlotBelowLevel {
-        /// Its name.
-        namespace: String,
+    UnfinishedUpgrade {
+        /// The level in the stored cluster record.
+        level: u8,
+        /// The member's peer address.
+        address: String,
     },
     /// The node cannot boot from its stored state.
     #[error(transparent)]

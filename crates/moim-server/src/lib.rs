@@ -24,6 +24,7 @@ mod log;
 mod node;
 mod removal;
 mod reserve;
+mod retired_level;
 mod ring_change_log;
 mod run_marker;
 mod salvage;

@@ -249,7 +249,6 @@ fn options(config: &Config) -> Options {
         operations_max: usize::try_from(node.operations_max).unwrap_or(usize::MAX),
         tasks_bytes_max,
         exchange_interval_ms,
-        batches_reads: true,
         ..node.options
     }
 }

@@ -33,7 +33,7 @@ pub(super) fn kept(removal: &RemovalView) -> Option<String> {
         (*only > 0).then(|| {
             format!(
                 "It may hold the only copy of {only} partitions, because none of their other owners is still a member. The cluster \
-                 takes such partitions back only for a week after the removal, and only from feature level 2 on."
+                 takes such partitions back only for a week after the removal."
             )
         }),
         (*newer > 0).then(|| {

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use moim_node::api::Failure;
-use moim_node::membership::FeatureLevel;
 use moim_node::status::PeerState;
 use moim_node::{Boot, Input, Node};
 use moim_runtime::HAS_LEFT;
@@ -117,7 +116,7 @@ pub(super) async fn serve(
     moim_tls::seed_random();
     let transport = Transport::new(certificates, Memory::of(&config.node).clients_bytes);
     let (mut session, mut turning) =
-        NodeSession::begin(config, engine, boot, notes.clone(), shard, stopping, transport)?;
+        NodeSession::begin(config, engine, boot, notes.clone(), shard, stopping, transport).await?;
     let (mut stop, mut is_useless) = (pin!(stop), false);
     if session.handle.view(Node::has_left) {
         is_useless = session.hints().await == 0 && session.handle.view(Node::removal).is_none();
@@ -161,15 +160,6 @@ pub(super) async fn serve(
     ended
 }
 
-/// Refuses a configuration that needs a higher feature level than the node's cluster has.
-fn check_level(node: &Node) -> Result<(), ServerError> {
-    let is_below = node.record().is_some_and(|record| record.level < FeatureLevel::LEVEL_2);
-    match one_slot::unmet(node).pop().filter(|_| is_below) {
-        Some(policy) => Err(ServerError::OneSlotBelowLevel { namespace: policy.name }),
-        None => Ok(()),
-    }
-}
-
 fn describe(ended: Result<(), JoinError>) -> String {
     let Err(error) = ended else { return "its loop ended".to_owned() };
     let Ok(panic) = error.try_into_panic() else { return "its loop was cancelled".to_owned() };
@@ -180,7 +170,7 @@ fn describe(ended: Result<(), JoinError>) -> String {
 
 impl NodeSession {
     /// Starts the node, its disk and its loop. The node is not reachable yet.
-    fn begin(
+    async fn begin(
         config: Config,
         engine: Arc<dyn Engine>,
         boot: Boot,
@@ -200,12 +190,14 @@ impl NodeSession {
             }
         };
         let node = Node::new(clock.now(), Boot { pages: disk.pages(), ..boot })?;
-        check_level(&node)?;
         let limits = moim_script::Limits::with_steps(config.node.script_steps_max.into());
         let scripts = moim_resp::script_runner(limits);
         let handle = NodeHandle::new(node, clock, inbox, scripts);
         let trust = Trust::in_secrets(&config.node.peer_secrets()).over(Rc::clone(&transport));
         let links = handle.links(trust.encrypting(config.node.encrypt_peer_links));
+        if let Some(notes) = &notes {
+            super::retired_level::leave(&handle, &links, notes).await?;
+        }
         if config.node.experiments {
             links.delay_far(Duration::from_millis(config.node.far_delay_ms.into()));
         }

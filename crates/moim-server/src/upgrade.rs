@@ -12,7 +12,7 @@ use moim_storage::format1::{self, Conversion};
 use moim_storage::tables::TableOptions;
 use tracing::info;
 
-use super::directory::{BASE_DISK_FORMAT, Directory, ENGINE_DIRECTORY};
+use super::directory::{CONVERTED_DISK_FORMAT, Directory, ENGINE_DIRECTORY};
 use super::error::ServerError;
 use super::space::Space;
 
@@ -31,7 +31,7 @@ pub(super) fn is_needed(node: &NodeConfig) -> bool {
 /// Converts a directory to the current format. Returns at once if it is already converted.
 pub(super) fn run(directory: &Directory, tables: &TableOptions) -> Result<(), ServerError> {
     let data = directory.engine();
-    if directory.disk_format()? < BASE_DISK_FORMAT {
+    if directory.disk_format()? < CONVERTED_DISK_FORMAT {
         if let Some(conversion) = Conversion::find(&data)? {
             convert(&conversion, directory, tables).map_err(of_conversion)?;
         }

@@ -73,8 +73,6 @@ pub enum Silence {
     PasswordWithheld,
     /// A request over a peer link failed with this error.
     NoReport(String),
-    /// The server requires a password, and its version sends no reports over peer links.
-    OlderVersion,
     /// Another node, with this id, answers at the server's address.
     Stranger(String),
 }

@@ -12,8 +12,6 @@ mod grid;
 mod polygon;
 mod search;
 
-pub(crate) use self::polygon::names_polygon;
-
 use self::grid::Position;
 use crate::behaviour::{Events, Misses};
 use crate::events::Class;
@@ -23,21 +21,20 @@ use crate::{Arguments, Keys, Reply, syntax_error};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
-    "geoadd" -5 [WRITE DENYOOM SINCE_LEVEL_2] (1 1 1 [RW update]) Geo "3.2.0" geoadd, "Adds members with their positions to a sorted set.",
+    "geoadd" -5 [WRITE DENYOOM] (1 1 1 [RW update]) Geo "3.2.0" geoadd, "Adds members with their positions to a sorted set.",
         events: Events::Own;
-    "geopos" -2 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) Geo "3.2.0" geopos, "Returns the longitudes and latitudes of members.";
-    "geohash" -2 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) Geo "3.2.0" geohash, "Returns the positions of members as geohash strings.";
-    "geodist" -4 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) Geo "3.2.0" geodist, "Returns the distance between two members.";
-    "geosearch" -7 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) Geo "6.2.0" search::geosearch, "Returns the members within a circle, a box or a polygon.",
-        level_3: |call| names_polygon(call.tail(2));
-    "geosearchstore" -8 [WRITE DENYOOM SINCE_LEVEL_2] (1 2 1 [OW update] [RO access]) Geo "6.2.0" search::geosearchstore, "Stores the members within a circle, a box or a polygon in a key.",
-        events: Events::Stores(Class::SortedSet, "geosearchstore"), misses: Misses::After(1), level_3: |call| names_polygon(call.tail(3));
-    "georadius" -6 [WRITE DENYOOM MOVABLEKEYS SINCE_LEVEL_2] (1 1 1 [RO access] [OW update] [OW update]) + GeoStore(6) Geo "3.2.0" search::georadius, "Returns or stores the members within a distance of a position.",
+    "geopos" -2 [READONLY] (1 1 1 [RO access]) Geo "3.2.0" geopos, "Returns the longitudes and latitudes of members.";
+    "geohash" -2 [READONLY] (1 1 1 [RO access]) Geo "3.2.0" geohash, "Returns the positions of members as geohash strings.";
+    "geodist" -4 [READONLY] (1 1 1 [RO access]) Geo "3.2.0" geodist, "Returns the distance between two members.";
+    "geosearch" -7 [READONLY] (1 1 1 [RO access]) Geo "6.2.0" search::geosearch, "Returns the members within a circle, a box or a polygon.";
+    "geosearchstore" -8 [WRITE DENYOOM] (1 2 1 [OW update] [RO access]) Geo "6.2.0" search::geosearchstore, "Stores the members within a circle, a box or a polygon in a key.",
+        events: Events::Stores(Class::SortedSet, "geosearchstore"), misses: Misses::After(1);
+    "georadius" -6 [WRITE DENYOOM MOVABLEKEYS] (1 1 1 [RO access] [OW update] [OW update]) + GeoStore(6) Geo "3.2.0" search::georadius, "Returns or stores the members within a distance of a position.",
         events: Events::Stores(Class::SortedSet, "georadiusstore"), misses: Misses::FirstKey;
-    "georadius_ro" -6 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) Geo "3.2.10" search::georadius_ro, "Returns the members within a distance of a position.";
-    "georadiusbymember" -5 [WRITE DENYOOM MOVABLEKEYS SINCE_LEVEL_2] (1 1 1 [RO access] [OW update] [OW update]) + GeoStore(5) Geo "3.2.0" search::georadiusbymember, "Returns or stores the members within a distance of a member.",
+    "georadius_ro" -6 [READONLY] (1 1 1 [RO access]) Geo "3.2.10" search::georadius_ro, "Returns the members within a distance of a position.";
+    "georadiusbymember" -5 [WRITE DENYOOM MOVABLEKEYS] (1 1 1 [RO access] [OW update] [OW update]) + GeoStore(5) Geo "3.2.0" search::georadiusbymember, "Returns or stores the members within a distance of a member.",
         events: Events::Stores(Class::SortedSet, "georadiusstore"), misses: Misses::FirstKey;
-    "georadiusbymember_ro" -5 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) Geo "3.2.10" search::georadiusbymember_ro, "Returns the members within a distance of a member.";
+    "georadiusbymember_ro" -5 [READONLY] (1 1 1 [RO access]) Geo "3.2.10" search::georadiusbymember_ro, "Returns the members within a distance of a member.";
 };
 
 /// The work of encoding or decoding a position and measuring its distance, in nanoseconds.

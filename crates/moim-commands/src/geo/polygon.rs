@@ -78,12 +78,6 @@ impl Polygon {
     }
 }
 
-/// Whether these options of a search include `BYPOLYGON`. A member may have that name too.
-pub(crate) fn names_polygon(options: Arguments<'_>) -> bool {
-    let has = |word| (0..options.len()).any(|at| options.is(at, word));
-    has("BYPOLYGON") && !has("FROMMEMBER")
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -12,25 +12,25 @@ use crate::{Arguments, Hash, Keys, Reply, error_ending, wrong_arity};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
-    "hexpire" -6 [WRITE FAST SINCE_LEVEL_2] (1 1 1 [RW update]) Hash "7.4.0" hexpire, "Sets the expiry of fields in seconds from now.",
+    "hexpire" -6 [WRITE FAST] (1 1 1 [RW update]) Hash "7.4.0" hexpire, "Sets the expiry of fields in seconds from now.",
         events: Events::Own;
-    "hpexpire" -6 [WRITE FAST SINCE_LEVEL_2] (1 1 1 [RW update]) Hash "7.4.0" hexpire, "Sets the expiry of fields in milliseconds from now.",
+    "hpexpire" -6 [WRITE FAST] (1 1 1 [RW update]) Hash "7.4.0" hexpire, "Sets the expiry of fields in milliseconds from now.",
         events: Events::Own;
-    "hexpireat" -6 [WRITE FAST SINCE_LEVEL_2] (1 1 1 [RW update]) Hash "7.4.0" hexpire, "Sets the expiry of fields as a Unix time in seconds.",
+    "hexpireat" -6 [WRITE FAST] (1 1 1 [RW update]) Hash "7.4.0" hexpire, "Sets the expiry of fields as a Unix time in seconds.",
         events: Events::Own;
-    "hpexpireat" -6 [WRITE FAST SINCE_LEVEL_2] (1 1 1 [RW update]) Hash "7.4.0" hexpire, "Sets the expiry of fields as a Unix time in milliseconds.",
+    "hpexpireat" -6 [WRITE FAST] (1 1 1 [RW update]) Hash "7.4.0" hexpire, "Sets the expiry of fields as a Unix time in milliseconds.",
         events: Events::Own;
-    "httl" -5 [READONLY FAST SINCE_LEVEL_2] (1 1 1 [RO access]) {VARIES} Hash "7.4.0" httl, "Returns the seconds until fields expire.";
-    "hpttl" -5 [READONLY FAST SINCE_LEVEL_2] (1 1 1 [RO access]) {VARIES} Hash "7.4.0" httl, "Returns the milliseconds until fields expire.";
-    "hexpiretime" -5 [READONLY FAST SINCE_LEVEL_2] (1 1 1 [RO access]) Hash "7.4.0" httl, "Returns the Unix times in seconds at which fields expire.";
-    "hpexpiretime" -5 [READONLY FAST SINCE_LEVEL_2] (1 1 1 [RO access]) Hash "7.4.0" httl, "Returns the Unix times in milliseconds at which fields expire.";
-    "hpersist" -5 [WRITE FAST SINCE_LEVEL_2] (1 1 1 [RW update]) Hash "7.4.0" hpersist, "Removes the expiry of fields.",
+    "httl" -5 [READONLY FAST] (1 1 1 [RO access]) {VARIES} Hash "7.4.0" httl, "Returns the seconds until fields expire.";
+    "hpttl" -5 [READONLY FAST] (1 1 1 [RO access]) {VARIES} Hash "7.4.0" httl, "Returns the milliseconds until fields expire.";
+    "hexpiretime" -5 [READONLY FAST] (1 1 1 [RO access]) Hash "7.4.0" httl, "Returns the Unix times in seconds at which fields expire.";
+    "hpexpiretime" -5 [READONLY FAST] (1 1 1 [RO access]) Hash "7.4.0" httl, "Returns the Unix times in milliseconds at which fields expire.";
+    "hpersist" -5 [WRITE FAST] (1 1 1 [RW update]) Hash "7.4.0" hpersist, "Removes the expiry of fields.",
         events: Events::Own;
-    "hgetex" -5 [WRITE FAST SINCE_LEVEL_2] (1 1 1 [RW access update]) Hash "8.0.0" hgetex, "Returns the values of fields and sets their expiry.",
+    "hgetex" -5 [WRITE FAST] (1 1 1 [RW access update]) Hash "8.0.0" hgetex, "Returns the values of fields and sets their expiry.",
         events: Events::Own;
-    "hsetex" -6 [WRITE DENYOOM FAST SINCE_LEVEL_2] (1 1 1 [RW update]) Hash "8.0.0" hsetex, "Sets fields together with their expiry.",
+    "hsetex" -6 [WRITE DENYOOM FAST] (1 1 1 [RW update]) Hash "8.0.0" hsetex, "Sets fields together with their expiry.",
         events: Events::Own;
-    "hgetdel" -5 [WRITE FAST SINCE_LEVEL_2] (1 1 1 [RW access delete]) Hash "8.0.0" hgetdel, "Returns the values of fields and removes them.",
+    "hgetdel" -5 [WRITE FAST] (1 1 1 [RW access delete]) Hash "8.0.0" hgetdel, "Returns the values of fields and removes them.",
         events: Events::Own;
 };
 

@@ -16,24 +16,24 @@ use crate::{
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
-    "hset" -4 [WRITE DENYOOM FAST SINCE_LEVEL_2] (1 1 1 [RW update]) Hash "2.0.0" hset, "Sets fields of a hash, and returns how many are new.";
-    "hmset" -4 [WRITE DENYOOM FAST SINCE_LEVEL_2] (1 1 1 [RW update]) Hash "2.0.0" hmset, "Sets fields of a hash.",
+    "hset" -4 [WRITE DENYOOM FAST] (1 1 1 [RW update]) Hash "2.0.0" hset, "Sets fields of a hash, and returns how many are new.";
+    "hmset" -4 [WRITE DENYOOM FAST] (1 1 1 [RW update]) Hash "2.0.0" hmset, "Sets fields of a hash.",
         events: Events::Changes("hset");
-    "hsetnx" 4 [WRITE DENYOOM FAST SINCE_LEVEL_2] (1 1 1 [RW insert]) Hash "2.0.0" hsetnx, "Sets a field if it does not exist.",
+    "hsetnx" 4 [WRITE DENYOOM FAST] (1 1 1 [RW insert]) Hash "2.0.0" hsetnx, "Sets a field if it does not exist.",
         events: Events::Changes("hset");
-    "hdel" -3 [WRITE FAST SINCE_LEVEL_2] (1 1 1 [RW delete]) Hash "2.0.0" hdel, "Removes fields from a hash.";
-    "hincrby" 4 [WRITE DENYOOM FAST SINCE_LEVEL_2] (1 1 1 [RW access update]) Hash "2.0.0" hincrby, "Adds to the integer in a field.";
-    "hincrbyfloat" 4 [WRITE DENYOOM FAST SINCE_LEVEL_2] (1 1 1 [RW access update]) Hash "2.6.0" hincrbyfloat, "Adds to the decimal number in a field.";
-    "hget" 3 [READONLY FAST SINCE_LEVEL_2] (1 1 1 [RO access]) Hash "2.0.0" hget, "Returns the value of a field.";
-    "hmget" -3 [READONLY FAST SINCE_LEVEL_2] (1 1 1 [RO access]) Hash "2.0.0" hmget, "Returns the values of several fields.";
-    "hexists" 3 [READONLY FAST SINCE_LEVEL_2] (1 1 1 [RO]) Hash "2.0.0" hexists, "Returns whether a field exists.";
-    "hstrlen" 3 [READONLY FAST SINCE_LEVEL_2] (1 1 1 [RO]) Hash "3.2.0" hstrlen, "Returns the length of a field's value.";
-    "hlen" 2 [READONLY FAST SINCE_LEVEL_2] (1 1 1 [RO]) Hash "2.0.0" hlen, "Counts the fields of a hash.";
-    "hgetall" 2 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) {ANY_ORDER} Hash "2.0.0" hgetall, "Returns all fields of a hash with their values.";
-    "hkeys" 2 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) {ANY_ORDER} Hash "2.0.0" hkeys, "Returns the names of all fields of a hash.";
-    "hvals" 2 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) {ANY_ORDER} Hash "2.0.0" hvals, "Returns the values of all fields of a hash.";
-    "hrandfield" -2 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) {VARIES} Hash "6.2.0" hrandfield, "Returns random fields of a hash.";
-    "hscan" -3 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) {VARIES} Hash "2.8.0" hscan, "Lists the fields of a hash, a page at a time.";
+    "hdel" -3 [WRITE FAST] (1 1 1 [RW delete]) Hash "2.0.0" hdel, "Removes fields from a hash.";
+    "hincrby" 4 [WRITE DENYOOM FAST] (1 1 1 [RW access update]) Hash "2.0.0" hincrby, "Adds to the integer in a field.";
+    "hincrbyfloat" 4 [WRITE DENYOOM FAST] (1 1 1 [RW access update]) Hash "2.6.0" hincrbyfloat, "Adds to the decimal number in a field.";
+    "hget" 3 [READONLY FAST] (1 1 1 [RO access]) Hash "2.0.0" hget, "Returns the value of a field.";
+    "hmget" -3 [READONLY FAST] (1 1 1 [RO access]) Hash "2.0.0" hmget, "Returns the values of several fields.";
+    "hexists" 3 [READONLY FAST] (1 1 1 [RO]) Hash "2.0.0" hexists, "Returns whether a field exists.";
+    "hstrlen" 3 [READONLY FAST] (1 1 1 [RO]) Hash "3.2.0" hstrlen, "Returns the length of a field's value.";
+    "hlen" 2 [READONLY FAST] (1 1 1 [RO]) Hash "2.0.0" hlen, "Counts the fields of a hash.";
+    "hgetall" 2 [READONLY] (1 1 1 [RO access]) {ANY_ORDER} Hash "2.0.0" hgetall, "Returns all fields of a hash with their values.";
+    "hkeys" 2 [READONLY] (1 1 1 [RO access]) {ANY_ORDER} Hash "2.0.0" hkeys, "Returns the names of all fields of a hash.";
+    "hvals" 2 [READONLY] (1 1 1 [RO access]) {ANY_ORDER} Hash "2.0.0" hvals, "Returns the values of all fields of a hash.";
+    "hrandfield" -2 [READONLY] (1 1 1 [RO access]) {VARIES} Hash "6.2.0" hrandfield, "Returns random fields of a hash.";
+    "hscan" -3 [READONLY] (1 1 1 [RO access]) {VARIES} Hash "2.8.0" hscan, "Lists the fields of a hash, a page at a time.";
 };
 
 type Answer = Result<Reply, Reply>;

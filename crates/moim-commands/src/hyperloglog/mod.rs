@@ -22,9 +22,9 @@ use crate::{Arguments, Keys, Reply};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
-    "pfadd" -2 [WRITE DENYOOM FAST SINCE_LEVEL_2] (1 1 1 [RW insert]) HyperLogLog "2.8.9" pfadd, "Adds elements to a HyperLogLog.";
-    "pfcount" -2 [READONLY SINCE_LEVEL_2] (1 -1 1 [RW access]) HyperLogLog "2.8.9" pfcount, "Estimates the number of distinct elements in the union of HyperLogLogs.";
-    "pfmerge" -2 [WRITE DENYOOM SINCE_LEVEL_2] (1 -1 1 [RW access insert] [RO access]) HyperLogLog "2.8.9" pfmerge, "Merges HyperLogLogs into the first one.",
+    "pfadd" -2 [WRITE DENYOOM FAST] (1 1 1 [RW insert]) HyperLogLog "2.8.9" pfadd, "Adds elements to a HyperLogLog.";
+    "pfcount" -2 [READONLY] (1 -1 1 [RW access]) HyperLogLog "2.8.9" pfcount, "Estimates the number of distinct elements in the union of HyperLogLogs.";
+    "pfmerge" -2 [WRITE DENYOOM] (1 -1 1 [RW access insert] [RO access]) HyperLogLog "2.8.9" pfmerge, "Merges HyperLogLogs into the first one.",
         events: Events::Changes("pfadd"), misses: Misses::Always;
 };
 

@@ -208,10 +208,6 @@ impl Keys {
     fn check_collections(&mut self) -> Result<(), Reply> {
         let text = match self.rules.collections {
             Collections::Allowed => return Ok(()),
-            Collections::NeedsUpgrade => {
-                "ERR hashes, lists, sets and sorted sets need feature level 2; nothing was changed. Upgrade all servers, \
-                 then run `moim upgrade finish`"
-            }
             Collections::Siblings => {
                 "ERR a namespace with conflict = \"siblings\" stores only strings; nothing was changed. Use a namespace \
                  with conflict = \"lww\" for hashes, lists, sets, sorted sets and streams"

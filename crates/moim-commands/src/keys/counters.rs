@@ -108,8 +108,6 @@ mod tests {
 
     #[test]
     fn a_namespace_without_collections_has_no_counters() {
-        for collections in [Collections::NeedsUpgrade, Collections::Siblings] {
-            assert_eq!(after(collections, None, "INCR k"), None);
-        }
+        assert_eq!(after(Collections::Siblings, None, "INCR k"), None);
     }
 }

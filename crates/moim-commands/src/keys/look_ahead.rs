@@ -78,7 +78,6 @@ impl Keys {
         }
         let room = KEYS_MAX.saturating_sub(self.entries.len() + self.run.unread.len());
         let keys_max = room.min(GUESSES_PER_KEY * known);
-        copy.allow_publishing(true);
         copy.begin(self.now_ms());
         copy.run.guesses = Some(Box::new(Guesses { models, keys_max, reads_left: usize::MAX }));
         run(&mut copy);

@@ -88,13 +88,9 @@ fn a_collection_above_the_limit_can_shrink() {
 
 #[test]
 fn a_namespace_without_collections_names_the_remedy() {
-    for (collections, remedy) in
-        [(Collections::NeedsUpgrade, "moim upgrade finish"), (Collections::Siblings, "lww")]
-    {
-        let mut keys = keys_with(Rules { collections, ..Rules::default() });
-        push(&mut keys, "a").unwrap_err();
-        assert!(format!("{:?}", keys.end()).contains(remedy));
-    }
+    let mut keys = keys_with(Rules { collections: Collections::Siblings, ..Rules::default() });
+    push(&mut keys, "a").unwrap_err();
+    assert!(format!("{:?}", keys.end()).contains("lww"));
 }
 
 #[test]

@@ -192,8 +192,6 @@ impl KeyType {
 pub enum Collections {
     /// It can.
     Allowed,
-    /// The cluster's feature level is too low.
-    NeedsUpgrade,
     /// The namespace keeps siblings, which are always strings.
     Siblings,
 }

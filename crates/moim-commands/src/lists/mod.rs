@@ -13,38 +13,38 @@ use crate::{Arguments, Keys, Kind, List, Reply, range, syntax_error};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
-    "lpush" -3 [WRITE DENYOOM FAST SINCE_LEVEL_2] (1 1 1 [RW insert]) List "1.0.0" ends::lpush, "Adds items at the left end of a list.";
-    "rpush" -3 [WRITE DENYOOM FAST SINCE_LEVEL_2] (1 1 1 [RW insert]) List "1.0.0" ends::rpush, "Adds items at the right end of a list.";
-    "lpushx" -3 [WRITE DENYOOM FAST SINCE_LEVEL_2] (1 1 1 [RW insert]) List "2.2.0" ends::lpushx, "Adds items at the left end of a list that exists.",
+    "lpush" -3 [WRITE DENYOOM FAST] (1 1 1 [RW insert]) List "1.0.0" ends::lpush, "Adds items at the left end of a list.";
+    "rpush" -3 [WRITE DENYOOM FAST] (1 1 1 [RW insert]) List "1.0.0" ends::rpush, "Adds items at the right end of a list.";
+    "lpushx" -3 [WRITE DENYOOM FAST] (1 1 1 [RW insert]) List "2.2.0" ends::lpushx, "Adds items at the left end of a list that exists.",
         events: Events::Changes("lpush");
-    "rpushx" -3 [WRITE DENYOOM FAST SINCE_LEVEL_2] (1 1 1 [RW insert]) List "2.2.0" ends::rpushx, "Adds items at the right end of a list that exists.",
+    "rpushx" -3 [WRITE DENYOOM FAST] (1 1 1 [RW insert]) List "2.2.0" ends::rpushx, "Adds items at the right end of a list that exists.",
         events: Events::Changes("rpush");
-    "lpop" -2 [WRITE FAST SINCE_LEVEL_2] (1 1 1 [RW access delete]) List "1.0.0" ends::lpop, "Removes and returns items at the left end of a list.";
-    "rpop" -2 [WRITE FAST SINCE_LEVEL_2] (1 1 1 [RW access delete]) List "1.0.0" ends::rpop, "Removes and returns items at the right end of a list.";
-    "lmpop" -4 [WRITE MOVABLEKEYS SINCE_LEVEL_2] (0 0 0 [RW access delete]) + Counted(1) List "7.0.0" ends::lmpop, "Pops items from the first of several lists that has any.",
+    "lpop" -2 [WRITE FAST] (1 1 1 [RW access delete]) List "1.0.0" ends::lpop, "Removes and returns items at the left end of a list.";
+    "rpop" -2 [WRITE FAST] (1 1 1 [RW access delete]) List "1.0.0" ends::rpop, "Removes and returns items at the right end of a list.";
+    "lmpop" -4 [WRITE MOVABLEKEYS] (0 0 0 [RW access delete]) + Counted(1) List "7.0.0" ends::lmpop, "Pops items from the first of several lists that has any.",
         events: Events::Of(events::of_pop);
-    "lmove" 5 [WRITE DENYOOM SINCE_LEVEL_2] (1 2 1 [RW access delete] [RW insert]) List "6.2.0" ends::lmove, "Pops an item and pushes it to a list.",
+    "lmove" 5 [WRITE DENYOOM] (1 2 1 [RW access delete] [RW insert]) List "6.2.0" ends::lmove, "Pops an item and pushes it to a list.",
         events: Events::Of(events::of_move);
-    "rpoplpush" 3 [WRITE DENYOOM SINCE_LEVEL_2] (1 2 1 [RW access delete] [RW insert]) List "1.2.0" ends::rpoplpush, "Moves the rightmost item to the left end of a list.",
+    "rpoplpush" 3 [WRITE DENYOOM] (1 2 1 [RW access delete] [RW insert]) List "1.2.0" ends::rpoplpush, "Moves the rightmost item to the left end of a list.",
         events: Events::MovesItem { pop: "rpop", push: "lpush" };
-    "blpop" -3 [WRITE BLOCKING SINCE_LEVEL_2] (1 -2 1 [RW access delete]) List "2.0.0" ends::blpop, "Pops the leftmost item of the first list that has any, or waits for one.",
+    "blpop" -3 [WRITE BLOCKING] (1 -2 1 [RW access delete]) List "2.0.0" ends::blpop, "Pops the leftmost item of the first list that has any, or waits for one.",
         events: Events::Changes("lpop");
-    "brpop" -3 [WRITE BLOCKING SINCE_LEVEL_2] (1 -2 1 [RW access delete]) List "2.0.0" ends::brpop, "Pops the rightmost item of the first list that has any, or waits for one.",
+    "brpop" -3 [WRITE BLOCKING] (1 -2 1 [RW access delete]) List "2.0.0" ends::brpop, "Pops the rightmost item of the first list that has any, or waits for one.",
         events: Events::Changes("rpop");
-    "blmpop" -5 [WRITE BLOCKING MOVABLEKEYS SINCE_LEVEL_2] (0 0 0 [RW access delete]) + Counted(2) List "7.0.0" ends::blmpop, "Works like LMPOP, and waits if all lists are empty.",
+    "blmpop" -5 [WRITE BLOCKING MOVABLEKEYS] (0 0 0 [RW access delete]) + Counted(2) List "7.0.0" ends::blmpop, "Works like LMPOP, and waits if all lists are empty.",
         events: Events::Of(|call| events::of_pop(call.tail(1)));
-    "blmove" 6 [WRITE DENYOOM BLOCKING SINCE_LEVEL_2] (1 2 1 [RW access delete] [RW insert]) List "6.2.0" ends::blmove, "Works like LMOVE, and waits if the source is empty.",
+    "blmove" 6 [WRITE DENYOOM BLOCKING] (1 2 1 [RW access delete] [RW insert]) List "6.2.0" ends::blmove, "Works like LMOVE, and waits if the source is empty.",
         events: Events::Of(events::of_move);
-    "brpoplpush" 4 [WRITE DENYOOM BLOCKING SINCE_LEVEL_2] (1 2 1 [RW access delete] [RW insert]) List "2.2.0" ends::brpoplpush, "Works like RPOPLPUSH, and waits if the source is empty.",
+    "brpoplpush" 4 [WRITE DENYOOM BLOCKING] (1 2 1 [RW access delete] [RW insert]) List "2.2.0" ends::brpoplpush, "Works like RPOPLPUSH, and waits if the source is empty.",
         events: Events::MovesItem { pop: "rpop", push: "lpush" };
-    "llen" 2 [READONLY FAST SINCE_LEVEL_2] (1 1 1 [RO]) List "1.0.0" llen, "Counts the items of a list.";
-    "lindex" 3 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) List "1.0.0" lindex, "Returns the item at an index.";
-    "lrange" 4 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) List "1.0.0" lrange, "Returns the items in a range of indexes.";
-    "lpos" -3 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) List "6.0.6" lpos, "Returns the indexes of the items that equal a value.";
-    "lset" 4 [WRITE DENYOOM SINCE_LEVEL_2] (1 1 1 [RW update]) List "1.0.0" lset, "Replaces the item at an index.";
-    "linsert" 5 [WRITE DENYOOM SINCE_LEVEL_2] (1 1 1 [RW insert]) List "2.2.0" linsert, "Inserts an item before or after another.";
-    "lrem" 4 [WRITE SINCE_LEVEL_2] (1 1 1 [RW delete]) List "1.0.0" lrem, "Removes items that equal a value.";
-    "ltrim" 4 [WRITE SINCE_LEVEL_2] (1 1 1 [RW delete]) List "1.0.0" ltrim, "Removes the items outside a range of indexes.";
+    "llen" 2 [READONLY FAST] (1 1 1 [RO]) List "1.0.0" llen, "Counts the items of a list.";
+    "lindex" 3 [READONLY] (1 1 1 [RO access]) List "1.0.0" lindex, "Returns the item at an index.";
+    "lrange" 4 [READONLY] (1 1 1 [RO access]) List "1.0.0" lrange, "Returns the items in a range of indexes.";
+    "lpos" -3 [READONLY] (1 1 1 [RO access]) List "6.0.6" lpos, "Returns the indexes of the items that equal a value.";
+    "lset" 4 [WRITE DENYOOM] (1 1 1 [RW update]) List "1.0.0" lset, "Replaces the item at an index.";
+    "linsert" 5 [WRITE DENYOOM] (1 1 1 [RW insert]) List "2.2.0" linsert, "Inserts an item before or after another.";
+    "lrem" 4 [WRITE] (1 1 1 [RW delete]) List "1.0.0" lrem, "Removes items that equal a value.";
+    "ltrim" 4 [WRITE] (1 1 1 [RW delete]) List "1.0.0" ltrim, "Removes the items outside a range of indexes.";
 };
 
 type Answer = Result<Reply, Reply>;

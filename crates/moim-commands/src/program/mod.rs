@@ -55,7 +55,7 @@ pub struct Code {
     pub caller: Option<crate::trace::Caller>,
     /// The permissions of the program's scripts; `None` allows everything. The client's node checks other commands.
     pub permissions: Option<Arc<Permissions>>,
-    /// Whether the program may add data to a full namespace, because it finishes a move. This needs feature level 3.
+    /// Whether the program may add data to a full namespace, because it finishes a move.
     pub ignores_limit: bool,
 }
 

@@ -13,26 +13,26 @@ use crate::{Arguments, Keys, Kind, Reply, View as _, number, random, range, synt
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
-    "sadd" -3 [WRITE DENYOOM FAST SINCE_LEVEL_2] (1 1 1 [RW insert]) Set "1.0.0" sadd, "Adds members to a set, and returns how many are new.";
-    "srem" -3 [WRITE FAST SINCE_LEVEL_2] (1 1 1 [RW delete]) Set "1.0.0" srem, "Removes members from a set.";
-    "spop" -2 [WRITE FAST SINCE_LEVEL_2] (1 1 1 [RW access delete]) {VARIES} Set "1.0.0" spop, "Removes and returns random members of a set.";
-    "smove" 4 [WRITE FAST SINCE_LEVEL_2] (1 2 1 [RW access delete] [RW insert]) Set "1.0.0" smove, "Moves a member to another set.",
+    "sadd" -3 [WRITE DENYOOM FAST] (1 1 1 [RW insert]) Set "1.0.0" sadd, "Adds members to a set, and returns how many are new.";
+    "srem" -3 [WRITE FAST] (1 1 1 [RW delete]) Set "1.0.0" srem, "Removes members from a set.";
+    "spop" -2 [WRITE FAST] (1 1 1 [RW access delete]) {VARIES} Set "1.0.0" spop, "Removes and returns random members of a set.";
+    "smove" 4 [WRITE FAST] (1 2 1 [RW access delete] [RW insert]) Set "1.0.0" smove, "Moves a member to another set.",
         events: Events::MovesMember;
-    "scard" 2 [READONLY FAST SINCE_LEVEL_2] (1 1 1 [RO]) Set "1.0.0" scard, "Counts the members of a set.";
-    "sismember" 3 [READONLY FAST SINCE_LEVEL_2] (1 1 1 [RO]) Set "1.0.0" sismember, "Returns whether a set has a member.";
-    "smismember" -3 [READONLY FAST SINCE_LEVEL_2] (1 1 1 [RO access]) Set "6.2.0" smismember, "Returns whether a set has each of several members.";
-    "smembers" 2 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) {ANY_ORDER} Set "1.0.0" smembers, "Returns all members of a set.";
-    "srandmember" -2 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) {VARIES} Set "1.0.0" srandmember, "Returns random members of a set.";
-    "sscan" -3 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) {VARIES} Set "2.8.0" sscan, "Lists the members of a set, a page at a time.";
-    "sinter" -2 [READONLY SINCE_LEVEL_2] (1 -1 1 [RO access]) {ANY_ORDER} Set "1.0.0" algebra::sinter, "Returns the members that all sets have.";
-    "sintercard" -3 [READONLY MOVABLEKEYS SINCE_LEVEL_2] (0 0 0 [RO access]) + Counted(1) Set "7.0.0" algebra::sintercard, "Counts the members that all sets have.";
-    "sinterstore" -3 [WRITE DENYOOM SINCE_LEVEL_2] (1 -1 1 [RW update] [RO access]) Set "1.0.0" algebra::sinterstore, "Stores the members that all sets have.",
+    "scard" 2 [READONLY FAST] (1 1 1 [RO]) Set "1.0.0" scard, "Counts the members of a set.";
+    "sismember" 3 [READONLY FAST] (1 1 1 [RO]) Set "1.0.0" sismember, "Returns whether a set has a member.";
+    "smismember" -3 [READONLY FAST] (1 1 1 [RO access]) Set "6.2.0" smismember, "Returns whether a set has each of several members.";
+    "smembers" 2 [READONLY] (1 1 1 [RO access]) {ANY_ORDER} Set "1.0.0" smembers, "Returns all members of a set.";
+    "srandmember" -2 [READONLY] (1 1 1 [RO access]) {VARIES} Set "1.0.0" srandmember, "Returns random members of a set.";
+    "sscan" -3 [READONLY] (1 1 1 [RO access]) {VARIES} Set "2.8.0" sscan, "Lists the members of a set, a page at a time.";
+    "sinter" -2 [READONLY] (1 -1 1 [RO access]) {ANY_ORDER} Set "1.0.0" algebra::sinter, "Returns the members that all sets have.";
+    "sintercard" -3 [READONLY MOVABLEKEYS] (0 0 0 [RO access]) + Counted(1) Set "7.0.0" algebra::sintercard, "Counts the members that all sets have.";
+    "sinterstore" -3 [WRITE DENYOOM] (1 -1 1 [RW update] [RO access]) Set "1.0.0" algebra::sinterstore, "Stores the members that all sets have.",
         events: Events::Stores(Class::Set, "sinterstore"), misses: Misses::After(1);
-    "sunion" -2 [READONLY SINCE_LEVEL_2] (1 -1 1 [RO access]) {ANY_ORDER} Set "1.0.0" algebra::sunion, "Returns the members that any of the sets has.";
-    "sunionstore" -3 [WRITE DENYOOM SINCE_LEVEL_2] (1 -1 1 [OW update] [RO access]) Set "1.0.0" algebra::sunionstore, "Stores the members that any of the sets has.",
+    "sunion" -2 [READONLY] (1 -1 1 [RO access]) {ANY_ORDER} Set "1.0.0" algebra::sunion, "Returns the members that any of the sets has.";
+    "sunionstore" -3 [WRITE DENYOOM] (1 -1 1 [OW update] [RO access]) Set "1.0.0" algebra::sunionstore, "Stores the members that any of the sets has.",
         events: Events::Stores(Class::Set, "sunionstore"), misses: Misses::After(1);
-    "sdiff" -2 [READONLY SINCE_LEVEL_2] (1 -1 1 [RO access]) {ANY_ORDER} Set "1.0.0" algebra::sdiff, "Returns the members that only the first set has.";
-    "sdiffstore" -3 [WRITE DENYOOM SINCE_LEVEL_2] (1 -1 1 [OW update] [RO access]) Set "1.0.0" algebra::sdiffstore, "Stores the members that only the first set has.",
+    "sdiff" -2 [READONLY] (1 -1 1 [RO access]) {ANY_ORDER} Set "1.0.0" algebra::sdiff, "Returns the members that only the first set has.";
+    "sdiffstore" -3 [WRITE DENYOOM] (1 -1 1 [OW update] [RO access]) Set "1.0.0" algebra::sdiffstore, "Stores the members that only the first set has.",
         events: Events::Stores(Class::Set, "sdiffstore"), misses: Misses::After(1);
 };
 

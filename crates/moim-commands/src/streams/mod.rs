@@ -24,11 +24,9 @@ mod trim;
 pub(crate) use groups::Progress;
 pub use read::Read;
 pub(crate) use read::key_places;
-pub(crate) use trim::names_references;
 
 use moim_core::object::stream::{Entry, StreamId};
 
-use crate::additions;
 use crate::behaviour::{Events, Misses};
 use crate::table::{Command, Function};
 use crate::work::Work;
@@ -36,45 +34,42 @@ use crate::{Arguments, Keys, Reply, before_nul};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
-    "xadd" -5 [WRITE DENYOOM FAST SINCE_LEVEL_2] (1 1 1 [RW update]) {VARIES} Stream "5.0.0" entries::xadd, "Appends an entry to a stream, and optionally trims the stream.",
-        level_3: names_references;
-    "xlen" 2 [READONLY FAST SINCE_LEVEL_2] (1 1 1 [RO]) Stream "5.0.0" entries::xlen, "Counts the entries of a stream.";
-    "xrange" -4 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) Stream "5.0.0" entries::xrange, "Returns the entries in a range of ids.";
-    "xrevrange" -4 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) Stream "5.0.0" entries::xrevrange, "Returns the entries in a range of ids, newest first.";
-    "xdel" -3 [WRITE FAST SINCE_LEVEL_2] (1 1 1 [RW delete]) Stream "5.0.0" entries::xdel, "Removes entries by their ids.";
-    "xdelex" -5 [WRITE FAST SINCE_LEVEL_2] (1 1 1 [RW delete]) Stream "8.2.0" references::xdelex, "Removes entries, optionally only those that all groups have acknowledged.",
-        events: Events::Own, level_3: |_| true;
-    "xackdel" -6 [WRITE FAST SINCE_LEVEL_2] (1 1 1 [RW update delete]) Stream "8.2.0" references::xackdel, "Acknowledges pending entries of a group and removes them from the stream.",
-        events: Events::Own, misses: Misses::Always, level_3: |_| true;
-    "xtrim" -4 [WRITE SINCE_LEVEL_2] (1 1 1 [RW delete]) {VARIES} Stream "5.0.0" entries::xtrim, "Removes the oldest entries of a stream.",
-        level_3: names_references;
-    "xsetid" -3 [WRITE DENYOOM FAST SINCE_LEVEL_2] (1 1 1 [RW update]) Stream "5.0.0" entries::xsetid, "Sets the last id and the counters of a stream.";
-    "xread" -4 [READONLY BLOCKING MOVABLEKEYS SINCE_LEVEL_2] (0 0 0 [RO access]) + Streams(1) Stream "5.0.0" read::xread, "Returns the entries after given ids, and optionally waits for some.",
-        level_3: additions::claims_or_reads_last;
-    "xreadgroup" -7 [WRITE BLOCKING MOVABLEKEYS SINCE_LEVEL_2] (0 0 0 [RO access]) + Streams(4) Stream "5.0.0" read::xread, "Delivers new or pending entries to a consumer, and optionally waits for some.",
-        events: Events::Own, misses: Misses::Always, level_3: additions::claims_or_reads_last;
-    "xgroup|create" -5 [WRITE DENYOOM SINCE_LEVEL_2] (2 2 1 [RW insert]) Stream "5.0.0" groups::create, "Creates a consumer group.",
-        events: Events::Changes("xgroup-create");
-    "xgroup|setid" -5 [WRITE SINCE_LEVEL_2] (2 2 1 [RW update]) Stream "5.0.0" groups::setid, "Sets the id after which a group reads.",
-        events: Events::Changes("xgroup-setid");
-    "xgroup|destroy" 4 [WRITE SINCE_LEVEL_2] (2 2 1 [RW delete]) Stream "5.0.0" groups::destroy, "Removes a group with its consumers and pending entries.",
-        events: Events::Changes("xgroup-destroy");
-    "xgroup|createconsumer" 5 [WRITE DENYOOM SINCE_LEVEL_2] (2 2 1 [RW insert]) Stream "6.2.0" groups::createconsumer, "Adds a consumer to a group.",
+    "xadd" -5 [WRITE DENYOOM FAST] (1 1 1 [RW update]) {VARIES} Stream "5.0.0" entries::xadd, "Appends an entry to a stream, and optionally trims the stream.";
+    "xlen" 2 [READONLY FAST] (1 1 1 [RO]) Stream "5.0.0" entries::xlen, "Counts the entries of a stream.";
+    "xrange" -4 [READONLY] (1 1 1 [RO access]) Stream "5.0.0" entries::xrange, "Returns the entries in a range of ids.";
+    "xrevrange" -4 [READONLY] (1 1 1 [RO access]) Stream "5.0.0" entries::xrevrange, "Returns the entries in a range of ids, newest first.";
+    "xdel" -3 [WRITE FAST] (1 1 1 [RW delete]) Stream "5.0.0" entries::xdel, "Removes entries by their ids.";
+    "xdelex" -5 [WRITE FAST] (1 1 1 [RW delete]) Stream "8.2.0" references::xdelex, "Removes entries, optionally only those that all groups have acknowledged.",
         events: Events::Own;
-    "xgroup|delconsumer" 5 [WRITE SINCE_LEVEL_2] (2 2 1 [RW delete]) Stream "5.0.0" groups::delconsumer, "Removes a consumer with its pending entries.",
+    "xackdel" -6 [WRITE FAST] (1 1 1 [RW update delete]) Stream "8.2.0" references::xackdel, "Acknowledges pending entries of a group and removes them from the stream.",
+        events: Events::Own, misses: Misses::Always;
+    "xtrim" -4 [WRITE] (1 1 1 [RW delete]) {VARIES} Stream "5.0.0" entries::xtrim, "Removes the oldest entries of a stream.";
+    "xsetid" -3 [WRITE DENYOOM FAST] (1 1 1 [RW update]) Stream "5.0.0" entries::xsetid, "Sets the last id and the counters of a stream.";
+    "xread" -4 [READONLY BLOCKING MOVABLEKEYS] (0 0 0 [RO access]) + Streams(1) Stream "5.0.0" read::xread, "Returns the entries after given ids, and optionally waits for some.";
+    "xreadgroup" -7 [WRITE BLOCKING MOVABLEKEYS] (0 0 0 [RO access]) + Streams(4) Stream "5.0.0" read::xread, "Delivers new or pending entries to a consumer, and optionally waits for some.",
+        events: Events::Own, misses: Misses::Always;
+    "xgroup|create" -5 [WRITE DENYOOM] (2 2 1 [RW insert]) Stream "5.0.0" groups::create, "Creates a consumer group.",
+        events: Events::Changes("xgroup-create");
+    "xgroup|setid" -5 [WRITE] (2 2 1 [RW update]) Stream "5.0.0" groups::setid, "Sets the id after which a group reads.",
+        events: Events::Changes("xgroup-setid");
+    "xgroup|destroy" 4 [WRITE] (2 2 1 [RW delete]) Stream "5.0.0" groups::destroy, "Removes a group with its consumers and pending entries.",
+        events: Events::Changes("xgroup-destroy");
+    "xgroup|createconsumer" 5 [WRITE DENYOOM] (2 2 1 [RW insert]) Stream "6.2.0" groups::createconsumer, "Adds a consumer to a group.",
+        events: Events::Own;
+    "xgroup|delconsumer" 5 [WRITE] (2 2 1 [RW delete]) Stream "5.0.0" groups::delconsumer, "Removes a consumer with its pending entries.",
         events: Events::Changes("xgroup-delconsumer");
-    "xack" -4 [WRITE FAST SINCE_LEVEL_2] (1 1 1 [RW update]) Stream "5.0.0" pending::xack, "Acknowledges pending entries of a group.",
+    "xack" -4 [WRITE FAST] (1 1 1 [RW update]) Stream "5.0.0" pending::xack, "Acknowledges pending entries of a group.",
         events: Events::Silent, misses: Misses::Always;
-    "xpending" -3 [READONLY SINCE_LEVEL_2] (1 1 1 [RO access]) {VARIES} Stream "5.0.0" pending::xpending, "Describes the pending entries of a group.";
-    "xclaim" -6 [WRITE FAST SINCE_LEVEL_2] (1 1 1 [RW update]) {VARIES} Stream "5.0.0" pending::xclaim, "Gives pending entries to another consumer.",
+    "xpending" -3 [READONLY] (1 1 1 [RO access]) {VARIES} Stream "5.0.0" pending::xpending, "Describes the pending entries of a group.";
+    "xclaim" -6 [WRITE FAST] (1 1 1 [RW update]) {VARIES} Stream "5.0.0" pending::xclaim, "Gives pending entries to another consumer.",
         events: Events::Own, misses: Misses::Always;
-    "xautoclaim" -6 [WRITE FAST SINCE_LEVEL_2] (1 1 1 [RW delete]) {VARIES} Stream "6.2.0" pending::xautoclaim, "Finds idle pending entries and gives them to another consumer.",
+    "xautoclaim" -6 [WRITE FAST] (1 1 1 [RW delete]) {VARIES} Stream "6.2.0" pending::xautoclaim, "Finds idle pending entries and gives them to another consumer.",
         events: Events::Own, misses: Misses::Always;
-    "xinfo|stream" -3 [READONLY SINCE_LEVEL_2] (2 2 1 [RO access]) Stream "5.0.0" info::stream, "Describes a stream.",
+    "xinfo|stream" -3 [READONLY] (2 2 1 [RO access]) Stream "5.0.0" info::stream, "Describes a stream.",
         peeks: true;
-    "xinfo|groups" 3 [READONLY SINCE_LEVEL_2] (2 2 1 [RO access]) Stream "5.0.0" info::groups, "Describes the groups of a stream.",
+    "xinfo|groups" 3 [READONLY] (2 2 1 [RO access]) Stream "5.0.0" info::groups, "Describes the groups of a stream.",
         peeks: true;
-    "xinfo|consumers" 4 [READONLY SINCE_LEVEL_2] (2 2 1 [RO access]) {VARIES} Stream "5.0.0" info::consumers, "Describes the consumers of a group.",
+    "xinfo|consumers" 4 [READONLY] (2 2 1 [RO access]) {VARIES} Stream "5.0.0" info::consumers, "Describes the consumers of a group.",
         peeks: true;
 };
 

@@ -137,19 +137,6 @@ impl Trim {
     }
 }
 
-/// Whether the options of `XADD` or `XTRIM` include `KEEPREF`, `DELREF` or `ACKED`.
-pub(crate) fn names_references(arguments: Arguments<'_>) -> bool {
-    let (mut trim, mut at) = (Trim::default(), 2);
-    while at < arguments.len() {
-        at = match trim.take_option(arguments, at) {
-            Ok(Some(next)) => next,
-            _ if arguments.is(at, "NOMKSTREAM") => at + 1,
-            _ => break,
-        };
-    }
-    trim.references.is_some()
-}
-
 /// Returns how many of the oldest `count` entries fill whole blocks.
 fn in_whole_blocks(stream: &Stream, count: usize) -> usize {
     if count == stream.len() {

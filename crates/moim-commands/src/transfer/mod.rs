@@ -1,4 +1,4 @@
-//! The operations with which an import or a restore writes a large collection. They need feature level 3.
+//! The operations with which an import or a restore writes a large collection.
 //!
 //! A value is written in one of two ways:
 //!

@@ -9,17 +9,14 @@
 //!
 //! [`moim_commands::transfer`] explains why parts are safe to repeat.
 
-use bytes::Bytes;
 use moim_api::record::Version;
 use moim_commands::payload::{self, DumpError};
 use moim_commands::transfer::{Destination, Elements, Parts, SUPERSEDED};
 use moim_commands::{Content, Kind as CollectionKind, OwnedArguments};
 use moim_core::object::{Collection, Size};
 use moim_node::api::{Action, Failure};
-use moim_node::membership::FeatureLevel;
 use moim_node::namespace::PAIR_BYTES_MAX;
 
-use super::level_2;
 use super::pages::read_whole;
 use super::replace::{KeyWriter, NotWritten};
 use crate::document::RejectionReason;
@@ -36,8 +33,7 @@ const SMALL: Size = Size { elements: if cfg!(test) { 64 } else { 4_096 }, bytes:
 const PART: Size = Size { elements: if cfg!(test) { 128 } else { 4_096 }, bytes: 2 << 20 };
 
 /// The most that one write replaces or changes.
-pub(super) const ONE_WRITE: Size =
-    Size { elements: if cfg!(test) { 256 } else { 1 << 17 }, bytes: 8 << 20 };
+const ONE_WRITE: Size = Size { elements: if cfg!(test) { 256 } else { 1 << 17 }, bytes: 8 << 20 };
 
 /// A restore accepts a collection of this many times the memory limit. Merges and deliveries can exceed that limit.
 const RESTORED_LIMITS_MAX: u64 = 4;
@@ -48,11 +44,10 @@ const DELIVERY_BYTES_MAX: u64 = 16 << 20;
 /// A decoded record.
 enum Plan {
     Small,
-    Level2(level_2::Transactions),
     Large(Elements, Parts),
 }
 
-pub(super) fn fits(content: &Content, limit: Size) -> bool {
+fn fits(content: &Content, limit: Size) -> bool {
     content.elements() as u64 <= limit.elements && content.bytes() as u64 <= limit.bytes
 }
 
@@ -69,27 +64,19 @@ async fn in_background<T: Send + 'static>(
 
 impl KeyWriter<'_> {
     pub(super) async fn put_collection(&self, version: &Version) -> Result<(), NotWritten> {
-        let (limit_bytes, level) = self
-            .site
-            .context
-            .handle
-            .view(|it| (it.options().collection_bytes_max, it.feature_level()));
+        let limit_bytes = self.site.context.handle.view(|it| it.options().collection_bytes_max);
         let allowed_bytes = if self.scope.is_restoring {
             limit_bytes.saturating_mul(RESTORED_LIMITS_MAX)
         } else {
             limit_bytes
         };
-        let (key, owned) = (self.record.key.clone(), version.clone());
-        let decode = move || plan(&key, &owned, allowed_bytes, level);
+        let owned = version.clone();
+        let decode = move || plan(&owned, allowed_bytes);
         let is_inline = version.value.len() <= INLINE_BYTES_MAX;
         let plan = if is_inline { decode() } else { in_background(decode).await? };
         match plan.map_err(|error| bad_payload(error, limit_bytes))? {
-            Plan::Small => {
-                let restore =
-                    level_2::restore(&self.record.key, version.expires_ms, &version.value);
-                self.run(vec![restore], None).await.map(drop)
-            }
-            Plan::Level2(transactions) => self.put_transactions(transactions).await,
+            Plan::Small => self.run(vec![restore(&self.record.key, version)], None).await.map(drop),
+
             Plan::Large(elements, parts) => {
                 Box::pin(self.put_large(elements, parts, version.expires_ms)).await
             }
@@ -98,10 +85,7 @@ impl KeyWriter<'_> {
 
     /// Whether a string is stored as a bitmap in blocks, because no pair limit allows it.
     pub(super) fn is_bitmap(&self, version: &Version) -> bool {
-        (self.record.key.len() + version.value.len()) as u64 > PAIR_BYTES_MAX
-            && version.flags == 0
-            && self.site.context.handle.view(moim_node::Node::feature_level)
-                >= FeatureLevel::LEVEL_3
+        (self.record.key.len() + version.value.len()) as u64 > PAIR_BYTES_MAX && version.flags == 0
     }
 
     pub(super) async fn put_bitmap(&self, version: &Version) -> Result<(), NotWritten> {
@@ -226,20 +210,20 @@ impl KeyWriter<'_> {
     }
 }
 
-fn plan(
-    key: &Bytes,
-    version: &Version,
-    allowed_bytes: u64,
-    level: FeatureLevel,
-) -> Result<Plan, DumpError> {
+/// The command that replaces a key with a version.
+fn restore(key: &[u8], version: &Version) -> OwnedArguments {
+    let deadline = version.expires_ms.min(i64::MAX.unsigned_abs()).to_string();
+    let words: [&[u8]; 6] =
+        [b"restore", key, deadline.as_bytes(), &version.value, b"absttl", b"replace"];
+    OwnedArguments::of(&words)
+}
+
+fn plan(version: &Version, allowed_bytes: u64) -> Result<Plan, DumpError> {
     // The decoder counts at least 16 bytes for each word of a stream's entry, and a stored word can take fewer.
     let decoded_bytes_max = usize::try_from(allowed_bytes.saturating_mul(2)).unwrap_or(usize::MAX);
     let content = payload::decode(&version.value, decoded_bytes_max).content?;
     if fits(&content, SMALL) || matches!(content, Content::String(_)) {
         return Ok(Plan::Small);
-    }
-    if level < FeatureLevel::LEVEL_3 {
-        return Ok(Plan::Level2(level_2::split(key, version, content)));
     }
     let elements = Elements::of(content).ok_or(DumpError::Type)?;
     let extra_bytes = match elements.kind() {

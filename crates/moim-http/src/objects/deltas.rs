@@ -13,7 +13,6 @@ use moim_commands::acl::{Permissions, Rights};
 use moim_core::clock::Hlc;
 use moim_node::api::{Action, Failure, Found, Intent};
 use moim_node::consistent::Operation;
-use moim_node::membership::FeatureLevel;
 use moim_node::objects::{self, KeptState, KeyState, Objects};
 use moim_node::{Outcome, Request};
 
@@ -49,10 +48,6 @@ pub(super) async fn answer(
 ) -> HttpResult {
     caller.check(site, "the changes of a group", |it| check_command(it, "scan"))?;
     Query::parse(request.uri.query(), &[])?;
-    if site.context.handle.view(moim_node::Node::feature_level) < FeatureLevel::LEVEL_3 {
-        let why = "snapshots of consistent groups need feature level 3; run `moim upgrade finish`";
-        return Err(Kind::NotServed.because(why));
-    }
     if !scope.is_consistent {
         return Err(site.refuse(&Failure::NotConsistent, Intent::Read));
     }

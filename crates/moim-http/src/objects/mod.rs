@@ -9,13 +9,11 @@
 //! | `replace` | replacing one key with a record |
 //! | `collection` | writing a collection, so that readers never see a part of it |
 //! | `parts` | reading and writing a very large collection as several records |
-//! | `level_2` | writing a large collection with ordinary commands, until `moim upgrade finish` |
 //! | `backup` | the mark of a restore, the users with their hashes, and the last backup |
 
 mod backup;
 mod collection;
 mod deltas;
-mod level_2;
 mod pages;
 mod parts;
 mod read;
@@ -34,7 +32,6 @@ use moim_commands::acl::Action;
 use moim_core::NamespaceId;
 use moim_core::ring::PartitionCount;
 use moim_node::api::Intent;
-use moim_node::membership::FeatureLevel;
 use moim_node::namespace::{Conflict, SCRIPTS};
 use moim_node::objects::Summary;
 
@@ -43,7 +40,7 @@ use super::access::Caller;
 use super::operation::{no_such_namespace, unexpected};
 use super::percent::{self, Plus};
 use super::presence::Presence;
-use super::problem::{Kind, Refusal};
+use super::problem::Refusal;
 use super::reply::HttpResult;
 use super::routes::Page;
 use super::site::Site;
@@ -96,7 +93,6 @@ pub(super) async fn answer(
         _ => {}
     }
     let scope = Scope::find(site, caller, path)?;
-    check_level(site, request.method.is_safe())?;
     if page == Page::Restore && !request.method.is_safe() {
         caller.check(site, "a restore", super::rights::check_all_keys)?;
     }
@@ -109,27 +105,6 @@ pub(super) async fn answer(
         }
         _ => read::page(site, caller, &scope, request).await,
     }
-}
-
-/// Checks that the cluster supports a request. Reading needs only upgraded servers, so that an operator can back up before
-/// raising the level.
-fn check_level(site: &Site, only_reads: bool) -> Result<(), Refusal> {
-    site.context.handle.view(|node| {
-        let (level, needed) = (node.feature_level(), FeatureLevel::LEVEL_2);
-        let members = node.record().into_iter().flat_map(|record| &record.members);
-        let mut protocols = members.filter_map(|info| node.peer_protocol(info.member.node));
-        if level >= needed || (only_reads && protocols.all(|it| it >= needed.protocol())) {
-            return Ok(());
-        }
-        Err(Kind::NotServed.because(if only_reads {
-            "some servers run a version of Moim that has no backups and exports: upgrade every server".to_owned()
-        } else {
-            format!(
-                "restores and imports need feature level {needed}, and this cluster is at level {level}: upgrade every \
-                 node, then run `moim upgrade finish`"
-            )
-        }))
-    })
 }
 
 impl Scope {

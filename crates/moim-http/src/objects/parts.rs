@@ -15,7 +15,6 @@ use moim_commands::transfer::{Destination, SavedPart, encode_part};
 use moim_core::NamespaceId;
 use moim_core::object::paged::{PagedVersion, attempt};
 use moim_core::object::{Bitmap, Collection, Kind as CollectionKind, Size};
-use moim_node::membership::FeatureLevel;
 
 use super::Scope;
 use super::read::unreadable;
@@ -211,11 +210,6 @@ impl KeyWriter<'_> {
         version: &Version,
     ) -> Result<(), NotWritten> {
         let rejected = |why: &str| NotWritten::Rejected(RejectionReason::Other, why.to_owned());
-        if self.site.context.handle.view(moim_node::Node::feature_level) < FeatureLevel::LEVEL_3 {
-            return Err(rejected(
-                "a key in parts needs feature level 3; run `moim upgrade finish`",
-            ));
-        }
         let destination = self.destination();
         if destination == Destination::MissingKey {
             return Err(rejected("a key in parts needs pages; lower node.paged_collection_bytes"));

@@ -34,12 +34,11 @@ const PARALLEL_MAX: usize = 32;
 
 /// The ways to reach the other servers, for use on other threads.
 pub(super) struct Access {
-    /// The id and the protocol version of each linked member, by its id as text.
-    linked: BTreeMap<String, (NodeId, u16)>,
+    /// The id of each linked member, by its id as text.
+    linked: BTreeMap<String, NodeId>,
     /// Passes requests to the thread that owns the links.
     relay: mpsc::Sender<LinkRequest>,
     tls: Option<Arc<ClientConfig>>,
-    needs_login: bool,
 }
 
 /// A peer, a path, and the channel for the response.
@@ -49,8 +48,6 @@ type LinkRequest = (NodeId, String, oneshot::Sender<Result<Bytes, String>>);
 pub(super) enum ServerClient<'a> {
     Link(&'a Access, NodeId),
     Http(Client),
-    /// The server's version sends no reports over links, and its HTTP port needs a login.
-    OlderVersion,
 }
 
 /// Whether a request came over TLS. Requests over HTTP for that client then use TLS too.
@@ -65,27 +62,23 @@ impl Access {
         spawn_local(relay_requests(Rc::clone(links), requests));
         handle.view(|node| {
             let peers = node.peers().into_iter().map(|peer| peer.info.member.node);
-            let linked = |id: NodeId| Some((id.to_string(), (id, links.protocol_of(id)?)));
+            let linked = peers.filter(|&id| links.has_link_to(id));
             Self {
-                linked: peers.filter_map(linked).collect(),
+                linked: linked.map(|id| (id.to_string(), id)).collect(),
                 relay,
                 tls: site.context.transport.dialing_config().filter(|_| uses_tls),
-                needs_login: !site.identity.default_user(node.record()).is_open(),
             }
         })
     }
 
     /// Returns a client of the server at `address`, which runs `nodes`.
     pub(super) fn client(&self, address: &str, nodes: &[document::Node]) -> ServerClient<'_> {
-        match nodes.iter().find_map(|node| self.linked.get(&node.node)) {
-            Some(&(peer, report::SINCE..)) => ServerClient::Link(self, peer),
-            Some(_) if self.needs_login => ServerClient::OlderVersion,
-            _ => {
-                let client = Client::new(address.to_owned(), None, TIMEOUT);
-                let client = client.with_reply_limit(report::BYTES_MAX as u64);
-                ServerClient::Http(client.with_tls(self.tls.clone()))
-            }
+        if let Some(&peer) = nodes.iter().find_map(|node| self.linked.get(&node.node)) {
+            return ServerClient::Link(self, peer);
         }
+        let client = Client::new(address.to_owned(), None, TIMEOUT);
+        let client = client.with_reply_limit(report::BYTES_MAX as u64);
+        ServerClient::Http(client.with_tls(self.tls.clone()))
     }
 
     fn over_link(&self, peer: NodeId, path: &str) -> Result<Bytes, Silence> {
@@ -110,7 +103,6 @@ impl Source for ServerClient<'_> {
         let json = match self {
             Self::Link(access, peer) => access.over_link(*peer, path)?,
             Self::Http(client) => over_http(client, path)?,
-            Self::OlderVersion => return Err(Silence::OlderVersion),
         };
         serde_json::from_slice(&json)
             .map_err(|_invalid| Silence::Failed("its answer is not valid".to_owned()))

@@ -22,9 +22,7 @@ fn member(seen: Node, survey: &Survey) -> Member {
             let report = report(answer, &seen.node);
             (report.is_some(), report)
         }
-        Some(Err(Silence::Unauthorized | Silence::PasswordWithheld | Silence::OlderVersion)) => {
-            (true, None)
-        }
+        Some(Err(Silence::Unauthorized | Silence::PasswordWithheld)) => (true, None),
         _ => (false, None),
     };
     Member { seen, answers, report }

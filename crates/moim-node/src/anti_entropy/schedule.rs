@@ -18,7 +18,6 @@ use super::{AntiEntropy, EXCHANGES_MAX, Exchange, FILLS_MAX, Question};
 use crate::api::DiskRoom;
 use crate::copies::Refill;
 use crate::exchange::{ExchangeQuestion, RUN_PARTITIONS, Repair, Terms};
-use crate::membership::FeatureLevel;
 use crate::mutations::Mutation;
 use crate::status::{ComparisonView, ExchangeReason, ExchangeView};
 use crate::turn::Timer;
@@ -265,7 +264,6 @@ impl AntiEntropy {
             filled: turn.copies.has_all(),
             no_room: turn.disk_room != DiskRoom::Enough && reason != ExchangeReason::Fill,
             inherits: reason == ExchangeReason::Fill
-                && turn.feature_level() >= FeatureLevel::LEVEL_2
                 && !turn.has_bug(Mutation::CompleteNotInherited),
         };
         assert_ne!(peer, turn.own(), "a node started an exchange with itself");
@@ -275,7 +273,7 @@ impl AntiEntropy {
         let id = self.exchanges.draw();
         let partitions = (first..=last).filter(|&at| turn.placement.shares(peer, at)).count();
         let mut exchange = Exchange::new(id, reason, terms, (first, last), turn.now.mono_ms);
-        exchange.needs_eviction_times = exchange.fills() && turn.counts_sizes();
+        exchange.needs_eviction_times = exchange.fills();
         exchange.repair_last = self.exchanges.partners.get(&peer).and_then(|it| it.failed_at);
         let replaced = self.exchanges.running.insert(peer, exchange);
         assert!(replaced.is_none(), "an exchange with this peer is already running");

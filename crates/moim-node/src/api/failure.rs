@@ -256,8 +256,6 @@ pub enum NotReady {
     Switching,
     /// A backup is being restored into the namespace.
     Restoring,
-    /// The namespace is consistent, and the cluster's feature level is too low for that.
-    NeedsUpgrade,
     /// This node has just started, and is catching up in consistent namespaces. It coordinates requests meanwhile.
     CatchingUp {
         /// The number of groups in which it cannot vote yet.

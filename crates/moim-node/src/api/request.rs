@@ -64,7 +64,7 @@ pub enum Action {
     /// Runs commands on keys of one slot in a step of that slot's queue. Returns [`Outcome::Ran`](super::Outcome::Ran).
     Run(Box<Program>),
     /// Runs one or more programs of one slot in order, each as [`Self::Run`] would. Returns
-    /// [`Outcome::Pipeline`](super::Outcome::Pipeline). Requires [`crate::membership::FeatureLevel::LEVEL_2`].
+    /// [`Outcome::Pipeline`](super::Outcome::Pipeline).
     Pipeline(Vec<Program>),
     /// Reads each owner's copy, for diagnostics. Returns [`Outcome::Inspected`](super::Outcome::Inspected).
     Inspect,
@@ -85,7 +85,7 @@ pub enum Action {
         from: Partition,
     },
     /// Reads objects for a backup, including the writes that only fallbacks hold. The request's write level says which
-    /// writes the result must contain. Returns [`Outcome::Objects`](super::Outcome::Objects). Requires [`crate::membership::FeatureLevel::LEVEL_2`].
+    /// writes the result must contain. Returns [`Outcome::Objects`](super::Outcome::Objects).
     Objects {
         /// The chunk or survey to read.
         query: Query,

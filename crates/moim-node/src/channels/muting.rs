@@ -10,7 +10,6 @@ use moim_core::NodeId;
 
 use super::{emit, send};
 use crate::api::RequestId;
-use crate::membership::FeatureLevel;
 use crate::pubsub::{ChannelEvent, ChannelMessage, Subscriptions};
 use crate::turn::Turn;
 
@@ -44,7 +43,7 @@ impl Mutes {
             && self.waiting.is_empty()
             && now_ms >= self.listens_until_mono_ms
             && from != turn.own()
-            && turn.feature_level() >= FeatureLevel::LEVEL_3;
+            && turn.adopted;
         // The last mute may still be on its way.
         let is_recent = |&(_, until_ms): &(u64, u64)| now_ms + MUTE_MS < until_ms;
         if !is_unwanted || self.asked.get(&from).is_some_and(is_recent) {

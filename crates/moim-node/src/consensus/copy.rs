@@ -8,7 +8,7 @@
 //! New rows can lie ahead of the copy, as at the end of a queue. So a large group takes twice as many bytes of chunks as of entries,
 //! and reaches the end at any rate of writes. The leader's `archive` keeps the entries that it has not applied yet.
 //!
-//! A copy that is interrupted continues at its next chunk, with any source. From feature level 3 on, it also does so after a
+//! A copy that is interrupted continues at its next chunk, with any source. It also does so after a
 //! restart. It starts again only if no owner has the entries since its last chunk.
 
 use std::collections::BTreeSet;
@@ -25,7 +25,7 @@ use super::shared::{Context, Read};
 use crate::api::{ListedPage, ReadId};
 use crate::group::{Chunk, Entry, GroupMessage, State};
 use crate::keyspace;
-use crate::membership::{FeatureLevel, recoveries};
+use crate::membership::recoveries;
 use crate::message::OpId;
 use crate::mutations::{Mutation, PageMutation};
 use crate::owners::Owners;
@@ -282,14 +282,12 @@ impl Group {
     }
 
     /// Stores the position of the copy with the chunks or entries that have just been written, and asks for more.
-    fn advance_copy(&mut self, mut copied: Copied, cx: &mut Context<'_>) {
+    fn advance_copy(&mut self, copied: Copied, cx: &mut Context<'_>) {
         if let Some(copy) = &mut self.copy {
             (copy.failures, copy.late, copy.without_entries) = (0, Owners::new(), Owners::new());
         }
-        copied.is_durable = cx.turn.feature_level() >= FeatureLevel::LEVEL_3;
-        if self.hard.copied.insert(copied).is_durable {
-            self.hard.store(self.place, &mut cx.turn.store);
-        }
+        self.hard.copied = Some(copied);
+        self.hard.store(self.place, &mut cx.turn.store);
         self.continue_copy(cx);
     }
 
@@ -364,7 +362,7 @@ impl Group {
         }
         // The entry of the first chunk is applied too, so that the log has a last entry.
         let (replayed, record) = (chunk.before.index - 1, cx.turn.placement.version());
-        let first = Copied { next: None, replayed, until: 0, record, is_durable: false };
+        let first = Copied { next: None, replayed, until: 0, record };
         let copied = self.hard.copied.take().unwrap_or(first);
         let until = copied.until.max(chunk.after).max(chunk.before.index);
         let next = chunk.next.as_deref().map(Bytes::copy_from_slice);

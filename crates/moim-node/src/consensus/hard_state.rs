@@ -47,8 +47,6 @@ pub(super) struct Copied {
     pub(super) until: u64,
     /// The version of the cluster record when the first chunk arrived.
     pub(super) record: u64,
-    /// Whether the position is stored on disk, which needs feature level 3.
-    pub(super) is_durable: bool,
 }
 
 impl Copied {
@@ -65,7 +63,6 @@ impl Copied {
             replayed: index(reader)?,
             until: index(reader)?,
             record: reader.varint("record version")?,
-            is_durable: true,
         })
     }
 }
@@ -105,7 +102,7 @@ impl HardState {
             put_ballot(out, *ballot);
             out.put_varint(entry.state.index);
         });
-        if let Some(copied) = self.copied.as_ref().filter(|it| it.is_durable && self.is_copying) {
+        if let Some(copied) = self.copied.as_ref().filter(|_| self.is_copying) {
             copied.put(&mut out);
         }
         out.into()
@@ -212,19 +209,12 @@ mod tests {
     }
 
     #[test]
-    fn the_position_of_a_copy_is_stored_only_at_feature_level_3() {
+    fn the_position_of_a_copy_is_stored() {
         let without = HardState { is_copying: true, ..HardState::default() };
-        let with = |is_durable| {
-            let copied =
-                Copied { next: Some("key".into()), replayed: 7, until: 9, record: 3, is_durable };
-            HardState { copied: Some(copied), ..without.clone() }
-        };
-        assert_eq!(HardState::decode(with(true).encode(), &[]), Ok((with(true), None)));
-        assert_eq!(with(false).encode(), without.encode());
-        assert_eq!(
-            HardState::salvage(with(true).encode(), &[]),
-            without,
-            "a damaged copy continues"
-        );
+        let copied = Copied { next: Some("key".into()), replayed: 7, until: 9, record: 3 };
+        let with = HardState { copied: Some(copied), ..without.clone() };
+        assert_eq!(HardState::decode(with.encode(), &[]), Ok((with.clone(), None)));
+        assert_eq!(HardState::decode(without.encode(), &[]), Ok((without.clone(), None)));
+        assert_eq!(HardState::salvage(with.encode(), &[]), without, "a damaged copy continues");
     }
 }

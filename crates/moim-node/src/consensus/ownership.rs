@@ -20,7 +20,6 @@ use super::postponed::delete_marked;
 use super::shared::{Context, Read};
 use crate::api::ListedPage;
 use crate::keyspace;
-use crate::membership::FeatureLevel;
 use crate::rule::Rule;
 use crate::turn::Turn;
 
@@ -67,7 +66,7 @@ impl Consensus {
         let is_named = record.disks.get(&turn.own()).copied().unwrap_or(0) == disk;
         self.ownership.has_unmarked_loss |= !is_named;
         self.shared.is_disk_named = false;
-        let is_used = record.level >= FeatureLevel::LEVEL_2 && turn.placement.has_groups();
+        let is_used = turn.placement.has_groups();
         match self.ownership.loading {
             Loading::Unused if is_used => {
                 self.ownership.loading = Loading::Reading(Vec::new(), keyspace::groups_range().0);

@@ -7,7 +7,6 @@ use super::Consensus;
 use super::group::Group;
 use super::shared::Context;
 use crate::group::Answer;
-use crate::membership::FeatureLevel;
 use crate::turn::Turn;
 
 /// A large group is copied only after no owner has had the next entry for this many milliseconds. The owner with the archive
@@ -24,7 +23,6 @@ impl Group {
     /// Whether a copy of the group takes so long that it is worth avoiding.
     pub(super) fn is_large(&self, turn: &Turn) -> bool {
         self.stored_bytes(turn) >= turn.options.page_bytes_min()
-            && turn.feature_level() >= FeatureLevel::LEVEL_3
     }
 
     /// Whether the group is large, and more than this part of `unsynced_bytes_max` waits for the disk.

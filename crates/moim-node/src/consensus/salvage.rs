@@ -5,9 +5,6 @@
 //!
 //! If no such owner exists, the group waits for a forced recovery. `mending` then completes the keys of the most advanced
 //! owner from the other copies, and that owner adopts them under a new history. The other owners take a copy of it.
-//!
-//! Owners can read each other's damaged copies only at feature level 3. Below it, a group with several owners waits until the
-//! upgrade is finished.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +24,7 @@ use super::group::Group;
 use super::hard_state::{DamagedKeys, HardState};
 use super::shared::Context;
 use crate::group::{ConsensusMessage, Contents, Entry, LoggedKind, State};
-use crate::membership::{FeatureLevel, recoveries};
+use crate::membership::recoveries;
 use crate::message::Message;
 use crate::owners::Owners;
 use crate::recovery::GroupCopy;
@@ -206,11 +203,9 @@ impl Consensus {
     pub(crate) fn apply_to_damaged_keys(&mut self, place: Place, turn: &mut Turn) {
         self.with_group(place, turn, |group, cx| {
             if let Some((_, entry)) = group.hard.accepted.clone() {
-                if cx.turn.feature_level() >= FeatureLevel::LEVEL_3 {
-                    let writes = writes_of(place, &entry, cx.turn.own());
-                    for record in lost_writes::records_of(&writes, entry.state.time) {
-                        cx.turn.store.write(record);
-                    }
+                let writes = writes_of(place, &entry, cx.turn.own());
+                for record in lost_writes::records_of(&writes, entry.state.time) {
+                    cx.turn.store.write(record);
                 }
                 group.write_keys(&entry, cx);
                 group.arrive_at(&entry, cx);
@@ -242,11 +237,7 @@ impl Consensus {
             return Vec::new();
         }
         let due = self.groups.values().filter(|it| it.awaits_mending(version));
-        due.map(|group| (group.place, group.voters(turn).all().collect::<Owners>()))
-            .filter(|(_, owners)| {
-                owners.len() == 1 || turn.feature_level() >= FeatureLevel::LEVEL_3
-            })
-            .collect()
+        due.map(|group| (group.place, group.voters(turn).all().collect::<Owners>())).collect()
     }
 
     /// Called with a record that does not name this node's disk. A recovery up to that record has not seen the damage,

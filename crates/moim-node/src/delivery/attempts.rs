@@ -197,7 +197,7 @@ impl AttemptOp {
             && programs.iter().any(|program| program.keys.len() > 1)
             // A wide step locks the keys of a blocking read, and locks need disk space.
             && !programs.iter().any(|program| program.code.wants_wake_up)
-            && policy.is_some_and(|it| it.has_wide_steps(turn.feature_level()))
+            && policy.is_some_and(crate::namespace::Namespace::has_wide_steps)
     }
 
     /// The outcome of a request that no owner has accepted.
@@ -269,15 +269,16 @@ impl Delivery {
         op.sent = Some(sent);
         let id = self.wait_for_attempt(op, POLL_MS, turn);
         sent.call(id, CallBody::Attempt(Box::new(attempt)), turn);
-        if let Some(wait_ms) = turn.probe_after_ms().filter(|_| sent.owner != turn.own()) {
-            turn.timers.set(sent.mono_ms + wait_ms, Timer::SlowAttempt(id));
+        if sent.owner != turn.own() {
+            turn.timers.set(sent.mono_ms + turn.probe_after_ms(), Timer::SlowAttempt(id));
         }
     }
 
     /// Probes the leader of an unanswered attempt if it has gone quiet. The checks become rarer until polls take over.
     pub(crate) fn on_slow_attempt(&self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Attempt(op)) = self.operations.get(id) else { return };
-        let Some((sent, wait_ms)) = op.sent.zip(turn.probe_after_ms()) else { return };
+        let Some(sent) = op.sent else { return };
+        let wait_ms = turn.probe_after_ms();
         let now_ms = turn.now.mono_ms;
         if !op.is_small() || now_ms >= sent.mono_ms + POLL_MS {
             return;

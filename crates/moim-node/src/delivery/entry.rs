@@ -99,7 +99,6 @@ impl Delivery {
     pub(crate) fn needs_fence(job: &Job, action: &Action, turn: &Turn) -> bool {
         let admitted = &job.admitted;
         action.is_serialised()
-            && turn.fences()
             && admitted.has_fenced_steps()
             && !(action.is_read() && admitted.r.is_local() && !admitted.centres.is_empty())
             && !matches!(job.origin, Origin::Forwarded(..))
@@ -223,5 +222,5 @@ fn needs_wide_step(request: &Request, turn: &Turn) -> bool {
         && turn
             .placement
             .policy(request.namespace)
-            .is_some_and(|it| it.has_wide_steps(turn.feature_level()))
+            .is_some_and(crate::namespace::Namespace::has_wide_steps)
 }

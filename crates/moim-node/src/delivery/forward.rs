@@ -119,14 +119,12 @@ impl Delivery {
         if !self.forwarded.insert(from, id) {
             return;
         }
-        if turn.fences() {
-            // The budget has the time in transit deducted. The sender has given up if none is left.
-            if budget_ms == 0 {
-                turn.stats.expired += 1;
-                return;
-            }
-            request.timeout_ms = request.timeout_ms.map(|timeout_ms| timeout_ms.min(budget_ms));
+        // The budget has the time in transit deducted. The sender has given up if none is left.
+        if budget_ms == 0 {
+            turn.stats.expired += 1;
+            return;
         }
+        request.timeout_ms = request.timeout_ms.map(|timeout_ms| timeout_ms.min(budget_ms));
         self.coordinate(Origin::Forwarded(from, id), request, pair_bytes_max, turn);
     }
 

@@ -18,7 +18,6 @@ use crate::api::{
 };
 use crate::consistent::Token;
 use crate::group::{Answer, ConsensusMessage, Reply, RequestKey, Route, Submission};
-use crate::membership::FeatureLevel;
 use crate::message::{Message, OpId};
 use crate::objects::Objects;
 use crate::owners::{OwnerSets, Owners, majority};
@@ -149,10 +148,6 @@ impl Delivery {
 
     /// Starts a request in a consistent namespace.
     pub(super) fn submit(&mut self, job: Job, request: Request, turn: &mut Turn) {
-        if turn.feature_level() < FeatureLevel::LEVEL_2 {
-            let failure = Failure::NotReady(NotReady::NeedsUpgrade);
-            return self.quorums.finish(job.origin, Outcome::Failed(failure), turn);
-        }
         let is_read = request.action.is_read();
         *(if is_read { &mut turn.stats.reads } else { &mut turn.stats.writes }) += 1;
         let is_local = is_read && request.action.is_of_key() && request.action.watch().is_none();

@@ -103,9 +103,8 @@ impl FencedPartition {
     pub(super) fn probe_leader_for_reads(&self, turn: &mut Turn) -> bool {
         let (leader, namespace, owners) =
             (self.promised.node, self.place.namespace, &self.voters.owners);
-        let is_quiet =
-            |wait_ms| turn.peers.is_silent_since(leader, turn.now.mono_ms.saturating_sub(wait_ms));
-        if self.held_reads.is_empty() || !turn.probe_after_ms().is_some_and(is_quiet) {
+        let quiet_since_ms = turn.now.mono_ms.saturating_sub(turn.probe_after_ms());
+        if self.held_reads.is_empty() || !turn.peers.is_silent_since(leader, quiet_since_ms) {
             return false;
         }
         if let Some(witness) = turn.witness_against(leader, namespace, owners, self.voters.sets) {

@@ -34,7 +34,7 @@ impl Ownership {
 
 /// Whether this node is a current or next owner of a partition.
 pub(super) fn owns(place: Place, turn: &Turn) -> bool {
-    turn.fences()
+    turn.adopted
         && place.partition.get() < turn.placement.partition_count()
         && turn.placement.repairs(place)
         && !turn.placement.is_gone(turn.own())

@@ -1,4 +1,4 @@
-//! The rows of the trees family that hold the sizes and the eviction times of the trees. They exist from feature level 3.
+//! The rows of the trees family that hold the sizes and the eviction times of the trees.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use moim_core::NamespaceId;
@@ -10,7 +10,7 @@ use moim_storage::{Family, PutMany, Write};
 use crate::limits::EvictionTime;
 use crate::store::Size;
 
-/// The key of the position up to which the sizes include the objects from before feature level 3.
+/// The key of the position up to which the sizes include the objects that earlier releases have stored without counting them.
 const COUNTED: &[u8] = b"counted";
 /// A size's key is that of a cell without the leaf. Objects without a live value have this class.
 const DEAD_CLASS: u8 = 0xfe;

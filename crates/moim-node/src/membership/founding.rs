@@ -40,7 +40,7 @@ pub struct Founding {
 struct Terms {
     /// The cluster starts at the lowest level of all founders.
     level: FeatureLevel,
-    /// A namespace starts with one slot if any founder's configuration says so, and the level allows it.
+    /// A namespace starts with one slot if any founder's configuration says so.
     one_slot: BTreeSet<NamespaceId>,
 }
 
@@ -188,14 +188,11 @@ impl Founding {
         let ring = Ring::found(self.partitions, placed, self.copies)?;
         let levels = self.terms.values().map(|terms| terms.level);
         let level = levels.min().unwrap_or(FeatureLevel::LATEST);
-        let mut text = format!("{:?} {members:?}", self.partitions);
-        let mut one_slot = BTreeSet::new();
-        // The terms are part of the digest, so all founders agree on them. Older versions compute the digest without terms.
-        if level >= FeatureLevel::LEVEL_2 {
-            one_slot.extend(self.terms.values().flat_map(|terms| &terms.one_slot));
-            let ids: Vec<u32> = one_slot.iter().map(|id: &NamespaceId| id.0).collect();
-            text = format!("{text} {level} {ids:?}");
-        }
+        let one_slot: BTreeSet<NamespaceId> =
+            self.terms.values().flat_map(|terms| &terms.one_slot).copied().collect();
+        let ids: Vec<u32> = one_slot.iter().map(|id| id.0).collect();
+        // The terms are part of the digest, so all founders agree on them.
+        let text = format!("{:?} {members:?} {level} {ids:?}", self.partitions);
         let cluster = moim_core::fingerprint(text.as_bytes());
         let record =
             ClusterRecord { level, one_slot, ..ClusterRecord::new(cluster, ring, members) };
@@ -244,17 +241,14 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_starts_at_the_level_of_its_oldest_founder() {
+    fn founders_agree_on_the_terms_with_the_digest_of_version_0_4() {
         let mut founding = Founding::new(info(1, "a"), 2, PartitionCount::DEFAULT, 3)
             .with_one_slot([NamespaceId(1)].into());
-        founding.meet(&Hello { protocol: 0x0105, ..hello(2, "b") });
+        founding.meet(&Hello { protocol: 0x0107, ..hello(2, "b") });
         let old = founding.compute_record().unwrap();
-        assert_eq!((old.level, old.one_slot.len()), (FeatureLevel::BASE, 0));
-        let as_release_2 = format!("{:?} {:?}", PartitionCount::DEFAULT, old.members);
-        assert_eq!(old.cluster, moim_core::fingerprint(as_release_2.as_bytes()));
-
-        founding.meet(&Hello { protocol: 0x0106, ..hello(2, "b") });
-        assert_eq!(founding.compute_record().unwrap().level, FeatureLevel::LEVEL_2);
+        assert_eq!(old.level, FeatureLevel::BASE);
+        let text = format!("{:?} {:?} 3 [1]", PartitionCount::DEFAULT, old.members);
+        assert_eq!(old.cluster, moim_core::fingerprint(text.as_bytes()));
 
         founding.meet(&Hello { one_slot: [NamespaceId(2)].into(), ..hello(2, "b") });
         let new = founding.compute_record().unwrap();

@@ -2,6 +2,9 @@
 //!
 //! A node can do more than its cluster's level allows, so that it can run beside older nodes and be replaced by an older version
 //! again. The level is part of the cluster record, and it never goes down.
+//!
+//! A record that an earlier release has stored can have a *retired* level, 1 or 2. A node treats it as [`FeatureLevel::BASE`] from
+//! its start, and needs no vote for that. The members raise the record when a majority is running.
 
 use std::fmt;
 
@@ -11,28 +14,31 @@ use super::{PROTOCOL, PROTOCOL_MIN};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FeatureLevel(u8);
 
-/// The oldest peer protocol that supports each level, starting with the first.
-const PROTOCOLS: [u16; 3] = [PROTOCOL_MIN, 0x0106, 0x0107];
+/// The oldest peer protocol that a member may speak under a record of each level, starting with level 1. Version 0.4.0 (0x0107)
+/// would obey a retired level, so it must not meet nodes that treat that level as 3.
+const PROTOCOLS: [u16; 3] = [0x0108, 0x0108, PROTOCOL_MIN];
 
 const _: () =
     assert!(FeatureLevel::LATEST.protocol() <= PROTOCOL, "the latest level needs a newer protocol");
 
 impl FeatureLevel {
-    /// Release 2 can read every byte on disk and on the wire.
-    pub const BASE: Self = Self(1);
+    /// The level of releases 1 and 2. Its records have formats of their own.
+    pub(crate) const FIRST: Self = Self(1);
 
-    /// Adds steps, collections, users, and namespaces with one slot.
-    pub const LEVEL_2: Self = Self(2);
-
-    /// Adds the formats and messages that release 3 cannot read.
-    pub const LEVEL_3: Self = Self(3);
+    /// The lowest level at which this version runs.
+    pub const BASE: Self = Self(3);
 
     /// The highest level that this version supports.
-    pub const LATEST: Self = Self::LEVEL_3;
+    pub const LATEST: Self = Self(3);
 
-    /// The level with this number, if this version supports it.
+    /// The level with this number, if this version can read a record that has it.
     pub fn new(number: u8) -> Option<Self> {
-        (Self::BASE.0..=Self::LATEST.0).contains(&number).then_some(Self(number))
+        (Self::FIRST.0..=Self::LATEST.0).contains(&number).then_some(Self(number))
+    }
+
+    /// Whether this level exists only in the records of earlier releases.
+    pub fn is_retired(self) -> bool {
+        self < Self::BASE
     }
 
     /// The level's number, as operators see it.

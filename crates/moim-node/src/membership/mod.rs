@@ -45,25 +45,10 @@ use moim_core::{NamespaceId, NodeId};
 use crate::namespace::{Namespace, NamespaceEntry, only_slot};
 
 /// The version of the peer protocol. Peers with another major version (the upper byte) are refused.
-pub const PROTOCOL: u16 = 0x0107;
+pub const PROTOCOL: u16 = 0x0108;
 
-/// The oldest version that a peer may speak, which is that of release 2.
-pub const PROTOCOL_MIN: u16 = 0x0105;
-
-/// The version from which nodes take part in a forced recovery.
-pub(crate) const RECOVERY_SINCE: u16 = 0x0106;
-
-/// The first protocol version in which a survivor reports a blocked refill to the leader of a recovery.
-pub(crate) const BLOCKED_REFILLS_SINCE: u16 = 0x0107;
-
-/// The version from which nodes send each other their cluster settings.
-pub(crate) const SETTINGS_SINCE: u16 = 0x0106;
-
-/// The version from which nodes run a key exchange before they prove the secret.
-pub const KEY_EXCHANGE_SINCE: u16 = 0x0106;
-
-/// The version from which a node is told when another process has its id.
-pub const DUPLICATES_SINCE: u16 = 0x0106;
+/// The oldest version that a peer may speak, which is that of Moim 0.4.0.
+pub const PROTOCOL_MIN: u16 = 0x0107;
 
 /// The number of secrets that a node can accept at once, and so of its shares and codes.
 pub const SECRETS_MAX: usize = 2;
@@ -71,16 +56,7 @@ pub const SECRETS_MAX: usize = 2;
 /// The number of differing settings that one message lists.
 const DIFFERENCES_LISTED_MAX: usize = 5;
 
-const _: () = {
-    let since =
-        [PROTOCOL_MIN, RECOVERY_SINCE, SETTINGS_SINCE, KEY_EXCHANGE_SINCE, DUPLICATES_SINCE];
-    let mut at = 0;
-    while at < since.len() {
-        assert!(since[at] <= PROTOCOL, "this version supports every feature that it requires");
-        assert!(since[at] >> 8 == PROTOCOL >> 8, "a feature has another major version");
-        at += 1;
-    }
-};
+const _: () = assert!(PROTOCOL_MIN >> 8 == PROTOCOL >> 8, "peers must share the major version");
 
 /// A member and its addresses. Addresses have the form `host:port`, and the dialing side resolves
 /// the name.
@@ -151,7 +127,7 @@ pub struct ClusterRecord {
 }
 
 impl ClusterRecord {
-    /// Returns the first record of a cluster, at the lowest feature level.
+    /// Returns the first record of a cluster, at [`FeatureLevel::BASE`].
     pub fn new(cluster: u64, ring: Ring, members: Vec<MemberInfo>) -> Self {
         let version = ring.version();
         Self {
@@ -273,8 +249,6 @@ pub struct Hello {
 /// The answer to a hello with a challenge.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Proof {
-    /// A code computed from the secret and the two hellos.
-    Code([u8; 32]),
     /// The sender's shares of a key exchange, one for each of its secrets.
     Shares(Vec<[u8; 32]>),
     /// The codes that follow from a key exchange, one for each of the receiver's shares.
@@ -292,11 +266,11 @@ pub enum HelloRejection {
     Protocol(u16),
     /// The peer speaks this version, which is below [`PROTOCOL_MIN`].
     TooOld(u16),
-    /// The peer speaks this version, which is too old for the cluster's feature level.
+    /// The peer speaks this version, which is too old for the feature level in the cluster record.
     Level(u16, FeatureLevel),
     /// The peer belongs to another cluster.
     Cluster(u64),
-    /// Its cluster settings differ. The list is empty if the peer is too old to send them.
+    /// Its cluster settings differ. The list is empty until the peer has sent them.
     Settings(Vec<Difference>),
     /// The peer has this node's own id.
     Duplicate,
@@ -316,8 +290,16 @@ impl std::fmt::Display for HelloRejection {
             }
             Self::TooOld(theirs) => write!(
                 f,
-                "it runs Moim 0.1.0 (peer protocol {theirs:#06x}), and this version needs at least {PROTOCOL_MIN:#06x}: \
-                 stop all servers that run 0.1.0, and start them with this version; they keep their data"
+                "it runs a version of Moim before 0.4.0 (peer protocol {theirs:#06x}), which cannot share a cluster with \
+                 this version: upgrade all servers to 0.4.0 and run `moim upgrade finish` first, or stop all servers that \
+                 run an older version and start them with this one; they keep their data"
+            ),
+            Self::Level(theirs, level) if level.is_retired() => write!(
+                f,
+                "it runs Moim 0.4.0 (peer protocol {theirs:#06x}) at feature level {level}, and this version needs level \
+                 {}: run `moim upgrade finish` while all members run 0.4.0, or stop all servers that run 0.4.0 and start \
+                 them with this version; they keep their data",
+                FeatureLevel::BASE
             ),
             Self::Level(theirs, level) => write!(
                 f,
@@ -331,8 +313,7 @@ impl std::fmt::Display for HelloRejection {
                  needs an empty data directory to join another cluster"
             ),
             Self::Settings(differences) if differences.is_empty() => f.write_str(
-                "its [cluster] settings or namespaces differ from this node's, and it runs an older version of Moim that \
-                 cannot send them: configure the same on every node, or upgrade it",
+                "its [cluster] settings or namespaces differ from this node's: configure the same on every node",
             ),
             Self::Settings(differences) => {
                 f.write_str("its cluster settings differ: ")?;

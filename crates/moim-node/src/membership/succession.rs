@@ -7,14 +7,13 @@
 use moim_core::NodeId;
 use moim_core::ring::{Copies, Partition};
 
-use super::{ClusterRecord, FeatureLevel};
+use super::ClusterRecord;
 use crate::peers::SMALL_CLUSTER_NODES_MAX;
 
 impl ClusterRecord {
     /// Turns the start of a partition's preference list into the order in which its owners lead.
     pub fn order_successors(&self, partition: Partition, copies: &Copies, owners: &mut [NodeId]) {
         if self.ring.members().len() > SMALL_CLUSTER_NODES_MAX
-            && self.level >= FeatureLevel::LEVEL_3
             && matches!(copies, Copies::Anywhere(3..))
             && owners.len() >= 3
             && moim_core::fingerprint(&partition.get().to_be_bytes()) & 1 == 1

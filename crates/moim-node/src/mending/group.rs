@@ -24,7 +24,6 @@ use super::{Action, Next};
 use crate::group::State;
 use crate::keyspace;
 use crate::lost_writes::{self, LostWrites};
-use crate::membership::FeatureLevel;
 use crate::owners::Owners;
 use crate::recovery::{GroupCopy, RawChunk, RawRead, RawRecords};
 use crate::rows::StoredRows;
@@ -352,7 +351,5 @@ impl GroupJob {
 }
 
 fn store_summary(lost: &LostWrites, start: &[u8], turn: &mut Turn) {
-    if turn.feature_level() >= FeatureLevel::LEVEL_3 {
-        turn.store.write(lost.to_write(start));
-    }
+    turn.store.write(lost.to_write(start));
 }

@@ -45,7 +45,7 @@ pub struct ChunkRequest {
     pub known: Option<Bytes>,
     /// The rank of the chunk's first element.
     pub from: u64,
-    /// The parts to compare by their sums, from feature level 3 on. `from` then only tells whether the state must be exact.
+    /// The parts to compare by their sums. `from` then only tells whether the state must be exact.
     pub spans: Option<Bytes>,
 }
 

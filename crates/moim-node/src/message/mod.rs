@@ -244,7 +244,7 @@ pub enum Message {
     Channels(Box<crate::pubsub::ChannelMessage>),
     /// A message about client-side caching.
     Tracking(Box<crate::tracking::TrackingMessage>),
-    /// A message about size limits. It is sent from feature level 3.
+    /// A message about size limits.
     Limits(Box<crate::limits::LimitMessage>),
     /// Asks for the digests of a batch of reads, which has this id.
     ReadDigests(OpId, Vec<crate::digests::DigestRequest>),

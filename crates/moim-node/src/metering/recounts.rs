@@ -1,6 +1,6 @@
 //! Reads the pages for the store's recounts. There are two reasons for a recount:
 //!
-//! - The disk has objects from before feature level 3, or a salvage has discarded the sizes.
+//! - The disk has objects that an earlier release has not counted, or a salvage has discarded the sizes.
 //! - A consistent group has replaced or deleted a key that was not cached. The store takes such a key for a new one, so
 //!   it then counts more keys than the group has.
 

@@ -36,8 +36,6 @@ pub enum PageMutation {
     ProgramsUnlimited,
     /// A conversion of rows to pages ignores the writes since its start.
     ConversionMissesWrites,
-    /// A node writes pages although the feature level allows a rollback.
-    BelowLevel3,
     /// A fallback takes a paged collection of any size.
     HintsUnlimited,
     /// A write does not wait for a build whose staged pages it would delete.

@@ -9,8 +9,7 @@ use crate::anti_entropy::check_terms;
 use crate::api::{Input, ListedPage, ReadId, ReplicaError};
 use crate::exchange::{ExchangeQuestion, Terms};
 use crate::message::{
-    CatchUpMessage, MembershipMessage, Message, OpId, OverviewMessage, ReadPart, RelayedWrite,
-    WriteResult,
+    MembershipMessage, Message, OpId, OverviewMessage, ReadPart, RelayedWrite, WriteResult,
 };
 use crate::overload::prefers_waiting;
 use crate::pubsub::ChannelRequest;
@@ -212,7 +211,7 @@ impl Node {
             Message::AtomicWriteReply(results) => self.on_atomic_write_reply(from, results),
             Message::Consensus(message) => self.on_consensus(from, *message),
             Message::Fence(message) => self.on_fence(from, *message),
-            Message::CatchUp(message) => self.on_catch_up(from, *message),
+            Message::CatchUp(message) => self.replica.on_catch_up(from, *message, turn),
             Message::Read { op, namespace, key, want, is_use, budget_ms } => {
                 let asker = turn.asker(from, op, budget_ms);
                 self.on_read(asker, (namespace, &key), (want, is_use));
@@ -260,17 +259,6 @@ impl Node {
             Message::Unknown { op: Some(op) } => turn.send_plain(from, Message::Unsupported { op }),
             Message::Complete { until } => self.stability.on_complete(from, until, turn),
             Message::Pong | Message::Unknown { op: None } => {}
-        }
-    }
-
-    fn on_catch_up(&mut self, from: NodeId, message: CatchUpMessage) {
-        match message {
-            CatchUpMessage::Chunk(op, chunk) if self.coordinator.quorums().awaits_load(op) => {
-                let refusal = WriteResult::Refused(ReplicaError::CatchUp);
-                let result = chunk.map_or(refusal, |_| WriteResult::Stored);
-                self.coordinator.quorums_mut().on_load_reply(from, op, result, &mut self.turn);
-            }
-            message => self.replica.on_catch_up(from, message, &mut self.turn),
         }
     }
 

@@ -42,12 +42,12 @@ impl Steps for RunningSteps<'_> {
 }
 
 impl Node {
-    /// The size and the counters of a namespace. Below feature level 3 the size is 0, and only this node is counted.
+    /// The size and the counters of a namespace.
     pub fn namespace_usage(&self, namespace: NamespaceId) -> NamespaceUsage {
         self.metering.usage(namespace, &self.turn)
     }
 
-    /// The number of keys that this node stores. It is unknown until the node has counted them at feature level 3.
+    /// The number of keys that this node stores. It is unknown until the node has counted them .
     pub fn stored_keys(&self) -> Option<u64> {
         self.turn.store.counted_keys()
     }
@@ -81,7 +81,7 @@ impl Node {
     }
 
     fn update_limits(&mut self) {
-        if self.turn.counts_sizes() && self.turn.halted.is_none() {
+        if self.turn.adopted && self.turn.halted.is_none() {
             self.metering.on_tick(&|place| self.consensus.key_count(place), &mut self.turn);
             self.eviction.on_tick(
                 &RunningSteps { coordinator: &self.coordinator, fence: &self.fence },

@@ -9,8 +9,8 @@ use super::Node;
 use crate::api::Effect;
 use crate::keyspace;
 use crate::membership::{
-    ClusterRecord, FoundingStep, Hello, HelloRejection, MemberInfo, PROTOCOL, PROTOCOL_MIN,
-    SETTINGS_SINCE,
+    ClusterRecord, FeatureLevel, FoundingStep, Hello, HelloRejection, MemberInfo, PROTOCOL,
+    PROTOCOL_MIN,
 };
 use crate::message::{MembershipMessage, Message};
 use crate::stability::Stability;
@@ -22,7 +22,7 @@ impl Node {
         let node = hello.info.member.node;
         self.note_settings_of(hello);
         if let Err(refused) = self.check_lineage(hello).and_then(|()| self.check_hello(hello)) {
-            if matches!(refused, HelloRejection::Settings(_)) && hello.protocol >= SETTINGS_SINCE {
+            if matches!(refused, HelloRejection::Settings(_)) {
                 // The peer sends its settings too. Both sides disconnect when they can name the
                 // differences.
                 return self.send_settings(node);
@@ -140,11 +140,8 @@ impl Node {
             self.turn.effects.push(Effect::Disconnect(node, reason));
             self.give_up_on(node);
         }
-        // Without pulses, no peer would tell this node that a member has fallen silent.
-        let all = (self.turn.adopted && !self.turn.fences()).then(|| self.turn.peers.connected());
         let Turn { placement, peers, now, options, .. } = &mut self.turn;
-        let watched = all.as_deref().unwrap_or_else(|| placement.co_owners());
-        for node in peers.tick(watched, now.mono_ms, options) {
+        for node in peers.tick(placement.co_owners(), now.mono_ms, options) {
             self.turn.send_plain(node, Message::Ping);
         }
         if self.turn.review_delays() {
@@ -209,6 +206,13 @@ impl Node {
 
     pub(crate) fn on_record(&mut self, from: NodeId, record: ClusterRecord) {
         let Some(known) = self.turn.placement.record() else {
+            // A hello does not say which level the peer's cluster has.
+            if !self.turn.peers.speaks(from, record.level.protocol()) {
+                if let Some(protocol) = self.peer_protocol(from) {
+                    self.reject_older_peer(from, protocol, record.level);
+                }
+                return;
+            }
             if !self.confirm_settings_by(from) {
                 return;
             }
@@ -264,10 +268,14 @@ impl Node {
     pub(super) fn refuse_older_peers(&mut self) {
         let Some(level) = self.turn.placement.record().map(|record| record.level) else { return };
         for (node, protocol) in self.turn.peers.forget_older(level.protocol()) {
-            let reason = HelloRejection::Level(protocol, level).to_string();
-            self.turn.effects.push(Effect::Disconnect(node, reason));
-            self.on_peer_down(node);
+            self.reject_older_peer(node, protocol, level);
         }
+    }
+
+    fn reject_older_peer(&mut self, node: NodeId, protocol: u16, level: FeatureLevel) {
+        let reason = HelloRejection::Level(protocol, level).to_string();
+        self.turn.effects.push(Effect::Disconnect(node, reason));
+        self.on_peer_down(node);
     }
 
     pub(crate) fn know_members(&mut self) {
@@ -352,6 +360,96 @@ impl Node {
                 (Bytes::from_static(keyspace::META_RECORD), wire::encode_record(record));
             let batch = self.turn.store.write(Write::Put { family: Family::Meta, key, value });
             self.turn.when_kept(batch, KeptRecord::Current);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_core::MachineId;
+    use moim_core::ring::{Member, PartitionCount, Ring};
+
+    use super::*;
+    use crate::{Boot, Now};
+
+    fn info(number: u64) -> MemberInfo {
+        let (node, machine) = (NodeId(number), MachineId(number));
+        MemberInfo {
+            member: Member { node, machine, zone: String::new(), dc: String::new(), weight: 1 },
+            peer_address: number.to_string(),
+            redis_address: String::new(),
+            cluster_address: String::new(),
+            http_address: String::new(),
+        }
+    }
+
+    fn record(level: u8) -> ClusterRecord {
+        let members = vec![info(1), info(2)];
+        let placed = members.iter().map(|info| info.member.clone()).collect();
+        let ring = Ring::found(PartitionCount::DEFAULT, placed, 2).unwrap();
+        ClusterRecord {
+            level: FeatureLevel::new(level).unwrap(),
+            ..ClusterRecord::new(7, ring, members)
+        }
+    }
+
+    /// Starts node 1, and lets node 2 connect with this protocol.
+    fn meet(stored: Option<&ClusterRecord>, protocol: u16) -> Node {
+        let stored_record = stored.map(wire::encode_record);
+        let boot = Boot { stored_record, founding_members: 0, ..Boot::on_empty_disk(info(1)) };
+        let mut node = Node::new(Now { mono_ms: 1, wall_ms: 1 << 40 }, boot).unwrap();
+        let (cluster, info) = (Some(7), info(2));
+        node.on_peer_up(&Hello {
+            protocol,
+            cluster,
+            info,
+            record: 1,
+            joins: false,
+            ..node.hello()
+        });
+        node
+    }
+
+    fn names_remedy(node: &Node) -> bool {
+        let mut effects = node.turn.effects.iter();
+        effects.any(
+            |it| matches!(it, Effect::Disconnect(_, why) if why.contains("`moim upgrade finish`")),
+        )
+    }
+
+    #[test]
+    fn version_0_4_is_admitted_only_under_a_record_of_level_3() {
+        for (level, protocol, is_admitted) in [
+            (1, 0x0107, false),
+            (2, 0x0107, false),
+            (3, 0x0107, true),
+            (3, 0x0106, false),
+            (1, PROTOCOL, true),
+            (2, PROTOCOL, true),
+        ] {
+            let record = record(level);
+            let node = meet(Some(&record), protocol);
+            assert_eq!(node.is_connected_to(NodeId(2)), is_admitted, "{level}, {protocol:#x}");
+            assert_eq!(names_remedy(&node), !is_admitted, "{level}, {protocol:#x}");
+            assert_eq!(
+                (node.feature_level(), node.stored_level()),
+                (FeatureLevel::BASE, record.level)
+            );
+        }
+    }
+
+    #[test]
+    fn a_node_without_a_record_takes_no_retired_level_from_version_0_4() {
+        for (level, protocol, is_taken) in
+            [(2, 0x0107, false), (2, PROTOCOL, true), (3, 0x0107, true)]
+        {
+            let mut node = meet(None, protocol);
+            // The second record was already on its way when the link was closed.
+            for _ in 0..2 {
+                node.on_record(NodeId(2), record(level));
+            }
+            assert_eq!(node.turn.placement.record().is_some(), is_taken, "{level}, {protocol:#x}");
+            assert_eq!(names_remedy(&node), !is_taken, "{level}, {protocol:#x}");
         }
     }
 }

@@ -147,7 +147,7 @@ impl Node {
             turn: Turn::new(now, boot)?,
         };
         node.kept_record = node.turn.placement.version();
-        node.kept_level = node.feature_level();
+        node.kept_level = node.turn.placement.record().map_or(FeatureLevel::BASE, |it| it.level);
         node.replica.resume_removal(former, &node.turn);
         node.keep_generation();
         node.know_members();
@@ -164,9 +164,7 @@ impl Node {
         for timer in [Timer::PeerTick, Timer::ExchangeTick, Timer::Stability, Timer::RingChange] {
             self.turn.timers.set(mono_ms, timer);
         }
-        if self.turn.options.counts_sizes {
-            self.turn.timers.set(mono_ms, Timer::Limits);
-        }
+        self.turn.timers.set(mono_ms, Timer::Limits);
         // Pick a random phase, so that nodes that started together do not all gossip at once.
         let period_ms = u64::from(self.turn.options.gossip_period_ms.max(1));
         self.turn.timers.set(mono_ms + seed % period_ms, Timer::Gossip);
@@ -338,14 +336,19 @@ impl Node {
         self.turn.record()
     }
 
-    /// The cluster's feature level; the lowest until this node has adopted a record.
+    /// The level at which this node runs. It is never below [`FeatureLevel::BASE`].
     pub fn feature_level(&self) -> FeatureLevel {
         self.turn.feature_level()
     }
 
     /// The highest feature level of a record that this node has handed to its disk, as the cluster's record or as a vote. It rises
     /// before [`Self::feature_level`] does. The server marks the data directory with it before it commits the turn's batches.
+    ///
+    /// It is a retired level as long as the stored record has one, because this node runs above that record.
     pub fn stored_level(&self) -> FeatureLevel {
+        if self.kept_level.is_retired() {
+            return self.kept_level;
+        }
         self.kept_level.max(self.ring_change.voted_level())
     }
 

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use moim_core::NodeId;
 
 use super::Node;
-use crate::membership::FeatureLevel;
 use crate::message::{MembershipMessage, Message};
 use crate::peers::Rotation;
 
@@ -38,7 +37,7 @@ impl Node {
 
     /// Whether this node leaves it to its peers to fetch its record.
     pub(super) fn waits_for_fetches(&self) -> bool {
-        self.turn.peers.is_large() && self.kept_level >= FeatureLevel::LEVEL_3
+        self.turn.peers.is_large() && self.kept_record > 0
     }
 
     /// Notes the version of the record that a peer has adopted.

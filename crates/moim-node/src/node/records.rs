@@ -83,7 +83,10 @@ impl Node {
             record.version <= self.kept_record,
             "a record is stored before it is adopted"
         );
-        debug_assert!(record.level >= self.feature_level(), "the feature level never goes down");
+        debug_assert!(
+            self.record().is_none_or(|it| it.level <= record.level),
+            "the feature level never goes down"
+        );
         debug_assert!(record.level <= self.stored_level(), "the directory was not marked");
         let ring_before = self.turn.placement.ring().map(Ring::version);
         let has_strayed = self.has_strayed_from(&record);

@@ -19,7 +19,7 @@ use moim_storage::{Family, Write};
 use super::Node;
 use crate::api::Effect;
 use crate::keyspace;
-use crate::membership::{Difference, Hello, HelloRejection, SETTINGS_SINCE, Settings};
+use crate::membership::{Difference, Hello, HelloRejection, Settings};
 use crate::message::{MembershipMessage, Message};
 use crate::placement::Placement;
 
@@ -56,14 +56,14 @@ impl Node {
     /// settings, because it will adopt the cluster's.
     pub(super) fn accepts_settings_of(&self, hello: &Hello) -> bool {
         let one_joins = hello.joins || self.turn.joins();
-        self.agrees_with(hello) || (one_joins && hello.protocol >= SETTINGS_SINCE)
+        self.agrees_with(hello) || one_joins
     }
 
     /// Records the settings hashes of a peer that has connected.
     pub(super) fn note_settings_of(&mut self, hello: &Hello) {
         let peer = hello.info.member.node;
         self.peer_settings.forget(peer);
-        if hello.joins && hello.protocol >= SETTINGS_SINCE {
+        if hello.joins {
             self.peer_settings.joiners.insert(peer, (hello.agreed, hello.settings));
         }
         if !self.agrees_with(hello) {

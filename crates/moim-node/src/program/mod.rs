@@ -13,9 +13,6 @@ use moim_core::object::{Bitmap, Collection, Content, Context, ItemMeta};
 
 use crate::api::{Failure, Found, Outcome};
 
-/// The most keys that a program may name while the cluster's feature level is the lowest. Release 2 accepts no more.
-pub const BASE_KEYS_MAX: usize = 1_024;
-
 /// The maximum size of the strings and small collections that one step keeps in memory. For further keys, it only records
 /// that they exist. A node with little memory has a lower limit.
 pub const KEPT_BYTES_MAX: u64 = 128 << 20;

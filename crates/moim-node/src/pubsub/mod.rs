@@ -94,7 +94,7 @@ pub enum ChannelRequest {
     },
     /// Makes all publishers send to this node again. The answer is [`ChannelEvent::Listening`].
     Listen(RequestId),
-    /// Sends bytes to the server of a peer, at most once. Requires feature level 3.
+    /// Sends bytes to the server of a peer, at most once.
     Relay {
         /// The peer.
         to: NodeId,

@@ -121,8 +121,8 @@ impl Quorums {
     }
 
     /// Lets reads wait for [`Self::send_read_batches`].
-    pub(super) fn open_read_batches(&mut self, turn: &Turn) {
-        self.batched.is_open = turn.options.batches_reads && turn.fences();
+    pub(super) fn open_read_batches(&mut self) {
+        self.batched.is_open = true;
     }
 
     /// Starts the queued reads, and returns whether there were any. If so, the node must call this again in the same turn.
@@ -203,9 +203,7 @@ impl Quorums {
 
     fn send_batches_from(&mut self, first: usize, turn: &mut Turn) {
         let now_ms = turn.now.mono_ms;
-        if turn.options.late_ms > 0 {
-            self.hedging.review(now_ms, |peer| turn.is_near(peer));
-        }
+        self.hedging.review(now_ms, |peer| turn.is_near(peer));
         for &Batch { id, peer, ref reads, .. } in &self.batched.batches[first..] {
             let request = |read: &BatchedRead| DigestRequest {
                 op: read.op,

@@ -32,8 +32,7 @@ impl OwnCopy {
 impl WriteOp {
     /// Makes a client's write reach another node before this one, if its level needs another node anyway.
     pub(super) fn store_own_copy_last(&mut self, turn: &Turn) {
-        let applies = turn.fences()
-            && self.intent == Intent::Write
+        let applies = self.intent == Intent::Write
             && !matches!(self.origin, Some(Origin::Step(_)))
             && self.votes.needed() > 1
             && self.admitted.has_fenced_steps()

@@ -16,7 +16,6 @@ use super::write::WriteOp;
 use super::{Operation, Origin, Quorums};
 use crate::admitted::{AdmittedRequest, unavailable};
 use crate::api::{Intent, Outcome, ReplicaError};
-use crate::membership::FeatureLevel;
 use crate::message::OpId;
 use crate::namespace::Conflict;
 use crate::turn::Turn;
@@ -61,11 +60,10 @@ fn no_room(admitted: &AdmittedRequest, needed: u8, full: &[NodeId]) -> Outcome {
 
 impl WriteOp {
     /// Whether this is a write-back that a read waits for, and that is worth repeating with the use of margins.
-    pub(super) fn needs_margin(&self, turn: &Turn) -> bool {
+    pub(super) fn needs_margin(&self) -> bool {
         self.intent == Intent::Read
             && !self.uses_margin
             && !matches!(self.origin, None | Some(Origin::Nobody))
-            && turn.feature_level() >= FeatureLevel::LEVEL_2
             && self.votes.missing().any(|(_, why)| why == ReplicaError::DiskFull)
     }
 }

@@ -186,7 +186,7 @@ impl Quorums {
     /// Called when a turn begins.
     pub(crate) fn begin_turn(&mut self, turn: &mut Turn) {
         self.sharing.begin_turn(turn.last_op());
-        self.open_read_batches(turn);
+        self.open_read_batches();
         turn.heat.advance(turn.now.mono_ms, turn.stats.replica_requests);
         self.shedding.observe(turn.now.mono_ms, turn.queued_ms, &turn.options);
     }

@@ -4,9 +4,6 @@
 //! request although the write takes effect, and a popped job would reach no client. So the step first asks the owners to
 //! load the collection and to hold it. The owners and fallbacks count as they do for the write. If too few are ready in
 //! time, the step fails before it has run.
-//!
-//! Below feature level 3, a peer has no message for this. A request for the first chunk makes it load the collection too,
-//! but costs it the hashes of a chunk. It is therefore sent only if this node has itself just loaded the collection.
 
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
@@ -19,8 +16,7 @@ use super::{Operation, Origin, Quorums};
 use super::{StepEvent, StepPart};
 use crate::admitted::{AdmittedRequest, unavailable};
 use crate::api::{Intent, ReplicaError};
-use crate::membership::FeatureLevel;
-use crate::message::{CatchUpMessage, ChunkRequest, LoadRequest, Message, OpId, WriteResult};
+use crate::message::{CatchUpMessage, LoadRequest, Message, OpId, WriteResult};
 use crate::turn::{Timer, Turn};
 
 /// A step lets other requests go first when a load has taken this many milliseconds.
@@ -36,8 +32,6 @@ pub(crate) struct LoadOp {
     admitted: AdmittedRequest,
     wanted: bytes::Bytes,
     votes: Votes,
-    /// Whether the peers understand [`LoadRequest`].
-    has_level_3: bool,
     /// When the request is repeated, in case that it was lost.
     repeat_mono_ms: Option<u64>,
 }
@@ -54,22 +48,14 @@ impl LoadOp {
     fn ask(&self, id: OpId, node: NodeId, turn: &mut Turn) {
         let target = &self.admitted.target;
         let (namespace, key, wanted) = (target.namespace, target.shared_key(), self.wanted.clone());
-        let message = if self.has_level_3 || node == turn.own() {
-            let budget_ms = turn.budget_ms(self.admitted.deadline_mono_ms);
-            CatchUpMessage::Load(id, LoadRequest { namespace, key, wanted, budget_ms })
-        } else {
-            let known = Some(wanted.clone());
-            CatchUpMessage::Request(
-                id,
-                ChunkRequest { namespace, key, wanted, known, from: 0, spans: None },
-            )
-        };
+        let budget_ms = turn.budget_ms(self.admitted.deadline_mono_ms);
+        let message = CatchUpMessage::Load(id, LoadRequest { namespace, key, wanted, budget_ms });
         turn.send_plain(node, Message::CatchUp(Box::new(message)));
     }
 
     /// Asks the fallbacks that the write would ask, because too few owners can take it.
     fn ask_fallbacks(&mut self, id: OpId, turn: &mut Turn) {
-        while self.has_level_3 {
+        loop {
             let standing = self.votes.standing();
             let fallback = |owner| {
                 let is_out = |node| {
@@ -94,7 +80,7 @@ impl LoadOp {
 
 impl Quorums {
     /// Asks the owners to load the state `wanted` of the request's key. Returns the operation that the step must wait
-    /// for, unless there is nothing to ask. `expects_load` says whether a late answer probably means a load.
+    /// for. `expects_load` says whether a late answer probably means a load.
     pub(crate) fn begin_owner_loads(
         &mut self,
         part: StepPart,
@@ -102,19 +88,15 @@ impl Quorums {
         wanted: &Collection,
         expects_load: bool,
         turn: &mut Turn,
-    ) -> Option<OpId> {
-        let has_level_3 = turn.feature_level() >= FeatureLevel::LEVEL_3;
+    ) -> OpId {
         let is_shared = turn.store.large.is_shared(&admitted.target.data_key);
-        if is_shared && !has_level_3 {
-            return None;
-        }
         Self::follow_ring(&mut admitted, turn);
         let (votes, wanted) =
             (votes_of(&admitted, turn), Object::Collection(wanted.clone()).encode());
         let repeat_mono_ms = admitted
             .is_fenced
             .then(|| turn.now.mono_ms + u64::from(turn.options.stand_in_after_ms));
-        let mut op = LoadOp { part, admitted, wanted, votes, has_level_3, repeat_mono_ms };
+        let mut op = LoadOp { part, admitted, wanted, votes, repeat_mono_ms };
         let (id, groups) =
             (turn.next_op(), op.admitted.sets.voters_for(op.admitted.w, &op.admitted.centres));
         for (at, &owner) in op.admitted.owners.iter().enumerate() {
@@ -132,7 +114,7 @@ impl Quorums {
         Self::check_load_at(id, wait_ms, &op, turn);
         self.operations.insert(id, Operation::Load(Box::new(op)));
         self.judge_loads(id, turn);
-        Some(id)
+        id
     }
 
     /// Sets the operation's only timer.
@@ -144,19 +126,13 @@ impl Quorums {
 
     /// Tells the owners that no write follows the operation `id`.
     pub(crate) fn release_owner_loads(id: OpId, admitted: &AdmittedRequest, turn: &mut Turn) {
-        let (target, has_level_3) =
-            (&admitted.target, turn.feature_level() >= FeatureLevel::LEVEL_3);
+        let target = &admitted.target;
         for &owner in &admitted.owners {
-            if turn.can_ask(owner) && (has_level_3 || owner == turn.own()) {
+            if turn.can_ask(owner) {
                 let message = CatchUpMessage::Release(id, target.namespace, target.shared_key());
                 turn.send_plain(owner, Message::CatchUp(Box::new(message)));
             }
         }
-    }
-
-    /// Whether a chunk with this id answers a request that was sent in place of a [`LoadRequest`].
-    pub(crate) fn awaits_load(&self, id: OpId) -> bool {
-        matches!(self.operations.get(id), Some(Operation::Load(_)))
     }
 
     /// Counts the answer of an owner or a fallback.
@@ -184,9 +160,7 @@ impl Quorums {
                 turn.store.large.note_shared(&op.admitted.target.data_key);
                 StepEvent::Loaded
             }
-            Verdict::Impossible if op.has_level_3 => op.failure(),
-            // An owner that is behind has no chunk to send, but it may still take the write.
-            Verdict::Impossible => StepEvent::Loaded,
+            Verdict::Impossible => op.failure(),
         };
         self.step_events.push_back((op.part, event));
         self.operations.remove(id);

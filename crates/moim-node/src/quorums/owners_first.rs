@@ -37,8 +37,7 @@ impl WriteOp {
         let admitted = &self.admitted;
         let (copies, voters, owners) =
             (admitted.sets.in_force, admitted.sets.voters(), &admitted.owners);
-        let applies = turn.fences()
-            && admitted.has_fenced_steps()
+        let applies = admitted.has_fenced_steps()
             && !matches!(self.origin, Some(Origin::Step(_)))
             // With two copies, one failure already leaves no majority.
             && copies > majority(copies)

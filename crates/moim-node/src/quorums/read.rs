@@ -81,9 +81,7 @@ impl Quorums {
             Self::watch_owners(id, namespace, turn);
         }
         self.hedging.earn();
-        if turn.options.late_ms > 0 {
-            self.hedging.review(turn.now.mono_ms, |peer| turn.is_near(peer));
-        }
+        self.hedging.review(turn.now.mono_ms, |peer| turn.is_near(peer));
         if !is_asked {
             self.drive_read(id, turn);
         }
@@ -304,7 +302,7 @@ impl Quorums {
         for (node, asked_ms) in read.late() {
             // A message may have been on its way when the replica was asked.
             let is_quiet = turn.peers.is_silent_since(node, asked_ms + 1);
-            if is_quiet && turn.options.late_ms > 0 && turn.is_near(node) {
+            if is_quiet && turn.is_near(node) {
                 turn.probe(node, None);
                 has_probed = true;
             }

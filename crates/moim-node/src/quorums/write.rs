@@ -511,7 +511,7 @@ impl Quorums {
                 }
                 return self.outranked(id, turn);
             }
-            Verdict::Impossible if op.needs_margin(turn) => {
+            Verdict::Impossible if op.needs_margin() => {
                 return self.write_back_into_margin(id, turn);
             }
             Verdict::Impossible if op.needs_reread() => return self.repeat_read(id, turn),

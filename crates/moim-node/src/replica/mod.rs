@@ -163,9 +163,7 @@ impl Replica {
         let kept = (turn.disk_room != DiskRoom::Enough).then(|| object.clone());
         match Self::admit(asker, at, object, purpose, turn) {
             Ok((target, incoming)) => {
-                if turn.fences() {
-                    self.last_writes.note(asker.node, &target, turn);
-                }
+                self.last_writes.note(asker.node, &target, turn);
                 self.work(Work::Join { asker, target, incoming, fallback_for: None }, turn);
             }
             Err(ReplicaError::DiskFull)

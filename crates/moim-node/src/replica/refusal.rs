@@ -10,7 +10,6 @@ use moim_core::object::{Header, Object};
 use super::Replica;
 use crate::api::ReplicaError;
 use crate::limits::is_eviction;
-use crate::membership::FeatureLevel;
 use crate::mutations::Mutation;
 use crate::mutations::collections::without_elements_until;
 use crate::stored::StoredObject;
@@ -110,8 +109,7 @@ impl Replica {
             Some(Header::Siblings(_)) => false,
             Some(Header::Collection(_)) | None => true,
         };
-        if is_needed && turn.feature_level() >= FeatureLevel::LEVEL_2 && turn.placement.owns(target)
-        {
+        if is_needed && turn.placement.owns(target) {
             turn.copies.seen_until(target.partition)
         } else {
             Hlc::ZERO

@@ -9,7 +9,7 @@
 //! stops, or it would ask again.
 
 use super::{RingChange, plan, waiting};
-use crate::membership::{Change, FeatureLevel};
+use crate::membership::Change;
 use crate::message::{MembershipMessage, Message};
 use crate::turn::Turn;
 
@@ -19,9 +19,7 @@ impl RingChange {
     pub(super) fn cancel(&mut self, version: u64, turn: &mut Turn) {
         self.withdraw(turn);
         for peer in turn.peers.connected() {
-            if turn.peers.speaks(peer, FeatureLevel::LEVEL_2.protocol()) {
-                turn.send_plain(peer, Message::Membership(MembershipMessage::Withdraw));
-            }
+            turn.send_plain(peer, Message::Membership(MembershipMessage::Withdraw));
         }
         if waiting::can_vote(turn) {
             self.ask(Change::Cancel(version), turn);

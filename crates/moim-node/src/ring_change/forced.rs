@@ -11,7 +11,7 @@ use moim_core::merkle::Place;
 use moim_core::ring::{Member, Partition};
 
 use super::plan::{is_changing, layout_copies};
-use crate::membership::{ClusterRecord, Damage, MemberInfo};
+use crate::membership::{ClusterRecord, Damage, FeatureLevel, MemberInfo};
 use crate::namespace::{Namespace, Namespaces};
 use crate::recovery::{BlockedRefill, NamespaceRisk, RecoveryPlan, RecoveryRefused, Standing};
 
@@ -22,8 +22,6 @@ pub(super) struct Survey {
     pub(super) standings: BTreeMap<NodeId, Standing>,
     /// The connected members that have not answered yet.
     pub(super) awaited: BTreeSet<NodeId>,
-    /// The connected members whose version cannot answer.
-    pub(super) outdated: BTreeSet<NodeId>,
 }
 
 impl Survey {
@@ -35,16 +33,12 @@ impl Survey {
         named: Option<&BTreeSet<NodeId>>,
     ) -> Result<(), RecoveryRefused> {
         let voters = record.voters();
-        let can_vote =
-            |node: &&NodeId| self.outdated.contains(node) || self.has_disk(record, **node);
+        let can_vote = |node: &&NodeId| self.has_disk(record, **node);
         let reachable = voters.iter().filter(can_vote).count();
         let is_closed = |policy: &Namespace| self.has_closed_group(record, policy);
         let is_blocked = self.standings.values().any(|standing| standing.blocked_refill.is_some());
         if 2 * reachable > voters.len() && !is_blocked && !namespaces.all().any(is_closed) {
             return Err(RecoveryRefused::MajorityReachable { reachable, voters: voters.len() });
-        }
-        if let Some(&node) = self.outdated.first() {
-            return Err(RecoveryRefused::OldVersion(node));
         }
         if let Some(&node) = self.awaited.first() {
             return Err(RecoveryRefused::NoAnswer(node));
@@ -136,7 +130,8 @@ impl Survey {
         let gone = in_force.filter(|&node| !survives(node)).collect();
         let disks = self.standings.iter().filter(|&(&node, it)| survives(node) && it.disk != 0);
         let disks = disks.map(|(&node, standing)| (node, standing.disk)).collect();
-        let mut forced = ClusterRecord { version, next, disks, gone, ..record.clone() };
+        let level = record.level.max(FeatureLevel::BASE);
+        let mut forced = ClusterRecord { version, next, disks, gone, level, ..record.clone() };
         let is_next = |node| forced.next.as_ref().is_some_and(|ring| ring.member(node).is_some());
         let is_listed =
             |info: &&MemberInfo| record.is_in_force(info.member.node) || is_next(info.member.node);

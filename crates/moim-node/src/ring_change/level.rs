@@ -7,7 +7,7 @@
 
 use moim_core::NodeId;
 
-use crate::membership::FeatureLevel;
+use crate::membership::{ClusterRecord, FeatureLevel};
 use crate::status::{LevelBlocker, LevelView};
 use crate::turn::Turn;
 
@@ -16,6 +16,12 @@ pub(crate) fn level_view(turn: &Turn) -> LevelView {
     let (level, latest) = (turn.feature_level(), FeatureLevel::LATEST);
     let blockers = if level < latest { blockers(latest, turn) } else { Vec::new() };
     LevelView { level, latest, blockers }
+}
+
+/// The record that follows one of a retired level. It needs only a majority, because every connected node already runs at
+/// the base level.
+pub(super) fn raised_to_base(record: &ClusterRecord) -> ClusterRecord {
+    ClusterRecord { version: record.version + 1, level: FeatureLevel::BASE, ..record.clone() }
 }
 
 /// Rejects a level that some node may not support.

@@ -1,16 +1,14 @@
 //! Adds losses to the cluster record when a removal ends, and takes them out when their time is
 //! over.
 //!
-//! [`crate::membership::Loss`] explains what a listed loss does. Release 2 knows no such
-//! list, so it stays empty at feature level 1. A removed node that returns to such a cluster keeps
-//! its data instead of handing it over.
+//! [`crate::membership::Loss`] explains what a listed loss does.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::NamespaceId;
 use moim_core::ring::Copies;
 
-use crate::membership::{ClusterRecord, FeatureLevel, LOSS_WAIT_MS, LOSSES_MAX, Loss};
+use crate::membership::{ClusterRecord, LOSS_WAIT_MS, LOSSES_MAX, Loss};
 use crate::turn::Turn;
 
 /// Returns `ended`, the record that ends the change in `before`, with the partitions whose owners
@@ -20,7 +18,7 @@ pub(super) fn listed(
     mut ended: ClusterRecord,
     turn: &Turn,
 ) -> ClusterRecord {
-    if before.gone.is_empty() || before.level < FeatureLevel::LEVEL_2 {
+    if before.gone.is_empty() {
         return ended;
     }
     let namespaces = turn.placement.namespaces();

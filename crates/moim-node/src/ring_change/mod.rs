@@ -305,6 +305,12 @@ impl RingChange {
     /// Returns the next record, if this node should propose it now.
     fn next_record(&mut self, record: &ClusterRecord, turn: &Turn) -> Option<ClusterRecord> {
         let now = turn.now.mono_ms;
+        // No other change comes first, because a record of a retired level cannot hold all of them.
+        if record.level.is_retired() {
+            let since = *self.due_mono_ms.get_or_insert(now);
+            let is_due = self.has_waited_for_rank(since, record, turn);
+            return is_due.then(|| level::raised_to_base(record));
+        }
         // An impossible request, such as one member too many, must not block the end of the running
         // change.
         let is_collected = |change: &Change| {

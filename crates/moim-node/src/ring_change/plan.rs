@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_core::ring::{Copies, MEMBERS_MAX, Member, Ring, RingError};
 use moim_core::{NamespaceId, NodeId};
 
-use crate::membership::{BackupChange, Change, ClusterRecord, FeatureLevel};
+use crate::membership::{BackupChange, Change, ClusterRecord};
 use crate::namespace::{
     ENDING_ROUNDS, Factors, Namespace, NamespaceEntry, Namespaces, Slots, WhenFull, forget_deleted,
 };
@@ -145,35 +145,13 @@ pub(super) fn check(
             Err(format!("node {node} is not a member of this cluster"))
         }
         Change::Define(policy) => check_namespace(record, configured, policy),
-        Change::OneSlot(_) => check_one_slot(record),
-        Change::User(user) => {
-            check_level(record, "changing users").and_then(|()| record.users.check(user))
-        }
-        Change::Libraries(next) => {
-            check_level(record, "loading functions").and_then(|()| next.check())
-        }
-        Change::Backup(_) => check_level(record, "a backup or a restore"),
-        Change::Events(..) => check_level(record, "changing notify-keyspace-events"),
+        Change::User(user) => record.users.check(user),
+        Change::Libraries(next) => next.check(),
         Change::Delete(id) if id.0 < NamespaceId::NUMBERED => {
             Err(format!("namespace {} cannot be deleted: use FLUSHDB to delete its keys", id.0))
         }
         _ => Ok(()),
     }
-}
-
-fn check_one_slot(record: &ClusterRecord) -> Result<(), String> {
-    check_level(record, "slots = 'one'")
-}
-
-fn check_level(record: &ClusterRecord, feature: &str) -> Result<(), String> {
-    if record.level >= FeatureLevel::LEVEL_2 {
-        return Ok(());
-    }
-    Err(format!(
-        "{feature} needs feature level {}, and this cluster is at level {}: upgrade every node, then run `moim upgrade finish`",
-        FeatureLevel::LEVEL_2,
-        record.level
-    ))
 }
 
 fn check_namespace(
@@ -190,45 +168,19 @@ fn check_namespace(
         ));
     }
     policy.check_eviction()?;
-    if policy.is_bounded() && record.level < FeatureLevel::LEVEL_3 {
-        return Err(format!(
-            "max_bytes and when_full need feature level {}, and this cluster is at level {}: upgrade every node, then run `moim upgrade finish`",
-            FeatureLevel::LEVEL_3,
-            record.level
-        ));
-    }
-    if policy.is_consistent() {
-        check_level(record, "mode = 'consistent'")?;
-    }
-    if policy.key_by_key.is_some() && record.level < FeatureLevel::LEVEL_3 {
-        return Err(format!(
-            "key_by_key needs feature level {}, below which commands always go key by key: set it after `moim upgrade finish`",
-            FeatureLevel::LEVEL_3
-        ));
-    }
     if let Some(known) = known.filter(|known| known.conflict != policy.conflict) {
         return Err(format!(
             "conflict = '{}' is fixed when a namespace is created: create another namespace",
             known.conflict
         ));
     }
-    match policy.slots {
-        Slots::One => check_one_slot(record)?,
-        Slots::ByKey if record.one_slot.contains(&policy.id()) => {
-            return Err(format!(
-                "namespace '{}' has one slot for good: to spread keys over the cluster, use another database or namespace",
-                policy.name
-            ));
-        }
-        Slots::ByKey => {}
-    }
-    policy.check_leases()?;
-    if policy.read_leases && record.level < FeatureLevel::LEVEL_3 {
+    if policy.slots == Slots::ByKey && record.one_slot.contains(&policy.id()) {
         return Err(format!(
-            "read_leases needs feature level 3, and this cluster is at level {}: upgrade every node, then run `moim upgrade finish`",
-            record.level
+            "namespace '{}' has one slot for good: to spread keys over the cluster, use another database or namespace",
+            policy.name
         ));
     }
+    policy.check_leases()?;
     let Copies::Within(centres) = &policy.n else { return Ok(()) };
     let members = wanted_members(record);
     let is_empty = |centre: &&String| members.iter().all(|member| member.dc != **centre);

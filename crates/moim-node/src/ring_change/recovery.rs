@@ -23,7 +23,7 @@ use moim_core::merkle::Place;
 use moim_core::ring::Partition;
 
 use super::forced::Survey;
-use crate::membership::{BLOCKED_REFILLS_SINCE, ClusterRecord, RECOVERY_SINCE, recovered_version};
+use crate::membership::{ClusterRecord, recovered_version};
 use crate::message::{MembershipMessage, Message, OpId};
 use crate::recovery::{
     BlockedRefill, LOST_AFTER_MS, RecoveryMessage, RecoveryOutcome, RecoveryRefused,
@@ -83,8 +83,7 @@ impl Recovery {
         }
         let members = record.members.iter().map(|info| info.member.node);
         let connected = members.filter(|&node| node == own || turn.peers.is_connected(node));
-        let (awaited, outdated) = connected.partition(|&it| turn.peers.speaks(it, RECOVERY_SINCE));
-        let survey = Survey { awaited, outdated, ..Survey::default() };
+        let survey = Survey { awaited: connected.collect(), ..Survey::default() };
         let until_mono_ms = turn.now.mono_ms + ATTEMPT_MS;
         self.attempt = Some(Attempt { request, op: turn.next_op(), survey, until_mono_ms });
         self.ask_again(turn);
@@ -123,8 +122,6 @@ impl Recovery {
             self.hold = Some(Hold { leader, op, until_mono_ms: turn.now.mono_ms + HOLD_MS });
         }
         let in_contact = in_contact(record, turn);
-        let is_understood =
-            leader == turn.own() || turn.peers.speaks(leader, BLOCKED_REFILLS_SINCE);
         // The leader would otherwise report that those groups have no copy.
         let mending = (!unmended.is_empty())
             .then_some(BlockedRefill { partitions: unmended, is_salvaged: true });
@@ -132,7 +129,7 @@ impl Recovery {
         without_vote.extend(&turn.copies.lost);
         let lost = (!turn.copies.lost.is_empty())
             .then(|| BlockedRefill { partitions: BTreeSet::new(), is_salvaged: false });
-        let blocked_refill = blocked_refill(turn).or(mending).or(lost).filter(|_| is_understood);
+        let blocked_refill = blocked_refill(turn).or(mending).or(lost);
         let standing = Standing {
             version: record.version,
             disk,

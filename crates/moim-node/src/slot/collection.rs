@@ -11,7 +11,6 @@ use moim_core::object::{
 
 use super::commit::floor_of;
 use super::step::Part;
-use crate::membership::FeatureLevel;
 use crate::mutations::Mutation;
 use crate::mutations::collections::revised_wrongly;
 use crate::stored::StoredObject;
@@ -19,22 +18,17 @@ use crate::turn::Turn;
 
 /// Returns the counter that stores the edit of a string, if the edit can merge with concurrent ones.
 pub(super) fn counter(held: Option<&Header>, edit: &Edit, turn: &Turn) -> Option<Contents> {
-    let (wall_ms, has_level_3) = (turn.now.wall_ms, turn.feature_level() >= FeatureLevel::LEVEL_3);
+    let wall_ms = turn.now.wall_ms;
     let live = held.and_then(|held| held.collection(wall_ms));
     // `GETDEL` and `GETSET key 0` take the count that they have read, and leave concurrent increments.
-    let takes_count =
-        || has_level_3 && !edit.independent && live.is_some_and(Collection::has_counted);
+    let takes_count = || !edit.independent && live.is_some_and(Collection::has_counted);
     let value = match &edit.value {
         NewValue::String(value) => value,
         NewValue::Deleted => return takes_count().then(|| Contents::new(Kind::Counter)),
         NewValue::Collection(_) => return None,
     };
     let increments = match edit.increments {
-        Some(increments)
-            if has_level_3 || increments.is_sum() || (live.is_some() && !increments.from_zero) =>
-        {
-            increments
-        }
+        Some(increments) => increments,
         None if value.bytes == "0" && value.item == ItemMeta::NONE && takes_count() => {
             Increments::from_zero().plus(Amount::Integer(0))?
         }
@@ -64,8 +58,7 @@ pub(super) fn revised(
         kept: kept.map(|epoch| Actor { node, epoch }),
         fresh: Actor { node, epoch: turn.epochs.unused() },
     };
-    let stable = (turn.feature_level() >= FeatureLevel::LEVEL_3)
-        .then(|| turn.stable_until(part.target.place()));
+    let stable = Some(turn.stable_until(part.target.place()));
     let collection = match turn.options.bugs().enabled() {
         None => Collection::revise_with_history(held, contents, &author, stable),
         Some(mutation) => revised_wrongly(mutation, held, contents, author, stable),

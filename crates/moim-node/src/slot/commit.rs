@@ -20,7 +20,6 @@ use crate::admitted::{AdmittedRequest, NewVersion, unavailable};
 use crate::api::{Failure, Intent, Outcome, ReplicaError};
 use crate::limits::is_eviction;
 use crate::locks::overwrite;
-use crate::membership::FeatureLevel;
 use crate::mutations::Mutation;
 use crate::namespace::Conflict;
 use crate::program::runner::{adds_data, outcome_of_miss};
@@ -207,9 +206,7 @@ impl Slots {
     /// Sends the edits of a merging step to the replicas.
     fn write_edits(step: &mut Step, edits: Vec<Edit>, quorums: &mut Quorums, turn: &mut Turn) {
         debug_assert!(!step.admitted.is_fenced, "a fenced step writes only after a vote");
-        let is_atomic = edits.len() > 1
-            && turn.feature_level() >= FeatureLevel::LEVEL_2
-            && !turn.has_bug(Mutation::StepsKeyByKey);
+        let is_atomic = edits.len() > 1 && !turn.has_bug(Mutation::StepsKeyByKey);
         let atomic = is_atomic.then(|| quorums.next_atomic_write());
         let frees_room = step.frees_room(&edits, turn);
         step.awaited = edits.len();
@@ -291,7 +288,7 @@ impl Slots {
             .or_else(|| base.filter(|_| !edit.independent));
         let new = NewVersion {
             base,
-            unchanged_since: unchanged_since(held, turn).filter(|_| !edit.changed),
+            unchanged_since: (!edit.changed).then(|| unchanged_since(held)),
             ..version_of(edit.value)
         };
         let version = quorums.new_version(target, new, turn);
@@ -412,9 +409,8 @@ fn eviction_end(place: Place, key: &[u8], turn: &Turn) -> Option<Hlc> {
 }
 
 /// The mark of a deletion that finds nothing: the time of the last write that changed the key.
-fn unchanged_since(held: Option<&Header>, turn: &Turn) -> Option<Hlc> {
-    (turn.feature_level() >= FeatureLevel::LEVEL_2)
-        .then(|| held.map_or(Hlc::ZERO, Header::last_change))
+fn unchanged_since(held: Option<&Header>) -> Hlc {
+    held.map_or(Hlc::ZERO, Header::last_change)
 }
 
 fn is_collection(edit: &Edit) -> bool {

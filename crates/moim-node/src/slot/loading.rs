@@ -49,7 +49,7 @@ pub(super) struct StepLoads {
     /// The positions of the large collections whose elements the step has.
     large: BTreeSet<usize>,
     /// The states that the owners were asked to load: the position, the digest and the operation.
-    asked: Vec<(usize, u128, Option<OpId>)>,
+    asked: Vec<(usize, u128, OpId)>,
     /// The step does not run in the turns of this millisecond.
     stale_mono_ms: Option<u64>,
     /// Whether a request was rejected for lack of time. Its client will probably retry.
@@ -148,9 +148,7 @@ impl Step {
     pub(super) fn release_unchanged(&self, turn: &mut Turn) {
         for &(at, _, op) in &self.loads.asked {
             let target = self.target_at(at);
-            if let Some(op) =
-                op.filter(|_| !self.keys.is_changed(target.key()) && !self.loads.has_rejected)
-            {
+            if !self.keys.is_changed(target.key()) && !self.loads.has_rejected {
                 let admitted = AdmittedRequest { target, ..self.admitted.clone() };
                 Quorums::release_owner_loads(op, &admitted, turn);
             }
@@ -223,7 +221,7 @@ impl Slots {
             expects_load,
             turn,
         );
-        step.awaited += usize::from(op.is_some());
+        step.awaited += 1;
         step.loads.asked.push((at, wanted.digest(), op));
     }
 

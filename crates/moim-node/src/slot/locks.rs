@@ -68,15 +68,15 @@ impl Step {
     }
 
     /// Whether this is a merging step of a namespace whose steps are usually fenced.
-    fn lacks_majority(&self, turn: &Turn) -> bool {
+    fn lacks_majority(&self) -> bool {
         let usual = || AdmittedRequest { w: self.admitted.usual.1, ..self.admitted.clone() };
-        self.fencing.is_none() && turn.fences() && usual().has_fenced_steps()
+        self.fencing.is_none() && usual().has_fenced_steps()
     }
 
     /// Tells the commands which keys are locked.
     pub(super) fn show_locks(&mut self, turn: &Turn) {
         if let Some(key) = self.locks.table.as_ref().filter(|_| turn.keeps(WideRule::StepsWait)) {
-            self.keys.set_locked(Table::read(&self.keys, key).locked(self.lacks_majority(turn)));
+            self.keys.set_locked(Table::read(&self.keys, key).locked(self.lacks_majority()));
         }
     }
 
@@ -88,7 +88,7 @@ impl Step {
     ) -> Run {
         let host = Host {
             table: &waiter.admitted.target.shared_key(),
-            lacks_majority: self.lacks_majority(turn),
+            lacks_majority: self.lacks_majority(),
             has_earlier_waiters: self.locks.has_released && self.locks.has_parked,
             claimed: &self.locks.claimed,
             is_first_owner: turn.placement.is_first_of(self.admitted.target.partition),

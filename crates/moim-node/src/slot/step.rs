@@ -149,8 +149,7 @@ impl Step {
         turn: &Turn,
     ) -> Self {
         let policy = turn.placement.policy(admitted.target.namespace);
-        let rules = policy
-            .map_or_else(Rules::default, |policy| policy.rules(queue.1, turn.feature_level()));
+        let rules = policy.map_or_else(Rules::default, |policy| policy.rules(queue.1));
         let rules = Rules {
             collection_bytes_max: turn.options.collection_bytes_max,
             renames_pages: true,
@@ -381,8 +380,6 @@ impl Step {
         }
         let computations = pager.computations();
         self.keys.limit_pairs(waiter.admitted.pair_bytes_max);
-        self.keys
-            .allow_publishing(turn.feature_level() >= crate::membership::FeatureLevel::LEVEL_2);
         let pages = waiter.wanted.allowance(true, pager, &turn.options);
         let runner = Runner {
             now_ms: turn.now.wall_ms,

@@ -115,7 +115,7 @@ pub(crate) struct Store {
     meta_batches: (bool, BatchId),
     trees: Trees,
     pub(crate) sizes: sizes::Sizes,
-    /// Whether the sizes are kept, which needs feature level 3.
+    /// Whether the sizes are kept.
     is_counting: bool,
     recount: Option<counting::Recount>,
     pub(crate) evicted: evicted::EvictionTimes,

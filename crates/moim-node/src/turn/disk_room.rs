@@ -28,7 +28,6 @@ use moim_core::object::Header;
 use crate::admitted::AdmittedRequest;
 use crate::api::{Action, DiskRoom, Failure, ReplicaError};
 use crate::heat::Usage;
-use crate::membership::FeatureLevel;
 use crate::message::Message;
 use crate::namespace::Conflict;
 
@@ -97,7 +96,7 @@ impl Turn {
 
     fn announce_room(&mut self) {
         self.full_disks.announce_mono_ms = self.now.mono_ms + ANNOUNCE_MS;
-        if self.feature_level() >= FeatureLevel::LEVEL_2 {
+        if self.adopted {
             let is_full = self.is_full(self.own());
             for peer in self.peers.connected() {
                 self.send_plain(peer, Message::DiskFull(is_full));

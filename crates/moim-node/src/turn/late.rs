@@ -48,9 +48,9 @@ pub(crate) struct LatePeers {
 }
 
 impl Turn {
-    /// How long a request waits for a quiet peer before it probes the peer. `None` if no peer is ever late.
-    pub(crate) fn probe_after_ms(&self) -> Option<u64> {
-        (self.options.late_ms > 0).then(|| self.late_after_ms().div_ceil(3))
+    /// How long a request waits for a quiet peer before it probes the peer.
+    pub(crate) fn probe_after_ms(&self) -> u64 {
+        self.late_after_ms().div_ceil(3)
     }
 
     fn late_after_ms(&self) -> u64 {
@@ -134,7 +134,7 @@ impl Turn {
 
     /// Probes a peer, unless a probe is under way. With a `witness`, the peer is bypassed if both nodes find it late.
     pub(crate) fn probe(&mut self, node: NodeId, witness: Option<NodeId>) {
-        if self.options.late_ms == 0 || !self.peers.is_reachable(node) || !self.is_near(node) {
+        if !self.peers.is_reachable(node) || !self.is_near(node) {
             return;
         }
         let Some(peer) = self.peers.get_mut(node) else { return };

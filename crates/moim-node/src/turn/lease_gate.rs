@@ -21,7 +21,7 @@ impl Turn {
     /// Whether a namespace uses read leases.
     #[inline]
     pub(crate) fn has_leases(&self, namespace: NamespaceId) -> bool {
-        self.placement.policy(namespace).is_some_and(|policy| policy.read_leases) && self.fences()
+        self.placement.policy(namespace).is_some_and(|policy| policy.read_leases) && self.adopted
     }
 
     /// Like [`Self::send`], for a vote or the reply to a read. The message also waits for the recalls in its partition.

@@ -15,7 +15,6 @@ use moim_core::ring::{Partition, Slot};
 use super::{NOTHING, Turn};
 use crate::api::{BatchId, Failure, Outcome, ReplicaError};
 use crate::limits::{EvictionTime, Fullness, LimitMessage, Traffic, is_eviction};
-use crate::membership::FeatureLevel;
 use crate::message::Message;
 use crate::namespace::Namespace;
 use crate::program::Program;
@@ -121,11 +120,6 @@ pub(crate) struct Victim {
 }
 
 impl Turn {
-    /// Whether the nodes count sizes and enforce limits.
-    pub(crate) fn counts_sizes(&self) -> bool {
-        self.options.counts_sizes && self.feature_level() >= FeatureLevel::LEVEL_3
-    }
-
     pub(crate) fn evicts(&self, namespace: NamespaceId) -> bool {
         self.placement.policy(namespace).is_some_and(Namespace::evicts)
     }

@@ -264,12 +264,6 @@ impl Turn {
         self.options.has_bug(bug)
     }
 
-    /// Whether the cluster fences steps.
-    #[inline]
-    pub(crate) fn fences(&self) -> bool {
-        self.options.fences && self.feature_level() >= FeatureLevel::LEVEL_3
-    }
-
     pub(crate) fn queue_fence(&mut self, task: FenceTask) {
         self.tasks.push_back(Task::Fence(Box::new(task)));
     }
@@ -284,9 +278,9 @@ impl Turn {
         self.placement.record().filter(|_| self.adopted)
     }
 
-    /// The cluster's feature level; the lowest until this node has adopted a record.
+    /// The level at which this node runs. A retired level counts as the base level.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
-        self.record().map_or(FeatureLevel::BASE, |record| record.level)
+        self.record().map_or(FeatureLevel::BASE, |record| record.level.max(FeatureLevel::BASE))
     }
 
     /// Whether this node has no cluster yet and is joining an existing one.

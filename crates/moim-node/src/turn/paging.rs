@@ -6,18 +6,14 @@ use moim_core::object::{Collection, Contents, Header, Kind};
 
 use super::Turn;
 use crate::api::DiskRoom;
-use crate::membership::FeatureLevel;
-use crate::mutations::{Mutation, PageMutation};
 
-/// From feature level 3 on, most collections are large above this many bytes, because a fenced write logs a whole one twice.
+/// Most collections are large above this many bytes, because a fenced write logs a whole one twice.
 const WHOLE_BYTES_MAX: u64 = 4 << 10;
 
 impl Turn {
     /// Whether `contents` of this many bytes are stored as a large collection in place of `held`.
     pub(crate) fn is_large(&self, contents: &Contents, bytes: u64, held: Option<&Header>) -> bool {
-        if self.feature_level() < FeatureLevel::LEVEL_3
-            || self.options.large_collection_bytes <= WHOLE_BYTES_MAX
-            || contents.kind() == Kind::Bitmap
+        if self.options.large_collection_bytes <= WHOLE_BYTES_MAX || contents.kind() == Kind::Bitmap
         {
             return self.store.large.is_large(bytes, held);
         }
@@ -31,19 +27,14 @@ impl Turn {
             .is_large(bytes, held.filter(|_| old.is_some_and(|it| it.expires_ms() != 0)))
     }
 
-    fn allows_pages(&self) -> bool {
-        self.feature_level() >= FeatureLevel::LEVEL_3
-            || self.has_bug(Mutation::Pages(PageMutation::BelowLevel3))
-    }
-
-    /// Whether the feature level allows pages, and the collection is large enough for them.
+    /// Whether the collection is large enough for pages.
     pub(crate) fn belongs_in_pages(&self, collection: &Collection) -> bool {
-        self.allows_pages() && self.options.pages.is_paged(collection.size(), false)
+        self.options.pages.is_paged(collection.size(), false)
     }
 
     /// Whether rows may become pages. That takes room for both, so it must not hold up the removals that free a full disk.
     pub(crate) fn may_convert(&self) -> bool {
-        self.allows_pages() && self.disk_room == DiskRoom::Enough
+        self.disk_room == DiskRoom::Enough
     }
 
     /// Whether the rows of this node's stub should become pages. Its writes go on as rows meanwhile.

@@ -79,7 +79,7 @@ impl Turn {
 
     /// Sends the pulses that are due. Returns whether this node has lost or found a peer since the last one.
     pub(crate) fn send_pulses(&mut self) -> bool {
-        if !self.fences() || self.halted.is_some() {
+        if !self.adopted || self.halted.is_some() {
             return false;
         }
         let lost: Vec<NodeId> = self.peers.unreachable().collect();
@@ -126,7 +126,7 @@ impl Turn {
 
     /// Sends a pulse to a peer that this node has just found.
     pub(crate) fn send_pulse_to(&mut self, peer: NodeId) {
-        if self.fences() {
+        if self.adopted {
             let lost = self.peers.unreachable().collect();
             self.send_fence(peer, FenceMessage::Pulse(self.clock_reading(), lost));
         }

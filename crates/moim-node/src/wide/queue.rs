@@ -99,7 +99,7 @@ impl Work {
             .collect();
         let is_fenced = turn.placement.is_consistent(request.namespace)
             || admitted.sets.in_force == 1
-            || (turn.fences() && admitted.has_fenced_steps());
+            || admitted.has_fenced_steps();
         let locking = if is_fenced { Mode::Fenced } else { Mode::Merging };
         let only_reads =
             request.action.is_read() && !programs.iter().any(|it| it.code.wants_wake_up);

@@ -68,12 +68,9 @@ impl Trial {
 
 impl Step {
     fn new_trial(&mut self, limit: usize, turn: &Turn) -> Trial {
-        let (namespace, level) = (self.terms.namespace, turn.feature_level());
-        let rules = turn
-            .placement
-            .policy(namespace)
-            .map(|it| it.rules(self.lock.home, level))
-            .unwrap_or_default();
+        let namespace = self.terms.namespace;
+        let rules =
+            turn.placement.policy(namespace).map(|it| it.rules(self.lock.home)).unwrap_or_default();
         let rules = Rules {
             slot: None,
             reads_before_writes: true,
@@ -97,7 +94,6 @@ impl Step {
             keys = keys.for_trial();
         }
         keys.set_notifier(turn.notifier(namespace));
-        keys.allow_publishing(true);
         for (key, read) in &self.keys {
             keys.load(key.clone(), read.held.clone());
         }

@@ -18,7 +18,7 @@ const RECORD_FORMAT: u8 = 1;
 /// The format of a record that has changed, or that describes a change.
 const RECORD_FORMAT_CHANGED: u8 = 2;
 
-/// The format of a record above the lowest feature level. The level follows the format byte.
+/// The format of a record above feature level 1. The level follows the format byte.
 /// Releases 1 and 2 cannot read this format.
 const RECORD_FORMAT_LEVELLED: u8 = 3;
 
@@ -45,7 +45,7 @@ pub(super) fn hello(reader: &mut Reader) -> Result<Hello, DecodeError> {
     let cluster = reader.u64("cluster")?;
     let (settings, run) = (reader.u64("settings")?, reader.u64("run")?);
     let info = member(reader)?;
-    // Hellos from release 1 end here. They are decoded so that the rejection can name the remedy.
+    // The hellos of old versions are decoded so that the rejection can name the remedy. That of release 1 ends here.
     let agreed = (reader.remaining() > 0).then(|| reader.u64("agreed settings")).transpose()?;
     let cluster = has_cluster.then_some(cluster);
     // Hellos of versions up to 0x0102 end here. Those versions know only the first record.
@@ -62,10 +62,6 @@ pub(super) fn hello(reader: &mut Reader) -> Result<Hello, DecodeError> {
 
 pub(super) fn put_proof(out: &mut Vec<u8>, proof: &Proof) {
     match proof {
-        Proof::Code(code) => {
-            out.put_u8(0);
-            out.put_slice(code);
-        }
         Proof::NoSecret => out.put_u8(1),
         Proof::OtherSecret => out.put_u8(2),
         Proof::Shares(items) | Proof::Codes(items) => {
@@ -78,7 +74,6 @@ pub(super) fn put_proof(out: &mut Vec<u8>, proof: &Proof) {
 
 pub(super) fn proof(reader: &mut Reader) -> Result<Proof, DecodeError> {
     match reader.u8("proof")? {
-        0 => Ok(Proof::Code(code(reader, "proof")?)),
         1 => Ok(Proof::NoSecret),
         2 => Ok(Proof::OtherSecret),
         3 => codes(reader, "shares").map(Proof::Shares),
@@ -98,12 +93,12 @@ fn code(reader: &mut Reader, field: &'static str) -> Result<[u8; 32], DecodeErro
 }
 
 pub(super) fn put_record(out: &mut Vec<u8>, record: &ClusterRecord) {
-    let is_first = record.level == FeatureLevel::BASE
+    let is_first = record.level == FeatureLevel::FIRST
         && record.next.is_none()
         && record.disks.is_empty()
         && record.namespaces.is_empty()
         && record.version == record.ring.version();
-    if record.level == FeatureLevel::BASE {
+    if record.level == FeatureLevel::FIRST {
         out.put_u8(if is_first { RECORD_FORMAT } else { RECORD_FORMAT_CHANGED });
     } else {
         out.put_u8(RECORD_FORMAT_LEVELLED);
@@ -134,7 +129,7 @@ pub(super) fn put_record(out: &mut Vec<u8>, record: &ClusterRecord) {
         out.put_u64(node.0);
     }
     namespace::put_agreed(out, &record.namespaces);
-    if record.level >= FeatureLevel::LEVEL_2 {
+    if record.level > FeatureLevel::FIRST {
         namespace::put_ids(out, &record.one_slot);
         namespace::put_ids(out, &record.switching);
         recovery::put_losses(out, &record.losses);
@@ -192,9 +187,9 @@ fn put_ring(out: &mut Vec<u8>, ring: &Ring, members: &[MemberInfo]) {
 pub(super) fn record(reader: &mut Reader) -> Result<ClusterRecord, DecodeError> {
     let format = reader.u8("record format")?;
     let level = match format {
-        RECORD_FORMAT | RECORD_FORMAT_CHANGED => FeatureLevel::BASE,
+        RECORD_FORMAT | RECORD_FORMAT_CHANGED => FeatureLevel::FIRST,
         RECORD_FORMAT_LEVELLED => FeatureLevel::new(reader.u8("feature level")?)
-            .filter(|&level| level > FeatureLevel::BASE)
+            .filter(|&level| level > FeatureLevel::FIRST)
             .ok_or(DecodeError::Invalid("feature level"))?,
         _ => return Err(DecodeError::Invalid("record format")),
     };
@@ -212,7 +207,7 @@ pub(super) fn record(reader: &mut Reader) -> Result<ClusterRecord, DecodeError> 
         let placed = members.iter().map(|info| info.member.clone()).collect();
         let ring = owners(reader, version, partitions, placed)?;
         let ring = ring.as_founded().or(Err(DecodeError::Invalid("ring")))?;
-        return Ok(ClusterRecord { version, ..ClusterRecord::new(cluster, ring, members) });
+        return Ok(ClusterRecord { version, level, ..ClusterRecord::new(cluster, ring, members) });
     }
     let current = ring(reader, partitions, &members)?;
     let next = reader.u8("next ring")? != 0;
@@ -228,7 +223,7 @@ pub(super) fn record(reader: &mut Reader) -> Result<ClusterRecord, DecodeError> 
     let namespaces = namespace::agreed(reader)?;
     let first = ClusterRecord::new(cluster, current, members);
     let mut record = ClusterRecord { version, next, disks, gone, namespaces, level, ..first };
-    if level >= FeatureLevel::LEVEL_2 {
+    if level > FeatureLevel::FIRST {
         (record.one_slot, record.switching) = (namespace::ids(reader)?, namespace::ids(reader)?);
         record.losses = recovery::losses(reader)?;
         record.users = users(reader)?;

@@ -207,7 +207,6 @@ fn put_not_ready(out: &mut Vec<u8>, why: NotReady) {
             out.put_u32(filled);
             out.put_u32(partitions);
         }
-        NotReady::NeedsUpgrade => out.put_u8(45),
         NotReady::CatchingUp { groups } => {
             out.put_u8(46);
             out.put_u32(groups);
@@ -273,7 +272,6 @@ pub(super) fn failure(reader: &mut Reader) -> Result<Failure, DecodeError> {
         42 => Failure::ConditionFailed,
         43 => Failure::HistoryGone,
         44 => Failure::NotConsistent,
-        45 => Failure::NotReady(NotReady::NeedsUpgrade),
         46 => Failure::NotReady(NotReady::CatchingUp { groups: reader.u32("groups")? }),
         11 => Failure::Update(match reader.u8("update error")? {
             0 => UpdateError::NotAnInteger,

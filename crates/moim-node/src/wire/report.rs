@@ -6,9 +6,6 @@ use moim_core::codec::{DecodeError, Reader};
 
 use super::{checksum, framed, kind};
 
-/// The protocol version from which servers exchange reports.
-pub const SINCE: u16 = 0x0107;
-
 /// The limit on the content of a frame. A list of 1,000 members takes about 600 KB.
 pub const BYTES_MAX: usize = 8 << 20;
 

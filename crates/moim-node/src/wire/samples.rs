@@ -111,7 +111,6 @@ fn failures() -> Vec<Failure> {
         Failure::ConditionFailed,
         Failure::HistoryGone,
         Failure::NotConsistent,
-        Failure::NotReady(NotReady::NeedsUpgrade),
         Failure::Update(UpdateError::NotFinite),
     ]
 }
@@ -244,7 +243,7 @@ fn changed(founded: &ClusterRecord) -> ClusterRecord {
         (NamespaceId(77), NamespaceEntry::Deleted(2)),
     ];
     let next = Some(next);
-    let (namespaces, level) = (namespaces.into(), FeatureLevel::BASE);
+    let (namespaces, level) = (namespaces.into(), FeatureLevel::FIRST);
     ClusterRecord { version: 4, next, members, namespaces, level, ..founded.clone() }
 }
 
@@ -266,7 +265,7 @@ pub(super) fn records() -> [Message; 4] {
     let user = crate::membership::UserEntry { created: 3, rules: "on nopass ~a:* +get".into() };
     let users = [("app".to_owned(), user)].into_iter().collect();
     let raised = ClusterRecord {
-        level: FeatureLevel::LEVEL_2,
+        level: FeatureLevel::new(2).expect("level 2 can be read"),
         one_slot,
         switching,
         losses,
@@ -283,7 +282,7 @@ pub(super) fn records() -> [Message; 4] {
         libraries: crate::membership::Libraries::default().followed_by("code".into()),
         ..later.clone()
     };
-    let first = ClusterRecord { level: FeatureLevel::BASE, ..(*record).clone() };
+    let first = ClusterRecord { level: FeatureLevel::FIRST, ..(*record).clone() };
     [later, first, raised, *record]
         .map(|record| Message::Membership(MembershipMessage::Record(Box::new(record))))
 }

@@ -202,7 +202,7 @@ fn a_hello_round_trips_and_differs_from_other_frames() {
 #[test]
 fn proofs_round_trip_and_differ_from_other_frames() {
     let (shares, codes) = (Proof::Shares(vec![[1; 32], [2; 32]]), Proof::Codes(vec![[3; 32]]));
-    for proof in [Proof::Code([7; 32]), Proof::NoSecret, Proof::OtherSecret, shares, codes] {
+    for proof in [Proof::NoSecret, Proof::OtherSecret, shares, codes] {
         let mut frame = Vec::new();
         encode_proof(&proof, &mut frame);
         assert_eq!(decode_proof(&body(&frame)), Ok(proof));

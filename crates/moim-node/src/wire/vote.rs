@@ -85,12 +85,10 @@ pub(super) fn put_progress(out: &mut Vec<u8>, progress: MoveProgress) {
     out.put_u8(u8::from(progress.is_disk_full) | u8::from(progress.is_refilling) << 1);
 }
 
-/// Reads a member's progress in a ring change. Release 2 sends only the first two fields.
+/// Reads a member's progress in a ring change.
 pub(super) fn progress(reader: &mut Reader) -> Result<MoveProgress, DecodeError> {
     let (left, total) = (reader.u64("left")?, reader.u64("total")?);
-    let has_more = reader.remaining() > 0;
-    let (bytes, flags) =
-        if has_more { (reader.u64("bytes")?, reader.u8("flags")?) } else { (0, 0) };
+    let (bytes, flags) = (reader.u64("bytes")?, reader.u8("flags")?);
     Ok(MoveProgress {
         left,
         total,

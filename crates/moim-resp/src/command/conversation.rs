@@ -135,7 +135,7 @@ fn greeting(call: &Call<'_>) -> Reply {
     let mode = if call.on_cluster_port() { "cluster" } else { "standalone" };
     Reply::map([
         ("server", Reply::word("redis")),
-        ("version", Reply::word(super::version::reported(&call.server().node))),
+        ("version", Reply::word(REDIS_VERSION)),
         ("proto", Reply::Integer(call.connection.protocol().number())),
         ("id", Reply::count(call.connection.id)),
         ("mode", Reply::word(mode)),

@@ -65,6 +65,9 @@ pub(crate) fn as_script(
 
 /// `FCALL` and `FCALL_RO`.
 pub(super) fn fcall(call: &Call<'_>) -> Decided {
+    let (node, namespace) = (&call.server().node, call.connection.namespace());
+    // A node that has no cluster yet does not know the libraries.
+    node.admission().map_err(|why| failure::reply(&why, namespace, node))?;
     let (command, text) = as_script(call.server(), call.arguments)?;
     moim_router::script::start(&call.connection.routed(), command, text)
 }

@@ -201,7 +201,7 @@ fn server(server: &RedisServer, Asker { port, .. }: Asker, lines: &mut Lines) {
         Port::Plain | Port::Memcached => ("standalone", &own.redis_address),
         Port::Cluster => ("cluster", &own.cluster_address),
     };
-    lines.put("redis_version", super::version::reported(&server.node));
+    lines.put("redis_version", super::conversation::REDIS_VERSION);
     lines.put("redis_git_sha1", "00000000");
     lines.put("redis_git_dirty", 0);
     lines.put("redis_mode", mode);

@@ -39,7 +39,6 @@ mod server;
 mod siblings;
 pub(super) mod table;
 mod tracking;
-mod version;
 mod wait;
 
 use std::rc::Rc;
@@ -125,7 +124,7 @@ pub(crate) fn find(connection: &Connection, arguments: Arguments<'_>) -> Found {
     {
         return Found { command, index, verdict: Verdict::Deny(denial) };
     }
-    if let Err(reply) = connection.routing.check_levels(command, arguments) {
+    if let Err(reply) = connection.routing.check_levels(command) {
         return refuse(index, reply);
     }
     if let Err(reply) = pubsub::check_mode(connection, command) {

@@ -15,8 +15,6 @@ pub struct CommandReference {
     pub arity: i8,
     /// The flags, as in `COMMAND INFO`.
     pub flags: Vec<&'static str>,
-    /// Whether the command is rejected until `moim upgrade finish` has raised the feature level.
-    pub needs_upgrade: bool,
     /// The summary, as in `COMMAND DOCS`.
     pub summary: &'static str,
 }
@@ -31,7 +29,6 @@ impl CommandReference {
                 group: command.group.name(),
                 arity: command.arity,
                 flags: flags.map(|(_, name)| *name).collect(),
-                needs_upgrade: command.has(Flag::SINCE_LEVEL_2),
                 summary: command.summary,
             }
         };

@@ -158,8 +158,8 @@ const OWN: &[moim_commands::table::Command<Function>] = commands! {
     "acl|help" 2 [LOADING STALE] (0 0 0) Server "6.0.0" introspect::help, "Lists the subcommands.";
 
     // Scripts and functions.
-    "fcall" -3 [NOSCRIPT STALE MOVABLEKEYS NO_MANDATORY_KEYS SKIP_MONITOR SINCE_LEVEL_2] (0 0 0 [RW access update]) + Counted(2) Scripting "7.0.0" function::fcall, "Runs a function of a library atomically.";
-    "fcall_ro" -3 [NOSCRIPT STALE MOVABLEKEYS READONLY NO_MANDATORY_KEYS SKIP_MONITOR SINCE_LEVEL_2] (0 0 0 [RO access]) + Counted(2) Scripting "7.0.0" function::fcall, "Runs a read-only function of a library.";
+    "fcall" -3 [NOSCRIPT STALE MOVABLEKEYS NO_MANDATORY_KEYS SKIP_MONITOR] (0 0 0 [RW access update]) + Counted(2) Scripting "7.0.0" function::fcall, "Runs a function of a library atomically.";
+    "fcall_ro" -3 [NOSCRIPT STALE MOVABLEKEYS READONLY NO_MANDATORY_KEYS SKIP_MONITOR] (0 0 0 [RO access]) + Counted(2) Scripting "7.0.0" function::fcall, "Runs a read-only function of a library.";
     "script" -2 [CONTAINER] (0 0 0) Scripting "2.6.0" refused::subcommand, "Subcommands that manage Lua scripts.";
     "script|load" 3 [NOSCRIPT STALE] (0 0 0) {ALL_NODES ALL_SUCCEEDED} Scripting "2.6.0" scripting::load, "Stores a script for EVALSHA.";
     "script|exists" -3 [NOSCRIPT] (0 0 0) {ALL_SHARDS AGG_LOGICAL_AND} Scripting "2.6.0" scripting::exists, "Checks whether scripts are stored.";
@@ -169,28 +169,28 @@ const OWN: &[moim_commands::table::Command<Function>] = commands! {
     "script|help" 2 [LOADING STALE] (0 0 0) Scripting "5.0.0" introspect::help, "Lists the subcommands.";
     "function" -2 [CONTAINER] (0 0 0) Scripting "7.0.0" refused::subcommand, "Subcommands that manage libraries of Lua functions.";
     "function|flush" -2 [NOSCRIPT WRITE] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Scripting "7.0.0" function::flush, "Deletes all libraries.";
-    "function|load" -3 [NOSCRIPT WRITE DENYOOM SINCE_LEVEL_2] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Scripting "7.0.0" function::load, "Stores a library for the whole cluster.";
-    "function|delete" 3 [NOSCRIPT WRITE SINCE_LEVEL_2] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Scripting "7.0.0" function::delete, "Deletes a library.";
+    "function|load" -3 [NOSCRIPT WRITE DENYOOM] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Scripting "7.0.0" function::load, "Stores a library for the whole cluster.";
+    "function|delete" 3 [NOSCRIPT WRITE] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Scripting "7.0.0" function::delete, "Deletes a library.";
     "function|dump" 2 [NOSCRIPT] (0 0 0) Scripting "7.0.0" function::dump, "Returns all libraries as a payload.";
-    "function|restore" -3 [NOSCRIPT WRITE DENYOOM SINCE_LEVEL_2] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Scripting "7.0.0" function::restore, "Stores the libraries of a payload.";
+    "function|restore" -3 [NOSCRIPT WRITE DENYOOM] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Scripting "7.0.0" function::restore, "Stores the libraries of a payload.";
     "function|stats" 2 [NOSCRIPT ALLOW_BUSY] (0 0 0) Scripting "7.0.0" function::stats, "Counts the libraries and functions.";
     "function|kill" 2 [NOSCRIPT ALLOW_BUSY] (0 0 0) {ALL_SHARDS ONE_SUCCEEDED} Scripting "7.0.0" scripting::kill, "Returns an error: functions always end within their limits.";
     "function|list" -2 [NOSCRIPT] (0 0 0) {ANY_ORDER} Scripting "7.0.0" function::list, "Lists the libraries and their functions.";
     "function|help" 2 [LOADING STALE] (0 0 0) Scripting "7.0.0" introspect::help, "Lists the subcommands.";
 
     // Pub/sub.
-    "subscribe" -2 [PUBSUB NOSCRIPT LOADING STALE ALONE SINCE_LEVEL_2] (0 0 0) PubSub "2.0.0" pubsub::subscribe, "Subscribes to channels.";
-    "psubscribe" -2 [PUBSUB NOSCRIPT LOADING STALE ALONE SINCE_LEVEL_2] (0 0 0) PubSub "2.0.0" pubsub::subscribe, "Subscribes to the channels that match patterns.";
-    "ssubscribe" -2 [PUBSUB NOSCRIPT LOADING STALE ALONE SINCE_LEVEL_2] (1 -1 1 [not_key]) PubSub "7.0.0" pubsub::subscribe, "Subscribes to shard channels.";
-    "unsubscribe" -1 [PUBSUB NOSCRIPT LOADING STALE ALONE SINCE_LEVEL_2] (0 0 0) PubSub "2.0.0" pubsub::unsubscribe, "Ends the subscriptions to the given channels, or to all.";
-    "punsubscribe" -1 [PUBSUB NOSCRIPT LOADING STALE ALONE SINCE_LEVEL_2] (0 0 0) PubSub "2.0.0" pubsub::unsubscribe, "Ends the subscriptions to the given patterns, or to all.";
-    "sunsubscribe" -1 [PUBSUB NOSCRIPT LOADING STALE ALONE SINCE_LEVEL_2] (1 -1 1 [not_key]) PubSub "7.0.0" pubsub::unsubscribe, "Ends the subscriptions to the given shard channels, or to all.";
+    "subscribe" -2 [PUBSUB NOSCRIPT LOADING STALE ALONE] (0 0 0) PubSub "2.0.0" pubsub::subscribe, "Subscribes to channels.";
+    "psubscribe" -2 [PUBSUB NOSCRIPT LOADING STALE ALONE] (0 0 0) PubSub "2.0.0" pubsub::subscribe, "Subscribes to the channels that match patterns.";
+    "ssubscribe" -2 [PUBSUB NOSCRIPT LOADING STALE ALONE] (1 -1 1 [not_key]) PubSub "7.0.0" pubsub::subscribe, "Subscribes to shard channels.";
+    "unsubscribe" -1 [PUBSUB NOSCRIPT LOADING STALE ALONE] (0 0 0) PubSub "2.0.0" pubsub::unsubscribe, "Ends the subscriptions to the given channels, or to all.";
+    "punsubscribe" -1 [PUBSUB NOSCRIPT LOADING STALE ALONE] (0 0 0) PubSub "2.0.0" pubsub::unsubscribe, "Ends the subscriptions to the given patterns, or to all.";
+    "sunsubscribe" -1 [PUBSUB NOSCRIPT LOADING STALE ALONE] (1 -1 1 [not_key]) PubSub "7.0.0" pubsub::unsubscribe, "Ends the subscriptions to the given shard channels, or to all.";
     "pubsub" -2 [CONTAINER] (0 0 0) PubSub "2.8.0" refused::subcommand, "Subcommands that inspect subscriptions.";
-    "pubsub|channels" -2 [PUBSUB LOADING STALE SINCE_LEVEL_2] (0 0 0) PubSub "2.8.0" pubsub::channels, "Lists the channels that have subscribers.";
-    "pubsub|shardchannels" -2 [PUBSUB LOADING STALE SINCE_LEVEL_2] (0 0 0) PubSub "7.0.0" pubsub::channels, "Lists the shard channels that have subscribers.";
-    "pubsub|numsub" -2 [PUBSUB LOADING STALE SINCE_LEVEL_2] (0 0 0) PubSub "2.8.0" pubsub::numsub, "Counts the subscribers of channels.";
-    "pubsub|shardnumsub" -2 [PUBSUB LOADING STALE SINCE_LEVEL_2] (0 0 0) PubSub "7.0.0" pubsub::numsub, "Counts the subscribers of shard channels.";
-    "pubsub|numpat" 2 [PUBSUB LOADING STALE SINCE_LEVEL_2] (0 0 0) PubSub "2.8.0" pubsub::numpat, "Counts the distinct patterns that have subscribers.";
+    "pubsub|channels" -2 [PUBSUB LOADING STALE] (0 0 0) PubSub "2.8.0" pubsub::channels, "Lists the channels that have subscribers.";
+    "pubsub|shardchannels" -2 [PUBSUB LOADING STALE] (0 0 0) PubSub "7.0.0" pubsub::channels, "Lists the shard channels that have subscribers.";
+    "pubsub|numsub" -2 [PUBSUB LOADING STALE] (0 0 0) PubSub "2.8.0" pubsub::numsub, "Counts the subscribers of channels.";
+    "pubsub|shardnumsub" -2 [PUBSUB LOADING STALE] (0 0 0) PubSub "7.0.0" pubsub::numsub, "Counts the subscribers of shard channels.";
+    "pubsub|numpat" 2 [PUBSUB LOADING STALE] (0 0 0) PubSub "2.8.0" pubsub::numpat, "Counts the distinct patterns that have subscribers.";
     "pubsub|help" 2 [LOADING STALE] (0 0 0) PubSub "6.2.0" introspect::help, "Lists the subcommands.";
 
     // Cluster.

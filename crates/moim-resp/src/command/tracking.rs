@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use moim_node::membership::FeatureLevel;
 use moim_router::failure;
 
 use super::{Call, Decided, Route, syntax_error};
@@ -136,12 +135,6 @@ pub(super) fn tracking(call: &Call<'_>) -> Decided {
     let options = given.into_options(connection.tracker.borrow().as_ref().map(|it| &it.options))?;
     let node = &call.server().node;
     node.admission().map_err(|why| failure::reply(&why, connection.namespace(), node))?;
-    if node.feature_level() < FeatureLevel::LEVEL_3 {
-        return Err(Reply::error(
-            "ERR CLIENT TRACKING needs a higher feature level of the cluster; run `moim upgrade finish` once every \
-             node runs this version",
-        ));
-    }
     Ok(Route::Task(Box::pin(async move {
         connection.start_tracking(options).await.err().unwrap_or(Reply::OK)
     })))

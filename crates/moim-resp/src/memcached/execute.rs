@@ -17,7 +17,6 @@ use moim_commands::program::Access;
 use moim_commands::{Arguments, Expiry};
 use moim_core::object::ItemMeta;
 use moim_node::api::Action;
-use moim_node::membership::FeatureLevel;
 use moim_node::namespace::{Conflict, Namespaces};
 use moim_node::program::Program;
 use moim_router::Job;
@@ -87,13 +86,9 @@ fn select_namespace(connection: &Connection) -> Result<u64, Reply> {
         all.by_name(name).map(|policy| (policy.id(), policy.conflict, policy.pair_bytes_max()))
     };
     let error = match node.namespaces(look_up) {
-        _ if node.feature_level() < FeatureLevel::LEVEL_2 => {
-            "the Memcached port needs a higher feature level of the cluster; run `moim upgrade finish` once every node \
-             runs this version"
-                .to_owned()
-        }
         Some((id, Conflict::Lww, pair_bytes_max)) => {
-            let before = std::mem::replace(&mut connection.routing.session.borrow_mut().namespace, id);
+            let before =
+                std::mem::replace(&mut connection.routing.session.borrow_mut().namespace, id);
             if before != id {
                 connection.expect_replies();
             }

@@ -73,9 +73,9 @@ fn a_watched_stock_is_sold_once_whatever_else_the_transaction_does() {
 }
 
 #[test]
-fn at_level_2_watches_across_slots_still_abort_and_are_counted() {
+fn without_wide_steps_watches_across_slots_still_abort_and_are_counted() {
     on_loop(async {
-        let ports = Ports::of_level_2().await;
+        let ports = Ports::without_wide_steps().await;
         let replies = ask(&ports, &["WATCH a b", "SET b 1", "MULTI", "SET a 1", "EXEC"]).await;
         assert_eq!(replies[4], "nil*");
         let replies = ask(&ports, &["WATCH a b", "MULTI", "SET a 1", "SET b 2", "EXEC"]).await;

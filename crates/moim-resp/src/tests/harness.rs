@@ -53,10 +53,10 @@ impl Ports {
         Self::of_staged(&StagedNode::start().await, settings).await
     }
 
-    /// Over a staged node whose router takes the routes of feature level 2.
-    pub(super) async fn of_level_2() -> Self {
+    /// Over a staged node whose router uses no wide steps.
+    pub(super) async fn without_wide_steps() -> Self {
         let staged = StagedNode::start().await;
-        staged.has_level_2.set(true);
+        staged.allows_wide_steps.set(false);
         Self::of_staged(&staged, RespSettings::default()).await
     }
 

@@ -81,20 +81,6 @@ fn a_subscription_above_a_limit_is_rejected_whole() {
 }
 
 #[test]
-fn pubsub_needs_the_feature_level() {
-    on_loop(async {
-        let staged = StagedNode::start().await;
-        staged.has_level_1.set(true);
-        converse(&Ports::of_staged(&staged, RespSettings::default()).await, &[
-            "0: SUBSCRIBE a → -ERR SUBSCRIBE needs a higher feature level…",
-            "0: PUBLISH a m → -ERR PUBLISH needs a higher feature level…",
-            r#"0: EVAL "redis.pcall('publish','a','m')" 0 → -ERR PUBLISH needs a higher feature level…"#,
-        ])
-        .await;
-    });
-}
-
-#[test]
 fn a_message_does_not_overtake_the_writes_before_it() {
     on_loop(async {
         // The staged node answers reads before writes, and publishes at once.

@@ -1,10 +1,10 @@
-//! Commands that take several requests, while another client writes the same keys. At feature level 3 only `MOVE` does.
+//! Commands that take several requests, while another client writes the same keys. With wide steps only `MOVE` does.
 
 use super::harness::{Client, Ports, on_loop};
 
 /// Two clients of one node.
 async fn two_clients() -> (Client, Client) {
-    let ports = Ports::of_level_2().await;
+    let ports = Ports::without_wide_steps().await;
     (Client::connect(ports.plain).await, Client::connect(ports.plain).await)
 }
 

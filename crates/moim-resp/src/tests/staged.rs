@@ -18,7 +18,7 @@ use moim_core::ring::{Member, PartitionCount, Ring};
 use moim_core::{MachineId, NodeId};
 use moim_node::api::{Action, Failure, Intent, NotReady, Queue, ReplicaCopy, ReplicaError};
 use moim_node::consistent::Token;
-use moim_node::membership::{ClusterRecord, FeatureLevel, MemberInfo};
+use moim_node::membership::{ClusterRecord, MemberInfo};
 use moim_node::namespace::{Conflict, Namespace, Namespaces, Slots};
 use moim_node::options::Options;
 use moim_node::pubsub::ChannelRequest;
@@ -52,10 +52,7 @@ pub(crate) struct StagedNode {
     ready: Cell<bool>,
     filling: Cell<bool>,
     in_progress: Cell<usize>,
-    /// Whether the router sees feature level 1.
-    pub(crate) has_level_1: Cell<bool>,
-    /// Whether the router sees feature level 2, which has no wide steps.
-    pub(crate) has_level_2: Cell<bool>,
+    pub(crate) allows_wide_steps: Cell<bool>,
     /// The keys of the first requests, in the order in which they were answered.
     pub(crate) answered: RefCell<Vec<Bytes>>,
     pub(crate) programs_run: Cell<usize>,
@@ -106,8 +103,7 @@ impl StagedNode {
             ready: Cell::new(true),
             filling: Cell::new(false),
             in_progress: Cell::new(0),
-            has_level_1: Cell::new(false),
-            has_level_2: Cell::new(false),
+            allows_wide_steps: Cell::new(true),
             answered: RefCell::default(),
             programs_run: Cell::new(0),
             tokens_received: RefCell::default(),
@@ -265,14 +261,8 @@ impl Host for StagedNode {
         self.ready.get().then(|| self.record.borrow())
     }
 
-    fn feature_level(&self) -> FeatureLevel {
-        if self.has_level_1.get() {
-            FeatureLevel::BASE
-        } else if self.has_level_2.get() {
-            FeatureLevel::LEVEL_2
-        } else {
-            self.handle.feature_level()
-        }
+    fn allows_wide_steps(&self) -> bool {
+        self.allows_wide_steps.get()
     }
 
     fn readiness(&self) -> Result<(), Failure> {

@@ -8,7 +8,6 @@ pub mod text;
 use moim_commands::Reply;
 use moim_core::NamespaceId;
 use moim_node::api::{Failure, NotReady};
-use moim_node::membership::FeatureLevel;
 use moim_node::namespace::Namespace;
 
 use self::text::{Context, Protocol, describe};
@@ -68,8 +67,9 @@ pub(crate) fn with_slot_remedy(error: &[u8], namespace: NamespaceId, node: &Loca
 ///
 /// If the namespace has wide steps, only the cluster port rejects such a script.
 pub(crate) fn with_script_remedy(error: &[u8], namespace: NamespaceId, node: &LocalNode) -> Reply {
-    let level = node.feature_level();
-    if !node.namespaces(|all| all.get(namespace).is_some_and(|it| it.has_wide_steps(level))) {
+    if !node.allows_wide_steps()
+        || !node.namespaces(|all| all.get(namespace).is_some_and(Namespace::has_wide_steps))
+    {
         return with_slot_remedy(error, namespace, node);
     }
     let plain_port = b". Use a client without cluster mode on the plain Redis port, where a script may use any slots. \
@@ -79,8 +79,7 @@ pub(crate) fn with_script_remedy(error: &[u8], namespace: NamespaceId, node: &Lo
 
 /// Returns advice on how to put keys of a namespace into one slot.
 pub fn slot_remedy(namespace: NamespaceId, node: &LocalNode) -> String {
-    let level = node.feature_level();
-    let setting = node.namespaces(|all| all.get(namespace).map(|it| one_slot_remedy(it, level)));
+    let setting = node.namespaces(|all| all.get(namespace).map(one_slot_remedy));
     format!(
         "Give all keys one part in braces, as in {{user1}}:a and {{user1}}:b; or, {}",
         setting.unwrap_or_default()
@@ -145,15 +144,10 @@ pub fn not_ready(node: &LocalNode) -> Reply {
 }
 
 /// The commands that give a namespace one slot on a running cluster, for the end of an error message. The text is one line.
-fn one_slot_remedy(namespace: &Namespace, level: FeatureLevel) -> String {
+fn one_slot_remedy(namespace: &Namespace) -> String {
     let name = &namespace.name;
-    let raise = if level < FeatureLevel::LEVEL_2 {
-        "`moim upgrade finish` once every node runs this version, and then "
-    } else {
-        ""
-    };
     format!(
-        "to put all keys of namespace '{name}' into one slot, run {raise}`moim namespace set {name} slots=one`; the namespace \
+        "to put all keys of namespace '{name}' into one slot, run `moim namespace set {name} slots=one`; the namespace \
          must be empty for that, so if it holds keys, delete them first (FLUSHDB), or run the command for an unused database \
          (0 to 15) and point the application at it"
     )

@@ -208,10 +208,6 @@ fn not_ready(reason: NotReady) -> String {
         NotReady::Restoring => "a backup is being restored into this namespace; if `moim backup \
                                 restore` was interrupted, run it again"
             .to_owned(),
-        NotReady::NeedsUpgrade => "a consistent namespace needs a higher feature level of the \
-                                   cluster; run `moim upgrade finish` once every node runs this \
-                                   version"
-            .to_owned(),
         NotReady::CatchingUp { groups } => format!(
             "catching up in consistent namespaces: this node cannot vote in {groups} {} yet",
             if groups == 1 { "partition" } else { "partitions" }

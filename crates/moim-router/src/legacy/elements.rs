@@ -30,7 +30,7 @@ impl Runner {
     async fn run(&self, command: OwnedArguments) -> Result<EncodedReply, Reply> {
         encoded(
             Plan::command(&self.connection, &self.template, command)
-                .ignoring_limit(&self.connection)
+                .ignoring_limit()
                 .run(&self.connection)
                 .await,
         )

@@ -1,6 +1,6 @@
 //! The routes across slots that take several requests. Only each request is atomic.
 //!
-//! They serve where a wide step cannot: below feature level 3, in `siblings` namespaces, between namespaces, and beyond the
+//! They serve where a wide step cannot: in `siblings` namespaces, between namespaces, and beyond the
 //! limits of one program. The simulator does not run them.
 //!
 //! | module | commands |

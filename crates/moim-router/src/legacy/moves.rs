@@ -10,9 +10,7 @@ use moim_commands::{Content, OwnedArguments, Reply, payload, syntax_error};
 use moim_core::NamespaceId;
 use moim_core::object::{Collection, Context, Draft, Version};
 use moim_node::api::{Action, Expiry};
-use moim_node::membership::FeatureLevel;
 use moim_node::program::{Program, Watched};
-use moim_node::update::{self, Condition, Update};
 use moim_node::{Outcome, Request};
 
 use crate::answer::{mismatch, single};
@@ -260,13 +258,10 @@ impl Move {
             let restore = across::restore(&self.to.key, &collection.contents(), !self.if_missing);
             let code = code_of(connection, self.to.namespace, vec![restore], false);
             Action::Run(Box::new(Program::of(code, [])))
-        } else if self.if_missing && item.flags() != 0 {
+        } else if self.if_missing {
             let add = memcached::set_command(&self.to.key, &value, item, expiry, true);
             let code = code_of(connection, self.to.namespace, vec![add], false);
             Action::Run(Box::new(Program::of(code, [])))
-        } else if self.if_missing {
-            let condition = Condition::IfMissing;
-            Action::Update(Update::Set { value, expiry: Some(expiry), condition })
         } else {
             Action::Put { value: Draft::with_item(&value, item), expiry, context: copied.take() }
         };
@@ -275,7 +270,6 @@ impl Move {
                 *copied = Some(context);
                 Ok(true)
             }
-            Outcome::Updated(update::Reply::Set { applied, .. }) => Ok(applied),
             Outcome::Ran(ProgramResult::Done { reply, .. }) if reply.status().is_some() => Ok(true),
             Outcome::Ran(ProgramResult::Done { reply, .. }) if reply.has_code("BUSYKEY") => {
                 Ok(false)
@@ -336,16 +330,11 @@ async fn delete_if_equal(
     connection: &Connection,
 ) -> Result<bool, Reply> {
     let node = &connection.router.node;
-    // The update that older nodes need compares only the bytes, so it misses a change of the expiry.
-    let action = if source.collection.is_some() || node.feature_level() >= FeatureLevel::LEVEL_2 {
-        let delete = OwnedArguments::of(&[b"del", &*request.key]);
-        let code = code_of(connection, request.namespace, vec![delete], false);
-        Action::Run(Box::new(Program::of(code, [(request.key.clone(), source.watched.clone())])))
-    } else {
-        Action::Update(Update::DeleteIfEqual(source.version.value().cloned().ok_or_else(mismatch)?))
-    };
+    let delete = OwnedArguments::of(&[b"del", &*request.key]);
+    let code = code_of(connection, request.namespace, vec![delete], false);
+    let watched = [(request.key.clone(), source.watched.clone())];
+    let action = Action::Run(Box::new(Program::of(code, watched)));
     match node.request_silently(Request { action, ..request.clone() }).await {
-        Outcome::Updated(update::Reply::Integer(deleted)) => Ok(deleted == 1),
         Outcome::Ran(ProgramResult::Done { reply, .. }) if reply.is_error() => {
             Err(Reply::Encoded(reply))
         }
@@ -365,9 +354,10 @@ pub(crate) fn msetnx(call: &Call<'_>) -> Decided {
     let request = |key, action| call.connection.request(key, action);
     let reads: Vec<_> = pairs.keys().map(|key| request(key, Action::Get)).collect();
     let (key, value) = pairs.pop_first().expect("the table asks for a key and its value");
-    let (value, expiry) = (Bytes::copy_from_slice(value), Expiry::Default);
-    let claim = Update::Set { value, expiry: Some(expiry), condition: Condition::IfMissing };
-    let claim = request(key, Action::Update(claim));
+    let (mut claim, expiry) = (request(key, Action::Get), Expiry::Default);
+    let setnx = OwnedArguments::of(&[b"setnx", key, value]);
+    let code = code_of(call.connection, claim.namespace, vec![setnx], false);
+    claim.action = Action::Run(Box::new(Program::of(code, [])));
     let put = |(key, value)| {
         request(key, Action::Put { value: call.router().node.draft(value), expiry, context: None })
     };
@@ -378,10 +368,7 @@ pub(crate) fn msetnx(call: &Call<'_>) -> Decided {
         let check = |outcome| goes_on(outcome, namespace, node);
         let written = async {
             node.for_each(reads, check).await?;
-            let key = claim.key.clone();
             check(node.request(claim).await)?;
-            node.announce(namespace, Class::New, "new", &key);
-            node.announce(namespace, Class::String, "set", &key);
             node.all(others).await.into_iter().try_for_each(check)
         };
         written.await.map_or_else(|reply| reply, |()| Reply::Integer(1))
@@ -392,10 +379,10 @@ pub(crate) fn msetnx(call: &Call<'_>) -> Decided {
 fn goes_on(outcome: Outcome, namespace: NamespaceId, node: &LocalNode) -> Result<(), Reply> {
     match outcome {
         Outcome::Found(found) if found.versions.is_empty() => Ok(()),
-        Outcome::Written { .. } | Outcome::Updated(update::Reply::Set { applied: true, .. }) => {
-            Ok(())
-        }
-        Outcome::Found(_) | Outcome::Updated(_) => Err(Reply::Integer(0)),
+        Outcome::Written { .. } => Ok(()),
+        Outcome::Found(_) => Err(Reply::Integer(0)),
+        Outcome::Ran(ProgramResult::Done { reply, .. }) if reply.integer() == Some(1) => Ok(()),
+        Outcome::Ran(ProgramResult::Done { reply, .. }) => Err(Reply::Encoded(reply)),
         Outcome::Failed(failure) => Err(failure::reply(&failure, namespace, node)),
         _ => Err(mismatch()),
     }

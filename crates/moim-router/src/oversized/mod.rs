@@ -15,7 +15,6 @@ mod detached;
 use moim_commands::Reply;
 use moim_commands::program::StepLimit;
 use moim_node::Request;
-use moim_node::membership::FeatureLevel;
 use moim_node::program::Program;
 
 use self::detached::detach;
@@ -63,8 +62,7 @@ pub(crate) async fn run(
         return steps::run(&detached, code.commands, watched.collect(), Division::BySlot).await;
     }
     if copy::is_copy(&code) {
-        let has_staging = connection.router.node.feature_level() >= FeatureLevel::LEVEL_3;
-        return if has_staging { copy::run(connection, template, code).await } else { rejection };
+        return copy::run(connection, template, code).await;
     }
     // These limits hold on every route. A move without a wide step could lose its element.
     let arguments = code.commands[0].borrow();

@@ -13,7 +13,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use moim_commands::program::{ScriptCall, keys_of, no_script, sha1_hex};
-use moim_commands::{Arguments, OwnedArguments, Reply};
+use moim_commands::{Arguments, KEYS_MAX, OwnedArguments, Reply};
 use moim_core::NamespaceId;
 use moim_core::ring::hash_tag;
 use moim_node::api::{Action, Expiry};
@@ -23,7 +23,6 @@ use moim_node::{Outcome, Request};
 use self::reach::Reach;
 use self::well_known::WELL_KNOWN;
 use crate::keyspace::Walk;
-use crate::program::keys_max;
 use crate::{Call, Connection, Decided, Plan, Role, Route, Router, failure};
 
 /// The most scripts that a node caches. It evicts the oldest first.
@@ -267,13 +266,12 @@ fn plan(
         return Err(cross_slot(connection, template.namespace));
     }
     let plan = Plan::command(connection, &template, command);
-    let limit = keys_max(&connection.router.node);
-    if plan.keys().len() > limit {
+    if plan.keys().len() > KEYS_MAX {
         return Err(Reply::error(format!(
-            "ERR a script may name {limit} keys, and this one names more"
+            "ERR a script may name {KEYS_MAX} keys, and this one names more"
         )));
     }
-    plan.with_texts(vec![text], &connection.router)
+    Ok(plan.with_texts(vec![text]))
 }
 
 /// The error for a script that names keys of several slots.

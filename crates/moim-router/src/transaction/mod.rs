@@ -12,14 +12,15 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use moim_commands::program::{ScriptCall, keys_of};
 use moim_commands::table::Group;
-use moim_commands::{Arguments, Flag, MoreKeys, OwnedArguments, Reply, WRITTEN_ELEMENTS_MAX, sort};
+use moim_commands::{
+    Arguments, Flag, KEYS_MAX, MoreKeys, OwnedArguments, Reply, WRITTEN_ELEMENTS_MAX, sort,
+};
 use moim_node::api::Action;
 use moim_node::program;
 use moim_node::{Outcome, Request};
 
 use self::steps::Division;
 use crate::answer::mismatch;
-use crate::program::keys_max;
 use crate::session::{WATCHED_MAX, Watched};
 use crate::table::Command;
 use crate::{
@@ -129,7 +130,7 @@ pub(crate) fn exec(call: &Call<'_>) -> Decided {
         for command in &commands {
             connection.client.track_queued(command.borrow());
         }
-        return single.into_job(&connection, commands, watched).map(Route::One);
+        return Ok(Route::One(single.into_job(&connection, commands, watched)));
     }
     connection.executing_bytes.set(kept_bytes);
     Ok(Route::Task(Box::pin(async move {
@@ -198,8 +199,7 @@ impl Single {
             lanes.extend(keys_of(arguments).map(|key| connection.scope_of(namespace, key)));
         }
         let first = lanes.first().filter(|lane| lane.0 == namespace)?;
-        let fits =
-            lanes.len() <= keys_max(&connection.router.node) && elements <= WRITTEN_ELEMENTS_MAX;
+        let fits = lanes.len() <= KEYS_MAX && elements <= WRITTEN_ELEMENTS_MAX;
         (fits && lanes.iter().all(|lane| lane == first)).then_some(single)
     }
 
@@ -208,10 +208,10 @@ impl Single {
         connection: &Connection,
         commands: Vec<OwnedArguments>,
         watched: Vec<Watched>,
-    ) -> Result<Job, Reply> {
+    ) -> Job {
         let template = connection.request(&[], Action::Get);
         let watched = watched.into_iter().map(|watched| (watched.key, watched.seen)).collect();
         let plan = Plan::transaction(connection, &template, commands, watched);
-        Ok(plan.with_texts(self.texts, &connection.router)?.divisible().into_job(self.role))
+        plan.with_texts(self.texts).divisible().into_job(self.role)
     }
 }

@@ -13,7 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use moim_commands::program::{NoScripts, ScriptCall, Unfinished, keys_of, reply_too_large};
 use moim_commands::{
-    Arguments, EncodedReply, Flag, Held, Keys, OwnedArguments, Refusal, Reply, WRITTEN_ELEMENTS_MAX,
+    Arguments, EncodedReply, Flag, Held, KEYS_MAX, Keys, OwnedArguments, Refusal, Reply,
+    WRITTEN_ELEMENTS_MAX,
 };
 use moim_core::NamespaceId;
 use moim_node::Request;
@@ -26,7 +27,7 @@ use crate::legacy::across::Writes;
 use crate::legacy::atomic;
 use crate::legacy::split::Split;
 use crate::order::LaneId;
-use crate::program::{keys_max, rules_of};
+use crate::program::rules_of;
 use crate::session::Watched;
 use crate::table::Command;
 use crate::{Connection, Plan, Role, code_of, oversized, route, script};
@@ -186,7 +187,7 @@ impl Execution<'_> {
         let items = self.items.iter().filter(|it| it.template.namespace == home.0);
         let keys: BTreeSet<&[u8]> =
             items.flat_map(Item::keys).chain(watched.iter().map(|it| &*it.key)).collect();
-        keys.len() > keys_max(&self.connection.router.node)
+        keys.len() > KEYS_MAX
     }
 
     /// Switches to [`Division::BySlot`]. Returns false if that changes no step.
@@ -230,7 +231,7 @@ impl Execution<'_> {
         self.use_template(&session);
         let is_wide =
             members.iter().any(|(at, split)| split.is_none() && self.items[*at].kind == Kind::Wide);
-        let mut plan = self.plan(&members, watched)?;
+        let mut plan = self.plan(&members, watched);
         let reply = if is_wide && !self.connection.may_span(home.0) {
             plan.run_across(self.connection, Writes::Home(home)).await
         } else {
@@ -260,7 +261,7 @@ impl Execution<'_> {
         }
         let members: Vec<_> = members.into_iter().map(|at| (at, None)).collect();
         let watched = watched.into_iter().map(|it| (it.key, it.seen)).collect();
-        let reply = self.plan(&members, watched)?.run(self.connection).await;
+        let reply = self.plan(&members, watched).run(self.connection).await;
         for ((at, _), reply) in members.into_iter().zip(elements(&reply).ok_or(reply)?) {
             self.answer(at, Reply::Encoded(reply));
         }
@@ -274,9 +275,8 @@ impl Execution<'_> {
             watched.iter().map(|it| (self.scope_of(it.namespace, &it.key), it)).collect();
         sorted.sort_by_key(|(LaneId(namespace, slot), _)| (*namespace, *slot));
         let pattern = self.connection.request(&[], Action::Get);
-        let slots = sorted
-            .chunk_by(|one, other| one.0 == other.0)
-            .flat_map(|slot| slot.chunks(keys_max(node)));
+        let slots =
+            sorted.chunk_by(|one, other| one.0 == other.0).flat_map(|slot| slot.chunks(KEYS_MAX));
         let requests: Vec<Request> = slots
             .map(|slot| {
                 let template = Request { namespace: slot[0].0.0, ..pattern.clone() };
@@ -426,11 +426,7 @@ impl Execution<'_> {
                     .extend(keys.into_iter().filter(|_| is_here || item.kind == Kind::Connection));
             }
         }
-        if named.len() > keys_max(&self.connection.router.node) {
-            (Vec::new(), false)
-        } else {
-            (members, is_whole)
-        }
+        if named.len() > KEYS_MAX { (Vec::new(), false) } else { (members, is_whole) }
     }
 
     /// The keys of other slots that the main step uses, because a command that cannot be divided ties them to the home
@@ -488,7 +484,7 @@ impl Execution<'_> {
         &self,
         members: &[(usize, Option<Split>)],
         watched: Vec<(Bytes, moim_node::program::Watched)>,
-    ) -> Result<Plan, Reply> {
+    ) -> Plan {
         let (mut commands, mut texts) = (Vec::new(), Vec::new());
         for (at, split) in members {
             let item = &self.items[*at];
@@ -505,7 +501,7 @@ impl Execution<'_> {
             commands,
             watched,
         );
-        plan.with_texts(texts, &self.connection.router)
+        plan.with_texts(texts)
     }
 
     /// Runs the commands before this position that have no reply yet.
@@ -560,12 +556,12 @@ impl Execution<'_> {
             return Vec::new();
         }
         let is_wide = matches!(first.kind, Kind::Slot(LaneId(_, None)));
-        let (limit, mut keys, mut elements) = (keys_max(&self.connection.router.node), 0, 0);
+        let (mut keys, mut elements) = (0, 0);
         let mut fits = |item: &Item| {
             (keys, elements) = (keys + item.keys().len(), elements + item.added_elements());
             item.kind == first.kind
                 && (item.template.r, item.template.w) == (first.template.r, first.template.w)
-                && keys <= limit
+                && keys <= KEYS_MAX
                 && (!is_wide || elements <= WRITTEN_ELEMENTS_MAX)
         };
         let is_passed = |item: &Item| {
@@ -576,10 +572,7 @@ impl Execution<'_> {
     }
 
     async fn run_together(&mut self, members: Vec<(usize, Option<Split>)>) {
-        let reply = match self.plan(&members, Vec::new()) {
-            Ok(plan) => plan.run(self.connection).await,
-            Err(error) => error,
-        };
+        let reply = self.plan(&members, Vec::new()).run(self.connection).await;
         if oversized::limit_of(&reply).is_some() && self.divide_by_slot() {
             return;
         }

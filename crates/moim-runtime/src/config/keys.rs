@@ -414,7 +414,7 @@ pub(super) const NAMESPACE_KEYS: &[Key<NamespaceConfig>] = &[
     ),
     key!(
         read_leases,
-        "Whether an owner may answer repeated reads alone. Writes then wait once for up to 250 ms when an owner fails, and reads depend on the speed of the clocks. It needs feature level 3, and an available namespace with conflict = 'lww'."
+        "Whether an owner may answer repeated reads alone. Writes then wait once for up to 250 ms when an owner fails, and reads depend on the speed of the clocks. It needs an available namespace with conflict = 'lww'."
     ),
     key!(
         mode,

@@ -5,7 +5,7 @@
 //!
 //! The running script triggers the pings. A process that is stopped or hangs therefore sends none.
 //!
-//! Peers bypass a stalled leader much sooner than they skip a silent one. So at feature level 3 the node also announces
+//! Peers bypass a stalled leader much sooner than they skip a silent one. So the node also announces
 //! that it is busy, after a few milliseconds.
 
 use std::cell::Cell;
@@ -32,8 +32,8 @@ pub(crate) struct BusyPings {
     has_pinged: Cell<bool>,
     /// A pass that is shorter than this announces nothing.
     notice_delay: Duration,
-    /// When the next announcement is due, or `None` if the peers may not understand one.
-    notice_due: Cell<Option<Instant>>,
+    /// When the next announcement is due.
+    notice_due: Cell<Instant>,
 }
 
 impl BusyPings {
@@ -48,28 +48,24 @@ impl BusyPings {
             due: Cell::new(Instant::now()),
             has_pinged: Cell::new(false),
             notice_delay: Duration::from_millis((options.late_ms / 2).into()),
-            notice_due: Cell::new(None),
+            notice_due: Cell::new(Instant::now()),
         }
     }
 
     /// Records that a pass of the node's loop begins.
     pub(crate) fn begin_pass(&self, now: Instant) {
         self.due.set(self.due.get().max(now + self.delay));
-    }
-
-    /// Lets the pass that begins announce that the node is busy.
-    pub(crate) fn allow_notices(&self, now: Instant) {
-        self.notice_due.set(self.notice_due.get().max(Some(now + self.notice_delay)));
+        self.notice_due.set(self.notice_due.get().max(now + self.notice_delay));
     }
 
     /// Pings the peers if that is due.
     pub(crate) fn on_progress(&self, now: Instant) {
-        if self.notice_due.get().is_some_and(|due| due <= now)
+        if self.notice_due.get() <= now
             && let Some(links) = self.links.upgrade()
         {
             let busy_ms = u32::try_from(2 * self.interval.as_millis()).unwrap_or(u32::MAX);
             links.send_to_all(&Message::Fence(Box::new(FenceMessage::Busy(busy_ms))));
-            self.notice_due.set(Some(now + self.interval));
+            self.notice_due.set(now + self.interval);
         }
         if now < self.due.get() {
             return;

@@ -215,6 +215,18 @@ impl Links {
         })
     }
 
+    /// Returns the hellos of the nodes that answer at this address. It starts no link, so a hello is not authenticated.
+    pub async fn hellos_at(&self, address: &str) -> Vec<Hello> {
+        let places = tokio::net::lookup_host(address).await.into_iter().flatten();
+        let mut hellos = Vec::new();
+        for place in places {
+            let Ok(socket) = connect(place).await else { continue };
+            let heard = hello::in_time(self.receive_first_hello(&mut Stream::from(socket))).await;
+            hellos.extend(heard.map(|theirs| theirs.hello));
+        }
+        hellos
+    }
+
     /// Whether a hello comes from another process with this node's id.
     fn is_duplicate(&self, hello: &Hello) -> bool {
         hello.info.member.node == self.own && hello.run != self.run
@@ -251,7 +263,7 @@ impl Links {
         if self.is_cut_from(node, self.is_far(&theirs.hello)) {
             return Ok(Attempt::Failed("cut off for an experiment".to_owned()));
         }
-        // Founders of release 2 would count a joiner as one of them, and never finish.
+        // A joiner has nothing to learn from a founder that has no cluster yet.
         if theirs.hello.cluster.is_none() && !theirs.hello.joins && (self.hello)().joins {
             let peer = format!("the peer at {}", theirs.hello.info.peer_address);
             self.report(

@@ -4,12 +4,11 @@
 //! so. Otherwise it sends its hello with an offer. The dialing side then chooses:
 //!
 //! 1. TLS with the configured certificates, if both sides have one.
-//! 2. TLS with a throwaway certificate, if both versions support it and at least one side wants it.
+//! 2. TLS with a throwaway certificate, if at least one side wants it.
 //! 3. Plain text.
 //!
 //! After a TLS handshake the connection starts anew inside TLS. A failed handshake never falls back
-//! to plain text. The proof of the secret covers the offer, so an attacker cannot remove it. At
-//! feature level 3, all versions that are admitted support the second choice.
+//! to plain text. The proof of the secret covers the offer, so an attacker cannot remove it.
 
 use moim_node::membership::Hello;
 use moim_node::wire::{self, Greeting, Throwaway, TlsOffer};

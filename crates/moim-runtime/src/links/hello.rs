@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use moim_core::codec::DecodeError;
-use moim_node::membership::{FeatureLevel, Hello, HelloRejection, Proof};
+use moim_node::membership::{Hello, HelloRejection, Proof};
 use moim_node::wire::{self, Greeting, HELLO_BYTES_MAX, LENGTH_BYTES};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -39,8 +39,6 @@ pub(super) enum HelloError {
     TooManyGuesses,
     /// The peer's protocol version is no longer supported.
     TooOld(u16),
-    /// The peer's protocol version is too old for the cluster's feature level.
-    BelowLevel(u16, FeatureLevel),
     /// The other side requires TLS, and this node has it off.
     NoTlsHere,
     /// This node requires TLS, and the other side has it off.
@@ -71,7 +69,6 @@ impl fmt::Display for HelloError {
                 "it does not use TLS, and node.tls is 'required' here: give that node a certificate, or use \
                  'optional' until all nodes have one",
             ),
-            Self::BelowLevel(protocol, level) => HelloRejection::Level(*protocol, *level).fmt(f),
             Self::NoSecretHere => {
                 write!(f, "it asks for the cluster's secret, and this node has none: {SAME_SECRET}")
             }
@@ -101,7 +98,6 @@ impl HelloError {
                 | Self::NoSecretThere
                 | Self::OtherSecret
                 | Self::TooOld(_)
-                | Self::BelowLevel(..)
                 | Self::NoTlsHere
                 | Self::NoTlsThere
                 | Self::Tls(HandshakeError::Tls(_))

@@ -6,30 +6,20 @@ use moim_node::wire;
 use super::Links;
 use super::hello::{self, HelloError, SentHello};
 use super::link::Link;
-use super::secret::{Expected, Hellos, KeyExchange, Speaker};
+use super::secret::{Hellos, KeyExchange, Speaker};
 use super::trust::Method;
 use crate::net::{SharedStream, Stream};
 
-/// The part of the proofs that remains after the dialing side has sent its hello.
-pub(super) enum PendingProof {
-    /// The peer's proof is due.
-    Direct(Expected),
-    /// The peer's shares are due, followed by the proofs of both sides.
-    KeyExchange(KeyExchange),
-}
+/// The part of the proofs that remains after the dialing side has sent its hello: the peer's shares, and then the proofs of
+/// both sides.
+pub(super) struct PendingProof(KeyExchange);
 
 impl PendingProof {
     /// Completes the proofs.
     pub(super) async fn complete(self, reader: &mut SharedStream) -> Result<(), HelloError> {
         hello::in_time(async {
-            let expected = match self {
-                Self::Direct(expected) => expected,
-                Self::KeyExchange(exchange) => {
-                    let (proof, expected) = exchange.finish(&hello::hear_proof(reader).await?)?;
-                    hello::say_proof(&mut reader.get(), &proof)?;
-                    expected
-                }
-            };
+            let (proof, expected) = self.0.finish(&hello::hear_proof(reader).await?)?;
+            hello::say_proof(&mut reader.get(), &proof)?;
             expected.check(&hello::hear_proof(reader).await?)
         })
         .await
@@ -51,13 +41,9 @@ impl Links {
         let hellos = Hellos { accepting: &theirs.frame, dialing: &own.frame, binding: &binding };
         let (proof, pending) = match method {
             Method::Impossible => (Proof::NoSecret, None),
-            Method::Direct => {
-                let (proof, expected) = self.trust.direct_proofs(Speaker::Dialing, hellos);
-                (proof, Some(PendingProof::Direct(expected)))
-            }
             Method::KeyExchange => {
                 let exchange = self.trust.key_exchange(Speaker::Dialing, hellos)?;
-                (exchange.shares(), Some(PendingProof::KeyExchange(exchange)))
+                (exchange.shares(), Some(PendingProof(exchange)))
             }
         };
         let mut frames = own.frame.to_vec();

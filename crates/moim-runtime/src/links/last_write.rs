@@ -5,8 +5,8 @@ use moim_node::wire;
 
 use crate::out::Out;
 
-/// The front of the last write that was encoded. It is reused for each owner that gets the same budget. At feature
-/// level 3 the budget is a deadline on the owner's clock, so it usually differs.
+/// The front of the last write that was encoded. It is reused for each owner that gets the same budget. The
+/// budget is a deadline on the owner's clock, so it usually differs.
 #[derive(Debug, Default)]
 pub(super) struct LastWrite {
     op: Option<(OpId, u32)>,

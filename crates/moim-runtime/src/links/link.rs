@@ -53,8 +53,6 @@ pub(super) struct Link {
     pub(super) is_far: bool,
     /// Whether the peer is in a cluster, by its hello.
     pub(super) has_cluster: bool,
-    /// The peer's protocol version.
-    pub(super) protocol: u16,
     /// The hash of the peer's cluster settings.
     pub(super) agreed: Option<u64>,
     /// The peer address in the peer's hello.
@@ -116,7 +114,6 @@ impl Link {
             dialed,
             is_far,
             has_cluster: hello.cluster.is_some(),
-            protocol: hello.protocol,
             agreed: hello.agreed,
             advertised: hello.info.peer_address.clone(),
             opened: Instant::now(),

@@ -322,7 +322,6 @@ impl Links {
         if let Some(local) = self.local.get() {
             local.shard.introduce((self.hello)());
         }
-        self.trust.raise_level(record.level);
         let address = |info: &MemberInfo| (info.member.node, info.peer_address.clone());
         let before = self.members.replace(record.members.iter().map(address).collect());
         let has_gone = |named: &String| {

@@ -35,9 +35,9 @@ pub struct ReportRequest {
 }
 
 impl Links {
-    /// Returns the peer's protocol version, if a link to it stands.
-    pub fn protocol_of(&self, peer: NodeId) -> Option<u16> {
-        self.peers.borrow().get(&peer).filter(|link| link.stands()).map(|link| link.protocol)
+    /// Whether a link to the peer stands.
+    pub fn has_link_to(&self, peer: NodeId) -> bool {
+        self.peers.borrow().get(&peer).is_some_and(|link| link.stands())
     }
 
     /// Requests the report at an HTTP path from the server of a peer.
@@ -102,7 +102,7 @@ impl Links {
 
     fn send_report(&self, peer: NodeId, frame: &Frame) -> Result<(), String> {
         let link = self.peers.borrow().get(&peer).cloned();
-        let link = link.filter(|link| link.stands() && link.protocol >= report::SINCE);
+        let link = link.filter(|link| link.stands());
         let link = link.ok_or("its peer connection was closed")?;
         let sent = link.push_report(frame).and_then(|_is_first| link.flush());
         sent.map(|bytes| self.count_sent(bytes)).inspect_err(|why| self.close(&link, why))

@@ -16,8 +16,6 @@
 //!
 //! A stranger can test one guess for each share that it sends, and learns nothing that would let it
 //! test more guesses offline. A node that accepts two secrets sends a share for each.
-//!
-//! Release 2 has no key exchange. Its proof is an HMAC over the hellos alone.
 
 use curve25519_dalek::ristretto::{CompressedRistretto, RistrettoPoint};
 use curve25519_dalek::scalar::Scalar;
@@ -94,11 +92,6 @@ impl Secret {
         Self(Code::new_from_slice(&key.finalize().into_bytes()).expect(ANY_LENGTH))
     }
 
-    /// Returns the proof for a peer that has no key exchange.
-    pub(super) fn prove(&self, speaker: Speaker, hellos: Hellos<'_>) -> Proof {
-        Proof::Code(digest(self.code(speaker.label(), hellos)))
-    }
-
     /// Computes the HMAC over both hellos. Each frame begins with its length, so their concatenation is unambiguous.
     fn code(&self, label: &[u8], hellos: Hellos<'_>) -> Code {
         let code = self.0.clone();
@@ -171,16 +164,10 @@ impl Contribution {
 }
 
 impl Expected {
-    /// Returns the proofs to accept from a peer that has no key exchange.
-    pub(super) fn new(secrets: &[Secret], speaker: Speaker, hellos: Hellos<'_>) -> Self {
-        Self(secrets.iter().map(|secret| secret.code(speaker.label(), hellos)).collect())
-    }
-
     /// Checks the peer's proof. Codes are compared in constant time.
     pub(super) fn check(self, proof: &Proof) -> Result<(), HelloError> {
-        let mut expected = self.0.into_iter();
+        let expected = self.0.into_iter();
         let is_valid = match proof {
-            Proof::Code(code) => expected.any(|it| it.verify_slice(code).is_ok()),
             Proof::Codes(codes) => {
                 expected.zip(codes).any(|(it, code)| it.verify_slice(code).is_ok())
             }
@@ -209,11 +196,6 @@ mod tests {
 
     const HELLOS: Hellos<'_> = Hellos { accepting: b"a", dialing: b"d", binding: b"" };
 
-    fn holds(secret: &str, speaker: Speaker, hellos: Hellos<'_>) -> bool {
-        let proof = Secret::new("s").prove(Speaker::Dialing, HELLOS);
-        Expected::new(&[Secret::new(secret)], speaker, hellos).check(&proof).is_ok()
-    }
-
     fn exchange(secrets: &str, role: Speaker, hellos: Hellos<'_>) -> KeyExchange {
         let secrets: Vec<_> = secrets.split(' ').map(Secret::new).collect();
         KeyExchange::new(&secrets, role, hellos).unwrap()
@@ -225,16 +207,6 @@ mod tests {
         let (proof_a, expected_by_a) = a.finish(&shares_b).unwrap();
         let (proof_b, expected_by_b) = b.finish(&shares_a).unwrap();
         (expected_by_a.check(&proof_b).is_ok(), expected_by_b.check(&proof_a).is_ok())
-    }
-
-    #[test]
-    fn a_proof_holds_for_one_secret_one_speaker_and_these_hellos() {
-        assert!(holds("s", Speaker::Dialing, HELLOS));
-        assert!(!holds("t", Speaker::Dialing, HELLOS));
-        assert!(!holds("s", Speaker::Accepting, HELLOS));
-        assert!(!holds("s", Speaker::Dialing, Hellos { accepting: b"b", ..HELLOS }));
-        assert!(!holds("s", Speaker::Dialing, Hellos { dialing: b"e", ..HELLOS }));
-        assert!(!holds("s", Speaker::Dialing, Hellos { binding: b"b", ..HELLOS }));
     }
 
     #[test]
@@ -258,6 +230,12 @@ mod tests {
         assert_eq!(accepted(dialing(), dialing()), (false, false));
         let elsewhere = exchange("s", Speaker::Accepting, Hellos { dialing: b"e", ..HELLOS });
         assert_eq!(accepted(elsewhere, dialing()), (false, false));
+        for hellos in [Hellos { accepting: b"b", ..HELLOS }, Hellos { binding: b"b", ..HELLOS }] {
+            assert_eq!(
+                accepted(exchange("s", Speaker::Accepting, hellos), dialing()),
+                (false, false)
+            );
+        }
     }
 
     /// A proof that followed from the secret and public values alone would allow offline guessing.

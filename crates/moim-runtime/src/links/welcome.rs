@@ -67,12 +67,9 @@ impl Links {
         }
         if let Some(refusal) = self.refusal_of_duplicate(&theirs).await {
             self.log_refused(from, &duplicate_id(&theirs));
-            // An older version would take any frame as the confirmation of its link.
-            if theirs.protocol >= moim_node::membership::DUPLICATES_SINCE {
-                let mut frame = Vec::new();
-                wire::encode(&refusal, &mut frame);
-                hello::say_at_once(stream, &frame).ok();
-            }
+            let mut frame = Vec::new();
+            wire::encode(&refusal, &mut frame);
+            hello::say_at_once(stream, &frame).ok();
             return None;
         }
         Some(theirs)
@@ -92,7 +89,6 @@ impl Links {
                 return Err(HelloError::NoSecretHere);
             }
             Method::Impossible => return Ok(theirs.hello),
-            Method::Direct => self.trust.direct_proofs(Speaker::Accepting, hellos),
             Method::KeyExchange => {
                 let shares = hello::hear_proof(stream).await?;
                 let exchange = self.trust.key_exchange(Speaker::Accepting, hellos)?;

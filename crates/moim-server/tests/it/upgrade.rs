@@ -52,37 +52,19 @@ fn config(home: &Path) -> Config {
 }
 
 #[test]
-fn an_old_cluster_keeps_its_level_and_format_until_the_upgrade_is_finished() {
+fn an_old_cluster_starts_at_level_3_and_marks_its_directory() {
     let home = tempfile::tempdir().unwrap();
     old_directory(home.path());
     let format_file = home.path().join("format.toml");
-    let has_format = |number: u32| {
-        fs::read_to_string(&format_file).unwrap().contains(&format!("disk_format = {number}\n"))
-    };
     let mut with_one_slot = config(home.path());
     with_one_slot.add_namespace("7:slots=one").unwrap();
-    let start = |config: Config| {
-        let running = Server::open(config).unwrap().spawn().unwrap();
-        let at = running.addresses().http;
-        until("it serves", || http::call(at, "GET", "/readyz", b"").unwrap().status == 200);
-        (running, at)
-    };
-
-    let refused = Server::open(with_one_slot.clone()).unwrap().spawn();
-    let refused = refused.and_then(|running| running.stop(Stop::Gently)).unwrap_err().to_string();
-    assert!(refused.contains("moim upgrade finish"), "{refused}");
-    let (running, at) = start(config(home.path()));
-    let refused = http::call(at, "PUT", "/v1/namespaces/7", br#"{"slots": "one"}"#).unwrap();
-    assert!(refused.status == 409 && refused.text().contains("moim upgrade finish"));
-    assert!(has_format(2));
-    assert_eq!(http::call(at, "POST", "/v1/upgrade/finish", b"").unwrap().status, 200);
-    assert!(has_format(4));
-    running.stop(Stop::Gently).unwrap();
-
-    // A mark that could not be written is written at the next start, and the configuration is followed now.
-    fs::write(&format_file, "disk_format = 2\n").unwrap();
-    let (running, at) = start(with_one_slot);
-    assert!(has_format(4));
+    let running = Server::open(with_one_slot).unwrap().spawn().unwrap();
+    let at = running.addresses().http;
+    until("it serves", || http::call(at, "GET", "/readyz", b"").unwrap().status == 200);
+    assert!(fs::read_to_string(&format_file).unwrap().contains("disk_format = 5\n"));
+    let finished = http::call(at, "POST", "/v1/upgrade/finish", b"").unwrap();
+    assert!(finished.status == 200 && finished.text().contains(r#""level":3"#));
+    // Only a record of level 3 can hold this setting.
     until("namespace 7 has one slot", || {
         http::call(at, "GET", "/v1/namespaces/7", b"").unwrap().text().contains(r#""slots":"one""#)
     });
@@ -102,7 +84,7 @@ fn data_of_the_first_version_is_served() {
         assert_eq!(get("key:13").status, 404, "it was deleted");
         running.stop(Stop::Gently).unwrap();
         let format = fs::read_to_string(home.path().join("format.toml")).unwrap();
-        assert!(format.contains("disk_format = 2\n"), "{format}");
+        assert!(format.contains("disk_format = 5\n"), "{format}");
         assert!(!data.join("CURRENT").exists(), "the old tables are gone");
     }
 }

@@ -49,10 +49,9 @@ fn examine(client: &Node, nodes: &[document::Node], first: &Answer, timeout: Dur
             Silence::Failed(error) | Silence::Tls(error) | Silence::NoReport(error) => {
                 error.clone()
             }
-            Silence::Unauthorized
-            | Silence::PasswordWithheld
-            | Silence::OlderVersion
-            | Silence::Stranger(_) => "another server answers there".to_owned(),
+            Silence::Unauthorized | Silence::PasswordWithheld | Silence::Stranger(_) => {
+                "another server answers there".to_owned()
+            }
         };
         closed.push(ClosedAddress { port: "http", address: address.clone(), error });
         answer = Ok(first.clone());

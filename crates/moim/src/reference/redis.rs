@@ -46,14 +46,6 @@ pub(super) fn page() -> Page {
             page.add(format!("```text\n{OWN_SYNTAX}\n```"));
         }
     }
-    let mut newer: Vec<_> = CommandReference::all()
-        .iter()
-        .filter(|it| it.needs_upgrade)
-        .map(|it| display_name(it.name))
-        .collect();
-    newer.sort();
-    page.add("## During an upgrade");
-    page.add(format!("A cluster at an older [feature level](../operations/upgrades.md) can reject these commands: {}.", code_list(newer)));
     page.add("## Rejected commands");
     page.add("The error reply to each of these commands gives the reason.");
     let rejected = CommandReference::rejected().iter().map(|(names, reason)| {

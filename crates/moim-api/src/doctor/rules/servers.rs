@@ -21,14 +21,13 @@ pub fn no_node_answers(silences: &[(String, Silence)]) -> Vec<Finding> {
                  name the HTTP address of another node with --addr.",
             ),
             Silence::Tls(error) => super::certificates::failed_handshake(error),
-            Silence::Unauthorized
-            | Silence::PasswordWithheld
-            | Silence::OlderVersion
-            | Silence::Stranger(_) => Finding::critical(
-                Check::Password,
-                "The password is missing or wrong.",
-                GIVE_PASSWORD,
-            ),
+            Silence::Unauthorized | Silence::PasswordWithheld | Silence::Stranger(_) => {
+                Finding::critical(
+                    Check::Password,
+                    "The password is missing or wrong.",
+                    GIVE_PASSWORD,
+                )
+            }
         };
         finding.at(address)
     };
@@ -62,13 +61,6 @@ pub(super) fn silent(survey: &Survey) -> Vec<Finding> {
                 address_remedy("peer"),
             ),
             Silence::Tls(error) => super::certificates::failed_handshake(error),
-            Silence::OlderVersion => Finding::note(
-                Check::Versions,
-                format!(
-                    "Node {id} runs an older version, which sends no reports to other servers. It was not checked."
-                ),
-                "Upgrade it. Until then, `moim doctor` can check it.",
-            ),
             Silence::NoReport(error) if is_up => Finding::warning(
                 Check::NotReady,
                 format!(

@@ -305,12 +305,8 @@ fn servers_that_were_not_sent_the_password_count_as_running() {
 #[test]
 fn a_connected_server_without_a_report_is_not_reported_as_down() {
     let mut survey = healthy(3);
-    survey.servers[1].answer = Err(Silence::OlderVersion);
     survey.servers[2].answer = Err(Silence::NoReport("the request timed out".to_owned()));
-    assert_findings(
-        &survey,
-        &[(Warning, Check::NotReady, "sent no report"), (Note, Check::Versions, "older version")],
-    );
+    assert_findings(&survey, &[(Warning, Check::NotReady, "sent no report")]);
 }
 
 #[test]

@@ -15,7 +15,6 @@ use super::keys::Key;
 use super::{BYTES_MAX, Batch};
 use crate::consensus::shared::Context;
 use crate::group::RowWrite;
-use crate::membership::FeatureLevel;
 use crate::mutations::{Mutation, PageMutation};
 use crate::stored::StoredObject;
 use crate::turn::Turn;
@@ -94,7 +93,7 @@ impl Batch {
         conversion: &mut Conversion,
         cx: &mut Context<'_>,
     ) {
-        if !self.makes_entry() || cx.turn.feature_level() < FeatureLevel::LEVEL_3 {
+        if !self.makes_entry() {
             return;
         }
         let is_large = |slot: &Key| slot.stored.as_ref().and_then(Header::large).is_some();

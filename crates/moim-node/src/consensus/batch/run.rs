@@ -393,8 +393,7 @@ impl Batch {
 
     pub(super) fn new_keys(&self, key: &[u8], pair_bytes_max: u64, turn: &Turn) -> Keys {
         let policy = turn.placement.policy(self.place.namespace);
-        let rules = policy
-            .map_or_else(Rules::default, |it| it.rules(it.slot_of(key), turn.feature_level()));
+        let rules = policy.map_or_else(Rules::default, |it| it.rules(it.slot_of(key)));
         let collection_bytes_max = turn.options.collection_bytes_max;
         let rules = Rules {
             collection_bytes_max,
@@ -407,7 +406,6 @@ impl Batch {
         };
         let mut keys = Keys::new(rules).with_id_lane(IdLane::FIRST_OWNER);
         keys.set_notifier(turn.notifier(self.place.namespace));
-        keys.allow_publishing(true);
         keys
     }
 

@@ -18,8 +18,6 @@
 //! `mending` restores an object that was set aside if the refill does not replace it. An object without another owner
 //! stays in place, with the rows that are left. `replay` records which writes each damaged copy may have lost.
 //!
-//! Below feature level 3 nothing is set aside. Such a collection is deleted, and guesses are trusted.
-//!
 //! No counter is reused. Epochs and ids of rows include a random number of the run. The node's peers raise its
 //! generation and its batch number, as after the loss of a whole disk.
 
@@ -40,7 +38,6 @@ use self::replay::{Recorder, Replay};
 use crate::consensus::salvage as groups;
 use crate::copies::RefillTerms;
 use crate::keyspace::{self, StoredTrees};
-use crate::membership::FeatureLevel;
 use crate::namespace::{Namespace, Namespaces};
 use crate::stored::StoredObject;
 use crate::wire::StoredVotes;
@@ -138,12 +135,11 @@ impl<'a> Salvage<'a> {
     ) -> Result<Option<Repaired>, StorageError> {
         let record = engine.get(Family::Meta, keyspace::META_RECORD)?;
         let record = record.and_then(|record| crate::wire::decode_record(record).ok());
-        let sets_aside = record.as_ref().is_some_and(|it| it.level >= FeatureLevel::LEVEL_3);
-        let report = if sets_aside { &report.with_wrong_guesses() } else { report };
+        let report = &report.with_wrong_guesses();
         if report.is_lossless() {
             return Ok(None);
         }
-        let guessed = report.guesses.iter().filter(|_| sets_aside).flat_map(|guess| &guess.writes);
+        let guessed = report.guesses.iter().flat_map(|guess| &guess.writes);
         self.doubtful_rows.extend(guessed.clone().filter_map(rows_of));
         let guessed = guessed.filter_map(|write| match write {
             Write::Put { family: Family::Data, key, value } => Some((key.clone(), value.clone())),
@@ -174,12 +170,8 @@ impl<'a> Salvage<'a> {
             lacks_change || ranges.iter().any(|range| is_lost(report, range))
         };
         let is_only_copy = &|key: &Bytes| is_only_copy(key) == Some(true);
-        let doubts = Doubts {
-            may_lack_rows: &may_lack_rows,
-            is_only_copy,
-            guessed: guessed.collect(),
-            sets_aside,
-        };
+        let doubts =
+            Doubts { may_lack_rows: &may_lack_rows, is_only_copy, guessed: guessed.collect() };
         let mut pass = Pass::new(engine, all_partitions().filter(is_lacking).collect(), doubts)?;
         scan(engine, Family::Data, (Bytes::new(), keyspace::data_end()), |page| {
             (self.progress)(page.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum());

@@ -28,8 +28,6 @@ pub(super) struct Doubts<'a> {
     pub(super) is_only_copy: &'a dyn Fn(&Bytes) -> bool,
     /// The keys and values whose correction may be wrong.
     pub(super) guessed: BTreeSet<(Bytes, Bytes)>,
-    /// Whether such objects are set aside. Otherwise they are deleted.
-    pub(super) sets_aside: bool,
 }
 
 /// A pass over all objects.
@@ -135,9 +133,7 @@ impl<'a> Pass<'a> {
         }
         let (family, aside) = (Family::Meta, keyspace::set_aside_key(key));
         let earlier = self.engine.get(family, &aside)?.and_then(|it| StoredObject::decode(it).ok());
-        if self.doubts.sets_aside
-            && earlier.is_none_or(|it| it.header.written() <= header.written())
-        {
+        if earlier.is_none_or(|it| it.header.written() <= header.written()) {
             self.apply(vec![Write::Put { family, key: aside, value: encoded }])?;
             self.stubs_aside
                 .extend(header.large().map(|stub| (key.clone(), (stub.clone(), false))));
@@ -211,7 +207,6 @@ impl<'a> Pass<'a> {
                 // Discarding the entry must not delete the rows of an object that is in place.
                 if let Some((place, ..)) = keyspace::place_of(&data_key)
                     && let Ok(StoredObject { header, .. }) = StoredObject::decode(value)
-                    && self.doubts.sets_aside
                     && header.large().is_none_or(|it| {
                         self.named_rows.insert(keyspace::rows_of_stub(&data_key, it).0)
                     })
@@ -245,9 +240,7 @@ impl<'a> Pass<'a> {
             Ok(())
         })?;
         let (mut batch, damaged) = groups::mark(&stored, &self.groups, &self.lacking, version);
-        if self.doubts.sets_aside {
-            self.record_losses(&damaged, recorder)?;
-        }
+        self.record_losses(&damaged, recorder)?;
         // Staged rows have no stub, so they were deleted.
         let (from, to) = keyspace::staged_range();
         batch.push(Write::DeleteRange { family: Family::Meta, from, to });
@@ -324,7 +317,6 @@ mod tests {
                     may_lack_rows: &|_, _| true,
                     is_only_copy: &|_| false,
                     guessed: BTreeSet::new(),
-                    sets_aside: true,
                 };
                 let stub = engine.get(family, &key).unwrap().unwrap();
                 Pass::new(engine, BTreeSet::new(), doubts)

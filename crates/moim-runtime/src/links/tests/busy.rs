@@ -25,7 +25,6 @@ fn a_long_pass_is_announced_before_the_node_can_be_late() {
             a.links.stats().sent_bytes > before
         };
         pings.begin_pass(began);
-        pings.allow_notices(began);
         assert_eq!((0..200).filter(sends).collect::<Vec<_>>(), [6, 25, 106, 125]);
     });
 }
@@ -41,9 +40,12 @@ fn a_long_pass_pings_once_per_interval_unless_the_node_is_cut_off() {
             a.links.stats().sent_bytes > before
         };
         pings.begin_pass(began);
-        assert_eq!((0..400).filter(sends).collect::<Vec<_>>(), [25, 125, 225, 325]);
+        assert_eq!(
+            (0..400).filter(sends).collect::<Vec<_>>(),
+            [6, 25, 106, 125, 206, 225, 306, 325]
+        );
         assert!(pings.take_pinged() && !pings.take_pinged());
-        until("the pings arrive", || b.count(1) == (1, 0, 4)).await;
+        until("the pings arrive", || b.count(1) == (1, 0, 8)).await;
         a.links.cut(Cut::All);
         assert_eq!((400..800).find(sends), None);
     });

@@ -1,8 +1,7 @@
 //! Tests of which peers get a link to a node that has a secret.
 
-use moim_node::membership::{FeatureLevel, PROTOCOL_MIN, Proof};
+use moim_node::membership::{PROTOCOL_MIN, Proof};
 
-use super::super::secret::{Expected, Hellos, Secret, Speaker};
 use super::*;
 
 /// The time that an end has to close a rejected connection. It exceeds the timeout of a hello.
@@ -23,14 +22,10 @@ async fn unencrypted(id: u64) -> Rc<End> {
 
 /// Makes this end a member of a cluster of 1, 2 and 3.
 fn in_cluster(end: &End) {
-    in_cluster_at(end, FeatureLevel::BASE);
-}
-
-fn in_cluster_at(end: &End, level: FeatureLevel) {
     let members: Vec<_> = (1..=3).map(|id| hello(id, id).info).collect();
     let ring = members.iter().map(|info| info.member.clone()).collect();
     let ring = Ring::found(PartitionCount::DEFAULT, ring, 2).unwrap();
-    end.links.adopt(&ClusterRecord { level, ..ClusterRecord::new(1, ring, members) });
+    end.links.adopt(&ClusterRecord::new(1, ring, members));
     // No node listens at those addresses.
     end.links.dial(&[]);
 }
@@ -135,38 +130,6 @@ fn reflected_and_replayed_proofs_are_rejected() {
     });
 }
 
-fn of_release_2(id: u64, challenge: Option<[u8; 32]>) -> SentHello {
-    SentHello::new(Hello { protocol: PROTOCOL_MIN, challenge, ..hello(id, id) })
-}
-
-#[test]
-fn a_peer_of_release_2_is_linked_with_a_direct_proof() {
-    run(async {
-        let (a, secret) = (exposed(1, "s").await, [Secret::new("s")]);
-        in_cluster(&a);
-        let mut stream = TcpStream::connect(&a.address).await.unwrap();
-        let (theirs, own) =
-            (hello::hear(&mut stream).await.unwrap(), of_release_2(2, Some([7; 32])));
-        let hellos = Hellos { accepting: &theirs.frame, dialing: &own.frame, binding: &[] };
-        let proof = proof_frame(&secret[0].prove(Speaker::Dialing, hellos));
-        stream.write_all(&[&own.frame[..], &proof].concat()).await.unwrap();
-        let answer = hello::hear_proof(&mut stream).await.unwrap();
-        Expected::new(&secret, Speaker::Accepting, hellos).check(&answer).unwrap();
-        until("the dialing peer is linked", || a.linked(2)).await;
-
-        // On loopback, release 2 sends no challenge but answers one.
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        a.links.dial(&[(listener.local_addr().unwrap().to_string(), None)]);
-        let ((mut stream, _), own) = (listener.accept().await.unwrap(), of_release_2(3, None));
-        stream.write_all(&own.frame).await.unwrap();
-        let theirs = hello::hear(&mut stream).await.unwrap();
-        let hellos = Hellos { accepting: &own.frame, dialing: &theirs.frame, binding: &[] };
-        let proof = proof_frame(&secret[0].prove(Speaker::Accepting, hellos));
-        stream.write_all(&[proof, frame(&Message::Pong)].concat()).await.unwrap();
-        until("the dialed peer is linked", || a.linked(3)).await;
-    });
-}
-
 /// Asserts that the sender of a hello gets neither a link nor a proof, whichever side dials.
 async fn assert_rejected(end: &End, old: &SentHello, remedy: &str) {
     assert!(answer_to(end, |_| old.frame.to_vec()).await.is_empty());
@@ -183,22 +146,15 @@ async fn assert_rejected(end: &End, old: &SentHello, remedy: &str) {
 }
 
 #[test]
-fn a_peer_of_release_2_is_rejected_once_the_level_is_raised() {
+fn a_member_before_version_0_4_is_rejected_with_or_without_a_secret() {
     run(async {
-        let a = exposed(1, "s").await;
-        in_cluster_at(&a, FeatureLevel::LEVEL_2);
-        assert_rejected(&a, &of_release_2(2, Some([7; 32])), "upgrade that node").await;
-    });
-}
-
-#[test]
-fn a_member_of_release_1_is_rejected_with_or_without_a_secret() {
-    run(async {
-        let old = SentHello::new(Hello { protocol: 0x0101, agreed: None, ..hello(2, 2) });
-        for secret in ["s", ""] {
+        for (protocol, agreed, secret) in
+            [(0x0101, None, "s"), (0x0101, None, ""), (0x0105, Some(0), "s"), (0x0106, Some(0), "")]
+        {
+            let old = SentHello::new(Hello { protocol, agreed, ..hello(2, 2) });
             let a = exposed(1, secret).await;
             in_cluster(&a);
-            assert_rejected(&a, &old, "stop all servers that run 0.1.0").await;
+            assert_rejected(&a, &old, "`moim upgrade finish`").await;
         }
     });
 }
@@ -209,7 +165,7 @@ fn strangers_without_a_proof_hear_a_hello_and_no_more() {
         let a = exposed(1, "s").await;
         in_cluster(&a);
         let hello = || said(2, 2).to_vec();
-        let code = proof_frame(&Proof::Code([0; 32]));
+        let code = proof_frame(&Proof::Codes(vec![[0; 32]]));
         for behind in [&frame(&Message::Pong)[..], &code, &[0xff; 40], &[0, 0, 0, 0], &code[..9]] {
             let mut stream = TcpStream::connect(&a.address).await.unwrap();
             hello::hear(&mut stream).await.unwrap();
@@ -228,10 +184,12 @@ fn a_stranger_who_guesses_fast_gets_no_more_answers_and_the_node_still_dials_out
     run(async {
         let (a, b) = (exposed(1, "s").await, exposed(2, "s").await);
         let stranger = Hello { protocol: PROTOCOL_MIN, challenge: Some([1; 32]), ..hello(9, 9) };
-        let guess =
-            [&SentHello::new(stranger).frame[..], &proof_frame(&Proof::Code([0; 32]))].concat();
+        let share = curve25519_dalek::constants::RISTRETTO_BASEPOINT_COMPRESSED.to_bytes();
+        let proofs =
+            [Proof::Shares(vec![share]), Proof::Codes(vec![[0; 32]])].map(|it| proof_frame(&it));
+        let guess = [&SentHello::new(stranger).frame[..], &proofs.concat()].concat();
         let mut answers = 0;
-        while answer_to(&a, |_| guess.clone()).await == proof_frame(&Proof::OtherSecret) {
+        while answer_to(&a, |_| guess.clone()).await.ends_with(&proof_frame(&Proof::OtherSecret)) {
             answers += 1;
             assert!(answers < 1_000, "there is no limit");
         }

@@ -135,7 +135,7 @@ impl RedisConnection {
             if !command.takes(arguments.len()) {
                 return Err(wrong_arity(command.name));
             }
-            self.routing.check_levels(command, arguments)?;
+            self.routing.check_levels(command)?;
             Ok((command, self.routing.must_queue(command)?))
         });
         let session = &self.routing.session;
