@@ -11,7 +11,8 @@ use moim_api::document::Cancellation;
 use moim_core::NamespaceId;
 use moim_core::ring::{Copies, Member};
 use moim_node::membership::Change;
-use moim_node::{Input, Node, Survey};
+use moim_node::status::changes::Survey;
+use moim_node::{Input, Node};
 use tokio::time::{Instant, sleep};
 
 use super::change_check::{assess, survey};

@@ -14,9 +14,8 @@ use moim_node::Node;
 use moim_node::api::{Failure, NotReady};
 use moim_node::consistent::GroupsView;
 use moim_node::membership::{ClusterRecord, LOSS_WAIT_MS, Loss, MemberInfo, PROTOCOL};
-use moim_node::redundancy::CopyCounts;
 use moim_node::status::{
-    MemberState, MemberView, PeerState, PeerView, TransferView, WriteRetryView,
+    CopyCounts, MemberState, MemberView, PeerState, PeerView, TransferView, WriteRetryView,
 };
 use moim_runtime::metrics;
 use moim_storage::EngineStats;

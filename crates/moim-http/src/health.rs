@@ -5,8 +5,7 @@ use std::rc::Rc;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
 use moim_node::Node;
-use moim_node::redundancy::CopyCounts;
-use moim_node::status::{MemberState, MemberView};
+use moim_node::status::{CopyCounts, MemberState, MemberView};
 use moim_runtime::metrics::{self, Metric, MetricKind, Sample, count};
 
 use super::cluster::engine_stats;

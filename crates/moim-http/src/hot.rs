@@ -15,7 +15,7 @@ use moim_commands::acl::Rights;
 use moim_core::ring::{Copies, Member, Partition, Ring};
 use moim_core::{NamespaceId, NodeId};
 use moim_node::api::{Action, HeatAnswer, Intent};
-use moim_node::heat::{self, HeatReport};
+use moim_node::status::heat::{self, HeatReport};
 use moim_node::{Node, Outcome, Request};
 use moim_runtime::metrics::count;
 

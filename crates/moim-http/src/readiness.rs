@@ -2,14 +2,14 @@
 //!
 //! `/healthz` fails only if restarting the server is the remedy. It never depends on other servers,
 //! because a restart would not help then. `/readyz` succeeds only if every node of this server can
-//! serve. [`moim_node::availability`] explains how that depends on the other members.
+//! serve. The node's module `availability` explains how that depends on the other members.
 
 use std::rc::Rc;
 
 use hyper::StatusCode;
 use moim_node::Node;
 use moim_node::api::{Failure, Intent, NotReady};
-use moim_node::availability::Outage;
+use moim_node::status::Outage;
 
 use super::neighbours;
 use super::problem::{Kind, Refusal};

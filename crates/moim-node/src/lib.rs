@@ -40,9 +40,8 @@
 //! | [`salvage`] | repairing a disk that has lost some records, before the node starts |
 //! | [`gossip`], `peers` | which members are alive, and which are reachable |
 //! | `drain` | telling peers that the server is stopping |
-//! | [`heat`] | a node's load, and its hottest keys and partitions |
+//! | `heat` | a node's load, and its hottest keys and partitions |
 //! | [`rate_limiter`], `overload` | throttling background work, and shedding load |
-//! | [`redundancy`], [`availability`] | how many copies are live, and whether the node can serve |
 //! | [`mutations`] | deliberate bugs that test the simulator |
 //! | [`status`] | snapshots of the node's state |
 
@@ -66,7 +65,7 @@ mod fence;
 pub mod fenced;
 pub mod gossip;
 pub mod group;
-pub mod heat;
+mod heat;
 mod invalidation;
 pub mod keyspace;
 mod latency;
@@ -113,5 +112,4 @@ pub mod wire;
 
 pub use api::{Effect, Input, Now, Outcome, Request, RequestId};
 pub use boot::{Boot, BootError};
-pub use node::{Node, availability, redundancy, salvage};
-pub use ring_change::{Assessment, Obstacle, Survey, Waiting, holds_keys};
+pub use node::{Node, salvage};

@@ -171,3 +171,37 @@ pub(crate) fn scaled(value: u64, part: u64, whole: u64) -> u64 {
     let scaled = (u128::from(value) * u128::from(part)).checked_div(u128::from(whole));
     u64::try_from(scaled.unwrap_or(0)).unwrap_or(u64::MAX)
 }
+
+/// A number of values and their bytes, or a difference of those.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Size {
+    pub(crate) keys: i64,
+    pub(crate) bytes: i64,
+    /// The part of `bytes` that stays on disk after the values have expired.
+    pub(crate) lasting_bytes: i64,
+}
+
+impl Size {
+    #[inline]
+    pub(crate) fn plus(self, other: Self) -> Self {
+        Self {
+            keys: self.keys.wrapping_add(other.keys),
+            bytes: self.bytes.wrapping_add(other.bytes),
+            lasting_bytes: self.lasting_bytes.wrapping_add(other.lasting_bytes),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn negative(self) -> Self {
+        Self {
+            keys: self.keys.wrapping_neg(),
+            bytes: self.bytes.wrapping_neg(),
+            lasting_bytes: self.lasting_bytes.wrapping_neg(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn expired(self) -> Self {
+        Self { bytes: self.lasting_bytes, ..Self::default() }
+    }
+}

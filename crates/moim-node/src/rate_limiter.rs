@@ -25,62 +25,7 @@
 
 use crate::latency::{FADE_AT, Latencies};
 use crate::options::Options;
-
-/// The kind of background work.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reason {
-    /// Delivering a write that an owner missed.
-    Hint,
-    /// Comparing replicas and transferring their differences.
-    Repair,
-    /// Filling a replica that lost its disk, or a new owner.
-    Refill,
-    /// Scanning local data to rebuild trees or to drop what is expired or stable.
-    Sweep,
-}
-
-/// Every reason, in the order of [`RateLimiterView::shares`].
-pub const REASONS: [Reason; 4] = [Reason::Hint, Reason::Repair, Reason::Refill, Reason::Sweep];
-
-impl Reason {
-    /// Returns the name used in metrics and on status pages.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Hint => "hint",
-            Self::Repair => "repair",
-            Self::Refill => "refill",
-            Self::Sweep => "sweep",
-        }
-    }
-
-    const fn at(self) -> usize {
-        match self {
-            Self::Hint => 0,
-            Self::Repair => 1,
-            Self::Refill => 2,
-            Self::Sweep => 3,
-        }
-    }
-
-    /// Returns its relative share of the rate when several kinds of work compete. Refill gets the most, because a copy
-    /// of all the node's data is missing until it ends. A sweep can wait.
-    fn weight(self) -> u64 {
-        match self {
-            Self::Hint => 4,
-            Self::Repair => 2,
-            Self::Refill => 8,
-            Self::Sweep => 1,
-        }
-    }
-}
-
-const _: () = {
-    let mut at = 0;
-    while at < REASONS.len() {
-        assert!(REASONS[at].at() == at, "a reason's index must match `REASONS`");
-        at += 1;
-    }
-};
+use crate::status::background::{REASONS, RateLimiterView, Reason, ShareView, tolerated_ms};
 
 /// The limiter's answer to a request to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,38 +103,6 @@ struct Share {
     credited_ms: u64,
     asked_ms: Option<u64>,
     view: ShareView,
-}
-
-/// The totals for one kind of work since the node started.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ShareView {
-    /// Messages granted.
-    pub grants: u64,
-    /// Bytes granted.
-    pub bytes: u64,
-    /// The number of times that it was told to wait.
-    pub waits: u64,
-}
-
-/// A snapshot of the limiter's state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RateLimiterView {
-    /// The total rate that background work may use.
-    pub rate_bytes_per_second: u64,
-    /// The p99 of client requests in the last window, in milliseconds.
-    pub p99_ms: Option<u32>,
-    /// The p99 of client requests when no background work was running.
-    pub quiet_p99_ms: Option<u32>,
-    /// The totals for each kind of work, in the order of [`REASONS`].
-    pub shares: [ShareView; REASONS.len()],
-}
-
-impl RateLimiterView {
-    /// Whether client latency is higher than usual, or `None` if there are no client requests.
-    pub fn is_suffered_by_clients(&self) -> Option<bool> {
-        let usual_ms = self.quiet_p99_ms;
-        self.p99_ms.map(|p99_ms| usual_ms.is_none_or(|usual_ms| p99_ms > tolerated_ms(usual_ms)))
-    }
 }
 
 impl RateLimiter {
@@ -270,9 +183,9 @@ impl RateLimiter {
         let active = |other: &&Reason| {
             self.shares[other.at()].asked_ms.is_some_and(|at| mono_ms < at + ACTIVE_MS)
         };
-        let weights: u64 = REASONS.iter().filter(active).map(|other| other.weight()).sum();
-        assert!(weights >= reason.weight(), "the caller's weight is missing");
-        let part = (self.rate() * reason.weight() / weights).max(1);
+        let weights: u64 = REASONS.iter().filter(active).map(|other| weight(*other)).sum();
+        assert!(weights >= weight(reason), "the caller's weight is missing");
+        let part = (self.rate() * weight(reason) / weights).max(1);
         if reason == Reason::Refill { part.max(self.refill_min) } else { part }
     }
 
@@ -330,9 +243,15 @@ impl RateLimiter {
     }
 }
 
-/// Returns the highest acceptable p99: a tenth above the usual one, plus a millisecond for the clock's resolution.
-fn tolerated_ms(quiet_p99_ms: u32) -> u32 {
-    quiet_p99_ms + quiet_p99_ms / 10 + 1
+/// Returns a reason's relative share of the rate when several kinds of work compete. Refill gets the most, because a copy
+/// of all the node's data is missing until it ends. A sweep can wait.
+fn weight(reason: Reason) -> u64 {
+    match reason {
+        Reason::Hint => 4,
+        Reason::Repair => 2,
+        Reason::Refill => 8,
+        Reason::Sweep => 1,
+    }
 }
 
 impl Share {

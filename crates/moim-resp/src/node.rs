@@ -169,12 +169,12 @@ impl ServerNode {
     }
 
     /// The reason why the node cannot serve although it has started and has its data.
-    pub(crate) fn outage(&self) -> Option<moim_node::availability::Outage> {
+    pub(crate) fn outage(&self) -> Option<moim_node::status::Outage> {
         self.handle().view(moim_node::Node::outage)
     }
 
     /// The live copies of a namespace's partitions, once there is a ring.
-    pub(crate) fn copy_counts(&self, name: &str) -> Option<moim_node::redundancy::CopyCounts> {
+    pub(crate) fn copy_counts(&self, name: &str) -> Option<moim_node::status::CopyCounts> {
         let groups = self.handle().view(moim_node::Node::copy_counts);
         groups.into_iter().find(|counts| counts.namespaces.iter().any(|known| known == name))
     }

@@ -7,7 +7,8 @@ use moim_core::NamespaceId;
 use moim_node::api::{Action, ReplicaError};
 use moim_node::membership::Change;
 use moim_node::namespace::Namespace;
-use moim_node::{Input, Node, Outcome, Request, Survey};
+use moim_node::status::changes::Survey;
+use moim_node::{Input, Node, Outcome, Request};
 
 use crate::handle::NodeHandle;
 

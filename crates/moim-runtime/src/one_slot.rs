@@ -68,7 +68,10 @@ async fn attempt(handle: &NodeHandle, policy: &Namespace) -> Result<(), NotSwitc
         if handle.view(is_cancelled) {
             let known = handle.view(|node| node.check_change(&change)).err();
             return Err(NotSwitched::Refused(known.unwrap_or_else(|| {
-                format!("a member did not answer, or {}", moim_node::holds_keys(&policy.name))
+                format!(
+                    "a member did not answer, or {}",
+                    moim_node::status::changes::holds_keys(&policy.name)
+                )
             })));
         }
     }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use moim_node::BootError;
-use moim_node::gossip::Duplicate;
+use moim_node::membership::Duplicate;
 use moim_runtime::config::ConfigError;
 use moim_storage::StorageError;
 

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use moim_node::{Node, Waiting};
+use moim_node::Node;
+use moim_node::status::changes::Waiting;
 use moim_runtime::handle::NodeHandle;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info, warn};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use moim_node::Input;
-use moim_node::heat::Usage;
+use moim_node::status::heat::Usage;
 use moim_runtime::handle::NodeHandle;
 use moim_storage::Engine;
 use tokio::time::sleep;

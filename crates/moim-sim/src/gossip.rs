@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::ring::Member;
 use moim_core::{MachineId, NodeId};
-use moim_node::gossip::entry::{GossipEntry, Heartbeat};
 use moim_node::gossip::{Gossip, GossipMessage, OwnState, Reach};
 use moim_node::membership::MemberInfo;
 use moim_node::message::Message;
+use moim_node::message::gossip::{GossipEntry, Heartbeat};
 use moim_node::options::Options;
 use moim_node::status::MemberState;
 use moim_node::wire;

@@ -31,10 +31,10 @@ use crate::api::{ListedPage, ReplicaError};
 use crate::copies::ScanNeed;
 use crate::exchange::{Answer, BulkChunk, ExchangeQuestion, SOON_MS, Terms};
 use crate::keyspace;
-use crate::rate_limiter::{Grant, Reason};
+use crate::rate_limiter::Grant;
+use crate::status::background::Reason;
 use crate::target::Asker;
-use crate::turn::Turn;
-use crate::turn::{NOTHING, Timer};
+use crate::turn::{NOTHING, Timer, Turn};
 
 /// The fewest entries that are read for one answer.
 const WHOLE_ENTRIES_MIN: usize = 16;

@@ -19,9 +19,9 @@ use super::{
 use crate::api::ListedPage;
 use crate::exchange::{ChunkOfEntries, ExchangeQuestion, last_whole_hash};
 use crate::keyspace;
-use crate::rate_limiter::{Grant, Reason};
-use crate::turn::Timer;
-use crate::turn::Turn;
+use crate::rate_limiter::Grant;
+use crate::status::background::Reason;
+use crate::turn::{Timer, Turn};
 
 /// A contiguous range of key hashes in one tree where the two replicas differ.
 #[derive(Debug)]

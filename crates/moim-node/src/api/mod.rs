@@ -18,9 +18,9 @@ pub use self::outcome::{
 };
 pub use self::request::{Action, Request};
 use crate::consistent::Token;
-use crate::heat::Usage;
 use crate::membership::{Change, ClusterRecord, Hello, Settings};
 use crate::message::Message;
+use crate::status::heat::Usage;
 
 /// The time of a turn, supplied by the server or the simulator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,8 +11,8 @@ use moim_core::ring::Partition;
 
 use super::{Failure, ReplicaError};
 use crate::consistent::Changes;
-use crate::heat::HeatReport;
 use crate::objects::Objects;
+use crate::status::heat::HeatReport;
 use crate::update::Reply;
 
 /// The result of a request.

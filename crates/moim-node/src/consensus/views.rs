@@ -11,8 +11,8 @@ use super::group::Group;
 use super::voters::Voters;
 use crate::api::ReplicaError;
 use crate::consistent::GroupsView;
-use crate::heat::Fitness;
 use crate::message::ValueSums;
+use crate::status::heat::Fitness;
 use crate::status::{TransferReason, TransferView};
 use crate::turn::Turn;
 

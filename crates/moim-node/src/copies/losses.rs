@@ -14,44 +14,33 @@ use moim_core::{NamespaceId, NodeId};
 
 use super::Copies;
 use crate::exchange::RUN_PARTITIONS;
+use crate::keyspace::RefillTerms;
 use crate::namespace::Namespace;
 use crate::placement::Placement;
 
-/// The rules of a refill. They are stored with its partitions.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent flags on disk")]
-pub(crate) struct RefillTerms {
-    /// Whether it is enough to compare with all other owners, even if they have lost data too.
-    pub(crate) accepts_loss: bool,
-    /// Whether the node has kept the undamaged records of its partitions.
-    pub(crate) is_salvaged: bool,
-    /// Whether the salvage has set objects aside. `mending` must restore or discard them before their partition serves.
-    pub(crate) has_set_aside: bool,
-    /// Whether the disk is known to be lost or old. A founder that gets its first record late also refills, but has lost nothing.
-    pub(crate) is_disk_lost: bool,
+/// Returns the partitions that a refill can include. Salvaged data without another copy waits for a forced recovery.
+pub(super) fn refillable(
+    terms: RefillTerms,
+    placement: &Placement,
+) -> impl Iterator<Item = Partition> {
+    placement
+        .owned()
+        .filter(move |&at| waits(terms) || terms.has_set_aside || placement.has_co_owner(at))
 }
 
-impl RefillTerms {
-    /// Returns the partitions that a refill can include. Salvaged data without another copy waits for a forced recovery.
-    pub(super) fn partitions(self, placement: &Placement) -> impl Iterator<Item = Partition> {
-        placement
-            .owned()
-            .filter(move |&at| self.waits() || self.has_set_aside || placement.has_co_owner(at))
-    }
+/// Whether only a forced recovery can end the refill of a salvaged partition, because a namespace has no other copy.
+/// A joining owner does not count, because it gets its data from this node. Loaded scripts do not count either.
+pub(super) fn needs_recovery(terms: RefillTerms, placement: &Placement, at: Partition) -> bool {
+    // The removal of the other owners has accepted the loss of their copies, but not the damage to this one.
+    let is_only_copy = |policy: &Namespace| {
+        placement.other_owners(at, policy).iter().all(|&owner| placement.is_gone(owner))
+    };
+    waits(terms) && held_namespaces(placement, at).any(is_only_copy)
+}
 
-    /// Whether only a forced recovery can end the refill of a salvaged partition, because a namespace has no other copy.
-    /// A joining owner does not count, because it gets its data from this node. Loaded scripts do not count either.
-    pub(super) fn needs_recovery(self, placement: &Placement, at: Partition) -> bool {
-        // The removal of the other owners has accepted the loss of their copies, but not the damage to this one.
-        let is_only_copy = |policy: &Namespace| {
-            placement.other_owners(at, policy).iter().all(|&owner| placement.is_gone(owner))
-        };
-        self.waits() && held_namespaces(placement, at).any(is_only_copy)
-    }
-
-    fn waits(self) -> bool {
-        self.is_salvaged && !self.accepts_loss
-    }
+/// Whether salvaged data without another copy must wait for a forced recovery.
+fn waits(terms: RefillTerms) -> bool {
+    terms.is_salvaged && !terms.accepts_loss
 }
 
 /// Returns the namespaces that can have keys of a partition on this node.

@@ -36,13 +36,13 @@ use moim_core::ring::{Partition, SLOTS};
 pub(crate) use bulk_cursors::{BulkCursors, ScanNeed};
 pub(crate) use comparisons::Comparisons;
 use inherited::Inherited;
-pub(crate) use losses::RefillTerms;
 pub(crate) use progress::{Progress, Track};
 pub(crate) use refill::Refill;
 pub(crate) use rejoin::RejoinCheck;
 
 use crate::exchange::RUN_PARTITIONS;
 use crate::keyspace;
+use crate::keyspace::RefillTerms;
 use crate::placement::Placement;
 
 /// The state of this node's replicas. See the module's documentation.
@@ -179,7 +179,7 @@ impl Copies {
         self.keep_lost(|place| placement.record().is_none() || placement.owns_place(place));
         // A salvage may have lost the record. Its refill keeps its terms until the record is back.
         if let Some(refill) = self.refill.as_mut().filter(|_| placement.record().is_some()) {
-            let owned: BTreeSet<_> = refill.terms.partitions(placement).collect();
+            let owned: BTreeSet<_> = losses::refillable(refill.terms, placement).collect();
             refill.keep(|partition| owned.contains(&partition));
             refill.block_unshared(placement);
         }
@@ -247,7 +247,7 @@ impl Copies {
         for partition in placement.owned() {
             self.note_lost(terms, partition, placement);
         }
-        self.refill = Refill::new(terms.partitions(placement));
+        self.refill = Refill::new(losses::refillable(terms, placement));
         if let Some(refill) = &mut self.refill {
             refill.terms = terms;
             refill.block_unshared(placement);

@@ -23,8 +23,9 @@ use moim_core::merkle::Place;
 use moim_core::quorum::Level;
 use moim_core::ring::Partition;
 
-use super::RefillTerms;
+use super::losses::needs_recovery;
 use crate::keyspace;
+use crate::keyspace::RefillTerms;
 use crate::namespace::{Namespace, SCRIPTS};
 use crate::owners::Owners;
 use crate::placement::Placement;
@@ -180,7 +181,7 @@ impl Refill {
         if is_move
             || self.terms.accepts_loss
             || (is_enough(placement, partition, compared, false, false)
-                && !self.terms.needs_recovery(placement, partition))
+                && !needs_recovery(self.terms, placement, partition))
         {
             self.end_comparisons(partition, placement);
         } else {
@@ -247,7 +248,7 @@ impl Refill {
     pub(super) fn block_unshared(&mut self, placement: &Placement) {
         let terms = self.terms;
         let is_unshared =
-            |&at: &Partition| !placement.has_co_owner(at) || terms.needs_recovery(placement, at);
+            |&at: &Partition| !placement.has_co_owner(at) || needs_recovery(terms, placement, at);
         self.exhausted.extend(self.pending.keys().copied().filter(is_unshared));
         if terms.accepts_loss && terms.has_set_aside {
             self.accept_loss(placement);

@@ -5,10 +5,9 @@
 //! clock was ahead. The node therefore raises its own generation above it. A leftover state does not react, but a live
 //! process raises its generation in turn. After [`ANSWERS`] such reactions, the process that started later gives way.
 
-use moim_core::NodeId;
-
-use super::entry::{GossipEntry, Heartbeat};
 use super::{Gossip, News};
+use crate::membership::Duplicate;
+use crate::message::gossip::{GossipEntry, Heartbeat};
 
 /// The number of reactions from another run that prove that it is alive. One is not enough, because several generations
 /// of a dead run may still be circulating.
@@ -19,27 +18,6 @@ const ANSWERS: u32 = 3;
 pub(super) struct OtherRun {
     run: u32,
     answers: u32,
-}
-
-/// The error that another process is running with this node's id.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Duplicate {
-    /// The duplicated id.
-    pub node: NodeId,
-    /// The other process's peer address, if known.
-    pub peer_address: Option<String>,
-}
-
-impl std::fmt::Display for Duplicate {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "another process is already running as node {}", self.node)?;
-        if let Some(address) = &self.peer_address {
-            write!(f, " at {address}")?;
-        }
-        f.write_str(
-            ": a data directory was copied. To add a server, start it with an empty data directory and --join",
-        )
-    }
 }
 
 impl Gossip {

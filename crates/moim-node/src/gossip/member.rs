@@ -1,9 +1,9 @@
 //! This node's view of one other member: the latest state received from it, and when that arrived.
 
-use super::entry::{GossipEntry, PublishedState, Suspicion};
 use super::phi::{Intervals, Thresholds};
 use crate::api::BatchId;
 use crate::membership::MemberInfo;
+use crate::message::gossip::{GossipEntry, PublishedState, Suspicion};
 use crate::status::MemberState;
 
 /// The gossip state of one other member.

@@ -27,7 +27,6 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`entry`] | the state that members gossip |
 //! | `member` | this node's view of one member |
 //! | [`phi`] | how long a silence must be to raise suspicion |
 //! | `spread` | which entries to send to which peers |
@@ -35,7 +34,6 @@
 //! | `duplicate` | detecting two live processes with one id |
 
 mod duplicate;
-pub mod entry;
 mod member;
 pub mod phi;
 mod random;
@@ -51,16 +49,15 @@ use moim_core::NodeId;
 use moim_core::clock::Hlc;
 
 use self::duplicate::OtherRun;
-use self::entry::{GossipEntry, Heartbeat, PublishedState};
 use self::member::Member;
 use self::phi::Thresholds;
 use self::random::SplitMix64;
 use crate::api::BatchId;
-use crate::membership::MemberInfo;
+use crate::membership::{Duplicate, MemberInfo};
+use crate::message::gossip::{GossipEntry, Heartbeat, PublishedState};
 use crate::mutations::Mutation;
 use crate::options::Options;
 
-pub use self::duplicate::Duplicate;
 pub use self::spread::GossipMessage;
 
 /// Each gossip hop adds the period divided by this number to the minimum deviation of the phi detector. In measurements

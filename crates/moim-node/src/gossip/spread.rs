@@ -3,8 +3,8 @@
 
 use moim_core::NodeId;
 
-use super::entry::{GossipEntry, Suspicion};
 use super::{Gossip, OwnState, Reach};
+use crate::message::gossip::{GossipEntry, Suspicion};
 use crate::options::Options;
 use crate::status::MemberState;
 

@@ -2,8 +2,8 @@ use moim_core::ring::Member as Placed;
 use moim_core::{MachineId, NodeId};
 use proptest::prelude::*;
 
-use super::entry::{GossipEntry, Heartbeat, PublishedState, Suspicion};
 use super::*;
+use crate::message::gossip::{GossipEntry, Heartbeat, PublishedState, Suspicion};
 use crate::status::MemberState;
 
 const START_MS: u64 = 1_000_000;

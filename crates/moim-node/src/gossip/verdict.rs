@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_core::{MachineId, NodeId};
 
 use super::Gossip;
-use super::entry::Suspicion;
 use super::member::Member;
 use crate::membership::MemberInfo;
+use crate::message::gossip::Suspicion;
 use crate::status::{MemberState, MemberView};
 
 /// The number of machines that must suspect a member before it is down, if that many are alive.

@@ -7,12 +7,8 @@
 
 mod space_saving;
 
-use bytes::Bytes;
-use moim_core::NamespaceId;
-use moim_core::ring::Partition;
-
+use crate::status::heat::{HeatReport, KEYS_MAX, PARTITIONS_MAX, Usage};
 use crate::target::Target;
-pub(crate) use space_saving::KEY_BYTES_MAX;
 use space_saving::SpaceSaving;
 
 /// The weight of one request. Counts are fixed-point numbers, so that decay loses little precision.
@@ -27,94 +23,11 @@ const FADE_SHIFT: u32 = 3;
 /// After this many decays, almost nothing is left of a count.
 const FADES_MAX: u64 = 100;
 
-/// The most keys in a report.
-pub(crate) const KEYS_MAX: usize = 32;
-
-/// The most partitions in a report.
-pub(crate) const PARTITIONS_MAX: usize = 64;
-
 /// The gap between sampled requests ranges from 1 to 2 to this power.
 const GAP_BITS: u32 = 4;
 
 /// The golden ratio as a fraction of 2^64. Its multiples are evenly spread.
 const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
-
-/// A node's resource usage, which only the server can measure. The server reports it every second.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
-    /// The approximate number of keys on its disk.
-    pub keys: u64,
-    /// The size of its data.
-    pub data_bytes: u64,
-    /// The approximate size of its data after compaction, including writes that are not in a table yet.
-    pub live_bytes: u64,
-    /// The free space on its file system.
-    pub disk_available_bytes: u64,
-    /// The size of that file system, or 0 if the node persists nothing.
-    pub disk_size_bytes: u64,
-    /// The share of time that its thread spends on a CPU, in thousandths.
-    pub busy_per_mille: u32,
-}
-
-/// Returns the hash that identifies a key in a [`HotKey`].
-pub fn fingerprint(namespace: NamespaceId, key: &[u8]) -> u64 {
-    moim_core::fingerprint(key).wrapping_add(u64::from(namespace.0).rotate_left(32))
-}
-
-/// A frequently requested key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HotKey {
-    /// The key's namespace.
-    pub namespace: NamespaceId,
-    /// The key's partition.
-    pub partition: Partition,
-    /// A hash that distinguishes keys with the same prefix.
-    pub fingerprint: u64,
-    /// The first bytes of the key.
-    pub key: Bytes,
-    /// The length of the whole key.
-    pub key_bytes: u64,
-    /// Thousandths of a request per second. Apart from sampling error, this is never too high.
-    pub rate: u64,
-}
-
-/// A report of a node's load. Rates are in thousandths of a request per second.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HeatReport {
-    /// The rate of requests from its own clients.
-    pub rate: u64,
-    /// The rate of reads and writes of its replicas, from any coordinator.
-    pub replica_rate: u64,
-    /// The 99th percentile latency of the requests that it has coordinated recently.
-    pub p99_ms: Option<u32>,
-    /// The share of requests that it rejects because of overload, in thousandths.
-    pub shed_per_mille: u32,
-    /// The resource usage that its server reports.
-    pub usage: Usage,
-    /// The keys that its clients request most, hottest first.
-    pub keys: Vec<HotKey>,
-    /// The partitions that its clients request most, hottest first.
-    pub partitions: Vec<(Partition, u64)>,
-    /// The node's fitness for a ring change. Release 2 does not report it.
-    pub fitness: Option<Fitness>,
-}
-
-/// The facts about a member that are checked before a ring change.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Fitness {
-    /// Whether it has all its data, so that other members can copy from it.
-    pub is_filled: bool,
-    /// Whether it can vote on the cluster record.
-    pub has_vote: bool,
-    /// Whether it has lost its vote in some consistent group with its disk, and has not regained it.
-    pub lacks_group_votes: bool,
-    /// The disk usage above which it rejects new values.
-    pub disk_limit_percent: u8,
-    /// The number of queued changes that a cancellation would withdraw.
-    pub queued_changes: u64,
-    /// The estimated number of keys that it holds in each non-empty namespace.
-    pub keys: Vec<(NamespaceId, u64)>,
-}
 
 /// The node's request counters. See the module's documentation.
 #[derive(Debug, Default)]
@@ -214,6 +127,8 @@ impl Heat {
 
 #[cfg(test)]
 mod tests {
+    use moim_core::NamespaceId;
+
     use super::*;
 
     fn target(name: &str) -> Target {

@@ -9,16 +9,13 @@ use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::ring::Partition;
 
-use super::{HotKey, KEYS_MAX};
+use crate::status::heat::{HotKey, KEY_BYTES_MAX, KEYS_MAX};
 use crate::target::Target;
 
 /// The number of keys that are tracked.
 const COUNTERS: usize = 128;
 
 const _: () = assert!(KEYS_MAX <= COUNTERS, "every reported key needs a counter");
-
-/// The number of bytes of each key that are stored.
-pub(crate) const KEY_BYTES_MAX: usize = 128;
 
 /// A tracked key and the maximum error of its count.
 #[derive(Debug)]
@@ -42,7 +39,7 @@ pub(super) struct SpaceSaving {
 
 impl SpaceSaving {
     pub(super) fn add(&mut self, target: &Target, weight: u64) {
-        let fingerprint = super::fingerprint(target.namespace, target.key());
+        let fingerprint = crate::status::heat::fingerprint(target.namespace, target.key());
         if let Some(at) = self.fingerprints.iter().position(|&known| known == fingerprint) {
             self.counts[at] += weight;
             return;

@@ -7,8 +7,7 @@ use moim_core::codec::{DecodeError, Reader};
 use moim_core::merkle::{Place, Slice};
 use moim_storage::{Family, PutMany, Write};
 
-use crate::limits::EvictionTime;
-use crate::store::Size;
+use crate::limits::{EvictionTime, Size};
 
 /// The key of the position up to which the sizes include the objects that earlier releases have stored without counting them.
 const COUNTED: &[u8] = b"counted";

@@ -34,7 +34,6 @@ pub(crate) use self::limits::{
     DERIVED_END, POSITIONS_END, StoredLimits, counted_write, eviction_time_write, key_at,
     position_of, size_writes,
 };
-use crate::copies::RefillTerms;
 
 /// The length of the prefix before the user's key.
 pub const PREFIX_BYTES: usize = 2 + 4 + 4;
@@ -332,6 +331,20 @@ pub(crate) fn encode_partitions(partitions: impl Iterator<Item = Partition>) -> 
     let length = bits.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
     bits.truncate(length);
     bits.into()
+}
+
+/// The rules of a refill. They are stored with its partitions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent flags on disk")]
+pub(crate) struct RefillTerms {
+    /// Whether it is enough to compare with all other owners, even if they have lost data too.
+    pub(crate) accepts_loss: bool,
+    /// Whether the node has kept the undamaged records of its partitions.
+    pub(crate) is_salvaged: bool,
+    /// Whether the salvage has set objects aside. `mending` must restore or discard them before their partition serves.
+    pub(crate) has_set_aside: bool,
+    /// Whether the disk is known to be lost or old. A founder that gets its first record late also refills, but has lost nothing.
+    pub(crate) is_disk_lost: bool,
 }
 
 /// Returns the write that stores the partitions that still need a refill and the lost places. It deletes

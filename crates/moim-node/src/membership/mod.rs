@@ -4,6 +4,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `backups` | the last backup, and the restores in progress |
+//! | `duplicate` | the error for two processes with one node id |
 //! | `founding` | how the founders agree on the first record |
 //! | `level` | the feature level |
 //! | `lineage` | how a forced recovery shows in the record |
@@ -16,6 +17,7 @@
 //! record.
 
 mod backups;
+mod duplicate;
 mod founding;
 mod level;
 mod libraries;
@@ -26,6 +28,7 @@ mod succession;
 mod users;
 
 pub use backups::{BACKUP_ID_BYTES_MAX, BackupChange, Backups, RestoreMark};
+pub use duplicate::Duplicate;
 pub use founding::{Founding, FoundingStep};
 pub use level::FeatureLevel;
 pub use libraries::{LIBRARIES_BYTES_MAX, Libraries};

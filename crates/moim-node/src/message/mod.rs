@@ -5,6 +5,7 @@
 //! harmless because replicas join objects, and a reply with an unknown id is dropped.
 
 mod catch_up;
+pub mod gossip;
 mod membership;
 mod overview;
 
@@ -19,7 +20,7 @@ pub use self::overview::{KeyEntries, OverviewMessage, ValueSums};
 use crate::api::{Outcome, ReplicaError, Request};
 use crate::exchange::{Answer, ExchangeQuestion, Terms};
 use crate::fenced::{FenceMessage, GroupMessage};
-use crate::gossip::entry::GossipEntry;
+use crate::message::gossip::GossipEntry;
 
 /// Identifies an operation on the node that sends a request. Ids start at a random value in each
 /// run, so that replies meant for an earlier run match nothing.

@@ -8,8 +8,8 @@ use moim_core::ring::Partition;
 
 use super::OpId;
 use crate::api::ReplicaError;
-use crate::heat::HeatReport;
 use crate::objects;
+use crate::status::heat::HeatReport;
 
 /// A page of one replica's keys, in hash order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -20,7 +20,6 @@
 //! requests are always attempted.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use moim_core::NodeId;
 use moim_core::ring::Partition;
@@ -29,71 +28,11 @@ use super::redundancy::partitions_of;
 use crate::api::Intent;
 use crate::membership::ClusterRecord;
 use crate::namespace::Namespace;
+use crate::status::Outage;
 use crate::turn::Turn;
-
-/// The number of unreachable addresses that a message names.
-const ADDRESSES_SHOWN: usize = 3;
 
 /// The time that a peer's report of its clock may take to arrive, in milliseconds.
 const REPORT_DELAY_MS: u64 = 1_000;
-
-/// The reason why a node that has started and has its data cannot serve.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outage {
-    /// The node has left the cluster, or was removed from it.
-    Removed,
-    /// The node reaches too few members for the namespaces' levels.
-    TooFewMembers {
-        /// The members that it reaches, including itself.
-        reached: usize,
-        /// All members.
-        members: usize,
-        /// The peer addresses of the members that it does not reach.
-        unreachable: Vec<String>,
-    },
-    /// The node's clock is ahead of most members' clocks by more than the allowed skew.
-    ClockAhead {
-        /// The difference in milliseconds.
-        by_ms: u64,
-    },
-    /// The node's clock is behind most members' clocks by more than the allowed skew.
-    ClockBehind {
-        /// The difference in milliseconds.
-        by_ms: u64,
-    },
-}
-
-impl fmt::Display for Outage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (by_ms, direction) = match self {
-            Self::Removed => {
-                return f.write_str("this node has left the cluster or was removed from it");
-            }
-            Self::TooFewMembers { reached, members, unreachable } => {
-                let shown = unreachable.len().min(ADDRESSES_SHOWN);
-                write!(
-                    f,
-                    "this node reaches only {reached} of {members} members, including itself, \
-                     which is too few for reads and writes; no answer from {}",
-                    unreachable[..shown].join(", ")
-                )?;
-                return match unreachable.len() - shown {
-                    0 => Ok(()),
-                    more => write!(f, " and {more} more"),
-                };
-            }
-            Self::ClockAhead { by_ms } => (by_ms, "ahead of"),
-            Self::ClockBehind { by_ms } => (by_ms, "behind"),
-        };
-        write!(
-            f,
-            "this node's clock is {}.{} s {direction} the clocks of most members, which is more \
-             than cluster.max_clock_skew_ms allows; correct the clock",
-            by_ms / 1_000,
-            by_ms % 1_000 / 100
-        )
-    }
-}
 
 /// Returns the reason why this node cannot serve, if there is one.
 pub(crate) fn outage(turn: &Turn) -> Option<Outage> {

@@ -8,8 +8,9 @@ use moim_core::merkle::Place;
 
 use super::Node;
 use crate::membership::Change;
-use crate::ring_change::{Assessment, RingChange, Survey, Waiting, down_members, sample_places};
+use crate::ring_change::{RingChange, down_members, sample_places};
 use crate::status::ExchangeReason;
+use crate::status::changes::{Assessment, Survey, Waiting};
 
 impl Node {
     /// Returns what these changes would move and the risks that they carry, or the reason that one

@@ -8,11 +8,11 @@ use moim_core::NodeId;
 use moim_storage::{Family, Write};
 
 use super::Node;
-use crate::gossip::entry::GossipEntry;
-use crate::gossip::{Duplicate, GossipMessage, OwnState, Reach};
+use crate::gossip::{GossipMessage, OwnState, Reach};
 use crate::keyspace;
-use crate::membership::MemberInfo;
+use crate::membership::{Duplicate, MemberInfo};
 use crate::message::Message;
+use crate::message::gossip::GossipEntry;
 use crate::status::{MemberState, MemberView, PeerState};
 use crate::turn::{Timer, Turn};
 

@@ -28,7 +28,7 @@
 //! | `salvage` | repairing a disk that has lost some records, before the node starts |
 //! | `redundancy`, `availability` | how many copies are live, and whether the node can serve |
 
-pub mod availability;
+mod availability;
 mod batched_reads;
 mod changes;
 mod fences;
@@ -42,7 +42,7 @@ mod meeting;
 mod record_spread;
 mod records;
 mod recovery;
-pub mod redundancy;
+mod redundancy;
 pub mod salvage;
 mod settings;
 mod status;

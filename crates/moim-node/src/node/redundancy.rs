@@ -10,49 +10,8 @@ use moim_core::ring::Partition;
 
 use crate::namespace::Namespace;
 use crate::placement::Placement;
+use crate::status::CopyCounts;
 use crate::turn::Turn;
-
-/// The live copies of the partitions of one or more namespaces that have the same owners.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CopyCounts {
-    /// The names of the namespaces, in the order of their ids.
-    pub namespaces: Vec<String>,
-    /// The copies that each partition should have: the namespaces' `n`.
-    pub wanted: u8,
-    /// The copies that each partition has when all members are up. This is less than `wanted` if
-    /// there are too few machines.
-    pub possible: u8,
-    /// The element at index `i` is the number of partitions with `i` live copies. The last index is
-    /// `wanted`.
-    pub by_copies: Vec<u32>,
-}
-
-impl CopyCounts {
-    /// The number of partitions. A namespace with one slot has one.
-    pub fn partitions(&self) -> u32 {
-        self.by_copies.iter().sum()
-    }
-
-    /// The number of partitions that have all wanted copies.
-    pub fn complete(&self) -> u32 {
-        self.by_copies.last().copied().unwrap_or(0)
-    }
-
-    /// The number of partitions that have at least one live copy, but fewer than wanted.
-    pub fn lacking(&self) -> u32 {
-        self.partitions() - self.complete() - self.without_copy()
-    }
-
-    /// The number of partitions that have no live copy.
-    pub fn without_copy(&self) -> u32 {
-        self.by_copies.first().copied().unwrap_or(0)
-    }
-
-    /// The live copies of the partition that has the fewest.
-    pub fn fewest(&self) -> usize {
-        self.by_copies.iter().position(|&partitions| partitions > 0).unwrap_or(0)
-    }
-}
 
 /// Counts the copies for which `is_live` holds. The result is empty before there is a ring.
 /// Otherwise its first element includes namespace 0.

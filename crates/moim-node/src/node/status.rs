@@ -6,8 +6,7 @@ use moim_core::NodeId;
 use moim_core::merkle::Place;
 
 use super::Node;
-use super::availability::{self, Outage};
-use super::redundancy::{self, CopyCounts};
+use super::{availability, redundancy};
 use crate::anti_entropy::tree_roots;
 use crate::api::DiskRoom;
 use crate::copies::Refill;
@@ -15,11 +14,11 @@ use crate::membership::Change;
 use crate::namespace::Namespaces;
 use crate::options::Options;
 use crate::peers::Peer;
-use crate::rate_limiter::RateLimiterView;
 use crate::ring_change::level_view;
+use crate::status::background::RateLimiterView;
 use crate::status::{
-    ExchangeView, LevelView, NodeStats, PeerView, RepairView, RingChangeView, StabilityView,
-    StalenessView, WriteRetryView,
+    CopyCounts, ExchangeView, LevelView, NodeStats, Outage, PeerView, RepairView, RingChangeView,
+    StabilityView, StalenessView, WriteRetryView,
 };
 
 impl Node {

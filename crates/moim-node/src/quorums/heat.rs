@@ -6,8 +6,8 @@ use moim_core::NodeId;
 
 use super::{Operation, Origin, Quorums};
 use crate::api::{HeatAnswer, Outcome, ReplicaError};
-use crate::heat::{Fitness, HeatReport};
 use crate::message::{Message, OpId, OverviewMessage};
+use crate::status::heat::{Fitness, HeatReport};
 use crate::turn::Turn;
 
 /// A request for the load reports of all members.

@@ -9,9 +9,9 @@ use moim_core::NodeId;
 
 use super::{RingChange, Survey, assess};
 use crate::api::Effect;
-use crate::heat::HeatReport;
 use crate::membership::{Change, ClusterRecord};
 use crate::message::{MembershipMessage, Message, OpId, OverviewMessage};
+use crate::status::heat::HeatReport;
 use crate::turn::Turn;
 
 /// After this long, the node asks to join even if it could not connect to every member.

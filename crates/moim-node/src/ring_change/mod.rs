@@ -63,13 +63,10 @@ use vote::Attempt;
 use waiting::Watch;
 
 pub(crate) use assess::sample_places;
-pub use assess::{Assessment, Survey};
 pub(crate) use level::level_view;
 pub(crate) use one_slot::PendingWork;
-pub use one_slot::holds_keys;
 pub(crate) use recovery::Recovery;
 pub(crate) use waiting::down_members;
-pub use waiting::{Obstacle, Waiting};
 
 /// The interval at which a node reports progress and looks for a record to propose.
 const TICK_MS: u64 = 250;

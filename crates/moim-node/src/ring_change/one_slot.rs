@@ -31,6 +31,7 @@ use crate::api::{BatchId, ListedPage, ReadId};
 use crate::keyspace;
 use crate::membership::ClusterRecord;
 use crate::message::{MembershipMessage, Message};
+use crate::status::changes::holds_keys;
 use crate::turn::Turn;
 
 /// A switch that is not decided within this many milliseconds is cancelled, because the namespace
@@ -257,14 +258,4 @@ pub(super) fn check(namespace: NamespaceId, turn: &Turn) -> Result<(), String> {
          those that are gone for good (`moim node remove`), and try again",
         away.join(", ")
     ))
-}
-
-/// The error for a namespace that is not empty, with the remedies.
-pub fn holds_keys(name: &str) -> String {
-    format!(
-        "namespace '{name}' holds keys, and only an empty one can be given one slot. Stop its clients, delete the keys (SELECT \
-         {name}, then FLUSHDB) and try again; or give one slot to an unused database (0 to 15) or a new namespace (`moim \
-         namespace create NAME slots=one`) and point the application at it. If the keys are deleted already, a replica has \
-         missed that: run `moim repair --namespace {name}` and try again"
-    )
 }

@@ -8,39 +8,8 @@ use moim_core::object::Header;
 use smallvec::SmallVec;
 
 use crate::keyspace;
-use crate::limits::KEY_OVERHEAD_BYTES;
+use crate::limits::{KEY_OVERHEAD_BYTES, Size};
 use crate::stored::StoredObject;
-
-/// A number of values and their bytes, or a difference of those.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Size {
-    pub(crate) keys: i64,
-    pub(crate) bytes: i64,
-    /// The part of `bytes` that stays on disk after the values have expired.
-    pub(crate) lasting_bytes: i64,
-}
-
-impl Size {
-    fn plus(self, other: Self) -> Self {
-        Self {
-            keys: self.keys.wrapping_add(other.keys),
-            bytes: self.bytes.wrapping_add(other.bytes),
-            lasting_bytes: self.lasting_bytes.wrapping_add(other.lasting_bytes),
-        }
-    }
-
-    fn negative(self) -> Self {
-        Self {
-            keys: self.keys.wrapping_neg(),
-            bytes: self.bytes.wrapping_neg(),
-            lasting_bytes: self.lasting_bytes.wrapping_neg(),
-        }
-    }
-
-    fn expired(self) -> Self {
-        Self { bytes: self.lasting_bytes, ..Self::default() }
-    }
-}
 
 /// A count can be negative until its tree has been counted for the first time.
 fn at_least_zero(count: i64) -> u64 {

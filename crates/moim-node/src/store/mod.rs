@@ -50,7 +50,7 @@ use crate::rows::Rows;
 use crate::status::NodeStats;
 use crate::stored::StoredObject;
 use crate::target::PrefetchedKey;
-pub(crate) use footprint::{Footprint, Size};
+pub(crate) use footprint::Footprint;
 pub(crate) use logged::ChangedRows;
 pub(crate) use observed::{Observation, Observed};
 pub(crate) use sizes::NamespaceSizes;

@@ -7,8 +7,9 @@ use moim_core::NamespaceId;
 use moim_core::merkle::{Place, Slice};
 use moim_core::ring::Partition;
 
-use super::footprint::{Footprint, Size};
+use super::footprint::Footprint;
 use crate::keyspace;
+use crate::limits::Size;
 
 /// The sizes of one namespace's trees.
 #[derive(Debug, Default)]

@@ -27,9 +27,9 @@ use moim_core::object::Header;
 
 use crate::admitted::AdmittedRequest;
 use crate::api::{Action, DiskRoom, Failure, ReplicaError};
-use crate::heat::Usage;
 use crate::message::Message;
 use crate::namespace::Conflict;
+use crate::status::heat::Usage;
 
 use super::Turn;
 

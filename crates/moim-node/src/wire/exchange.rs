@@ -1,4 +1,4 @@
-//! Encodes and decodes the questions and answers of anti-entropy ([`crate::anti_entropy`]).
+//! Encodes and decodes the questions and answers of anti-entropy ([`crate::exchange`]).
 
 use bytes::{BufMut, Bytes};
 use moim_core::NamespaceId;

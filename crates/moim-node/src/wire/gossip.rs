@@ -7,8 +7,8 @@ use moim_core::codec::{DecodeError, Put, Reader};
 
 use super::cluster;
 use crate::api::BatchId;
-use crate::gossip::entry::{GossipEntry, Heartbeat, PublishedState, Suspicion};
 use crate::membership::MemberInfo;
+use crate::message::gossip::{GossipEntry, Heartbeat, PublishedState, Suspicion};
 use crate::options::Options;
 
 /// The maximum number of entries in one message. It exceeds what any sensible message size can

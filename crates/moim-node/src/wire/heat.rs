@@ -5,8 +5,10 @@ use moim_core::NamespaceId;
 use moim_core::codec::{DecodeError, Put, Reader};
 
 use super::exchange;
-use crate::heat::{Fitness, HeatReport, HotKey, KEY_BYTES_MAX, KEYS_MAX, PARTITIONS_MAX, Usage};
 use crate::namespace::NAMESPACES_MAX;
+use crate::status::heat::{
+    Fitness, HeatReport, HotKey, KEY_BYTES_MAX, KEYS_MAX, PARTITIONS_MAX, Usage,
+};
 
 /// The most namespaces in a report: the named ones, the numbered ones, and the one that holds
 /// scripts.

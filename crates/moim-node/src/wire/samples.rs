@@ -17,9 +17,8 @@ use crate::api::{
 use crate::exchange::{
     Answer, BulkChunk, ChunkOfEntries, ExchangeQuestion, SliceGroups, SliceSum, Span, Terms,
 };
-use crate::gossip::entry::{GossipEntry, Heartbeat, PublishedState, Suspicion};
-use crate::heat::{HeatReport, HotKey, Usage};
 use crate::membership::{ClusterRecord, FeatureLevel, Founding, FoundingStep, Loss, MemberInfo};
+use crate::message::gossip::{GossipEntry, Heartbeat, PublishedState, Suspicion};
 use crate::message::{
     AtomicWrite, KeyEntries, KeyWrite, MembershipMessage, OverviewMessage, ReadPart, RelayedWrite,
     ValueSums,
@@ -29,6 +28,7 @@ use crate::program::{Program, Watched};
 use crate::recovery::{
     BlockedRefill, GroupCopy, RawChunk, RawRead, RawRecords, RecoveryMessage, Standing,
 };
+use crate::status::heat::{HeatReport, HotKey, Usage};
 use crate::update::{Condition, ExpiryCondition, Reply, Update, UpdateError};
 
 pub(super) fn info(node: u64) -> MemberInfo {
@@ -488,7 +488,7 @@ fn heat_report(partition: Partition) -> HeatReport {
         usage,
         keys: vec![key.clone(), key],
         partitions: vec![(partition, 300)],
-        fitness: Some(crate::heat::Fitness {
+        fitness: Some(crate::status::heat::Fitness {
             lacks_group_votes: true,
             is_filled: false,
             has_vote: true,

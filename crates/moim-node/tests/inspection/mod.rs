@@ -95,7 +95,7 @@ impl World {
             },
             "serves" => node.outage().map_or_else(|| "serves".to_owned(), |why| why.to_string()),
             "copies" => {
-                let describe = |counts: &moim_node::redundancy::CopyCounts| {
+                let describe = |counts: &moim_node::status::CopyCounts| {
                     let (all, some, none) =
                         (counts.complete(), counts.lacking(), counts.without_copy());
                     format!(

@@ -46,7 +46,7 @@ impl HotKeys {
 
     /// The square root of the requests per second. Redis's counter also grows with the square root of the requests.
     fn frequency(&self, namespace: NamespaceId, key: &[u8]) -> u8 {
-        let rate = self.rates.get(&moim_node::heat::fingerprint(namespace, key));
+        let rate = self.rates.get(&moim_node::status::heat::fingerprint(namespace, key));
         u8::try_from(rate.map_or(0, |rate| (rate / 1_000).isqrt())).unwrap_or(u8::MAX)
     }
 }

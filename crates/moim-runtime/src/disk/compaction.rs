@@ -10,7 +10,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use moim_node::rate_limiter::RateLimiterView;
+use moim_node::status::background::RateLimiterView;
 
 use crate::metrics::{Metric, count};
 

@@ -18,8 +18,7 @@ use std::time::Duration;
 
 use moim_core::NodeId;
 use moim_node::Input;
-use moim_node::gossip::Duplicate;
-use moim_node::membership::Hello;
+use moim_node::membership::{Duplicate, Hello};
 use moim_node::message::{MembershipMessage, Message};
 use tokio::time::{Instant, sleep};
 

@@ -64,8 +64,7 @@ use std::time::Duration;
 
 use moim_core::NodeId;
 use moim_node::Input;
-use moim_node::gossip::Duplicate;
-use moim_node::membership::{ClusterRecord, Hello, MemberInfo};
+use moim_node::membership::{ClusterRecord, Duplicate, Hello, MemberInfo};
 use moim_node::message::Message;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;

@@ -36,8 +36,7 @@ use moim_storage::{Batch, Durability, Engine, Family, PageLimit, StorageError, W
 use self::pass::{Doubts, Pass};
 use self::replay::{Recorder, Replay};
 use crate::consensus::salvage as groups;
-use crate::copies::RefillTerms;
-use crate::keyspace::{self, StoredTrees};
+use crate::keyspace::{self, RefillTerms, StoredTrees};
 use crate::namespace::{Namespace, Namespaces};
 use crate::stored::StoredObject;
 use crate::wire::StoredVotes;

@@ -15,8 +15,8 @@ use super::only_copy::keep_remains;
 use super::replay::Recorder;
 use super::{PAGE, refill_writes, scan};
 use crate::consensus::salvage::{self as groups, Census};
-use crate::copies::RefillTerms;
 use crate::keyspace;
+use crate::keyspace::RefillTerms;
 use crate::stored::StoredObject;
 use crate::turn::field_deadline_ms;
 

@@ -9,7 +9,7 @@ use moim_core::ring::{Copies, Member, Partition, Ring};
 use super::{Assessment, Group, Proposal, final_ring};
 use crate::membership::Change;
 use crate::namespace::Namespace;
-use crate::ring_change::waiting;
+use crate::status::changes;
 
 pub(super) fn check(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut Assessment) {
     check_removal(proposal, groups, found);
@@ -70,7 +70,7 @@ fn check_removal(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut Asse
             let others = match absent.as_slice() {
                 [] => String::new(),
                 absent => {
-                    format!(", or bring back an owner that is down ({})", waiting::list(absent))
+                    format!(", or bring back an owner that is down ({})", changes::list(absent))
                 }
             };
             found.refusals.push(format!(

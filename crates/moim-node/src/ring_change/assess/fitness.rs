@@ -6,9 +6,9 @@ use moim_core::NamespaceId;
 use moim_core::merkle::Place;
 use moim_core::ring::Partition;
 
-use crate::heat::Fitness;
 use crate::namespace::Namespace;
 use crate::ring_change::RingChange;
+use crate::status::heat::Fitness;
 use crate::turn::Turn;
 
 /// Keys are counted in at most this many of the node's partitions, which bounds the cost of a

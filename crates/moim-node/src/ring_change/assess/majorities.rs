@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use moim_core::NodeId;
 
 use super::{Assessment, Group, Proposal};
-use crate::ring_change::waiting;
+use crate::status::changes;
 
 pub(super) fn check(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut Assessment) {
     let removed = proposal.removed();
@@ -35,7 +35,7 @@ pub(super) fn check(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut A
         let others = match absent.as_slice() {
             [] => String::new(),
             absent => {
-                format!(", or wait until the other owners can vote ({})", waiting::list(absent))
+                format!(", or wait until the other owners can vote ({})", changes::list(absent))
             }
         };
         found.refusals.push(format!(

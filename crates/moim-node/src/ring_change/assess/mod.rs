@@ -25,12 +25,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_core::ring::{Partition, Ring};
 use moim_core::{NamespaceId, NodeId};
 
-use super::waiting::{self, Obstacle};
+use super::waiting;
 use super::{RingChange, plan};
 use crate::api::{HeatAnswer, ReplicaError};
-use crate::heat::HeatReport;
 use crate::membership::{Change, ClusterRecord};
 use crate::namespace::{Namespace, Namespaces};
+use crate::status::changes::{self, Assessment, Obstacle, Survey};
+use crate::status::heat::HeatReport;
 use crate::status::{MovePlan, MoveProgress};
 use crate::turn::Turn;
 
@@ -38,42 +39,6 @@ pub(crate) use fitness::sample_places;
 
 /// The most namespaces that one message names.
 const NAMED_MAX: usize = 3;
-
-/// The state of the members at the time of a request.
-#[derive(Clone, Debug, Default)]
-pub struct Survey {
-    /// Each member's report, or the reason that it did not answer.
-    pub reports: BTreeMap<NodeId, HeatAnswer>,
-    /// The mean size of an object in the namespaces that were sampled.
-    pub object_bytes: BTreeMap<NamespaceId, u64>,
-}
-
-/// The effects and risks of a change.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Assessment {
-    /// The copies that would move.
-    pub plan: MovePlan,
-    /// Their estimated size.
-    pub bytes: u64,
-    /// The reasons that the change would destroy data or could not finish.
-    pub refusals: Vec<String>,
-    /// The ways in which the change lowers safety or falls short of the request.
-    pub warnings: Vec<String>,
-    /// Whether one of the refusals is the lack of a majority.
-    pub lacks_majority: bool,
-    /// The number of partitions that have no live copy in at least one namespace, apart from the
-    /// removed members'.
-    pub partitions_without_copy: u64,
-    /// Whether it was verified that every write acknowledged by the removed members has a live copy
-    /// elsewhere.
-    pub is_data_elsewhere: bool,
-    /// Whether a member would receive enough data that the age of its disk figures matters.
-    pub depends_on_disk_space: bool,
-    /// For a change of weight, the server's fraction of all copies before and after.
-    pub share: Option<(f64, f64)>,
-    /// For a join, the figures of the new server's disk if its share does not fit.
-    joiner_lacks_room: Option<String>,
-}
 
 /// A change, with everything that the checks need to know about it.
 struct Proposal<'a> {
@@ -197,7 +162,7 @@ impl Proposal<'_> {
                 }
                 Some(Err(_)) => format!(
                     "{} did not answer, so its disk was not checked, and the change will wait for it",
-                    waiting::name(info)
+                    changes::name(info)
                 ),
                 Some(Ok(report)) if report.fitness.as_ref().is_some_and(|it| !it.is_filled) => {
                     Obstacle::Refilling(info.clone()).to_string()

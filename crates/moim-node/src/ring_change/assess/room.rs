@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use moim_core::{NamespaceId, NodeId};
 
 use super::{Assessment, Group, Proposal, final_ring};
-use crate::heat::HeatReport;
 use crate::limits::scaled;
 use crate::membership::{Change, MemberInfo};
 use crate::options::Options;
-use crate::ring_change::waiting;
+use crate::status::changes;
+use crate::status::heat::HeatReport;
 
 /// A disk that would end up within this many percentage points of its limit gets a warning.
 const MARGIN_PERCENT: u64 = 5;
@@ -46,7 +46,7 @@ pub(super) fn check(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut A
     for (info, bytes) in servers.into_values().filter(|&(_, bytes)| bytes > 0) {
         let Some(disk) = proposal.report(info.member.node).and_then(Disk::of) else { continue };
         found.depends_on_disk_space |= bytes >= disk.size_bytes / 100;
-        let finding = format!("{} {}", waiting::name(info), disk.describe(bytes));
+        let finding = format!("{} {}", changes::name(info), disk.describe(bytes));
         let is_joiner = proposal.before.member(info.member.node).is_none();
         if !disk.fits(bytes, 0) && is_joiner {
             found.joiner_lacks_room = Some(disk.describe(bytes));
@@ -87,7 +87,7 @@ fn check_size_limits(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut 
         (bytes > usable_bytes).then(|| format!(
             "the size limits of all namespaces would allow {} MiB on {}, whose disk takes {} MiB. Choose a lower max_bytes, or add a server first (`moim node add`)",
             bytes >> 20,
-            waiting::name(info),
+            changes::name(info),
             usable_bytes >> 20
         ))
     }));

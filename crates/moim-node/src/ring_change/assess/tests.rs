@@ -3,8 +3,8 @@ use moim_core::quorum::Level;
 use moim_core::ring::{Member, PartitionCount};
 
 use super::*;
-use crate::heat::{Fitness, Usage};
 use crate::membership::MemberInfo;
+use crate::status::heat::{Fitness, Usage};
 
 const MIB: u64 = 1 << 20;
 

@@ -15,7 +15,7 @@ use crate::large::clients::Clients;
 use crate::large::cluster::{Cluster, id_of};
 use crate::large::{Failure, Load, MS, SECOND, idle_messages_per_second};
 use crate::random::Random;
-use moim_node::availability::Outage;
+use moim_node::status::Outage;
 
 /// Counts some of the messages from now on.
 fn count(cluster: &mut Cluster, is_counted: fn(&Message) -> bool) -> Rc<Cell<u64>> {

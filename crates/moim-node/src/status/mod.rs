@@ -1,9 +1,15 @@
 //! The snapshots of a node's state that status pages, metrics and the simulator's checkers read.
 
+mod availability;
+pub mod background;
+pub mod changes;
+pub mod heat;
+
 use bytes::Bytes;
 use moim_core::clock::Hlc;
 use moim_core::{NamespaceId, NodeId};
 
+pub use self::availability::{CopyCounts, Outage};
 use crate::api::BatchId;
 use crate::membership::{FeatureLevel, MemberInfo};
 use crate::options::Options;
