@@ -12,7 +12,7 @@ use moim_core::NamespaceId;
 use moim_core::ring::{Copies, Member};
 use moim_node::membership::Change;
 use moim_node::status::changes::Survey;
-use moim_node::{Input, Node};
+use moim_node::{Input, NodeApi};
 use tokio::time::{Instant, sleep};
 
 use super::change_check::{assess, survey};
@@ -64,7 +64,7 @@ pub(super) async fn cancel(site: &Site, request: &Parts) -> HttpResult {
     }
     if !dry_run {
         // Queued changes are withdrawn without a vote, but one of them may have begun meanwhile.
-        let is_over = |node: &Node| {
+        let is_over = |node: &dyn NodeApi| {
             has_begun(node, &cancel)
                 || !(node.changes_asked().contains(&cancel) || node.has_cancellable_change())
         };
@@ -106,7 +106,7 @@ async fn await_withdrawal(site: &Site) -> Result<(), Refusal> {
 }
 
 /// Describes the parts of the running change that can be cancelled.
-fn running(node: &Node) -> Vec<String> {
+fn running(node: &dyn NodeApi) -> Vec<String> {
     let Some((record, next)) = node.record().and_then(|it| Some((it, it.next.as_ref()?))) else {
         return Vec::new();
     };
@@ -131,7 +131,7 @@ fn running(node: &Node) -> Vec<String> {
 
 /// Describes the queued changes. Other members report only how many they have, and a join is queued
 /// on all of them.
-fn queued(node: &Node, members: &Survey) -> Vec<String> {
+fn queued(node: &dyn NodeApi, members: &Survey) -> Vec<String> {
     let count = |id| {
         let fitness = members.reports.get(id).and_then(|it| it.as_ref().ok()?.fitness.as_ref());
         fitness.map_or(0, |fitness| fitness.queued_changes)
@@ -157,7 +157,7 @@ struct Layout {
 }
 
 impl Layout {
-    fn of(node: &Node) -> Self {
+    fn of(node: &dyn NodeApi) -> Self {
         let members = node
             .record()
             .iter()
@@ -172,7 +172,7 @@ impl Layout {
         }
     }
 
-    fn has_changed(&self, node: &Node) -> bool {
+    fn has_changed(&self, node: &dyn NodeApi) -> bool {
         let now = Self::of(node);
         let differs = |(id, n)| now.copies.get(id).is_some_and(|now| now != n);
         now.members != self.members || self.copies.iter().any(differs)

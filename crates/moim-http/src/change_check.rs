@@ -13,7 +13,7 @@ use moim_core::merkle::Place;
 use moim_node::api::Intent;
 use moim_node::membership::Change;
 use moim_node::status::changes::{Assessment, Survey};
-use moim_node::{Node, Outcome, keyspace};
+use moim_node::{NodeApi, Outcome, keyspace};
 use moim_runtime::agreement;
 use moim_storage::{Engine, Family, PageLimit};
 use tokio::time::{Instant, sleep};
@@ -97,7 +97,7 @@ fn how_to_insist(changes: &[Change]) -> String {
 }
 
 /// Returns a plan with only the affected nodes and the number of members.
-fn count_members(node: &Node, changes: &[Change]) -> RingPlan {
+fn count_members(node: &dyn NodeApi, changes: &[Change]) -> RingPlan {
     let Some(record) = node.record() else { return RingPlan::default() };
     let wanted = record.next.as_ref().unwrap_or(&record.ring);
     let members_before = wanted.members().len() as u64;
@@ -150,7 +150,7 @@ pub(super) async fn survey(site: &Site) -> Result<Survey, Refusal> {
     let deadline = Instant::now() + SURVEY_TIMEOUT;
     loop {
         let survey = survey_once(site).await?;
-        let down = site.context.handle.view(Node::down_members);
+        let down = site.context.handle.view(NodeApi::down_members);
         let is_complete = survey.reports.iter().all(|(node, it)| it.is_ok() || down.contains(node));
         if is_complete || Instant::now() >= deadline {
             return Ok(survey);
@@ -168,7 +168,7 @@ async fn survey_once(site: &Site) -> Result<Survey, Refusal> {
 
 /// Samples the mean size of an object in each namespace of which this node holds keys.
 async fn object_bytes(site: &Site) -> BTreeMap<NamespaceId, u64> {
-    let places = site.context.handle.view(Node::sample_places);
+    let places = site.context.handle.view(NodeApi::sample_places);
     let engine = Arc::clone(&site.context.engine);
     tokio::task::spawn_blocking(move || sample(&*engine, &places)).await.unwrap_or_default()
 }

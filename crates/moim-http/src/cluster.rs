@@ -10,7 +10,7 @@ use hyper::http::request::Parts;
 use moim_commands::acl::Permissions;
 use moim_core::NodeId;
 use moim_core::ring::Copies;
-use moim_node::Node;
+use moim_node::NodeApi;
 use moim_node::api::{Failure, NotReady};
 use moim_node::consistent::GroupsView;
 use moim_node::membership::{ClusterRecord, LOSS_WAIT_MS, Loss, MemberInfo, PROTOCOL};
@@ -130,22 +130,22 @@ fn local(site: &Site, engine: &EngineStats) -> Local {
         site.rates.borrow().per_second();
     let (disk_available_bytes, disk_size_bytes) = (site.context.disk_space)();
     Local {
-        keys: site.context.handle.view(Node::stored_keys),
+        keys: site.context.handle.view(NodeApi::stored_keys),
         keys_estimate: engine.keys_estimate,
         disk_bytes: engine.tables_bytes,
         commit_log_bytes: Some(engine.log_live_bytes),
         set_aside_s: site.context.set_aside_s.clone(),
-        blocked_partitions: site.context.handle.view(Node::blocked_partitions),
+        blocked_partitions: site.context.handle.view(NodeApi::blocked_partitions),
         lost_cluster_record: site.context.is_former_member
             && site.context.handle.view(|node| node.record().is_none()),
         disk_available_bytes,
         disk_size_bytes,
-        disk_room: site.context.handle.view(Node::disk_room).to_string(),
+        disk_room: site.context.handle.view(NodeApi::disk_room).to_string(),
         cache_bytes: stats.cache_bytes,
         reads_per_second,
         writes_per_second,
         failures_per_second,
-        p99_ms: site.context.handle.view(Node::rate_limiter).p99_ms,
+        p99_ms: site.context.handle.view(NodeApi::rate_limiter).p99_ms,
         operations: stats.operations,
         tasks: stats.tasks,
         settled_lag_ms: settled.lag_ms,
@@ -158,7 +158,7 @@ fn local(site: &Site, engine: &EngineStats) -> Local {
             let mono_ms = site.context.handle.now().mono_ms;
             node.transfers().iter().map(|view| transfer(view, mono_ms)).collect()
         }),
-        timestamps_ahead_ms: site.context.handle.view(Node::timestamps_ahead_ms),
+        timestamps_ahead_ms: site.context.handle.view(NodeApi::timestamps_ahead_ms),
         memory_bytes: metrics::memory_bytes(),
         cpu_cores: site.history.borrow().cpu_cores(),
         connections: site.context.connections(),
@@ -166,7 +166,7 @@ fn local(site: &Site, engine: &EngineStats) -> Local {
     }
 }
 
-fn groups(node: &Node) -> document::Groups {
+fn groups(node: &dyn NodeApi) -> document::Groups {
     let GroupsView {
         owned,
         led,
@@ -207,7 +207,7 @@ fn transfer(view: &TransferView, mono_ms: u64) -> document::Transfer {
 }
 
 /// The parts of the status that this thread's node knows by itself.
-fn glance(node: &Node) -> Status {
+fn glance(node: &dyn NodeApi) -> Status {
     let record = node.record();
     let ring = record.map(|record| &record.ring);
     let copies_wanted = node.namespaces().by_name("0").map_or(0, |namespace| namespace.n.total());
@@ -242,7 +242,7 @@ fn glance(node: &Node) -> Status {
     }
 }
 
-fn losses(node: &Node, now_ms: u64) -> Vec<document::Loss> {
+fn losses(node: &dyn NodeApi, now_ms: u64) -> Vec<document::Loss> {
     let describe = |loss: &Loss| {
         let policies = loss.namespaces.iter().filter_map(|&id| node.namespaces().get(id));
         document::Loss {
@@ -353,7 +353,7 @@ pub(super) fn agreed(of: MemberState) -> &'static str {
 }
 
 /// Copies of a key in the default namespace.
-pub(super) fn copies(node: &Node) -> Copies {
+pub(super) fn copies(node: &dyn NodeApi) -> Copies {
     node.namespaces().by_name("0").map_or(Copies::Anywhere(1), |namespace| namespace.n.clone())
 }
 
@@ -417,7 +417,7 @@ pub(super) fn tasks(site: &Site, rules: &Permissions, request: &Parts) -> HttpRe
     Ok(reply::json(&tasks))
 }
 
-fn task(node: &Node, owed: &WriteRetryView) -> Task {
+fn task(node: &dyn NodeApi, owed: &WriteRetryView) -> Task {
     let namespace = node.namespaces().get(owed.namespace);
     let (key, key_base64) = match String::from_utf8(owed.key.to_vec()) {
         Ok(text) => (Some(text), None),

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use hyper::StatusCode;
 use hyper::http::request::Parts;
-use moim_node::Node;
+use moim_node::NodeApi;
 use moim_node::status::{CopyCounts, MemberState, MemberView};
 use moim_runtime::metrics::{self, Metric, MetricKind, Sample, count};
 
@@ -40,18 +40,18 @@ pub(super) async fn stats(site: &Rc<Site>, request: &Parts) -> HttpResult {
 async fn of_shard(site: &Site) -> Result<(String, Vec<Metric>), Refusal> {
     let engine = engine_stats(site).await?;
     let mut all = vec![ready_gauge(site)];
-    all.extend(metrics::of_node(&site.context.handle.view(Node::stats)));
-    all.extend(metrics::of_staleness(&site.context.handle.view(Node::staleness)));
-    all.extend(metrics::of_rate_limiter(&site.context.handle.view(Node::rate_limiter)));
-    let transfers = site.context.handle.view(Node::transfers);
+    all.extend(metrics::of_node(&site.context.handle.view(NodeApi::stats)));
+    all.extend(metrics::of_staleness(&site.context.handle.view(NodeApi::staleness)));
+    all.extend(metrics::of_rate_limiter(&site.context.handle.view(NodeApi::rate_limiter)));
+    let transfers = site.context.handle.view(NodeApi::transfers);
     let is_change_stalled = site.context.handle.view(|node| node.ring_change_waiting().is_stalled);
     all.extend(metrics::of_transfers(
         &transfers,
         is_change_stalled,
         site.context.handle.now().mono_ms,
     ));
-    all.push(metrics::of_comparisons(&site.context.handle.view(Node::comparisons)));
-    all.extend(metrics::of_groups(&site.context.handle.view(Node::groups)));
+    all.push(metrics::of_comparisons(&site.context.handle.view(NodeApi::comparisons)));
+    all.extend(metrics::of_groups(&site.context.handle.view(NodeApi::groups)));
     all.extend(site.context.handle.view(metrics::of_namespaces));
     all.push(peers(site));
     all.extend(ring(site));
@@ -123,7 +123,7 @@ fn peers(site: &Site) -> Metric {
 /// The counts of live copies, labelled with namespace 0 and with each namespace that has other
 /// owners than it.
 fn copies(site: &Site) -> [Metric; 4] {
-    let groups = site.context.handle.view(Node::copy_counts);
+    let groups = site.context.handle.view(NodeApi::copy_counts);
     let gauge = |name, help, value: fn(&CopyCounts) -> u32| {
         let samples = groups.iter().enumerate().flat_map(|(at, counts)| {
             let named = counts.namespaces.iter().take(if at == 0 { 1 } else { usize::MAX });
@@ -205,7 +205,7 @@ fn feature_level(site: &Site) -> [Metric; 2] {
 
 /// The state of the other members according to gossip.
 fn members(site: &Site) -> [Metric; 3] {
-    let members = site.context.handle.view(Node::members);
+    let members = site.context.handle.view(NodeApi::members);
     let gauge = |name, help, value: &dyn Fn(&MemberView) -> f64| {
         let others = members.iter().filter(|member| !member.own);
         let sample = |member: &MemberView| {

@@ -16,7 +16,7 @@ use moim_core::ring::{Copies, Member, Partition, Ring};
 use moim_core::{NamespaceId, NodeId};
 use moim_node::api::{Action, HeatAnswer, Intent};
 use moim_node::status::heat::{self, HeatReport};
-use moim_node::{Node, Outcome, Request};
+use moim_node::{NodeApi, Outcome, Request};
 use moim_runtime::metrics::count;
 
 use super::access::Caller;
@@ -60,7 +60,7 @@ pub(super) async fn show(site: &Site, caller: &Caller, request: &Parts) -> HttpR
     }
 }
 
-fn document(node: &Node, caller: &Caller, reports: &Reports) -> Hot {
+fn document(node: &dyn NodeApi, caller: &Caller, reports: &Reports) -> Hot {
     let ring = node.record().map(|record| &record.ring);
     let copies = copies(node);
     let heard = || reports.iter().filter_map(|(_, report)| report.as_deref().ok());

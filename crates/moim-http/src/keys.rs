@@ -63,7 +63,7 @@ pub(super) async fn answer(
     let place = NamespacedKey::find(site, &name, Bytes::new())?;
     place.check_level("r", query.level("r")?)?;
     let Some(partitions) = partitions(site) else {
-        let readiness = site.context.handle.view(moim_node::Node::readiness);
+        let readiness = site.context.handle.view(moim_node::NodeApi::readiness);
         return match readiness {
             Err(failure) => Err(site.refuse(&failure, Intent::Read)),
             Ok(()) => Err(unexpected()),

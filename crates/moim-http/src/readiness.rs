@@ -7,7 +7,7 @@
 use std::rc::Rc;
 
 use hyper::StatusCode;
-use moim_node::Node;
+use moim_node::NodeApi;
 use moim_node::api::{Failure, Intent, NotReady};
 use moim_node::status::Outage;
 
@@ -44,7 +44,7 @@ pub(super) async fn ready(site: &Rc<Site>) -> HttpResult {
 
 /// Returns the reason why this thread's node has halted, if it has.
 pub(super) fn halt(site: &Site) -> Option<Refusal> {
-    match site.context.handle.view(Node::readiness) {
+    match site.context.handle.view(NodeApi::readiness) {
         Err(failure @ Failure::Stopped(_)) => Some(site.refuse(&failure, Intent::Read)),
         _ => None,
     }
@@ -53,7 +53,7 @@ pub(super) fn halt(site: &Site) -> Option<Refusal> {
 /// Checks whether this thread's node can serve.
 pub(super) fn check(site: &Site) -> Result<(), Refusal> {
     let handle = &site.context.handle;
-    let mut refusal = match (handle.readiness(), handle.view(Node::outage)) {
+    let mut refusal = match (handle.readiness(), handle.view(NodeApi::outage)) {
         (Ok(()), None) => return Ok(()),
         // Missing members are the cause if the node cannot catch up.
         (

@@ -9,7 +9,7 @@ use moim_core::NodeId;
 use moim_node::api::Intent;
 use moim_node::membership::{ClusterRecord, MemberInfo};
 use moim_node::recovery::{LOST_AFTER_MS, RecoveryOutcome, RecoveryPlan, RecoveryRequest};
-use moim_node::{Input, Node};
+use moim_node::{Input, NodeApi};
 use tokio::time::{Instant, sleep};
 
 use super::document::{NamespaceRisk, Recovery, RecoveryMember};
@@ -48,7 +48,7 @@ pub(super) async fn recover(site: &Site, request: &Parts) -> HttpResult {
     };
     let lost = query.text("lost")?.map(|list| lost_nodes(&record, list)).transpose()?;
     let plan = plan_when_possible(site, lost, is_dry_run).await?;
-    let is_adopted = |node: &Node| {
+    let is_adopted = |node: &dyn NodeApi| {
         node.record().is_some_and(|it| it.version >= plan.version) && node.is_record_everywhere()
     };
     if !is_dry_run && poll(site, |node| is_adopted(node).then_some(())).await.is_none() {
@@ -116,7 +116,7 @@ async fn ask(
 }
 
 /// Polls the node until `look` returns something, for at most [`STEP_TIMEOUT`].
-async fn poll<T>(site: &Site, look: impl Fn(&Node) -> Option<T>) -> Option<T> {
+async fn poll<T>(site: &Site, look: impl Fn(&dyn NodeApi) -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + STEP_TIMEOUT;
     loop {
         let found = site.context.handle.view(&look);

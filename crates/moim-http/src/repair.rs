@@ -6,7 +6,7 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use moim_node::exchange::Repair;
 use moim_node::status::{ExchangeReason, ExchangeView, RepairView};
-use moim_node::{Input, Node};
+use moim_node::{Input, NodeApi};
 use tokio::time::sleep;
 
 use super::document;
@@ -35,12 +35,12 @@ async fn begin(site: &Site, request: &Parts) -> HttpResult {
     let query = Query::parse(request.uri.query(), &["namespace", "partition"])?;
     let repair = wanted(site, &query)?;
     let handle = &site.context.handle;
-    if let Err(failure) = handle.view(Node::readiness)
+    if let Err(failure) = handle.view(NodeApi::readiness)
         && handle.view(|node| node.record().is_none())
     {
         return Err(site.refuse(&failure, moim_node::api::Intent::Read));
     }
-    if let Some(limit) = handle.view(Node::repairs_exhausted) {
+    if let Some(limit) = handle.view(NodeApi::repairs_exhausted) {
         let why =
             format!("{limit} repairs are already running, which is the limit: wait for one to end");
         return Err(Kind::Overloaded.because(why));
@@ -87,7 +87,7 @@ fn wanted(site: &Site, query: &Query) -> Result<Repair, Refusal> {
     Ok(Repair { partition, namespace })
 }
 
-fn state(site: &Site, node: &Node) -> document::Repairs {
+fn state(site: &Site, node: &dyn NodeApi) -> document::Repairs {
     let mono_ms = site.context.handle.now().mono_ms;
     let (exchanges, repairs) = node.repairs();
     document::Repairs {
@@ -113,7 +113,7 @@ fn exchange(view: &ExchangeView, mono_ms: u64) -> document::Exchange {
     }
 }
 
-fn repair(node: &Node, view: &RepairView, mono_ms: u64) -> document::Repair {
+fn repair(node: &dyn NodeApi, view: &RepairView, mono_ms: u64) -> document::Repair {
     let namespace = view.repair.namespace.and_then(|id| node.namespaces().get(id));
     let until = view.ended_mono_ms.unwrap_or(mono_ms);
     document::Repair {

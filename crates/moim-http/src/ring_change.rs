@@ -15,7 +15,7 @@ use moim_core::{MachineId, NodeId};
 use moim_node::api::Intent;
 use moim_node::membership::{Change, ClusterRecord, MemberInfo};
 use moim_node::status::MoveProgress;
-use moim_node::{Input, Node};
+use moim_node::{Input, NodeApi};
 use tokio::time::{Instant, sleep};
 
 use super::body;
@@ -112,7 +112,7 @@ async fn begin(site: &Site, changes: Vec<Change>) -> Result<(), Refusal> {
     for change in &changes {
         site.context.handle.input(Input::ChangeRing(change.clone()));
     }
-    let is_taken = |node: &Node| {
+    let is_taken = |node: &dyn NodeApi| {
         changes.iter().all(|it| node.changes_asked().contains(it) || has_begun(node, it))
     };
     if await_node(site, is_taken).await {
@@ -123,7 +123,7 @@ async fn begin(site: &Site, changes: Vec<Change>) -> Result<(), Refusal> {
 }
 
 /// Waits for a condition on the node. Returns false if it does not hold within [`AGREEMENT_WAIT`].
-pub(super) async fn await_node(site: &Site, holds: impl Fn(&Node) -> bool) -> bool {
+pub(super) async fn await_node(site: &Site, holds: impl Fn(&dyn NodeApi) -> bool) -> bool {
     let deadline = Instant::now() + AGREEMENT_WAIT;
     while !site.context.handle.view(&holds) {
         if Instant::now() >= deadline {
@@ -153,7 +153,7 @@ pub(super) async fn agree_on(site: &Site, change: Change, kind: Kind) -> Result<
 /// Returns the problem for a change that was not decided in time. `path` is where the client can
 /// see the outcome.
 pub(super) fn not_agreed(site: &Site, path: &str) -> Refusal {
-    let waiting = site.context.handle.view(Node::ring_change_waiting);
+    let waiting = site.context.handle.view(NodeApi::ring_change_waiting);
     let reason = if waiting.obstacles.is_empty() { String::new() } else { format!(" ({waiting})") };
     Kind::Timeout.because(format!(
         "the members have not agreed within {} s{reason}. The change may still take effect: check with GET {path}",
@@ -162,7 +162,7 @@ pub(super) fn not_agreed(site: &Site, path: &str) -> Refusal {
 }
 
 /// Whether the record already contains a change.
-pub(super) fn has_begun(node: &Node, change: &Change) -> bool {
+pub(super) fn has_begun(node: &dyn NodeApi, change: &Change) -> bool {
     let Some(record) = node.record() else { return false };
     let wanted = record.next.as_ref().unwrap_or(&record.ring);
     match change {
@@ -191,7 +191,7 @@ pub(super) fn has_begun(node: &Node, change: &Change) -> bool {
 
 /// A snapshot of the cluster as this node knows it.
 struct View<'a> {
-    node: &'a Node,
+    node: &'a dyn NodeApi,
     record: &'a ClusterRecord,
     down: BTreeSet<NodeId>,
 }

@@ -138,7 +138,7 @@ impl Site {
     /// Samples the node's counters for its rates and its history. It is called once a second.
     pub(super) fn sample(&self) {
         let handle = &self.context.handle;
-        let stats = handle.view(moim_node::Node::stats);
+        let stats = handle.view(moim_node::NodeApi::stats);
         self.history.borrow_mut().sample(&self.context, &stats);
         self.rates.borrow_mut().sample(Totals {
             mono_ms: handle.now().mono_ms,

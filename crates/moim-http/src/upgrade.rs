@@ -1,7 +1,7 @@
 //! `/v1/upgrade`: shows the cluster's feature level, and raises it once every member supports that.
 
 use hyper::http::request::Parts;
-use moim_node::Node;
+use moim_node::NodeApi;
 use moim_node::api::Intent;
 use moim_node::membership::{Change, FeatureLevel};
 use moim_node::status::LevelBlocker;
@@ -22,7 +22,7 @@ pub(super) fn show(site: &Site, request: &Parts) -> HttpResult {
 /// Answers a request to raise the level to the highest that this version supports.
 pub(super) async fn finish(site: &Site, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
-    if site.context.handle.view(Node::feature_level) < FeatureLevel::LATEST {
+    if site.context.handle.view(NodeApi::feature_level) < FeatureLevel::LATEST {
         agree_on(site, Change::Raise(FeatureLevel::LATEST), Kind::UpgradeRefused).await?;
     }
     answer(site)
@@ -38,7 +38,7 @@ fn answer(site: &Site) -> HttpResult {
 }
 
 /// The level as a node sees it, if the node is in a cluster.
-pub(super) fn describe(node: &Node) -> Option<Upgrade> {
+pub(super) fn describe(node: &dyn NodeApi) -> Option<Upgrade> {
     node.record()?;
     let view = node.level_view();
     let blocker = |blocker: &LevelBlocker| Blocker {

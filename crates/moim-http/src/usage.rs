@@ -11,7 +11,7 @@ use moim_core::NamespaceId;
 use moim_core::merkle::Place;
 use moim_core::ring::Partition;
 use moim_node::api::{Action, Intent, PartitionValues};
-use moim_node::{Node, Outcome, Request};
+use moim_node::{NodeApi, Outcome, Request};
 use moim_router::keyspace::counts::Population;
 
 use super::access::Caller;
@@ -78,7 +78,7 @@ async fn count(site: &Site, namespace: NamespaceId) -> Result<Counts, Refusal> {
 }
 
 /// Returns a few non-empty partitions of the namespace of which this node holds a copy.
-fn own_places(node: &Node, namespace: NamespaceId, counts: &Counts) -> Vec<Place> {
+fn own_places(node: &dyn NodeApi, namespace: NamespaceId, counts: &Counts) -> Vec<Place> {
     let (Some(record), Some(policy)) = (node.record(), node.namespaces().get(namespace)) else {
         return Vec::new();
     };

@@ -18,7 +18,7 @@ const _: () = assert!(LEASE_MS * 11 <= GRANT_MS * 9, "a lease ends first on the 
 /// may be waiting for a holder that still returns the old value.
 pub(crate) const STAND_IN_MS_MIN: u64 = GRANT_MS + 50;
 
-/// The parameters of [`Node::read_locally`](crate::Node::read_locally).
+/// The parameters of [`Node::read_locally`](crate::api::NodeApi::read_locally).
 #[derive(Clone, Copy, Debug)]
 pub struct LocalRead {
     /// The namespace.

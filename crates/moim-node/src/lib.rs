@@ -110,6 +110,6 @@ mod wanted;
 mod wide;
 pub mod wire;
 
-pub use api::{Effect, Input, Now, Outcome, Request, RequestId};
+pub use api::{Effect, Input, NodeApi, Now, Outcome, Request, RequestId};
 pub use boot::{Boot, BootError};
 pub use node::{Node, salvage};

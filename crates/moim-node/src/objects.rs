@@ -73,7 +73,7 @@ pub enum KeyState {
     Object(Bytes),
     /// The value did not fit into the answer.
     Omitted,
-    /// A paged collection with this digest. The node that has asked [keeps](crate::Node::kept_state) it from its own copy.
+    /// A paged collection with this digest. The node that has asked [keeps](crate::api::NodeApi::kept_state) it from its own copy.
     Paged(u128),
 }
 

@@ -23,7 +23,7 @@ pub const LOST_AFTER_MS: u64 = 10_000;
 /// An operator's request to make the reachable members a cluster again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveryRequest {
-    /// Chosen by the caller, who asks [`crate::Node::recovery_outcome`] for the result.
+    /// Chosen by the caller, who asks [`crate::api::NodeApi::recovery_outcome`] for the result.
     pub id: u64,
     /// Whether to make the checks and the plan, but change nothing.
     pub is_dry_run: bool,

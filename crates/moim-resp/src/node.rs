@@ -25,7 +25,7 @@ pub(crate) trait ServerHost: Host {
     fn handle(&self) -> &NodeHandle;
 
     fn peers(&self) -> Vec<PeerView> {
-        self.handle().view(moim_node::Node::peers)
+        self.handle().view(moim_node::NodeApi::peers)
     }
 
     fn is_up(&self, node: NodeId) -> bool {
@@ -33,7 +33,7 @@ pub(crate) trait ServerHost: Host {
     }
 
     fn present(&self) -> Vec<NodeId> {
-        self.handle().view(moim_node::Node::present)
+        self.handle().view(moim_node::NodeApi::present)
     }
 
     fn agreed(&self, node: NodeId) -> MemberState {
@@ -48,10 +48,15 @@ impl ServerHost for NodeHandle {
 }
 
 /// The node of this thread. It also has the methods of [`LocalNode`].
-#[derive(Debug)]
 pub(crate) struct ServerNode {
     host: Rc<dyn ServerHost>,
     node: LocalNode,
+}
+
+impl std::fmt::Debug for ServerNode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ServerNode")
+    }
 }
 
 impl Deref for ServerNode {
@@ -120,12 +125,12 @@ impl ServerNode {
 
     /// The size of the largest object that the node has written or loaded since the last call, in bytes.
     pub(crate) fn take_largest_object_bytes(&self) -> usize {
-        self.handle().view(moim_node::Node::take_largest_object_bytes)
+        self.handle().view(moim_node::NodeApi::take_largest_object_bytes)
     }
 
     /// Whether requests would fail now for lack of peers that may only be busy.
     pub(crate) fn is_majority_briefly_silent(&self) -> bool {
-        self.handle().view(moim_node::Node::is_majority_briefly_silent)
+        self.handle().view(moim_node::NodeApi::is_majority_briefly_silent)
     }
 
     /// Uses the engine for scripts of this thread.
@@ -155,7 +160,7 @@ impl ServerNode {
 
     /// Returns the node's counters and gauges.
     pub(crate) fn stats(&self) -> NodeStats {
-        self.handle().view(moim_node::Node::stats)
+        self.handle().view(moim_node::NodeApi::stats)
     }
 
     /// Calls `look` with the read latencies.
@@ -165,17 +170,17 @@ impl ServerNode {
 
     /// How much room the disk has.
     pub(crate) fn disk_room(&self) -> DiskRoom {
-        self.handle().view(moim_node::Node::disk_room)
+        self.handle().view(moim_node::NodeApi::disk_room)
     }
 
     /// The reason why the node cannot serve although it has started and has its data.
     pub(crate) fn outage(&self) -> Option<moim_node::status::Outage> {
-        self.handle().view(moim_node::Node::outage)
+        self.handle().view(moim_node::NodeApi::outage)
     }
 
     /// The live copies of a namespace's partitions, once there is a ring.
     pub(crate) fn copy_counts(&self, name: &str) -> Option<moim_node::status::CopyCounts> {
-        let groups = self.handle().view(moim_node::Node::copy_counts);
+        let groups = self.handle().view(moim_node::NodeApi::copy_counts);
         groups.into_iter().find(|counts| counts.namespaces.iter().any(|known| known == name))
     }
 
@@ -186,7 +191,7 @@ impl ServerNode {
 
     /// Whether all connected members have adopted this node's cluster record.
     pub(crate) fn is_record_everywhere(&self) -> bool {
-        self.handle().view(moim_node::Node::is_record_everywhere)
+        self.handle().view(moim_node::NodeApi::is_record_everywhere)
     }
 
     /// Returns this node and the peers that are up.

@@ -13,7 +13,7 @@ use moim_node::consistent::Token;
 use moim_node::lease::LocalRead;
 use moim_node::membership::ClusterRecord;
 use moim_node::pubsub::ChannelRequest;
-use moim_node::{Node, Now, Outcome, Request};
+use moim_node::{NodeApi, Now, Outcome, Request};
 
 /// Receives the outcome of a request. The host calls it between two turns, and never within the call that submits it.
 pub type Callback = Box<dyn FnOnce(Outcome)>;
@@ -22,7 +22,7 @@ pub type Callback = Box<dyn FnOnce(Outcome)>;
 pub type LocalFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// A node, its clocks and an executor.
-pub trait Host: std::fmt::Debug {
+pub trait Host {
     /// Passes a request to the node's next turn.
     fn submit(&self, request: Request, reply: Callback);
 
@@ -39,7 +39,7 @@ pub trait Host: std::fmt::Debug {
     fn reply_token(&self) -> Option<Token>;
 
     /// The node between two turns.
-    fn borrow_node(&self) -> Ref<'_, Node>;
+    fn borrow_node(&self) -> Ref<'_, dyn NodeApi>;
 
     /// Reads the node's clocks.
     fn now(&self) -> Now;
@@ -62,12 +62,12 @@ pub trait Host: std::fmt::Debug {
     /// Calls [`Code::run`] with the node's script engine.
     fn run_code(&self, code: &Code, keys: &mut Keys) -> ProgramResult;
 
-    /// Calls [`Node::read_locally`]. Without this, every read is a request.
+    /// Calls [`NodeApi::read_locally`]. Without this, every read is a request.
     fn read_locally(&self, _read: LocalRead, _key: &[u8]) -> Option<Found> {
         None
     }
 
-    /// Calls [`Node::read_all_locally`].
+    /// Calls [`NodeApi::read_all_locally`].
     fn read_all_locally(
         &self,
         _read: LocalRead,
@@ -88,7 +88,7 @@ pub trait Host: std::fmt::Debug {
 
     /// The cluster record, once the node has one.
     fn borrow_record(&self) -> Option<Ref<'_, ClusterRecord>> {
-        Ref::filter_map(self.borrow_node(), Node::record).ok()
+        Ref::filter_map(self.borrow_node(), NodeApi::record).ok()
     }
 
     /// Whether commands across slots may use wide steps. Tests turn them off to run the routes of oversized commands.

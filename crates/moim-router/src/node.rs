@@ -38,8 +38,14 @@ pub const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 type Submit<'a> = &'a dyn Fn(Request, Callback);
 
 /// The node of this thread. It also has the methods of its [`Host`].
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct LocalNode(Rc<dyn Host>);
+
+impl std::fmt::Debug for LocalNode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LocalNode")
+    }
+}
 
 impl Deref for LocalNode {
     type Target = dyn Host;

@@ -8,7 +8,7 @@ use moim_node::api::{Action, ReplicaError};
 use moim_node::membership::Change;
 use moim_node::namespace::Namespace;
 use moim_node::status::changes::Survey;
-use moim_node::{Input, Node, Outcome, Request};
+use moim_node::{Input, NodeApi, Outcome, Request};
 
 use crate::handle::NodeHandle;
 
@@ -43,7 +43,7 @@ pub enum NotAgreed {
 pub async fn agree(
     handle: &NodeHandle,
     change: &Change,
-    is_decided: impl Fn(&Node) -> bool,
+    is_decided: impl Fn(&dyn NodeApi) -> bool,
 ) -> Result<(), NotAgreed> {
     let deadline = Instant::now() + AGREEMENT_WAIT;
     handle.view(|node| node.check_change(change)).map_err(NotAgreed::Refused)?;
@@ -99,7 +99,7 @@ pub async fn survey(handle: &NodeHandle) -> Result<Survey, Box<Outcome>> {
     };
     // A member that hangs keeps its connections, but it counts as unreachable once it has been
     // declared down.
-    let down = handle.view(Node::down_members);
+    let down = handle.view(NodeApi::down_members);
     let reports = reports.into_iter().map(|(node, report)| {
         (
             node,

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use moim_node::{Boot, BootError, Node};
+use moim_node::{Boot, BootError, NodeApi, Now};
 use moim_script::ScriptRunner;
 use moim_storage::Engine;
 
@@ -14,9 +14,10 @@ use crate::inbox::Inbox;
 use crate::links::Trust;
 use crate::turn::TurnTask;
 
-/// Creates a node without peers on the current thread. The future is the node's loop; spawn it on
-/// the thread's `LocalSet`.
-pub fn alone(
+/// Creates a node without peers on the current thread, with the constructor `new_node`. The future
+/// is the node's loop; spawn it on the thread's `LocalSet`.
+pub fn alone<N: NodeApi>(
+    new_node: fn(Now, Boot) -> Result<N, BootError>,
     boot: Boot,
     engine: Arc<dyn Engine>,
     scripts: ScriptRunner,
@@ -24,8 +25,8 @@ pub fn alone(
     let clock = Clock::start();
     let inbox = Rc::<Inbox>::default();
     let disk = Disk::inline(engine, Rc::clone(&inbox));
-    let node = Node::new(clock.now(), Boot { pages: disk.pages(), ..boot })?;
-    let handle = NodeHandle::new(node, clock, inbox, scripts);
+    let node = new_node(clock.now(), Boot { pages: disk.pages(), ..boot })?;
+    let handle = NodeHandle::new(Box::new(node), clock, inbox, scripts);
     let links = handle.links(Trust::in_anybody());
     Ok((handle.clone(), TurnTask::new(handle, disk, links).run()))
 }

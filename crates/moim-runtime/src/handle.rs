@@ -9,7 +9,7 @@ use moim_node::api::{Failure, Found, NotReady};
 use moim_node::consistent::Token;
 use moim_node::lease::LocalRead;
 use moim_node::pubsub::ChannelEvent;
-use moim_node::{Input, Node, Now, Outcome, Request, RequestId};
+use moim_node::{Input, NodeApi, Now, Outcome, Request, RequestId};
 use moim_script::ScriptRunner;
 use tokio::sync::Notify;
 
@@ -57,7 +57,7 @@ pub struct NodeHandle {
 #[derive(Debug)]
 pub struct HandleState {
     /// The node. Do not hold a borrow across an `await`.
-    pub node: RefCell<Node>,
+    pub node: RefCell<Box<dyn NodeApi>>,
     pub(crate) clock: Clock,
     /// The inputs for the next turn.
     pub inbox: Rc<Inbox>,
@@ -115,7 +115,12 @@ impl ReadinessAsked {
 
 impl NodeHandle {
     /// Wraps a node. It makes no progress until a `TurnTask` runs with this handle.
-    pub fn new(node: Node, clock: Clock, inbox: Rc<Inbox>, scripts: ScriptRunner) -> Self {
+    pub fn new(
+        node: Box<dyn NodeApi>,
+        clock: Clock,
+        inbox: Rc<Inbox>,
+        scripts: ScriptRunner,
+    ) -> Self {
         let (node, waiting) = (RefCell::new(node), RefCell::default());
         let stats = LoopStats::default();
         let (leaving, halted, left) = (Cell::default(), Notify::new(), Notify::new());
@@ -143,7 +148,7 @@ impl NodeHandle {
     /// The node's connections to its peers, none so far.
     pub fn links(&self, trust: Trust) -> Rc<Links> {
         let node = self.clone();
-        Links::new(move || node.view(Node::hello), trust, Rc::clone(&self.shared.inbox))
+        Links::new(move || node.view(NodeApi::hello), trust, Rc::clone(&self.shared.inbox))
     }
 
     /// Returns the mailbox through which other threads send inputs.
@@ -184,7 +189,7 @@ impl NodeHandle {
     /// Answers a read without a turn, if the node needs no other owner for it.
     #[inline]
     pub(crate) fn read_locally(&self, read: LocalRead, key: &[u8]) -> Option<Found> {
-        let mut found = self.shared.node.borrow_mut().read_locally(read, key, || self.now())?;
+        let mut found = self.shared.node.borrow_mut().read_locally(read, key, &|| self.now())?;
         self.finish_local_read(&mut found);
         Some(found)
     }
@@ -194,7 +199,7 @@ impl NodeHandle {
         found.hide_unfinished();
         self.shared.client_requests.update(|count| count + 1);
         self.shared.stats.reads.observe(false, Duration::ZERO);
-        if self.view(Node::needs_turn) {
+        if self.view(NodeApi::needs_turn) {
             self.shared.inbox.wake();
         }
     }
@@ -263,12 +268,12 @@ impl NodeHandle {
         if self.shared.leaving.get() {
             return Err(Failure::NotReady(NotReady::Stopping));
         }
-        self.view(Node::readiness)
+        self.view(NodeApi::readiness)
     }
 
     /// Calls `look` with the node, between two turns.
-    pub fn view<T>(&self, look: impl FnOnce(&Node) -> T) -> T {
-        look(&self.shared.node.borrow())
+    pub fn view<T>(&self, look: impl FnOnce(&dyn NodeApi) -> T) -> T {
+        look(&**self.shared.node.borrow())
     }
 
     /// The engine for scripts.

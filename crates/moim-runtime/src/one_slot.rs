@@ -6,7 +6,7 @@ use moim_core::NamespaceId;
 use moim_node::membership::Change;
 use moim_node::namespace::{Namespace, Slots};
 use moim_node::status::PeerState;
-use moim_node::{Input, Node};
+use moim_node::{Input, NodeApi};
 use tokio::time::{Instant, sleep};
 use tracing::{error, info};
 
@@ -48,13 +48,13 @@ pub async fn switch(handle: &NodeHandle, policy: &Namespace) -> Result<(), NotSw
 async fn attempt(handle: &NodeHandle, policy: &Namespace) -> Result<(), NotSwitched> {
     let (id, deadline) = (policy.id(), Instant::now() + DECISION_WAIT);
     let change = Change::OneSlot(id);
-    let version = |node: &Node| node.record().map_or(0, |record| record.version);
+    let version = |node: &dyn NodeApi| node.record().map_or(0, |record| record.version);
     let asked_at = handle.view(version);
     if !handle.view(|node| has_one_slot(node, id)) {
         handle.view(|node| node.check_change(&change)).map_err(NotSwitched::Refused)?;
         handle.input(Input::ChangeRing(change.clone()));
     }
-    let is_cancelled = |node: &Node| {
+    let is_cancelled = |node: &dyn NodeApi| {
         version(node) > asked_at
             && !node.changes_asked().contains(&change)
             && node.record().is_some_and(|record| !record.switching.contains(&id))
@@ -78,12 +78,12 @@ async fn attempt(handle: &NodeHandle, policy: &Namespace) -> Result<(), NotSwitc
     Err(NotSwitched::Undecided)
 }
 
-fn has_one_slot(node: &Node, id: NamespaceId) -> bool {
+fn has_one_slot(node: &dyn NodeApi, id: NamespaceId) -> bool {
     node.record().is_some_and(|record| record.one_slot.contains(&id))
 }
 
 /// Namespaces that the configuration gives one slot and the cluster record does not.
-pub fn unmet(node: &Node) -> Vec<Namespace> {
+pub fn unmet(node: &dyn NodeApi) -> Vec<Namespace> {
     let configured = node.configured_namespaces().all().filter(|it| it.slots == Slots::One);
     let in_force = configured.filter_map(|policy| node.namespaces().by_name(&policy.name));
     in_force.filter(|policy| policy.slots != Slots::One).cloned().collect()
@@ -91,7 +91,7 @@ pub fn unmet(node: &Node) -> Vec<Namespace> {
 
 /// Switches the namespaces that the configuration gives one slot, once all members are there.
 pub async fn follow_configuration(handle: NodeHandle) {
-    let waits = |node: &Node| {
+    let waits = |node: &dyn NodeApi| {
         let is_away = || node.peers().iter().any(|peer| peer.state != PeerState::Up);
         node.readiness().is_err() || (!unmet(node).is_empty() && is_away())
     };

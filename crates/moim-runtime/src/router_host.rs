@@ -11,7 +11,7 @@ use moim_node::api::Found;
 use moim_node::consistent::Token;
 use moim_node::lease::LocalRead;
 use moim_node::pubsub::ChannelRequest;
-use moim_node::{Input, Node, Now, Request};
+use moim_node::{Input, NodeApi, Now, Request};
 use moim_router::{Callback, Host, LocalFuture};
 
 use crate::buffer_pool;
@@ -38,8 +38,8 @@ impl Host for NodeHandle {
         Self::reply_token(self)
     }
 
-    fn borrow_node(&self) -> Ref<'_, Node> {
-        self.shared().node.borrow()
+    fn borrow_node(&self) -> Ref<'_, dyn NodeApi> {
+        Ref::map(self.shared().node.borrow(), |node| &**node)
     }
 
     fn now(&self) -> Now {

@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use moim_node::membership::{FeatureLevel, Settings};
 use moim_node::pubsub::ChannelEvent;
-use moim_node::{Effect, Input, Node, Now, Outcome};
+use moim_node::{Effect, Input, NodeApi, Now, Outcome};
 use tokio::time::Instant;
 use tracing::{error, warn};
 
@@ -188,7 +188,7 @@ impl TurnTask {
         self.now = shared.clock.now();
         let began = Instant::now();
         self.busy_pings.begin_pass(began.into_std());
-        self.links.allow_quiet(handle.view(Node::extra_quiet_ms));
+        self.links.allow_quiet(handle.view(NodeApi::extra_quiet_ms));
         let waited_ms = shared.inbox.waited(began).as_millis();
         if waited_ms > 0 {
             self.inputs.push(Input::Queued(u32::try_from(waited_ms).unwrap_or(u32::MAX)));
@@ -212,12 +212,12 @@ impl TurnTask {
             );
             assert!(self.inputs.is_empty(), "a turn takes all inputs");
             if let Some(mark) = &mut self.level_mark {
-                mark.raise(handle.view(Node::stored_level), self.now.mono_ms);
+                mark.raise(handle.view(NodeApi::stored_level), self.now.mono_ms);
             }
             self.act();
             // After a slow script, the links must be read before the node sees a later time.
             if shared.inbox.is_empty()
-                || (self.busy_pings.has_pinged() && handle.view(Node::has_leases))
+                || (self.busy_pings.has_pinged() && handle.view(NodeApi::has_leases))
             {
                 break;
             }
@@ -259,7 +259,7 @@ impl TurnTask {
                 Effect::Adopted(record) => {
                     self.links.adopt(&record);
                     self.handle.shared().record_listener.tell(());
-                    if self.handle.view(Node::has_left) {
+                    if self.handle.view(NodeApi::has_left) {
                         self.handle.shared().left.notify_one();
                     }
                 }
@@ -355,7 +355,8 @@ mod tests {
         let local = LocalSet::new();
         local.block_on(&runtime, async {
             let (handle, task) =
-                alone(boot(), Arc::new(MemoryEngine::new(None)), scripts()).unwrap();
+                alone(moim_node::Node::new, boot(), Arc::new(MemoryEngine::new(None)), scripts())
+                    .unwrap();
             drop(tokio::task::spawn_local(task));
             test(handle).await
         })

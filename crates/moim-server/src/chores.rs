@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use moim_node::{Input, Node};
+use moim_node::{Input, NodeApi};
 use moim_runtime::disk::{CompactionLimiter, JUDGE_EVERY};
 use moim_runtime::handle::NodeHandle;
 use moim_runtime::log_limit::LogLimit;
@@ -63,7 +63,7 @@ pub(super) async fn reclaim(engine: Arc<dyn Engine>) {
 /// Records that other servers hold copies of the data, as soon as one joins. A cluster of one may
 /// grow.
 pub(super) async fn note_others(handle: NodeHandle, shards: usize, notes: Notes) {
-    let members = |node: &Node| node.record().map_or(0, |record| record.members.len());
+    let members = |node: &dyn NodeApi| node.record().map_or(0, |record| record.members.len());
     while handle.view(members) <= shards {
         sleep(NOTE_EVERY).await;
     }
@@ -84,7 +84,7 @@ pub(super) async fn judge_compactions(
         let engine = Arc::clone(&engine);
         // Gathering them may wait for a sync, and clients would wait with it.
         let Ok(stats) = tokio::task::spawn_blocking(move || engine.stats()).await else { return };
-        compaction.judge(&handle.view(Node::rate_limiter), stats.log_bytes);
+        compaction.judge(&handle.view(NodeApi::rate_limiter), stats.log_bytes);
     }
 }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use moim_http::Requests;
-use moim_node::Node;
+use moim_node::NodeApi;
 use moim_node::membership::Hello;
 use moim_resp::{Port, RedisServer, RedisService, RespSettings};
 use moim_runtime::config::Memory;
@@ -215,9 +215,9 @@ impl Clients {
 async fn rejoined(handle: NodeHandle) {
     // If this thread stalls, that second can pass before any handshake with a peer has ended. So a member that is not
     // ready also gets a number of polls, which a stall does not use up.
-    let is_waiting = |node: &Node| node.record().is_some() && node.readiness().is_err();
+    let is_waiting = |node: &dyn NodeApi| node.record().is_some() && node.readiness().is_err();
     let mut polls = 0;
-    while handle.view(Node::is_rejoining) || (polls < REJOIN_POLLS && handle.view(is_waiting)) {
+    while handle.view(NodeApi::is_rejoining) || (polls < REJOIN_POLLS && handle.view(is_waiting)) {
         polls += 1;
         tokio::time::sleep(LOOK).await;
     }
@@ -299,7 +299,7 @@ fn http_context(
                 Metric::gauge(
                     "moim_blocked_partitions",
                     "Partitions that this node does not serve until `moim cluster recover`, because too many owners have lost data.",
-                    count(handle.view(Node::blocked_partitions)),
+                    count(handle.view(NodeApi::blocked_partitions)),
                 ),
             ],
             links.stats().metrics(),

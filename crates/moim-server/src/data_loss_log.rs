@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use moim_node::Node;
+use moim_node::NodeApi;
 use moim_runtime::handle::NodeHandle;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info};
@@ -31,7 +31,7 @@ pub(super) async fn watch(handle: NodeHandle, is_former_member: bool) {
     }
 }
 
-fn problem(node: &Node, is_former_member: bool) -> Option<String> {
+fn problem(node: &dyn NodeApi, is_former_member: bool) -> Option<String> {
     if is_former_member && node.record().is_none() {
         return Some(
             "this node has lost its data, and reaches no member that has the cluster record. It does not found a new \

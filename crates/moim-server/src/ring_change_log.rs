@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use moim_node::Node;
+use moim_node::NodeApi;
 use moim_node::status::changes::Waiting;
 use moim_runtime::handle::NodeHandle;
 use tokio::time::{Instant, sleep};
@@ -20,7 +20,7 @@ pub(super) async fn watch(handle: NodeHandle) {
     let (mut logged, mut logged_at) = (Waiting::default(), Instant::now());
     loop {
         sleep(POLL_INTERVAL).await;
-        let waiting = handle.view(Node::ring_change_waiting);
+        let waiting = handle.view(NodeApi::ring_change_waiting);
         if waiting == logged
             && (waiting.obstacles.is_empty() || logged_at.elapsed() < REPEAT_INTERVAL)
         {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use moim_node::api::Failure;
 use moim_node::status::PeerState;
-use moim_node::{Boot, Input, Node};
+use moim_node::{Boot, Input, Node, NodeApi};
 use moim_runtime::HAS_LEFT;
 use moim_runtime::clock::Clock;
 use moim_runtime::config::{Config, DurabilityKind, EngineKind, Memory};
@@ -118,8 +118,8 @@ pub(super) async fn serve(
     let (mut session, mut turning) =
         NodeSession::begin(config, engine, boot, notes.clone(), shard, stopping, transport).await?;
     let (mut stop, mut is_useless) = (pin!(stop), false);
-    if session.handle.view(Node::has_left) {
-        is_useless = session.hints().await == 0 && session.handle.view(Node::removal).is_none();
+    if session.handle.view(NodeApi::has_left) {
+        is_useless = session.hints().await == 0 && session.handle.view(NodeApi::removal).is_none();
         // Another node of this server may have something left.
         if is_useless && session.shard.count() == 1 {
             return Err(ServerError::HasLeft { data: session.server_directory() });
@@ -131,7 +131,7 @@ pub(super) async fn serve(
     session.meet();
     session.check_move(former_address).await?;
     let (inbox, shard) =
-        ShardInbox::new(session.handle.view(Node::hello), session.handle.mailbox());
+        ShardInbox::new(session.handle.view(NodeApi::hello), session.handle.mailbox());
     let mut clients = Clients::open(&session, ports, inbox)?;
     let _present = session.shard.enter(shard);
     session.start_chores();
@@ -192,7 +192,7 @@ impl NodeSession {
         let node = Node::new(clock.now(), Boot { pages: disk.pages(), ..boot })?;
         let limits = moim_script::Limits::with_steps(config.node.script_steps_max.into());
         let scripts = moim_resp::script_runner(limits);
-        let handle = NodeHandle::new(node, clock, inbox, scripts);
+        let handle = NodeHandle::new(Box::new(node), clock, inbox, scripts);
         let trust = Trust::in_secrets(&config.node.peer_secrets()).over(Rc::clone(&transport));
         let links = handle.links(trust.encrypting(config.node.encrypt_peer_links));
         if let Some(notes) = &notes {
@@ -399,7 +399,7 @@ impl NodeSession {
     /// How many copies this node keeps for others. After a start they are read first.
     async fn hints(&self) -> u64 {
         loop {
-            if let Some(hints) = self.handle.view(Node::hints) {
+            if let Some(hints) = self.handle.view(NodeApi::hints) {
                 return hints;
             }
             sleep(LOOK).await;
@@ -410,10 +410,10 @@ impl NodeSession {
     /// knew that they had left.
     async fn hand_over(&self) {
         let (begun, mut log) = (Instant::now(), LogLimit::default());
-        self.handle.view(Node::removal).inspect(removal::log_progress);
+        self.handle.view(NodeApi::removal).inspect(removal::log_progress);
         loop {
             let hints = self.hints().await;
-            let removal = self.handle.view(Node::removal);
+            let removal = self.handle.view(NodeApi::removal);
             self.shard.keeps_data(removal.as_ref().is_some_and(|it| it.is_done && it.keeps_data()));
             let unfinished = removal.filter(|removal| !removal.is_done);
             if self.shard.settle(hints == 0 && unfinished.is_none()) {
@@ -433,7 +433,7 @@ impl NodeSession {
     /// Says whether the data directory is still needed, after all nodes of this server have finished their hand-over. `is_useless`
     /// means that the node had nothing left to do when it was started.
     fn judge_directory(&self, is_useless: bool) -> Result<(), ServerError> {
-        let (data, removal) = (self.server_directory(), self.handle.view(Node::removal));
+        let (data, removal) = (self.server_directory(), self.handle.view(NodeApi::removal));
         removal.as_ref().filter(|it| it.handed_over > 0).inspect(|it| removal::log_end(it));
         if let Some(kept) = removal.as_ref().and_then(removal::kept) {
             return Err(ServerError::KeepsData { data, kept });
@@ -449,12 +449,12 @@ impl NodeSession {
     }
 
     fn warn_of_hand_over(&self) {
-        if self.handle.view(Node::removal).is_some_and(|removal| !removal.is_done) {
+        if self.handle.view(NodeApi::removal).is_some_and(|removal| !removal.is_done) {
             warn!(
                 "stopped before the hand-over was finished, and this directory may hold the only copy of some data: start it again"
             );
         }
-        let hints = self.handle.view(Node::stats).hints;
+        let hints = self.handle.view(NodeApi::stats).hints;
         if hints > 0 {
             warn!(
                 hints,
@@ -497,7 +497,7 @@ impl NodeSession {
 
     /// Waits until all other members are connected and talking, or this node has nothing more to give to them.
     async fn all_connected(&self) {
-        let connected = |node: &Node| {
+        let connected = |node: &dyn NodeApi| {
             let others = node.record().map_or(usize::MAX, |record| record.members.len() - 1);
             let up = node.peers().iter().filter(|peer| peer.state == PeerState::Up).count();
             up >= others || matches!(node.readiness(), Err(Failure::Stopped(_)))
@@ -531,11 +531,11 @@ impl NodeSession {
 
     /// Whether all peers have heard that this node goes.
     fn is_drained(&self) -> bool {
-        self.handle.view(Node::is_drained)
+        self.handle.view(NodeApi::is_drained)
     }
 
     fn is_idle(&self) -> bool {
-        let stats = self.handle.view(Node::stats);
+        let stats = self.handle.view(NodeApi::stats);
         let waiting = self.handle.waiting_requests();
         stats.operations == 0
             && stats.unsynced_bytes == 0

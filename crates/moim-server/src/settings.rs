@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use moim_core::ring::Member;
-use moim_node::Node;
+use moim_node::NodeApi;
 use moim_node::membership::Settings;
 use moim_runtime::config::{Config, format_settings, parse_settings};
 use moim_runtime::handle::NodeHandle;
@@ -75,7 +75,7 @@ pub(super) async fn warn_of_overridden(config: Config, handle: NodeHandle) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let file = Some(path(&config)).filter(|path| path.exists());
-    let warnings = handle.view(|node: &Node| {
+    let warnings = handle.view(|node: &dyn NodeApi| {
         let in_force = Settings { namespaces: node.namespaces().clone(), ..node.settings() };
         let mut warnings = overridden_settings(&config, &in_force, file.as_deref());
         let own = &node.info().member;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use moim_node::Node;
+use moim_node::NodeApi;
 use moim_node::status::TransferView;
 use moim_runtime::handle::NodeHandle;
 use tokio::time::{Instant, sleep};
@@ -22,7 +22,7 @@ pub(super) async fn watch(handle: NodeHandle) {
         sleep(POLL_INTERVAL).await;
         let mono_ms = handle.now().mono_ms;
         let mut before = std::mem::take(&mut logged);
-        for job in handle.view(Node::transfers).iter().filter(|job| job.is_stalled(mono_ms)) {
+        for job in handle.view(NodeApi::transfers).iter().filter(|job| job.is_stalled(mono_ms)) {
             let name = name_of(job);
             let recent = before.remove(&name).filter(|at| at.elapsed() < REPEAT_INTERVAL);
             if recent.is_none() {

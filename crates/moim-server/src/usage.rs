@@ -34,7 +34,7 @@ pub(super) async fn watch(handle: NodeHandle, engine: Arc<dyn Engine>, space: Sp
             last = next;
         }
         let (disk_available_bytes, disk_size_bytes) = space.space();
-        let keys = handle.view(moim_node::Node::stored_keys).unwrap_or(stats.keys_estimate);
+        let keys = handle.view(moim_node::NodeApi::stored_keys).unwrap_or(stats.keys_estimate);
         handle.input(Input::Usage(Usage {
             keys,
             data_bytes: stats.tables_bytes,

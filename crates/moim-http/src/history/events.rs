@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use moim_api::document::Event;
 use moim_core::NodeId;
 use moim_core::ring::Ring;
-use moim_node::Node;
+use moim_node::NodeApi;
 use moim_node::api::{DiskRoom, Failure};
 use moim_node::membership::{ClusterRecord, FeatureLevel};
 use moim_node::namespace::Namespace;
@@ -47,7 +47,7 @@ pub(super) struct EventLog {
 
 impl EventLog {
     /// Logs the changes since the last call.
-    pub(super) fn observe(&mut self, node: &Node, stats: &NodeStats, time_ms: u64) {
+    pub(super) fn observe(&mut self, node: &dyn NodeApi, stats: &NodeStats, time_ms: u64) {
         let own = node.info().member.node;
         for event in self.cluster_events(node) {
             push(&mut self.cluster, Event { time_ms, ..event });
@@ -63,7 +63,7 @@ impl EventLog {
         all.filter(|event| event.time_ms >= since_ms).cloned().collect()
     }
 
-    fn cluster_events(&mut self, node: &Node) -> Vec<Event> {
+    fn cluster_events(&mut self, node: &dyn NodeApi) -> Vec<Event> {
         let Some(record) = node.record() else { return Vec::new() };
         let mut events = Vec::new();
         if self.layout.as_ref().is_none_or(|layout| layout.version != record.version) {
@@ -81,7 +81,7 @@ impl EventLog {
         events
     }
 
-    fn local_events(&mut self, node: &Node, stats: &NodeStats) -> Vec<Event> {
+    fn local_events(&mut self, node: &dyn NodeApi, stats: &NodeStats) -> Vec<Event> {
         let conditions = Conditions {
             is_halted: matches!(node.readiness(), Err(Failure::Stopped(_))),
             is_disk_full: node.disk_room() != DiskRoom::Enough,
@@ -146,7 +146,7 @@ struct Layout {
 }
 
 impl Layout {
-    fn of(node: &Node, record: &ClusterRecord) -> Self {
+    fn of(node: &dyn NodeApi, record: &ClusterRecord) -> Self {
         let ids = |ring: &Ring| ring.members().iter().map(|it| it.node).collect::<BTreeSet<_>>();
         let members = ids(&record.ring);
         let next = ids(record.next.as_ref().unwrap_or(&record.ring));

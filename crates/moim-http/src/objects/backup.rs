@@ -7,7 +7,7 @@ use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use moim_api::record::{Cursor, RESTORE_HEADER};
-use moim_node::Node;
+use moim_node::NodeApi;
 use moim_node::membership::{BACKUP_ID_BYTES_MAX, BackupChange, Change, RestoreMark};
 use moim_node::namespace::SCRIPTS;
 use moim_runtime::identity::DEFAULT_USER;
@@ -34,7 +34,7 @@ pub(super) fn mark(site: &Site, scope: &Scope) -> Option<RestoreMark> {
 }
 
 /// The marks of all namespaces that are being restored, by name.
-pub(crate) fn restores(node: &Node) -> BTreeMap<String, Restore> {
+pub(crate) fn restores(node: &dyn NodeApi) -> BTreeMap<String, Restore> {
     let marks = node.record().into_iter().flat_map(|record| &record.backups.restores);
     marks
         .filter_map(|(id, mark)| {
@@ -193,7 +193,7 @@ pub(super) async fn users(
     if request.method != Method::PUT {
         let handle = &site.context.handle;
         // Without a record, the list would be empty although the cluster has users.
-        let admission = handle.view(Node::admission);
+        let admission = handle.view(NodeApi::admission);
         admission.map_err(|failure| site.refuse(&failure, moim_node::api::Intent::Read))?;
         let users = handle.view(|node| node.record().map(|record| record.users.clone()));
         let users = users.unwrap_or_default();

@@ -149,7 +149,7 @@ impl KeyWriter<'_> {
 
     /// Chooses where the parts of a value collect.
     pub(super) fn destination(&self) -> Destination {
-        let has_pages = |node: &moim_node::Node| {
+        let has_pages = |node: &dyn moim_node::NodeApi| {
             node.options().pages.paged_bytes < node.options().collection_bytes_max
         };
         if self.scope.is_restoring {

@@ -233,8 +233,10 @@ fn objects_of(site: &Site, outcome: Outcome) -> Result<Objects, Refusal> {
 /// Whether a query has failed while it waited for a collection, and the node's fetches are making progress.
 fn is_fetching(site: &Site, outcome: &Outcome) -> bool {
     let Outcome::Failed(Failure::Unavailable { missing, .. }) = outcome else { return false };
-    let (now_ms, transfers) =
-        (site.context.handle.now().mono_ms, site.context.handle.view(moim_node::Node::transfers));
+    let (now_ms, transfers) = (
+        site.context.handle.now().mono_ms,
+        site.context.handle.view(moim_node::NodeApi::transfers),
+    );
     matches!(&missing[..], [(_, ReplicaError::CatchUp)])
         && transfers
             .iter()

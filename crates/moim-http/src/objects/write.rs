@@ -71,7 +71,8 @@ pub(super) async fn batch(
     scope.work_until = Some(Instant::now() + work_time);
     let records = decode(body)?;
     let last: HashMap<_, _> = records.iter().map(|record| record.key.clone()).zip(0..).collect();
-    let policy = |node: &moim_node::Node| node.namespaces().get(scope.id).map(Namespace::ttl);
+    let policy =
+        |node: &dyn moim_node::NodeApi| node.namespaces().get(scope.id).map(Namespace::ttl);
     let ttl = site.context.handle.view(policy).unwrap_or_default();
     let mut writer = Writer::new(site, scope, records.len());
     for (index, mut record) in records.into_iter().enumerate() {

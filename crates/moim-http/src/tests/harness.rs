@@ -76,8 +76,13 @@ impl Server {
     async fn start(setup: Setup) -> Self {
         let engine = Arc::new(MemoryEngine::new(None));
         let scripts = moim_resp::script_runner(moim_script::Limits::default());
-        let (handle, task) =
-            alone(boot(setup.founding_members), Arc::clone(&engine) as _, scripts).unwrap();
+        let (handle, task) = alone(
+            moim_node::Node::new,
+            boot(setup.founding_members),
+            Arc::clone(&engine) as _,
+            scripts,
+        )
+        .unwrap();
         drop(spawn_local(task));
         while setup.founding_members == 1 && handle.view(|node| node.readiness().is_err()) {
             tokio::task::yield_now().await;

@@ -2,6 +2,7 @@
 //! requests and outcomes that they carry.
 
 mod failure;
+mod node_api;
 mod outcome;
 mod request;
 
@@ -13,6 +14,7 @@ use moim_core::{NamespaceId, NodeId};
 use moim_storage::{Batch, Family};
 
 pub use self::failure::{Failure, Intent, NotReady, Queue, ReplicaError};
+pub use self::node_api::NodeApi;
 pub use self::outcome::{
     CountsPage, Found, HeatAnswer, Inspection, KeysPage, Outcome, PartitionValues, ReplicaCopy,
 };
@@ -108,9 +110,9 @@ pub enum Input {
     DiskFailed(String),
     /// Starts a repair on demand: an anti-entropy exchange with every other owner.
     Repair(crate::exchange::Repair),
-    /// Requests a ring change. The caller has validated it with [`crate::Node::check_change`].
+    /// Requests a ring change. The caller has validated it with [`NodeApi::check_change`].
     ChangeRing(Change),
-    /// Requests a forced recovery. [`crate::Node::recovery_outcome`] returns the result.
+    /// Requests a forced recovery. [`NodeApi::recovery_outcome`] returns the result.
     Recover(crate::recovery::RecoveryRequest),
     /// The free space on the disk has changed.
     DiskRoom(DiskRoom),

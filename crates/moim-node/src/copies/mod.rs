@@ -42,7 +42,6 @@ pub(crate) use rejoin::RejoinCheck;
 
 use crate::exchange::RUN_PARTITIONS;
 use crate::keyspace;
-use crate::keyspace::RefillTerms;
 use crate::placement::Placement;
 
 /// The state of this node's replicas. See the module's documentation.

@@ -9,6 +9,7 @@
 //!
 //! | file | contents |
 //! |---|---|
+//! | `api` | the trait through which other crates use the node |
 //! | `inputs` | dispatching messages, timers and disk reads |
 //! | `groups` | dispatching the messages of consistent groups |
 //! | `fences` | dispatching the messages and tasks of fenced steps |
@@ -28,6 +29,7 @@
 //! | `salvage` | repairing a disk that has lost some records, before the node starts |
 //! | `redundancy`, `availability` | how many copies are live, and whether the node can serve |
 
+mod api;
 mod availability;
 mod batched_reads;
 mod changes;

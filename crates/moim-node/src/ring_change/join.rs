@@ -7,10 +7,11 @@
 
 use moim_core::NodeId;
 
-use super::{RingChange, Survey, assess};
+use super::{RingChange, assess};
 use crate::api::Effect;
 use crate::membership::{Change, ClusterRecord};
 use crate::message::{MembershipMessage, Message, OpId, OverviewMessage};
+use crate::status::changes::Survey;
 use crate::status::heat::HeatReport;
 use crate::turn::Turn;
 

@@ -2,7 +2,7 @@
 
 use moim_commands::events::Classes;
 use moim_core::NamespaceId;
-use moim_node::Node;
+use moim_node::NodeApi;
 use moim_node::membership::{Change, ClusterRecord};
 use moim_runtime::agreement::agree;
 use moim_runtime::handle::NodeHandle;
@@ -14,10 +14,10 @@ pub(super) async fn set(
     classes: Classes,
 ) -> Result<(), String> {
     let change = Change::Events(ClusterRecord::events_entry(namespace), classes);
-    let version = |node: &Node| node.record().map_or(0, |record| record.version);
+    let version = |node: &dyn NodeApi| node.record().map_or(0, |record| record.version);
     let asked_at = handle.view(version);
     // Another client may have replaced the value by the time that this node looks.
-    let is_decided = |node: &Node| {
+    let is_decided = |node: &dyn NodeApi| {
         node.record().is_some_and(|record| record.events_of(namespace) == classes)
             || (version(node) > asked_at && !node.changes_asked().contains(&change))
     };

@@ -4,7 +4,7 @@ use std::slice;
 use std::time::Duration;
 
 use moim_core::NamespaceId;
-use moim_node::Node;
+use moim_node::NodeApi;
 use moim_node::limits::NamespaceUsage;
 use moim_node::membership::Change;
 use moim_node::namespace::{Namespace, WhenFull};
@@ -112,7 +112,7 @@ pub(super) fn changed_policy(
 pub(super) async fn define(server: &RedisServer, policy: Namespace) -> Result<(), String> {
     check(server, &policy).await?;
     let (id, bound) = (policy.id(), (policy.max_bytes, policy.when_full));
-    let is_decided = |node: &Node| {
+    let is_decided = |node: &dyn NodeApi| {
         node.namespaces().get(id).is_some_and(|it| (it.max_bytes, it.when_full) == bound)
     };
     agree(server.node.handle(), &Change::Define(Box::new(policy)), is_decided)

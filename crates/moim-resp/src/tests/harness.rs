@@ -109,7 +109,8 @@ pub(super) fn lone_boot() -> Boot {
 /// A node that is a cluster by itself, and keeps everything in memory.
 pub(super) async fn start_node(boot: Boot) -> NodeHandle {
     let scripts = crate::script_runner(moim_script::Limits::default());
-    let (handle, turns) = alone(boot, Arc::new(MemoryEngine::new(None)), scripts).unwrap();
+    let (handle, turns) =
+        alone(moim_node::Node::new, boot, Arc::new(MemoryEngine::new(None)), scripts).unwrap();
     tokio::task::spawn_local(turns);
     while handle.view(|node| node.readiness().is_err()) {
         tokio::task::yield_now().await;

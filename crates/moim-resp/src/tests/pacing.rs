@@ -49,7 +49,7 @@ fn with<F: Future<Output = ()>>(
         let disk = Disk::threaded(engine, Rc::clone(&inbox), Syncing::EveryGroup).unwrap();
         let latency = disk.injected_latency();
         let scripts = crate::script_runner(moim_script::Limits::default());
-        let handle = NodeHandle::new(node, clock, inbox, scripts);
+        let handle = NodeHandle::new(Box::new(node), clock, inbox, scripts);
         let links = handle.links(Trust::in_anybody());
         spawn_local(TurnTask::new(handle.clone(), disk, links).run());
         until(|| handle.readiness().is_ok()).await;

@@ -23,7 +23,7 @@ use moim_node::namespace::{Conflict, Namespace, Namespaces, Slots};
 use moim_node::options::Options;
 use moim_node::pubsub::ChannelRequest;
 use moim_node::status::{MemberState, PeerState, PeerView};
-use moim_node::{Boot, Node, Now, Outcome, Request};
+use moim_node::{Boot, NodeApi, Now, Outcome, Request};
 use moim_router::{Callback, Host, LocalFuture};
 use moim_runtime::clock;
 use moim_runtime::handle::NodeHandle;
@@ -60,12 +60,6 @@ pub(crate) struct StagedNode {
     pub(crate) tokens_received: RefCell<Vec<Token>>,
     /// The most requests that were in progress at once.
     pub(crate) most_in_progress: Cell<usize>,
-}
-
-impl std::fmt::Debug for StagedNode {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("StagedNode")
-    }
 }
 
 impl StagedNode {
@@ -224,7 +218,7 @@ impl Host for StagedNode {
         self.handle.reply_token()
     }
 
-    fn borrow_node(&self) -> Ref<'_, Node> {
+    fn borrow_node(&self) -> Ref<'_, dyn NodeApi> {
         self.handle.borrow_node()
     }
 

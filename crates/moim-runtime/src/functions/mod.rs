@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use moim_commands::Reply;
 use moim_commands::payload::{self, DumpError};
-use moim_node::Node;
+use moim_node::NodeApi;
 use moim_node::membership::{Change, LIBRARIES_BYTES_MAX, Libraries};
 use moim_script::Library;
 
@@ -94,7 +94,7 @@ pub async fn change(
         if next.encoded == before.encoded {
             return Ok(());
         }
-        let has_changed = |node: &Node| stored(node).revision != before.revision;
+        let has_changed = |node: &dyn NodeApi| stored(node).revision != before.revision;
         agree(handle, &Change::Libraries(next.clone()), has_changed).await?;
         let after = handle.view(stored);
         if after == next {
@@ -107,6 +107,6 @@ pub async fn change(
 }
 
 /// The libraries in a node's record.
-pub fn stored(node: &Node) -> Libraries {
+pub fn stored(node: &dyn NodeApi) -> Libraries {
     node.record().map(|record| record.libraries.clone()).unwrap_or_default()
 }

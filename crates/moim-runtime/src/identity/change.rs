@@ -9,7 +9,7 @@ use std::time::Duration;
 use moim_api::document::SECRET_BYTES_MIN;
 use moim_node::api::{Failure, NotReady};
 use moim_node::membership::{Change, ClusterRecord, UserChange, UserEntry};
-use moim_node::{Input, Node};
+use moim_node::{Input, NodeApi};
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
@@ -105,7 +105,7 @@ impl Editor<'_> {
                 }
                 self.warn(&changed, edit);
             }
-            let is_everywhere = |node: &Node| Ok(node.is_record_everywhere());
+            let is_everywhere = |node: &dyn NodeApi| Ok(node.is_record_everywhere());
             let late = "the change has taken effect, but a connected member has not confirmed it";
             return self.wait_until(deadline, late, is_everywhere).await.map(|()| changed);
         }
@@ -252,7 +252,7 @@ impl Editor<'_> {
         deadline: Instant,
     ) -> Result<bool, ChangeError> {
         let request = Change::User(Box::new(change.clone()));
-        let has_changed = |node: &Node| {
+        let has_changed = |node: &dyn NodeApi| {
             if node.record().is_some_and(|record| !record.users.awaits(change)) {
                 return Ok(true);
             }
@@ -269,7 +269,7 @@ impl Editor<'_> {
         &self,
         deadline: Instant,
         late: &str,
-        holds: impl Fn(&Node) -> Result<bool, ChangeError>,
+        holds: impl Fn(&dyn NodeApi) -> Result<bool, ChangeError>,
     ) -> Result<(), ChangeError> {
         while !self.handle.view(&holds)? {
             if Instant::now() >= deadline {

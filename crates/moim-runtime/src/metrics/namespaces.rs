@@ -1,6 +1,6 @@
 //! The metrics of each namespace.
 
-use moim_node::Node;
+use moim_node::NodeApi;
 use moim_node::limits::NamespaceUsage;
 use moim_node::namespace::Namespace;
 
@@ -25,7 +25,7 @@ const METRICS: [(&str, MetricKind, &str, Figure); 11] = [
 ];
 
 /// Returns namespace 0, and every namespace that has a limit or is in use, with their figures.
-pub fn used_namespaces(node: &Node) -> Vec<(&Namespace, NamespaceUsage)> {
+pub fn used_namespaces(node: &dyn NodeApi) -> Vec<(&Namespace, NamespaceUsage)> {
     let all = node.namespaces().all().map(|policy| (policy, node.namespace_usage(policy.id())));
     all.filter(|(policy, usage)| {
         policy.name == "0" || policy.is_bounded() || *usage != NamespaceUsage::default()
@@ -34,7 +34,7 @@ pub fn used_namespaces(node: &Node) -> Vec<(&Namespace, NamespaceUsage)> {
 }
 
 /// Returns the metrics that have a sample for each namespace in use.
-pub fn of_namespaces(node: &Node) -> [Metric; METRICS.len()] {
+pub fn of_namespaces(node: &dyn NodeApi) -> [Metric; METRICS.len()] {
     let used = used_namespaces(node);
     METRICS.map(|(name, kind, help, figure)| {
         let samples = used.iter().map(|(policy, usage)| {

@@ -22,17 +22,17 @@ mod share;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use moim_core::NodeId;
 use moim_core::ring::{Partition, Ring};
-use moim_core::{NamespaceId, NodeId};
 
 use super::waiting;
 use super::{RingChange, plan};
-use crate::api::{HeatAnswer, ReplicaError};
+use crate::api::ReplicaError;
 use crate::membership::{Change, ClusterRecord};
 use crate::namespace::{Namespace, Namespaces};
+use crate::status::MoveProgress;
 use crate::status::changes::{self, Assessment, Obstacle, Survey};
 use crate::status::heat::HeatReport;
-use crate::status::{MovePlan, MoveProgress};
 use crate::turn::Turn;
 
 pub(crate) use fitness::sample_places;

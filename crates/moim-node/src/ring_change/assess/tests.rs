@@ -1,4 +1,5 @@
 use moim_core::MachineId;
+use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_core::ring::{Member, PartitionCount};
 

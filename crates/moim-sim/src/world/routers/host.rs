@@ -15,7 +15,7 @@ use moim_node::api::Found;
 use moim_node::consistent::Token;
 use moim_node::lease::LocalRead;
 use moim_node::pubsub::ChannelRequest;
-use moim_node::{Input, Node, Now, Outcome, Request, RequestId};
+use moim_node::{Input, Node, NodeApi, Now, Outcome, Request, RequestId};
 use moim_router::{Callback, Host, LocalFuture};
 
 use crate::step::CommandLists;
@@ -149,7 +149,7 @@ impl Host for SimulatedHost {
         self.reply_token.get()
     }
 
-    fn borrow_node(&self) -> Ref<'_, Node> {
+    fn borrow_node(&self) -> Ref<'_, dyn NodeApi> {
         Ref::map(self.borrow_lent(), |(node, _)| node)
     }
 
