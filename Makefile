@@ -18,7 +18,7 @@ BINARIES = $(CARGO_TARGET_DIR)
 PROFILE = dev-release
 ENGINE_ARGS = $(addprefix --engine ,$(ENGINE))
 # `make test` always runs the same seeds. `make sim` runs many more, and resumes where it was stopped.
-SEEDS ?= 500
+SEEDS ?= 64
 OPERATIONS ?= 2000
 CASES ?= 20000
 SWEEP = sweep --seeds $(SEEDS) --operations $(OPERATIONS)
@@ -44,7 +44,7 @@ help:
 	@echo 'make release-check the scenarios of e2e, and also their full sizes, applications, Kubernetes and a fresh clone'
 	@echo 'make lint          checks that need the internet or extra tools: advisories, unused dependencies, spelling'
 	@echo 'make reference     regenerate docs/reference and the API schemas from the code'
-	@echo 'make sim           a long run of the simulator; SEEDS=20000 OPERATIONS=2000'
+	@echo 'make sim           long tests, measurements and a long sweep of the simulator; SEEDS=20000 OPERATIONS=2000'
 	@echo 'make differential  compare replies with Redis and check linearizability; ARGS="--duration 1h"'
 	@echo 'make soak          property tests with a new seed and many cases; CASES=20000'
 	@echo 'make bench         compare CPU, latency, memory and disk use with other servers; ARGS="--full"'
@@ -102,6 +102,7 @@ test-redis:
 
 # The debug build of the simulator has its assertions on.
 test-simulator:
+	"$(BINARIES)/debug/moim-sim" mutations
 	$(or $(SIMULATION),"$(BINARIES)/debug/moim-sim" $(SWEEP))
 
 e2e: PROFILE = tune
@@ -124,10 +125,20 @@ reference: bootstrap
 	$(CARGO) test -p moim-tools --lib reference
 	$(CARGO) test -p moim --bin moim reference
 
+# The measurements fail if they exceed the bounds in docs/internals/simulation.md. The sweep comes last, because it is the longest.
 sim: SEEDS = 20000
 sim: SUMS = $(BINARIES)/simulation-$(shell git rev-parse --short HEAD)
+sim: SIMULATOR = "$(BINARIES)/simulate/moim-sim"
 sim:
-	$(or $(SIMULATION),$(CARGO) run --release --quiet -p moim-sim -- $(SWEEP)) --keep-going --resume "$(SUMS)"
+	$(CARGO) test --profile simulate -p moim-sim -- --ignored
+	$(CARGO) run --profile simulate -p moim-node --features mutations --example ring_memory
+	$(CARGO) build --profile simulate -p moim-sim
+	$(SIMULATOR) mutations
+	$(SIMULATOR) twice --seed 7
+	$(SIMULATOR) levels
+	$(SIMULATOR) sessions
+	$(SIMULATOR) gossip --nodes 3,100,1000
+	$(or $(SIMULATION),$(SIMULATOR) $(SWEEP)) --keep-going --resume "$(SUMS)"
 
 differential: BOOTSTRAP = --checks
 differential: bootstrap

@@ -3,6 +3,9 @@
 //! `MOIM_RECORD=1 cargo test -p moim-node --test scripts`, and review the difference before you
 //! commit it. `MOIM_SCRIPT=TEXT` runs only the scripts with that text in their file name.
 //!
+//! A comment `# Catches NAME.` says that the script's output must change with that mutation. `MOIM_MUTATION=NAME` enables a
+//! mutation in all scripts, to find those that catch it.
+//!
 //! A script drives real nodes over a fake network and fake disks. Messages are delivered and
 //! batches are synced at once, unless the script holds them back.
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
@@ -14,9 +17,11 @@ mod inspection;
 mod programs;
 mod recovery;
 mod requests;
+mod trace;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -25,7 +30,6 @@ use moim_core::object::paged::Shape;
 use moim_core::ring::{Member, PartitionCount};
 use moim_core::{MachineId, NodeId};
 use moim_node::api::{BatchId, DiskRoom, Effect, Input, Outcome, ReadId};
-use moim_node::exchange::ExchangeQuestion;
 use moim_node::keyspace::{StoredTrees, TREES_END};
 use moim_node::membership::{Hello, MemberInfo};
 use moim_node::message::Message;
@@ -38,6 +42,7 @@ use moim_storage::memory::MemoryEngine;
 use moim_storage::{Durability, Engine, Family, PageLimit};
 
 use disk::Disk;
+use trace::Trace;
 
 const START_MS: u64 = 1_000_000;
 
@@ -118,7 +123,8 @@ struct World {
     founders: usize,
     /// The number of nodes on each machine.
     shards: u64,
-    trace: bool,
+    /// Is set while a script prints the messages.
+    trace: Option<Trace>,
     /// Whether requests are collected, so that a node takes them in one turn.
     collects: bool,
     /// The bytes that anti-entropy has sent.
@@ -175,7 +181,7 @@ impl World {
             options,
             founders: usize::try_from(count).expect("a few"),
             shards,
-            trace: false,
+            trace: None,
             collects: false,
             exchanged_bytes: 0,
             out: String::new(),
@@ -328,10 +334,8 @@ impl World {
                     moim_node::wire::encode(&message, &mut frame);
                     self.exchanged_bytes += frame.len();
                 }
-                if self.trace
-                    && !matches!(message, Message::Ping | Message::Pong | Message::Gossip(_))
-                {
-                    writeln!(self.out, "  {from} -> {to} {}", name(&message)).unwrap();
+                if let Some(name) = self.trace.as_mut().and_then(|it| it.name(from, to, &message)) {
+                    writeln!(self.out, "  {from} -> {to} {name}").unwrap();
                 }
                 self.input(to, Input::Peer(NodeId(from), message));
             }
@@ -415,7 +419,7 @@ impl World {
             options.iter().find_map(|option| option.strip_prefix(name)?.strip_prefix('='))
         };
         match words[0] {
-            "trace" => self.trace = words[1] == "on",
+            "trace" => self.trace = (words[1] == "on").then(Trace::default),
             "collect" => self.collects = true,
             "remember" => {
                 let context = self.contexts[words[1]].clone();
@@ -447,6 +451,7 @@ impl World {
             _ if self.change_record(words) => {}
             "join" => self.add(node(1), 0, words.contains(&"unconfigured")),
             "found" => self.add(node(1), self.founders, words.contains(&"unconfigured")),
+            "store-level" => self.store_level(node(1), words[2]),
             "paged-bytes" => self.options.pages.paged_bytes = node(1),
             "submit" => self.collects = false,
             "reads" => self.machines.get_mut(&node(1)).expect("known").steer_reads(words[2]),
@@ -504,31 +509,6 @@ impl World {
     }
 }
 
-fn name(message: &Message) -> String {
-    let text = match message {
-        Message::Membership(message) => format!("{message:?}"),
-        Message::Overview(message) => format!("{message:?}"),
-        _ => format!("{message:?}"),
-    };
-    let end = text.find([' ', '{', '(']).unwrap_or(text.len());
-    let detail = match message {
-        Message::WriteReply { result, .. } => {
-            format!(" {}", format!("{result:?}").split(['(', ' ']).next().unwrap_or(""))
-        }
-        Message::AtomicWrite(atomic) => format!(" of {}", atomic.writes.len()),
-        Message::AtomicWriteReply(results) => {
-            format!(" {:?}", results.iter().map(|(_, result)| result).collect::<Vec<_>>())
-        }
-        Message::Read { want, .. } => format!(" {want:?}"),
-        Message::Exchange { ask, .. } => match &**ask {
-            ExchangeQuestion::Spans(spans) => format!(" {} spans", spans.len()),
-            ask => format!(" {}", format!("{ask:?}").split(['(', ' ']).next().unwrap_or("")),
-        },
-        _ => String::new(),
-    };
-    format!("{}{detail}", &text[..end])
-}
-
 fn run(script: &str, mutation: Option<Mutation>) -> String {
     let mut world = None;
     let mut out = String::new();
@@ -542,8 +522,7 @@ fn run(script: &str, mutation: Option<Mutation>) -> String {
         writeln!(out, "> {command}").unwrap();
         if let Some(count) = command.strip_prefix("nodes ") {
             let (count, limit) = count.split_once(' ').unwrap_or((count, ""));
-            // Staleness checks would clutter the traces of messages.
-            let mut options = Options { staleness_one_in: 0, mutation, ..Options::default() };
+            let mut options = Options { mutation, ..Options::default() };
             if limit.ends_with(" unpaged") {
                 options.pages.paged_bytes = 1 << 40;
             }
@@ -585,8 +564,8 @@ fn run(script: &str, mutation: Option<Mutation>) -> String {
     out
 }
 
-#[test]
-fn every_script_matches_its_recorded_output() {
+/// The path and the text of each script that `MOIM_SCRIPT` selects.
+fn scripts() -> Vec<(PathBuf, String)> {
     let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts");
     let mut paths: Vec<_> =
         std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
@@ -595,14 +574,52 @@ fn every_script_matches_its_recorded_output() {
     let wanted = wanted.to_string_lossy();
     paths.retain(|path| path.file_name().unwrap().to_string_lossy().contains(&*wanted));
     assert!(!paths.is_empty(), "no scripts were found");
+    paths.into_iter().map(|path| (path.clone(), std::fs::read_to_string(path).unwrap())).collect()
+}
+
+fn mutation(name: &str) -> Mutation {
+    let found = Mutation::all().find(|mutation| format!("{mutation:?}") == name);
+    found.unwrap_or_else(|| panic!("no mutation is named {name}"))
+}
+
+/// Runs a script, and turns a panic into an error.
+fn output_of(script: &str, mutation: Option<Mutation>) -> Result<String, &'static str> {
+    std::panic::catch_unwind(|| run(script, mutation)).map_err(|_panic| "it panics")
+}
+
+/// Describes the first line at which an output differs from its script.
+fn first_difference(script: &str, output: &str) -> String {
+    let same = script.lines().zip(output.lines()).take_while(|(old, new)| old == new).count();
+    let [old, new] = [script, output].map(|text| text.lines().nth(same).unwrap_or_default());
+    format!("line {} was `{old}` and is now `{new}`", same + 1)
+}
+
+#[test]
+fn every_script_matches_its_recorded_output() {
     let record = std::env::var_os("MOIM_RECORD").is_some();
-    for path in paths {
-        let script = std::fs::read_to_string(&path).unwrap();
-        let output = run(&script, None);
-        if record {
-            std::fs::write(&path, &output).unwrap();
-        } else {
-            assert!(output == script, "the output of {} has changed:\n{output}", path.display());
+    let mutation = std::env::var_os("MOIM_MUTATION").map(|it| mutation(&it.to_string_lossy()));
+    let mut changes = Vec::new();
+    for (path, script) in scripts() {
+        let change = match output_of(&script, mutation) {
+            Ok(output) if output == script => continue,
+            Ok(output) if record => {
+                std::fs::write(&path, output).unwrap();
+                continue;
+            }
+            Ok(output) => first_difference(&script, &output),
+            Err(why) => why.to_owned(),
+        };
+        changes.push(format!("{}: {change}", path.file_name().unwrap().display()));
+    }
+    assert!(changes.is_empty(), "scripts have changed:\n{}", changes.join("\n"));
+}
+
+#[test]
+fn scripts_catch_the_mutations_that_they_name() {
+    for (path, script) in scripts() {
+        for name in script.lines().filter_map(|line| line.strip_prefix("# Catches ")) {
+            let output = output_of(&script, Some(mutation(name.trim_end_matches('.'))));
+            assert!(output != Ok(script.clone()), "{} does not catch {name}", path.display());
         }
     }
 }
@@ -619,7 +636,7 @@ fn scripts_notice_broken_rules_of_pages() {
             include_str!("scripts/173_fallbacks_reject_huge_collections.txt"),
         ),
     ] {
-        let output = std::panic::catch_unwind(|| run(script, Some(Mutation::Pages(mutation))));
+        let output = output_of(script, Some(Mutation::Pages(mutation)));
         assert!(!output.is_ok_and(|it| it == script), "{mutation:?} is not noticed");
     }
 }

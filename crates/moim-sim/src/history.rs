@@ -11,9 +11,9 @@ use std::fmt;
 use bytes::Bytes;
 use moim_core::clock::{Dot, Hlc, VersionVector};
 use moim_node::program::Watched;
-use moim_node::update::{Reply, Update, UpdateError};
 
 use crate::collection::{Change, Layout};
+use crate::edit::{Edit, EditError, Reply};
 use crate::step::{Form, Task};
 
 /// A point in the run: the true time, and an event number that orders the events of one
@@ -167,7 +167,7 @@ pub enum Call {
     /// Adds to a counter.
     Add(i64),
     /// Changes a text, depending on its current value.
-    Edit(Update),
+    Edit(Edit),
     /// Writes a text if it is unchanged since it was read (`WATCH`, `MULTI`, `SET`, `EXEC`). The
     /// answer is [`Answer::Set`].
     Exec {
@@ -238,7 +238,7 @@ pub enum Answer {
     /// The result of [`Call::Add`].
     Sum(i64),
     /// The reply to [`Call::Edit`], or the reason why it does not apply to the text.
-    Edited(Result<Reply, UpdateError>),
+    Edited(Result<Reply, EditError>),
     /// The replies to the first programs of a [`Call::Run`]; the others were not run. A reply is a list of texts, with an
     /// empty text for a null. `None` stands for a program that was refused.
     Ran(Vec<Option<Vec<String>>>),
@@ -345,7 +345,7 @@ impl Operation {
             Call::Put { value, .. } | Call::PutIfMissing { value } | Call::Exec { value, .. } => {
                 Some(value)
             }
-            Call::Edit(Update::Set { ref value, .. }) => Value::of_digits(value),
+            Call::Edit(Edit::Set { ref value, .. }) => Value::of_digits(value),
             Call::Read
             | Call::Delete { .. }
             | Call::Add(_)
@@ -422,7 +422,7 @@ impl Operation {
             }
             Answer::Edited(Err(_) | Ok(Reply::Value(None))) => true,
             Answer::Edited(Ok(Reply::Integer(0))) => {
-                matches!(self.call, Call::Edit(Update::Expire { .. }))
+                matches!(self.call, Call::Edit(Edit::Expire(_)))
             }
             Answer::Elements(read) => match self.call {
                 Call::Change(Change::Remove(element)) => !read.contains(&element),
@@ -502,7 +502,7 @@ impl fmt::Display for Answer {
             Self::Deleted { previous: None } => f.write_str("deleted, saw nothing"),
             Self::Sum(sum) => write!(f, "came to {sum}"),
             Self::Edited(Ok(reply)) => write!(f, "{reply:?}"),
-            Self::Edited(Err(error)) => write!(f, "does not fit: {error}"),
+            Self::Edited(Err(error)) => write!(f, "does not fit: {error:?}"),
             Self::Elements(elements) => write!(f, "saw {elements:?}"),
             Self::Ran(replies) => write!(f, "{replies:?}"),
             Self::Refused(why) => write!(f, "refused ({why})"),

@@ -12,6 +12,7 @@
 //! | [`groups`] | the parameters of a run on a consistent namespace |
 //! | `world` | machines, network, clients and faults, driven by one event queue |
 //! | `workload` | the requests that clients send |
+//! | [`edit`] | commands that change one string |
 //! | [`step`] | programs on several keys of one slot |
 //! | [`collection`] | requests on hashes, sets, sorted sets and lists |
 //! | [`history`] | the requests and replies of a run |
@@ -34,6 +35,7 @@
 mod audit;
 pub mod check;
 pub mod collection;
+pub mod edit;
 pub mod freshness;
 pub mod gossip;
 pub mod groups;

@@ -9,6 +9,7 @@ use crate::history::{CENTRES, Needed};
 use crate::nemesis::{Fault, Nemesis};
 use crate::profile::{Profile, Shape};
 use crate::random::Random;
+use crate::run::mutation_name;
 use moim_core::object::paged::Shape as PageShape;
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;
@@ -31,6 +32,9 @@ const STEPS: u32 = 200;
 
 /// Runs of a thousand, of those with fenced steps as their workload, that have one fault at a time.
 const ONE_FAULT: u32 = 400;
+
+/// Runs of a thousand, of those with a consistent namespace, that damage several disks at once.
+const DAMAGED_GROUPS: u32 = 50;
 
 /// Runs of a thousand, of those with an evicting namespace, that store collections in tiny pages.
 const PAGED_CACHES: u32 = 250;
@@ -97,7 +101,7 @@ pub struct Lull {
     pub lasts_us: u64,
 }
 
-/// The clients' behaviour.
+/// The clients' behaviour. A seed draws one of the first three, and a sweep asks for the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Workload {
     /// Each client follows one access pattern, on the keys for that pattern.
@@ -106,18 +110,17 @@ pub enum Workload {
     Rivals,
     /// They run programs on several keys of one slot.
     Steps,
-    /// They change hashes, sets, sorted sets and lists. A seed never draws this workload, so that the kept seeds
-    /// repeat their runs. Sweeps ask for it.
+    /// They change hashes, sets, sorted sets and lists.
     Collections,
-    /// They use a consistent namespace. A seed never draws this workload either.
+    /// They use a consistent namespace.
     Consistent,
-    /// They use one slot as if it were one Redis. A seed never draws this workload either.
+    /// They use one slot as if it were one Redis.
     Fenced,
-    /// They use a namespace that evicts. A seed never draws this workload either.
+    /// They use a namespace that evicts.
     Cache,
-    /// They run programs across slots. A seed never draws this workload either.
+    /// They run programs across slots.
     Across,
-    /// They mostly read, under read leases. A seed never draws this workload either.
+    /// They mostly read, under read leases.
     Leases,
 }
 
@@ -201,6 +204,23 @@ impl Settings {
         let is_consistent = self.workload == Some(Workload::Consistent);
         let is_drawn = random.chance(if is_consistent { groups::RECOVERIES } else { RECOVERIES });
         self.recovery.unwrap_or(is_drawn).then_some(random)
+    }
+
+    /// The options of `moim-sim` that make this run.
+    pub fn options(&self) -> String {
+        let ring = |changes| if changes { "--ring changes" } else { "--ring fixed" }.to_owned();
+        let flag = |is_set: bool, name: &str| is_set.then(|| name.to_owned());
+        let options = [
+            Some(format!("--seed {} --operations {}", self.seed, self.operations)),
+            self.profile.map(|profile| format!("--profile {profile}")),
+            self.workload.map(|workload| format!("--workload {workload}")),
+            self.ring_changes.map(ring),
+            flag(self.recovery == Some(true), "--recovery"),
+            flag(self.pages, "--paged"),
+            flag(self.leases, "--leases"),
+            self.mutation.map(|mutation| format!("--mutation {}", mutation_name(mutation))),
+        ];
+        options.into_iter().flatten().collect::<Vec<_>>().join(" ")
     }
 
     /// A run of 2,000 requests with everything drawn from the seed.
@@ -409,7 +429,11 @@ impl Plan {
         let of_groups = &mut random.fork("groups");
         let drawn = Groups::draw_profile(of_groups);
         let is_one_fault = is_fenced && of_groups.chance(ONE_FAULT);
-        let drawn = if is_one_fault { Profile::Calm } else { drawn };
+        let drawn = match () {
+            () if is_one_fault => Profile::Calm,
+            () if !is_fenced && of_groups.chance(DAMAGED_GROUPS) => Profile::DamagedDisks,
+            () => drawn,
+        };
         let profile = settings.profile.unwrap_or(drawn);
         let has_changes = of_groups.chance(groups::RING_CHANGES) || needs_changes(profile);
         let ring_changes = settings.ring_changes.or(Some(has_changes && !is_one_fault));

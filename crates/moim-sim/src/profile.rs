@@ -489,6 +489,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn five_copies_promise_what_their_quorums_allow() {
+        for (profile, reads_see_writes, later_writes_win) in [
+            (Profile::N5W3R3, true, true),
+            (Profile::N5W2R4, true, false),
+            (Profile::N5W1R5, true, false),
+            (Profile::N5W5R1, true, true),
+            (Profile::N5W1R1, false, false),
+        ] {
+            let promises = profile.shape().promises();
+            assert!(promises.contains(&(Property::ReadsSeeWrites, reads_see_writes)), "{profile}");
+            assert!(promises.contains(&(Property::LaterWritesWin, later_writes_win)), "{profile}");
+        }
+    }
+
+    #[test]
     fn names_lead_back_to_their_profile_and_each_is_drawn() {
         let mut random = Random::new(5);
         let drawn: Vec<_> = (0..2_000).map(|_| Profile::draw(&mut random)).collect();

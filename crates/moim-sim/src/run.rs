@@ -76,24 +76,7 @@ pub struct Report {
 impl Report {
     /// The command that makes this run again.
     pub fn reproduce(&self) -> String {
-        let Settings { seed, operations, profile, workload, ring_changes, mutation, .. } =
-            self.settings;
-        let profile = profile.map(|profile| format!(" --profile {profile}")).unwrap_or_default();
-        let workload = workload.map(|workload| format!(" --workload {workload}"));
-        let workload = workload.unwrap_or_default();
-        let ring = match ring_changes {
-            Some(true) => " --ring changes",
-            Some(false) => " --ring fixed",
-            None => "",
-        };
-        let recovery = if self.settings.recovery == Some(true) { " --recovery" } else { "" };
-        let paged = if self.settings.pages { " --paged" } else { "" };
-        let leases = if self.settings.leases { " --leases" } else { "" };
-        let mutation = mutation.map(|mutation| format!(" --mutation {}", mutation_name(mutation)));
-        let mutation = mutation.unwrap_or_default();
-        format!(
-            "moim-sim --seed {seed} --operations {operations}{profile}{workload}{ring}{recovery}{paged}{leases}{mutation}"
-        )
+        format!("moim-sim {}", self.settings.options())
     }
 }
 
@@ -171,6 +154,7 @@ pub fn mutation_name(mutation: moim_node::mutations::Mutation) -> &'static str {
         Mutation::OwnersLoadLate => "owners-load-late",
         Mutation::Without(rule) => rule.name(),
         Mutation::Lease(rule) => rule.name(),
+        Mutation::Unguarded(rule) => rule.name(),
         Mutation::Unfenced(rule) => rule.name(),
         Mutation::Evicting(rule) => rule.name(),
         Mutation::Unlocked(rule) => rule.name(),

@@ -7,6 +7,7 @@ use moim_core::ring::Partition;
 use super::AntiEntropy;
 use super::entries::ObjectTransfer;
 use crate::api::ReplicaError;
+use crate::rule::Safeguard;
 use crate::turn::Turn;
 
 impl AntiEntropy {
@@ -53,7 +54,9 @@ impl AntiEntropy {
                 let (namespace, key) = transfer.place();
                 let partition = turn.placement.partition_of(namespace, &key);
                 let is_received = partition.is_some_and(|at| turn.copies.is_receiving(at));
-                !(fills && transfer.is_here && is_received)
+                !(fills
+                    && transfer.is_here
+                    && (is_received || !turn.keeps(Safeguard::RescueContinues)))
             }
             _ => false,
         }

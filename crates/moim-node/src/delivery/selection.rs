@@ -10,6 +10,7 @@ use crate::mutations::Mutation;
 use crate::namespace::Conflict;
 use crate::quorums::Quorums;
 use crate::quorums::{Job, Origin};
+use crate::rule::Safeguard;
 use crate::turn::Turn;
 
 impl Delivery {
@@ -51,8 +52,9 @@ impl Delivery {
         };
         let own = turn.own();
         let admitted = &job.admitted;
-        let is_for_owners =
-            admitted.conflict == Conflict::Siblings && !admitted.owners.contains(&own);
+        let is_for_owners = admitted.conflict == Conflict::Siblings
+            && !admitted.owners.contains(&own)
+            && turn.keeps(Safeguard::SiblingsToOwners);
         if !(action.is_serialised() || is_for_owners) || turn.is_stopping() {
             return Some(own);
         }

@@ -10,6 +10,7 @@ use super::{Context, Shared};
 use crate::fenced::{FenceMessage, GroupMessage, RoundId};
 use crate::owners::Owners;
 use crate::rule::FenceRule;
+use crate::rule::Safeguard;
 use crate::turn::Turn;
 
 /// A leader waits this many milliseconds for a later entry before it announces that one is finished.
@@ -78,7 +79,7 @@ impl FencedPartition {
         // that leader, if just the link between the leader and the asking owner is down.
         let is_replaced = self.voted > round
             && (self.voted.ballot == round.ballot || self.voted.number > TAKEOVER_ROUNDS);
-        if self.finished >= round || is_replaced {
+        if self.finished >= round || (is_replaced && cx.turn.keeps(Safeguard::QuietSettling)) {
             let finished = vec![(self.place, self.finished.max(round))];
             return cx.turn.send_fence(from, FenceMessage::Finished(finished));
         }

@@ -8,7 +8,7 @@ mod switch;
 
 pub use self::pages::PageMutation;
 pub(crate) use self::switch::{Bugs, ProtocolRule};
-use crate::rule::{EvictionRule, FenceRule, LeaseRule, Rule, WideRule};
+use crate::rule::{EvictionRule, FenceRule, LeaseRule, Rule, Safeguard, WideRule};
 
 /// Deliberate bugs that the simulator enables one at a time, to prove that its checkers catch them.
 /// No configuration can enable them, and `xtask tidy` checks that the server does not refer to
@@ -174,6 +174,8 @@ pub enum Mutation {
     Evicting(EvictionRule),
     /// Read leases break this rule.
     Lease(LeaseRule),
+    /// A node lacks this safeguard.
+    Unguarded(Safeguard),
 }
 
 impl Mutation {
@@ -187,6 +189,7 @@ impl Mutation {
             .chain(LeaseRule::ALL.iter().copied().map(Self::Lease))
             .chain(EvictionRule::ALL.iter().copied().map(Self::Evicting))
             .chain(WideRule::ALL.iter().copied().map(Self::Unlocked))
+            .chain(Safeguard::ALL.iter().copied().map(Self::Unguarded))
     }
 }
 

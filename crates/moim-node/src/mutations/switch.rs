@@ -2,7 +2,7 @@
 
 use super::Mutation;
 use crate::options::Options;
-use crate::rule::{EvictionRule, FenceRule, LeaseRule, Rule, WideRule};
+use crate::rule::{EvictionRule, FenceRule, LeaseRule, Rule, Safeguard, WideRule};
 
 /// A copy of [`Options::mutation`], for the types that have no access to the options.
 #[derive(Clone, Copy, Debug, Default)]
@@ -78,5 +78,12 @@ impl ProtocolRule for LeaseRule {
     #[inline]
     fn broken(self) -> Mutation {
         Mutation::Lease(self)
+    }
+}
+
+impl ProtocolRule for Safeguard {
+    #[inline]
+    fn broken(self) -> Mutation {
+        Mutation::Unguarded(self)
     }
 }

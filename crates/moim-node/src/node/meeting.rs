@@ -13,6 +13,7 @@ use crate::membership::{
     PROTOCOL_MIN,
 };
 use crate::message::{MembershipMessage, Message};
+use crate::rule::Safeguard;
 use crate::stability::Stability;
 use crate::turn::{KeptRecord, Timer, Turn};
 use crate::wire;
@@ -243,7 +244,8 @@ impl Node {
         let batch = self.turn.store.write(Write::Put { family: Family::Meta, key, value });
         // This node had no record, but the running cluster lists it as an owner. It has lost its
         // disk. Only the first record can come from a founding that is still in progress.
-        let is_running = record.version > 1 || self.turn.peers.has_member_of(record.cluster);
+        let is_running = (record.version > 1 && self.turn.keeps(Safeguard::WipedRecord))
+            || self.turn.peers.has_member_of(record.cluster);
         let was_member = record.is_in_force(self.turn.own()) && is_running;
         // A node that knows that it was a member does not try to found a cluster.
         let is_disk_lost = self.turn.joins() && !self.turn.options.is_volatile;

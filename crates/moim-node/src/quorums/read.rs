@@ -32,6 +32,7 @@ use crate::owners::{Owners, Voters};
 use crate::peers::Peer;
 use crate::quorums::Referral;
 use crate::rule::EvictionRule;
+use crate::rule::Safeguard;
 use crate::status::PeerState;
 use crate::stored::StoredObject;
 use crate::turn::Timer;
@@ -147,7 +148,12 @@ impl Quorums {
         let now_ms = turn.now.mono_ms;
         let lags = |peer: &Peer, pace| pace == Pace::Lagging || peer.lateness.is_lagging(now_ms);
         let distance_of = |peer: &Peer, pace| match peer.state() {
-            PeerState::Up if !turn.peer_reaches(peer.info.member.node, own) => 7,
+            PeerState::Up
+                if !turn.peer_reaches(peer.info.member.node, own)
+                    && turn.keeps(Safeguard::DeafOwnersLast) =>
+            {
+                7
+            }
             PeerState::Up if peer.info.member.machine == here.machine && !lags(peer, pace) => 1,
             PeerState::Up if peer.info.member.dc != here.dc => 5,
             PeerState::Up if lags(peer, pace) => 4,
@@ -272,7 +278,9 @@ impl Quorums {
         let (allowed, next_at) = match () {
             () if now_ms < retry_at => (is_stalled || self.hedging.take_hedge(), retry_at),
             // All requests of a slot wait for the read of its step, so that read needs no credit.
-            () if read.job.admitted.is_fenced => (true, repeat_mono_ms(started, turn)),
+            () if read.job.admitted.is_fenced && turn.keeps(Safeguard::RepeatReads) => {
+                (true, repeat_mono_ms(started, turn))
+            }
             () if now_ms < last_at => (silent || self.hedging.take_retry(), last_at),
             () => (true, deadline),
         };

@@ -30,6 +30,7 @@ use crate::limits::tombstone;
 use crate::message::{HELD_SINCE_EVICTION, OpId};
 use crate::mutations::Mutation;
 use crate::namespace::Namespace;
+use crate::rule::Safeguard;
 use crate::stored::StoredObject;
 use crate::turn::{Timer, Turn};
 
@@ -140,11 +141,13 @@ impl Quorums {
         debug_assert!(op.intent == Intent::Write, "a write-back must not be restamped");
         // A deletion that found nothing now deletes the version that superseded it.
         let created_ms = version.creation_ms();
-        let object = Object::Lww(if op.may_have_been_read_and_evicted(turn) {
-            Version { dot: version.dot, ..tombstone(written) }
-        } else {
-            Version { written, created_ms, ..version }
-        });
+        let object = Object::Lww(
+            if op.may_have_been_read_and_evicted(turn) && turn.keeps(Safeguard::EvictedRestamp) {
+                Version { dot: version.dot, ..tombstone(written) }
+            } else {
+                Version { written, created_ms, ..version }
+            },
+        );
         op.context = object.context();
         op.stored = StoredObject::new(object);
         op.votes = op.votes.again(&op.admitted.owners);

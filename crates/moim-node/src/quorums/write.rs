@@ -25,6 +25,7 @@ use crate::message::{Message, OpId, RelayedWrite, WriteBack, WriteResult};
 use crate::mutations::Mutation;
 use crate::namespace::{Conflict, Namespace};
 use crate::owners::{Centres, Owners, Voters};
+use crate::rule::Safeguard;
 use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::{NOTHING, Task, Timer, Turn};
@@ -311,7 +312,7 @@ impl Quorums {
 
     /// Sends a step's write-back again to the owners that have not answered. A lost message must not hold up its slot.
     pub(super) fn repeat_write_back(id: OpId, op: &WriteOp, turn: &mut Turn) {
-        if !op.is_open() || op.uses_margin {
+        if !op.is_open() || op.uses_margin || !turn.keeps(Safeguard::RepeatWriteBacks) {
             return;
         }
         turn.timers.set(op.repeat_mono_ms(turn), Timer::ReadRetry(id));
@@ -506,7 +507,7 @@ impl Quorums {
             }
             Verdict::Reached => op.take_answer(WriteOp::outcome),
             Verdict::Impossible if op.is_open() && (outranked || complete && contested) => {
-                if self.is_in_doubt(id) {
+                if self.is_in_doubt(id) && turn.keeps(Safeguard::AllOwnersHeard) {
                     return;
                 }
                 return self.outranked(id, turn);
@@ -514,7 +515,9 @@ impl Quorums {
             Verdict::Impossible if op.needs_margin() => {
                 return self.write_back_into_margin(id, turn);
             }
-            Verdict::Impossible if op.needs_reread() => return self.repeat_read(id, turn),
+            Verdict::Impossible if op.needs_reread() && turn.keeps(Safeguard::Reread) => {
+                return self.repeat_read(id, turn);
+            }
             // Wait for the remaining votes, so that the error can say how many replicas hold the
             // write.
             Verdict::Impossible if !complete => None,
@@ -606,7 +609,7 @@ pub(super) fn votes_of(admitted: &AdmittedRequest, turn: &Turn) -> Votes {
     }
     let groups = admitted.sets.voters_for(admitted.w, &admitted.centres);
     let votes = Votes::among(&admitted.owners, groups.into_iter().map(quota).collect());
-    if admitted.is_strong(admitted.sets.in_force) {
+    if admitted.is_strong(admitted.sets.in_force) && turn.keeps(Safeguard::GlobalReads) {
         votes.shown_globally_at(all, Quorums::shown(admitted, turn))
     } else {
         votes

@@ -13,6 +13,7 @@ use crate::limits::tombstone;
 use crate::message::{LONG_HELD, WriteResult};
 use crate::mutations::Mutation;
 use crate::rule::EvictionRule;
+use crate::rule::Safeguard;
 use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::NOTHING;
@@ -87,7 +88,8 @@ impl Replica {
     ) -> BatchId {
         if !turn.placement.owns(&target) {
             // The namespace was deleted while the write waited. No owner would ever take the hint.
-            if turn.placement.is_abandoned(target.place()) {
+            if turn.placement.is_abandoned(target.place()) && turn.keeps(Safeguard::NoAbandonedHint)
+            {
                 return turn.store.last_batch();
             }
             self.add_hint(&target, &stored, fallback_for, turn);

@@ -18,6 +18,7 @@ use moim_storage::{Family, Write};
 
 use super::Replica;
 use crate::keyspace;
+use crate::rule::Safeguard;
 use crate::turn::Turn;
 
 /// The most trees that one turn removes, because clients wait for the same disk.
@@ -134,7 +135,9 @@ impl Replica {
             keyspace::place_of(key).is_some_and(|(place, ..)| places.contains(&place))
         });
         for place in &places {
-            turn.epochs.forget_partition(place.partition);
+            if turn.keeps(Safeguard::NewEpochs) {
+                turn.epochs.forget_partition(place.partition);
+            }
         }
         turn.store.drop_places(places);
     }

@@ -54,6 +54,7 @@ use crate::membership::{Change, ClusterRecord, FeatureLevel};
 use crate::message::{MembershipMessage, Message};
 use crate::mutations::Mutation;
 use crate::peers::Rotation;
+use crate::rule::Safeguard;
 use crate::status::{MemberState, MoveProgress, RingChangeView};
 use crate::turn::{Timer, Turn};
 use crate::wire::StoredVotes;
@@ -364,7 +365,10 @@ impl RingChange {
         let is_refilling = turn.copies.refill.is_some() || moves_lost;
         let mut progress = MoveProgress { left, total, bytes, is_disk_full, is_refilling };
         let will_vote = next.member(turn.own()).is_none() || self.is_disk_named(record, turn.own());
-        if !turn.copies.has_all() || moves_lost || !will_vote {
+        if !turn.copies.has_all()
+            || moves_lost
+            || (!will_vote && turn.keeps(Safeguard::JoinerVotes))
+        {
             // The node's data does not count until its refill is done. It must also have its vote
             // back, or the loss of one more disk could leave the new ring without a majority.
             progress.left = progress.left.max(1);
@@ -430,7 +434,7 @@ impl RingChange {
     pub(crate) fn record_changed(&mut self, before: u64, turn: &Turn) {
         // The skipped records may have begun and cancelled a queued change. A node that still wants to join asks again, and
         // an operator's command reports that its change was dropped.
-        if turn.placement.version() > before + 1 {
+        if turn.placement.version() > before + 1 && turn.keeps(Safeguard::SkippedRecords) {
             self.asked.retain(|change| !cancel::can_be_undone(change, turn));
         }
         if let Some(record) = turn.record() {

@@ -19,6 +19,7 @@ use crate::fenced::{FenceMessage, LateMessage};
 use crate::message::Message;
 use crate::owners::OwnerSets;
 use crate::peers::{LongestDelay, Probe, Witness};
+use crate::rule::Safeguard;
 
 /// A peer is late only after this many times the longest delay that is usual here.
 const DELAY_FACTOR: u64 = 3;
@@ -117,7 +118,9 @@ impl Turn {
         // A peer that got the first announcement late would go on choosing another leader.
         if (1..=self.now.mono_ms).contains(&self.late.yields_until_mono_ms) {
             self.late.yields_until_mono_ms = 0;
-            self.announce_yield(0);
+            if self.keeps(Safeguard::EndOfYield) {
+                self.announce_yield(0);
+            }
         }
         let co_owners = self.placement.co_owners().iter().copied();
         let near = co_owners.clone().filter(|&it| self.is_near(it));
@@ -227,7 +230,7 @@ impl Turn {
 
     fn note_yield(&mut self, node: NodeId, ms: u32) {
         let until_ms = self.now.mono_ms + u64::from(ms.min(YIELD_MS));
-        self.late.has_yield_ended |= ms == 0;
+        self.late.has_yield_ended |= ms == 0 && self.keeps(Safeguard::MissedYield);
         if let Some(peer) = self.peers.get_mut(node) {
             peer.lateness.yields_until_mono_ms = until_ms;
             self.note_bypass(until_ms);
@@ -239,7 +242,7 @@ impl Turn {
     pub(crate) fn relay_yield(&mut self, leader: NodeId, peer: NodeId) {
         let until_ms = self.peers.get(leader).map_or(0, |it| it.lateness.yields_until_mono_ms);
         let left_ms = self.budget_ms(until_ms);
-        if left_ms > 0 {
+        if left_ms > 0 && self.keeps(Safeguard::RelayYield) {
             self.send_fence(peer, FenceMessage::Late(LateMessage::OtherYields(leader, left_ms)));
         }
     }
@@ -257,7 +260,7 @@ impl Turn {
     /// Tells a peer again that this node yields. The first announcement is lost if the link closes.
     pub(crate) fn remind_of_yield(&mut self, peer: NodeId) {
         let left_ms = self.budget_ms(self.late.yields_until_mono_ms);
-        if peer != self.own() && self.can_ask(peer) {
+        if peer != self.own() && self.can_ask(peer) && self.keeps(Safeguard::RemindOfYield) {
             self.send_fence(peer, FenceMessage::Late(LateMessage::Yields(left_ms)));
         }
     }

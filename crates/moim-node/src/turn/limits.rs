@@ -19,6 +19,7 @@ use crate::message::Message;
 use crate::namespace::Namespace;
 use crate::program::Program;
 use crate::rule::EvictionRule;
+use crate::rule::Safeguard;
 use crate::target::Target;
 
 /// The state of one namespace.
@@ -201,7 +202,9 @@ impl Turn {
     /// Whether this node must finish its rejoin check before a refill or a move compares with it. Until then it would
     /// count as a source that has lost data, and the other owner would empty its caches.
     pub(crate) fn defers_comparisons(&self) -> bool {
-        self.copies.is_rejoining() && self.placement.namespaces().all().any(Namespace::evicts)
+        self.copies.is_rejoining()
+            && self.placement.namespaces().all().any(Namespace::evicts)
+            && self.keeps(Safeguard::RejoinFirst)
     }
 
     /// Evicts every key of the trees whose refill or move has ended with too few intact sources. The clock has passed all

@@ -12,6 +12,7 @@ use crate::fenced::{ClockReading, FenceMessage};
 use crate::message::Message;
 use crate::peers::Rotation;
 use crate::rule::FenceRule;
+use crate::rule::Safeguard;
 
 /// The interval between pulses while no peer is lost or found, in milliseconds.
 const INTERVAL_MS: u64 = 1_000;
@@ -179,7 +180,10 @@ impl Turn {
         known.behind_since_mono_ms =
             (behind_ms >= BEHIND_MS).then(|| known.behind_since_mono_ms.unwrap_or(now_ms));
         let is_credible = known.behind_since_mono_ms.is_none_or(|it| now_ms >= it + 2 * BEHIND_MS);
-        if behind_ms == 0 || (is_credible && now_ms >= known.best.1 + BEST_READING_MS) {
+        if behind_ms == 0
+            || ((is_credible || !self.options.keeps(Safeguard::CrediblePulses))
+                && now_ms >= known.best.1 + BEST_READING_MS)
+        {
             known.best = (clock.mono_ms, now_ms);
         }
     }
@@ -205,6 +209,7 @@ impl Turn {
             None if self.can_ask(peer) => self.now.mono_ms,
             None => 0,
         };
+        let reported_ms = if self.keeps(Safeguard::ReportedCuts) { reported_ms } else { 0 };
         Some(self.peers.get(peer)?.since_mono_ms.max(reported_ms))
     }
 

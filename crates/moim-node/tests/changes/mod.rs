@@ -4,10 +4,12 @@ use std::fmt::Write as _;
 
 use moim_core::ring::{Member, Ring};
 use moim_core::{NamespaceId, NodeId};
-use moim_node::Node;
 use moim_node::api::Input;
-use moim_node::membership::Change;
+use moim_node::keyspace::META_RECORD;
+use moim_node::membership::{Change, FeatureLevel};
 use moim_node::namespace::{Namespace, Slots};
+use moim_node::{Node, wire};
+use moim_storage::{Durability, Engine, Family, Write};
 
 use crate::World;
 
@@ -78,12 +80,22 @@ impl World {
         }
     }
 
-    /// The feature level as a node sees it, and the level that its data directory is marked with.
+    /// Rewrites the record on the disk of a stopped node, as if an earlier release had stored it at this feature level.
+    pub(crate) fn store_level(&self, node: u64, level: &str) {
+        let engine = self.machines[&node].disk.engine();
+        let stored = engine.get(Family::Meta, META_RECORD).unwrap().expect("a record");
+        let mut record = wire::decode_record(stored).unwrap();
+        record.level = FeatureLevel::new(level.parse().unwrap()).expect("a level");
+        let (key, value) = (META_RECORD.into(), wire::encode_record(&record));
+        let batch = vec![Write::Put { family: Family::Meta, key, value }];
+        engine.apply(&[batch], Durability::Synced).unwrap();
+    }
+
+    /// The feature level at which a node runs, and the level in its record.
     pub(crate) fn level(&self, node: u64) -> String {
-        let node = self.machines[&node].node.as_ref().expect("up");
-        let view = node.level_view();
-        let can = if view.can_be_raised() { ", can be raised" } else { "" };
-        format!("level {}, stored {}{can}", view.level, node.stored_level())
+        let node = self.node(node);
+        let recorded = node.record().expect("in a cluster").level;
+        format!("runs at level {}, the record says {recorded}", node.level_view().level)
     }
 
     /// How a node places the keys of a namespace.

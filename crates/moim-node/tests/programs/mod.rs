@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use moim_commands::program::{Code, ScriptCall, ScriptEngine};
 use moim_commands::{Keys, OwnedArguments, Reply, number, split_array, strings};
+use moim_node::api::Action;
 use moim_node::program::{Program, Watched};
 
 /// Runs scripts whose text is a number: the script increments its key and claims to have taken that many milliseconds.
@@ -26,6 +27,11 @@ pub(crate) fn parse(verb: &str, words: &[&str], watched: Option<(Bytes, Watched)
         _ => OwnedArguments::of(&word.split(',').map(crate::requests::value).collect::<Vec<_>>()),
     };
     Program::of(Code::transaction(words.iter().map(command).collect()), watched)
+}
+
+/// A program of one command.
+pub(crate) fn single(words: &[&str]) -> Action {
+    Action::Run(Box::new(Program::of(Code::single(OwnedArguments::of(words)), [])))
 }
 
 /// The replies to the commands, separated by spaces.

@@ -11,10 +11,11 @@ use moim_core::{NamespaceId, NodeId};
 use moim_node::RequestId;
 use moim_node::api::{Action, Expiry, Failure, HeatAnswer, Input, Outcome, ReplicaCopy, Request};
 use moim_node::program::Watched;
-use moim_node::update::{Condition, ExpiryCondition, Reply, Update};
+use moim_node::update::{Condition, Reply, Update};
 use moim_storage::{Engine, Family, PageLimit};
 
-use crate::{World, programs};
+use crate::World;
+use crate::programs::{self, single};
 
 impl World {
     fn request(&mut self, node: u64, request: Request) -> String {
@@ -88,16 +89,13 @@ impl World {
             }
             Outcome::Ran(ProgramResult::Done { reply, .. }) => programs::show(reply.as_bytes()),
             Outcome::Ran(ProgramResult::Needs(need)) => format!("needs {need:?}"),
-            Outcome::Updated(Reply::Integer(number)) => number.to_string(),
-            Outcome::Updated(Reply::Value(value)) => {
-                format!("{:?}", value.map(|v| String::from_utf8_lossy(&v).into_owned()))
-            }
             Outcome::Updated(Reply::Set { applied, previous }) => {
                 format!(
                     "applied {applied}, before {:?}",
                     previous.map(|v| String::from_utf8_lossy(&v).into_owned())
                 )
             }
+            Outcome::Updated(other) => format!("{other:?}"),
             Outcome::Inspected(inspection) => {
                 let copy = |(node, copy): (NodeId, ReplicaCopy)| match copy {
                     ReplicaCopy::Missing => format!("{} missing", node.0),
@@ -200,23 +198,22 @@ impl World {
             "get" => Action::Get,
             "put" => Action::Put { value: value(words[3]).into(), expiry, context },
             "del" => Action::Delete { context },
-            "incr" => Action::Update(Update::Add(1)),
             "setnx" => Action::Update(Update::Set {
                 value: bytes(words[3]),
                 expiry: Some(expiry),
                 condition: Condition::IfMissing,
             }),
-            "getdel" => Action::Update(Update::Take),
-            "remove" => Action::Update(Update::Delete),
-            "expire" => Action::Update(Update::Expire {
-                expiry: Expiry::At(self.time_ms + words[3].parse::<u64>().expect("ms")),
-                condition: ExpiryCondition::Always,
-            }),
+            "incr" | "getdel" => single(&[words[0], key]),
+            "remove" => single(&["del", key]),
+            "append" => single(&["append", key, words[3]]),
+            "expire" => {
+                let at_ms = self.time_ms + words[3].parse::<u64>().expect("ms");
+                single(&["pexpireat", key, &at_ms.to_string()])
+            }
             "add" | "exec" => {
                 let watched = option("watched").map(|key| (bytes(key), self.watched[key].clone()));
                 Action::Run(Box::new(programs::parse(words[0], &words[2..], watched)))
             }
-            "append" => Action::Update(Update::Append(bytes(words[3]))),
             "peek" => Action::Peek,
             "idle" => Action::Idle,
             "inspect" => Action::Inspect,

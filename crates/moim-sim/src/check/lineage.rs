@@ -12,9 +12,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use moim_node::update::{Reply, Update};
-
 use super::{Findings, Levels, Property};
+use crate::edit::{Edit, Reply};
 use crate::history::{Answer, Call, Operation, Value};
 
 /// Judges one key.
@@ -168,9 +167,9 @@ fn makes_of_nothing(of: &Operation) -> bool {
     };
     let length = |bytes: usize| i64::try_from(bytes).unwrap_or(i64::MAX);
     match &of.call {
-        Call::Edit(Update::Add(amount)) => told.is_none_or(|sum| sum == *amount),
-        Call::Edit(Update::Append(tail)) => told.is_none_or(|told| told == length(tail.len())),
-        Call::Edit(Update::SetRange { offset, patch }) => {
+        Call::Edit(Edit::Add(amount)) => told.is_none_or(|sum| sum == *amount),
+        Call::Edit(Edit::Append(tail)) => told.is_none_or(|told| told == length(tail.len())),
+        Call::Edit(Edit::SetRange { offset, patch }) => {
             told.is_none_or(|told| told == length(*offset as usize + patch.len()))
         }
         _ => false,
@@ -179,8 +178,8 @@ fn makes_of_nothing(of: &Operation) -> bool {
 
 fn may_delete(of: &Operation) -> bool {
     match &of.call {
-        Call::Delete { .. } | Call::Edit(Update::Take) => true,
-        Call::Edit(Update::Expire { expiry, .. }) => *expiry == moim_node::api::Expiry::At(1),
+        Call::Delete { .. } | Call::Edit(Edit::Take) => true,
+        Call::Edit(Edit::Expire(expiry)) => *expiry == moim_node::api::Expiry::At(1),
         _ => false,
     }
 }
@@ -214,7 +213,7 @@ mod tests {
 
     fn set(value: u64) -> Call {
         let (expiry, condition) = (Some(Expiry::Default), Condition::Always);
-        Call::Edit(Update::Set { value: Value(value).digits(), expiry, condition })
+        Call::Edit(Edit::Set { value: Value(value).digits(), expiry, condition })
     }
 
     fn found(text: &str) -> Answer {
@@ -272,11 +271,7 @@ mod tests {
                     Call::Delete { covers: None },
                     Answer::Deleted { previous: None },
                 );
-                story.tell(
-                    (8, 9),
-                    Call::Edit(Update::Add(7)),
-                    Answer::Edited(Ok(Reply::Integer(7))),
-                );
+                story.tell((8, 9), Call::Edit(Edit::Add(7)), Answer::Edited(Ok(Reply::Integer(7))));
             })
         };
         assert_eq!((deleted((6, 7)), deleted((1, 2)), deleted((10, 11))), (0, 1, 1));

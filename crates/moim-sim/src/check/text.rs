@@ -9,10 +9,11 @@
 
 use bytes::Bytes;
 use moim_node::api::Expiry;
-use moim_node::update::{Condition, Reply, Update, UpdateError};
+use moim_node::update::Condition;
 
 use super::order::{Span, Verdict, explain};
 use super::{Findings, Property};
+use crate::edit::{Edit, EditError, Reply};
 use crate::history::{Answer, Call, Operation};
 
 /// The maximum number of requests that a violation shows.
@@ -86,7 +87,7 @@ fn take_place(held: &Held, of: &Operation) -> Option<Held> {
 }
 
 /// Returns the copy after a command, and the command's reply.
-fn edit(held: &Held, update: &Update) -> (Held, Result<Reply, UpdateError>) {
+fn edit(held: &Held, update: &Edit) -> (Held, Result<Reply, EditError>) {
     let same = || held.clone();
     let old = held.value.clone();
     let text = old.as_deref().unwrap_or_default();
@@ -96,7 +97,7 @@ fn edit(held: &Held, update: &Update) -> (Held, Result<Reply, UpdateError>) {
         Ok(Reply::Integer(i64::try_from(bytes).unwrap_or(i64::MAX)))
     };
     match update {
-        Update::Set { value, expiry, condition } => {
+        Edit::Set { value, expiry, condition } => {
             let applied = match condition {
                 Condition::Always => true,
                 Condition::IfMissing => old.is_none(),
@@ -106,13 +107,13 @@ fn edit(held: &Held, update: &Update) -> (Held, Result<Reply, UpdateError>) {
             let next = Held { value: Some(value.clone()), expires_ms };
             (if applied { next } else { same() }, Ok(Reply::Set { applied, previous: old }))
         }
-        Update::Take => (Held::default(), Ok(Reply::Value(old))),
-        Update::Append(tail) => {
+        Edit::Take => (Held::default(), Ok(Reply::Value(old))),
+        Edit::Append(tail) => {
             let next = with([text, tail].concat());
             let reply = length(&next);
             (next, reply)
         }
-        Update::SetRange { offset, patch } => {
+        Edit::SetRange { offset, patch } => {
             let (from, mut value) = (*offset as usize, text.to_vec());
             value.resize(value.len().max(from + patch.len()), 0);
             value[from..from + patch.len()].copy_from_slice(patch);
@@ -120,17 +121,17 @@ fn edit(held: &Held, update: &Update) -> (Held, Result<Reply, UpdateError>) {
             let reply = length(&next);
             (next, reply)
         }
-        Update::Add(amount) => match sum(old.as_deref(), *amount) {
+        Edit::Add(amount) => match sum(old.as_deref(), *amount) {
             Ok(sum) => (with(sum.to_string().into_bytes()), Ok(Reply::Integer(sum))),
             Err(error) => (same(), Err(error)),
         },
-        Update::Expire { expiry, .. } => {
+        Edit::Expire(expiry) => {
             let next = expire(held, *expiry);
             let has_changed = old.is_some() && (*expiry != Expiry::Never || held.expires_ms != 0);
             (next, Ok(Reply::Integer(i64::from(has_changed))))
         }
-        Update::GetAndExpire(expiry) => (expire(held, *expiry), Ok(Reply::Value(old))),
-        other => unreachable!("no client asks for {other:?}"),
+        Edit::GetAndExpire(expiry) => (expire(held, *expiry), Ok(Reply::Value(old))),
+        Edit::Delete => unreachable!("a deletion is a call of its own"),
     }
 }
 
@@ -152,16 +153,16 @@ fn deadline_ms(expiry: Expiry) -> u64 {
     }
 }
 
-fn sum(text: Option<&[u8]>, amount: i64) -> Result<i64, UpdateError> {
+fn sum(text: Option<&[u8]>, amount: i64) -> Result<i64, EditError> {
     let number = match text {
         None => 0,
         Some(text) => {
             let number: Option<i64> =
                 std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
-            number.ok_or(UpdateError::NotAnInteger)?
+            number.ok_or(EditError::NotAnInteger)?
         }
     };
-    number.checked_add(amount).ok_or(UpdateError::Overflow)
+    number.checked_add(amount).ok_or(EditError::Overflow)
 }
 
 #[cfg(test)]
@@ -180,8 +181,7 @@ mod tests {
     }
 
     fn expire(at_ms: u64) -> Call {
-        let condition = moim_node::update::ExpiryCondition::Always;
-        Call::Edit(Update::Expire { expiry: Expiry::At(at_ms), condition })
+        Call::Edit(Edit::Expire(Expiry::At(at_ms)))
     }
 
     fn answer(reply: Reply) -> Answer {
@@ -253,7 +253,7 @@ mod tests {
     fn every_command_is_answered_as_by_one_copy() {
         let mark = Value(1).digits();
         let set = |value: u64, expiry, condition| {
-            Call::Edit(Update::Set { value: Value(value).digits(), expiry, condition })
+            Call::Edit(Edit::Set { value: Value(value).digits(), expiry, condition })
         };
         let previous = |applied, text: &str| {
             let previous = (!text.is_empty()).then(|| Bytes::copy_from_slice(text.as_bytes()));
@@ -262,18 +262,18 @@ mod tests {
         let edit = Call::Edit;
         let patch = Bytes::from_static(b"7");
         let steps = [
-            (edit(Update::Add(3)), answer(Reply::Integer(3))),
-            (edit(Update::Append(patch.clone())), answer(Reply::Integer(2))),
+            (edit(Edit::Add(3)), answer(Reply::Integer(3))),
+            (edit(Edit::Append(patch.clone())), answer(Reply::Integer(2))),
             (set(1, Some(Expiry::At(5_000)), Condition::IfPresent), previous(true, "37")),
             (set(2, None, Condition::IfMissing), previous(false, "1000001000")),
-            (edit(Update::GetAndExpire(Expiry::At(6_000))), answer(Reply::Value(Some(mark)))),
+            (edit(Edit::GetAndExpire(Expiry::At(6_000))), answer(Reply::Value(Some(mark)))),
             (set(3, None, Condition::Always), previous(true, "1000001000")),
             (Call::Read, saw(b"1000003000", 6_000)),
-            (edit(Update::SetRange { offset: 11, patch }), answer(Reply::Integer(12))),
-            (edit(Update::Add(1)), Answer::Edited(Err(UpdateError::NotAnInteger))),
+            (edit(Edit::SetRange { offset: 11, patch }), answer(Reply::Integer(12))),
+            (edit(Edit::Add(1)), Answer::Edited(Err(EditError::NotAnInteger))),
             (Call::Read, saw(b"1000003000\x007", 6_000)),
             (expire(PAST_MS), answer(Reply::Integer(1))),
-            (edit(Update::Take), answer(Reply::Value(None))),
+            (edit(Edit::Take), answer(Reply::Value(None))),
             (put(4, &[]), written(10)),
             (Call::Read, saw(b"1000004000", 0)),
         ];

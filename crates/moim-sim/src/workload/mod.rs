@@ -14,8 +14,8 @@ mod steps;
 
 use moim_core::object::Context;
 use moim_core::quorum::Level;
-use moim_node::update::Update;
 
+use crate::edit::Edit;
 use crate::history::{Call, Key, Operation, Use, Value};
 use crate::plan::{Plan, Workload};
 use crate::profile::Profile;
@@ -96,7 +96,7 @@ impl Intention {
             Call::Put { value, .. } | Call::PutIfMissing { value } | Call::Exec { value, .. } => {
                 *value = next();
             }
-            Call::Edit(Update::Set { value, .. }) => *value = next().digits(),
+            Call::Edit(Edit::Set { value, .. }) => *value = next().digits(),
             Call::Read
             | Call::Delete { .. }
             | Call::Add(_)

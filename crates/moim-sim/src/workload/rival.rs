@@ -10,10 +10,11 @@ use moim_core::clock::Hlc;
 use moim_core::object::Context;
 use moim_node::api::Expiry;
 use moim_node::program::Watched;
-use moim_node::update::{Condition, ExpiryCondition, Update};
+use moim_node::update::Condition;
 
 use super::register::put;
 use super::{Intention, PLACEHOLDER, View};
+use crate::edit::Edit;
 use crate::history::{Answer, Call, Key, MARK_DIGITS, Operation, Use};
 use crate::plan::Plan;
 use crate::random::Random;
@@ -102,31 +103,31 @@ impl Rival {
 }
 
 /// Draws a command that depends on the current value.
-fn edit(deadline_ms: u64, random: &mut Random) -> Update {
+fn edit(deadline_ms: u64, random: &mut Random) -> Edit {
     let until = Expiry::At(deadline_ms);
-    let expire = |expiry| Update::Expire { expiry, condition: ExpiryCondition::Always };
-    let set = |expiry, condition| Update::Set { value: Bytes::new(), expiry, condition };
+    let expire = Edit::Expire;
+    let set = |expiry, condition| Edit::Set { value: Bytes::new(), expiry, condition };
     // Avoid 0 and 1, because marks begin with those digits.
     let digit = |random: &mut Random| Bytes::from(random.between(2, 9).to_string());
     let plain = Some(Expiry::Default);
     match random.between(0, 51) {
         0..=9 => expire(until),
-        10..=17 => Update::GetAndExpire(until),
+        10..=17 => Edit::GetAndExpire(until),
         18..=20 => expire(Expiry::Never),
         // A deadline in the past deletes the key.
         21 => expire(Expiry::At(1)),
-        22..=28 => Update::Add(i64::try_from(random.between(1, 9)).unwrap_or(1)),
-        29..=33 => Update::Append(digit(random)),
+        22..=28 => Edit::Add(i64::try_from(random.between(1, 9)).unwrap_or(1)),
+        29..=33 => Edit::Append(digit(random)),
         34..=36 => {
             // The first digit after the mark stays small, so that an addition cannot carry into the
             // mark.
             let offset = u32::try_from(MARK_DIGITS + random.index(5).max(1)).unwrap_or(0);
-            Update::SetRange { offset, patch: digit(random) }
+            Edit::SetRange { offset, patch: digit(random) }
         }
         37..=40 => set(plain, Condition::Always),
         41..=43 => set(None, Condition::Always),
         44..=46 => set(plain, Condition::IfMissing),
         47..=48 => set(plain, Condition::IfPresent),
-        _ => Update::Take,
+        _ => Edit::Take,
     }
 }

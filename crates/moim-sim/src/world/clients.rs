@@ -11,10 +11,11 @@ use moim_core::quorum::Level;
 use moim_node::api::{Action, Expiry, Failure, Found, Inspection, Intent};
 use moim_node::namespace::Namespace;
 use moim_node::program::Program;
-use moim_node::update::{Condition, Reply, Update};
+use moim_node::update::Condition;
 use moim_node::{Outcome, Request, RequestId};
 
 use super::{CARTS, Event, SLOPPY, SLOPPY_CARTS, World, commands, request_id};
+use crate::edit::{Edit, EditError, Reply};
 use crate::history::{AUDITOR, Answer, Call, Clocks, Key, Operation, Seen, Use, Value};
 use crate::nemesis::Fault;
 use crate::plan::Lull;
@@ -426,9 +427,9 @@ fn action(call: &Call, context: Option<Context>, key: &Key, operation: u64) -> A
             Action::Delete { context }
         }
         // The checks of registers use the value that a deletion found, which `DEL` does not return.
-        Call::Delete { .. } if key.usage != Use::Text => Action::Update(Update::Delete),
+        Call::Delete { .. } if key.usage != Use::Text => commands::delete_and_return(&key.name),
         Call::Delete { .. } | Call::PutIfMissing { .. } | Call::Add(_) | Call::Edit(_) => {
-            let update = update_of(call).expect("these calls are updates");
+            let update = edit_of(call).expect("these calls are updates");
             commands::action_of(update, &key.name, operation)
         }
         Call::Run(programs) => {
@@ -447,16 +448,16 @@ fn action(call: &Call, context: Option<Context>, key: &Key, operation: u64) -> A
     }
 }
 
-/// The update that does what a call asks, if there is one.
-fn update_of(call: &Call) -> Option<Update> {
+/// The command that does what a call asks, if there is one.
+fn edit_of(call: &Call) -> Option<Edit> {
     match call {
-        Call::Delete { .. } => Some(Update::Delete),
-        Call::PutIfMissing { value } => Some(Update::Set {
+        Call::Delete { .. } => Some(Edit::Delete),
+        Call::PutIfMissing { value } => Some(Edit::Set {
             value: value.bytes(),
             expiry: Some(Expiry::Default),
             condition: Condition::IfMissing,
         }),
-        Call::Add(delta) => Some(Update::Add(*delta)),
+        Call::Add(delta) => Some(Edit::Add(*delta)),
         Call::Edit(update) => Some(update.clone()),
         Call::Read | Call::Put { .. } | Call::Exec { .. } | Call::Run(_) | Call::Change(_) => None,
     }
@@ -467,17 +468,28 @@ fn answer_to(Operation { call, key, .. }: &Operation, outcome: Outcome) -> Answe
         return collection::elements_of(layout, &outcome)
             .map_or_else(|| answer_of(outcome), Answer::Elements);
     }
-    let outcome = match update_of(call) {
-        Some(update) => commands::outcome_of(&update, outcome),
-        None => outcome,
-    };
+    if let Some(reply) = edit_of(call).and_then(|edit| commands::reply_of(&edit, &outcome)) {
+        return answer_to_edit(call, reply);
+    }
     match (call, outcome) {
-        (Call::Edit(_), Outcome::Updated(reply)) => Answer::Edited(Ok(reply)),
-        (Call::Edit(_), Outcome::Failed(Failure::Update(error))) => Answer::Edited(Err(error)),
+        (_, Outcome::Pipeline(mut outcomes)) if edit_of(call).is_some() => {
+            answer_of(outcomes.swap_remove(0))
+        }
         (Call::Run(_), outcome) => {
             commands::replies_of(&outcome).map_or_else(|| answer_of(outcome), Answer::Ran)
         }
         (_, outcome) => answer_of(outcome),
+    }
+}
+
+fn answer_to_edit(call: &Call, reply: Result<Reply, EditError>) -> Answer {
+    let value = |bytes: Option<Bytes>| Value::of_bytes(&bytes?);
+    match reply {
+        _ if matches!(call, Call::Edit(_)) => Answer::Edited(reply),
+        Ok(Reply::Integer(sum)) => Answer::Sum(sum),
+        Ok(Reply::Value(previous)) => Answer::Deleted { previous: value(previous) },
+        Ok(Reply::Set { applied, previous }) => Answer::Set { applied, previous: value(previous) },
+        Err(error) => Answer::Refused(format!("{error:?}")),
     }
 }
 
@@ -487,19 +499,13 @@ fn answer_of(outcome: Outcome) -> Answer {
         Outcome::Written { context, version } => {
             Answer::Written { version, context: vector_of(context) }
         }
-        Outcome::Updated(Reply::Integer(sum)) => Answer::Sum(sum),
-        Outcome::Updated(Reply::Value(previous)) => {
-            Answer::Deleted { previous: previous.and_then(|bytes| Value::of_bytes(&bytes)) }
-        }
-        Outcome::Updated(Reply::Set { applied, previous }) => {
-            Answer::Set { applied, previous: previous.and_then(|bytes| Value::of_bytes(&bytes)) }
-        }
         Outcome::Failed(failure) if is_definite(&failure) => {
             Answer::Refused(format!("{failure:?}"))
         }
         Outcome::Failed(failure) => Answer::Unknown(format!("{failure:?}")),
         Outcome::Ran(result) => Answer::Set { applied: result.reply().is_some(), previous: None },
         unasked @ (Outcome::Inspected(_)
+        | Outcome::Updated(_)
         | Outcome::Pipeline(_)
         | Outcome::Idle { .. }
         | Outcome::Keys(_)

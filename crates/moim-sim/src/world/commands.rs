@@ -1,8 +1,7 @@
 //! Translates simulated requests into programs of Redis commands, and the programs' replies back
 //! into answers for the history.
 //!
-//! Most updates of one key are sent as commands. Some are sent as [`Action::Update`], as nodes of
-//! older releases do.
+//! An edit of one key is sent as a command. Some `SET`s are sent as [`Action::Update`], as version 0.4.0 sends them.
 
 use bytes::Bytes;
 use moim_commands::program::{Code, ProgramResult};
@@ -10,28 +9,37 @@ use moim_commands::{OwnedArguments, split_array};
 use moim_node::Outcome;
 use moim_node::api::{Action, Expiry, Failure};
 use moim_node::program::Program;
-use moim_node::update::{Condition, Reply, Update, UpdateError};
+use moim_node::update::{self, Condition, Update};
 
+use crate::edit::{Edit, EditError, Reply};
 use crate::step::text_of;
 
-/// The action for an update. The request's number decides its form, so that no random number is drawn for it.
-pub(super) fn action_of(update: Update, key: &str, operation: u64) -> Action {
+/// The action for an edit. The request's number decides its form, so that no random number is drawn for it.
+pub(super) fn action_of(edit: Edit, key: &str, operation: u64) -> Action {
     let program = |words: &[&[u8]]| Program::of(Code::single(OwnedArguments::of(words)), []);
-    let (name, rest) = command_of(&update);
+    let (name, rest) = command_of(&edit);
     let words = [name.as_bytes(), key.as_bytes()].into_iter().chain(rest.iter().map(|it| &**it));
-    let edit = program(&words.collect::<Vec<_>>());
-    match operation % 5 {
-        0 => Action::Update(update),
-        1 => Action::Pipeline(vec![edit, program(&[b"strlen", key.as_bytes()])]),
-        _ => Action::Run(Box::new(edit)),
+    let command = program(&words.collect::<Vec<_>>());
+    match (operation % 5, edit) {
+        (0, Edit::Set { value, expiry, condition }) => {
+            Action::Update(Update::Set { value, expiry, condition })
+        }
+        (1, _) => Action::Pipeline(vec![command, program(&[b"strlen", key.as_bytes()])]),
+        _ => Action::Run(Box::new(command)),
     }
 }
 
-/// The name of the command that does the same as an update, and its arguments after the key.
-fn command_of(update: &Update) -> (&'static str, Vec<Bytes>) {
+/// A transaction that deletes a key and returns its value. Unlike `GETDEL`, it also deletes a key that it finds missing.
+pub(super) fn delete_and_return(key: &str) -> Action {
+    let commands = ["get", "del"].map(|name| OwnedArguments::of(&[name, key]));
+    Action::Run(Box::new(Program::of(Code::transaction(commands.into()), [])))
+}
+
+/// The name of an edit's command, and its arguments after the key.
+fn command_of(edit: &Edit) -> (&'static str, Vec<Bytes>) {
     let number = |number: &dyn ToString| Bytes::from(number.to_string());
-    match update {
-        Update::Set { value, expiry: expiry @ (None | Some(Expiry::Default)), condition } => {
+    match edit {
+        Edit::Set { value, expiry: expiry @ (None | Some(Expiry::Default)), condition } => {
             let condition = match condition {
                 Condition::Always => None,
                 Condition::IfMissing => Some("nx"),
@@ -41,35 +49,41 @@ fn command_of(update: &Update) -> (&'static str, Vec<Bytes>) {
             let options = options.into_iter().flatten().map(Bytes::from);
             ("set", std::iter::once(value.clone()).chain(options).collect())
         }
-        Update::Delete => ("del", vec![]),
-        Update::Take => ("getdel", vec![]),
-        Update::Append(tail) => ("append", vec![tail.clone()]),
-        Update::SetRange { offset, patch } => ("setrange", vec![number(offset), patch.clone()]),
-        Update::Add(amount) => ("incrby", vec![number(amount)]),
-        Update::Expire { expiry: Expiry::Never, .. } => ("persist", vec![]),
-        Update::Expire { expiry: Expiry::At(at_ms), .. } => ("pexpireat", vec![number(at_ms)]),
-        Update::GetAndExpire(Expiry::At(at_ms)) => ("getex", vec!["pxat".into(), number(at_ms)]),
+        Edit::Delete => ("del", vec![]),
+        Edit::Take => ("getdel", vec![]),
+        Edit::Append(tail) => ("append", vec![tail.clone()]),
+        Edit::SetRange { offset, patch } => ("setrange", vec![number(offset), patch.clone()]),
+        Edit::Add(amount) => ("incrby", vec![number(amount)]),
+        Edit::Expire(Expiry::Never) => ("persist", vec![]),
+        Edit::Expire(Expiry::At(at_ms)) => ("pexpireat", vec![number(at_ms)]),
+        Edit::GetAndExpire(Expiry::At(at_ms)) => ("getex", vec!["pxat".into(), number(at_ms)]),
         other => unreachable!("no client asks for {other:?}"),
     }
 }
 
-/// The outcome of an update, in whichever form it was sent.
-pub(super) fn outcome_of(update: &Update, outcome: Outcome) -> Outcome {
+/// The reply to an edit, in whichever form it was sent. Returns `None` if the request has failed.
+pub(super) fn reply_of(edit: &Edit, outcome: &Outcome) -> Option<Result<Reply, EditError>> {
     let reply = match outcome {
-        Outcome::Pipeline(mut outcomes) => return outcome_of(update, outcomes.swap_remove(0)),
-        Outcome::Ran(ProgramResult::Done { reply, .. }) => reply.as_bytes().clone(),
-        other => return other,
+        Outcome::Pipeline(outcomes) => return reply_of(edit, outcomes.first()?),
+        Outcome::Ran(ProgramResult::Done { reply, .. }) => reply.as_bytes(),
+        Outcome::Updated(update::Reply::Set { applied, previous }) => {
+            return Some(Ok(Reply::Set { applied: *applied, previous: previous.clone() }));
+        }
+        _ => return None,
     };
-    let text = text_of(&reply);
-    Outcome::Updated(match (update, reply[0]) {
-        (_, b'-') => return Outcome::Failed(Failure::Update(error_of(&reply))),
+    if let Some(replies) = split_array(reply) {
+        return Some(Ok(Reply::Value(text_of(&replies[0]))));
+    }
+    let text = text_of(reply);
+    Some(Ok(match (edit, reply[0]) {
+        (_, b'-') => return Some(Err(error_of(reply))),
         // `DEL` does not return the value.
-        (Update::Delete, _) => Reply::Value(None),
+        (Edit::Delete, _) => Reply::Value(None),
         (_, b':') => {
             let number = text.and_then(|text| moim_commands::number::integer(&text));
             Reply::Integer(number.expect("an integer reply has a number"))
         }
-        (Update::Set { condition, .. }, _) => {
+        (Edit::Set { condition, .. }, _) => {
             let applied = match condition {
                 Condition::Always => true,
                 Condition::IfMissing => text.is_none(),
@@ -78,13 +92,15 @@ pub(super) fn outcome_of(update: &Update, outcome: Outcome) -> Outcome {
             Reply::Set { applied, previous: text }
         }
         _ => Reply::Value(text),
-    })
+    }))
 }
 
-fn error_of(reply: &[u8]) -> UpdateError {
-    let is_it = |error: &UpdateError| reply == format!("-ERR {error}\r\n").as_bytes();
-    let error = [UpdateError::NotAnInteger, UpdateError::Overflow].into_iter().find(is_it);
-    error.unwrap_or_else(|| panic!("no update fails with {}", reply.escape_ascii()))
+fn error_of(reply: &[u8]) -> EditError {
+    match reply {
+        b"-ERR value is not an integer or out of range\r\n" => EditError::NotAnInteger,
+        b"-ERR increment or decrement would overflow\r\n" => EditError::Overflow,
+        _ => panic!("no edit fails with {}", reply.escape_ascii()),
+    }
 }
 
 /// The replies of a program or pipeline, as in [`crate::history::Answer::Ran`]; `None` if the request failed as a whole.

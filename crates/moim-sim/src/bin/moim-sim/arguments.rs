@@ -16,7 +16,8 @@ Usage:
   moim-sim --seed S         Run one seed.
   moim-sim sweep            Run many seeds, and stop at the first failure.
   moim-sim twice --seed S   Run one seed twice, and check that the traces are identical.
-  moim-sim mutations        Enable each deliberate bug in turn, and check that it is caught.
+  moim-sim mutations        Check that the seeds in mutations.txt catch their deliberate bugs.
+  moim-sim digests          Print a digest of the trace of each seed of a sweep, to compare two builds.
   moim-sim levels           Show which guarantees hold at each read and write level with N=5.
   moim-sim freshness        Measure how often a read finds one version, and how often several.
   moim-sim sessions         Simulate expiring sessions for two hours. Check that none comes back,
@@ -27,7 +28,7 @@ Usage:
 Options:
   --seed S          The seed of a single run.
   --seeds COUNT     The number of seeds to run [default: 200; mutations: at most 500 each;
-                    levels and freshness: 40 each].
+                    digests: 100; levels and freshness: 40 each].
   --from S          The first seed of a sweep [default: 1].
   --nodes N,N,…     The cluster sizes that gossip measures [default: 3,30,100].
   --operations N    The number of client requests in a run [default: 2000].
@@ -35,16 +36,17 @@ Options:
   --workload NAME   What clients do: usual, rivals (all change the same key at once), steps
                     (programs on several keys), collections (hashes, sets, sorted sets and lists),
                     across (programs on keys of several slots),
-                    consistent (a consistent namespace), fenced (one slot as one Redis) or
-                    cache (an evicting namespace) [default: one of
-                    the first three, chosen by the seed; a sweep uses each of the others for every eighth or sixteenth seed].
+                    consistent (a consistent namespace), fenced (one slot as one Redis),
+                    cache (an evicting namespace) or leases (mostly reads under leases)
+                    [default: one of the first three, chosen by the seed; a sweep uses each of
+                    the others for every eighth or sixteenth seed].
   --ring KIND       Whether nodes join and leave: changes or fixed [default: chosen by the seed].
   --recovery        End every run with a lost majority and a forced recovery [default: one in eight].
   --paged           Store collections of a few elements in tiny pages [default: in a sweep, every third seed of
                     the workloads that have collections].
   --leases          Turn read leases on [default: in a sweep, every seventh seed].
-                    `--workload leases` makes short runs in which most requests are such reads.
   --mutation NAME   A deliberate bug to enable in the nodes.
+  --record          With mutations: write the seeds that had to be searched for into mutations.txt.
   --keep-going      Continue a sweep after a failure.
   --jobs COUNT      The number of seeds to run in parallel [default: one per core].
   --resume FILE     Save a sweep's progress in this file, and continue from it if it exists.
@@ -61,8 +63,10 @@ pub(crate) enum Command {
     Sweep,
     /// One run, twice.
     Twice,
-    /// A sweep for every mutation.
+    /// The run that catches each mutation.
     Mutations,
+    /// The digests of many traces.
+    Digests,
     /// Shows the promises of the consistency levels.
     Levels,
     /// How many versions readers meet.
@@ -90,6 +94,7 @@ pub(crate) struct Arguments {
     pub(crate) pages: bool,
     pub(crate) leases: bool,
     pub(crate) mutation: Option<Mutation>,
+    pub(crate) records: bool,
     pub(crate) keep_going: bool,
     pub(crate) jobs: usize,
     pub(crate) resume: Option<String>,
@@ -113,6 +118,7 @@ impl Arguments {
             pages: false,
             leases: false,
             mutation: None,
+            records: false,
             keep_going: false,
             jobs: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
             resume: None,
@@ -134,6 +140,7 @@ impl Arguments {
             "sweep" => self.command = Command::Sweep,
             "twice" => self.command = Command::Twice,
             "mutations" => self.command = Command::Mutations,
+            "digests" => self.command = Command::Digests,
             "freshness" => self.command = Command::Freshness,
             "levels" => self.command = Command::Levels,
             "sessions" => self.command = Command::Sessions,
@@ -156,6 +163,7 @@ impl Arguments {
             "--mutation" => self.mutation = Some(mutation(&value()?)?),
             "--jobs" => self.jobs = number::<usize>(word, &value()?)?.max(1),
             "--resume" => self.resume = Some(value()?),
+            "--record" => self.records = true,
             "--keep-going" => self.keep_going = true,
             "--trace" => self.trace = true,
             _ => return Err(format!("unknown command or option '{word}'")),
@@ -181,20 +189,20 @@ impl Arguments {
         }
     }
 
-    /// The run of one seed in a sweep. Unless a workload was asked for, every eighth seed works on collections,
-    /// another eighth on a consistent namespace, a third on fenced steps, and a fourth across slots. Unless a profile
-    /// was asked for, every fourth of the first two has slow loads and long turns, and so do a few others.
-    /// Every sixteenth seed works on a cache.
+    /// The run of one seed in a sweep. Unless the options say otherwise, any sixteen consecutive seeds have every workload.
+    /// A quarter of the seeds with collections or a consistent namespace have slow loads and long turns.
     pub(crate) fn settings_in_sweep(&self, seed: u64) -> Settings {
-        let workload = match seed % 8 {
-            0 => Some(Workload::Collections),
-            3 => Some(Workload::Across),
-            4 => Some(Workload::Consistent),
-            6 => Some(Workload::Fenced),
-            7 if seed % 16 == 7 => Some(Workload::Cache),
+        let workload = match seed % 16 {
+            0 | 8 => Some(Workload::Collections),
+            3 | 11 => Some(Workload::Across),
+            4 | 12 => Some(Workload::Consistent),
+            6 | 14 => Some(Workload::Fenced),
+            7 => Some(Workload::Cache),
+            15 => Some(Workload::Leases),
             _ => None,
         };
-        let profile = matches!(seed % 32, 1 | 8 | 12).then_some(Profile::SlowLoads);
+        let is_slow = self.workload.is_none() && matches!(seed % 32, 8 | 12);
+        let profile = is_slow.then_some(Profile::SlowLoads);
         Settings {
             workload: self.workload.or(workload),
             profile: self.profile.or(profile),
@@ -227,7 +235,7 @@ fn ring(kind: &str) -> Result<bool, String> {
     }
 }
 
-fn mutation(name: &str) -> Result<Mutation, String> {
+pub(crate) fn mutation(name: &str) -> Result<Mutation, String> {
     Mutation::all().find(|&mutation| mutation_name(mutation) == name).ok_or_else(|| {
         let names = Mutation::all().map(mutation_name).collect::<Vec<_>>().join(", ");
         format!("unknown mutation '{name}': use one of {names}")

@@ -1,17 +1,17 @@
-//! Runs each subcommand of `moim-sim` and prints its results. The sweep is in its own module.
+//! Runs each subcommand of `moim-sim` and prints its results. The sweep and the mutations have their own modules.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hasher};
 use std::io::{IsTerminal, Write};
 use std::time::Instant;
 
-use moim_node::mutations::Mutation;
 use moim_node::options::Options;
-use moim_sim::check::{Property, Violation};
+use moim_sim::check::Property;
 use moim_sim::freshness::{Failures, Met, Mix, measure};
 use moim_sim::gossip::SENT_BYTES_PER_SECOND_MAX;
-use moim_sim::plan::{Settings, Workload};
+use moim_sim::plan::Settings;
 use moim_sim::profile::Profile;
-use moim_sim::run::{Report, mutation_name, run};
+use moim_sim::run::{Report, run};
 use moim_sim::sessions;
 
 use crate::arguments::Arguments;
@@ -88,76 +88,19 @@ pub(crate) fn twice(arguments: &Arguments) -> bool {
     false
 }
 
-/// Enables each mutation in turn, and runs seeds until a checker catches it.
-pub(crate) fn mutations(arguments: &Arguments) -> bool {
-    let wanted = |mutation: &Mutation| arguments.mutation.is_none_or(|only| only == *mutation);
-    let mut all_caught = true;
-    for mutation in Mutation::all().filter(wanted) {
-        all_caught &= is_caught(arguments, mutation);
-    }
-    all_caught
-}
-
-/// A mutation is caught if a client got a wrong reply. Acknowledged writes that are missing from
-/// disks are reported too, but they prove nothing about the other checkers.
-fn is_caught(arguments: &Arguments, mutation: Mutation) -> bool {
-    let seeds = arguments.seeds.unwrap_or(500);
-    let name = mutation_name(mutation);
-    let mut progress = Progress::new(seeds);
-    // Evaluate the runs in seed order, regardless of which one finishes first.
-    let (mut waiting, mut next) = (BTreeMap::new(), arguments.from);
-    let (mut on_disk, mut caught) = (None, false);
-    let settings = |seed| {
-        let settings = Settings { mutation: Some(mutation), ..arguments.settings_in_sweep(seed) };
-        match mutation {
-            Mutation::Without(_) => Settings { workload: Some(Workload::Consistent), ..settings },
-            Mutation::Lease(_) => Settings { workload: Some(Workload::Leases), ..settings },
-            Mutation::PagesAfterAnyVersion
-            | Mutation::StagedPagesKept
-            | Mutation::StagedGarbageCollected
-            | Mutation::GarbageKept => {
-                Settings { workload: Some(Workload::Collections), pages: true, ..settings }
-            }
-            Mutation::Evicting(_) => Settings { workload: Some(Workload::Cache), ..settings },
-            Mutation::Unlocked(_) => Settings { workload: Some(Workload::Across), ..settings },
-            Mutation::Unfenced(_) => Settings { workload: Some(Workload::Fenced), ..settings },
-            _ => settings,
-        }
-    };
-    let range = arguments.from..arguments.from.saturating_add(seeds);
-    each(arguments.jobs, settings, range, |report| {
-        waiting.insert(report.settings.seed, report);
-        while let Some(report) = waiting.remove(&next).filter(|_| !caught) {
-            next += 1;
-            progress.show(next - arguments.from, name);
-            caught = tell_caught(name, &report, &mut on_disk);
-        }
-        !caught
+/// Prints a digest of the trace of each seed of a sweep. Two builds behave the same if they print the same lines.
+pub(crate) fn digests(arguments: &Arguments) -> bool {
+    let seeds = arguments.from..arguments.from.saturating_add(arguments.seeds.unwrap_or(100));
+    let settings = |seed| Settings { trace: true, ..arguments.settings_in_sweep(seed) };
+    let mut digests = BTreeMap::new();
+    each(arguments.jobs, settings, seeds, |report| {
+        let mut hasher = DefaultHasher::new();
+        hasher.write(report.trace.as_bytes());
+        digests.insert(report.settings.seed, hasher.finish());
+        true
     });
-    if caught {
-        return true;
-    }
-    Progress::clear();
-    say!("{name}: NOT caught in {seeds} seeds");
-    false
-}
-
-/// Reports the violation that a run's clients saw under a mutation, if any. `on_disk` is the first
-/// seed at which disks lacked an acknowledged write.
-fn tell_caught(name: &str, report: &Report, on_disk: &mut Option<u64>) -> bool {
-    let seed = report.settings.seed;
-    let unheld = |violation: &&Violation| violation.property == Property::AcknowledgedIsHeld;
-    if on_disk.is_none() && report.violations.iter().any(|violation| unheld(&violation)) {
-        *on_disk = Some(seed);
-    }
-    let Some(violation) = report.violations.iter().find(|violation| !unheld(violation)) else {
-        return false;
-    };
-    Progress::clear();
-    say!("{name}: caught at seed {seed} ({})", report.profile);
-    say!("    {}: {}", violation.property, violation.what.lines().next().unwrap_or(""));
-    if let Some(seed) = on_disk {
-        say!("    {}: first violated at seed {seed}", Property::AcknowledgedIsHeld);
+    for (seed, digest) in digests {
+        say!("{seed} {digest:016x}");
     }
     true
 }
@@ -199,11 +142,14 @@ fn level(arguments: &Arguments, profile: Profile, seeds: u64) -> bool {
     for (property, _) in held {
         say!("    held:         {property}");
     }
+    let mut is_sighted = true;
     for (property, _) in not_promised {
         let count = unpromised.get(&property).copied().unwrap_or(0);
         say!("    not promised: {property} ({count} exceptions)");
+        // A checker that never reports an exception may be blind. Reads go back too rarely to demand that here.
+        is_sighted &= count > 0 || property == Property::ReadsNeverGoBack;
     }
-    true
+    is_sighted
 }
 
 /// Measures how many versions readers see, with one or several writers per cart, and with or

@@ -8,6 +8,7 @@
 mod arguments;
 mod commands;
 mod large;
+mod mutations;
 mod sweep;
 
 use std::process::ExitCode;
@@ -38,7 +39,8 @@ fn main() -> ExitCode {
         Command::One => commands::one(&arguments),
         Command::Sweep => sweep::sweep(&arguments),
         Command::Twice => commands::twice(&arguments),
-        Command::Mutations => commands::mutations(&arguments),
+        Command::Mutations => mutations::mutations(&arguments),
+        Command::Digests => commands::digests(&arguments),
         Command::Freshness => commands::freshness(&arguments),
         Command::Levels => commands::levels(&arguments),
         Command::Sessions => commands::sessions(&arguments),

@@ -2,7 +2,6 @@
 
 mod combinations;
 mod rules;
-mod seeds;
 mod sizes;
 
 use moim_node::mutations::Mutation;
