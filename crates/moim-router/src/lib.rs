@@ -24,7 +24,7 @@
 //! | [`consistent`] | the rules and commands of consistent namespaces |
 //! | `wide` | which programs may use keys of several slots |
 //! | `oversized` | the second attempt of a program that is too large for one step |
-//! | `legacy` | the routes across slots that take several requests and are not atomic |
+//! | `divided` | the routes across slots that take several requests and are not atomic |
 //! | [`answer`], [`failure`] | turning outcomes into replies |
 //! | `sync` | a channel and a lock for futures on one thread |
 
@@ -37,10 +37,10 @@ mod client;
 mod connection;
 pub mod consistent;
 mod dispatch;
+mod divided;
 pub mod failure;
 mod host;
 pub mod keyspace;
-mod legacy;
 mod local_reads;
 pub mod many;
 mod node;

@@ -19,8 +19,8 @@ use moim_node::program::{Program, Watched, outcome_of};
 use moim_node::{Outcome, Request};
 
 use crate::answer::Shape;
+use crate::divided::across;
 use crate::keyspace::Walk;
-use crate::legacy::across;
 use crate::{Connection, Job, LocalNode, Role, Router, consistent, oversized, script};
 
 /// The most times that a program is sent again with more data.

@@ -7,7 +7,7 @@
 //! | any other command within one slot | a program in the slot's queue |
 //! | a command across slots | a program in a wide step, if `wide` allows it |
 //! | otherwise `MGET`, `MSET`, `DEL` and `EXISTS` | each key by itself (`many`) |
-//! | otherwise any other command | several requests in turn (`legacy`) |
+//! | otherwise any other command | several requests in turn (`divided`) |
 //!
 //! In a consistent namespace only `GET` and `SET` without options keep their paths. `consistent` routes the rest.
 
@@ -25,10 +25,10 @@ use moim_node::namespace::Conflict;
 use moim_node::pubsub::Publication;
 
 use crate::answer::Shape;
-use crate::legacy::moves;
+use crate::divided::moves;
 use crate::table::Command;
 use crate::{
-    Call, Connection, Decided, Job, Plan, Role, Route, Routing, consistent, failure, legacy, many,
+    Call, Connection, Decided, Job, Plan, Role, Route, Routing, consistent, divided, failure, many,
     table, wide,
 };
 
@@ -129,7 +129,7 @@ pub(crate) fn run(call: &Call<'_>) -> Decided {
     }
     // A command whose number of keys is invalid has no keys, so this node answers it.
     if count == 0 || !is_one_slot || count > KEYS_MAX {
-        return legacy::route(call);
+        return divided::route(call);
     }
     Ok(Route::One(program_job(connection, &template, command, OwnedArguments::copy(arguments))))
 }

@@ -7,7 +7,7 @@ use moim_commands::table::with_full_name;
 use moim_commands::{Arguments, Flag, commands};
 
 use crate::blocking::{pop, stream_read};
-use crate::legacy::moves;
+use crate::divided::moves;
 use crate::{Call, Decided, consistent, keyspace, route, script, session, transaction};
 
 type Function = fn(&Call<'_>) -> Decided;

@@ -13,7 +13,7 @@ use moim_node::api::Failure;
 use moim_node::consistent::Token;
 use moim_node::{Outcome, Request};
 
-use crate::legacy::by_slot;
+use crate::divided::by_slot;
 use crate::table::Command;
 use crate::{Call, Decided, LocalNode, Route, Session, failure, route};
 

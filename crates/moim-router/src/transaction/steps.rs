@@ -23,9 +23,9 @@ use moim_node::program::outcome_of;
 
 use crate::answer::{Shape, mismatch};
 use crate::call::run_at_once;
-use crate::legacy::across::Writes;
-use crate::legacy::atomic;
-use crate::legacy::split::Split;
+use crate::divided::across::Writes;
+use crate::divided::atomic;
+use crate::divided::split::Split;
 use crate::order::LaneId;
 use crate::program::rules_of;
 use crate::session::Watched;

@@ -11,7 +11,7 @@ use moim_node::api::Action;
 
 use crate::answer::mismatch;
 use crate::blocking::pop::{lacks_end, with_one_key};
-use crate::legacy::uninterrupted;
+use crate::divided::uninterrupted;
 use crate::{Call, Connection, Decided, Job, Plan, Role, Route};
 
 /// Runs commands on single keys, with the namespace and levels that the connection had when the command arrived.

@@ -14,7 +14,7 @@ use moim_node::program::{Program, Watched};
 use moim_node::{Outcome, Request};
 
 use crate::answer::{mismatch, single};
-use crate::legacy::{across, uninterrupted};
+use crate::divided::{across, uninterrupted};
 use crate::{Call, Connection, Decided, LocalNode, Route, code_of, consistent, failure, route};
 
 /// The most copies that one rename makes. It copies again if another client has written the source.
