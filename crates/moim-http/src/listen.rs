@@ -10,6 +10,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use moim_api::record::DEADLINE_HEADER;
+use moim_router::LocalFuture;
 use moim_runtime::net::{
     Admission, Protocol, Rejection, Service, SharedStream, Stream, accept_forever,
 };
@@ -47,40 +48,47 @@ pub struct Requests {
 /// Serves HTTP until `stop` is ready, and then gives running requests a short time to finish.
 ///
 /// Must run inside a [`tokio::task::LocalSet`]: nothing here leaves the thread of its node.
-pub async fn serve(requests: Requests, context: Rc<Context>, stop: impl Future<Output = ()>) {
-    let site = Rc::new(Site::new(context));
-    let sampler = sampler(Rc::clone(&site));
-    let stopping = watch::Sender::new(false);
-    let admission = Rc::new(Admission {
-        protocol: Protocol::Http,
-        transport: Rc::clone(&site.context.transport),
-        limit: Rc::clone(&site.traffic.connections),
-        service: HttpService { site: Rc::clone(&site), stopping: stopping.clone() },
-    });
-    let Requests { listener, tasks } = requests;
-    let accept = async {
-        match listener {
-            Some(listener) => {
-                accept_forever(listener, Protocol::Http, |socket| admission.admit(socket)).await;
+pub fn serve(
+    requests: Requests,
+    context: Rc<Context>,
+    stop: LocalFuture<'static, ()>,
+) -> LocalFuture<'static, ()> {
+    Box::pin(async move {
+        let site = Rc::new(Site::new(context));
+        let sampler = sampler(Rc::clone(&site));
+        let stopping = watch::Sender::new(false);
+        let admission = Rc::new(Admission {
+            protocol: Protocol::Http,
+            transport: Rc::clone(&site.context.transport),
+            limit: Rc::clone(&site.traffic.connections),
+            service: HttpService { site: Rc::clone(&site), stopping: stopping.clone() },
+        });
+        let Requests { listener, tasks } = requests;
+        let accept = async {
+            match listener {
+                Some(listener) => {
+                    accept_forever(listener, Protocol::Http, |socket| admission.admit(socket))
+                        .await;
+                }
+                None => std::future::pending().await,
             }
-            None => std::future::pending().await,
+        };
+        tokio::select! {
+            // A shutdown closes the port. That must not be logged as an error.
+            biased;
+            () = stop => {}
+            () = accept => {}
+            () = neighbours::run(&site, tasks) => {}
+            () = overview::serve_peers(&site) => {}
         }
-    };
-    tokio::select! {
-        // A shutdown closes the port. That must not be logged as an error.
-        biased;
-        () = stop => {}
-        () = accept => {}
-        () = neighbours::run(&site, tasks) => {}
-        () = overview::serve_peers(&site) => {}
-    }
-    sampler.abort();
-    site.ends_streams.send_replace(true);
-    stopping.send_replace(true);
-    // Each connection holds a receiver, so the channel closes when the last connection ends.
-    if timeout(site.context.settings.stop_patience, stopping.closed()).await.is_err() {
-        tracing::warn!("HTTP connections were still busy when the server stopped");
-    }
+        sampler.abort();
+        site.ends_streams.send_replace(true);
+        stopping.send_replace(true);
+        // Each connection holds a receiver, so the channel closes when the last connection ends.
+        if timeout(site.context.settings.stop_patience, stopping.closed()).await.is_err() {
+            tracing::warn!("HTTP connections were still busy when the server stopped");
+        }
+    })
 }
 
 fn sampler(site: Rc<Site>) -> JoinHandle<()> {

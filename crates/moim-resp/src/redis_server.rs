@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use moim_node::pubsub::Kind;
 use moim_router::failure;
-use moim_router::{LocalNode, Router};
+use moim_router::{LocalFuture, LocalNode, Router};
 use moim_runtime::audit::Audit;
 use moim_runtime::handle::NodeHandle;
 use moim_runtime::identity::Identity;
@@ -187,19 +187,21 @@ impl RedisServer {
     }
 
     /// Serves a connection until it ends. Dropping the future ends it too.
-    pub async fn serve(self: &Rc<Self>, stream: Stream, port: Port) {
-        let Some(guard) = self.admit(stream.socket(), port) else { return };
-        match guard {
-            Ok(guard) => worker::run(&guard.connection, stream).await,
-            Err(refusal) => {
-                let word = known_word(refusal.as_bytes(), port, &self.node);
-                let refusal = match word {
-                    Some(word) => format!("{word} {refusal}"),
-                    None => refusal,
-                };
-                turn_away(stream, &port.error_line(&refusal)).await;
+    pub fn serve(self: &Rc<Self>, stream: Stream, port: Port) -> LocalFuture<'_, ()> {
+        Box::pin(async move {
+            let Some(guard) = self.admit(stream.socket(), port) else { return };
+            match guard {
+                Ok(guard) => worker::run(&guard.connection, stream).await,
+                Err(refusal) => {
+                    let word = known_word(refusal.as_bytes(), port, &self.node);
+                    let refusal = match word {
+                        Some(word) => format!("{word} {refusal}"),
+                        None => refusal,
+                    };
+                    turn_away(stream, &port.error_line(&refusal)).await;
+                }
             }
-        }
+        })
     }
 
     /// Returns the counters of the Redis ports.

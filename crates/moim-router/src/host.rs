@@ -19,6 +19,9 @@ use moim_node::{NodeApi, Now, Outcome, Request};
 pub type Callback = Box<dyn FnOnce(Outcome)>;
 
 /// A future that stays on the node's thread.
+///
+/// An `async fn` is compiled again by each crate and codegen unit that polls it. A large function that
+/// other crates call returns this type instead, unless it runs for each request.
 pub type LocalFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// A node, its clocks and an executor.

@@ -21,7 +21,7 @@ use moim_node::{Outcome, Request};
 use crate::answer::Shape;
 use crate::divided::across;
 use crate::keyspace::Walk;
-use crate::{Connection, Job, LocalNode, Role, Router, consistent, oversized, script};
+use crate::{Connection, Job, LocalFuture, LocalNode, Role, Router, consistent, oversized, script};
 
 /// The most times that a program is sent again with more data.
 const ROUNDS_MAX: usize = 100;
@@ -211,7 +211,7 @@ impl Plan {
         if !self.is_divisible || oversized::limit_of(&reply).is_none() {
             return reply;
         }
-        Box::pin(oversized::run(connection, &self.template, self.program, reply)).await
+        oversized::run(connection, &self.template, self.program, reply).await
     }
 
     /// Sends the program again until it needs nothing more.
@@ -264,61 +264,75 @@ impl Plan {
     /// Adds the data that an outcome requests. Returns false if it requests none.
     async fn supply(&mut self, connection: &Connection, outcome: &Outcome) -> Result<bool, Reply> {
         let Outcome::Ran(ProgramResult::Needs(need)) = outcome else { return Ok(false) };
-        let walk = || Walk::of(connection, self.template.clone());
-        match need.clone() {
-            Need::Key(_) if !self.deferred.is_empty() => {
-                self.program.keys = std::mem::take(&mut self.deferred);
-            }
-            Need::Key(key) => self.program.keys.push(key),
-            Need::ScriptText => self.spell_out(&connection.router)?,
-            Need::Reply(ref words)
-                if let Some(question) = DatabaseQuestion::parse(words.borrow()) =>
-            {
-                match question {
-                    DatabaseQuestion::RunsIn(name) => {
-                        let is_here = |named| Reply::count(named == self.template.namespace);
-                        let reply =
-                            connection.namespace_named(name).map_or_else(|error| error, is_here);
-                        self.answers()
-                            .replies
-                            .push((words.clone(), EncodedReply::of(&reply, Protocol::Resp3)));
-                    }
-                    DatabaseQuestion::SwitchTo(name) => self.switch_to(connection, name)?,
-                }
-            }
-            need @ (Need::Reply(_) | Need::Subscribers(_)) => {
-                let client = Rc::clone(&connection.client);
-                client.answer_script(self.template.namespace, need, self.answers()).await?;
-            }
-            // Keys could change between the listing and the program.
-            Need::Count | Need::Listing(_)
-                if connection.router.node.is_consistent(self.template.namespace) =>
-            {
-                return Err(consistent::not_atomic("a listing or count of keys"));
-            }
-            Need::Count => {
-                let count = walk()?.size().await?;
-                self.program.code.listings.get_or_insert_default().count = Some(count);
-            }
-            Need::Listing(query) => {
-                let listings =
-                    self.program.code.listings.iter().flat_map(|listings| &listings.patterns);
-                let listed: usize =
-                    listings.flat_map(|(_, keys)| keys.iter()).map(Bytes::len).sum();
-                let mut keys =
-                    walk()?.list(&query.pattern, LISTED_BYTES_MAX.saturating_sub(listed)).await?;
-                if let Some(only) = query.only {
-                    keys = walk()?.of_type(keys, only).await?;
-                }
-                self.program
-                    .code
-                    .listings
-                    .get_or_insert_default()
-                    .patterns
-                    .push((query, keys.into()));
-            }
-        }
+        self.supply_need(connection, need).await?;
         Ok(true)
+    }
+
+    /// Few programs need data. The future is boxed so that the callers do not each compile a copy of it.
+    fn supply_need<'a>(
+        &'a mut self,
+        connection: &'a Connection,
+        need: &'a Need,
+    ) -> LocalFuture<'a, Result<(), Reply>> {
+        Box::pin(async move {
+            let walk = || Walk::of(connection, self.template.clone());
+            match need.clone() {
+                Need::Key(_) if !self.deferred.is_empty() => {
+                    self.program.keys = std::mem::take(&mut self.deferred);
+                }
+                Need::Key(key) => self.program.keys.push(key),
+                Need::ScriptText => self.spell_out(&connection.router)?,
+                Need::Reply(ref words)
+                    if let Some(question) = DatabaseQuestion::parse(words.borrow()) =>
+                {
+                    match question {
+                        DatabaseQuestion::RunsIn(name) => {
+                            let is_here = |named| Reply::count(named == self.template.namespace);
+                            let reply = connection
+                                .namespace_named(name)
+                                .map_or_else(|error| error, is_here);
+                            self.answers()
+                                .replies
+                                .push((words.clone(), EncodedReply::of(&reply, Protocol::Resp3)));
+                        }
+                        DatabaseQuestion::SwitchTo(name) => self.switch_to(connection, name)?,
+                    }
+                }
+                need @ (Need::Reply(_) | Need::Subscribers(_)) => {
+                    let client = Rc::clone(&connection.client);
+                    client.answer_script(self.template.namespace, need, self.answers()).await?;
+                }
+                // Keys could change between the listing and the program.
+                Need::Count | Need::Listing(_)
+                    if connection.router.node.is_consistent(self.template.namespace) =>
+                {
+                    return Err(consistent::not_atomic("a listing or count of keys"));
+                }
+                Need::Count => {
+                    let count = walk()?.size().await?;
+                    self.program.code.listings.get_or_insert_default().count = Some(count);
+                }
+                Need::Listing(query) => {
+                    let listings =
+                        self.program.code.listings.iter().flat_map(|listings| &listings.patterns);
+                    let listed: usize =
+                        listings.flat_map(|(_, keys)| keys.iter()).map(Bytes::len).sum();
+                    let mut keys = walk()?
+                        .list(&query.pattern, LISTED_BYTES_MAX.saturating_sub(listed))
+                        .await?;
+                    if let Some(only) = query.only {
+                        keys = walk()?.of_type(keys, only).await?;
+                    }
+                    self.program
+                        .code
+                        .listings
+                        .get_or_insert_default()
+                        .patterns
+                        .push((query, keys.into()));
+                }
+            }
+            Ok(())
+        })
     }
 
     /// Starts a script again in the database that it has selected. The script has checked the user's rights.

@@ -9,6 +9,7 @@ use moim_node::membership::Change;
 use moim_node::namespace::Namespace;
 use moim_node::status::changes::Survey;
 use moim_node::{Input, NodeApi, Outcome, Request};
+use moim_router::LocalFuture;
 
 use crate::handle::NodeHandle;
 
@@ -61,51 +62,61 @@ pub async fn agree(
 }
 
 /// Waits until a namespace that was switched to `reject` can lose no more keys.
-pub async fn await_end_of_eviction(handle: &NodeHandle, id: NamespaceId) -> Result<(), String> {
-    let deadline = Instant::now() + ENDING_WAIT;
-    let holds = |test: fn(&Namespace) -> bool| {
-        handle.view(|node| node.namespaces().get(id).is_some_and(test))
-    };
-    while holds(Namespace::is_ending_eviction) {
-        if Instant::now() >= deadline {
-            return Err(format!(
-                "the switch to when_full = 'reject' has not finished within {} s, so keys can still vanish. It continues \
+pub fn await_end_of_eviction(
+    handle: &NodeHandle,
+    id: NamespaceId,
+) -> LocalFuture<'_, Result<(), String>> {
+    Box::pin(async move {
+        let deadline = Instant::now() + ENDING_WAIT;
+        let holds = |test: fn(&Namespace) -> bool| {
+            handle.view(|node| node.namespaces().get(id).is_some_and(test))
+        };
+        while holds(Namespace::is_ending_eviction) {
+            if Instant::now() >= deadline {
+                return Err(format!(
+                    "the switch to when_full = 'reject' has not finished within {} s, so keys can still vanish. It continues \
                  until all members have compared their keys: check `moim status`, and repeat this request to wait for it",
-                ENDING_WAIT.as_secs()
-            ));
+                    ENDING_WAIT.as_secs()
+                ));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    if holds(Namespace::evicts) {
-        return Err("another request has cancelled the switch to when_full = 'reject': try again"
-            .to_owned());
-    }
-    Ok(())
+        if holds(Namespace::evicts) {
+            return Err(
+                "another request has cancelled the switch to when_full = 'reject': try again"
+                    .to_owned(),
+            );
+        }
+        Ok(())
+    })
 }
 
 /// Asks all members for the reports that the check of a change needs. An error has the outcome of the request.
-pub async fn survey(handle: &NodeHandle) -> Result<Survey, Box<Outcome>> {
-    let request = Request {
-        namespace: NamespaceId(0),
-        key: Bytes::new(),
-        action: Action::Heat,
-        r: None,
-        w: None,
-        timeout_ms: Some(REPORT_TIMEOUT_MS),
-    };
-    let reports = match handle.request(request).await {
-        Outcome::Heat(reports) => reports,
-        other => return Err(Box::new(other)),
-    };
-    // A member that hangs keeps its connections, but it counts as unreachable once it has been
-    // declared down.
-    let down = handle.view(NodeApi::down_members);
-    let reports = reports.into_iter().map(|(node, report)| {
-        (
-            node,
-            report
-                .map_err(|why| if down.contains(&node) { ReplicaError::Unreachable } else { why }),
-        )
-    });
-    Ok(Survey { reports: reports.collect(), ..Survey::default() })
+pub fn survey(handle: &NodeHandle) -> LocalFuture<'_, Result<Survey, Box<Outcome>>> {
+    Box::pin(async move {
+        let request = Request {
+            namespace: NamespaceId(0),
+            key: Bytes::new(),
+            action: Action::Heat,
+            r: None,
+            w: None,
+            timeout_ms: Some(REPORT_TIMEOUT_MS),
+        };
+        let reports = match handle.request(request).await {
+            Outcome::Heat(reports) => reports,
+            other => return Err(Box::new(other)),
+        };
+        // A member that hangs keeps its connections, but it counts as unreachable once it has been
+        // declared down.
+        let down = handle.view(NodeApi::down_members);
+        let reports = reports.into_iter().map(|(node, report)| {
+            (
+                node,
+                report.map_err(
+                    |why| if down.contains(&node) { ReplicaError::Unreachable } else { why },
+                ),
+            )
+        });
+        Ok(Survey { reports: reports.collect(), ..Survey::default() })
+    })
 }

@@ -7,6 +7,7 @@ use moim_node::membership::Change;
 use moim_node::namespace::{Namespace, Slots};
 use moim_node::status::PeerState;
 use moim_node::{Input, NodeApi};
+use moim_router::LocalFuture;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info};
 
@@ -35,14 +36,19 @@ pub enum NotSwitched {
 }
 
 /// Switches a namespace to one slot, and waits until all connected members have adopted that.
-pub async fn switch(handle: &NodeHandle, policy: &Namespace) -> Result<(), NotSwitched> {
-    for _ in 0..RETRIES {
-        match attempt(handle, policy).await {
-            Err(NotSwitched::Refused(_)) => sleep(RETRY_PAUSE).await,
-            ended => return ended,
+pub fn switch<'a>(
+    handle: &'a NodeHandle,
+    policy: &'a Namespace,
+) -> LocalFuture<'a, Result<(), NotSwitched>> {
+    Box::pin(async move {
+        for _ in 0..RETRIES {
+            match attempt(handle, policy).await {
+                Err(NotSwitched::Refused(_)) => sleep(RETRY_PAUSE).await,
+                ended => return ended,
+            }
         }
-    }
-    attempt(handle, policy).await
+        attempt(handle, policy).await
+    })
 }
 
 async fn attempt(handle: &NodeHandle, policy: &Namespace) -> Result<(), NotSwitched> {
@@ -90,27 +96,29 @@ pub fn unmet(node: &dyn NodeApi) -> Vec<Namespace> {
 }
 
 /// Switches the namespaces that the configuration gives one slot, once all members are there.
-pub async fn follow_configuration(handle: NodeHandle) {
-    let waits = |node: &dyn NodeApi| {
-        let is_away = || node.peers().iter().any(|peer| peer.state != PeerState::Up);
-        node.readiness().is_err() || (!unmet(node).is_empty() && is_away())
-    };
-    while handle.view(waits) {
-        sleep(MEMBERS_LOOK).await;
-    }
-    for policy in handle.view(unmet) {
-        let name = &policy.name;
-        let why = match switch(&handle, &policy).await {
-            Ok(()) => {
-                info!("namespace '{name}' now has one slot, as configured");
-                continue;
-            }
-            Err(NotSwitched::Refused(why)) => why,
-            Err(NotSwitched::Undecided) => "the members did not decide in time".to_owned(),
+pub fn follow_configuration(handle: NodeHandle) -> LocalFuture<'static, ()> {
+    Box::pin(async move {
+        let waits = |node: &dyn NodeApi| {
+            let is_away = || node.peers().iter().any(|peer| peer.state != PeerState::Up);
+            node.readiness().is_err() || (!unmet(node).is_empty() && is_away())
         };
-        error!(
-            "namespace '{name}' is configured with slots = 'one', but still places its keys by key: {why}. To try again, run \
+        while handle.view(waits) {
+            sleep(MEMBERS_LOOK).await;
+        }
+        for policy in handle.view(unmet) {
+            let name = &policy.name;
+            let why = match switch(&handle, &policy).await {
+                Ok(()) => {
+                    info!("namespace '{name}' now has one slot, as configured");
+                    continue;
+                }
+                Err(NotSwitched::Refused(why)) => why,
+                Err(NotSwitched::Undecided) => "the members did not decide in time".to_owned(),
+            };
+            error!(
+                "namespace '{name}' is configured with slots = 'one', but still places its keys by key: {why}. To try again, run \
              `moim namespace set {name} slots=one`"
-        );
-    }
+            );
+        }
+    })
 }

@@ -12,6 +12,7 @@ use std::rc::Rc;
 use moim_node::membership::{FeatureLevel, Settings};
 use moim_node::pubsub::ChannelEvent;
 use moim_node::{Effect, Input, NodeApi, Now, Outcome};
+use moim_router::LocalFuture;
 use tokio::time::Instant;
 use tracing::{error, warn};
 
@@ -144,35 +145,37 @@ impl TurnTask {
     }
 
     /// Runs a turn whenever input arrives or a timer is due. Never returns.
-    pub async fn run(mut self) {
-        self.pass();
-        let sleep = tokio::time::sleep_until(Instant::now());
-        tokio::pin!(sleep);
-        let mut armed: Option<Instant> = None;
-        let inbox = Rc::clone(&self.handle.shared().inbox);
-        loop {
-            // Resetting a timer costs more than an idle turn, so let an early timer fire.
-            if let Some(due) = self.due().filter(|&due| armed.is_none_or(|at| due < at)) {
-                sleep.as_mut().reset(due);
-                armed = Some(due);
-            }
-            tokio::select! {
-                biased;
-                () = inbox.arrived() => {}
-                () = &mut sleep, if armed.is_some() => armed = None,
-            }
+    pub fn run(mut self) -> LocalFuture<'static, ()> {
+        Box::pin(async move {
             self.pass();
-            let has_pinged = self.busy_pings.take_pinged();
-            if has_pinged {
-                self.resume_gate.note_active(self.handle.shared().clock.now().mono_ms);
+            let sleep = tokio::time::sleep_until(Instant::now());
+            tokio::pin!(sleep);
+            let mut armed: Option<Instant> = None;
+            let inbox = Rc::clone(&self.handle.shared().inbox);
+            loop {
+                // Resetting a timer costs more than an idle turn, so let an early timer fire.
+                if let Some(due) = self.due().filter(|&due| armed.is_none_or(|at| due < at)) {
+                    sleep.as_mut().reset(due);
+                    armed = Some(due);
+                }
+                tokio::select! {
+                    biased;
+                    () = inbox.arrived() => {}
+                    () = &mut sleep, if armed.is_some() => armed = None,
+                }
+                self.pass();
+                let has_pinged = self.busy_pings.take_pinged();
+                if has_pinged {
+                    self.resume_gate.note_active(self.handle.shared().clock.now().mono_ms);
+                }
+                // Input that arrived during a pass starts the next pass within the same poll. If other
+                // threads keep adding input, that would starve the connections. After a slow script,
+                // the links must also read the peers' answers before the node checks for silence.
+                if has_pinged || inbox.has_more() {
+                    tokio::task::yield_now().await;
+                }
             }
-            // Input that arrived during a pass starts the next pass within the same poll. If other
-            // threads keep adding input, that would starve the connections. After a slow script,
-            // the links must also read the peers' answers before the node checks for silence.
-            if has_pinged || inbox.has_more() {
-                tokio::task::yield_now().await;
-            }
-        }
+        })
     }
 
     /// Returns the time of the node's next timer. The result is always in the future.

@@ -138,12 +138,11 @@ impl Clients {
         let serving =
             http.as_ref().map(|http| super::listeners::adopt(again(http)?)).transpose()?;
         let requests = Requests { listener: serving, tasks: inbox.tasks };
-        let serving_http =
-            spawn_local(moim_http::serve(
-                requests,
-                context,
-                async move { closed.notified().await },
-            ));
+        let serving_http = spawn_local(moim_http::serve(
+            requests,
+            context,
+            Box::pin(async move { closed.notified().await }),
+        ));
         Ok(Self { listeners, limit, shard, server, close_http, serving_http, http })
     }
 

@@ -116,8 +116,11 @@ impl Server {
         let (stop, stopped) = oneshot::channel();
         let (_, tasks) = mpsc::channel(1);
         let requests = Requests { listener: Some(listener), tasks };
-        let serving =
-            spawn_local(serve(requests, Rc::new(context), async move { drop(stopped.await) }));
+        let serving = spawn_local(serve(
+            requests,
+            Rc::new(context),
+            Box::pin(async move { drop(stopped.await) }),
+        ));
         Self { address, handle, cut, slow_disk, stop: Some(stop), serving }
     }
 

@@ -21,7 +21,7 @@ use moim_node::{Outcome, Request};
 
 use crate::order::LaneId;
 use crate::program::{rules_of, run_here};
-use crate::{Call, Connection, LocalNode, Plan, Route, code_of, failure};
+use crate::{Call, Connection, LocalFuture, LocalNode, Plan, Route, code_of, failure};
 
 /// The limit on attempts. A program starts again if another client writes its home slot's keys.
 const ATTEMPTS_MAX: usize = 64;
@@ -66,59 +66,63 @@ struct Run {
     edits: Vec<Edit>,
 }
 
-pub(crate) async fn run(
-    connection: &Connection,
-    template: &Request,
-    program: &Program,
+pub(crate) fn run<'a>(
+    connection: &'a Connection,
+    template: &'a Request,
+    program: &'a Program,
     writes: Writes,
-) -> Outcome {
-    let node = &connection.router.node;
-    let watched = || program.watched.iter().map(|it| (program.keys[it.key].clone(), it.clone()));
-    for _ in 0..ATTEMPTS_MAX {
-        let Run { mut seen, result, edits } = match run_once(connection, template, program).await {
-            Ok(run) => run,
-            Err(outcome) => return outcome,
-        };
-        let is_home = |key: &[u8]| matches!(writes, Writes::Home(home) if connection.lane_of(template.namespace, key) == home);
-        let (home, others): (Vec<Edit>, Vec<Edit>) =
-            edits.into_iter().partition(|edit| is_home(&edit.key));
-        if let Some(error) =
-            others.iter().find_map(|edit| forbidden(edit, writes, template.namespace, node))
-        {
-            return outcome_of(Refusal::Other(error));
-        }
-        seen.retain(|key, _| is_home(key));
-        seen.extend(watched());
-        match write_step(connection, template, &home, seen).await {
-            Outcome::Ran(ProgramResult::Done { reply, .. })
-                if let Some(replies) = reply.elements() =>
+) -> LocalFuture<'a, Outcome> {
+    Box::pin(async move {
+        let node = &connection.router.node;
+        let watched =
+            || program.watched.iter().map(|it| (program.keys[it.key].clone(), it.clone()));
+        for _ in 0..ATTEMPTS_MAX {
+            let Run { mut seen, result, edits } =
+                match run_once(connection, template, program).await {
+                    Ok(run) => run,
+                    Err(outcome) => return outcome,
+                };
+            let is_home = |key: &[u8]| matches!(writes, Writes::Home(home) if connection.lane_of(template.namespace, key) == home);
+            let (home, others): (Vec<Edit>, Vec<Edit>) =
+                edits.into_iter().partition(|edit| is_home(&edit.key));
+            if let Some(error) =
+                others.iter().find_map(|edit| forbidden(edit, writes, template.namespace, node))
             {
-                if let Some(error) = replies.into_iter().find(EncodedReply::is_error) {
-                    return Outcome::Ran(ProgramResult::of(error));
-                }
+                return outcome_of(Refusal::Other(error));
             }
-            Outcome::Ran(ProgramResult::WatchedKeyChanged) => {
-                match write_step(connection, template, &[], watched().collect()).await {
-                    Outcome::Ran(ProgramResult::Done { .. }) => continue,
-                    changed => return changed,
+            seen.retain(|key, _| is_home(key));
+            seen.extend(watched());
+            match write_step(connection, template, &home, seen).await {
+                Outcome::Ran(ProgramResult::Done { reply, .. })
+                    if let Some(replies) = reply.elements() =>
+                {
+                    if let Some(error) = replies.into_iter().find(EncodedReply::is_error) {
+                        return Outcome::Ran(ProgramResult::of(error));
+                    }
                 }
+                Outcome::Ran(ProgramResult::WatchedKeyChanged) => {
+                    match write_step(connection, template, &[], watched().collect()).await {
+                        Outcome::Ran(ProgramResult::Done { .. }) => continue,
+                        changed => return changed,
+                    }
+                }
+                failed => return failed,
             }
-            failed => return failed,
+            let requests =
+                others.into_iter().map(|edit| plain_write(connection, template, edit)).collect();
+            let is_failure = |outcome: &Outcome| match outcome {
+                Outcome::Ran(ProgramResult::Done { reply, .. }) => reply.is_error(),
+                outcome => matches!(outcome, Outcome::Failed(_)),
+            };
+            let failed = node.all_silently(requests).await.into_iter().find(is_failure);
+            return failed
+                .unwrap_or_else(|| Outcome::Ran(connection.router.node.publish_attached(result)));
         }
-        let requests =
-            others.into_iter().map(|edit| plain_write(connection, template, edit)).collect();
-        let is_failure = |outcome: &Outcome| match outcome {
-            Outcome::Ran(ProgramResult::Done { reply, .. }) => reply.is_error(),
-            outcome => matches!(outcome, Outcome::Failed(_)),
-        };
-        let failed = node.all_silently(requests).await.into_iter().find(is_failure);
-        return failed
-            .unwrap_or_else(|| Outcome::Ran(connection.router.node.publish_attached(result)));
-    }
-    outcome_of(Refusal::Other(Reply::error(format!(
-        "ERR other clients changed the keys during each of {ATTEMPTS_MAX} attempts; nothing was changed. Give all keys \
+        outcome_of(Refusal::Other(Reply::error(format!(
+            "ERR other clients changed the keys during each of {ATTEMPTS_MAX} attempts; nothing was changed. Give all keys \
          one part in braces, as in {{day}}:a and {{day}}:b, so that the command runs in one step"
-    ))))
+        ))))
+    })
 }
 
 async fn run_once(

@@ -13,6 +13,7 @@ use moim_node::api::{Action, PartitionValues};
 use moim_node::namespace::{Conflict, Namespace};
 use moim_node::{Outcome, Request};
 
+use crate::LocalFuture;
 use crate::LocalNode;
 use crate::keyspace::Walk;
 
@@ -25,16 +26,25 @@ pub type Counts = BTreeMap<Partition, PartitionValues>;
 impl Walk {
     /// Returns the key counts of each namespace in the walk's partitions. An entry is `None` if too few owners answer, because
     /// they are unreachable or run an older version.
-    pub async fn counts(&self, namespaces: &[NamespaceId]) -> Vec<Option<Counts>> {
-        self.counts_at(namespaces, |_| self.template.r).await
+    pub fn counts<'a>(
+        &'a self,
+        namespaces: &'a [NamespaceId],
+    ) -> LocalFuture<'a, Vec<Option<Counts>>> {
+        Box::pin(async move { self.counts_at(namespaces, |_| self.template.r).await })
     }
 
     /// Like [`Self::counts`], but the counts include every acknowledged write. In a consistent namespace only the leader is
     /// sure to have applied a write, so all owners must answer.
-    pub async fn current_counts(&self, namespaces: &[NamespaceId]) -> Vec<Option<Counts>> {
-        let node = &self.router.node;
-        let level = |id| if node.is_consistent(id) { Some(Level::All) } else { self.template.r };
-        self.counts_at(namespaces, level).await
+    pub fn current_counts<'a>(
+        &'a self,
+        namespaces: &'a [NamespaceId],
+    ) -> LocalFuture<'a, Vec<Option<Counts>>> {
+        Box::pin(async move {
+            let node = &self.router.node;
+            let level =
+                |id| if node.is_consistent(id) { Some(Level::All) } else { self.template.r };
+            self.counts_at(namespaces, level).await
+        })
     }
 
     async fn counts_at(
@@ -78,15 +88,19 @@ impl Walk {
     }
 
     /// Returns the counts of the walk's own namespace.
-    pub async fn own_counts(&self) -> Option<Counts> {
-        self.current_counts(&[self.template.namespace]).await.pop().flatten()
+    pub fn own_counts(&self) -> LocalFuture<'_, Option<Counts>> {
+        Box::pin(
+            async move { self.current_counts(&[self.template.namespace]).await.pop().flatten() },
+        )
     }
 
     /// Removes the empty partitions from the walk.
-    pub async fn pass_over_empty(&mut self) {
-        if let Some(counts) = self.own_counts().await {
-            self.partitions.retain(|partition| counts.contains_key(partition));
-        }
+    pub fn pass_over_empty(&mut self) -> LocalFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(counts) = self.own_counts().await {
+                self.partitions.retain(|partition| counts.contains_key(partition));
+            }
+        })
     }
 
     /// Removes the partitions with exact counts from the walk, and returns their number of keys. A count is exact if the owners

@@ -21,7 +21,7 @@ use moim_node::api::{Action, KeysPage};
 use moim_node::{Outcome, Request};
 
 use crate::answer::mismatch;
-use crate::{Call, Connection, Decided, LocalNode, Route, Router, failure};
+use crate::{Call, Connection, Decided, LocalFuture, LocalNode, Route, Router, failure};
 
 /// The number of partitions that are listed concurrently.
 const PARTITIONS_AT_ONCE: usize = 64;
@@ -414,48 +414,54 @@ impl Walk {
 
     /// Reads keys from the `open` positions. It stops when it has `count` keys, has read `pages_max` pages, or has filled the
     /// reply. The unread positions stay in `open`, in order.
-    pub async fn gather(
-        &self,
-        open: &mut VecDeque<PagePosition>,
+    pub fn gather<'a>(
+        &'a self,
+        open: &'a mut VecDeque<PagePosition>,
         count: usize,
         mut pages_max: usize,
-    ) -> Result<Vec<Bytes>, Reply> {
-        let bytes_max = self.router.settings.output_bytes_max / SCAN_BYTES_SHARE;
-        let (mut keys, mut bytes, mut seen, mut at_once) = (Vec::new(), 0, 0, 1);
-        let enough = |keys: usize, bytes: usize| keys >= count || bytes > bytes_max;
-        let mut counted = false;
-        while !enough(keys.len(), bytes) && seen < pages_max && !open.is_empty() {
-            if !counted && seen >= PAGES_UNTIL_COUNTED {
-                counted = true;
-                if let Some(counts) = self.own_counts().await {
-                    open.retain(|(partition, _)| counts.contains_key(partition));
-                    // Only partitions with keys remain after this.
-                    pages_max = usize::MAX;
-                    continue;
+    ) -> LocalFuture<'a, Result<Vec<Bytes>, Reply>> {
+        Box::pin(async move {
+            let bytes_max = self.router.settings.output_bytes_max / SCAN_BYTES_SHARE;
+            let (mut keys, mut bytes, mut seen, mut at_once) = (Vec::new(), 0, 0, 1);
+            let enough = |keys: usize, bytes: usize| keys >= count || bytes > bytes_max;
+            let mut counted = false;
+            while !enough(keys.len(), bytes) && seen < pages_max && !open.is_empty() {
+                if !counted && seen >= PAGES_UNTIL_COUNTED {
+                    counted = true;
+                    if let Some(counts) = self.own_counts().await {
+                        open.retain(|(partition, _)| counts.contains_key(partition));
+                        // Only partitions with keys remain after this.
+                        pages_max = usize::MAX;
+                        continue;
+                    }
                 }
-            }
-            let window: Vec<PagePosition> = open.drain(..open.len().min(at_once)).collect();
-            seen += window.len();
-            // Ask for one extra key, because the last key of a full page is left for the next page.
-            let missing = u16::try_from(count - keys.len()).unwrap_or(u16::MAX);
-            let limit = missing.saturating_add(1).clamp(PAGE_KEYS_MIN, PAGE_KEYS);
-            let pages = self.pages(&window, limit).await?;
-            let mut left = window.into_iter().zip(pages);
-            while let Some(((partition, _), page)) = left.next() {
-                bytes += page.keys.iter().map(|key| size_of::<Reply>() + key.len()).sum::<usize>();
-                keys.extend(page.keys);
-                let next = page.next_hash.map(|hash| (partition, hash));
-                if next.is_some() || enough(keys.len(), bytes) {
-                    let later: Vec<PagePosition> = left.map(|(place, _)| place).collect();
-                    next.into_iter().chain(later).rev().for_each(|place| open.push_front(place));
-                    break;
+                let window: Vec<PagePosition> = open.drain(..open.len().min(at_once)).collect();
+                seen += window.len();
+                // Ask for one extra key, because the last key of a full page is left for the next page.
+                let missing = u16::try_from(count - keys.len()).unwrap_or(u16::MAX);
+                let limit = missing.saturating_add(1).clamp(PAGE_KEYS_MIN, PAGE_KEYS);
+                let pages = self.pages(&window, limit).await?;
+                let mut left = window.into_iter().zip(pages);
+                while let Some(((partition, _), page)) = left.next() {
+                    bytes +=
+                        page.keys.iter().map(|key| size_of::<Reply>() + key.len()).sum::<usize>();
+                    keys.extend(page.keys);
+                    let next = page.next_hash.map(|hash| (partition, hash));
+                    if next.is_some() || enough(keys.len(), bytes) {
+                        let later: Vec<PagePosition> = left.map(|(place, _)| place).collect();
+                        next.into_iter()
+                            .chain(later)
+                            .rev()
+                            .for_each(|place| open.push_front(place));
+                        break;
+                    }
                 }
+                // Ask for at most one page of keys in total. If the first partition has more, the others must be read again.
+                let missing = count.saturating_sub(keys.len()).min(PAGE_KEYS.into());
+                at_once = next_window(at_once, missing, keys.len(), seen);
             }
-            // Ask for at most one page of keys in total. If the first partition has more, the others must be read again.
-            let missing = count.saturating_sub(keys.len()).min(PAGE_KEYS.into());
-            at_once = next_window(at_once, missing, keys.len(), seen);
-        }
-        Ok(keys)
+            Ok(keys)
+        })
     }
 }
 
@@ -466,15 +472,25 @@ fn next_window(at_once: usize, missing: usize, found: usize, seen: usize) -> usi
 }
 
 /// Returns up to `limit` keys of one slot, for `CLUSTER COUNTKEYSINSLOT` and `GETKEYSINSLOT`.
-pub async fn keys_of_slot(walk: Walk, slot: u16, limit: usize) -> Result<Vec<Bytes>, Reply> {
-    let mut found = Vec::new();
-    let only_slot = walk.node().only_slot(walk.template.namespace);
-    let in_slot = |key: &Bytes| only_slot.unwrap_or_else(|| Slot::of_key(key)).get() == slot;
-    walk.each_page(async |keys| {
-        found.extend(keys.into_iter().filter(in_slot));
-        Ok(if found.len() >= limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+pub fn keys_of_slot(
+    walk: Walk,
+    slot: u16,
+    limit: usize,
+) -> LocalFuture<'static, Result<Vec<Bytes>, Reply>> {
+    Box::pin(async move {
+        let mut found = Vec::new();
+        let only_slot = walk.node().only_slot(walk.template.namespace);
+        let in_slot = |key: &Bytes| only_slot.unwrap_or_else(|| Slot::of_key(key)).get() == slot;
+        walk.each_page(async |keys| {
+            found.extend(keys.into_iter().filter(in_slot));
+            Ok(if found.len() >= limit {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            })
+        })
+        .await?;
+        found.truncate(limit);
+        Ok(found)
     })
-    .await?;
-    found.truncate(limit);
-    Ok(found)
 }

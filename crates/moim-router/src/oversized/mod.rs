@@ -18,10 +18,10 @@ use moim_node::Request;
 use moim_node::program::Program;
 
 use self::detached::detach;
-use crate::Connection;
 use crate::call::run_at_once;
 use crate::session::Watched;
 use crate::transaction::steps::{self, Division};
+use crate::{Connection, LocalFuture};
 
 /// The limit that a command or a whole transaction has reached.
 pub(crate) fn limit_of(reply: &Reply) -> Option<StepLimit> {
@@ -42,36 +42,38 @@ pub(crate) fn is_divisible(program: &Program) -> bool {
 }
 
 /// Runs a program in several steps. Returns `rejection` if that is not possible.
-pub(crate) async fn run(
-    connection: &Connection,
-    template: &Request,
+pub(crate) fn run<'a>(
+    connection: &'a Connection,
+    template: &'a Request,
     program: Program,
     rejection: Reply,
-) -> Reply {
-    let (Program { keys, code, watched, .. }, namespace) = (program, template.namespace);
-    if code.is_transaction {
-        if connection.router.node.is_consistent(namespace) {
+) -> LocalFuture<'a, Reply> {
+    Box::pin(async move {
+        let (Program { keys, code, watched, .. }, namespace) = (program, template.namespace);
+        if code.is_transaction {
+            if connection.router.node.is_consistent(namespace) {
+                return rejection;
+            }
+            let watched = watched.into_iter().map(|seen| Watched {
+                namespace,
+                key: keys[seen.key].clone(),
+                seen,
+            });
+            let detached = detach(connection, template, &code, true);
+            return steps::run(&detached, code.commands, watched.collect(), Division::BySlot).await;
+        }
+        if copy::is_copy(&code) {
+            return copy::run(connection, template, code).await;
+        }
+        // These limits hold on every route. A move without a wide step could lose its element.
+        let arguments = code.commands[0].borrow();
+        let moves = ["lmove", "blmove", "rpoplpush", "brpoplpush", "smove"];
+        if matches!(limit_of(&rejection), Some(StepLimit::WrittenElements | StepLimit::Work))
+            || moves.iter().any(|name| arguments.is(0, name))
+        {
             return rejection;
         }
-        let watched = watched.into_iter().map(|seen| Watched {
-            namespace,
-            key: keys[seen.key].clone(),
-            seen,
-        });
-        let detached = detach(connection, template, &code, true);
-        return steps::run(&detached, code.commands, watched.collect(), Division::BySlot).await;
-    }
-    if copy::is_copy(&code) {
-        return copy::run(connection, template, code).await;
-    }
-    // These limits hold on every route. A move without a wide step could lose its element.
-    let arguments = code.commands[0].borrow();
-    let moves = ["lmove", "blmove", "rpoplpush", "brpoplpush", "smove"];
-    if matches!(limit_of(&rejection), Some(StepLimit::WrittenElements | StepLimit::Work))
-        || moves.iter().any(|name| arguments.is(0, name))
-    {
-        return rejection;
-    }
-    let reply = run_at_once(&detach(connection, template, &code, false), arguments).await;
-    if reply.has_code(&["TOOLARGE", "CROSSSLOT"]) { rejection } else { reply }
+        let reply = run_at_once(&detach(connection, template, &code, false), arguments).await;
+        if reply.has_code(&["TOOLARGE", "CROSSSLOT"]) { rejection } else { reply }
+    })
 }

@@ -13,6 +13,7 @@ use moim_commands::Reply;
 use moim_commands::payload::{self, DumpError};
 use moim_node::NodeApi;
 use moim_node::membership::{Change, LIBRARIES_BYTES_MAX, Libraries};
+use moim_router::LocalFuture;
 use moim_script::Library;
 
 pub use self::catalog::{Catalog, Entry, Existing};
@@ -49,25 +50,29 @@ pub fn compile(handle: &NodeHandle, code: Bytes) -> Result<Library, FunctionErro
 }
 
 /// Compiles the libraries in a payload of `FUNCTION DUMP`.
-pub async fn compile_payload(
-    handle: &NodeHandle,
-    payload: &[u8],
-) -> Result<Catalog, FunctionError> {
-    let invalid = |text: &str| FunctionError::Invalid(text.to_owned());
-    let codes =
-        payload::decode_libraries(payload, LIBRARIES_BYTES_MAX).map_err(|error| match error {
-            DumpError::Checksum => invalid("DUMP payload version or checksum are wrong"),
-            DumpError::Type => invalid("given type is not a function"),
-            DumpError::TooLong => too_large(),
-            DumpError::Content => invalid("failed loading the given functions payload"),
-        })?;
-    let mut catalog = Catalog::default();
-    for code in codes {
-        catalog.add(compile(handle, code)?, Existing::Reject)?;
-        // A library may run as long as a script, so the node gets a turn after each.
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-    Ok(catalog)
+pub fn compile_payload<'a>(
+    handle: &'a NodeHandle,
+    payload: &'a [u8],
+) -> LocalFuture<'a, Result<Catalog, FunctionError>> {
+    Box::pin(async move {
+        let invalid = |text: &str| FunctionError::Invalid(text.to_owned());
+        let codes =
+            payload::decode_libraries(payload, LIBRARIES_BYTES_MAX).map_err(
+                |error| match error {
+                    DumpError::Checksum => invalid("DUMP payload version or checksum are wrong"),
+                    DumpError::Type => invalid("given type is not a function"),
+                    DumpError::TooLong => too_large(),
+                    DumpError::Content => invalid("failed loading the given functions payload"),
+                },
+            )?;
+        let mut catalog = Catalog::default();
+        for code in codes {
+            catalog.add(compile(handle, code)?, Existing::Reject)?;
+            // A library may run as long as a script, so the node gets a turn after each.
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        Ok(catalog)
+    })
 }
 
 fn too_large() -> FunctionError {

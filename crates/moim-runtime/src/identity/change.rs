@@ -10,6 +10,7 @@ use moim_api::document::SECRET_BYTES_MIN;
 use moim_node::api::{Failure, NotReady};
 use moim_node::membership::{Change, ClusterRecord, UserChange, UserEntry};
 use moim_node::{Input, NodeApi};
+use moim_router::LocalFuture;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
@@ -88,27 +89,34 @@ pub struct Editor<'a> {
 
 impl Editor<'_> {
     /// Changes a user, and waits until all connected members have the change.
-    pub async fn edit(&self, name: &[u8], edit: Edit<'_>) -> Result<Changed, ChangeError> {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            match self.handle.readiness() {
-                // Users do not depend on consistent namespaces.
-                Ok(()) | Err(Failure::NotReady(NotReady::CatchingUp { .. })) => {}
-                Err(failure) => return Err(ChangeError::NotReady(failure)),
-            }
-            let (changed, change) =
-                self.handle.view(|node| self.plan(node.record(), name, edit))?;
-            if let Some(change) = change {
-                self.propose(&change, changed.after.as_ref())?;
-                if !self.is_applied(&change, deadline).await? {
-                    continue;
+    pub fn edit<'a>(
+        &'a self,
+        name: &'a [u8],
+        edit: Edit<'a>,
+    ) -> LocalFuture<'a, Result<Changed, ChangeError>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + TIMEOUT;
+            loop {
+                match self.handle.readiness() {
+                    // Users do not depend on consistent namespaces.
+                    Ok(()) | Err(Failure::NotReady(NotReady::CatchingUp { .. })) => {}
+                    Err(failure) => return Err(ChangeError::NotReady(failure)),
                 }
-                self.warn(&changed, edit);
+                let (changed, change) =
+                    self.handle.view(|node| self.plan(node.record(), name, edit))?;
+                if let Some(change) = change {
+                    self.propose(&change, changed.after.as_ref())?;
+                    if !self.is_applied(&change, deadline).await? {
+                        continue;
+                    }
+                    self.warn(&changed, edit);
+                }
+                let is_everywhere = |node: &dyn NodeApi| Ok(node.is_record_everywhere());
+                let late =
+                    "the change has taken effect, but a connected member has not confirmed it";
+                return self.wait_until(deadline, late, is_everywhere).await.map(|()| changed);
             }
-            let is_everywhere = |node: &dyn NodeApi| Ok(node.is_record_everywhere());
-            let late = "the change has taken effect, but a connected member has not confirmed it";
-            return self.wait_until(deadline, late, is_everywhere).await.map(|()| changed);
-        }
+        })
     }
 
     /// Computes the new user, and the change of the record if one is needed.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use moim_core::NodeId;
 use moim_node::membership::Hello;
+use moim_router::LocalFuture;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
@@ -216,15 +217,18 @@ impl Links {
     }
 
     /// Returns the hellos of the nodes that answer at this address. It starts no link, so a hello is not authenticated.
-    pub async fn hellos_at(&self, address: &str) -> Vec<Hello> {
-        let places = tokio::net::lookup_host(address).await.into_iter().flatten();
-        let mut hellos = Vec::new();
-        for place in places {
-            let Ok(socket) = connect(place).await else { continue };
-            let heard = hello::in_time(self.receive_first_hello(&mut Stream::from(socket))).await;
-            hellos.extend(heard.map(|theirs| theirs.hello));
-        }
-        hellos
+    pub fn hellos_at<'a>(&'a self, address: &'a str) -> LocalFuture<'a, Vec<Hello>> {
+        Box::pin(async move {
+            let places = tokio::net::lookup_host(address).await.into_iter().flatten();
+            let mut hellos = Vec::new();
+            for place in places {
+                let Ok(socket) = connect(place).await else { continue };
+                let heard =
+                    hello::in_time(self.receive_first_hello(&mut Stream::from(socket))).await;
+                hellos.extend(heard.map(|theirs| theirs.hello));
+            }
+            hellos
+        })
     }
 
     /// Whether a hello comes from another process with this node's id.

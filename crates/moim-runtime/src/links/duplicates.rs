@@ -20,6 +20,7 @@ use moim_core::NodeId;
 use moim_node::Input;
 use moim_node::membership::{Duplicate, Hello};
 use moim_node::message::{MembershipMessage, Message};
+use moim_router::LocalFuture;
 use tokio::time::{Instant, sleep};
 
 use super::Links;
@@ -132,20 +133,25 @@ impl Links {
 
     /// Checks that this node has moved from its former address and is not a copy. Dialing must have
     /// begun. `former` is dialed too, because the original may be the only node that is up.
-    pub async fn check_move(self: &Rc<Self>, former: Option<&str>) -> Result<(), Duplicate> {
-        self.is_checking_move.set(true);
-        let check = async {
-            if let Some(former) = former {
-                self.attempt(former).await;
-            }
-            while self.duplicate.borrow().is_none() && !self.has_all_answers() {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        // Members that are unreachable cannot object.
-        tokio::time::timeout(CHECK_TIMEOUT, check).await.ok();
-        self.is_checking_move.set(false);
-        self.duplicate.take().map_or(Ok(()), Err)
+    pub fn check_move<'a>(
+        self: &'a Rc<Self>,
+        former: Option<&'a str>,
+    ) -> LocalFuture<'a, Result<(), Duplicate>> {
+        Box::pin(async move {
+            self.is_checking_move.set(true);
+            let check = async {
+                if let Some(former) = former {
+                    self.attempt(former).await;
+                }
+                while self.duplicate.borrow().is_none() && !self.has_all_answers() {
+                    sleep(POLL_INTERVAL).await;
+                }
+            };
+            // Members that are unreachable cannot object.
+            tokio::time::timeout(CHECK_TIMEOUT, check).await.ok();
+            self.is_checking_move.set(false);
+            self.duplicate.take().map_or(Ok(()), Err)
+        })
     }
 
     /// Whether every dialed address has accepted this node or failed once.

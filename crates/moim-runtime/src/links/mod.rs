@@ -66,6 +66,7 @@ use moim_core::NodeId;
 use moim_node::Input;
 use moim_node::membership::{ClusterRecord, Duplicate, Hello, MemberInfo};
 use moim_node::message::Message;
+use moim_router::LocalFuture;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -273,11 +274,13 @@ impl Links {
     }
 
     /// Periodically restores the links to the other nodes of this server.
-    pub async fn meet_neighbours(self: Rc<Self>) {
-        while let Some(local) = self.local.get() {
-            tokio::time::sleep(local::MEET_EVERY).await;
-            local.shard.connect();
-        }
+    pub fn meet_neighbours(self: Rc<Self>) -> LocalFuture<'static, ()> {
+        Box::pin(async move {
+            while let Some(local) = self.local.get() {
+                tokio::time::sleep(local::MEET_EVERY).await;
+                local.shard.connect();
+            }
+        })
     }
 
     /// Returns the traffic counters.
@@ -390,21 +393,23 @@ impl Links {
     }
 
     /// Closes links on which nothing has arrived for too long. Runs for ever.
-    pub async fn watch(self: Rc<Self>) {
-        loop {
-            let begun = Instant::now();
-            tokio::time::sleep(SILENCE_CHECK).await;
-            // After a pause of this process, the peers' messages are still unread.
-            if begun.elapsed() > SILENCE_CHECK * 2 {
-                continue;
+    pub fn watch(self: Rc<Self>) -> LocalFuture<'static, ()> {
+        Box::pin(async move {
+            loop {
+                let begun = Instant::now();
+                tokio::time::sleep(SILENCE_CHECK).await;
+                // After a pause of this process, the peers' messages are still unread.
+                if begun.elapsed() > SILENCE_CHECK * 2 {
+                    continue;
+                }
+                let limit = SILENCE_MAX + Duration::from_millis(self.extra_quiet_ms.get());
+                let silent = |link: &&Rc<Link>| link.heard().elapsed() > limit;
+                let silent: Vec<_> = self.peers.borrow().values().filter(silent).cloned().collect();
+                for link in silent {
+                    self.close(&link, &format!("it sent nothing for {} s", limit.as_secs()));
+                }
             }
-            let limit = SILENCE_MAX + Duration::from_millis(self.extra_quiet_ms.get());
-            let silent = |link: &&Rc<Link>| link.heard().elapsed() > limit;
-            let silent: Vec<_> = self.peers.borrow().values().filter(silent).cloned().collect();
-            for link in silent {
-                self.close(&link, &format!("it sent nothing for {} s", limit.as_secs()));
-            }
-        }
+        })
     }
 
     fn refuse(&self, peer: NodeId) {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_node::wire::report::{self, Frame, Role};
+use moim_router::LocalFuture;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Links;
@@ -41,27 +42,29 @@ impl Links {
     }
 
     /// Requests the report at an HTTP path from the server of a peer.
-    pub async fn request_report(
+    pub fn request_report(
         &self,
         peer: NodeId,
         path: String,
         timeout: Duration,
-    ) -> Result<Bytes, String> {
-        let (sender, receiver) = oneshot::channel();
-        let id = {
-            let mut reports = self.reports.borrow_mut();
-            reports.waiting.retain(|_, sender| !sender.is_closed());
-            reports.next_id += 1;
-            let id = reports.next_id;
-            reports.waiting.insert((peer, id), sender);
-            id
-        };
-        self.send_report(peer, &Frame { id, role: Role::Request, content: path.into() })?;
-        match tokio::time::timeout(timeout, receiver).await {
-            Ok(Ok(Frame { role: Role::Response, content, .. })) => Ok(content),
-            Ok(Ok(error)) => Err(String::from_utf8_lossy(&error.content).into_owned()),
-            Ok(Err(_)) | Err(_) => Err("the request timed out".to_owned()),
-        }
+    ) -> LocalFuture<'_, Result<Bytes, String>> {
+        Box::pin(async move {
+            let (sender, receiver) = oneshot::channel();
+            let id = {
+                let mut reports = self.reports.borrow_mut();
+                reports.waiting.retain(|_, sender| !sender.is_closed());
+                reports.next_id += 1;
+                let id = reports.next_id;
+                reports.waiting.insert((peer, id), sender);
+                id
+            };
+            self.send_report(peer, &Frame { id, role: Role::Request, content: path.into() })?;
+            match tokio::time::timeout(timeout, receiver).await {
+                Ok(Ok(Frame { role: Role::Response, content, .. })) => Ok(content),
+                Ok(Ok(error)) => Err(String::from_utf8_lossy(&error.content).into_owned()),
+                Ok(Err(_)) | Err(_) => Err("the request timed out".to_owned()),
+            }
+        })
     }
 
     /// Returns the requests of other servers. Each must be passed to [`Self::respond`].

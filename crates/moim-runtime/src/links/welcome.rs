@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use moim_node::membership::{Hello, Proof};
 use moim_node::wire;
+use moim_router::LocalFuture;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tracing::warn;
@@ -21,21 +22,23 @@ const UNIDENTIFIED_MAX: usize = 128;
 
 impl Links {
     /// Handles a connection to the peer port.
-    pub async fn welcome(self: Rc<Self>, socket: TcpStream) {
-        if self.is_closed() {
-            return;
-        }
-        if self.unidentified.get() >= UNIDENTIFIED_MAX {
-            let why = format!("{UNIDENTIFIED_MAX} other connections have not sent a hello yet");
-            return self.log_refused(None, &why);
-        }
-        self.unidentified.set(self.unidentified.get() + 1);
-        let mut stream = Stream::from(socket);
-        let identified = self.identify(&mut stream).await;
-        self.unidentified.set(self.unidentified.get() - 1);
-        if let Some(theirs) = identified {
-            self.admit(stream, None, theirs, Dialed::There);
-        }
+    pub fn welcome(self: Rc<Self>, socket: TcpStream) -> LocalFuture<'static, ()> {
+        Box::pin(async move {
+            if self.is_closed() {
+                return;
+            }
+            if self.unidentified.get() >= UNIDENTIFIED_MAX {
+                let why = format!("{UNIDENTIFIED_MAX} other connections have not sent a hello yet");
+                return self.log_refused(None, &why);
+            }
+            self.unidentified.set(self.unidentified.get() + 1);
+            let mut stream = Stream::from(socket);
+            let identified = self.identify(&mut stream).await;
+            self.unidentified.set(self.unidentified.get() - 1);
+            if let Some(theirs) = identified {
+                self.admit(stream, None, theirs, Dialed::There);
+            }
+        })
     }
 
     /// Returns the peer's hello if the peer may have a link, and logs the reason if it may not.
