@@ -47,6 +47,11 @@ pub fn release(number: u32) -> Result<PathBuf> {
     Ok(fs::canonicalize(input(checkout_root().join(path)))?)
 }
 
+/// The binary of the release that can share a cluster with this version.
+pub fn previous_release() -> Result<PathBuf> {
+    release(4)
+}
+
 /// The path of a client program in this crate's `clients` directory.
 pub fn client_file(name: &str) -> PathBuf {
     input(checkout_root().join("crates/moim-e2e/clients")).join(name)

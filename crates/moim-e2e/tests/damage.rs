@@ -758,21 +758,3 @@ fn a_recovery_keeps_a_transaction_that_only_one_damaged_log_has() -> Result<()> 
     }
     Ok(())
 }
-
-#[test]
-#[ignore = "long"]
-fn damaged_groups_wait_for_the_end_of_an_upgrade_and_are_then_merged() -> Result<()> {
-    let (old, new) = (moim_e2e::needs::release(3)?, moim_e2e::moim_binary()?);
-    let cluster = start(3, |server| server.program.clone_from(&old))?;
-    cluster.kill(&ALL)?;
-    cluster.configure_all(|server| server.program.clone_from(&new));
-    for (server, number) in ALL.into_iter().zip([10, 20, 30]) {
-        while damage(&cluster, server, ("commit-log", value("locks", number)), 16).is_ok() {}
-    }
-    launch(&cluster, &ALL)?;
-    ALL.into_iter().try_for_each(|server| await_blocked(&cluster, server))?;
-    cluster.moim(&["cluster", "recover", "--accept-data-loss", "--detach"])?.successful()?;
-    wait_until("only the consistent keys wait", || Ok(count_rejected(&cluster, 1)? == KEYS))?;
-    cluster.moim(&["upgrade", "finish"])?.successful()?;
-    await_all_keys(&cluster)
-}

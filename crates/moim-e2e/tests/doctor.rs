@@ -154,31 +154,6 @@ fn the_doctor_reports_a_disk_before_and_after_it_is_full() -> Result<()> {
     await_findings(&cluster, &[], 1, &["critical disk 1", "note copies"])
 }
 
-#[test]
-#[ignore = "long"]
-fn the_doctor_reports_an_upgrade_until_it_is_finished() -> Result<()> {
-    let old = needs::release(2)?;
-    let cluster = start_cluster(|cluster| {
-        cluster.configure_all(|server| server.program.clone_from(&old));
-        // Release 2 does not report its disk limit, so the doctor would warn of a nearly full host.
-        (1..=3).try_for_each(|server| cluster.mount_small_disk(server, 1_024).map(drop))
-    })?;
-    let upgrade = |server| {
-        let program = moim_e2e::moim_binary()?;
-        cluster.stop(server)?;
-        cluster.configure(server, |server| server.program = program);
-        cluster.restart(&[server])
-    };
-    await_findings(&cluster, &[], 0, &["note copies"])?;
-    upgrade(1)?;
-    await_findings(&cluster, &[], 1, &["warning versions"])?;
-    upgrade(2)?;
-    upgrade(3)?;
-    await_findings(&cluster, &[], 0, &["note versions"])?;
-    eventually("the upgrade is finished", || cluster.moim(&["upgrade", "finish"])?.successful())?;
-    await_findings(&cluster, &[], 0, &[])
-}
-
 /// Makes the clock of server 3 wrong, and follows the runbook up to its third step.
 ///
 /// The machine's clock cannot be changed for one process, so `/v1/dev/clock` shifts the server's.

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use moim_e2e::process::run;
-use moim_e2e::{Cluster, Connection, Server, TIMEOUT, Workload, Writer, eventually, needs};
+use moim_e2e::{Cluster, Connection, Server, TIMEOUT, Workload, Writer, eventually};
 
 fn workload() -> Workload {
     Workload { keys: 200, ..Workload::default() }
@@ -209,27 +209,4 @@ fn a_space_after_the_password_causes_a_warning_and_still_counts() -> Result<()> 
     await_log(&cluster, 1, "node.password_file: the secret ends with a space")?;
     await_log(&cluster, 1, "serving")?;
     Writer::fill(&cluster, &[1], workload())?.verify(&cluster, &[1])
-}
-
-#[test]
-#[ignore = "long"]
-fn a_cluster_with_a_password_is_upgraded_node_by_node_from_release_2() -> Result<()> {
-    let (old, new) = (needs::release(2)?, moim_e2e::moim_binary()?);
-    let cluster = Cluster::start_with(3, |server| {
-        few_partitions(server);
-        (server.program, server.password) = (old.clone(), Some("s3cret".to_owned()));
-    })?;
-    let writer = Writer::start(&cluster, &[1, 2, 3], workload());
-    for server in 1..=3 {
-        cluster.stop(server)?;
-        cluster.configure(server, |server| server.program.clone_from(&new));
-        cluster.restart(&[server])?;
-        cluster.await_all_up(&[1, 2, 3])?;
-        writer.await_writes(50)?;
-    }
-    eventually("the level is raised", || cluster.moim(&["upgrade", "finish"])?.successful())?;
-    cluster.launch(4)?;
-    await_log(&cluster, 1, "upgrade that node")?;
-    ensure!(cluster.members(1)?.len() == 3);
-    writer.stop()?.verify(&cluster, &[1, 2, 3])
 }

@@ -1,20 +1,14 @@
 //! Clusters of more than eight nodes, which limit their background work.
 
 use std::env;
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use moim_e2e::{Cluster, Reply, Workload, Writer, moim_binary, needs, redis, step, wait_until};
+use moim_e2e::{Cluster, Reply, Workload, Writer, redis, step, wait_until};
 
 fn start(servers: u16, shards: u16) -> Result<Cluster> {
-    start_program(&moim_binary()?, servers, shards)
-}
-
-fn start_program(program: &Path, servers: u16, shards: u16) -> Result<Cluster> {
     let cluster = Cluster::with_shards(servers, shards)?;
     cluster.configure_all(|server| {
-        server.program = program.into();
         // All nodes share a few cores.
         server.set("node.request_timeout_ms", 10_000);
         server.set("node.stand_in_after_ms", 5_000);
@@ -132,40 +126,4 @@ fn a_user_who_loses_a_channel_while_subscribing_gets_none_of_its_messages() -> R
     step!("the reply is {:?}", subscriber.receive());
     ensure!(cluster.call(2, &["PUBLISH", "news", "secret"])? == Reply::Integer(0));
     Ok(())
-}
-
-#[test]
-#[ignore = "long"]
-fn a_cluster_of_two_releases_publishes_changes_its_ring_and_finishes_its_upgrade() -> Result<()> {
-    let (cluster, new) = (start_program(&needs::release(3)?, 3, 3)?, moim_binary()?);
-    let pause = Duration::from_secs(1);
-    let workload = Workload { keys: 1_000_000, clients: 1, pause, ..Workload::default() };
-    let (writer, mut rounds) = (Writer::start(&cluster, &[1, 2, 3], workload), 0);
-    let mut check = || -> Result<()> {
-        cluster.await_all_up(&cluster.running())?;
-        for (from, to) in [(1, 3), (3, 1)] {
-            rounds += 1;
-            let (channel, mut subscriber) = (format!("news:{rounds}"), cluster.redis(to)?);
-            subscriber.expect(&["SUBSCRIBE", &channel])?;
-            ensure!(cluster.call(from, &["PUBLISH", &channel, "next"])? == Reply::Integer(1));
-            for counter in 0..10 {
-                let count = cluster.call(from, &["INCR", &format!("counter:{counter}")])?;
-                ensure!(count == Reply::Integer(rounds), "{count} in round {rounds}");
-            }
-        }
-        writer.await_writes(16)
-    };
-    cluster.configure_all(|server| server.program.clone_from(&new));
-    for server in cluster.founders() {
-        cluster.stop(server)?;
-        cluster.restart(&[server])?;
-        check()?;
-        if server == 1 {
-            cluster.join(&[4])?;
-            check()?;
-        }
-    }
-    cluster.moim(&["upgrade", "finish"])?.successful()?;
-    check()?;
-    writer.stop()?.verify(&cluster, &[4])
 }

@@ -93,7 +93,7 @@ impl Expected {
     }
 }
 
-/// Paging is off, as it is below feature level 3, unless the collections are `paged`.
+/// Paging is off unless the collections are `paged`.
 fn start(count: usize, paged: bool) -> Result<(Cluster, Expected)> {
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();

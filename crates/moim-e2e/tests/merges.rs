@@ -6,9 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use moim_e2e::{
-    Cluster, Reply, Server, eventually, eventually_within, moim_binary, needs, wait_until_within,
-};
+use moim_e2e::{Cluster, Reply, Server, eventually, eventually_within, wait_until_within};
 
 const ALL: [u16; 5] = [1, 2, 3, 4, 5];
 
@@ -120,37 +118,4 @@ fn a_server_that_is_cut_off_with_a_fast_clock_reclaims_nothing() -> Result<()> {
         expect(&cluster, server, "GET string; HGET hash field", "live live")?;
     }
     cluster.await_equal_replicas(&["string", "hash"])
-}
-
-#[test]
-#[ignore = "long"]
-fn release_3_reads_every_write_until_the_upgrade_is_finished() -> Result<()> {
-    let (old, new) = (needs::release(3)?, moim_binary()?);
-    let cluster = Cluster::start_with(3, |server| {
-        server.long_timeouts();
-        server.program.clone_from(&old);
-    })?;
-    for server in [1, 2] {
-        cluster.stop(server)?;
-        cluster.configure(server, |server| server.program.clone_from(&new));
-        cluster.restart(&[server])?;
-    }
-    // The old server is away, so upgraded servers run all commands.
-    cluster.stop(3)?;
-    run(
-        &cluster,
-        1,
-        "HINCRBY views page 9; HDEL views page; HINCRBY views page 5; INCR count; GETSET count 0",
-    )?;
-    run(&cluster, 1, "PFADD sketch a b; SETBIT bits 1 1; HSET session old 1; PEXPIRE session 200")?;
-    eventually("the session expires", || expect(&cluster, 1, "EXISTS session", "0"))?;
-    run(&cluster, 1, "HSET session new 1")?;
-    cluster.restart(&[3])?;
-    cluster.await_equal_replicas(&["views", "count", "sketch", "bits", "session"])?;
-    expect(
-        &cluster,
-        3,
-        "HGET views page; GET count; PFCOUNT sketch; BITCOUNT bits; HLEN session",
-        "5 0 2 1 1",
-    )
 }

@@ -3,7 +3,7 @@
 use std::thread;
 
 use anyhow::{Result, bail, ensure};
-use moim_e2e::{Cluster, Connection, Reply, Server, eventually, needs, step};
+use moim_e2e::{Cluster, Connection, Reply, Server, eventually, step};
 
 const ALL: [u16; 3] = [1, 2, 3];
 
@@ -11,7 +11,7 @@ const ALL: [u16; 3] = [1, 2, 3];
 const AVAILABLE: &str = "1";
 const CONSISTENT: &str = "9";
 
-/// Paging is off, as it is below feature level 3, so a list is loaded whole.
+/// Paging is off, so a list is loaded whole.
 fn unpaged(server: &mut Server) {
     with_namespaces(server);
     server.set("node.paged_collection_bytes", 1_u64 << 40);
@@ -183,27 +183,6 @@ fn a_new_leader_keeps_its_ballot_and_serves_other_keys_while_it_loads() -> Resul
         "a failed pop has taken a job"
     );
     Ok(())
-}
-
-/// Only the first owner is upgraded. The other two load a collection because it asks them for a page.
-#[test]
-#[ignore = "long, timed"]
-fn an_upgraded_owner_loses_no_job_beside_release_3() -> Result<()> {
-    let old = needs::release(3)?;
-    let cluster = Cluster::start_with(3, |server| {
-        with_small_cache(server);
-        server.program.clone_from(&old);
-    })?;
-    let replicas = cluster.replicas(1, "{backlog}")?;
-    let is_first =
-        |&server: &u16| cluster.node_id(server).is_ok_and(|id| replicas[0]["node"] == id);
-    let Some(first) = ALL.into_iter().find(is_first) else { bail!("the key has no owner") };
-    let new = moim_e2e::moim_binary()?;
-    cluster.stop(first)?;
-    cluster.configure(first, |server| server.program = new);
-    cluster.restart(&[first])?;
-    cluster.await_all_up(&ALL)?;
-    consume_two_backlogs(&cluster, "0", ["{backlog}one", "{backlog}two"])
 }
 
 /// Each read of a key takes almost half of the timeout, so a pop can reach its turn just before its deadline.

@@ -1,7 +1,7 @@
-//! Users in a cluster: they work on every node, survive restarts and upgrades, and refusals are logged without secrets.
+//! Users in a cluster: they work on every node, survive restarts, and refusals are logged without secrets.
 
 use anyhow::{Context as _, Result, ensure};
-use moim_e2e::{Cluster, Connection, Reply, Runbook, eventually, moim_binary, needs, wait_until};
+use moim_e2e::{Cluster, Connection, Reply, Runbook, eventually, wait_until};
 
 const ALL: [u16; 3] = [1, 2, 3];
 const PASSWORD: &str = "password-of-default";
@@ -111,40 +111,6 @@ fn check_logs(cluster: &Cluster, password: &str) -> Result<()> {
         for secret in [PASSWORD, WRONG_PASSWORD, FORBIDDEN_KEY, password, hash] {
             ensure!(!shown.contains(secret), "server {server} shows {secret}");
         }
-    }
-    Ok(())
-}
-
-#[test]
-#[ignore = "long"]
-fn a_cluster_upgraded_from_release_2_keeps_its_password() -> Result<()> {
-    let (old, new) = (needs::release(2)?, moim_binary()?);
-    let cluster = Cluster::start_with(3, |server| {
-        server.program.clone_from(&old);
-        server.password = Some(PASSWORD.to_owned());
-    })?;
-    eventually("a write", || cluster.call(1, &["SET", "k", "v"]))?;
-    for server in ALL {
-        cluster.stop(server)?;
-        cluster.configure(server, |it| it.program.clone_from(&new));
-        cluster.restart(&[server])?;
-        cluster.await_all_up(&ALL)?;
-    }
-    let create = ["ACL", "SETUSER", "app", "on", ">password-of-app", "~k", "+get"];
-    let early = cluster.redis(1)?.call(&create)?;
-    ensure!(early.error().is_some_and(|it| it.contains("moim upgrade finish")), "{early:?}");
-    cluster.moim(&["upgrade", "finish"])?.successful()?;
-    cluster.call(1, &create)?;
-    for server in ALL {
-        ensure_error(
-            &Connection::open(cluster.addresses(server).redis)?.call(&["PING"])?,
-            "NOAUTH",
-        )?;
-        for (user, password) in [("default", PASSWORD), ("app", "password-of-app")] {
-            let read = || log_in(&cluster, server, user, password)?.expect(&["GET", "k"]);
-            ensure!(eventually("a read", read)?.text().as_deref() == Some("v"));
-        }
-        cluster.status(server)?;
     }
     Ok(())
 }

@@ -68,45 +68,6 @@ fn one_server_reports_all_shards_of_a_cluster_with_a_password() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
-fn the_totals_include_servers_of_release_2() -> Result<()> {
-    let old = needs::release(2)?;
-    let cluster = Cluster::start_with(3, |server| {
-        server.long_timeouts();
-        if server.number > 1 {
-            server.program.clone_from(&old);
-        }
-    })?;
-    let writer = Writer::start(&cluster, &[3], Workload::default());
-    let overview = await_totals(&cluster, 3)?;
-    ensure!(problems(&overview).contains(&"versions"), "{overview}");
-    await_point(&cluster, |point| point["nodes"] == 1)?;
-    writer.await_writes(100)?;
-    let owners = cluster.json(1, "/v1/ring/key/0/key:0?values=true")?;
-    let has_value = |replica: &&Value| replica["versions"][0]["value_bytes"] == 2_048;
-    ensure!(items(&owners["replicas"]).filter(has_value).count() >= 2, "{owners}");
-    ensure!(cluster.json(1, "/v1/usage/0")?["keys"].as_u64() > Some(0), "no keys were counted");
-    writer.stop().map(drop)
-}
-
-#[test]
-#[ignore = "long"]
-fn a_server_of_release_3_is_not_sent_the_password() -> Result<()> {
-    let old = needs::release(3)?;
-    let cluster = Cluster::start_with(3, |server| {
-        with_password(server);
-        if server.number == 2 {
-            server.program.clone_from(&old);
-        }
-    })?;
-    let writer = Writer::start(&cluster, &[3], Workload::default());
-    let overview = await_totals(&cluster, 2)?;
-    ensure!(overview["findings"].to_string().contains("sends no reports"), "{overview}");
-    ensure!(problems(&overview).iter().all(|check| *check == "versions"), "{overview}");
-    writer.stop().map(drop)
-}
-
-#[test]
-#[ignore = "long"]
 fn the_overview_is_complete_when_clients_need_certificates() -> Result<()> {
     needs::program("curl")?;
     let cluster = Cluster::new(3)?;

@@ -312,8 +312,7 @@ fn a_cluster_of_release_2_moves_to_the_manifests_and_to_the_chart() -> Result<()
     let host = Host::enter()?;
     let mut kubernetes = Kubernetes::start(&host)?;
     let members = kubernetes.run_release_2()?;
-    host.step(&documented("set-last-applied")?)?;
-    ensure!(control_plane::call("GET", SET_PATH, &Value::Null)?["spec"]["replicas"] == 4);
+    host.step("kubectl apply -f deploy/kubernetes/moim.yaml")?;
     ensure!(kubernetes.await_size(4)? == members, "the new manifest changed the members");
     kubernetes.verify_keys()?;
     kubernetes.exec("moim upgrade finish")?;
@@ -322,18 +321,6 @@ fn a_cluster_of_release_2_moves_to_the_manifests_and_to_the_chart() -> Result<()
     host.step("helm upgrade moim deploy/helm/moim --set logLevel=INFO")?;
     ensure!(kubernetes.await_size(4)? == members, "the chart changed the members");
     ensure!(kubernetes.scale(3)?.is_subset(&members));
-    kubernetes.verify_keys()
-}
-
-#[test]
-#[ignore = "release, alone"]
-fn a_cluster_of_release_2_survives_a_plain_apply_of_the_new_manifest() -> Result<()> {
-    needs::release(2)?;
-    let host = Host::enter()?;
-    let mut kubernetes = Kubernetes::start(&host)?;
-    let members = kubernetes.run_release_2()?;
-    host.step("kubectl apply -f deploy/kubernetes/moim.yaml")?;
-    ensure!(kubernetes.await_size(4)? == members, "the new manifest changed the members");
     kubernetes.verify_keys()
 }
 

@@ -32,7 +32,7 @@ impl Setup {
         Self::of(needs::release(3)?)
     }
 
-    fn of(program: PathBuf) -> Result<Self> {
+    pub(crate) fn of(program: PathBuf) -> Result<Self> {
         let timeout_ms =
             env::var("FENCED_TIMEOUT_MS").map_or(Ok(REQUEST_TIMEOUT_MS), |it| it.parse());
         let timeout =

@@ -1,7 +1,7 @@
 //! All workloads run together, with one fault at a time. The last scenarios test the checkers themselves.
 
-use anyhow::{Result, ensure};
-use moim_e2e::{Cluster, Server, eventually, moim_binary, needs};
+use anyhow::Result;
+use moim_e2e::{moim_binary, needs};
 
 use crate::fenced::faults::{Fault, LONG, SHORT};
 use crate::fenced::load::{self, Load};
@@ -116,35 +116,13 @@ fn five_nodes_stay_atomic_across_slots_in_a_consistent_namespace() -> Result<()>
 
 #[test]
 #[ignore = "long, timed"]
-fn an_upgrade_under_load_can_be_undone_and_ends_with_fenced_steps() -> Result<()> {
-    let (old, new) = (needs::release(3)?, moim_binary()?);
-    let cluster = Cluster::in_namespaces(3, 3)?;
-    let usual_settings = cluster.server(1).settings;
-    // Steps are not fenced before the level is raised. Until then a stall of the machine must not look like a failure.
-    cluster.configure_all(Server::long_timeouts);
-    let testbed = Setup::release_3()?.start_cluster(cluster)?;
-    let await_level = |level: u32| {
-        eventually(&format!("the feature level is {level}"), || {
-            let status = testbed.cluster.moim(&["upgrade", "status", "--json"])?.json()?;
-            ensure!(status["level"] == level, "{status}");
-            Ok(())
-        })
-    };
+fn steps_stay_fenced_during_an_upgrade_and_its_reversal() -> Result<()> {
+    let (old, new) = (needs::previous_release()?, moim_binary()?);
+    let testbed = Setup::of(old.clone())?.start(3)?;
     let report = load::run(&testbed, |load| {
         for (name, program) in [("upgrade", &new), ("downgrade", &old), ("upgrade", &new)] {
             load.restart_in_turn(name, |server| server.program.clone_from(program))?;
         }
-        await_level(2)?;
-        load.during("moim upgrade finish", None, || {
-            testbed.cluster.moim(&["upgrade", "finish"])?.successful()?;
-            await_level(3)?;
-            testbed.repair()?;
-            load.await_progress(None)
-        })?;
-        load.restart_in_turn("restart", |server| {
-            server.settings.clone_from(&usual_settings);
-            server.set("node.request_timeout_ms", testbed.timeout.as_millis());
-        })?;
         load.inject(Fault::CutLink(testbed.owners[0], testbed.owners[1]), LONG)?;
         fail_first_owner(load)
     })?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use moim_e2e::process::Background;
-use moim_e2e::{Cluster, Connection, Reply, Server, needs, step, wait_until_within};
+use moim_e2e::{Cluster, Connection, Reply, Server, step, wait_until_within};
 
 use crate::import::redis::Redis;
 use crate::import::sources::while_repeating;
@@ -196,19 +196,6 @@ fn a_resumed_import_deletes_an_unfinished_key_that_the_source_has_deleted() -> R
     wait_until_within(moim_e2e::TIMEOUT, "the key is gone", || {
         Ok(cluster.call(1, &["DBSIZE"])? == Reply::Integer(0))
     })
-}
-
-#[test]
-#[ignore = "long"]
-fn a_killed_import_of_a_large_list_is_repeated_beside_release_3() -> Result<()> {
-    let (old, cluster) = (needs::release(3)?, Cluster::new(3)?);
-    cluster.configure_all(Server::long_timeouts);
-    cluster.configure(3, |server| server.program.clone_from(&old));
-    cluster.start_founders()?;
-    write_list(&cluster, 200_000)?;
-    kill_after_first_part(&cluster, start_import(&cluster, "list.jsonl", "")?)?;
-    start_import(&cluster, "list.jsonl", "")?.wait(PATIENCE)?.successful()?;
-    ensure_list(&mut cluster.redis(3)?, 200_000)
 }
 
 #[test]

@@ -15,7 +15,7 @@ mod transcript;
 use std::thread;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use moim_e2e::{Cluster, Reply, Server, eventually, moim_binary, needs, wait_until};
+use moim_e2e::{Cluster, Reply, Server, eventually, wait_until};
 
 use self::client::Client;
 
@@ -256,24 +256,4 @@ fn memcached_writes_cause_keyspace_notifications() -> Result<()> {
         }
     }
     Ok(())
-}
-
-#[test]
-#[ignore = "long"]
-fn the_port_waits_for_the_end_of_an_upgrade_from_release_2() -> Result<()> {
-    let (old, new) = (needs::release(2)?, moim_binary()?);
-    let cluster = Cluster::start_with(1, |server| server.program.clone_from(&old))?;
-    cluster.call(1, &["SET", "k", "v"])?;
-    cluster.stop(1)?;
-    cluster.configure(1, |server| {
-        server.program = new;
-        server.long_timeouts();
-        server.serve_memcached();
-    });
-    cluster.restart(&[1])?;
-    let mut client = connect(&cluster, 1)?;
-    let reply = client.call(&["set k 1 0 1", "w"])?;
-    ensure!(reply.starts_with("SERVER_ERROR") && reply.contains("moim upgrade finish"), "{reply}");
-    eventually("the level is raised", || cluster.moim(&["upgrade", "finish"])?.successful())?;
-    client.expect(&["get k", "set k 1 0 1", "w"], &["VALUE k 0 1", "v", "END", "STORED"])
 }

@@ -1,7 +1,7 @@
 //! Commands that cover the cluster, while a node is paused or down, or runs an older release.
 
 use anyhow::{Result, ensure};
-use moim_e2e::{Cluster, Reply, Server, eventually, needs};
+use moim_e2e::{Cluster, Reply, Server, eventually};
 
 use crate::one_server::{check, count_probes, probe, run};
 
@@ -44,37 +44,4 @@ fn wait_counts_a_replica_only_when_it_has_the_write() -> Result<()> {
     check(&mut client, "WAIT 2 100", "(integer) 1")?;
     cluster.resume(3)?;
     eventually("the replica catches up", || check(&mut client, "WAIT 2 0", "(integer) 2"))
-}
-
-#[test]
-#[ignore = "long"]
-fn beside_release_3_commands_cover_one_node() -> Result<()> {
-    let (old, cluster) = (needs::release(3)?, Cluster::new(3)?);
-    let new = cluster.server(1).program;
-    cluster.configure_all(|server| {
-        server.long_timeouts();
-        server.program.clone_from(&old);
-    });
-    cluster.start_founders()?;
-    cluster.stop(1)?;
-    cluster.configure(1, |server| server.program = new);
-    cluster.restart(&[1])?;
-    cluster.await_all_up(&[1, 2, 3])?;
-    let ((mut client, _), (mut far, _)) = (probe(&cluster, 1)?, probe(&cluster, 2)?);
-    ensure!(count_probes(&mut client)? == 1);
-    for key in 0..12 {
-        for client in [&mut client, &mut far] {
-            check(
-                client,
-                &format!("EVAL return(redis.call('publish','c','')) 1 {key}"),
-                "(integer) 0",
-            )?;
-            check(client, &format!("EVAL redis.call('info') 1 {key}"), "not allowed from script")?;
-        }
-    }
-    check(&mut client, "SET k v", "OK")?;
-    check(&mut client, "WAIT 2 0", "(integer) 2")?;
-    check(&mut client, "SCRIPT FLUSH", "OK")?;
-    check(&mut client, "SENTINEL CKQUORUM mymaster", "OK 3 ")?;
-    check(&mut client, "MONITOR", "OK")
 }

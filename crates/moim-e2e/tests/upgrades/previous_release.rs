@@ -1,0 +1,156 @@
+//! This version beside the previous release. They share a cluster only at feature level 3.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use moim_e2e::libraries::restart_in_turn;
+use moim_e2e::{Cluster, Reply, eventually, moim_binary, needs, step, wait_until};
+
+use super::load::under_load;
+use super::{ALL, ensure_disk_format, set_program, stop};
+
+const REMEDY: &str = "`moim upgrade finish`";
+
+fn programs() -> Result<(PathBuf, PathBuf)> {
+    Ok((needs::previous_release()?, moim_binary()?))
+}
+
+/// Restarts a server with another program.
+fn replace(cluster: &Cluster, server: u16, program: &Path) -> Result<()> {
+    cluster.stop(server)?;
+    set_program(cluster, &[server], program);
+    cluster.restart(&[server])?;
+    cluster.await_all_up(&ALL)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_cluster_is_upgraded_under_load_goes_back_and_is_upgraded_again() -> Result<()> {
+    let (old, new) = programs()?;
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.program.clone_from(&old);
+        server.password = Some("a password that is long".to_owned());
+    })?;
+    under_load(&cluster, |load| {
+        load.await_progress()?;
+        for program in [&new, &old, &new] {
+            for server in ALL {
+                replace(&cluster, server, program)?;
+                load.await_progress()?;
+            }
+            ensure_disk_format(&cluster, &ALL, 4)?;
+        }
+        cluster.moim(&["upgrade", "finish"])?.successful()?;
+        load.await_progress()
+    })
+}
+
+#[test]
+#[ignore = "long"]
+fn no_command_of_a_client_library_fails_in_a_rolling_upgrade() -> Result<()> {
+    let (old, new) = programs()?;
+    let cluster = Cluster::start_with(3, |server| {
+        server.program.clone_from(&old);
+        server.flag("--namespace", "carts:conflict=siblings");
+    })?;
+    restart_in_turn(&cluster, |server| server.program.clone_from(&new))
+}
+
+#[test]
+#[ignore = "long"]
+fn both_versions_found_a_cluster_join_it_and_move_keys() -> Result<()> {
+    let (old, new) = programs()?;
+    let cluster = Cluster::new(3)?;
+    cluster.configure_all(|server| {
+        server.long_timeouts();
+        server.program.clone_from(if server.number % 2 == 0 { &old } else { &new });
+    });
+    cluster.start_founders()?;
+    // The versions send different requests for `MOVE`, and each must run those of the other.
+    for (number, server) in [1, 2].into_iter().cycle().take(40).enumerate() {
+        let key = format!("key-{number}");
+        cluster.call(server, &["SET", &key, "value", "EX", "86400"])?;
+        ensure!(cluster.call(server, &["MOVE", &key, "1"])? == Reply::Integer(1));
+    }
+    cluster.join(&[4, 5])?;
+    for server in [4, 5] {
+        let mut connection = cluster.redis(server)?;
+        connection.expect(&["SELECT", "1"])?;
+        for key in (0..40).map(|number| format!("key-{number}")) {
+            ensure!(connection.call(&["GET", &key])? == Reply::from("value"), "{key} is missing");
+            ensure!(matches!(connection.call(&["TTL", &key])?, Reply::Integer(1..)));
+        }
+    }
+    Ok(())
+}
+
+/// Returns a stopped cluster at feature level 2, whose servers are set to run the previous release.
+fn unfinished_upgrade(old: &Path) -> Result<Cluster> {
+    let founder = needs::release(3)?;
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.program.clone_from(&founder);
+    })?;
+    eventually("a write succeeds", || cluster.call(1, &["SET", "key", "value"]))?;
+    stop(&cluster, &ALL)?;
+    set_program(&cluster, &ALL, old);
+    Ok(cluster)
+}
+
+fn ensure_key(cluster: &Cluster) -> Result<()> {
+    ALL.into_iter().try_for_each(|server| {
+        ensure!(cluster.call(server, &["GET", "key"])? == Reply::from("value"));
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "long"]
+fn a_server_that_is_upgraded_too_early_names_a_remedy_that_works() -> Result<()> {
+    let (old, new) = programs()?;
+    let cluster = unfinished_upgrade(&old)?;
+    cluster.start_founders()?;
+
+    step!("a member refuses to start, and keeps its disk format");
+    cluster.stop(3)?;
+    set_program(&cluster, &[3, 4], &new);
+    cluster.launch(3)?;
+    ensure!(!cluster.await_exit(3)?.success() && cluster.log(3).contains(REMEDY));
+    ensure_disk_format(&cluster, &[3], 3)?;
+    set_program(&cluster, &[3], &old);
+    cluster.restart(&[3])?;
+    cluster.await_all_up(&ALL)?;
+
+    step!("a new server does not join");
+    cluster.launch(4)?;
+    wait_until("its log names the remedy", || Ok(cluster.log(4).contains(REMEDY)))?;
+    ensure!(cluster.members(1)?.len() == 3, "it has joined");
+
+    step!("after the remedy, the new server joins and the member is upgraded");
+    eventually("the level is raised", || cluster.moim(&["upgrade", "finish"])?.successful())?;
+    cluster.await_ready(4)?;
+    cluster.await_stable_ring(&[1, 2, 3, 4], 4)?;
+    replace(&cluster, 3, &new)?;
+    ensure_disk_format(&cluster, &ALL, 4)?;
+    ensure_key(&cluster)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_member_of_a_cluster_below_level_3_is_rejected_until_it_is_upgraded() -> Result<()> {
+    let (old, new) = programs()?;
+    let cluster = unfinished_upgrade(&old)?;
+    set_program(&cluster, &[1], &new);
+    cluster.launch(1)?;
+    eventually("server 1 runs at level 3", || ensure_disk_format(&cluster, &[1], 5))?;
+    cluster.restart(&[2, 3])?;
+    wait_until("its log names the remedy", || Ok(cluster.log(1).contains(REMEDY)))?;
+    ensure!(cluster.status(1)?["nodes_up"] == 1, "a member at level 2 was admitted");
+
+    stop(&cluster, &[2, 3])?;
+    set_program(&cluster, &[2, 3], &new);
+    cluster.restart(&[2, 3])?;
+    cluster.await_all_up(&ALL)?;
+    ensure_key(&cluster)
+}

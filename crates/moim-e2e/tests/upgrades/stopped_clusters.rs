@@ -1,0 +1,143 @@
+//! This version opens the stopped cluster of every earlier release, and runs it at feature level 3 without a vote.
+
+use anyhow::{Result, ensure};
+use moim_e2e::{Cluster, Reply, eventually, moim_binary, needs, step};
+
+use super::{ALL, ensure_disk_format, set_program, stop};
+
+const KEYS: i64 = 50;
+
+macro_rules! releases {
+    ($($name:ident: $number:literal,)*) => {$(
+        mod $name {
+            #[test]
+            #[ignore = "long"]
+            fn opens_with_all_its_data() -> anyhow::Result<()> {
+                super::open_whole($number)
+            }
+
+            #[test]
+            #[ignore = "long"]
+            fn opens_while_members_are_missing() -> anyhow::Result<()> {
+                super::open_one_by_one($number)
+            }
+        }
+    )*};
+}
+
+releases! {
+    release_1: 1,
+    release_2: 2,
+    release_3: 3,
+    release_4: 4,
+}
+
+fn open_whole(release: u32) -> Result<()> {
+    let cluster = stopped_cluster(release)?;
+    cluster.start_founders()?;
+    ALL.into_iter().try_for_each(|server| ensure_data(&cluster, server, release))?;
+    ensure_level_3(&cluster)?;
+    use_level_3(&cluster)?;
+    if release == 4 {
+        return ensure_disk_format(&cluster, &ALL, 4);
+    }
+
+    step!("neither its own release nor the previous one opens a directory now");
+    cluster.stop(3)?;
+    for program in [needs::release(release)?, needs::previous_release()?] {
+        let logged = cluster.log(3).len();
+        set_program(&cluster, &[3], &program);
+        cluster.launch(3)?;
+        ensure!(!cluster.await_exit(3)?.success());
+        ensure!(cluster.log(3)[logged..].contains("disk format 5"));
+    }
+    Ok(())
+}
+
+fn open_one_by_one(release: u32) -> Result<()> {
+    let cluster = stopped_cluster(release)?;
+    step!("one member runs at level 3, although it has no majority");
+    cluster.launch(1)?;
+    eventually("server 1 runs at level 3", || ensure_level_3(&cluster))?;
+
+    step!("two members serve all data, and change the cluster record");
+    cluster.restart(&[2])?;
+    cluster.await_ready(1)?;
+    cluster.await_connected(&[1, 2], 2)?;
+    [1, 2].into_iter().try_for_each(|server| ensure_data(&cluster, server, release))?;
+    use_level_3(&cluster)?;
+
+    step!("the missing member returns");
+    cluster.restart(&[3])?;
+    cluster.await_all_up(&ALL)?;
+    ensure_data(&cluster, 3, release)?;
+    ensure!(cluster.call(3, &["LRANGE", "done", "0", "-1"])?.to_string().contains("job"));
+    eventually("server 3 has the new record", || {
+        ensure!(cluster.call(3, &["ACL", "USERS"])?.to_string().contains("app"));
+        Ok(())
+    })
+}
+
+/// Fills a cluster of a release and stops it. Server 3 has missed the last writes. The servers are set to run this version.
+fn stopped_cluster(release: u32) -> Result<Cluster> {
+    let old = needs::release(release)?;
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.program.clone_from(&old);
+        server.flag("--namespace", "carts:conflict=siblings");
+    })?;
+    eventually("a write succeeds", || cluster.call(1, &["SET", "deleted", "old"]))?;
+    for key in keys() {
+        cluster.call(1, &["SET", &key, &key, "EX", "86400"])?;
+        cluster.call(2, &["INCR", "counter"])?;
+        if release >= 3 {
+            cluster.call(3, &["HSET", "hash", &key, &"x".repeat(4_000)])?;
+        }
+    }
+    for (server, item) in [(1, "milk"), (2, "eggs")] {
+        let mut connection = cluster.redis(server)?;
+        connection.expect(&["SELECT", "carts"])?;
+        connection.expect(&["MOIM.PUT", "cart", item])?;
+    }
+    cluster.kill(&[3])?;
+    eventually("the key is deleted", || cluster.call(1, &["DEL", "deleted"]))?;
+    stop(&cluster, &[1, 2])?;
+    set_program(&cluster, &ALL, &moim_binary()?);
+    Ok(cluster)
+}
+
+fn keys() -> impl Iterator<Item = String> {
+    (0..KEYS).map(|number| format!("key-{number}"))
+}
+
+fn ensure_data(cluster: &Cluster, server: u16, release: u32) -> Result<()> {
+    let mut connection = cluster.redis(server)?;
+    for key in keys() {
+        let (value, ttl) = (connection.call(&["GET", &key])?, connection.call(&["TTL", &key])?);
+        ensure!(value == Reply::from(key.as_str()), "{key} is {value} on server {server}");
+        ensure!(matches!(ttl, Reply::Integer(1..)), "{key} has TTL {ttl}");
+    }
+    ensure!(connection.call(&["GET", "counter"])? == Reply::from(KEYS.to_string().as_str()));
+    ensure!(connection.call(&["EXISTS", "deleted"])? == Reply::Integer(0));
+    if release >= 3 {
+        ensure!(connection.call(&["HLEN", "hash"])? == Reply::Integer(KEYS));
+    }
+    connection.expect(&["SELECT", "carts"])?;
+    let cart = connection.call(&["MOIM.GET", "cart"])?.to_string();
+    ensure!(cart.contains("milk") && cart.contains("eggs"), "a sibling is missing: {cart}");
+    Ok(())
+}
+
+fn ensure_level_3(cluster: &Cluster) -> Result<()> {
+    let status = cluster.moim(&["upgrade", "status", "--json"])?.json()?;
+    ensure!(status["level"] == 3, "{status}");
+    cluster.moim(&["upgrade", "finish"])?.successful().map(drop)
+}
+
+/// Runs a wide step, and makes a change that a record of level 1 cannot hold.
+fn use_level_3(cluster: &Cluster) -> Result<()> {
+    cluster.call(1, &["RPUSH", "waiting", "job"])?;
+    let script = "return redis.call('lmove', KEYS[1], KEYS[2], 'left', 'right')";
+    ensure!(cluster.call(2, &["EVAL", script, "2", "waiting", "done"])? == Reply::from("job"));
+    cluster.call(1, &["ACL", "SETUSER", "app", "on", ">password-of-app", "~*", "+get"]).map(drop)
+}
