@@ -344,7 +344,7 @@ fn restore_across_a_delay(items: i64, memory_bytes: u64, backup_rate: &str) -> R
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, idle"]
 fn a_list_and_a_full_stream_are_restored_across_a_delay_with_two_kills() -> Result<()> {
     restore_across_a_delay(50_000, 64 << 20, "150KB")
 }

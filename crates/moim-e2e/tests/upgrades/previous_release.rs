@@ -47,7 +47,7 @@ fn a_cluster_is_upgraded_under_load_goes_back_and_is_upgraded_again() -> Result<
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, timed"]
 fn no_command_of_a_client_library_fails_in_a_rolling_upgrade() -> Result<()> {
     let (old, new) = programs()?;
     let cluster = Cluster::start_with(3, |server| {
