@@ -97,7 +97,7 @@ fn ensure_within_budget(cluster: &Cluster, memory_bytes: u64) -> Result<()> {
 #[ignore = "long"]
 fn commands_work_on_more_lists_than_the_cache_holds() -> Result<()> {
     use_many_large_lists(true, 2_500, 64 << 20)?;
-    use_many_large_lists(false, 9_500, 96 << 20)
+    use_many_large_lists(false, 11_000, 96 << 20)
 }
 
 #[test]
