@@ -427,7 +427,7 @@ fn action(call: &Call, context: Option<Context>, key: &Key, operation: u64) -> A
             Action::Delete { context }
         }
         // The checks of registers use the value that a deletion found, which `DEL` does not return.
-        Call::Delete { .. } if key.usage != Use::Text => commands::delete_and_return(&key.name),
+        Call::Delete { .. } if key.usage != Use::Text => commands::get_and_delete(&key.name),
         Call::Delete { .. } | Call::PutIfMissing { .. } | Call::Add(_) | Call::Edit(_) => {
             let update = edit_of(call).expect("these calls are updates");
             commands::action_of(update, &key.name, operation)
@@ -468,6 +468,11 @@ fn answer_to(Operation { call, key, .. }: &Operation, outcome: Outcome) -> Answe
         return collection::elements_of(layout, &outcome)
             .map_or_else(|| answer_of(outcome), Answer::Elements);
     }
+    if let (Call::Delete { .. }, Outcome::Pipeline(outcomes)) = (call, &outcome)
+        && key.usage != Use::Text
+    {
+        return answer_to_get_and_delete(&outcomes[0], &outcomes[1]);
+    }
     if let Some(reply) = edit_of(call).and_then(|edit| commands::reply_of(&edit, &outcome)) {
         return answer_to_edit(call, reply);
     }
@@ -479,6 +484,16 @@ fn answer_to(Operation { call, key, .. }: &Operation, outcome: Outcome) -> Answe
             commands::replies_of(&outcome).map_or_else(|| answer_of(outcome), Answer::Ran)
         }
         (_, outcome) => answer_of(outcome),
+    }
+}
+
+fn answer_to_get_and_delete(get: &Outcome, delete: &Outcome) -> Answer {
+    match (commands::reply_of(&Edit::Take, get), delete) {
+        (_, Outcome::Failed(_)) => answer_of(delete.clone()),
+        (Some(Ok(Reply::Value(previous))), _) => {
+            Answer::Deleted { previous: previous.and_then(|bytes| Value::of_bytes(&bytes)) }
+        }
+        _ => Answer::Unknown(format!("the read before the deletion has failed: {get:?}")),
     }
 }
 

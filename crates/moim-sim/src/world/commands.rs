@@ -29,10 +29,10 @@ pub(super) fn action_of(edit: Edit, key: &str, operation: u64) -> Action {
     }
 }
 
-/// A transaction that deletes a key and returns its value. Unlike `GETDEL`, it also deletes a key that it finds missing.
-pub(super) fn delete_and_return(key: &str) -> Action {
-    let commands = ["get", "del"].map(|name| OwnedArguments::of(&[name, key]));
-    Action::Run(Box::new(Program::of(Code::transaction(commands.into()), [])))
+/// A pipeline that reads a key and then deletes it. In a transaction, the deletion would depend on the read.
+pub(super) fn get_and_delete(key: &str) -> Action {
+    let program = |name| Program::of(Code::single(OwnedArguments::of(&[name, key])), []);
+    Action::Pipeline(vec![program("get"), program("del")])
 }
 
 /// The name of an edit's command, and its arguments after the key.
@@ -71,9 +71,6 @@ pub(super) fn reply_of(edit: &Edit, outcome: &Outcome) -> Option<Result<Reply, E
         }
         _ => return None,
     };
-    if let Some(replies) = split_array(reply) {
-        return Some(Ok(Reply::Value(text_of(&replies[0]))));
-    }
     let text = text_of(reply);
     Some(Ok(match (edit, reply[0]) {
         (_, b'-') => return Some(Err(error_of(reply))),
