@@ -102,6 +102,7 @@ impl Quorums {
     ///
     /// The number must overlap with every later read at the namespace's default level. It must also
     /// be a majority, so that a coordinator that restamps the version meets a replica that has it.
+    /// A read at a lower level needs no more, or it would fail whenever one owner is down.
     /// One replica suffices if the namespace's levels do not promise strong reads.
     pub(super) fn write_back(
         admitted: &AdmittedRequest,
@@ -111,7 +112,7 @@ impl Quorums {
         if !admitted.is_strong(groups[0].count()) {
             return SmallVec::from_iter([(admitted.sets.voters(), 1)]);
         }
-        let lasting = |copies| Self::lasting(admitted, copies, turn);
+        let lasting = |copies| Self::lasting(admitted.usual.0.resolve(copies), copies, turn);
         if admitted.sets.is_moving() && turn.is_any_full() {
             // One threshold for both sets can ask for a copy more than is needed, and a new owner
             // may have no room for that.
@@ -130,7 +131,7 @@ impl Quorums {
     pub(super) fn shown(admitted: &AdmittedRequest, turn: &Turn) -> u8 {
         let in_force = admitted.sets.in_force;
         let shown = if admitted.is_strong(in_force) {
-            Self::lasting(admitted, in_force, turn).max(majority(in_force))
+            Self::lasting(Self::least_read(admitted), in_force, turn).max(majority(in_force))
         } else {
             in_force
         };
@@ -140,17 +141,13 @@ impl Quorums {
 
     /// The smallest number of replicas that a read of this key may ask.
     pub(super) fn least_read(admitted: &AdmittedRequest) -> u8 {
-        Self::least_r(admitted, admitted.sets.in_force)
-    }
-
-    fn least_r(admitted: &AdmittedRequest, copies: u8) -> u8 {
+        let copies = admitted.sets.in_force;
         admitted.usual.0.resolve(copies).min(admitted.r.resolve(copies))
     }
 
-    /// How many of `copies` replicas must hold a version so that every later read finds it.
-    fn lasting(admitted: &AdmittedRequest, copies: u8, turn: &Turn) -> u8 {
-        let least_r = Self::least_r(admitted, copies);
-        let readers = copies.saturating_sub(least_r) + 1;
+    /// How many of `copies` replicas must hold a version so that every later read of `r` replicas finds it.
+    fn lasting(r: u8, copies: u8, turn: &Turn) -> u8 {
+        let readers = copies.saturating_sub(r) + 1;
         if turn.has_bug(Mutation::WriteBackFew) { readers } else { readers.max(majority(copies)) }
     }
 
