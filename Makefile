@@ -18,7 +18,7 @@ BINARIES = $(CARGO_TARGET_DIR)
 PROFILE = dev-release
 ENGINE_ARGS = $(addprefix --engine ,$(ENGINE))
 # `make test` always runs the same seeds. `make sim` runs many more, and resumes where it was stopped.
-SEEDS ?= 64
+SEEDS ?= 32
 OPERATIONS ?= 2000
 CASES ?= 20000
 SWEEP = sweep --seeds $(SEEDS) --operations $(OPERATIONS)

@@ -285,18 +285,12 @@ rules! {
     Safeguard:
     /// A node that no longer owns a key forwards a put of siblings to an owner.
     SiblingsToOwners "guard-siblings-to-owners",
-    /// A join ends only when the new member has its vote.
-    JoinerVotes "guard-joiner-votes",
     /// A node begins new epochs in a partition that it has given away.
     NewEpochs "guard-new-epochs",
-    /// A superseded step waits for the owners that can still show that no read has returned it.
-    AllOwnersHeard "guard-all-owners-heard",
     /// A full node that rejects a write of a partition that it holds goes on receiving other partitions.
     RescueContinues "guard-rescue-continues",
     /// A node notices that it has lost its disk even if it gets the record from another such node.
     WipedRecord "guard-wiped-record",
-    /// A node fetches a large collection from a peer that is stopping.
-    StoppingSupplies "guard-stopping-supplies",
     /// A write whose namespace was deleted while it waited leaves no hint.
     NoAbandonedHint "guard-no-abandoned-hint",
     /// A read asks an owner last if that owner does not hear the coordinator.
@@ -305,8 +299,6 @@ rules! {
     SkippedRecords "guard-skipped-records",
     /// An owner settles a vote that a later round has replaced without a takeover.
     QuietSettling "guard-quiet-settling",
-    /// A read starts again if a write replaces the large collection that it is writing back.
-    Reread "guard-reread",
     /// A fenced step repeats an unanswered read early.
     RepeatReads "guard-repeat-reads",
     /// A fenced step repeats an unanswered write-back.
@@ -319,18 +311,10 @@ rules! {
     RemindOfYield "guard-remind-of-yield",
     /// A node that relays a request to a leader reports that the leader yields.
     RelayYield "guard-relay-yield",
-    /// The end of a yield renews the wake-ups, even on a node that has missed its beginning.
-    MissedYield "guard-missed-yield",
     /// A node distrusts the pulses that waited while it was paused.
     CrediblePulses "guard-credible-pulses",
     /// A write that a read may have returned is not restamped after an eviction.
     EvictedRestamp "guard-evicted-restamp",
     /// A restarted owner of a cache is no source of a ring change before its rejoin check ends.
     RejoinFirst "guard-rejoin-first",
-    /// A step asks an owner that has returned to load its collection.
-    ReturnedOwnersLoad "guard-returned-owners-load",
-    /// A count includes a consistent group that has just moved to the node.
-    MovedGroupsCount "guard-moved-groups-count",
-    /// A write at a local level keeps its timestamp if a read at a global level may have returned it.
-    GlobalReads "guard-global-reads",
 }

@@ -33,20 +33,19 @@ fn keeping_the_trace_changes_nothing() {
     assert_eq!((told.tally, told.faults), (untold.tally, untold.faults));
 }
 
-/// Runs seeds until a report satisfies `enough`. Fails if none does.
-fn run_until(profile: Profile, what: &str, enough: impl Fn(&Report) -> bool) {
-    let found = (1..=20).any(|seed| {
+/// The reports of twenty short runs, each of which must pass.
+fn reports(profile: Profile) -> impl Iterator<Item = Report> {
+    (1..=20).map(move |seed| {
         let report = run(short(seed, profile));
         let violations: Vec<_> = report.violations.iter().map(ToString::to_string).collect();
         assert!(violations.is_empty(), "{}: {}", report.reproduce(), violations.join("\n"));
-        enough(&report)
-    });
-    assert!(found, "{profile}: never saw {what}");
+        report
+    })
 }
 
 #[test]
 fn faults_happen() {
-    for (profile, what) in [
+    let wanted = [
         (Profile::Partitions, "splits"),
         (Profile::Partitions, "one-way cuts"),
         (Profile::Partitions, "connections timed out"),
@@ -78,9 +77,19 @@ fn faults_happen() {
         (Profile::LostMembers, "repairs asked for"),
         (Profile::Namespaces, "namespaces deleted"),
         (Profile::HourOff, "clocks an hour off"),
-    ] {
-        let happened = |of: &BTreeMap<&str, u64>| of.get(what).is_some_and(|&count| count > 0);
-        run_until(profile, what, |report| happened(&report.faults) || happened(&report.tally));
+    ];
+    for profile in PROFILES {
+        let mut unseen: Vec<_> =
+            wanted.iter().filter(|it| it.0 == profile).map(|it| it.1).collect();
+        if unseen.is_empty() {
+            continue;
+        }
+        let saw_all = reports(profile).any(|report| {
+            let has = |of: &BTreeMap<&str, u64>, what| of.get(what).is_some_and(|&count| count > 0);
+            unseen.retain(|&what| !has(&report.faults, what) && !has(&report.tally, what));
+            unseen.is_empty()
+        });
+        assert!(saw_all, "{profile}: never saw {unseen:?}");
     }
 }
 
@@ -104,7 +113,8 @@ fn levels_that_promise_nothing_fail_sometimes() {
         (Profile::N5W1R5, Property::LaterWritesWin),
         (Profile::N5W5R1, Property::ReadsNeverGoBack),
     ] {
-        run_until(profile, property.name(), |report| report.unpromised.contains_key(&property));
+        let has_failed = reports(profile).any(|report| report.unpromised.contains_key(&property));
+        assert!(has_failed, "{profile}: no exception to: {property}");
     }
 }
 

@@ -12,7 +12,6 @@ use super::voters::Voters;
 use crate::api::ReplicaError;
 use crate::consistent::GroupsView;
 use crate::message::ValueSums;
-use crate::rule::Safeguard;
 use crate::status::heat::Fitness;
 use crate::status::{TransferReason, TransferView};
 use crate::turn::Turn;
@@ -67,9 +66,7 @@ impl Consensus {
         // Groups that have moved here count too, because the coordinator may already know that the ring change has ended.
         let groups = groups.filter(|it| {
             turn.placement.is_in_force(it.place.partition, policy)
-                || (turn.placement.owns_group(it.place)
-                    && it.is_witness()
-                    && turn.keeps(Safeguard::MovedGroupsCount))
+                || (turn.placement.owns_group(it.place) && it.is_witness())
         });
         if !self.may_count(turn) || !groups.clone().all(|group| group.is_witness()) {
             return Err(ReplicaError::NotReady);

@@ -17,7 +17,6 @@ use super::{StepEvent, StepPart};
 use crate::admitted::{AdmittedRequest, unavailable};
 use crate::api::{Intent, ReplicaError};
 use crate::message::{CatchUpMessage, LoadRequest, Message, OpId, WriteResult};
-use crate::rule::Safeguard;
 use crate::turn::{Timer, Turn};
 
 /// A step lets other requests go first when a load has taken this many milliseconds.
@@ -187,7 +186,7 @@ impl Quorums {
                     op.votes.awaited().for_each(|owner| op.ask(id, owner, turn));
                 }
                 // An owner that has returned is ready sooner than a fallback, which must copy the collection.
-                if op.admitted.is_fenced && turn.keeps(Safeguard::ReturnedOwnersLoad) {
+                if op.admitted.is_fenced {
                     for owner in op.votes.await_returned(|node| turn.can_ask(node)) {
                         op.ask(id, owner, turn);
                     }

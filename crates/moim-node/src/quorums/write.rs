@@ -507,7 +507,7 @@ impl Quorums {
             }
             Verdict::Reached => op.take_answer(WriteOp::outcome),
             Verdict::Impossible if op.is_open() && (outranked || complete && contested) => {
-                if self.is_in_doubt(id) && turn.keeps(Safeguard::AllOwnersHeard) {
+                if self.is_in_doubt(id) {
                     return;
                 }
                 return self.outranked(id, turn);
@@ -515,7 +515,7 @@ impl Quorums {
             Verdict::Impossible if op.needs_margin() => {
                 return self.write_back_into_margin(id, turn);
             }
-            Verdict::Impossible if op.needs_reread() && turn.keeps(Safeguard::Reread) => {
+            Verdict::Impossible if op.needs_reread() => {
                 return self.repeat_read(id, turn);
             }
             // Wait for the remaining votes, so that the error can say how many replicas hold the
@@ -609,7 +609,7 @@ pub(super) fn votes_of(admitted: &AdmittedRequest, turn: &Turn) -> Votes {
     }
     let groups = admitted.sets.voters_for(admitted.w, &admitted.centres);
     let votes = Votes::among(&admitted.owners, groups.into_iter().map(quota).collect());
-    if admitted.is_strong(admitted.sets.in_force) && turn.keeps(Safeguard::GlobalReads) {
+    if admitted.is_strong(admitted.sets.in_force) {
         votes.shown_globally_at(all, Quorums::shown(admitted, turn))
     } else {
         votes

@@ -365,10 +365,7 @@ impl RingChange {
         let is_refilling = turn.copies.refill.is_some() || moves_lost;
         let mut progress = MoveProgress { left, total, bytes, is_disk_full, is_refilling };
         let will_vote = next.member(turn.own()).is_none() || self.is_disk_named(record, turn.own());
-        if !turn.copies.has_all()
-            || moves_lost
-            || (!will_vote && turn.keeps(Safeguard::JoinerVotes))
-        {
+        if !turn.copies.has_all() || moves_lost || !will_vote {
             // The node's data does not count until its refill is done. It must also have its vote
             // back, or the loss of one more disk could leave the new ring without a majority.
             progress.left = progress.left.max(1);

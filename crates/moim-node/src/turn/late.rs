@@ -230,7 +230,7 @@ impl Turn {
 
     fn note_yield(&mut self, node: NodeId, ms: u32) {
         let until_ms = self.now.mono_ms + u64::from(ms.min(YIELD_MS));
-        self.late.has_yield_ended |= ms == 0 && self.keeps(Safeguard::MissedYield);
+        self.late.has_yield_ended |= ms == 0;
         if let Some(peer) = self.peers.get_mut(node) {
             peer.lateness.yields_until_mono_ms = until_ms;
             self.note_bypass(until_ms);

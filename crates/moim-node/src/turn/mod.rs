@@ -83,7 +83,6 @@ use crate::overload::held_while_stalled_max;
 use crate::peers::{Peers, Recipients};
 use crate::placement::Placement;
 use crate::rate_limiter::RateLimiter;
-use crate::rule::Safeguard;
 use crate::status::{NodeStats, PeerState};
 use crate::store::Store;
 use crate::target::{Asker, Target};
@@ -408,7 +407,6 @@ impl Turn {
     /// still hands over its writes, and their stubs name it as the source.
     pub(crate) fn can_supply(&self, node: NodeId) -> bool {
         self.peers.state(node) == PeerState::Up
-            && (self.keeps(Safeguard::StoppingSupplies) || self.can_ask(node))
     }
 
     pub(crate) fn why_not(&self, node: NodeId) -> ReplicaError {

@@ -426,8 +426,7 @@ fn action(call: &Call, context: Option<Context>, key: &Key, operation: u64) -> A
         {
             Action::Delete { context }
         }
-        // The checks of registers use the value that a deletion found, which `DEL` does not return.
-        Call::Delete { .. } if key.usage != Use::Text => commands::get_and_delete(&key.name),
+        Call::Delete { .. } if is_read_before_deletion(key) => commands::get_and_delete(&key.name),
         Call::Delete { .. } | Call::PutIfMissing { .. } | Call::Add(_) | Call::Edit(_) => {
             let update = edit_of(call).expect("these calls are updates");
             commands::action_of(update, &key.name, operation)
@@ -446,6 +445,11 @@ fn action(call: &Call, context: Option<Context>, key: &Key, operation: u64) -> A
             Action::Run(Box::new(Program::of(code, [(name, watched.clone())])))
         }
     }
+}
+
+/// Whether the checks of a key use the value that a deletion found, which `DEL` does not return.
+fn is_read_before_deletion(key: &Key) -> bool {
+    key.usage != Use::Text && key.usage.layout().is_none()
 }
 
 /// The command that does what a call asks, if there is one.
@@ -469,7 +473,7 @@ fn answer_to(Operation { call, key, .. }: &Operation, outcome: Outcome) -> Answe
             .map_or_else(|| answer_of(outcome), Answer::Elements);
     }
     if let (Call::Delete { .. }, Outcome::Pipeline(outcomes)) = (call, &outcome)
-        && key.usage != Use::Text
+        && is_read_before_deletion(key)
     {
         return answer_to_get_and_delete(&outcomes[0], &outcomes[1]);
     }

@@ -35,6 +35,9 @@ pub(crate) enum Kind {
     /// Elements of a large collection that a node is fetching. Only scenarios lose these.
     #[cfg(test)]
     Elements,
+    /// A node's clock reading. Only scenarios lose these.
+    #[cfg(test)]
+    Pulse,
     /// A plain read or write.
     Plain,
     /// A request on its way to a merging step.
@@ -90,6 +93,8 @@ impl Kind {
                 },
             },
             Message::Fence(message) => match &**message {
+                #[cfg(test)]
+                FenceMessage::Pulse(..) if self == Self::Pulse => return true,
                 FenceMessage::Pulse(..) | FenceMessage::Busy(_) | FenceMessage::Late(_) => {
                     return false;
                 }

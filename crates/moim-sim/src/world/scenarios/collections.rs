@@ -5,7 +5,7 @@ use moim_core::object::{JoinResult, Object};
 use moim_core::quorum::Level;
 use moim_node::mutations::Mutation;
 
-use super::{SECOND_US, founded_with, wait};
+use super::{SECOND_US, founded_merging, founded_with, wait};
 use crate::collection::{Change, Layout};
 use crate::history::{Call, Key, Operation, Use};
 use crate::profile::Profile;
@@ -82,7 +82,7 @@ fn a_new_collection_does_not_inherit_the_deadline_of_a_forgotten_one() {
 #[test]
 fn a_write_that_misses_its_nodes_previous_write_does_not_remove_it() {
     let play = |mutation| {
-        let mut world = founded_with(1, Profile::Calm, mutation);
+        let mut world = founded_merging(mutation);
         let (first, _) = world.copies_of(&key(), "k").remove(0);
         ask(&mut world, first, Call::Change(Change::Add(1)), 3);
         // The first owner serves the key, but its own disk rejects the write.
@@ -114,7 +114,7 @@ fn split_before_deadline(world: &mut World, ttl_ms: u64) -> (usize, usize) {
 #[test]
 fn a_write_to_an_expired_collection_also_deletes_the_elements_that_it_has_not_seen() {
     let play = |mutation| {
-        let mut world = founded_with(1, Profile::Calm, mutation);
+        let mut world = founded_merging(mutation);
         let (alone, other) = split_before_deadline(&mut world, 5_000);
         ask(&mut world, alone, Call::Change(Change::Add(2)), 1);
         wait(&mut world, 5 * SECOND_US);

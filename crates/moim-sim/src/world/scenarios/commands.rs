@@ -9,7 +9,7 @@ use moim_node::api::Action;
 use moim_node::mutations::Mutation;
 use moim_node::program::Program;
 
-use super::{SECOND_US, founded_with, wait};
+use super::{SECOND_US, founded_merging, founded_with, wait};
 use crate::history::{Key, Use};
 use crate::profile::Profile;
 use crate::step::text_of;
@@ -68,7 +68,7 @@ fn the_increments_of_both_sides_of_a_split_add_up() {
 #[test]
 fn an_increment_that_misses_its_nodes_previous_increment_adds_to_it() {
     let play = |is_first_write: bool, mutation| {
-        let mut world = founded_with(1, Profile::Calm, mutation);
+        let mut world = founded_merging(mutation);
         let (first, _) = world.copies_of(&key(), "k").remove(0);
         run(&mut world, first, if is_first_write { "set k 1" } else { "incr k" }, 3);
         // The first owner serves the key, but its own disk rejects the write.

@@ -6,11 +6,14 @@ use bytes::Bytes;
 use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{OwnedArguments, split_array};
 use moim_core::NamespaceId;
+use moim_core::quorum::Level;
+use moim_node::Input;
 use moim_node::api::Action;
+use moim_node::membership::Change;
 use moim_node::mutations::Mutation;
+use moim_node::namespace::Namespace;
 use moim_node::options::Options;
 use moim_node::program::Program;
-use moim_node::rule::FenceRule;
 use moim_node::status::{NodeStats, STALLED_MS, TransferReason};
 use moim_node::{Node, Outcome, Request};
 
@@ -37,6 +40,8 @@ pub(super) struct Stage {
     namespace: NamespaceId,
     /// The timeout of the next requests.
     timeout_ms: Option<u32>,
+    /// The level of the next requests, for reads and writes.
+    level: Option<Level>,
     /// The owners of the keys with the tag `{t}`.
     pub(super) nodes: [usize; 3],
 }
@@ -81,11 +86,21 @@ impl Stage {
         let record = world.latest_record().unwrap();
         let owners = record.ring.owners_of(record.partition_of(namespace, b"{t}"), 3);
         let nodes: Vec<_> = owners.map(|owner| world.index_of(owner).unwrap()).collect();
-        Self { world, namespace, timeout_ms: None, nodes: nodes.try_into().unwrap() }
+        Self { world, namespace, timeout_ms: None, level: None, nodes: nodes.try_into().unwrap() }
+    }
+
+    /// Gives the namespace a default of W=1, so that its steps are not fenced. The requests still ask for a majority.
+    fn let_steps_merge(&mut self) {
+        let usual = self.node(0).namespaces().get(self.namespace).unwrap().wanted();
+        let policy = Namespace { w: Level::Count(1), ..usual };
+        self.world.hand(0, Input::ChangeRing(Change::Define(Box::new(policy))));
+        wait(&mut self.world, 2 * SECOND_US);
+        self.level = Some(Level::Quorum);
     }
 
     pub(super) fn send(&mut self, node: usize, key: Bytes, action: Action) -> u64 {
-        let (namespace, r, w, timeout_ms) = (self.namespace, None, None, self.timeout_ms);
+        let (namespace, r, w, timeout_ms) =
+            (self.namespace, self.level, self.level, self.timeout_ms);
         self.world.begin_request(node, Request { namespace, key, action, r, w, timeout_ms })
     }
 
@@ -168,13 +183,16 @@ impl Stage {
 /// Two consumers pop from two lists, of which the cache holds one. Returns the number of jobs that they have received, and
 /// the number that have left the lists.
 fn consume_two_backlogs(
-    namespace: NamespaceId,
+    (namespace, merges): (NamespaceId, bool),
     page_ms: u64,
     mutation: Option<Mutation>,
 ) -> (u64, u64) {
     let mut stage = Stage::new(namespace, |it| {
         (it.cache_bytes, it.mutation) = (50_000, mutation);
     });
+    if merges {
+        stage.let_steps_merge();
+    }
     let ([_, b, c], lists) = (stage.nodes, ["{t}one", "other"]);
     for list in lists {
         stage.fill(b, list);
@@ -197,12 +215,9 @@ fn consume_two_backlogs(
 
 #[test]
 fn every_job_that_leaves_a_backlog_reaches_its_consumer() {
-    let merging = Some(Mutation::Unfenced(FenceRule::Fence));
-    for (namespace, mutation) in
-        [(AVAILABLE, None), (AVAILABLE, merging), (consistent::namespace(), None)]
-    {
+    for namespace in [(AVAILABLE, false), (AVAILABLE, true), (consistent::namespace(), false)] {
         for page_ms in [20, 50, 55, 60, 70, 90, 140, 300] {
-            let (received, popped) = consume_two_backlogs(namespace, page_ms, mutation);
+            let (received, popped) = consume_two_backlogs(namespace, page_ms, None);
             assert_eq!(received, popped, "{namespace:?}, pages of {page_ms} ms");
             assert!(received > 0, "{namespace:?}, pages of {page_ms} ms: no pop succeeded");
         }
@@ -210,7 +225,7 @@ fn every_job_that_leaves_a_backlog_reaches_its_consumer() {
     // One load fits into the timeout, and two in a row do not.
     let loses_jobs = |page_ms| {
         let (received, popped) =
-            consume_two_backlogs(AVAILABLE, page_ms, Some(Mutation::OwnersLoadLate));
+            consume_two_backlogs((AVAILABLE, true), page_ms, Some(Mutation::OwnersLoadLate));
         received < popped
     };
     assert!([55, 50, 60].into_iter().any(loses_jobs), "the scenario loses no job without the rule");

@@ -41,6 +41,11 @@ fn founded_with(seed: u64, profile: Profile, mutation: Option<Mutation>) -> Worl
     founded_from(Settings { profile: Some(profile), mutation, ..Settings::of_seed(seed) })
 }
 
+/// A cluster whose namespaces have W=1. Their steps are not fenced, so a node serves them from the moment that it is cut off.
+fn founded_merging(mutation: Option<Mutation>) -> World {
+    founded_with(1, Profile::Weak, mutation)
+}
+
 fn founded_from(mut settings: Settings) -> World {
     (settings.workload, settings.ring_changes) = (Some(Workload::Usual), Some(false));
     let mut world = World::new(&settings);

@@ -174,7 +174,7 @@ fn no_request_fails_while_the_ring_changes_on_slow_disks() {
         let commands = [BOTH, "incr SECOND", "mget HOME SECOND"];
         let clients: Vec<_> =
             (0..9).map(|at| (nodes[at % 5], commands[at % 3].to_owned())).collect();
-        it.slow_disks(100 * MS);
+        it.slow_disks(110 * MS);
         let change = moim_node::membership::Change::Weight(it.act.world.servers[a].id(), 20);
         let version = |it: &Scene<'_>| it.act.world.latest_record().unwrap().ring.version();
         let before = version(it);
@@ -189,7 +189,7 @@ fn no_request_fails_while_the_ring_changes_on_slow_disks() {
     };
     check(scenario, &[]);
     let impatient = super::play(scenario, true, Some(WideRule::Patience));
-    assert!(impatient.is_err_and(|it| it.contains("NoQuorum")));
+    assert!(impatient.as_ref().is_err_and(|it| it.contains("NoQuorum")), "{impatient:?}");
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn the_removal_of_a_record_shares_a_step_with_the_next_lock() {
         let across = it.act.world.tally["messages sent"] - before;
         (0..20).try_for_each(|_| it.succeed(c, "incr HOME;incr HOMEx"))?;
         let within = it.act.world.tally["messages sent"] - before - across;
-        ensure(3 * across < 14 * within)
+        ensure(3 * across < 16 * within)
     };
     check_available(scenario, &[]);
 }

@@ -16,6 +16,7 @@ use moim_node::membership::Change;
 use moim_node::message::Message;
 use moim_node::mutations::Mutation;
 use moim_node::namespace::{Namespace, WhenFull};
+use moim_node::options::Options;
 use moim_node::rule::WideRule;
 use moim_node::{Outcome, keyspace};
 
@@ -154,6 +155,18 @@ impl Scene<'_> {
     fn succeed(&mut self, node: usize, commands: &str) -> Verdict {
         let look = self.begin(node, commands);
         self.ends_well(look)
+    }
+
+    /// Restarts all nodes with a longer `silence_ms`, so that requests do not go round a node that pauses briefly.
+    fn tolerate_pauses(&mut self) {
+        let options = &mut self.act.world.common.options;
+        (options.silence_ms, options.late_ms) = (10_000, Options::late_ms_for(10_000));
+        for node in self.nodes {
+            self.act.world.crash_now(node, false);
+            self.act.world.start(node);
+        }
+        assert!(self.act.world.run_until(20_000 * MS, World::is_ready));
+        self.wait(4 * NOTICE_US);
     }
 
     /// Goes on in a new namespace.
@@ -383,6 +396,9 @@ fn steps_that_hold_each_others_keys_do_not_deadlock() {
 #[test]
 fn a_waiting_command_runs_before_its_key_is_locked_again() {
     let scenario: Scenario = |it, [a, _, c, d, e]| {
+        it.tolerate_pauses();
+        it.expect(c, "del HOME SECOND", "0")?;
+        it.wait(2 * MOMENT_US);
         it.expect(e, "del SECOND", "0")?;
         it.pause(a, true);
         it.begin(c, BOTH);

@@ -6,7 +6,7 @@ mod sizes;
 
 use moim_node::mutations::Mutation;
 use moim_node::namespace::{Namespace, Slots};
-use moim_node::rule::EvictionRule;
+use moim_node::rule::{EvictionRule, Safeguard};
 
 use super::clients::Flood;
 use super::{Act, MS, Variant, Verdict};
@@ -21,9 +21,8 @@ const LIMIT: u64 = 14_000;
 /// A scenario gets the owners of its cache in order of preference. The cache has one slot.
 type Scenario = fn(&mut Act<'_>, [usize; 3]) -> Verdict;
 
-fn play(scenario: Scenario, without: Option<EvictionRule>) -> Verdict {
-    let (profile, workload, mutation) =
-        (Some(Profile::Calm), Some(Workload::Cache), without.map(Mutation::Evicting));
+fn play(scenario: Scenario, mutation: Option<Mutation>) -> Verdict {
+    let (profile, workload) = (Some(Profile::Calm), Some(Workload::Cache));
     let settings =
         Settings { profile, workload, ring_changes: Some(false), mutation, ..Settings::of_seed(1) };
     let plan = Plan {
@@ -59,8 +58,15 @@ fn play(scenario: Scenario, without: Option<EvictionRule>) -> Verdict {
 fn check(rules: &[EvictionRule], scenario: Scenario) {
     assert_eq!(play(scenario, None), Ok(()));
     for &rule in rules {
-        assert!(play(scenario, Some(rule)).is_err(), "the scenario passes without {rule:?}");
+        let mutation = Mutation::Evicting(rule);
+        assert!(play(scenario, Some(mutation)).is_err(), "the scenario passes without {rule:?}");
     }
+}
+
+#[track_caller]
+fn check_safeguard(safeguard: Safeguard, scenario: Scenario) {
+    assert_eq!(play(scenario, None), Ok(()));
+    assert!(play(scenario, Some(Mutation::Unguarded(safeguard))).is_err(), "{safeguard:?}");
 }
 
 impl Act<'_> {

@@ -3,10 +3,11 @@
 use moim_core::quorum::Level;
 use moim_node::Input;
 use moim_node::exchange::{Answer, Repair};
+use moim_node::membership::Change;
 use moim_node::message::Message;
-use moim_node::rule::EvictionRule as Rule;
+use moim_node::rule::{EvictionRule as Rule, Safeguard};
 
-use super::check;
+use super::{check, check_safeguard};
 use crate::check::Property;
 use crate::check::cached::Call::{Delete, Read, Revise, Set};
 use crate::world::World;
@@ -111,6 +112,52 @@ fn a_write_from_a_slow_clock_survives_an_earlier_eviction() {
         act.evict_at(&[a, b], key, 0);
         act.ask(c, key, Set)?;
         act.expect_hit(a, key)
+    });
+}
+
+/// The silent owner may have served the value, and may have a later change. With a later timestamp the value would replace it.
+#[test]
+fn a_write_that_meets_an_eviction_and_a_silent_owner_becomes_a_deletion() {
+    check_safeguard(Safeguard::EvictedRestamp, |act, [a, b, c]| {
+        let key = act.write_and_freeze(a, Type::Plain)?;
+        act.set_clock_ahead(b);
+        act.evict_at(&[b], key, 0);
+        act.stop(c);
+        act.ask(a, key, Set)?;
+        let is_hit = act.expect_hit(a, key).is_ok();
+        act.start_and_wait(c);
+        if is_hit {
+            return Err((Property::EvictionsOnlyDelete, "the value was restamped".to_owned()));
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_cache_keeps_its_keys_if_its_owners_restart_during_a_ring_change() {
+    check_safeguard(Safeguard::RejoinFirst, |act, [a, b, c]| {
+        act.policy.n = 2.into();
+        act.define()?;
+        act.wait(5_000 * MS);
+        let key = act.write_and_freeze(a, Type::Plain)?;
+        act.policy.n = 3.into();
+        act.world.hand(a, Input::ChangeRing(Change::Define(Box::new(act.policy.clone()))));
+        act.wait(1_000 * MS);
+        act.stop(a);
+        act.stop(b);
+        act.world.network.calm();
+        act.wait(6_000 * MS);
+        // Each owner waits for the other to confirm that its disk is current.
+        act.world.walled_off.insert(b);
+        act.world.start(a);
+        act.wait(600 * MS);
+        act.world.walled_off.insert(c);
+        act.world.start(b);
+        act.wait(600 * MS);
+        act.world.walled_off.clear();
+        assert!(act.world.run_until(60_000 * MS, World::is_ready), "{}", act.world.unready());
+        act.wait(5_000 * MS);
+        act.expect_hit(c, key)
     });
 }
 

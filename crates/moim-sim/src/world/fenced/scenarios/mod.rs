@@ -9,7 +9,7 @@ use moim_core::object::Draft;
 use moim_node::Outcome;
 use moim_node::api::{Action, Expiry};
 use moim_node::mutations::Mutation;
-use moim_node::rule::FenceRule;
+use moim_node::rule::{FenceRule, Safeguard};
 
 use super::{Act, MS, PATIENCE_US, replies};
 use crate::check::Property;
@@ -31,12 +31,12 @@ const MOMENT_US: u64 = 30 * MS;
 /// Returns whether the replies that the scenario judges itself are right.
 type Scenario = fn(&mut Act<'_>, [usize; 5]) -> bool;
 
-fn play(scenario: Scenario, seed: u64, without: Option<FenceRule>) -> Result<(), String> {
+fn play(scenario: Scenario, seed: u64, mutation: Option<Mutation>) -> Result<(), String> {
     let settings = Settings {
         profile: Some(Profile::Calm),
         workload: Some(Workload::Fenced),
         ring_changes: Some(false),
-        mutation: without.map(Mutation::Unfenced),
+        mutation,
         ..Settings::of_seed(seed)
     };
     let plan = Plan {
@@ -71,12 +71,22 @@ fn play(scenario: Scenario, seed: u64, without: Option<FenceRule>) -> Result<(),
 
 #[track_caller]
 fn check(scenario: Scenario, rules: &[FenceRule]) {
+    check_mutations(scenario, &rules.iter().copied().map(Mutation::Unfenced).collect::<Vec<_>>());
+}
+
+#[track_caller]
+fn check_safeguard(scenario: Scenario, safeguard: Safeguard) {
+    check_mutations(scenario, &[Mutation::Unguarded(safeguard)]);
+}
+
+#[track_caller]
+fn check_mutations(scenario: Scenario, mutations: &[Mutation]) {
     for seed in 1..=2 {
         assert_eq!(play(scenario, seed, None), Ok(()), "seed {seed}");
-        for &rule in rules {
+        for &mutation in mutations {
             assert!(
-                play(scenario, seed, Some(rule)).is_err(),
-                "{rule:?} went unnoticed with seed {seed}"
+                play(scenario, seed, Some(mutation)).is_err(),
+                "{mutation:?} went unnoticed with seed {seed}"
             );
         }
     }
@@ -435,6 +445,22 @@ fn a_node_that_the_other_owners_do_not_hear_does_not_read_its_old_copy() {
     check(scenario, &[FenceRule::Consent]);
 }
 
+#[test]
+fn a_node_that_could_not_send_does_not_read_its_old_copy_with_a_fallback() {
+    let scenario: Scenario = |act, [a, b, c, d, e]| {
+        act.wait(3_000 * MS);
+        act.cut(&[(c, a), (c, b), (c, d), (c, e)], Cut::Lose);
+        act.wait(5 * NOTICE_US);
+        act.lose(Kind::Consensus, vec![(a, c), (b, c)]);
+        act.ask(a, Call::Write);
+        act.heal(&[(c, d), (c, e)]);
+        act.wait(NOTICE_US / 2);
+        act.ask(c, Call::GetCounter);
+        true
+    };
+    check_safeguard(scenario, Safeguard::ReportedCuts);
+}
+
 /// Fails the link from the leader to an owner that has an open vote, while the group stays busy.
 fn cut_off_voter(act: &mut Act<'_>, leader: usize, voter: usize) -> bool {
     act.lose(Kind::Chosen, vec![(leader, voter)]);
@@ -453,7 +479,7 @@ fn cut_off_voter(act: &mut Act<'_>, leader: usize, voter: usize) -> bool {
 #[test]
 fn an_owner_behind_a_failed_link_settles_its_vote_without_a_takeover() {
     check(|act, [a, b, ..]| cut_off_voter(act, a, b), &[]);
-    check(|act, [a, _, c, ..]| cut_off_voter(act, a, c), &[]);
+    check_safeguard(|act, [a, _, c, ..]| cut_off_voter(act, a, c), Safeguard::QuietSettling);
 }
 
 #[test]

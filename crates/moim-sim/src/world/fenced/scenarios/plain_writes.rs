@@ -6,10 +6,13 @@ use moim_core::ring::Copies;
 use moim_node::api::{Action, Expiry};
 use moim_node::membership::Change;
 use moim_node::namespace::Namespace;
-use moim_node::rule::FenceRule;
+use moim_node::rule::{FenceRule, Safeguard};
 use moim_node::{Input, Outcome, Request, keyspace};
 
-use super::{Act, Cut, MOMENT_US, MS, NOTICE_US, PATIENCE_US, Scenario, between, check};
+use super::{
+    Act, Cut, Kind, MOMENT_US, MS, NOTICE_US, PATIENCE_US, Scenario, between, check,
+    check_safeguard,
+};
 
 impl Act<'_> {
     /// Starts a plain `SET` of a new key. Returns the request and the key.
@@ -84,10 +87,32 @@ fn a_fallback_does_not_overtake_a_slow_owner_while_another_is_down() {
         act.world.crash_now(b, true);
         act.wait(NOTICE_US);
         act.world.network.slow((a, c), 400 * MS);
-        let set = act.begin_set(a, Level::Quorum);
-        act.copies_at_reply(set) == Some(2)
+        // The delay of each message is random, so one write may be too quick for a fallback.
+        (0..4).all(|_| {
+            let set = act.begin_set(a, Level::Quorum);
+            act.copies_at_reply(set) == Some(2)
+        })
     };
     check(scenario, &[FenceRule::OwnersFirst]);
+}
+
+/// The owners would drop a write whose deadline the coordinator has derived from an old pulse.
+#[test]
+fn a_node_that_resumes_does_not_date_its_writes_by_the_pulses_that_have_waited() {
+    let scenario: Scenario = |act, [a, b, c, d, e]| {
+        let links = between(&[d], &[a, b, c, e]);
+        act.world.servers[d].paused = true;
+        act.wait(NOTICE_US);
+        let filter = act.lose(Kind::Pulse, links);
+        act.wait(3_000 * MS);
+        act.world.servers[d].paused = false;
+        act.world.plan_turn(d);
+        act.wait(MOMENT_US);
+        let is_quick = act.sets_within(d, Level::Quorum, MOMENT_US);
+        act.world.network.unfilter(filter);
+        is_quick
+    };
+    check_safeguard(scenario, Safeguard::CrediblePulses);
 }
 
 #[test]
