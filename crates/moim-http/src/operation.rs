@@ -13,7 +13,7 @@ use moim_core::object::{Collection, Context, Version};
 use moim_core::quorum::Level;
 use moim_node::api::{Action, Expiry, Failure, Found, Intent};
 use moim_node::consistent::Token;
-use moim_node::program::COPIED_BYTES_MAX;
+use moim_node::found::COPIED_BYTES_MAX;
 use moim_node::{Outcome, Request};
 use moim_runtime::context_text;
 

@@ -7,12 +7,11 @@ use std::fmt;
 use std::str::FromStr;
 
 use bytes::Bytes;
+use moim_commands::Expiry;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::merkle::Place;
 use moim_core::object::Draft;
-
-use crate::api::Expiry;
 
 /// The distance between two stamps of a group. A stamp divided by this fits into the 53 bits of a double.
 pub const STAMP_STEP: u64 = 32;
@@ -62,11 +61,11 @@ impl FromStr for Token {
     }
 }
 
-/// An operation that only consistent namespaces have. Others return [`Failure::NotConsistent`](crate::api::Failure).
+/// An operation that only consistent namespaces have. Others return [`Failure::NotConsistent`](crate::failure::Failure).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Writes or deletes the key if a condition holds. Returns [`Outcome::Written`](crate::Outcome), or
-    /// [`Failure::ConditionFailed`](crate::api::Failure).
+    /// [`Failure::ConditionFailed`](crate::failure::Failure).
     WriteIf {
         /// The new value and its expiry, or `None` to delete the key.
         value: Option<(Draft, Expiry)>,
@@ -74,11 +73,11 @@ pub enum Operation {
         condition: Precondition,
     },
     /// Reads the writes of the request's key from the log. Returns [`Outcome::Changes`](crate::Outcome), or
-    /// [`Failure::HistoryGone`](crate::api::Failure).
+    /// [`Failure::HistoryGone`](crate::failure::Failure).
     Changes(Watch),
     /// Reads the keys of the whole group that have changed since this position. With `None`, the result has only the
     /// current position. Returns an [`Objects::Delta`](crate::objects::Objects), or
-    /// [`Failure::HistoryGone`](crate::api::Failure).
+    /// [`Failure::HistoryGone`](crate::failure::Failure).
     Delta(Option<Hlc>),
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use moim_core::clock::Hlc;
 
-use crate::message::OpId;
+use crate::ids::OpId;
 
 /// The most reads in one message.
 pub(crate) const READS_MAX: usize = 256;

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 
-use crate::api::{Action, Now, Request};
+use crate::request::{Action, Request};
+use crate::time::Now;
 
 /// A holder uses a lease for this many milliseconds after it has asked for it.
 pub const LEASE_MS: u64 = 200;

@@ -15,9 +15,9 @@ use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::object::Collection;
 use moim_storage::{Batch, Family, Write};
 
+use crate::fields::list;
 use crate::keyspace;
 use crate::stored::StoredObject;
-use crate::wire::consensus::list;
 
 /// A time after every write.
 pub(crate) const END_OF_TIME: Hlc = Hlc::from_u64(u64::MAX);

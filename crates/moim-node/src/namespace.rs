@@ -12,7 +12,8 @@ use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, Slot};
 
-use crate::membership::ClusterRecord;
+/// In an available namespace, bit commands store a longer string in blocks.
+const WHOLE_BITMAP_BYTES_MAX: u64 = 16 << 10;
 
 /// How concurrent versions are resolved. This is fixed when the namespace is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -305,7 +306,7 @@ impl Namespace {
                 Conflict::Lww => Collections::Allowed,
             },
             whole_bitmap_bytes_max: (self.conflict == Conflict::Lww)
-                .then_some(crate::program::WHOLE_BITMAP_BYTES_MAX),
+                .then_some(WHOLE_BITMAP_BYTES_MAX),
             ..Rules::default()
         }
     }
@@ -519,14 +520,13 @@ impl Namespaces {
         all
     }
 
-    /// The namespaces of a cluster with this record.
-    pub(crate) fn in_record(&self, record: &ClusterRecord) -> Self {
-        let mut all = self.with(&record.namespaces);
-        for (id, policy) in &mut all.by_id {
-            policy.slots = if record.one_slot.contains(id) { Slots::One } else { Slots::ByKey };
+    /// The same namespaces, of which exactly those in `one_slot` have one slot.
+    pub(crate) fn with_one_slot(mut self, one_slot: &BTreeSet<NamespaceId>) -> Self {
+        for (id, policy) in &mut self.by_id {
+            policy.slots = if one_slot.contains(id) { Slots::One } else { Slots::ByKey };
         }
-        all.by_number = by_number(&all.by_id);
-        all
+        self.by_number = by_number(&self.by_id);
+        self
     }
 
     /// The ids of the namespaces with one slot.

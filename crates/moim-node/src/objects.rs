@@ -8,10 +8,10 @@ use moim_core::merkle::Cell;
 use moim_core::object::Object;
 use moim_core::ring::Partition;
 
-use crate::api::Found;
+use crate::found::Found;
 use crate::stored::without_bytes;
 
-/// The chunk or survey that an [`Action::Objects`](crate::api::Action::Objects) reads.
+/// The chunk or survey that an [`Action::Objects`](crate::request::Action::Objects) reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Query {
     /// A chunk of one partition. It contains only keys that start with the request's key.

@@ -1,6 +1,10 @@
 //! The limits and timeouts of a node, each with its unit and its relation to the other settings.
 
-use crate::mutations::Mutation;
+use crate::mutations::{Bugs, Mutation, ProtocolRule};
+
+/// The maximum size of the strings and small collections that one step keeps in memory. For further keys, it only records
+/// that they exist. A node with little memory has a lower limit.
+pub const KEPT_BYTES_MAX: u64 = 128 << 20;
 
 /// The settings of a node. The defaults suit a single data centre, and the simulator uses them too.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,7 +92,7 @@ pub struct Options {
     /// The maximum size of the requests that wait for the elements of large collections, in bytes.
     /// Further ones are rejected as overload.
     pub catch_up_waiting_bytes_max: u64,
-    /// The disk usage above which the server reports [`crate::api::DiskRoom::Low`], in percent. The
+    /// The disk usage above which the server reports [`crate::disk::DiskRoom::Low`], in percent. The
     /// node uses it only in error messages. Must be well below 100, because compactions need room.
     pub disk_used_percent_max: u8,
     /// Whether a joining node checks that its share fits on its disk before it asks to be added.
@@ -201,7 +205,7 @@ impl Options {
 
     /// The most memory that the strings and small collections of one step may take.
     pub(crate) fn kept_bytes_max(&self) -> u64 {
-        self.step_bytes_max.min(crate::program::KEPT_BYTES_MAX)
+        self.step_bytes_max.min(KEPT_BYTES_MAX)
     }
 
     /// The limit beyond which a step omits the value of this key. It never omits a hidden key.
@@ -336,5 +340,24 @@ const _: () = {
 impl Default for Options {
     fn default() -> Self {
         Self::DEFAULT
+    }
+}
+
+impl Options {
+    #[inline]
+    pub(crate) fn bugs(&self) -> Bugs {
+        Bugs(self.mutation)
+    }
+
+    /// Whether a deliberate bug is enabled.
+    #[inline]
+    pub(crate) fn has_bug(&self, bug: Mutation) -> bool {
+        self.bugs().has(bug)
+    }
+
+    /// Whether a rule is in force.
+    #[inline]
+    pub(crate) fn keeps(&self, rule: impl ProtocolRule) -> bool {
+        !self.has_bug(rule.broken())
     }
 }

@@ -10,11 +10,14 @@ use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::merkle::Place;
 use moim_core::ring::Partition;
+use moim_storage::Family;
 
-use crate::api::{ListedPage, ReplicaError};
+use crate::disk::ListedPage;
+use crate::failure::ReplicaError;
 use crate::group::State;
+use crate::ids::OpId;
+use crate::keyspace;
 use crate::membership::MemberInfo;
-use crate::message::OpId;
 
 /// A member counts as lost only when no survivor has been connected to it for this long, in
 /// milliseconds.
@@ -277,5 +280,39 @@ impl fmt::Display for RemovalWait {
             Self::Owner(node, why) => write!(f, "node {node} has not stored the data: {why}"),
             Self::Disk(error) => write!(f, "this node cannot read its data: {error}"),
         }
+    }
+}
+
+impl RawRecords {
+    /// Returns the family of these records, and the prefix that their keys have on disk.
+    pub(crate) fn location(self) -> (Family, &'static [u8]) {
+        match self {
+            Self::Data | Self::Group(_) => (Family::Data, &[]),
+            Self::SetAside => (Family::Meta, keyspace::META_SET_ASIDE),
+            Self::LostWrites(_) => (Family::Meta, keyspace::META_LOST),
+        }
+    }
+
+    pub(crate) fn group(self) -> Option<Place> {
+        match self {
+            Self::Data | Self::SetAside => None,
+            Self::Group(place) => Some(place),
+            Self::LostWrites(group) => group,
+        }
+    }
+}
+
+impl GroupCopy {
+    /// Orders the copies by their progress. Of two copies with the same entries, the intact one is better.
+    pub(crate) fn rank(&self) -> impl Ord + use<> {
+        let ((recoveries, index), is_intact) =
+            (self.applied.progress(), self.damaged_until.is_none());
+        let reached = if is_intact { index } else { (index + u64::from(self.has_accepted)).max(1) };
+        (recoveries, reached, is_intact, index)
+    }
+
+    /// Returns the time up to which the copy has had all writes.
+    pub(crate) fn time(&self) -> Hlc {
+        self.applied.time.max(self.damaged_until.unwrap_or_default())
     }
 }

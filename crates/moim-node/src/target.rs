@@ -6,8 +6,8 @@ use moim_core::merkle::Place;
 use moim_core::ring::Partition;
 use moim_core::{NamespaceId, NodeId};
 
+use crate::ids::OpId;
 use crate::keyspace;
-use crate::message::OpId;
 
 /// The size of the buffers that the keys of one turn share. Each holds about a hundred keys.
 const KEYS_BYTES: usize = 4 << 10;

@@ -9,7 +9,12 @@ pub use moim_commands::expiry::ExpiryCondition;
 pub use moim_commands::strings::Condition;
 use moim_commands::{Held, KeyType, Keys, expiry, strings};
 
-use crate::api::{Expiry, Failure, Outcome};
+pub use crate::failure::UpdateError;
+pub use crate::outcome::Reply;
+use moim_commands::Expiry;
+
+use crate::failure::Failure;
+use crate::outcome::Outcome;
 
 /// A change that depends on the current value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,52 +148,6 @@ fn string_unless_collection(
         Ok(None)
     } else {
         keys.string(key)
-    }
-}
-
-/// The result of an update.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply {
-    /// A number.
-    Integer(i64),
-    /// A value, or none.
-    Value(Option<Bytes>),
-    /// The result of an [`Update::Set`].
-    Set {
-        /// Whether the condition held.
-        applied: bool,
-        /// The previous value.
-        previous: Option<Bytes>,
-    },
-}
-
-/// Why an update cannot be applied to the current value. The texts are those of Redis.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum UpdateError {
-    /// The value or the sum is not a 64-bit integer.
-    #[error("value is not an integer or out of range")]
-    NotAnInteger,
-    /// The sum overflows.
-    #[error("increment or decrement would overflow")]
-    Overflow,
-    /// The value is not a number.
-    #[error("value is not a valid float")]
-    NotAFloat,
-    /// The sum is not finite.
-    #[error("increment would produce NaN or Infinity")]
-    NotFinite,
-}
-
-impl UpdateError {
-    /// Maps the error of a command's function. Any other error means that the update was rejected,
-    /// and the rejection then replaces this outcome.
-    fn of(error: &moim_commands::Reply) -> Self {
-        let text = error.error_text().unwrap_or_default();
-        let is_it = |known: &Self| text.ends_with(known.to_string().as_bytes());
-        [Self::Overflow, Self::NotAFloat, Self::NotFinite]
-            .into_iter()
-            .find(is_it)
-            .unwrap_or(Self::NotAnInteger)
     }
 }
 

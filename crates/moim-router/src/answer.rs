@@ -7,7 +7,7 @@ use moim_core::object::Version;
 use moim_core::object::paged::Allowance;
 use moim_node::Outcome;
 use moim_node::api::{Failure, Found};
-use moim_node::program::outcome_of;
+use moim_node::outcome::outcome_of;
 
 use crate::{LocalNode, Plan, Router, failure};
 

@@ -15,7 +15,8 @@ use moim_commands::{
 use moim_core::NamespaceId;
 use moim_node::api::Action;
 use moim_node::namespace::Namespace;
-use moim_node::program::{Program, Watched, outcome_of};
+use moim_node::outcome::outcome_of;
+use moim_node::program::{Program, Watched};
 use moim_node::{Outcome, Request};
 
 use crate::answer::Shape;

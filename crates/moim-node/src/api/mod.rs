@@ -1,75 +1,26 @@
 //! The node's interface: the inputs that it takes, the effects that it returns, and the client
 //! requests and outcomes that they carry.
 
-mod failure;
 mod node_api;
-mod outcome;
-mod request;
-
-use std::fmt;
 
 use bytes::Bytes;
 pub use moim_commands::Expiry;
 use moim_core::{NamespaceId, NodeId};
 use moim_storage::{Batch, Family};
 
-pub use self::failure::{Failure, Intent, NotReady, Queue, ReplicaError};
 pub use self::node_api::NodeApi;
-pub use self::outcome::{
-    CountsPage, Found, HeatAnswer, Inspection, KeysPage, Outcome, PartitionValues, ReplicaCopy,
-};
-pub use self::request::{Action, Request};
 use crate::consistent::Token;
+pub use crate::disk::{DiskRoom, ListedPage};
+pub use crate::failure::{Failure, Intent, NotReady, Queue, ReplicaError};
+pub use crate::found::Found;
+pub use crate::ids::{BatchId, ReadId, RequestId};
 use crate::membership::{Change, ClusterRecord, Hello, Settings};
 use crate::message::Message;
+pub use crate::outcome::{CountsPage, Inspection, KeysPage, Outcome, PartitionValues, ReplicaCopy};
+pub use crate::request::{Action, Request};
+pub use crate::status::heat::HeatAnswer;
 use crate::status::heat::Usage;
-
-/// The time of a turn, supplied by the server or the simulator.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Now {
-    /// Milliseconds on a monotonic clock with an arbitrary zero. Used for deadlines.
-    pub mono_ms: u64,
-    /// Unix milliseconds by the machine's clock, which may jump. Used for timestamps and expiry.
-    pub wall_ms: u64,
-}
-
-/// Identifies a client request. The server chooses the id, and the node returns it in
-/// [`Effect::Reply`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RequestId(pub u64);
-
-/// The sequence number of a batch that a node sends to its disk, starting at 1.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct BatchId(pub u64);
-
-/// Identifies a disk read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ReadId(pub u64);
-
-/// How much room the disk has. The server reports every change. Reads continue in all states.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum DiskRoom {
-    /// The disk has enough room.
-    #[default]
-    Enough,
-    /// The free space is below the reserve for compactions, so this replica rejects new values
-    /// ([`ReplicaError::DiskFull`]). The node still stores deletions and its own records, and still
-    /// coordinates writes to other replicas.
-    Low,
-    /// A batch did not fit. It is kept and retried, and nothing is acknowledged meanwhile. The node
-    /// cannot even persist its clock bound, so other nodes coordinate its writes.
-    Exhausted,
-}
-
-impl fmt::Display for DiskRoom {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Enough => "enough",
-            Self::Low => "low",
-            Self::Exhausted => "exhausted",
-        })
-    }
-}
+pub use crate::time::Now;
 
 /// An event that has happened since the last turn.
 #[derive(Debug)]
@@ -128,15 +79,6 @@ pub enum Input {
     Evict(NamespaceId, Bytes, u32),
     /// The server is stopping. The node rejects new requests and finishes those in progress.
     Stop,
-}
-
-/// A page of entries that was read from one family on disk.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ListedPage {
-    /// Persisted keys and their values.
-    pub entries: Vec<(Bytes, Bytes)>,
-    /// Whether more entries may follow.
-    pub more: bool,
 }
 
 /// Inputs, effects and messages are moved between lists several times, and on a busy node most of

@@ -12,10 +12,11 @@ use moim_core::merkle::Place;
 use moim_storage::{Family, Write};
 
 use crate::api::BatchId;
+use crate::fields::{option, put_option};
 use crate::group::{Ballot, Entry, State};
 use crate::keyspace;
 use crate::store::Store;
-use crate::wire::consensus::{ballot, index, option, put_ballot, put_option};
+use crate::wire::consensus::{ballot, index, put_ballot};
 
 const FORMAT: u8 = 1;
 

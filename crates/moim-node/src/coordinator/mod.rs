@@ -17,8 +17,8 @@ use moim_core::object::Collection;
 
 use crate::api::ReplicaError;
 use crate::delivery::Delivery;
-use crate::locks::WideMessage;
 use crate::message::OpId;
+use crate::message::wide::WideMessage;
 use crate::quorums::{Quorums, Referral, WideEvent};
 use crate::slot::Slots;
 use crate::turn::Turn;

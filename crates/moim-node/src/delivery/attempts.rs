@@ -12,14 +12,11 @@ use moim_core::quorum::Level;
 use super::{Delivery, Operation};
 use crate::admitted::{AdmittedRequest, unavailable};
 use crate::api::{Failure, Intent, Outcome, ReplicaError, Request};
-use crate::fenced::{Answer, Attempt, Call, CallBody, Doubt, FenceMessage};
 use crate::group::RequestKey;
 use crate::message::OpId;
+use crate::message::fence::{Answer, Attempt, Call, CallBody, Doubt, FenceMessage};
 use crate::owners::{Owners, majority};
-use crate::quorums::Quorums;
-use crate::quorums::Referral;
-use crate::quorums::is_witness;
-use crate::quorums::{Job, Origin};
+use crate::quorums::{Job, Origin, Quorums, Referral, is_witness};
 use crate::rule::FenceRule;
 use crate::turn::{Timer, Turn};
 

@@ -9,11 +9,10 @@ use crate::admitted::unavailable;
 use crate::api::{
     Action, Failure, Intent, NotReady, Outcome, Queue, ReplicaError, Request, RequestId,
 };
-use crate::fenced::Admitted;
+use crate::fence_tasks::Admitted;
 use crate::namespace::PAIR_BYTES_MAX;
 use crate::program::Program;
-use crate::quorums::check_limit;
-use crate::quorums::{Job, Origin, QueueId, Referral};
+use crate::quorums::{Job, Origin, QueueId, Referral, check_limit};
 use crate::rule::FenceRule;
 use crate::slot::{Task, use_majority};
 use crate::target::Target;

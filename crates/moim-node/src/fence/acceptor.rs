@@ -12,9 +12,8 @@ use super::partition::FencedPartition;
 use super::settling::Settling;
 use super::{Context, Fence};
 use crate::api::{BatchId, DiskRoom, ReplicaError};
-use crate::fenced::{
-    Accept, Entry, FenceTask, GroupMessage, Promise, ReplicaJob, RoundId, StepWrite, VoteRef,
-};
+use crate::fence_tasks::{FenceTask, ReplicaJob, VoteRef};
+use crate::message::fence::{Accept, Entry, GroupMessage, Promise, RoundId, StepWrite};
 use crate::rule::FenceRule;
 use crate::turn::{NOTHING, Turn};
 

@@ -10,9 +10,10 @@ use moim_core::merkle::Place;
 use super::partition::FencedPartition;
 use super::{Context, Fence};
 use crate::api::{DiskRoom, Failure, Intent, NotReady, Outcome, Queue, ReplicaError};
-use crate::fenced::{Admitted, Answer, Attempt, Call, CallBody, FenceMessage, FenceTask, Ticket};
+use crate::fence_tasks::{Admitted, FenceTask, Ticket};
 use crate::group::RequestKey;
 use crate::message::OpId;
+use crate::message::fence::{Answer, Attempt, Call, CallBody, FenceMessage};
 use crate::rule::FenceRule;
 use crate::turn::Turn;
 
@@ -233,7 +234,7 @@ impl FencedPartition {
         // The rest of the grace is for storing the step and for the answer.
         let overtime_ms =
             if request.has_grace() { turn.options.request_timeout_ms / 4 * 3 } else { 0 };
-        let is_patient = request.is_patient(turn) && !checks_expiry;
+        let is_patient = request.is_patient(&turn.options) && !checks_expiry;
         request.timeout_ms = Some(left_ms.saturating_add(turn.queued_ms));
         let (place, ballot, is_retry) = (self.place, lead.ballot(), attempt.doubt.is_some());
         let ticket = Ticket {

@@ -11,9 +11,9 @@ use super::Fence;
 use super::acceptor::Vote;
 use super::ownership::Ownership;
 use super::partition::FencedPartition;
-use crate::fenced::{Entry, RoundId};
 use crate::group::Ballot;
 use crate::keyspace::{self, META_FENCE_LOST, META_FENCE_PROMISE, META_FENCE_VOTE};
+use crate::message::fence::{Entry, RoundId};
 use crate::turn::Turn;
 use crate::wire::{consensus, fence};
 

@@ -12,7 +12,7 @@ use moim_core::merkle::Place;
 use super::partition::FencedPartition;
 use super::{Context, Fence};
 use crate::api::ReplicaError;
-use crate::fenced::FenceTask;
+use crate::fence_tasks::FenceTask;
 use crate::message::{Message, ReadPart, ReadResult};
 use crate::rule::FenceRule;
 use crate::target::{Asker, Target};

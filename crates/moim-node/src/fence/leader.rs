@@ -14,11 +14,12 @@ use super::recall::Retries;
 use super::settling::NOTICE_MS;
 use super::{Context, Fence};
 use crate::api::{BatchId, Failure, Intent, NotReady, Outcome, ReplicaError};
-use crate::fenced::{
-    Accept, Answer, Attempt, Entry, FenceTask, GroupMessage, Promise, Proposal, RoundId, StepWrite,
-};
+use crate::fence_tasks::{FenceTask, Proposal};
 use crate::group::{Ballot, RequestKey};
 use crate::message::OpId;
+use crate::message::fence::{
+    Accept, Answer, Attempt, Entry, GroupMessage, Promise, RoundId, StepWrite,
+};
 use crate::owners::Owners;
 use crate::rule::FenceRule;
 use crate::turn::{NOTHING, Turn};

@@ -47,7 +47,7 @@ use moim_core::merkle::Place;
 pub(crate) use self::attempts::Caller;
 use self::ownership::Ownership;
 use self::partition::FencedPartition;
-use crate::fenced::{GroupMessage, RoundId};
+use crate::message::fence::{GroupMessage, RoundId};
 use crate::turn::{Timer, Turn};
 
 /// The interval at which partitions that wait for something are looked at, in milliseconds.

@@ -12,9 +12,9 @@ use super::leader::Lead;
 use super::recall::Memory;
 use super::stragglers::Stragglers;
 use crate::api::{BatchId, Failure, Intent, ReplicaError};
-use crate::fenced::{FenceMessage, GroupMessage, RoundId};
 use crate::group::Ballot;
 use crate::message::Message;
+use crate::message::fence::{FenceMessage, GroupMessage, RoundId};
 use crate::owners::{OwnerSets, Owners, majority};
 use crate::turn::{NOTHING, Turn};
 

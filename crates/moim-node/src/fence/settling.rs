@@ -7,7 +7,7 @@ use moim_core::NodeId;
 
 use super::partition::{FencedPartition, envelope};
 use super::{Context, Shared};
-use crate::fenced::{FenceMessage, GroupMessage, RoundId};
+use crate::message::fence::{FenceMessage, GroupMessage, RoundId};
 use crate::owners::Owners;
 use crate::rule::FenceRule;
 use crate::rule::Safeguard;

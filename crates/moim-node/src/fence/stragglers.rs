@@ -4,7 +4,7 @@ use moim_core::NodeId;
 use moim_core::clock::Hlc;
 
 use super::partition::FencedPartition;
-use crate::fenced::{RoundId, StepWrite};
+use crate::message::fence::{RoundId, StepWrite};
 use crate::owners::Owners;
 use crate::turn::{Task, Turn};
 

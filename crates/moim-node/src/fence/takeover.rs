@@ -7,8 +7,8 @@ use moim_core::NodeId;
 use super::Context;
 use super::leader::{Lead, Phase};
 use super::partition::{FencedPartition, Voters};
-use crate::fenced::{Entry, Promise, RoundId};
 use crate::group::Ballot;
+use crate::message::fence::{Entry, Promise, RoundId};
 use crate::rule::FenceRule;
 use crate::turn::Turn;
 

@@ -11,8 +11,10 @@ use moim_core::merkle::Place;
 
 pub use entry::{Contents, Entry, LoggedChange, LoggedKind, RowWrite, State};
 
-use crate::api::{Failure, Outcome, Request};
-use crate::message::OpId;
+use crate::failure::Failure;
+use crate::ids::OpId;
+use crate::outcome::Outcome;
+use crate::request::Request;
 
 /// Identifies one attempt to lead a group. Ballots are ordered by their fields, so each new cluster record outranks all
 /// earlier ballots.

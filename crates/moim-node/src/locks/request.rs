@@ -1,7 +1,7 @@
 //! The requests about a slot's lock table, their replies, and their encoding as programs.
 
 use bytes::{BufMut, Bytes};
-use moim_commands::program::{Access, Code, ProgramResult};
+use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{KeySet, Keys, OwnedArguments};
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
@@ -11,13 +11,8 @@ use moim_core::ring::Slot;
 
 use super::{KeyWrite, Lock, SlotWrites, key_with_id, table_key};
 use crate::api::Outcome;
-use crate::program::Program;
-use crate::wire::consensus::{flag, list, option, put_option};
-use crate::wire::wide::{put_list, time};
-
-/// The names of the command that carries a request. No client can send them.
-const READS: &[u8] = b"\0read locks";
-const WRITES: &[u8] = b"\0write locks";
+use crate::fields::{flag, list, option, put_list, put_option, time};
+use crate::program::{LOCK_READS, LOCK_WRITES, Program};
 
 /// The first byte of a reply. It is that of a bulk string, so that the reply is not mistaken for another result.
 const REPLY_TAG: u8 = b'$';
@@ -65,17 +60,6 @@ impl Verb {
 /// Whether a record is stored in a key of its own, instead of in its step's entry.
 pub(super) fn needs_key(record: &[u8]) -> bool {
     record.len() > INLINE_RECORD_BYTES_MAX
-}
-
-/// Returns how a program uses its keys, if it carries a lock request.
-#[inline]
-pub(crate) fn access_of(code: &Code) -> Option<Access> {
-    let [command] = &code.commands[..] else { return None };
-    match command.borrow().get(0) {
-        READS => Some(Access::Read),
-        WRITES => Some(Access::Update),
-        _ => None,
-    }
 }
 
 /// Returns the order in which waiting requests run again: ordinary requests first, and then the oldest wide step.
@@ -127,7 +111,11 @@ impl LockRequest {
             verb => matches!(verb, Verb::Close { .. } | Verb::Forget { has_key: true }),
         };
         keys.extend(uses_record.then(|| self.record_key()));
-        let name = if matches!(self.verb, Verb::Wait | Verb::Read { .. }) { READS } else { WRITES };
+        let name = if matches!(self.verb, Verb::Wait | Verb::Read { .. }) {
+            LOCK_READS
+        } else {
+            LOCK_WRITES
+        };
         Program::new(keys, Code::single(OwnedArguments::of(&[name, &self.encode()])), Vec::new())
     }
 

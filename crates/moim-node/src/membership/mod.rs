@@ -18,7 +18,6 @@
 
 mod backups;
 mod duplicate;
-mod founding;
 mod level;
 mod libraries;
 mod lineage;
@@ -29,7 +28,6 @@ mod users;
 
 pub use backups::{BACKUP_ID_BYTES_MAX, BackupChange, Backups, RestoreMark};
 pub use duplicate::Duplicate;
-pub use founding::{Founding, FoundingStep};
 pub use level::FeatureLevel;
 pub use libraries::{LIBRARIES_BYTES_MAX, Libraries};
 pub use lineage::recoveries;
@@ -46,6 +44,9 @@ use moim_core::ring::{Member, Partition, Ring};
 use moim_core::{NamespaceId, NodeId};
 
 use crate::namespace::{Namespace, NamespaceEntry, only_slot};
+
+/// A cluster with more nodes than this is *large*.
+pub(crate) const SMALL_CLUSTER_NODES_MAX: usize = 8;
 
 /// The version of the peer protocol. Peers with another major version (the upper byte) are refused.
 pub const PROTOCOL: u16 = 0x0108;

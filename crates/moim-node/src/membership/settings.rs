@@ -8,6 +8,7 @@ use std::fmt;
 
 use moim_core::ring::PartitionCount;
 
+use super::ClusterRecord;
 use crate::namespace::{Namespace, Namespaces, Slots};
 
 /// The `[cluster]` settings of a node.
@@ -133,6 +134,13 @@ fn policy_values(policy: &Namespace) -> Vec<(&'static str, String)> {
         ("max_bytes", policy.max_bytes.unwrap_or(0).to_string()),
         ("when_full", policy.when_full.to_string()),
     ]
+}
+
+impl Namespaces {
+    /// The namespaces of a cluster with this record.
+    pub(crate) fn in_record(&self, record: &ClusterRecord) -> Self {
+        self.with(&record.namespaces).with_one_slot(&record.one_slot)
+    }
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use moim_core::NodeId;
 use moim_core::ring::{Copies, Partition};
 
 use super::ClusterRecord;
-use crate::peers::SMALL_CLUSTER_NODES_MAX;
+use crate::membership::SMALL_CLUSTER_NODES_MAX;
 
 impl ClusterRecord {
     /// Turns the start of a partition's preference list into the order in which its owners lead.

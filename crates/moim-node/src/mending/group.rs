@@ -30,21 +30,6 @@ use crate::rows::StoredRows;
 use crate::stored::StoredObject;
 use crate::turn::{Turn, field_deadline_ms, key_deadline_ms};
 
-impl GroupCopy {
-    /// Orders the copies by their progress. Of two copies with the same entries, the intact one is better.
-    fn rank(&self) -> impl Ord + use<> {
-        let ((recoveries, index), is_intact) =
-            (self.applied.progress(), self.damaged_until.is_none());
-        let reached = if is_intact { index } else { (index + u64::from(self.has_accepted)).max(1) };
-        (recoveries, reached, is_intact, index)
-    }
-
-    /// Returns the time up to which the copy has had all writes.
-    fn time(&self) -> Hlc {
-        self.applied.time.max(self.damaged_until.unwrap_or_default())
-    }
-}
-
 /// A position in the keys of one owner.
 #[derive(Debug)]
 struct Cursor {

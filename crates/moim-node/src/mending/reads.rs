@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::merkle::Place;
-use moim_storage::Family;
 
 use super::ANSWER_MS;
 use crate::api::{Effect, ListedPage, ReadId};
@@ -23,25 +22,6 @@ const RECORD_BYTES: u64 = 256;
 /// Returns the key at which the chunk after this one starts.
 pub(super) fn next_key(chunk: &ListedPage) -> Option<Bytes> {
     chunk.entries.last().filter(|_| chunk.more).map(|(key, _)| keyspace::after(key))
-}
-
-impl RawRecords {
-    /// Returns the family of these records, and the prefix that their keys have on disk.
-    fn location(self) -> (Family, &'static [u8]) {
-        match self {
-            Self::Data | Self::Group(_) => (Family::Data, &[]),
-            Self::SetAside => (Family::Meta, keyspace::META_SET_ASIDE),
-            Self::LostWrites(_) => (Family::Meta, keyspace::META_LOST),
-        }
-    }
-
-    pub(super) fn group(self) -> Option<Place> {
-        match self {
-            Self::Data | Self::SetAside => None,
-            Self::Group(place) => Some(place),
-            Self::LostWrites(group) => group,
-        }
-    }
 }
 
 /// Reads that run in parallel.

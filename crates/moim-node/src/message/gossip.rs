@@ -9,7 +9,7 @@
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 
-use crate::api::BatchId;
+use crate::ids::BatchId;
 use crate::membership::MemberInfo;
 
 /// A member's heartbeat: a generation, and a counter within that generation.

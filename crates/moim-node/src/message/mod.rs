@@ -5,9 +5,11 @@
 //! harmless because replicas join objects, and a reply with an unknown id is dropped.
 
 mod catch_up;
+pub mod fence;
 pub mod gossip;
 mod membership;
 mod overview;
+pub mod wide;
 
 use bytes::Bytes;
 use moim_core::clock::Hlc;
@@ -17,15 +19,13 @@ pub use self::catch_up::{CatchUpMessage, ChunkRequest, ElementChunk, LoadRequest
 pub use self::membership::{MembershipMessage, Vote};
 pub(crate) use self::overview::clamp_limit;
 pub use self::overview::{KeyEntries, OverviewMessage, ValueSums};
-use crate::api::{Outcome, ReplicaError, Request};
 use crate::exchange::{Answer, ExchangeQuestion, Terms};
-use crate::fenced::{FenceMessage, GroupMessage};
+use crate::failure::ReplicaError;
+pub use crate::ids::OpId;
+use crate::message::fence::{FenceMessage, GroupMessage};
 use crate::message::gossip::GossipEntry;
-
-/// Identifies an operation on the node that sends a request. Ids start at a random value in each
-/// run, so that replies meant for an earlier run match nothing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct OpId(pub u64);
+use crate::outcome::Outcome;
+use crate::request::Request;
 
 /// A write that an owner in another data centre passes on to the other owners there.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use moim_core::merkle::{Cell, Slice};
 use moim_core::ring::Partition;
 
 use super::OpId;
-use crate::api::ReplicaError;
+use crate::failure::ReplicaError;
 use crate::objects;
 use crate::status::heat::HeatReport;
 

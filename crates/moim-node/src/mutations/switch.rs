@@ -1,12 +1,11 @@
 //! Tells the node's code whether a deliberate bug is enabled.
 
 use super::Mutation;
-use crate::options::Options;
 use crate::rule::{EvictionRule, FenceRule, LeaseRule, Rule, Safeguard, WideRule};
 
-/// A copy of [`Options::mutation`], for the types that have no access to the options.
+/// A copy of [`Options::mutation`](crate::options::Options::mutation), for the types that have no access to the options.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Bugs(Option<Mutation>);
+pub(crate) struct Bugs(pub(crate) Option<Mutation>);
 
 impl Bugs {
     #[inline]
@@ -18,25 +17,6 @@ impl Bugs {
     #[inline]
     pub(crate) fn enabled(self) -> Option<Mutation> {
         self.0.filter(|_| cfg!(any(test, debug_assertions, feature = "mutations")))
-    }
-}
-
-impl Options {
-    #[inline]
-    pub(crate) fn bugs(&self) -> Bugs {
-        Bugs(self.mutation)
-    }
-
-    /// Whether a deliberate bug is enabled.
-    #[inline]
-    pub(crate) fn has_bug(&self, bug: Mutation) -> bool {
-        self.bugs().has(bug)
-    }
-
-    /// Whether a rule is in force.
-    #[inline]
-    pub(crate) fn keeps(&self, rule: impl ProtocolRule) -> bool {
-        !self.has_bug(rule.broken())
     }
 }
 

@@ -4,7 +4,8 @@ use moim_core::NodeId;
 
 use super::Node;
 use crate::fence::Caller;
-use crate::fenced::{Answer, Call, CallBody, FenceMessage, FenceTask};
+use crate::fence_tasks::FenceTask;
+use crate::message::fence::{Answer, Call, CallBody, FenceMessage};
 
 impl Node {
     pub(super) fn on_fence(&mut self, from: NodeId, message: FenceMessage) {
@@ -25,7 +26,7 @@ impl Node {
             FenceMessage::Group(place, round, message) => {
                 self.fence.on_message(from, place, round, message, turn);
             }
-            FenceMessage::Wide(crate::locks::WideMessage::Locked(reply)) => {
+            FenceMessage::Wide(crate::message::wide::WideMessage::Locked(reply)) => {
                 self.coordinator.quorums_mut().note_locked(&reply);
                 self.on_message(from, *reply);
             }

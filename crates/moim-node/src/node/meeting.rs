@@ -7,16 +7,15 @@ use moim_storage::{Family, Write};
 
 use super::Node;
 use crate::api::Effect;
-use crate::keyspace;
+use crate::founding::FoundingStep;
 use crate::membership::{
-    ClusterRecord, FeatureLevel, FoundingStep, Hello, HelloRejection, MemberInfo, PROTOCOL,
-    PROTOCOL_MIN,
+    ClusterRecord, FeatureLevel, Hello, HelloRejection, MemberInfo, PROTOCOL, PROTOCOL_MIN,
 };
 use crate::message::{MembershipMessage, Message};
 use crate::rule::Safeguard;
 use crate::stability::Stability;
 use crate::turn::{KeptRecord, Timer, Turn};
-use crate::wire;
+use crate::{keyspace, wire};
 
 impl Node {
     pub(crate) fn on_peer_up(&mut self, hello: &Hello) {

@@ -12,15 +12,14 @@ use moim_storage::{Family, Write};
 
 use super::Node;
 use crate::api::{Effect, ReplicaError};
-use crate::fenced::FenceMessage;
-use crate::keyspace;
 use crate::membership::{Change, ClusterRecord};
+use crate::message::fence::FenceMessage;
 use crate::message::{Message, OverviewMessage, Vote};
 use crate::mutations::Mutation;
 use crate::placement::OwnershipChange;
 use crate::ring_change::{PendingWork, RingChange};
 use crate::turn::KeptRecord;
-use crate::wire;
+use crate::{keyspace, wire};
 
 /// The most requests from peers with a later record that are kept until that record arrives.
 const EARLY_MAX: usize = 4_096;

@@ -13,7 +13,9 @@
 //! Only mending stages a new volume for a group, while that group is closed.
 
 #[cfg(test)]
-pub(crate) mod tests;
+pub(crate) mod fixture;
+#[cfg(test)]
+mod tests;
 mod unsynced;
 
 use std::collections::{BTreeMap, BTreeSet};

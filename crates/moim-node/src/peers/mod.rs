@@ -24,12 +24,9 @@ use smallvec::SmallVec;
 pub(crate) use self::lateness::{Lateness, LongestDelay, Probe, Witness};
 use self::pings::Pings;
 pub(crate) use self::rotation::Rotation;
-use crate::membership::{Hello, MemberInfo};
+use crate::membership::{Hello, MemberInfo, SMALL_CLUSTER_NODES_MAX};
 use crate::options::Options;
 use crate::status::PeerState;
-
-/// A cluster with more nodes than this is *large*.
-pub(crate) const SMALL_CLUSTER_NODES_MAX: usize = 8;
 
 /// The interval at which a cluster record is resent to a peer that has not adopted it, in
 /// milliseconds.

@@ -10,7 +10,8 @@ use moim_core::{NamespaceId, NodeId};
 
 pub use subscriptions::{Limit, PATTERN_UNITS_MAX, Subscriptions};
 
-use crate::api::{Failure, RequestId};
+use crate::failure::Failure;
+use crate::ids::RequestId;
 
 /// The most bytes of names in a [`Survey`] or in its result.
 pub const SURVEY_BYTES_MAX: usize = 16 << 20;

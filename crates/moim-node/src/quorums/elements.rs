@@ -15,8 +15,8 @@ use super::write::WriteOp;
 use super::{Job, Operation, Origin, Quorums};
 use crate::admitted::AdmittedRequest;
 use crate::api::ReplicaError;
+use crate::found::COPIED_BYTES_MAX;
 use crate::message::{OpId, ReadPart};
-use crate::program::COPIED_BYTES_MAX;
 use crate::stored::StoredObject;
 use crate::turn::{Task, Timer, Turn};
 

@@ -10,7 +10,7 @@ use moim_commands::events::{Class, Notifier, events_of_set};
 
 use super::Quorums;
 use crate::api::{Action, Effect, Expiry, Outcome, Request, RequestId};
-use crate::program::detach_publications;
+use crate::outcome::detach_publications;
 use crate::pubsub::Publication;
 use crate::quorums::Referral;
 use crate::turn::{Task, Turn};

@@ -3,7 +3,8 @@
 use super::Replica;
 use super::atomic_write::{Sender, Writes};
 use crate::api::ReplicaError;
-use crate::fenced::{FenceTask, ReplicaJob, StepWrite};
+use crate::fence_tasks::{FenceTask, ReplicaJob};
+use crate::message::fence::StepWrite;
 use crate::message::{OpId, WriteResult};
 use crate::turn::{Purpose, Turn};
 

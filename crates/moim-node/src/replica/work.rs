@@ -12,7 +12,7 @@ use crate::api::{BatchId, Effect, ReadId, ReplicaError};
 use crate::exchange::Answer;
 use crate::keyspace;
 use crate::limits::tombstone;
-use crate::locks::marked;
+use crate::message::wide::marked;
 use crate::message::{ChunkRequest, Message, ReadPart, ReadResult, WriteResult};
 use crate::store::CacheLookup;
 use crate::stored::StoredObject;

@@ -16,11 +16,9 @@ use super::{Slots, wake};
 use crate::admitted::AdmittedRequest;
 use crate::api::{Failure, Outcome};
 use crate::locks::{self, Host, LockRequest, Table};
-use crate::program::runner::{Edits, Run, Runner};
-use crate::quorums::Origin;
-use crate::quorums::QueueId;
-use crate::quorums::Quorums;
+use crate::quorums::{Origin, QueueId, Quorums};
 use crate::rule::WideRule;
+use crate::runner::{Edits, Run, Runner};
 use crate::turn::Turn;
 
 /// A step's state concerning locks.

@@ -16,7 +16,7 @@ use moim_core::object::{Collection, Header};
 use super::Budget;
 use super::step::{Part, Step, Stop};
 use super::waiter::Waiter;
-use crate::program::runner::outcome_of_miss;
+use crate::runner::outcome_of_miss;
 use crate::stored::StoredObject;
 use crate::turn::{Turn, field_deadline_ms};
 use crate::wanted::PREFETCHED_BYTES_MAX;

@@ -6,8 +6,8 @@ use std::fmt;
 use moim_core::{NamespaceId, NodeId};
 
 use super::{MovePlan, STALLED_MS};
-use crate::api::HeatAnswer;
 use crate::membership::MemberInfo;
+use crate::status::heat::HeatAnswer;
 
 /// The most nodes that one message lists.
 const LISTED_MAX: usize = 5;

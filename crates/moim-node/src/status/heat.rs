@@ -4,6 +4,8 @@ use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::ring::Partition;
 
+use crate::failure::ReplicaError;
+
 /// The most keys in a report.
 pub(crate) const KEYS_MAX: usize = 32;
 
@@ -89,3 +91,6 @@ pub struct Fitness {
     /// The estimated number of keys that it holds in each non-empty namespace.
     pub keys: Vec<(NamespaceId, u64)>,
 }
+
+/// A member's load report, or the reason why it is missing.
+pub type HeatAnswer = Result<Box<HeatReport>, ReplicaError>;

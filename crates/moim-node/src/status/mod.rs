@@ -10,7 +10,7 @@ use moim_core::clock::Hlc;
 use moim_core::{NamespaceId, NodeId};
 
 pub use self::availability::{CopyCounts, Outage};
-use crate::api::BatchId;
+use crate::ids::BatchId;
 use crate::membership::{FeatureLevel, MemberInfo};
 use crate::options::Options;
 

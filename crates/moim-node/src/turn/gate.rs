@@ -10,14 +10,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::{BatchId, Effect, ReplicaError};
-use crate::fenced::FenceMessage;
-use crate::message::{MembershipMessage, Message, ReadResult, WriteResult};
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 
 use super::{Task, Turn};
+use crate::api::{BatchId, Effect, ReplicaError};
 use crate::membership::ClusterRecord;
+use crate::message::fence::FenceMessage;
+use crate::message::{MembershipMessage, Message, ReadResult, WriteResult};
 
 /// A cluster record that must be durable before the node adopts it.
 #[derive(Debug)]

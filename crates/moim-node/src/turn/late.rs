@@ -15,8 +15,8 @@ use moim_core::quorum::Level;
 use moim_core::{NamespaceId, NodeId};
 
 use super::{Timer, Turn};
-use crate::fenced::{FenceMessage, LateMessage};
 use crate::message::Message;
+use crate::message::fence::{FenceMessage, LateMessage};
 use crate::owners::OwnerSets;
 use crate::peers::{LongestDelay, Probe, Witness};
 use crate::rule::Safeguard;

@@ -4,8 +4,8 @@ use moim_core::NodeId;
 use moim_core::object::{Collection, Location};
 
 use super::Turn;
-use crate::fenced::FenceMessage;
-use crate::locks::WideMessage;
+use crate::message::fence::FenceMessage;
+use crate::message::wide::WideMessage;
 use crate::target::Target;
 
 impl Turn {

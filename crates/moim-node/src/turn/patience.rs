@@ -18,17 +18,6 @@ pub(crate) const PATIENCE_MS_MAX: u64 = 60_000;
 /// The leader returns a waiting request after this many milliseconds, or after a quarter of the default timeout.
 const PARKED_MS: u32 = 200;
 
-impl Request {
-    /// Whether the deadline may move. A timeout that the client has set is exact. A plain read or write waits in a lock
-    /// request with twice its own timeout.
-    pub(crate) fn is_patient(&self, turn: &Turn) -> bool {
-        self.timeout_ms.is_none_or(|it| {
-            it / 2 == turn.options.request_timeout_ms
-                && self.action.programs().iter().any(Program::is_lock_request)
-        })
-    }
-}
-
 impl AdmittedRequest {
     /// Moves the deadline of a request that a leader has returned, unless this node has stalled far beyond it.
     pub(crate) fn wait_longer(&mut self, request: &Request, turn: &Turn) {

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use moim_core::NodeId;
 
 use super::Turn;
-use crate::fenced::{ClockReading, FenceMessage};
 use crate::message::Message;
+use crate::message::fence::{ClockReading, FenceMessage};
 use crate::peers::Rotation;
 use crate::rule::FenceRule;
 use crate::rule::Safeguard;

@@ -15,13 +15,13 @@ use super::trial::Trial;
 use crate::api::{Action, Failure, Intent, Outcome};
 use crate::consistent::STAMP_STEP;
 use crate::delivery::Delivery;
-use crate::locks::{CommitRecord, KeyWrite, LockReply, Verb, WideMessage};
+use crate::locks::{CommitRecord, KeyWrite, LockReply, Verb};
+use crate::message::wide::WideMessage;
 use crate::namespace::PAIR_BYTES_MAX;
-use crate::program::outcome_of;
-use crate::program::runner::{adds_data, outcome_of_miss};
-use crate::quorums::Quorums;
-use crate::quorums::WideCall;
+use crate::outcome::outcome_of;
+use crate::quorums::{Quorums, WideCall};
 use crate::rule::WideRule;
+use crate::runner::{adds_data, outcome_of_miss};
 use crate::turn::Turn;
 
 /// The most bytes of a step's encoded writes. The home stores all of them in one entry, which must fit into a frame.

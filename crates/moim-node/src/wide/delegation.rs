@@ -17,9 +17,10 @@ use super::Wide;
 use super::queue::{EXTRA_TIMEOUTS, Mode, Sender, Work};
 use crate::api::Outcome;
 use crate::delivery::Delivery;
-use crate::fenced::ClockReading;
-use crate::locks::{Delegation, WideMessage, key_with_id};
+use crate::locks::key_with_id;
 use crate::message::OpId;
+use crate::message::fence::ClockReading;
+use crate::message::wide::{Delegation, WideMessage};
 use crate::rule::WideRule;
 use crate::turn::Turn;
 

@@ -16,9 +16,8 @@ use super::Wide;
 use super::step::{Denial, Step};
 use crate::delivery::Delivery;
 use crate::keyspace;
-use crate::locks::WideMessage;
-use crate::quorums::WideCall;
-use crate::quorums::WideEvent;
+use crate::message::wide::WideMessage;
+use crate::quorums::{WideCall, WideEvent};
 use crate::target::Target;
 use crate::turn::{Task, Turn};
 

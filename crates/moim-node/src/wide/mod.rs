@@ -43,11 +43,9 @@ use self::recovery::Recovery;
 use self::step::Step;
 use crate::delivery::Delivery;
 use crate::group::RequestKey;
-use crate::locks::WideMessage;
 use crate::message::OpId;
-use crate::quorums::WideCall;
-use crate::quorums::WideEvent;
-use crate::quorums::WideReceiver;
+use crate::message::wide::WideMessage;
+use crate::quorums::{WideCall, WideEvent, WideReceiver};
 use crate::turn::{Timer, Turn};
 
 /// The interval at which deadlines, parked requests and old locks are looked at, in milliseconds.

@@ -22,13 +22,11 @@ use super::step::{Phase, SlotLocks, Step};
 use crate::api::Effect;
 use crate::delivery::Delivery;
 use crate::group::RequestKey;
-use crate::locks::{
-    CommitRecord, Lock, LockReply, LockRequest, State, Verb, WideMessage, table_key,
-};
+use crate::locks::{CommitRecord, Lock, LockReply, LockRequest, State, Verb, table_key};
 use crate::membership::recoveries;
+use crate::message::wide::WideMessage;
 use crate::owners::{Owners, majority};
-use crate::quorums::Origin;
-use crate::quorums::WideCall;
+use crate::quorums::{Origin, WideCall};
 use crate::rule::WideRule;
 use crate::turn::Turn;
 

@@ -5,11 +5,10 @@
 //! A bundle is `kind (u8)` followed, for each message, by its length (u16) and its body, starting
 //! with its kind.
 
-use crate::fenced::{self, FenceMessage};
-use crate::group::{self, ConsensusMessage};
-use crate::message::{Message, ReadResult};
-
 use super::{CHECKSUM_BYTES, DecodeError, LENGTH_BYTES, kind, put_message};
+use crate::group::{self, ConsensusMessage};
+use crate::message::fence::{self, FenceMessage};
+use crate::message::{Message, ReadResult};
 
 /// The maximum size of a bundle. It is limited because the decoded messages take more memory than
 /// the frame.
@@ -89,7 +88,7 @@ fn is_short(message: &Message) -> bool {
 }
 
 fn is_short_in_fenced_partition(message: &FenceMessage) -> bool {
-    use fenced::GroupMessage::{Accept, Accepted, Commit, Confirm, Prepare, Stored};
+    use fence::GroupMessage::{Accept, Accepted, Commit, Confirm, Prepare, Stored};
     match message {
         FenceMessage::Group(.., Prepare | Confirm | Accepted | Commit | Stored) => true,
         FenceMessage::Group(.., Accept(accept)) => {

@@ -9,6 +9,7 @@ use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
 
 use super::submission;
+use crate::fields::{flag, list, option, put_option};
 use crate::group::{Ballot, Chunk, ConsensusMessage, Entry, GroupMessage, Promise, Round, State};
 use crate::keyspace;
 use crate::message::OpId;
@@ -219,34 +220,4 @@ fn op(reader: &mut Reader) -> Result<OpId, DecodeError> {
 
 pub(super) fn stamp(reader: &mut Reader) -> Result<Hlc, DecodeError> {
     reader.u64("stamp").map(Hlc::from_u64)
-}
-
-pub(crate) fn flag(reader: &mut Reader) -> Result<bool, DecodeError> {
-    Ok(reader.count("flag", 1)? == 1)
-}
-
-pub(crate) fn put_option<T>(
-    out: &mut Vec<u8>,
-    value: Option<T>,
-    put: impl FnOnce(&mut Vec<u8>, T),
-) {
-    out.put_u8(value.is_some().into());
-    if let Some(value) = value {
-        put(out, value);
-    }
-}
-
-pub(crate) fn option<T>(
-    reader: &mut Reader,
-    take: impl FnOnce(&mut Reader) -> Result<T, DecodeError>,
-) -> Result<Option<T>, DecodeError> {
-    flag(reader)?.then(|| take(reader)).transpose()
-}
-
-pub(crate) fn list<T>(
-    reader: &mut Reader,
-    take: impl Fn(&mut Reader) -> Result<T, DecodeError>,
-) -> Result<Vec<T>, DecodeError> {
-    let count = reader.count("length of a list", reader.remaining())?;
-    (0..count).map(|_| take(reader)).collect()
 }

@@ -4,9 +4,9 @@ use bytes::BufMut;
 use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Put, Reader};
 
-use super::consensus::{flag, option, put_option};
 use super::kind;
 use crate::digests::{DigestReply, DigestRequest, READS_MAX};
+use crate::fields::{flag, option, put_option};
 use crate::message::{Message, OpId};
 
 pub(super) fn put_requests(out: &mut Vec<u8>, batch: OpId, requests: &[DigestRequest]) {

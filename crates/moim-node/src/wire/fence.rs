@@ -6,16 +6,15 @@ use bytes::BufMut;
 use moim_core::NodeId;
 use moim_core::codec::{DecodeError, Put, Reader};
 
-use super::consensus::{
-    ballot, flag, index, list, option, place, put_ballot, put_option, put_place,
-};
+use super::consensus::{ballot, index, place, put_ballot, put_place};
 use super::{outcome, request};
-use crate::fenced::{
+use crate::fields::{flag, list, option, put_option};
+use crate::group::RequestKey;
+use crate::message::OpId;
+use crate::message::fence::{
     Accept, Answer, Attempt, Call, CallBody, ClockReading, Doubt, Entry, FenceMessage,
     GroupMessage, LateMessage, Promise, Recollection, RoundId,
 };
-use crate::group::RequestKey;
-use crate::message::OpId;
 
 pub(super) fn put(out: &mut Vec<u8>, message: &FenceMessage) {
     out.put_u8(super::kind::FENCE);

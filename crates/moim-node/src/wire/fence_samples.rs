@@ -7,12 +7,12 @@ use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
 
 use crate::api::{Action, Failure, Outcome, ReplicaError, Request};
-use crate::fenced::{
+use crate::group::{Ballot, RequestKey};
+use crate::keyspace;
+use crate::message::fence::{
     Accept, Answer, Attempt, Call, CallBody, ClockReading, Doubt, Entry, EntryWrite, FenceMessage,
     GroupMessage, LateMessage, Promise, Recollection, RoundId,
 };
-use crate::group::{Ballot, RequestKey};
-use crate::keyspace;
 use crate::message::{Message, OpId};
 use crate::update::Update;
 

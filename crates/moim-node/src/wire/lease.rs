@@ -3,8 +3,8 @@
 use bytes::BufMut;
 use moim_core::codec::{DecodeError, Put, Reader};
 
-use super::consensus::{list, option, put_option};
 use crate::api::Now;
+use crate::fields::{list, option, put_option};
 use crate::lease::{Ask, Grant, LeaseMessage};
 use crate::message::Message;
 

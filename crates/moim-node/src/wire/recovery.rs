@@ -10,6 +10,7 @@ use moim_core::ring::MEMBERS_MAX;
 
 use super::{consensus, namespace};
 use crate::api::ListedPage;
+use crate::fields;
 use crate::group::State;
 use crate::keyspace;
 use crate::membership::{LOSSES_MAX, Loss};
@@ -86,7 +87,7 @@ fn put_read(out: &mut Vec<u8>, read: &RawRead) {
         RawRecords::SetAside => out.put_u8(1),
         RawRecords::LostWrites(group) => {
             out.put_u8(3);
-            consensus::put_option(out, group, consensus::put_place);
+            fields::put_option(out, group, consensus::put_place);
         }
         RawRecords::Group(place) => {
             out.put_u8(2);
@@ -102,7 +103,7 @@ fn read(reader: &mut Reader) -> Result<RawRead, DecodeError> {
         0 => RawRecords::Data,
         1 => RawRecords::SetAside,
         2 => RawRecords::Group(consensus::place(reader)?),
-        _ => RawRecords::LostWrites(consensus::option(reader, consensus::place)?),
+        _ => RawRecords::LostWrites(fields::option(reader, consensus::place)?),
     };
     Ok(RawRead { records, from: reader.slice("first key")?, to: reader.slice("end of the keys")? })
 }
@@ -115,20 +116,20 @@ fn put_chunk(out: &mut Vec<u8>, RawChunk { listed, copy, progress }: &RawChunk) 
         out.put_length_prefixed(value);
     }
     out.put_u8(listed.more.into());
-    consensus::put_option(out, *copy, |out, copy| {
+    fields::put_option(out, *copy, |out, copy| {
         copy.applied.put(out);
         out.put_u8(copy.has_accepted.into());
-        consensus::put_option(out, copy.damaged_until, |out, time| out.put_varint(time.as_u64()));
+        fields::put_option(out, copy.damaged_until, |out, time| out.put_varint(time.as_u64()));
     });
 }
 
 fn chunk(reader: &mut Reader) -> Result<RawChunk, DecodeError> {
     let progress = reader.varint("progress")?;
-    let entries = consensus::list(reader, |it| Ok((it.slice("key")?, it.slice("value")?)))?;
-    let listed = ListedPage { entries, more: consensus::flag(reader)? };
-    let copy = consensus::option(reader, |it| {
-        let (applied, has_accepted) = (State::take(it)?, consensus::flag(it)?);
-        let damaged_until = consensus::option(it, consensus::index)?.map(Hlc::from_u64);
+    let entries = fields::list(reader, |it| Ok((it.slice("key")?, it.slice("value")?)))?;
+    let listed = ListedPage { entries, more: fields::flag(reader)? };
+    let copy = fields::option(reader, |it| {
+        let (applied, has_accepted) = (State::take(it)?, fields::flag(it)?);
+        let damaged_until = fields::option(it, consensus::index)?.map(Hlc::from_u64);
         Ok(GroupCopy { applied, has_accepted, damaged_until })
     })?;
     Ok(RawChunk { listed, copy, progress })
@@ -136,7 +137,7 @@ fn chunk(reader: &mut Reader) -> Result<RawChunk, DecodeError> {
 
 fn blocked_refill(reader: &mut Reader) -> Result<BlockedRefill, DecodeError> {
     let partitions = keyspace::decode_partitions(&reader.slice("partitions")?).collect();
-    Ok(BlockedRefill { partitions, is_salvaged: consensus::flag(reader)? })
+    Ok(BlockedRefill { partitions, is_salvaged: fields::flag(reader)? })
 }
 
 pub(super) fn put_losses(out: &mut Vec<u8>, losses: &[Loss]) {

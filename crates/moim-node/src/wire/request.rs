@@ -4,13 +4,13 @@
 use bytes::{BufMut, Bytes};
 use moim_commands::KEYS_MAX;
 use moim_commands::program::Code;
-use moim_core::clock::{Actor, Dot, Epoch};
+use moim_core::NamespaceId;
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::object::{Context, Draft, ItemMeta};
 use moim_core::quorum::{COPIES_MAX, Level};
-use moim_core::{NamespaceId, NodeId};
 
 use crate::api::{Action, Expiry, Request};
+use crate::fields::{dot, put_dot};
 use crate::program::{Program, Watched};
 use crate::update::{Condition, ExpiryCondition, Update};
 
@@ -140,19 +140,6 @@ fn watched_key(reader: &mut Reader, keys: usize) -> Result<Watched, DecodeError>
         _ => Some(dot(reader)?),
     };
     Ok(Watched { key, context, live, since_ms: reader.u64("time of the watch")? })
-}
-
-pub(super) fn put_dot(out: &mut Vec<u8>, Dot { actor: Actor { node, epoch }, counter }: Dot) {
-    out.put_u64(node.0);
-    out.put_u64(epoch.run);
-    out.put_u32(epoch.serial);
-    out.put_u64(counter);
-}
-
-pub(super) fn dot(reader: &mut Reader) -> Result<Dot, DecodeError> {
-    let node = NodeId(reader.u64("dot node")?);
-    let epoch = Epoch { run: reader.u64("dot epoch")?, serial: reader.u32("dot epoch")? };
-    Ok(Dot { actor: Actor { node, epoch }, counter: reader.u64("dot counter")? })
 }
 
 fn put_level(out: &mut Vec<u8>, level: Option<Level>) {

@@ -17,7 +17,7 @@ use crate::api::{
 use crate::exchange::{
     Answer, BulkChunk, ChunkOfEntries, ExchangeQuestion, SliceGroups, SliceSum, Span, Terms,
 };
-use crate::membership::{ClusterRecord, FeatureLevel, Founding, FoundingStep, Loss, MemberInfo};
+use crate::membership::{ClusterRecord, FeatureLevel, Loss, MemberInfo};
 use crate::message::gossip::{GossipEntry, Heartbeat, PublishedState, Suspicion};
 use crate::message::{
     AtomicWrite, KeyEntries, KeyWrite, MembershipMessage, OverviewMessage, ReadPart, RelayedWrite,
@@ -249,10 +249,9 @@ fn changed(founded: &ClusterRecord) -> ClusterRecord {
 
 /// A cluster's first record and a later one, in each format.
 pub(super) fn records() -> [Message; 4] {
-    let mut founding = Founding::new(info(1), 1, PartitionCount::DEFAULT, 3);
-    let FoundingStep::Adopt(record) = founding.step() else {
-        panic!("a lone founder agrees at once")
-    };
+    let ring =
+        moim_core::ring::Ring::found(PartitionCount::DEFAULT, vec![info(1).member], 3).unwrap();
+    let record = Box::new(ClusterRecord::new(7, ring, vec![info(1)]));
     let later = changed(&record);
     let events = [(NamespaceId(0), moim_commands::events::Classes::parse("Egx").unwrap())].into();
     let (one_slot, switching) = ([NamespaceId(1)].into(), [NamespaceId(2)].into());

@@ -8,10 +8,11 @@ use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::merkle::Place;
 use moim_core::object::Draft;
 
-use super::consensus::{flag, list, option, put_option, stamp};
+use super::consensus::stamp;
 use super::{outcome, request};
 use crate::api::{Action, Outcome, Request};
 use crate::consistent::{Change, ChangeKind, Changes, Operation, Precondition, Watch};
+use crate::fields::{flag, list, option, put_option};
 use crate::group::{Answer, Reply, RequestKey, Route, Submission};
 use crate::objects::{Delta, KeyState, Objects};
 

@@ -2,17 +2,15 @@
 
 use bytes::{BufMut, Bytes};
 use moim_core::NodeId;
-use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::hidden::Hidden;
-use moim_core::object::Stamp;
 
-use super::consensus::{flag, list, option, put_option};
 use super::submission::{decode_outcome, encode_outcome};
 use super::{fence, kind, request};
+use crate::fields::{flag, list, option, put_list, put_option};
 use crate::group::RequestKey;
-use crate::locks::{Delegation, WideMessage};
 use crate::message::OpId;
+use crate::message::wide::{Delegation, WideMessage};
 
 pub(super) fn put(out: &mut Vec<u8>, message: &WideMessage) {
     let put_head = |out: &mut Vec<u8>, tag: u8, op: &OpId| {
@@ -102,28 +100,4 @@ fn delegation(reader: &mut Reader) -> Result<Delegation, DecodeError> {
         Hidden::Receipt.matches(&it.receipt) && !it.request.action.programs().is_empty()
     };
     Some(delegation).filter(is_valid).ok_or(DecodeError::Invalid("delegated request"))
-}
-
-pub(crate) fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
-    out.put_varint(items.len() as u64);
-    for item in items {
-        put(out, item);
-    }
-}
-
-pub(crate) fn put_stamp(out: &mut Vec<u8>, stamp: Stamp) {
-    out.put_u64(stamp.written.as_u64());
-    request::put_dot(out, stamp.dot);
-}
-
-pub(crate) fn stamp(reader: &mut Reader) -> Result<Stamp, DecodeError> {
-    Ok(Stamp { written: time(reader)?, dot: request::dot(reader)? })
-}
-
-/// Reads a time that later ones can follow without an overflow.
-pub(crate) fn time(reader: &mut Reader) -> Result<Hlc, DecodeError> {
-    Some(reader.u64("time")?)
-        .filter(|&it| it < 1 << 62)
-        .map(Hlc::from_u64)
-        .ok_or(DecodeError::Invalid("time"))
 }

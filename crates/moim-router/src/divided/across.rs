@@ -13,10 +13,11 @@ use moim_commands::{
     Reply, payload,
 };
 use moim_core::NamespaceId;
-use moim_core::object::Contents;
-use moim_core::object::Draft;
+use moim_core::object::{Contents, Draft};
 use moim_node::api::{Action, Expiry};
-use moim_node::program::{COPIED_BYTES_MAX, Program, Watched, outcome_of};
+use moim_node::found::COPIED_BYTES_MAX;
+use moim_node::outcome::outcome_of;
+use moim_node::program::{Program, Watched};
 use moim_node::{Outcome, Request};
 
 use crate::order::LaneId;

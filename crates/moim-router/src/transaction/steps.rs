@@ -19,7 +19,7 @@ use moim_commands::{
 use moim_core::NamespaceId;
 use moim_node::Request;
 use moim_node::api::Action;
-use moim_node::program::outcome_of;
+use moim_node::outcome::outcome_of;
 
 use crate::answer::{Shape, mismatch};
 use crate::call::run_at_once;

@@ -12,8 +12,8 @@ use std::cell::Cell;
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
-use moim_node::fenced::FenceMessage;
 use moim_node::message::Message;
+use moim_node::message::fence::FenceMessage;
 use moim_node::options::Options;
 
 use super::Links;

@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use moim_node::api::ReadId;
-use moim_node::fenced::FenceMessage;
-use moim_node::locks::WideMessage;
 use moim_node::membership::Hello;
+use moim_node::message::fence::FenceMessage;
+use moim_node::message::wide::WideMessage;
 use moim_node::message::{CatchUpMessage, Message};
 use moim_node::{Effect, Input, Node, keyspace, wire};
 use moim_storage::Family;

@@ -1,10 +1,10 @@
 //! The kinds of messages that a link can lose selectively. Losing only votes, or only the news that an entry is chosen,
 //! quickly leads to states that ordinary faults reach only rarely.
 
-use moim_node::fenced::{CallBody, FenceMessage, GroupMessage as Fenced};
 use moim_node::group::{ConsensusMessage, GroupMessage};
 use moim_node::lease::LeaseMessage;
-use moim_node::locks::WideMessage;
+use moim_node::message::fence::{CallBody, FenceMessage, GroupMessage as Fenced};
+use moim_node::message::wide::WideMessage;
 use moim_node::message::{MembershipMessage, Message};
 
 /// A kind of message.

@@ -21,8 +21,8 @@ use crate::consensus::shared::Context;
 use crate::consistent::STAMP_STEP;
 use crate::group::Answer;
 use crate::locks::{self, Host, KeyValue, LockRequest, Table, Values};
-use crate::program::runner::{Edits, Run, Runner, Work};
 use crate::rule::WideRule;
+use crate::runner::{Edits, Run, Runner, Work};
 use crate::turn::Turn;
 
 /// The reply to a read of a wide step takes no further key once it has this many bytes.

@@ -26,9 +26,10 @@ use crate::consistent::{Operation, Precondition, Watch, fencing_number};
 use crate::group::{Answer, Reply};
 use crate::locks::{LockReply, LockRequest, Verb};
 use crate::namespace::{Namespace, PAIR_BYTES_MAX};
-use crate::program::runner::{self, Edits, Run, Runner, Work};
-use crate::program::{Program, outcome_of};
+use crate::outcome::outcome_of;
+use crate::program::Program;
 use crate::rule::Rule;
+use crate::runner::{self, Edits, Run, Runner, Work};
 use crate::turn::Turn;
 use crate::wanted::Wanted;
 use crate::wire::submission::{decode_outcome, encode_outcome};
@@ -113,7 +114,7 @@ impl Batch {
         let waited_ms =
             waiter.submission.budget_ms.saturating_sub(turn.budget_ms(waiter.asker.until_mono_ms));
         let needs_more_time = |it: &Request| {
-            it.is_patient(turn)
+            it.is_patient(&turn.options)
                 && turn.needs_more_time(it.namespace, Slot::of_key(&it.key), waited_ms)
         };
         if self.is_local {

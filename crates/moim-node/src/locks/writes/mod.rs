@@ -19,8 +19,7 @@ use moim_core::object::{Diverged, Header, Increments, ItemMeta, Stamp};
 use moim_core::ring::Slot;
 
 use super::table;
-use crate::wire::consensus::{flag, list, option, put_option};
-use crate::wire::wide::{put_list, put_stamp, stamp, time};
+use crate::fields::{flag, list, option, put_list, put_option, put_stamp, stamp, time};
 
 /// The new value of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -310,7 +310,7 @@ mod tests {
 
     #[test]
     fn a_doubted_volume_stays_only_if_its_pages_are_intact() {
-        crate::pages::tests::with_paged_list(|engine, key, rows| {
+        crate::pages::fixture::with_paged_list(|engine, key, rows| {
             let family = Family::Data;
             let is_kept = || {
                 let doubts = Doubts {
@@ -340,7 +340,7 @@ mod tests {
 
     #[test]
     fn the_only_copy_of_a_paged_list_keeps_its_items_in_pages() {
-        crate::pages::tests::with_paged_list(|engine, key, rows| {
+        crate::pages::fixture::with_paged_list(|engine, key, rows| {
             let family = Family::Data;
             let stored =
                 || StoredObject::decode(engine.get(family, &key).unwrap().unwrap()).unwrap();

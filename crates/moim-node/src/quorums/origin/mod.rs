@@ -15,7 +15,7 @@ use super::notifying::Notifying;
 use super::sharing::Reader;
 use crate::admitted::AdmittedRequest;
 use crate::api::{Effect, Failure, Found, Outcome, Request, RequestId};
-use crate::fenced::{FenceTask, Ticket};
+use crate::fence_tasks::{FenceTask, Ticket};
 use crate::message::{Message, OpId};
 use crate::rule::WideRule;
 use crate::stored::StoredObject;
@@ -125,7 +125,7 @@ impl Quorums {
         match origin {
             Origin::Client(id) => {
                 let mut outcome = outcome;
-                crate::program::detach_publications(&mut outcome, &mut |publication| {
+                crate::outcome::detach_publications(&mut outcome, &mut |publication| {
                     turn.tasks.push_back(Task::Publish(publication));
                 });
                 turn.effects.push(Effect::Reply(id, outcome));

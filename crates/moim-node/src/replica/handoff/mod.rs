@@ -49,9 +49,7 @@ use crate::mutations::{Mutation, PageMutation};
 use crate::status::{NodeStats, WriteRetryView};
 use crate::stored::StoredObject;
 use crate::target::{Asker, Target};
-use crate::turn::Timer;
-use crate::turn::Turn;
-use crate::turn::{NOTHING, Purpose};
+use crate::turn::{NOTHING, Purpose, Timer, Turn};
 use record::{HintRecord, oldest_stamp};
 use write_retries::RetryId;
 
@@ -336,12 +334,12 @@ impl Replica {
         turn: &Turn,
     ) -> Result<(), ReplicaError> {
         let is_too_large =
-            stub.size().bytes > crate::program::COPIED_BYTES_MAX && turn.belongs_in_pages(stub);
+            stub.size().bytes > crate::found::COPIED_BYTES_MAX && turn.belongs_in_pages(stub);
         if is_too_large
             && !turn.placement.owns(target)
             && !turn.has_bug(Mutation::Pages(PageMutation::HintsUnlimited))
         {
-            Err(ReplicaError::HintsFull(crate::program::COPIED_BYTES_MAX))
+            Err(ReplicaError::HintsFull(crate::found::COPIED_BYTES_MAX))
         } else {
             Ok(())
         }

@@ -5,11 +5,11 @@ use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::merkle::Place;
 
-use crate::api::ReplicaError;
+use crate::failure::ReplicaError;
+use crate::fields::{flag, list};
 use crate::group::RequestKey;
 use crate::stored::StoredObject;
 use crate::target::Target;
-use crate::wire::consensus::{flag, list};
 
 /// The writes and replies of one or more steps.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,12 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_core::ring::{PartitionCount, Ring, RingError};
 use moim_core::{NamespaceId, NodeId};
 
-use super::{ClusterRecord, FeatureLevel, Hello, MemberInfo};
-use crate::peers::{Rotation, SMALL_CLUSTER_NODES_MAX};
+use crate::membership::{ClusterRecord, FeatureLevel, Hello, MemberInfo, SMALL_CLUSTER_NODES_MAX};
+use crate::peers::Rotation;
 
 /// A founder's progress towards the first record.
 #[derive(Clone, Debug)]
-pub struct Founding {
+pub(crate) struct Founding {
     own: NodeId,
     expected: usize,
     partitions: PartitionCount,
@@ -46,7 +46,7 @@ struct Terms {
 
 /// A founder's next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FoundingStep {
+pub(crate) enum FoundingStep {
     /// Wait, because not all founders have connected.
     Wait,
     /// All founders have connected. Announce this digest to them.
@@ -59,7 +59,12 @@ pub enum FoundingStep {
 
 impl Founding {
     /// Starts founding a cluster of `expected` members, including this node.
-    pub fn new(own: MemberInfo, expected: usize, partitions: PartitionCount, copies: u8) -> Self {
+    pub(crate) fn new(
+        own: MemberInfo,
+        expected: usize,
+        partitions: PartitionCount,
+        copies: u8,
+    ) -> Self {
         assert!(expected > 0, "a cluster needs at least one founder");
         let id = own.member.node;
         let met = BTreeMap::from([(id, own)]);
@@ -81,24 +86,24 @@ impl Founding {
 
     /// Sets the namespaces to which this node's configuration gives one slot.
     #[must_use]
-    pub fn with_one_slot(mut self, one_slot: BTreeSet<NamespaceId>) -> Self {
+    pub(crate) fn with_one_slot(mut self, one_slot: BTreeSet<NamespaceId>) -> Self {
         self.terms.insert(self.own, Terms { level: FeatureLevel::LATEST, one_slot });
         self
     }
 
     /// The number of founders met so far, including this node.
-    pub fn met(&self) -> usize {
+    pub(crate) fn met(&self) -> usize {
         self.met.len()
     }
 
     /// The total number of founders.
-    pub fn expected(&self) -> usize {
+    pub(crate) fn expected(&self) -> usize {
         self.expected
     }
 
     /// Records a founder's hello. A founder may connect again with other addresses or another
     /// version.
-    pub fn meet(&mut self, hello: &Hello) -> FoundingStep {
+    pub(crate) fn meet(&mut self, hello: &Hello) -> FoundingStep {
         let (info, level) = (&hello.info, FeatureLevel::of_protocol(hello.protocol));
         let terms = Terms { level, one_slot: hello.one_slot.clone() };
         let has_moved = self.met.insert(info.member.node, info.clone()).as_ref() != Some(info);
@@ -112,7 +117,7 @@ impl Founding {
 
     /// Forgets the founders that were replaced: they are not connected, and a connected node has
     /// the same address.
-    pub fn forget_replaced(&mut self, is_connected: impl Fn(NodeId) -> bool) {
+    pub(crate) fn forget_replaced(&mut self, is_connected: impl Fn(NodeId) -> bool) {
         let connected = self.met.values().filter(|info| is_connected(info.member.node));
         let taken: BTreeSet<_> = connected.map(|info| info.peer_address.clone()).collect();
         let (own, before) = (self.own, self.met.len());
@@ -137,7 +142,7 @@ impl Founding {
     ///
     /// In a large cluster, repeated announcements to all peers would leave the founders no time to read them. So each peer is
     /// told once. One more peer is told again each time, in case a message was lost.
-    pub fn recipients(&mut self, mut peers: Vec<NodeId>) -> Vec<NodeId> {
+    pub(crate) fn recipients(&mut self, mut peers: Vec<NodeId>) -> Vec<NodeId> {
         if self.expected > SMALL_CLUSTER_NODES_MAX {
             let reminded = self.reminders.next(&peers, 1, self.own);
             peers.retain(|peer| self.told.insert(*peer) || reminded.contains(peer));
@@ -148,7 +153,7 @@ impl Founding {
     /// Records another founder's digest. This never triggers an announcement, because while one
     /// founder is missing, the others would answer each other endlessly. Only a new connection and
     /// the timer trigger announcements.
-    pub fn announced(&mut self, from: NodeId, digest: u64) -> FoundingStep {
+    pub(crate) fn announced(&mut self, from: NodeId, digest: u64) -> FoundingStep {
         self.digests.insert(from, digest);
         if self.digests.len() + 1 < self.expected {
             return FoundingStep::Wait;
@@ -161,7 +166,7 @@ impl Founding {
 
     /// Decides the next step. Called after every change and on a timer, since announcing twice is
     /// harmless.
-    pub fn step(&mut self) -> FoundingStep {
+    pub(crate) fn step(&mut self) -> FoundingStep {
         if self.met.len() < self.expected {
             return FoundingStep::Wait;
         }

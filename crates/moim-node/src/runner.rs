@@ -9,9 +9,10 @@ use moim_commands::{Edit, Keys, NewValue, Refusal, Reply};
 use moim_core::NodeId;
 use moim_core::object::paged::{Allowance, Miss};
 
-use super::{Program, outcome_of};
 use crate::api::{Intent, Outcome, ReplicaError};
 use crate::options::Options;
+use crate::outcome::outcome_of;
+use crate::program::Program;
 use crate::update::Update;
 use crate::wanted::Wanted;
 

@@ -1,24 +1,25 @@
 //! The outcomes of requests.
 
 use bytes::Bytes;
-use moim_commands::EncodedReply;
-use moim_commands::program::ProgramResult;
+use moim_commands::program::{ProgramResult, StepLimit};
+use moim_commands::publish::Publication;
+use moim_commands::{EncodedReply, Protocol, Refusal};
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::merkle::Slice;
 use moim_core::object::{Collection, Context, Version};
 use moim_core::ring::Partition;
 
-use super::{Failure, ReplicaError};
 use crate::consistent::Changes;
+use crate::failure::{Failure, ReplicaError};
+use crate::found::Found;
 use crate::objects::Objects;
-use crate::status::heat::HeatReport;
-use crate::update::Reply;
+use crate::status::heat::HeatAnswer;
 
 /// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The result of an [`Action::Get`](super::Action::Get).
+    /// The result of an [`Action::Get`](crate::request::Action::Get).
     Found(Found),
     /// W replicas have stored a put or delete.
     Written {
@@ -27,11 +28,11 @@ pub enum Outcome {
         /// The write's timestamp, which users see as the version number.
         version: Hlc,
     },
-    /// The reply to an [`Action::Update`](super::Action::Update).
+    /// The reply to an [`Action::Update`](crate::request::Action::Update).
     Updated(Reply),
-    /// The result of an [`Action::Run`](super::Action::Run).
+    /// The result of an [`Action::Run`](crate::request::Action::Run).
     Ran(ProgramResult),
-    /// The outcomes of the first programs of an [`Action::Pipeline`](super::Action::Pipeline), at least one. The others were not run.
+    /// The outcomes of the first programs of an [`Action::Pipeline`](crate::request::Action::Pipeline), at least one. The others were not run.
     Pipeline(Vec<Self>),
     /// No client has read the key for at least this long.
     Idle {
@@ -69,28 +70,8 @@ impl Outcome {
     #[inline]
     pub fn exceeds_step(&self) -> bool {
         let error = self.reply().and_then(|it| it.error_text());
-        error.and_then(moim_commands::program::StepLimit::of).is_some()
+        error.and_then(StepLimit::of).is_some()
     }
-}
-
-/// A member's load report, or the reason why it is missing.
-pub type HeatAnswer = Result<Box<HeatReport>, ReplicaError>;
-
-/// The result of a read.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Found {
-    /// The context that covers the versions read, or `None` if the key was never written. Deleted
-    /// and expired keys have a context too. In a consistent namespace it is always present, and holds
-    /// the time of the log at the read.
-    pub context: Option<Context>,
-    /// The live versions. Only a `siblings` namespace can have more than one. A collection has one
-    /// version, with its times and an empty value.
-    pub versions: Vec<Version>,
-    /// The hash, set, sorted set or list, if the key holds one. A large one may lack its elements.
-    pub collection: Option<Collection>,
-    /// Whether a replica that the result depended on had to read its disk, or was so slow that
-    /// another replica was asked instead.
-    pub from_disk: bool,
 }
 
 /// A page of keys.
@@ -144,4 +125,54 @@ pub enum ReplicaCopy {
     Held(Context, Vec<Version>, Option<Collection>),
     /// The owner gave no result, for this reason.
     Unknown(ReplicaError),
+}
+
+/// The result of an update.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reply {
+    /// A number.
+    Integer(i64),
+    /// A value, or none.
+    Value(Option<Bytes>),
+    /// The result of an [`Update::Set`].
+    Set {
+        /// Whether the condition held.
+        applied: bool,
+        /// The previous value.
+        previous: Option<Bytes>,
+    },
+}
+
+/// Removes the messages that programs have published from their results, and passes them to
+/// `publish` in order.
+pub fn detach_publications(outcome: &mut Outcome, publish: &mut impl FnMut(Publication)) {
+    match outcome {
+        Outcome::Ran(result) => result.take_published().into_iter().for_each(publish),
+        Outcome::Pipeline(outcomes) => {
+            for outcome in outcomes {
+                detach_publications(outcome, publish);
+            }
+        }
+        _ => {}
+    }
+}
+
+/// The outcome of a program that was rejected.
+pub fn outcome_of(refusal: Refusal) -> Outcome {
+    let error = match refusal {
+        Refusal::TooLarge { pair_bytes, limit_bytes } => {
+            return Outcome::Failed(Failure::TooLarge { pair_bytes, limit_bytes });
+        }
+        Refusal::Conflict { siblings } => return Outcome::Failed(Failure::Conflict { siblings }),
+        Refusal::Full(fullness) => return Outcome::Failed(Failure::NamespaceFull(fullness)),
+        Refusal::Needs(need) => return Outcome::Ran(ProgramResult::Needs(need)),
+        Refusal::Omitted => moim_commands::Reply::error(format!(
+            "{} take more than 128 MiB together, or more than half of \
+             node.memory_bytes; nothing was changed. Read fewer keys at once",
+            StepLimit::Values
+        )),
+        Refusal::Other(error) => error,
+    };
+    // An error has the same bytes in both protocols.
+    Outcome::Ran(ProgramResult::of(EncodedReply::of(&error, Protocol::Resp2)))
 }

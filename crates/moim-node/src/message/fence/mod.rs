@@ -1,7 +1,6 @@
 //! The messages of fenced steps, and the types that the node's parts exchange about them. `fence` has the protocol.
 
 mod entry;
-mod tasks;
 
 use std::sync::Arc;
 
@@ -11,11 +10,12 @@ use moim_core::merkle::Place;
 
 pub use entry::{Entry, EntryWrite};
 pub(crate) use entry::{Replies, StepWrite};
-pub(crate) use tasks::{Admitted, FenceTask, Proposal, ReplicaJob, Ticket, VoteRef};
 
-use crate::api::{Failure, Outcome, ReplicaError, Request};
+use crate::failure::{Failure, ReplicaError};
 use crate::group::{Ballot, RequestKey};
 use crate::message::OpId;
+use crate::outcome::Outcome;
+use crate::request::Request;
 
 /// A message about fenced steps.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub enum FenceMessage {
     /// These rounds are finished, so their entries and all earlier ones can be dropped.
     Finished(Vec<(Place, RoundId)>),
     /// A message about wide steps.
-    Wide(crate::locks::WideMessage),
+    Wide(crate::message::wide::WideMessage),
 }
 
 impl FenceMessage {

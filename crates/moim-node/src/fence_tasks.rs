@@ -5,9 +5,9 @@ use moim_core::clock::Hlc;
 use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
 
-use super::{Replies, RoundId, StepWrite};
 use crate::api::{BatchId, Outcome, ReplicaError, Request};
 use crate::group::{Ballot, RequestKey};
+use crate::message::fence::{Replies, RoundId, StepWrite};
 use crate::message::{OpId, ReadPart};
 use crate::owners::Owners;
 use crate::target::Asker;
@@ -54,13 +54,6 @@ pub(crate) struct Ticket {
     /// Whether the client's node would give the request more time to wait for a lock, and whether it needs that.
     pub(crate) is_patient: bool,
     pub(crate) needs_more_time: bool,
-}
-
-impl Request {
-    /// Whether the client's node waits for the outcome of this request for at least one timeout beyond its deadline.
-    pub(crate) fn has_grace(&self) -> bool {
-        self.timeout_ms.is_none() && !self.action.is_read()
-    }
 }
 
 /// A request that a leader has admitted.

@@ -5,8 +5,6 @@ use std::fmt;
 use moim_core::NodeId;
 use moim_core::quorum::Level;
 
-use crate::update::UpdateError;
-
 /// Why a request to a replica failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaError {
@@ -27,7 +25,7 @@ pub enum ReplicaError {
     Disk,
     /// The replica runs an older version and does not understand the message.
     Unsupported,
-    /// The replica's disk has no room for another value ([`DiskRoom`](super::DiskRoom)).
+    /// The replica's disk has no room for another value ([`DiskRoom`](crate::disk::DiskRoom)).
     DiskFull,
     /// The replica's hint store has reached its limit of this many bytes.
     HintsFull(u64),
@@ -261,4 +259,34 @@ pub enum NotReady {
         /// The number of groups in which it cannot vote yet.
         groups: u32,
     },
+}
+
+/// Why an update cannot be applied to the current value. The texts are those of Redis.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UpdateError {
+    /// The value or the sum is not a 64-bit integer.
+    #[error("value is not an integer or out of range")]
+    NotAnInteger,
+    /// The sum overflows.
+    #[error("increment or decrement would overflow")]
+    Overflow,
+    /// The value is not a number.
+    #[error("value is not a valid float")]
+    NotAFloat,
+    /// The sum is not finite.
+    #[error("increment would produce NaN or Infinity")]
+    NotFinite,
+}
+
+impl UpdateError {
+    /// Maps the error of a command's function. Any other error means that the update was rejected,
+    /// and the rejection then replaces this outcome.
+    pub(crate) fn of(error: &moim_commands::Reply) -> Self {
+        let text = error.error_text().unwrap_or_default();
+        let is_it = |known: &Self| text.ends_with(known.to_string().as_bytes());
+        [Self::Overflow, Self::NotAFloat, Self::NotFinite]
+            .into_iter()
+            .find(is_it)
+            .unwrap_or(Self::NotAnInteger)
+    }
 }

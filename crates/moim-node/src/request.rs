@@ -1,15 +1,16 @@
 //! The requests of clients.
 
 use bytes::Bytes;
+use moim_commands::Expiry;
 use moim_commands::program::Access;
 use moim_core::NamespaceId;
 use moim_core::object::{Context, Draft};
 use moim_core::quorum::Level;
 use moim_core::ring::Partition;
 
-use super::Expiry;
 use crate::consistent::{Operation, Watch};
 use crate::objects::Query;
+use crate::options::Options;
 use crate::program::Program;
 use crate::update::Update;
 
@@ -33,17 +34,17 @@ pub struct Request {
 /// The operation that a request performs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Reads all live versions and the context. Returns [`Outcome::Found`](super::Outcome::Found).
+    /// Reads all live versions and the context. Returns [`Outcome::Found`](crate::outcome::Outcome::Found).
     Get,
     /// Like [`Self::Get`], but does not count as a use of the key.
     Peek,
     /// Like [`Self::Get`], which returns only the stub of a large collection. This also brings its elements to this
-    /// node, unless they take more than [`COPIED_BYTES_MAX`](crate::program::COPIED_BYTES_MAX).
+    /// node, unless they take more than [`COPIED_BYTES_MAX`](crate::found::COPIED_BYTES_MAX).
     Fetch,
-    /// Asks how long ago a client last read the key. Returns [`Outcome::Idle`](super::Outcome::Idle).
+    /// Asks how long ago a client last read the key. Returns [`Outcome::Idle`](crate::outcome::Outcome::Idle).
     Idle,
     /// Writes a value unconditionally. In a `siblings` namespace, it replaces only the versions
-    /// that `context` covers. Returns [`Outcome::Written`](super::Outcome::Written).
+    /// that `context` covers. Returns [`Outcome::Written`](crate::outcome::Outcome::Written).
     Put {
         /// The value, which is opaque to the node.
         value: Draft,
@@ -54,21 +55,21 @@ pub enum Action {
     },
     /// Deletes the key unconditionally. In a `siblings` namespace, it deletes the versions that
     /// `context` covers or, without a context, those that a read at R sees. Returns
-    /// [`Outcome::Written`](super::Outcome::Written).
+    /// [`Outcome::Written`](crate::outcome::Outcome::Written).
     Delete {
         /// The context that the client got from an earlier read.
         context: Option<Context>,
     },
-    /// Changes one key in a step of its slot's queue. Returns [`Outcome::Updated`](super::Outcome::Updated).
+    /// Changes one key in a step of its slot's queue. Returns [`Outcome::Updated`](crate::outcome::Outcome::Updated).
     Update(Update),
-    /// Runs commands on keys of one slot in a step of that slot's queue. Returns [`Outcome::Ran`](super::Outcome::Ran).
+    /// Runs commands on keys of one slot in a step of that slot's queue. Returns [`Outcome::Ran`](crate::outcome::Outcome::Ran).
     Run(Box<Program>),
     /// Runs one or more programs of one slot in order, each as [`Self::Run`] would. Returns
-    /// [`Outcome::Pipeline`](super::Outcome::Pipeline).
+    /// [`Outcome::Pipeline`](crate::outcome::Outcome::Pipeline).
     Pipeline(Vec<Program>),
-    /// Reads each owner's copy, for diagnostics. Returns [`Outcome::Inspected`](super::Outcome::Inspected).
+    /// Reads each owner's copy, for diagnostics. Returns [`Outcome::Inspected`](crate::outcome::Outcome::Inspected).
     Inspect,
-    /// Lists a page of the keys of one partition, in hash order. Returns [`Outcome::Keys`](super::Outcome::Keys).
+    /// Lists a page of the keys of one partition, in hash order. Returns [`Outcome::Keys`](crate::outcome::Outcome::Keys).
     Keys {
         /// The partition to list.
         partition: Partition,
@@ -79,13 +80,13 @@ pub enum Action {
         limit: u16,
     },
     /// Counts the values in a range of partitions without reading them. Returns
-    /// [`Outcome::Counts`](super::Outcome::Counts).
+    /// [`Outcome::Counts`](crate::outcome::Outcome::Counts).
     Count {
         /// The first partition to count.
         from: Partition,
     },
     /// Reads objects for a backup, including the writes that only fallbacks hold. The request's write level says which
-    /// writes the result must contain. Returns [`Outcome::Objects`](super::Outcome::Objects).
+    /// writes the result must contain. Returns [`Outcome::Objects`](crate::outcome::Outcome::Objects).
     Objects {
         /// The chunk or survey to read.
         query: Query,
@@ -93,7 +94,7 @@ pub enum Action {
         allow_incomplete: bool,
     },
     /// Asks every member for its load and its hottest keys. The request's key is ignored. Returns
-    /// [`Outcome::Heat`](super::Outcome::Heat).
+    /// [`Outcome::Heat`](crate::outcome::Outcome::Heat).
     Heat,
     /// Performs an operation that only consistent namespaces have.
     Consistent(Box<Operation>),
@@ -151,5 +152,21 @@ impl Action {
             Self::Pipeline(programs) => programs,
             _ => &[],
         }
+    }
+}
+
+impl Request {
+    /// Whether the client's node waits for the outcome of this request for at least one timeout beyond its deadline.
+    pub(crate) fn has_grace(&self) -> bool {
+        self.timeout_ms.is_none() && !self.action.is_read()
+    }
+
+    /// Whether the deadline may move. A timeout that the client has set is exact. A plain read or write waits in a lock
+    /// request with twice its own timeout.
+    pub(crate) fn is_patient(&self, options: &Options) -> bool {
+        self.timeout_ms.is_none_or(|it| {
+            it / 2 == options.request_timeout_ms
+                && self.action.programs().iter().any(Program::is_lock_request)
+        })
     }
 }
