@@ -4,12 +4,13 @@ use bytes::Bytes;
 use moim_commands::program::NoScripts;
 use moim_core::ring::Member;
 use moim_core::{MachineId, NamespaceId, NodeId};
-use moim_node::api::{Action, ListedPage};
-use moim_node::membership::MemberInfo;
-use moim_node::namespace::{Namespace, Namespaces};
-use moim_node::options::Options;
-use moim_node::wire::{self, bundle};
-use moim_node::{Boot, Effect, Input, Node, Now, Outcome, Request, RequestId};
+use moim_node::Node;
+use moim_protocol::api::{Action, ListedPage};
+use moim_protocol::membership::MemberInfo;
+use moim_protocol::namespace::{Namespace, Namespaces};
+use moim_protocol::options::Options;
+use moim_protocol::wire::{self, bundle};
+use moim_protocol::{Boot, Effect, Input, Now, Outcome, Request, RequestId};
 
 const NODES: usize = 3;
 

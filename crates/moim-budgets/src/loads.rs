@@ -7,10 +7,10 @@ use moim_alloc::Counting;
 use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{Keys, OwnedArguments, Reply};
 use moim_core::object::Draft;
-use moim_node::Outcome;
-use moim_node::api::{Action, Expiry};
-use moim_node::namespace::Namespace;
-use moim_node::program::Program;
+use moim_protocol::Outcome;
+use moim_protocol::api::{Action, Expiry};
+use moim_protocol::namespace::Namespace;
+use moim_protocol::program::Program;
 
 use crate::cluster::Cluster;
 

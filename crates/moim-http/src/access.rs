@@ -12,7 +12,7 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use moim_commands::acl::{Denial, Permissions, Reason, Rights};
 use moim_core::object::Collection;
-use moim_node::membership::ClusterRecord;
+use moim_protocol::membership::ClusterRecord;
 use moim_runtime::audit::Actor;
 use moim_runtime::identity::{DEFAULT_USER, Identity, LoginError, User};
 

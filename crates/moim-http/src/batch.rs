@@ -10,7 +10,7 @@ use bytes::Bytes;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{StatusCode, header};
-use moim_node::api::{Action, Found};
+use moim_protocol::api::{Action, Found};
 use tokio::task::JoinSet;
 
 use super::access::Caller;

@@ -10,9 +10,9 @@ use hyper::http::request::Parts;
 use moim_api::document::Cancellation;
 use moim_core::NamespaceId;
 use moim_core::ring::{Copies, Member};
-use moim_node::membership::Change;
-use moim_node::status::changes::Survey;
-use moim_node::{Input, NodeApi};
+use moim_protocol::membership::Change;
+use moim_protocol::status::changes::Survey;
+use moim_protocol::{Input, NodeApi};
 use tokio::time::{Instant, sleep};
 
 use super::change_check::{assess, survey};

@@ -1,6 +1,6 @@
 //! Checks a change of the ring or of a namespace before it starts.
 //!
-//! The node does the assessment ([`moim_node::status::changes::Assessment`]). This module gathers the members'
+//! The node does the assessment ([`moim_protocol::status::changes::Assessment`]). This module gathers the members'
 //! reports for it, and turns the result into a refusal or a list of warnings.
 
 use std::collections::BTreeMap;
@@ -10,10 +10,10 @@ use std::time::Duration;
 use moim_api::document::RingPlan;
 use moim_core::NamespaceId;
 use moim_core::merkle::Place;
-use moim_node::api::Intent;
-use moim_node::membership::Change;
-use moim_node::status::changes::{Assessment, Survey};
-use moim_node::{NodeApi, Outcome, keyspace};
+use moim_protocol::api::Intent;
+use moim_protocol::membership::Change;
+use moim_protocol::status::changes::{Assessment, Survey};
+use moim_protocol::{NodeApi, Outcome, keyspace};
 use moim_runtime::agreement;
 use moim_storage::{Engine, Family, PageLimit};
 use tokio::time::{Instant, sleep};

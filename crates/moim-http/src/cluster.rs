@@ -10,26 +10,23 @@ use hyper::http::request::Parts;
 use moim_commands::acl::Permissions;
 use moim_core::NodeId;
 use moim_core::ring::Copies;
-use moim_node::NodeApi;
-use moim_node::api::{Failure, NotReady};
-use moim_node::consistent::GroupsView;
-use moim_node::membership::{ClusterRecord, LOSS_WAIT_MS, Loss, MemberInfo, PROTOCOL};
-use moim_node::status::{
+use moim_protocol::NodeApi;
+use moim_protocol::api::{Failure, NotReady};
+use moim_protocol::consistent::GroupsView;
+use moim_protocol::membership::{ClusterRecord, LOSS_WAIT_MS, Loss, MemberInfo, PROTOCOL};
+use moim_protocol::status::{
     CopyCounts, MemberState, MemberView, PeerState, PeerView, TransferView, WriteRetryView,
 };
 use moim_runtime::metrics;
 use moim_storage::EngineStats;
 
 use super::document::{self, Addresses, Local, Nodes, Status, Task, Tasks};
-use super::neighbours;
 use super::problem::{Kind, Refusal};
 use super::query::Query;
-use super::readiness;
 use super::reply::{self, HttpResult};
 use super::ring::Shares;
-use super::ring_change;
 use super::site::Site;
-use super::upgrade;
+use super::{neighbours, readiness, ring_change, upgrade};
 
 /// The most write retries that `/v1/tasks` lists.
 const TASKS_MAX: usize = 1_000;

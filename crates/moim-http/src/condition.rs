@@ -3,9 +3,9 @@
 use hyper::header::{self, HeaderMap, HeaderName};
 use moim_core::clock::Hlc;
 use moim_core::object::Draft;
-use moim_node::Outcome;
-use moim_node::api::{Action, Expiry, Failure, Intent};
-use moim_node::consistent::{Operation, Precondition};
+use moim_protocol::Outcome;
+use moim_protocol::api::{Action, Expiry, Failure, Intent};
+use moim_protocol::consistent::{Operation, Precondition};
 
 use super::operation::{self, NamespacedKey, Wanted, Written};
 use super::problem::{Kind, Refusal};

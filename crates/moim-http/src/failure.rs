@@ -1,8 +1,8 @@
 //! Turns a node's [`Failure`] into a problem document. The detail comes from the router.
 
 use moim_core::NodeId;
-use moim_node::api::{Failure, Intent, Queue};
-use moim_node::limits::Fullness;
+use moim_protocol::api::{Failure, Intent, Queue};
+use moim_protocol::limits::Fullness;
 use moim_router::failure::text::{Context, Protocol, describe};
 
 use super::document::Missing;
@@ -110,7 +110,7 @@ fn kind(failure: &Failure) -> Kind {
 #[cfg(test)]
 mod tests {
     use moim_core::quorum::Level;
-    use moim_node::api::{NotReady, ReplicaError};
+    use moim_protocol::api::{NotReady, ReplicaError};
 
     use super::*;
 
@@ -230,7 +230,7 @@ mod tests {
             (Failure::ConditionFailed, 412),
             (Failure::HistoryGone, 410),
             (Failure::NotConsistent, 400),
-            (Failure::Update(moim_node::update::UpdateError::Overflow), 400),
+            (Failure::Update(moim_protocol::update::UpdateError::Overflow), 400),
         ] {
             assert_eq!(of(&failure, Intent::Write).status, status, "{failure:?}");
         }

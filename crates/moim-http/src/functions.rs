@@ -3,8 +3,8 @@
 use hyper::StatusCode;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
-use moim_node::api::Intent;
-use moim_node::membership::LIBRARIES_BYTES_MAX;
+use moim_protocol::api::Intent;
+use moim_protocol::membership::LIBRARIES_BYTES_MAX;
 use moim_runtime::agreement::NotAgreed;
 use moim_runtime::functions::{self, Catalog, Existing, FunctionError};
 

@@ -4,17 +4,16 @@ use std::rc::Rc;
 
 use hyper::StatusCode;
 use hyper::http::request::Parts;
-use moim_node::NodeApi;
-use moim_node::status::{CopyCounts, MemberState, MemberView};
+use moim_protocol::NodeApi;
+use moim_protocol::status::{CopyCounts, MemberState, MemberView};
 use moim_runtime::metrics::{self, Metric, MetricKind, Sample, count};
 
 use super::cluster::engine_stats;
-use super::neighbours;
 use super::problem::Refusal;
 use super::query::Query;
-use super::readiness;
 use super::reply::{self, HttpResult};
 use super::site::Site;
+use super::{neighbours, readiness};
 
 /// Answers `/metrics`.
 pub(super) async fn stats(site: &Rc<Site>, request: &Parts) -> HttpResult {
@@ -108,8 +107,8 @@ fn uptime(site: &Site) -> Metric {
 
 fn peers(site: &Site) -> Metric {
     let samples = site.context.handle.view(|node| {
-        let label = |peer: &moim_node::status::PeerView| {
-            let up = peer.state == moim_node::status::PeerState::Up;
+        let label = |peer: &moim_protocol::status::PeerView| {
+            let up = peer.state == moim_protocol::status::PeerState::Up;
             Sample::new(f64::from(u8::from(up))).label("peer", peer.info.member.node.to_string())
         };
         node.peers().iter().map(label).collect()

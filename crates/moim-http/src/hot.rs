@@ -14,9 +14,9 @@ use hyper::http::request::Parts;
 use moim_commands::acl::Rights;
 use moim_core::ring::{Copies, Member, Partition, Ring};
 use moim_core::{NamespaceId, NodeId};
-use moim_node::api::{Action, HeatAnswer, Intent};
-use moim_node::status::heat::{self, HeatReport};
-use moim_node::{NodeApi, Outcome, Request};
+use moim_protocol::api::{Action, HeatAnswer, Intent};
+use moim_protocol::status::heat::{self, HeatReport};
+use moim_protocol::{NodeApi, Outcome, Request};
 use moim_runtime::metrics::count;
 
 use super::access::Caller;

@@ -12,8 +12,8 @@ use hyper::StatusCode;
 use hyper::http::request::Parts;
 use moim_core::NamespaceId;
 use moim_core::ring::PartitionCount;
-use moim_node::api::{Action, Intent, KeysPage as Page};
-use moim_node::{Outcome, Request};
+use moim_protocol::api::{Action, Intent, KeysPage as Page};
+use moim_protocol::{Outcome, Request};
 
 use super::access::Caller;
 use super::document::KeysPage;
@@ -63,7 +63,7 @@ pub(super) async fn answer(
     let place = NamespacedKey::find(site, &name, Bytes::new())?;
     place.check_level("r", query.level("r")?)?;
     let Some(partitions) = partitions(site) else {
-        let readiness = site.context.handle.view(moim_node::NodeApi::readiness);
+        let readiness = site.context.handle.view(moim_protocol::NodeApi::readiness);
         return match readiness {
             Err(failure) => Err(site.refuse(&failure, Intent::Read)),
             Ok(()) => Err(unexpected()),

@@ -82,6 +82,6 @@ pub use settings::Settings;
 pub use site::{Context, Experiments};
 
 const _: () = assert!(
-    document::PAIR_BYTES_DEFAULT == moim_node::namespace::PAIR_BYTES_DEFAULT,
+    document::PAIR_BYTES_DEFAULT == moim_protocol::namespace::PAIR_BYTES_DEFAULT,
     "clients and nodes agree on the default size limit"
 );

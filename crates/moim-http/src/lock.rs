@@ -5,9 +5,9 @@ use hyper::{Method, StatusCode};
 use moim_commands::acl::Rights;
 use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{EncodedReply, OwnedArguments};
-use moim_node::Outcome;
-use moim_node::api::{Action, Intent};
-use moim_node::program::Program;
+use moim_protocol::Outcome;
+use moim_protocol::api::{Action, Intent};
+use moim_protocol::program::Program;
 
 use super::access::Caller;
 use super::document::Lock;

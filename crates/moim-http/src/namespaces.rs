@@ -5,10 +5,10 @@ use std::slice;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
-use moim_node::api::Intent;
-use moim_node::limits::{NamespaceUsage, Traffic};
-use moim_node::membership::Change;
-use moim_node::namespace::{Namespace, Slots, WhenFull};
+use moim_protocol::api::Intent;
+use moim_protocol::limits::{NamespaceUsage, Traffic};
+use moim_protocol::membership::Change;
+use moim_protocol::namespace::{Namespace, Slots, WhenFull};
 use moim_runtime::agreement::await_end_of_eviction;
 use moim_runtime::config::{check_name, with_settings};
 use moim_runtime::metrics::used_namespaces;
@@ -16,9 +16,7 @@ use moim_runtime::one_slot::{self, NotSwitched};
 use serde_json::{Map, Value};
 
 use super::access::Caller;
-use super::body;
 use super::change_check::{Mode, check};
-use super::document;
 use super::operation::{no_such_namespace, unexpected};
 use super::percent::{self, Plus};
 use super::problem::{Kind, Refusal};
@@ -27,6 +25,7 @@ use super::reply::{self, HttpResult};
 use super::ring_change::agree_on;
 use super::site::Site;
 use super::value::bad_path;
+use super::{body, document};
 
 /// The largest JSON body for a policy.
 const BODY_BYTES_MAX: u64 = 16 * 1_024;

@@ -11,10 +11,10 @@ use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
 use moim_core::object::{Collection, Context, Version};
 use moim_core::quorum::Level;
-use moim_node::api::{Action, Expiry, Failure, Found, Intent};
-use moim_node::consistent::Token;
-use moim_node::found::COPIED_BYTES_MAX;
-use moim_node::{Outcome, Request};
+use moim_protocol::api::{Action, Expiry, Failure, Found, Intent};
+use moim_protocol::consistent::Token;
+use moim_protocol::found::COPIED_BYTES_MAX;
+use moim_protocol::{Outcome, Request};
 use moim_runtime::context_text;
 
 use super::document::Sibling;

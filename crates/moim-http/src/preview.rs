@@ -4,9 +4,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{EncodedReply, OwnedArguments};
-use moim_node::Outcome;
-use moim_node::api::{Action, Intent};
-use moim_node::program::Program;
+use moim_protocol::Outcome;
+use moim_protocol::api::{Action, Intent};
+use moim_protocol::program::Program;
 
 use super::document::Preview;
 use super::operation::{NamespacedKey, Wanted, unexpected};

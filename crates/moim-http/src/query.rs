@@ -2,7 +2,7 @@
 //! weaken a write.
 
 use moim_core::quorum::Level;
-use moim_node::consistent::Token;
+use moim_protocol::consistent::Token;
 
 use super::duration;
 use super::percent::{self, Plus};

@@ -7,9 +7,9 @@
 use std::rc::Rc;
 
 use hyper::StatusCode;
-use moim_node::NodeApi;
-use moim_node::api::{Failure, Intent, NotReady};
-use moim_node::status::Outage;
+use moim_protocol::NodeApi;
+use moim_protocol::api::{Failure, Intent, NotReady};
+use moim_protocol::status::Outage;
 
 use super::neighbours;
 use super::problem::{Kind, Refusal};

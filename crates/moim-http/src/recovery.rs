@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use hyper::http::request::Parts;
 use moim_core::NodeId;
-use moim_node::api::Intent;
-use moim_node::membership::{ClusterRecord, MemberInfo};
-use moim_node::recovery::{LOST_AFTER_MS, RecoveryOutcome, RecoveryPlan, RecoveryRequest};
-use moim_node::{Input, NodeApi};
+use moim_protocol::api::Intent;
+use moim_protocol::membership::{ClusterRecord, MemberInfo};
+use moim_protocol::recovery::{LOST_AFTER_MS, RecoveryOutcome, RecoveryPlan, RecoveryRequest};
+use moim_protocol::{Input, NodeApi};
 use tokio::time::{Instant, sleep};
 
 use super::document::{NamespaceRisk, Recovery, RecoveryMember};

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
-use moim_node::exchange::Repair;
-use moim_node::status::{ExchangeReason, ExchangeView, RepairView};
-use moim_node::{Input, NodeApi};
+use moim_protocol::exchange::Repair;
+use moim_protocol::status::{ExchangeReason, ExchangeView, RepairView};
+use moim_protocol::{Input, NodeApi};
 use tokio::time::sleep;
 
 use super::document;
@@ -38,7 +38,7 @@ async fn begin(site: &Site, request: &Parts) -> HttpResult {
     if let Err(failure) = handle.view(NodeApi::readiness)
         && handle.view(|node| node.record().is_none())
     {
-        return Err(site.refuse(&failure, moim_node::api::Intent::Read));
+        return Err(site.refuse(&failure, moim_protocol::api::Intent::Read));
     }
     if let Some(limit) = handle.view(NodeApi::repairs_exhausted) {
         let why =
@@ -65,7 +65,7 @@ fn wanted(site: &Site, query: &Query) -> Result<Repair, Refusal> {
         None => None,
         Some(name) => {
             let found = handle.view(|node| {
-                node.namespaces().by_name(name).map(moim_node::namespace::Namespace::id)
+                node.namespaces().by_name(name).map(moim_protocol::namespace::Namespace::id)
             });
             Some(found.ok_or_else(|| no_such_namespace(name))?)
         }

@@ -12,9 +12,9 @@ use moim_commands::acl::Rights;
 use moim_core::NodeId;
 use moim_core::object::{Collection, Content, Context, Version};
 use moim_core::ring::{self, Copies};
-use moim_node::api::{Action, Found, Intent, ReplicaCopy};
-use moim_node::membership::ClusterRecord;
-use moim_node::{Outcome, Request};
+use moim_protocol::api::{Action, Found, Intent, ReplicaCopy};
+use moim_protocol::membership::ClusterRecord;
+use moim_protocol::{Outcome, Request};
 
 use super::access::Caller;
 use super::cluster::copies;

@@ -12,10 +12,10 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use moim_core::ring::{Member, Ring};
 use moim_core::{MachineId, NodeId};
-use moim_node::api::Intent;
-use moim_node::membership::{Change, ClusterRecord, MemberInfo};
-use moim_node::status::MoveProgress;
-use moim_node::{Input, NodeApi};
+use moim_protocol::api::Intent;
+use moim_protocol::membership::{Change, ClusterRecord, MemberInfo};
+use moim_protocol::status::MoveProgress;
+use moim_protocol::{Input, NodeApi};
 use tokio::time::{Instant, sleep};
 
 use super::body;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use moim_core::NodeId;
-use moim_node::api::{Failure, Intent, NotReady};
+use moim_protocol::api::{Failure, Intent, NotReady};
 use moim_resp::RedisServer;
 use moim_runtime::handle::NodeHandle;
 use moim_runtime::identity::Identity;
@@ -138,7 +138,7 @@ impl Site {
     /// Samples the node's counters for its rates and its history. It is called once a second.
     pub(super) fn sample(&self) {
         let handle = &self.context.handle;
-        let stats = handle.view(moim_node::NodeApi::stats);
+        let stats = handle.view(moim_protocol::NodeApi::stats);
         self.history.borrow_mut().sample(&self.context, &stats);
         self.rates.borrow_mut().sample(Totals {
             mono_ms: handle.now().mono_ms,

@@ -1,10 +1,10 @@
 //! `/v1/upgrade`: shows the cluster's feature level, and raises it once every member supports that.
 
 use hyper::http::request::Parts;
-use moim_node::NodeApi;
-use moim_node::api::Intent;
-use moim_node::membership::{Change, FeatureLevel};
-use moim_node::status::LevelBlocker;
+use moim_protocol::NodeApi;
+use moim_protocol::api::Intent;
+use moim_protocol::membership::{Change, FeatureLevel};
+use moim_protocol::status::LevelBlocker;
 
 use super::document::{Blocker, Upgrade};
 use super::problem::Kind;

@@ -10,8 +10,8 @@ use hyper::http::request::Parts;
 use moim_core::NamespaceId;
 use moim_core::merkle::Place;
 use moim_core::ring::Partition;
-use moim_node::api::{Action, Intent, PartitionValues};
-use moim_node::{NodeApi, Outcome, Request};
+use moim_protocol::api::{Action, Intent, PartitionValues};
+use moim_protocol::{NodeApi, Outcome, Request};
 use moim_router::keyspace::counts::Population;
 
 use super::access::Caller;

@@ -3,7 +3,7 @@
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
-use moim_node::api::Intent;
+use moim_protocol::api::Intent;
 use moim_resp::command_kind;
 use moim_runtime::identity::{ChangeError, Edit, Editor, User, random_password};
 

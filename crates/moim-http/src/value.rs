@@ -8,7 +8,7 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use moim_commands::{Contents, KeyType};
 use moim_core::object::Version;
-use moim_node::api::{Action, Found};
+use moim_protocol::api::{Action, Found};
 
 use super::access::Caller;
 use super::condition::{Condition, entity_tag};

@@ -15,10 +15,10 @@ use hyper::http::request::Parts;
 use moim_commands::acl::Rights;
 use moim_core::clock::Hlc;
 use moim_core::ring::hash_tag;
-use moim_node::Outcome;
-use moim_node::api::{Action, Intent};
-use moim_node::consistent::{Change, ChangeKind, Changes, Operation, WAIT_MS_MAX, Watch};
-use moim_node::namespace::Slots;
+use moim_protocol::Outcome;
+use moim_protocol::api::{Action, Intent};
+use moim_protocol::consistent::{Change, ChangeKind, Changes, Operation, WAIT_MS_MAX, Watch};
+use moim_protocol::namespace::Slots;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::access::Caller;

@@ -4,9 +4,10 @@
 
 use moim_core::ring::{Member, PartitionCount, Ring};
 use moim_core::{MachineId, NodeId};
-use moim_node::membership::{ClusterRecord, MemberInfo};
-use moim_node::namespace::{Namespace, Namespaces};
-use moim_node::{Boot, Node, Now, wire};
+use moim_node::Node;
+use moim_protocol::membership::{ClusterRecord, MemberInfo};
+use moim_protocol::namespace::{Namespace, Namespaces};
+use moim_protocol::{Boot, Now, wire};
 
 /// The number of nodes started for each cluster size, to average out noise.
 const BOOTED: u64 = 20;

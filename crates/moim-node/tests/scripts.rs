@@ -29,15 +29,16 @@ use moim_core::object::Context;
 use moim_core::object::paged::Shape;
 use moim_core::ring::{Member, PartitionCount};
 use moim_core::{MachineId, NodeId};
-use moim_node::api::{BatchId, DiskRoom, Effect, Input, Outcome, ReadId};
-use moim_node::keyspace::{StoredTrees, TREES_END};
-use moim_node::membership::{Hello, MemberInfo};
-use moim_node::message::Message;
-use moim_node::mutations::{Mutation, PageMutation};
-use moim_node::namespace::{Conflict, Namespace, Namespaces, PAIR_BYTES_MAX};
-use moim_node::options::Options;
-use moim_node::program::Watched;
-use moim_node::{Boot, Node, Now, RequestId};
+use moim_node::Node;
+use moim_protocol::api::{BatchId, DiskRoom, Effect, Input, Outcome, ReadId};
+use moim_protocol::keyspace::{StoredTrees, TREES_END};
+use moim_protocol::membership::{Hello, MemberInfo};
+use moim_protocol::message::Message;
+use moim_protocol::mutations::{Mutation, PageMutation};
+use moim_protocol::namespace::{Conflict, Namespace, Namespaces, PAIR_BYTES_MAX};
+use moim_protocol::options::Options;
+use moim_protocol::program::Watched;
+use moim_protocol::{Boot, Now, RequestId};
 use moim_storage::memory::MemoryEngine;
 use moim_storage::{Durability, Engine, Family, PageLimit};
 
@@ -216,25 +217,28 @@ impl World {
         let everything = PageLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
         let page = machine.disk.engine().scan(Family::Trees, &b""[..]..&TREES_END, everything);
         stored_trees.add(&page.expect("memory does not fail").entries).expect("well formed");
-        let fences =
-            machine.disk.engine().scan(Family::Meta, moim_node::keyspace::META_FENCES, everything);
+        let fences = machine.disk.engine().scan(
+            Family::Meta,
+            moim_protocol::keyspace::META_FENCES,
+            everything,
+        );
         let boot = Boot {
             info: info(id, (id - 1) / self.shards + 1, machine.address),
             run: id * 0x10 + machine.starts,
             seed: id,
-            stored_record: stored(moim_node::keyspace::META_RECORD),
-            stored_clock_bound: stored(moim_node::keyspace::META_CLOCK_BOUND),
-            stored_refill: stored(moim_node::keyspace::META_REFILL),
-            stored_complete: stored(moim_node::keyspace::META_COMPLETE),
+            stored_record: stored(moim_protocol::keyspace::META_RECORD),
+            stored_clock_bound: stored(moim_protocol::keyspace::META_CLOCK_BOUND),
+            stored_refill: stored(moim_protocol::keyspace::META_REFILL),
+            stored_complete: stored(moim_protocol::keyspace::META_COMPLETE),
             stored_trees,
-            stored_generation: stored(moim_node::keyspace::META_GENERATION),
-            stored_batch: stored(moim_node::keyspace::META_BATCH),
-            stored_votes: stored(moim_node::keyspace::META_VOTES),
-            stored_bookmarks: stored(moim_node::keyspace::META_BOOKMARKS),
+            stored_generation: stored(moim_protocol::keyspace::META_GENERATION),
+            stored_batch: stored(moim_protocol::keyspace::META_BATCH),
+            stored_votes: stored(moim_protocol::keyspace::META_VOTES),
+            stored_bookmarks: stored(moim_protocol::keyspace::META_BOOKMARKS),
             pages: Arc::<Disk>::clone(&machine.disk),
             stored_fences: fences.expect("memory does not fail").entries,
-            stored_leftovers: stored(moim_node::keyspace::META_LEFTOVERS),
-            stored_former_record: stored(moim_node::keyspace::META_FORMER_RECORD),
+            stored_leftovers: stored(moim_protocol::keyspace::META_LEFTOVERS),
+            stored_former_record: stored(moim_protocol::keyspace::META_FORMER_RECORD),
             founding_members,
             partitions: PartitionCount::new(256).expect("a power of two"),
             namespaces: machine.namespaces.clone(),
@@ -288,7 +292,8 @@ impl World {
                     .engine()
                     .scan(family, &from..&to, limit)
                     .expect("memory does not fail");
-                let page = moim_node::api::ListedPage { entries: page.entries, more: page.more };
+                let page =
+                    moim_protocol::api::ListedPage { entries: page.entries, more: page.more };
                 machine.inputs.push(Input::Listed(read, Ok(page)));
             }
             Effect::Send(to, message) => self.network.push_back((id, to.0, message)),
@@ -331,7 +336,7 @@ impl World {
                 }
                 if let Message::Exchange { .. } | Message::ExchangeReply { .. } = message {
                     let mut frame = Vec::new();
-                    moim_node::wire::encode(&message, &mut frame);
+                    moim_protocol::wire::encode(&message, &mut frame);
                     self.exchanged_bytes += frame.len();
                 }
                 if let Some(name) = self.trace.as_mut().and_then(|it| it.name(from, to, &message)) {

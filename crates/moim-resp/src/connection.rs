@@ -10,7 +10,7 @@ use std::task::Waker;
 use std::time::Instant;
 
 use moim_core::NamespaceId;
-use moim_node::namespace::{Namespace, Namespaces};
+use moim_protocol::namespace::{Namespace, Namespaces};
 use moim_router::Routing;
 
 use super::encode::{Protocol, Reply};

@@ -4,11 +4,11 @@ use std::ops::Deref;
 use std::rc::Rc;
 
 use moim_core::NodeId;
-use moim_node::Input;
-use moim_node::api::DiskRoom;
-use moim_node::membership::MemberInfo;
-use moim_node::pubsub::Subscriptions;
-use moim_node::status::{MemberState, NodeStats, PeerState, PeerView};
+use moim_protocol::Input;
+use moim_protocol::api::DiskRoom;
+use moim_protocol::membership::MemberInfo;
+use moim_protocol::pubsub::Subscriptions;
+use moim_protocol::status::{MemberState, NodeStats, PeerState, PeerView};
 use moim_router::{Host, LocalNode};
 use moim_runtime::handle::{ChannelListener, NodeHandle};
 use moim_runtime::latency::Reads;
@@ -25,7 +25,7 @@ pub(crate) trait ServerHost: Host {
     fn handle(&self) -> &NodeHandle;
 
     fn peers(&self) -> Vec<PeerView> {
-        self.handle().view(moim_node::NodeApi::peers)
+        self.handle().view(moim_protocol::NodeApi::peers)
     }
 
     fn is_up(&self, node: NodeId) -> bool {
@@ -33,7 +33,7 @@ pub(crate) trait ServerHost: Host {
     }
 
     fn present(&self) -> Vec<NodeId> {
-        self.handle().view(moim_node::NodeApi::present)
+        self.handle().view(moim_protocol::NodeApi::present)
     }
 
     fn agreed(&self, node: NodeId) -> MemberState {
@@ -99,7 +99,7 @@ impl ServerNode {
     }
 
     /// Hands a request of client-side caching to the next turn. The answer goes to the listener of pub/sub.
-    pub(crate) fn submit_to_tracking(&self, request: moim_node::tracking::TrackingRequest) {
+    pub(crate) fn submit_to_tracking(&self, request: moim_protocol::tracking::TrackingRequest) {
         self.handle().input(Input::Tracking(Box::new(request)));
     }
 
@@ -125,12 +125,12 @@ impl ServerNode {
 
     /// The size of the largest object that the node has written or loaded since the last call, in bytes.
     pub(crate) fn take_largest_object_bytes(&self) -> usize {
-        self.handle().view(moim_node::NodeApi::take_largest_object_bytes)
+        self.handle().view(moim_protocol::NodeApi::take_largest_object_bytes)
     }
 
     /// Whether requests would fail now for lack of peers that may only be busy.
     pub(crate) fn is_majority_briefly_silent(&self) -> bool {
-        self.handle().view(moim_node::NodeApi::is_majority_briefly_silent)
+        self.handle().view(moim_protocol::NodeApi::is_majority_briefly_silent)
     }
 
     /// Uses the engine for scripts of this thread.
@@ -160,7 +160,7 @@ impl ServerNode {
 
     /// Returns the node's counters and gauges.
     pub(crate) fn stats(&self) -> NodeStats {
-        self.handle().view(moim_node::NodeApi::stats)
+        self.handle().view(moim_protocol::NodeApi::stats)
     }
 
     /// Calls `look` with the read latencies.
@@ -170,17 +170,17 @@ impl ServerNode {
 
     /// How much room the disk has.
     pub(crate) fn disk_room(&self) -> DiskRoom {
-        self.handle().view(moim_node::NodeApi::disk_room)
+        self.handle().view(moim_protocol::NodeApi::disk_room)
     }
 
     /// The reason why the node cannot serve although it has started and has its data.
-    pub(crate) fn outage(&self) -> Option<moim_node::status::Outage> {
-        self.handle().view(moim_node::NodeApi::outage)
+    pub(crate) fn outage(&self) -> Option<moim_protocol::status::Outage> {
+        self.handle().view(moim_protocol::NodeApi::outage)
     }
 
     /// The live copies of a namespace's partitions, once there is a ring.
-    pub(crate) fn copy_counts(&self, name: &str) -> Option<moim_node::status::CopyCounts> {
-        let groups = self.handle().view(moim_node::NodeApi::copy_counts);
+    pub(crate) fn copy_counts(&self, name: &str) -> Option<moim_protocol::status::CopyCounts> {
+        let groups = self.handle().view(moim_protocol::NodeApi::copy_counts);
         groups.into_iter().find(|counts| counts.namespaces.iter().any(|known| known == name))
     }
 
@@ -191,7 +191,7 @@ impl ServerNode {
 
     /// Whether all connected members have adopted this node's cluster record.
     pub(crate) fn is_record_everywhere(&self) -> bool {
-        self.handle().view(moim_node::NodeApi::is_record_everywhere)
+        self.handle().view(moim_protocol::NodeApi::is_record_everywhere)
     }
 
     /// Returns this node and the peers that are up.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use moim_commands::{EncodedReply, OwnedArguments};
 use moim_core::NodeId;
 use moim_core::codec::{DecodeError, Put as _, Reader};
-use moim_node::pubsub::ChannelRequest;
+use moim_protocol::pubsub::ChannelRequest;
 use tokio::sync::mpsc;
 
 use super::command;

@@ -7,9 +7,8 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use moim_node::pubsub::Kind;
-use moim_router::failure;
-use moim_router::{LocalFuture, LocalNode, Router};
+use moim_protocol::pubsub::Kind;
+use moim_router::{LocalFuture, LocalNode, Router, failure};
 use moim_runtime::audit::Audit;
 use moim_runtime::handle::NodeHandle;
 use moim_runtime::identity::Identity;
@@ -25,7 +24,6 @@ use super::command_log::CommandLogs;
 use super::connection::{Closing, Connection};
 use super::encode::Reply;
 use super::keyspace_lines::KeyspaceLines;
-use super::memcached;
 use super::node::ServerNode;
 use super::peer_calls::PeerCalls;
 use super::pubsub::PubSub;
@@ -36,7 +34,7 @@ use super::stats::{CommandStats, RespStats};
 use super::throttle::Throttle;
 use super::topology::{SlotTable, Topology};
 use super::tracking::Tracking;
-use super::worker;
+use super::{memcached, worker};
 
 /// The maximum number of pooled buffers. Active connections borrow them, and idle connections hold none.
 const POOL_BUFFERS_MAX: usize = 64;

@@ -1,6 +1,6 @@
 //! The error codes that make Redis clients retry a command.
 
-use moim_node::api::{Failure, NotReady};
+use moim_protocol::api::{Failure, NotReady};
 
 use super::node::ServerNode;
 use super::settings::Port;

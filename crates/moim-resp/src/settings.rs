@@ -1,6 +1,6 @@
 //! The settings of the Redis ports.
 
-use moim_node::namespace::PAIR_BYTES_MAX;
+use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_runtime::config::{Config, DurabilityKind, Memory, PipelineOrder};
 use moim_runtime::identity::PasswordDigest;
 
@@ -122,7 +122,7 @@ impl Default for RespSettings {
             in_progress_bytes_max: 8 << 20,
             long_timeout_ms: 10_000,
             transaction_bytes_max: 16 << 20,
-            loaded_bytes_max: moim_node::options::KEPT_BYTES_MAX,
+            loaded_bytes_max: moim_protocol::options::KEPT_BYTES_MAX,
             idle_timeout_ms: 0,
             keepalive_ms: 300_000,
             login_timeout_ms: 10_000,

@@ -14,8 +14,8 @@ use std::rc::Rc;
 use moim_core::NodeId;
 use moim_core::quorum::COPIES_MAX;
 use moim_core::ring::{Copies, Partition, PartitionCount, Slot};
-use moim_node::membership::{ClusterRecord, MemberInfo};
-use moim_node::namespace::Namespace;
+use moim_protocol::membership::{ClusterRecord, MemberInfo};
+use moim_protocol::namespace::Namespace;
 
 use super::node::ServerNode;
 

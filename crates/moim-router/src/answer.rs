@@ -5,9 +5,9 @@ use moim_commands::{Keys, OwnedArguments, Refusal, Reply, wrong_type};
 use moim_core::NamespaceId;
 use moim_core::object::Version;
 use moim_core::object::paged::Allowance;
-use moim_node::Outcome;
-use moim_node::api::{Failure, Found};
-use moim_node::outcome::outcome_of;
+use moim_protocol::Outcome;
+use moim_protocol::api::{Failure, Found};
+use moim_protocol::outcome::outcome_of;
 
 use crate::{LocalNode, Plan, Router, failure};
 

@@ -8,8 +8,8 @@ use std::rc::Rc;
 
 use moim_commands::behaviour::Together;
 use moim_commands::{Arguments, Reply};
-use moim_node::namespace::Namespace;
-use moim_node::pubsub::Publication;
+use moim_protocol::namespace::Namespace;
+use moim_protocol::pubsub::Publication;
 
 use crate::many::in_windows;
 use crate::sync::oneshot;

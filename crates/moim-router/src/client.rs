@@ -9,8 +9,8 @@ use moim_commands::program::{Answers, Need};
 use moim_commands::{Arguments, OwnedArguments, Reply};
 use moim_core::NamespaceId;
 use moim_core::ring::Partition;
-use moim_node::pubsub::Publication;
-use moim_node::tracking::Caller;
+use moim_protocol::pubsub::Publication;
+use moim_protocol::tracking::Caller;
 
 use crate::table::Command;
 use crate::{LocalFuture, Route, Routing, table};

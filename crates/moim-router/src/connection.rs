@@ -8,8 +8,8 @@ use moim_commands::program::ProgramResult;
 use moim_commands::{Flag, Reply};
 use moim_core::NamespaceId;
 use moim_core::ring::Slot;
-use moim_node::api::Action;
-use moim_node::{Outcome, Request};
+use moim_protocol::api::Action;
+use moim_protocol::{Outcome, Request};
 
 use crate::blocking::Blocked;
 use crate::dispatch::Queued;

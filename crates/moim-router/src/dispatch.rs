@@ -8,10 +8,10 @@ use moim_commands::behaviour::Together;
 use moim_commands::program::reply_too_large;
 use moim_commands::{OwnedArguments, Reply};
 use moim_core::NamespaceId;
-use moim_node::api::{Action, Expiry};
-use moim_node::namespace::Conflict;
-use moim_node::program::Program;
-use moim_node::{Outcome, Request};
+use moim_protocol::api::{Action, Expiry};
+use moim_protocol::namespace::Conflict;
+use moim_protocol::program::Program;
+use moim_protocol::{Outcome, Request};
 
 use crate::answer::Shape;
 use crate::order::LaneId;

@@ -8,12 +8,12 @@ use bytes::Bytes;
 use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{Keys, Reply};
 use moim_core::object::Draft;
-use moim_node::api::{Failure, Found};
-use moim_node::consistent::Token;
-use moim_node::lease::LocalRead;
-use moim_node::membership::ClusterRecord;
-use moim_node::pubsub::ChannelRequest;
-use moim_node::{NodeApi, Now, Outcome, Request};
+use moim_protocol::api::{Failure, Found};
+use moim_protocol::consistent::Token;
+use moim_protocol::lease::LocalRead;
+use moim_protocol::membership::ClusterRecord;
+use moim_protocol::pubsub::ChannelRequest;
+use moim_protocol::{NodeApi, Now, Outcome, Request};
 
 /// Receives the outcome of a request. The host calls it between two turns, and never within the call that submits it.
 pub type Callback = Box<dyn FnOnce(Outcome)>;

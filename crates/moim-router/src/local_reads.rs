@@ -4,9 +4,9 @@
 
 use moim_commands::Reply;
 use moim_commands::program::reply_too_large;
-use moim_node::api::Found;
-use moim_node::lease::LocalRead;
-use moim_node::{Outcome, Request};
+use moim_protocol::api::Found;
+use moim_protocol::lease::LocalRead;
+use moim_protocol::{Outcome, Request};
 
 use crate::answer::{self, Shape};
 use crate::node::WINDOW;

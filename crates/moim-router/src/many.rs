@@ -5,7 +5,7 @@ use moim_commands::behaviour::Together;
 use moim_commands::program::reply_too_large;
 use moim_commands::{Arguments, Flag, OwnedArguments};
 use moim_core::ring::Slot;
-use moim_node::api::Action;
+use moim_protocol::api::Action;
 
 use crate::node::WINDOW;
 use crate::{Call, Connection, Job, Route, Task};

@@ -11,11 +11,11 @@ use moim_commands::events::{Class, Classes, Notifier};
 use moim_commands::program::ProgramResult;
 use moim_core::NamespaceId;
 use moim_core::ring::Slot;
-use moim_node::api::Action;
-use moim_node::membership::ClusterRecord;
-use moim_node::namespace::{Namespace, Namespaces};
-use moim_node::pubsub::ChannelRequest;
-use moim_node::{Outcome, Request};
+use moim_protocol::api::Action;
+use moim_protocol::membership::ClusterRecord;
+use moim_protocol::namespace::{Namespace, Namespaces};
+use moim_protocol::pubsub::ChannelRequest;
+use moim_protocol::{Outcome, Request};
 
 use crate::{Callback, Host};
 

@@ -13,11 +13,11 @@ use moim_commands::{
     EncodedReply, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, Rules,
 };
 use moim_core::NamespaceId;
-use moim_node::api::Action;
-use moim_node::namespace::Namespace;
-use moim_node::outcome::outcome_of;
-use moim_node::program::{Program, Watched};
-use moim_node::{Outcome, Request};
+use moim_protocol::api::Action;
+use moim_protocol::namespace::Namespace;
+use moim_protocol::outcome::outcome_of;
+use moim_protocol::program::{Program, Watched};
+use moim_protocol::{Outcome, Request};
 
 use crate::answer::Shape;
 use crate::divided::across;

@@ -19,10 +19,10 @@ use moim_commands::{
     Arguments, Flag, KEYS_MAX, MoreKeys, OwnedArguments, Reply, WRITTEN_BYTES_MAX, sort,
     wrong_arity,
 };
-use moim_node::Request;
-use moim_node::api::{Action, Expiry, Failure};
-use moim_node::namespace::Conflict;
-use moim_node::pubsub::Publication;
+use moim_protocol::Request;
+use moim_protocol::api::{Action, Expiry, Failure};
+use moim_protocol::namespace::Conflict;
+use moim_protocol::pubsub::Publication;
 
 use crate::answer::Shape;
 use crate::divided::moves;
@@ -236,7 +236,7 @@ pub(crate) fn together_of(call: &Call<'_>) -> Result<Together, Reply> {
 
 /// Refuses `MSET` or `MSETNX` before anything is written if one of its pairs is too large.
 pub(crate) fn check_pairs(call: &Call<'_>) -> Result<(), Reply> {
-    let Some(limit_bytes) = call.policy(moim_node::namespace::Namespace::pair_bytes_max) else {
+    let Some(limit_bytes) = call.policy(moim_protocol::namespace::Namespace::pair_bytes_max) else {
         return Ok(());
     };
     let mut sizes =

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use moim_commands::{Arguments, OwnedArguments, Protocol, Reply, not_an_integer, number};
 use moim_core::NamespaceId;
 use moim_core::quorum::Level;
-use moim_node::program;
+use moim_protocol::program;
 
 use crate::tokens::Tokens;
 use crate::{Call, Decided, Route, Routing};
@@ -134,8 +134,8 @@ impl Routing {
     /// The namespace that an argument names: a Redis database by number, or any by name.
     pub fn namespace_named(&self, argument: &[u8]) -> Result<NamespaceId, Reply> {
         let name = String::from_utf8_lossy(argument);
-        let known = |namespaces: &moim_node::namespace::Namespaces| {
-            namespaces.by_name(&name).map(moim_node::namespace::Namespace::id)
+        let known = |namespaces: &moim_protocol::namespace::Namespaces| {
+            namespaces.by_name(&name).map(moim_protocol::namespace::Namespace::id)
         };
         self.router.node.namespaces(known).ok_or_else(|| match number::integer(argument) {
             Some(index) if i32::try_from(index).is_err() => Reply::error(format!(

@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use moim_node::api::Action;
-use moim_node::consistent::Token;
-use moim_node::{Outcome, Request};
+use moim_protocol::api::Action;
+use moim_protocol::consistent::Token;
+use moim_protocol::{Outcome, Request};
 
 use crate::wide::is_wide;
 use crate::{Callback, CommandNumber, Connection};

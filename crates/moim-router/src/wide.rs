@@ -5,9 +5,9 @@ use moim_commands::{Arguments, Flag};
 use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, Slot};
-use moim_node::api::Action;
-use moim_node::namespace::Namespace;
-use moim_node::program::Program;
+use moim_protocol::api::Action;
+use moim_protocol::namespace::Namespace;
+use moim_protocol::program::Program;
 
 use crate::order::LaneId;
 use crate::table::Command;

@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use moim_core::NamespaceId;
-use moim_node::api::{Action, ReplicaError};
-use moim_node::membership::Change;
-use moim_node::namespace::Namespace;
-use moim_node::status::changes::Survey;
-use moim_node::{Input, NodeApi, Outcome, Request};
+use moim_protocol::api::{Action, ReplicaError};
+use moim_protocol::membership::Change;
+use moim_protocol::namespace::Namespace;
+use moim_protocol::status::changes::Survey;
+use moim_protocol::{Input, NodeApi, Outcome, Request};
 use moim_router::LocalFuture;
 
 use crate::handle::NodeHandle;

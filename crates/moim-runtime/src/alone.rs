@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use moim_node::{Boot, BootError, NodeApi, Now};
+use moim_protocol::{Boot, BootError, NodeApi, Now};
 use moim_script::ScriptRunner;
 use moim_storage::Engine;
 

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use moim_node::Now;
+use moim_protocol::Now;
 use tokio::time::Instant;
 
 /// Both clocks of a node. The monotonic one counts from the server's start.

@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use moim_node::api::{Failure, Found, NotReady};
-use moim_node::consistent::Token;
-use moim_node::lease::LocalRead;
-use moim_node::pubsub::ChannelEvent;
-use moim_node::{Input, NodeApi, Now, Outcome, Request, RequestId};
+use moim_protocol::api::{Failure, Found, NotReady};
+use moim_protocol::consistent::Token;
+use moim_protocol::lease::LocalRead;
+use moim_protocol::pubsub::ChannelEvent;
+use moim_protocol::{Input, NodeApi, Now, Outcome, Request, RequestId};
 use moim_script::ScriptRunner;
 use tokio::sync::Notify;
 

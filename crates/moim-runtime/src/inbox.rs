@@ -12,7 +12,7 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
-use moim_node::Input;
+use moim_protocol::Input;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;

@@ -83,13 +83,13 @@ impl Ledger {
 
     /// Returns the current usage. The caller supplies the size of the clients' buffers.
     pub fn used(&self, clients: u64) -> Used {
-        let stats = self.handle.view(moim_node::NodeApi::stats);
+        let stats = self.handle.view(moim_protocol::NodeApi::stats);
         let objects = stats.cache_bytes;
         let engine = self.engine.upgrade().map_or(0, |engine| {
             // The engine shares the allocations of recent writes with the object cache.
             engine.memory_bytes().saturating_sub(engine.shared_bytes().min(objects))
         });
-        let queued_bytes = self.handle.view(moim_node::NodeApi::queued_message_bytes);
+        let queued_bytes = self.handle.view(moim_protocol::NodeApi::queued_message_bytes);
         Used {
             objects,
             engine,

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use moim_core::NamespaceId;
-use moim_node::membership::Change;
-use moim_node::namespace::{Namespace, Slots};
-use moim_node::status::PeerState;
-use moim_node::{Input, NodeApi};
+use moim_protocol::membership::Change;
+use moim_protocol::namespace::{Namespace, Slots};
+use moim_protocol::status::PeerState;
+use moim_protocol::{Input, NodeApi};
 use moim_router::LocalFuture;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info};
@@ -76,7 +76,7 @@ async fn attempt(handle: &NodeHandle, policy: &Namespace) -> Result<(), NotSwitc
             return Err(NotSwitched::Refused(known.unwrap_or_else(|| {
                 format!(
                     "a member did not answer, or {}",
-                    moim_node::status::changes::holds_keys(&policy.name)
+                    moim_protocol::status::changes::holds_keys(&policy.name)
                 )
             })));
         }

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{Keys, Reply};
 use moim_core::object::Draft;
-use moim_node::api::Found;
-use moim_node::consistent::Token;
-use moim_node::lease::LocalRead;
-use moim_node::pubsub::ChannelRequest;
-use moim_node::{Input, NodeApi, Now, Request};
+use moim_protocol::api::Found;
+use moim_protocol::consistent::Token;
+use moim_protocol::lease::LocalRead;
+use moim_protocol::pubsub::ChannelRequest;
+use moim_protocol::{Input, NodeApi, Now, Request};
 use moim_router::{Callback, Host, LocalFuture};
 
 use crate::buffer_pool;

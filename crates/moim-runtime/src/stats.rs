@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use moim_node::Outcome;
+use moim_protocol::Outcome;
 
 use crate::latency::{Latencies, Reads};
 use crate::metrics::Metric;

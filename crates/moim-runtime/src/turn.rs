@@ -9,9 +9,9 @@
 
 use std::rc::Rc;
 
-use moim_node::membership::{FeatureLevel, Settings};
-use moim_node::pubsub::ChannelEvent;
-use moim_node::{Effect, Input, NodeApi, Now, Outcome};
+use moim_protocol::membership::{FeatureLevel, Settings};
+use moim_protocol::pubsub::ChannelEvent;
+use moim_protocol::{Effect, Input, NodeApi, Now, Outcome};
 use moim_router::LocalFuture;
 use tokio::time::Instant;
 use tracing::{error, warn};
@@ -97,7 +97,7 @@ impl std::fmt::Debug for LevelMark {
     }
 }
 
-struct Ended(ReplyCallback, Outcome, Option<moim_node::consistent::Token>);
+struct Ended(ReplyCallback, Outcome, Option<moim_protocol::consistent::Token>);
 
 impl std::fmt::Debug for Ended {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -300,10 +300,9 @@ mod tests {
     use bytes::Bytes;
     use moim_core::ring::Member;
     use moim_core::{MachineId, NamespaceId, NodeId};
-    use moim_node::Boot;
-    use moim_node::Request;
-    use moim_node::api::{Action, Expiry, Failure, Found, ReadId};
-    use moim_node::membership::MemberInfo;
+    use moim_protocol::api::{Action, Expiry, Failure, Found, ReadId};
+    use moim_protocol::membership::MemberInfo;
+    use moim_protocol::{Boot, Request};
     use moim_script::{Environment, Limits, ScriptRunner};
     use moim_storage::Family;
     use moim_storage::faulty::FaultyEngine;

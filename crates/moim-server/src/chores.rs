@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use moim_node::{Input, NodeApi};
+use moim_protocol::{Input, NodeApi};
 use moim_runtime::disk::{CompactionLimiter, JUDGE_EVERY};
 use moim_runtime::handle::NodeHandle;
 use moim_runtime::log_limit::LogLimit;

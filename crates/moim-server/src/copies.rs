@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use moim_core::NamespaceId;
 use moim_core::ring::{Copies, PartitionCount, SLOTS};
-use moim_node::namespace::{Mode, Namespace, Namespaces};
-use moim_node::{keyspace, wire};
+use moim_protocol::namespace::{Mode, Namespace, Namespaces};
+use moim_protocol::{keyspace, wire};
 use moim_storage::{Durability, Engine, Family, PageLimit, StorageError, Write};
 
 use super::error::ServerError;

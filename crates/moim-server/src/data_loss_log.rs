@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use moim_node::NodeApi;
+use moim_protocol::NodeApi;
 use moim_runtime::handle::NodeHandle;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info};

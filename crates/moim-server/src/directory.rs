@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use moim_core::{MachineId, NodeId};
-use moim_node::membership::FeatureLevel;
+use moim_protocol::membership::FeatureLevel;
 use moim_storage::files::lock::Lock;
 use toml::Table;
 

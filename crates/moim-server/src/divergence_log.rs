@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use moim_node::consistent::{Change, ChangeKind, Divergence};
+use moim_protocol::consistent::{Change, ChangeKind, Divergence};
 use moim_runtime::handle::NodeHandle;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;

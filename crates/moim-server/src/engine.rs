@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use moim_node::{keyspace, wire};
+use moim_protocol::{keyspace, wire};
 use moim_runtime::config::{Config, EngineKind, Memory, NodeConfig};
 use moim_storage::lsm::{DiskLsm, LsmOptions};
 use moim_storage::memory::MemoryEngine;

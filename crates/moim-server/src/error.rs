@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use moim_node::BootError;
-use moim_node::membership::Duplicate;
+use moim_protocol::BootError;
+use moim_protocol::membership::Duplicate;
 use moim_runtime::config::ConfigError;
 use moim_storage::StorageError;
 
@@ -135,9 +135,9 @@ pub enum ServerError {
         /// Its name.
         namespace: String,
         /// The mode that it had.
-        had: moim_node::namespace::Mode,
+        had: moim_protocol::namespace::Mode,
         /// The mode that the configuration gives it.
-        now: moim_node::namespace::Mode,
+        now: moim_protocol::namespace::Mode,
     },
     /// A namespace had another number of copies when its data was written.
     #[error(

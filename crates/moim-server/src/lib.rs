@@ -40,7 +40,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-pub use moim_node::membership::PROTOCOL as PEER_PROTOCOL;
+pub use moim_protocol::membership::PROTOCOL as PEER_PROTOCOL;
 use moim_runtime::config::{Allowance, Config};
 use moim_runtime::net::Certificates;
 use moim_runtime::shards::Shards;

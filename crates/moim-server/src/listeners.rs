@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, SocketAddr, TcpListener};
 
-use moim_node::membership::MemberInfo;
+use moim_protocol::membership::MemberInfo;
 use moim_runtime::config::NodeConfig;
 use moim_runtime::net::Protocol;
 use socket2::SockRef;

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use moim_core::object::paged::Shape;
 use moim_core::ring::Member;
 use moim_core::{MachineId, NodeId};
-use moim_node::keyspace::StoredTrees;
-use moim_node::membership::{MemberInfo, Settings};
-use moim_node::options::Options;
-use moim_node::{Boot, keyspace};
+use moim_protocol::keyspace::StoredTrees;
+use moim_protocol::membership::{MemberInfo, Settings};
+use moim_protocol::options::Options;
+use moim_protocol::{Boot, keyspace};
 use moim_runtime::config::{Config, DurabilityKind, EngineKind, Memory, NodeConfig};
 use moim_runtime::net::Certificates;
 use moim_runtime::shards::Shard;
@@ -25,9 +25,8 @@ use super::directory::Directory;
 use super::engine::PassedTime;
 use super::error::ServerError;
 use super::listeners::{Addresses, Ports};
-use super::session;
 use super::stopping::{Stop, Stopping};
-use super::{copies, engine, run_marker, settings};
+use super::{copies, engine, run_marker, session, settings};
 
 /// The number of Merkle tree sums in one read at startup, which is about a megabyte.
 const TREES_PAGE_ENTRIES: usize = 16_384;

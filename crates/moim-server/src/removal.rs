@@ -1,7 +1,7 @@
 //! The messages of a node that was removed or excluded while it was away, about the data in its
 //! directory.
 
-use moim_node::recovery::RemovalView;
+use moim_protocol::recovery::RemovalView;
 use tracing::info;
 
 /// Logs the progress of a hand-over that is not finished.

@@ -7,7 +7,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use moim_node::membership::ClusterRecord;
+use moim_protocol::membership::ClusterRecord;
 use moim_runtime::handle::NodeHandle;
 use moim_runtime::links::Links;
 use tokio::task::JoinSet;

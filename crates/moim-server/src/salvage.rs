@@ -5,8 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use moim_node::namespace::Namespaces;
 use moim_node::salvage::{Repaired, Salvage};
+use moim_protocol::namespace::Namespaces;
 use moim_runtime::clock;
 use moim_storage::lsm::{DiskLsm, LsmOptions};
 use moim_storage::salvage::{Ending, Report};

@@ -8,10 +8,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use moim_node::api::Failure;
-use moim_node::status::PeerState;
-use moim_node::{Boot, Input, Node, NodeApi};
-use moim_runtime::HAS_LEFT;
+use moim_node::Node;
+use moim_protocol::api::Failure;
+use moim_protocol::status::PeerState;
+use moim_protocol::{Boot, Input, NodeApi};
 use moim_runtime::clock::Clock;
 use moim_runtime::config::{Config, DurabilityKind, EngineKind, Memory};
 use moim_runtime::disk::{CompactionLimiter, Damage, Disk, Faults, InjectedLatency, Room, Syncing};
@@ -20,25 +20,23 @@ use moim_runtime::inbox::Inbox;
 use moim_runtime::links::{Links, Trust};
 use moim_runtime::log_limit::LogLimit;
 use moim_runtime::net::{Certificates, Protocol, Transport, accept_forever};
-use moim_runtime::one_slot;
 use moim_runtime::shards::Shard;
 use moim_runtime::stats::DiskStats;
 use moim_runtime::turn::{LevelMark, TurnTask};
+use moim_runtime::{HAS_LEFT, one_slot};
 use moim_storage::{Engine, StorageError};
 use tokio::task::{JoinError, JoinHandle, spawn_local};
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
-use super::chores;
 use super::clients::{Clients, ShardInbox};
 use super::directory::Notes;
 use super::engine::{self, PassedTime};
 use super::error::ServerError;
 use super::listeners::Ports;
-use super::removal;
 use super::space::{self, SpaceReading};
 use super::stopping::{Stop, Stopping};
-use super::{settings, usage};
+use super::{chores, removal, settings, usage};
 
 /// How long a node that has left waits for idle clients. Peers serve its forwarded requests for
 /// five seconds.

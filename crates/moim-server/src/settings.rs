@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use moim_core::ring::Member;
-use moim_node::NodeApi;
-use moim_node::membership::Settings;
+use moim_protocol::NodeApi;
+use moim_protocol::membership::Settings;
 use moim_runtime::config::{Config, format_settings, parse_settings};
 use moim_runtime::handle::NodeHandle;
 use tracing::{info, warn};
@@ -98,7 +98,7 @@ fn overridden_settings(config: &Config, in_force: &Settings, file: Option<&Path>
     let source = file.map_or_else(String::new, |file| {
         format!(" (this node adopted the cluster's settings: see {})", file.display())
     });
-    let describe = |difference: moim_node::membership::Difference| {
+    let describe = |difference: moim_protocol::membership::Difference| {
         let remedy = match difference.key.as_str() {
             "cluster.partitions" => "the number of partitions is fixed when a cluster is founded",
             key if key.starts_with("cluster.namespaces.") => {

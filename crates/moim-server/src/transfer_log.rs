@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use moim_node::NodeApi;
-use moim_node::status::TransferView;
+use moim_protocol::NodeApi;
+use moim_protocol::status::TransferView;
 use moim_runtime::handle::NodeHandle;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info};

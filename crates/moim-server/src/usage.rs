@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use moim_node::Input;
-use moim_node::status::heat::Usage;
+use moim_protocol::Input;
+use moim_protocol::status::heat::Usage;
 use moim_runtime::handle::NodeHandle;
 use moim_storage::Engine;
 use tokio::time::sleep;
@@ -34,7 +34,7 @@ pub(super) async fn watch(handle: NodeHandle, engine: Arc<dyn Engine>, space: Sp
             last = next;
         }
         let (disk_available_bytes, disk_size_bytes) = space.space();
-        let keys = handle.view(moim_node::NodeApi::stored_keys).unwrap_or(stats.keys_estimate);
+        let keys = handle.view(moim_protocol::NodeApi::stored_keys).unwrap_or(stats.keys_estimate);
         handle.input(Input::Usage(Usage {
             keys,
             data_bytes: stats.tables_bytes,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use moim_core::object::Object;
 use moim_core::quorum::Level;
-use moim_node::api::{Inspection, ReplicaCopy};
+use moim_protocol::api::{Inspection, ReplicaCopy};
 
 use crate::check::{Property, bundle, by_key};
 use crate::collection::Change;

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{Contents, OwnedArguments, split_array};
 use moim_core::object::Collection;
-use moim_node::Outcome;
-use moim_node::api::Action;
-use moim_node::program::Program;
+use moim_protocol::Outcome;
+use moim_protocol::api::Action;
+use moim_protocol::program::Program;
 
 use crate::step::text_of;
 

@@ -1,8 +1,8 @@
 //! The commands that change one string depending on its value, and their replies.
 
 use bytes::Bytes;
-use moim_node::api::Expiry;
-use moim_node::update::Condition;
+use moim_protocol::api::Expiry;
+use moim_protocol::update::Condition;
 
 /// A command that depends on the current value.
 #[derive(Clone, Debug, PartialEq, Eq)]

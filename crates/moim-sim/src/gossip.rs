@@ -2,7 +2,7 @@
 //! measures how fast news spreads, how long it takes until all members agree on a death, and how
 //! much traffic that costs.
 //!
-//! It runs the real [`moim_node::gossip::Gossip`], but does not model connections. Depending on the
+//! It runs the real [`moim_state::gossip::Gossip`], but does not model connections. Depending on the
 //! measurement, a dead member either looks silent after `silence_ms`, or loses its connections at
 //! once.
 
@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::ring::Member;
 use moim_core::{MachineId, NodeId};
-use moim_node::gossip::{Gossip, GossipMessage, OwnState, Reach};
-use moim_node::membership::MemberInfo;
-use moim_node::message::Message;
-use moim_node::message::gossip::{GossipEntry, Heartbeat};
-use moim_node::options::Options;
-use moim_node::status::MemberState;
-use moim_node::wire;
+use moim_protocol::membership::MemberInfo;
+use moim_protocol::message::Message;
+use moim_protocol::message::gossip::{GossipEntry, Heartbeat};
+use moim_protocol::options::Options;
+use moim_protocol::status::MemberState;
+use moim_protocol::wire;
+use moim_state::gossip::{Gossip, GossipMessage, OwnState, Reach};
 
 use crate::random::Random;
 

@@ -1,6 +1,6 @@
 //! The parameters and the faults of a run on a consistent namespace.
 
-use moim_node::options::Options;
+use moim_protocol::options::Options;
 
 use crate::nemesis::{Fault, Pace};
 use crate::plan::Plan;

@@ -10,7 +10,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use moim_core::clock::{Dot, Hlc, VersionVector};
-use moim_node::program::Watched;
+use moim_protocol::program::Watched;
 
 use crate::collection::{Change, Layout};
 use crate::edit::{Edit, EditError, Reply};

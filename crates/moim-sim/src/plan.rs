@@ -4,17 +4,18 @@
 use std::fmt;
 use std::str::FromStr;
 
+use moim_core::object::paged::Shape as PageShape;
+use moim_core::quorum::Level;
+use moim_core::ring::Copies;
+use moim_protocol::mutations::Mutation;
+use moim_protocol::options::Options;
+
 use crate::groups::{self, Groups};
 use crate::history::{CENTRES, Needed};
 use crate::nemesis::{Fault, Nemesis};
 use crate::profile::{Profile, Shape};
 use crate::random::Random;
 use crate::run::mutation_name;
-use moim_core::object::paged::Shape as PageShape;
-use moim_core::quorum::Level;
-use moim_core::ring::Copies;
-use moim_node::mutations::Mutation;
-use moim_node::options::Options;
 
 /// The runs per thousand in which the storage engine mirrors each disk. That costs time, but does
 /// not change the run.

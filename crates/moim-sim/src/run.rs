@@ -82,8 +82,8 @@ impl Report {
 
 /// The name of a mutation on the command line.
 #[expect(clippy::too_many_lines, reason = "one arm for each mutation")]
-pub fn mutation_name(mutation: moim_node::mutations::Mutation) -> &'static str {
-    use moim_node::mutations::Mutation;
+pub fn mutation_name(mutation: moim_protocol::mutations::Mutation) -> &'static str {
+    use moim_protocol::mutations::Mutation;
     match mutation {
         Mutation::AckBeforeSync => "ack-before-sync",
         Mutation::ReuseEpoch => "reuse-epoch",

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use moim_commands::program::{Code, ScriptCall, ScriptEngine};
 use moim_commands::{Keys, OwnedArguments, Reply, table};
-use moim_node::program::Program;
+use moim_protocol::program::Program;
 
 /// The keys of a bundle that [`Task::Fill`] sets.
 pub const FILLED: [&str; 3] = ["a", "b", RENAMED.0];

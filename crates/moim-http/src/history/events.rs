@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use moim_api::document::Event;
 use moim_core::NodeId;
 use moim_core::ring::Ring;
-use moim_node::NodeApi;
-use moim_node::api::{DiskRoom, Failure};
-use moim_node::membership::{ClusterRecord, FeatureLevel};
-use moim_node::namespace::Namespace;
-use moim_node::status::{MemberState, NodeStats};
+use moim_protocol::NodeApi;
+use moim_protocol::api::{DiskRoom, Failure};
+use moim_protocol::membership::{ClusterRecord, FeatureLevel};
+use moim_protocol::namespace::Namespace;
+use moim_protocol::status::{MemberState, NodeStats};
 
 /// The most events of the cluster that are kept. As many local events are kept separately, so that
 /// frequent repairs do not push out the record of a failure.

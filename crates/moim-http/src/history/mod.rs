@@ -16,7 +16,7 @@ use std::rc::Rc;
 
 use hyper::StatusCode;
 use hyper::http::request::Parts;
-use moim_node::status::NodeStats;
+use moim_protocol::status::NodeStats;
 use moim_runtime::metrics;
 
 use self::events::EventLog;

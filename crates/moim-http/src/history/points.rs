@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use moim_api::document::Point;
-use moim_node::Now;
-use moim_node::status::NodeStats;
+use moim_protocol::Now;
+use moim_protocol::status::NodeStats;
 use moim_runtime::latency::Snapshot;
 use moim_runtime::metrics::count;
 

@@ -7,9 +7,9 @@ use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use moim_api::record::{Cursor, RESTORE_HEADER};
-use moim_node::NodeApi;
-use moim_node::membership::{BACKUP_ID_BYTES_MAX, BackupChange, Change, RestoreMark};
-use moim_node::namespace::SCRIPTS;
+use moim_protocol::NodeApi;
+use moim_protocol::membership::{BACKUP_ID_BYTES_MAX, BackupChange, Change, RestoreMark};
+use moim_protocol::namespace::SCRIPTS;
 use moim_runtime::identity::DEFAULT_USER;
 use serde::de::DeserializeOwned;
 
@@ -82,7 +82,8 @@ pub(super) fn check_writer(site: &Site, scope: &Scope, request: &Parts) -> Resul
 pub(super) fn source(site: &Site, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
     site.context.handle.view(|node| {
-        node.admission().map_err(|failure| site.refuse(&failure, moim_node::api::Intent::Read))?;
+        node.admission()
+            .map_err(|failure| site.refuse(&failure, moim_protocol::api::Intent::Read))?;
         let record = node.record().ok_or_else(crate::operation::unexpected)?;
         Ok(reply::json(&Source {
             cluster: format!("{:016x}", record.cluster),
@@ -194,7 +195,7 @@ pub(super) async fn users(
         let handle = &site.context.handle;
         // Without a record, the list would be empty although the cluster has users.
         let admission = handle.view(NodeApi::admission);
-        admission.map_err(|failure| site.refuse(&failure, moim_node::api::Intent::Read))?;
+        admission.map_err(|failure| site.refuse(&failure, moim_protocol::api::Intent::Read))?;
         let users = handle.view(|node| node.record().map(|record| record.users.clone()));
         let users = users.unwrap_or_default();
         let saved = users.all().map(|(name, entry)| SavedUser {

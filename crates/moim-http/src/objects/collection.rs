@@ -14,8 +14,8 @@ use moim_commands::payload::{self, DumpError};
 use moim_commands::transfer::{Destination, Elements, Parts, SUPERSEDED};
 use moim_commands::{Content, Kind as CollectionKind, OwnedArguments};
 use moim_core::object::{Collection, Size};
-use moim_node::api::{Action, Failure};
-use moim_node::namespace::PAIR_BYTES_MAX;
+use moim_protocol::api::{Action, Failure};
+use moim_protocol::namespace::PAIR_BYTES_MAX;
 
 use super::pages::read_whole;
 use super::replace::{KeyWriter, NotWritten};
@@ -149,7 +149,7 @@ impl KeyWriter<'_> {
 
     /// Chooses where the parts of a value collect.
     pub(super) fn destination(&self) -> Destination {
-        let has_pages = |node: &dyn moim_node::NodeApi| {
+        let has_pages = |node: &dyn moim_protocol::NodeApi| {
             node.options().pages.paged_bytes < node.options().collection_bytes_max
         };
         if self.scope.is_restoring {

@@ -11,10 +11,10 @@ use hyper::http::request::Parts;
 use moim_api::record::{Cursor, KeyRecord};
 use moim_commands::acl::{Permissions, Rights};
 use moim_core::clock::Hlc;
-use moim_node::api::{Action, Failure, Found, Intent};
-use moim_node::consistent::Operation;
-use moim_node::objects::{self, KeptState, KeyState, Objects};
-use moim_node::{Outcome, Request};
+use moim_protocol::api::{Action, Failure, Found, Intent};
+use moim_protocol::consistent::Operation;
+use moim_protocol::objects::{self, KeptState, KeyState, Objects};
+use moim_protocol::{Outcome, Request};
 
 use super::backup::document;
 use super::read::record_of;
@@ -174,7 +174,8 @@ async fn describe(
     }
     for (key, found) in large {
         let Some(found) = found.filter(|_| is_final) else {
-            let from = Cursor { partition, hash: moim_node::keyspace::key_hash(&key) }.to_string();
+            let from =
+                Cursor { partition, hash: moim_protocol::keyspace::key_hash(&key) }.to_string();
             skipped.push(SkippedKey { key: STANDARD.encode(key), from });
             continue;
         };

@@ -31,9 +31,9 @@ use moim_api::record;
 use moim_commands::acl::Action;
 use moim_core::NamespaceId;
 use moim_core::ring::PartitionCount;
-use moim_node::api::Intent;
-use moim_node::namespace::{Conflict, SCRIPTS};
-use moim_node::objects::Summary;
+use moim_protocol::api::Intent;
+use moim_protocol::namespace::{Conflict, SCRIPTS};
+use moim_protocol::objects::Summary;
 
 pub(super) use self::backup::restores;
 use super::access::Caller;

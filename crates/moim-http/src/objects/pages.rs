@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use moim_api::record::Cursor;
 use moim_core::quorum::Level;
-use moim_node::api::{Action, Failure, Found, Intent, ReplicaError};
-use moim_node::objects::{Coverage, Objects, Query, Summary};
-use moim_node::status::TransferReason;
-use moim_node::{Outcome, Request};
+use moim_protocol::api::{Action, Failure, Found, Intent, ReplicaError};
+use moim_protocol::objects::{Coverage, Objects, Query, Summary};
+use moim_protocol::status::TransferReason;
+use moim_protocol::{Outcome, Request};
 
 use super::{Scope, TIMEOUT_MS};
 use crate::operation::unexpected;
@@ -185,7 +185,8 @@ pub(super) async fn read_whole(
 ) -> Result<Option<Found>, Refusal> {
     let slot = site.context.handle.view(|node| Some(node.namespaces().get(scope.id)?.slot_of(key)));
     let Some(partition) = slot.map(|slot| scope.partitions.of(slot)) else { return Ok(None) };
-    let query = Query::Chunk { partition, from_hash: moim_node::keyspace::key_hash(key), limit: 1 };
+    let query =
+        Query::Chunk { partition, from_hash: moim_protocol::keyspace::key_hash(key), limit: 1 };
     let selection = Selection { prefix: key.clone(), w: None, allow_incomplete };
     let Objects::Chunk(page) = objects_of(site, ask(site, scope, &selection, query).await)? else {
         return Err(unexpected());
@@ -235,7 +236,7 @@ fn is_fetching(site: &Site, outcome: &Outcome) -> bool {
     let Outcome::Failed(Failure::Unavailable { missing, .. }) = outcome else { return false };
     let (now_ms, transfers) = (
         site.context.handle.now().mono_ms,
-        site.context.handle.view(moim_node::NodeApi::transfers),
+        site.context.handle.view(moim_protocol::NodeApi::transfers),
     );
     matches!(&missing[..], [(_, ReplicaError::CatchUp)])
         && transfers

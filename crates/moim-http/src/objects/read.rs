@@ -9,13 +9,12 @@ use moim_api::record::{self, Cursor, KeyRecord, ValueType, Version};
 use moim_commands::acl::{Permissions, Rights};
 use moim_commands::{Content, payload};
 use moim_core::object::paged::{Miss, attempt};
-use moim_node::api::Found;
-use moim_node::namespace::SCRIPTS;
+use moim_protocol::api::Found;
+use moim_protocol::namespace::SCRIPTS;
 use sha2::{Digest as _, Sha256};
 
-use super::Scope;
 use super::pages::{Pages, SURVEY_PARTITIONS, Selection, bytes_of, survey};
-use super::parts;
+use super::{Scope, parts};
 use crate::access::{Caller, check_command};
 use crate::document::Fingerprint;
 use crate::operation::unexpected;

@@ -8,10 +8,10 @@ use moim_api::record::{KeyRecord, ValueType, Version};
 use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{EncodedReply, OwnedArguments};
 use moim_core::object::{Context, ItemMeta, SIBLINGS_MAX};
-use moim_node::api::{Action, Expiry, Failure, Found, Intent};
-use moim_node::namespace::{Conflict, Namespace, PAIR_BYTES_MAX};
-use moim_node::program::{Program, Watched};
-use moim_node::{Outcome, Request};
+use moim_protocol::api::{Action, Expiry, Failure, Found, Intent};
+use moim_protocol::namespace::{Conflict, Namespace, PAIR_BYTES_MAX};
+use moim_protocol::program::{Program, Watched};
+use moim_protocol::{Outcome, Request};
 use moim_runtime::buffer_pool;
 
 use super::{Scope, TIMEOUT_MS};

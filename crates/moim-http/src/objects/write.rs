@@ -20,7 +20,7 @@ use moim_api::record::{
 };
 use moim_commands::Expiry;
 use moim_commands::acl::{self, Rights};
-use moim_node::namespace::{Namespace, SCRIPTS};
+use moim_protocol::namespace::{Namespace, SCRIPTS};
 use tokio::task::JoinSet;
 
 use super::Scope;
@@ -72,7 +72,7 @@ pub(super) async fn batch(
     let records = decode(body)?;
     let last: HashMap<_, _> = records.iter().map(|record| record.key.clone()).zip(0..).collect();
     let policy =
-        |node: &dyn moim_node::NodeApi| node.namespaces().get(scope.id).map(Namespace::ttl);
+        |node: &dyn moim_protocol::NodeApi| node.namespaces().get(scope.id).map(Namespace::ttl);
     let ttl = site.context.handle.view(policy).unwrap_or_default();
     let mut writer = Writer::new(site, scope, records.len());
     for (index, mut record) in records.into_iter().enumerate() {

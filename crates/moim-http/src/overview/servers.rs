@@ -15,7 +15,7 @@ use moim_api::client::{Call, Client, Error, parallel};
 use moim_api::doctor::{Silence, Source};
 use moim_api::document::{self, Problem};
 use moim_core::NodeId;
-use moim_node::wire::report;
+use moim_protocol::wire::report;
 use moim_runtime::links::Links;
 use moim_tls::rustls::ClientConfig;
 use serde::de::DeserializeOwned;

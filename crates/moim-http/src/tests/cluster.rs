@@ -270,7 +270,7 @@ fn a_node_that_waits_for_others_is_alive_and_not_ready() {
 #[test]
 fn a_halted_node_fails_both_probes_and_counts_no_copies() {
     with_server(|server| async move {
-        server.handle.input(moim_node::Input::DiskFailed("sync failed".to_owned()));
+        server.handle.input(moim_protocol::Input::DiskFailed("sync failed".to_owned()));
         while server.get("/healthz").await.status == 200 {}
         for path in ["/healthz", "/readyz"] {
             let reply = server.get(path).await;

@@ -3,9 +3,9 @@
 use moim_commands::OwnedArguments;
 use moim_commands::program::Code;
 use moim_core::NamespaceId;
-use moim_node::Request;
-use moim_node::api::Action;
-use moim_node::program::Program;
+use moim_protocol::Request;
+use moim_protocol::api::Action;
+use moim_protocol::program::Program;
 use serde_json::json;
 
 use super::harness::{Server, with_server};

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use moim_core::ring::{Member, PartitionCount};
 use moim_core::{MachineId, NodeId};
-use moim_node::Boot;
-use moim_node::membership::MemberInfo;
-use moim_node::namespace::{Conflict, Namespace, Namespaces};
+use moim_protocol::Boot;
+use moim_protocol::membership::MemberInfo;
+use moim_protocol::namespace::{Conflict, Namespace, Namespaces};
 use moim_runtime::alone;
 use moim_runtime::handle::NodeHandle;
 use moim_runtime::links::Cut;

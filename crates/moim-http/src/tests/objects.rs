@@ -159,7 +159,7 @@ fn a_page_does_not_end_between_large_keys_with_the_same_hash() {
     let mut by_hash = BTreeMap::new();
     let mut keys = (0_u32..).map(|number| format!("{{a}}{number}"));
     let pair = keys.find_map(|key| {
-        let hash = moim_node::keyspace::key_hash(key.as_bytes());
+        let hash = moim_protocol::keyspace::key_hash(key.as_bytes());
         Some([by_hash.insert(hash, key.clone())?, key])
     });
     // One read from disk ends after 4 MiB. Only the namespace of scripts takes such values here.

@@ -22,11 +22,11 @@ mod surveys;
 mod tests;
 
 use moim_core::NodeId;
+use moim_protocol::api::{Effect, Failure, Queue, RequestId};
+use moim_protocol::message::Message;
+use moim_protocol::pubsub::{ChannelEvent, ChannelMessage, ChannelRequest, Subscriptions};
+use moim_state::turn::Turn;
 
-use crate::api::{Effect, Failure, Queue, RequestId};
-use crate::message::Message;
-use crate::pubsub::{ChannelEvent, ChannelMessage, ChannelRequest, Subscriptions};
-use crate::turn::Turn;
 use muting::Mutes;
 use receiving::Receiver;
 use sending::Sender;

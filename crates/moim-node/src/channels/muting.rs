@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 
 use moim_core::NodeId;
+use moim_protocol::api::RequestId;
+use moim_protocol::pubsub::{ChannelEvent, ChannelMessage, Subscriptions};
+use moim_state::turn::Turn;
 
 use super::{emit, send};
-use crate::api::RequestId;
-use crate::pubsub::{ChannelEvent, ChannelMessage, Subscriptions};
-use crate::turn::Turn;
 
 /// How long a mute lasts, in milliseconds. It is also the longest wait of a new subscriber.
 pub(super) const MUTE_MS: u64 = 3_000;

@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use moim_core::NodeId;
-
-use super::{emit, send};
-use crate::mutations::Mutation;
-use crate::pubsub::{
+use moim_protocol::mutations::Mutation;
+use moim_protocol::pubsub::{
     ChannelEvent, ChannelMessage, Publication, SURVEY_ENTRY_BYTES, Selection, Subscriptions, Survey,
 };
-use crate::turn::{Timer, Turn};
+use moim_state::turn::{Timer, Turn};
+
+use super::{emit, send};
 
 /// The work in one millisecond of the node's clock, in nanoseconds. The rest waits for a later turn.
 const TURN_WORK_NS_MAX: u64 = 5_000_000;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use moim_core::NodeId;
+use moim_protocol::api::RequestId;
+use moim_protocol::pubsub::{ChannelEvent, ChannelMessage, Publication};
+use moim_state::turn::Turn;
 
 use super::muting::{MUTE_MS, Mute};
 use super::{Awaited, GivesUp, emit, send};
-use crate::api::RequestId;
-use crate::pubsub::{ChannelEvent, ChannelMessage, Publication};
-use crate::turn::Turn;
 
 /// The publications of one turn travel together until they take this many bytes.
 const BATCH_BYTES: usize = 256 << 10;

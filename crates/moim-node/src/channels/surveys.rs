@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use moim_core::NodeId;
-
-use super::{Awaited, GivesUp, emit, send};
-use crate::api::RequestId;
-use crate::pubsub::{
+use moim_protocol::api::RequestId;
+use moim_protocol::pubsub::{
     ChannelEvent, ChannelMessage, SURVEY_BYTES_MAX, SURVEY_ENTRY_BYTES, Survey, SurveyResult,
 };
-use crate::turn::Turn;
+use moim_state::turn::Turn;
+
+use super::{Awaited, GivesUp, emit, send};
 
 /// The surveys in progress, by their ids.
 #[derive(Debug, Default)]

@@ -1,7 +1,8 @@
 //! Tests of pub/sub on the first of three nodes. The test plays the other two.
 
+use moim_protocol::pubsub::{Kind, PATTERN_UNITS_MAX, Publication, SubscriberId};
+
 use super::*;
-use crate::pubsub::{Kind, PATTERN_UNITS_MAX, Publication, SubscriberId};
 
 const PEER: NodeId = NodeId(2);
 

@@ -6,8 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-
-use crate::options::Options;
+use moim_protocol::options::Options;
 
 /// The table may take the size of the object cache divided by this.
 const CACHE_DIVISOR: u64 = 16;

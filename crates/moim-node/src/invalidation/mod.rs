@@ -20,12 +20,12 @@ mod subscriber;
 mod tests;
 
 use moim_core::NodeId;
+use moim_protocol::api::Effect;
+use moim_protocol::message::Message;
+use moim_protocol::pubsub::ChannelEvent;
+use moim_protocol::tracking::{TrackingEvent, TrackingMessage, TrackingRequest};
+use moim_state::turn::Turn;
 
-use crate::api::Effect;
-use crate::message::Message;
-use crate::pubsub::ChannelEvent;
-use crate::tracking::{TrackingEvent, TrackingMessage, TrackingRequest};
-use crate::turn::Turn;
 use publisher::Publisher;
 use subscriber::Subscriber;
 

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_protocol::keyspace;
+use moim_protocol::tracking::{Notice, TrackingMessage, VersionHash};
+use moim_state::store::{Observation, Observed};
+use moim_state::turn::Turn;
 
 use super::expiries::Expiries;
 use super::{is_linked, patience_ms, send};
-use crate::keyspace;
-use crate::store::{Observation, Observed};
-use crate::tracking::{Notice, TrackingMessage, VersionHash};
-use crate::turn::Turn;
 
 /// The notices of one turn travel together until they take this many bytes.
 const MESSAGE_BYTES: usize = 256 << 10;

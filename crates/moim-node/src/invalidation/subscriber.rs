@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use moim_core::NodeId;
+use moim_protocol::status::MemberState;
+use moim_protocol::tracking::{Notice, TrackingEvent, TrackingMessage};
+use moim_state::turn::Turn;
 
 use super::{RENEWAL_MS, emit, is_linked, patience_ms, send};
-use crate::status::MemberState;
-use crate::tracking::{Notice, TrackingEvent, TrackingMessage};
-use crate::turn::Turn;
 
 #[derive(Debug)]
 pub(super) struct Subscriber {

@@ -1,9 +1,9 @@
 //! Tests of the streams on the first of three nodes. The test plays the other two.
 
 use moim_core::NamespaceId;
+use moim_protocol::tracking::TrackingEvent::{Missed, Subscribed};
 
 use super::*;
-use crate::tracking::TrackingEvent::{Missed, Subscribed};
 
 struct Fixture {
     part: Invalidation,

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::object::paged::FetchedRows;
 use moim_core::object::{Collection, DamagedCopies, MergeProgress};
+use moim_protocol::keyspace;
+use moim_protocol::recovery::{RawChunk, RawRead, RawRecords};
+use moim_state::lost_writes::LostWrites;
+use moim_state::turn::Turn;
 
 use super::Next;
 use super::reads::next_key;
-use crate::keyspace;
-use crate::lost_writes::LostWrites;
-use crate::recovery::{RawChunk, RawRead, RawRecords};
-use crate::turn::Turn;
 
 /// One owner's copy of a collection.
 #[derive(Debug)]

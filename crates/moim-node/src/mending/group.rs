@@ -16,19 +16,19 @@ use moim_core::clock::Hlc;
 use moim_core::codec::Reader;
 use moim_core::merkle::Place;
 use moim_core::object::{Header, Location, Object};
+use moim_protocol::consensus::State;
+use moim_protocol::keyspace;
+use moim_protocol::recovery::{GroupCopy, RawChunk, RawRead, RawRecords};
+use moim_protocol::stored::StoredObject;
+use moim_state::lost_writes::{self, LostWrites};
+use moim_state::owners::Owners;
+use moim_state::rows::StoredRows;
+use moim_state::turn::{Turn, field_deadline_ms, key_deadline_ms};
 use moim_storage::{Family, Write};
 
 use super::collection::{Merge, Outdated, Source};
 use super::reads::next_key;
 use super::{Action, Next};
-use crate::group::State;
-use crate::keyspace;
-use crate::lost_writes::{self, LostWrites};
-use crate::owners::Owners;
-use crate::recovery::{GroupCopy, RawChunk, RawRead, RawRecords};
-use crate::rows::StoredRows;
-use crate::stored::StoredObject;
-use crate::turn::{Turn, field_deadline_ms, key_deadline_ms};
 
 /// A position in the keys of one owner.
 #[derive(Debug)]

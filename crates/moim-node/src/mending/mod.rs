@@ -22,17 +22,17 @@ mod set_aside;
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::merkle::Place;
+use moim_protocol::api::DiskRoom;
+use moim_protocol::consensus::State;
+use moim_protocol::message::OpId;
+use moim_protocol::recovery::{GroupCopy, RawChunk, RawRead};
+use moim_state::owners::Owners;
+use moim_state::turn::{Timer, Turn};
 
 use self::group::GroupJob;
 use self::progress::Progress;
 use self::reads::{Round, Supplier};
 use self::set_aside::SetAsideJob;
-use crate::api::DiskRoom;
-use crate::group::State;
-use crate::message::OpId;
-use crate::owners::Owners;
-use crate::recovery::{GroupCopy, RawChunk, RawRead};
-use crate::turn::{Timer, Turn};
 
 /// A job gives up after this many milliseconds without an answer.
 pub(crate) const ANSWER_MS: u32 = 60_000;

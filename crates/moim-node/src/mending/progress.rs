@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use moim_core::NodeId;
-
-use crate::recovery::{RawRead, RawRecords};
+use moim_protocol::recovery::{RawRead, RawRecords};
 
 /// The progress since this node last had nothing to mend.
 #[derive(Debug, Default)]

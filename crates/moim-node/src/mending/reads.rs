@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::merkle::Place;
+use moim_protocol::api::{Effect, ListedPage, ReadId};
+use moim_protocol::keyspace;
+use moim_protocol::message::{MembershipMessage, Message, OpId};
+use moim_protocol::recovery::{GroupCopy, RawChunk, RawRead, RawRecords, RecoveryMessage};
+use moim_state::turn::Turn;
 
 use super::ANSWER_MS;
-use crate::api::{Effect, ListedPage, ReadId};
-use crate::keyspace;
-use crate::message::{MembershipMessage, Message, OpId};
-use crate::recovery::{GroupCopy, RawChunk, RawRead, RawRecords, RecoveryMessage};
-use crate::turn::Turn;
 
 /// A read that has no answer after this many milliseconds is sent again.
 const REPEAT_MS: u64 = 500;

@@ -13,16 +13,17 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use moim_core::object::{Collection, Header, Location, Object};
 use moim_core::ring::Partition;
+use moim_protocol::keyspace;
+use moim_protocol::recovery::{RawChunk, RawRead, RawRecords};
+use moim_protocol::stored::StoredObject;
+use moim_state::lost_writes;
+use moim_state::owners::Owners;
+use moim_state::turn::Turn;
 use moim_storage::{Family, Write};
 
 use super::Next;
 use super::collection::{Merge, Source};
 use super::reads::next_key;
-use crate::owners::Owners;
-use crate::recovery::{RawChunk, RawRead, RawRecords};
-use crate::stored::StoredObject;
-use crate::turn::Turn;
-use crate::{keyspace, lost_writes};
 
 /// One pass over the objects that are set aside.
 #[derive(Debug)]

@@ -6,25 +6,25 @@ use moim_commands::events::Notifier;
 use moim_commands::program::ScriptEngine;
 use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
-
-use super::Node;
-use crate::api::{DiskRoom, Effect, Failure, Found, Input, NodeApi, Now};
-use crate::consistent::{Divergence, GroupsView};
-use crate::lease::LocalRead;
-use crate::limits::NamespaceUsage;
-use crate::membership::{Change, ClusterRecord, FeatureLevel, Hello, MemberInfo, Settings};
-use crate::namespace::Namespaces;
-use crate::objects::KeptState;
-use crate::options::Options;
-use crate::pubsub::Subscriptions;
-use crate::recovery::{RecoveryOutcome, RemovalView};
-use crate::status::background::RateLimiterView;
-use crate::status::changes::{Assessment, Survey, Waiting};
-use crate::status::{
+use moim_protocol::api::{DiskRoom, Effect, Failure, Found, Input, NodeApi, Now};
+use moim_protocol::consistent::{Divergence, GroupsView};
+use moim_protocol::lease::LocalRead;
+use moim_protocol::limits::NamespaceUsage;
+use moim_protocol::membership::{Change, ClusterRecord, FeatureLevel, Hello, MemberInfo, Settings};
+use moim_protocol::namespace::Namespaces;
+use moim_protocol::objects::KeptState;
+use moim_protocol::options::Options;
+use moim_protocol::pubsub::Subscriptions;
+use moim_protocol::recovery::{RecoveryOutcome, RemovalView};
+use moim_protocol::status::background::RateLimiterView;
+use moim_protocol::status::changes::{Assessment, Survey, Waiting};
+use moim_protocol::status::{
     ComparisonView, CopyCounts, ExchangeView, LevelView, MemberState, MemberView, NodeStats,
     Outage, PeerView, RepairView, RingChangeView, StabilityView, StalenessView, TransferView,
     WriteRetryView,
 };
+
+use super::Node;
 
 impl NodeApi for Node {
     fn turn(

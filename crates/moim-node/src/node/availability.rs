@@ -23,13 +23,13 @@ use std::collections::BTreeSet;
 
 use moim_core::NodeId;
 use moim_core::ring::Partition;
+use moim_protocol::api::Intent;
+use moim_protocol::membership::ClusterRecord;
+use moim_protocol::namespace::Namespace;
+use moim_protocol::status::Outage;
+use moim_state::turn::Turn;
 
 use super::redundancy::partitions_of;
-use crate::api::Intent;
-use crate::membership::ClusterRecord;
-use crate::namespace::Namespace;
-use crate::status::Outage;
-use crate::turn::Turn;
 
 /// The time that a peer's report of its clock may take to arrive, in milliseconds.
 const REPORT_DELAY_MS: u64 = 1_000;

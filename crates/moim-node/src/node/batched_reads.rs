@@ -4,18 +4,18 @@
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::object::Header;
+use moim_protocol::api::BatchId;
+use moim_protocol::digests::{DigestReply, DigestRequest};
+use moim_protocol::keyspace;
+use moim_protocol::message::{Message, OpId, ReadPart};
+use moim_protocol::target::Target;
+use moim_replication::quorums::CachedCopy;
+use moim_replication::replica::Replica;
+use moim_state::admitted::AdmittedRequest;
+use moim_state::turn::Turn;
+use moim_steps::fence::Fence;
 
 use super::Node;
-use crate::admitted::AdmittedRequest;
-use crate::api::BatchId;
-use crate::digests::{DigestReply, DigestRequest};
-use crate::fence::Fence;
-use crate::keyspace;
-use crate::message::{Message, OpId, ReadPart};
-use crate::quorums::CachedCopy;
-use crate::replica::Replica;
-use crate::target::Target;
-use crate::turn::Turn;
 
 impl Node {
     /// Starts the reads that wait for a batch. Returns whether there were any.

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 
 use moim_core::NodeId;
 use moim_core::merkle::Place;
+use moim_protocol::membership::Change;
+use moim_protocol::status::ExchangeReason;
+use moim_protocol::status::changes::{Assessment, Survey, Waiting};
 
 use super::Node;
-use crate::membership::Change;
 use crate::ring_change::{RingChange, down_members, sample_places};
-use crate::status::ExchangeReason;
-use crate::status::changes::{Assessment, Survey, Waiting};
 
 impl Node {
     /// Returns what these changes would move and the risks that they carry, or the reason that one

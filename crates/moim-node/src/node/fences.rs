@@ -1,11 +1,11 @@
 //! Connects fenced steps to the rest of the node: their messages, and the tasks between the parts.
 
 use moim_core::NodeId;
+use moim_protocol::message::fence::{Answer, Call, CallBody, FenceMessage};
+use moim_state::fence_tasks::FenceTask;
+use moim_steps::fence::Caller;
 
 use super::Node;
-use crate::fence::Caller;
-use crate::fence_tasks::FenceTask;
-use crate::message::fence::{Answer, Call, CallBody, FenceMessage};
 
 impl Node {
     pub(super) fn on_fence(&mut self, from: NodeId, message: FenceMessage) {
@@ -26,7 +26,7 @@ impl Node {
             FenceMessage::Group(place, round, message) => {
                 self.fence.on_message(from, place, round, message, turn);
             }
-            FenceMessage::Wide(crate::message::wide::WideMessage::Locked(reply)) => {
+            FenceMessage::Wide(moim_protocol::message::wide::WideMessage::Locked(reply)) => {
                 self.coordinator.quorums_mut().note_locked(&reply);
                 self.on_message(from, *reply);
             }

@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_protocol::keyspace;
+use moim_protocol::membership::{Duplicate, MemberInfo};
+use moim_protocol::message::Message;
+use moim_protocol::message::gossip::GossipEntry;
+use moim_protocol::status::{MemberState, MemberView, PeerState};
+use moim_state::gossip::{GossipMessage, OwnState, Reach};
+use moim_state::turn::{Timer, Turn};
 use moim_storage::{Family, Write};
 
 use super::Node;
-use crate::gossip::{GossipMessage, OwnState, Reach};
-use crate::keyspace;
-use crate::membership::{Duplicate, MemberInfo};
-use crate::message::Message;
-use crate::message::gossip::GossipEntry;
-use crate::status::{MemberState, MemberView, PeerState};
-use crate::turn::{Timer, Turn};
 
 impl Node {
     /// Increments the heartbeat and sends it to a few peers.

@@ -2,12 +2,12 @@
 
 use moim_core::NodeId;
 use moim_core::merkle::Place;
+use moim_protocol::api::ReplicaError;
+use moim_protocol::consensus::ConsensusMessage;
+use moim_protocol::message::OverviewMessage;
+use moim_protocol::objects::{Answer, KeptState, Part};
 
 use super::Node;
-use crate::api::ReplicaError;
-use crate::group::ConsensusMessage;
-use crate::message::OverviewMessage;
-use crate::objects::{Answer, KeptState, Part};
 
 impl Node {
     /// Returns the paged collection with this digest, if a recent delta has named it.

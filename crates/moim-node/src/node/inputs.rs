@@ -3,21 +3,21 @@
 
 use bytes::Bytes;
 use moim_core::{NamespaceId, NodeId};
-
-use super::Node;
-use crate::anti_entropy::check_terms;
-use crate::api::{Input, ListedPage, ReadId, ReplicaError};
-use crate::exchange::{ExchangeQuestion, Terms};
-use crate::message::{
+use moim_protocol::api::{Input, ListedPage, ReadId, ReplicaError};
+use moim_protocol::exchange::{ExchangeQuestion, Terms};
+use moim_protocol::message::{
     MembershipMessage, Message, OpId, OverviewMessage, ReadPart, RelayedWrite, WriteResult,
 };
-use crate::overload::prefers_waiting;
-use crate::pubsub::ChannelRequest;
-use crate::replica::{HintRequest, LoadResult, Replica, Work};
-use crate::stability::to_forget;
-use crate::stored::StoredObject;
-use crate::target::Asker;
-use crate::turn::{NOTHING, Task, Timer};
+use moim_protocol::pubsub::ChannelRequest;
+use moim_protocol::stored::StoredObject;
+use moim_protocol::target::Asker;
+use moim_replication::anti_entropy::check_terms;
+use moim_replication::replica::{HintRequest, LoadResult, Replica, Work};
+use moim_replication::stability::to_forget;
+use moim_state::overload::prefers_waiting;
+use moim_state::turn::{NOTHING, Task, Timer};
+
+use super::Node;
 
 /// More tasks and local messages than any turn should need. Reaching it reveals an endless loop.
 const LOCAL_STEPS_MAX: u64 = 1 << 20;
@@ -262,7 +262,7 @@ impl Node {
         }
     }
 
-    fn on_forward_reply(&mut self, from: NodeId, op: OpId, outcome: crate::api::Outcome) {
+    fn on_forward_reply(&mut self, from: NodeId, op: OpId, outcome: moim_protocol::api::Outcome) {
         self.coordinator.delivery_mut().on_forward_reply(from, op, outcome, &mut self.turn);
     }
 

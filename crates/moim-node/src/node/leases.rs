@@ -1,12 +1,12 @@
 //! Connects read leases to the rest of the node: their messages, the end of a turn, and the cluster record.
 
 use moim_core::NodeId;
+use moim_protocol::api::Input;
+use moim_protocol::lease::LeaseMessage;
+use moim_protocol::message::{Message, ReadPart};
+use moim_protocol::rule::LeaseRule;
 
 use super::Node;
-use crate::api::Input;
-use crate::lease::LeaseMessage;
-use crate::message::{Message, ReadPart};
-use crate::rule::LeaseRule;
 
 impl Node {
     /// Whether this node holds or has granted a lease.

@@ -6,15 +6,15 @@ use bytes::Bytes;
 use moim_core::clock::Hlc;
 use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
+use moim_protocol::api::{ListedPage, ReadId};
+use moim_protocol::limits::{EvictedPage, LimitMessage, NamespaceUsage};
+use moim_protocol::rule::EvictionRule;
+use moim_replication::eviction::{self, Steps};
+use moim_state::turn::{Timer, Turn};
+use moim_steps::coordinator::Coordinator;
+use moim_steps::fence::Fence;
 
 use super::Node;
-use crate::api::{ListedPage, ReadId};
-use crate::coordinator::Coordinator;
-use crate::eviction::{self, Steps};
-use crate::fence::Fence;
-use crate::limits::{EvictedPage, LimitMessage, NamespaceUsage};
-use crate::rule::EvictionRule;
-use crate::turn::{Timer, Turn};
 
 /// The interval of the periodic work, in milliseconds. It is longer while no namespace has a limit.
 const TICK_MS: u64 = 100;

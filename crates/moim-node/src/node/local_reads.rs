@@ -5,16 +5,16 @@
 use moim_core::NamespaceId;
 use moim_core::hidden::is_hidden;
 use moim_core::quorum::Level;
+use moim_protocol::api::{Found, Now};
+use moim_protocol::lease::LocalRead;
+use moim_protocol::rule::LeaseRule;
+use moim_protocol::stored::StoredObject;
+use moim_protocol::target::Target;
+use moim_replication::quorums::Origin;
+use moim_replication::replica::Replica;
+use moim_state::owners::{Owners, majority};
 
 use super::Node;
-use crate::api::{Found, Now};
-use crate::lease::LocalRead;
-use crate::owners::{Owners, majority};
-use crate::quorums::Origin;
-use crate::replica::Replica;
-use crate::rule::LeaseRule;
-use crate::stored::StoredObject;
-use crate::target::Target;
 
 /// A copy that a read may return.
 struct LocalCopy {

@@ -3,19 +3,19 @@
 
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_protocol::api::Effect;
+use moim_protocol::membership::{
+    ClusterRecord, FeatureLevel, Hello, HelloRejection, MemberInfo, PROTOCOL, PROTOCOL_MIN,
+};
+use moim_protocol::message::{MembershipMessage, Message};
+use moim_protocol::rule::Safeguard;
+use moim_protocol::{keyspace, wire};
+use moim_replication::stability::Stability;
+use moim_state::founding::FoundingStep;
+use moim_state::turn::{KeptRecord, Timer, Turn};
 use moim_storage::{Family, Write};
 
 use super::Node;
-use crate::api::Effect;
-use crate::founding::FoundingStep;
-use crate::membership::{
-    ClusterRecord, FeatureLevel, Hello, HelloRejection, MemberInfo, PROTOCOL, PROTOCOL_MIN,
-};
-use crate::message::{MembershipMessage, Message};
-use crate::rule::Safeguard;
-use crate::stability::Stability;
-use crate::turn::{KeptRecord, Timer, Turn};
-use crate::{keyspace, wire};
 
 impl Node {
     pub(crate) fn on_peer_up(&mut self, hello: &Hello) {
@@ -369,9 +369,9 @@ impl Node {
 mod tests {
     use moim_core::MachineId;
     use moim_core::ring::{Member, PartitionCount, Ring};
+    use moim_protocol::{Boot, Now};
 
     use super::*;
-    use crate::{Boot, Now};
 
     fn info(number: u64) -> MemberInfo {
         let (node, machine) = (NodeId(number), MachineId(number));

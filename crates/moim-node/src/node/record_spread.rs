@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use moim_core::NodeId;
+use moim_protocol::message::{MembershipMessage, Message};
+use moim_state::peers::Rotation;
 
 use super::Node;
-use crate::message::{MembershipMessage, Message};
-use crate::peers::Rotation;
 
 /// A node asks another peer if the record has not arrived after this many milliseconds.
 const FETCH_AGAIN_MS: u64 = 200;

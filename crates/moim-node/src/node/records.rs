@@ -8,18 +8,18 @@ use moim_commands::events::Notifier;
 use moim_core::register::Ballot;
 use moim_core::ring::Ring;
 use moim_core::{NamespaceId, NodeId};
+use moim_protocol::api::{Effect, ReplicaError};
+use moim_protocol::membership::{Change, ClusterRecord};
+use moim_protocol::message::fence::FenceMessage;
+use moim_protocol::message::{Message, OverviewMessage, Vote};
+use moim_protocol::mutations::Mutation;
+use moim_protocol::{keyspace, wire};
+use moim_state::placement::OwnershipChange;
+use moim_state::turn::KeptRecord;
 use moim_storage::{Family, Write};
 
 use super::Node;
-use crate::api::{Effect, ReplicaError};
-use crate::membership::{Change, ClusterRecord};
-use crate::message::fence::FenceMessage;
-use crate::message::{Message, OverviewMessage, Vote};
-use crate::mutations::Mutation;
-use crate::placement::OwnershipChange;
 use crate::ring_change::{PendingWork, RingChange};
-use crate::turn::KeptRecord;
-use crate::{keyspace, wire};
 
 /// The most requests from peers with a later record that are kept until that record arrives.
 const EARLY_MAX: usize = 4_096;

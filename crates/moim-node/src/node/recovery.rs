@@ -5,19 +5,21 @@ use std::collections::BTreeSet;
 
 use moim_core::NodeId;
 use moim_core::ring::Partition;
+use moim_protocol::api::Effect;
+use moim_protocol::keyspace;
+use moim_protocol::membership::{
+    ClusterRecord, Hello, HelloRejection, are_recovered_apart, recoveries,
+};
+use moim_protocol::message::{MembershipMessage, Message};
+use moim_protocol::recovery::{RawRecords, RecoveryMessage, RecoveryOutcome, RemovalView};
+use moim_replication::stability::Stability;
+use moim_state::turn::Turn;
 
 use super::Node;
-use crate::api::Effect;
-use crate::keyspace;
-use crate::membership::{ClusterRecord, Hello, HelloRejection, are_recovered_apart, recoveries};
 use crate::mending::{self, Action};
-use crate::message::{MembershipMessage, Message};
-use crate::recovery::{RawRecords, RecoveryMessage, RecoveryOutcome, RemovalView};
-use crate::stability::Stability;
-use crate::turn::Turn;
 
 impl Node {
-    /// Returns the outcome of the [`crate::recovery::RecoveryRequest`] with this id, once there is
+    /// Returns the outcome of the [`moim_protocol::recovery::RecoveryRequest`] with this id, once there is
     /// one.
     pub fn recovery_outcome(&self, id: u64) -> Option<&RecoveryOutcome> {
         self.recovery.outcome(id)

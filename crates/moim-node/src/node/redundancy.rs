@@ -7,11 +7,10 @@
 
 use moim_core::NodeId;
 use moim_core::ring::Partition;
-
-use crate::namespace::Namespace;
-use crate::placement::Placement;
-use crate::status::CopyCounts;
-use crate::turn::Turn;
+use moim_protocol::namespace::Namespace;
+use moim_protocol::status::CopyCounts;
+use moim_state::placement::Placement;
+use moim_state::turn::Turn;
 
 /// Counts the copies for which `is_live` holds. The result is empty before there is a ring.
 /// Otherwise its first element includes namespace 0.

@@ -14,14 +14,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_protocol::api::Effect;
+use moim_protocol::keyspace;
+use moim_protocol::membership::{Difference, Hello, HelloRejection, Settings};
+use moim_protocol::message::{MembershipMessage, Message};
+use moim_state::placement::Placement;
 use moim_storage::{Family, Write};
 
 use super::Node;
-use crate::api::Effect;
-use crate::keyspace;
-use crate::membership::{Difference, Hello, HelloRejection, Settings};
-use crate::message::{MembershipMessage, Message};
-use crate::placement::Placement;
 
 /// What this node knows about the settings of its connected peers.
 #[derive(Debug, Default)]

@@ -4,22 +4,21 @@ use std::collections::BTreeMap;
 
 use moim_core::NodeId;
 use moim_core::merkle::Place;
-
-use super::Node;
-use super::{availability, redundancy};
-use crate::anti_entropy::tree_roots;
-use crate::api::DiskRoom;
-use crate::copies::Refill;
-use crate::membership::Change;
-use crate::namespace::Namespaces;
-use crate::options::Options;
-use crate::peers::Peer;
-use crate::ring_change::level_view;
-use crate::status::background::RateLimiterView;
-use crate::status::{
+use moim_protocol::api::DiskRoom;
+use moim_protocol::membership::Change;
+use moim_protocol::namespace::Namespaces;
+use moim_protocol::options::Options;
+use moim_protocol::status::background::RateLimiterView;
+use moim_protocol::status::{
     CopyCounts, ExchangeView, LevelView, NodeStats, Outage, PeerView, RepairView, RingChangeView,
     StabilityView, StalenessView, WriteRetryView,
 };
+use moim_replication::anti_entropy::tree_roots;
+use moim_state::completeness::Refill;
+use moim_state::peers::Peer;
+
+use super::{Node, availability, redundancy};
+use crate::ring_change::level_view;
 
 impl Node {
     /// How much room the disk has, as last reported by the server.
@@ -181,23 +180,23 @@ impl Node {
     }
 
     /// Whether all peers have acknowledged that this node is stopping, after
-    /// [`crate::Input::Stop`].
+    /// [`moim_protocol::Input::Stop`].
     pub fn is_drained(&self) -> bool {
         self.turn.drain.is_complete()
     }
 
     /// The state of the consistent groups that this node owns.
-    pub fn groups(&self) -> crate::consistent::GroupsView {
+    pub fn groups(&self) -> moim_protocol::consistent::GroupsView {
         self.consensus.view(&self.turn)
     }
 
     /// The groups in which this node has found a different history during the last minute. Only the reports with numbers
     /// above `after` are returned.
-    pub fn divergences(&self, after: u64) -> Vec<crate::consistent::Divergence> {
+    pub fn divergences(&self, after: u64) -> Vec<moim_protocol::consistent::Divergence> {
         self.consensus.divergences(after)
     }
 
-    /// The time that [`crate::keyspace::reclaim`] should use to expire data on this node's disk, in
+    /// The time that [`moim_protocol::keyspace::reclaim`] should use to expire data on this node's disk, in
     /// Unix milliseconds. It is the time that most clocks have reached, or 0 while that is unknown.
     pub fn passed_ms(&self) -> u64 {
         self.turn.passed_ms()

@@ -7,15 +7,15 @@
 //! attempt that repeats earlier work is not progress. Jobs with an unreachable peer are not listed,
 //! because they are not running.
 //!
-//! [`STALLED_MS`]: crate::status::STALLED_MS
+//! [`STALLED_MS`]: moim_protocol::status::STALLED_MS
 
 use std::collections::BTreeMap;
 
 use moim_core::NodeId;
+use moim_protocol::status::{ComparisonView, ExchangeReason, TransferReason, TransferView};
+use moim_state::completeness::Refill;
 
 use super::Node;
-use crate::copies::Refill;
-use crate::status::{ComparisonView, ExchangeReason, TransferReason, TransferView};
 
 /// A periodic comparison is listed once this many intervals have passed without a complete one.
 const OVERDUE_INTERVALS: u64 = 6;
@@ -119,8 +119,9 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
+    use moim_protocol::status::STALLED_MS;
+
     use super::*;
-    use crate::status::STALLED_MS;
 
     #[test]
     fn a_transfer_without_progress_is_reported_as_stalled() {

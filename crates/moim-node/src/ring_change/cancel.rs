@@ -8,10 +8,11 @@
 //! message and needs no majority. A node that is waiting to join receives the same message and
 //! stops, or it would ask again.
 
+use moim_protocol::membership::Change;
+use moim_protocol::message::{MembershipMessage, Message};
+use moim_state::turn::Turn;
+
 use super::{RingChange, plan, waiting};
-use crate::membership::Change;
-use crate::message::{MembershipMessage, Message};
-use crate::turn::Turn;
 
 impl RingChange {
     /// Withdraws the queued changes of all reachable nodes, and queues the cancellation of the

@@ -9,11 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_core::NodeId;
 use moim_core::merkle::Place;
 use moim_core::ring::{Member, Partition};
+use moim_protocol::membership::{ClusterRecord, Damage, FeatureLevel, MemberInfo};
+use moim_protocol::namespace::{Namespace, Namespaces};
+use moim_protocol::recovery::{
+    BlockedRefill, NamespaceRisk, RecoveryPlan, RecoveryRefused, Standing,
+};
 
 use super::plan::{is_changing, layout_copies};
-use crate::membership::{ClusterRecord, Damage, FeatureLevel, MemberInfo};
-use crate::namespace::{Namespace, Namespaces};
-use crate::recovery::{BlockedRefill, NamespaceRisk, RecoveryPlan, RecoveryRefused, Standing};
 
 /// The answers to one attempt.
 #[derive(Debug, Default)]

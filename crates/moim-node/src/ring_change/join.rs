@@ -6,14 +6,14 @@
 //! on its disk.
 
 use moim_core::NodeId;
+use moim_protocol::api::Effect;
+use moim_protocol::membership::{Change, ClusterRecord};
+use moim_protocol::message::{MembershipMessage, Message, OpId, OverviewMessage};
+use moim_protocol::status::changes::Survey;
+use moim_protocol::status::heat::HeatReport;
+use moim_state::turn::Turn;
 
 use super::{RingChange, assess};
-use crate::api::Effect;
-use crate::membership::{Change, ClusterRecord};
-use crate::message::{MembershipMessage, Message, OpId, OverviewMessage};
-use crate::status::changes::Survey;
-use crate::status::heat::HeatReport;
-use crate::turn::Turn;
 
 /// After this long, the node asks to join even if it could not connect to every member.
 const MEET_MS: u64 = 3_000;

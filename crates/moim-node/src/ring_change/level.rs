@@ -6,10 +6,9 @@
 //! record cannot be rolled back, because the server marks its directory before it stores the vote ([`crate::Node::stored_level`]).
 
 use moim_core::NodeId;
-
-use crate::membership::{ClusterRecord, FeatureLevel};
-use crate::status::{LevelBlocker, LevelView};
-use crate::turn::Turn;
+use moim_protocol::membership::{ClusterRecord, FeatureLevel};
+use moim_protocol::status::{LevelBlocker, LevelView};
+use moim_state::turn::Turn;
 
 /// The current level, and the nodes that keep the cluster from reaching the latest one.
 pub(crate) fn level_view(turn: &Turn) -> LevelView {

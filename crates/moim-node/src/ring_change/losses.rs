@@ -1,15 +1,14 @@
 //! Adds losses to the cluster record when a removal ends, and takes them out when their time is
 //! over.
 //!
-//! [`crate::membership::Loss`] explains what a listed loss does.
+//! [`moim_protocol::membership::Loss`] explains what a listed loss does.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::NamespaceId;
 use moim_core::ring::Copies;
-
-use crate::membership::{ClusterRecord, LOSS_WAIT_MS, LOSSES_MAX, Loss};
-use crate::turn::Turn;
+use moim_protocol::membership::{ClusterRecord, LOSS_WAIT_MS, LOSSES_MAX, Loss};
+use moim_state::turn::Turn;
 
 /// Returns `ended`, the record that ends the change in `before`, with the partitions whose owners
 /// were all removed.

@@ -5,7 +5,7 @@
 //! vote on version k+1 ([`vote`]), so the record never forks. A change takes two versions
 //! ([`plan`]). The first names the *next* ring beside the current one. The second makes it current,
 //! once all data has moved. In between, a request needs its quorum among the owners of both rings
-//! ([`crate::placement`]). The node that was asked for a change proposes its start, and any member
+//! ([`moim_state::placement`]). The node that was asked for a change proposes its start, and any member
 //! may propose its end.
 //!
 //! Three rules make this safe:
@@ -14,7 +14,7 @@
 //! - A replica rejects requests sent under an older record if the partition has changed since, and
 //!   sends its record.
 //! - A partition has moved only when each next owner has compared it with enough current owners to
-//!   have every acknowledged write ([`crate::copies`]). Those owners had the new record by then, so
+//!   have every acknowledged write ([`moim_state::completeness`]). Those owners had the new record by then, so
 //!   a coordinator with the old record can no longer reach a quorum.
 //!
 //! | file | contents |
@@ -47,17 +47,17 @@ use std::collections::BTreeMap;
 
 use moim_core::ring::Ring;
 use moim_core::{NamespaceId, NodeId};
+use moim_protocol::api::{DiskRoom, ListedPage, ReadId};
+use moim_protocol::membership::{Change, ClusterRecord, FeatureLevel};
+use moim_protocol::message::{MembershipMessage, Message};
+use moim_protocol::mutations::Mutation;
+use moim_protocol::rule::Safeguard;
+use moim_protocol::status::{MemberState, MoveProgress, RingChangeView};
+use moim_protocol::wire::StoredVotes;
+use moim_state::completeness::Refill;
+use moim_state::peers::Rotation;
+use moim_state::turn::{Timer, Turn};
 
-use crate::api::{DiskRoom, ListedPage, ReadId};
-use crate::copies::Refill;
-use crate::membership::{Change, ClusterRecord, FeatureLevel};
-use crate::message::{MembershipMessage, Message};
-use crate::mutations::Mutation;
-use crate::peers::Rotation;
-use crate::rule::Safeguard;
-use crate::status::{MemberState, MoveProgress, RingChangeView};
-use crate::turn::{Timer, Turn};
-use crate::wire::StoredVotes;
 use join::JoinState;
 use one_slot::Switches;
 use vote::Attempt;

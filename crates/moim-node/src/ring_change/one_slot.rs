@@ -14,7 +14,7 @@
 //! member reports it.
 //!
 //! No deleted key comes back. After the switch, the namespace has owners only in the partition of
-//! its slot ([`crate::placement`]). Every node drops its data in the other partitions, including a
+//! its slot ([`moim_state::placement`]). Every node drops its data in the other partitions, including a
 //! node that returns with an old disk. Messages sent under an earlier record are not answered. The
 //! remaining partition keeps its owners, keys and tombstones.
 
@@ -25,14 +25,14 @@ use moim_core::clock::Hlc;
 use moim_core::merkle::Place;
 use moim_core::object::Object;
 use moim_core::{NamespaceId, NodeId};
+use moim_protocol::api::{BatchId, ListedPage, ReadId};
+use moim_protocol::keyspace;
+use moim_protocol::membership::ClusterRecord;
+use moim_protocol::message::{MembershipMessage, Message};
+use moim_protocol::status::changes::holds_keys;
+use moim_state::turn::Turn;
 
 use super::plan;
-use crate::api::{BatchId, ListedPage, ReadId};
-use crate::keyspace;
-use crate::membership::ClusterRecord;
-use crate::message::{MembershipMessage, Message};
-use crate::status::changes::holds_keys;
-use crate::turn::Turn;
 
 /// A switch that is not decided within this many milliseconds is cancelled, because the namespace
 /// rejects writes meanwhile.

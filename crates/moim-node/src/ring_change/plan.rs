@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::ring::{Copies, MEMBERS_MAX, Member, Ring, RingError};
 use moim_core::{NamespaceId, NodeId};
-
-use crate::membership::{BackupChange, Change, ClusterRecord};
-use crate::namespace::{
+use moim_protocol::membership::{BackupChange, Change, ClusterRecord};
+use moim_protocol::namespace::{
     ENDING_ROUNDS, Factors, Namespace, NamespaceEntry, Namespaces, Slots, WhenFull, forget_deleted,
 };
-use crate::status::MovePlan;
+use moim_protocol::status::MovePlan;
 
 /// Returns the members that the ring will have when the running change is done.
 fn wanted_members(record: &ClusterRecord) -> Vec<Member> {
@@ -420,10 +419,10 @@ mod tests {
 
     use moim_core::MachineId;
     use moim_core::ring::{PartitionCount, Ring};
+    use moim_protocol::membership::MemberInfo;
+    use moim_protocol::namespace::Conflict;
 
     use super::*;
-    use crate::membership::MemberInfo;
-    use crate::namespace::Conflict;
 
     fn info(node: u64) -> MemberInfo {
         let (node, machine) = (NodeId(node), MachineId(node));

@@ -2,9 +2,10 @@
 //!
 //! Attempts that overlap cancel each other. So each member waits longer than the one before it in the ring.
 
+use moim_protocol::membership::{Change, ClusterRecord};
+use moim_state::turn::Turn;
+
 use super::RingChange;
-use crate::membership::{Change, ClusterRecord};
-use crate::turn::Turn;
 
 /// Each member waits this much longer than the previous one.
 const RANK_MS: u64 = 500;

@@ -13,7 +13,7 @@
 //!    get it like any later record.
 //!
 //! A hold is kept in memory. It ends when the leader gives up, or by itself, so a refused recovery
-//! leaves no trace. A dry run holds no member. [`crate::membership::recoveries`] explains how the
+//! leaves no trace. A dry run holds no member. [`moim_protocol::membership::recoveries`] explains how the
 //! forced record excludes the lost members.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -21,16 +21,16 @@ use std::collections::{BTreeSet, VecDeque};
 use moim_core::NodeId;
 use moim_core::merkle::Place;
 use moim_core::ring::Partition;
-
-use super::forced::Survey;
-use crate::membership::{ClusterRecord, recovered_version};
-use crate::message::{MembershipMessage, Message, OpId};
-use crate::recovery::{
+use moim_protocol::membership::{ClusterRecord, recovered_version};
+use moim_protocol::message::{MembershipMessage, Message, OpId};
+use moim_protocol::recovery::{
     BlockedRefill, LOST_AFTER_MS, RecoveryMessage, RecoveryOutcome, RecoveryRefused,
     RecoveryRequest, Standing,
 };
-use crate::status::PeerState;
-use crate::turn::Turn;
+use moim_protocol::status::PeerState;
+use moim_state::turn::Turn;
+
+use super::forced::Survey;
 
 /// How long the leader waits for answers, in milliseconds.
 const ATTEMPT_MS: u64 = 3_000;

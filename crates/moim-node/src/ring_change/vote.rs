@@ -9,15 +9,14 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::register::{Acceptor, Ballot, Proposer};
+use moim_protocol::api::BatchId;
+use moim_protocol::membership::{Change, ClusterRecord, FeatureLevel};
+use moim_protocol::message::{MembershipMessage, Message, Vote};
+use moim_protocol::{keyspace, wire};
+use moim_state::turn::{NOTHING, Turn};
 use moim_storage::{Family, Write};
 
 use super::{RingChange, level};
-use crate::api::BatchId;
-use crate::keyspace;
-use crate::membership::{Change, ClusterRecord, FeatureLevel};
-use crate::message::{MembershipMessage, Message, Vote};
-use crate::turn::{NOTHING, Turn};
-use crate::wire;
 
 /// The timeout of an attempt, in milliseconds.
 const ATTEMPT_MS: u64 = 2_000;
@@ -273,10 +272,10 @@ fn say_to_all(proposer: &Proposer<Bytes>, version: u64, vote: &Vote, turn: &mut 
 mod tests {
     use moim_core::MachineId;
     use moim_core::ring::Member;
+    use moim_protocol::membership::MemberInfo;
+    use moim_protocol::{Boot, Now};
 
     use super::*;
-    use crate::membership::MemberInfo;
-    use crate::{Boot, Now};
 
     #[test]
     fn votes_are_discarded_only_once_in_a_run() {

@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::NodeId;
+use moim_protocol::membership::{Change, ClusterRecord, MemberInfo};
+use moim_protocol::status::changes::{Obstacle, Waiting};
+use moim_protocol::status::{MemberState, MoveProgress, PeerState, STALLED_MS};
+use moim_state::turn::Turn;
 
 use super::join::Room;
 use super::{RingChange, plan};
-use crate::membership::{Change, ClusterRecord, MemberInfo};
-use crate::status::changes::{Obstacle, Waiting};
-use crate::status::{MemberState, MoveProgress, PeerState, STALLED_MS};
-use crate::turn::Turn;
 
 /// A member that has not been heard from since this node started counts as down after being
 /// unreachable for this long.

@@ -4,11 +4,12 @@ use std::fmt::Write as _;
 
 use moim_core::ring::{Member, Ring};
 use moim_core::{NamespaceId, NodeId};
-use moim_node::api::Input;
-use moim_node::keyspace::META_RECORD;
-use moim_node::membership::{Change, FeatureLevel};
-use moim_node::namespace::{Namespace, Slots};
-use moim_node::{Node, wire};
+use moim_node::Node;
+use moim_protocol::api::Input;
+use moim_protocol::keyspace::META_RECORD;
+use moim_protocol::membership::{Change, FeatureLevel};
+use moim_protocol::namespace::{Namespace, Slots};
+use moim_protocol::wire;
 use moim_storage::{Durability, Engine, Family, Write};
 
 use crate::World;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use moim_core::object::Object;
-use moim_node::keyspace;
+use moim_protocol::keyspace;
 use moim_storage::{Batch, Durability, Engine, Family, PageLimit, Reclaim, Write};
 
 use crate::World;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use moim_core::object::Context;
-use moim_node::api::{Failure, Input, NotReady};
-use moim_node::exchange::Repair;
+use moim_protocol::api::{Failure, Input, NotReady};
+use moim_protocol::exchange::Repair;
 use moim_storage::{Engine, Family, PageLimit};
 
 use crate::World;
@@ -95,7 +95,7 @@ impl World {
             },
             "serves" => node.outage().map_or_else(|| "serves".to_owned(), |why| why.to_string()),
             "copies" => {
-                let describe = |counts: &moim_node::status::CopyCounts| {
+                let describe = |counts: &moim_protocol::status::CopyCounts| {
                     let (all, some, none) =
                         (counts.complete(), counts.lacking(), counts.without_copy());
                     format!(
@@ -133,7 +133,7 @@ impl World {
     /// A node's view of the members: each one's state, and the members that suspect it.
     fn members(&self, node: u64) -> String {
         let node = self.machines[&node].node.as_ref().expect("up");
-        let describe = |member: moim_node::status::MemberView| {
+        let describe = |member: moim_protocol::status::MemberView| {
             let reporters: Vec<_> =
                 member.reporters.iter().map(|reporter| reporter.0.to_string()).collect();
             let reported = if reporters.is_empty() { "" } else { ", reported by " };
@@ -155,7 +155,7 @@ impl World {
         let (data, hints) = (records(Family::Data), records(Family::Hints));
         let disk = format!("on disk {data} objects, {hints} hints");
         let Some(node) = &machine.node else { return disk };
-        let waits = |peer: &moim_node::status::PeerView| {
+        let waits = |peer: &moim_protocol::status::PeerView| {
             let hints = peer.hints;
             (hints > 0).then(|| format!("{hints} for {}", peer.info.member.node.0))
         };

@@ -6,8 +6,8 @@
 use bytes::Bytes;
 use moim_commands::program::{Code, ScriptCall, ScriptEngine};
 use moim_commands::{Keys, OwnedArguments, Reply, number, split_array, strings};
-use moim_node::api::Action;
-use moim_node::program::{Program, Watched};
+use moim_protocol::api::Action;
+use moim_protocol::program::{Program, Watched};
 
 /// Runs scripts whose text is a number: the script increments its key and claims to have taken that many milliseconds.
 pub(crate) struct SlowScripts;

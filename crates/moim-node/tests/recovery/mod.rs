@@ -3,9 +3,9 @@
 use std::fmt::Write as _;
 
 use moim_core::NodeId;
-use moim_node::api::Input;
-use moim_node::membership::MemberInfo;
-use moim_node::recovery::{RecoveryPlan, RecoveryRequest};
+use moim_protocol::api::Input;
+use moim_protocol::membership::MemberInfo;
+use moim_protocol::recovery::{RecoveryPlan, RecoveryRequest};
 
 use crate::World;
 

@@ -8,10 +8,12 @@ use moim_core::object::{Context, Version};
 use moim_core::quorum::Level;
 use moim_core::ring::PartitionCount;
 use moim_core::{NamespaceId, NodeId};
-use moim_node::RequestId;
-use moim_node::api::{Action, Expiry, Failure, HeatAnswer, Input, Outcome, ReplicaCopy, Request};
-use moim_node::program::Watched;
-use moim_node::update::{Condition, Reply, Update};
+use moim_protocol::RequestId;
+use moim_protocol::api::{
+    Action, Expiry, Failure, HeatAnswer, Input, Outcome, ReplicaCopy, Request,
+};
+use moim_protocol::program::Watched;
+use moim_protocol::update::{Condition, Reply, Update};
 use moim_storage::{Engine, Family, PageLimit};
 
 use crate::World;

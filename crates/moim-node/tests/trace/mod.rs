@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use moim_node::exchange::ExchangeQuestion;
-use moim_node::fenced::FenceMessage;
-use moim_node::message::{Message, OpId};
+use moim_protocol::exchange::ExchangeQuestion;
+use moim_protocol::message::fence::FenceMessage;
+use moim_protocol::message::{Message, OpId};
 
 #[derive(Default)]
 pub(crate) struct Trace {

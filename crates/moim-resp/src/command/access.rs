@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use moim_commands::acl::{Denial, Reason};
-use moim_node::pubsub::{Kind, SubscriberId};
+use moim_protocol::pubsub::{Kind, SubscriberId};
 use moim_router::failure::namespace_name;
 use moim_runtime::audit::Actor;
 use moim_runtime::identity::{LoginError, User};

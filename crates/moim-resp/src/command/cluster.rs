@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use moim_core::NodeId;
 use moim_core::ring::{Partition, SLOTS, Slot};
-use moim_node::membership::MemberInfo;
+use moim_protocol::membership::MemberInfo;
 use moim_router::failure;
 use moim_router::keyspace::{Walk, keys_of_slot};
 

@@ -2,8 +2,8 @@
 
 use moim_commands::events::Classes;
 use moim_core::NamespaceId;
-use moim_node::NodeApi;
-use moim_node::membership::{Change, ClusterRecord};
+use moim_protocol::NodeApi;
+use moim_protocol::membership::{Change, ClusterRecord};
 use moim_runtime::agreement::agree;
 use moim_runtime::handle::NodeHandle;
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use moim_commands::check_flush;
 use moim_core::NamespaceId;
-use moim_node::api::Action;
-use moim_node::namespace::{Namespace, Namespaces};
-use moim_node::{Outcome, Request};
+use moim_protocol::api::Action;
+use moim_protocol::namespace::{Namespace, Namespaces};
+use moim_protocol::{Outcome, Request};
 use moim_router::failure;
 use moim_router::keyspace::Walk;
 

@@ -7,8 +7,8 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use moim_core::NamespaceId;
-use moim_node::api::Action;
-use moim_node::{Outcome, Request};
+use moim_protocol::api::Action;
+use moim_protocol::{Outcome, Request};
 use moim_router::answer::mismatch;
 use moim_router::failure;
 
@@ -46,7 +46,7 @@ impl HotKeys {
 
     /// The square root of the requests per second. Redis's counter also grows with the square root of the requests.
     fn frequency(&self, namespace: NamespaceId, key: &[u8]) -> u8 {
-        let rate = self.rates.get(&moim_node::status::heat::fingerprint(namespace, key));
+        let rate = self.rates.get(&moim_protocol::status::heat::fingerprint(namespace, key));
         u8::try_from(rate.map_or(0, |rate| (rate / 1_000).isqrt())).unwrap_or(u8::MAX)
     }
 }

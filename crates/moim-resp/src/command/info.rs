@@ -6,9 +6,9 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use moim_core::NamespaceId;
-use moim_node::api::DiskRoom;
-use moim_node::pubsub::{Kind, Subscriptions};
-use moim_node::status::PeerState;
+use moim_protocol::api::DiskRoom;
+use moim_protocol::pubsub::{Kind, Subscriptions};
+use moim_protocol::status::PeerState;
 use moim_router::keyspace::Walk;
 use moim_router::keyspace::counts::{Counts, Population, databases};
 

@@ -4,11 +4,11 @@ use std::slice;
 use std::time::Duration;
 
 use moim_core::NamespaceId;
-use moim_node::NodeApi;
-use moim_node::limits::NamespaceUsage;
-use moim_node::membership::Change;
-use moim_node::namespace::{Namespace, WhenFull};
-use moim_node::status::changes::Survey;
+use moim_protocol::NodeApi;
+use moim_protocol::limits::NamespaceUsage;
+use moim_protocol::membership::Change;
+use moim_protocol::namespace::{Namespace, WhenFull};
+use moim_protocol::status::changes::Survey;
 use moim_runtime::agreement::{agree, await_end_of_eviction, survey};
 use moim_runtime::config::{parse_size, with_settings};
 use toml::Table;

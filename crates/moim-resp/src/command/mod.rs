@@ -52,7 +52,7 @@ pub(crate) use moim_commands::Flag;
 use moim_commands::acl::Denial;
 pub(crate) use moim_commands::program::reply_too_large;
 use moim_commands::{not_an_integer, syntax_error, wrong_arity};
-use moim_node::namespace::Namespace;
+use moim_protocol::namespace::Namespace;
 use moim_router::table::Handler;
 use moim_router::transaction;
 pub(crate) use moim_router::{Decided, Route};

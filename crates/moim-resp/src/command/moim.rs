@@ -3,14 +3,12 @@
 
 use moim_core::object::Context;
 use moim_core::quorum::Level;
-use moim_node::Outcome;
-use moim_node::api::{Action, Expiry, Inspection, ReplicaCopy};
-use moim_node::status::{MemberState, PeerState, PeerView};
+use moim_protocol::Outcome;
+use moim_protocol::api::{Action, Expiry, Inspection, ReplicaCopy};
+use moim_protocol::status::{MemberState, PeerState, PeerView};
 use moim_router::answer::mismatch;
-use moim_router::consistent;
-use moim_router::failure;
-use moim_runtime::buffer_pool;
-use moim_runtime::context_text;
+use moim_router::{consistent, failure};
+use moim_runtime::{buffer_pool, context_text};
 
 use super::super::encode::Reply;
 use super::super::node::ServerNode;
@@ -256,7 +254,7 @@ fn content(version: &moim_core::object::Version) -> &'static str {
 pub(super) fn nodes(call: &Call<'_>) -> Decided {
     let local = &call.server().node;
     let own = local.own();
-    let node = |info: &moim_node::membership::MemberInfo,
+    let node = |info: &moim_protocol::membership::MemberInfo,
                 state: &'static str,
                 (tasks, hints): (u64, u64)| {
         Reply::map([

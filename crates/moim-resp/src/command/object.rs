@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use moim_commands::encoding;
-use moim_node::api::Action;
-use moim_node::{Outcome, Request};
+use moim_protocol::api::Action;
+use moim_protocol::{Outcome, Request};
 use moim_router::answer::{mismatch, single};
 use moim_router::failure;
 

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use moim_commands::publish::check_name;
-use moim_node::pubsub::{
+use moim_protocol::pubsub::{
     Kind, Limit, PATTERN_UNITS_MAX, SURVEY_BYTES_MAX, SURVEY_ENTRY_BYTES, Selection, SubscriberId,
     Subscriptions, Survey,
 };

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use moim_commands::EncodedReply;
 use moim_commands::program::{Answers, Channel, SubscriberCounts};
 use moim_core::NamespaceId;
-use moim_node::pubsub::{Kind, Selection, Survey};
+use moim_protocol::pubsub::{Kind, Selection, Survey};
 
 use super::super::arguments::OwnedArguments;
 use super::super::connection::Connection;

@@ -7,9 +7,9 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 
-use moim_node::membership::MemberInfo;
-use moim_node::pubsub::{Audience, Publication};
-use moim_node::status::{MemberState, Outage};
+use moim_protocol::membership::MemberInfo;
+use moim_protocol::pubsub::{Audience, Publication};
+use moim_protocol::status::{MemberState, Outage};
 use moim_router::failure;
 
 use super::super::encode::Reply;

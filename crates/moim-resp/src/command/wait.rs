@@ -11,8 +11,8 @@ use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::codec::{Put as _, Reader};
 use moim_core::object::{Collection, Context};
-use moim_node::api::{Action, ReplicaCopy};
-use moim_node::{Outcome, Request};
+use moim_protocol::api::{Action, ReplicaCopy};
+use moim_protocol::{Outcome, Request};
 
 use super::super::arguments::Arguments;
 use super::super::connection::Connection;

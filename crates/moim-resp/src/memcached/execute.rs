@@ -16,14 +16,11 @@ use moim_commands::memcached::{Kind, Operation};
 use moim_commands::program::Access;
 use moim_commands::{Arguments, Expiry};
 use moim_core::object::ItemMeta;
-use moim_node::api::Action;
-use moim_node::namespace::{Conflict, Namespaces};
-use moim_node::program::Program;
-use moim_router::Job;
-use moim_router::Role;
+use moim_protocol::api::Action;
+use moim_protocol::namespace::{Conflict, Namespaces};
+use moim_protocol::program::Program;
 use moim_router::answer::Shape;
-use moim_router::failure;
-use moim_router::{code_of, many, route};
+use moim_router::{Job, Role, code_of, failure, many, route};
 use moim_runtime::buffer_pool;
 
 use super::reply::{ItemShape, Style, TOO_LARGE};

@@ -8,16 +8,14 @@ use std::io::Write as _;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use moim_commands::OwnedArguments;
-use moim_commands::Value;
 use moim_commands::memcached::{Answer, Item, Kind, Operation};
 use moim_commands::program::ProgramResult;
+use moim_commands::{OwnedArguments, Value};
 use moim_core::NamespaceId;
-use moim_node::Outcome;
-use moim_node::api::Failure;
-use moim_router::LocalNode;
+use moim_protocol::Outcome;
+use moim_protocol::api::Failure;
 use moim_router::answer::{CustomShape, mismatch, single};
-use moim_router::failure;
+use moim_router::{LocalNode, failure};
 use moim_runtime::out::Out;
 
 use super::binary::ItemResponse;

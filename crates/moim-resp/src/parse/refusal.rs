@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use moim_node::namespace::PAIR_BYTES_MAX;
+use moim_protocol::namespace::PAIR_BYTES_MAX;
 
 /// The reason why a client's input is not a request. The connection closes after the error is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

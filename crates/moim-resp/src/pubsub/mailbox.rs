@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use moim_node::pubsub::Publication;
+use moim_protocol::pubsub::Publication;
 use moim_runtime::out::Out;
 
 use crate::encode::{self, Protocol, Reply};

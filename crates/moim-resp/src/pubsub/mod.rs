@@ -1,4 +1,4 @@
-//! Connects the Redis connections of a node to its pub/sub ([`moim_node::pubsub`]).
+//! Connects the Redis connections of a node to its pub/sub ([`moim_protocol::pubsub`]).
 //!
 //! The node keeps the subscriptions and decides who gets a message. This module passes requests to it, and puts the
 //! messages that it returns into the subscribers' mailboxes (`mailbox`).
@@ -15,8 +15,8 @@ use std::rc::Rc;
 use mailbox::Letter;
 pub(crate) use mailbox::{BACKLOG_BYTES_MAX, Mailbox, Push};
 use moim_core::NamespaceId;
-use moim_node::RequestId;
-use moim_node::pubsub::{
+use moim_protocol::RequestId;
+use moim_protocol::pubsub::{
     Audience, ChannelEvent, ChannelRequest, Kind, Publication, SubscriberId, Subscriptions, Survey,
     SurveyResult,
 };

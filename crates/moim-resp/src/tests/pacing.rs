@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use moim_core::NamespaceId;
-use moim_node::api::{Action, Expiry};
-use moim_node::options::Options;
-use moim_node::{Boot, Node, Outcome, Request};
+use moim_node::Node;
+use moim_protocol::api::{Action, Expiry};
+use moim_protocol::options::Options;
+use moim_protocol::{Boot, Outcome, Request};
 use moim_runtime::clock::Clock;
 use moim_runtime::disk::{Disk, InjectedLatency, Syncing};
 use moim_runtime::handle::NodeHandle;

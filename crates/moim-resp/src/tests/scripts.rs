@@ -18,7 +18,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use moim_node::status::PeerState;
+use moim_protocol::status::PeerState;
 use moim_runtime::identity::PasswordDigest;
 
 use super::harness::{Client, Ports, encode, on_loop, words};

@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use moim_node::status::PeerState;
+use moim_protocol::status::PeerState;
 
 use super::harness::{Client, Ports, on_loop};
 use super::staged::StagedNode;

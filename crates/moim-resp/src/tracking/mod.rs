@@ -1,5 +1,5 @@
 //! Client-side caching: remembers which connections have read which keys, and turns the node's notices
-//! ([`moim_node::tracking`]) into invalidations.
+//! ([`moim_protocol::tracking`]) into invalidations.
 //!
 //! Two rules keep a cache from staying stale. A key is tracked before its read starts, so no change can fall between the
 //! two. An invalidation waits for the replies to the reads that are in progress, so it cannot overtake an old value.
@@ -26,8 +26,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use moim_commands::acl::Rights;
 use moim_core::NamespaceId;
-use moim_node::tracking::{Caller, Notice, TrackingEvent, VersionHash};
+use moim_protocol::tracking::{Caller, Notice, TrackingEvent, VersionHash};
 use moim_router::failure::namespace_name;
+
 use recent::Recent;
 pub(crate) use stats::TrackingStats;
 use subscription::Subscription;

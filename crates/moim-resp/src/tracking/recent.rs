@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use moim_node::tracking::{Caller, VersionHash};
+use moim_protocol::tracking::{Caller, VersionHash};
 
 /// The number of groups into which keys are hashed.
 const BUCKETS: u64 = 4_096;

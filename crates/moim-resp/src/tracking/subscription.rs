@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use moim_core::NodeId;
-use moim_node::tracking::{Notice, Redirection, TrackingRequest};
+use moim_protocol::tracking::{Notice, Redirection, TrackingRequest};
 use tokio::sync::oneshot;
 
 use super::delivery::Invalidation;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use moim_commands::program::ScriptCall;
 use moim_commands::table::Group;
 use moim_commands::{Arguments, Flag, OwnedArguments};
-use moim_node::tracking::Caller;
+use moim_protocol::tracking::Caller;
 
 use super::delivery::Held;
 use super::subscription::{Lease, Target};

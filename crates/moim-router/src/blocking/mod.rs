@@ -20,15 +20,14 @@ use std::time::Duration;
 
 use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{Arguments, OwnedArguments, Reply};
-use moim_node::api::{Action, Failure};
-use moim_node::program::Program;
-use moim_node::pubsub::WaitedKeyHash;
-use moim_node::{Outcome, Request};
-
-pub(crate) use queues::{Finding, WaitedKey};
-use queues::{Queues, WaiterId};
+use moim_protocol::api::{Action, Failure};
+use moim_protocol::program::Program;
+use moim_protocol::pubsub::WaitedKeyHash;
+use moim_protocol::{Outcome, Request};
 
 use crate::{Client, Connection, Router};
+pub(crate) use queues::{Finding, WaitedKey};
+use queues::{Queues, WaiterId};
 
 /// Waits may use the memory of the client buffers divided by this number.
 const MEMORY_DIVISOR: usize = 4;

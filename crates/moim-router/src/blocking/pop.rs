@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use moim_commands::{Arguments, Flag, OwnedArguments, Reply, syntax_error};
-use moim_node::Request;
-use moim_node::api::Action;
+use moim_protocol::Request;
+use moim_protocol::api::Action;
 
 use crate::blocking::{Finding, Wait, WaitedKey, probe};
 use crate::failure::is_transient;

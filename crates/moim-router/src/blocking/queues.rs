@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use moim_core::NamespaceId;
-use moim_node::pubsub::WaitedKeyHash;
+use moim_protocol::pubsub::WaitedKeyHash;
 
 /// The most waiters of one key that try at the same time.
 const WIDTH_MAX: usize = 256;

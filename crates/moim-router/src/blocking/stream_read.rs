@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use moim_commands::streams::Read;
 use moim_commands::{EncodedReply, OwnedArguments, Reply};
-use moim_node::Request;
-use moim_node::api::Action;
+use moim_protocol::Request;
+use moim_protocol::api::Action;
 
 use crate::blocking::pop::check_key_count;
 use crate::blocking::{Finding, Wait, WaitedKey};

@@ -9,9 +9,9 @@ pub(crate) mod watch;
 use moim_commands::{Flag, OwnedArguments, Reply};
 use moim_core::NamespaceId;
 use moim_core::quorum::Level;
-use moim_node::api::Failure;
-use moim_node::consistent::Token;
-use moim_node::{Outcome, Request};
+use moim_protocol::api::Failure;
+use moim_protocol::consistent::Token;
+use moim_protocol::{Outcome, Request};
 
 use crate::divided::by_slot;
 use crate::table::Command;

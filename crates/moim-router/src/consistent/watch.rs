@@ -7,9 +7,9 @@ use moim_commands::acl::Rights;
 use moim_commands::{OwnedArguments, Reply, syntax_error};
 use moim_core::clock::Hlc;
 use moim_core::ring::hash_tag;
-use moim_node::api::Action;
-use moim_node::consistent::{Change, ChangeKind, Changes, Operation, WAIT_MS_MAX, Watch};
-use moim_node::{Outcome, Request};
+use moim_protocol::api::Action;
+use moim_protocol::consistent::{Change, ChangeKind, Changes, Operation, WAIT_MS_MAX, Watch};
+use moim_protocol::{Outcome, Request};
 
 use crate::answer::mismatch;
 use crate::blocking::Wait;

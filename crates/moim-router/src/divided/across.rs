@@ -14,11 +14,11 @@ use moim_commands::{
 };
 use moim_core::NamespaceId;
 use moim_core::object::{Contents, Draft};
-use moim_node::api::{Action, Expiry};
-use moim_node::found::COPIED_BYTES_MAX;
-use moim_node::outcome::outcome_of;
-use moim_node::program::{Program, Watched};
-use moim_node::{Outcome, Request};
+use moim_protocol::api::{Action, Expiry};
+use moim_protocol::found::COPIED_BYTES_MAX;
+use moim_protocol::outcome::outcome_of;
+use moim_protocol::program::{Program, Watched};
+use moim_protocol::{Outcome, Request};
 
 use crate::order::LaneId;
 use crate::program::{rules_of, run_here};

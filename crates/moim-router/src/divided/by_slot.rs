@@ -6,7 +6,7 @@ use moim_commands::behaviour::Together;
 use moim_commands::program::reply_too_large;
 use moim_commands::{Flag, OwnedArguments, Reply};
 use moim_core::ring::Slot;
-use moim_node::Request;
+use moim_protocol::Request;
 
 use crate::answer::mismatch;
 use crate::many::{COPYING_WINDOW, Executing};

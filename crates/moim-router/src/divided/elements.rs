@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 use moim_commands::{EncodedReply, OwnedArguments, Reply, syntax_error, wrong_type};
-use moim_node::Request;
-use moim_node::api::Action;
+use moim_protocol::Request;
+use moim_protocol::api::Action;
 
 use crate::answer::mismatch;
 use crate::blocking::pop::{lacks_end, with_one_key};

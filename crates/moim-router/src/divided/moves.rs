@@ -9,9 +9,9 @@ use moim_commands::program::ProgramResult;
 use moim_commands::{Content, OwnedArguments, Reply, payload, syntax_error};
 use moim_core::NamespaceId;
 use moim_core::object::{Collection, Context, Draft, Version};
-use moim_node::api::{Action, Expiry};
-use moim_node::program::{Program, Watched};
-use moim_node::{Outcome, Request};
+use moim_protocol::api::{Action, Expiry};
+use moim_protocol::program::{Program, Watched};
+use moim_protocol::{Outcome, Request};
 
 use crate::answer::{mismatch, single};
 use crate::divided::{across, uninterrupted};

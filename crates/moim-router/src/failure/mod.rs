@@ -7,8 +7,8 @@ pub mod text;
 
 use moim_commands::Reply;
 use moim_core::NamespaceId;
-use moim_node::api::{Failure, NotReady};
-use moim_node::namespace::Namespace;
+use moim_protocol::api::{Failure, NotReady};
+use moim_protocol::namespace::Namespace;
 
 use self::text::{Context, Protocol, describe};
 use crate::LocalNode;

@@ -5,9 +5,9 @@
 
 use moim_core::NodeId;
 use moim_core::quorum::Level;
-use moim_node::api::{Failure, Intent, NotReady, ReplicaError};
-use moim_node::limits::Fullness;
-use moim_node::namespace::PAIR_BYTES_MAX;
+use moim_protocol::api::{Failure, Intent, NotReady, ReplicaError};
+use moim_protocol::limits::Fullness;
+use moim_protocol::namespace::PAIR_BYTES_MAX;
 
 /// A suggested size limit is a multiple of this many bytes.
 const PAIR_STEP_BYTES: u64 = 1_024;

@@ -9,13 +9,12 @@ use moim_core::NamespaceId;
 use moim_core::merkle::Slice;
 use moim_core::quorum::Level;
 use moim_core::ring::Partition;
-use moim_node::api::{Action, PartitionValues};
-use moim_node::namespace::{Conflict, Namespace};
-use moim_node::{Outcome, Request};
+use moim_protocol::api::{Action, PartitionValues};
+use moim_protocol::namespace::{Conflict, Namespace};
+use moim_protocol::{Outcome, Request};
 
-use crate::LocalFuture;
-use crate::LocalNode;
 use crate::keyspace::Walk;
+use crate::{LocalFuture, LocalNode};
 
 /// The timeout for the counts, in milliseconds. Without them, a command is slower but still correct.
 const WAIT_MS: u32 = 500;
@@ -180,8 +179,9 @@ pub fn databases(node: &LocalNode) -> Vec<(String, NamespaceId)> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use moim_core::ring::PartitionCount;
+
+    use super::*;
 
     #[test]
     fn a_partly_expired_slice_is_counted_in_proportion() {

@@ -17,8 +17,8 @@ use moim_commands::glob::{Glob, PATTERN_BYTES_MAX};
 use moim_commands::program::reply_too_large;
 use moim_commands::{KeyType, Protocol, Reply, syntax_error};
 use moim_core::ring::{Partition, Slot};
-use moim_node::api::{Action, KeysPage};
-use moim_node::{Outcome, Request};
+use moim_protocol::api::{Action, KeysPage};
+use moim_protocol::{Outcome, Request};
 
 use crate::answer::mismatch;
 use crate::{Call, Connection, Decided, LocalFuture, LocalNode, Route, Router, failure};

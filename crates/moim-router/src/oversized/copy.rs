@@ -9,9 +9,9 @@ use bytes::Bytes;
 use moim_commands::program::Code;
 use moim_commands::transfer::copy::{SourcePart, StagedCopy};
 use moim_commands::{OwnedArguments, Reply};
-use moim_node::api::Action;
-use moim_node::program::{Program, Watched};
-use moim_node::{Outcome, Request};
+use moim_protocol::api::Action;
+use moim_protocol::program::{Program, Watched};
+use moim_protocol::{Outcome, Request};
 
 use crate::answer::{Shape, mismatch};
 use crate::{Connection, failure};

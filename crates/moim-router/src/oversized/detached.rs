@@ -9,8 +9,8 @@ use moim_commands::acl::{Denial, Permissions};
 use moim_commands::program::{Answers, Code, Need};
 use moim_commands::{OwnedArguments, Reply};
 use moim_core::NamespaceId;
-use moim_node::Request;
-use moim_node::tracking::Caller;
+use moim_protocol::Request;
+use moim_protocol::tracking::Caller;
 
 use crate::{Client, CommandNumber, Connection, LocalFuture, Routing, Session};
 

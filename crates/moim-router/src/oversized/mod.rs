@@ -14,8 +14,8 @@ mod detached;
 
 use moim_commands::Reply;
 use moim_commands::program::StepLimit;
-use moim_node::Request;
-use moim_node::program::Program;
+use moim_protocol::Request;
+use moim_protocol::program::Program;
 
 use self::detached::detach;
 use crate::call::run_at_once;

@@ -16,9 +16,9 @@ use moim_commands::program::{ScriptCall, keys_of, no_script, sha1_hex};
 use moim_commands::{Arguments, KEYS_MAX, OwnedArguments, Reply};
 use moim_core::NamespaceId;
 use moim_core::ring::hash_tag;
-use moim_node::api::{Action, Expiry};
-use moim_node::namespace::SCRIPTS;
-use moim_node::{Outcome, Request};
+use moim_protocol::api::{Action, Expiry};
+use moim_protocol::namespace::SCRIPTS;
+use moim_protocol::{Outcome, Request};
 
 use self::reach::Reach;
 use self::well_known::WELL_KNOWN;

@@ -15,9 +15,8 @@ use moim_commands::table::Group;
 use moim_commands::{
     Arguments, Flag, KEYS_MAX, MoreKeys, OwnedArguments, Reply, WRITTEN_ELEMENTS_MAX, sort,
 };
-use moim_node::api::Action;
-use moim_node::program;
-use moim_node::{Outcome, Request};
+use moim_protocol::api::Action;
+use moim_protocol::{Outcome, Request, program};
 
 use self::steps::Division;
 use crate::answer::mismatch;

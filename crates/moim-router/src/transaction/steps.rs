@@ -17,9 +17,9 @@ use moim_commands::{
     WRITTEN_ELEMENTS_MAX,
 };
 use moim_core::NamespaceId;
-use moim_node::Request;
-use moim_node::api::Action;
-use moim_node::outcome::outcome_of;
+use moim_protocol::Request;
+use moim_protocol::api::Action;
+use moim_protocol::outcome::outcome_of;
 
 use crate::answer::{Shape, mismatch};
 use crate::call::run_at_once;
@@ -483,7 +483,7 @@ impl Execution<'_> {
     fn plan(
         &self,
         members: &[(usize, Option<Split>)],
-        watched: Vec<(Bytes, moim_node::program::Watched)>,
+        watched: Vec<(Bytes, moim_protocol::program::Watched)>,
     ) -> Plan {
         let (mut commands, mut texts) = (Vec::new(), Vec::new());
         for (at, split) in members {

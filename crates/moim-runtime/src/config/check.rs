@@ -4,7 +4,7 @@
 use std::net::{Ipv6Addr, SocketAddr};
 
 use moim_core::quorum::Level;
-use moim_node::namespace::{Conflict, Namespace, PAIR_BYTES_MAX};
+use moim_protocol::namespace::{Conflict, Namespace, PAIR_BYTES_MAX};
 use moim_tls::Mode;
 
 use super::{Config, ConfigError, NodeConfig, memory, shards};

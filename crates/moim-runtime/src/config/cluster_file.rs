@@ -1,7 +1,7 @@
 //! Converts between a node's cluster [`Settings`] and the `[cluster]` table of a configuration
 //! file. A server that adopted the settings of its cluster stores them in this form.
 
-use moim_node::membership::Settings;
+use moim_protocol::membership::Settings;
 
 use super::keys::KEYS;
 use super::{ClusterConfig, Config, NamespaceConfig, print};

@@ -34,7 +34,7 @@ use std::path::{Path, PathBuf};
 use moim_api::document::SECRET_BYTES_MIN;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, PartitionCount};
-use moim_node::options::Options;
+use moim_protocol::options::Options;
 pub use moim_router::PipelineOrder;
 use toml::{Table, Value};
 

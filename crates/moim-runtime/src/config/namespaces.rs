@@ -2,8 +2,8 @@
 
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;
-pub use moim_node::namespace::Mode;
-use moim_node::namespace::{Conflict, Namespace, Namespaces, Slots, WhenFull};
+pub use moim_protocol::namespace::Mode;
+use moim_protocol::namespace::{Conflict, Namespace, Namespaces, Slots, WhenFull};
 use toml::{Table, Value};
 
 use super::check::check_policy;

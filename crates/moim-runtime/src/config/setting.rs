@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, PartitionCount};
-use moim_node::namespace::{Conflict, Slots, WhenFull};
+use moim_protocol::namespace::{Conflict, Slots, WhenFull};
 use moim_router::PipelineOrder;
 use moim_tls::Mode;
 use toml::Value;

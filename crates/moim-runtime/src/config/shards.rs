@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use moim_core::ring::MEMBERS_MAX;
-use moim_node::options::Options;
+use moim_protocol::options::Options;
 
 use super::{ConfigError, NodeConfig};
 

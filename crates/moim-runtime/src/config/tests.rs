@@ -213,7 +213,7 @@ fn a_consistent_namespace_ignores_the_defaults_of_the_cluster() {
 
 #[test]
 fn a_consistent_namespace_is_created_and_changed_at_run_time() {
-    let usual = moim_node::namespace::Namespaces::default().made("jobs", 7);
+    let usual = moim_protocol::namespace::Namespaces::default().made("jobs", 7);
     let with = |policy, text: &str| with_settings(policy, &usual, &text.parse().unwrap());
     let created = with(&usual, "mode = 'consistent'").unwrap();
     assert_eq!(created, usual.clone().consistent());

@@ -3,7 +3,7 @@
 //! A node reads a key that it has just written only if it has already evicted the object from memory. That is rare. But
 //! if such a read overtook the commit, it would return the older value.
 
-use moim_node::api::BatchId;
+use moim_protocol::api::BatchId;
 use moim_storage::{Batch, Family, Write};
 
 use super::{Load, Read};

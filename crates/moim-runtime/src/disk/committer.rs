@@ -22,8 +22,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use moim_node::Input;
-use moim_node::api::BatchId;
+use moim_protocol::Input;
+use moim_protocol::api::BatchId;
 use moim_storage::{Batch, Durability, Engine, StorageError, Write};
 use parking_lot::{Condvar, Mutex};
 use tracing::{error, info, warn};

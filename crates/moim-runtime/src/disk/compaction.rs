@@ -1,6 +1,6 @@
 //! The rate limiter for compactions. It lets them yield to clients, but never stops them.
 //!
-//! Twice a second, a node checks whether its clients wait longer than usual (`moim_node::rate_limiter`). If they do, it
+//! Twice a second, a node checks whether its clients wait longer than usual (`moim_state::rate_limiter`). If they do, it
 //! halves the rate of compactions. The rate stays high enough to keep up with writes, and never falls below
 //! [`RATE_MIN`]. Otherwise the node raises the rate by a quarter.
 //!
@@ -10,7 +10,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use moim_node::status::background::RateLimiterView;
+use moim_protocol::status::background::RateLimiterView;
 
 use crate::metrics::{Metric, count};
 

@@ -1,7 +1,7 @@
 //! Helpers for a group of batches that are committed together: its size, whether it must be synced, and releasing it
 //! afterwards.
 
-use moim_node::keyspace::is_always_synced;
+use moim_protocol::keyspace::is_always_synced;
 use moim_storage::{Batch, Family, Write};
 
 use crate::buffer_pool;

@@ -35,8 +35,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use moim_node::Input;
-use moim_node::api::{BatchId, ReadId};
+use moim_protocol::Input;
+use moim_protocol::api::{BatchId, ReadId};
 use moim_storage::{Batch, Durability, Engine, Family};
 
 use self::committer::{Committer, Observers};

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::thread::{JoinHandle, Thread};
 
-use moim_node::Input;
+use moim_protocol::Input;
 use moim_storage::Engine;
 use parking_lot::{Mutex, MutexGuard};
 use tracing::error;

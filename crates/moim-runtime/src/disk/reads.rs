@@ -6,8 +6,8 @@
 //! cheaper.
 
 use bytes::Bytes;
-use moim_node::Input;
-use moim_node::api::{BatchId, ListedPage, ReadId};
+use moim_protocol::Input;
+use moim_protocol::api::{BatchId, ListedPage, ReadId};
 use moim_storage::{Batch, Cached, Engine, Family, PageLimit, StorageError};
 
 use super::Faults;

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use moim_node::Input;
-use moim_node::api::DiskRoom;
+use moim_protocol::Input;
+use moim_protocol::api::DiskRoom;
 use parking_lot::Mutex;
 
 use crate::inbox::Mailbox;

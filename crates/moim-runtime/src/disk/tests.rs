@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::ThreadId;
 use std::time::Duration;
 
-use moim_node::api::DiskRoom;
-use moim_node::keyspace::{META_BATCH, META_CLOCK_BOUND};
+use moim_protocol::api::DiskRoom;
+use moim_protocol::keyspace::{META_BATCH, META_CLOCK_BOUND};
 use moim_storage::faulty::FaultyEngine;
 use moim_storage::memory::MemoryEngine;
 use moim_storage::{Cached, EngineStats, Snapshot, StorageError, Write};

@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use moim_commands::Reply;
 use moim_commands::payload::{self, DumpError};
-use moim_node::NodeApi;
-use moim_node::membership::{Change, LIBRARIES_BYTES_MAX, Libraries};
+use moim_protocol::NodeApi;
+use moim_protocol::membership::{Change, LIBRARIES_BYTES_MAX, Libraries};
 use moim_router::LocalFuture;
 use moim_script::Library;
 

@@ -7,9 +7,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use moim_api::document::SECRET_BYTES_MIN;
-use moim_node::api::{Failure, NotReady};
-use moim_node::membership::{Change, ClusterRecord, UserChange, UserEntry};
-use moim_node::{Input, NodeApi};
+use moim_protocol::api::{Failure, NotReady};
+use moim_protocol::membership::{Change, ClusterRecord, UserChange, UserEntry};
+use moim_protocol::{Input, NodeApi};
 use moim_router::LocalFuture;
 use tokio::time::{Instant, sleep};
 use tracing::warn;

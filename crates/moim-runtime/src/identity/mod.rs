@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 pub use change::{ChangeError, Changed, Edit, Editor};
-use moim_node::membership::{ClusterRecord, UserEntry};
+use moim_protocol::membership::{ClusterRecord, UserEntry};
 pub use password::PasswordDigest;
 pub(crate) use password::is_short;
 pub use password::random_password;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use moim_commands::acl::{CommandKind, Permissions};
-use moim_node::membership::UserEntry;
+use moim_protocol::membership::UserEntry;
 
 use super::{DEFAULT_USER, PasswordDigest};
 

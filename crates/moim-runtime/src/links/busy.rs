@@ -12,9 +12,9 @@ use std::cell::Cell;
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
-use moim_node::message::Message;
-use moim_node::message::fence::FenceMessage;
-use moim_node::options::Options;
+use moim_protocol::message::Message;
+use moim_protocol::message::fence::FenceMessage;
+use moim_protocol::options::Options;
 
 use super::Links;
 

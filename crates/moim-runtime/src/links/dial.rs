@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use moim_core::NodeId;
-use moim_node::membership::Hello;
+use moim_protocol::membership::Hello;
 use moim_router::LocalFuture;
 use tokio::net::TcpStream;
 use tokio::time::Instant;

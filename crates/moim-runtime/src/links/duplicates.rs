@@ -7,7 +7,7 @@
 //!
 //! A node that receives the message stops serving, unless it may be the earlier of the two
 //! processes. At most one of the two stops. If each has links to some members, gossip decides
-//! (`moim_node::gossip`).
+//! (`moim_state::gossip`).
 //!
 //! A node that starts at a new address also waits for the first answer of every member before it
 //! opens its client ports, so that a copy serves no request.
@@ -17,9 +17,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use moim_core::NodeId;
-use moim_node::Input;
-use moim_node::membership::{Duplicate, Hello};
-use moim_node::message::{MembershipMessage, Message};
+use moim_protocol::Input;
+use moim_protocol::membership::{Duplicate, Hello};
+use moim_protocol::message::{MembershipMessage, Message};
 use moim_router::LocalFuture;
 use tokio::time::{Instant, sleep};
 

@@ -10,8 +10,8 @@
 //! After a TLS handshake the connection starts anew inside TLS. A failed handshake never falls back
 //! to plain text. The proof of the secret covers the offer, so an attacker cannot remove it.
 
-use moim_node::membership::Hello;
-use moim_node::wire::{self, Greeting, Throwaway, TlsOffer};
+use moim_protocol::membership::Hello;
+use moim_protocol::wire::{self, Greeting, Throwaway, TlsOffer};
 use moim_tls::Mode;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use moim_core::NodeId;
-use moim_node::Input;
-use moim_node::membership::Hello;
+use moim_protocol::Input;
+use moim_protocol::membership::Hello;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::{Instant, sleep_until};
 

@@ -6,9 +6,9 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 use moim_core::NodeId;
 use moim_core::codec::DecodeError;
-use moim_node::Input;
-use moim_node::message::Message;
-use moim_node::wire::{self, FRAME_FRONT_BYTES, LENGTH_BYTES, bundle, report};
+use moim_protocol::Input;
+use moim_protocol::message::Message;
+use moim_protocol::wire::{self, FRAME_FRONT_BYTES, LENGTH_BYTES, bundle, report};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::buffer_pool;
@@ -194,7 +194,7 @@ fn said(waiting: &[u8], frame_bytes_max: usize) -> Result<Option<&[u8]>, BadFram
 #[cfg(test)]
 mod tests {
     use moim_core::NamespaceId;
-    use moim_node::message::OpId;
+    use moim_protocol::message::OpId;
 
     use super::*;
 

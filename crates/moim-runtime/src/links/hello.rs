@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use moim_core::codec::DecodeError;
-use moim_node::membership::{Hello, HelloRejection, Proof};
-use moim_node::wire::{self, Greeting, HELLO_BYTES_MAX, LENGTH_BYTES};
+use moim_protocol::membership::{Hello, HelloRejection, Proof};
+use moim_protocol::wire::{self, Greeting, HELLO_BYTES_MAX, LENGTH_BYTES};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::guesses::{IN_TOTAL, PER_SOURCE};

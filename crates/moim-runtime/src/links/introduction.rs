@@ -1,7 +1,7 @@
 //! The dialing side of a new connection: its hello, and the proofs of the secret.
 
-use moim_node::membership::{Hello, Proof};
-use moim_node::wire;
+use moim_protocol::membership::{Hello, Proof};
+use moim_protocol::wire;
 
 use super::Links;
 use super::hello::{self, HelloError, SentHello};

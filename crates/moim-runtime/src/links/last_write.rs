@@ -1,7 +1,7 @@
 //! Encodes messages as frames. The header of a write is reused for other peers where possible.
 
-use moim_node::message::{Message, OpId};
-use moim_node::wire;
+use moim_protocol::message::{Message, OpId};
+use moim_protocol::wire;
 
 use crate::out::Out;
 

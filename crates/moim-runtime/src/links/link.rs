@@ -7,11 +7,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use moim_core::NodeId;
-use moim_node::Input;
-use moim_node::membership::Hello;
-use moim_node::message::{MembershipMessage, Message};
-use moim_node::wire::bundle::Bundling;
-use moim_node::wire::{self, report};
+use moim_protocol::Input;
+use moim_protocol::membership::Hello;
+use moim_protocol::message::{MembershipMessage, Message};
+use moim_protocol::wire::bundle::Bundling;
+use moim_protocol::wire::{self, report};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;

@@ -5,10 +5,10 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use moim_core::NodeId;
-use moim_node::message::fence::{Accept, FenceMessage, GroupMessage, Promise, Recollection};
-use moim_node::message::{Message, ReadResult};
-use moim_node::pubsub::{ChannelMessage, Publication};
-use moim_node::{Input, wire};
+use moim_protocol::message::fence::{Accept, FenceMessage, GroupMessage, Promise, Recollection};
+use moim_protocol::message::{Message, ReadResult};
+use moim_protocol::pubsub::{ChannelMessage, Publication};
+use moim_protocol::{Input, wire};
 
 use crate::shards::Shard;
 

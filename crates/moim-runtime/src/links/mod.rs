@@ -63,9 +63,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use moim_core::NodeId;
-use moim_node::Input;
-use moim_node::membership::{ClusterRecord, Duplicate, Hello, MemberInfo};
-use moim_node::message::Message;
+use moim_protocol::Input;
+use moim_protocol::membership::{ClusterRecord, Duplicate, Hello, MemberInfo};
+use moim_protocol::message::Message;
 use moim_router::LocalFuture;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;

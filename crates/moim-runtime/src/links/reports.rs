@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use moim_core::NodeId;
-use moim_node::wire::report::{self, Frame, Role};
+use moim_protocol::wire::report::{self, Frame, Role};
 use moim_router::LocalFuture;
 use tokio::sync::{mpsc, oneshot};
 

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use moim_core::NodeId;
-use moim_node::Input;
+use moim_protocol::Input;
 
 use super::SILENCE_MAX;
 

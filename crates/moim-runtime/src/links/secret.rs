@@ -21,7 +21,7 @@ use curve25519_dalek::ristretto::{CompressedRistretto, RistrettoPoint};
 use curve25519_dalek::scalar::Scalar;
 use curve25519_dalek::traits::IsIdentity as _;
 use hmac::{Hmac, KeyInit, Mac};
-use moim_node::membership::Proof;
+use moim_protocol::membership::Proof;
 use sha2::Sha256;
 
 use super::hello::HelloError;

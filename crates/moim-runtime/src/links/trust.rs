@@ -4,8 +4,8 @@
 
 use std::rc::Rc;
 
-use moim_node::membership::{Hello, PROTOCOL_MIN};
-use moim_node::wire::Throwaway;
+use moim_protocol::membership::{Hello, PROTOCOL_MIN};
+use moim_protocol::wire::Throwaway;
 
 use super::hello::HelloError;
 use super::secret::{self, Hellos, KeyExchange, Secret, Speaker};

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use moim_node::membership::{Hello, Proof};
-use moim_node::wire;
+use moim_protocol::membership::{Hello, Proof};
+use moim_protocol::wire;
 use moim_router::LocalFuture;
 use tokio::net::TcpStream;
 use tokio::time::Instant;

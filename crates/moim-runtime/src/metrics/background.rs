@@ -1,7 +1,7 @@
 //! The metrics of background work: transfers, and the rate limiter that makes them yield to clients.
 
-use moim_node::status::background::{REASONS, RateLimiterView, ShareView};
-use moim_node::status::{ComparisonView, TransferReason, TransferView};
+use moim_protocol::status::background::{REASONS, RateLimiterView, ShareView};
+use moim_protocol::status::{ComparisonView, TransferReason, TransferView};
 
 use super::{Metric, MetricKind, Sample, count};
 

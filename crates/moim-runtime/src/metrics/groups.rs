@@ -1,6 +1,6 @@
 //! The metrics of the consistent groups that a node owns.
 
-use moim_node::consistent::GroupsView;
+use moim_protocol::consistent::GroupsView;
 
 use super::{Metric, count};
 

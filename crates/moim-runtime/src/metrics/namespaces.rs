@@ -1,8 +1,8 @@
 //! The metrics of each namespace.
 
-use moim_node::NodeApi;
-use moim_node::limits::NamespaceUsage;
-use moim_node::namespace::Namespace;
+use moim_protocol::NodeApi;
+use moim_protocol::limits::NamespaceUsage;
+use moim_protocol::namespace::Namespace;
 
 use super::MetricKind::{Counter, Gauge};
 use super::{Metric, MetricKind, Sample, count};

@@ -1,6 +1,6 @@
 //! The names and descriptions of the node's metrics, as one table.
 
-use moim_node::status::NodeStats;
+use moim_protocol::status::NodeStats;
 
 use super::{Metric, count};
 

@@ -1,6 +1,6 @@
 //! The metrics of stale reads, which the node measures by checking a sample of reads again.
 
-use moim_node::status::{LAG_BOUNDS_MS, StalenessView};
+use moim_protocol::status::{LAG_BOUNDS_MS, StalenessView};
 
 use super::{Metric, MetricKind, Sample, count};
 

@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use moim_core::NodeId;
-use moim_node::Input;
-use moim_node::membership::Hello;
+use moim_protocol::Input;
+use moim_protocol::membership::Hello;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 use tokio::time::Instant;

@@ -2,8 +2,8 @@ use std::rc::Rc;
 
 use moim_core::MachineId;
 use moim_core::ring::Member;
-use moim_node::membership::{MemberInfo, PROTOCOL};
-use moim_node::message::Message;
+use moim_protocol::membership::{MemberInfo, PROTOCOL};
+use moim_protocol::message::Message;
 
 use super::*;
 use crate::inbox::Inbox;

@@ -4,8 +4,8 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use moim_node::keyspace::META_RECORD;
-use moim_node::wire::decode_record;
+use moim_protocol::keyspace::META_RECORD;
+use moim_protocol::wire::decode_record;
 use moim_runtime::config::Config;
 use moim_server::{Server, ServerError, Stop};
 use moim_storage::Family;

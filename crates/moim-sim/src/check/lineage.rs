@@ -179,7 +179,7 @@ fn makes_of_nothing(of: &Operation) -> bool {
 fn may_delete(of: &Operation) -> bool {
     match &of.call {
         Call::Delete { .. } | Call::Edit(Edit::Take) => true,
-        Call::Edit(Edit::Expire(expiry)) => *expiry == moim_node::api::Expiry::At(1),
+        Call::Edit(Edit::Expire(expiry)) => *expiry == moim_protocol::api::Expiry::At(1),
         _ => false,
     }
 }
@@ -187,8 +187,8 @@ fn may_delete(of: &Operation) -> bool {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use moim_node::api::Expiry;
-    use moim_node::update::Condition;
+    use moim_protocol::api::Expiry;
+    use moim_protocol::update::Condition;
 
     use super::*;
     use crate::check::tests::{Story, dot, unknown, written};

@@ -46,11 +46,10 @@ pub mod visits;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use moim_node::options::Options;
+use moim_protocol::options::Options;
 
 use self::bank::Isolation;
 use crate::history::{CENTRES, Key, Needed, Operation, Use};
-
 use levels::FORGOTTEN_AFTER_US;
 pub use levels::Levels;
 

@@ -8,8 +8,8 @@
 //! The behaviour of the single copy is implemented here again, independently of the node.
 
 use bytes::Bytes;
-use moim_node::api::Expiry;
-use moim_node::update::Condition;
+use moim_protocol::api::Expiry;
+use moim_protocol::update::Condition;
 
 use super::order::{Span, Verdict, explain};
 use super::{Findings, Property};
@@ -167,10 +167,11 @@ fn sum(text: Option<&[u8]>, amount: i64) -> Result<i64, EditError> {
 
 #[cfg(test)]
 mod tests {
+    use moim_protocol::program::Watched;
+
     use super::*;
     use crate::check::tests::{Story, dot, put, unknown, written};
     use crate::history::{Seen, Value};
-    use moim_node::program::Watched;
 
     fn judge(tell: impl FnOnce(&mut Story)) -> usize {
         let mut story = Story::default();

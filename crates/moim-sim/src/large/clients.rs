@@ -10,9 +10,9 @@ use moim_commands::OwnedArguments;
 use moim_commands::program::Code;
 use moim_core::NamespaceId;
 use moim_core::object::Draft;
-use moim_node::api::{Action, Expiry};
-use moim_node::program::Program;
-use moim_node::{Input, Outcome, Request, RequestId};
+use moim_protocol::api::{Action, Expiry};
+use moim_protocol::program::Program;
+use moim_protocol::{Input, Outcome, Request, RequestId};
 
 use super::cluster::{Cluster, index_of};
 use super::{MS, SECOND};

@@ -9,12 +9,13 @@ use std::ops::Range;
 use moim_commands::program::NoScripts;
 use moim_core::ring::{Member, PartitionCount};
 use moim_core::{MachineId, NodeId};
-use moim_node::api::Effect;
-use moim_node::lease::LocalRead;
-use moim_node::membership::MemberInfo;
-use moim_node::message::Message;
-use moim_node::status::NodeStats;
-use moim_node::{Boot, Input, Node, Now, Outcome, RequestId, wire};
+use moim_node::Node;
+use moim_protocol::api::Effect;
+use moim_protocol::lease::LocalRead;
+use moim_protocol::membership::MemberInfo;
+use moim_protocol::message::Message;
+use moim_protocol::status::NodeStats;
+use moim_protocol::{Boot, Input, Now, Outcome, RequestId, wire};
 
 use super::costs::{Costs, Work, whole};
 use super::{MS, SECOND};
@@ -122,7 +123,7 @@ pub(super) struct Cluster {
     pub(super) request_bytes: u64,
     pub(super) filter: Option<Filter>,
     #[cfg(test)]
-    pub(super) channel_events: Vec<moim_node::pubsub::ChannelEvent>,
+    pub(super) channel_events: Vec<moim_protocol::pubsub::ChannelEvent>,
     /// Events with their times, and serial numbers that keep their order.
     events: BinaryHeap<Reverse<(u64, u64, Event)>>,
     serial: u64,

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use moim_node::Input;
+use moim_protocol::Input;
 
 use super::clients::{Call, Clients, Command, Latencies, Load};
 use super::cluster::{Cluster, Layout, id_of};

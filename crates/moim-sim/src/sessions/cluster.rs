@@ -11,17 +11,18 @@ use moim_core::object::{Object, expiry_of, hlc_of};
 use moim_core::quorum::Level;
 use moim_core::ring::{Member, PartitionCount};
 use moim_core::{MachineId, NamespaceId, NodeId};
-use moim_node::api::{Action, Effect, Outcome};
-use moim_node::exchange::{Answer, ExchangeQuestion};
-use moim_node::keyspace::{
+use moim_node::Node;
+use moim_protocol::api::{Action, Effect, Outcome};
+use moim_protocol::exchange::{Answer, ExchangeQuestion};
+use moim_protocol::keyspace::{
     META_BATCH, META_BOOKMARKS, META_CLOCK_BOUND, META_COMPLETE, META_GENERATION, META_LEFTOVERS,
     META_RECORD, META_REFILL, META_VOTES, StoredTrees,
 };
-use moim_node::membership::MemberInfo;
-use moim_node::message::Message;
-use moim_node::namespace::{Namespace, Namespaces};
-use moim_node::options::Options;
-use moim_node::{Boot, Input, Node, Now, Request, RequestId, wire};
+use moim_protocol::membership::MemberInfo;
+use moim_protocol::message::Message;
+use moim_protocol::namespace::{Namespace, Namespaces};
+use moim_protocol::options::Options;
+use moim_protocol::{Boot, Input, Now, Request, RequestId, wire};
 use moim_storage::Family;
 
 use crate::random::Random;

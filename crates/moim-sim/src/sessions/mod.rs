@@ -21,10 +21,10 @@ use moim_core::clock::{Actor, Dot, Epoch, Hlc};
 use moim_core::object::{Content, Object, Version};
 use moim_core::quorum::Level;
 use moim_core::{NamespaceId, NodeId};
-use moim_node::api::{Action, Expiry, Outcome};
-use moim_node::exchange::{ExchangeQuestion, Terms};
-use moim_node::message::{Message, OpId};
-use moim_node::{RequestId, wire};
+use moim_protocol::api::{Action, Expiry, Outcome};
+use moim_protocol::exchange::{ExchangeQuestion, Terms};
+use moim_protocol::message::{Message, OpId};
+use moim_protocol::{RequestId, wire};
 
 use crate::random::Random;
 use cluster::{Cluster, NODES};

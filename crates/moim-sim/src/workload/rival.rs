@@ -8,9 +8,9 @@
 use bytes::Bytes;
 use moim_core::clock::Hlc;
 use moim_core::object::Context;
-use moim_node::api::Expiry;
-use moim_node::program::Watched;
-use moim_node::update::Condition;
+use moim_protocol::api::Expiry;
+use moim_protocol::program::Watched;
+use moim_protocol::update::Condition;
 
 use super::register::put;
 use super::{Intention, PLACEHOLDER, View};

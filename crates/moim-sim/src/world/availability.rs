@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use moim_node::Node;
-use moim_node::api::DiskRoom;
+use moim_protocol::api::DiskRoom;
 
 use super::World;
 use super::clients::namespace;

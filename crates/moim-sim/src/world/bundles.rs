@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::object::Object;
-use moim_node::keyspace;
+use moim_protocol::keyspace;
 use moim_storage::{Family, Write};
 
 use super::World;

@@ -8,11 +8,11 @@ use moim_core::NamespaceId;
 use moim_core::clock::{Hlc, VersionVector};
 use moim_core::object::Context;
 use moim_core::quorum::Level;
-use moim_node::api::{Action, Expiry, Failure, Found, Inspection, Intent};
-use moim_node::namespace::Namespace;
-use moim_node::program::Program;
-use moim_node::update::Condition;
-use moim_node::{Outcome, Request, RequestId};
+use moim_protocol::api::{Action, Expiry, Failure, Found, Inspection, Intent};
+use moim_protocol::namespace::Namespace;
+use moim_protocol::program::Program;
+use moim_protocol::update::Condition;
+use moim_protocol::{Outcome, Request, RequestId};
 
 use super::{CARTS, Event, SLOPPY, SLOPPY_CARTS, World, commands, request_id};
 use crate::edit::{Edit, EditError, Reply};

@@ -6,10 +6,10 @@
 use bytes::Bytes;
 use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{OwnedArguments, split_array};
-use moim_node::Outcome;
-use moim_node::api::{Action, Expiry, Failure};
-use moim_node::program::Program;
-use moim_node::update::{self, Condition, Update};
+use moim_protocol::Outcome;
+use moim_protocol::api::{Action, Expiry, Failure};
+use moim_protocol::program::Program;
+use moim_protocol::update::{self, Condition, Update};
 
 use crate::edit::{Edit, EditError, Reply};
 use crate::step::text_of;

@@ -2,12 +2,13 @@
 //! and turns the resulting effects into new events.
 
 use bytes::Bytes;
-use moim_node::api::ReadId;
-use moim_node::membership::Hello;
-use moim_node::message::fence::FenceMessage;
-use moim_node::message::wide::WideMessage;
-use moim_node::message::{CatchUpMessage, Message};
-use moim_node::{Effect, Input, Node, keyspace, wire};
+use moim_node::Node;
+use moim_protocol::api::ReadId;
+use moim_protocol::membership::Hello;
+use moim_protocol::message::fence::FenceMessage;
+use moim_protocol::message::wide::WideMessage;
+use moim_protocol::message::{CatchUpMessage, Message};
+use moim_protocol::{Effect, Input, keyspace, wire};
 use moim_storage::Family;
 
 use super::kinds::Kind;
@@ -149,7 +150,7 @@ impl World {
             Effect::Reply(request, outcome) => self.reply(node, request, outcome),
             Effect::Token(request, token) => drop(self.tokens.insert(request.0, token)),
             Effect::Channels(event) => match *event {
-                moim_node::pubsub::ChannelEvent::WakeUp(keys) => {
+                moim_protocol::pubsub::ChannelEvent::WakeUp(keys) => {
                     self.wake_blocked_clients(node, keys);
                 }
                 other => self.channel_events.push(other),

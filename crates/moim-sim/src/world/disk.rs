@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use moim_node::api::{BatchId, ListedPage};
-use moim_node::keyspace;
+use moim_protocol::api::{BatchId, ListedPage};
+use moim_protocol::keyspace;
 use moim_storage::{Batch, Family, Reclaim, Write};
 
 use super::logged::Logged;

@@ -11,11 +11,12 @@ use bytes::Bytes;
 use moim_commands::OwnedArguments;
 use moim_commands::events::Classes;
 use moim_commands::program::{Code, ProgramResult};
-use moim_node::api::{Action, Expiry, Failure};
-use moim_node::membership::Change;
-use moim_node::program::Program;
-use moim_node::pubsub::{ChannelEvent, Kind, SubscriberId};
-use moim_node::{Input, Node, Outcome};
+use moim_node::Node;
+use moim_protocol::api::{Action, Expiry, Failure};
+use moim_protocol::membership::Change;
+use moim_protocol::program::Program;
+use moim_protocol::pubsub::{ChannelEvent, Kind, SubscriberId};
+use moim_protocol::{Input, Outcome};
 
 use super::World;
 use super::clients::namespace;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::object::{Context, Object};
 use moim_core::ring::{Copies, Ring};
-use moim_node::{Outcome, keyspace};
+use moim_protocol::{Outcome, keyspace};
 use moim_storage::Family;
 
 use super::World;

@@ -1,11 +1,11 @@
 //! The kinds of messages that a link can lose selectively. Losing only votes, or only the news that an entry is chosen,
 //! quickly leads to states that ordinary faults reach only rarely.
 
-use moim_node::group::{ConsensusMessage, GroupMessage};
-use moim_node::lease::LeaseMessage;
-use moim_node::message::fence::{CallBody, FenceMessage, GroupMessage as Fenced};
-use moim_node::message::wide::WideMessage;
-use moim_node::message::{MembershipMessage, Message};
+use moim_protocol::consensus::{ConsensusMessage, GroupMessage};
+use moim_protocol::lease::LeaseMessage;
+use moim_protocol::message::fence::{CallBody, FenceMessage, GroupMessage as Fenced};
+use moim_protocol::message::wide::WideMessage;
+use moim_protocol::message::{MembershipMessage, Message};
 
 /// A kind of message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,7 +132,7 @@ impl Kind {
             Message::Lease(_, it) if matches!(**it, LeaseMessage::Revoke) => Self::Revoke,
             #[cfg(test)]
             Message::CatchUp(it)
-                if matches!(**it, moim_node::message::CatchUpMessage::Chunk(..)) =>
+                if matches!(**it, moim_protocol::message::CatchUpMessage::Chunk(..)) =>
             {
                 Self::Elements
             }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use moim_node::keyspace;
+use moim_protocol::keyspace;
 use moim_storage::files::memory::{Fate, MemoryFiles};
 use moim_storage::lsm::{LsmEngine, LsmOptions};
 use moim_storage::tables::{TableEngine, TableOptions};

@@ -76,12 +76,12 @@ mod watch;
 
 use bytes::Bytes;
 use moim_core::NodeId;
-use moim_node::api::ReadId;
-use moim_node::membership::{ClusterRecord, Hello};
-use moim_node::message::Message;
-use moim_node::namespace::{Conflict, Namespace, Namespaces, Slots};
-use moim_node::options::Options;
-use moim_node::{Input, Outcome, Request, RequestId};
+use moim_protocol::api::ReadId;
+use moim_protocol::membership::{ClusterRecord, Hello};
+use moim_protocol::message::Message;
+use moim_protocol::namespace::{Conflict, Namespace, Namespaces, Slots};
+use moim_protocol::options::Options;
+use moim_protocol::{Input, Outcome, Request, RequestId};
 
 use crate::history::{Moment, Operation};
 use crate::plan::{Plan, Settings};
@@ -123,7 +123,7 @@ enum Event {
     /// A node runs a turn on the inputs in its inbox.
     Turn { node: usize, start: u32 },
     /// A long turn ends with these effects.
-    TurnEnded { node: usize, start: u32, effects: Vec<moim_node::Effect> },
+    TurnEnded { node: usize, start: u32, effects: Vec<moim_protocol::Effect> },
     /// A node's timer is due.
     Wake { node: usize, start: u32 },
     /// A sync is over.
@@ -200,10 +200,10 @@ pub(crate) struct World {
     looks: u64,
     looked: std::collections::BTreeMap<u64, Outcome>,
     /// The tokens of those answers.
-    tokens: std::collections::BTreeMap<u64, moim_node::consistent::Token>,
+    tokens: std::collections::BTreeMap<u64, moim_protocol::consistent::Token>,
     pub(crate) routers: routers::Routers,
     /// The events of pub/sub that the clients have not taken yet.
-    channel_events: Vec<moim_node::pubsub::ChannelEvent>,
+    channel_events: Vec<moim_protocol::pubsub::ChannelEvent>,
     /// The warnings that nodes have logged.
     warnings: Vec<String>,
     /// Acknowledged writes that too few owners held at that moment: the request, how many held it, and how many must.

@@ -2,11 +2,11 @@
 //!
 //! Like TCP, a connection normally delivers every message in order until it breaks. Faults can also
 //! lose, duplicate or reorder messages on an open connection. TCP does not do that, but a proxy
-//! between data centres might, and [`moim_node::message`] promises that nodes tolerate it.
+//! between data centres might, and [`moim_protocol::message`] promises that nodes tolerate it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use moim_node::message::Message;
+use moim_protocol::message::Message;
 
 use super::kinds::Kind;
 use crate::random::Random;

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use moim_node::Node;
-use moim_node::keyspace::META_BATCH;
+use moim_protocol::keyspace::META_BATCH;
 use moim_storage::Family;
 
 use super::World;

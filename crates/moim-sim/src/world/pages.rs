@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use moim_core::object::paged::{Background, Miss, NAME_BYTES, PageSource};
-use moim_node::keyspace;
+use moim_protocol::keyspace;
 use moim_storage::{Family, Write};
 
 use super::World;

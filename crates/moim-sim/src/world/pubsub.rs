@@ -6,10 +6,10 @@
 
 use moim_commands::OwnedArguments;
 use moim_commands::program::{Code, ProgramResult};
-use moim_node::api::Action;
-use moim_node::program::Program;
-use moim_node::pubsub::{ChannelEvent, ChannelRequest, Kind, Publication, SubscriberId};
-use moim_node::{Input, Outcome, RequestId};
+use moim_protocol::api::Action;
+use moim_protocol::program::Program;
+use moim_protocol::pubsub::{ChannelEvent, ChannelRequest, Kind, Publication, SubscriberId};
+use moim_protocol::{Input, Outcome, RequestId};
 
 use super::World;
 use crate::check::Property;

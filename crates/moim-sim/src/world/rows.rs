@@ -6,7 +6,7 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::object::paged::VolumeRows;
 use moim_core::object::{Assembly, Collection, Object};
-use moim_node::keyspace;
+use moim_protocol::keyspace;
 use moim_storage::{Family, Write};
 
 use super::World;

@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 
 use moim_core::ring::{Member, PartitionCount};
 use moim_core::{MachineId, NodeId};
-use moim_node::api::{DiskRoom, Failure, NotReady};
-use moim_node::keyspace::{
+use moim_node::Node;
+use moim_protocol::api::{DiskRoom, Failure, NotReady};
+use moim_protocol::keyspace::{
     META_BATCH, META_BOOKMARKS, META_CLOCK_BOUND, META_COMPLETE, META_FORMER_RECORD,
     META_GENERATION, META_LEFTOVERS, META_RECORD, META_REFILL, META_VOTES, StoredTrees,
 };
-use moim_node::membership::{ClusterRecord, MemberInfo};
-use moim_node::mutations::Mutation;
-use moim_node::namespace::Namespaces;
-use moim_node::options::Options;
-use moim_node::{Boot, BootError, Input, Node, Now};
+use moim_protocol::membership::{ClusterRecord, MemberInfo};
+use moim_protocol::mutations::Mutation;
+use moim_protocol::namespace::Namespaces;
+use moim_protocol::options::Options;
+use moim_protocol::{Boot, BootError, Input, Now};
 use moim_storage::Family;
 
 use super::clock::Clock;

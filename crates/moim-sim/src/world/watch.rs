@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use moim_node::status::MemberState;
+use moim_protocol::status::MemberState;
 
 use super::World;
 use super::server::{LongTurn, Server};

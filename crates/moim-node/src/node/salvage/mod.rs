@@ -30,16 +30,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::ring::{Partition, SLOTS};
+use moim_protocol::keyspace::{self, RefillTerms, StoredTrees};
+use moim_protocol::namespace::{Namespace, Namespaces};
+use moim_protocol::stored::StoredObject;
+use moim_protocol::wire::StoredVotes;
+use moim_steps::consensus::salvage as groups;
 use moim_storage::salvage::{LostRange, Owner, Report};
 use moim_storage::{Batch, Durability, Engine, Family, PageLimit, StorageError, Write};
 
 use self::pass::{Doubts, Pass};
 use self::replay::{Recorder, Replay};
-use crate::consensus::salvage as groups;
-use crate::keyspace::{self, RefillTerms, StoredTrees};
-use crate::namespace::{Namespace, Namespaces};
-use crate::stored::StoredObject;
-use crate::wire::StoredVotes;
 
 const PAGE: PageLimit = PageLimit { entries_max: 1_024, bytes_max: 1 << 20 };
 
@@ -133,7 +133,7 @@ impl<'a> Salvage<'a> {
         disk: u64,
     ) -> Result<Option<Repaired>, StorageError> {
         let record = engine.get(Family::Meta, keyspace::META_RECORD)?;
-        let record = record.and_then(|record| crate::wire::decode_record(record).ok());
+        let record = record.and_then(|record| moim_protocol::wire::decode_record(record).ok());
         let report = &report.with_wrong_guesses();
         if report.is_lossless() {
             return Ok(None);

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use moim_core::object::paged::{FetchedRows, Miss, PageWrites, PagedVersion, Pager, Shape, Volume};
 use moim_core::object::{Collection, DamagedCopies, Header, Location, MergeProgress, Object};
+use moim_protocol::keyspace;
+use moim_protocol::stored::StoredObject;
+use moim_state::pages;
 use moim_storage::{Batch, Durability, Engine, Family, StorageError, Write};
 
 use super::{PAGE, scan};
-use crate::stored::StoredObject;
-use crate::{keyspace, pages};
 
 /// The new pages stay in memory up to this many times [`Shape::turn_bytes`].
 const CACHED_TURNS: u64 = 16;

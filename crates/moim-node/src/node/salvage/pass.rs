@@ -9,16 +9,16 @@ use moim_core::merkle::{Place, Trees};
 use moim_core::object::paged::{NAME_BYTES, Shape, is_intact};
 use moim_core::object::{Assembly, Collection, Header};
 use moim_core::ring::Partition;
+use moim_protocol::keyspace;
+use moim_protocol::keyspace::RefillTerms;
+use moim_protocol::stored::StoredObject;
+use moim_state::turn::field_deadline_ms;
+use moim_steps::consensus::salvage::{self as groups, Census};
 use moim_storage::{Batch, Durability, Engine, Family, PageLimit, StorageError, Write};
 
 use super::only_copy::keep_remains;
 use super::replay::Recorder;
 use super::{PAGE, refill_writes, scan};
-use crate::consensus::salvage::{self as groups, Census};
-use crate::keyspace;
-use crate::keyspace::RefillTerms;
-use crate::stored::StoredObject;
-use crate::turn::field_deadline_ms;
 
 /// Tells which objects cannot be trusted.
 pub(super) struct Doubts<'a> {
@@ -310,7 +310,7 @@ mod tests {
 
     #[test]
     fn a_doubted_volume_stays_only_if_its_pages_are_intact() {
-        crate::pages::fixture::with_paged_list(|engine, key, rows| {
+        moim_state::pages::fixture::with_paged_list(|engine, key, rows| {
             let family = Family::Data;
             let is_kept = || {
                 let doubts = Doubts {
@@ -340,7 +340,7 @@ mod tests {
 
     #[test]
     fn the_only_copy_of_a_paged_list_keeps_its_items_in_pages() {
-        crate::pages::fixture::with_paged_list(|engine, key, rows| {
+        moim_state::pages::fixture::with_paged_list(|engine, key, rows| {
             let family = Family::Data;
             let stored =
                 || StoredObject::decode(engine.get(family, &key).unwrap().unwrap()).unwrap();
@@ -349,7 +349,7 @@ mod tests {
             engine.apply(&[vec![root]], Durability::Written).unwrap();
             keep_remains(engine, &key, &old, Shape::TINY).unwrap();
             let new = stored().header.large().unwrap().clone();
-            let prefix = crate::pages::prefix_of(&key, &new).unwrap();
+            let prefix = moim_state::pages::prefix_of(&key, &new).unwrap();
             assert!(
                 is_intact(&new, |name| engine.get(family, &keyspace::row_key(&prefix, name)))
                     .unwrap()

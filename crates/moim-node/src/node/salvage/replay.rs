@@ -13,13 +13,13 @@ use bytes::Bytes;
 use moim_core::clock::Hlc;
 use moim_core::merkle::Place;
 use moim_core::object::Collection;
+use moim_protocol::keyspace;
+use moim_state::lost_writes::{self, Deletion, END_OF_TIME, LostWrites};
+use moim_steps::consensus::salvage as groups;
 use moim_storage::salvage::Report;
 use moim_storage::{Batch, Durability, Engine, Family, StorageError, Write};
 
 use super::PAGE;
-use crate::consensus::salvage as groups;
-use crate::keyspace;
-use crate::lost_writes::{self, Deletion, END_OF_TIME, LostWrites};
 
 /// The facts that the batches of the log have shown so far.
 #[derive(Default)]

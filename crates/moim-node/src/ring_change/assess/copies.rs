@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use moim_core::NodeId;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, Member, Partition, Ring};
+use moim_protocol::membership::Change;
+use moim_protocol::namespace::Namespace;
+use moim_protocol::status::changes;
 
 use super::{Assessment, Group, Proposal, final_ring};
-use crate::membership::Change;
-use crate::namespace::Namespace;
-use crate::status::changes;
 
 pub(super) fn check(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut Assessment) {
     check_removal(proposal, groups, found);

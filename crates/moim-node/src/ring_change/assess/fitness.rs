@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_core::NamespaceId;
 use moim_core::merkle::Place;
 use moim_core::ring::Partition;
+use moim_protocol::namespace::Namespace;
+use moim_protocol::status::heat::Fitness;
+use moim_state::turn::Turn;
 
-use crate::namespace::Namespace;
 use crate::ring_change::RingChange;
-use crate::status::heat::Fitness;
-use crate::turn::Turn;
 
 /// Keys are counted in at most this many of the node's partitions, which bounds the cost of a
 /// report.

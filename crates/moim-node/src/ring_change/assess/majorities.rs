@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use moim_core::NodeId;
+use moim_protocol::status::changes;
 
 use super::{Assessment, Group, Proposal};
-use crate::status::changes;
 
 pub(super) fn check(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut Assessment) {
     let removed = proposal.removed();

@@ -24,16 +24,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::NodeId;
 use moim_core::ring::{Partition, Ring};
+use moim_protocol::api::ReplicaError;
+use moim_protocol::membership::{Change, ClusterRecord};
+use moim_protocol::namespace::{Namespace, Namespaces};
+use moim_protocol::status::MoveProgress;
+use moim_protocol::status::changes::{self, Assessment, Obstacle, Survey};
+use moim_protocol::status::heat::HeatReport;
+use moim_state::turn::Turn;
 
-use super::waiting;
-use super::{RingChange, plan};
-use crate::api::ReplicaError;
-use crate::membership::{Change, ClusterRecord};
-use crate::namespace::{Namespace, Namespaces};
-use crate::status::MoveProgress;
-use crate::status::changes::{self, Assessment, Obstacle, Survey};
-use crate::status::heat::HeatReport;
-use crate::turn::Turn;
+use super::{RingChange, plan, waiting};
 
 pub(crate) use fitness::sample_places;
 

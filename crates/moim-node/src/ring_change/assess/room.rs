@@ -8,13 +8,13 @@
 use std::collections::BTreeMap;
 
 use moim_core::{NamespaceId, NodeId};
+use moim_protocol::limits::scaled;
+use moim_protocol::membership::{Change, MemberInfo};
+use moim_protocol::options::Options;
+use moim_protocol::status::changes;
+use moim_protocol::status::heat::HeatReport;
 
 use super::{Assessment, Group, Proposal, final_ring};
-use crate::limits::scaled;
-use crate::membership::{Change, MemberInfo};
-use crate::options::Options;
-use crate::status::changes;
-use crate::status::heat::HeatReport;
 
 /// A disk that would end up within this many percentage points of its limit gets a warning.
 const MARGIN_PERCENT: u64 = 5;

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use moim_core::ring::{Copies, Member, Ring};
 use moim_core::{NamespaceId, NodeId};
+use moim_protocol::membership::Change;
 
 use super::{Assessment, Proposal, final_ring};
-use crate::membership::Change;
 
 /// A share follows its weight if it is within this many percentage points of it, as a fraction.
 const TOLERANCE: f64 = 0.01;

@@ -1,11 +1,10 @@
-use moim_core::MachineId;
-use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_core::ring::{Member, PartitionCount};
+use moim_core::{MachineId, NamespaceId};
+use moim_protocol::membership::MemberInfo;
+use moim_protocol::status::heat::{Fitness, Usage};
 
 use super::*;
-use crate::membership::MemberInfo;
-use crate::status::heat::{Fitness, Usage};
 
 const MIB: u64 = 1 << 20;
 

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use moim_node::options::Options;
+use moim_protocol::options::Options;
 
 use super::*;
 

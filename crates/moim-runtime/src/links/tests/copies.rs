@@ -1,6 +1,6 @@
 //! Tests of a second process with the id of a linked peer.
 
-use moim_node::message::MembershipMessage;
+use moim_protocol::message::MembershipMessage;
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use moim_node::wire::{self, Greeting, Throwaway, TlsOffer};
+use moim_protocol::wire::{self, Greeting, Throwaway, TlsOffer};
 
 use super::super::encryption::THROWAWAY_BYTE;
 use super::*;

@@ -1,6 +1,6 @@
 //! Tests of two nodes that dial each other at the same time. They try every possible order of events.
 
-use moim_node::message::{MembershipMessage, OpId};
+use moim_protocol::message::{MembershipMessage, OpId};
 
 use super::*;
 

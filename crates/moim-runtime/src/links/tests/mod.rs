@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use moim_core::MachineId;
 use moim_core::ring::{Member, PartitionCount, Ring};
-use moim_node::membership::{MemberInfo, PROTOCOL};
+use moim_protocol::membership::{MemberInfo, PROTOCOL};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::LocalSet;
@@ -153,14 +153,14 @@ async fn visit(end: &End) -> TcpStream {
 
 /// A message of about this size.
 fn object(op: u64, bytes: usize) -> Message {
-    let result = moim_node::message::ReadResult::Object(Some(vec![7; bytes].into()));
+    let result = moim_protocol::message::ReadResult::Object(Some(vec![7; bytes].into()));
     let complete = moim_core::clock::Hlc::ZERO;
-    Message::ReadReply { op: moim_node::message::OpId(op), result, from_disk: true, complete }
+    Message::ReadReply { op: moim_protocol::message::OpId(op), result, from_disk: true, complete }
 }
 
 fn frame(message: &Message) -> Vec<u8> {
     let mut frame = Vec::new();
-    moim_node::wire::encode(message, &mut frame);
+    moim_protocol::wire::encode(message, &mut frame);
     frame
 }
 
@@ -386,7 +386,7 @@ fn messages_arrive_in_order_and_whole_whatever_their_size() {
                 _,
                 Message::ReadReply {
                     op,
-                    result: moim_node::message::ReadResult::Object(Some(value)),
+                    result: moim_protocol::message::ReadResult::Object(Some(value)),
                     from_disk: true,
                     ..
                 },

@@ -1,6 +1,6 @@
 //! Tests of which peers get a link to a node that has a secret.
 
-use moim_node::membership::{PROTOCOL_MIN, Proof};
+use moim_protocol::membership::{PROTOCOL_MIN, Proof};
 
 use super::*;
 
@@ -32,7 +32,7 @@ fn in_cluster(end: &End) {
 
 fn proof_frame(proof: &Proof) -> Vec<u8> {
     let mut frame = Vec::new();
-    moim_node::wire::encode_proof(proof, &mut frame);
+    moim_protocol::wire::encode_proof(proof, &mut frame);
     frame
 }
 

@@ -2,7 +2,7 @@
 //! dependency.
 
 use moim_core::ring::MEMBERS_MAX;
-use moim_node::mutations::Mutation;
+use moim_protocol::mutations::Mutation;
 use moim_sim::plan::{Settings, Workload};
 use moim_sim::profile::Profile;
 use moim_sim::run::mutation_name;

@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hasher};
 use std::io::{IsTerminal, Write};
 use std::time::Instant;
 
-use moim_node::options::Options;
+use moim_protocol::options::Options;
 use moim_sim::check::Property;
 use moim_sim::freshness::{Failures, Met, Mix, measure};
 use moim_sim::gossip::SENT_BYTES_PER_SECOND_MAX;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use moim_node::mutations::Mutation;
+use moim_protocol::mutations::Mutation;
 use moim_sim::check::{Property, Violation};
 use moim_sim::plan::Settings;
 use moim_sim::run::{Report, mutation_name, run};

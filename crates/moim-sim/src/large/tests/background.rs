@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use moim_core::ring::Copies;
-use moim_node::membership::Change;
-use moim_node::message::{MembershipMessage, Message};
-use moim_node::pubsub::{ChannelEvent, ChannelRequest, Kind, Publication, SubscriberId};
-use moim_node::{Input, RequestId};
+use moim_protocol::membership::Change;
+use moim_protocol::message::{MembershipMessage, Message};
+use moim_protocol::pubsub::{ChannelEvent, ChannelRequest, Kind, Publication, SubscriberId};
+use moim_protocol::status::Outage;
+use moim_protocol::{Input, RequestId};
 
 use super::{costs, founded, layout};
 use crate::large::clients::Clients;
 use crate::large::cluster::{Cluster, id_of};
 use crate::large::{Failure, Load, MS, SECOND, idle_messages_per_second};
 use crate::random::Random;
-use moim_node::status::Outage;
 
 /// Counts some of the messages from now on.
 fn count(cluster: &mut Cluster, is_counted: fn(&Message) -> bool) -> Rc<Cell<u64>> {
@@ -52,7 +52,7 @@ fn every_node_notices_a_pause_within_two_seconds() {
     Failure::Pause.begin(&mut cluster);
     cluster.run_for(2 * SECOND);
     for shard in &cluster.shards[3..] {
-        assert_eq!(shard.node.peers()[0].state, moim_node::status::PeerState::Silent);
+        assert_eq!(shard.node.peers()[0].state, moim_protocol::status::PeerState::Silent);
     }
 }
 

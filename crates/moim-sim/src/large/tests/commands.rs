@@ -4,9 +4,9 @@ use bytes::Bytes;
 use moim_commands::OwnedArguments;
 use moim_commands::program::Code;
 use moim_core::NamespaceId;
-use moim_node::api::Action;
-use moim_node::program::Program;
-use moim_node::{Input, Outcome, Request, RequestId};
+use moim_protocol::api::Action;
+use moim_protocol::program::Program;
+use moim_protocol::{Input, Outcome, Request, RequestId};
 
 use super::{costs, founded, layout};
 use crate::large::cluster::{Cluster, index_of};

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use moim_core::ring::PartitionCount;
-use moim_node::Boot;
-use moim_node::message::{MembershipMessage, Message};
+use moim_protocol::Boot;
+use moim_protocol::message::{MembershipMessage, Message};
 
 use super::{costs, founded, layout};
 use crate::large::clients::{Clients, Latencies};

@@ -1,6 +1,6 @@
 //! Requests go round a server that fails, and a healthy cluster keeps its leaders.
 
-use moim_node::namespace::{Namespace, Namespaces};
+use moim_protocol::namespace::{Namespace, Namespaces};
 
 use super::{costs, founded, layout};
 use crate::large::clients::{Call, Clients, Command, Latencies};
@@ -110,8 +110,8 @@ fn an_isolated_server_of_a_large_cluster_merges_no_step() {
     assert_eq!(cluster.total(|stats| stats.unfenced_requests), 0);
 }
 
-fn is_up(peer: &moim_node::status::PeerView) -> bool {
-    peer.state == moim_node::status::PeerState::Up
+fn is_up(peer: &moim_protocol::status::PeerView) -> bool {
+    peer.state == moim_protocol::status::PeerState::Up
 }
 
 #[test]

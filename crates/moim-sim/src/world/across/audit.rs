@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use moim_core::hidden::Hidden;
 use moim_core::object::Object;
-use moim_node::keyspace;
+use moim_protocol::keyspace;
 use moim_storage::Family;
 
 use super::requests::{AUDIT, Extra, REGISTER, in_round, number};

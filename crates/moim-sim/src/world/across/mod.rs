@@ -24,10 +24,10 @@ use bytes::Bytes;
 use moim_commands::program::Code;
 use moim_commands::{OwnedArguments, Reply};
 use moim_core::NamespaceId;
-use moim_node::api::Action;
-use moim_node::namespace::Namespace;
-use moim_node::program::{Program, Watched};
-use moim_node::{Outcome, Request};
+use moim_protocol::api::Action;
+use moim_protocol::namespace::Namespace;
+use moim_protocol::program::{Program, Watched};
+use moim_protocol::{Outcome, Request};
 
 use self::requests::{Round, Sent};
 use super::{SLOPPY, World};

@@ -5,9 +5,9 @@
 
 use moim_commands::program::ProgramResult;
 use moim_core::object::Draft;
-use moim_node::Outcome;
-use moim_node::api::{Action, Expiry};
-use moim_node::program::Watched;
+use moim_protocol::Outcome;
+use moim_protocol::api::{Action, Expiry};
+use moim_protocol::program::Watched;
 
 use super::{Act, Ordered, script, texts, transaction};
 use crate::check::Property;

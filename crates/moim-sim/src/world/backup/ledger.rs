@@ -13,9 +13,9 @@ use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{Content, OwnedArguments};
 use moim_core::clock::Hlc;
 use moim_core::object::Context;
-use moim_node::Outcome;
-use moim_node::api::{Action, Expiry, Found};
-use moim_node::program::Program;
+use moim_protocol::Outcome;
+use moim_protocol::api::{Action, Expiry, Found};
+use moim_protocol::program::Program;
 
 use super::{Entries, PREFIX, TAGS};
 use crate::history::{Key, Use};

@@ -13,9 +13,9 @@ use moim_core::NamespaceId;
 use moim_core::backup::{Choice, RangeRead, RangeSurvey};
 use moim_core::object::paged::attempt;
 use moim_core::ring::Partition;
-use moim_node::api::{Action, Found};
-use moim_node::objects::{Objects, Query};
-use moim_node::{Outcome, Request};
+use moim_protocol::api::{Action, Found};
+use moim_protocol::objects::{Objects, Query};
+use moim_protocol::{Outcome, Request};
 
 use self::ledger::{Backup, Ledger};
 use super::World;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Buf;
 use moim_core::object::Object;
-use moim_node::keyspace;
+use moim_protocol::keyspace;
 use moim_storage::Family;
 
 use super::clients::Type;

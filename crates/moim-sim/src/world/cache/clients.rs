@@ -4,9 +4,9 @@ use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{OwnedArguments, split_array};
 use moim_core::NamespaceId;
 use moim_core::object::Draft;
-use moim_node::Outcome;
-use moim_node::api::{Action, Expiry};
-use moim_node::program::Program;
+use moim_protocol::Outcome;
+use moim_protocol::api::{Action, Expiry};
+use moim_protocol::program::Program;
 
 use super::{Act, MS, SESSIONS};
 use crate::check::Property;
@@ -151,7 +151,7 @@ impl Act<'_> {
         key: String,
         action: Action,
     ) -> u64 {
-        let request = moim_node::Request {
+        let request = moim_protocol::Request {
             namespace,
             key: if let Action::Run(program) = &action {
                 program.keys[0].clone()

@@ -24,9 +24,9 @@ use std::collections::BTreeMap;
 use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
 use moim_core::quorum::Level;
-use moim_node::Input;
-use moim_node::membership::Change;
-use moim_node::namespace::{Namespace, WhenFull};
+use moim_protocol::Input;
+use moim_protocol::membership::Change;
+use moim_protocol::namespace::{Namespace, WhenFull};
 
 use self::clients::{Flood, Key, Type};
 use super::World;

@@ -3,7 +3,7 @@
 
 use bytes::Buf as _;
 use moim_core::clock::Hlc;
-use moim_node::keyspace;
+use moim_protocol::keyspace;
 use moim_storage::Family;
 
 use super::clients::Type;

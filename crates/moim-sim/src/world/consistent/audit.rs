@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use moim_core::object::{Collection, Object};
-use moim_node::consistent::GroupsView;
-use moim_node::keyspace;
+use moim_protocol::consistent::GroupsView;
+use moim_protocol::keyspace;
 
 use super::requests::PARTS;
 use super::{Act, Verdict, namespace};

@@ -1,7 +1,7 @@
 //! The clients of a consistent namespace. They draw requests, send them to any node, and record the replies.
 
-use moim_node::Outcome;
-use moim_node::program::Watched;
+use moim_protocol::Outcome;
+use moim_protocol::program::Watched;
 
 use super::requests::{self, Sighting};
 use super::{Act, Ended, PATIENCE_US, Round, Sent};

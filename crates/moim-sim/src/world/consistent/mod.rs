@@ -22,10 +22,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use moim_core::NamespaceId;
-use moim_node::api::Action;
-use moim_node::consistent::Token;
-use moim_node::namespace::Namespace;
-use moim_node::{Input, Outcome};
+use moim_protocol::api::Action;
+use moim_protocol::consistent::Token;
+use moim_protocol::namespace::Namespace;
+use moim_protocol::{Input, Outcome};
 
 use self::clients::{Client, Kind};
 use self::observers::{Lister, Watcher};
@@ -148,7 +148,7 @@ impl<'world> Act<'world> {
     }
 
     fn send(&mut self, node: usize, (key, action): (Bytes, Action), token: Option<Token>) -> Sent {
-        let request = moim_node::Request {
+        let request = moim_protocol::Request {
             namespace: namespace(),
             key,
             action,

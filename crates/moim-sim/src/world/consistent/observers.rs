@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use moim_core::clock::Hlc;
 use moim_core::ring::Partition;
-use moim_node::Outcome;
-use moim_node::api::{Action, Failure};
-use moim_node::consistent::{Change, ChangeKind, Operation, Watch};
+use moim_protocol::Outcome;
+use moim_protocol::api::{Action, Failure};
+use moim_protocol::consistent::{Change, ChangeKind, Operation, Watch};
 
 use super::requests::{COUNTER, number};
 use super::{Act, PATIENCE_US, Sent, TAGS, Verdict, namespace};

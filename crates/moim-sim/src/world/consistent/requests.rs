@@ -4,10 +4,10 @@ use bytes::Bytes;
 use moim_commands::OwnedArguments;
 use moim_commands::program::{Code, ProgramResult};
 use moim_core::clock::Hlc;
-use moim_node::Outcome;
-use moim_node::api::{Action, Expiry, Failure};
-use moim_node::consistent::{Operation, Precondition, fencing_number};
-use moim_node::program::{Program, Watched};
+use moim_protocol::Outcome;
+use moim_protocol::api::{Action, Expiry, Failure};
+use moim_protocol::consistent::{Operation, Precondition, fencing_number};
+use moim_protocol::program::{Program, Watched};
 
 use crate::check::consistent::{Call, End, Reply, Values};
 use crate::step::text_of;

@@ -3,9 +3,9 @@
 use moim_core::clock::{Hlc, VersionVector};
 use moim_core::object::{Context, Object, Version};
 use moim_core::quorum::Level;
-use moim_node::api::{Action, Expiry};
-use moim_node::membership::ClusterRecord;
-use moim_node::{Outcome, keyspace};
+use moim_protocol::api::{Action, Expiry};
+use moim_protocol::membership::ClusterRecord;
+use moim_protocol::{Outcome, keyspace};
 use moim_storage::Family;
 
 use super::ledger::{Entry, Fate, Ledger};

@@ -22,9 +22,10 @@ use std::collections::BTreeSet;
 
 use moim_core::NodeId;
 use moim_core::quorum::Level;
-use moim_node::membership::{Change, ClusterRecord, recoveries};
-use moim_node::recovery::{RecoveryOutcome, RecoveryRefused, RecoveryRequest};
-use moim_node::{Input, Node};
+use moim_node::Node;
+use moim_protocol::Input;
+use moim_protocol::membership::{Change, ClusterRecord, recoveries};
+use moim_protocol::recovery::{RecoveryOutcome, RecoveryRefused, RecoveryRequest};
 
 use super::World;
 use super::disk::Disk;

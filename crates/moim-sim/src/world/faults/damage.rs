@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use moim_node::keyspace::META_RECORD;
-use moim_node::namespace::Namespaces;
 use moim_node::salvage::Salvage;
+use moim_protocol::keyspace::META_RECORD;
+use moim_protocol::namespace::Namespaces;
 use moim_storage::memory::MemoryEngine;
 use moim_storage::salvage::{LostRange, Owner as _, Report};
 use moim_storage::{Batch, Durability, Engine as _, Family, PageLimit, Write};

@@ -2,7 +2,8 @@
 //! copy.
 
 use moim_core::NodeId;
-use moim_node::{Input, Node};
+use moim_node::Node;
+use moim_protocol::Input;
 
 use super::Sequel;
 use crate::world::World;

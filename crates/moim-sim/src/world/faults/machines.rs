@@ -1,6 +1,6 @@
 //! Injects machine faults: nodes that crash, pause or restart.
 
-use moim_node::Input;
+use moim_protocol::Input;
 
 use super::Sequel;
 use crate::profile::Profile;

@@ -3,11 +3,10 @@
 
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;
-use moim_node::Input;
 use moim_node::Node;
-use moim_node::keyspace;
-use moim_node::membership::Change;
-use moim_node::namespace::{Namespace, Slots};
+use moim_protocol::membership::Change;
+use moim_protocol::namespace::{Namespace, Slots};
+use moim_protocol::{Input, keyspace};
 use moim_storage::Family;
 
 use super::Sequel;

@@ -1,7 +1,8 @@
 //! Starts repairs on demand, as an operator does with `moim repair`.
 
-use moim_node::exchange::Repair;
-use moim_node::{Input, Node};
+use moim_node::Node;
+use moim_protocol::Input;
+use moim_protocol::exchange::Repair;
 
 use crate::world::World;
 use crate::world::clients::namespace;

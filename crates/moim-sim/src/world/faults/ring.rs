@@ -2,9 +2,10 @@
 //! cancel those changes. Founders never leave, so that the final checks always have members to ask.
 
 use moim_core::NodeId;
-use moim_node::keyspace::META_FORMER_RECORD;
-use moim_node::membership::Change;
-use moim_node::{Input, Node};
+use moim_node::Node;
+use moim_protocol::Input;
+use moim_protocol::keyspace::META_FORMER_RECORD;
+use moim_protocol::membership::Change;
 use moim_storage::Family;
 
 use super::Sequel;

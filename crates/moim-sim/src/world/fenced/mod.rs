@@ -12,10 +12,10 @@ use bytes::Bytes;
 use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{OwnedArguments, split_array};
 use moim_core::NamespaceId;
-use moim_node::Outcome;
-use moim_node::api::Action;
-use moim_node::namespace::Namespace;
-use moim_node::program::Program;
+use moim_protocol::Outcome;
+use moim_protocol::api::Action;
+use moim_protocol::namespace::Namespace;
+use moim_protocol::program::Program;
 
 use super::clients::is_definite;
 use super::{SLOPPY, World};
@@ -144,8 +144,8 @@ impl<'world> Act<'world> {
         owners.filter_map(|owner| self.world.index_of(owner)).collect()
     }
 
-    fn request(&self, key: Bytes, action: Action) -> moim_node::Request {
-        moim_node::Request {
+    fn request(&self, key: Bytes, action: Action) -> moim_protocol::Request {
+        moim_protocol::Request {
             namespace: self.namespace,
             key,
             action,
@@ -164,7 +164,7 @@ impl<'world> Act<'world> {
     }
 
     /// A transaction whose commands name their keys without the slot's tag.
-    fn transaction(&self, slot: usize, commands: &[&str]) -> moim_node::Request {
+    fn transaction(&self, slot: usize, commands: &[&str]) -> moim_protocol::Request {
         let parse = |command: &&str| {
             let line = command.replacen(' ', &format!(" {}", Self::key(slot, "")), 1);
             OwnedArguments::gather(line.split(' ').map(str::as_bytes))

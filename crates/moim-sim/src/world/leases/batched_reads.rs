@@ -1,6 +1,6 @@
 //! Scenarios for batched reads. They use the same registers, in a namespace without leases.
 
-use moim_node::api::Action;
+use moim_protocol::api::Action;
 
 use super::scenarios::founded;
 use super::{Act, Call, MS, Open};

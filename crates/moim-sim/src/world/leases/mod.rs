@@ -10,17 +10,16 @@ mod scenarios;
 
 use std::collections::BTreeMap;
 
-use moim_commands::OwnedArguments;
 use moim_commands::program::Code;
-use moim_commands::split_array;
+use moim_commands::{OwnedArguments, split_array};
 use moim_core::NamespaceId;
 use moim_core::object::Draft;
-use moim_node::api::{Action, Expiry};
-use moim_node::lease::LocalRead;
-use moim_node::membership::Change;
-use moim_node::namespace::Namespace;
-use moim_node::program::Program;
-use moim_node::{Input, Outcome, Request, RequestId};
+use moim_protocol::api::{Action, Expiry};
+use moim_protocol::lease::LocalRead;
+use moim_protocol::membership::Change;
+use moim_protocol::namespace::Namespace;
+use moim_protocol::program::Program;
+use moim_protocol::{Input, Outcome, Request, RequestId};
 
 use super::World;
 use super::kinds::Kind;

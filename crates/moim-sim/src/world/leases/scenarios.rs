@@ -6,15 +6,15 @@
 use moim_commands::OwnedArguments;
 use moim_commands::program::Code;
 use moim_core::quorum::Level;
-use moim_node::Input;
-use moim_node::api::Action;
-use moim_node::lease::{Ask, GRANT_MS, LEASE_MS, LeaseMessage};
-use moim_node::message::Message;
-use moim_node::message::fence::{FenceMessage, GroupMessage};
-use moim_node::mutations::Mutation;
-use moim_node::program::Program;
-use moim_node::rule::LeaseRule;
-use moim_node::status::NodeStats;
+use moim_protocol::Input;
+use moim_protocol::api::Action;
+use moim_protocol::lease::{Ask, GRANT_MS, LEASE_MS, LeaseMessage};
+use moim_protocol::message::Message;
+use moim_protocol::message::fence::{FenceMessage, GroupMessage};
+use moim_protocol::mutations::Mutation;
+use moim_protocol::program::Program;
+use moim_protocol::rule::LeaseRule;
+use moim_protocol::status::NodeStats;
 
 use super::{Act, Call, MS, Open};
 use crate::plan::{Plan, Settings, Workload};

@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{Keys, Reply};
-use moim_node::api::Found;
-use moim_node::consistent::Token;
-use moim_node::lease::LocalRead;
-use moim_node::pubsub::ChannelRequest;
-use moim_node::{Input, Node, NodeApi, Now, Outcome, Request, RequestId};
+use moim_node::Node;
+use moim_protocol::api::Found;
+use moim_protocol::consistent::Token;
+use moim_protocol::lease::LocalRead;
+use moim_protocol::pubsub::ChannelRequest;
+use moim_protocol::{Input, NodeApi, Now, Outcome, Request, RequestId};
 use moim_router::{Callback, Host, LocalFuture};
 
 use crate::step::CommandLists;

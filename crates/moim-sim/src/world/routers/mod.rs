@@ -15,9 +15,9 @@ use std::rc::Rc;
 
 use moim_commands::{OwnedArguments, Reply};
 use moim_core::NamespaceId;
-use moim_node::consistent::Token;
-use moim_node::pubsub::WaitedKeyHash;
-use moim_node::{Outcome, RequestId};
+use moim_protocol::consistent::Token;
+use moim_protocol::pubsub::WaitedKeyHash;
+use moim_protocol::{Outcome, RequestId};
 use moim_router::{Host as _, LocalNode, PipelineOrder, Router, Routing, Settings};
 
 pub(crate) use self::connection::{Received, RedisConnection};

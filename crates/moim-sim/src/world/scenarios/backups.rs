@@ -2,11 +2,11 @@
 //! off.
 
 use bytes::Bytes;
-use moim_node::Outcome;
-use moim_node::api::{Action, Expiry};
-use moim_node::message::{Message, OverviewMessage};
-use moim_node::mutations::Mutation;
-use moim_node::objects::{Objects, Part, Query};
+use moim_protocol::Outcome;
+use moim_protocol::api::{Action, Expiry};
+use moim_protocol::message::{Message, OverviewMessage};
+use moim_protocol::mutations::Mutation;
+use moim_protocol::objects::{Objects, Part, Query};
 
 use super::{SECOND_US, founded_with, wait};
 use crate::history::{Key, Use};

@@ -3,7 +3,7 @@
 
 use moim_core::object::{JoinResult, Object};
 use moim_core::quorum::Level;
-use moim_node::mutations::Mutation;
+use moim_protocol::mutations::Mutation;
 
 use super::{SECOND_US, founded_merging, founded_with, wait};
 use crate::collection::{Change, Layout};

@@ -4,10 +4,10 @@
 use moim_commands::OwnedArguments;
 use moim_commands::program::{Code, ProgramResult};
 use moim_core::quorum::Level;
-use moim_node::Outcome;
-use moim_node::api::Action;
-use moim_node::mutations::Mutation;
-use moim_node::program::Program;
+use moim_protocol::Outcome;
+use moim_protocol::api::Action;
+use moim_protocol::mutations::Mutation;
+use moim_protocol::program::Program;
 
 use super::{SECOND_US, founded_merging, founded_with, wait};
 use crate::history::{Key, Use};

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::object::paged::{NAME_BYTES, Shape};
-use moim_node::recovery::RecoveryRequest;
-use moim_node::status::{STALLED_MS, TransferReason};
-use moim_node::{Input, keyspace};
+use moim_protocol::recovery::RecoveryRequest;
+use moim_protocol::status::{STALLED_MS, TransferReason};
+use moim_protocol::{Input, keyspace};
 use moim_storage::salvage::{LostRange, Report};
 use moim_storage::{Batch, Family, Write};
 

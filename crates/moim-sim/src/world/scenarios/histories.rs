@@ -1,6 +1,6 @@
 //! Tests of a consistent group whose majority has forgotten acknowledged entries.
 
-use moim_node::consistent::Divergence;
+use moim_protocol::consistent::Divergence;
 
 use super::loads::Stage;
 use super::{SECOND_US, wait};

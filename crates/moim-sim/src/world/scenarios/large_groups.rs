@@ -7,12 +7,12 @@ use std::ops::Range;
 use bytes::Bytes;
 use moim_core::object::paged::{Shape, attempt};
 use moim_core::object::{Collection, Object};
-use moim_node::api::Action;
-use moim_node::consistent::Operation;
-use moim_node::mutations::{Mutation, PageMutation};
-use moim_node::objects::{KeptState, KeyState, Objects, Query};
-use moim_node::options::Options;
-use moim_node::{Outcome, keyspace};
+use moim_protocol::api::Action;
+use moim_protocol::consistent::Operation;
+use moim_protocol::mutations::{Mutation, PageMutation};
+use moim_protocol::objects::{KeptState, KeyState, Objects, Query};
+use moim_protocol::options::Options;
+use moim_protocol::{Outcome, keyspace};
 use moim_storage::Family;
 
 use super::loads::{Stage, item};

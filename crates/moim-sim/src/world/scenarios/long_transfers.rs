@@ -1,7 +1,7 @@
 //! Tests of refills, moves and sweeps that outlast every timeout and horizon.
 
-use moim_node::keyspace::META_BOOKMARKS;
-use moim_node::status::TransferReason;
+use moim_protocol::keyspace::META_BOOKMARKS;
+use moim_protocol::status::TransferReason;
 use moim_storage::Family;
 
 use super::{SECOND_US, founded_with_spare, poll, wait, write_everywhere};

@@ -15,7 +15,7 @@ mod paged;
 mod routers;
 mod staged_copies;
 
-use moim_node::mutations::Mutation;
+use moim_protocol::mutations::Mutation;
 
 use super::World;
 use super::clock::Clock;

@@ -6,11 +6,11 @@ use moim_commands::{Held, Keys, OwnedArguments, Rules, split_array};
 use moim_core::NamespaceId;
 use moim_core::object::paged::Shape;
 use moim_core::quorum::Level;
-use moim_node::api::Action;
-use moim_node::message::Message;
-use moim_node::program::Program;
-use moim_node::status::{STALLED_MS, TransferReason};
-use moim_node::{Outcome, Request};
+use moim_protocol::api::Action;
+use moim_protocol::message::Message;
+use moim_protocol::program::Program;
+use moim_protocol::status::{STALLED_MS, TransferReason};
+use moim_protocol::{Outcome, Request};
 
 use super::loads::{AVAILABLE, ITEMS, Stage};
 use super::{SECOND_US, poll, wait};

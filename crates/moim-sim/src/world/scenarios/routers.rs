@@ -2,7 +2,7 @@
 
 use moim_commands::Reply;
 use moim_core::NamespaceId;
-use moim_node::mutations::Mutation;
+use moim_protocol::mutations::Mutation;
 use moim_router::PipelineOrder;
 
 use super::{SECOND_US, founded, founded_with, wait};

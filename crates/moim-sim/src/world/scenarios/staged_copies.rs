@@ -4,9 +4,9 @@ use bytes::Bytes;
 use moim_commands::program::Code;
 use moim_commands::transfer::copy::{SourcePart, StagedCopy};
 use moim_commands::{EncodedReply, OwnedArguments};
-use moim_node::Request;
-use moim_node::api::Action;
-use moim_node::program::Program;
+use moim_protocol::Request;
+use moim_protocol::api::Action;
+use moim_protocol::program::Program;
 use moim_storage::Family;
 
 use super::paged::Scene;

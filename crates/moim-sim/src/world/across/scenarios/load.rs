@@ -1,9 +1,9 @@
 //! Large steps, and clients that compete for keys.
 
 use moim_core::object::Draft;
-use moim_node::api::{Action, Expiry};
-use moim_node::rule::WideRule;
-use moim_node::status::NodeStats;
+use moim_protocol::api::{Action, Expiry};
+use moim_protocol::rule::WideRule;
+use moim_protocol::status::NodeStats;
 
 use super::{BOTH, Cut, MOMENT_US, MS, NOTICE_US, Scenario, Scene, check, check_available, ensure};
 
@@ -175,10 +175,10 @@ fn no_request_fails_while_the_ring_changes_on_slow_disks() {
         let clients: Vec<_> =
             (0..9).map(|at| (nodes[at % 5], commands[at % 3].to_owned())).collect();
         it.slow_disks(110 * MS);
-        let change = moim_node::membership::Change::Weight(it.act.world.servers[a].id(), 20);
+        let change = moim_protocol::membership::Change::Weight(it.act.world.servers[a].id(), 20);
         let version = |it: &Scene<'_>| it.act.world.latest_record().unwrap().ring.version();
         let before = version(it);
-        it.act.world.hand(a, moim_node::Input::ChangeRing(change));
+        it.act.world.hand(a, moim_protocol::Input::ChangeRing(change));
         for _ in 0..20 {
             it.repeat(&clients, NOTICE_US)?;
             if version(it) > before {

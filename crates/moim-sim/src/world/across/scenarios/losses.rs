@@ -2,11 +2,11 @@
 
 use moim_core::object::Draft;
 use moim_core::quorum::Level;
-use moim_node::Input;
-use moim_node::api::{Action, Expiry};
-use moim_node::namespace::Namespace;
-use moim_node::recovery::RecoveryRequest;
-use moim_node::rule::WideRule;
+use moim_protocol::Input;
+use moim_protocol::api::{Action, Expiry};
+use moim_protocol::namespace::Namespace;
+use moim_protocol::recovery::RecoveryRequest;
+use moim_protocol::rule::WideRule;
 
 use super::{
     BOTH, Cut, Kind, MOMENT_US, MS, NOTICE_US, Scenario, Scene, Verdict, check, check_available,

@@ -10,15 +10,14 @@ use moim_core::hidden::Hidden;
 use moim_core::object::Draft;
 use moim_core::object::paged::Shape;
 use moim_core::ring::Slot;
-use moim_node::Input;
-use moim_node::api::{Action, Expiry};
-use moim_node::membership::Change;
-use moim_node::message::Message;
-use moim_node::mutations::Mutation;
-use moim_node::namespace::{Namespace, WhenFull};
-use moim_node::options::Options;
-use moim_node::rule::WideRule;
-use moim_node::{Outcome, keyspace};
+use moim_protocol::api::{Action, Expiry};
+use moim_protocol::membership::Change;
+use moim_protocol::message::Message;
+use moim_protocol::mutations::Mutation;
+use moim_protocol::namespace::{Namespace, WhenFull};
+use moim_protocol::options::Options;
+use moim_protocol::rule::WideRule;
+use moim_protocol::{Input, Outcome, keyspace};
 
 use super::{Act, MS, script, texts, transaction};
 use crate::groups::Groups;
@@ -436,7 +435,7 @@ fn a_delegated_request_runs_once_although_its_executor_crashes() {
         ensure(
             matches!(it.act.outcome(looks[0]), Some(Outcome::Keys(page)) if page.keys == ["{h}"]),
         )?;
-        let count = |page: &moim_node::api::CountsPage| {
+        let count = |page: &moim_protocol::api::CountsPage| {
             page.partitions[0].slices.iter().map(|it| it.1).sum::<u64>()
         };
         ensure(matches!(it.act.outcome(looks[1]), Some(Outcome::Counts(page)) if count(&page) == 1))

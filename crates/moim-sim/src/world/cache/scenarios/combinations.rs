@@ -1,9 +1,9 @@
 //! Scenarios for eviction together with a change of the policy, and with the locks of wide steps.
 
-use moim_node::Input;
-use moim_node::api::Expiry;
-use moim_node::membership::Change;
-use moim_node::namespace::{Namespace, Slots, WhenFull};
+use moim_protocol::Input;
+use moim_protocol::api::Expiry;
+use moim_protocol::membership::Change;
+use moim_protocol::namespace::{Namespace, Slots, WhenFull};
 
 use super::{LIMIT, check};
 use crate::check::cached::Call::{Delete, Read, Revise, Set};

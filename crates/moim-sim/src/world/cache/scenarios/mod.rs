@@ -4,9 +4,9 @@ mod combinations;
 mod rules;
 mod sizes;
 
-use moim_node::mutations::Mutation;
-use moim_node::namespace::{Namespace, Slots};
-use moim_node::rule::{EvictionRule, Safeguard};
+use moim_protocol::mutations::Mutation;
+use moim_protocol::namespace::{Namespace, Slots};
+use moim_protocol::rule::{EvictionRule, Safeguard};
 
 use super::clients::Flood;
 use super::{Act, MS, Variant, Verdict};
@@ -102,7 +102,7 @@ impl Act<'_> {
         self.wait(500 * MS);
     }
 
-    fn usage(&self, node: usize) -> moim_node::limits::NamespaceUsage {
+    fn usage(&self, node: usize) -> moim_protocol::limits::NamespaceUsage {
         self.world.servers[node].node.as_ref().unwrap().namespace_usage(self.policy.id())
     }
 }

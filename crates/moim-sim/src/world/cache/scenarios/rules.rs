@@ -1,11 +1,11 @@
 //! For each rule of eviction, a history that goes wrong without it.
 
 use moim_core::quorum::Level;
-use moim_node::Input;
-use moim_node::exchange::{Answer, Repair};
-use moim_node::membership::Change;
-use moim_node::message::Message;
-use moim_node::rule::{EvictionRule as Rule, Safeguard};
+use moim_protocol::Input;
+use moim_protocol::exchange::{Answer, Repair};
+use moim_protocol::membership::Change;
+use moim_protocol::message::Message;
+use moim_protocol::rule::{EvictionRule as Rule, Safeguard};
 
 use super::{check, check_safeguard};
 use crate::check::Property;

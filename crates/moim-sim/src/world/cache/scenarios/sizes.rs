@@ -1,8 +1,8 @@
 //! Scenarios for the size of a namespace: floods, changes of the settings, `reject`, and recounts.
 
-use moim_node::Outcome;
-use moim_node::api::Failure;
-use moim_node::namespace::{Conflict, Namespace, Slots, WhenFull};
+use moim_protocol::Outcome;
+use moim_protocol::api::Failure;
+use moim_protocol::namespace::{Conflict, Namespace, Slots, WhenFull};
 
 use super::{LIMIT, check};
 use crate::check::cached::Call;
@@ -171,7 +171,7 @@ fn existing_keys_are_counted_while_they_are_written() {
                 key,
             })
             .collect();
-        disk.commit(moim_node::api::BatchId(0), batch);
+        disk.commit(moim_protocol::api::BatchId(0), batch);
         assert!(disk.begin_sync() && disk.end_sync().is_some());
         act.world.common.options.sweep_page_keys = 1;
         for _ in 0..2 {

@@ -6,12 +6,12 @@
 mod transfers;
 
 use moim_core::ring::Copies;
-use moim_node::Input;
-use moim_node::membership::Change;
-use moim_node::message::Message;
-use moim_node::mutations::Mutation;
-use moim_node::namespace::Namespace;
-use moim_node::rule::Rule;
+use moim_protocol::Input;
+use moim_protocol::membership::Change;
+use moim_protocol::message::Message;
+use moim_protocol::mutations::Mutation;
+use moim_protocol::namespace::Namespace;
+use moim_protocol::rule::Rule;
 
 use super::{Act, namespace};
 use crate::check::Property;

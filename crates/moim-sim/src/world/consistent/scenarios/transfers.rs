@@ -1,11 +1,11 @@
 //! Counts, recovery plans and slow sources while a group is being copied.
 
-use moim_node::Input;
-use moim_node::api::{Action, Outcome};
-use moim_node::group::{ConsensusMessage, GroupMessage};
-use moim_node::membership::Change;
-use moim_node::message::{Message, OverviewMessage};
-use moim_node::recovery::RecoveryRequest;
+use moim_protocol::Input;
+use moim_protocol::api::{Action, Outcome};
+use moim_protocol::consensus::{ConsensusMessage, GroupMessage};
+use moim_protocol::membership::Change;
+use moim_protocol::message::{Message, OverviewMessage};
+use moim_protocol::recovery::RecoveryRequest;
 
 use super::{MS, Stage, check};
 use crate::world::GROUPS;

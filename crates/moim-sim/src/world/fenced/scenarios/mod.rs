@@ -6,10 +6,10 @@
 mod plain_writes;
 
 use moim_core::object::Draft;
-use moim_node::Outcome;
-use moim_node::api::{Action, Expiry};
-use moim_node::mutations::Mutation;
-use moim_node::rule::{FenceRule, Safeguard};
+use moim_protocol::Outcome;
+use moim_protocol::api::{Action, Expiry};
+use moim_protocol::mutations::Mutation;
+use moim_protocol::rule::{FenceRule, Safeguard};
 
 use super::{Act, MS, PATIENCE_US, replies};
 use crate::check::Property;
@@ -300,7 +300,7 @@ fn a_late_retry_does_not_take_a_job_after_a_later_one_found_none() {
 fn owners_that_have_restarted_do_not_deny_that_a_request_has_run() {
     let scenario: Scenario = |act, [a, b, c, d, _]| {
         let put_off =
-            moim_node::Request { timeout_ms: Some(20_000), ..act.transaction(0, &["incr n"]) };
+            moim_protocol::Request { timeout_ms: Some(20_000), ..act.transaction(0, &["incr n"]) };
         act.lose(Kind::Answer, vec![(a, d)]);
         act.world.begin_request(d, put_off);
         act.wait(NOTICE_US);
@@ -395,8 +395,10 @@ fn a_ring_change_waits_for_an_open_vote() {
         act.begin(a, Call::Write);
         act.wait(MOMENT_US);
         let leaving = act.world.servers[c].id();
-        act.world
-            .hand(b, moim_node::Input::ChangeRing(moim_node::membership::Change::Leave(leaving)));
+        act.world.hand(
+            b,
+            moim_protocol::Input::ChangeRing(moim_protocol::membership::Change::Leave(leaving)),
+        );
         act.wait(30_000 * MS);
         act.world.latest_record().is_some_and(|record| record.next.is_some())
     };

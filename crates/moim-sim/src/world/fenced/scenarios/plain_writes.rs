@@ -3,11 +3,11 @@
 use moim_core::object::Draft;
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;
-use moim_node::api::{Action, Expiry};
-use moim_node::membership::Change;
-use moim_node::namespace::Namespace;
-use moim_node::rule::{FenceRule, Safeguard};
-use moim_node::{Input, Outcome, Request, keyspace};
+use moim_protocol::api::{Action, Expiry};
+use moim_protocol::membership::Change;
+use moim_protocol::namespace::Namespace;
+use moim_protocol::rule::{FenceRule, Safeguard};
+use moim_protocol::{Input, Outcome, Request, keyspace};
 
 use super::{
     Act, Cut, Kind, MOMENT_US, MS, NOTICE_US, PATIENCE_US, Scenario, between, check,

@@ -1,0 +1,36 @@
+//! The persisted keys of fenced steps. They are in the meta family, under `fence/ | kind | partition | namespace`.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use moim_core::merkle::Place;
+
+use super::META_BATCH;
+use super::groups::place_bytes;
+
+/// The start of the key of a group's promise.
+pub const META_FENCE_PROMISE: &[u8] = b"fence/p";
+
+/// The start of the key of a group's last vote.
+pub const META_FENCE_VOTE: &[u8] = b"fence/v";
+
+/// The key of the record version before which this node has lost its votes.
+pub const META_FENCE_LOST: &[u8] = b"fence/lost";
+
+/// The start of the key of a lock table's copy. The table's data key follows.
+pub const META_FENCE_LOCKS: &[u8] = b"fence/w";
+
+/// The range of the meta keys of all promises and votes.
+pub const META_FENCES: Range<&[u8]> = b"fence/"..b"fence0";
+
+pub fn fence_key(kind: &[u8], place: Place) -> Bytes {
+    [kind, &place_bytes(place)].concat().into()
+}
+
+/// Whether a write of this meta key is synced whatever `node.durability` says. The batch number only says how much has
+/// survived, and a vote need not be more durable than the objects that it stands for.
+pub fn is_always_synced(meta_key: &[u8]) -> bool {
+    meta_key != META_BATCH
+        && !meta_key.starts_with(META_FENCE_VOTE)
+        && !meta_key.starts_with(META_FENCE_LOCKS)
+}

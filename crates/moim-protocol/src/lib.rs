@@ -1,0 +1,77 @@
+//! The types and bytes that a node shares with its server, its peers and its disk. A server uses a node only through
+//! [`NodeApi`], so it needs none of the node's other crates.
+//!
+//! This crate uses no clock, randomness, thread or socket (INV-1). A module imports only the modules below it in this table.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `boot` | the persisted state from which a node starts |
+//! | `wire` | the encoding of peer messages and of the cluster record |
+//! | `api` | the node's interface: inputs, effects and [`NodeApi`] |
+//! | `message` | the messages between nodes |
+//! | `recovery` | forced recovery, and the hand-over by a removed node |
+//! | `consensus` | the messages and log entries of consistent groups |
+//! | `lease` | read leases |
+//! | `digests` | the messages of batched reads |
+//! | `pubsub` | channels and subscriptions |
+//! | `tracking` | changed keys, for client-side caching |
+//! | `request` | a client's request |
+//! | `update` | the conditional `SET` that version 0.4.0 forwards |
+//! | `outcome` | the result of a request |
+//! | `status` | snapshots of the node's state |
+//! | `program` | read-modify-write commands on one key or several |
+//! | `objects` | the reads of a backup |
+//! | `found` | the result of a read |
+//! | `consistent` | tokens, conditions and watches of consistent namespaces |
+//! | `failure` | the reasons for which a request fails |
+//! | `exchange` | the messages of anti-entropy |
+//! | `membership` | the cluster record and the hello |
+//! | `namespace` | the policies of namespaces |
+//! | `options` | the node's limits and timeouts |
+//! | `mutations` | deliberate bugs that test the simulator |
+//! | `rule` | the rules of the protocols, which mutations switch off |
+//! | `target` | a key with its namespace and partition |
+//! | `stored` | an object with its encoding |
+//! | `keyspace` | the layout of all persisted keys |
+//! | `limits` | the sizes and counters of namespaces |
+//! | `fields` | the encoding of fields that messages and stored records share |
+//! | `disk` | the disk's answers |
+//! | `time` | the time of a turn |
+//! | `ids` | the numbers of requests, operations, batches and disk reads |
+
+pub mod api;
+pub mod boot;
+pub mod consensus;
+pub mod consistent;
+pub mod digests;
+mod disk;
+pub mod exchange;
+mod failure;
+pub mod fields;
+pub mod found;
+mod ids;
+pub mod keyspace;
+pub mod lease;
+pub mod limits;
+pub mod membership;
+pub mod message;
+pub mod mutations;
+pub mod namespace;
+pub mod objects;
+pub mod options;
+pub mod outcome;
+pub mod program;
+pub mod pubsub;
+pub mod recovery;
+mod request;
+pub mod rule;
+pub mod status;
+pub mod stored;
+pub mod target;
+mod time;
+pub mod tracking;
+pub mod update;
+pub mod wire;
+
+pub use api::{Effect, Input, NodeApi, Now, Outcome, Request, RequestId};
+pub use boot::{Boot, BootError};

@@ -1,0 +1,119 @@
+//! The writes and replies of the steps that a partition decides together, and their encoding on disk and on the wire.
+
+use bytes::{BufMut, Bytes};
+use moim_core::clock::Hlc;
+use moim_core::codec::{DecodeError, Put, Reader};
+use moim_core::merkle::Place;
+
+use crate::consensus::RequestKey;
+use crate::failure::ReplicaError;
+use crate::fields::{flag, list};
+use crate::stored::StoredObject;
+use crate::target::Target;
+
+/// The writes and replies of one or more steps.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// When the first of the steps began. An unfinished entry holds back the low watermark to this time.
+    pub begun: Hlc,
+    /// The writes, in the order of their keys.
+    pub writes: Vec<EntryWrite>,
+    /// Each request that could have written, with its encoded outcome.
+    pub replies: Bytes,
+}
+
+/// The write of one key in an [`Entry`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EntryWrite {
+    /// The key.
+    pub key: Bytes,
+    /// The encoded object.
+    pub object: Bytes,
+    /// Whether the write only removes data, so that it may use the margin of a full disk.
+    pub frees_room: bool,
+}
+
+/// An [`EntryWrite`] whose key is located and whose object is decoded.
+#[derive(Clone, Debug)]
+pub struct StepWrite {
+    pub target: Target,
+    pub stored: StoredObject,
+    pub frees_room: bool,
+}
+
+/// Requests with their encoded outcomes.
+pub type Replies = Vec<(RequestKey, Bytes)>;
+
+impl Entry {
+    pub fn new(begun: Hlc, writes: &[StepWrite], replies: &Replies) -> Self {
+        let encode = |write: &StepWrite| EntryWrite {
+            key: write.target.shared_key(),
+            object: write.stored.encoded.clone(),
+            frees_room: write.frees_room,
+        };
+        let mut writes: Vec<_> = writes.iter().map(encode).collect();
+        writes.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+        let mut encoded = Vec::with_capacity(replies.iter().map(|it| it.1.len() + 24).sum());
+        for (id, outcome) in replies {
+            id.put(&mut encoded);
+            encoded.put_length_prefixed(outcome);
+        }
+        Self { begun, writes, replies: encoded.into() }
+    }
+
+    /// Returns the requests and encoded outcomes in the `replies` of an entry.
+    pub fn decode_replies(replies: Bytes) -> impl Iterator<Item = (RequestKey, Bytes)> {
+        let mut reader = Reader::new(replies);
+        std::iter::from_fn(move || {
+            Some((RequestKey::take(&mut reader).ok()?, reader.slice("outcome").ok()?))
+        })
+    }
+
+    pub fn writes_key(&self, key: &[u8]) -> bool {
+        self.writes.binary_search_by(|write| write.key[..].cmp(key)).is_ok()
+    }
+
+    /// Decodes the objects. Each gets its own allocation, so that the cache does not keep the whole entry in memory.
+    pub fn decode_writes(&self, place: Place) -> Result<Vec<StepWrite>, ReplicaError> {
+        let decode = |write: &EntryWrite| {
+            let stored = StoredObject::decode(Bytes::copy_from_slice(&write.object));
+            Ok(StepWrite {
+                target: Target::new(place.namespace, &write.key, place.partition),
+                stored: stored.map_err(|_damaged| ReplicaError::Unsupported)?,
+                frees_room: write.frees_room,
+            })
+        };
+        self.writes.iter().map(decode).collect()
+    }
+
+    /// An upper bound of the encoded size.
+    #[must_use]
+    pub fn bytes_at_most(&self) -> usize {
+        let writes = self.writes.iter().map(|write| write.key.len() + write.object.len() + 10);
+        writes.sum::<usize>() + self.replies.len() + 20
+    }
+
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+        out.put_u64(self.begun.as_u64());
+        out.put_varint(self.writes.len() as u64);
+        for write in &self.writes {
+            out.put_length_prefixed(&write.key);
+            out.put_length_prefixed(&write.object);
+            out.put_u8(write.frees_room.into());
+        }
+        out.put_length_prefixed(&self.replies);
+    }
+
+    pub(crate) fn take(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let begun = Hlc::from_u64(reader.u64("start of an entry")?);
+        let writes = list(reader, |reader| {
+            let (key, object) = (reader.slice("key")?, reader.slice("object")?);
+            Ok(EntryWrite { key, object, frees_room: flag(reader)? })
+        })?;
+        if !writes.is_sorted_by(|one, other| one.key < other.key) {
+            return Err(DecodeError::Invalid("order of the keys of an entry"));
+        }
+        // The replies are kept longer than the objects.
+        Ok(Self { begun, writes, replies: Bytes::copy_from_slice(&reader.slice("replies")?) })
+    }
+}

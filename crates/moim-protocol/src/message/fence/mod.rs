@@ -1,0 +1,220 @@
+//! The messages of fenced steps, and the types that the node's parts exchange about them. `fence` has the protocol.
+
+mod entry;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use moim_core::NodeId;
+use moim_core::merkle::Place;
+
+pub use entry::{Entry, EntryWrite};
+pub use entry::{Replies, StepWrite};
+
+use crate::consensus::{Ballot, RequestKey};
+use crate::failure::{Failure, ReplicaError};
+use crate::message::OpId;
+use crate::outcome::Outcome;
+use crate::request::Request;
+
+/// A message about fenced steps.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FenceMessage {
+    /// The sender's clock, and the members that it cannot reach, in order.
+    Pulse(ClockReading, Vec<NodeId>),
+    /// The sender may be silent for this many milliseconds, because it has begun a large step.
+    Busy(u32),
+    /// A message about a node that has stalled.
+    Late(LateMessage),
+    /// A message between a client's node and a leader. Any other receiver passes it on.
+    Call(Call),
+    /// A message between the owners of a partition, about one round.
+    Group(Place, RoundId, GroupMessage),
+    /// These rounds are finished, so their entries and all earlier ones can be dropped.
+    Finished(Vec<(Place, RoundId)>),
+    /// A message about wide steps.
+    Wide(crate::message::wide::WideMessage),
+}
+
+impl FenceMessage {
+    /// Whether the message describes the sender's state or links, and so belongs to no partition.
+    pub fn is_about_sender(&self) -> bool {
+        matches!(self, Self::Pulse(..) | Self::Busy(_) | Self::Late(_))
+    }
+}
+
+/// A message about a node that has stalled. `turn/late` has the protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LateMessage {
+    /// Asks the receiver to probe this node.
+    Suspect(NodeId),
+    /// Answers [`Self::Suspect`] if the sender finds the node late too.
+    Confirm(NodeId),
+    /// The sender takes its requests to other owners than the receiver.
+    Bypassed,
+    /// The other owners should lead the sender's partitions for this many milliseconds.
+    Yields(u32),
+    /// This node yields for this many milliseconds. The sender relays the receiver's requests to it.
+    OtherYields(NodeId, u32),
+}
+
+/// A time on the monotonic clock of one run of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClockReading {
+    /// The run.
+    pub run: u64,
+    /// The time, in milliseconds.
+    pub mono_ms: u64,
+}
+
+/// A message between a client's node and a leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Call {
+    /// The first sender.
+    pub from: NodeId,
+    /// The last receiver.
+    pub to: NodeId,
+    /// Identifies the attempt on the client's node.
+    pub op: OpId,
+    /// The content.
+    pub body: CallBody,
+}
+
+/// The content of a [`Call`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CallBody {
+    /// Asks the receiver to lead the partition and to run a request.
+    Attempt(Box<Attempt>),
+    /// Asks for [`Answer::Unknown`] if the receiver is not working on this request.
+    Poll(Place, RequestKey),
+    /// The result of an attempt, with the leader's clock.
+    Answer(ClockReading, Answer),
+    /// The sender could not pass the attempt on.
+    Undeliverable,
+}
+
+/// One attempt to have a request run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Attempt {
+    /// Identifies the request in all its attempts.
+    pub id: RequestKey,
+    /// The request.
+    pub request: Request,
+    /// The size limit for key and value on the client's node.
+    pub pair_bytes_max: u64,
+    /// The version of the sender's cluster record.
+    pub record: u64,
+    /// The latest time that the leader had told the sender. It proves that the attempt was sent later.
+    pub heard: ClockReading,
+    /// A lower bound of the time at which the attempt was sent, on the leader's clock.
+    pub sent_mono_ms: u64,
+    /// The time that was then left until the deadline, in milliseconds.
+    pub budget_ms: u32,
+    /// Set if an earlier attempt may have run.
+    pub doubt: Option<Doubt>,
+    /// Whether the request only examines a key whose deadline has passed.
+    pub checks_expiry: bool,
+    /// Whether all owners have declined the request once.
+    pub insists: bool,
+}
+
+/// Describes the first attempt of a request that may have run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Doubt {
+    /// How long before the current attempt it was sent, in milliseconds.
+    pub age_ms: u32,
+    /// The version of the sender's cluster record at that time.
+    pub record: u64,
+}
+
+/// The result of an attempt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// The request has run once, with this outcome.
+    Done(Outcome),
+    /// This attempt has failed, and another would fail too.
+    Failed(Failure),
+    /// This attempt has done nothing. The same owner may accept the next one.
+    Again,
+    /// This attempt may have run.
+    Unknown,
+    /// This attempt has done nothing, and another owner is a better leader.
+    Declined(Failure),
+    /// This attempt has done nothing, because the owner cannot get the votes of a majority.
+    NoMajority(Failure),
+    /// Like [`Self::NoMajority`], and the owner has voted for an entry that may be unfinished.
+    Unsettled(Failure),
+    /// Like [`Self::Again`]. The request needs more time, because a wide step has locked one of its keys.
+    Locked,
+}
+
+/// Identifies a round of a leader. Later rounds compare as greater.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RoundId {
+    /// The leader's ballot.
+    pub ballot: Ballot,
+    /// The number of the round under that ballot.
+    pub number: u64,
+}
+
+/// A message between the owners of a partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum GroupMessage {
+    /// Asks for a promise to reject lower ballots.
+    Prepare,
+    /// Answers [`Self::Prepare`].
+    Promise(Promise),
+    /// Asks whether the ballot is still the highest.
+    Confirm,
+    /// Asks for a vote, which replaces the owner's earlier one.
+    Accept(Accept),
+    /// Answers [`Self::Confirm`] or [`Self::Accept`].
+    Accepted,
+    /// The round's entry is chosen. Asks the owner to store its objects.
+    Commit,
+    /// Answers [`Self::Commit`].
+    Stored,
+    /// The owner cannot take part in the round.
+    Refused(ReplicaError),
+    /// The owner has promised this ballot, or has a later cluster record.
+    Outranked(Ballot),
+    /// Asks the receiver to finish the round in which the sender has voted.
+    Settle,
+    /// Answers [`Self::Settle`] if the sender cannot lead.
+    CannotSettle,
+    /// Asks whether the owner has stored an entry with this request.
+    Recall(RequestKey),
+    /// Answers [`Self::Recall`].
+    Recalled(RequestKey, Recollection),
+}
+
+/// The state that an owner reports to a new leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Promise {
+    /// The last round in which it has voted.
+    pub voted: RoundId,
+    /// The entry of that round, unless it was empty or the round is finished.
+    pub entry: Option<Arc<Entry>>,
+    /// The owner has lost the votes that it gave under earlier versions of the cluster record than this.
+    pub lost_before: u64,
+}
+
+/// A request for a vote.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Accept {
+    /// The entry. An empty one only replaces earlier votes.
+    pub entry: Option<Arc<Entry>>,
+    /// The node that supplies the elements of large collections, or `None` if each owner must use its own.
+    pub source: Option<NodeId>,
+    /// The time left until the deadline, in milliseconds. An entry that may be chosen already has none.
+    pub budget_ms: Option<u32>,
+}
+
+/// An owner's knowledge of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Recollection {
+    /// The request has run, with this encoded outcome. It is empty if it was too large to be kept.
+    Ran(Bytes),
+    /// The request is in none of the entries that the owner has stored in so many milliseconds.
+    NotWithin(u64),
+}

@@ -1,0 +1,125 @@
+//! The requests about many keys or about a node's load, and their replies.
+
+use bytes::Bytes;
+use moim_core::NamespaceId;
+use moim_core::clock::Hlc;
+use moim_core::merkle::{Cell, Slice};
+use moim_core::ring::Partition;
+
+use super::OpId;
+use crate::failure::ReplicaError;
+use crate::objects;
+use crate::status::heat::HeatReport;
+
+/// A page of one replica's keys, in hash order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyEntries {
+    /// Each key with the timestamp of its newest write, and whether it has a live value.
+    pub keys: Vec<(Bytes, Hlc, bool)>,
+    /// All keys with hashes below this are listed. `None` means that no keys remain.
+    pub complete_below: Option<u32>,
+}
+
+/// The maximum number of keys in a page, whatever the request says. It bounds the length of a turn
+/// and the size of a frame.
+const PAGE_KEYS_MAX: u16 = 4_096;
+
+/// The minimum page size, in keys. All keys with the same hash must fit into one page, or some
+/// would be skipped.
+const PAGE_KEYS_MIN: u16 = 16;
+
+const _: () = assert!(PAGE_KEYS_MIN <= PAGE_KEYS_MAX, "the minimum page size exceeds the maximum");
+
+/// Clamps a requested number of keys to the allowed page sizes.
+pub fn clamp_limit(limit: u16) -> u16 {
+    limit.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX)
+}
+
+/// A page of a replica's Merkle tree sums, in partition order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ValueSums {
+    /// The sums of all slices that are not empty.
+    pub sums: Vec<(Partition, Slice, Cell)>,
+    /// The first partition of the next page, or `None` after the last page.
+    pub next: Option<Partition>,
+}
+
+impl ValueSums {
+    /// The sums of one partition.
+    pub fn of(&self, partition: Partition) -> &[(Partition, Slice, Cell)] {
+        let begin = self.sums.partition_point(|(other, ..)| *other < partition);
+        let held = &self.sums[begin..];
+        &held[..held.partition_point(|(other, ..)| *other == partition)]
+    }
+}
+
+/// A request about many keys or about a node's load, or the reply to one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum OverviewMessage {
+    /// Asks a replica for a page of the keys of a partition.
+    Keys {
+        /// The id to reply with.
+        op: OpId,
+        /// The namespace to list.
+        namespace: NamespaceId,
+        /// The partition to list.
+        partition: Partition,
+        /// The first key hash to list.
+        from_hash: u32,
+        /// The approximate number of keys to return.
+        limit: u16,
+        /// The time left until the sender's deadline, in milliseconds.
+        budget_ms: u32,
+    },
+    /// The reply to a [`Self::Keys`].
+    KeysReply {
+        /// The request's id.
+        op: OpId,
+        /// The page.
+        result: Result<KeyEntries, ReplicaError>,
+    },
+    /// Asks a replica how many values it holds.
+    Count {
+        /// The id to reply with.
+        op: OpId,
+        /// The namespace to count.
+        namespace: NamespaceId,
+        /// The first partition to count.
+        from: Partition,
+        /// The time left until the sender's deadline, in milliseconds.
+        budget_ms: u32,
+    },
+    /// The reply to a [`Self::Count`].
+    CountReply {
+        /// The request's id.
+        op: OpId,
+        /// The page.
+        result: Result<ValueSums, ReplicaError>,
+    },
+    /// Asks a node for objects, hints or the roots of its trees, for a backup.
+    Objects {
+        /// The id to reply with.
+        op: OpId,
+        /// The question.
+        question: Box<objects::Question>,
+    },
+    /// The reply to a [`Self::Objects`].
+    ObjectsReply {
+        /// The question's id.
+        op: OpId,
+        /// The answer.
+        result: Box<Result<objects::Answer, ReplicaError>>,
+    },
+    /// Asks a node for its load and its hottest keys.
+    Heat {
+        /// The id to reply with.
+        op: OpId,
+    },
+    /// The reply to a [`Self::Heat`].
+    HeatReply {
+        /// The request's id.
+        op: OpId,
+        /// The node's load report.
+        report: Box<HeatReport>,
+    },
+}

@@ -1,0 +1,69 @@
+//! Tells the node's code whether a deliberate bug is enabled.
+
+use super::Mutation;
+use crate::rule::{EvictionRule, FenceRule, LeaseRule, Rule, Safeguard, WideRule};
+
+/// A copy of [`Options::mutation`](crate::options::Options::mutation), for the types that have no access to the options.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Bugs(pub(crate) Option<Mutation>);
+
+impl Bugs {
+    #[inline]
+    pub fn has(self, bug: Mutation) -> bool {
+        self.enabled() == Some(bug)
+    }
+
+    /// Returns the enabled bug. In a shipped program this is always `None`, so the compiler removes the bugs.
+    #[inline]
+    pub fn enabled(self) -> Option<Mutation> {
+        self.0.filter(|_| cfg!(any(test, debug_assertions, feature = "mutations")))
+    }
+}
+
+/// A rule from [`crate::rule`].
+pub trait ProtocolRule {
+    /// Returns the mutation that switches this rule off.
+    fn broken(self) -> Mutation;
+}
+
+impl ProtocolRule for Rule {
+    #[inline]
+    fn broken(self) -> Mutation {
+        Mutation::Without(self)
+    }
+}
+
+impl ProtocolRule for FenceRule {
+    #[inline]
+    fn broken(self) -> Mutation {
+        Mutation::Unfenced(self)
+    }
+}
+
+impl ProtocolRule for WideRule {
+    #[inline]
+    fn broken(self) -> Mutation {
+        Mutation::Unlocked(self)
+    }
+}
+
+impl ProtocolRule for EvictionRule {
+    #[inline]
+    fn broken(self) -> Mutation {
+        Mutation::Evicting(self)
+    }
+}
+
+impl ProtocolRule for LeaseRule {
+    #[inline]
+    fn broken(self) -> Mutation {
+        Mutation::Lease(self)
+    }
+}
+
+impl ProtocolRule for Safeguard {
+    #[inline]
+    fn broken(self) -> Mutation {
+        Mutation::Unguarded(self)
+    }
+}

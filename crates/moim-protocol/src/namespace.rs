@@ -1,0 +1,662 @@
+//! Namespaces and their policies, such as the number of replicas, the default levels and the TTLs.
+//!
+//! Policies have two sources. The configuration must be the same on every node, and nodes compare
+//! its [`Namespaces::fingerprint`] when they connect. Commands can change namespaces at run time.
+//! Those changes are stored in the cluster record ([`NamespaceEntry`]) and override the configuration.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use moim_commands::{Collections, Rules, TtlPolicy};
+use moim_core::NamespaceId;
+use moim_core::quorum::Level;
+use moim_core::ring::{Copies, Slot};
+
+/// In an available namespace, bit commands store a longer string in blocks.
+const WHOLE_BITMAP_BYTES_MAX: u64 = 16 << 10;
+
+/// How concurrent versions are resolved. This is fixed when the namespace is created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Conflict {
+    /// The last writer wins, by hybrid time. Concurrent writes that lose are dropped and counted.
+    Lww,
+    /// All concurrent versions are kept and returned to the client.
+    Siblings,
+}
+
+impl fmt::Display for Conflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Lww => "lww",
+            Self::Siblings => "siblings",
+        })
+    }
+}
+
+/// Which side of a network split keeps serving. This is fixed when the namespace is created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Mode {
+    /// Every side that reaches enough replicas serves, and their writes are merged later.
+    Available,
+    /// Only a majority of a partition's owners serves, and every operation is linearizable.
+    Consistent,
+}
+
+impl fmt::Display for Mode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Available => "available",
+            Self::Consistent => "consistent",
+        })
+    }
+}
+
+/// How the keys of a namespace are assigned to slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Slots {
+    /// Each key has the slot that Redis Cluster gives it.
+    ByKey,
+    /// All keys share one slot, so a script or transaction may use any of them.
+    One,
+}
+
+impl fmt::Display for Slots {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::ByKey => "by-key",
+            Self::One => "one",
+        })
+    }
+}
+
+/// How a namespace stays within its size limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum WhenFull {
+    /// Commands that add data fail.
+    #[default]
+    Reject,
+    /// Keys that were not used lately are removed.
+    Evict,
+}
+
+impl fmt::Display for WhenFull {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Reject => "reject",
+            Self::Evict => "evict",
+        })
+    }
+}
+
+/// The number of rounds of comparisons that end eviction (`eviction/ending`).
+pub const ENDING_ROUNDS: u8 = 2;
+
+/// The policy of one namespace.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Namespace {
+    /// The name that users see.
+    pub name: String,
+    /// Which side of a network split keeps serving. See [`Self::consistent`].
+    pub mode: Mode,
+    /// How concurrent versions are resolved.
+    pub conflict: Conflict,
+    /// How its keys are assigned to slots. In a configuration this is a request: the cluster record decides.
+    pub slots: Slots,
+    /// Whether `MGET`, `MSET`, `DEL` and `EXISTS` take keys of several slots separately, unless that is the default.
+    pub key_by_key: Option<bool>,
+    /// The desired number of replicas. There are never more replicas than machines.
+    pub n: Copies,
+    /// The number of replicas that applies once the current ring change has finished.
+    pub next_n: Option<Copies>,
+    /// Default read level.
+    pub r: Level,
+    /// Default write level.
+    pub w: Level,
+    /// Whether the next healthy nodes stand in for unreachable owners and count towards R and W.
+    /// Otherwise a request that reaches too few owners fails.
+    pub sloppy: bool,
+    /// Whether owners may answer reads alone, under leases from other owners.
+    pub read_leases: bool,
+    /// The TTL of a value written without an expiry, in milliseconds. With `None`, such values
+    /// never expire.
+    pub ttl_ms: Option<u64>,
+    /// The maximum TTL in milliseconds. Longer TTLs are capped to it. This also limits how long
+    /// tombstones and the headers of expired values must be kept. With `None`, they are kept until
+    /// every replica is known to have them.
+    pub max_ttl_ms: Option<u64>,
+    /// The size limit for key and value together, in bytes, or `None` for [`PAIR_BYTES_DEFAULT`].
+    pub max_pair_bytes: Option<u64>,
+    /// The size limit for one copy of all keys and values, in bytes.
+    pub max_bytes: Option<u64>,
+    /// How the namespace stays within that limit. Only a strict, available `lww` namespace may evict.
+    pub when_full: WhenFull,
+    /// After a switch from `evict` to `reject`, the rounds of comparisons that the running ring change still needs. Earlier
+    /// evictions can spread until this is 0.
+    pub ending_rounds: u8,
+    /// The version of the cluster record that created the namespace, or 0 if it comes from the
+    /// configuration. It is part of the id, so a recreated namespace does not see the data of an
+    /// earlier one with the same name.
+    pub made: u64,
+}
+
+/// The cluster record's entry for a namespace, which overrides the configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NamespaceEntry {
+    /// The namespace has this policy.
+    Defined(Namespace),
+    /// The namespace was deleted in this version of the record.
+    Deleted(u64),
+}
+
+/// The number of deleted namespaces that the record remembers, in addition to configured ones. A
+/// node that misses more deletions than this keeps their data on disk, where it is unreadable.
+pub(crate) const DELETED_MAX: usize = 1_000;
+
+/// Forgets the oldest deletions above the limit, except those of configured namespaces.
+pub fn forget_deleted(agreed: &mut BTreeMap<NamespaceId, NamespaceEntry>, configured: &Namespaces) {
+    let mut deleted: Vec<_> = agreed
+        .iter()
+        .filter(|(id, _)| configured.get(**id).is_none())
+        .filter_map(|(&id, one)| match one {
+            NamespaceEntry::Deleted(since) => Some((*since, id)),
+            NamespaceEntry::Defined(_) => None,
+        })
+        .collect();
+    deleted.sort_unstable();
+    for (_, id) in deleted.iter().take(deleted.len().saturating_sub(DELETED_MAX)) {
+        agreed.remove(id);
+    }
+}
+
+/// The default size limit for key and value together, in bytes.
+pub const PAIR_BYTES_DEFAULT: u64 = 1 << 20;
+
+/// The size limit that the fingerprint uses if none is set. It must be the same in all releases.
+const PAIR_BYTES_DEFAULT_BEFORE: u64 = 10_240;
+
+/// The largest limit that can be set: 16 MiB, so that a few siblings of that size still fit into one frame.
+pub const PAIR_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
+const _: () = assert!(PAIR_BYTES_DEFAULT <= PAIR_BYTES_MAX, "the default exceeds the maximum");
+
+/// The internal namespace for the scripts that clients have loaded, keyed by SHA-1, so that every
+/// node can find them. Users cannot name it, and it is never listed.
+pub const SCRIPTS: NamespaceId = NamespaceId(u32::MAX);
+
+/// How long a script is kept after it was loaded, in milliseconds: a week. Clients load it again when it is gone.
+const SCRIPT_TTL_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
+
+/// The maximum number of named namespaces, in addition to the numbered ones.
+pub const NAMESPACES_MAX: usize = 1_000;
+
+impl Namespace {
+    /// A namespace with the default policy: last writer wins, three replicas, and quorum reads and
+    /// writes. A named namespace is strict. A numbered one is sloppy, because a session store
+    /// prefers availability.
+    pub fn new(name: impl Into<String>) -> Self {
+        let name = name.into();
+        Self {
+            sloppy: NamespaceId::of_name(&name).0 < NamespaceId::NUMBERED,
+            name,
+            mode: Mode::Available,
+            conflict: Conflict::Lww,
+            slots: Slots::ByKey,
+            key_by_key: None,
+            n: Copies::Anywhere(3),
+            next_n: None,
+            ending_rounds: 0,
+            r: Level::Quorum,
+            w: Level::Quorum,
+            read_leases: false,
+            ttl_ms: None,
+            max_ttl_ms: None,
+            max_pair_bytes: None,
+            max_bytes: None,
+            when_full: WhenFull::Reject,
+            made: 0,
+        }
+    }
+
+    /// The same policy in consistent mode. The settings that this mode does not have get fixed values.
+    #[must_use]
+    pub fn consistent(self) -> Self {
+        let (mode, conflict, level) = (Mode::Consistent, Conflict::Lww, Level::Quorum);
+        Self { mode, conflict, r: level, w: level, sloppy: false, ..self }
+    }
+
+    /// Rejects read leases in a namespace that cannot have them.
+    pub fn check_leases(&self) -> Result<(), String> {
+        let obstacle = match self.conflict {
+            _ if !self.read_leases => return Ok(()),
+            _ if self.is_consistent() => {
+                "mode = 'consistent', whose reads must not depend on clocks"
+            }
+            Conflict::Siblings => "conflict = 'siblings'",
+            Conflict::Lww => return Ok(()),
+        };
+        Err(format!("read_leases does not apply with {obstacle}: set read_leases = false"))
+    }
+
+    /// Whether the namespace is in consistent mode.
+    #[inline]
+    pub fn is_consistent(&self) -> bool {
+        self.mode == Mode::Consistent
+    }
+
+    /// Whether the namespace evicts keys when it is full.
+    #[inline]
+    pub fn evicts(&self) -> bool {
+        self.when_full == WhenFull::Evict
+    }
+
+    /// Whether a switch from `evict` to `reject` is running.
+    pub fn is_ending_eviction(&self) -> bool {
+        self.ending_rounds > 0
+    }
+
+    /// Whether keys can vanish. Users see `evict` for as long as this holds.
+    pub fn is_cache(&self) -> bool {
+        self.evicts() || self.is_ending_eviction()
+    }
+
+    /// Whether `max_bytes` or `when_full` is set.
+    pub fn is_bounded(&self) -> bool {
+        self.max_bytes.is_some() || self.is_cache()
+    }
+
+    /// Checks that the other settings allow `when_full`.
+    pub fn check_eviction(&self) -> Result<(), String> {
+        let other = match self.when_full {
+            WhenFull::Evict if self.is_consistent() => "mode = 'consistent'",
+            WhenFull::Evict if self.conflict == Conflict::Siblings => "conflict = 'siblings'",
+            WhenFull::Evict if self.sloppy => "sloppy = true",
+            WhenFull::Evict | WhenFull::Reject => return Ok(()),
+        };
+        Err(format!(
+            "when_full = 'evict' does not work with {other}: use when_full = 'reject', or create another namespace for the cache"
+        ))
+    }
+
+    /// The id that identifies the namespace in stored keys.
+    pub fn id(&self) -> NamespaceId {
+        match self.made {
+            0 => NamespaceId::of_name(&self.name),
+            // Names cannot contain a line break, so this cannot equal another name.
+            made => NamespaceId::of_name(&format!("{}\n{made}", self.name)),
+        }
+    }
+
+    /// The default and maximum TTL.
+    pub fn ttl(&self) -> TtlPolicy {
+        TtlPolicy { default_ms: self.ttl_ms.unwrap_or(0), max_ms: self.max_ttl_ms.unwrap_or(0) }
+    }
+
+    /// The rules for commands on the keys of one of its slots.
+    pub fn rules(&self, slot: Slot) -> Rules {
+        Rules {
+            ttl: self.ttl(),
+            pair_bytes_max: self.pair_bytes_max(),
+            slot: (self.slots == Slots::ByKey).then_some(slot),
+            reads_before_writes: self.conflict == Conflict::Siblings,
+            collections: match self.conflict {
+                Conflict::Siblings => Collections::Siblings,
+                Conflict::Lww => Collections::Allowed,
+            },
+            whole_bitmap_bytes_max: (self.conflict == Conflict::Lww)
+                .then_some(WHOLE_BITMAP_BYTES_MAX),
+            ..Rules::default()
+        }
+    }
+
+    /// Whether a program may use keys of several slots. A lock table is a hash, which a `siblings` namespace cannot store.
+    pub fn has_wide_steps(&self) -> bool {
+        self.slots == Slots::ByKey && self.conflict == Conflict::Lww
+    }
+
+    /// The effective value of [`Self::key_by_key`].
+    pub fn goes_key_by_key(&self) -> bool {
+        self.key_by_key.unwrap_or_else(|| self.evicts())
+    }
+
+    /// The slot of a key in this namespace.
+    #[inline]
+    pub fn slot_of(&self, key: &[u8]) -> Slot {
+        self.only_slot().unwrap_or_else(|| Slot::of_key(key))
+    }
+
+    /// The slot of all its keys, if they share one.
+    #[inline]
+    pub fn only_slot(&self) -> Option<Slot> {
+        (self.slots == Slots::One).then(|| only_slot(self.id()))
+    }
+
+    /// The policy as it will be once the current ring change has finished.
+    #[must_use]
+    pub fn wanted(&self) -> Self {
+        let n = self.next_n.as_ref().unwrap_or(&self.n).clone();
+        Self { n, next_n: None, ending_rounds: 0, ..self.clone() }
+    }
+
+    /// The current and the next number of replicas.
+    pub fn factors(&self) -> Factors<'_> {
+        Factors { in_force: &self.n, next: self.next_n.as_ref().unwrap_or(&self.n) }
+    }
+
+    /// The effective size limit for key and value together, in bytes.
+    pub fn pair_bytes_max(&self) -> u64 {
+        self.max_pair_bytes.unwrap_or(PAIR_BYTES_DEFAULT)
+    }
+
+    /// The canonical text of the policy, whose hash nodes compare when they connect. Every release
+    /// must produce the same text. A field that is added later must be omitted while it has its
+    /// default, or nodes of different releases would reject each other.
+    ///
+    /// `slots` is omitted because the cluster record decides it, so configurations may differ in
+    /// it.
+    fn said(&self) -> String {
+        let Self { name, conflict, n, r, w, sloppy, ttl_ms, max_ttl_ms, max_pair_bytes, .. } = self;
+        let name =
+            self.key_by_key.map_or_else(|| name.clone(), |it| format!("{name} key_by_key={it}"));
+        let (ttl_ms, max_ttl_ms) = (ttl_ms.unwrap_or(0), max_ttl_ms.unwrap_or(0));
+        let max_pair_bytes = max_pair_bytes.unwrap_or(PAIR_BYTES_DEFAULT_BEFORE);
+        let conflict =
+            if self.is_consistent() { self.mode.to_string() } else { conflict.to_string() };
+        let conflict = if self.read_leases { conflict + "+leases" } else { conflict };
+        let bound = if self.is_bounded() {
+            format!(" {} {}", self.max_bytes.unwrap_or(0), self.when_full)
+        } else {
+            String::new()
+        };
+        format!(
+            "{conflict} {n} {r} {w} {sloppy} {ttl_ms} {max_ttl_ms} {max_pair_bytes} {name}{bound}\n"
+        )
+    }
+
+    /// The canonical text without the size limit, which may differ while it is changed node by
+    /// node. The coordinator enforces the limit, and replicas store whatever it admitted.
+    fn said_without_limits(&self) -> String {
+        Self { max_pair_bytes: None, ..self.clone() }.said()
+    }
+}
+
+/// The slot of all keys in a namespace with [`Slots::One`]. It is the slot of the namespace's id
+/// written in decimal. Stored keys depend on this.
+pub(crate) fn only_slot(id: NamespaceId) -> Slot {
+    let (mut digits, mut rest) = ([0_u8; 10], id.0);
+    let mut start = digits.len();
+    loop {
+        start -= 1;
+        digits[start] = b'0' + (rest % 10) as u8;
+        rest /= 10;
+        if rest == 0 {
+            return Slot::of_key(&digits[start..]);
+        }
+    }
+}
+
+/// The current and the next replication factor N of a namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Factors<'policy> {
+    pub in_force: &'policy Copies,
+    pub next: &'policy Copies,
+}
+
+/// All namespaces of a cluster: `0` to `15` and the named ones.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Namespaces {
+    by_id: BTreeMap<NamespaceId, Namespace>,
+    by_name: BTreeMap<String, NamespaceId>,
+    /// A copy of the numbered namespaces, indexed by number. Most requests use them, and each looks
+    /// up its policy several times.
+    by_number: Vec<Namespace>,
+    /// The default policy of the numbered namespaces.
+    usual: Namespace,
+    /// The policy of [`SCRIPTS`], the same in every cluster.
+    scripts: Namespace,
+    /// This fingerprint and the next are sent in every hello. They are cached because formatting
+    /// all policies would cost more than the rest of the hello.
+    fingerprint: u64,
+    fingerprint_without_limits: u64,
+}
+
+/// Why a set of namespaces is invalid.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NamespacesError {
+    /// Two names hash to the same id, or one name is defined twice.
+    Collision(String, String),
+    /// More than [`NAMESPACES_MAX`].
+    TooMany(usize),
+}
+
+impl fmt::Display for NamespacesError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Collision(a, b) if a == b => write!(f, "namespace '{a}' is defined twice"),
+            Self::Collision(a, b) => {
+                write!(
+                    f,
+                    "namespaces '{a}' and '{b}' cannot be told apart in stored keys: rename one"
+                )
+            }
+            Self::TooMany(count) => write!(f, "{count} namespaces, the limit is {NAMESPACES_MAX}"),
+        }
+    }
+}
+
+impl std::error::Error for NamespacesError {}
+
+impl Namespaces {
+    /// Creates the numbered namespaces with the policy of `numbered`, whose name is ignored, and
+    /// adds the `named` ones. Those may redefine numbered namespaces.
+    pub fn new(numbered: &Namespace, named: Vec<Namespace>) -> Result<Self, NamespacesError> {
+        if named.len() > NAMESPACES_MAX {
+            return Err(NamespacesError::TooMany(named.len()));
+        }
+        let mut by_id = BTreeMap::<NamespaceId, Namespace>::new();
+        for namespace in named {
+            let name = namespace.name.clone();
+            if let Some(other) = by_id.insert(namespace.id(), namespace) {
+                return Err(NamespacesError::Collision(other.name, name));
+            }
+        }
+        let scripts = Namespace {
+            sloppy: true,
+            ttl_ms: Some(SCRIPT_TTL_MS),
+            max_ttl_ms: Some(SCRIPT_TTL_MS),
+            max_pair_bytes: Some(PAIR_BYTES_MAX),
+            ..Namespace::new("loaded scripts")
+        };
+        if let Some(other) = by_id.get(&SCRIPTS) {
+            return Err(NamespacesError::Collision(other.name.clone(), scripts.name));
+        }
+        for number in 0..NamespaceId::NUMBERED {
+            let namespace = Namespace { name: number.to_string(), ..numbered.clone() };
+            by_id.entry(NamespaceId(number)).or_insert(namespace);
+        }
+        let fingerprint = |said: fn(&Namespace) -> String| {
+            let policies: String = by_id.values().map(said).collect();
+            moim_core::fingerprint(policies.as_bytes())
+        };
+        let id_by_name = |policy: &Namespace| (policy.name.clone(), policy.id());
+        let by_name: BTreeMap<_, _> = by_id.values().map(id_by_name).collect();
+        assert_eq!(by_name.len(), by_id.len(), "two namespaces have the same name");
+        Ok(Self {
+            fingerprint: fingerprint(Namespace::said),
+            fingerprint_without_limits: fingerprint(Namespace::said_without_limits),
+            by_name,
+            by_number: by_number(&by_id),
+            by_id,
+            usual: numbered.clone(),
+            scripts,
+        })
+    }
+
+    /// A new namespace, created in this version of the record, with the configured policy of the
+    /// numbered namespaces.
+    pub fn made(&self, name: &str, version: u64) -> Namespace {
+        assert!(version > 0, "version 0 is reserved for configured namespaces");
+        let Namespace { sloppy, name, .. } = Namespace::new(name);
+        Namespace { name, sloppy, made: version, ..self.usual.clone() }
+    }
+
+    /// Applies the changes in the cluster record. If the configuration later defines a name that a
+    /// command has created, the namespace from the command wins, because it has the data.
+    #[must_use]
+    pub fn with(&self, agreed: &BTreeMap<NamespaceId, NamespaceEntry>) -> Self {
+        let mut all = self.clone();
+        for (&id, one) in agreed {
+            all.by_id.remove(&id);
+            if let NamespaceEntry::Defined(policy) = one {
+                if let Some(configured) = self.by_name.get(&policy.name) {
+                    all.by_id.remove(configured);
+                }
+                all.by_id.insert(id, policy.clone());
+            }
+        }
+        all.by_name = all.by_id.values().map(|policy| (policy.name.clone(), policy.id())).collect();
+        all.by_number = by_number(&all.by_id);
+        all
+    }
+
+    /// The same namespaces, of which exactly those in `one_slot` have one slot.
+    pub(crate) fn with_one_slot(mut self, one_slot: &BTreeSet<NamespaceId>) -> Self {
+        for (id, policy) in &mut self.by_id {
+            policy.slots = if one_slot.contains(id) { Slots::One } else { Slots::ByKey };
+        }
+        self.by_number = by_number(&self.by_id);
+        self
+    }
+
+    /// The ids of the namespaces with one slot.
+    pub fn one_slot(&self) -> BTreeSet<NamespaceId> {
+        self.all().filter(|policy| policy.slots == Slots::One).map(Namespace::id).collect()
+    }
+
+    /// Checks that this namespace can be added.
+    pub fn check(&self, policy: &Namespace) -> Result<(), NamespacesError> {
+        let named = self.by_id.len() - usize::try_from(NamespaceId::NUMBERED).expect("a few");
+        let known = self.by_id.get(&policy.id());
+        match known {
+            _ if policy.id() == SCRIPTS => {
+                Err(NamespacesError::Collision(self.scripts.name.clone(), policy.name.clone()))
+            }
+            Some(known) if known.name != policy.name => {
+                Err(NamespacesError::Collision(known.name.clone(), policy.name.clone()))
+            }
+            None if named >= NAMESPACES_MAX => Err(NamespacesError::TooMany(named + 1)),
+            _ => Ok(()),
+        }
+    }
+
+    /// The largest N of any namespace.
+    pub fn copies_max(&self) -> u8 {
+        self.by_id.values().map(|policy| policy.n.total()).max().unwrap_or(1)
+    }
+
+    /// The distinct pairs of replication factors. Most namespaces share a pair and therefore their
+    /// owners.
+    pub fn factors(&self) -> BTreeSet<Factors<'_>> {
+        self.by_id.values().chain([&self.scripts]).map(Namespace::factors).collect()
+    }
+
+    /// The policy of the numbered namespaces that the configuration does not define.
+    pub fn usual(&self) -> &Namespace {
+        &self.usual
+    }
+
+    /// The policy of a namespace.
+    pub fn get(&self, id: NamespaceId) -> Option<&Namespace> {
+        let other = || if id == SCRIPTS { Some(&self.scripts) } else { self.by_id.get(&id) };
+        let policy = self.by_number.get(id.0 as usize).or_else(other);
+        debug_assert_eq!(policy, other(), "a numbered namespace has two policies");
+        policy
+    }
+
+    /// The namespace with this name.
+    pub fn by_name(&self, name: &str) -> Option<&Namespace> {
+        self.by_id.get(self.by_name.get(name)?)
+    }
+
+    /// All namespaces, in the order of their ids.
+    pub fn all(&self) -> impl Iterator<Item = &Namespace> {
+        self.by_id.values()
+    }
+
+    /// The namespaces that a configuration has to define: the named ones, and numbered ones with
+    /// their own policy.
+    pub fn defined(&self) -> impl Iterator<Item = &Namespace> {
+        self.all().filter(|policy| {
+            let usual = Namespace { name: policy.name.clone(), ..self.usual.clone() };
+            policy.id().0 >= NamespaceId::NUMBERED || **policy != usual
+        })
+    }
+
+    /// The ids of all namespaces, including the internal one for scripts.
+    pub fn every(&self) -> impl Iterator<Item = NamespaceId> {
+        self.by_id.keys().copied().chain([SCRIPTS])
+    }
+
+    /// A hash that is equal on two nodes exactly when their configured namespaces are.
+    pub fn fingerprint(&self) -> u64 {
+        self.fingerprint
+    }
+
+    /// Like [`Self::fingerprint`], but ignoring the size limits.
+    pub fn fingerprint_without_limits(&self) -> u64 {
+        self.fingerprint_without_limits
+    }
+}
+
+fn by_number(by_id: &BTreeMap<NamespaceId, Namespace>) -> Vec<Namespace> {
+    (0..NamespaceId::NUMBERED)
+        .map_while(|number| by_id.get(&NamespaceId(number)).cloned())
+        .collect()
+}
+
+impl Default for Namespaces {
+    fn default() -> Self {
+        Self::new(&Namespace::new("0"), Vec::new()).expect("the numbered namespaces do not collide")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fingerprints_match_those_of_earlier_releases() {
+        assert_eq!(Namespace::new("carts").said(), "lww 3 QUORUM QUORUM false 0 0 10240 carts\n");
+        // If this value changes, this version can no longer connect to older ones.
+        assert_eq!(Namespaces::default().fingerprint(), 1_717_153_410_624_191_702);
+        let level = |r| Namespace { r, ..Namespace::new("0") };
+        let set = |namespace| Namespaces::new(&namespace, Vec::new()).unwrap().fingerprint();
+        assert_ne!(set(level(Level::Count(1))), set(level(Level::Quorum)));
+        // Release 1 has a different default limit, and includes a configured limit in its
+        // fingerprint.
+        let limit = |max_pair_bytes| Namespace { max_pair_bytes, ..Namespace::new("0") };
+        assert_eq!(set(limit(Some(10_240))), Namespaces::default().fingerprint());
+        assert_ne!(set(limit(Some(PAIR_BYTES_DEFAULT))), Namespaces::default().fingerprint());
+    }
+
+    #[test]
+    fn the_only_slot_follows_from_the_id() {
+        for name in ["0", "15", "jobs"] {
+            let one = Namespace { slots: Slots::One, ..Namespace::new(name) };
+            let slot = Slot::of_key(one.id().0.to_string().as_bytes());
+            assert_eq!([one.slot_of(b"a"), one.slot_of(b"{b}c")], [slot; 2]);
+            assert_eq!(Namespace::new(name).slot_of(b"foo").get(), 12_182);
+            assert_eq!(one.said(), Namespace::new(name).said());
+        }
+    }
+
+    #[test]
+    fn only_size_limits_may_differ_between_nodes() {
+        let set = |namespace| {
+            Namespaces::new(&namespace, Vec::new()).unwrap().fingerprint_without_limits()
+        };
+        let usual = Namespaces::default().fingerprint_without_limits();
+        assert_eq!(set(Namespace { max_pair_bytes: Some(7), ..Namespace::new("0") }), usual);
+        assert_ne!(set(Namespace { ttl_ms: Some(7), ..Namespace::new("0") }), usual);
+        assert_ne!(set(Namespace { n: 2.into(), ..Namespace::new("0") }), usual);
+    }
+}

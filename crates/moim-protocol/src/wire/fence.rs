@@ -1,0 +1,314 @@
+//! Encodes and decodes the messages of fenced steps.
+
+use std::sync::Arc;
+
+use bytes::BufMut;
+use moim_core::NodeId;
+use moim_core::codec::{DecodeError, Put, Reader};
+
+use super::consensus::{ballot, index, place, put_ballot, put_place};
+use super::{outcome, request};
+use crate::consensus::RequestKey;
+use crate::fields::{flag, list, option, put_option};
+use crate::message::OpId;
+use crate::message::fence::{
+    Accept, Answer, Attempt, Call, CallBody, ClockReading, Doubt, Entry, FenceMessage,
+    GroupMessage, LateMessage, Promise, Recollection, RoundId,
+};
+
+pub(super) fn put(out: &mut Vec<u8>, message: &FenceMessage) {
+    out.put_u8(super::kind::FENCE);
+    match message {
+        FenceMessage::Pulse(clock, lost) => {
+            out.put_u8(0);
+            put_clock(out, *clock);
+            out.put_varint(lost.len() as u64);
+            for node in lost {
+                out.put_u64(node.0);
+            }
+        }
+        FenceMessage::Call(call) => {
+            out.put_u8(1);
+            for number in [call.from.0, call.to.0, call.op.0] {
+                out.put_u64(number);
+            }
+            put_body(out, &call.body);
+        }
+        FenceMessage::Group(place, round, message) => {
+            out.put_u8(2);
+            put_place(out, *place);
+            put_round(out, *round);
+            put_group(out, message);
+        }
+        FenceMessage::Wide(message) => {
+            out.put_u8(48);
+            super::wide::put(out, message);
+        }
+        FenceMessage::Busy(busy_ms) => {
+            out.put_u8(4);
+            out.put_u32(*busy_ms);
+        }
+        FenceMessage::Late(message) => put_late(out, *message),
+        FenceMessage::Finished(rounds) => {
+            out.put_u8(3);
+            out.put_varint(rounds.len() as u64);
+            for (place, round) in rounds {
+                put_place(out, *place);
+                put_round(out, *round);
+            }
+        }
+    }
+}
+
+pub(super) fn take(reader: &mut Reader) -> Result<FenceMessage, DecodeError> {
+    Ok(match reader.u8("fence message")? {
+        0 => FenceMessage::Pulse(clock(reader)?, list(reader, node)?),
+        1 => FenceMessage::Call(Call {
+            from: node(reader)?,
+            to: node(reader)?,
+            op: OpId(reader.u64("operation")?),
+            body: body(reader)?,
+        }),
+        2 => FenceMessage::Group(place(reader)?, round(reader)?, group(reader)?),
+        3 => FenceMessage::Finished(list(reader, |it| Ok((place(it)?, round(it)?)))?),
+        4 => FenceMessage::Busy(reader.u32("duration")?),
+        16 => FenceMessage::Late(LateMessage::Suspect(node(reader)?)),
+        17 => FenceMessage::Late(LateMessage::Confirm(node(reader)?)),
+        18 => FenceMessage::Late(LateMessage::Bypassed),
+        19 => FenceMessage::Late(LateMessage::Yields(reader.u32("duration")?)),
+        20 => FenceMessage::Late(LateMessage::OtherYields(node(reader)?, reader.u32("duration")?)),
+        48 => FenceMessage::Wide(super::wide::take(reader)?),
+        _ => return Err(DecodeError::Invalid("fence message")),
+    })
+}
+
+fn put_late(out: &mut Vec<u8>, message: LateMessage) {
+    match message {
+        LateMessage::Suspect(node) => {
+            out.put_u8(16);
+            out.put_u64(node.0);
+        }
+        LateMessage::Confirm(node) => {
+            out.put_u8(17);
+            out.put_u64(node.0);
+        }
+        LateMessage::Bypassed => out.put_u8(18),
+        LateMessage::Yields(ms) => {
+            out.put_u8(19);
+            out.put_u32(ms);
+        }
+        LateMessage::OtherYields(node, ms) => {
+            out.put_u8(20);
+            out.put_u64(node.0);
+            out.put_u32(ms);
+        }
+    }
+}
+
+fn put_body(out: &mut Vec<u8>, body: &CallBody) {
+    match body {
+        CallBody::Attempt(attempt) => {
+            out.put_u8(0);
+            put_attempt(out, attempt);
+        }
+        CallBody::Poll(place, id) => {
+            out.put_u8(1);
+            put_place(out, *place);
+            id.put(out);
+        }
+        CallBody::Answer(clock, answer) => {
+            out.put_u8(2);
+            put_clock(out, *clock);
+            put_answer(out, answer);
+        }
+        CallBody::Undeliverable => out.put_u8(3),
+    }
+}
+
+fn body(reader: &mut Reader) -> Result<CallBody, DecodeError> {
+    Ok(match reader.u8("call")? {
+        0 => CallBody::Attempt(Box::new(attempt(reader)?)),
+        1 => CallBody::Poll(place(reader)?, RequestKey::take(reader)?),
+        2 => CallBody::Answer(clock(reader)?, answer(reader)?),
+        3 => CallBody::Undeliverable,
+        _ => return Err(DecodeError::Invalid("call")),
+    })
+}
+
+fn put_attempt(out: &mut Vec<u8>, attempt: &Attempt) {
+    attempt.id.put(out);
+    out.put_varint(attempt.pair_bytes_max);
+    out.put_varint(attempt.record);
+    put_clock(out, attempt.heard);
+    out.put_varint(attempt.sent_mono_ms);
+    out.put_u32(attempt.budget_ms);
+    put_option(out, attempt.doubt, |out, doubt| {
+        out.put_u32(doubt.age_ms);
+        out.put_varint(doubt.record);
+    });
+    out.put_u8(attempt.checks_expiry.into());
+    out.put_u8(attempt.insists.into());
+    request::put(out, &attempt.request);
+}
+
+fn attempt(reader: &mut Reader) -> Result<Attempt, DecodeError> {
+    let doubt = |reader: &mut Reader| {
+        Ok(Doubt { age_ms: reader.u32("age")?, record: reader.varint("record version")? })
+    };
+    let attempt = Attempt {
+        id: RequestKey::take(reader)?,
+        pair_bytes_max: reader.varint("size limit")?,
+        record: reader.varint("record version")?,
+        heard: clock(reader)?,
+        sent_mono_ms: index(reader)?,
+        budget_ms: reader.u32("budget")?,
+        doubt: option(reader, doubt)?,
+        checks_expiry: flag(reader)?,
+        insists: flag(reader)?,
+        request: request::take(reader)?,
+    };
+    let is_step = attempt.request.action.is_serialised();
+    is_step.then_some(attempt).ok_or(DecodeError::Invalid("action of an attempt"))
+}
+
+fn put_answer(out: &mut Vec<u8>, answer: &Answer) {
+    let (tag, failure) = match answer {
+        Answer::Done(it) => {
+            out.put_u8(0);
+            return outcome::put(out, it);
+        }
+        Answer::Failed(failure) => (1, failure),
+        Answer::Again => return out.put_u8(2),
+        Answer::Unknown => return out.put_u8(3),
+        Answer::Declined(failure) => (4, failure),
+        Answer::NoMajority(failure) => (5, failure),
+        Answer::Unsettled(failure) => (6, failure),
+        Answer::Locked => return out.put_u8(7),
+    };
+    out.put_u8(tag);
+    outcome::put_failure(out, failure);
+}
+
+fn answer(reader: &mut Reader) -> Result<Answer, DecodeError> {
+    Ok(match reader.u8("answer")? {
+        0 => Answer::Done(outcome::take(reader)?),
+        1 => Answer::Failed(outcome::failure(reader)?),
+        2 => Answer::Again,
+        3 => Answer::Unknown,
+        4 => Answer::Declined(outcome::failure(reader)?),
+        5 => Answer::NoMajority(outcome::failure(reader)?),
+        6 => Answer::Unsettled(outcome::failure(reader)?),
+        7 => Answer::Locked,
+        _ => return Err(DecodeError::Invalid("answer")),
+    })
+}
+
+fn put_group(out: &mut Vec<u8>, message: &GroupMessage) {
+    match message {
+        GroupMessage::Prepare => out.put_u8(0),
+        GroupMessage::Promise(promise) => {
+            out.put_u8(1);
+            put_round(out, promise.voted);
+            put_entry(out, promise.entry.as_deref());
+            out.put_varint(promise.lost_before);
+        }
+        GroupMessage::Confirm => out.put_u8(2),
+        GroupMessage::Accept(accept) => {
+            out.put_u8(3);
+            put_entry(out, accept.entry.as_deref());
+            put_option(out, accept.source, |out, source| out.put_u64(source.0));
+            put_option(out, accept.budget_ms, BufMut::put_u32);
+        }
+        GroupMessage::Accepted => out.put_u8(4),
+        GroupMessage::Commit => out.put_u8(5),
+        GroupMessage::Stored => out.put_u8(6),
+        GroupMessage::Refused(why) => {
+            out.put_u8(7);
+            outcome::put_why(out, why);
+        }
+        GroupMessage::Outranked(ballot) => {
+            out.put_u8(8);
+            put_ballot(out, *ballot);
+        }
+        GroupMessage::Settle => out.put_u8(9),
+        GroupMessage::CannotSettle => out.put_u8(10),
+        GroupMessage::Recall(id) => {
+            out.put_u8(11);
+            id.put(out);
+        }
+        GroupMessage::Recalled(id, Recollection::Ran(outcome)) => {
+            out.put_u8(12);
+            id.put(out);
+            out.put_length_prefixed(outcome);
+        }
+        GroupMessage::Recalled(id, Recollection::NotWithin(span_ms)) => {
+            out.put_u8(13);
+            id.put(out);
+            out.put_varint(*span_ms);
+        }
+    }
+}
+
+fn group(reader: &mut Reader) -> Result<GroupMessage, DecodeError> {
+    Ok(match reader.u8("group message")? {
+        0 => GroupMessage::Prepare,
+        1 => GroupMessage::Promise(Promise {
+            voted: round(reader)?,
+            entry: entry(reader)?,
+            lost_before: reader.varint("record version")?,
+        }),
+        2 => GroupMessage::Confirm,
+        3 => GroupMessage::Accept(Accept {
+            entry: entry(reader)?,
+            source: option(reader, node)?,
+            budget_ms: option(reader, |it| it.u32("budget"))?,
+        }),
+        4 => GroupMessage::Accepted,
+        5 => GroupMessage::Commit,
+        6 => GroupMessage::Stored,
+        7 => GroupMessage::Refused(outcome::why(reader)?),
+        8 => GroupMessage::Outranked(ballot(reader)?),
+        9 => GroupMessage::Settle,
+        10 => GroupMessage::CannotSettle,
+        11 => GroupMessage::Recall(RequestKey::take(reader)?),
+        12 => {
+            let id = RequestKey::take(reader)?;
+            GroupMessage::Recalled(id, Recollection::Ran(reader.slice("outcome")?))
+        }
+        13 => {
+            let id = RequestKey::take(reader)?;
+            GroupMessage::Recalled(id, Recollection::NotWithin(index(reader)?))
+        }
+        _ => return Err(DecodeError::Invalid("group message")),
+    })
+}
+
+pub fn put_round(out: &mut Vec<u8>, round: RoundId) {
+    put_ballot(out, round.ballot);
+    out.put_varint(round.number);
+}
+
+pub fn round(reader: &mut Reader) -> Result<RoundId, DecodeError> {
+    Ok(RoundId { ballot: ballot(reader)?, number: reader.varint("round")? })
+}
+
+pub fn put_entry(out: &mut Vec<u8>, entry: Option<&Entry>) {
+    put_option(out, entry, |out, entry| entry.put(out));
+}
+
+pub fn entry(reader: &mut Reader) -> Result<Option<Arc<Entry>>, DecodeError> {
+    option(reader, |it| Entry::take(it).map(Arc::new))
+}
+
+pub(super) fn put_clock(out: &mut Vec<u8>, clock: ClockReading) {
+    out.put_u64(clock.run);
+    out.put_varint(clock.mono_ms);
+}
+
+pub(super) fn clock(reader: &mut Reader) -> Result<ClockReading, DecodeError> {
+    Ok(ClockReading { run: reader.u64("run")?, mono_ms: index(reader)? })
+}
+
+fn node(reader: &mut Reader) -> Result<NodeId, DecodeError> {
+    reader.u64("node").map(NodeId)
+}

@@ -1,0 +1,385 @@
+//! Decides when to start an exchange with which peer.
+//!
+//! For periodic exchanges, one node of each pair always asks. For a repair on demand or a refill, the node that needs
+//! it asks.
+//!
+//! A node runs few exchanges at a time. The peer that has waited longest goes first, and the next exchange starts when
+//! one ends, so no peer is left out however many there are.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use moim_core::clock::Hlc;
+use moim_core::merkle::Place;
+use moim_core::ring::Partition;
+use moim_core::{NamespaceId, NodeId};
+use moim_protocol::api::DiskRoom;
+use moim_protocol::exchange::{ExchangeQuestion, RUN_PARTITIONS, Repair, Terms};
+use moim_protocol::mutations::Mutation;
+use moim_protocol::status::{ComparisonView, ExchangeReason, ExchangeView};
+use moim_state::completeness::Refill;
+use moim_state::turn::{Timer, Turn};
+
+use super::bulk::BulkAnswers;
+use super::{AntiEntropy, EXCHANGES_MAX, Exchange, FILLS_MAX, Question};
+
+/// The number of members with which a node without co-owners starts exchanges. They have no data in common, but the
+/// node learns their clocks.
+const CLOCK_PEERS: usize = 8;
+
+/// The interval between checks of the schedule.
+const TICK_MS: u64 = 500;
+
+/// The shorter interval during a refill, so that the next exchange starts soon after the last one ends.
+const TICK_FILL_MS: u64 = 50;
+
+/// The schedule and the results of the exchanges with one peer.
+#[derive(Debug)]
+struct Partner {
+    /// When the next periodic exchange is due.
+    due_mono_ms: u64,
+    /// When the last exchange ended.
+    ended_mono_ms: u64,
+    /// The partition in which the last exchange failed. The next exchange repairs it last.
+    failed_at: Option<Partition>,
+    /// When an exchange last found or made all shared partitions equal, or when the peer became a partner.
+    equal_mono_ms: u64,
+    /// The fewest partitions that an exchange has left unequal since then.
+    left: Option<u64>,
+    /// The bytes of new work in the exchanges since then.
+    new_bytes: u64,
+}
+
+/// The exchanges that this node has started, and the schedule that triggers them.
+#[derive(Debug, Default)]
+pub(crate) struct Exchanges {
+    running: BTreeMap<NodeId, Exchange>,
+    partners: BTreeMap<NodeId, Partner>,
+    /// For each peer whose clock is ahead, the time up to which it has dropped slices, in Unix milliseconds.
+    passed_there_ms: BTreeMap<NodeId, u64>,
+    /// The state of this node's answers to refilling peers.
+    pub(super) bulk_answers: BulkAnswers,
+    drawn: u64,
+}
+
+impl Exchanges {
+    pub(super) fn get_mut(&mut self, peer: NodeId) -> Option<&mut Exchange> {
+        self.running.get_mut(&peer)
+    }
+
+    pub(super) fn peer_has_passed(&mut self, peer: NodeId, passed_ms: u64) {
+        self.passed_there_ms.insert(peer, passed_ms);
+    }
+
+    /// Returns the read time of the oldest object that an exchange may still send.
+    pub(crate) fn oldest(&self) -> Option<Hlc> {
+        self.running.values().filter_map(Exchange::oldest).min()
+    }
+
+    /// Returns a new number, which serves as an exchange id or, combined with the run's seed, as a source of
+    /// randomness.
+    pub(super) fn draw(&mut self) -> u64 {
+        self.drawn += 1;
+        self.drawn
+    }
+
+    /// Whether this node is running an exchange with the peer.
+    pub(super) fn runs_with(&self, peer: NodeId) -> bool {
+        self.running.contains_key(&peer)
+    }
+
+    /// Returns the runs of partitions that are being refilled right now.
+    pub(super) fn filled_now(&self) -> Vec<u16> {
+        let fills = self.running.values().filter(|exchange| exchange.fills());
+        fills.map(|exchange| exchange.span.0 / RUN_PARTITIONS).collect()
+    }
+
+    /// Returns the running exchanges.
+    pub(super) fn views(&self) -> Vec<ExchangeView> {
+        self.running.iter().map(|(&peer, exchange)| exchange.shown(peer)).collect()
+    }
+}
+
+impl AntiEntropy {
+    /// Drops passed slices and starts the exchanges that are due.
+    pub fn on_tick(&mut self, turn: &mut Turn) {
+        let grace_ms = turn.options.max_clock_skew_ms;
+        let passed_ms = turn.passed_ms().saturating_sub(grace_ms);
+        if !keeps_passed_slices(turn) {
+            let fallen = turn.store.pass_slices(passed_ms);
+            Self::count_expired(&fallen, turn);
+        }
+        turn.copies.comparisons.pass(turn.store.trees().passed_ms().min(passed_ms));
+        Self::skip_blocked_comparisons(turn);
+        self.fill_next(turn);
+        self.start_due(turn);
+        let fills = turn.copies.refill.is_some()
+            || turn.copies.moving.as_ref().is_some_and(Refill::is_receiving);
+        let wait_ms = if fills { TICK_FILL_MS } else { TICK_MS };
+        turn.timers.set(turn.now.mono_ms + wait_ms, Timer::ExchangeTick);
+    }
+
+    /// Keeps a ring change from waiting for owners whose disks are full.
+    fn skip_blocked_comparisons(turn: &mut Turn) {
+        if turn.copies.moving.is_some() && turn.is_any_full() {
+            let own = Some(turn.own()).filter(|&own| turn.is_full(own));
+            let full: BTreeSet<NodeId> = turn.full_peers().chain(own).collect();
+            turn.copies.skip_blocked_comparisons(&turn.placement, |node| full.contains(&node));
+        }
+    }
+
+    /// Counts expired values. Only a partition's first owner counts them, so each is counted once in the cluster.
+    fn count_expired(fallen: &[(Place, u64)], turn: &mut Turn) {
+        let is_first = |place: &Place| turn.placement.is_first_of(place.partition);
+        let counted = fallen.iter().filter(|(place, _)| is_first(place));
+        turn.stats.expired_values += counted.map(|(_, count)| count).sum::<u64>();
+    }
+
+    /// Starts refilling the next runs of partitions, up to the concurrency limit.
+    fn fill_next(&mut self, turn: &mut Turn) {
+        if turn.admission().is_err() || turn.defers_comparisons() {
+            return;
+        }
+        while self.exchanges.filled_now().len() < FILLS_MAX
+            && let Some((peer, span)) = self.next_to_fill(turn)
+        {
+            self.begin_exchange(peer, ExchangeReason::Fill, span, None, turn);
+        }
+    }
+
+    /// Starts the exchanges that have waited longest, up to the concurrency limit.
+    pub(super) fn start_due(&mut self, turn: &mut Turn) {
+        if turn.admission().is_err() || turn.defers_comparisons() {
+            return;
+        }
+        if self.exchanges.partners.is_empty() {
+            self.meet_partners(turn);
+        }
+        while self.exchanges.running.len() < EXCHANGES_MAX
+            && let Some((peer, demand)) = self.most_overdue(turn)
+        {
+            let whole = (0, turn.placement.partition_count().saturating_sub(1));
+            let (reason, Repair { partition, namespace }) = match demand {
+                Some((id, repair)) => (ExchangeReason::Demand(id), repair),
+                None => (ExchangeReason::Schedule, Repair::default()),
+            };
+            let span = partition.map_or(whole, |partition| (partition.get(), partition.get()));
+            self.begin_exchange(peer, reason, span, namespace, turn);
+        }
+    }
+
+    /// Returns the peer that has waited longest for an exchange, and the repair that the exchange serves, if any.
+    fn most_overdue(&self, turn: &Turn) -> Option<(NodeId, Option<(u64, Repair)>)> {
+        let waits = |(&peer, partner): (&NodeId, &Partner)| {
+            if self.exchanges.runs_with(peer) || !turn.can_ask(peer) {
+                return None;
+            }
+            if let Some(view) = self.demands.next_for(peer) {
+                let since_ms = view.began_mono_ms.max(partner.ended_mono_ms);
+                return Some((since_ms, peer, Some((view.id, view.repair))));
+            }
+            // Refill first. A periodic exchange would only find that the data is missing.
+            let is_due = partner.due_mono_ms <= turn.now.mono_ms && turn.copies.has_all();
+            (is_due && Self::asks_on_schedule(peer, turn)).then_some((
+                partner.due_mono_ms,
+                peer,
+                None,
+            ))
+        };
+        let waiting = self.exchanges.partners.iter().filter_map(waits);
+        let (_, peer, demand) = waiting.min_by_key(|&(since_ms, ..)| since_ms)?;
+        Some((peer, demand))
+    }
+
+    /// Updates the list of peers to compare with. The first exchange with a new one is due at a random point in the
+    /// interval.
+    fn meet_partners(&mut self, turn: &mut Turn) {
+        let mut peers = turn.placement.co_owners().to_vec();
+        if peers.is_empty() {
+            peers.extend(turn.placement.other_members().into_iter().take(CLOCK_PEERS));
+        }
+        turn.keep_times_of(&peers);
+        self.exchanges.partners.retain(|peer, _| peers.contains(peer));
+        peers.retain(|peer| !self.exchanges.partners.contains_key(peer));
+        let mono_ms = turn.now.mono_ms;
+        for peer in peers {
+            let jitter_ms = self.jitter(u64::from(turn.options.exchange_interval_ms), turn);
+            let partner = Partner {
+                due_mono_ms: mono_ms + jitter_ms,
+                ended_mono_ms: 0,
+                failed_at: None,
+                equal_mono_ms: mono_ms,
+                left: None,
+                new_bytes: 0,
+            };
+            self.exchanges.partners.insert(peer, partner);
+        }
+    }
+
+    /// Returns the state of the periodic comparisons that this node starts, for the peers that it can reach.
+    pub fn comparisons(&self, turn: &Turn) -> Vec<ComparisonView> {
+        let view = |(&peer, partner): (&NodeId, &Partner)| {
+            let running = self.exchanges.running.get(&peer).map(|exchange| exchange.view);
+            let running_left = running.map(|it| it.partitions.saturating_sub(it.partitions_done));
+            ComparisonView {
+                peer,
+                age_ms: turn.now.mono_ms.saturating_sub(partner.equal_mono_ms),
+                left: partner.left.into_iter().chain(running_left).min(),
+                new_bytes: partner.new_bytes + running.map_or(0, |it| it.new_bytes),
+            }
+        };
+        let asks = |peer: NodeId| turn.can_ask(peer) && Self::asks_on_schedule(peer, turn);
+        self.exchanges.partners.iter().filter(|(peer, _)| asks(**peer)).map(view).collect()
+    }
+
+    /// Whether this node starts the periodic exchanges with the peer. A hash of both ids decides, so the two agree and
+    /// the work of asking is spread over all nodes.
+    fn asks_on_schedule(peer: NodeId, turn: &Turn) -> bool {
+        let own = turn.own();
+        let (low, high) = (own.min(peer), own.max(peer));
+        let coin = moim_core::fingerprint(format!("{low}{high}").as_bytes()) & 1;
+        (coin == 0) == (own == low)
+    }
+
+    /// Returns a random duration shorter than `of_ms`.
+    fn jitter(&mut self, of_ms: u64, turn: &Turn) -> u64 {
+        let text = format!("{:x} {}", turn.run, self.exchanges.draw());
+        moim_core::fingerprint(text.as_bytes()) % of_ms.max(1)
+    }
+
+    fn begin_exchange(
+        &mut self,
+        peer: NodeId,
+        reason: ExchangeReason,
+        (first, last): (u16, u16),
+        namespace: Option<NamespaceId>,
+        turn: &mut Turn,
+    ) {
+        let terms = Terms {
+            ring: turn.placement.version(),
+            since: Self::comparison_start(turn),
+            theirs: Hlc::ZERO,
+            horizon_ms: 0,
+            namespace,
+            filled: turn.copies.has_all(),
+            no_room: turn.disk_room != DiskRoom::Enough && reason != ExchangeReason::Fill,
+            inherits: reason == ExchangeReason::Fill
+                && !turn.has_bug(Mutation::CompleteNotInherited),
+        };
+        assert_ne!(peer, turn.own(), "a node started an exchange with itself");
+        let run = first / RUN_PARTITIONS;
+        let is_given = reason == ExchangeReason::Fill && self.exchanges.filled_now().contains(&run);
+        assert!(!is_given, "the same partitions are being fetched from two peers");
+        let id = self.exchanges.draw();
+        let partitions = (first..=last).filter(|&at| turn.placement.shares(peer, at)).count();
+        let mut exchange = Exchange::new(id, reason, terms, (first, last), turn.now.mono_ms);
+        exchange.needs_eviction_times = exchange.fills();
+        exchange.repair_last = self.exchanges.partners.get(&peer).and_then(|it| it.failed_at);
+        let replaced = self.exchanges.running.insert(peer, exchange);
+        assert!(replaced.is_none(), "an exchange with this peer is already running");
+        let running = self.exchanges.running.len();
+        debug_assert!(running <= FILLS_MAX + EXCHANGES_MAX, "too many exchanges are running");
+        self.progress(peer, |view| view.partitions = partitions as u64);
+        self.question(peer, ExchangeQuestion::Begin, turn);
+    }
+
+    /// Returns the start time for a new comparison. It uses the hybrid clock's last value, because the wall clock may
+    /// be ahead of that, and facts learnt after the start must not appear to have been known before it.
+    pub(super) fn comparison_start(turn: &Turn) -> Hlc {
+        turn.clock.last()
+    }
+
+    /// Returns the horizon: slices that end after it have not passed on either node. It allows for the maximum clock
+    /// skew, and the same amount again for the time that the answer takes.
+    pub(super) fn horizon_ms(&self, peer: NodeId, turn: &Turn) -> u64 {
+        if keeps_passed_slices(turn) {
+            return 0;
+        }
+        let own_ms = turn.now.wall_ms.saturating_add(turn.options.max_clock_skew_ms);
+        let there_ms = self.exchanges.passed_there_ms.get(&peer).copied().unwrap_or(0);
+        own_ms.max(there_ms).max(turn.store.trees().passed_ms())
+    }
+
+    /// Ends an exchange, successful or not, and schedules the next one with that peer, which picks up any remaining
+    /// work.
+    pub(super) fn end_exchange(&mut self, peer: NodeId, failed: Option<&str>, turn: &mut Turn) {
+        let Some(exchange) = self.exchanges.running.remove(&peer) else { return };
+        let interval_ms = u64::from(turn.options.exchange_interval_ms);
+        let wait_ms = if failed.is_none() {
+            turn.stats.exchanges += 1;
+            interval_ms - interval_ms / 4 + self.jitter(interval_ms / 2, turn)
+        } else {
+            turn.stats.exchanges_failed += 1;
+            interval_ms / 4 + self.jitter(interval_ms / 2, turn)
+        };
+        let mono_ms = turn.now.mono_ms;
+        if let Some(partner) = self.exchanges.partners.get_mut(&peer) {
+            (partner.due_mono_ms, partner.ended_mono_ms) = (mono_ms + wait_ms, mono_ms);
+            partner.note_result(&exchange, turn);
+        }
+        match exchange.reason {
+            ExchangeReason::Demand(id) => {
+                self.demands.end(id, &exchange.shown(peer), failed, mono_ms);
+            }
+            ExchangeReason::Fill => {
+                Self::fill_ended(peer, &exchange, turn);
+                self.fill_next(turn);
+            }
+            ExchangeReason::Schedule => {}
+        }
+        // After a failure the next exchange waits for the tick, so that quick refusals cannot make a busy loop.
+        if failed.is_none() {
+            self.start_due(turn);
+        }
+    }
+
+    /// Abandons the exchanges that used the previous ring. If partitions are moving, schedules new exchanges at once.
+    pub fn ring_changed(&mut self, turn: &mut Turn) {
+        self.stop();
+        self.demands.wait_only_for(turn.placement.co_owners(), turn.now.mono_ms);
+        self.meet_partners(turn);
+        if turn.copies.moving.is_some() || turn.is_ending_eviction() {
+            for partner in self.exchanges.partners.values_mut() {
+                partner.due_mono_ms = partner.due_mono_ms.min(turn.now.mono_ms);
+            }
+        }
+    }
+
+    /// Abandons all exchanges, because the server is stopping and must not wait for them.
+    pub fn stop(&mut self) {
+        self.exchanges.running.clear();
+        self.questions.clear();
+    }
+
+    /// Whether the exchange that sent the question is still running.
+    pub(super) fn is_asked(&self, question: &Question) -> bool {
+        let running = self.exchanges.running.get(&question.peer);
+        running.is_some_and(|exchange| exchange.id == question.exchange)
+    }
+
+    pub(super) fn progress(&mut self, peer: NodeId, change: impl FnOnce(&mut ExchangeView)) {
+        if let Some(exchange) = self.exchanges.running.get_mut(&peer) {
+            change(&mut exchange.view);
+        }
+    }
+}
+
+impl Partner {
+    fn note_result(&mut self, exchange: &Exchange, turn: &Turn) {
+        self.failed_at = exchange.partition_in_work().or(exchange.repair_last);
+        self.new_bytes += exchange.view.new_bytes;
+        let last = turn.placement.partition_count().saturating_sub(1);
+        if exchange.fills() || exchange.span != (0, last) || exchange.terms.namespace.is_some() {
+            return;
+        }
+        let left = exchange.view.partitions.saturating_sub(exchange.view.partitions_done);
+        self.left = Some(left.min(self.left.unwrap_or(left)));
+        if left == 0 {
+            (self.equal_mono_ms, self.left, self.new_bytes) = (turn.now.mono_ms, None, 0);
+        }
+    }
+}
+
+/// Whether the simulator has switched on the deliberate bug that keeps expired values in the trees.
+pub(super) fn keeps_passed_slices(turn: &Turn) -> bool {
+    turn.has_bug(Mutation::ExpiryStaysInTrees)
+}

@@ -1,0 +1,80 @@
+//! Finishes all evictions before a switch from `evict` to `reject` takes effect.
+//!
+//! An eviction on one owner outranks the key on the others, including all its later revisions. So the switch is a ring
+//! change. Its first record stops new evictions. Two rounds follow, each under its own record, in which every owner
+//! compares its keys with every other owner.
+//!
+//! 1. The first round spreads the evictions, and moves each owner's clock past all eviction times. From then on, the
+//!    owner ranks new keys above those times. It waits for its earlier requests.
+//! 2. The second round spreads the evictions of the keys that were written or copied during the first.
+
+use moim_core::clock::Hlc;
+use moim_core::merkle::Place;
+use moim_protocol::limits::EvictionTime;
+use moim_state::turn::Turn;
+
+use super::Eviction;
+
+impl Eviction {
+    /// Updates this node's progress in the current round. `oldest` is the start of its oldest unfinished request.
+    pub fn advance_ending(&mut self, oldest: impl Fn() -> Option<Hlc>, turn: &mut Turn) {
+        let (places, version) = (ending_places(turn), turn.placement.version());
+        let is_left = |place: &&Place| {
+            !is_compared(**place, turn) || self.collector.has_work_in(**place, turn)
+        };
+        let mut left = places.iter().filter(is_left).count() as u64;
+        if left == 0 && !places.is_empty() {
+            if self.round_compared.0 != version {
+                self.round_compared = (version, raise_floors(&places, turn));
+            }
+            left = oldest().is_some_and(|it| it < self.round_compared.1).into();
+        }
+        (turn.limits.ending.left, turn.limits.ending.total) = (left, places.len() as u64);
+    }
+}
+
+/// Prepares the comparisons under a new record, or after a restart.
+pub(super) fn begin_round(turn: &mut Turn) {
+    for place in ending_places(turn) {
+        let time = turn.store.evicted.of(place);
+        if turn.is_plausible(time.until) {
+            turn.clock.observe(time.until);
+        }
+        // A comparison does not notice that a stored object counts as evicted, so such objects must be removed.
+        if time.cleared > Hlc::ZERO {
+            turn.limits.hidden_garbage.insert(place);
+        }
+    }
+}
+
+/// The trees that this node currently owns in the namespaces that are switching, grouped by namespace.
+fn ending_places(turn: &Turn) -> Vec<Place> {
+    let placement = &turn.placement;
+    let mut places = Vec::new();
+    for policy in placement.namespaces().all().filter(|it| it.is_ending_eviction()) {
+        let namespace = policy.id();
+        let owned = placement.owned().filter(|&at| placement.is_in_force(at, policy));
+        places.extend(owned.map(|partition| Place { partition, namespace }));
+    }
+    places
+}
+
+fn is_compared(Place { partition, namespace }: Place, turn: &Turn) -> bool {
+    let Some(policy) = turn.placement.policy(namespace) else { return true };
+    turn.placement.other_owners(partition, policy).into_iter().all(|owner| {
+        turn.placement.is_gone(owner) || turn.copies.ending_compared.contains(&(partition, owner))
+    })
+}
+
+/// Makes new keys rank at the current time, and returns that time.
+fn raise_floors(places: &[Place], turn: &mut Turn) -> Hlc {
+    let now = turn.stamp();
+    for trees in places.chunk_by(|a, b| a.namespace == b.namespace) {
+        turn.limits.ended.insert(trees[0].namespace, now);
+        // After a restart, only an eviction time shows that the namespace was a cache.
+        if !trees.iter().any(|&place| turn.store.evicted.has(place)) {
+            turn.raise_eviction_time(trees[0], EvictionTime::at(Hlc::ZERO.next()));
+        }
+    }
+    now
+}

@@ -1,0 +1,249 @@
+//! Keeps the namespaces with `when_full = "evict"` within their limits, by choosing keys for the replicas to remove.
+//!
+//! This part decides only the size and the hit ratio. Any owner may raise an eviction time and evict any older key at any
+//! moment; `replica/evicted` has the rules that make this safe.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `evictors` | which owner evicts in a partition |
+//! | `share` | how many bytes this node may hold |
+//! | `recency` | which keys were read or written lately |
+//! | `hand` | listing keys and choosing victims |
+//! | `following` | repeating the evictions of other owners |
+//! | `garbage` | removing tombstones below the limit, and dropping the eviction times of a former cache |
+//! | `ending` | finishing all evictions before a switch to `reject` takes effect |
+
+mod ending;
+mod evictors;
+mod following;
+mod garbage;
+mod hand;
+mod recency;
+mod share;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use moim_core::clock::Hlc;
+use moim_core::merkle::Place;
+use moim_core::{NamespaceId, NodeId};
+use moim_protocol::api::{ListedPage, ReadId};
+use moim_protocol::limits::{EvictedPage, EvictionTime, LimitMessage};
+use moim_protocol::namespace::Namespace;
+use moim_protocol::target::Target;
+use moim_state::turn::{Task, Turn, Victim};
+
+use self::evictors::Evictors;
+use self::following::Following;
+use self::garbage::Collector;
+use self::hand::{Hand, Visit};
+use self::recency::{HitReports, ReadBits, WriteTimes};
+use self::share::Share;
+
+/// The interval of the work that visits every tree, in milliseconds.
+const UPKEEP_MS: u64 = 1_000;
+
+/// Tells eviction about the steps that have read keys and not yet stored their writes.
+///
+/// Such a write ranks by the version that the step has read. It would lose against the eviction of that version. If the key
+/// was missing, it would lose against any later eviction time.
+pub trait Steps {
+    /// Whether a tree has a running step, an open vote or a lock on this node.
+    fn is_busy(&self, place: Place, turn: &Turn) -> bool;
+
+    /// Whether a key has an open vote or a lock on this node, or stores the state of wide steps.
+    fn holds(&self, place: Place, key: &[u8], turn: &Turn) -> bool;
+}
+
+/// This node's state for all evicting namespaces.
+#[derive(Debug, Default)]
+pub struct Eviction {
+    caches: BTreeMap<NamespaceId, Cache>,
+    evictors: Evictors,
+    following: Following,
+    collector: Collector,
+    /// The pages that the hands are reading.
+    pages: BTreeMap<ReadId, Visit>,
+    upkeep_mono_ms: u64,
+    /// The record version of the last round of `ending` whose comparisons this node has finished, and the time of that.
+    round_compared: (u64, Hlc),
+}
+
+/// The state of one evicting namespace.
+#[derive(Debug, Default)]
+struct Cache {
+    share: Share,
+    hits: HitReports,
+    reads: ReadBits,
+    writes: WriteTimes,
+    hand: Hand,
+}
+
+impl Eviction {
+    pub fn on_tick(&mut self, steps: &impl Steps, turn: &mut Turn) {
+        let is_new_record = self.follow_record(turn);
+        let is_upkeep_due = turn.now.mono_ms >= self.upkeep_mono_ms;
+        if !self.caches.is_empty() && (self.evictors.update(is_upkeep_due, turn) || is_new_record) {
+            for (&namespace, cache) in &mut self.caches {
+                cache.share.assign(namespace, &self.evictors, turn);
+            }
+        }
+        for (&namespace, cache) in &mut self.caches {
+            cache.hits.send(namespace, turn);
+            cache.hand.wake();
+            if is_upkeep_due {
+                cache.reads.resize(turn.store.sizes.of(namespace));
+            }
+        }
+        if is_upkeep_due {
+            self.upkeep_mono_ms = turn.now.mono_ms + UPKEEP_MS;
+            self.following.close_gaps(steps, turn);
+            self.following.send_digests(self.caches.keys().copied(), turn);
+            garbage::cover_stable_tombstones(steps, turn);
+            self.collector.start_round(turn);
+        }
+    }
+
+    /// Creates and drops the states of namespaces. Returns whether the cluster record has changed.
+    fn follow_record(&mut self, turn: &mut Turn) -> bool {
+        let (before, version) = (turn.limits.record_seen.0, turn.placement.version());
+        if before == version {
+            return false;
+        }
+        ending::begin_round(turn);
+        turn.limits.record_seen =
+            (version, turn.clock.last().max(Hlc::from_millis(turn.now.wall_ms)));
+        let ended: Vec<_> = self.caches.extract_if(.., |&id, _| !turn.evicts(id)).collect();
+        note_ended(ended.iter().map(|(id, _)| *id).collect(), turn);
+        for (namespace, _) in ended {
+            let meter = turn.limits.meter(namespace);
+            (meter.ceiling_bytes, meter.hits) = (None, Vec::new());
+            self.pages.retain(|_, visit| visit.place.namespace != namespace);
+        }
+        for namespace in
+            turn.placement.namespaces().all().filter(|it| it.evicts()).map(Namespace::id)
+        {
+            let share = if before == 0 { Share::default() } else { Share::UNLIMITED };
+            self.caches.entry(namespace).or_insert_with(|| Cache { share, ..Cache::default() });
+        }
+        true
+    }
+
+    /// Evicts if a namespace is above its share. Called at the end of each turn.
+    #[inline]
+    pub fn advance(&mut self, steps: &impl Steps, turn: &mut Turn) {
+        if self.caches.is_empty() || turn.halted.is_some() {
+            return;
+        }
+        self.following.advance(&self.evictors, steps, turn);
+        for (&namespace, cache) in &mut self.caches {
+            cache.hits.send_if_due(namespace, cache.share.owned_bytes, turn);
+            cache.share.follow_size(namespace, turn);
+            cache.writes.note(
+                turn.store.sizes.of(namespace).written_bytes,
+                cache.share.owned_bytes,
+                turn.clock.last(),
+            );
+            if let Some(excess) = cache.share.excess(turn.store.sizes.of(namespace), &turn.options)
+            {
+                cache.hand.start_wave(namespace, excess, &mut self.pages, turn);
+            }
+        }
+    }
+
+    pub fn on_message(&mut self, from: NodeId, message: LimitMessage, turn: &mut Turn) {
+        match message {
+            LimitMessage::Behind(is_behind) => self.evictors.note(from, is_behind),
+            LimitMessage::Hits(namespace, hits) => {
+                if let Some(cache) = self.caches.get_mut(&namespace) {
+                    cache.reads.set_all(&hits);
+                }
+            }
+            LimitMessage::Evicted(page) => {
+                if let Some(cache) = self.caches.get_mut(&page.place.namespace) {
+                    cache.reads.clear(page.place.partition, &page.hashes);
+                    self.following.add(from, page, turn);
+                }
+            }
+            LimitMessage::TimesDigest(namespace, digest) => {
+                following::on_digest(from, namespace, digest, turn);
+            }
+            LimitMessage::Times(times) => {
+                for (place, time) in times {
+                    self.following.note_gap(from, place, time.until, turn);
+                }
+            }
+            LimitMessage::Usage(_) => unreachable!("the node passes reports to metering"),
+        }
+    }
+
+    pub fn awaits_page(&self, id: ReadId) -> bool {
+        self.pages.contains_key(&id) || self.collector.awaits_page(id)
+    }
+
+    /// Handles a page of keys, or `None` after a read error.
+    pub fn on_page(
+        &mut self,
+        id: ReadId,
+        page: Option<ListedPage>,
+        steps: &impl Steps,
+        turn: &mut Turn,
+    ) {
+        let Some(visit) = self.pages.remove(&id) else { return self.collector.on_page(page, turn) };
+        if let Some(cache) = self.caches.get_mut(&visit.place.namespace) {
+            cache.on_page(visit, page, steps, turn);
+        }
+    }
+
+    /// Makes this node count as behind, because its peers have not sent it writes while it was paused.
+    pub fn note_pause(&mut self, gap_ms: u64, turn: &Turn) {
+        if gap_ms > u64::from(turn.options.request_timeout_ms) {
+            self.evictors.fall_behind(turn);
+        }
+    }
+}
+
+/// Records the time for these former caches, and for those that a restart or a refill has left eviction times of.
+fn note_ended(mut namespaces: BTreeSet<NamespaceId>, turn: &mut Turn) {
+    let known = std::mem::take(&mut turn.limits.ended);
+    namespaces.extend(known.keys());
+    namespaces.extend(turn.store.evicted.all().map(|(place, _)| place.namespace));
+    for id in namespaces {
+        if turn.placement.policy(id).is_some_and(|it| !it.evicts()) {
+            let time = known.get(&id).copied().unwrap_or_else(|| turn.stamp());
+            turn.limits.ended.insert(id, time);
+        }
+    }
+}
+
+/// Whether this node owns a tree whose namespace evicts.
+fn may_evict(place: Place, turn: &Turn) -> bool {
+    turn.evicts(place.namespace)
+        && place.partition.get() < turn.placement.partition_count()
+        && turn.placement.owns_place(place)
+}
+
+/// Evicts the keys that this node has chosen, and tells the other owners.
+pub fn evict(page: &EvictedPage, turn: &mut Turn) {
+    let Some(policy) =
+        turn.placement.policy(page.place.namespace).filter(|_| may_evict(page.place, turn))
+    else {
+        return;
+    };
+    let (owners, _) = turn.placement.owners_for(page.place.partition, policy);
+    turn.raise_eviction_time(page.place, EvictionTime::at(page.until));
+    remove_keys(page, true, turn);
+    let own = turn.own();
+    for owner in owners.into_iter().filter(|&owner| owner != own) {
+        turn.send_limits(owner, LimitMessage::Evicted(page.clone()));
+    }
+}
+
+fn remove_keys(page: &EvictedPage, is_chosen_here: bool, turn: &mut Turn) {
+    let Place { partition, namespace } = page.place;
+    let victims = page.keys.iter().map(|key| Victim {
+        target: Target::new(namespace, key, partition),
+        until: page.until,
+        is_chosen_here,
+    });
+    turn.tasks.push_back(Task::Evict(victims.collect()));
+}

@@ -1,0 +1,204 @@
+//! The holder's side of a lease: it asks for promises, renews the lease while reads use it, and applies recalls.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use foldhash::fast::FixedState;
+use moim_core::NodeId;
+use moim_core::object::Header;
+use moim_protocol::api::Now;
+use moim_protocol::lease::{Ask, Grant, LEASE_MS, LeaseMessage};
+use moim_protocol::rule::LeaseRule;
+use moim_protocol::target::Target;
+use moim_state::owners::Owners;
+use moim_state::turn::Turn;
+
+use super::{
+    ByKeyHash, KEY_BYTES_MAX, Leases, UNUSED_MS_MAX, WANTED_MAX, copy_hash, key_hash, promises_max,
+    send,
+};
+
+/// The interval between renewals, in milliseconds.
+const RENEWAL_MS: u64 = 50;
+
+const _: () = assert!(RENEWAL_MS < LEASE_MS, "a holder renews a lease before it ends");
+
+/// A holder renews a lease for this many milliseconds after the last read.
+const ACTIVE_MS: u64 = 1_000;
+
+/// A lease that this node holds or has asked for.
+#[derive(Debug)]
+pub(super) struct Lease {
+    id: u64,
+    /// The version of the cluster record under which the lease began.
+    record: u64,
+    /// The number of the grantor's last message.
+    applied: Option<u64>,
+    /// When the holder asked for the last renewal that it got.
+    renewed: Option<Now>,
+    next_renewal_mono_ms: u64,
+    used_mono_ms: u64,
+    /// The hashes of the grantor's copies.
+    pub(super) promises: ByKeyHash<u64>,
+    /// The persisted keys to ask for at the end of the turn.
+    wanted: BTreeSet<Bytes>,
+    must_acknowledge: bool,
+}
+
+impl Lease {
+    fn new(turn: &mut Turn) -> Self {
+        Self {
+            id: turn.next_op().0,
+            record: turn.placement.version(),
+            applied: None,
+            renewed: None,
+            next_renewal_mono_ms: 0,
+            used_mono_ms: 0,
+            promises: ByKeyHash::with_hasher(FixedState::with_seed(turn.run)),
+            wanted: BTreeSet::new(),
+            must_acknowledge: false,
+        }
+    }
+
+    /// Either clock ends the lease. The wall clock can be set back, and the monotonic one stops in a suspended machine.
+    fn is_valid(&self, now: Now, turn: &Turn) -> bool {
+        let is_over = |now_ms: u64, asked_ms, rule| {
+            now_ms.saturating_sub(asked_ms) >= LEASE_MS && turn.keeps(rule)
+        };
+        self.record == turn.placement.version()
+            && self.renewed.is_some_and(|asked| {
+                !is_over(now.mono_ms, asked.mono_ms, LeaseRule::Expiry)
+                    && !is_over(now.wall_ms, asked.wall_ms, LeaseRule::WallClock)
+            })
+    }
+
+    fn is_active(&self, turn: &Turn) -> bool {
+        turn.now.mono_ms < self.used_mono_ms + ACTIVE_MS
+    }
+}
+
+impl Leases {
+    /// The number of promises that this node holds.
+    pub fn promises(&self) -> usize {
+        self.held.values().map(|lease| lease.promises.len()).sum()
+    }
+
+    /// Whether `needed` of the `owners` have promised this copy, under leases that are valid at `now`.
+    pub fn confirms(
+        &mut self,
+        target: &Target,
+        copy: Option<&Header>,
+        owners: &[NodeId],
+        needed: usize,
+        now: Now,
+        turn: &Turn,
+    ) -> bool {
+        assert!(needed > 0, "a read under leases needs at least one promise");
+        let (key, copy) = (key_hash(target), copy_hash(target, copy));
+        let is_same = |promised: &u64| *promised == copy || !turn.keeps(LeaseRule::SameCopy);
+        let mut count = 0;
+        for owner in owners {
+            if let Some(lease) = self.held.get_mut(owner)
+                && lease.is_valid(now, turn)
+                && lease.promises.get(&key).is_some_and(is_same)
+            {
+                lease.used_mono_ms = now.mono_ms;
+                count += 1;
+                if count == needed || !turn.keeps(LeaseRule::Quorum) {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+
+    /// Asks `needed` of the `owners` to promise a key. Only owners in this data centre are asked, because their writes will
+    /// wait for this node. The ids after this node's come first, so that all nodes grant about equally many promises.
+    pub fn ask_for(
+        &mut self,
+        target: &Target,
+        owners: &[NodeId],
+        needed: usize,
+        now: Now,
+        turn: &mut Turn,
+    ) {
+        let may_grant = |&owner: &NodeId| {
+            turn.peers.get(owner).is_some_and(|peer| peer.info.member.dc == turn.info.member.dc)
+                && turn.is_linked(owner)
+                && !turn.gossip.is_refilling(owner)
+        };
+        let mut grantors: Owners = owners.iter().copied().filter(may_grant).collect();
+        if grantors.len() < needed || target.data_key.len() > KEY_BYTES_MAX {
+            return;
+        }
+        grantors.sort_unstable_by_key(|owner| owner.0.wrapping_sub(turn.own().0));
+        for &grantor in &grantors[..needed] {
+            let lease = self.held.entry(grantor).or_insert_with(|| Lease::new(turn));
+            lease.used_mono_ms = now.mono_ms;
+            if lease.wanted.len() < WANTED_MAX && !lease.promises.contains_key(&key_hash(target)) {
+                lease.wanted.insert(target.data_key.clone());
+            }
+        }
+    }
+
+    pub(super) fn on_grant(&mut self, (grantor, id): (NodeId, u64), grant: Grant, turn: &mut Turn) {
+        let follows = |lease: &&mut Lease| {
+            (lease.id == id || !turn.keeps(LeaseRule::SameLease))
+                && (lease.applied == grant.previous || !turn.keeps(LeaseRule::NoGaps))
+        };
+        let Some(lease) = self.held.get_mut(&grantor).filter(follows) else {
+            return self.release((grantor, id), turn);
+        };
+        lease.applied = Some(grant.number);
+        lease.must_acknowledge |= !grant.recalled.is_empty();
+        for key in &grant.recalled {
+            lease.promises.remove(key);
+        }
+        lease.promises.extend(grant.promised);
+        if let Some(asked) = grant.renewal {
+            debug_assert!(
+                asked.mono_ms <= turn.now.mono_ms || !turn.keeps(LeaseRule::SameLease),
+                "a renewal quotes a past time of the holder"
+            );
+            lease.renewed = Some(if turn.keeps(LeaseRule::FromAsking) { asked } else { turn.now });
+        }
+    }
+
+    /// Stops using a lease, if this node still holds it, and tells the grantor.
+    pub(super) fn release(&mut self, (grantor, id): (NodeId, u64), turn: &mut Turn) {
+        if self.held.get(&grantor).is_some_and(|lease| lease.id == id) {
+            self.held.remove(&grantor);
+        }
+        send((grantor, id), LeaseMessage::Release, turn);
+    }
+
+    /// Returns the time of the next renewal.
+    pub(super) fn send_asks(&mut self, may_lease: bool, turn: &mut Turn) -> Option<u64> {
+        // Starting again drops the promises for the keys that are no longer read.
+        let (now, is_full) = (turn.now, self.promises() > promises_max(turn));
+        self.held.retain(|&grantor, lease| {
+            let is_unused = now.mono_ms >= lease.used_mono_ms + UNUSED_MS_MAX;
+            if !may_lease || is_full || is_unused || lease.record != turn.placement.version() {
+                send((grantor, lease.id), LeaseMessage::Release, turn);
+                return false;
+            }
+            let renews = lease.is_active(turn) && now.mono_ms >= lease.next_renewal_mono_ms;
+            if renews {
+                lease.next_renewal_mono_ms = now.mono_ms + RENEWAL_MS;
+            }
+            if std::mem::take(&mut lease.must_acknowledge) || renews || !lease.wanted.is_empty() {
+                let keys = std::mem::take(&mut lease.wanted).into_iter().collect();
+                let ask = Ask {
+                    record: lease.record,
+                    applied: lease.applied,
+                    renewal: renews.then_some(now),
+                    keys,
+                };
+                send((grantor, lease.id), LeaseMessage::Ask(ask), turn);
+            }
+            true
+        });
+        let active = self.held.values().filter(|lease| lease.is_active(turn));
+        active.map(|lease| lease.next_renewal_mono_ms).min()
+    }
+}

@@ -1,0 +1,216 @@
+//! Read leases, with which an owner answers a quorum read without a message.
+//!
+//! A *holder* asks another owner, the *grantor*, for a *promise*: the hash of the grantor's copy of one key. The promise
+//! stands for the grantor's reply to every later read. Before the grantor lets a change of that key count in any quorum, it
+//! *recalls* the promise, and waits until the holder has acknowledged that. One *lease* covers all promises between the two
+//! nodes, and limits the wait.
+//!
+//! Invariant: a read under leases returns what a quorum read of the holder and its grantors could return at that moment.
+//! Coordinators, repair and ring changes therefore need not know about leases. [`LeaseRule`] lists the rules.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `holder` | asking for promises, renewing leases, and comparing a copy with the promises |
+//! | `grantor` | giving and recalling promises |
+//! | `recalls` | the recalls that are not acknowledged yet, and the replies that wait for them |
+
+mod grantor;
+mod holder;
+mod recalls;
+
+use std::collections::BTreeMap;
+
+use foldhash::fast::FixedState;
+use moim_core::object::Header;
+use moim_core::{NamespaceId, NodeId};
+use moim_protocol::api::BatchId;
+use moim_protocol::lease::{GRANT_MS, LeaseMessage};
+use moim_protocol::membership::ClusterRecord;
+use moim_protocol::message::Message;
+use moim_protocol::rule::LeaseRule;
+use moim_protocol::target::Target;
+use moim_state::turn::{QuorumReply, Timer, Turn};
+
+use self::grantor::Granted;
+use self::holder::Lease;
+use self::recalls::Recalls;
+
+/// Both nodes forget a lease that was not used for this many milliseconds.
+const UNUSED_MS_MAX: u64 = 60_000;
+
+/// A node holds at most one promise for this many bytes of its cache.
+const CACHE_BYTES_PER_PROMISE: u64 = 256;
+
+/// A node never holds more promises than this, so that growing a table takes little time.
+const PROMISES_MAX: u64 = 1_800_000;
+
+/// Longer persisted keys get no promises. In bytes.
+const KEY_BYTES_MAX: usize = 1_024;
+
+/// The key hash of a recall that covers all keys.
+const ALL_KEYS: u64 = 0;
+
+/// The most keys of one lease that wait for a promise.
+const WANTED_MAX: usize = 1_024;
+
+#[expect(
+    clippy::disallowed_types,
+    reason = "the hasher is seeded by an argument and the map is never iterated"
+)]
+type ByKeyHash<T> = std::collections::HashMap<u64, T, FixedState>;
+
+/// The leases that this node holds and has granted.
+#[derive(Debug, Default)]
+pub struct Leases {
+    /// By grantor.
+    held: BTreeMap<NodeId, Lease>,
+    /// By holder and id. A late message can start a second lease, which must not replace the first.
+    granted: BTreeMap<(NodeId, u64), Granted>,
+    recalls: Recalls,
+    /// The cluster records that wait until the granted leases have ended, by version.
+    records: BTreeMap<u64, ClusterRecord>,
+    /// The time of the earliest timer that is set.
+    timer_mono_ms: u64,
+}
+
+impl Leases {
+    /// Whether [`Self::advance`] has nothing to do.
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        self.held.is_empty()
+            && self.granted.is_empty()
+            && self.records.is_empty()
+            && self.recalls.is_idle()
+    }
+
+    /// Whether a record waits for the end of the leases.
+    pub fn defers_records(&self) -> bool {
+        !self.records.is_empty()
+    }
+
+    /// Handles a peer's message. Returns the keys that the replica must load before they can be promised.
+    pub fn on_message(
+        &mut self,
+        lease: (NodeId, u64),
+        message: LeaseMessage,
+        may_lease: bool,
+        turn: &mut Turn,
+    ) -> Vec<Target> {
+        match message {
+            LeaseMessage::Ask(ask) => return self.on_ask(lease, &ask, may_lease, turn),
+            LeaseMessage::Grant(grant) => self.on_grant(lease, grant, turn),
+            LeaseMessage::Revoke => self.release(lease, turn),
+            LeaseMessage::Release => self.on_release(lease),
+        }
+        self.update_store(turn);
+        Vec::new()
+    }
+
+    /// Sends a reply once the recalls that are now open in its partition have ended.
+    pub fn send_reply(&mut self, reply: QuorumReply, turn: &mut Turn) {
+        self.recall_changes(turn);
+        self.recalls.send(reply, turn);
+    }
+
+    /// Whether this node could send its copy of a key to a quorum read at once. `batch` has written the copy.
+    pub fn may_reveal(&mut self, target: &Target, batch: BatchId, turn: &mut Turn) -> bool {
+        self.recall_changes(turn);
+        self.recalls.may_reveal(target, batch, turn)
+    }
+
+    /// Returns a later record if the node may store it now. Otherwise [`Self::take_records`] returns it later.
+    pub fn admit_record(&mut self, record: ClusterRecord, turn: &Turn) -> Option<ClusterRecord> {
+        if self.records.is_empty() && !self.has_holders(turn) {
+            return Some(record);
+        }
+        self.records.insert(record.version, record);
+        None
+    }
+
+    /// Returns the records that have waited, if all granted leases have ended.
+    pub fn take_records(&mut self, turn: &Turn) -> BTreeMap<u64, ClusterRecord> {
+        if self.records.is_empty() || self.has_holders(turn) {
+            return BTreeMap::new();
+        }
+        std::mem::take(&mut self.records)
+    }
+
+    /// Whether a peer may still rely on a lease from this run or an earlier one.
+    fn has_holders(&self, turn: &Turn) -> bool {
+        let has_leases = || turn.placement.namespaces().every().any(|id| turn.has_leases(id));
+        (!self.granted.is_empty() || (has_just_started(turn) && has_leases()))
+            && turn.keeps(LeaseRule::RecordWaits)
+    }
+
+    /// Ends the recalls and leases that have run out, and sends the replies that no longer wait.
+    pub fn expire(&mut self, may_lease: bool, turn: &mut Turn) {
+        self.expire_granted(may_lease, turn);
+        self.recalls.send_due(turn);
+        self.update_store(turn);
+    }
+
+    /// Sends the turn's messages. `is_reserved` says whether a read of a key must wait for a step.
+    pub fn advance(
+        &mut self,
+        may_lease: bool,
+        is_reserved: impl Fn(&Target) -> bool,
+        turn: &mut Turn,
+    ) {
+        debug_assert!(
+            turn.store.leased.is_on || self.granted.values().all(|it| it.promised.is_empty()),
+            "the store reports its changes while any key is promised"
+        );
+        self.recall_changes(turn);
+        let due = [
+            self.send_grants(is_reserved, turn),
+            self.send_asks(may_lease, turn),
+            has_just_started(turn).then(|| turn.now.mono_ms + GRANT_MS - turn.uptime_ms()),
+        ];
+        if let Some(due_ms) = due.into_iter().flatten().min()
+            && (due_ms < self.timer_mono_ms || self.timer_mono_ms <= turn.now.mono_ms)
+        {
+            self.timer_mono_ms = due_ms;
+            turn.timers.set(due_ms, Timer::Leases);
+        }
+        self.update_store(turn);
+    }
+
+    fn update_store(&self, turn: &mut Turn) {
+        let held = self.held.values().map(|lease| table_bytes(&lease.promises));
+        let granted = self.granted.values().map(|lease| table_bytes(&lease.promised));
+        turn.store.leased.bytes = held.chain(granted).sum();
+        turn.store.leased.is_on = !self.granted.is_empty();
+    }
+}
+
+/// Whether a lease from this node's previous run may still be in use.
+fn has_just_started(turn: &Turn) -> bool {
+    turn.uptime_ms() < GRANT_MS && turn.keeps(LeaseRule::Restart)
+}
+
+fn promises_max(turn: &Turn) -> usize {
+    let count = (turn.options.cache_bytes / CACHE_BYTES_PER_PROMISE).min(PROMISES_MAX);
+    usize::try_from(count).unwrap_or(usize::MAX)
+}
+
+fn table_bytes<T>(table: &ByKeyHash<T>) -> u64 {
+    (table.capacity() * 8 / 7 * (size_of::<(u64, T)>() + 1)) as u64
+}
+
+fn key_hash(target: &Target) -> u64 {
+    hash_in(target.namespace, moim_core::fingerprint(target.key()))
+}
+
+fn hash_in(namespace: NamespaceId, fingerprint: u64) -> u64 {
+    fingerprint ^ u64::from(namespace.0)
+}
+
+/// Identifies a copy. It includes a second hash of the key, so that a promise cannot match another missing key.
+fn copy_hash(target: &Target, copy: Option<&Header>) -> u64 {
+    let digest = copy.map_or(0, |copy| moim_core::fingerprint(&copy.digest().to_be_bytes()));
+    digest ^ moim_core::fingerprint(&target.data_key)
+}
+
+fn send((peer, id): (NodeId, u64), message: LeaseMessage, turn: &mut Turn) {
+    turn.send_plain(peer, Message::Lease(id, Box::new(message)));
+}

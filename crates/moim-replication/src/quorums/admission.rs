@@ -1,0 +1,322 @@
+//! Admits a client request: checks it against the limits, resolves its read and write levels, and
+//! looks up the owners of its key. When the ring changes, this module also gives running requests
+//! their new owners.
+
+use moim_core::object::Context;
+use moim_core::quorum::Level;
+use moim_core::ring::Partition;
+use moim_protocol::api::{Action, Failure, Intent, NotReady, Queue, Request};
+use moim_protocol::consistent::{Operation as ConsistentOperation, Watch};
+use moim_protocol::mutations::Mutation;
+use moim_protocol::namespace::{Namespace, PAIR_BYTES_MAX};
+use moim_protocol::program::Program;
+use moim_protocol::target::Target;
+use moim_protocol::update::Update;
+use moim_state::admitted::AdmittedRequest;
+use moim_state::owners::{OwnerSets, Owners, Voters, majority};
+use moim_state::turn::Turn;
+use smallvec::SmallVec;
+
+use super::{Operation, Quorums};
+
+impl Quorums {
+    /// Admits a request. `allowed_bytes` is the size limit of the node that the client asked, or 0 for this node's limit.
+    /// `elsewhere` is the number of requests that the higher parts hold.
+    pub fn admit(
+        &mut self,
+        request: &Request,
+        allowed_bytes: u64,
+        elsewhere: usize,
+        turn: &mut Turn,
+    ) -> Result<AdmittedRequest, Failure> {
+        if self.load() - self.operations.grouped() + elsewhere >= turn.options.operations_max {
+            let limit = turn.options.operations_max as u64;
+            return Err(Failure::Overloaded { queue: Queue::Operations, limit });
+        }
+        let (namespace, key) = (request.namespace, &request.key);
+        let target = match request.action {
+            Action::Keys { partition, .. } | Action::Count { from: partition } => {
+                Some(Target::new(namespace, key, partition))
+            }
+            Action::Objects { query, .. } => {
+                Some(Target::new(namespace, key, query.partitions().0))
+            }
+            _ => turn.target(namespace, key),
+        };
+        let policy = turn.placement.policy(request.namespace).ok_or(Failure::NoSuchNamespace)?;
+        // The limit of the node that the client asked applies, so the result does not depend on the coordinator.
+        let pair_bytes_max = match allowed_bytes {
+            // Only a restore gets here. Its values were accepted when they were written, perhaps under a higher limit.
+            0 if turn.awaits_restore(request) => PAIR_BYTES_MAX,
+            0 => policy.pair_bytes_max(),
+            forwarded => forwarded.min(PAIR_BYTES_MAX),
+        };
+        check_size(pair_bytes_max, request)?;
+        let (started_mono_ms, deadline_mono_ms) = time_span(request, turn)?;
+        if !request.action.is_read() {
+            if turn.placement.is_switching(namespace) {
+                return Err(Failure::NotReady(NotReady::Switching));
+            }
+            // The owners of a group do not wait for this node's disk.
+            if !policy.is_consistent() {
+                turn.admit_write(deadline_mono_ms)?;
+            }
+        }
+        let unfounded = Failure::NotReady(NotReady::Stopping);
+        let target = target.ok_or(unfounded)?;
+        let (owners, sets) = Self::owners(target.partition, policy, turn);
+        let level = |asked: Option<Level>, usual| {
+            asked.filter(|_| !policy.is_consistent()).unwrap_or(usual)
+        };
+        let (r, w) = (level(request.r, policy.r), level(request.w, policy.w));
+        check_levels(&request.action, r, w, sets)?;
+        let centres = turn.placement.centres(&owners, policy);
+        Ok(AdmittedRequest {
+            record: turn.placement.version(),
+            centres,
+            usual: (policy.r, policy.w),
+            pair_bytes_max,
+            target,
+            owners,
+            sets,
+            conflict: policy.conflict,
+            sloppy: policy.sloppy,
+            r,
+            w,
+            deadline_mono_ms,
+            started_mono_ms,
+            begun: turn.clock.last(),
+            is_use: !matches!(request.action, Action::Peek),
+            wants_elements: matches!(request.action, Action::Fetch),
+            atomic: None,
+            frees_room: false,
+            counts_misses: true,
+            is_fenced: false,
+            rereads: 0,
+            lock: moim_state::admitted::LockState::Unseen,
+        })
+    }
+
+    /// How many replicas must hold a joined version before a read may return it, for each group of
+    /// owners that the read has to hear from.
+    ///
+    /// The number must overlap with every later read at the namespace's default level. It must also
+    /// be a majority, so that a coordinator that restamps the version meets a replica that has it.
+    /// A read at a lower level needs no more, or it would fail whenever one owner is down.
+    /// One replica suffices if the namespace's levels do not promise strong reads.
+    pub(super) fn write_back(
+        admitted: &AdmittedRequest,
+        turn: &Turn,
+    ) -> SmallVec<[(Voters, u8); 1]> {
+        let groups = admitted.sets.voters_for(admitted.r, &admitted.centres);
+        if !admitted.is_strong(groups[0].count()) {
+            return SmallVec::from_iter([(admitted.sets.voters(), 1)]);
+        }
+        let lasting = |copies| Self::lasting(admitted.usual.0.resolve(copies), copies, turn);
+        if admitted.sets.is_moving() && turn.is_any_full() {
+            // One threshold for both sets can ask for a copy more than is needed, and a new owner
+            // may have no room for that.
+            let sets = groups.iter().flat_map(|readers| [readers.in_force, readers.next]);
+            let sets = sets.filter(|&set| set != 0).map(|in_force| Voters { in_force, next: 0 });
+            return sets.map(|set| (set, lasting(set.count()))).collect();
+        }
+        groups.into_iter().map(|readers| (readers, readers.threshold(lasting))).collect()
+    }
+
+    /// The number of current owners that must hold a version before a read may have returned it.
+    /// From then on, later reads must find the version too.
+    ///
+    /// If the namespace's levels do not promise strong reads, this is all owners, because a write
+    /// at level ALL must not lose against an older write there.
+    pub(super) fn shown(admitted: &AdmittedRequest, turn: &Turn) -> u8 {
+        let in_force = admitted.sets.in_force;
+        let shown = if admitted.is_strong(in_force) {
+            Self::lasting(Self::least_read(admitted), in_force, turn).max(majority(in_force))
+        } else {
+            in_force
+        };
+        debug_assert!((1..=in_force).contains(&shown), "the threshold is out of range");
+        shown
+    }
+
+    /// The smallest number of replicas that a read of this key may ask.
+    pub(super) fn least_read(admitted: &AdmittedRequest) -> u8 {
+        let copies = admitted.sets.in_force;
+        admitted.usual.0.resolve(copies).min(admitted.r.resolve(copies))
+    }
+
+    /// How many of `copies` replicas must hold a version so that every later read of `r` replicas finds it.
+    fn lasting(r: u8, copies: u8, turn: &Turn) -> u8 {
+        let readers = copies.saturating_sub(r) + 1;
+        if turn.has_bug(Mutation::WriteBackFew) { readers } else { readers.max(majority(copies)) }
+    }
+
+    /// Reacts to a ring change since record version `before`. Operations on partitions whose owners
+    /// changed start again, and their earlier votes are discarded.
+    pub fn ring_changed(&mut self, before: u64, turn: &mut Turn) {
+        let has_moved =
+            |target: &Target, turn: &Turn| !turn.placement.is_known_at(before, target.partition);
+        for id in self.operations.ids() {
+            let target = self.operations.get(id).and_then(Operation::target);
+            if target.is_none_or(|target| !has_moved(target, turn)) {
+                continue;
+            }
+            match self.operations.remove(id) {
+                Some(Operation::Write(write)) => self.write_anew(write, turn),
+                Some(Operation::Read(read)) => self.restart_read(id, read, turn),
+                _ => unreachable!("only writes and reads have a target"),
+            }
+        }
+    }
+
+    fn owners(partition: Partition, policy: &Namespace, turn: &Turn) -> (Owners, OwnerSets) {
+        let (mut owners, sets) = turn.placement.owners_for(partition, policy);
+        if !turn.has_bug(Mutation::NextOwnersIgnored) {
+            return (owners, sets);
+        }
+        owners.truncate(usize::from(sets.in_force));
+        (owners, OwnerSets { next: 0, ..sets })
+    }
+
+    /// Updates the owners of a request if the ring has changed while the request was waiting.
+    pub fn follow_ring(admitted: &mut AdmittedRequest, turn: &Turn) {
+        if admitted.record != turn.placement.version() {
+            Self::place_anew(admitted, turn);
+        }
+    }
+
+    /// Looks up the owners of an admitted request again.
+    pub fn place_anew(admitted: &mut AdmittedRequest, turn: &Turn) {
+        let Some(policy) = turn.placement.policy(admitted.target.namespace) else { return };
+        let (owners, sets) = Self::owners(admitted.target.partition, policy, turn);
+        admitted.centres = turn.placement.centres(&owners, policy);
+        admitted.usual = (if admitted.is_fenced { admitted.usual.0 } else { policy.r }, policy.w);
+        debug_assert!(
+            admitted.record <= turn.placement.version(),
+            "the record version moved backwards"
+        );
+        admitted.record = turn.placement.version();
+        (admitted.owners, admitted.sets) = (owners, sets);
+    }
+}
+
+/// The version vector in the context of a `siblings` write. An `lww` context is rejected.
+pub(crate) fn seen_by(
+    context: Option<Context>,
+) -> Result<moim_core::clock::VersionVector, Failure> {
+    match context {
+        None => Ok(moim_core::clock::VersionVector::new()),
+        Some(Context::Siblings(vector)) => Ok(vector),
+        Some(Context::Lww(_)) => Err(Failure::BadContext),
+    }
+}
+
+/// Counts a client's request, and rejects it if it adds data to a full namespace. Programs are checked when they run.
+///
+/// Replicas do not check the limit. A write that only some of them reject would fail and still leave a version behind.
+#[inline]
+pub fn check_limit(request: &Request, turn: &mut Turn) -> Result<(), Failure> {
+    turn.limits.meter(request.namespace).traffic.requests +=
+        request.action.programs().len().max(1) as u64;
+    let adds_data = match &request.action {
+        Action::Put { .. } => true,
+        Action::Update(update) => matches!(
+            update,
+            Update::Set { .. }
+                | Update::Append(_)
+                | Update::SetRange { .. }
+                | Update::Add(_)
+                | Update::AddFloat(_)
+        ),
+        Action::Consistent(it) => {
+            matches!(**it, ConsistentOperation::WriteIf { value: Some(_), .. })
+        }
+        _ => false,
+    };
+    let fullness = if adds_data { turn.fullness(request.namespace) } else { None };
+    fullness.map_or(Ok(()), |it| Err(Failure::NamespaceFull(it)))
+}
+
+fn check_pair(limit_bytes: u64, key: &[u8], value_bytes: u64) -> Result<(), Failure> {
+    let pair_bytes = key.len() as u64 + value_bytes;
+    if pair_bytes > limit_bytes {
+        Err(Failure::TooLarge { pair_bytes, limit_bytes })
+    } else {
+        Ok(())
+    }
+}
+
+/// Rejects a level that needs more replicas than exist, before anything is written.
+fn check_levels(action: &Action, r: Level, w: Level, sets: OwnerSets) -> Result<(), Failure> {
+    let copies = sets.in_force;
+    let asked = match action {
+        Action::Get | Action::Peek | Action::Fetch => [Some((Intent::Read, r)), None],
+        Action::Put { .. } | Action::Delete { .. } => [None, Some((Intent::Write, w))],
+        Action::Update(_) | Action::Run(_) | Action::Pipeline(_) => {
+            [Some((Intent::Read, r)), Some((Intent::Write, w)).filter(|_| !action.is_read())]
+        }
+        Action::Idle
+        | Action::Inspect
+        | Action::Keys { .. }
+        | Action::Count { .. }
+        | Action::Objects { .. }
+        | Action::Consistent(_)
+        | Action::Heat => [None, None],
+    };
+    for (intent, level) in asked.into_iter().flatten() {
+        let needed = level.resolve(copies);
+        if needed > copies {
+            return Err(Failure::Unavailable {
+                intent,
+                level,
+                needed,
+                got: 0,
+                missing: Vec::new(),
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Returns when a request arrived and when it times out. Fails if it has spent its time waiting for the turn.
+fn time_span(request: &Request, turn: &Turn) -> Result<(u64, u64), Failure> {
+    let started_mono_ms = turn.now.mono_ms.saturating_sub(u64::from(turn.queued_ms));
+    let timeout_ms = request.timeout_ms.unwrap_or_else(|| {
+        let extra = request.action.programs().iter().map(Program::extra_time_ms);
+        extra.fold(turn.options.request_timeout_ms, u32::saturating_add)
+    });
+    let timeout_ms = timeout_ms.min(turn.options.request_timeout_max_ms);
+    let wait_ms = request.action.watch().map_or(0, Watch::bounded_wait_ms);
+    let deadline_mono_ms = started_mono_ms + u64::from(timeout_ms) + u64::from(wait_ms);
+    if timeout_ms > 0 && deadline_mono_ms <= turn.now.mono_ms {
+        let limit = u64::from(timeout_ms);
+        return Err(Failure::Overloaded { queue: Queue::TurnDelay, limit });
+    }
+    Ok((started_mono_ms, deadline_mono_ms))
+}
+
+fn check_size(limit_bytes: u64, request: &Request) -> Result<(), Failure> {
+    let value_bytes = match &request.action {
+        Action::Put { value, .. } => value.value().len() as u64,
+        Action::Update(update) => update.bytes_at_least(),
+        Action::Consistent(operation) => match &**operation {
+            ConsistentOperation::WriteIf { value: Some((value, _)), .. } => {
+                value.value().len() as u64
+            }
+            _ => 0,
+        },
+        Action::Get
+        | Action::Peek
+        | Action::Fetch
+        | Action::Idle
+        | Action::Delete { .. }
+        | Action::Run(_)
+        | Action::Pipeline(_)
+        | Action::Inspect
+        | Action::Keys { .. }
+        | Action::Count { .. }
+        | Action::Objects { .. }
+        | Action::Heat => 0,
+    };
+    check_pair(limit_bytes, &request.key, value_bytes)
+}

@@ -1,0 +1,323 @@
+//! The short path of a quorum read that needs this node's cached copy and the digest of one peer.
+//!
+//! The node takes its own copy without a message. All such reads of a turn that ask the same peer form a *batch*, which has
+//! one message, one reply and one timer.
+//!
+//! A batch ends only the reads whose digests agree. In every other case a read becomes an ordinary operation (`read`) that
+//! has its own copy and has asked the peer. So repair, hedging, fallbacks and deadlines need no code here.
+
+use moim_core::NodeId;
+use moim_core::clock::Hlc;
+use moim_core::quorum::Level;
+use moim_protocol::digests::{DigestReply, DigestRequest, READS_MAX};
+use moim_protocol::message::{Message, OpId, ReadPart, ReadResult};
+use moim_protocol::stored::StoredObject;
+use moim_state::admitted::{AdmittedRequest, LockState};
+use moim_state::turn::{Timer, Turn};
+
+use super::holders::{DigestedObject, HolderReply, ReadOp};
+use super::{Job, Operation, Origin, Quorums};
+
+/// A longer persisted key is read on its own. In bytes.
+const KEY_BYTES_MAX: usize = 1_024;
+
+/// A new batch has room for at most this many reads.
+const FIRST_READS_MAX: usize = 32;
+
+/// The reads that wait for their batch, and the batches that wait for their peers.
+#[derive(Debug, Default)]
+pub(super) struct BatchedReads {
+    /// Whether this turn will still send batches.
+    is_open: bool,
+    queued: Vec<Job>,
+    /// Oldest first.
+    batches: Vec<Batch>,
+    /// The number of reads in those batches.
+    sent: usize,
+}
+
+#[derive(Debug)]
+struct Batch {
+    /// This id is below those of the reads.
+    id: OpId,
+    peer: NodeId,
+    asked_mono_ms: u64,
+    reads: Vec<BatchedRead>,
+}
+
+#[derive(Debug)]
+struct BatchedRead {
+    op: OpId,
+    job: Job,
+    own: CachedCopy,
+}
+
+/// The reply of this node's replica to a read.
+#[derive(Debug)]
+pub struct CachedCopy {
+    pub stored: Option<StoredObject>,
+    pub complete: Hlc,
+}
+
+impl BatchedReads {
+    /// The number of reads in progress.
+    pub(super) fn len(&self) -> usize {
+        self.queued.len() + self.sent
+    }
+
+    /// When the oldest read began.
+    pub(super) fn oldest(&self) -> Option<Hlc> {
+        let sent = self.batches.iter().flat_map(|batch| &batch.reads).map(|read| &read.job);
+        self.queued.iter().chain(sent).map(|job| job.admitted.begun).min()
+    }
+
+    fn take(&mut self, is_it: impl Fn(&Batch) -> bool) -> Option<Batch> {
+        let batch = self.batches.remove(self.batches.iter().position(is_it)?);
+        self.sent -= batch.reads.len();
+        Some(batch)
+    }
+
+    /// Whether the read with this id may still be in a batch.
+    fn may_have(&self, op: OpId) -> bool {
+        self.batches.first().is_some_and(|oldest| op.0.wrapping_sub(oldest.id.0).cast_signed() > 0)
+    }
+}
+
+impl Job {
+    /// Whether this node and any one peer can answer the read, and its deadline is later than the timer of a batch.
+    fn fits_batch(&self, turn: &Turn) -> bool {
+        let admitted = &self.admitted;
+        admitted.needs_r() == 2
+            && admitted.r != Level::EachQuorum
+            && !admitted.sets.is_moving()
+            && admitted.lock == LockState::Unseen
+            && admitted.target.data_key.len() <= KEY_BYTES_MAX
+            && admitted.deadline_mono_ms > turn.now.mono_ms + u64::from(turn.options.read_retry_ms)
+            && admitted.owners.contains(&turn.own())
+            && !matches!(self.origin, Origin::Readers(_))
+            && self.origin.grantor().is_none()
+            && !turn.has_leases(admitted.target.namespace)
+    }
+
+    fn may_share(&self) -> bool {
+        self.origin.is_asked() && self.admitted.is_use && !self.admitted.wants_elements
+    }
+}
+
+/// Whether two reads choose among the same owners.
+fn have_same_owners(one: &AdmittedRequest, other: &AdmittedRequest) -> bool {
+    (one.target.namespace, one.r) == (other.target.namespace, other.r)
+        && one.owners.iter().all(|owner| other.owners.contains(owner))
+}
+
+impl Quorums {
+    /// Starts a read at the request's level, now or with the turn's batches.
+    pub fn begin_read(&mut self, job: Job, turn: &mut Turn) {
+        if self.batched.is_open && job.fits_batch(turn) {
+            self.batched.queued.push(job);
+        } else {
+            self.begin_read_at(job, None, turn);
+        }
+    }
+
+    /// Lets reads wait for [`Self::send_read_batches`].
+    pub(super) fn open_read_batches(&mut self) {
+        self.batched.is_open = true;
+    }
+
+    /// Starts the queued reads, and returns whether there were any. If so, the node must call this again in the same turn.
+    /// `own_copy` returns the reply of this node's replica, unless that has to wait.
+    pub fn send_read_batches(
+        &mut self,
+        own_copy: impl Fn(&AdmittedRequest, &mut Turn) -> Option<CachedCopy>,
+        turn: &mut Turn,
+    ) -> bool {
+        self.batched.is_open = false;
+        if self.batched.queued.is_empty() {
+            return false;
+        }
+        let (mut queued, first) =
+            (std::mem::take(&mut self.batched.queued), self.batched.batches.len());
+        let room = queued.len().min(FIRST_READS_MAX);
+        for job in queued.drain(..) {
+            if self.may_batch(&job, turn)
+                && let Some(peer) = self.choose_peer(&job.admitted, first, turn)
+                && let Some(own) = own_copy(&job.admitted, turn)
+            {
+                let at = self.batch_for(peer, first, room, turn);
+                let op = turn.next_op();
+                if job.may_share() {
+                    self.sharing.note(&job.admitted.target, op);
+                }
+                self.hedging.earn();
+                self.batched.sent += 1;
+                self.batched.batches[at].reads.push(BatchedRead { op, job, own });
+            } else if job.may_share() {
+                self.read_or_share(job, turn);
+            } else {
+                self.begin_read_at(job, None, turn);
+            }
+        }
+        self.send_batches_from(first, turn);
+        queued.shrink_to(READS_MAX);
+        (self.batched.queued, self.batched.is_open) = (queued, true);
+        true
+    }
+
+    /// A read needs an operation if other reads of its key can share that, or if it is sampled for staleness.
+    fn may_batch(&mut self, job: &Job, turn: &Turn) -> bool {
+        let latest =
+            job.may_share().then(|| self.sharing.latest_op(&job.admitted.target)).flatten();
+        let is_hot =
+            latest.is_some_and(|op| self.batched.may_have(op) || self.operations.get(op).is_some());
+        job.admitted.record == turn.placement.version()
+            && !is_hot
+            && !(job.origin.is_asked() && self.needs_sample(turn.now.mono_ms, turn))
+    }
+
+    /// Returns the peer that a read would ask beside this node. The batches from `first` on are not sent yet.
+    fn choose_peer(&self, admitted: &AdmittedRequest, first: usize, turn: &Turn) -> Option<NodeId> {
+        if let Some(last) = self.batched.batches[first..].last()
+            && have_same_owners(&last.reads[0].job.admitted, admitted)
+        {
+            return Some(last.peer);
+        }
+        match self.read_order(admitted.read_owners(), false, turn)[..] {
+            [(_, own), (_, peer), ..] if own == turn.own() && turn.can_ask(peer) => Some(peer),
+            _ => None,
+        }
+    }
+
+    /// Returns the position of an unsent batch for this peer that is not full.
+    fn batch_for(&mut self, peer: NodeId, first: usize, room: usize, turn: &mut Turn) -> usize {
+        let batches = &mut self.batched.batches;
+        let is_open = |batch: &Batch| batch.peer == peer && batch.reads.len() < READS_MAX;
+        if let Some(at) = batches[first..].iter().position(is_open) {
+            return first + at;
+        }
+        turn.addressed.note(peer);
+        let (id, asked_mono_ms) = (turn.next_op(), turn.now.mono_ms);
+        batches.push(Batch { id, peer, asked_mono_ms, reads: Vec::with_capacity(room) });
+        batches.len() - 1
+    }
+
+    fn send_batches_from(&mut self, first: usize, turn: &mut Turn) {
+        let now_ms = turn.now.mono_ms;
+        self.hedging.review(now_ms, |peer| turn.is_near(peer));
+        for &Batch { id, peer, ref reads, .. } in &self.batched.batches[first..] {
+            let request = |read: &BatchedRead| DigestRequest {
+                op: read.op,
+                data_key: read.job.admitted.target.data_key.clone(),
+                is_use: read.job.admitted.is_use,
+                budget_ms: turn.budget_ms(read.job.admitted.deadline_mono_ms),
+            };
+            let requests = reads.iter().map(request).collect();
+            turn.send_plain(peer, Message::ReadDigests(id, requests));
+            self.hedging.observe(turn.own(), now_ms, 0);
+            let delay_ms =
+                self.hedging.delay_ms(peer, || turn.is_near(peer), now_ms, &turn.options);
+            turn.timers.set(now_ms + u64::from(delay_ms), Timer::ReadBatch(id));
+        }
+    }
+
+    /// Handles a peer's reply to a batch. The peer answers the reads that it has left out in later messages.
+    pub fn on_digests(
+        &mut self,
+        from: NodeId,
+        id: OpId,
+        replies: Vec<DigestReply>,
+        turn: &mut Turn,
+    ) {
+        let Some(batch) = self.batched.take(|batch| (batch.id, batch.peer) == (id, from)) else {
+            return replies.into_iter().for_each(|reply| self.on_digest(from, reply, turn));
+        };
+        if !replies.is_empty() {
+            self.hedging.observe(from, turn.now.mono_ms, turn.now.mono_ms - batch.asked_mono_ms);
+        }
+        let mut replies = replies.into_iter().peekable();
+        for read in batch.reads {
+            match replies.next_if(|reply| reply.op == read.op) {
+                Some(reply)
+                    if reply.digest == read.own.stored.as_ref().map(|it| it.header.digest()) =>
+                {
+                    self.end_batched_read(read, reply.complete, turn);
+                }
+                reply => {
+                    let op = self.make_operation(read, from, batch.asked_mono_ms, turn);
+                    self.look_later(op, turn);
+                    if let Some(reply) = reply {
+                        self.on_digest(from, reply, turn);
+                    }
+                }
+            }
+        }
+    }
+
+    fn on_digest(&mut self, from: NodeId, reply: DigestReply, turn: &mut Turn) {
+        self.on_read_reply(
+            from,
+            reply.op,
+            ReadResult::Digest(reply.digest),
+            false,
+            reply.complete,
+            turn,
+        );
+    }
+
+    fn end_batched_read(&mut self, read: BatchedRead, complete: Hlc, turn: &mut Turn) {
+        let BatchedRead { mut job, own, .. } = read;
+        job.note_read(plausible(own.complete, turn).max(plausible(complete, turn)));
+        Self::observe_latency(&job.origin, job.admitted.started_mono_ms, turn);
+        self.note_use(&job, own.stored.as_ref(), turn);
+        self.finish_read(job.origin, own.stored.as_ref(), false, turn);
+    }
+
+    /// Lets the reads of a batch ask other replicas, if its peer has not answered yet.
+    pub fn on_late_read_batch(&mut self, id: OpId, turn: &mut Turn) {
+        let Some(batch) = self.batched.take(|batch| batch.id == id) else { return };
+        for read in batch.reads {
+            let op = self.make_operation(read, batch.peer, batch.asked_mono_ms, turn);
+            self.on_read_retry(op, turn);
+        }
+    }
+
+    /// Turns all reads into operations, before an event that the operations must handle.
+    pub fn dissolve_read_batches(&mut self, turn: &mut Turn) {
+        self.batched.is_open = false;
+        while let Some(batch) = self.batched.take(|_| true) {
+            for read in batch.reads {
+                let op = self.make_operation(read, batch.peer, batch.asked_mono_ms, turn);
+                self.look_later(op, turn);
+            }
+        }
+        for job in std::mem::take(&mut self.batched.queued) {
+            self.begin_read_at(job, None, turn);
+        }
+    }
+
+    /// Registers a read as an operation that waits for the peer's digest. The caller must set its timer.
+    fn make_operation(
+        &mut self,
+        read: BatchedRead,
+        peer: NodeId,
+        asked_mono_ms: u64,
+        turn: &mut Turn,
+    ) -> OpId {
+        let BatchedRead { op, job, own } = read;
+        if Self::may_seek_fallbacks(&job.admitted, turn) {
+            Self::watch_owners(op, job.admitted.target.namespace, turn);
+        }
+        let owners = self.read_order(job.admitted.read_owners(), true, turn);
+        let mut read = Box::new(ReadOp::new(job, owners.into_iter().map(|(_, it)| it), None, None));
+        let object = own.stored.map(|stored| Box::new(DigestedObject::new(stored)));
+        read.set(turn.own(), HolderReply::Object(object));
+        read.note_complete(turn.own(), plausible(own.complete, turn));
+        read.set(peer, HolderReply::Asked(ReadPart::Digest, asked_mono_ms));
+        self.operations.insert(op, Operation::Read(read));
+        op
+    }
+}
+
+fn plausible(time: Hlc, turn: &Turn) -> Hlc {
+    if turn.is_plausible(time) { time } else { Hlc::ZERO }
+}

@@ -1,0 +1,188 @@
+//! Counts the values in each partition without reading any key. The owners report the sums that
+//! they already keep for anti-entropy.
+//!
+//! Each page asks all owners and waits for R owners of every partition, as a key listing does, so
+//! it sees every acknowledged write. A partition that is empty on all of them has no live key. If
+//! the owners that answered hold the same data, the count is exact. Otherwise it is the highest of
+//! their counts and is marked as approximate.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use moim_core::merkle::{Cell, Slice};
+use moim_core::ring::Partition;
+use moim_core::{MachineId, NodeId};
+use moim_protocol::api::{CountsPage, Intent, Outcome, PartitionValues, ReplicaError};
+use moim_protocol::message::{Message, OpId, OverviewMessage, ValueSums};
+use moim_state::admitted::unavailable;
+use moim_state::turn::Turn;
+
+use super::{Job, Operation, Quorums};
+
+/// A count in progress.
+#[derive(Debug)]
+pub(crate) struct CountingOp {
+    job: Job,
+    answers: Vec<(NodeId, Option<Result<ValueSums, ReplicaError>>)>,
+    /// The machine of each member in `answers`. A machine has at most one copy of a partition.
+    machines: Vec<MachineId>,
+}
+
+impl CountingOp {
+    pub(crate) fn waits_for(&self, node: NodeId) -> bool {
+        self.answers.iter().any(|(member, answer)| *member == node && answer.is_none())
+    }
+
+    /// Whether the record has changed since the members were asked. A new owner may have answered before it had its keys.
+    fn is_outdated(&self, turn: &Turn) -> bool {
+        self.job.admitted.record != turn.placement.version()
+    }
+
+    /// Whether further answers are unnecessary: either R owners of every partition have certainly
+    /// answered, or all members have.
+    fn is_complete(&self) -> bool {
+        let open = self.answers.iter().filter(|(_, answer)| answer.is_none()).count();
+        let members = self.answers.iter().zip(&self.machines);
+        let silent = members.filter(|((_, answer), _)| !matches!(answer, Some(Ok(_))));
+        let silent = silent.map(|(_, machine)| machine).collect::<BTreeSet<_>>().len();
+        let (copies, needed) = self.job.admitted.readers_in_force();
+        let spare = copies.saturating_sub(needed);
+        open == 0 || silent <= usize::from(spare)
+    }
+
+    fn good(&self) -> BTreeMap<NodeId, &ValueSums> {
+        let good = self.answers.iter().filter_map(|(member, answer)| match answer {
+            Some(Ok(sums)) => Some((*member, sums)),
+            _ => None,
+        });
+        good.collect()
+    }
+}
+
+impl Quorums {
+    pub fn begin_counting(&mut self, job: Job, from: Partition, turn: &mut Turn) {
+        let ring = turn.placement.ring_for(job.admitted.r, &job.admitted.centres);
+        let Some(ring) = ring else { return };
+        let members: Vec<NodeId> = ring.members().iter().map(|member| member.node).collect();
+        let machines = ring.members().iter().map(|member| member.machine).collect();
+        let (deadline, namespace) = (job.admitted.deadline_mono_ms, job.admitted.target.namespace);
+        let answers = members.iter().map(|&member| (member, None)).collect();
+        let id = self.register(
+            deadline,
+            Operation::Counting(Box::new(CountingOp { job, answers, machines })),
+            turn,
+        );
+        let budget_ms = turn.budget_ms(deadline);
+        for member in members {
+            if turn.can_ask(member) {
+                let message = OverviewMessage::Count { op: id, namespace, from, budget_ms };
+                turn.send_plain(member, Message::Overview(message));
+            } else {
+                self.on_count_reply(member, id, Err(turn.why_not(member)), turn);
+            }
+        }
+    }
+
+    pub fn on_count_reply(
+        &mut self,
+        from: NodeId,
+        id: OpId,
+        result: Result<ValueSums, ReplicaError>,
+        turn: &mut Turn,
+    ) {
+        let Some(Operation::Counting(op)) = self.operations.get_mut(id) else { return };
+        let open =
+            |(member, answer): &&mut (NodeId, Option<_>)| *member == from && answer.is_none();
+        if let Some(slot) = op.answers.iter_mut().find(open) {
+            slot.1 = Some(result);
+        }
+        if op.is_complete()
+            && let Some(Operation::Counting(op)) = self.operations.remove(id)
+        {
+            if op.is_outdated(turn) {
+                let mut job = op.job;
+                Self::place_anew(&mut job.admitted, turn);
+                let first = job.admitted.target.partition;
+                return self.begin_counting(job, first, turn);
+            }
+            self.answer_counting(*op, turn);
+        }
+    }
+
+    pub(crate) fn counting_deadline(&mut self, mut op: CountingOp, turn: &mut Turn) {
+        let waited_ms = op.job.admitted.waited_ms(turn.now.mono_ms);
+        for (_, answer) in &mut op.answers {
+            answer.get_or_insert(Err(ReplicaError::NoAnswer(waited_ms)));
+        }
+        self.answer_counting(op, turn);
+    }
+
+    fn answer_counting(&mut self, op: CountingOp, turn: &mut Turn) {
+        debug_assert!(op.is_complete(), "the count is still waiting for owners");
+        let outcome = match Self::join_sums(&op, turn) {
+            Ok(page) => Outcome::Counts(page),
+            Err(got) => {
+                let admitted = &op.job.admitted;
+                let missing = op.answers.iter().filter_map(|(member, answer)| match answer {
+                    Some(Err(why)) => Some((*member, why.clone())),
+                    _ => None,
+                });
+                unavailable(Intent::Read, admitted.r, (admitted.needs_r(), got), missing)
+            }
+        };
+        self.finish(op.job.origin, outcome, turn);
+    }
+
+    /// Joins the members' sums for the partitions that all their pages cover. Each member counts
+    /// only for the partitions that it owns. If fewer than R owners of a partition answered, the
+    /// error is their number.
+    fn join_sums(op: &CountingOp, turn: &Turn) -> Result<CountsPage, u8> {
+        if op.is_outdated(turn) {
+            return Err(0);
+        }
+        let admitted = &op.job.admitted;
+        let policy = turn.placement.policy(admitted.target.namespace);
+        let Some((ring, policy)) = turn.placement.ring().zip(policy) else { return Err(0) };
+        let (copies, needed) = admitted.readers_in_force();
+        let good = op.good();
+        let next = good.values().filter_map(|sums| sums.next).min();
+        let is_in_page = |partition: &Partition| next.is_none_or(|next| *partition < next);
+        let mut partitions = Vec::new();
+        // If few members are missing, every partition has R answers, and the empty ones need no visit.
+        let has_quorums =
+            op.answers.len() - good.len() + usize::from(needed) <= usize::from(copies);
+        let mut visited: Vec<Partition> = if has_quorums {
+            let listed = good.values().flat_map(|page| &page.sums);
+            listed.filter_map(|sum| ring.partitions().partition(sum.0.get())).collect()
+        } else {
+            ring.partitions().all().collect()
+        };
+        visited.sort();
+        visited.dedup();
+        for partition in visited.into_iter().filter(is_in_page) {
+            let owners = ring.holders_of(partition, &policy.n);
+            let held: Vec<_> =
+                owners.filter_map(|owner| Some(good.get(&owner)?.of(partition))).collect();
+            let got = u8::try_from(held.len()).expect("owners are at most COPIES_MAX");
+            if got < needed {
+                return Err(got);
+            }
+            partitions.extend(join_partition(partition, &held));
+        }
+        Ok(CountsPage { partitions, next })
+    }
+}
+
+/// Joins the owners' sums for one partition. Returns `None` if the partition is empty.
+fn join_partition(
+    partition: Partition,
+    held: &[&[(Partition, Slice, Cell)]],
+) -> Option<PartitionValues> {
+    let mut slices: BTreeMap<Slice, u64> = BTreeMap::new();
+    for (_, slice, sum) in held.iter().copied().flatten() {
+        let count = slices.entry(*slice).or_default();
+        *count = (*count).max(sum.count);
+    }
+    let agreed = held.windows(2).all(|pair| pair[0] == pair[1]);
+    let slices: Vec<_> = slices.into_iter().collect();
+    (!slices.is_empty()).then_some(PartitionValues { partition, agreed, slices })
+}

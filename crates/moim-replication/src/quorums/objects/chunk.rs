@@ -1,0 +1,300 @@
+//! The rounds of a chunk, and joining the copies of each key.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use moim_core::NodeId;
+use moim_core::clock::Hlc;
+use moim_core::object::{Collection, JoinError, JoinResult, Object};
+use moim_protocol::api::{Found, Outcome, ReplicaError};
+use moim_protocol::keyspace;
+use moim_protocol::mutations::Mutation;
+use moim_protocol::objects::{Chunk, Listed, Listing, Objects, Part, Span, found};
+use moim_protocol::target::Target;
+use moim_state::admitted::AdmittedRequest;
+use moim_state::turn::Turn;
+
+use super::{NextAction, Silence, members};
+
+/// A chunk ends once its large collections have this many bytes.
+const LARGE_BYTES_PER_CHUNK: u64 = 1 << 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Round {
+    /// The nodes that are not owners send their hinted objects.
+    Hints,
+    /// One owner sends objects, and the others send digests.
+    Owners,
+    /// Owners send the objects whose digests match no copy.
+    Differences,
+}
+
+/// A stub whose elements a join needs, with its holder. `None` means that repair must first merge paged copies.
+type Needed = Option<Box<(NodeId, Collection)>>;
+
+/// One state of a key.
+#[derive(Debug)]
+struct KeyCopy {
+    holder: NodeId,
+    object: Object,
+    digest: u128,
+    /// Whether an owner has this state, and not only a fallback.
+    is_owned: bool,
+}
+
+/// The answers for a chunk so far.
+#[derive(Debug)]
+pub(super) struct ChunkRead {
+    from_hash: u32,
+    limit: u16,
+    round: Option<Round>,
+    rounds_left: &'static [Round],
+    /// The first hash that some answer does not cover.
+    end: Option<u32>,
+    /// The distinct states of each key that is not joined yet, in hash order.
+    copies: BTreeMap<(u32, Bytes), Vec<KeyCopy>>,
+    /// The digests that owners have sent, with their keys.
+    digests: Vec<(NodeId, (u32, Bytes), u128)>,
+    /// How far each owner was complete.
+    complete: Vec<(NodeId, Hlc)>,
+    entries: Vec<(Bytes, Found)>,
+    large_bytes: u64,
+}
+
+impl ChunkRead {
+    pub(super) fn new(from_hash: u32, limit: u16, turn: &Turn) -> Self {
+        let rounds_left: &[Round] = if turn.has_bug(Mutation::BackupSkipsHints) {
+            &[Round::Owners, Round::Differences]
+        } else if turn.has_bug(Mutation::BackupReadsHintsLast) {
+            &[Round::Owners, Round::Differences, Round::Hints]
+        } else if turn.has_bug(Mutation::BackupTrustsOneOwner) {
+            &[Round::Hints, Round::Owners]
+        } else {
+            &[Round::Hints, Round::Owners, Round::Differences]
+        };
+        Self {
+            from_hash,
+            limit,
+            round: None,
+            rounds_left,
+            end: None,
+            copies: BTreeMap::new(),
+            digests: Vec::new(),
+            complete: Vec::new(),
+            entries: Vec::new(),
+            large_bytes: 0,
+        }
+    }
+
+    /// Discards all answers.
+    pub(super) fn restart(&mut self, turn: &Turn) {
+        *self = Self::new(self.from_hash, self.limit, turn);
+    }
+
+    /// Records a node's answer to the current round. Keys without the prefix are ignored.
+    pub(super) fn add_listing(
+        &mut self,
+        from: NodeId,
+        listing: Listing,
+        prefix: &[u8],
+        turn: &Turn,
+    ) -> Result<(), ReplicaError> {
+        if listing.complete_below.is_some_and(|end| end <= self.from_hash) {
+            return Err(ReplicaError::Unsupported);
+        }
+        self.end = [self.end, listing.complete_below].into_iter().flatten().min();
+        if self.round == Some(Round::Owners) {
+            self.complete.push((from, listing.complete_until));
+        }
+        for (key, listed) in listing.entries.into_iter().filter(|it| it.0.starts_with(prefix)) {
+            let key = (keyspace::key_hash(&key), key);
+            match listed {
+                Listed::Digest(digest) => self.digests.push((from, key, digest)),
+                Listed::Object(encoded) => {
+                    let object = Object::decode(encoded).or(Err(ReplicaError::Unsupported))?;
+                    self.add_copy(from, key, object, turn);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add_copy(&mut self, holder: NodeId, key: (u32, Bytes), object: Object, turn: &Turn) {
+        let is_careless = turn.has_bug(Mutation::BackupIgnoresDeletions);
+        if is_careless && object.created_ms(turn.now.wall_ms).is_none() {
+            return;
+        }
+        let (digest, is_owned) = (object.digest(), self.round != Some(Round::Hints));
+        let copies = self.copies.entry(key).or_default();
+        if let Some(known) = copies.iter_mut().find(|copy| copy.digest == digest) {
+            known.is_owned |= is_owned;
+            return;
+        }
+        // The elements are taken now, because the next write may replace this state in memory.
+        let whole = object.stub().and_then(|_| turn.store.large.find(digest));
+        let object = whole.map_or(object, Object::Collection);
+        copies.push(KeyCopy { holder, object, digest, is_owned });
+    }
+
+    /// Replaces the stub that was requested last with its elements, or with a later state of its holder.
+    pub(super) fn add_elements(&mut self, holder: NodeId, whole: Collection) {
+        let mut copies = self.copies.values_mut().next().into_iter().flatten();
+        if let Some(copy) = copies.find(|it| it.holder == holder && it.object.stub().is_some()) {
+            copy.object = Object::Collection(whole);
+        }
+    }
+
+    pub(super) fn step(
+        &mut self,
+        admitted: &AdmittedRequest,
+        silence: &Silence,
+        turn: &Turn,
+    ) -> NextAction {
+        let owners = &admitted.owners[..usize::from(admitted.sets.in_force)];
+        let coverage = match silence.coverage(admitted, owners, &[], turn) {
+            Ok(coverage) => coverage,
+            Err(failure) => return NextAction::Finish(failure),
+        };
+        if let Some((&round, rest)) = self.rounds_left.split_first() {
+            (self.round, self.rounds_left) = (Some(round), rest);
+            return NextAction::Ask(self.questions(round, owners, silence, turn));
+        }
+        let answered = self.complete.iter().filter(|(owner, _)| !silence.has(*owner));
+        let complete = if turn.has_bug(Mutation::BackupKeepsForgottenHints) {
+            None
+        } else {
+            answered.map(|(_, complete)| *complete).max()
+        };
+        if let Some((key, copy)) = self.join_keys(complete.unwrap_or(Hlc::ZERO), turn.now.wall_ms) {
+            let Some(copy) = copy else {
+                let missing = std::iter::once((turn.own(), ReplicaError::CatchUp));
+                return NextAction::Finish(moim_state::admitted::unavailable(
+                    moim_protocol::api::Intent::Read,
+                    admitted.w,
+                    (1, 0),
+                    missing,
+                ));
+            };
+            let target = Target::new(admitted.target.namespace, &key, admitted.target.partition);
+            return NextAction::Fetch(copy.0, Box::new((target, copy.1)));
+        }
+        let entries = std::mem::take(&mut self.entries);
+        let chunk = Chunk { entries, next_hash: self.end, coverage };
+        NextAction::Finish(Outcome::Objects(Box::new(Objects::Chunk(chunk))))
+    }
+
+    fn questions(
+        &mut self,
+        round: Round,
+        owners: &[NodeId],
+        silence: &Silence,
+        turn: &Turn,
+    ) -> Vec<(NodeId, Part)> {
+        let limit = self.limit;
+        let span = Span { from_hash: self.from_hash, limit, only: Vec::new() };
+        match round {
+            Round::Hints => {
+                let others = members(turn).filter(|node| !owners.contains(node));
+                others.map(|node| (node, Part::Hints(span.clone()))).collect()
+            }
+            Round::Owners => {
+                let usable = owners.iter().filter(|&&it| turn.can_ask(it) && !silence.has(it));
+                let sender = usable.min_by_key(|&&owner| owner != turn.own());
+                let part =
+                    |owner| if Some(owner) == sender { Part::Objects } else { Part::Digests };
+                owners.iter().map(|owner| (*owner, part(owner)(span.clone()))).collect()
+            }
+            Round::Differences => {
+                let question = |(owner, only): (NodeId, Vec<u32>)| {
+                    (owner, Part::Objects(Span { from_hash: only[0], limit, only }))
+                };
+                self.differences().into_iter().map(question).collect()
+            }
+        }
+    }
+
+    /// Matches the digests with the copies. Returns, for each owner, the sorted hashes of the keys in which it differs.
+    fn differences(&mut self) -> BTreeMap<NodeId, Vec<u32>> {
+        let mut differences = BTreeMap::<NodeId, Vec<u32>>::new();
+        for (owner, key, digest) in std::mem::take(&mut self.digests) {
+            let mut copies = self.copies.get_mut(&key).into_iter().flatten();
+            if let Some(copy) = copies.find(|copy| copy.digest == digest) {
+                copy.is_owned = true;
+            } else if self.end.is_none_or(|end| key.0 < end) {
+                differences.entry(owner).or_default().push(key.0);
+            }
+        }
+        for hashes in differences.values_mut() {
+            hashes.sort_unstable();
+        }
+        differences
+    }
+
+    /// Joins the keys in order. Returns the key, the holder and the stub if it needs the elements of a large collection.
+    fn join_keys(&mut self, complete: Hlc, wall_ms: u64) -> Option<(Bytes, Needed)> {
+        while let Some(first) = self.copies.first_entry()
+            && self.end.is_none_or(|end| first.key().0 < end)
+        {
+            let joined = match join(first.get(), complete, wall_ms) {
+                Ok(joined) => joined,
+                Err(copy) => return Some((first.key().1.clone(), copy)),
+            };
+            let ((hash, key), _) = first.remove_entry();
+            let Some(object) = joined else { continue };
+            self.large_bytes += object.large().map_or(0, |large| large.size().bytes);
+            self.entries.push((key, found(&object, wall_ms)));
+            if self.large_bytes >= LARGE_BYTES_PER_CHUNK {
+                self.end = [self.end, hash.checked_add(1)].into_iter().flatten().min();
+            }
+        }
+        None
+    }
+}
+
+/// Joins the copies of a key, and returns the result if it is live. The error is a stub whose elements are needed, with
+/// its holder.
+fn join(copies: &[KeyCopy], complete: Hlc, wall_ms: u64) -> Result<Option<Object>, Needed> {
+    let (mut joined, mut owned): (Option<Object>, Option<Object>) = (None, None);
+    let stub_of = |copy: &KeyCopy| Some(Box::new((copy.holder, copy.object.stub()?.clone())));
+    let (of_owners, hinted) =
+        (copies.iter().filter(|it| it.is_owned), copies.iter().filter(|it| !it.is_owned));
+    for copy in of_owners.chain(hinted) {
+        let object = if copy.is_owned {
+            Some(copy.object.clone())
+        } else {
+            unless_forgotten(&copy.object, owned.as_ref(), complete)
+        };
+        let Some(object) = object else { continue };
+        match joined.as_ref().map_or(Ok(JoinResult::Incoming), |held| held.join(&object)) {
+            Ok(JoinResult::Incoming) => joined = Some(object),
+            Ok(JoinResult::Merged(both)) => joined = Some(both),
+            Ok(JoinResult::Unchanged) | Err(JoinError::KindMismatch) => {}
+            Err(JoinError::NeedsElements) => {
+                return Err(copies.iter().find_map(stub_of));
+            }
+        }
+        if copy.is_owned && copies.len() > 1 {
+            owned.clone_from(&joined);
+        }
+    }
+    let joined = joined.filter(|object| object.created_ms(wall_ms).is_some());
+    let Some(stub) = joined.as_ref().and_then(Object::stub) else { return Ok(joined) };
+    let mut same = copies.iter().filter(|copy| copy.digest == stub.digest());
+    let needed = same.find_map(stub_of).or_else(|| copies.iter().find_map(stub_of));
+    Err(needed)
+}
+
+/// Removes from a hinted object what the owners would reject as forgotten (`replica/refusal`). A fallback that starts
+/// from an old copy of its disk can have such hints.
+fn unless_forgotten(hinted: &Object, owned: Option<&Object>, complete: Hlc) -> Option<Object> {
+    match (hinted, owned) {
+        (Object::Siblings(hinted), Some(Object::Siblings(known))) => {
+            Some(Object::Siblings(hinted.without_forgotten(Some(known), complete).0))
+        }
+        (Object::Siblings(hinted), _) => {
+            Some(Object::Siblings(hinted.without_forgotten(None, complete).0))
+        }
+        (_, None) if hinted.written() <= complete => None,
+        _ => Some(hinted.clone()),
+    }
+}

@@ -1,0 +1,104 @@
+//! Counts the machines that may hold a write and did not answer a backup.
+//!
+//! The W nodes that acknowledge a write are on different machines, so the shards of one server count once. In a strict
+//! namespace only owners acknowledge writes. In a sloppy namespace any member may have done so.
+
+use std::collections::BTreeSet;
+
+use moim_core::NodeId;
+use moim_protocol::api::{Intent, Outcome, ReplicaError};
+use moim_protocol::mutations::Mutation;
+use moim_protocol::objects::Coverage;
+use moim_state::admitted::{AdmittedRequest, unavailable};
+use moim_state::turn::Turn;
+
+/// The nodes that have failed in an operation, and the number that it tolerates.
+#[derive(Debug)]
+pub(super) struct Silence {
+    failed: Vec<(NodeId, ReplicaError)>,
+    /// The fewest nodes that acknowledge a write at the request's level.
+    acknowledgements: u8,
+    is_sloppy: bool,
+    allow_incomplete: bool,
+}
+
+impl Silence {
+    pub(super) fn new(admitted: &AdmittedRequest, allow_incomplete: bool, turn: &Turn) -> Self {
+        let is_careless = turn.has_bug(Mutation::BackupToleratesSilence);
+        Self {
+            failed: Vec::new(),
+            acknowledgements: acknowledgements(admitted) + u8::from(is_careless),
+            is_sloppy: admitted.sloppy,
+            allow_incomplete,
+        }
+    }
+
+    pub(super) fn add(&mut self, node: NodeId, why: ReplicaError) {
+        if !self.has(node) {
+            self.failed.push((node, why));
+        }
+    }
+
+    pub(super) fn has(&self, node: NodeId) -> bool {
+        self.failed.iter().any(|(failed, _)| *failed == node)
+    }
+
+    /// Whether to stop waiting for the `slow` nodes. `owners` is `None` if any member may be an owner.
+    pub(super) fn may_give_up(
+        &self,
+        slow: &[NodeId],
+        owners: Option<&[NodeId]>,
+        has_waited_long: bool,
+        turn: &Turn,
+    ) -> bool {
+        let all = self.failed.iter().map(|(node, _)| *node).chain(slow.iter().copied());
+        let holders = all.filter(|&node| owners.is_none_or(|owners| self.may_hold(node, owners)));
+        machines(holders, turn) < self.acknowledgements
+            || (self.allow_incomplete && has_waited_long)
+    }
+
+    /// The coverage of a partition with these owners, of which the `unready` ones do not serve it. Fails if too many
+    /// machines are silent, unless the request allows that.
+    pub(super) fn coverage(
+        &self,
+        admitted: &AdmittedRequest,
+        owners: &[NodeId],
+        unready: &[NodeId],
+        turn: &Turn,
+    ) -> Result<Coverage, Outcome> {
+        let failed = self.failed.iter().filter(|(node, _)| self.may_hold(*node, owners)).cloned();
+        let unready = unready.iter().filter(|node| !self.has(**node));
+        let missing = failed.chain(unready.map(|node| (*node, ReplicaError::NotReady)));
+        let silent = machines(missing.clone().map(|(node, _)| node), turn);
+        let is_incomplete = silent >= self.acknowledgements;
+        if !is_incomplete || self.allow_incomplete {
+            return Ok(Coverage { silent, is_incomplete });
+        }
+        let all = machines(super::members(turn).filter(|&node| self.may_hold(node, owners)), turn);
+        let counts = (all.saturating_sub(self.acknowledgements - 1), all.saturating_sub(silent));
+        Err(unavailable(Intent::Read, admitted.w, counts, missing))
+    }
+
+    fn may_hold(&self, node: NodeId, owners: &[NodeId]) -> bool {
+        self.is_sloppy || owners.contains(&node)
+    }
+}
+
+/// The fewest nodes that acknowledge a write at the request's level. A local level can be reached in any data centre.
+fn acknowledgements(admitted: &AdmittedRequest) -> u8 {
+    let AdmittedRequest { w, sets, centres, .. } = admitted;
+    let by_centre = sets.voters_for(moim_core::quorum::Level::EachQuorum, centres);
+    let needed = if w.is_local() {
+        by_centre.iter().map(|voters| w.resolve(voters.count())).min().unwrap_or(1)
+    } else {
+        sets.voters_for(*w, centres).iter().map(|voters| w.resolve(voters.count())).sum()
+    };
+    needed.min(sets.in_force).max(1)
+}
+
+/// The number of machines that these nodes run on.
+fn machines(nodes: impl Iterator<Item = NodeId>, turn: &Turn) -> u8 {
+    let machine = |node| Some(turn.placement.record()?.member(node)?.member.machine);
+    let machines: BTreeSet<_> = nodes.map(machine).collect();
+    u8::try_from(machines.len()).unwrap_or(u8::MAX)
+}

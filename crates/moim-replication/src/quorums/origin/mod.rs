@@ -1,0 +1,201 @@
+//! The receivers of outcomes.
+//!
+//! [`Quorums`] never calls the parts above it. It queues an event for a step or a wide step, and that part takes the event
+//! later in the turn.
+
+mod step;
+mod wide;
+
+use moim_core::NodeId;
+
+pub use self::step::{QueueId, StepEvent, StepPart};
+pub use self::wide::{KeyRead, LockedWrite, WideCall, WideEvent, WideReceiver};
+use moim_protocol::api::{Effect, Failure, Found, Outcome, Request, RequestId};
+use moim_protocol::message::{Message, OpId};
+use moim_protocol::rule::WideRule;
+use moim_protocol::stored::StoredObject;
+use moim_state::admitted::AdmittedRequest;
+use moim_state::fence_tasks::{FenceTask, Ticket};
+use moim_state::turn::{Task, Turn};
+
+use super::Quorums;
+use super::notifying::Notifying;
+use super::sharing::Reader;
+
+/// The receiver of an operation's outcome.
+#[derive(Debug)]
+pub enum Origin {
+    /// A client of this node.
+    Client(RequestId),
+    /// A node that forwarded its client's request.
+    Forwarded(NodeId, OpId),
+    /// This node's `fence`, which leads the request's group.
+    Fenced(Box<Ticket>),
+    /// A step of a slot's queue.
+    Step(StepPart),
+    /// A deletion that first has to read the versions that it deletes.
+    DeleteOfRead(Box<Job>),
+    /// Several reads that share one quorum read.
+    Readers(Vec<Reader>),
+    /// A request that is handled in a special way for the sake of keyspace notifications.
+    Notifying(Box<Notifying>),
+    /// A wide step, or a request that waits for one.
+    Wide(Box<WideReceiver>),
+    /// No receiver. Used for read repair.
+    Nobody,
+}
+
+impl Origin {
+    /// Whether the request is the one that a client of this node has sent.
+    pub fn is_of_client(&self) -> bool {
+        matches!(self, Self::Client(_)) || matches!(self, Self::Notifying(it) if it.is_of_client())
+    }
+
+    /// Whether the outcome goes directly to clients, rather than to a write that depends on it.
+    pub(crate) fn is_asked(&self) -> bool {
+        matches!(self, Self::Client(_) | Self::Forwarded(..) | Self::Readers(_))
+    }
+
+    /// The request of this node's client that gets the outcome.
+    pub fn client(&self) -> Option<RequestId> {
+        match self {
+            Self::Client(id) => Some(*id),
+            Self::Notifying(notifying) => notifying.client(),
+            _ => None,
+        }
+    }
+
+    /// Whether the request examines a key whose deadline row is due.
+    pub fn is_deadline(&self) -> bool {
+        matches!(self, Self::Notifying(it) if matches!(**it, Notifying::Deadline(_)))
+            || matches!(self, Self::Fenced(ticket) if ticket.checks_expiry)
+    }
+
+    fn is_plain(&self) -> bool {
+        self.is_asked() || self.is_of_client()
+    }
+
+    /// Whether the origin's read must wait if its key is locked.
+    pub(crate) fn waits_for_locks(&self, rule: WideRule, turn: &Turn) -> bool {
+        self.is_plain() && turn.keeps(rule)
+    }
+}
+
+/// An admitted request and the receiver of its outcome.
+#[derive(Debug)]
+pub struct Job {
+    pub origin: Origin,
+    pub admitted: AdmittedRequest,
+}
+
+/// A request that a higher part must continue.
+#[derive(Debug)]
+pub enum Referral {
+    /// A client's put or delete whose probe has ended, with the messages to publish once it is acknowledged.
+    Probed(RequestId, Request, Vec<moim_protocol::pubsub::Publication>),
+    /// A request whose slot has moved to other nodes while its step was reading.
+    Moved(Job, Request),
+    /// A request that needs a wide step.
+    Wide(Job, Request),
+    /// A plain read that must wait until its key is unlocked.
+    LockedRead(Job),
+}
+
+impl Quorums {
+    /// Delivers an outcome to its origin.
+    pub fn finish(&mut self, origin: Origin, outcome: Outcome, turn: &mut Turn) {
+        if let Origin::Readers(readers) = origin {
+            return self.finish_readers(readers, &outcome, turn);
+        }
+        match &outcome {
+            // The client's node counts the failure.
+            _ if matches!(origin, Origin::Fenced(_) | Origin::Wide(_)) => {}
+            Outcome::Failed(Failure::Unavailable { .. }) => turn.stats.unavailable += 1,
+            Outcome::Failed(
+                Failure::Timeout { .. } | Failure::Outranked { .. } | Failure::Undecided { .. },
+            ) => {
+                turn.stats.timeouts += 1;
+            }
+            Outcome::Failed(Failure::NoQuorum { .. }) => turn.stats.no_quorum += 1,
+            Outcome::Failed(Failure::Overloaded { .. }) => turn.stats.overloaded += 1,
+            _ => {}
+        }
+        if origin.is_of_client() {
+            turn.limits.count_rejections(&outcome);
+        }
+        match origin {
+            Origin::Client(id) => {
+                let mut outcome = outcome;
+                moim_protocol::outcome::detach_publications(&mut outcome, &mut |publication| {
+                    turn.tasks.push_back(Task::Publish(publication));
+                });
+                turn.effects.push(Effect::Reply(id, outcome));
+            }
+            Origin::Forwarded(node, op) => {
+                turn.send_plain(node, Message::ForwardReply { op, outcome });
+            }
+            Origin::Fenced(ticket) => turn.queue_fence(FenceTask::Ended(*ticket, outcome)),
+            Origin::Step(part) => self.note_step(part, StepEvent::Ended(outcome)),
+            Origin::DeleteOfRead(job) => self.finish(job.origin, outcome, turn),
+            Origin::Notifying(notifying) => self.finish_notifying(*notifying, outcome, turn),
+            Origin::Wide(receiver) => self.note_wide(*receiver, WideEvent::Ended(outcome)),
+            Origin::Readers(_) | Origin::Nobody => {}
+        }
+    }
+
+    /// Delivers the result of a read. Origins that continue with a write get the whole object.
+    pub fn finish_read(
+        &mut self,
+        origin: Origin,
+        object: Option<&StoredObject>,
+        from_disk: bool,
+        turn: &mut Turn,
+    ) {
+        match origin {
+            Origin::Step(part) => {
+                self.note_step(part, StepEvent::Read(object.cloned(), part.complete));
+            }
+            Origin::DeleteOfRead(job) => self.delete_what_was_read(*job, object, turn),
+            Origin::Wide(receiver) => self.note_wide(*receiver, WideEvent::Read(object.cloned())),
+            Origin::Readers(readers) => {
+                self.sharing.answered(readers.len());
+                for reader in readers {
+                    self.finish_read(reader.origin, object, from_disk, turn);
+                }
+            }
+            origin => {
+                let found = Found { from_disk, ..turn.store.found(object, turn.now.wall_ms) };
+                self.finish(origin, Outcome::Found(found), turn);
+            }
+        }
+    }
+
+    /// Reports the latency of a finished request to the rate limiter for background work. Read
+    /// repairs are not reported, because no client waits for them.
+    pub(crate) fn observe_latency(origin: &Origin, started_mono_ms: u64, turn: &mut Turn) {
+        let mut observe = |started_mono_ms| {
+            let latency_ms = turn.now.mono_ms.saturating_sub(started_mono_ms);
+            turn.rate_limiter.observe(turn.now.mono_ms, latency_ms);
+        };
+        match origin {
+            Origin::Nobody => {}
+            Origin::Readers(readers) => {
+                for reader in readers {
+                    observe(reader.started_mono_ms);
+                }
+            }
+            _ => observe(started_mono_ms),
+        }
+    }
+
+    /// Passes a request to a higher part. That part continues it before the turn's next input.
+    pub fn refer(&mut self, referral: Referral, turn: &mut Turn) {
+        self.referrals.push_back(referral);
+        turn.tasks.push_back(Task::Referral);
+    }
+
+    /// Returns the request of the oldest [`Task::Referral`].
+    pub fn take_referral(&mut self) -> Option<Referral> {
+        self.referrals.pop_front()
+    }
+}

@@ -1,0 +1,87 @@
+//! The steps of slots as receivers of outcomes.
+
+use std::collections::VecDeque;
+
+use moim_core::NamespaceId;
+use moim_core::clock::Hlc;
+use moim_core::ring::Slot;
+use moim_protocol::api::Outcome;
+use moim_protocol::stored::StoredObject;
+use moim_protocol::target::Target;
+use moim_state::owners::Owners;
+use moim_state::turn::Turn;
+
+use crate::quorums::Quorums;
+
+/// Identifies the queue of a slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct QueueId(pub NamespaceId, pub Slot);
+
+impl QueueId {
+    pub fn of(target: &Target, turn: &Turn) -> Self {
+        let policy = turn.placement.policy(target.namespace);
+        let slot = policy.map_or_else(|| Slot::of_key(target.key()), |it| it.slot_of(target.key()));
+        Self(target.namespace, slot)
+    }
+}
+
+/// The read or write of one key of a step.
+#[derive(Clone, Copy, Debug)]
+pub struct StepPart {
+    pub queue: QueueId,
+    /// The number of the step.
+    pub step: u32,
+    /// The key's position among those that the step reads.
+    pub at: usize,
+    /// Whether the step runs again if this write is superseded. Otherwise the write gets a new
+    /// timestamp.
+    pub(crate) runs_again: bool,
+    /// For a finished read, the time up to which its result includes every write of the key.
+    pub(crate) complete: Hlc,
+    /// For a finished read, whether a replica knows a lock on the key.
+    pub is_locked: bool,
+}
+
+impl StepPart {
+    pub fn new(queue: QueueId, step: u32, at: usize, runs_again: bool) -> Self {
+        Self { queue, step, at, runs_again, complete: Hlc::ZERO, is_locked: false }
+    }
+
+    #[must_use]
+    pub fn with_complete(self, complete: Hlc) -> Self {
+        Self { complete, ..self }
+    }
+}
+
+/// An event that concerns a slot's queue or its current step.
+#[derive(Debug)]
+pub enum StepEvent {
+    /// The queue may be able to continue.
+    Wake,
+    /// A key has been read. The object includes every write of the key up to the given time.
+    Read(Option<StoredObject>, Hlc),
+    /// Enough owners have loaded a large collection.
+    Loaded,
+    /// A large collection takes long to load.
+    Slow,
+    /// The step's entry is finished, and these owners have stored it.
+    Finished(Owners),
+    /// A write has ended, or a read has failed.
+    Ended(Outcome),
+    /// Another node's revision came first. Says whether a reader may have seen this step's write before that.
+    Outranked { may_be_read: bool },
+}
+
+impl Quorums {
+    /// Queues an event for a step.
+    #[inline]
+    pub fn note_step(&mut self, part: StepPart, event: StepEvent) {
+        self.step_events.push_back((part, event));
+    }
+
+    /// The events that the slots have not taken yet. The slots add their own, so that all events have one order.
+    #[inline]
+    pub fn step_events(&mut self) -> &mut VecDeque<(StepPart, StepEvent)> {
+        &mut self.step_events
+    }
+}

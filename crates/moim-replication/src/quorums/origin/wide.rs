@@ -1,0 +1,166 @@
+//! Wide steps as receivers of outcomes, and the plain requests that meet their locks.
+
+use bytes::Bytes;
+use moim_core::NodeId;
+use moim_core::clock::Hlc;
+use moim_core::object::Collection;
+use moim_core::ring::Slot;
+use moim_protocol::api::{Intent, Outcome, ReplicaError};
+use moim_protocol::message::Message;
+use moim_protocol::stored::StoredObject;
+use moim_state::admitted::LockState;
+use moim_state::locks::Verb;
+
+use super::{Job, Origin};
+use crate::quorums::write::WriteOp;
+use crate::quorums::{Operation, Quorums};
+
+/// The receiver of a request's outcome.
+#[derive(Debug)]
+pub enum WideReceiver {
+    /// The step with this number.
+    Step(u64, WideCall),
+    /// The number of a request across slots that has waited for an older step.
+    Work(u64),
+    /// A plain read that has waited for a lock.
+    Read(Job),
+    /// A plain write that has met a lock.
+    Write(Box<LockedWrite>),
+}
+
+/// An answer for a [`WideReceiver`].
+#[derive(Debug)]
+pub enum WideEvent {
+    Ended(Outcome),
+    Read(Option<StoredObject>),
+    Fetched(Result<Collection, ReplicaError>),
+    Pages(Vec<Bytes>),
+}
+
+/// A request of a step.
+#[derive(Clone, Debug)]
+pub enum WideCall {
+    Lock(Slot, Vec<Bytes>),
+    /// A quorum read in an available namespace.
+    Read(KeyRead),
+    /// A read from the leader of a consistent group.
+    Values(Slot, Vec<Bytes>),
+    /// A wait until a key is unlocked.
+    Wait {
+        key: Bytes,
+        reads_again: bool,
+    },
+    /// All elements of a key.
+    Elements(Bytes),
+    /// These rows of a key's paged collection.
+    Pages(Bytes, Vec<Bytes>),
+    /// A request to the home.
+    Home(Verb),
+    /// A slot's writes, and how often their delivery has failed.
+    Finish(Slot, u8),
+}
+
+/// A quorum read of a step.
+#[derive(Clone, Debug, Default)]
+pub struct KeyRead {
+    pub key: Bytes,
+    /// The node whose copy the result must include.
+    pub grantor: Option<NodeId>,
+    pub complete: Hlc,
+    /// Whether any replica has reported a lock, and whether R replicas have.
+    pub is_locked: bool,
+    pub is_guarded: bool,
+}
+
+/// A plain write that is stored, and has met a lock.
+#[derive(Debug)]
+pub struct LockedWrite {
+    pub job: Job,
+    pub stored: StoredObject,
+    pub outcome: Outcome,
+    pub has_waited: bool,
+}
+
+impl Origin {
+    /// The node whose copy a wide step's read must include.
+    #[inline]
+    pub(crate) fn grantor(&self) -> Option<NodeId> {
+        let Self::Wide(receiver) = self else { return None };
+        if let WideReceiver::Step(_, WideCall::Read(read)) = &**receiver {
+            read.grantor
+        } else {
+            None
+        }
+    }
+}
+
+impl Job {
+    /// Tells a step how complete its read is, and whether the key is locked.
+    pub(crate) fn note_read(&mut self, complete: Hlc) {
+        let marks = if let LockState::Met(marks) = self.admitted.lock { marks } else { 0 };
+        match &mut self.origin {
+            Origin::Step(part) => (part.complete, part.is_locked) = (complete, marks > 0),
+            Origin::Wide(receiver) => {
+                if let WideReceiver::Step(_, WideCall::Read(read)) = &mut **receiver {
+                    (read.complete, read.is_locked) = (complete, marks > 0);
+                    read.is_guarded = marks >= self.admitted.needs_r();
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+impl WriteOp {
+    /// Returns the receiver of the write's outcome, which is not the client yet if the key is locked.
+    #[inline]
+    pub(crate) fn after_lock(&self, origin: Origin, outcome: &Outcome) -> Origin {
+        let waits = matches!(self.admitted.lock, LockState::Met(_))
+            && self.intent == Intent::Write
+            && matches!(outcome, Outcome::Written { .. })
+            && origin.is_plain();
+        if waits {
+            let (job, stored) =
+                (Job { origin, admitted: self.admitted.clone() }, self.stored.clone());
+            let write = LockedWrite { job, stored, outcome: outcome.clone(), has_waited: false };
+            Origin::Wide(Box::new(WideReceiver::Write(Box::new(write))))
+        } else {
+            origin
+        }
+    }
+}
+
+impl Quorums {
+    /// Records that a replica has marked this reply.
+    pub fn note_locked(&mut self, reply: &Message) {
+        let (Message::ReadReply { op, .. } | Message::WriteReply { op, .. }) = reply else {
+            return;
+        };
+        let lock = match self.operations.get_mut(*op) {
+            Some(Operation::Read(read)) => &mut read.job.admitted.lock,
+            Some(Operation::Write(write)) => &mut write.admitted.lock,
+            _ => return,
+        };
+        *lock = match *lock {
+            LockState::Unseen => LockState::Met(1),
+            LockState::Met(replies) => LockState::Met(replies.saturating_add(1)),
+            LockState::Passed => LockState::Passed,
+        };
+    }
+
+    /// Queues an event for a wide step, or for a request that waits for one.
+    pub fn note_wide(&mut self, receiver: WideReceiver, event: WideEvent) {
+        self.wide_events.push_back((receiver, event));
+    }
+
+    /// Whether [`Self::take_wide_event`] would return an event.
+    #[inline]
+    pub fn has_wide_events(&self) -> bool {
+        !self.wide_events.is_empty()
+    }
+
+    /// Returns the oldest event that [`Self::note_wide`] has queued.
+    pub fn take_wide_event(&mut self) -> Option<(WideReceiver, WideEvent)> {
+        self.wide_events.pop_front()
+    }
+}

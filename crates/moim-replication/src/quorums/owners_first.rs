@@ -1,0 +1,118 @@
+//! Keeps a plain write away from fallbacks while a majority of its owners may be healthy.
+//!
+//! A node that is cut off or paused sees all owners fail. When its outage ends, fallbacks could acknowledge its write, and
+//! reads from the owners would miss it. So the coordinator first needs evidence that the owners themselves have failed.
+//! Until then, it sends the write to them again. This applies to namespaces whose steps are fenced.
+
+use moim_core::NodeId;
+use moim_core::quorum::Level;
+use moim_protocol::message::OpId;
+use moim_protocol::rule::FenceRule;
+use moim_state::owners::{Owners, majority};
+use moim_state::turn::{Timer, Turn};
+
+use super::fallback::is_settled;
+use super::votes::Vote;
+use super::write::{REPEAT_BYTES_PER_MS, WriteOp};
+use super::{Operation, Origin, Quorums};
+
+/// The repeats within one round of a write.
+#[derive(Debug, Default)]
+pub(super) struct Repeats {
+    is_timer_set: bool,
+    /// The time from the start of the round to the last repeat, in milliseconds.
+    last_after_ms: u32,
+    /// Whether a repeat got no answer although a failed link would have been noticed before it.
+    are_owners_stalled: bool,
+}
+
+/// The reachable peers on other machines.
+fn witnesses(turn: &Turn) -> impl Iterator<Item = NodeId> {
+    turn.peers.iter().map(|(peer, _)| peer).filter(|&peer| is_witness(peer, turn))
+}
+
+impl WriteOp {
+    /// Whether the write is not on a majority of its owners yet, and may still get there.
+    pub(super) fn needs_owners_first(&self, turn: &Turn) -> bool {
+        let admitted = &self.admitted;
+        let (copies, voters, owners) =
+            (admitted.sets.in_force, admitted.sets.voters(), &admitted.owners);
+        let applies = admitted.has_fenced_steps()
+            && !matches!(self.origin, Some(Origin::Step(_)))
+            // With two copies, one failure already leaves no majority.
+            && copies > majority(copies)
+            && admitted.w.resolve(copies) >= majority(copies)
+            && turn.keeps(FenceRule::OwnersFirst);
+        let has_stored = |owner| self.votes.of_owner(owner) == Some(&Vote::Stored);
+        applies
+            && !voters.is_reached(Level::Quorum, owners, has_stored)
+            && voters.is_reached(Level::Quorum, owners, |owner| !self.has_failed(owner, turn))
+    }
+
+    /// Whether an owner has failed in a way that an outage of this node cannot explain.
+    fn has_failed(&self, owner: NodeId, turn: &Turn) -> bool {
+        match self.votes.of_owner(owner) {
+            Some(vote) if *vote == Vote::Waiting || vote.is_away() => {}
+            vote => return matches!(vote, Some(Vote::Failed(_))),
+        }
+        let is_lost = !turn.is_linked(owner);
+        let is_confirmed_by = |witness| {
+            (is_lost && !turn.peer_reaches(witness, owner))
+                || (is_settled(witness, turn) && is_settled(owner, turn))
+        };
+        (is_lost || self.repeats.are_owners_stalled) && witnesses(turn).any(is_confirmed_by)
+    }
+
+    /// Schedules another try of the owners. Returns whether it is worth waiting for, which it is not on an isolated node.
+    pub(super) fn await_owners(&mut self, id: OpId, turn: &mut Turn) -> bool {
+        if !std::mem::replace(&mut self.repeats.is_timer_set, true) {
+            turn.timers.set(turn.now.mono_ms + 1, Timer::WriteAgain(id));
+        }
+        witnesses(turn).next().is_some()
+    }
+
+    /// Returns whether a repeat to the silent owners is due, and records it. A large object may still be on its way.
+    fn begin_repeat(&mut self, turn: &Turn) -> bool {
+        let silence_ms = u64::from(turn.options.silence_ms);
+        let interval_ms =
+            silence_ms * 2 / 3 + (self.stored.encoded.len() / REPEAT_BYTES_PER_MS) as u64;
+        let (waited_ms, last_ms) =
+            (turn.now.mono_ms - self.asked_mono_ms, u64::from(self.repeats.last_after_ms));
+        if waited_ms < last_ms + interval_ms {
+            return false;
+        }
+        let noticed_ms = silence_ms + 2 * u64::from(turn.options.ping_interval_ms);
+        self.repeats.are_owners_stalled = last_ms >= noticed_ms;
+        self.repeats.last_after_ms = u32::try_from(waited_ms).unwrap_or(u32::MAX);
+        true
+    }
+}
+
+impl Quorums {
+    /// Sends a write to the owners that have returned or are silent, and checks whether it may use fallbacks now.
+    pub fn on_write_again(&mut self, id: OpId, turn: &mut Turn) {
+        let Some(Operation::Write(op)) = self.operations.get_mut(id) else { return };
+        if !op.is_open() {
+            return;
+        }
+        let next_ms = turn.now.mono_ms + u64::from(turn.options.read_retry_ms.max(1));
+        turn.timers.set(next_ms, Timer::WriteAgain(id));
+        if op.needs_owners_first(turn) {
+            let is_due = op.begin_repeat(turn);
+            let is_peer = |owner| owner != turn.own() && turn.is_linked(owner);
+            let mut owners: Owners =
+                op.votes.awaited().filter(|&owner| is_due && is_peer(owner)).collect();
+            owners.extend(op.votes.await_returned(is_peer));
+            for owner in owners {
+                op.send_again(id, owner, turn);
+            }
+        }
+        self.judge_write(id, turn);
+    }
+}
+
+/// Whether a peer is reachable, and would not be cut off together with this node.
+pub fn is_witness(peer: NodeId, turn: &Turn) -> bool {
+    let machine = turn.peers.info_of(peer).map(|info| info.member.machine);
+    machine.is_some_and(|it| it != turn.info.member.machine) && turn.is_linked(peer)
+}

@@ -1,0 +1,238 @@
+//! Sends a write again because owners hold a later version, or because the key has new owners.
+//!
+//! A superseded write gets a timestamp above the versions that it met, and is sent again before it
+//! is acknowledged. That is safe only if no read has returned the write yet, so the coordinator
+//! first waits for all reachable owners. If a read may have returned it, the write keeps its
+//! timestamp, and owners with a later version count as if they had stored the write first
+//! (`votes`).
+//!
+//! An owner also counts that way if its later version arrived after the write began. To find that
+//! out, the owners are asked once more with the same timestamp if an owner that may have served the
+//! write is unreachable.
+//!
+//! An eviction can outrank a write on one owner while the others serve it. If a silent owner leaves
+//! that in doubt, the write continues as a deletion, as if its value had been evicted. With a later
+//! timestamp the value could appear twice. With its own timestamp it could lose to an earlier write.
+//!
+//! Two kinds of writes are not restamped. A revision, which depends on the value that was read, is
+//! decided again (`update`). A read whose write-back is superseded reads again.
+
+use moim_core::NodeId;
+use moim_core::clock::Hlc;
+use moim_core::object::{Header, Object, Version};
+use moim_protocol::api::{Intent, ReplicaError};
+use moim_protocol::limits::tombstone;
+use moim_protocol::message::{HELD_SINCE_EVICTION, OpId};
+use moim_protocol::mutations::Mutation;
+use moim_protocol::namespace::Namespace;
+use moim_protocol::rule::Safeguard;
+use moim_protocol::stored::StoredObject;
+use moim_state::turn::{Timer, Turn};
+
+use super::votes::Vote;
+use super::write::{WriteOp, votes_of};
+use super::{Job, Operation, Origin, Quorums, StepEvent};
+
+impl Quorums {
+    /// Handles an owner's reply that it holds a later version.
+    pub(super) fn write_superseded(
+        &mut self,
+        id: OpId,
+        node: NodeId,
+        by: Hlc,
+        held_ms: u32,
+        turn: &mut Turn,
+    ) {
+        if !turn.is_plausible(by) {
+            let ahead_ms = by.millis().saturating_sub(turn.now.wall_ms);
+            return self.write_refused(id, node, ReplicaError::ClockSkew(ahead_ms), turn);
+        }
+        turn.clock.observe(by);
+        if let Some(Operation::Write(op)) = self.operations.get_mut(id) {
+            op.meets_eviction |= held_ms == HELD_SINCE_EVICTION;
+        }
+        // The objects of a finished entry keep their timestamps. An owner has ordered them before its later version.
+        if let Some(Operation::Write(op)) = self.operations.get(id)
+            && op.admitted.is_fenced
+            && op.intent == Intent::Write
+        {
+            let is_owner = op.admitted.owners.contains(&node);
+            let vote = if is_owner { Vote::Stored } else { Vote::Failed(ReplicaError::Forgotten) };
+            return self.write_vote(id, node, vote, turn);
+        }
+        // Only a background repair can accept that. A read must return a version that later reads
+        // will find.
+        let is_content = |op: &WriteOp| match op.origin {
+            None | Some(Origin::Nobody) => op.intent == Intent::Read,
+            Some(_) => op.intent == Intent::Read && turn.has_bug(Mutation::ReadsContent),
+        };
+        let is_content = matches!(self.operations.get(id), Some(Operation::Write(op))
+            if is_content(op) || op.came_first(held_ms, turn));
+        self.write_vote(id, node, if is_content { Vote::Stored } else { Vote::Superseded }, turn);
+        if turn.has_bug(Mutation::RestampAtOnce) && !is_content {
+            self.begin_anew(id, turn);
+        } else if !is_content {
+            Self::restamp_later(id, turn);
+        }
+    }
+
+    fn restamp_later(id: OpId, turn: &mut Turn) {
+        let retry_at = turn.now.mono_ms + u64::from(turn.options.read_retry_ms);
+        turn.timers.set(retry_at, Timer::Restamp(id));
+    }
+
+    /// Handles the timer of a superseded write. The write keeps waiting for reachable owners,
+    /// because they may have served it to a read. It does not wait for unreachable ones.
+    pub fn on_restamp(&mut self, id: OpId, turn: &mut Turn) {
+        let Some(Operation::Write(op)) = self.operations.get(id) else { return };
+        if op.is_open() && op.votes.awaited().any(|owner| turn.can_ask(owner)) {
+            return Self::restamp_later(id, turn);
+        }
+        self.begin_anew(id, turn);
+    }
+
+    /// Restamps a superseded write, unless it has already been answered.
+    pub(super) fn begin_anew(&mut self, id: OpId, turn: &mut Turn) {
+        if matches!(self.operations.get(id), Some(Operation::Write(op)) if op.is_open()) {
+            self.outranked(id, turn);
+        }
+    }
+
+    /// Whether it depends on pending owners if a superseded update may have been read. Those owners
+    /// are worth waiting for, even in another data centre. An update that no one has read is
+    /// decided again, whereas any other ends with an unknown outcome.
+    pub(super) fn is_in_doubt(&self, id: OpId) -> bool {
+        let Some(Operation::Write(op)) = self.operations.get(id) else { return false };
+        let least = Self::least_read(&op.admitted);
+        matches!(op.origin, Some(Origin::Step(part)) if part.runs_again)
+            && op.votes.got() < least
+            && op.votes.may_hold() >= least
+    }
+
+    /// Handles a write that too few owners stored because they hold later versions. A blind write
+    /// gets a later timestamp and is sent again. A revision is decided again, and a read starts
+    /// again.
+    pub(super) fn outranked(&mut self, id: OpId, turn: &mut Turn) {
+        let Some(Operation::Write(mut op)) = self.operations.remove(id) else { return };
+        debug_assert!(op.is_open(), "an answered write must not be restamped");
+        if op.has_more_to_hear(turn) {
+            op.asked_again = true;
+            op.votes = op.votes.again(&op.admitted.owners);
+            return self.send_round(op, None, turn);
+        }
+        match op.origin.take() {
+            Some(origin) if op.intent == Intent::Read => return self.read_again(origin, *op, turn),
+            Some(Origin::Step(part)) if part.runs_again => {
+                let may_be_read = op.votes.may_hold() >= Self::least_read(&op.admitted);
+                return self.note_step(part, StepEvent::Outranked { may_be_read });
+            }
+            origin => op.origin = origin,
+        }
+        let Object::Lww(version) = op.stored.whole() else {
+            // A fallback rejects a whole group if one of its strings is too old. The group's
+            // collections travel again with those strings, and keep their timestamps.
+            op.votes = op.votes.again(&op.admitted.owners);
+            return self.send_round(op, None, turn);
+        };
+        turn.stats.restamped += 1;
+        let written = turn.stamp();
+        debug_assert!(written > version.written, "the new timestamp is not later");
+        debug_assert!(op.intent == Intent::Write, "a write-back must not be restamped");
+        // A deletion that found nothing now deletes the version that superseded it.
+        let created_ms = version.creation_ms();
+        let object = Object::Lww(
+            if op.may_have_been_read_and_evicted(turn) && turn.keeps(Safeguard::EvictedRestamp) {
+                Version { dot: version.dot, ..tombstone(written) }
+            } else {
+                Version { written, created_ms, ..version }
+            },
+        );
+        op.context = object.context();
+        op.stored = StoredObject::new(object);
+        op.votes = op.votes.again(&op.admitted.owners);
+        (op.asked_again, op.meets_eviction) = (false, false);
+        self.send_round(op, None, turn);
+    }
+
+    /// Sends the same version to the key's new owners and discards the earlier votes. If the write
+    /// has already been acknowledged, silent owners get a write retry, and new owners receive it
+    /// through anti-entropy.
+    pub(super) fn write_anew(&mut self, mut op: Box<WriteOp>, turn: &mut Turn) {
+        let Some(origin) = op.origin.take() else {
+            op.votes.close(&ReplicaError::Unreachable);
+            return Self::write_complete(&op, turn);
+        };
+        if op.intent == Intent::Read {
+            return self.read_again(origin, *op, turn);
+        }
+        op.origin = Some(origin);
+        Self::place_anew(&mut op.admitted, turn);
+        op.votes = op.votes.again_among(votes_of(&op.admitted, turn));
+        op.stop_holding_sufficient_copy();
+        self.send_round(op, None, turn);
+    }
+
+    /// Starts a read again because the version that it was about to return has been replaced.
+    fn read_again(&mut self, origin: Origin, op: WriteOp, turn: &mut Turn) {
+        debug_assert!(op.intent == Intent::Read, "only a write-back can read again");
+        let mut admitted = op.admitted;
+        Self::place_anew(&mut admitted, turn);
+        let policy = turn.placement.policy(admitted.target.namespace);
+        admitted.sloppy = policy.is_some_and(|policy| policy.sloppy);
+        // Repair cannot bring the later version to full owners, so asking them again would never find it.
+        self.begin_read_at(Job { origin, admitted }, op.votes.later_than_full(), turn);
+    }
+}
+
+/// The most that two monotonic clocks with millisecond resolution may disagree over one request.
+const CLOCKS_APART_MS: u64 = 3;
+
+/// Read leases tolerate clocks with different rates. With them, two durations may differ by one part in so many.
+const LEASE_DRIFT_PART: u64 = 6;
+
+impl WriteOp {
+    /// Whether a later version that an owner has held for `held_ms` arrived after this write began.
+    /// If so, the write counts as stored there before that version.
+    fn came_first(&self, held_ms: u32, turn: &Turn) -> bool {
+        let asked_after_ms = self.asked_mono_ms - self.admitted.started_mono_ms;
+        let has_leases = turn.has_leases(self.admitted.target.namespace);
+        let drift_ms = if has_leases { u64::from(held_ms) / LEASE_DRIFT_PART } else { 0 };
+        self.is_independent()
+            && u64::from(held_ms) + drift_ms + CLOCKS_APART_MS <= asked_after_ms
+            && !turn.has_bug(Mutation::LaterUndated)
+    }
+
+    /// Whether to ask the owners again before restamping. An owner that was away and is back may
+    /// have received the write from a read, which then returned it. An owner with a later version
+    /// may report that this version arrived after the write began. Neither matters if so many
+    /// owners hold a later version that no read can have returned the write.
+    fn has_more_to_hear(&self, turn: &Turn) -> bool {
+        let may_have_come_first = self.is_independent() && !self.asked_again;
+        !self.votes.standing().outranked
+            && !turn.has_bug(Mutation::RestampAtOnce)
+            && (may_have_come_first || self.votes.have_returned(|owner| turn.can_ask(owner)))
+    }
+
+    /// Whether an eviction outranks this write, although a strong read may have returned it.
+    fn may_have_been_read_and_evicted(&self, turn: &Turn) -> bool {
+        self.meets_eviction
+            && self.is_independent()
+            && self.admitted.is_strong(self.admitted.sets.in_force)
+            && !self.votes.standing().outranked
+            && turn
+                .placement
+                .policy(self.admitted.target.namespace)
+                .is_some_and(Namespace::is_cache)
+    }
+
+    /// Whether this is a blind write in a namespace with strict quorums, where every acknowledged
+    /// write is on the key's owners.
+    fn is_independent(&self) -> bool {
+        let is_revision = match &self.stored.header {
+            Header::Lww(version) => version.is_revision(),
+            Header::Collection(_) => true,
+            Header::Siblings(_) => false,
+        };
+        self.intent == Intent::Write && !is_revision && !self.admitted.sloppy
+    }
+}

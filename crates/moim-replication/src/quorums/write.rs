@@ -1,0 +1,617 @@
+//! The write path. The coordinator sends the object to all owners and acknowledges the write once W
+//! have stored it. It then waits for the remaining owners, and schedules a write retry for each one
+//! that fails.
+//!
+//! In an `lww` namespace, an owner that holds a later version answers *superseded*. If that leaves
+//! fewer than W acknowledgements, the write gets a later timestamp (`restamp`) and is sent again
+//! before it is acknowledged. With strict quorums and 2W > N, a write that begins after another was
+//! acknowledged therefore supersedes it, regardless of clock skew. In a sloppy namespace, fallbacks
+//! stand in for unreachable owners (`fallback`).
+
+use moim_core::NodeId;
+use moim_core::clock::{Actor, Dot, Epoch, Hlc};
+use moim_core::object::{Content, Context, Draft, Object, Version};
+use moim_core::quorum::Verdict;
+use moim_protocol::api::{BatchId, Expiry, Failure, Intent, Outcome, Queue, ReplicaError};
+use moim_protocol::message::{Message, OpId, RelayedWrite, WriteBack, WriteResult};
+use moim_protocol::mutations::Mutation;
+use moim_protocol::namespace::{Conflict, Namespace};
+use moim_protocol::rule::Safeguard;
+use moim_protocol::stored::StoredObject;
+use moim_protocol::target::Target;
+use moim_state::admitted::{AdmittedRequest, NewVersion, unavailable};
+use moim_state::owners::{Centres, Owners, Voters};
+use moim_state::turn::{NOTHING, Task, Timer, Turn};
+use smallvec::SmallVec;
+
+use super::failed_writes::OwnCopy;
+use super::owners_first::Repeats;
+use super::read::repeat_mono_ms;
+use super::votes::{Quota, Vote, VoteSummary, Votes};
+use super::{Job, Operation, Origin, Quorums};
+
+/// The repeat of a write waits a millisecond longer for this many bytes.
+pub(super) const REPEAT_BYTES_PER_MS: usize = 10_000;
+
+/// A write in progress.
+#[derive(Debug)]
+pub(crate) struct WriteOp {
+    /// The receiver of the outcome, or `None` once the write has been answered.
+    pub(super) origin: Option<Origin>,
+    pub(super) admitted: AdmittedRequest,
+    pub(super) stored: StoredObject,
+    /// The context that the client gets back, with which it can replace exactly this version.
+    pub(super) context: Context,
+    pub(super) votes: Votes,
+    pub(super) intent: Intent,
+    /// When the latest round was sent, on the monotonic clock.
+    pub(super) asked_mono_ms: u64,
+    /// Whether the owners were asked a second time with the same timestamp.
+    pub(super) asked_again: bool,
+    /// Whether an eviction on some owner outranks the current timestamp.
+    pub(super) meets_eviction: bool,
+    /// Whether this write may use the margins of full disks (`full_disks`).
+    pub(super) uses_margin: bool,
+    /// The read to repeat if the owners cannot get the elements of this write-back (`elements`).
+    pub(super) reread: Option<Box<AdmittedRequest>>,
+    pub(super) own_copy: OwnCopy,
+    pub(super) repeats: Repeats,
+}
+
+/// The outcome of a write, ready to be delivered to its origin.
+struct ClientAnswer {
+    origin: Origin,
+    outcome: Outcome,
+    started_mono_ms: u64,
+    /// For a write-back, the object that the read returns.
+    read: Option<StoredObject>,
+}
+
+impl WriteOp {
+    fn new(job: Job, stored: StoredObject, context: Context, votes: Votes) -> Self {
+        let Job { origin, admitted } = job;
+        let (origin, intent, asked_mono_ms) = (Some(origin), Intent::Write, 0);
+        let (asked_again, uses_margin) = (false, admitted.frees_room);
+        Self {
+            origin,
+            admitted,
+            stored,
+            context,
+            votes,
+            intent,
+            asked_mono_ms,
+            asked_again,
+            meets_eviction: false,
+            uses_margin,
+            reread: None,
+            own_copy: OwnCopy::AtOnce,
+            repeats: Repeats::default(),
+        }
+    }
+
+    pub(super) fn begun(&self) -> Hlc {
+        self.admitted.begun
+    }
+
+    /// Loads the data that counting a vote needs into the CPU cache.
+    pub(super) fn prefetch(&self) -> usize {
+        usize::from(self.origin.is_some()) + self.votes.prefetch()
+    }
+
+    pub(crate) fn waits_for(&self, node: NodeId) -> bool {
+        self.votes.waits_for(node)
+    }
+
+    /// The batch that must be durable before other nodes may see the version. A write-back waits
+    /// for nothing, because its object is already durable on a replica and carries no new timestamp
+    /// from this node.
+    pub(super) fn reveals(&self, turn: &Turn) -> BatchId {
+        match self.intent {
+            Intent::Read => NOTHING,
+            Intent::Write => turn.clock_bound_batch(self.stored.header.written()),
+        }
+    }
+
+    /// When a step next repeats this write-back. A large object may still be on its way.
+    fn repeat_mono_ms(&self, turn: &Turn) -> u64 {
+        repeat_mono_ms(self.asked_mono_ms, turn)
+            + (self.stored.encoded.len() / REPEAT_BYTES_PER_MS) as u64
+    }
+
+    /// Sends the object to an owner once more in the same round.
+    pub(super) fn send_again(&self, op: OpId, owner: NodeId, turn: &mut Turn) {
+        let AdmittedRequest { target, deadline_mono_ms, .. } = &self.admitted;
+        let (namespace, budget_ms) = (target.namespace, turn.budget_ms(*deadline_mono_ms));
+        let (key, object) = (target.shared_key(), self.stored.encoded.clone());
+        let message = Message::Write { op, namespace, key, object, budget_ms };
+        turn.send(owner, self.reveals(turn), message);
+    }
+
+    /// Whether the write has not been answered yet.
+    pub(super) fn is_open(&self) -> bool {
+        self.origin.is_some()
+    }
+
+    /// Takes the answer for the origin. Returns `None` if the write has already been answered.
+    fn take_answer(&mut self, outcome: fn(&Self) -> Outcome) -> Option<ClientAnswer> {
+        let origin = self.origin.take()?;
+        let outcome = outcome(self);
+        let origin = self.after_lock(origin, &outcome);
+        let read = self.intent == Intent::Read && matches!(outcome, Outcome::Written { .. });
+        let read = read.then(|| self.stored.clone());
+        Some(ClientAnswer { origin, outcome, started_mono_ms: self.admitted.started_mono_ms, read })
+    }
+
+    fn outcome(&self) -> Outcome {
+        Outcome::Written { context: self.context.clone(), version: self.stored.header.written() }
+    }
+
+    fn failure(&self) -> Outcome {
+        if let Some(limit) = self.votes.hints_full() {
+            return Outcome::Failed(Failure::Overloaded { queue: Queue::HintStore, limit });
+        }
+        let level = if self.intent == Intent::Read { self.admitted.r } else { self.admitted.w };
+        let counts = (self.votes.needed(), self.votes.got());
+        unavailable(self.intent, level, counts, self.votes.missing())
+    }
+}
+
+impl Quorums {
+    /// Writes a value unconditionally.
+    pub fn begin_put(
+        &mut self,
+        job: Job,
+        value: Draft,
+        expiry: Expiry,
+        context: Option<Context>,
+        turn: &mut Turn,
+    ) {
+        let policy = turn.placement.policy(job.admitted.target.namespace);
+        let expires_ms =
+            policy.map(Namespace::ttl).unwrap_or_default().deadline(expiry, turn.now.wall_ms);
+        let dead = expires_ms != 0 && expires_ms <= turn.now.wall_ms;
+        match job.admitted.conflict {
+            _ if dead => self.begin_delete_of(job, context, turn),
+            _ if let Some(outcome) = Self::lack_of_room(&job.admitted, turn) => {
+                self.finish(job.origin, outcome, turn);
+            }
+            Conflict::Siblings => {
+                self.begin_sibling_write(
+                    job,
+                    NewVersion::value(value.into_value(), expires_ms),
+                    context,
+                    turn,
+                );
+            }
+            Conflict::Lww => match Self::observe_context(context.as_ref(), turn) {
+                Ok(()) => {
+                    let new = NewVersion::independent(Content::Value(()), expires_ms);
+                    let version = self.new_version(&job.admitted.target, new, turn);
+                    let (header, encoded) = value.into_object(version);
+                    self.begin_write(job, StoredObject { header, encoded }, None, turn);
+                }
+                Err(failure) => self.finish(job.origin, Outcome::Failed(failure), turn),
+            },
+        }
+    }
+
+    /// Handles a put of a value that has already expired, by writing a deletion.
+    fn begin_delete_of(&mut self, job: Job, context: Option<Context>, turn: &mut Turn) {
+        match job.admitted.conflict {
+            Conflict::Siblings => {
+                self.begin_sibling_write(job, NewVersion::deletion(), context, turn);
+            }
+            Conflict::Lww => self.begin_lww_after(job, context.as_ref(), turn),
+        }
+    }
+
+    /// Deletes a key unconditionally.
+    pub fn begin_delete(&mut self, job: Job, context: Option<Context>, turn: &mut Turn) {
+        match job.admitted.conflict {
+            Conflict::Siblings => self.begin_sibling_delete(job, context, turn),
+            Conflict::Lww => self.begin_lww_after(job, context.as_ref(), turn),
+        }
+    }
+
+    /// Writes an `lww` deletion that is later than the version in `context`.
+    fn begin_lww_after(&mut self, job: Job, context: Option<&Context>, turn: &mut Turn) {
+        match Self::observe_context(context, turn) {
+            Ok(()) => self.begin_lww(job, NewVersion::deletion(), turn),
+            Err(failure) => self.finish(job.origin, Outcome::Failed(failure), turn),
+        }
+    }
+
+    /// Advances the clock past an `lww` context, so that the write supersedes the version that the
+    /// client read.
+    fn observe_context(context: Option<&Context>, turn: &mut Turn) -> Result<(), Failure> {
+        match context {
+            None => Ok(()),
+            Some(Context::Lww(seen)) if turn.is_plausible(*seen) => {
+                turn.clock.observe(*seen);
+                Ok(())
+            }
+            Some(_) => Err(Failure::BadContext),
+        }
+    }
+
+    /// Stamps an `lww` version and sends it to all owners.
+    pub fn begin_lww(&mut self, job: Job, new: NewVersion, turn: &mut Turn) {
+        let version = self.new_version(&job.admitted.target, new, turn);
+        self.begin_write(job, StoredObject::new(Object::Lww(version)), None, turn);
+    }
+
+    /// Stamps an `lww` version.
+    pub fn new_version<V>(
+        &mut self,
+        target: &Target,
+        NewVersion { content, expires_ms, base, unchanged_since, item }: NewVersion<V>,
+        turn: &mut Turn,
+    ) -> Version<V> {
+        let written = turn.stamp();
+        let is_later = base.is_none_or(|base| base.written < written);
+        debug_assert!(is_later, "a revision must be stamped later than its base");
+        let dot = self.next_lww_dot(turn);
+        self.lww_counter += 1;
+        // Keep the creation time of the live value, if it is cached.
+        let held = turn.store.peek_header(&target.data_key);
+        let created_ms = held.and_then(|held| held.created_ms(turn.now.wall_ms));
+        let created_ms = created_ms.unwrap_or_else(|| written.millis());
+        let base = base.map(Box::new);
+        let mut version = Version { written, dot, created_ms, expires_ms, content, base, item };
+        if let Some(since) = unchanged_since {
+            version.mark_unchanged(since);
+        }
+        version
+    }
+
+    /// The dot that the next `lww` version will get.
+    pub fn next_lww_dot(&self, turn: &Turn) -> Dot {
+        let epoch = Epoch { run: turn.run, serial: 0 };
+        Dot { actor: Actor { node: turn.own(), epoch }, counter: self.lww_counter + 1 }
+    }
+
+    /// Sends an object to all owners. If the local replica created the version, `made` holds the
+    /// context for the client and the batch that contains the object. The replica then votes once
+    /// that batch is durable.
+    pub fn begin_write(
+        &mut self,
+        mut job: Job,
+        stored: StoredObject,
+        made: Option<(Context, BatchId)>,
+        turn: &mut Turn,
+    ) {
+        let (context, local_batch) = match made {
+            Some((context, batch)) => (context, Some(batch)),
+            None => (stored.header.context(), None),
+        };
+        Self::follow_ring(&mut job.admitted, turn);
+        let votes = votes_of(&job.admitted, turn);
+        let mut op = Box::write(Box::new_uninit(), WriteOp::new(job, stored, context, votes));
+        op.store_own_copy_last(turn);
+        self.send_round(op, local_batch, turn);
+    }
+
+    /// Writes a joined object back to the `stale` owners, and answers the read once the quotas in
+    /// `votes` are met.
+    pub(crate) fn begin_write_back(
+        &mut self,
+        mut job: Job,
+        stored: StoredObject,
+        stale: Owners,
+        votes: Votes,
+        turn: &mut Turn,
+    ) {
+        let reread = super::elements::reread_of(&job, &stored);
+        (job.admitted.owners, job.admitted.centres) = (stale, Centres::new());
+        job.admitted.sloppy = false;
+        let context = stored.header.context();
+        let op =
+            WriteOp { intent: Intent::Read, reread, ..WriteOp::new(job, stored, context, votes) };
+        self.send_round(Box::new(op), None, turn);
+    }
+
+    /// Sends a step's write-back again to the owners that have not answered. A lost message must not hold up its slot.
+    pub(super) fn repeat_write_back(id: OpId, op: &WriteOp, turn: &mut Turn) {
+        if !op.is_open() || op.uses_margin || !turn.keeps(Safeguard::RepeatWriteBacks) {
+            return;
+        }
+        turn.timers.set(op.repeat_mono_ms(turn), Timer::ReadRetry(id));
+        for owner in op.votes.awaited() {
+            if owner != turn.own() && turn.can_ask(owner) {
+                op.send_again(id, owner, turn);
+            }
+        }
+    }
+
+    /// Registers a round of a write, and sets its timers.
+    fn register_round(&mut self, op: Box<WriteOp>, turn: &mut Turn) -> OpId {
+        let (deadline_ms, watched) =
+            (op.admitted.deadline_mono_ms, Self::may_seek_fallbacks(&op.admitted, turn));
+        let namespace = op.admitted.target.namespace;
+        let is_repeated = op.admitted.is_fenced && op.intent == Intent::Read;
+        let repeat_ms = is_repeated.then(|| op.repeat_mono_ms(turn));
+        let id = self.register(deadline_ms, Operation::Write(op), turn);
+        if watched {
+            Self::watch_owners(id, namespace, turn);
+        }
+        if let Some(repeat_ms) = repeat_ms {
+            turn.timers.set(repeat_ms, Timer::ReadRetry(id));
+        }
+        id
+    }
+
+    /// Sends the object of `op` to every owner under a new operation id.
+    pub(super) fn send_round(
+        &mut self,
+        mut op: Box<WriteOp>,
+        local_batch: Option<BatchId>,
+        turn: &mut Turn,
+    ) {
+        let is_awaited = |&owner: &NodeId| op.waits_for(owner);
+        debug_assert!(op.admitted.owners.iter().all(is_awaited), "a new round already has votes");
+        (op.asked_mono_ms, op.repeats) = (turn.now.mono_ms, Repeats::default());
+        if local_batch.is_some() {
+            let away = op.admitted.owners.iter().copied().find(|&owner| !turn.can_ask(owner));
+            op.votes.is_kept_by(turn.own(), away);
+        }
+        let owners = op.admitted.owners.clone();
+        let own = turn.own();
+        let is_own_last = op.own_copy.begin_round();
+        let reveals = op.reveals(turn);
+        let Target { namespace, partition, .. } = op.admitted.target;
+        // `repeat_n` moves the last pair instead of cloning it.
+        let parts = (op.admitted.target.shared_key(), op.stored.encoded.clone());
+        let parts = std::iter::repeat_n(parts, owners.len());
+        let budget_ms = turn.budget_ms(op.admitted.deadline_mono_ms);
+        let relays = Self::relays(&op.admitted, turn);
+        let (atomic, uses_margin) = (op.admitted.atomic, op.uses_margin);
+        // Such a write fails without waiting for any vote.
+        let asks_too_much = op.votes.ask_too_much();
+        let id = self.register_round(op, turn);
+        for (&owner, (key, object)) in owners.iter().zip(parts) {
+            match local_batch {
+                Some(_) if owner == own && !turn.copies.serves(partition, namespace) => {
+                    Self::vote(id, WriteResult::Refused(ReplicaError::NotReady), NOTHING, turn);
+                }
+                Some(batch) if owner == own => Self::vote(id, WriteResult::Stored, batch, turn),
+                _ if relays.iter().any(|(_, others)| others.contains(&owner)) => {}
+                _ if turn.can_ask(owner) => {
+                    if let Some(atomic) = atomic {
+                        if let Some(Operation::Write(op)) = self.operations.get(id) {
+                            self.outbox.add((id, op), (atomic, owner, None), turn);
+                        }
+                        continue;
+                    }
+                    let message = match relays.iter().find(|(relay, _)| *relay == owner) {
+                        Some((_, others)) => {
+                            let (asker, pass_to) = (own, others.clone());
+                            let write =
+                                RelayedWrite { asker, pass_to, namespace, key, object, budget_ms };
+                            Message::Relay { op: id, write: Box::new(write) }
+                        }
+                        None if uses_margin => {
+                            let write = WriteBack { namespace, key, object, budget_ms };
+                            Message::WriteBack { op: id, write: Box::new(write) }
+                        }
+                        None => Message::Write { op: id, namespace, key, object, budget_ms },
+                    };
+                    if is_own_last && owner == own {
+                        self.hold_own_copy(id, message);
+                    } else {
+                        turn.send(owner, reveals, message);
+                    }
+                }
+                _ => self.write_skipped(id, owner, turn),
+            }
+        }
+        if let Some(batch) = local_batch.filter(|_| !owners.contains(&own)) {
+            Self::vote(id, WriteResult::Stored, batch, turn);
+        }
+        if asks_too_much || (is_own_last && !owners.iter().any(|&it| it != own && turn.can_ask(it)))
+        {
+            self.judge_write(id, turn);
+        }
+    }
+
+    /// Sends the vote of the local replica, which already has the object.
+    fn vote(op: OpId, result: WriteResult, reveals: BatchId, turn: &mut Turn) {
+        turn.send(turn.own(), reveals, Message::WriteReply { op, result });
+    }
+
+    /// Handles the reply of an owner or fallback to a write. Returns the result if the write does
+    /// not belong to the coordinator.
+    pub fn on_write_reply(
+        &mut self,
+        from: NodeId,
+        id: OpId,
+        result: WriteResult,
+        turn: &mut Turn,
+    ) -> Option<WriteResult> {
+        match (self.operations.get_mut(id), result) {
+            (Some(Operation::Write(op)), WriteResult::Stored) => {
+                let counts = op.votes.vote(from, Vote::Stored);
+                if counts {
+                    self.judge_write(id, turn);
+                }
+            }
+            (Some(Operation::Write(_)), WriteResult::Superseded { by, held_ms }) => {
+                self.write_superseded(id, from, by, held_ms, turn);
+            }
+            (Some(Operation::Write(_)), WriteResult::Refused(why)) => {
+                self.write_refused(id, from, why, turn);
+            }
+            (Some(Operation::Load(_)), result) => self.on_load_reply(from, id, result, turn),
+            (_, result) => return Some(result),
+        }
+        None
+    }
+
+    /// Marks an unreachable owner as failed without asking it.
+    fn write_skipped(&mut self, id: OpId, owner: NodeId, turn: &mut Turn) {
+        let why = turn.why_not(owner);
+        if let Some(Operation::Write(op)) = self.operations.get_mut(id) {
+            op.votes.skip(owner, why);
+            self.judge_write(id, turn);
+        }
+    }
+
+    pub(crate) fn write_refused(
+        &mut self,
+        id: OpId,
+        node: NodeId,
+        why: ReplicaError,
+        turn: &mut Turn,
+    ) {
+        // The version that a read was about to return has been deleted and forgotten, so the read
+        // returns nothing.
+        if why == ReplicaError::Forgotten
+            && let Some(Operation::Write(op)) = self.operations.get_mut(id)
+            && op.intent == Intent::Read
+            && let Some(origin) = op.origin.take()
+        {
+            self.finish_read(origin, None, false, turn);
+        }
+        self.write_vote(id, node, Vote::Failed(why), turn);
+    }
+
+    pub(super) fn write_vote(&mut self, id: OpId, node: NodeId, vote: Vote, turn: &mut Turn) {
+        if let Some(Operation::Write(op)) = self.operations.get_mut(id)
+            && op.votes.vote(node, vote)
+        {
+            self.judge_write(id, turn);
+        }
+    }
+
+    /// Answers the write if the verdict is known, and ends the operation once all nodes have voted.
+    pub(super) fn judge_write(&mut self, id: OpId, turn: &mut Turn) {
+        let Some(Operation::Write(op)) = self.operations.get_mut(id) else { return };
+        op.advance_own_copy(turn);
+        let mut standing = op.votes.standing();
+        let mut op = op;
+        if standing.shortage > 0 && op.is_open() && !standing.contested {
+            if self.seek_fallbacks(id, turn) {
+                return;
+            }
+            let Some(Operation::Write(again)) = self.operations.get_mut(id) else { return };
+            standing = again.votes.standing();
+            op = again;
+        }
+        if op.drop_own_copy(turn) {
+            return self.judge_write(id, turn);
+        }
+        let VoteSummary { verdict, complete, outranked, contested, .. } = standing;
+        let answer = match verdict {
+            Verdict::Pending => {
+                debug_assert!(!complete, "all votes are in but the verdict is pending");
+                None
+            }
+            Verdict::Reached => op.take_answer(WriteOp::outcome),
+            Verdict::Impossible if op.is_open() && (outranked || complete && contested) => {
+                if self.is_in_doubt(id) {
+                    return;
+                }
+                return self.outranked(id, turn);
+            }
+            Verdict::Impossible if op.needs_margin() => {
+                return self.write_back_into_margin(id, turn);
+            }
+            Verdict::Impossible if op.needs_reread() => {
+                return self.repeat_read(id, turn);
+            }
+            // Wait for the remaining votes, so that the error can say how many replicas hold the
+            // write.
+            Verdict::Impossible if !complete => None,
+            Verdict::Impossible => op.take_answer(WriteOp::failure),
+        };
+        if verdict == Verdict::Reached && answer.is_some() {
+            turn.stats.sloppy_writes += u64::from(op.votes.is_sloppy());
+        }
+        // Remove the operation first, because delivering the answer may start other operations.
+        let ended = if complete { self.operations.remove(id) } else { None };
+        if let Some(answer) = answer {
+            self.give_answer(answer, turn);
+        }
+        if let Some(Operation::Write(op)) = ended {
+            Self::write_complete(&op, turn);
+        }
+    }
+
+    fn give_answer(&mut self, answer: ClientAnswer, turn: &mut Turn) {
+        let ClientAnswer { origin, outcome, started_mono_ms, read } = answer;
+        Self::observe_latency(&origin, started_mono_ms, turn);
+        match read {
+            Some(object) => self.finish_read(origin, Some(&object), false, turn),
+            None => self.finish(origin, outcome, turn),
+        }
+    }
+
+    /// Schedules write retries for the owners that lack the write, after all votes are in or the
+    /// deadline has passed.
+    pub(super) fn write_complete(op: &WriteOp, turn: &mut Turn) {
+        debug_assert!(!op.is_open(), "a write ended without an answer");
+        if op.origin.is_none()
+            && op.intent == Intent::Write
+            && op.votes.is_contested()
+            && op.votes.standing().verdict == Verdict::Reached
+        {
+            turn.stats.lww_discarded += 1;
+        }
+        // The client was told that the write was rejected, so it must not be retried.
+        if op.votes.hints_full().is_some() {
+            return;
+        }
+        // No node is known to have the write, so a retry would make it take effect late.
+        if let OwnCopy::Last(_) = op.own_copy {
+            return;
+        }
+        // Retries travel key by key. If no replica has the whole atomic write, a crash of this node would leave a part of it.
+        if op.admitted.atomic.is_some() && op.votes.got() == 0 {
+            return;
+        }
+        let is_owner =
+            |owner: &NodeId| turn.placement.owners_to_have(&op.admitted.target).contains(owner);
+        let lacking: Owners = op.votes.lacking().into_iter().filter(is_owner).collect();
+        for owner in lacking {
+            let lacking = (op.admitted.target.clone(), op.stored.clone(), op.admitted.begun);
+            turn.tasks.push_back(Task::RetryWrite(owner, Box::new(lacking)));
+        }
+    }
+
+    pub(crate) fn write_deadline(&mut self, mut op: Box<WriteOp>, turn: &mut Turn) {
+        let waited_ms = op.admitted.waited_ms(turn.now.mono_ms);
+        for node in op.votes.close(&ReplicaError::NoAnswer(waited_ms)) {
+            if op.admitted.counts_misses {
+                turn.missed_deadline(node);
+            }
+        }
+        if let Some(answer) = op.take_answer(WriteOp::failure) {
+            self.give_answer(answer, turn);
+        }
+        Self::write_complete(&op, turn);
+    }
+}
+
+/// Starts counting the votes on a write, with the quotas that its level requires.
+pub(super) fn votes_of(admitted: &AdmittedRequest, turn: &Turn) -> Votes {
+    let needed = |copies: u8| {
+        let needed = admitted.w.resolve(copies.max(1));
+        if turn.has_bug(Mutation::WriteQuorumShort) { needed.max(2) - 1 } else { needed }
+    };
+    let all = admitted.sets.voters();
+    let quota = |voters: Voters| Quota {
+        voters,
+        needed: needed(voters.count()),
+        needed_next: needed(voters.count_next()),
+        shown: if voters == all { Quorums::shown(admitted, turn) } else { voters.shown() },
+    };
+    if admitted.centres.is_empty() {
+        return Votes::among(&admitted.owners, SmallVec::from_buf([quota(all)]));
+    }
+    let groups = admitted.sets.voters_for(admitted.w, &admitted.centres);
+    let votes = Votes::among(&admitted.owners, groups.into_iter().map(quota).collect());
+    if admitted.is_strong(admitted.sets.in_force) {
+        votes.shown_globally_at(all, Quorums::shown(admitted, turn))
+    } else {
+        votes
+    }
+}

@@ -1,0 +1,150 @@
+//! Checks whether this replica may serve a key or store an object.
+
+use bytes::Bytes;
+use moim_core::NamespaceId;
+use moim_core::clock::Hlc;
+use moim_core::object::Header;
+use moim_protocol::api::{DiskRoom, ReplicaError};
+use moim_protocol::namespace::Conflict;
+use moim_protocol::stored::StoredObject;
+use moim_protocol::target::{Asker, Target};
+use moim_state::admitted::OwnWrite;
+use moim_state::turn::{Purpose, Turn};
+
+use super::Replica;
+
+impl Replica {
+    /// Checks and decodes an incoming object. Returns it with its target, or the reason to reject
+    /// it.
+    pub(super) fn admit(
+        asker: Asker,
+        (namespace, key): (NamespaceId, &[u8]),
+        object: Bytes,
+        purpose: Purpose,
+        turn: &mut Turn,
+    ) -> Result<(Target, StoredObject), ReplicaError> {
+        let target = Self::local_target(namespace, key, turn)?;
+        let incoming = Self::admit_object(asker.until_mono_ms, namespace, object, purpose, turn)?;
+        turn.check_ceiling(&target, &incoming.header)?;
+        Ok((target, incoming))
+    }
+
+    pub(super) fn check_own(
+        until_mono_ms: u64,
+        own: &OwnWrite,
+        turn: &mut Turn,
+    ) -> Result<(), ReplicaError> {
+        Self::check_served(&own.target, turn)?;
+        if !own.is_admitted {
+            Self::check_behind(until_mono_ms, turn)?;
+        }
+        turn.check_ceiling(&own.target, &own.stored.header)?;
+        Self::check_object(own.target.namespace, &own.stored, Purpose::Ordinary, turn)
+    }
+
+    /// Decodes an incoming object and checks that it may be joined.
+    pub(crate) fn admit_object(
+        until_mono_ms: u64,
+        namespace: NamespaceId,
+        object: Bytes,
+        purpose: Purpose,
+        turn: &mut Turn,
+    ) -> Result<StoredObject, ReplicaError> {
+        Self::check_behind(until_mono_ms, turn)?;
+        let incoming =
+            StoredObject::decode(object).map_err(|_damaged| ReplicaError::Unsupported)?;
+        Self::check_object(namespace, &incoming, purpose, turn)?;
+        Ok(incoming)
+    }
+
+    /// Rejects a write as overload if the disk is too far behind. A full disk is reported
+    /// separately.
+    pub(super) fn check_behind(until_mono_ms: u64, turn: &Turn) -> Result<(), ReplicaError> {
+        let is_full = turn.disk_room == DiskRoom::Exhausted;
+        let is_behind = turn.store.unsynced_bytes() >= turn.options.unsynced_bytes_max
+            || turn.sync_outlasts(until_mono_ms);
+        if is_behind && !is_full { Err(ReplicaError::Overloaded) } else { Ok(()) }
+    }
+
+    fn check_object(
+        namespace: NamespaceId,
+        incoming: &StoredObject,
+        purpose: Purpose,
+        turn: &mut Turn,
+    ) -> Result<(), ReplicaError> {
+        if turn.placement.is_switching(namespace) {
+            return Err(ReplicaError::NotReady);
+        }
+        turn.check_room(&incoming.header, incoming.encoded.len(), purpose)?;
+        Self::check_kind(namespace, &incoming.header, turn)?;
+        Self::check_skew(incoming.header.written(), turn)
+    }
+
+    /// Locates a key, if this node is one of its owners or may be a fallback for it.
+    pub(super) fn hinted_target(
+        namespace: NamespaceId,
+        key: &[u8],
+        turn: &Turn,
+    ) -> Result<Target, ReplicaError> {
+        if turn.halted.is_some() {
+            return Err(ReplicaError::Disk);
+        }
+        let target = turn.placement.locate(namespace, key).ok_or(ReplicaError::NotReady)?;
+        let policy = turn.placement.policy(namespace).ok_or(ReplicaError::Namespace)?;
+        if policy.sloppy || turn.placement.owns(&target) {
+            Ok(target)
+        } else {
+            Err(ReplicaError::Namespace)
+        }
+    }
+
+    /// Locates a key, if this node serves it.
+    pub(super) fn local_target(
+        namespace: NamespaceId,
+        key: &[u8],
+        turn: &mut Turn,
+    ) -> Result<Target, ReplicaError> {
+        if turn.halted.is_some() {
+            return Err(ReplicaError::Disk);
+        }
+        let target = turn.target(namespace, key).ok_or(ReplicaError::NotReady)?;
+        Self::check_served(&target, turn)?;
+        Ok(target)
+    }
+
+    pub(super) fn check_served(target: &Target, turn: &Turn) -> Result<(), ReplicaError> {
+        if turn.halted.is_some() {
+            return Err(ReplicaError::Disk);
+        }
+        if turn.placement.owns(target) {
+            return Ok(());
+        }
+        let is_defined = turn.placement.policy(target.namespace).is_some();
+        if is_defined { Err(ReplicaError::NotReady) } else { Err(ReplicaError::Namespace) }
+    }
+
+    pub(super) fn check_kind(
+        namespace: NamespaceId,
+        header: &Header,
+        turn: &Turn,
+    ) -> Result<(), ReplicaError> {
+        let conflict =
+            turn.placement.policy(namespace).filter(|it| !it.is_consistent()).map(|it| it.conflict);
+        match (conflict, header) {
+            (Some(Conflict::Lww), Header::Lww(_) | Header::Collection(_))
+            | (Some(Conflict::Siblings), Header::Siblings(_)) => Ok(()),
+            _ => Err(ReplicaError::Namespace),
+        }
+    }
+
+    /// Rejects a timestamp that is too far in the future, because it would advance every clock that
+    /// sees it.
+    pub(super) fn check_skew(stamp: Hlc, turn: &mut Turn) -> Result<(), ReplicaError> {
+        let ahead_ms = turn.ahead_ms(stamp);
+        if ahead_ms <= turn.options.max_clock_skew_ms {
+            return Ok(());
+        }
+        turn.stats.clock_skew_refused += 1;
+        Err(ReplicaError::ClockSkew(ahead_ms))
+    }
+}

@@ -1,0 +1,112 @@
+//! Turns the rows of a collection into pages, while its key stays available.
+//!
+//! The node copies a snapshot into a staged volume, a little in each turn. Writes go on as rows meanwhile. It then copies the
+//! changes since that snapshot, until the pages equal the stored state, and switches the stub in the same turn.
+//!
+//! A node converts one key at a time. A conversion that fails leaves its staged pages, and the next write continues it.
+
+use bytes::Bytes;
+use moim_core::object::paged::{Allowance, Miss, Rebuild};
+use moim_core::object::{Collection, Header};
+use moim_protocol::mutations::{Mutation, PageMutation};
+use moim_protocol::stored::StoredObject;
+use moim_state::turn::Turn;
+
+use super::build::start_for;
+use super::stage::is_disk_behind;
+use crate::replica::Replica;
+
+#[derive(Debug)]
+pub(super) struct Conversion {
+    key: Bytes,
+    rebuild: Rebuild,
+    /// The state that is being copied.
+    snapshot: Collection,
+    /// The state of the last write. It stays in memory even if the cache evicts it.
+    latest: Collection,
+}
+
+impl Conversion {
+    /// Does the work of one turn. Returns whether the conversion goes on.
+    fn advance(&mut self, turn: &mut Turn) -> bool {
+        let (key, held) = (self.key.clone(), turn.store.peek_header(&self.key));
+        let own = held.as_ref().and_then(Header::large);
+        if !own
+            .is_some_and(|own| own.digest() == self.latest.digest() && turn.needs_conversion(own))
+            || !turn.store.pages.can_follow(&key, own, self.rebuild.draft.base())
+        {
+            return false;
+        }
+        if turn.has_bug(Mutation::Pages(PageMutation::ConversionMissesWrites)) {
+            self.snapshot = self.latest.clone();
+        }
+        let turn_bytes = turn.options.pages.turn_bytes;
+        match Allowance::deferring(u64::MAX).attempt(|| self.copy(turn_bytes)) {
+            Ok(Some(paged)) => {
+                let header = Header::Collection(paged.to_large(turn.own()));
+                turn.store.put(key, StoredObject { header, encoded: Bytes::new() });
+                false
+            }
+            Ok(None) => {
+                let (draft, now_ms) = (&mut self.rebuild.draft, turn.now.mono_ms);
+                turn.store.write_pages(|pages, writes| pages.spill(&key, draft, now_ms, writes));
+                if !turn.store.large.has_room_for_pages() {
+                    draft.unload();
+                }
+                true
+            }
+            Err(miss) => miss == Miss::Later,
+        }
+    }
+
+    /// Copies about this many bytes. Returns the pages if they equal the latest state.
+    fn copy(&mut self, bytes: u64) -> Option<Collection> {
+        while self.rebuild.draft.work_bytes < bytes {
+            match self.rebuild.step() {
+                Some(paged) if paged.digest() == self.latest.digest() => return Some(paged),
+                Some(_) => {
+                    self.rebuild.follow(&self.snapshot, &self.latest);
+                    self.snapshot = self.latest.clone();
+                }
+                None => {}
+            }
+        }
+        self.rebuild.draft.work_bytes = 0;
+        None
+    }
+}
+
+impl Replica {
+    /// Notes the state that this node stores as rows, and starts its conversion if it belongs in pages.
+    pub(super) fn begin_conversion(&mut self, key: &Bytes, rows: &Collection, turn: &mut Turn) {
+        if let Some(conversion) = &mut self.catch_ups.conversion {
+            if conversion.key == key {
+                conversion.latest = rows.clone();
+            }
+        } else if turn.may_convert()
+            && turn.belongs_in_pages(rows)
+            && let Some(start) = start_for(key, None, rows, turn)
+        {
+            let (key, rebuild) = (Bytes::copy_from_slice(key), Rebuild::copy(start, rows));
+            turn.store.pin(&key);
+            let conversion =
+                Conversion { key, rebuild, snapshot: rows.clone(), latest: rows.clone() };
+            self.catch_ups.conversion = Some(Box::new(conversion));
+            self.catch_ups.tick_within(1, turn);
+            self.look_for_left_over_rows(turn);
+        }
+    }
+
+    pub(super) fn advance_conversion(&mut self, turn: &mut Turn) {
+        let Some(conversion) = &mut self.catch_ups.conversion else { return };
+        // A transfer of the same key uses its staged versions too.
+        if self.catch_ups.keys.contains_key(&conversion.key) || self.loads.has(&conversion.key) {
+            self.catch_ups.tick_within(super::TICK_MS, turn);
+        } else if is_disk_behind(turn) || conversion.advance(turn) {
+            self.catch_ups.tick_within(1, turn);
+        } else {
+            turn.store.unpin(&conversion.key);
+            self.catch_ups.conversion = None;
+        }
+    }
+}

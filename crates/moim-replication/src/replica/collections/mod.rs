@@ -1,0 +1,435 @@
+//! Gets the elements of large collections into memory.
+//!
+//! Wherever nodes send an object, a large collection travels as a stub. Usually the receiver needs nothing more: its
+//! copy has seen the stub's writes, or the stub's delta applies to its copy. Otherwise the work waits here, in one queue
+//! for each key. The node first loads the rows of its own copy. It then fetches what it lacks from the node that the stub
+//! names, and runs the work as if the whole object had arrived late.
+//!
+//! A transfer can outlast the request that caused it. It is finished anyway, and its result is cached. The deltas that
+//! have arrived meanwhile apply to that result in order, so a node catches up even while the key is being written.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `needs` | which work has to wait, and how it continues |
+//! | `load` | reading this node's rows |
+//! | `fetch`, `supply` | asking another node for chunks, and answering such requests |
+//! | `stage` | writing the rows of a fetched collection |
+//! | `build`, `mirror` | fetching and merging paged collections in bounded memory |
+//! | `convert` | turning rows into pages while the key stays available |
+//! | `holds` | getting a collection into memory before a step writes it |
+//! | `room` | the memory for transfers, and the order in which they start |
+//! | `progress` | noticing transfers that get no further |
+
+mod build;
+mod convert;
+mod fetch;
+mod holds;
+mod load;
+mod mirror;
+mod needs;
+mod progress;
+mod room;
+mod stage;
+mod supply;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use moim_core::NodeId;
+use moim_core::clock::Hlc;
+use moim_core::object::paged::Miss;
+use moim_core::object::{Collection, Header, Object};
+use moim_protocol::api::{ReadId, ReplicaError};
+use moim_protocol::message::{CatchUpMessage, OpId};
+use moim_protocol::status::TransferView;
+use moim_protocol::target::{Asker, Target};
+use moim_state::turn::{Timer, Turn};
+
+use super::{Replica, Work};
+use fetch::{Fetch, Interrupted};
+use holds::Holds;
+use load::Load;
+pub(super) use needs::Need;
+use progress::Progress;
+use room::{Reservation, Room};
+use stage::LeftOverRows;
+
+/// The interval at which transfers are checked for lost messages, in milliseconds.
+const TICK_MS: u64 = 50;
+
+/// The interval at which expired state is dropped while no transfer runs, in milliseconds.
+const IDLE_TICK_MS: u64 = 500;
+
+/// A read waits this many milliseconds for the log of a consistent group to update this node's copy.
+const LOG_WAIT_MS: u64 = 2_000;
+
+/// A job has at least this many milliseconds to take the result of a background computation.
+const COMPUTED_MS: u64 = 1_000;
+
+/// The transfers of large collections, and the work that waits for them.
+#[derive(Debug, Default)]
+pub(super) struct CatchUps {
+    keys: BTreeMap<Bytes, CatchUp>,
+    /// The keys whose rows are being read.
+    reads: BTreeMap<ReadId, Bytes>,
+    /// The states that other nodes are fetching, each with the time until which it is kept for them.
+    lent: BTreeMap<u128, (Collection, u64)>,
+    /// The bytes of the messages that wait.
+    waiting_bytes: u64,
+    room: Room,
+    holds: Holds,
+    interrupted: Interrupted,
+    progress: Progress,
+    tick_mono_ms: Option<u64>,
+    left_over: LeftOverRows,
+    conversion: Option<Box<convert::Conversion>>,
+}
+
+#[derive(Debug)]
+struct CatchUp {
+    target: Target,
+    jobs: VecDeque<Job>,
+    /// The transfer for the first job, and the memory that it has reserved.
+    transfer: Option<(Transfer, Reservation)>,
+    /// Whether the jobs are being run, so that a new one only has to be queued.
+    is_advancing: bool,
+    /// Whether the rows of this node's copy could not be read.
+    is_unreadable: bool,
+    /// Whether a write has outdated a build, so that the next one must hold up the writes from its start.
+    was_outdated: bool,
+}
+
+#[derive(Debug)]
+enum Transfer {
+    Load(Box<Load>),
+    Fetch(Box<Fetch>),
+    Staging(Collection),
+    Build(Box<build::Build>),
+}
+
+#[derive(Debug)]
+struct Job {
+    need: Need,
+    waiter: Waiter,
+    /// The state to which a paused delta applies, with the pages that earlier tries have read.
+    base: Option<Collection>,
+    until_mono_ms: u64,
+    arrived: Hlc,
+    /// The version of the cluster record when it arrived.
+    record: u64,
+    bytes: u64,
+}
+
+/// The work that continues when a job ends.
+#[derive(Debug)]
+pub(super) enum Waiter {
+    Work(Box<Work>),
+    /// The key at this position in the atomic write with this number.
+    Atomic(u64, usize),
+    /// A read of this node's coordinator, which has got a stub from this holder.
+    Read(OpId, NodeId),
+    /// A coordinator that will write the collection once it is in memory.
+    Load(Asker),
+}
+
+/// The collection that a job has waited for, or `None` if it no longer needs one.
+type JobResult = Result<Option<Collection>, ReplicaError>;
+
+impl CatchUps {
+    /// When the oldest job arrived.
+    pub(super) fn oldest(&self) -> Option<Hlc> {
+        self.keys.values().filter_map(|it| Some(it.jobs.front()?.arrived)).min()
+    }
+
+    fn tick_within(&mut self, wait_ms: u64, turn: &mut Turn) {
+        let at = turn.now.mono_ms + wait_ms;
+        if self.tick_mono_ms.is_none_or(|set| at < set) {
+            self.tick_mono_ms = Some(at);
+            turn.timers.set(at, Timer::CatchUp);
+        }
+    }
+
+    /// Lets the first job of a key try again soon. The job outlasts a background computation, so that a retry of its
+    /// write finds the result.
+    fn defer(&mut self, key: &Bytes, turn: &mut Turn) {
+        if turn.store.pages.pager.is_computing()
+            && let Some(job) = self.keys.get_mut(key).and_then(|it| it.jobs.front_mut())
+        {
+            job.until_mono_ms = job.until_mono_ms.max(turn.now.mono_ms + COMPUTED_MS);
+        }
+        self.tick_within(1, turn);
+    }
+
+    /// Starts a transfer whose memory has been reserved.
+    fn begin(&mut self, key: &Bytes, transfer: Transfer, memory: Reservation, turn: &mut Turn) {
+        let catch_up = self.keys.get_mut(key).expect("a job has asked for the transfer");
+        catch_up.transfer = Some((transfer, memory));
+        self.make_room(key, turn);
+    }
+
+    /// Evicts other collections than `key` from the cache to make room for the transfers.
+    fn make_room(&self, key: &Bytes, turn: &mut Turn) {
+        turn.store.large.reserve(key, self.room.reserved_bytes() + self.interrupted.bytes());
+    }
+
+    fn transfer(&mut self, key: &Bytes) -> Option<&mut Transfer> {
+        self.keys.get_mut(key)?.transfer.as_mut().map(|(transfer, _)| transfer)
+    }
+
+    fn end(&mut self, key: &Bytes, turn: &mut Turn) -> Option<Transfer> {
+        let (transfer, memory) = self.keys.get_mut(key)?.transfer.take()?;
+        self.room.release(memory);
+        turn.store.pages.locked.remove(key);
+        self.make_room(key, turn);
+        // Another key may wait for the memory.
+        self.tick_within(1, turn);
+        Some(transfer)
+    }
+}
+
+/// Whether a state is fetched as pages. A node that only reads a collection fetches it into memory if it fits.
+fn is_mirrored(target: &Target, stub: &Collection, is_read: bool, turn: &Turn) -> bool {
+    if turn.placement.is_consistent(target.namespace) {
+        return exceeds_memory(stub, turn);
+    }
+    let fits = stub.size().memory_bytes() <= turn.options.cache_bytes / 4;
+    turn.belongs_in_pages(stub) && (!is_read || !fits || turn.placement.owns(target))
+}
+
+/// Whether a collection of a consistent group is too large to be fetched into memory.
+fn exceeds_memory(stub: &Collection, turn: &Turn) -> bool {
+    stub.location().is_some_and(|it| it.is_paged)
+        && stub.size().memory_bytes() > turn.options.page_bytes_min()
+}
+
+/// Whether only the log of a consistent group may bring this state. An owner does not fetch a second copy of a very large key.
+fn arrives_by_log(target: &Target, stub: &Collection, turn: &Turn) -> bool {
+    turn.placement.owns_group(target.place()) && exceeds_memory(stub, turn)
+}
+
+fn encode(large: &Collection) -> Bytes {
+    Object::Collection(large.clone()).encode()
+}
+
+fn stub_of(encoded: Bytes) -> Option<Collection> {
+    Object::decode(encoded).ok()?.stub().cloned()
+}
+
+impl Replica {
+    /// Handles a message about the elements of a large collection.
+    pub fn on_catch_up(&mut self, from: NodeId, message: CatchUpMessage, turn: &mut Turn) {
+        match message {
+            CatchUpMessage::Load(op, request) => {
+                self.on_load_request(turn.asker(from, op, request.budget_ms), &request, turn);
+            }
+            _ if turn.halted.is_some() => {}
+            CatchUpMessage::Release(op, namespace, key) => {
+                self.on_release(op, (namespace, &key), turn);
+            }
+            CatchUpMessage::Request(op, request) => {
+                let asker = turn.asker(from, op, turn.options.exchange_answer_ms);
+                self.on_chunk_request(asker, request, turn);
+            }
+            CatchUpMessage::Chunk(op, chunk) => self.on_chunk(from, op, chunk, turn),
+        }
+    }
+
+    /// Describes the transfers of large collections, if there are any.
+    pub fn collection_transfers(&self) -> Option<TransferView> {
+        self.catch_ups.progress.view()
+    }
+
+    /// Queues a job. `bytes` is the size of the message that it keeps in memory.
+    pub(super) fn await_elements(
+        &mut self,
+        target: &Target,
+        (need, waiter): (Need, Waiter),
+        (until_mono_ms, bytes): (u64, usize),
+        turn: &mut Turn,
+    ) {
+        let (arrived, record) = (turn.clock.last(), turn.placement.version());
+        let bytes = (bytes + size_of::<Job>() + size_of::<Work>()) as u64;
+        let job = Job { need, waiter, until_mono_ms, arrived, record, bytes, base: None };
+        if self.catch_ups.waiting_bytes >= turn.options.catch_up_waiting_bytes_max {
+            return self.resume_job(target, job, Err(ReplicaError::Overloaded), turn);
+        }
+        self.catch_ups.waiting_bytes += bytes;
+        let catch_up = self.catch_ups.keys.entry(target.data_key.clone()).or_insert_with(|| {
+            turn.store.pin(&target.data_key);
+            CatchUp {
+                target: target.clone(),
+                jobs: VecDeque::new(),
+                transfer: None,
+                is_advancing: false,
+                is_unreadable: false,
+                was_outdated: false,
+            }
+        });
+        catch_up.jobs.push_back(job);
+        let is_first = catch_up.jobs.len() == 1;
+        self.catch_ups.tick_within(TICK_MS, turn);
+        if is_first {
+            self.continue_catch_up(&target.data_key, turn);
+        }
+    }
+
+    /// Runs the jobs of a key as soon as its header is in memory, unless a transfer is in progress.
+    fn continue_catch_up(&mut self, key: &Bytes, turn: &mut Turn) {
+        let is_idle = |it: &&CatchUp| it.transfer.is_none() && !it.is_advancing;
+        if let Some(catch_up) = self.catch_ups.keys.get(key).filter(is_idle) {
+            self.work(Work::CatchUp { target: catch_up.target.clone() }, turn);
+        }
+    }
+
+    /// Runs the jobs of a key whose header is in memory, until one has to wait.
+    pub(super) fn advance_catch_up(&mut self, key: &Bytes, turn: &mut Turn) {
+        while let Some(catch_up) = self.catch_ups.keys.get(key)
+            && catch_up.transfer.is_none()
+            && !catch_up.is_advancing
+        {
+            if catch_up.jobs.is_empty() {
+                turn.fetches.end(&catch_up.target);
+                self.catch_ups.keys.remove(key);
+                return turn.store.unpin(key);
+            }
+            // The header is gone if its partition has been dropped. The next tick reads it again.
+            if !turn.store.knows(key) {
+                return;
+            }
+            let held = self.current_header(key, turn);
+            let Some(result) = self.try_job(key, held.as_ref(), turn) else { return };
+            self.end_job(key, result, turn);
+        }
+    }
+
+    /// Returns the result of a key's first job, or starts the transfer that it needs.
+    fn try_job(
+        &mut self,
+        key: &Bytes,
+        held: Option<&Header>,
+        turn: &mut Turn,
+    ) -> Option<JobResult> {
+        let opened = self.open_own(key, held, turn);
+        let mut base = self.catch_ups.keys.get_mut(key)?.jobs.front_mut()?.base.take();
+        let catch_up = self.catch_ups.keys.get(key)?;
+        let job = catch_up.jobs.front()?;
+        let (is_read, own) = (matches!(job.waiter, Waiter::Read(..)), turn.own());
+        let wanted = if let Need::Incoming(stub) = &job.need { Some(stub.clone()) } else { None };
+        let location = wanted.as_ref().and_then(Collection::location);
+        let named = location.map_or(own, |it| it.node);
+        let source = match job.waiter {
+            Waiter::Atomic(number, _) => self.atomic_writes.source_of(number).unwrap_or(named),
+            _ => named,
+        };
+        let is_expired = job.until_mono_ms <= turn.now.mono_ms;
+        let own_stub = held.and_then(Header::stub);
+        let loaded = own_stub.and_then(|it| turn.store.large.find(it.digest()));
+        let unloaded = own_stub.filter(|_| loaded.is_none());
+        let is_unreadable = catch_up.is_unreadable || opened.is_err();
+        // Comparing sums later takes less memory than keeping the pages of many late deltas.
+        if is_expired && location.is_some_and(|it| it.is_paged) {
+            return Some(Ok(None));
+        }
+        // A later write needs this node's elements, even if the wanted state does not.
+        let needs_own = matches!(job.waiter, Waiter::Load(_)) && unloaded.is_some();
+        if let Some(stub) = wanted.as_ref().filter(|_| !needs_own) {
+            match turn.store.large.complete(key, stub, &mut base) {
+                Ok(Some(whole)) => return Some(Ok(Some(whole))),
+                Err(Miss::Later) => {
+                    self.catch_ups.keys.get_mut(key)?.jobs.front_mut()?.base = base;
+                    self.catch_ups.defer(key, turn);
+                    return None;
+                }
+                Err(_) | Ok(None) => {}
+            }
+            if !is_read && held.is_some_and(|it| it.covers(&Header::Collection(stub.clone()))) {
+                return Some(Ok(None));
+            }
+            // Like any source, this node may supply a later state.
+            let is_logged = is_read && arrives_by_log(&catch_up.target, stub, turn);
+            let may_supply = is_logged || (is_read && source == own);
+            if may_supply && loaded.as_ref().is_some_and(|it| it.has_seen(stub)) {
+                return Some(Ok(loaded));
+            } else if is_logged && source != own {
+                let is_late = turn.now.wall_ms >= job.arrived.millis() + LOG_WAIT_MS;
+                return is_late.then_some(Err(ReplicaError::CatchUp));
+            }
+        }
+        match (unloaded, wanted) {
+            (Some(_), _) if is_expired => return Some(Ok(None)),
+            (Some(stub), _) if !is_unreadable => self.begin_row_load(key, stub, turn),
+            (Some(_), _) if !is_read || source == own => return Some(Err(ReplicaError::Disk)),
+            (_, None) if !is_expired && let Need::Join(incoming) = &job.need => {
+                return self.begin_join(key, held, &incoming.clone(), turn);
+            }
+            (_, None) => return Some(Ok(None)),
+            (_, Some(_)) if is_expired => return Some(Ok(None)),
+            (_, Some(_)) if source == own || !turn.can_supply(source) => {
+                return Some(Err(ReplicaError::CatchUp));
+            }
+            (_, Some(stub)) if is_mirrored(&catch_up.target, &stub, is_read, turn) => {
+                return self.begin_mirror(key, held, source, &stub, turn);
+            }
+            (_, Some(stub)) => self.begin_fetch(key, source, &stub, turn),
+        }
+        None
+    }
+
+    /// Ends the first job of a key, and runs the work that has waited for it.
+    fn end_job(&mut self, key: &Bytes, result: JobResult, turn: &mut Turn) {
+        let Some(catch_up) = self.catch_ups.keys.get_mut(key) else { return };
+        let Some(job) = catch_up.jobs.pop_front() else { return };
+        self.catch_ups.waiting_bytes -= job.bytes;
+        catch_up.is_advancing = true;
+        let target = catch_up.target.clone();
+        self.resume_job(&target, job, result, turn);
+        if let Some(catch_up) = self.catch_ups.keys.get_mut(key) {
+            catch_up.is_advancing = false;
+        }
+    }
+
+    /// Fails all jobs of a key whose header could not be read.
+    pub(super) fn refuse_catch_up(&mut self, key: &Bytes, why: &ReplicaError, turn: &mut Turn) {
+        let is_idle = |it: &&CatchUp| it.transfer.is_none() && !it.is_advancing;
+        let Some(catch_up) = self.catch_ups.keys.get(key).filter(is_idle) else { return };
+        for _ in 0..catch_up.jobs.len() {
+            self.end_job(key, Err(why.clone()), turn);
+        }
+        self.advance_catch_up(key, turn);
+    }
+
+    /// Repeats lost requests, stages rows, and starts the transfers that have waited for memory.
+    pub fn on_catch_up_tick(&mut self, turn: &mut Turn) {
+        let now_ms = turn.now.mono_ms;
+        if self.catch_ups.tick_mono_ms.take_if(|at| *at <= now_ms).is_none()
+            || turn.halted.is_some()
+        {
+            return;
+        }
+        self.catch_ups.lent.retain(|_, (_, until_ms)| *until_ms > now_ms);
+        self.catch_ups.holds.release_expired(now_ms);
+        self.catch_ups.progress.forget_abandoned(now_ms);
+        if self.catch_ups.interrupted.drop_expired(now_ms) {
+            self.catch_ups.make_room(&Bytes::new(), turn);
+        }
+        let mut keys: Vec<Bytes> = self.catch_ups.keys.keys().cloned().collect();
+        self.catch_ups.room.reopen(&mut keys, now_ms);
+        for key in keys {
+            match self.catch_ups.transfer(&key) {
+                Some(Transfer::Fetch(_)) => self.watch_fetch(&key, turn),
+                Some(Transfer::Staging(_)) => self.stage(&key, turn),
+                Some(Transfer::Build(_)) => self.advance_build(&key, turn),
+                None if !self.loads.has(&key) => self.continue_catch_up(&key, turn),
+                Some(Transfer::Load(_)) | None => {}
+            }
+        }
+        self.advance_conversion(turn);
+        let CatchUps { keys, lent, room, holds, interrupted, progress, .. } = &self.catch_ups;
+        let is_empty = holds.is_empty() && interrupted.is_empty() && progress.is_empty();
+        if !keys.is_empty() || !lent.is_empty() {
+            self.catch_ups.tick_within(TICK_MS, turn);
+        } else if !is_empty || room.has_tickets() {
+            self.catch_ups.tick_within(IDLE_TICK_MS, turn);
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! Decides which work has to wait for the elements of a large collection, and continues it afterwards.
+
+use bytes::Bytes;
+use moim_core::NodeId;
+use moim_core::object::paged::PagedVersion;
+use moim_core::object::{Collection, Header, JoinError, JoinResult};
+use moim_protocol::api::ReplicaError;
+use moim_protocol::message::OpId;
+use moim_protocol::stored::StoredObject;
+use moim_protocol::target::Target;
+use moim_state::turn::{Task, Turn};
+
+use super::{Job, JobResult, Waiter};
+use crate::replica::{Replica, Work};
+
+/// A repair of a paged collection goes on for this many milliseconds after its exchange has stopped waiting. The next exchange
+/// would not wait long enough either.
+const REPAIR_MS: u64 = 24 * 3_600_000;
+
+/// The elements that must be in memory.
+#[derive(Debug)]
+pub(in crate::replica) enum Need {
+    /// Those of this node's copy.
+    Own,
+    /// Those of this stub.
+    Incoming(Collection),
+    /// Those of the join of this object with this node's copy, which is too much work for one turn.
+    Join(Header),
+}
+
+impl Need {
+    /// Returns what joining `incoming` into `held` has to wait for. Gives `incoming` its elements if they are at hand.
+    pub(in crate::replica) fn of_join(
+        key: &Bytes,
+        held: Option<&Header>,
+        incoming: &mut StoredObject,
+        turn: &mut Turn,
+    ) -> Option<Self> {
+        if incoming
+            .header
+            .large()
+            .and_then(Collection::base_version)
+            .is_some_and(PagedVersion::is_revoked)
+            && let Ok(stub) = StoredObject::decode(incoming.encoded.clone())
+        {
+            *incoming = stub;
+        }
+        if let Some(stub) = incoming.header.stub() {
+            if held.is_some_and(|held| held.covers(&incoming.header)) {
+                return None;
+            }
+            let Ok(Some(whole)) = turn.store.large.complete(key, stub, &mut None) else {
+                return Some(Self::Incoming(stub.clone()));
+            };
+            incoming.header = Header::Collection(whole);
+        }
+        // A write that began before the conversion to pages has its elements in memory.
+        if let Some(own) = held.and_then(Header::large)
+            && incoming
+                .header
+                .large()
+                .is_some_and(|it| it.is_resident() && turn.belongs_in_pages(it))
+        {
+            turn.store.apply_to_pages(key, own, incoming);
+        }
+        let unloaded =
+            held.filter(|held| held.stub().is_some() && turn.store.large.filled(held).is_none());
+        match unloaded.map(|held| held.join(&incoming.header)) {
+            Some(Err(JoinError::NeedsElements)) => Some(Self::Own),
+            // With the old elements in memory, only the rows that differ are written.
+            Some(Ok(JoinResult::Incoming)) if incoming.header.large().is_some() => Some(Self::Own),
+            _ => turn
+                .join_paged(key, held, &incoming.header)
+                .is_err()
+                .then(|| Self::Join(incoming.header.clone())),
+        }
+    }
+}
+
+impl Replica {
+    /// Returns the work if it can run on the copy `held` now. Otherwise it waits for elements.
+    pub(in crate::replica) fn unless_lacking(
+        &mut self,
+        mut work: Work,
+        held: Option<&Header>,
+        turn: &mut Turn,
+    ) -> Option<Work> {
+        let is_repair = matches!(work, Work::Merge { .. });
+        let (Work::Join { asker, target, incoming, .. } | Work::Merge { asker, target, incoming }) =
+            &mut work
+        else {
+            return Some(work);
+        };
+        let Some(need) = Need::of_join(&target.data_key, held, incoming, turn) else {
+            return Some(work);
+        };
+        if is_repair
+            && held
+                .into_iter()
+                .chain([&incoming.header])
+                .filter_map(Header::large)
+                .any(|it| turn.belongs_in_pages(it))
+        {
+            asker.until_mono_ms = turn.now.mono_ms + REPAIR_MS;
+        }
+        let (target, limits) = (target.apart(), (asker.until_mono_ms, incoming.encoded.len()));
+        self.await_elements(&target, (need, Waiter::Work(Box::new(work))), limits, turn);
+        None
+    }
+
+    /// Gets the elements of a stub that `holder` has returned to a read of this node's coordinator.
+    pub fn fetch_for_read(
+        &mut self,
+        op: OpId,
+        holder: NodeId,
+        (target, stub, until_mono_ms): (Target, Collection, u64),
+        turn: &mut Turn,
+    ) {
+        let job = (Need::Incoming(stub), Waiter::Read(op, holder));
+        self.await_elements(&target, job, (until_mono_ms, 0), turn);
+    }
+
+    pub(super) fn resume_job(
+        &mut self,
+        target: &Target,
+        job: Job,
+        result: JobResult,
+        turn: &mut Turn,
+    ) {
+        let checked = |result: JobResult, turn: &mut Turn| {
+            // The sender has chosen this node by a ring that has changed since.
+            if !turn.placement.is_known_at(job.record, target.partition) {
+                return Err(ReplicaError::NotReady);
+            }
+            // The source may have supplied a later state than the one that was admitted.
+            let whole = result?;
+            whole.iter().try_for_each(|whole| Self::check_skew(whole.written(), turn))?;
+            Ok(whole)
+        };
+        match job.waiter {
+            Waiter::Read(op, holder) => {
+                let whole = result.and_then(|whole| whole.ok_or(ReplicaError::CatchUp));
+                turn.tasks.push_back(Task::Fetched(op, holder, whole));
+            }
+            Waiter::Load(asker) => match (checked(result, turn), job.need) {
+                _ if asker.until_mono_ms <= turn.now.mono_ms => {}
+                (Ok(whole), Need::Incoming(stub)) => {
+                    self.hold(asker, &target.data_key, whole.unwrap_or(stub), turn);
+                }
+                (Ok(_), Need::Own | Need::Join(_)) => {
+                    unreachable!("a request to load names a state")
+                }
+                (Err(why), _) => Self::refuse_write(asker, why, turn),
+            },
+            Waiter::Atomic(number, at) => match checked(result, turn) {
+                Ok(whole) => self.resume_atomic(number, whole.map(|whole| (at, whole)), turn),
+                Err(why) => self.refuse_atomic(number, &why, turn),
+            },
+            Waiter::Work(mut work) => match checked(result, turn) {
+                Ok(whole) => {
+                    if let Work::Join { incoming, .. } | Work::Merge { incoming, .. } = &mut *work
+                        && let Some(whole) = whole
+                    {
+                        incoming.header = Header::Collection(whole);
+                    }
+                    self.work(*work, turn);
+                }
+                Err(why) => self.refuse(*work, why, turn),
+            },
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Stages the rows of a fetched collection, and deletes the rows that an earlier run has staged. Staging takes many turns,
+//! so that other keys are served meanwhile.
+
+use bytes::Bytes;
+use moim_core::object::{Collection, Header};
+use moim_protocol::api::{DiskRoom, Effect, ListedPage, ReadId, ReplicaError};
+use moim_protocol::keyspace;
+use moim_state::turn::{Purpose, Turn};
+use moim_storage::Family;
+
+use super::progress::Source;
+use super::room::Reservation;
+use super::{Transfer, Waiter};
+use crate::replica::Replica;
+
+/// The rows of a fetched collection are staged if its new elements take more than this many chunks.
+const UNSTAGED_CHUNKS_MAX: u64 = 4;
+
+/// Staging pauses while this part of `unsynced_bytes_max` waits for the disk.
+const UNSYNCED_PART: u64 = 8;
+
+/// The most markers of staged rows that are read at once.
+const MARKERS_MAX: usize = 1_024;
+
+/// The search for the rows that an earlier run has staged. It starts with the first transfer of this run.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) enum LeftOverRows {
+    #[default]
+    Unknown,
+    Reading(ReadId),
+    Deleted,
+}
+
+/// Whether a transfer should pause until more of its writes are synced. On a full disk it goes on, and fails if it must write.
+pub(super) fn is_disk_behind(turn: &Turn) -> bool {
+    turn.disk_room != DiskRoom::Exhausted
+        && turn.store.unsynced_bytes() > turn.options.unsynced_bytes_max / UNSYNCED_PART
+}
+
+impl Replica {
+    pub(super) fn look_for_left_over_rows(&mut self, turn: &mut Turn) {
+        if self.catch_ups.left_over == LeftOverRows::Unknown {
+            let (id, (from, to)) = (turn.store.next_read(), keyspace::staged_range());
+            self.catch_ups.left_over = LeftOverRows::Reading(id);
+            turn.effects.push(Effect::List {
+                id,
+                family: Family::Meta,
+                from,
+                to,
+                limit: MARKERS_MAX,
+            });
+        }
+    }
+
+    /// Deletes the rows of the markers that an earlier run has left.
+    pub(super) fn on_markers(&mut self, page: Result<ListedPage, String>, turn: &mut Turn) {
+        let is_all = page.as_ref().is_ok_and(|page| !page.more);
+        self.catch_ups.left_over =
+            if is_all { LeftOverRows::Deleted } else { LeftOverRows::Unknown };
+        for (marker, _) in page.unwrap_or_default().entries {
+            turn.store.write_rows(|rows, writes| rows.discard_left_over(&marker, writes));
+        }
+    }
+
+    /// Ends the first job of a key with a fetched collection, which has brought elements of `added_bytes`. If this node
+    /// will store many new rows, it stages them first.
+    pub(super) fn take_fetched(
+        &mut self,
+        key: &Bytes,
+        whole: Collection,
+        added_bytes: u64,
+        turn: &mut Turn,
+    ) {
+        let Some(catch_up) = self.catch_ups.keys.get(key) else { return };
+        let is_read = catch_up.jobs.front().is_some_and(|it| matches!(it.waiter, Waiter::Read(..)));
+        let is_stored = !is_read || turn.placement.repairs(catch_up.target.place());
+        turn.store.large.keep_unstored(key, &whole);
+        let mut result = Ok(Some(whole.clone()));
+        if is_stored && added_bytes > UNSTAGED_CHUNKS_MAX * turn.options.catch_up_chunk_bytes {
+            let bytes = usize::try_from(whole.size().bytes).unwrap_or(usize::MAX);
+            match turn.check_room(&Header::Collection(whole.clone()), bytes, Purpose::WriteBack) {
+                Ok(()) => {
+                    turn.store.write_rows(|rows, out| rows.begin_staging(key, whole.clone(), out));
+                    self.catch_ups.begin(key, Transfer::Staging(whole), Reservation::NONE, turn);
+                    self.catch_ups.progress.note(key, Source::Peer, 0, turn.now.mono_ms);
+                    return self.stage(key, turn);
+                }
+                Err(_) if is_read => {}
+                Err(why) => result = Err(why),
+            }
+        }
+        self.end_job(key, result, turn);
+        self.continue_catch_up(key, turn);
+    }
+
+    /// Stages the next chunk of rows, if the disk keeps up.
+    pub(super) fn stage(&mut self, key: &Bytes, turn: &mut Turn) {
+        let is_full = turn.disk_room == DiskRoom::Exhausted;
+
+        let limits = (turn.options.catch_up_chunk_bytes, turn.now.mono_ms);
+        if is_full {
+            turn.store.write_rows(|rows, writes| rows.discard(|staged, _| staged == key, writes));
+        } else if is_disk_behind(turn) {
+            return self.catch_ups.tick_within(1, turn);
+        } else if !turn.store.write_rows(|rows, writes| rows.stage(key, limits, writes)) {
+            // Staging never repeats a chunk, so the time can stand for its position.
+            self.catch_ups.progress.note(key, Source::Peer, turn.now.mono_ms, turn.now.mono_ms);
+            return self.catch_ups.tick_within(1, turn);
+        }
+        self.catch_ups.progress.succeed(key, Source::Peer);
+        if let Some(Transfer::Staging(whole)) = self.catch_ups.end(key, turn) {
+            let result = if is_full { Err(ReplicaError::DiskFull) } else { Ok(Some(whole)) };
+            self.end_job(key, result, turn);
+            self.continue_catch_up(key, turn);
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Answers the requests of other nodes for the chunks of a large collection.
+//!
+//! The source supplies exactly the stub's state if that is still in its memory. Otherwise it supplies its own copy,
+//! provided that the copy includes that state. All chunks then come from one snapshot.
+
+use moim_core::object::paged::attempt;
+use moim_core::object::{Collection, Header};
+use moim_protocol::api::BatchId;
+use moim_protocol::message::{CatchUpMessage, ChunkRequest, ElementChunk, Message};
+use moim_protocol::target::{Asker, Target};
+use moim_state::turn::{NOTHING, Turn};
+
+use super::build::Goal;
+use super::{Need, TICK_MS, Transfer, Waiter, encode, stub_of};
+use crate::replica::{Replica, Work};
+
+impl Replica {
+    pub(super) fn on_chunk_request(
+        &mut self,
+        asker: Asker,
+        request: ChunkRequest,
+        turn: &mut Turn,
+    ) {
+        let digest = stub_of(request.wanted.clone()).map(|wanted| wanted.digest());
+        let lent = |digest| self.catch_ups.lent.get(&digest).map(|(state, _)| state.clone());
+        if let Some(state) = digest.and_then(|it| lent(it).or_else(|| turn.store.large.find(it))) {
+            return self.supply(asker, &request, (state, NOTHING), turn);
+        }
+        match turn.placement.locate(request.namespace, &request.key) {
+            Some(target) if request.from == 0 => {
+                self.work(Work::Supply { asker, target, request: Box::new(request) }, turn);
+            }
+            _ => Self::send_chunk(asker, None, NOTHING, turn),
+        }
+    }
+
+    /// Answers a request for the first chunk from this node's copy, which `batch` has written.
+    pub(in crate::replica) fn supply_own(
+        &mut self,
+        (asker, target, request): (Asker, Target, Box<ChunkRequest>),
+        (held, batch): (Option<&Header>, BatchId),
+        turn: &mut Turn,
+    ) {
+        let own = held.and_then(Header::large).zip(stub_of(request.wanted.clone()));
+        let Some((own, _)) = own.filter(|(own, wanted)| own.has_seen(wanted)) else {
+            return Self::send_chunk(asker, None, NOTHING, turn);
+        };
+        let opened = self.open_own(&target.data_key, held, turn);
+        if let Some(state) = turn.store.large.find(own.digest()) {
+            return self.supply(asker, &request, (state, batch), turn);
+        }
+        // A load would wait for this node's own fetch, which may wait for the asker.
+        let transfer = self.catch_ups.transfer(&target.data_key);
+        let is_mirroring =
+            matches!(transfer, Some(Transfer::Build(it)) if matches!(it.goal, Goal::Fetch(_)));
+        if opened.is_err() || is_mirroring {
+            return Self::send_chunk(asker, None, NOTHING, turn);
+        }
+        let limits = (asker.until_mono_ms, request.wanted.len());
+        let work = Box::new(Work::Supply { asker, target: target.clone(), request });
+        self.await_elements(&target, (Need::Own, Waiter::Work(work)), limits, turn);
+    }
+
+    fn supply(
+        &mut self,
+        asker: Asker,
+        request: &ChunkRequest,
+        (state, reveals): (Collection, BatchId),
+        turn: &mut Turn,
+    ) {
+        let to_usize = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
+        let (known, bytes) =
+            (request.known.clone().and_then(stub_of), turn.options.catch_up_chunk_bytes);
+        // The pages that a transfer reads must not fill the cache.
+        let state = state.unloaded();
+        let elements = match request.spans.clone() {
+            Some(spans) => state.answer_spans(spans, bytes),
+            None => attempt(|| {
+                state.unloaded().page(to_usize(request.from), known.as_ref(), to_usize(bytes))
+            })
+            .ok(),
+        };
+        let Some(elements) = elements else {
+            self.catch_ups.lent.remove(&state.digest());
+            return Self::send_chunk(asker, None, NOTHING, turn);
+        };
+        Self::send_chunk(
+            asker,
+            Some(ElementChunk { stub: encode(&state), elements }),
+            reveals,
+            turn,
+        );
+        let until_mono_ms = turn.now.mono_ms + u64::from(turn.options.exchange_answer_ms);
+        self.catch_ups.lent.insert(state.digest(), (state, until_mono_ms));
+        self.catch_ups.tick_within(TICK_MS, turn);
+    }
+
+    /// Sends a chunk, or `None` if this node cannot supply the state.
+    pub(in crate::replica) fn send_chunk(
+        asker: Asker,
+        chunk: Option<ElementChunk>,
+        reveals: BatchId,
+        turn: &mut Turn,
+    ) {
+        let message = Message::CatchUp(Box::new(CatchUpMessage::Chunk(asker.op, chunk)));
+        turn.send(asker.node, reveals, message);
+    }
+}

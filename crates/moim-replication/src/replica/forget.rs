@@ -1,0 +1,275 @@
+//! Decides when a replica may remove a tombstone or the header of an expired value, and when it may
+//! prune a vector clock. These exist only to keep older versions from coming back, so they can go
+//! once no older version can appear (INV-7).
+
+use moim_core::NamespaceId;
+use moim_core::clock::Hlc;
+use moim_core::merkle::Slice;
+use moim_core::object::{Content, Header, Object, Reclaim};
+use moim_protocol::limits::{is_eviction, latest_time};
+use moim_protocol::mutations::Mutation;
+use moim_protocol::namespace::Namespace;
+use moim_protocol::rule::EvictionRule;
+use moim_protocol::stored::StoredObject;
+use moim_protocol::target::Target;
+use moim_state::turn::Turn;
+
+use super::Replica;
+
+/// What may be removed from a stored object.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum ForgetAction {
+    /// Nothing.
+    Keep,
+    /// The whole object, including its key.
+    Whole,
+    /// Some pairs of its vector clock.
+    Pairs,
+}
+
+/// The times and limits by which an object is judged.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ForgetRules {
+    pub(super) stable: Hlc,
+    /// Every write that moved a deadline up to this time has reached this replica. In Unix milliseconds.
+    pub(super) refreshes_known_ms: u64,
+    /// The time that most clocks have reached.
+    pub(super) wall_ms: u64,
+    /// How much later than this node another replica may see a deadline pass.
+    pub(super) clock_error_ms: u64,
+    pub(super) clock_pairs_max: usize,
+}
+
+impl ForgetRules {
+    /// Decides what may be removed from an object.
+    ///
+    /// An object in which no replica can still serve a value is removed once it is stable. If the
+    /// namespace has a maximum TTL, the object is also removed once no older version can be alive.
+    /// An older version expires at most `max_ttl_ms` after this object's timestamp, because
+    /// deadlines are capped to that and a timestamp is never behind the clock that capped the
+    /// deadline.
+    ///
+    /// An expired collection also waits until its deadline is stable. Another owner may have moved
+    /// the deadline, and a write to the forgotten key would remove the elements there.
+    pub(super) fn judge(&self, object: &Header, max_ttl_ms: Option<u64>) -> ForgetAction {
+        let gone = object.version_headers().all(|version| match version.content {
+            Content::Deleted | Content::Dropped => true,
+            Content::Value(()) => self.has_passed(Slice::of(&version)),
+        });
+        if gone {
+            let written = object.written();
+            let outlived = max_ttl_ms
+                .is_some_and(|ttl_ms| self.is_past(written.millis().saturating_add(ttl_ms)));
+            let may_be_refreshed = matches!(object, Header::Collection(it) if it.kind().is_some() && it.expires_ms() > self.refreshes_known_ms);
+            return if (written <= self.stable && !may_be_refreshed) || outlived {
+                ForgetAction::Whole
+            } else {
+                ForgetAction::Keep
+            };
+        }
+        match object {
+            Header::Siblings(siblings) if siblings.context().len() > self.clock_pairs_max => {
+                ForgetAction::Pairs
+            }
+            _ => ForgetAction::Keep,
+        }
+    }
+
+    /// Whether an expiry slice has been dropped from every replica's trees.
+    fn has_passed(&self, slice: Slice) -> bool {
+        slice.has_passed(self.wall_ms.saturating_sub(2 * self.clock_error_ms))
+    }
+
+    /// Whether a deadline has passed on every clock.
+    fn is_past(&self, deadline_ms: u64) -> bool {
+        deadline_ms.saturating_add(2 * self.clock_error_ms) <= self.wall_ms
+    }
+}
+
+impl Replica {
+    pub(super) fn moment(target: &Target, turn: &Turn) -> ForgetRules {
+        let stable = if turn.has_bug(Mutation::RetireTombstonesByAge) {
+            // The deliberate bug forgets anything a few seconds old, even if some owners have not
+            // received it.
+            Hlc::from_millis(turn.now.wall_ms.saturating_sub(MUTANT_GRACE_MS))
+        } else {
+            turn.stable_until(target.place())
+        };
+        let refreshes_known_ms = if turn.has_bug(Mutation::ExpiredForgottenEarly)
+            || turn.has_bug(Mutation::ForgottenByElement)
+        {
+            u64::MAX
+        } else {
+            stable.millis().saturating_sub(turn.options.max_clock_skew_ms)
+        };
+        ForgetRules {
+            stable,
+            refreshes_known_ms,
+            wall_ms: turn.passed_ms(),
+            clock_error_ms: turn.options.max_clock_skew_ms,
+            clock_pairs_max: turn.options.clock_pairs_max,
+        }
+    }
+
+    /// Whether the namespace's maximum TTL guarantees that no version stamped at or before
+    /// `written` is alive on any clock (see [`ForgetRules::judge`]).
+    pub(crate) fn is_outlived(namespace: NamespaceId, written: Hlc, turn: &Turn) -> bool {
+        let policy = turn.placement.policy(namespace);
+        let Some(max_ttl_ms) = policy.and_then(|policy| policy.max_ttl_ms) else { return false };
+        let margin_ms = 2 * turn.options.max_clock_skew_ms;
+        written.millis().saturating_add(max_ttl_ms).saturating_add(margin_ms) <= turn.passed_ms()
+    }
+
+    /// Removes or prunes a key's object if that is safe.
+    pub(crate) fn forget(target: &Target, stored: Option<StoredObject>, turn: &mut Turn) {
+        // A wide step may still move the deadline of a locked key.
+        let Some(stored) = stored.filter(|_| !turn.is_locked(target)) else { return };
+        let policy = turn.placement.policy(target.namespace);
+        let max_ttl_ms = policy.and_then(|policy: &Namespace| policy.max_ttl_ms);
+        let rules = Self::moment(target, turn);
+        let place = target.place();
+        if (turn.has_evictions(place)
+            || (is_eviction(&stored.header) && !turn.has_eviction_ended(place)))
+            && !moim_protocol::keyspace::is_hidden(&target.data_key)
+            && turn.keeps(EvictionRule::Forget)
+        {
+            return Self::forget_evicted(target, &stored.header, rules, turn);
+        }
+        match rules.judge(&stored.header, max_ttl_ms) {
+            ForgetAction::Keep => {}
+            ForgetAction::Whole => {
+                let is_dead = stored.header.created_ms(turn.now.wall_ms).is_none();
+                assert!(is_dead, "a live value was about to be forgotten");
+                turn.stats.forgotten += 1;
+                let may_return = match &stored.header {
+                    Header::Lww(_) => false,
+                    Header::Siblings(_) => true,
+                    // No earlier state of a stable collection is left, so its epochs cannot reappear.
+                    Header::Collection(collection) => collection.written() > rules.stable,
+                };
+                if may_return {
+                    turn.epochs.forget(&target.data_key);
+                }
+                turn.store.remove(&target.data_key);
+            }
+            ForgetAction::Pairs => {
+                let mut pruned = stored.clone();
+                Self::prune(target, &mut pruned, turn);
+                if pruned.header.digest() != stored.header.digest() {
+                    turn.store.put(target.data_key.clone(), pruned);
+                }
+            }
+        }
+    }
+
+    /// Removes a dead object only if the eviction time covers it. Stability is not enough, because the tombstone of an
+    /// eviction can be stable by its timestamp before any other owner has it.
+    fn forget_evicted(target: &Target, object: &Header, rules: ForgetRules, turn: &mut Turn) {
+        let time = turn.store.evicted.of(target.place());
+        let is_dead = ForgetRules { stable: rules.stable.max(time.until), ..rules }
+            .judge(object, None)
+            == ForgetAction::Whole;
+        if time.hides(object) || (is_dead && latest_time(object) <= time.until) {
+            turn.stats.forgotten += 1;
+            turn.store.remove(&target.data_key);
+        } else if is_dead {
+            turn.limits.stable_garbage.insert(target.place());
+        }
+    }
+
+    /// Prunes an object's vector clock as far as is safe, and counts clocks that stay above the
+    /// limit. Expired values that compaction could reclaim are reclaimed here too, because a cached
+    /// value would otherwise keep its pair alive.
+    pub(crate) fn prune(target: &Target, stored: &mut StoredObject, turn: &mut Turn) {
+        let pairs_max = turn.options.clock_pairs_max;
+        let Header::Siblings(siblings) = &stored.header else { return };
+        if siblings.context().len() <= pairs_max {
+            return;
+        }
+        let due_ms = turn.passed_ms().saturating_sub(turn.options.max_clock_skew_ms);
+        let mut small = match stored.whole().reclaim(due_ms) {
+            Reclaim::Shrink(Object::Siblings(shrunk)) => shrunk,
+            Reclaim::Shrink(Object::Lww(_) | Object::Collection(_)) | Reclaim::Keep => {
+                siblings.clone()
+            }
+        };
+        let gone = small.prune(turn.stable_until(target.place()), pairs_max);
+        turn.stats.clock_pairs_pruned += gone as u64;
+        if small.context().len() > pairs_max {
+            turn.stats.clocks_above_max += 1;
+        }
+        if gone > 0 {
+            turn.epochs.forget(&target.data_key);
+            *stored = StoredObject::new(Object::Siblings(small));
+        }
+    }
+}
+
+/// How long the deliberate bug keeps a tombstone, in milliseconds.
+const MUTANT_GRACE_MS: u64 = 2_000;
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use moim_core::NodeId;
+    use moim_core::clock::{Actor, Dot, Epoch};
+    use moim_core::object::Version;
+
+    use super::*;
+
+    const ERROR_MS: u64 = 5;
+
+    fn moment(stable_ms: u64, wall_ms: u64) -> ForgetRules {
+        let stable = Hlc::from_millis(stable_ms);
+        ForgetRules {
+            stable,
+            refreshes_known_ms: stable_ms,
+            wall_ms,
+            clock_error_ms: ERROR_MS,
+            clock_pairs_max: 32,
+        }
+    }
+
+    fn version(written_ms: u64, expires_ms: u64) -> Version<()> {
+        let epoch = Epoch { run: 1, serial: 0 };
+        let dot = Dot { actor: Actor { node: NodeId(1), epoch }, counter: 1 };
+        let value = Bytes::from_static(b"v");
+        let version = Version::of_value(Hlc::from_millis(written_ms), dot, value);
+        Version { expires_ms, ..version }.header()
+    }
+
+    fn tombstone(written_ms: u64) -> Header {
+        Header::Lww(Version { content: Content::Deleted, ..version(written_ms, 0) })
+    }
+
+    #[test]
+    fn a_tombstone_is_removed_only_once_it_is_stable() {
+        assert_eq!(moment(99, 1_000_000).judge(&tombstone(100), None), ForgetAction::Keep);
+        assert_eq!(moment(100, 101).judge(&tombstone(100), None), ForgetAction::Whole);
+    }
+
+    #[test]
+    fn a_live_value_is_never_removed() {
+        let forever = Header::Lww(version(100, 0));
+        assert_eq!(moment(1_000, 1_000).judge(&forever, Some(10)), ForgetAction::Keep);
+        let later = Header::Lww(version(100, 2_000));
+        assert_eq!(moment(1_000, 1_000).judge(&later, Some(10)), ForgetAction::Keep);
+    }
+
+    #[test]
+    fn a_maximum_ttl_bounds_how_long_tombstones_are_kept() {
+        let bounded = |wall_ms| moment(0, wall_ms).judge(&tombstone(100), Some(1_000));
+        assert_eq!(bounded(1_100 + 2 * ERROR_MS - 1), ForgetAction::Keep);
+        assert_eq!(bounded(1_100 + 2 * ERROR_MS), ForgetAction::Whole);
+    }
+
+    /// A replica that was away may hold an older version with a longer TTL, so the header of the
+    /// newer one must stay.
+    #[test]
+    fn a_header_outlives_its_value_unless_it_is_stable() {
+        let brief = Header::Lww(version(100, 200));
+        assert_eq!(moment(99, 100_000).judge(&brief, None), ForgetAction::Keep);
+        assert_eq!(moment(100, 100_000).judge(&brief, None), ForgetAction::Whole);
+        assert_eq!(moment(99, 100_000).judge(&brief, Some(1_000_000)), ForgetAction::Keep);
+    }
+}

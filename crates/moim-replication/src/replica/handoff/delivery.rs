@@ -1,0 +1,170 @@
+//! Delivers hints to an owner once it is reachable again. The oldest hints go first, a few at a
+//! time, paced by the rate limiter for background work. A failed delivery is retried with
+//! exponential back-off.
+
+use bytes::Bytes;
+use moim_core::NodeId;
+use moim_protocol::api::{BatchId, ReplicaError};
+use moim_protocol::message::{Message, WriteResult};
+use moim_protocol::mutations::Mutation;
+use moim_protocol::namespace::PAIR_BYTES_MAX;
+use moim_protocol::status::background::Reason;
+use moim_protocol::stored::StoredObject;
+use moim_protocol::target::Target;
+use moim_state::rate_limiter::Grant;
+use moim_state::turn::{Timer, Turn};
+use moim_storage::{Family, Write};
+
+use super::Delivery;
+use crate::replica::{Replica, Work};
+
+/// A hinted object that is being sent to an owner.
+#[derive(Clone, Debug)]
+pub struct HintTransfer {
+    pub(crate) owner: NodeId,
+    pub(crate) target: Target,
+    generation: u64,
+}
+
+impl Replica {
+    pub(crate) fn hand_off_later(&mut self, owner: NodeId, wait_ms: u32, turn: &mut Turn) {
+        let at = turn.now.mono_ms + u64::from(wait_ms);
+        if self.hints.arm(owner, at) {
+            turn.timers.set(at, Timer::HandOff(owner));
+        }
+    }
+
+    /// Handles the timer for delivering the hints of `owner`.
+    pub fn on_handoff_due(&mut self, owner: NodeId, turn: &mut Turn) {
+        self.hints.disarm(owner, turn.now.mono_ms);
+        self.hand_off(owner, turn);
+    }
+
+    /// Sends the next hints for `owner`, if it is reachable.
+    pub(crate) fn hand_off(&mut self, owner: NodeId, turn: &mut Turn) {
+        debug_assert_ne!(owner, turn.own(), "a node cannot hand off to itself");
+        if self.hints.count_for(owner) == 0 {
+            return;
+        }
+        if !turn.can_ask(owner) {
+            return self.hand_off_later(owner, turn.options.task_retry_max_ms, turn);
+        }
+        loop {
+            let Some(next) = self.hints.next(owner, turn.options.hints_in_flight_max) else {
+                return;
+            };
+            let Some(target) = turn.placement.target_of(&next.key) else { return };
+            // A large collection may be offered several times, while its owner fetches it only once.
+            let bytes = next.bytes.min(PAIR_BYTES_MAX);
+            let granted = turn.rate_limiter.grant(turn.now.mono_ms, Reason::Hint, bytes);
+            if let Grant::Wait(wait_ms) = granted {
+                return self.hand_off_later(owner, wait_ms, turn);
+            }
+            self.hints.take_off(owner);
+            let handoff = HintTransfer { owner, target, generation: next.generation };
+            if turn.has_bug(Mutation::DropHints) {
+                // The deliberate bug drops the hint without sending it.
+                self.hints.land(owner);
+                self.work(Work::Release { target: handoff.target }, turn);
+                continue;
+            }
+            self.work(Work::HandOff(handoff), turn);
+        }
+    }
+
+    /// Sends a hinted object that is now in memory, as soon as it is durable on this node.
+    pub(crate) fn send_hint(
+        &mut self,
+        mut handoff: HintTransfer,
+        stored: Option<StoredObject>,
+        batch: BatchId,
+        turn: &mut Turn,
+    ) {
+        let key = handoff.target.data_key.clone();
+        let (Some(stored), Some(generation)) = (stored, self.hints.generation(&key)) else {
+            // The hint has ended in the meantime.
+            return self.handed_over(&handoff, turn);
+        };
+        handoff.generation = generation;
+        let (owner, budget_ms) = (handoff.owner, turn.options.request_timeout_ms);
+        let (namespace, user_key) = (handoff.target.namespace, handoff.target.shared_key());
+        let op = self.register(Delivery::Hint(handoff), turn);
+        let object = stored.encoded;
+        let message = Message::Write { op, namespace, key: user_key, object, budget_ms };
+        turn.send(owner, batch, message);
+    }
+
+    /// Handles an owner's reply to a hint.
+    pub(super) fn on_hint_reply(
+        &mut self,
+        handoff: &HintTransfer,
+        result: &WriteResult,
+        turn: &mut Turn,
+    ) {
+        match result {
+            // An owner that rejects the version as forgotten knows that it was replaced.
+            WriteResult::Stored
+            | WriteResult::Superseded { .. }
+            | WriteResult::Refused(ReplicaError::Forgotten) => self.handed_over(handoff, turn),
+            WriteResult::Refused(_) => self.handoff_failed(handoff, turn),
+        }
+    }
+
+    fn handed_over(&mut self, handoff: &HintTransfer, turn: &mut Turn) {
+        let HintTransfer { owner, target, generation } = handoff;
+        let owners = turn.placement.handoff_targets(target);
+        let next = self.hints.acknowledge(*owner, &target.data_key, *generation, &owners);
+        if next.is_empty() {
+            self.work(Work::Release { target: target.clone() }, turn);
+        }
+        for owner in next {
+            self.hand_off(owner, turn);
+        }
+        self.hand_off(*owner, turn);
+    }
+
+    /// Schedules a retry after the owner rejected a hint or did not answer.
+    pub(crate) fn handoff_failed(&mut self, handoff: &HintTransfer, turn: &mut Turn) {
+        let wall_ms = turn.now.wall_ms;
+        let failures = self.hints.fail(handoff.owner, &handoff.target.data_key, wall_ms);
+        let doublings = failures.clamp(1, 10) - 1;
+        let wait_ms = turn.options.task_retry_ms.saturating_mul(1 << doublings);
+        self.hand_off_later(handoff.owner, wait_ms.min(turn.options.task_retry_max_ms), turn);
+    }
+
+    /// Offers an object to all owners again, because the read that precedes its removal failed.
+    pub(crate) fn release_failed(&mut self, target: &Target, turn: &mut Turn) {
+        let owners = turn.placement.handoff_targets(target);
+        self.hints.reopen(&target.data_key, &owners);
+        for owner in owners {
+            self.hand_off_later(owner, turn.options.task_retry_max_ms, turn);
+        }
+    }
+
+    /// Removes a hint and leaves its object untouched.
+    pub(super) fn forget_hint(&mut self, key: &Bytes, turn: &mut Turn) {
+        self.hints.forget(key);
+        turn.store.write(Write::Delete { family: Family::Hints, key: key.clone() });
+    }
+
+    /// Removes a hint if every current owner has the latest state of the object. The object is
+    /// removed too, unless this node is an owner.
+    pub(crate) fn release(&mut self, target: &Target, turn: &mut Turn) {
+        let (key, owners, handoff_targets) = (
+            &target.data_key,
+            turn.placement.owners_of(target),
+            turn.placement.handoff_targets(target),
+        );
+        let dropped = turn.has_bug(Mutation::DropHints);
+        // A namespace that is no longer defined has no owners. Keep its data.
+        if owners.is_empty() || !(dropped || self.hints.is_discharged(key, &handoff_targets)) {
+            return;
+        }
+        self.forget_hint(key, turn);
+        turn.stats.hints_delivered += 1;
+        if !owners.contains(&turn.own()) {
+            turn.epochs.forget(key);
+            turn.store.remove(key);
+        }
+    }
+}

@@ -1,0 +1,461 @@
+//! Hinted handoff: a fallback stores writes for unreachable owners and delivers them when the
+//! owners return (Dynamo, section 4.6).
+//!
+//! The fallback stores the object under its ordinary key, so reads, joins and new versions use the
+//! replica's ordinary code. In the same batch it stores a *hint*, which records that the object
+//! must be delivered. The hint is removed when every *current* owner has acknowledged the latest
+//! state of the object. The object is removed with it, unless this node is an owner.
+//!
+//! Invariants:
+//!
+//! - Every object in a partition that this node does not own has a hint (`Replica::keep`).
+//! - An acknowledged hint is never dropped. A full hint store rejects new hints instead (INV-5,
+//!   INV-8).
+//! - A hint is as durable as the acknowledged write, because both are in the same batch (INV-2).
+//!
+//! This module also holds the *write retries*, which resend a write to an owner that missed it.
+//! Unlike hints, they do not count towards a quorum, so they live only in memory and may be
+//! dropped. Fallbacks are chosen in `coordinator/fallback`.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `record` | the encoding of a hint |
+//! | `ledger` | the index of hints, and each owner's queue |
+//! | `delivery` | sending hints to owners that have returned |
+//! | `write_retries` | resending writes that an owner missed |
+
+mod delivery;
+mod ledger;
+mod record;
+mod write_retries;
+
+pub(super) use delivery::HintTransfer;
+pub(super) use ledger::Ledger;
+pub(super) use write_retries::WriteRetries;
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use moim_core::merkle::Place;
+use moim_core::object::Header;
+use moim_core::{NamespaceId, NodeId};
+use moim_protocol::api::{BatchId, Effect, ListedPage, ReadId, ReplicaError};
+use moim_protocol::keyspace;
+use moim_protocol::message::{LONG_HELD, Message, OpId, WriteResult};
+use moim_protocol::mutations::{Mutation, PageMutation};
+use moim_protocol::status::{NodeStats, WriteRetryView};
+use moim_protocol::stored::StoredObject;
+use moim_protocol::target::{Asker, Target};
+use moim_state::turn::{NOTHING, Purpose, Timer, Turn};
+use moim_storage::{Family, Write};
+
+use super::{Replica, Work};
+use record::{HintRecord, oldest_stamp};
+use write_retries::RetryId;
+
+/// The number of hint records read at once after a start. It keeps turns short.
+const PAGE_HINTS: usize = 1_024;
+
+/// A coordinator's request that this node stand in for an owner.
+#[derive(Debug)]
+pub struct HintRequest {
+    pub namespace: NamespaceId,
+    pub key: Bytes,
+    pub owner: NodeId,
+    pub object: Bytes,
+}
+
+/// A write that is in flight to an owner.
+#[derive(Debug)]
+pub(super) enum Delivery {
+    /// A hinted object.
+    Hint(HintTransfer),
+    /// A write retry.
+    Retry(NodeId, RetryId),
+}
+
+impl Delivery {
+    fn owner(&self) -> NodeId {
+        match self {
+            Self::Hint(hint) => hint.owner,
+            Self::Retry(node, _) => *node,
+        }
+    }
+}
+
+impl Replica {
+    /// The owners that have queued hints, each with its number of hints.
+    pub fn hinted_owners(&self) -> Vec<(NodeId, u64)> {
+        let awaited = self.hints.awaited().into_iter();
+        awaited.map(|owner| (owner, self.hints.count_for(owner))).collect()
+    }
+
+    /// The numbers of write retries and of hints for an owner.
+    pub fn owed_to(&self, owner: NodeId) -> (u64, u64) {
+        (self.write_retries.count_for(owner), self.hints.count_for(owner))
+    }
+
+    /// The oldest `limit` write retries, oldest first.
+    pub fn write_retries(&self, limit: usize) -> Vec<WriteRetryView> {
+        self.write_retries.views(limit)
+    }
+
+    /// The number of objects that this node still has to deliver to other nodes.
+    pub fn owed(&self) -> u64 {
+        let unread = u64::from(!self.hints.is_read());
+        self.hints.count() + self.write_retries.count() + unread
+    }
+
+    /// The subset of `namespaces` for which this node has hints or write retries. It is `None`
+    /// until the hints have been read from disk.
+    pub fn owed_among(
+        &self,
+        namespaces: &BTreeSet<NamespaceId>,
+        turn: &Turn,
+    ) -> Option<BTreeSet<NamespaceId>> {
+        let partitions = turn.placement.ring().filter(|_| self.hints.is_read())?.partitions();
+        let is_owed = |&namespace: &NamespaceId| {
+            self.write_retries.has_any_of(namespace)
+                || partitions
+                    .all()
+                    .any(|partition| self.hints.has_any_in(Place { partition, namespace }))
+        };
+        Some(namespaces.iter().copied().filter(is_owed).collect())
+    }
+
+    /// Reacts to a ring change since record version `before`. The `dropped` trees now belong to
+    /// other nodes, and hints and write retries are redirected to the new owners.
+    pub fn ring_changed(&mut self, before: u64, dropped: BTreeSet<Place>, turn: &mut Turn) {
+        self.leave(dropped, turn);
+        // The writes that the old members accepted among themselves must not reach a recovered
+        // cluster.
+        let is_excluded = self.removal(turn).is_some_and(|removal| removal.is_excluded);
+        self.write_retries.keep_for(|target, owner| {
+            !is_excluded && turn.placement.owners_to_have(target).contains(&owner)
+        });
+        let members = turn.placement.other_members();
+        self.hints.wait_only_for(&members);
+        let mut deserted = BTreeSet::new();
+        for key in self.hints_moved(before, turn) {
+            let Some(target) = turn.placement.target_of(&key) else { continue };
+            if turn.placement.is_abandoned(target.place()) {
+                self.forget_hint(&key, turn);
+                deserted.insert(target.place());
+                continue;
+            }
+            let others = turn.placement.handoff_targets(&target);
+            self.hints.reopen(&key, &others);
+            self.release_if_alone(&target, &others, turn);
+        }
+        // Hinted objects lie outside the trees that this node owned, so `dropped` does not cover
+        // them.
+        if !deserted.is_empty() {
+            self.leave(deserted, turn);
+        }
+        for owner in self.hints.awaited() {
+            self.hand_off_later(owner, turn.options.task_retry_ms, turn);
+        }
+    }
+
+    /// The hinted keys whose owners have changed since version `before`, or whose namespace was
+    /// deleted. It avoids scanning the other hints, of which there may be a million.
+    fn hints_moved(&self, before: u64, turn: &Turn) -> Vec<Bytes> {
+        let deleted = turn.placement.deleted().filter(|(_, since)| *since > before);
+        let deleted: Vec<_> = deleted.map(|(namespace, _)| namespace).collect();
+        let partitions = turn.placement.ring().into_iter().flat_map(|ring| ring.partitions().all());
+        let mut keys = Vec::new();
+        for partition in partitions {
+            // Giving up on a member may change no owners, but hints must stop waiting for it.
+            let owners = turn.placement.owners_in_any(partition);
+            let is_given_up = owners.iter().any(|&owner| turn.placement.is_gone(owner));
+            if is_given_up || !turn.placement.is_known_at(before, partition) {
+                keys.extend(self.hints.keys_of(partition));
+                continue;
+            }
+            for &namespace in &deleted {
+                keys.extend(self.hints.keys_in(Place { partition, namespace }));
+            }
+        }
+        keys
+    }
+
+    /// Ends a hint if no other node needs its key. That must wait while the partition moves,
+    /// because it may get other owners and this may be the only copy.
+    fn release_if_alone(&mut self, target: &Target, others: &[NodeId], turn: &mut Turn) {
+        if others.is_empty() && !turn.placement.is_moving(target.partition) {
+            self.release(target, turn);
+        }
+    }
+
+    /// The number of hints and write retries in flight.
+    pub fn load(&self) -> usize {
+        self.sent.len()
+    }
+
+    /// Fills in the gauges for hints and write retries.
+    pub fn count_owed(&self, stats: &mut NodeStats, wall_ms: u64) {
+        let age_ms = |created_ms| wall_ms.saturating_sub(created_ms);
+        (stats.tasks, stats.tasks_bytes) = (self.write_retries.count(), self.write_retries.bytes());
+        (stats.hints, stats.hints_bytes) = (self.hints.count(), self.hints.bytes());
+        stats.hints_oldest_ms = self.hints.oldest_ms().map_or(0, age_ms);
+    }
+}
+
+impl Replica {
+    /// Registers a write to an owner, with the default request timeout. Returns its id.
+    fn register(&mut self, sent: Delivery, turn: &mut Turn) -> OpId {
+        let id = turn.next_op();
+        let replaced = self.sent.insert(id, sent);
+        assert!(replaced.is_none(), "an operation id was used twice");
+        let deadline_mono_ms = turn.now.mono_ms + u64::from(turn.options.request_timeout_ms);
+        turn.timers.set(deadline_mono_ms, Timer::Deadline(id));
+        id
+    }
+
+    /// Handles an owner's reply to a hint or write retry.
+    pub fn on_delivery(&mut self, from: NodeId, id: OpId, result: &WriteResult, turn: &mut Turn) {
+        if self.sent.get(&id).is_none_or(|sent| sent.owner() != from) {
+            return self.on_removal_reply(id, result, turn);
+        }
+        match self.sent.remove(&id) {
+            Some(Delivery::Hint(hint)) => self.on_hint_reply(&hint, result, turn),
+            Some(Delivery::Retry(node, retry)) => self.on_retry_reply(node, retry, result, turn),
+            None => {}
+        }
+    }
+
+    /// Handles a hint or write retry that will get no reply. Returns whether the id belongs to one.
+    pub fn delivery_failed(&mut self, id: OpId, turn: &mut Turn) -> bool {
+        match self.sent.remove(&id) {
+            Some(Delivery::Hint(hint)) => self.handoff_failed(&hint, turn),
+            Some(Delivery::Retry(node, retry)) => self.write_retry_failed(node, retry, turn),
+            None => return false,
+        }
+        true
+    }
+
+    /// Fails everything in flight, because the node has halted.
+    pub fn end_all(&mut self, turn: &mut Turn) {
+        for id in self.sent.keys().copied().collect::<Vec<_>>() {
+            self.delivery_failed(id, turn);
+        }
+    }
+
+    /// Fails everything in flight to `node`, which will send no more replies.
+    pub fn give_up_on(&mut self, node: NodeId, turn: &mut Turn) {
+        let given_up = self.sent.iter().filter(|(_, sent)| sent.owner() == node);
+        for id in given_up.map(|(&id, _)| id).collect::<Vec<_>>() {
+            self.delivery_failed(id, turn);
+        }
+    }
+
+    /// Sends a reachable owner its write retries and hints.
+    pub fn deliver(&mut self, owner: NodeId, turn: &mut Turn) {
+        self.offer_write_retries(owner, turn);
+        self.hand_off(owner, turn);
+    }
+
+    /// Handles a coordinator's request to act as a fallback.
+    pub fn on_hint(&mut self, asker: Asker, request: HintRequest, turn: &mut Turn) {
+        let (owner, bytes) = (request.owner, request.object.len());
+        let (target, incoming) =
+            match self.admit_fallback(asker.until_mono_ms, request, bytes, turn) {
+                Ok(admitted) => admitted,
+                Err(result) => {
+                    let reveals = Self::revealed_by(&result, turn);
+                    return turn.send(
+                        asker.node,
+                        reveals,
+                        Message::WriteReply { op: asker.op, result },
+                    );
+                }
+            };
+        self.work(Work::Join { asker, target, incoming, fallback_for: Some(owner) }, turn);
+    }
+
+    /// The reply to a write that is too old for a fallback to accept. This node's low watermark has
+    /// already promised that it will send nothing so old (see `stability`), so the owners might
+    /// reject the hint as forgotten.
+    ///
+    /// An `lww` write is reported as superseded, so that it gets a new timestamp. A sibling or a
+    /// collection cannot be restamped. It is rejected only after twice the time, which is the margin
+    /// that watermarks leave.
+    fn too_late(target: &Target, header: &Header, turn: &Turn) -> Option<WriteResult> {
+        let (now, margin_ms) = (turn.clock.last(), turn.options.max_clock_skew_ms);
+        let age_ms = now.millis().saturating_sub(header.written().millis());
+        match header {
+            _ if turn.placement.owns(target) => None,
+            Header::Lww(_) if age_ms > margin_ms => {
+                Some(WriteResult::Superseded { by: now, held_ms: LONG_HELD })
+            }
+            Header::Siblings(_) | Header::Collection(_) if age_ms > 2 * margin_ms => {
+                Some(WriteResult::Refused(ReplicaError::Overloaded))
+            }
+            Header::Lww(_) | Header::Siblings(_) | Header::Collection(_) => None,
+        }
+    }
+
+    pub(super) fn admit_fallback(
+        &mut self,
+        until_mono_ms: u64,
+        request: HintRequest,
+        room_bytes: usize,
+        turn: &mut Turn,
+    ) -> Result<(Target, StoredObject), WriteResult> {
+        let HintRequest { namespace, key, object, .. } = request;
+        let target = Self::hinted_target(namespace, &key, turn).map_err(WriteResult::Refused)?;
+        if !turn.placement.owns(&target) {
+            self.hint_room(&target, room_bytes, turn).map_err(WriteResult::Refused)?;
+        }
+        let incoming =
+            Self::admit_object(until_mono_ms, namespace, object, Purpose::Ordinary, turn)
+                .map_err(WriteResult::Refused)?;
+        if let Some(stub) = incoming.header.large() {
+            Self::check_hinted_size(&target, stub, turn).map_err(WriteResult::Refused)?;
+        }
+        if turn.placement.version() > 1 && turn.placement.owns(&target) {
+            // The coordinator knows a later ring. This node would drop the copy as soon as it hears
+            // of that ring.
+            return Err(WriteResult::Refused(ReplicaError::NotReady));
+        }
+        Self::too_late(&target, &incoming.header, turn).map_or(Ok((target, incoming)), Err)
+    }
+
+    /// Rejects a hint for a paged collection that is too large to copy within a request. Its writes need W real owners.
+    pub(super) fn check_hinted_size(
+        target: &Target,
+        stub: &moim_core::object::Collection,
+        turn: &Turn,
+    ) -> Result<(), ReplicaError> {
+        let is_too_large = stub.size().bytes > moim_protocol::found::COPIED_BYTES_MAX
+            && turn.belongs_in_pages(stub);
+        if is_too_large
+            && !turn.placement.owns(target)
+            && !turn.has_bug(Mutation::Pages(PageMutation::HintsUnlimited))
+        {
+            Err(ReplicaError::HintsFull(moim_protocol::found::COPIED_BYTES_MAX))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The batch that must be durable before a fallback's rejection is sent. *Superseded* carries a
+    /// timestamp from the fallback's clock.
+    pub(super) fn revealed_by(result: &WriteResult, turn: &Turn) -> BatchId {
+        match result {
+            WriteResult::Superseded { by, .. } => turn.clock_bound_batch(*by),
+            WriteResult::Stored | WriteResult::Refused(_) => NOTHING,
+        }
+    }
+
+    /// Checks that the hint store has room for an object of this size.
+    pub(crate) fn hint_room(
+        &mut self,
+        target: &Target,
+        object_bytes: usize,
+        turn: &mut Turn,
+    ) -> Result<(), ReplicaError> {
+        if !self.hints.is_read() {
+            return Err(ReplicaError::NotReady);
+        }
+        let limit_bytes = turn.options.hints_bytes_max;
+        if self.hints.has_room(&target.data_key, object_bytes, limit_bytes) {
+            return Ok(());
+        }
+        turn.stats.hints_refused += 1;
+        Err(ReplicaError::HintsFull(limit_bytes))
+    }
+
+    /// Writes the hint that this object must be delivered to the key's owners.
+    pub(in crate::replica) fn add_hint(
+        &mut self,
+        target: &Target,
+        stored: &StoredObject,
+        fallback_for: Option<NodeId>,
+        turn: &mut Turn,
+    ) {
+        let (key, owners) = (&target.data_key, turn.placement.handoff_targets(target));
+        let mut record = if let Some(known) = self.hints.record(key) {
+            known.clone()
+        } else {
+            turn.stats.hints_stored += 1;
+            HintRecord {
+                created_ms: turn.now.wall_ms,
+                oldest: oldest_stamp(&stored.header),
+                object_bytes: 0,
+                targets: Vec::new(),
+            }
+        };
+        record.oldest = record.oldest.min(oldest_stamp(&stored.header));
+        record.object_bytes = u32::try_from(stored.total_bytes()).unwrap_or(u32::MAX);
+        if let Some(owner) = fallback_for.or_else(|| owners.first().copied()) {
+            record.add_target(owner);
+        }
+        turn.store.write(Write::Put {
+            family: Family::Hints,
+            key: key.clone(),
+            value: record.encode(),
+        });
+        self.hints.note(key, record, &owners);
+        for owner in owners {
+            self.hand_off_later(owner, turn.options.task_retry_ms, turn);
+        }
+    }
+
+    /// Reads the next page of hints from an earlier run, unless a read is in progress.
+    pub fn read_hints(&mut self, turn: &mut Turn) {
+        let Some(from) = self.hints.unread() else { return };
+        let id = turn.store.next_read();
+        self.hints.begin_page(id, from.clone());
+        let to = keyspace::data_end();
+        turn.effects.push(Effect::List { id, family: Family::Hints, from, to, limit: PAGE_HINTS });
+    }
+
+    /// The number of hints, once all have been read from disk.
+    pub fn hints_known(&self) -> Option<u64> {
+        self.hints.is_read().then(|| self.hints.count())
+    }
+
+    /// Whether this read is a page of hints.
+    pub fn awaits_hints(&self, id: ReadId) -> bool {
+        self.hints.awaits_page(id)
+    }
+
+    /// Handles a page of hints from disk. A page that could not be read is requested again at the
+    /// next tick.
+    pub fn on_hints_listed(&mut self, page: Result<ListedPage, String>, turn: &mut Turn) {
+        let Ok(page) = page else { return self.hints.fail_page() };
+        let last = page.entries.last().map(|(key, _)| key.clone());
+        for (key, value) in page.entries {
+            match HintRecord::decode(value) {
+                Ok(record) => self.resume(&key, record, turn),
+                Err(_) => turn.stats.undecodable += 1,
+            }
+        }
+        let next = last.filter(|_| page.more).map(|key| keyspace::after(&key));
+        self.hints.end_page(next);
+        self.read_hints(turn);
+        for owner in self.hints.awaited() {
+            self.hand_off(owner, turn);
+        }
+    }
+
+    /// Restores a hint from an earlier run.
+    fn resume(&mut self, key: &Bytes, record: HintRecord, turn: &mut Turn) {
+        match turn.placement.target_of(key) {
+            Some(target) if turn.placement.is_abandoned(target.place()) => {
+                self.forget_hint(key, turn);
+            }
+            // A namespace that the configuration no longer defines has no owners. Its hint stays on
+            // disk in case the namespace returns, but must not hold back the stable time until
+            // then.
+            Some(target) if turn.placement.policy(target.namespace).is_none() => {}
+            Some(target) => {
+                let others = turn.placement.handoff_targets(&target);
+                self.hints.note(key, record, &others);
+                self.release_if_alone(&target, &others, turn);
+            }
+            None => turn.stats.undecodable += 1,
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! Joins an incoming object into the replica's copy, stores the result, and chooses the reply:
+//! stored, superseded or rejected.
+
+use std::borrow::Cow;
+
+use moim_core::NodeId;
+use moim_core::object::{Header, JoinError, JoinResult, Object, Version};
+use moim_protocol::api::{BatchId, ReplicaError};
+use moim_protocol::limits::tombstone;
+use moim_protocol::message::{LONG_HELD, WriteResult};
+use moim_protocol::mutations::Mutation;
+use moim_protocol::rule::{EvictionRule, Safeguard};
+use moim_protocol::stored::StoredObject;
+use moim_protocol::target::Target;
+use moim_state::turn::{NOTHING, Turn};
+
+use super::Replica;
+use super::refusal::Admission;
+
+impl Replica {
+    /// Joins an object into the local copy and stores the result. Returns the reply, and the batch
+    /// that must be durable before it is sent.
+    pub(super) fn join(
+        &mut self,
+        target: Target,
+        fallback_for: Option<NodeId>,
+        (held, batch): (Option<&Header>, BatchId),
+        mut incoming: StoredObject,
+        turn: &mut Turn,
+    ) -> (WriteResult, BatchId) {
+        turn.clock.observe(incoming.header.written());
+        let Ok(paged) = turn.join_paged(&target.data_key, held, &incoming.header) else {
+            return (WriteResult::Refused(ReplicaError::CatchUp), NOTHING);
+        };
+        let filled = held.and_then(|held| turn.store.large.filled(held));
+        let held = filled.as_ref().or(held);
+        match Self::admit_incoming(&target, held, &mut incoming, turn) {
+            Admission::Join => {}
+            Admission::Known => return (WriteResult::Stored, batch),
+            Admission::Refuse(why) => return (WriteResult::Refused(why), batch),
+        }
+        let joined = match paged {
+            None => Self::joined(held, &incoming.header, turn),
+            Some(both) if held.is_some_and(|held| held.digest() == both.digest()) => {
+                Ok(JoinResult::Unchanged)
+            }
+            Some(both)
+                if incoming.header.large().is_some_and(|it| it.digest() == both.digest()) =>
+            {
+                incoming.header = Header::Collection(both.to_large(turn.own()));
+                Ok(JoinResult::Incoming)
+            }
+            Some(both) => Ok(JoinResult::Merged(Object::Collection(both))),
+        };
+        let (mut stored, result) = match joined {
+            Ok(JoinResult::Incoming) => (incoming, WriteResult::Stored),
+            // A version that merges has removed only some elements of a collection, so the others
+            // supersede it.
+            Ok(JoinResult::Merged(both)) => {
+                match turn.store.large.encode_merged(&target.data_key, &both) {
+                    Some(both) => (both, self.verdict(held, &incoming.header, turn)),
+                    None => return (WriteResult::Refused(ReplicaError::TooLarge), NOTHING),
+                }
+            }
+            Ok(JoinResult::Unchanged) => {
+                return (self.verdict(held, &incoming.header, turn), batch);
+            }
+            Err(why) => return (WriteResult::Refused(why), NOTHING),
+        };
+        self.remember(&target, &stored.header, held, turn);
+        // The object that replaces an expired collection may lack writes that this copy once had.
+        if matches!(held, Some(Header::Collection(held)) if held.is_remnant()) {
+            turn.epochs.forget(&target.data_key);
+        }
+        Self::prune(&target, &mut stored, turn);
+        (result, self.keep(target, stored, fallback_for, turn))
+    }
+
+    /// Writes an object as an owner or, together with a hint, as a fallback. Returns the batch.
+    pub(crate) fn keep(
+        &mut self,
+        target: Target,
+        stored: StoredObject,
+        fallback_for: Option<NodeId>,
+        turn: &mut Turn,
+    ) -> BatchId {
+        if !turn.placement.owns(&target) {
+            // The namespace was deleted while the write waited. No owner would ever take the hint.
+            if turn.placement.is_abandoned(target.place()) && turn.keeps(Safeguard::NoAbandonedHint)
+            {
+                return turn.store.last_batch();
+            }
+            self.add_hint(&target, &stored, fallback_for, turn);
+            let has_hint = self.hints.record(&target.data_key).is_some();
+            assert!(has_hint, "a fallback stored an object without a hint");
+        } else if let Header::Collection(collection) = &stored.header {
+            turn.epochs.confirm(&target.data_key, turn.own(), collection);
+        }
+        self.write_retries.outrank(&target.data_key, &stored.header, &mut turn.stats);
+        self.note_stored(&target.data_key, &stored.header, turn);
+        if Self::is_evicted_on_arrival(&target, &stored.header, turn) {
+            turn.note_deadlines(&target, &Header::Lww(tombstone(stored.header.written())));
+            return turn.store.remove_evicted(&target.data_key);
+        }
+        turn.note_deadlines(&target, &stored.header);
+        turn.store.put(target.data_key, stored)
+    }
+
+    fn joined(
+        held: Option<&Header>,
+        incoming: &Header,
+        turn: &Turn,
+    ) -> Result<JoinResult, ReplicaError> {
+        let held = held.filter(|held| !Self::ignores_eviction(held, incoming, turn));
+        let Some(held) = held else { return Ok(JoinResult::Incoming) };
+        let joined = held.join(incoming).map_err(|error| match error {
+            JoinError::KindMismatch => ReplicaError::Namespace,
+            JoinError::NeedsElements => ReplicaError::CatchUp,
+        })?;
+        Ok(match joined {
+            JoinResult::Merged(both) if turn.has_bug(Mutation::DropConcurrentSibling) => {
+                // The deliberate bug keeps only one of two concurrent histories.
+                if held.written() >= both.written() {
+                    JoinResult::Unchanged
+                } else {
+                    JoinResult::Incoming
+                }
+            }
+            joined => joined,
+        })
+    }
+
+    /// The reply when the incoming object has not replaced the copy. For a string or a deletion this
+    /// is *superseded*, because a write that begins after another was acknowledged must end up above
+    /// it. The exception is a write that this replica has already had. Siblings and collections
+    /// merge, so they always count as stored.
+    fn verdict(&self, held: Option<&Header>, incoming: &Header, turn: &Turn) -> WriteResult {
+        match (held.and_then(ranked), incoming) {
+            (Some(held), Header::Lww(new))
+                if !self.has_had(&held, new, turn)
+                    && (turn.keeps(EvictionRule::Restamp) || !held.is_eviction())
+                    && !turn.has_bug(Mutation::HideSuperseded) =>
+            {
+                let by = held.written.max(held.base().written);
+                let (stamps, now) = ((new.base(), held.stamp()), turn.now.mono_ms);
+                let held_ms = self.recent.outranked_ms(stamps, now).unwrap_or(LONG_HELD);
+                WriteResult::Superseded { by, held_ms }
+            }
+            _ => WriteResult::Stored,
+        }
+    }
+
+    /// Whether a write counts as stored although the replica's copy did not change. That is so if
+    /// the replica holds this version or a revision of it, or held it a moment ago. It is also so
+    /// if the write is a revision and the replica holds a newer blind write, because the revision
+    /// is then ordered just before that write.
+    fn has_had(&self, held: &Version<()>, new: &Version<()>, turn: &Turn) -> bool {
+        let is_told = turn.has_bug(Mutation::RevisionsTold);
+        held.stamp() == new.stamp()
+            || (new.is_revision() && held.base() > new.base() && !is_told)
+            || held.base().is_based_on(new.stamp())
+            || (self.recent.has(new) && !turn.has_bug(Mutation::DisplacedForgotten))
+    }
+
+    /// Remembers an accepted version, because its coordinator may still be counting votes after it
+    /// has been replaced.
+    fn remember(&mut self, target: &Target, incoming: &Header, held: Option<&Header>, turn: &Turn) {
+        let Some(version) = ranked(incoming) else { return };
+        let (patience_ms, now) = (u64::from(turn.options.request_timeout_ms), turn.now);
+        let age_ms = now.wall_ms.saturating_sub(version.written.millis());
+        if age_ms > patience_ms + turn.options.max_clock_skew_ms {
+            return;
+        }
+        let replaced = held.and_then(ranked).map(|held| held.stamp());
+        // During a refill the replica cannot know how long it has had a version, since it may have
+        // had it before.
+        let is_filled = turn.copies.serves(target.partition, target.namespace);
+        self.recent.note(&version, replaced, if is_filled { now.mono_ms } else { 0 });
+    }
+}
+
+/// The version by which an object ranks against strings and deletions.
+fn ranked(object: &Header) -> Option<Cow<'_, Version<()>>> {
+    match object {
+        Header::Lww(version) => Some(Cow::Borrowed(version)),
+        Header::Collection(collection) => Some(Cow::Owned(collection.summary())),
+        Header::Siblings(_) => None,
+    }
+}

@@ -1,0 +1,133 @@
+//! Answers a coordinator's requests to list this replica's keys and to count its values, one page
+//! at a time.
+//!
+//! Keys are ordered by hash; see [`moim_protocol::keyspace`].
+
+use bytes::Bytes;
+use moim_core::NamespaceId;
+use moim_core::clock::Hlc;
+use moim_core::merkle::Place;
+use moim_core::object::Object;
+use moim_core::ring::Partition;
+use moim_protocol::api::{ListedPage, ReadId, ReplicaError};
+use moim_protocol::exchange::last_whole_hash;
+use moim_protocol::keyspace;
+use moim_protocol::message::{KeyEntries, Message, OverviewMessage, ValueSums, clamp_limit};
+use moim_protocol::target::Asker;
+use moim_state::turn::Turn;
+
+use super::Replica;
+
+/// The maximum number of sums in one reply, unless a single partition has more. It bounds the
+/// length of a turn and the size of a frame.
+const SUMS_PER_PAGE: usize = 4_096;
+
+impl Replica {
+    /// Handles a coordinator's request for a page of keys.
+    pub fn on_keys(
+        &mut self,
+        asker: Asker,
+        namespace: NamespaceId,
+        page: (Partition, u32, u16),
+        turn: &mut Turn,
+    ) {
+        let (partition, from_hash, limit) = page;
+        if asker.until_mono_ms <= turn.now.mono_ms {
+            turn.stats.expired += 1;
+            return;
+        }
+        let refusal = match () {
+            () if turn.halted.is_some() => Some(ReplicaError::Disk),
+            () if turn.placement.record().is_none()
+                || !turn.is_filled(Place { partition, namespace }) =>
+            {
+                Some(ReplicaError::NotReady)
+            }
+            () if !turn.may_list() => Some(ReplicaError::Overloaded),
+            () => None,
+        };
+        if let Some(why) = refusal {
+            let reply =
+                Message::Overview(OverviewMessage::KeysReply { op: asker.op, result: Err(why) });
+            return turn.send_plain(asker.node, reply);
+        }
+        let range = keyspace::data_range(partition, namespace, from_hash);
+        let id = turn.list(range, usize::from(clamp_limit(limit)));
+        self.listings.insert(id, asker);
+    }
+
+    /// Handles a page that was read from disk. Returns whether it was read for a coordinator.
+    pub fn on_listed(
+        &mut self,
+        id: ReadId,
+        page: &mut Result<ListedPage, String>,
+        turn: &mut Turn,
+    ) -> bool {
+        let Some(asker) = self.listings.remove(&id) else { return false };
+        if asker.until_mono_ms <= turn.now.mono_ms {
+            turn.stats.expired += 1;
+            return true;
+        }
+        let page = std::mem::replace(page, Ok(ListedPage::default()));
+        let result = page
+            .map(|page| Self::key_entries(page, turn))
+            .map_err(|_unreadable| ReplicaError::Disk);
+        let reply = OverviewMessage::KeysReply { op: asker.op, result };
+        turn.send_plain(asker.node, Message::Overview(reply));
+        true
+    }
+
+    fn key_entries(page: ListedPage, turn: &mut Turn) -> KeyEntries {
+        let mut keys: Vec<(u32, (Bytes, Hlc, bool))> = Vec::with_capacity(page.entries.len());
+        for (persisted, encoded) in page.entries {
+            let Some((_, hash, key)) = keyspace::split_data_key(&persisted) else { continue };
+            match Object::decode(encoded) {
+                Ok(object) => {
+                    let live = object.created_ms(turn.now.wall_ms).is_some()
+                        && !keyspace::is_unlisted(&persisted);
+                    keys.push((hash, (key, object.written(), live)));
+                }
+                Err(_) => turn.stats.undecodable += 1,
+            }
+        }
+        let complete_below = page.more.then(|| last_whole_hash(&keys)).flatten();
+        let kept =
+            keys.into_iter().filter(|(hash, _)| complete_below.is_none_or(|end| *hash < end));
+        KeyEntries { keys: kept.map(|(_, entry)| entry).collect(), complete_below }
+    }
+
+    /// Handles a coordinator's request for the number of values.
+    pub fn on_count(asker: Asker, namespace: NamespaceId, from: Partition, turn: &mut Turn) {
+        let result = match () {
+            () if turn.halted.is_some() => Err(ReplicaError::Disk),
+            () if turn.placement.record().is_none()
+                || !turn.copies.has_all()
+                || turn.copies.lost.iter().any(|place| place.namespace == namespace) =>
+            {
+                Err(ReplicaError::NotReady)
+            }
+            () => Ok(Self::value_sums(namespace, from, turn)),
+        };
+        let reveals = turn.store.last_batch();
+        let reply = OverviewMessage::CountReply { op: asker.op, result };
+        turn.send(asker.node, reveals, Message::Overview(reply));
+    }
+
+    fn value_sums(namespace: NamespaceId, from: Partition, turn: &Turn) -> ValueSums {
+        let trees = turn.store.trees();
+        let mut page = ValueSums::default();
+        let partitions = turn.placement.ring().and_then(|ring| ring.partitions().all().last());
+        let Some(last) = partitions else { return page };
+        for place in trees.places(from..=last).filter(|place| place.namespace == namespace) {
+            if page.sums.len() >= SUMS_PER_PAGE {
+                page.next = Some(place.partition);
+                break;
+            }
+            let slices = trees.slices(place, turn.now.wall_ms);
+            page.sums.extend(slices.map(|(slice, sum)| (place.partition, slice, sum)));
+        }
+        let gets_on = page.next.is_none_or(|next| next > from);
+        debug_assert!(gets_on, "the page makes no progress");
+        page
+    }
+}

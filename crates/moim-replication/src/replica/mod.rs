@@ -1,0 +1,290 @@
+//! The replica holds this node's copies of keys. It joins the writes that coordinators send,
+//! answers their reads, and delivers missed writes to other owners.
+//!
+//! A coordinator's own node is a replica like any other. Its messages take the same path and pass
+//! the same gate.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `checks` | whether this replica may serve a key or store an object |
+//! | `work` | running work on one key, once the key is in memory |
+//! | `join` | joining an incoming object into the local copy |
+//! | `atomic_write` | storing the writes of one step together |
+//! | `entries` | checking and storing the entries of fenced steps |
+//! | `orphans` | the last keys that each peer has written |
+//! | `refusal` | rejecting versions that were deleted and forgotten |
+//! | `forget` | removing tombstones and pruning vector clocks |
+//! | `evicted` | implied tombstones, and removing evicted keys |
+//! | `sibling` | creating a new version of a `siblings` object |
+//! | `recent` | recently accepted versions, and the ones that they replaced |
+//! | `loads` | work that is waiting for a disk read |
+//! | `catch_up` | work that is waiting for the elements of a large collection |
+//! | `listing` | listing keys and counting values |
+//! | `objects` | listing objects and hints for a backup |
+//! | `leftovers` | removing the data of partitions that have moved away |
+//! | `removal` | handing over the data of a node that was removed while it was away |
+//! | `handoff` | hints and write retries for owners that missed writes |
+
+mod atomic_write;
+mod checks;
+mod collections;
+mod entries;
+mod evicted;
+mod forget;
+mod handoff;
+mod join;
+mod leftovers;
+mod listing;
+mod loads;
+mod objects;
+mod orphans;
+mod recent;
+mod refusal;
+mod removal;
+mod sibling;
+mod work;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use moim_core::clock::Hlc;
+use moim_core::object::Header;
+use moim_core::{NamespaceId, NodeId};
+
+pub use handoff::HintRequest;
+pub use work::{LoadResult, Work};
+
+use moim_protocol::api::{BatchId, DiskRoom, ReadId, ReplicaError};
+use moim_protocol::exchange::Answer;
+use moim_protocol::message::{Message, OpId, ReadPart, ReadResult, WriteBack, WriteResult};
+use moim_protocol::stored::StoredObject;
+use moim_protocol::target::{Asker, Target};
+use moim_state::admitted::OwnWrite;
+use moim_state::turn::{NOTHING, Purpose, Turn};
+
+use atomic_write::AtomicWrites;
+use collections::CatchUps;
+use handoff::{Delivery, Ledger, WriteRetries};
+use leftovers::Leftovers;
+use loads::Loads;
+use objects::ObjectListing;
+use orphans::LastWrites;
+use recent::RecentVersions;
+use removal::Removal;
+
+/// The state of this node's replica, including its hints and write retries.
+#[derive(Debug)]
+pub struct Replica {
+    loads: Loads,
+    atomic_writes: AtomicWrites,
+    catch_ups: CatchUps,
+    recent: RecentVersions,
+    last_writes: LastWrites,
+    hints: Ledger,
+    write_retries: WriteRetries,
+    leftovers: Leftovers,
+    /// The hand-over, if this node was removed while it may have held the only copy of some data.
+    removal: Option<Box<Removal>>,
+    /// The hints and write retries that are in flight.
+    sent: BTreeMap<OpId, Delivery>,
+    /// The key listings that are being read, each with its requester.
+    listings: BTreeMap<ReadId, Asker>,
+    /// The listings for backups that are being read.
+    object_listings: BTreeMap<ReadId, ObjectListing>,
+}
+
+impl Replica {
+    /// Creates a replica. `none_left` is the last record version for which no leftover data remained.
+    pub fn new(seed: u64, none_left: u64) -> Self {
+        Self {
+            loads: Loads::new(seed),
+            atomic_writes: AtomicWrites::default(),
+            catch_ups: CatchUps::default(),
+            recent: RecentVersions::default(),
+            last_writes: LastWrites::default(),
+            hints: Ledger::new(),
+            write_retries: WriteRetries::default(),
+            leftovers: Leftovers::stored(none_left),
+            removal: None,
+            sent: BTreeMap::new(),
+            listings: BTreeMap::new(),
+            object_listings: BTreeMap::new(),
+        }
+    }
+
+    /// The earliest start time of anything that this replica may still send: write retries, hints,
+    /// and incoming objects that are waiting for a disk read.
+    pub fn oldest(&self) -> Option<Hlc> {
+        let sources = [self.write_retries.oldest(), self.hints.oldest(), self.oldest_load()];
+        sources.into_iter().flatten().min()
+    }
+
+    /// The start time of the oldest disk read or transfer that work is waiting for.
+    pub fn oldest_load(&self) -> Option<Hlc> {
+        [self.loads.oldest(), self.atomic_writes.oldest(), self.catch_ups.oldest()]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+}
+
+impl Replica {
+    /// Handles a write from a coordinator.
+    pub fn on_write(
+        &mut self,
+        asker: Asker,
+        at: (NamespaceId, &[u8]),
+        object: Bytes,
+        turn: &mut Turn,
+    ) {
+        self.write(asker, at, object, Purpose::Ordinary, turn);
+    }
+
+    /// Handles a write that a read waits for.
+    pub fn on_write_back(&mut self, from: NodeId, op: OpId, write: WriteBack, turn: &mut Turn) {
+        turn.stats.replica_requests += 1;
+        let asker = turn.asker(from, op, write.budget_ms);
+        self.write(asker, (write.namespace, &write.key), write.object, Purpose::WriteBack, turn);
+    }
+
+    fn write(
+        &mut self,
+        asker: Asker,
+        at: (NamespaceId, &[u8]),
+        object: Bytes,
+        purpose: Purpose,
+        turn: &mut Turn,
+    ) {
+        let kept = (turn.disk_room != DiskRoom::Enough).then(|| object.clone());
+        match Self::admit(asker, at, object, purpose, turn) {
+            Ok((target, incoming)) => {
+                self.last_writes.note(asker.node, &target, turn);
+                self.work(Work::Join { asker, target, incoming, fallback_for: None }, turn);
+            }
+            Err(ReplicaError::DiskFull)
+                if let Some(Ok(incoming)) = kept.clone().map(StoredObject::decode)
+                    && let Ok(target) = Self::local_target(at.0, at.1, turn) =>
+            {
+                self.confirm(asker, target, &incoming.header, turn);
+            }
+            Err(why) => Self::refuse_write(asker, why, turn),
+        }
+    }
+
+    /// Handles a write that the disk has no room for. A read's write-back often carries a version
+    /// that this replica already has, and acknowledging that needs no room.
+    fn confirm(&mut self, asker: Asker, target: Target, incoming: &Header, turn: &mut Turn) {
+        if turn.copies.serves(target.partition, target.namespace) {
+            self.work(Work::Confirm { asker, target, digest: incoming.digest() }, turn);
+        } else {
+            Self::refuse_write(asker, ReplicaError::DiskFull, turn);
+        }
+    }
+
+    /// Handles a write from this node's own coordinator, which has already located the key and
+    /// decoded the object.
+    pub fn on_own_write(&mut self, asker: Asker, own: OwnWrite, turn: &mut Turn) {
+        match Self::check_own(asker.until_mono_ms, &own, turn) {
+            Ok(()) => {}
+            Err(ReplicaError::DiskFull) => {
+                return self.confirm(asker, own.target, &own.stored.header, turn);
+            }
+            Err(why) => return Self::refuse_write(asker, why, turn),
+        }
+        let OwnWrite { target, stored: incoming, .. } = own;
+        self.work(Work::Join { asker, target, incoming, fallback_for: None }, turn);
+    }
+
+    /// Handles an object that a peer sent during anti-entropy.
+    pub fn on_exchanged(
+        &mut self,
+        asker: Asker,
+        at: (NamespaceId, &[u8]),
+        object: Bytes,
+        turn: &mut Turn,
+    ) {
+        let moving = turn.copies.moving.as_ref().zip(turn.placement.partition_of(at.0, at.1));
+        let is_rescue = moving.is_some_and(|(moving, partition)| moving.is_rescue(partition));
+        let purpose = if is_rescue { Purpose::Rescue } else { Purpose::Ordinary };
+        match Self::admit(asker, at, object, purpose, turn) {
+            Ok((target, incoming)) => self.work(Work::Merge { asker, target, incoming }, turn),
+            Err(why) => Self::answer_exchange(asker, Err(why), NOTHING, turn),
+        }
+    }
+
+    /// Handles a read from a coordinator.
+    pub fn on_read(
+        &mut self,
+        asker: Asker,
+        (namespace, key): (NamespaceId, &[u8]),
+        want: (ReadPart, bool),
+        turn: &mut Turn,
+    ) {
+        let target = match want.0 {
+            ReadPart::Hinted => Self::hinted_target(namespace, key, turn),
+            ReadPart::Object | ReadPart::Digest | ReadPart::Idle => {
+                Self::local_target(namespace, key, turn)
+            }
+        };
+        self.read(asker, target, want, turn);
+    }
+
+    /// Handles a read from this node's own coordinator.
+    pub fn on_own_read(
+        &mut self,
+        asker: Asker,
+        target: Target,
+        want: (ReadPart, bool),
+        turn: &mut Turn,
+    ) {
+        let target = Self::check_served(&target, turn).map(|()| target);
+        self.read(asker, target, want, turn);
+    }
+
+    fn read(
+        &mut self,
+        asker: Asker,
+        target: Result<Target, ReplicaError>,
+        (want, is_use): (ReadPart, bool),
+        turn: &mut Turn,
+    ) {
+        match target {
+            Ok(target) if !turn.copies.serves(target.partition, target.namespace) => {
+                Self::refuse_read(asker, ReplicaError::NotReady, turn);
+            }
+            Ok(target) if want == ReadPart::Idle => {
+                let seconds = turn.store.unread_s(&target.data_key, turn.uptime_ms());
+                Self::reply_read(asker, ReadResult::Idle { seconds }, turn);
+            }
+            Ok(target) => {
+                self.work(Work::Read { asker, target, want, is_use, from_disk: false }, turn);
+            }
+            Err(why) => Self::refuse_read(asker, why, turn),
+        }
+    }
+
+    fn answer_exchange(
+        asker: Asker,
+        result: Result<Answer, ReplicaError>,
+        reveals: BatchId,
+        turn: &mut Turn,
+    ) {
+        turn.send(asker.node, reveals, Message::ExchangeReply { op: asker.op, result });
+    }
+
+    /// Sends a reply that says nothing about the copy.
+    fn reply_read(asker: Asker, result: ReadResult, turn: &mut Turn) {
+        let reply =
+            Message::ReadReply { op: asker.op, result, from_disk: false, complete: Hlc::ZERO };
+        turn.send(asker.node, NOTHING, reply);
+    }
+
+    fn refuse_write(asker: Asker, why: ReplicaError, turn: &mut Turn) {
+        let result = WriteResult::Refused(why);
+        turn.send(asker.node, NOTHING, Message::WriteReply { op: asker.op, result });
+    }
+
+    fn refuse_read(asker: Asker, why: ReplicaError, turn: &mut Turn) {
+        Self::reply_read(asker, ReadResult::Refused(why), turn);
+    }
+}

@@ -1,0 +1,205 @@
+//! Answers the questions with which a coordinator reads a namespace for a backup (`coordinator/objects`).
+//!
+//! Objects are listed from disk, so a backup does not displace the cache. A listing never ends between two keys with the
+//! same hash, because the next chunk starts at a hash.
+
+use bytes::Bytes;
+use moim_core::clock::Hlc;
+use moim_core::merkle::{Cell, Place};
+use moim_core::ring::Partition;
+use moim_protocol::api::{ListedPage, ReadId, ReplicaError};
+use moim_protocol::keyspace;
+use moim_protocol::message::{Message, OverviewMessage, clamp_limit};
+use moim_protocol::objects::{Answer, Listed, Listing, Part, Question, Span};
+use moim_protocol::stored::StoredObject;
+use moim_protocol::target::Asker;
+use moim_state::turn::Turn;
+
+use super::Replica;
+
+/// A listing that is being read from disk.
+#[derive(Debug)]
+pub(super) struct ObjectListing {
+    asker: Asker,
+    place: Place,
+    part: Part,
+    /// The version of the cluster record when the question arrived.
+    record: u64,
+    /// How far this owner was complete before the disk was read.
+    complete_until: Hlc,
+    /// The persisted keys and values that were read so far.
+    entries: Vec<(Bytes, Bytes)>,
+    /// Where the listing ends, if it only has to finish the keys of one hash.
+    complete_below: Option<u32>,
+}
+
+impl Replica {
+    /// Handles a coordinator's question.
+    pub fn on_objects(&mut self, asker: Asker, question: Question, turn: &mut Turn) {
+        let result = match self.begin_answer(asker, question, turn) {
+            Ok(None) => return,
+            Ok(Some(answer)) => Ok(answer),
+            Err(why) => Err(why),
+        };
+        reply(asker, result, turn);
+    }
+
+    /// Returns the answer, unless it has to wait for the disk.
+    fn begin_answer(
+        &mut self,
+        asker: Asker,
+        question: Question,
+        turn: &mut Turn,
+    ) -> Result<Option<Answer>, ReplicaError> {
+        let Question { namespace, first, last, part, .. } = question;
+        if turn.halted.is_some() {
+            return Err(ReplicaError::Disk);
+        }
+        let partitions = turn.record().ok_or(ReplicaError::NotReady)?.ring.partitions();
+        let policy = turn.placement.policy(namespace).ok_or(ReplicaError::Namespace)?;
+        partitions.partition(first.get()).ok_or(ReplicaError::Unsupported)?;
+        let place_of = |partition| Place { partition, namespace };
+        // The leader of a consistent group may be one of its next owners.
+        let is_owner = |at| policy.is_consistent() || turn.placement.is_in_force(at, policy);
+        let serves = |at| is_owner(at) && turn.is_filled(place_of(at));
+        let range = partitions.all().filter(|at| (first..=last).contains(at));
+        let place = place_of(first);
+        let (keys, limit) = match &part {
+            Part::Hints(_) | Part::HintedPartitions if !self.hints.is_read() => {
+                return Err(ReplicaError::NotReady);
+            }
+            Part::HintedPartitions => {
+                let hinted = range.filter(|&at| self.hints.has_any_in(place_of(at)));
+                return Ok(Some(Answer::Partitions(hinted.map(without_root).collect())));
+            }
+            Part::Roots => {
+                let root = |at| (at, turn.store.trees().root(place_of(at), turn.now.wall_ms));
+                let roots = range.filter(|&at| serves(at)).map(root);
+                return Ok(Some(Answer::Partitions(roots.collect())));
+            }
+            Part::Hints(span) => {
+                let (from, to) = range_of(place, span);
+                let Some(first_hint) = self.hints.first_between(&from, &to) else {
+                    return Ok(Some(Answer::Listing(Listing::default())));
+                };
+                ((first_hint, to), span.limit)
+            }
+            Part::Objects(span) | Part::Digests(span) if serves(first) => {
+                (range_of(place, span), span.limit)
+            }
+            Part::Objects(_) | Part::Digests(_) => return Err(ReplicaError::NotReady),
+        };
+        if !turn.may_list() {
+            return Err(ReplicaError::Overloaded);
+        }
+        let is_complete = !matches!(part, Part::Hints(_)) && !turn.placement.is_lost(place);
+        let listing = ObjectListing {
+            asker,
+            place,
+            part,
+            record: turn.placement.version(),
+            complete_until: if is_complete { turn.copies.complete_until(first) } else { Hlc::ZERO },
+            entries: Vec::new(),
+            complete_below: None,
+        };
+        self.object_listings.insert(turn.list(keys, usize::from(clamp_limit(limit))), listing);
+        Ok(None)
+    }
+
+    /// Whether this read from disk belongs to a backup.
+    pub fn awaits_objects(&self, id: ReadId) -> bool {
+        self.object_listings.contains_key(&id)
+    }
+
+    /// Handles the objects that were read from disk.
+    pub fn on_objects_listed(
+        &mut self,
+        id: ReadId,
+        chunk: Result<ListedPage, String>,
+        turn: &mut Turn,
+    ) {
+        let Some(mut listing) = self.object_listings.remove(&id) else { return };
+        let (asker, Place { partition, namespace }) = (listing.asker, listing.place);
+        let Ok(chunk) = chunk else {
+            turn.stats.disk_reads_failed += 1;
+            return reply(asker, Err(ReplicaError::Disk), turn);
+        };
+        if asker.until_mono_ms <= turn.now.mono_ms {
+            turn.stats.expired += 1;
+            return;
+        }
+        // The partition may have been dropped while it was read.
+        if !turn.placement.is_known_at(listing.record, partition) {
+            return reply(asker, Err(ReplicaError::NotReady), turn);
+        }
+        let last_key = chunk.entries.last().filter(|_| chunk.more).map(|(key, _)| key.clone());
+        listing.entries.extend(chunk.entries);
+        if let Some(last_key) = last_key {
+            let hash = keyspace::hash_of(&last_key);
+            if keyspace::hash_of(&listing.entries[0].0) == hash {
+                listing.complete_below = hash.checked_add(1);
+                let to = end_of_hash(Place { partition, namespace }, hash);
+                let id = turn.list((keyspace::after(&last_key), to), usize::from(clamp_limit(0)));
+                self.object_listings.insert(id, listing);
+                return;
+            }
+            listing.complete_below = Some(hash);
+        }
+        let result = self.answer_of(listing, turn);
+        reply(asker, result.map(Answer::Listing), turn);
+    }
+
+    fn answer_of(&self, listing: ObjectListing, turn: &mut Turn) -> Result<Listing, ReplicaError> {
+        let ObjectListing { part, complete_until, complete_below, .. } = listing;
+        let mut entries = Vec::with_capacity(listing.entries.len());
+        for (persisted, encoded) in listing.entries {
+            let (_, hash, key) = keyspace::split_data_key(&persisted).ok_or(ReplicaError::Disk)?;
+            let is_wanted = match &part {
+                _ if keyspace::is_unlisted(&persisted) => false,
+                Part::Hints(_) => self.hints.record(&persisted).is_some(),
+                Part::Objects(Span { only, .. }) if !only.is_empty() => {
+                    only.binary_search(&hash).is_ok()
+                }
+                _ => true,
+            };
+            if !is_wanted || complete_below.is_some_and(|end| hash >= end) {
+                continue;
+            }
+            // A backup must not silently omit a damaged object. Other owners take this node's place.
+            let Ok(mut stored) = StoredObject::decode(encoded) else {
+                turn.stats.undecodable += 1;
+                return Err(ReplicaError::Disk);
+            };
+            // Only the current state of a large collection can supply its elements.
+            if stored.header.large().is_some() {
+                stored = turn.store.peek(&persisted).unwrap_or(stored);
+            }
+            entries.push(match part {
+                Part::Digests(_) => (key, Listed::Digest(stored.header.digest())),
+                _ => (key, Listed::Object(stored.encoded)),
+            });
+        }
+        Ok(Listing { entries, complete_below, complete_until })
+    }
+}
+
+fn reply(asker: Asker, result: Result<Answer, ReplicaError>, turn: &mut Turn) {
+    let reply = OverviewMessage::ObjectsReply { op: asker.op, result: Box::new(result) };
+    turn.send_plain(asker.node, Message::Overview(reply));
+}
+
+fn without_root(partition: Partition) -> (Partition, Cell) {
+    (partition, Cell::default())
+}
+
+/// The start and the exclusive end of the persisted keys that a listing reads.
+fn range_of(place: Place, span: &Span) -> (Bytes, Bytes) {
+    let (from, _) = keyspace::data_range(place.partition, place.namespace, span.from_hash);
+    (from, end_of_hash(place, span.only.last().copied().unwrap_or(u32::MAX)))
+}
+
+/// The exclusive end of the persisted keys with this hash.
+fn end_of_hash(place: Place, hash: u32) -> Bytes {
+    let range = |hash| keyspace::data_range(place.partition, place.namespace, hash);
+    hash.checked_add(1).map_or_else(|| range(0).1, |next| range(next).0)
+}

@@ -1,0 +1,375 @@
+//! Runs work on one key, after reading the key from disk if necessary.
+
+use bytes::Bytes;
+use moim_core::NodeId;
+use moim_core::object::Header;
+use moim_protocol::api::{BatchId, Effect, ReadId, ReplicaError};
+use moim_protocol::exchange::Answer;
+use moim_protocol::keyspace;
+use moim_protocol::limits::tombstone;
+use moim_protocol::message::wide::marked;
+use moim_protocol::message::{ChunkRequest, Message, ReadPart, ReadResult, WriteResult};
+use moim_protocol::stored::StoredObject;
+use moim_protocol::target::{Asker, Target};
+use moim_state::store::CacheLookup;
+use moim_state::turn::{NOTHING, NewSibling, Turn, Victim};
+use moim_storage::Family;
+
+use super::handoff::HintTransfer;
+use super::loads::WaitingWork;
+use super::{Replica, evicted};
+
+/// The result of a disk read.
+#[derive(Debug)]
+pub enum LoadResult {
+    /// The object, or `None` if the key does not exist.
+    Read(Option<StoredObject>),
+    /// The read failed, or the object could not be decoded.
+    Unreadable,
+}
+
+/// An action on the local copy of one key, which may have to be read from disk first.
+#[derive(Debug)]
+pub enum Work {
+    /// Join a coordinator's write into the copy. A node that is not an owner acts as a fallback.
+    Join { asker: Asker, target: Target, incoming: StoredObject, fallback_for: Option<NodeId> },
+    /// Answer a write that the disk has no room for: it counts as stored if the copy has this digest.
+    Confirm { asker: Asker, target: Target, digest: u128 },
+    /// Join an object from anti-entropy into the copy, and return the result if the copy had more.
+    Merge { asker: Asker, target: Target, incoming: StoredObject },
+    /// Tell an atomic write that this key's header is in memory.
+    AtomicKey { number: u64, target: Target },
+    /// Send the copy, or its digest, to `asker`.
+    Read { asker: Asker, target: Target, want: ReadPart, is_use: bool, from_disk: bool },
+    /// Run the work that waits for the elements of a large collection.
+    CatchUp { target: Target },
+    /// Send the first chunk of the copy, which is a large collection.
+    Supply { asker: Asker, target: Target, request: Box<ChunkRequest> },
+    /// Create a new sibling version.
+    MakeSibling(Box<NewSibling>),
+    /// Send a hinted object to an owner.
+    HandOff(HintTransfer),
+    /// Remove a hinted object if every owner has it.
+    Release { target: Target },
+    /// Remove or prune the object if it is stable.
+    Forget { target: Target },
+    /// Evict the object unless it has been written again.
+    Evict(Victim),
+}
+
+impl Work {
+    pub(super) fn data_key(&self) -> &Bytes {
+        match self {
+            Self::Join { target, .. }
+            | Self::Confirm { target, .. }
+            | Self::Merge { target, .. }
+            | Self::Read { target, .. }
+            | Self::AtomicKey { target, .. }
+            | Self::Supply { target, .. }
+            | Self::CatchUp { target }
+            | Self::Release { target }
+            | Self::Evict(Victim { target, .. })
+            | Self::Forget { target } => &target.data_key,
+            Self::MakeSibling(write) => &write.admitted.target.data_key,
+            Self::HandOff(handoff) => &handoff.target.data_key,
+        }
+    }
+
+    /// Records that the key had to be read from disk, which a read reports in its reply.
+    pub(crate) fn note_disk(&mut self) {
+        if let Self::Read { from_disk, .. } = self {
+            *from_disk = true;
+        }
+    }
+
+    /// Whether the work needs only the object's header, not its value.
+    fn takes_header(&self) -> bool {
+        matches!(
+            self,
+            Self::Join { .. }
+                | Self::Confirm { .. }
+                | Self::AtomicKey { .. }
+                | Self::CatchUp { .. }
+                | Self::Supply { .. }
+                | Self::Evict(_)
+                | Self::Read { want: ReadPart::Digest, .. }
+        )
+    }
+
+    /// The work's deadline, on the monotonic clock.
+    fn until_mono_ms(&self) -> u64 {
+        match self {
+            Self::Join { asker, .. }
+            | Self::Confirm { asker, .. }
+            | Self::Merge { asker, .. }
+            | Self::Supply { asker, .. }
+            | Self::Read { asker, .. } => asker.until_mono_ms,
+            Self::MakeSibling(write) => write.admitted.deadline_mono_ms,
+            // Background work has no deadline, and an atomic write checks its own.
+            Self::HandOff(_)
+            | Self::Release { .. }
+            | Self::Forget { .. }
+            | Self::Evict(_)
+            | Self::CatchUp { .. }
+            | Self::AtomicKey { .. } => u64::MAX,
+        }
+    }
+}
+
+impl Replica {
+    /// Runs work now if its key is in memory, and otherwise after reading the key. Work whose
+    /// deadline has passed is dropped; time spent in queues and on the disk counts.
+    pub fn work(&mut self, work: Work, turn: &mut Turn) {
+        if work.until_mono_ms() <= turn.now.mono_ms {
+            return Self::expire(work, turn);
+        }
+        // Work that is already waiting for the key goes first. Otherwise the read would race with a
+        // write.
+        if !self.loads.has(work.data_key()) {
+            if work.takes_header()
+                && let Some((held, batch)) = turn.store.header(work.data_key(), &mut turn.stats)
+            {
+                return self.run_on_header(work, held.as_ref(), batch, turn);
+            }
+            if let CacheLookup::Ready(stored, batch) =
+                turn.store.look(work.data_key(), &mut turn.stats)
+            {
+                return self.run(work, stored, batch, turn);
+            }
+        }
+        if self.loads.waiting() >= turn.options.reads_waiting_max {
+            self.refuse(work, ReplicaError::Overloaded, turn);
+        } else {
+            self.begin_load(work, turn);
+        }
+    }
+
+    /// Queues work until its key has been read, and starts the read if necessary.
+    fn begin_load(&mut self, work: Work, turn: &mut Turn) {
+        turn.stats.cache_misses += 1;
+        if self.loads.has(work.data_key()) {
+            return self.loads.queue(work);
+        }
+        debug_assert!(
+            self.loads.waiting() < turn.options.reads_waiting_max,
+            "too much work is waiting"
+        );
+        let (id, key) = (turn.store.next_read(), work.data_key().clone());
+        self.loads.begin(id, work, turn.clock.last());
+        if keyspace::place_of(&key)
+            .is_some_and(|(place, ..)| turn.placement.is_consistent(place.namespace))
+        {
+            turn.store.watch_read(key.clone());
+        }
+        turn.effects.push(Effect::Load(id, Family::Data, key));
+    }
+
+    /// The key of a read that is in progress.
+    pub fn key_of(&self, id: ReadId) -> Option<&Bytes> {
+        self.loads.key(id)
+    }
+
+    /// Records that a read has to wait for the disk.
+    pub fn note_disk(&mut self, id: ReadId) {
+        self.loads.note_disk(id);
+    }
+
+    /// Ends a read. Returns its key and the waiting work, which the caller must run or reject.
+    pub fn loaded(
+        &mut self,
+        id: ReadId,
+        found: LoadResult,
+        turn: &mut Turn,
+    ) -> Option<(Bytes, WaitingWork)> {
+        let is_outdated = self.loads.is_outdated(id);
+        let (key, waiting) = self.loads.end(id)?;
+        // If an entry has changed the key meanwhile, the work looks it up again.
+        if let (LoadResult::Read(stored), false) = (found, turn.store.was_overwritten(&key)) {
+            let is_wanted = waiting.iter().any(|work| !work.takes_header());
+            turn.store.note_loaded(&key, stored.filter(|_| !is_outdated), is_wanted);
+        }
+        Some((key, waiting))
+    }
+
+    /// Drops work whose deadline has passed. The requester has already timed out and needs no
+    /// reply.
+    fn expire(work: Work, turn: &mut Turn) {
+        debug_assert!(work.until_mono_ms() < u64::MAX, "background work has no deadline");
+        turn.stats.expired += 1;
+        if let Work::MakeSibling(write) = work {
+            let waited_ms = write.admitted.waited_ms(turn.now.mono_ms);
+            Self::not_made(&write, ReplicaError::NoAnswer(waited_ms), turn);
+        }
+    }
+
+    /// Rejects work whose key could not be read.
+    pub fn refuse(&mut self, work: Work, why: ReplicaError, turn: &mut Turn) {
+        match work {
+            Work::Join { asker, .. } => Self::refuse_write(asker, why, turn),
+            Work::Confirm { asker, .. } => Self::refuse_write(asker, ReplicaError::DiskFull, turn),
+            Work::Merge { asker, .. } => Self::answer_exchange(asker, Err(why), NOTHING, turn),
+            Work::Read { asker, .. } => Self::refuse_read(asker, why, turn),
+            Work::AtomicKey { number, .. } => self.refuse_atomic(number, &why, turn),
+            Work::CatchUp { target } => self.refuse_catch_up(&target.data_key, &why, turn),
+            Work::Supply { asker, .. } => Self::send_chunk(asker, None, NOTHING, turn),
+            Work::MakeSibling(write) => Self::not_made(&write, why, turn),
+            Work::HandOff(handoff) => self.handoff_failed(&handoff, turn),
+            Work::Release { target } => self.release_failed(&target, turn),
+            // The next sweep tries again.
+            Work::Forget { .. } => {}
+            Work::Evict(victim) => Self::end_eviction(&victim, turn),
+        }
+    }
+
+    /// Runs work that needs only the header of the local copy.
+    fn run_on_header(
+        &mut self,
+        work: Work,
+        held: Option<&Header>,
+        batch: BatchId,
+        turn: &mut Turn,
+    ) {
+        let held = self.unless_left_over(held, work.data_key(), turn);
+        let implied =
+            work.implied(held, turn).map(|(until, raised)| (Header::Lww(tombstone(until)), raised));
+        let (held, batch) =
+            implied.as_ref().map_or((held, batch), |(it, raised)| (Some(it), batch.max(*raised)));
+        let Some(work) = self.unless_lacking(work, held, turn) else { return };
+        match work {
+            Work::Join { asker, target, incoming, fallback_for } => {
+                let is_locked = turn.is_locked(&target);
+                let place = target.place();
+                let (result, reveals) =
+                    self.join_write(target, fallback_for, (held, batch), incoming, turn);
+                turn.send_about(
+                    place,
+                    asker.node,
+                    reveals,
+                    marked(Message::WriteReply { op: asker.op, result }, is_locked),
+                );
+            }
+            Work::Read { asker, target, is_use, from_disk, .. } => {
+                if is_use {
+                    turn.store.note_read(&target.data_key, turn.uptime_ms());
+                }
+                let (result, complete) = (
+                    ReadResult::Digest(held.map(Header::digest)),
+                    Self::seen_until(&target, held, turn),
+                );
+                turn.send_about(
+                    target.place(),
+                    asker.node,
+                    batch,
+                    marked(
+                        Message::ReadReply { op: asker.op, result, from_disk, complete },
+                        turn.is_locked(&target),
+                    ),
+                );
+            }
+            Work::Confirm { asker, target, digest } if held.map(Header::digest) == Some(digest) => {
+                let result = WriteResult::Stored;
+                turn.send_about(
+                    target.place(),
+                    asker.node,
+                    batch,
+                    Message::WriteReply { op: asker.op, result },
+                );
+            }
+            Work::Confirm { asker, .. } => Self::refuse_write(asker, ReplicaError::DiskFull, turn),
+            Work::AtomicKey { number, .. } => self.on_atomic_key(number, turn),
+            Work::CatchUp { target } => self.advance_catch_up(&target.data_key, turn),
+            Work::Supply { asker, target, request } => {
+                self.supply_own((asker, target, request), (held, batch), turn);
+            }
+            Work::Evict(victim) => self.evict(victim, held, turn),
+            work => unreachable!("the work needs more than a header: {work:?}"),
+        }
+    }
+
+    /// Joins a coordinator's write. Returns the reply, and the batch that must be durable before it
+    /// is sent.
+    pub(super) fn join_write(
+        &mut self,
+        target: Target,
+        fallback_for: Option<NodeId>,
+        held: (Option<&Header>, BatchId),
+        incoming: StoredObject,
+        turn: &mut Turn,
+    ) -> (WriteResult, BatchId) {
+        let is_filled = turn.copies.serves(target.partition, target.namespace);
+        debug_assert!(
+            !self.loads.has(&target.data_key),
+            "a read from disk would replace the write"
+        );
+        match self.join(target, fallback_for, held, incoming, turn) {
+            // The write is stored, but this replica cannot tell yet whether another version
+            // supersedes it.
+            (WriteResult::Stored | WriteResult::Superseded { .. }, reveals) if !is_filled => {
+                (WriteResult::Refused(ReplicaError::NotReady), reveals)
+            }
+            joined => joined,
+        }
+    }
+
+    fn run(&mut self, work: Work, stored: Option<StoredObject>, batch: BatchId, turn: &mut Turn) {
+        let stored = self.unless_left_over(stored, work.data_key(), turn);
+        let (stored, batch) = match work.implied(stored.as_ref().map(|it| &it.header), turn) {
+            Some((until, raised)) => (Some(evicted::stored_tombstone(until)), batch.max(raised)),
+            None => (stored, batch),
+        };
+        let held = stored.as_ref().map(|stored| &stored.header);
+        let Some(work) = self.unless_lacking(work, held, turn) else { return };
+        match work {
+            Work::Join { .. }
+            | Work::Confirm { .. }
+            | Work::AtomicKey { .. }
+            | Work::CatchUp { .. }
+            | Work::Supply { .. }
+            | Work::Evict(_)
+            | Work::Read { want: ReadPart::Digest, .. } => {
+                self.run_on_header(work, held, batch, turn);
+            }
+            Work::Merge { asker, target, incoming } => {
+                let (came, data_key) = (incoming.header.clone(), target.data_key.clone());
+                let (result, reveals) = self.join(target, None, (held, batch), incoming, turn);
+                let answer = match result {
+                    // Return the object without its values, so that the sender's join removes them
+                    // too.
+                    WriteResult::Refused(ReplicaError::Forgotten) => {
+                        Ok(Answer::Object(Some(came.emptied().encode())))
+                    }
+                    // With this error the exchange continues with other keys, but does not mark the
+                    // partition as equal.
+                    WriteResult::Refused(ReplicaError::TooLarge) => Err(ReplicaError::Forgotten),
+                    WriteResult::Refused(why) => Err(why),
+                    WriteResult::Stored | WriteResult::Superseded { .. } => {
+                        let held = Self::repaired_object(&data_key, turn);
+                        let more = held.filter(|held| !came.covers(&held.header));
+                        Ok(Answer::Object(more.map(|held| held.encoded)))
+                    }
+                };
+                Self::answer_exchange(asker, answer, reveals, turn);
+            }
+            Work::Read { asker, target, is_use, from_disk, .. } => {
+                if is_use {
+                    turn.store.note_read(&target.data_key, turn.uptime_ms());
+                }
+                let complete = Self::seen_until(&target, held, turn);
+                let result = ReadResult::Object(stored.map(|stored| stored.encoded));
+                turn.send_about(
+                    target.place(),
+                    asker.node,
+                    batch,
+                    marked(
+                        Message::ReadReply { op: asker.op, result, from_disk, complete },
+                        turn.is_locked(&target),
+                    ),
+                );
+            }
+            Work::MakeSibling(write) => self.make_sibling(*write, stored, turn),
+            Work::HandOff(handoff) => self.send_hint(handoff, stored, batch, turn),
+            Work::Release { target } => self.release(&target, turn),
+            Work::Forget { target } => Self::forget(&target, stored, turn),
+        }
+    }
+}

@@ -1,0 +1,466 @@
+//! The in-memory cache of objects, indexed by key. Its user enforces the size limit by advancing a CLOCK hand, which
+//! picks the entries to evict.
+//!
+//! A busy node looks up far more keys than fit in the CPU caches, so cache misses dominate the cost of a lookup. Three
+//! things reduce them. Short keys are stored inside their entries. The index takes only eight bytes per entry, so a
+//! lookup touches one cache line of it. And [`Cache::prefetch`] looks up many keys together, so that their misses
+//! overlap.
+//!
+//! When the cache is full, it keeps a large value from disk only if that is loaded twice within one round of the hand.
+//! This is the doorkeeper of Einziger, Friedman and Manes, *`TinyLFU`*, 2017. A value that is read once thus causes no
+//! eviction and cannot displace frequently read ones.
+//!
+//! Entries never move. When the cache grows, only its index is copied.
+
+mod index;
+mod indexed;
+mod large;
+mod lengths;
+mod object;
+mod packing;
+
+use bytes::Bytes;
+use foldhash::fast::FixedState;
+use moim_core::object::{expiry_of, hlc_of};
+use moim_storage::heap::{SHARED_BYTES, block_bytes};
+
+use self::index::Index;
+pub(crate) use self::index::Tag;
+pub(crate) use self::indexed::IndexedCollections;
+pub(crate) use self::large::LargeCollections;
+pub(crate) use self::object::CachedObject;
+use std::hash::{BuildHasher as _, Hasher as _};
+
+use moim_protocol::api::BatchId;
+
+/// The number of entries that are allocated together.
+const CHUNK_ENTRIES: usize = 512;
+
+/// The number of rounds of the hand for which an unused header stays cached without its value. It can stay longer than
+/// a whole object because it takes a tenth of the memory.
+const HEADER_ROUNDS: u8 = 8;
+
+/// The longest key that is stored inside its entry.
+const SHORT_BYTES_MAX: usize = 38;
+
+/// A key as stored in an entry: inline if it is short, and otherwise on the heap.
+#[derive(Debug)]
+enum Key {
+    Short(u8, [u8; SHORT_BYTES_MAX]),
+    Long(Bytes),
+}
+
+const _: () =
+    assert!(size_of::<Key>() == size_of::<(u64, Bytes)>(), "inline keys must not enlarge an entry");
+
+impl Key {
+    fn new(key: &Bytes) -> Self {
+        match u8::try_from(key.len()) {
+            Ok(length) if key.len() <= SHORT_BYTES_MAX => {
+                let mut bytes = [0; SHORT_BYTES_MAX];
+                bytes[..key.len()].copy_from_slice(key);
+                Self::Short(length, bytes)
+            }
+            // Copy the key, so that the entry does not keep the request's buffer alive.
+            _ => Self::Long(Bytes::copy_from_slice(key)),
+        }
+    }
+
+    fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Short(length, bytes) => &bytes[..usize::from(*length)],
+            Self::Long(bytes) => bytes,
+        }
+    }
+
+    fn heap_bytes(&self) -> usize {
+        match self {
+            Self::Short(..) => 0,
+            Self::Long(bytes) => block_bytes(bytes.len()) + SHARED_BYTES,
+        }
+    }
+}
+
+/// The cached state of one key.
+#[derive(Debug)]
+pub(crate) struct CacheEntry {
+    key: Key,
+    tag: Tag,
+    pub(crate) object: CachedObject,
+    /// The last batch that changed the key. A reply about the key must wait until this batch is durable.
+    pub(crate) batch: BatchId,
+    /// When a client last read it, or a later time, in ticks since the node started.
+    pub(crate) read_tick: u32,
+    /// The number of further rounds of the hand that the entry survives without being used.
+    rounds: u8,
+    /// Whether its value has been loaded from disk since the hand last passed.
+    was_missed: bool,
+}
+
+impl CacheEntry {
+    fn note_use(&mut self) {
+        self.rounds = if self.object.is_header() { HEADER_ROUNDS } else { 1 };
+    }
+
+    /// Returns the memory that the entry takes, including its share of the index.
+    pub(crate) fn bytes(&self) -> u64 {
+        (ENTRY_BYTES + self.key.heap_bytes()) as u64 + self.object.heap_bytes()
+    }
+}
+
+/// The fixed size of an entry, without the heap memory that it points to.
+const ENTRY_BYTES: usize = size_of::<Option<CacheEntry>>() + Index::ENTRY_BYTES;
+
+/// The position of an entry, which is valid until the entry is removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CachePosition(u32);
+
+/// The object cache. See the module's documentation.
+#[derive(Debug)]
+pub(crate) struct Cache {
+    index: Index,
+    chunks: Vec<Vec<Option<CacheEntry>>>,
+    free: Vec<u32>,
+    /// The positions at which small collections were decoded, oldest first.
+    unpacked: std::collections::VecDeque<CachePosition>,
+    len: usize,
+    bytes: u64,
+    hand: u32,
+    used_last: CachePosition,
+    evicted_read_tick: u32,
+    /// The header of the most recently loaded value, kept until it is decided whether the value stays.
+    set_aside: Option<CachedObject>,
+    hasher: FixedState,
+    /// Values of at least this size are evicted before their headers.
+    large_bytes: usize,
+}
+
+impl Cache {
+    pub(crate) fn new(seed: u64, large_bytes: usize) -> Self {
+        Self {
+            index: Index::default(),
+            chunks: Vec::new(),
+            free: Vec::new(),
+            unpacked: std::collections::VecDeque::new(),
+            len: 0,
+            bytes: 0,
+            hand: 0,
+            evicted_read_tick: 0,
+            used_last: CachePosition(0),
+            set_aside: None,
+            hasher: FixedState::with_seed(seed),
+            large_bytes,
+        }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Returns the memory that the entries take.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    fn tag(&self, key: &[u8]) -> Tag {
+        let mut hasher = self.hasher.build_hasher();
+        hasher.write(key);
+        let [a, b, c, d, ..] = hasher.finish().to_be_bytes();
+        Tag(u32::from_be_bytes([a, b, c, d]))
+    }
+
+    fn place(&self, at: u32) -> Option<&CacheEntry> {
+        let (chunk, place) = (at as usize / CHUNK_ENTRIES, at as usize % CHUNK_ENTRIES);
+        self.chunks.get(chunk)?.get(place)?.as_ref()
+    }
+
+    fn place_mut(&mut self, at: u32) -> Option<&mut Option<CacheEntry>> {
+        let (chunk, place) = (at as usize / CHUNK_ENTRIES, at as usize % CHUNK_ENTRIES);
+        self.chunks.get_mut(chunk)?.get_mut(place)
+    }
+
+    /// Finds a key, and first tries the entry that was last loaded or had its header used. That usually matches,
+    /// because a write looks its key up just before storing it.
+    pub(crate) fn find_again(&self, key: &[u8]) -> Option<CachePosition> {
+        let at = self.used_last;
+        let is_it = self.place(at.0).is_some_and(|entry| entry.key.bytes() == key);
+        if is_it { Some(at) } else { self.find(key) }
+    }
+
+    /// Returns the position of a key's entry.
+    pub(crate) fn find(&self, key: &[u8]) -> Option<CachePosition> {
+        let is_it = |at| self.place(at).is_some_and(|entry| entry.key.bytes() == key);
+        self.index.find(self.tag(key), is_it).map(CachePosition)
+    }
+
+    /// The latest [`CacheEntry::read_tick`] of all entries that were removed. It stands for keys that are not here.
+    pub(crate) fn evicted_read_tick(&self) -> u32 {
+        self.evicted_read_tick
+    }
+
+    pub(crate) fn get(&self, at: CachePosition) -> &CacheEntry {
+        self.place(at.0).expect("an entry does not move until it is removed")
+    }
+
+    pub(crate) fn get_mut(&mut self, at: CachePosition) -> &mut CacheEntry {
+        let entry = self.place_mut(at.0).and_then(Option::as_mut);
+        entry.expect("an entry does not move until it is removed")
+    }
+
+    /// Records that the whole entry was used.
+    pub(crate) fn note_use(&mut self, at: CachePosition) {
+        self.unpack(at);
+        self.get_mut(at).note_use();
+    }
+
+    /// Records that only the header was used. This does not protect a large value from eviction.
+    pub(crate) fn note_header_use(&mut self, at: CachePosition) {
+        self.unpack(at);
+        self.used_last = at;
+        let large_bytes = self.large_bytes;
+        let entry = self.get_mut(at);
+        if !entry.object.is_large(large_bytes) {
+            entry.note_use();
+        }
+    }
+
+    /// Replaces an entry's object, marks the entry as unused, and returns the old object.
+    pub(crate) fn replace(&mut self, at: CachePosition, object: CachedObject) -> CachedObject {
+        if object.packable().is_some() && self.get(at).object.packable().is_none() {
+            self.note_unpacked(at);
+        }
+        self.get_mut(at).rounds = 0;
+        self.swap(at, object)
+    }
+
+    fn swap(&mut self, at: CachePosition, object: CachedObject) -> CachedObject {
+        let new = object.heap_bytes();
+        let old = std::mem::replace(&mut self.get_mut(at).object, object);
+        self.bytes = self.bytes + new - old.heap_bytes();
+        old
+    }
+
+    /// Replaces a cached header with the loaded object, until [`Self::admit`] decides whether to keep the value.
+    pub(crate) fn fill(&mut self, at: CachePosition, object: CachedObject) {
+        let header = self.replace(at, object);
+        assert!(header.is_header(), "a key was written while it was being read");
+        (self.set_aside, self.used_last) = (Some(header), at);
+        self.note_use(at);
+    }
+
+    /// Returns the form in which to cache an object whose value was not requested: just the header if the value is
+    /// large.
+    pub(crate) fn header_of(&self, object: CachedObject) -> CachedObject {
+        object.without_value(self.large_bytes).unwrap_or(object)
+    }
+
+    /// Adds a key, which must not be in the cache yet.
+    pub(crate) fn insert(&mut self, key: &Bytes, object: CachedObject, batch: BatchId) {
+        assert!(self.find(key).is_none(), "the key is already cached");
+        let tag = self.tag(key);
+        let mut entry = CacheEntry {
+            key: Key::new(key),
+            tag,
+            object,
+            batch,
+            read_tick: self.evicted_read_tick,
+            rounds: 0,
+            was_missed: false,
+        };
+        entry.note_use();
+        self.bytes += entry.bytes();
+        let at = self.take_place();
+        if entry.object.packable().is_some() {
+            self.note_unpacked(CachePosition(at));
+        }
+        *self.place_mut(at).expect("the position was just allocated") = Some(entry);
+        self.index.insert(tag, at);
+        self.len += 1;
+        self.check();
+    }
+
+    fn take_place(&mut self) -> u32 {
+        if let Some(at) = self.free.pop() {
+            debug_assert!(self.place(at).is_none(), "an entry does not move until it is removed");
+            return at;
+        }
+        if self.chunks.last().is_none_or(|chunk| chunk.len() == CHUNK_ENTRIES) {
+            self.chunks.push(Vec::with_capacity(CHUNK_ENTRIES));
+        }
+        let chunk = self.chunks.len() - 1;
+        let place = self.chunks[chunk].len();
+        self.chunks[chunk].push(None);
+        u32::try_from(chunk * CHUNK_ENTRIES + place).expect("positions fit in 32 bits")
+    }
+
+    /// Removes the stale entries of one chunk, and returns the next chunk if there is one. Working one chunk at a time
+    /// keeps a turn short.
+    pub(crate) fn purge(
+        &mut self,
+        chunk: usize,
+        is_stale: impl Fn(&[u8], BatchId) -> bool,
+    ) -> Option<usize> {
+        let first = u32::try_from(chunk * CHUNK_ENTRIES).expect("positions fit in 32 bits");
+        let count = self.chunks.get(chunk).map_or(0, Vec::len);
+        for at in (first..).take(count) {
+            if self.place(at).is_some_and(|entry| is_stale(entry.key.bytes(), entry.batch)) {
+                self.remove(CachePosition(at));
+            }
+        }
+        (chunk + 1 < self.chunks.len()).then_some(chunk + 1)
+    }
+
+    /// Removes an entry.
+    pub(crate) fn remove(&mut self, at: CachePosition) {
+        let entry = self.place_mut(at.0).and_then(Option::take);
+        let entry = entry.expect("an entry does not move until it is removed");
+        self.index.remove(entry.tag, at.0);
+        self.evicted_read_tick = self.evicted_read_tick.max(entry.read_tick);
+        self.free.push(at.0);
+        self.len -= 1;
+        self.bytes -= entry.bytes();
+        self.check();
+    }
+
+    fn check(&self) {
+        let full = self.chunks.len().saturating_sub(1) * CHUNK_ENTRIES;
+        let places = full + self.chunks.last().map_or(0, Vec::len);
+        debug_assert_eq!(self.len + self.free.len(), places, "a position is neither used nor free");
+        debug_assert!(self.len > 0 || self.bytes == 0, "an empty cache has a size");
+    }
+
+    /// Advances the CLOCK hand by one position. The entry there is evicted if it is durable and has gone unused for its
+    /// number of rounds; a large value is evicted before its header. Returns false if the cache is empty.
+    pub(crate) fn step(&mut self, durable: BatchId, is_pinned: impl Fn(&[u8]) -> bool) -> bool {
+        if self.len == 0 {
+            return false;
+        }
+        let at = self.hand;
+        let places = self.chunks.len() * CHUNK_ENTRIES;
+        self.hand = if at as usize + 1 >= places { 0 } else { at + 1 };
+        let Some(Some(entry)) = self.place_mut(at) else { return true };
+        if entry.batch >= durable {
+            return true;
+        }
+        entry.was_missed = false;
+        if let Some(rounds) = entry.rounds.checked_sub(1) {
+            entry.rounds = rounds;
+        } else if !self.evict_value(CachePosition(at), None)
+            && !is_pinned(self.get(CachePosition(at)).key.bytes())
+        {
+            self.remove(CachePosition(at));
+        }
+        true
+    }
+
+    /// Decides whether to keep a loaded value after it has been used. A large, durable value that was loaded for the
+    /// first time in this round is evicted at once if the cache `is_full`, and otherwise when the hand next reaches it.
+    pub(crate) fn admit(&mut self, at: CachePosition, durable: BatchId, is_full: bool) {
+        let (large_bytes, header) = (self.large_bytes, self.set_aside.take());
+        let entry = self.get_mut(at);
+        let may_go = entry.object.is_large(large_bytes) && entry.batch < durable;
+        if may_go && !std::mem::replace(&mut entry.was_missed, true) {
+            entry.rounds = 0;
+            if is_full {
+                self.evict_value(at, header);
+            }
+        }
+    }
+
+    /// Evicts a large value but keeps its header, and returns whether it did. Passing a `spare` copy of the header
+    /// avoids an allocation.
+    fn evict_value(&mut self, at: CachePosition, spare: Option<CachedObject>) -> bool {
+        let object = &self.get(at).object;
+        let spare = spare.filter(|spare| spare.is_header_of(object));
+        let Some(header) = spare.or_else(|| object.without_value(self.large_bytes)) else {
+            return false;
+        };
+        self.replace(at, header);
+        self.note_use(at);
+        true
+    }
+
+    /// Loads the cached data for these keys into the CPU cache, without changing anything. It works in three passes:
+    /// the index cells, the entries with the ends of their keys, and the start of each object. For each object found,
+    /// `met` receives the key's number, the write time and the expiry.
+    pub(crate) fn prefetch<'key>(
+        &self,
+        keys: impl Iterator<Item = &'key Bytes>,
+        mut met: impl FnMut(usize, (u64, u64)),
+    ) {
+        // The iterations of each loop are independent, so their cache misses overlap. The loaded
+        // values are summed so that the compiler does not remove the loads.
+        let tags: Vec<Tag> = keys.map(|key| self.tag(key)).collect();
+        for &tag in &tags {
+            self.index.prefetch(tag);
+        }
+        let places: Vec<Option<u32>> =
+            tags.iter().map(|&tag| self.index.find(tag, |_| true)).collect();
+        let mut encoded = Vec::with_capacity(places.len());
+        let mut ends = 0_u8;
+        for (number, place) in places.into_iter().enumerate() {
+            let Some(entry) = place.and_then(|at| self.place(at)) else { continue };
+            ends = ends.wrapping_add(entry.key.bytes().last().copied().unwrap_or_default());
+            if let CachedObject::Encoded(bytes)
+            | CachedObject::Packed(bytes)
+            | CachedObject::Header(bytes, _) = &entry.object
+            {
+                encoded.push((number, bytes));
+            }
+        }
+        let mut shared = usize::from(ends);
+        for (number, bytes) in encoded {
+            shared += usize::from(bytes.is_unique()) + usize::from(bytes[0]);
+            met(number, (hlc_of(bytes).millis(), expiry_of(bytes)));
+        }
+        std::hint::black_box(shared);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(number: u32) -> Bytes {
+        // Mix short and long keys.
+        format!("{number:0width$}", width = if number.is_multiple_of(3) { 60 } else { 8 }).into()
+    }
+
+    #[test]
+    fn inserted_keys_are_found_until_they_are_evicted() {
+        let mut cache = Cache::new(1, usize::MAX);
+        for number in 0..2_000 {
+            let batch = BatchId(u64::from(number % 2) * 9);
+            cache.insert(&key(number), CachedObject::Nothing, batch);
+        }
+        assert_eq!(cache.len(), 2_000);
+        for number in 0..2_000 {
+            let at = cache.find(&key(number)).unwrap();
+            assert_eq!(cache.get(at).batch.0, u64::from(number % 2) * 9);
+            // The even keys are durable, and every second one of them has been used.
+            cache.get_mut(at).rounds = u8::from(number % 4 == 2);
+        }
+        for _ in 0..4 * CHUNK_ENTRIES {
+            assert!(cache.step(BatchId(9), |_| false));
+        }
+        let left: Vec<_> =
+            (0..2_000).filter(|&number| cache.find(&key(number)).is_some()).collect();
+        assert_eq!(left, (0..2_000).filter(|number| number % 4 != 0).collect::<Vec<_>>());
+        cache
+            .prefetch(left.iter().map(|&number| key(number)).collect::<Vec<_>>().iter(), |_, _| {
+                panic!("nothing is kept")
+            });
+        // The positions of evicted entries are reused.
+        let chunks = cache.chunks.len();
+        for number in 2_000..2_500 {
+            cache.insert(&key(number), CachedObject::Nothing, BatchId(1));
+        }
+        assert_eq!(cache.chunks.len(), chunks);
+        let mut steps = 0;
+        while cache.step(BatchId(10), |_| false) {
+            steps += 1;
+        }
+        assert_eq!((cache.len(), cache.bytes()), (0, 0), "everything is evicted in the end");
+        assert!(steps <= 8 * CHUNK_ENTRIES, "two rounds of the hand");
+    }
+}

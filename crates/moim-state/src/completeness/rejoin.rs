@@ -1,0 +1,50 @@
+//! The check at startup for an outdated disk, such as a restored backup or a machine snapshot.
+//!
+//! A node cannot tell by itself that its disk is an old copy. Its peers remember the highest batch that it reported as
+//! durable, and include that in the first gossip message on each connection.
+//!
+//! Until all peers have reported, the node answers *not ready* for its own replicas, because its answers or votes could
+//! contradict acknowledged writes (INV-6). Meanwhile it stores incoming writes and coordinates requests, but does not
+//! serialise updates. It waits at most [`REJOIN_CHECK_MS`] for unreachable members, so that a lone survivor can serve.
+//! When a whole cluster starts together, the nodes connect at once and have nothing to report.
+//!
+//! The check does not detect a cluster in which every disk is old, since that is a deliberate restore.
+
+use std::collections::BTreeSet;
+
+use moim_core::NodeId;
+use moim_protocol::membership::ClusterRecord;
+
+/// How long to wait for members that do not report.
+const REJOIN_CHECK_MS: u64 = 1_000;
+
+/// The members that have not yet reported what they remember about this node.
+#[derive(Debug)]
+pub struct RejoinCheck {
+    awaited: BTreeSet<NodeId>,
+    until_mono_ms: u64,
+}
+
+impl RejoinCheck {
+    /// Starts the check. Returns `None` if the node has no peers.
+    pub(crate) fn new(own: NodeId, record: Option<&ClusterRecord>, mono_ms: u64) -> Option<Self> {
+        let members = record?.members.iter().map(|info| info.member.node);
+        let awaited: BTreeSet<_> = members.filter(|&node| node != own).collect();
+        (!awaited.is_empty()).then_some(Self { awaited, until_mono_ms: mono_ms + REJOIN_CHECK_MS })
+    }
+
+    /// Records that a member has sent its gossip, which includes what it remembers about this node.
+    pub fn answered(&mut self, from: NodeId) {
+        self.awaited.remove(&from);
+    }
+
+    /// Whether all members have reported or the timeout has passed.
+    pub fn is_over(&self, mono_ms: u64) -> bool {
+        self.awaited.is_empty() || self.until_mono_ms <= mono_ms
+    }
+
+    /// Returns the number of members that have not reported yet.
+    pub(crate) fn awaited(&self) -> usize {
+        self.awaited.len()
+    }
+}

@@ -1,0 +1,297 @@
+//! Founds a cluster. Each founder waits until it has met all the others, and computes the first
+//! record from their descriptions. It adopts the record once all founders have announced the same
+//! one. No founder has a special role, and the order of events does not matter.
+//!
+//! A founder still counts while its connection is down. Its announcement may already have let
+//! another founder adopt a ring that includes it, and founders that left it out would create a
+//! different ring. A founder is forgotten only when another node listens at its address, which
+//! happens when a server restarts with an empty directory.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use moim_core::ring::{PartitionCount, Ring, RingError};
+use moim_core::{NamespaceId, NodeId};
+use moim_protocol::membership::{
+    ClusterRecord, FeatureLevel, Hello, MemberInfo, SMALL_CLUSTER_NODES_MAX,
+};
+
+use crate::peers::Rotation;
+
+/// A founder's progress towards the first record.
+#[derive(Clone, Debug)]
+pub struct Founding {
+    own: NodeId,
+    expected: usize,
+    partitions: PartitionCount,
+    /// The number of replicas that the ring must spread over machines: the largest N of any
+    /// namespace.
+    copies: u8,
+    met: BTreeMap<NodeId, MemberInfo>,
+    terms: BTreeMap<NodeId, Terms>,
+    digests: BTreeMap<NodeId, u64>,
+    /// The record computed from the founders met so far. It is cached because computing it takes
+    /// milliseconds.
+    record: Option<ClusterRecord>,
+    /// In a large cluster, the peers that were sent the current digest on their current connection.
+    told: BTreeSet<NodeId>,
+    reminders: Rotation,
+}
+
+/// The feature level that a founder supports, and the namespaces for which it requests one slot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Terms {
+    /// The cluster starts at the lowest level of all founders.
+    level: FeatureLevel,
+    /// A namespace starts with one slot if any founder's configuration says so.
+    one_slot: BTreeSet<NamespaceId>,
+}
+
+/// A founder's next step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FoundingStep {
+    /// Wait, because not all founders have connected.
+    Wait,
+    /// All founders have connected. Announce this digest to them.
+    Announce(u64),
+    /// All founders agree, so adopt this record.
+    Adopt(Box<ClusterRecord>),
+    /// The founders' descriptions do not form a valid ring.
+    Impossible(RingError),
+}
+
+impl Founding {
+    /// Starts founding a cluster of `expected` members, including this node.
+    pub(crate) fn new(
+        own: MemberInfo,
+        expected: usize,
+        partitions: PartitionCount,
+        copies: u8,
+    ) -> Self {
+        assert!(expected > 0, "a cluster needs at least one founder");
+        let id = own.member.node;
+        let met = BTreeMap::from([(id, own)]);
+        let (terms, digests) = (BTreeMap::new(), BTreeMap::new());
+        let (told, reminders) = (BTreeSet::new(), Rotation::default());
+        Self {
+            own: id,
+            expected,
+            partitions,
+            copies,
+            met,
+            terms,
+            digests,
+            record: None,
+            told,
+            reminders,
+        }
+    }
+
+    /// Sets the namespaces to which this node's configuration gives one slot.
+    #[must_use]
+    pub(crate) fn with_one_slot(mut self, one_slot: BTreeSet<NamespaceId>) -> Self {
+        self.terms.insert(self.own, Terms { level: FeatureLevel::LATEST, one_slot });
+        self
+    }
+
+    /// The number of founders met so far, including this node.
+    pub(crate) fn met(&self) -> usize {
+        self.met.len()
+    }
+
+    /// The total number of founders.
+    pub(crate) fn expected(&self) -> usize {
+        self.expected
+    }
+
+    /// Records a founder's hello. A founder may connect again with other addresses or another
+    /// version.
+    pub fn meet(&mut self, hello: &Hello) -> FoundingStep {
+        let (info, level) = (&hello.info, FeatureLevel::of_protocol(hello.protocol));
+        let terms = Terms { level, one_slot: hello.one_slot.clone() };
+        let has_moved = self.met.insert(info.member.node, info.clone()).as_ref() != Some(info);
+        let has_other_terms = self.terms.insert(info.member.node, terms.clone()) != Some(terms);
+        self.told.remove(&info.member.node);
+        if has_moved || has_other_terms {
+            self.begin_anew();
+        }
+        self.step()
+    }
+
+    /// Forgets the founders that were replaced: they are not connected, and a connected node has
+    /// the same address.
+    pub fn forget_replaced(&mut self, is_connected: impl Fn(NodeId) -> bool) {
+        let connected = self.met.values().filter(|info| is_connected(info.member.node));
+        let taken: BTreeSet<_> = connected.map(|info| info.peer_address.clone()).collect();
+        let (own, before) = (self.own, self.met.len());
+        self.met.retain(|&node, info| {
+            node == own || is_connected(node) || !taken.contains(&info.peer_address)
+        });
+        if self.met.len() < before {
+            self.digests.retain(|node, _| self.met.contains_key(node));
+            self.terms.retain(|node, _| self.met.contains_key(node));
+            self.begin_anew();
+        }
+    }
+
+    /// Discards the computed record, because the founders have changed.
+    fn begin_anew(&mut self) {
+        self.digests.remove(&self.own);
+        self.record = None;
+        self.told.clear();
+    }
+
+    /// Returns those of the sorted `peers` that should get an announcement now.
+    ///
+    /// In a large cluster, repeated announcements to all peers would leave the founders no time to read them. So each peer is
+    /// told once. One more peer is told again each time, in case a message was lost.
+    pub fn recipients(&mut self, mut peers: Vec<NodeId>) -> Vec<NodeId> {
+        if self.expected > SMALL_CLUSTER_NODES_MAX {
+            let reminded = self.reminders.next(&peers, 1, self.own);
+            peers.retain(|peer| self.told.insert(*peer) || reminded.contains(peer));
+        }
+        peers
+    }
+
+    /// Records another founder's digest. This never triggers an announcement, because while one
+    /// founder is missing, the others would answer each other endlessly. Only a new connection and
+    /// the timer trigger announcements.
+    pub fn announced(&mut self, from: NodeId, digest: u64) -> FoundingStep {
+        self.digests.insert(from, digest);
+        if self.digests.len() + 1 < self.expected {
+            return FoundingStep::Wait;
+        }
+        match self.step() {
+            FoundingStep::Announce(_) => FoundingStep::Wait,
+            step => step,
+        }
+    }
+
+    /// Decides the next step. Called after every change and on a timer, since announcing twice is
+    /// harmless.
+    pub fn step(&mut self) -> FoundingStep {
+        if self.met.len() < self.expected {
+            return FoundingStep::Wait;
+        }
+        let record = self.record.take().map_or_else(|| self.compute_record(), Ok);
+        match record {
+            Err(error) => FoundingStep::Impossible(error),
+            Ok(record) => {
+                let record = self.record.insert(record);
+                self.digests.insert(self.own, record.cluster);
+                let agreed =
+                    self.met.keys().all(|node| self.digests.get(node) == Some(&record.cluster));
+                if agreed {
+                    FoundingStep::Adopt(Box::new(record.clone()))
+                } else {
+                    FoundingStep::Announce(record.cluster)
+                }
+            }
+        }
+    }
+
+    fn compute_record(&self) -> Result<ClusterRecord, RingError> {
+        let members: Vec<_> = self.met.values().cloned().collect();
+        let placed = members.iter().map(|info| info.member.clone()).collect();
+        let ring = Ring::found(self.partitions, placed, self.copies)?;
+        let levels = self.terms.values().map(|terms| terms.level);
+        let level = levels.min().unwrap_or(FeatureLevel::LATEST);
+        let one_slot: BTreeSet<NamespaceId> =
+            self.terms.values().flat_map(|terms| &terms.one_slot).copied().collect();
+        let ids: Vec<u32> = one_slot.iter().map(|id| id.0).collect();
+        // The terms are part of the digest, so all founders agree on them.
+        let text = format!("{:?} {members:?} {level} {ids:?}", self.partitions);
+        let cluster = moim_core::fingerprint(text.as_bytes());
+        let record =
+            ClusterRecord { level, one_slot, ..ClusterRecord::new(cluster, ring, members) };
+        debug_assert!(record.is_in_force(self.own), "the founder is missing from its own ring");
+        Ok(record)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_core::MachineId;
+    use moim_core::ring::Member;
+
+    use super::*;
+
+    fn info(node: u64, address: &str) -> MemberInfo {
+        let member = Member {
+            node: NodeId(node),
+            machine: MachineId(node),
+            zone: String::new(),
+            dc: String::new(),
+            weight: 1,
+        };
+        MemberInfo {
+            member,
+            peer_address: address.to_owned(),
+            redis_address: String::new(),
+            cluster_address: String::new(),
+            http_address: String::new(),
+        }
+    }
+
+    fn hello(node: u64, address: &str) -> Hello {
+        Hello {
+            protocol: moim_protocol::membership::PROTOCOL,
+            cluster: None,
+            settings: 0,
+            agreed: None,
+            run: node,
+            info: info(node, address),
+            record: 0,
+            joins: false,
+            challenge: None,
+            one_slot: BTreeSet::new(),
+        }
+    }
+
+    #[test]
+    fn founders_agree_on_the_terms_with_the_digest_of_version_0_4() {
+        let mut founding = Founding::new(info(1, "a"), 2, PartitionCount::DEFAULT, 3)
+            .with_one_slot([NamespaceId(1)].into());
+        founding.meet(&Hello { protocol: 0x0107, ..hello(2, "b") });
+        let old = founding.compute_record().unwrap();
+        assert_eq!(old.level, FeatureLevel::BASE);
+        let text = format!("{:?} {:?} 3 [1]", PartitionCount::DEFAULT, old.members);
+        assert_eq!(old.cluster, moim_core::fingerprint(text.as_bytes()));
+
+        founding.meet(&Hello { one_slot: [NamespaceId(2)].into(), ..hello(2, "b") });
+        let new = founding.compute_record().unwrap();
+        assert_eq!(
+            (new.level, new.one_slot),
+            (FeatureLevel::LATEST, [1, 2].map(NamespaceId).into())
+        );
+        assert_eq!(founding.announced(NodeId(2), old.cluster), FoundingStep::Wait);
+        assert!(matches!(founding.announced(NodeId(2), new.cluster), FoundingStep::Adopt(_)));
+    }
+
+    #[test]
+    fn a_large_cluster_repeats_an_announcement_to_one_peer_at_a_time() {
+        let mut founding = Founding::new(info(1, "1"), 20, PartitionCount::DEFAULT, 3);
+        let peers = || (2..=10).map(NodeId).collect::<Vec<_>>();
+        founding.meet(&hello(9, "9"));
+        assert_eq!(founding.recipients(peers()), peers());
+        assert_eq!(founding.recipients(peers()), [NodeId(3)]);
+        founding.meet(&hello(9, "9"));
+        assert_eq!(founding.recipients(peers()), [4, 9].map(NodeId), "node 9 has reconnected");
+        founding.meet(&hello(9, "another address"));
+        assert_eq!(founding.recipients(peers()), peers(), "the digest has changed");
+    }
+
+    #[test]
+    fn only_replaced_founders_are_forgotten() {
+        let mut founding = Founding::new(info(1, "a"), 3, PartitionCount::DEFAULT, 3);
+        for (node, address) in [(2, "b"), (3, "c"), (4, "b")] {
+            founding.meet(&hello(node, address));
+        }
+        let met = |founding: &Founding| founding.met.keys().map(|id| id.0).collect::<Vec<_>>();
+        founding.forget_replaced(|_| true);
+        assert_eq!(met(&founding), [1, 2, 3, 4], "both nodes at the address are connected");
+        founding.forget_replaced(|_| false);
+        assert_eq!(met(&founding), [1, 2, 3, 4], "a lost connection alone proves nothing");
+        founding.forget_replaced(|node| node == NodeId(4));
+        assert_eq!(met(&founding), [1, 3, 4]);
+    }
+}

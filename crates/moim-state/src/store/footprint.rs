@@ -1,0 +1,131 @@
+//! The size of one object or one tree, by expiry slice.
+//!
+//! Compaction drops expired values without telling the node. So sizes are kept by slice, and a slice stops counting when
+//! it leaves the Merkle trees.
+
+use moim_core::merkle::Slice;
+use moim_core::object::Header;
+use moim_protocol::keyspace;
+use moim_protocol::limits::{KEY_OVERHEAD_BYTES, Size};
+use moim_protocol::stored::StoredObject;
+use smallvec::SmallVec;
+
+/// A count can be negative until its tree has been counted for the first time.
+fn at_least_zero(count: i64) -> u64 {
+    count.max(0).unsigned_abs()
+}
+
+/// Sizes by expiry slice. `None` stands for tombstones and the remains of expired values. No entry is zero.
+#[derive(Clone, Debug, Default)]
+pub struct Footprint(SmallVec<[(Option<Slice>, Size); 2]>);
+
+impl Footprint {
+    /// The footprint of an object with this persisted key, whose record has `record_bytes`.
+    pub(super) fn new(data_key: &[u8], object: &Header, record_bytes: usize) -> Self {
+        if keyspace::is_hidden(data_key) {
+            return Self::default();
+        }
+        let key_bytes =
+            data_key.len().saturating_sub(keyspace::PREFIX_BYTES) as u64 + KEY_OVERHEAD_BYTES;
+        let size = |value_bytes: u64, lasting_bytes: u64| Size {
+            keys: 1,
+            bytes: key_bytes.wrapping_add(value_bytes).cast_signed(),
+            lasting_bytes: lasting_bytes.cast_signed(),
+        };
+        let mut footprint = Self::default();
+        let (slice, size) = match object {
+            Header::Lww(version) => {
+                let value_bytes = record_bytes.saturating_sub(version.header_bytes()) as u64;
+                (version.value().map(|()| Slice::of(version)), size(value_bytes, key_bytes))
+            }
+            // An expired collection keeps its elements until it is forgotten.
+            Header::Collection(it) => {
+                let bytes = object
+                    .large()
+                    .map_or(0, |large| large.size().bytes)
+                    .wrapping_add(record_bytes as u64);
+                let slice =
+                    it.kind().map(|_| Slice::of_life(it.written().millis(), it.expires_ms()));
+                (slice, size(bytes, key_bytes.wrapping_add(bytes)))
+            }
+            Header::Siblings(siblings) => {
+                for (version, value) in
+                    siblings.versions().iter().filter_map(|it| Some((it, it.value()?)))
+                {
+                    footprint.add(Some(Slice::of(version)), size(value.len() as u64, 0));
+                }
+                return footprint;
+            }
+        };
+        // A consistent group deletes its expired keys itself.
+        let slice = if keyspace::is_logged(object) { Some(Slice::NEVER) } else { slice };
+        footprint.add(slice, if slice.is_some() { size } else { size.expired() });
+        footprint
+    }
+
+    pub fn of(data_key: &[u8], stored: &StoredObject) -> Self {
+        Self::new(data_key, &stored.header, stored.encoded.len())
+    }
+
+    pub(super) fn entries(&self) -> impl Iterator<Item = (Option<Slice>, Size)> {
+        self.0.iter().copied()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Adds to one slice, and returns its new size.
+    pub(super) fn add(&mut self, slice: Option<Slice>, size: Size) -> Size {
+        let held =
+            self.0.iter().position(|(other, _)| *other == slice).map(|at| self.0.swap_remove(at).1);
+        let sum = held.unwrap_or_default().plus(size);
+        if sum != Size::default() {
+            self.0.push((slice, sum));
+        }
+        sum
+    }
+
+    pub(super) fn add_all(&mut self, other: &Self) {
+        for (slice, size) in other.entries() {
+            self.add(slice, size);
+        }
+    }
+
+    pub(super) fn minus(mut self, other: &Self) -> Self {
+        for (slice, size) in other.entries() {
+            self.add(slice, size.negative());
+        }
+        self
+    }
+
+    /// The footprint once the slices up to this Unix millisecond have passed.
+    pub(super) fn after(mut self, passed_ms: u64) -> Self {
+        while let Some(at) =
+            self.0.iter().position(|(slice, _)| slice.is_some_and(|it| it.has_passed(passed_ms)))
+        {
+            let (_, size) = self.0.swap_remove(at);
+            self.add(None, size.expired());
+        }
+        self
+    }
+
+    fn live(&self) -> Size {
+        self.entries()
+            .filter(|(slice, _)| slice.is_some())
+            .fold(Size::default(), |sum, (_, size)| sum.plus(size))
+    }
+
+    pub fn keys(&self) -> u64 {
+        at_least_zero(self.live().keys)
+    }
+
+    pub fn live_bytes(&self) -> u64 {
+        at_least_zero(self.live().bytes)
+    }
+
+    /// The bytes including tombstones and the remains of expired values.
+    pub fn stored_bytes(&self) -> u64 {
+        at_least_zero(self.entries().fold(0, |sum, (_, size)| size.bytes.wrapping_add(sum)))
+    }
+}

@@ -1,0 +1,45 @@
+//! The large collections that this node is fetching from other owners.
+//!
+//! A leader cannot run a step on such a collection. While a fetch is slow, this node therefore leaves the partition's group
+//! to the next owner, which usually has the collection.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use moim_core::merkle::Place;
+use moim_protocol::rule::FenceRule;
+use moim_protocol::target::Target;
+
+use super::Turn;
+
+/// A fetch is slow after this part of the request timeout.
+const SLOW_PART: u32 = 5;
+
+/// The time at which the fetch of each key began.
+#[derive(Debug, Default)]
+pub struct Fetches(BTreeMap<Place, BTreeMap<Bytes, u64>>);
+
+impl Fetches {
+    /// Records a fetch. Fetches of one key count as one until no work waits for the key.
+    pub fn begin(&mut self, target: &Target, now_ms: u64) {
+        self.0.entry(target.place()).or_default().entry(target.data_key.clone()).or_insert(now_ms);
+    }
+
+    pub fn end(&mut self, target: &Target) {
+        let Some(keys) = self.0.get_mut(&target.place()) else { return };
+        keys.remove(&target.data_key);
+        if keys.is_empty() {
+            self.0.remove(&target.place());
+        }
+    }
+}
+
+impl Turn {
+    /// Whether the fetch of a collection of this partition is slow.
+    pub fn has_slow_fetch(&self, place: Place) -> bool {
+        let slow_ms = u64::from(self.options.request_timeout_ms / SLOW_PART);
+        let is_slow = |&since_ms: &u64| since_ms + slow_ms <= self.now.mono_ms;
+        self.fetches.0.get(&place).is_some_and(|keys| keys.values().any(is_slow))
+            && self.keeps(FenceRule::SlowFetch)
+    }
+}

@@ -1,0 +1,71 @@
+//! Decides when this node stores a collection as rows or in pages.
+
+use bytes::Bytes;
+use moim_core::object::paged::{Allowance, Miss};
+use moim_core::object::{Collection, Contents, Header, Kind};
+use moim_protocol::api::DiskRoom;
+
+use super::Turn;
+
+/// Most collections are large above this many bytes, because a fenced write logs a whole one twice.
+const WHOLE_BYTES_MAX: u64 = 4 << 10;
+
+impl Turn {
+    /// Whether `contents` of this many bytes are stored as a large collection in place of `held`.
+    pub fn is_large(&self, contents: &Contents, bytes: u64, held: Option<&Header>) -> bool {
+        if self.options.large_collection_bytes <= WHOLE_BYTES_MAX || contents.kind() == Kind::Bitmap
+        {
+            return self.store.large.is_large(bytes, held);
+        }
+        let old = held.and_then(Header::large);
+        if contents.expires_ms() == 0 {
+            return bytes > WHOLE_BYTES_MAX / if old.is_some() { 2 } else { 1 };
+        }
+        // A write to an expired key keeps the old elements for a merge only if they are stored whole.
+        self.store
+            .large
+            .is_large(bytes, held.filter(|_| old.is_some_and(|it| it.expires_ms() != 0)))
+    }
+
+    /// Whether the collection is large enough for pages.
+    pub fn belongs_in_pages(&self, collection: &Collection) -> bool {
+        self.options.pages.is_paged(collection.size(), false)
+    }
+
+    /// Whether rows may become pages. That takes room for both, so it must not hold up the removals that free a full disk.
+    pub fn may_convert(&self) -> bool {
+        self.disk_room == DiskRoom::Enough
+    }
+
+    /// Whether the rows of this node's stub should become pages. Its writes go on as rows meanwhile.
+    pub fn needs_conversion(&self, own: &Collection) -> bool {
+        self.may_convert()
+            && self.belongs_in_pages(own)
+            && own.location().is_some_and(|it| !it.is_paged)
+    }
+
+    /// See [`Store::join_paged`](crate::store::Store::join_paged). Reads that would wait long for the disk are deferred.
+    pub fn join_paged(
+        &mut self,
+        key: &Bytes,
+        held: Option<&Header>,
+        incoming: &Header,
+    ) -> Result<Option<Collection>, Miss> {
+        if held.and_then(Header::large).or_else(|| incoming.large()).is_none() {
+            return Ok(None);
+        }
+        // A replica may hold as many pages as the step that has made the write.
+        let options = &self.options;
+        let loaded_bytes = crate::wanted::used_page_bytes(&self.store.pages.pager, options);
+        let bytes_max = (options.cache_bytes + options.program_page_bytes())
+            .max(loaded_bytes + options.page_bytes_min());
+        let is_converting =
+            held.and_then(Header::large).is_some_and(|it| self.needs_conversion(it));
+        let (mut allowance, may_convert) = (
+            Allowance::deferring(bytes_max).with_background(),
+            self.may_convert() && !is_converting,
+        );
+        allowance.loaded_bytes = loaded_bytes;
+        allowance.attempt(|| self.store.join_paged(key, held, incoming, may_convert))?
+    }
+}

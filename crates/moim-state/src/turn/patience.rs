@@ -1,0 +1,48 @@
+//! A request does not time out just because it waits for a wide step that is working.
+//!
+//! The leader returns a request that has waited for a while. The client's node then moves the deadline and sends the
+//! request again. So no request runs after the last deadline that its client's node knows.
+
+use moim_core::NamespaceId;
+use moim_core::ring::Slot;
+use moim_protocol::api::Request;
+use moim_protocol::program::Program;
+use moim_protocol::rule::WideRule;
+
+use super::Turn;
+use crate::admitted::AdmittedRequest;
+
+/// No deadline is moved beyond this many milliseconds after the start of its request.
+pub const PATIENCE_MS_MAX: u64 = 60_000;
+
+/// The leader returns a waiting request after this many milliseconds, or after a quarter of the default timeout.
+const PARKED_MS: u32 = 200;
+
+impl AdmittedRequest {
+    /// Moves the deadline of a request that a leader has returned, unless this node has stalled far beyond it.
+    pub fn wait_longer(&mut self, request: &Request, turn: &Turn) {
+        let (now_ms, default_ms) = (turn.now.mono_ms, turn.options.request_timeout_ms);
+        let extra = request.action.programs().iter().map(Program::extra_time_ms);
+        // The request may have to wait for the step that unlocks its key before it gets its own.
+        let timeout_ms = extra.fold(default_ms.saturating_mul(2), u32::saturating_add);
+        if now_ms < self.deadline_mono_ms + u64::from(default_ms) {
+            let until_ms =
+                (now_ms + u64::from(timeout_ms)).min(self.started_mono_ms + PATIENCE_MS_MAX);
+            self.deadline_mono_ms = self.deadline_mono_ms.max(until_ms);
+        }
+    }
+}
+
+impl Turn {
+    /// How long a request waits for a lock before the leader returns it, in milliseconds.
+    pub fn parked_ms(&self) -> u32 {
+        PARKED_MS.min(self.options.request_timeout_ms / 4)
+    }
+
+    /// Whether a patient request that has waited so long for a lock in this slot should get more time.
+    pub fn needs_more_time(&self, namespace: NamespaceId, slot: Slot, waited_ms: u32) -> bool {
+        waited_ms >= self.parked_ms()
+            && !self.store.locks.stuck.contains(&(namespace, slot))
+            && self.keeps(WideRule::Patience)
+    }
+}

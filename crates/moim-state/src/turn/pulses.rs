@@ -1,0 +1,280 @@
+//! Sends and remembers *pulses*, in which a node tells its peers its monotonic time and the members that it cannot reach.
+//!
+//! The time lets a sender state a deadline on the receiver's clock. A write that has waited in a socket or behind a cut
+//! link is then dropped instead of taking effect late. The lost members let a node find a way round a failed link.
+
+use std::collections::BTreeMap;
+
+use moim_core::NodeId;
+use moim_protocol::message::Message;
+use moim_protocol::message::fence::{ClockReading, FenceMessage};
+use moim_protocol::rule::{FenceRule, Safeguard};
+
+use super::Turn;
+use crate::peers::Rotation;
+
+/// The interval between pulses while no peer is lost or found, in milliseconds.
+const INTERVAL_MS: u64 = 1_000;
+
+/// A node of a large cluster sends pulses to a few peers at this interval, in milliseconds.
+const ROUND_MS: u64 = 100;
+
+/// It reaches all peers in at most this many rounds.
+const ROUNDS_MAX: usize = 64;
+
+/// The number of pulses in a round while some peers have not heard of a change.
+const ROUND_PULSES_AFTER_CHANGE: usize = 32;
+
+/// The reading with the shortest delay is used for this many milliseconds. A peer's clock can stand still while its
+/// machine is suspended, so it must not be used for ever.
+const BEST_READING_MS: u64 = 3_000;
+
+/// A reading that is this many milliseconds behind the best one may have waited while this node was paused. It is used only
+/// if the readings stay behind for twice as long.
+const BEHIND_MS: u64 = 250;
+
+/// Two monotonic clocks drift apart by at most one part in so many.
+const DRIFT_PART: u64 = 512;
+
+/// A budget with this bit is a deadline. Its other bits are the low bits of a time on the receiver's clock.
+const ABSOLUTE: u32 = 1 << 31;
+
+/// The pulses of the peers, and the last one that this node has sent.
+#[derive(Debug, Default)]
+pub(super) struct Pulses {
+    peers: BTreeMap<NodeId, PeerPulse>,
+    told_lost: Vec<NodeId>,
+    next_mono_ms: u64,
+    rotation: Rotation,
+    /// The number of pulses that the rotation has sent since `told_lost` changed.
+    told: usize,
+}
+
+#[derive(Debug, Default)]
+struct PeerPulse {
+    latest: ClockReading,
+    /// The reading that arrived with the shortest delay, and the time of its arrival.
+    best: (u64, u64),
+    /// When the readings began to be far behind the best one.
+    behind_since_mono_ms: Option<u64>,
+    lost: Vec<NodeId>,
+    /// The peer's time in the pulse that listed `lost`.
+    lost_mono_ms: u64,
+    /// When the peer has connected, or has last reported that it lost or found this node.
+    link_mono_ms: u64,
+}
+
+impl PeerPulse {
+    /// A lower bound of the peer's clock.
+    fn mono_ms(&self, now_ms: u64) -> u64 {
+        let elapsed_ms = now_ms - self.best.1;
+        self.best.0 + elapsed_ms - elapsed_ms / DRIFT_PART
+    }
+}
+
+impl Turn {
+    pub fn clock_reading(&self) -> ClockReading {
+        ClockReading { run: self.run, mono_ms: self.now.mono_ms }
+    }
+
+    /// Sends the pulses that are due. Returns whether this node has lost or found a peer since the last one.
+    pub fn send_pulses(&mut self) -> bool {
+        if !self.adopted || self.halted.is_some() {
+            return false;
+        }
+        let lost: Vec<NodeId> = self.peers.unreachable().collect();
+        let is_changed = lost != self.pulses.told_lost;
+        if is_changed || self.now.mono_ms >= self.pulses.next_mono_ms {
+            let peers = if self.peers.is_large() {
+                self.next_few_receivers(&lost)
+            } else {
+                self.pulses.next_mono_ms = self.now.mono_ms + INTERVAL_MS;
+                self.peers.connected()
+            };
+            if is_changed || !self.peers.is_large() {
+                self.pulses.peers.retain(|&peer, _| self.peers.get(peer).is_some());
+            }
+            for peer in peers {
+                self.send_fence(peer, FenceMessage::Pulse(self.clock_reading(), lost.clone()));
+            }
+            self.pulses.told_lost = lost;
+        }
+        is_changed
+    }
+
+    /// Chooses the receivers of a pulse in a large cluster. Only the co-owners and the peers concerned hear of a change at
+    /// once. Otherwise the failure of a server would make every node send to every other, once for each shard.
+    fn next_few_receivers(&mut self, lost: &[NodeId]) -> Vec<NodeId> {
+        let (own, connected, pulses) = (self.own(), self.peers.connected(), &mut self.pulses);
+        let mut receivers = Vec::new();
+        if lost != pulses.told_lost {
+            pulses.told = 0;
+            receivers.extend(connected.iter().filter(|peer| {
+                lost.binary_search(peer).is_ok() != pulses.told_lost.binary_search(peer).is_ok()
+                    || self.placement.co_owners().contains(peer)
+            }));
+        }
+        if self.now.mono_ms >= pulses.next_mono_ms {
+            let least = if pulses.told < connected.len() { ROUND_PULSES_AFTER_CHANGE } else { 0 };
+            let count = connected.len().div_ceil(ROUNDS_MAX).max(least);
+            receivers.extend(pulses.rotation.next(&connected, count, own));
+            pulses.told = pulses.told.saturating_add(count);
+            pulses.next_mono_ms = self.now.mono_ms + ROUND_MS;
+        }
+        receivers
+    }
+
+    /// Sends a pulse to a peer that this node has just found.
+    pub fn send_pulse_to(&mut self, peer: NodeId) {
+        if self.adopted {
+            let lost = self.peers.unreachable().collect();
+            self.send_fence(peer, FenceMessage::Pulse(self.clock_reading(), lost));
+        }
+    }
+
+    /// Forgets the pulses of a peer that has connected again.
+    pub fn forget_pulses_of(&mut self, peer: NodeId) {
+        self.pulses.peers.remove(&peer);
+    }
+
+    /// Handles a peer's pulse. Returns whether the peer has lost or found a member.
+    pub fn on_pulse(&mut self, from: NodeId, clock: ClockReading, lost: Vec<NodeId>) -> bool {
+        self.hear_clock(from, clock);
+        let own = self.own();
+        let is_news = |known: &&mut PeerPulse| known.lost_mono_ms <= clock.mono_ms;
+        let Some(known) = self.pulses.peers.get_mut(&from).filter(is_news) else { return false };
+        known.lost_mono_ms = clock.mono_ms;
+        if known.lost.contains(&own) != lost.contains(&own) {
+            known.link_mono_ms = self.now.mono_ms;
+        }
+        for &node in lost.iter().filter(|node| known.lost.binary_search(node).is_err()) {
+            self.peers.watch(node, self.now.mono_ms);
+        }
+        std::mem::replace(&mut known.lost, lost) != known.lost
+    }
+
+    /// Records a time that a peer has sent.
+    pub fn hear_clock(&mut self, from: NodeId, clock: ClockReading) {
+        if from == self.own() {
+            return;
+        }
+        let now_ms = self.now.mono_ms;
+        let first = || PeerPulse {
+            latest: clock,
+            best: (clock.mono_ms, now_ms),
+            link_mono_ms: now_ms,
+            ..PeerPulse::default()
+        };
+        let known = self.pulses.peers.entry(from).or_insert_with(first);
+        if known.latest.run != clock.run {
+            *known = first();
+        }
+        known.latest.mono_ms = known.latest.mono_ms.max(clock.mono_ms);
+        let behind_ms = known.mono_ms(now_ms).saturating_sub(clock.mono_ms);
+        known.behind_since_mono_ms =
+            (behind_ms >= BEHIND_MS).then(|| known.behind_since_mono_ms.unwrap_or(now_ms));
+        let is_credible = known.behind_since_mono_ms.is_none_or(|it| now_ms >= it + 2 * BEHIND_MS);
+        if behind_ms == 0
+            || ((is_credible || !self.options.keeps(Safeguard::CrediblePulses))
+                && now_ms >= known.best.1 + BEST_READING_MS)
+        {
+            known.best = (clock.mono_ms, now_ms);
+        }
+    }
+
+    /// The latest time that a node has sent, and a lower bound of its current time. Both are zero if it has sent none.
+    pub fn clock_of(&self, node: NodeId) -> (ClockReading, u64) {
+        if node == self.own() {
+            return (self.clock_reading(), self.now.mono_ms);
+        }
+        let known = self.pulses.peers.get(&node);
+        known.map(|it| (it.latest, it.mono_ms(self.now.mono_ms))).unwrap_or_default()
+    }
+
+    /// Whether `peer` has not reported that it cannot reach `other`.
+    pub fn peer_reaches(&self, peer: NodeId, other: NodeId) -> bool {
+        self.pulses.peers.get(&peer).is_none_or(|it| it.lost.binary_search(&other).is_err())
+    }
+
+    /// When the link with a peer last failed or recovered, in either direction. A new connection counts too.
+    pub fn link_changed_mono_ms(&self, peer: NodeId) -> Option<u64> {
+        let reported_ms = match self.pulses.peers.get(&peer) {
+            Some(known) => known.link_mono_ms,
+            None if self.can_ask(peer) => self.now.mono_ms,
+            None => 0,
+        };
+        let reported_ms = if self.keeps(Safeguard::ReportedCuts) { reported_ms } else { 0 };
+        Some(self.peers.get(peer)?.since_mono_ms.max(reported_ms))
+    }
+
+    /// Whether a peer seems to exchange messages with another node. That node's report counts only while it is current.
+    pub fn are_linked(&self, peer: NodeId, other: NodeId) -> bool {
+        self.peer_reaches(peer, other) && (!self.can_ask(other) || self.peer_reaches(other, peer))
+    }
+
+    /// Whether messages seem to pass between this node and another, in both directions.
+    pub fn is_linked(&self, node: NodeId) -> bool {
+        self.can_ask(node) && (self.peer_reaches(node, self.own()) || self.is_stopping())
+    }
+
+    /// Whether this node of a large cluster and a co-owner have both lost a member. The peers that do not watch the
+    /// member take over a second to agree.
+    pub fn is_lost_with_witness(&self, node: NodeId) -> bool {
+        let agrees = |peer| peer != node && self.is_linked(peer) && !self.peer_reaches(peer, node);
+        self.peers.is_large()
+            && !self.is_linked(node)
+            && self.placement.co_owners().iter().copied().any(agrees)
+    }
+
+    /// Replaces the budget of an outgoing write by its deadline on the receiver's clock, if that clock is known.
+    pub(super) fn date_deadline(&self, to: NodeId, message: &mut Message) {
+        if let Some(budget_ms) = message.write_budget_ms_mut()
+            && let Some(known) = self.pulses.peers.get(&to)
+            && self.keeps(FenceRule::Deadline)
+        {
+            *budget_ms = to_deadline(*budget_ms, known.mono_ms(self.now.mono_ms));
+        }
+    }
+
+    /// Turns the deadline of an incoming write back into a budget, which counts from the arrival of the turn's inputs.
+    pub fn restore_budget(&self, message: &mut Message) {
+        if let Some(budget_ms) = message.write_budget_ms_mut() {
+            let arrived_ms = self.now.mono_ms.saturating_sub(self.queued_ms.into());
+            *budget_ms = to_budget(*budget_ms, arrived_ms);
+        }
+    }
+}
+
+fn low_bits(mono_ms: u64) -> u32 {
+    u32::try_from(mono_ms % u64::from(ABSOLUTE)).expect("the remainder has 31 bits")
+}
+
+fn to_deadline(budget_ms: u32, mono_ms: u64) -> u32 {
+    ABSOLUTE | low_bits(mono_ms + u64::from(budget_ms.min(ABSOLUTE / 4)))
+}
+
+fn to_budget(received: u32, mono_ms: u64) -> u32 {
+    if received < ABSOLUTE {
+        return received;
+    }
+    let left_ms = received.wrapping_sub(low_bits(mono_ms)) % ABSOLUTE;
+    if left_ms < ABSOLUTE / 2 { left_ms } else { 0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deadline_deducts_the_time_in_transit_even_when_its_bits_wrap() {
+        for sent_ms in [0, 5_000, (1 << 31) - 300, (1 << 32) - 300, 1 << 40] {
+            let left = |transit_ms| to_budget(to_deadline(1_000, sent_ms), sent_ms + transit_ms);
+            assert_eq!([0, 400, 1_000, 86_400_000].map(left), [1_000, 600, 0, 0], "{sent_ms}");
+        }
+    }
+
+    #[test]
+    fn the_budget_of_an_older_peer_stays_as_it_is() {
+        assert_eq!(to_budget(1_000, 123_456), 1_000);
+    }
+}

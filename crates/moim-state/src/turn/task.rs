@@ -1,0 +1,71 @@
+//! Requests from one part of a node to another, since parts may not call each other. A task runs as
+//! soon as the part that queued it returns, before the turn's next input.
+
+use moim_core::NodeId;
+use moim_core::clock::{Hlc, VersionVector};
+use moim_core::object::{Collection, Context};
+use moim_protocol::api::{BatchId, Outcome, ReplicaError};
+use moim_protocol::membership::ClusterRecord;
+use moim_protocol::message::OpId;
+use moim_protocol::stored::StoredObject;
+use moim_protocol::target::Target;
+
+use crate::admitted::{AdmittedRequest, NewVersion};
+
+/// A request from one part of the node to another.
+#[derive(Debug)]
+pub enum Task {
+    /// Asks the replica to create a sibling version.
+    MakeSibling(Box<NewSibling>),
+    /// Asks the replica to create all sibling versions of one step, or none of them.
+    MakeSiblings(Vec<NewSibling>),
+    /// Tells the coordinator that the sibling with this number was created and stored, or why it
+    /// was not.
+    SiblingMade(u64, Result<Box<CreatedSibling>, Outcome>),
+    /// Asks the replica to retry a write that an owner missed. The time is the start of the
+    /// request.
+    RetryWrite(NodeId, Box<(Target, StoredObject, Hlc)>),
+    /// Asks the replica for the elements of a stub that a read has got from this holder. The time is the read's deadline.
+    Fetch(OpId, NodeId, Box<(Target, Collection, u64)>),
+    /// Gives the coordinator those elements.
+    Fetched(OpId, NodeId, Result<Collection, ReplicaError>),
+    /// Lets the coordinator continue a request that one of its parts has referred to a higher one.
+    Referral,
+    /// Asks the replica to evict keys.
+    Evict(Vec<super::Victim>),
+    /// Continues a fenced step.
+    Fence(Box<crate::fence_tasks::FenceTask>),
+    /// Asks for a message to be published. It comes from a script or is a keyspace notification.
+    Publish(moim_protocol::pubsub::Publication),
+    /// Asks `leases` to send a reply when no recall stands in its way.
+    QuorumReply(Box<super::QuorumReply>),
+    /// Asks the node to answer the reads of steps under leases.
+    ReadForSteps,
+    /// Asks `leases` to get promises for reads of these keys at this level.
+    AskForPromises(Vec<Target>, moim_core::quorum::Level),
+    /// Tells all parts to adopt a newer cluster record, which is now durable.
+    Adopt(Box<ClusterRecord>),
+    /// The first record is durable, so handle the requests from peers that had it earlier.
+    TakeEarly,
+}
+
+/// A request to add a version to the stored object, replacing the versions that its writer has
+/// seen.
+#[derive(Debug)]
+pub struct NewSibling {
+    /// The coordinator's number for the request.
+    pub number: u64,
+    pub admitted: AdmittedRequest,
+    pub new: NewVersion,
+    pub seen: VersionVector,
+}
+
+/// The stored object after a new version was added.
+#[derive(Debug)]
+pub struct CreatedSibling {
+    pub admitted: AdmittedRequest,
+    pub stored: StoredObject,
+    /// The context that the client gets back, with which it can replace exactly this version.
+    pub context: Context,
+    pub batch: BatchId,
+}

@@ -1,0 +1,304 @@
+//! The periodic work on all groups. Owners tell each other how far they are, which is all the anti-entropy that groups
+//! need. An owner that needs an entry, or sees that a key has expired, asks the leader for one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use moim_core::NodeId;
+use moim_core::merkle::Place;
+use moim_protocol::consensus::{ConsensusMessage, GroupMessage};
+use moim_protocol::membership::recoveries;
+use moim_protocol::message::Message;
+use moim_state::owners::Owners;
+use moim_state::turn::{Timer, Turn};
+
+use super::Consensus;
+use super::group::Group;
+use super::shared::{Context, Read};
+
+/// The interval of the upkeep, in milliseconds.
+const TICK_MS: u64 = 200;
+
+/// The most groups for which one tick asks for an entry.
+const ASKED_PER_TICK: usize = 512;
+
+/// The most groups in which one tick deletes or converts rows.
+const TIDIED_PER_TICK: usize = 4;
+
+/// The time after which an owner asks again for an entry, in milliseconds.
+const ASK_AGAIN_MS: u64 = 600;
+
+/// After this many milliseconds, any owner asks about an accepted entry or an expired key that the leader has left.
+const OVERDUE_MS: u64 = 1_000;
+
+/// A last entry above this size is replaced by an empty one when it is old, because it would stay in memory.
+const LAST_ENTRY_BYTES_MAX: u64 = 16 << 10;
+
+/// The most groups in one report.
+const REPORTED_MAX: usize = 16_384;
+
+/// A node that has started reports itself ready after this many milliseconds without progress.
+const STALLED_MS: u64 = 30_000;
+
+/// The state of the periodic work.
+#[derive(Debug, Default)]
+pub(super) struct Upkeep {
+    /// The last group for which an entry was requested. The next tick starts after it.
+    cursor: Option<Place>,
+    /// The last group that was tidied.
+    tidied: Option<Place>,
+    next_report_mono_ms: u64,
+    /// The peers that have reported their progress since this node started.
+    heard: BTreeSet<NodeId>,
+    /// Until this node has caught up after its start: the groups in which it cannot vote, and since when that is so.
+    pub(super) starting: Option<(u32, u64)>,
+}
+
+impl Consensus {
+    pub(super) fn start_upkeep(&mut self, turn: &mut Turn) {
+        // A node without groups on its disk has nothing to catch up on, unless it has lost them.
+        if !self.groups.is_empty() || turn.copies.refill.is_some() {
+            self.upkeep.starting = Some((u32::MAX, turn.now.mono_ms));
+        }
+        turn.timers.set(turn.now.mono_ms, Timer::Upkeep);
+    }
+
+    pub fn on_upkeep(&mut self, turn: &mut Turn) {
+        turn.timers.set(turn.now.mono_ms + TICK_MS, Timer::Upkeep);
+        if turn.halted.is_some() {
+            return;
+        }
+        self.relays.end_lost(turn);
+        self.shared.divergences.drop_old(turn.now.mono_ms);
+        self.count_moving(turn);
+        if turn.now.mono_ms >= self.upkeep.next_report_mono_ms {
+            let interval_ms = u64::from(turn.options.exchange_interval_ms);
+            self.upkeep.next_report_mono_ms = turn.now.mono_ms + interval_ms;
+            self.report(&turn.peers.connected(), turn);
+        } else if self.upkeep.starting.is_some() {
+            // The node is not ready until its peers have answered, and they may have connected after its first report.
+            let mut unheard = turn.peers.connected();
+            unheard.retain(|&it| turn.can_ask(it) && !self.upkeep.heard.contains(&it));
+            self.report(&unheard, turn);
+        }
+        if turn.admission().is_ok() {
+            self.ask_for_entries(turn);
+        }
+        self.tidy_groups(turn);
+        self.watch_start(turn);
+    }
+
+    fn tidy_groups(&mut self, turn: &mut Turn) {
+        let untidy = self.groups.values().filter(|group| group.is_untidy(turn.now.mono_ms));
+        let mut places: Vec<Place> = untidy.map(|group| group.place).collect();
+        let later = places.partition_point(|&place| Some(place) <= self.upkeep.tidied);
+        places.rotate_left(later);
+        // The limit counts only the groups that have written something, or will.
+        let mut room = TIDIED_PER_TICK;
+        for place in places {
+            self.upkeep.tidied = Some(place);
+            room -= usize::from(self.with_group(place, turn, Group::tidy) == Some(true));
+            if room == 0 {
+                break;
+            }
+        }
+    }
+
+    /// Tells peers how far this node is in the groups that it shares with them.
+    pub(crate) fn report(&self, peers: &[NodeId], turn: &mut Turn) {
+        if !self.ownership.is_loaded() || peers.is_empty() {
+            return;
+        }
+        let mut reports: BTreeMap<NodeId, Vec<_>> =
+            peers.iter().map(|&it| (it, Vec::new())).collect();
+        for group in self.groups.values().filter(|group| group.applied() > 0 && group.has_keys()) {
+            for owner in group.voters(turn).all() {
+                reports.entry(owner).and_modify(|it| it.push((group.place, group.applied())));
+            }
+        }
+        for (peer, mut report) in reports {
+            loop {
+                let part = report.split_off(report.len().saturating_sub(REPORTED_MAX));
+                turn.send_plain(
+                    peer,
+                    Message::Consensus(Box::new(ConsensusMessage::Progress(part))),
+                );
+                if report.is_empty() {
+                    break;
+                }
+            }
+        }
+    }
+
+    pub fn on_progress(&mut self, from: NodeId, groups: Vec<(Place, u64)>, turn: &mut Turn) {
+        if !self.ownership.is_loaded() {
+            return;
+        }
+        // The peer may have sent its first report before this node could use it, and the other way round.
+        if self.upkeep.heard.insert(from) {
+            self.report(&[from], turn);
+        }
+        for (place, index) in groups {
+            self.with_group(place, turn, |group, cx| {
+                group.archive.note_need(from, index + 1);
+                group.note_applied_by(from, index, cx.turn);
+                group.note_ahead(from, index, false, cx);
+            });
+        }
+    }
+
+    /// Forgets that a peer has reported, so that its first report after a restart is answered.
+    pub fn on_peer_down(&mut self, peer: NodeId) {
+        self.upkeep.heard.remove(&peer);
+    }
+
+    fn ask_for_entries(&mut self, turn: &mut Turn) {
+        let after = self.upkeep.cursor.map_or(Bound::Unbounded, Bound::Excluded);
+        let later = self.groups.range((after, Bound::Unbounded));
+        let all = later.chain(&self.groups).take(self.groups.len());
+        let needy = all.filter(|(_, group)| group.need(turn).is_some()).map(|(&place, _)| place);
+        for place in needy.take(ASKED_PER_TICK).collect::<Vec<_>>() {
+            self.upkeep.cursor = Some(place);
+            self.with_group(place, turn, Group::ask_for_entry);
+        }
+    }
+
+    fn watch_start(&mut self, turn: &Turn) {
+        let Some((before, since_ms)) = self.upkeep.starting else { return };
+        let cannot_vote = |it: &Group| it.lag.is_some() || !it.has_keys() || it.hard.lost_until > 0;
+        let late = self.groups.values().filter(|group| cannot_vote(group)).count();
+        let members = turn.placement.other_members().into_iter();
+        let unheard = members.filter(|it| turn.can_ask(*it) && !self.upkeep.heard.contains(it));
+        let is_unsure =
+            unheard.count() > 0 || !self.shared.is_disk_named || turn.copies.is_rejoining();
+        let late = u32::try_from(late.max(is_unsure.into())).unwrap_or(u32::MAX);
+        let is_copying = self.groups.values().any(|group| group.copy.is_some());
+        let since_ms = if late == before && !is_copying { since_ms } else { turn.now.mono_ms };
+        let goes_on = late > 0 && turn.now.mono_ms < since_ms + STALLED_MS;
+        self.upkeep.starting = goes_on.then_some((late, since_ms));
+    }
+}
+
+/// The reason that an owner asks the leader for an entry.
+enum Need {
+    Entry,
+    Sweep,
+    /// The owner has dropped its keys and is not copying any.
+    Copy,
+}
+
+impl Group {
+    /// Whether this owner must apply an entry of the current record: to regain its vote, to complete a move, or to reopen
+    /// the group after a forced recovery.
+    pub(super) fn needs_entry(&self, turn: &Turn) -> bool {
+        let (version, applied) = (turn.placement.version(), self.hard.applied.record);
+        let made = || turn.placement.policy(self.place.namespace).map_or(0, |policy| policy.made);
+        let named = self.record_of_next_entry(turn);
+        // A new owner always asks, because its request tells the others that it has the keys.
+        let may_ask = || named == version || self.voters(turn).is_new(turn.own());
+        (1..=named).contains(&self.hard.lost_until)
+            || (recoveries(applied) < recoveries(version)
+                && recoveries(made()) < recoveries(version))
+            || (self.is_before_move(turn) && turn.placement.awaits_group(self.place) && may_ask())
+    }
+
+    /// Whether the leader has work on rows that no request asks for.
+    fn has_background_work(&self, now_ms: u64) -> bool {
+        self.garbage.is_due(now_ms)
+            || self.lead.as_ref().is_some_and(|it| it.conversion.key().is_some())
+    }
+
+    fn is_untidy(&self, now_ms: u64) -> bool {
+        !self.postponed.is_empty() || !self.archive.is_empty() || self.has_background_work(now_ms)
+    }
+
+    /// Deletes the rows that this owner no longer needs, and starts an entry for background work. Returns whether it did either.
+    fn tidy(&mut self, cx: &mut Context<'_>) -> bool {
+        let (own, writes) = (cx.turn.own(), cx.turn.store.batch_len());
+        self.trim_archive(cx.turn);
+        let is_chunk = |read: &Read| matches!(read, Read::Chunk(place, _) if *place == self.place);
+        if !cx.shared.reads.values().any(is_chunk) {
+            self.postponed.release(self.place, cx.turn);
+        }
+        let is_first = self.voters(cx.turn).all().find(|&it| cx.turn.can_ask(it)) == Some(own);
+        let wants_entry = self.has_background_work(cx.turn.now.mono_ms)
+            && (self.lead.is_some() || (is_first && self.lag.is_none()))
+            && self.can_lead(cx.turn);
+        if wants_entry {
+            self.on_want(own, self.applied(), false, cx);
+        }
+        wants_entry || cx.turn.store.batch_len() > writes
+    }
+
+    fn need(&self, turn: &Turn) -> Option<Need> {
+        let (now_ms, deadline_ms) = (turn.now.mono_ms, self.hard.applied.next_deadline_ms);
+        let is_expired = (1..=turn.now.wall_ms).contains(&deadline_ms);
+        let is_first = || self.voters(turn).all().find(|&it| turn.can_ask(it)) == Some(turn.own());
+        let may_ask = self.asked.1 == 0 || now_ms >= self.asked.0 + ASK_AGAIN_MS;
+        let is_quiet = || self.served.is_none_or(|(_, served_ms)| served_ms + OVERDUE_MS <= now_ms);
+        let is_large = || self.log.lone_entry_bytes().is_some_and(|it| it > LAST_ENTRY_BYTES_MAX);
+        let need = match () {
+            () if !may_ask || self.lag.is_some() || self.copy.is_some() => return None,
+            () if self.hard.is_copying => Need::Copy,
+            () if self.needs_entry(turn) || (self.hard.accepted.is_some() && is_quiet()) => {
+                Need::Entry
+            }
+            () if self.is_last_entry_old && is_large() => Need::Entry,
+            () if is_expired && (deadline_ms + OVERDUE_MS <= turn.now.wall_ms || is_first()) => {
+                Need::Sweep
+            }
+            () => return None,
+        };
+        turn.placement.owns_group(self.place).then_some(need)
+    }
+
+    /// Asks the first reachable owner for an entry. If that does not help, the other owners are asked in turn.
+    fn ask_for_entry(&mut self, cx: &mut Context<'_>) {
+        let Some(need) = self.need(cx.turn) else { return };
+        let voters = self.voters(cx.turn);
+        let mut owners: Owners = voters.all().filter(|&owner| cx.turn.can_ask(owner)).collect();
+        let message = match need {
+            Need::Entry => GroupMessage::WantEntry(self.applied()),
+            Need::Sweep => GroupMessage::WantSweep(self.applied()),
+            Need::Copy
+                if self.hard.damaged.is_none() && voters.all().all(|it| it == cx.turn.own()) =>
+            {
+                return self.abandon_copy(cx);
+            }
+            Need::Copy => {
+                owners.retain(|owner| *owner != cx.turn.own());
+                GroupMessage::WantEntry(self.applied())
+            }
+        };
+        let Some(&owner) = owners.get(self.asked.1 / 2 % owners.len().max(1)) else { return };
+        self.asked = (cx.turn.now.mono_ms, self.asked.1 + 1);
+        // A copy that continues would take the answer for a sign that the owner's log does not reach back.
+        if self.hard.copied.is_none() {
+            cx.send(owner, self.place, message);
+        }
+        if self.hard.is_copying && self.hard.damaged.is_none() {
+            self.want_copy(owner, false, cx);
+        }
+    }
+
+    /// Handles an owner's request for an entry after the index that it has applied.
+    pub(super) fn on_want(
+        &mut self,
+        from: NodeId,
+        applied: u64,
+        is_sweep: bool,
+        cx: &mut Context<'_>,
+    ) {
+        if self.has_keys() && self.applied() > applied {
+            return self.on_fetch(from, applied, cx);
+        }
+        // An entry would not complete the new owner's move yet.
+        if !is_sweep && self.waits_for_learners(cx.turn) && self.voters(cx.turn).is_new(from) {
+            return;
+        }
+        if self.lead.is_some() || self.leader_before(cx.turn.own(), cx.turn).is_none() {
+            *(if is_sweep { &mut self.wants.sweep } else { &mut self.wants.entry }) = true;
+            cx.shared.wake(self.place);
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The coordinator serves the requests of this node's clients. Any node can coordinate any key.
+//!
+//! It is a stack of four parts, and each part calls only those below it:
+//!
+//! | part | task |
+//! |---|---|
+//! | [`Wide`] | runs programs across slots |
+//! | [`Delivery`] | takes a request to the node and the part that serve it |
+//! | [`Slots`] | runs the read-modify-write requests of each slot in steps |
+//! | [`Quorums`] | reads and writes one key at its replicas |
+//!
+//! This module has the calls that concern several of them.
+
+use moim_commands::program::ScriptEngine;
+use moim_core::NodeId;
+use moim_core::object::Collection;
+use moim_protocol::api::ReplicaError;
+use moim_protocol::message::OpId;
+use moim_protocol::message::wide::WideMessage;
+use moim_replication::quorums::{Quorums, Referral, WideEvent};
+use moim_state::turn::Turn;
+
+use crate::delivery::Delivery;
+use crate::slot::Slots;
+use crate::wide::Wide;
+
+/// The state of all requests that this node coordinates.
+#[derive(Debug)]
+pub struct Coordinator {
+    delivery: Delivery,
+    wide: Wide,
+}
+
+impl Coordinator {
+    pub fn new(seed: u64) -> Self {
+        Self { delivery: Delivery::new(seed), wide: Wide::default() }
+    }
+
+    #[inline]
+    pub fn quorums(&self) -> &Quorums {
+        self.delivery.quorums()
+    }
+
+    #[inline]
+    pub fn quorums_mut(&mut self) -> &mut Quorums {
+        self.delivery.quorums_mut()
+    }
+
+    #[inline]
+    pub fn slots(&self) -> &Slots {
+        self.delivery.slots()
+    }
+
+    /// The slots, and the quorums that their steps use.
+    #[inline]
+    pub fn slots_mut(&mut self) -> (&mut Slots, &mut Quorums) {
+        self.delivery.slots_mut()
+    }
+
+    #[inline]
+    pub fn delivery_mut(&mut self) -> &mut Delivery {
+        &mut self.delivery
+    }
+
+    pub fn wide(&self) -> &Wide {
+        &self.wide
+    }
+
+    /// The number of requests that wait for replicas or for another node.
+    pub fn load(&self) -> usize {
+        self.delivery.load()
+    }
+
+    /// Whether any updates are queued or running on this node.
+    pub fn has_updates(&self) -> bool {
+        !self.slots().is_empty() || self.wide.is_busy()
+    }
+
+    /// Called when a turn begins.
+    pub fn begin_turn(&mut self, turn: &mut Turn) {
+        self.quorums_mut().begin_turn(turn);
+        self.delivery.advance_handover(turn);
+    }
+
+    /// Starts, runs and ends the steps of slots. Returns whether anything happened.
+    pub fn advance_slots(&mut self, scripts: &mut dyn ScriptEngine, turn: &mut Turn) -> bool {
+        let (slots, quorums) = self.slots_mut();
+        slots.advance_updates(scripts, quorums, turn)
+    }
+
+    /// Starts and continues wide steps. Returns whether anything happened.
+    pub fn advance_wide(&mut self, scripts: &mut dyn ScriptEngine, turn: &mut Turn) -> bool {
+        self.wide.advance_wide(scripts, &mut self.delivery, turn)
+    }
+
+    pub fn on_wide_tick(&mut self, turn: &mut Turn) {
+        self.wide.on_wide_tick(&mut self.delivery, turn);
+    }
+
+    pub fn on_wide_message(&mut self, from: NodeId, message: WideMessage, turn: &mut Turn) {
+        self.wide.on_wide_message(from, message, &mut self.delivery, turn);
+    }
+
+    /// Continues the oldest request that a lower part has referred to a higher one. Returns whether there was one.
+    pub fn continue_referral(&mut self, turn: &mut Turn) -> bool {
+        let Self { delivery, wide } = self;
+        match delivery.quorums_mut().take_referral() {
+            Some(Referral::Probed(id, write, messages)) => {
+                delivery.write_and_announce(id, write, messages, turn);
+            }
+            Some(Referral::Moved(job, request)) => delivery.forward_moved(job, request, turn),
+            Some(Referral::Wide(job, request)) => wide.begin_wide(job, request, delivery, turn),
+            Some(Referral::LockedRead(job)) => Wide::read_after_lock(job, delivery, turn),
+            None => return false,
+        }
+        true
+    }
+
+    /// Passes the elements of a large collection to the request that has asked `holder` for them.
+    pub fn on_fetched(
+        &mut self,
+        id: OpId,
+        holder: NodeId,
+        result: Result<Collection, ReplicaError>,
+        turn: &mut Turn,
+    ) {
+        if self.quorums().has_operation(id) {
+            self.quorums_mut().on_fetched(id, holder, result, turn);
+        } else if self.delivery.has_operation(id) {
+            self.delivery.on_submission_fetched(id, result, turn);
+        } else {
+            self.wide.note_transfer(id, WideEvent::Fetched(result), &mut self.delivery);
+        }
+    }
+
+    /// Ends all operations, because the node has halted.
+    pub fn end_all(&mut self, turn: &mut Turn) {
+        loop {
+            self.delivery.end_all(turn);
+            // A request that waits for a lock ends through an event. An event or a referral can start another operation.
+            if !self.continue_referral(turn)
+                && !self.wide.deliver_wide_events(&mut self.delivery, turn)
+            {
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,213 @@
+//! Tests of the coordinator alone, without a node or a replica.
+
+use bytes::Bytes;
+use moim_core::object::Draft;
+use moim_core::quorum::Level;
+use moim_core::ring::{Member, PartitionCount, Ring};
+use moim_core::{MachineId, NamespaceId};
+use moim_protocol::api::{Action, Effect, Now, Outcome, Request, RequestId};
+use moim_protocol::boot::Boot;
+use moim_protocol::membership::{ClusterRecord, Hello, MemberInfo, PROTOCOL};
+use moim_protocol::message::{Message, WriteResult};
+use moim_protocol::namespace::{Conflict, Namespace, Namespaces};
+use moim_protocol::wire;
+use moim_replication::quorums::READERS_MAX;
+use moim_state::turn::Task;
+
+use super::*;
+
+/// Nodes from number 4 on are in another data centre.
+fn info(number: u64) -> MemberInfo {
+    let (zone, dc) = ("z".to_owned(), if number > 3 { "far" } else { "near" }.to_owned());
+    let (node, machine) = (NodeId(number), MachineId(number));
+    let member = Member { node, machine, zone, dc, weight: 1 };
+    let address = format!("10.0.0.{number}:1");
+    MemberInfo {
+        member,
+        peer_address: address.clone(),
+        redis_address: address.clone(),
+        cluster_address: address.clone(),
+        http_address: address,
+    }
+}
+
+/// The state of the first of three members, connected to the other two.
+fn turn() -> Turn {
+    turn_of(3, Namespaces::default())
+}
+
+fn turn_of(count: u64, namespaces: Namespaces) -> Turn {
+    let members: Vec<_> = (1..=count).map(info).collect();
+    let placed = members.iter().map(|info| info.member.clone()).collect();
+    let ring = Ring::found(PartitionCount::DEFAULT, placed, 3).expect("a few members");
+    let record = ClusterRecord::new(7, ring, members.clone());
+    let now = Now { mono_ms: 5_000, wall_ms: 1_700_000_000_000 };
+    let boot = Boot {
+        stored_record: Some(wire::encode_record(&record)),
+        founding_members: members.len(),
+        namespaces,
+        ..Boot::on_empty_disk(members[0].clone())
+    };
+    let mut turn = Turn::new(now, boot).expect("the node starts");
+    for info in members.into_iter().skip(1) {
+        let hello = Hello {
+            protocol: PROTOCOL,
+            cluster: Some(7),
+            settings: 0,
+            agreed: None,
+            run: 2,
+            info,
+            record: 1,
+            joins: false,
+            challenge: None,
+            one_slot: [].into(),
+        };
+        turn.peers.up(&hello, now.mono_ms, &turn.options);
+    }
+    turn
+}
+
+fn put(key: &'static str) -> Request {
+    let value = Draft::new(b"v");
+    let action = Action::Put { value, expiry: moim_protocol::api::Expiry::Never, context: None };
+    let key = Bytes::from_static(key.as_bytes());
+    Request { namespace: NamespaceId(0), key, action, r: None, w: None, timeout_ms: None }
+}
+
+fn get(key: &'static str) -> Request {
+    Request { action: Action::Get, ..put(key) }
+}
+
+/// The id of the write that was sent to this node's own replica.
+fn asked(turn: &mut Turn) -> OpId {
+    match turn.local.pop_front() {
+        Some(Message::Write { op, .. }) => op,
+        other => panic!("expected a write to the local replica, got {other:?}"),
+    }
+}
+
+#[test]
+fn a_put_is_acknowledged_at_w_and_retried_for_the_missing_owner() {
+    let (mut coordinator, mut turn) = (Coordinator::new(1), turn());
+    coordinator.delivery_mut().on_request(RequestId(9), put("k"), &mut turn);
+    // The clock bound is not durable yet, so the timestamp must not leave the node.
+    assert!(turn.local.is_empty() && turn.effects.is_empty());
+    turn.end_batch();
+    turn.on_durable(turn.store.last_batch());
+    let op = asked(&mut turn);
+    let sent = |effect: &Effect| matches!(effect, Effect::Send(_, Message::Write { .. }));
+    assert_eq!(turn.effects.drain(..).filter(sent).count(), 2);
+    for owner in [1, 2] {
+        assert!(turn.effects.is_empty(), "only one replica has answered");
+        let unknown = coordinator.quorums_mut().on_write_reply(
+            NodeId(owner),
+            op,
+            WriteResult::Stored,
+            &mut turn,
+        );
+        assert_eq!(unknown, None);
+    }
+    assert!(matches!(turn.effects[..], [Effect::Reply(RequestId(9), Outcome::Written { .. })]));
+    assert!(turn.tasks.is_empty(), "the third may still answer");
+    assert!(coordinator.delivery_mut().on_deadline(op, &mut turn));
+    assert!(matches!(turn.tasks.pop_front(), Some(Task::RetryWrite(NodeId(3), _))));
+    assert_eq!(
+        (coordinator.load(), coordinator.delivery_mut().on_deadline(op, &mut turn)),
+        (0, false)
+    );
+}
+
+/// The requests sent to other nodes, with one letter for each message.
+fn sent(turn: &mut Turn) -> String {
+    turn.local.clear();
+    let letter = |effect: Effect| match effect {
+        Effect::Send(_, Message::Read { .. }) => Some('r'),
+        Effect::Send(_, Message::Write { .. }) => Some('w'),
+        _ => None,
+    };
+    turn.effects.drain(..).filter_map(letter).collect()
+}
+
+#[test]
+fn waiting_reads_are_sent_before_a_later_write() {
+    let (mut coordinator, mut turn) = (Coordinator::new(1), turn());
+    coordinator.delivery_mut().on_request(RequestId(1), put("k"), &mut turn);
+    turn.end_batch();
+    turn.on_durable(turn.store.last_batch());
+    assert_eq!(sent(&mut turn), "ww");
+    for (id, asked) in [(2, "r"), (3, ""), (4, "")] {
+        coordinator.begin_turn(&mut turn);
+        coordinator.delivery_mut().on_request(RequestId(id), get("k"), &mut turn);
+        assert_eq!(sent(&mut turn), asked, "read {id}");
+    }
+    coordinator.delivery_mut().on_request(RequestId(5), get("another"), &mut turn);
+    assert_eq!(sent(&mut turn), "r");
+    coordinator.delivery_mut().on_request(RequestId(6), put("k"), &mut turn);
+    assert_eq!(sent(&mut turn), "rww");
+    assert_eq!((turn.stats.reads, turn.stats.reads_shared), (4, 1));
+}
+
+#[test]
+fn the_number_of_reads_sharing_a_quorum_read_is_limited() {
+    let (mut coordinator, mut turn) = (Coordinator::new(1), turn());
+    coordinator.begin_turn(&mut turn);
+    for id in 0..=2 * READERS_MAX as u64 {
+        coordinator.delivery_mut().on_request(RequestId(id), get("k"), &mut turn);
+    }
+    assert_eq!(sent(&mut turn), "rr");
+    assert_eq!(turn.stats.reads_shared, 2 * (READERS_MAX as u64 - 1));
+}
+
+#[test]
+fn a_write_is_relayed_to_a_data_centre_outside_its_level() {
+    let numbered = Namespace {
+        n: "near:3,far:3".parse().expect("copies"),
+        w: Level::LocalQuorum,
+        ..Namespace::new("0")
+    };
+    let namespaces = Namespaces::new(&numbered, Vec::new()).expect("the numbered ones");
+    for (w, sent) in [(None, 2 + 1), (Some(Level::Quorum), 5), (Some(Level::EachQuorum), 5)] {
+        let (mut coordinator, mut turn) = (Coordinator::new(1), turn_of(6, namespaces.clone()));
+        coordinator.delivery_mut().on_request(RequestId(9), Request { w, ..put("k") }, &mut turn);
+        turn.end_batch();
+        turn.on_durable(turn.store.last_batch());
+        let writes = turn.effects.iter().filter(|effect| {
+            matches!(effect, Effect::Send(_, Message::Write { .. } | Message::Relay { .. }))
+        });
+        assert_eq!(writes.count(), sent, "{w:?}");
+    }
+}
+
+/// A coordinator in another data centre would count its own owners, and the client would not see
+/// its write.
+#[test]
+fn local_levels_are_coordinated_in_the_local_data_centre() {
+    let carts = Namespace {
+        n: "near:1,far:1".parse().expect("copies"),
+        conflict: Conflict::Siblings,
+        sloppy: false,
+        ..Namespace::new("carts")
+    };
+    let namespace = carts.id();
+    let namespaces = Namespaces::new(&Namespace::new("0"), vec![carts]).expect("two kinds");
+    let coordinators = |w, near_is_up: bool| {
+        let (mut coordinator, mut turn) = (Coordinator::new(1), turn_of(6, namespaces.clone()));
+        if !near_is_up {
+            for node in [2, 3] {
+                turn.peers.down(NodeId(node), turn.now.mono_ms, &turn.options);
+            }
+        }
+        for key in ["a", "b", "c", "d", "e", "f", "g", "h"] {
+            let request = Request { namespace, w: Some(w), ..put(key) };
+            coordinator.delivery_mut().on_request(RequestId(9), request, &mut turn);
+        }
+        let forwarded = turn.effects.iter().filter_map(|effect| match effect {
+            Effect::Send(node, Message::Forward { .. }) => Some(node.0 > 3),
+            _ => None,
+        });
+        forwarded.collect::<std::collections::BTreeSet<bool>>()
+    };
+    assert_eq!(coordinators(Level::LocalOne, true), [false].into(), "near");
+    assert_eq!(coordinators(Level::LocalOne, false), [].into(), "nowhere");
+    assert_eq!(coordinators(Level::ONE, false), [true].into(), "far away");
+}

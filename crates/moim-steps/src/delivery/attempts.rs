@@ -1,0 +1,429 @@
+//! Takes a request to the leader of its fenced group, and retries it until it has an outcome.
+//!
+//! The request goes to the first owner that this node reaches, directly or through one peer. All nodes therefore choose
+//! the same leader while one link is down. If no owner has a majority, the request may run in a *merging* step instead
+//! (`forward`). That needs a weak level, or a sloppy namespace and another machine on this side of the split.
+//!
+//! An owner that has stalled is asked last (`turn/late`).
+
+use moim_core::NodeId;
+use moim_core::quorum::Level;
+use moim_protocol::api::{Failure, Intent, Outcome, ReplicaError, Request};
+use moim_protocol::consensus::RequestKey;
+use moim_protocol::message::OpId;
+use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody, Doubt, FenceMessage};
+use moim_protocol::rule::FenceRule;
+use moim_replication::quorums::{Job, Origin, Quorums, Referral, is_witness};
+use moim_state::admitted::{AdmittedRequest, unavailable};
+use moim_state::owners::{Owners, majority};
+use moim_state::turn::{Timer, Turn};
+
+use super::{Delivery, Operation};
+
+/// The interval at which a leader is asked whether it still has an attempt, in milliseconds.
+const POLL_MS: u64 = 200;
+
+/// A request pauses for this many milliseconds when it has had [`QUICK_RETRIES`], or when all owners have declined it.
+const PAUSE_MS: u64 = 20;
+const QUICK_RETRIES: u32 = 4;
+
+/// A write waits this many timeouts beyond its deadline while a reachable leader is working on it.
+const GRACE_TIMEOUTS_MAX: u64 = 3;
+
+/// A request is not sent again for a stalled leader if its commands have more bytes than this. It may be the cause.
+const SMALL_BYTES: usize = 64 << 10;
+
+/// The number of peers that are considered as relays to an owner.
+const RELAYS_MAX: usize = 3;
+
+/// A request on its way to a leader. Each attempt has its own operation id, so late answers are ignored.
+#[derive(Debug)]
+pub(crate) struct AttemptOp {
+    job: Job,
+    request: Request,
+    id: RequestKey,
+    /// The current attempt, or `None` during a pause.
+    sent: Option<Sent>,
+    /// The first attempt that may have run.
+    doubted: Option<Sent>,
+    /// The owners that have declined since the last pause.
+    declined: Owners,
+    /// The owners that have declined for lack of a majority, and had no unfinished entry.
+    settled: Owners,
+    /// The relays that could not deliver an attempt, each with the owner.
+    dead_ends: Vec<(NodeId, NodeId)>,
+    /// The most informative failure of the owners that have declined.
+    failure: Option<Failure>,
+    /// Whether an owner has declined although it may have a majority.
+    has_able_owner: bool,
+    insists: bool,
+    retries: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sent {
+    owner: NodeId,
+    /// The node that gets the message, which is the owner or a relay.
+    via: NodeId,
+    mono_ms: u64,
+    record: u64,
+}
+
+impl Sent {
+    fn is_open(&self, turn: &Turn) -> bool {
+        turn.is_linked(self.via) && turn.are_linked(self.via, self.owner)
+    }
+
+    fn call(&self, op: OpId, body: CallBody, turn: &mut Turn) {
+        let call = Call { from: turn.own(), to: self.owner, op, body };
+        turn.send_fence(self.via, FenceMessage::Call(call));
+    }
+}
+
+impl AttemptOp {
+    pub(super) fn waits_for(&self, node: NodeId) -> bool {
+        self.sent.is_some_and(|sent| sent.via == node)
+    }
+
+    /// Records that the current attempt has ended without an answer.
+    fn doubt(&mut self) {
+        let sent = self.sent.take().filter(|_| !self.request.action.is_read());
+        self.doubted = self.doubted.or(sent);
+    }
+
+    /// When this node stops waiting. No step starts after the deadline, but a write that has started in time gets more time
+    /// for its reply. Otherwise a slow disk would lose popped jobs. A timeout that the client has set is exact.
+    fn until_mono_ms(&self, turn: &Turn) -> u64 {
+        let timeouts = match self.sent {
+            _ if !self.request.has_grace() => 0,
+            Some(sent) if sent.is_open(turn) => GRACE_TIMEOUTS_MAX,
+            _ => 1,
+        };
+        self.job.admitted.deadline_mono_ms + timeouts * u64::from(turn.options.request_timeout_ms)
+    }
+
+    fn next_route(&self, turn: &Turn) -> Option<Sent> {
+        let owners = &self.job.admitted.owners;
+        let is_candidate =
+            |it: &NodeId| !self.declined.contains(it) && !turn.placement.is_gone(*it);
+        let is_bypassed = |it: &&NodeId| turn.is_bypassed_in(self.request.namespace, owners, **it);
+        let in_order =
+            owners.iter().filter(|it| !is_bypassed(it)).chain(owners.iter().filter(is_bypassed));
+        in_order.copied().filter(is_candidate).find_map(|owner| {
+            let via = if turn.is_linked(owner) { owner } else { self.relay_to(owner, turn)? };
+            Some(Sent { owner, via, mono_ms: turn.now.mono_ms, record: turn.placement.version() })
+        })
+    }
+
+    /// A peer that reaches an owner which this node does not reach.
+    fn relay_to(&self, owner: NodeId, turn: &Turn) -> Option<NodeId> {
+        let owners = &self.job.admitted.owners;
+        // In a large cluster, only the other owners notice soon that an owner has failed.
+        let owners_know = turn.peers.is_large() && owners.iter().any(|&it| is_witness(it, turn));
+        let others = turn.peers.iter().map(|(peer, _)| peer).take_while(|_| !owners_know);
+        let others = others.filter(|peer| !owners.contains(peer));
+        let peers = owners.iter().copied().chain(others).filter(|&peer| is_witness(peer, turn));
+        let reaches = |&peer: &NodeId| {
+            turn.are_linked(peer, owner) && !self.dead_ends.contains(&(peer, owner))
+        };
+        peers.take(RELAYS_MAX).find(reaches).filter(|_| turn.keeps(FenceRule::Relay))
+    }
+
+    fn is_small(&self) -> bool {
+        self.request.action.programs().iter().map(|it| it.code.weight()).sum::<usize>()
+            <= SMALL_BYTES
+    }
+
+    /// Whether the current attempt should be given up, because its route is closed or its leader is bypassed.
+    fn needs_other_route(&self, turn: &Turn) -> bool {
+        let owners = &self.job.admitted.owners;
+        let is_bypassed = |it: Sent| turn.is_bypassed_in(self.request.namespace, owners, it.owner);
+        self.sent.is_some_and(|sent| {
+            !sent.is_open(turn)
+                || (is_bypassed(sent)
+                    && sent.owner != turn.own()
+                    && self.is_small()
+                    && turn.now.mono_ms < self.job.admitted.deadline_mono_ms
+                    && self.next_route(turn).is_some_and(|next| !is_bypassed(next)))
+        })
+    }
+
+    /// Whether a majority is missing only because owners have just reported this node as silent. A node that was paused
+    /// finds such reports when it continues, and the owners withdraw them when they hear from it.
+    fn is_briefly_unheard(&self, turn: &Turn) -> bool {
+        let AdmittedRequest { owners, sets, .. } = &self.job.admitted;
+        let since_ms = turn.now.mono_ms.saturating_sub(turn.options.silence_ms.into());
+        let may_hear = |it| {
+            turn.is_linked(it)
+                || (turn.can_ask(it) && turn.link_changed_mono_ms(it) > Some(since_ms))
+        };
+        !sets.voters().is_reached(Level::Quorum, owners, |it| turn.is_linked(it))
+            && sets.voters().is_reached(Level::Quorum, owners, may_hear)
+    }
+
+    /// Whether the request may run without a leader.
+    fn may_merge(&self, turn: &Turn) -> bool {
+        let (admitted, is_read) = (&self.job.admitted, self.request.action.is_read());
+        let copies = admitted.sets.in_force;
+        let level = if is_read { admitted.r } else { admitted.w };
+        let has_fallback = || Quorums::next_fallback(admitted, |_| false, turn).is_some();
+        let has_company = || turn.peers.iter().any(|(peer, _)| is_witness(peer, turn));
+        level.resolve(copies) < majority(copies)
+            || (is_read && turn.is_any_full() && self.may_read_without_vote())
+            || (has_fallback() && has_company())
+    }
+
+    /// A takeover needs disk space, and reads must go on without any. In a strict namespace, a read of several keys must
+    /// not miss an entry that a later takeover could finish.
+    fn may_read_without_vote(&self) -> bool {
+        let AdmittedRequest { sloppy, owners, .. } = &self.job.admitted;
+        *sloppy
+            || self.request.action.programs().iter().all(|program| program.keys.len() <= 1)
+            || owners.iter().all(|owner| self.settled.contains(owner))
+    }
+
+    /// Whether a read without a vote needs a wide step, which reads its keys twice. The disks can get room during the read,
+    /// and a merging step could then see a part of a new entry.
+    fn must_read_twice(&self, turn: &Turn) -> bool {
+        let (admitted, programs) = (&self.job.admitted, self.request.action.programs());
+        let policy = turn.placement.policy(self.request.namespace);
+        matches!(self.job.origin, Origin::Client(_))
+            && self.request.action.is_read()
+            && !admitted.sloppy
+            && admitted.r.resolve(admitted.sets.in_force) >= majority(admitted.sets.in_force)
+            && programs.iter().any(|program| program.keys.len() > 1)
+            // A wide step locks the keys of a blocking read, and locks need disk space.
+            && !programs.iter().any(|program| program.code.wants_wake_up)
+            && policy.is_some_and(moim_protocol::namespace::Namespace::has_wide_steps)
+    }
+
+    /// The outcome of a request that no owner has accepted.
+    fn lack_of_leader(&mut self, turn: &Turn) -> Outcome {
+        if let Some(mut failure) = self.failure.take() {
+            if let Failure::Unavailable { intent, missing, .. } = &mut failure
+                && !self.request.action.is_read()
+                && missing.iter().any(|(_, why)| *why == ReplicaError::DiskFull)
+            {
+                *intent = Intent::Write;
+            }
+            return Outcome::Failed(failure);
+        }
+        let AdmittedRequest { owners, sets, .. } = &self.job.admitted;
+        let why_not = |it| if turn.can_ask(it) { ReplicaError::NotReady } else { turn.why_not(it) };
+        let missing = owners.iter().map(|&owner| (owner, why_not(owner)));
+        unavailable(Intent::Read, Level::Quorum, (majority(sets.in_force), 0), missing)
+    }
+}
+
+impl Delivery {
+    /// Starts a request whose step is fenced.
+    pub(super) fn begin_attempts(&mut self, job: Job, request: Request, turn: &mut Turn) {
+        self.last_submission += 1;
+        let op = AttemptOp {
+            job,
+            request,
+            id: RequestKey { origin: (turn.own(), turn.run), number: self.last_submission },
+            sent: None,
+            doubted: None,
+            declined: Owners::new(),
+            settled: Owners::new(),
+            dead_ends: Vec::new(),
+            failure: None,
+            has_able_owner: false,
+            insists: false,
+            retries: 0,
+        };
+        self.send_attempt(Box::new(op), turn);
+    }
+
+    fn send_attempt(&mut self, mut op: Box<AttemptOp>, turn: &mut Turn) {
+        let budget_ms = turn.budget_ms(op.job.admitted.deadline_mono_ms);
+        if turn.placement.policy(op.request.namespace).is_none() {
+            return self.fail_attempts(*op, Outcome::Failed(Failure::NoSuchNamespace), turn);
+        }
+        if budget_ms == 0 && op.doubted.is_none() {
+            return self.attempts_deadline(*op, turn);
+        }
+        Quorums::follow_ring(&mut op.job.admitted, turn);
+        let Some(sent) = op.next_route(turn) else { return self.no_leader(op, turn) };
+        let (heard, sent_mono_ms) = turn.clock_of(sent.owner);
+        let doubt = op.doubted.map(|first| Doubt {
+            age_ms: u32::try_from(sent.mono_ms - first.mono_ms).unwrap_or(u32::MAX),
+            record: first.record,
+        });
+        let attempt = Attempt {
+            id: op.id,
+            request: op.request.clone(),
+            pair_bytes_max: op.job.admitted.pair_bytes_max,
+            record: sent.record,
+            heard,
+            sent_mono_ms,
+            budget_ms,
+            doubt,
+            checks_expiry: op.job.origin.is_deadline(),
+            insists: op.insists,
+        };
+        op.sent = Some(sent);
+        let id = self.wait_for_attempt(op, POLL_MS, turn);
+        sent.call(id, CallBody::Attempt(Box::new(attempt)), turn);
+        if sent.owner != turn.own() {
+            turn.timers.set(sent.mono_ms + turn.probe_after_ms(), Timer::SlowAttempt(id));
+        }
+    }
+
+    /// Probes the leader of an unanswered attempt if it has gone quiet. The checks become rarer until polls take over.
+    pub fn on_slow_attempt(&self, id: OpId, turn: &mut Turn) {
+        let Some(Operation::Attempt(op)) = self.operations.get(id) else { return };
+        let Some(sent) = op.sent else { return };
+        let wait_ms = turn.probe_after_ms();
+        let now_ms = turn.now.mono_ms;
+        if !op.is_small() || now_ms >= sent.mono_ms + POLL_MS {
+            return;
+        }
+        let AdmittedRequest { owners, sets, .. } = &op.job.admitted;
+        if sent.via != sent.owner {
+            // The relay may have lost the leader since. In a large cluster its pulse takes a while to say so.
+            if turn.peers.is_large() {
+                sent.call(id, CallBody::Poll(op.job.admitted.target.place(), op.id), turn);
+            }
+        } else if turn.peers.is_silent_since(sent.owner, now_ms.saturating_sub(wait_ms / 2))
+            && let Some(witness) =
+                turn.witness_against(sent.owner, op.request.namespace, owners, *sets)
+        {
+            turn.probe(sent.owner, Some(witness));
+        }
+        turn.timers.set(now_ms + wait_ms.max((now_ms - sent.mono_ms) / 2), Timer::SlowAttempt(id));
+    }
+
+    fn wait_for_attempt(&mut self, op: Box<AttemptOp>, wait_ms: u64, turn: &mut Turn) -> OpId {
+        let id = turn.next_op();
+        turn.timers.set(op.until_mono_ms(turn).min(turn.now.mono_ms + wait_ms), Timer::Attempt(id));
+        self.operations.insert(id, Operation::Attempt(op));
+        id
+    }
+
+    /// Continues a request that all reachable owners have declined.
+    fn no_leader(&mut self, mut op: Box<AttemptOp>, turn: &mut Turn) {
+        // A request that may have run in a fenced step must not run in a merging one too.
+        let is_in_doubt = op.doubted.is_some() && turn.keeps(FenceRule::NoRerun);
+        let has_time = turn.now.mono_ms < op.job.admitted.deadline_mono_ms;
+        // Owners that have only just fallen silent may be busy.
+        let may_return = (turn.peers.is_majority_briefly_silent() || op.is_briefly_unheard(turn))
+            && !op.may_merge(turn);
+        if is_in_doubt || (has_time && (may_return || (op.has_able_owner && !op.insists))) {
+            (op.declined, op.has_able_owner, op.insists) = (Owners::new(), false, true);
+            self.wait_for_attempt(op, PAUSE_MS, turn);
+        } else if has_time && !op.has_able_owner && op.may_merge(turn) {
+            turn.stats.unfenced_requests += 1;
+            if op.must_read_twice(turn) {
+                return self.quorums.refer(Referral::Wide(op.job, op.request), turn);
+            }
+            self.serve_or_forward(op.job, op.request, turn);
+        } else {
+            let outcome = op.lack_of_leader(turn);
+            self.fail_attempts(*op, outcome, turn);
+        }
+    }
+
+    fn take_attempt(&mut self, id: OpId) -> Option<Box<AttemptOp>> {
+        matches!(self.operations.get(id)?, Operation::Attempt(_)).then_some(())?;
+        if let Operation::Attempt(op) = self.operations.remove(id)? { Some(op) } else { None }
+    }
+
+    /// Handles a leader's answer to the current attempt of a request.
+    pub fn on_attempt_answer(&mut self, id: OpId, answer: Answer, turn: &mut Turn) {
+        let Some(mut op) = self.take_attempt(id) else { return };
+        op.has_able_owner |= matches!(answer, Answer::Declined(_));
+        // A new leader rejects the attempt that began its takeover. During another pause, a rival could depose it.
+        let skips_pause = matches!(answer, Answer::Again) && op.retries % 2 == 1;
+        if matches!(answer, Answer::NoMajority(_)) {
+            let owner = op.sent.map(|sent| sent.owner).filter(|it| !op.settled.contains(it));
+            op.settled.extend(owner);
+        }
+        match answer {
+            Answer::Done(outcome) => return self.quorums.finish(op.job.origin, outcome, turn),
+            Answer::Failed(failure) => {
+                return self.fail_attempts(*op, Outcome::Failed(failure), turn);
+            }
+            // Only this node still has the deadline row, so no other leader could announce the expiry.
+            Answer::Declined(_) | Answer::NoMajority(_) | Answer::Unsettled(_)
+                if op.job.origin.is_deadline()
+                    && op.sent.is_some_and(|it| it.owner == turn.own()) =>
+            {
+                return self.examine_here(op.job, op.request.action, turn);
+            }
+            Answer::Declined(failure)
+            | Answer::NoMajority(failure)
+            | Answer::Unsettled(failure) => {
+                op.declined.extend(op.sent.take().map(|sent| sent.owner));
+                if op.failure.is_none() || !matches!(failure, Failure::NotReady(_)) {
+                    op.failure = Some(failure);
+                }
+                return self.send_attempt(op, turn);
+            }
+            Answer::Locked => {
+                let waited_ms = op.job.admitted.waited_ms(turn.now.mono_ms);
+                op.failure =
+                    op.sent.take().map(|it| Failure::Timeout { node: it.owner, waited_ms });
+                op.job.admitted.wait_longer(&op.request, turn);
+                op.declined.clear();
+                return self.send_attempt(op, turn);
+            }
+            Answer::Unknown => op.doubt(),
+            Answer::Again => op.sent = None,
+        }
+        op.retries += 1;
+        if op.retries <= QUICK_RETRIES || skips_pause {
+            return self.send_attempt(op, turn);
+        }
+        // An earlier owner may have returned, and would keep taking the group back.
+        op.declined.clear();
+        self.wait_for_attempt(op, PAUSE_MS, turn);
+    }
+
+    /// Sends a request on another route, because its relay does not reach the owner.
+    pub fn on_undeliverable(&mut self, id: OpId, turn: &mut Turn) {
+        if let Some(mut op) = self.take_attempt(id) {
+            op.dead_ends.extend(op.sent.take().map(|sent| (sent.via, sent.owner)));
+            self.send_attempt(op, turn);
+        }
+    }
+
+    /// Ends a pause, checks on a leader that has not answered, or gives up.
+    pub fn on_attempt_timer(&mut self, id: OpId, turn: &mut Turn) {
+        let Some(Operation::Attempt(op)) = self.operations.get(id) else { return };
+        let (now_ms, until_ms) = (turn.now.mono_ms, op.until_mono_ms(turn));
+        match op.sent {
+            _ if now_ms >= until_ms => drop(self.on_deadline(id, turn)),
+            Some(sent) if sent.is_open(turn) => {
+                sent.call(id, CallBody::Poll(op.job.admitted.target.place(), op.id), turn);
+                turn.timers.set(until_ms.min(now_ms + POLL_MS), Timer::Attempt(id));
+            }
+            Some(_) => self.on_attempt_answer(id, Answer::Unknown, turn),
+            None => self.take_attempt(id).into_iter().for_each(|op| self.send_attempt(op, turn)),
+        }
+    }
+
+    /// Retries the requests whose leader is bypassed, or can no longer be reached on their route.
+    pub fn reroute_attempts(&mut self, turn: &mut Turn) {
+        let is_lost =
+            |op: &Operation| matches!(op, Operation::Attempt(op) if op.needs_other_route(turn));
+        for id in self.operations.ids_where(is_lost) {
+            self.on_attempt_answer(id, Answer::Unknown, turn);
+        }
+    }
+
+    pub(super) fn attempts_deadline(&mut self, mut op: AttemptOp, turn: &mut Turn) {
+        op.doubted = op.sent.or(op.doubted);
+        let outcome = op.lack_of_leader(turn);
+        self.fail_attempts(op, outcome, turn);
+    }
+
+    /// Ends a request with the failure of its last attempt, or with a timeout if an earlier attempt may have run.
+    fn fail_attempts(&mut self, op: AttemptOp, failed: Outcome, turn: &mut Turn) {
+        let waited_ms = op.job.admitted.waited_ms(turn.now.mono_ms);
+        let timeout =
+            |sent: Sent| Outcome::Failed(Failure::Timeout { node: sent.owner, waited_ms });
+        self.quorums.finish(op.job.origin, op.doubted.map_or(failed, timeout), turn);
+    }
+}

@@ -1,0 +1,225 @@
+//! Admits a request, and chooses its route.
+
+use moim_core::hidden::is_hidden;
+use moim_core::quorum::Level;
+use moim_protocol::api::{
+    Action, Failure, Intent, NotReady, Outcome, Queue, ReplicaError, Request, RequestId,
+};
+use moim_protocol::namespace::PAIR_BYTES_MAX;
+use moim_protocol::program::Program;
+use moim_protocol::rule::FenceRule;
+use moim_protocol::target::Target;
+use moim_replication::quorums::{Job, Origin, QueueId, Referral, check_limit};
+use moim_state::admitted::unavailable;
+use moim_state::fence_tasks::Admitted;
+use moim_state::turn::Turn;
+
+use super::Delivery;
+use super::forward::ForwardOp;
+use crate::slot::{Task, use_majority};
+
+impl Delivery {
+    /// Handles a client's request.
+    pub fn on_request(&mut self, id: RequestId, request: Request, turn: &mut Turn) {
+        if matches!(request.action, Action::Heat) {
+            return self.quorums.begin_heat(Origin::Client(id), request.timeout_ms, turn);
+        }
+        if self.quorums.sheds() {
+            let limit = u64::from(turn.options.turn_delay_target_ms);
+            let failure = Failure::Overloaded { queue: Queue::TurnDelay, limit };
+            return self.quorums.finish(Origin::Client(id), Outcome::Failed(failure), turn);
+        }
+        self.coordinate_for_client(id, request, turn);
+    }
+
+    /// Serves a request here, or forwards it to the node that must serve it. `allowed_bytes` is the forwarding node's limit
+    /// for key and value, or 0 if this node's limit applies.
+    pub(crate) fn coordinate(
+        &mut self,
+        origin: Origin,
+        request: Request,
+        allowed_bytes: u64,
+        turn: &mut Turn,
+    ) {
+        // A stopping node rejects a forwarded request only after the requests that it accepted
+        // earlier.
+        let is_in_order = |failure: &Failure| {
+            matches!(failure, Failure::NotReady(NotReady::Stopping))
+                && (matches!(origin, Origin::Forwarded(..))
+                    || (matches!(origin, Origin::Wide(_)) && turn.is_stopping()))
+        };
+        let refused = turn.admission().err().filter(|failure| !is_in_order(failure));
+        let admitted = refused.map_or_else(|| self.admit(&request, allowed_bytes, turn), Err);
+        let admitted = match admitted {
+            Ok(admitted) => admitted,
+            Err(failure) => return self.quorums.finish(origin, Outcome::Failed(failure), turn),
+        };
+        debug_assert!(admitted.sets.in_force > 0, "the request has no owner");
+        if origin.is_of_client() && request.action.is_of_key() {
+            turn.heat.count(&admitted.target);
+            if let Err(failure) = check_limit(&request, turn) {
+                return self.quorums.finish(origin, Outcome::Failed(failure), turn);
+            }
+            if needs_wide_step(&request, turn) {
+                return self.quorums.refer(Referral::Wide(Job { origin, admitted }, request), turn);
+            }
+        }
+        let job = Job { origin, admitted };
+        if turn.placement.is_consistent(request.namespace) && request.action.needs_leader() {
+            // Only a node with another policy forwards such a request, and it could not decode the outcome.
+            if let Origin::Forwarded(..) = job.origin {
+                return self.quorums.finish(
+                    job.origin,
+                    Outcome::Failed(Failure::NoSuchNamespace),
+                    turn,
+                );
+            }
+            return self.submit(job, request, turn);
+        }
+        if let Action::Consistent(_) = request.action {
+            return self.serve(job, request.action, turn);
+        }
+        if request.action.is_read() {
+            turn.stats.reads += 1;
+            if !request.action.is_serialised() {
+                return self.serve(job, request.action, turn);
+            }
+        } else {
+            turn.stats.writes += 1;
+            self.quorums.begin_reads_before(&job.admitted.target, turn);
+        }
+        if Self::needs_fence(&job, &request.action, turn) {
+            return self.begin_attempts(job, request, turn);
+        }
+        self.serve_or_forward(job, request, turn);
+    }
+
+    /// Whether a request goes to the leader of a fenced group. A node forwards only those that it has found no leader for.
+    pub(crate) fn needs_fence(job: &Job, action: &Action, turn: &Turn) -> bool {
+        let admitted = &job.admitted;
+        action.is_serialised()
+            && admitted.has_fenced_steps()
+            && !(action.is_read() && admitted.r.is_local() && !admitted.centres.is_empty())
+            && !matches!(job.origin, Origin::Forwarded(..))
+            && turn.keeps(FenceRule::Fence)
+    }
+
+    /// Coordinates a plain write or a merging step here, or forwards it to the node that must do so.
+    pub(crate) fn serve_or_forward(&mut self, job: Job, request: Request, turn: &mut Turn) {
+        if let Origin::Forwarded(..) = job.origin
+            && let Some(failure) = self.refusal(&job.admitted, &request.action, turn)
+        {
+            return self.quorums.finish(job.origin, Outcome::Failed(failure), turn);
+        }
+        match self.next_coordinator(&job, &request.action, &[], turn) {
+            Some(node) if node != turn.own() => {
+                self.forward(ForwardOp::new(job, node, request, turn), turn);
+            }
+            _ => self.serve(job, request.action, turn),
+        }
+    }
+
+    /// Coordinates a request on this node, or fails it if this node cannot.
+    pub(crate) fn serve(&mut self, job: Job, action: Action, turn: &mut Turn) {
+        debug_assert!(
+            job.admitted.record <= turn.placement.version(),
+            "the request refers to an unknown ring"
+        );
+        if !turn.has_room_for(&job.admitted, &action) {
+            let failure = turn.disk_full();
+            return self.quorums.finish(job.origin, Outcome::Failed(failure), turn);
+        }
+        if !Self::may_serve(&job.admitted, &action, turn) {
+            let own = std::iter::once((turn.own(), ReplicaError::NotReady));
+            let (w, needed) = (job.admitted.w, job.admitted.needs_w());
+            let outcome = unavailable(Intent::Write, w, (needed, 0), own);
+            return self.quorums.finish(job.origin, outcome, turn);
+        }
+        match action {
+            Action::Get => self.quorums.read_or_share(job, turn),
+            Action::Peek | Action::Fetch => self.quorums.begin_read(job, turn),
+            Action::Idle => self.quorums.begin_idle(job, turn),
+            Action::Put { value, expiry, context } => {
+                self.quorums.begin_put(job, value, expiry, context, turn);
+            }
+            Action::Delete { context } => self.quorums.begin_delete(job, context, turn),
+            Action::Update(update) => {
+                self.slots.queue_update(job, Task::Update(update), &mut self.quorums, turn);
+            }
+            Action::Run(program) => {
+                self.slots.queue_update(job, Task::Program(program), &mut self.quorums, turn);
+            }
+            Action::Pipeline(programs) => {
+                self.slots.queue_update(job, Task::Pipeline(programs), &mut self.quorums, turn);
+            }
+            Action::Inspect => self.quorums.begin_inspect(job, turn),
+            Action::Keys { from_hash, limit, .. } => {
+                self.quorums.begin_listing(job, from_hash, limit, turn);
+            }
+            Action::Count { from } => self.quorums.begin_counting(job, from, turn),
+            Action::Objects { query, allow_incomplete } => {
+                self.quorums.begin_objects(job, query, allow_incomplete, turn);
+            }
+            Action::Heat => self.quorums.begin_heat(job.origin, None, turn),
+            Action::Consistent(_) => {
+                self.quorums.finish(job.origin, Outcome::Failed(Failure::NotConsistent), turn);
+            }
+        }
+    }
+
+    /// Queues a request that this node has admitted as the leader.
+    pub fn run_fenced(&mut self, it: Admitted, turn: &mut Turn) {
+        let Admitted { ticket, request, pair_bytes_max } = it;
+        let origin = Origin::Fenced(Box::new(ticket));
+        match self.admit(&request, pair_bytes_max, turn) {
+            Ok(mut admitted) => {
+                use_majority(&mut admitted, turn);
+                admitted.is_use = !ticket.checks_expiry;
+                self.slots.drop_deposed_step(
+                    QueueId::of(&admitted.target, turn),
+                    ticket.ballot,
+                    &mut self.quorums,
+                    turn,
+                );
+                self.serve(Job { origin, admitted }, request.action, turn);
+            }
+            Err(failure) => self.quorums.finish(origin, Outcome::Failed(failure), turn),
+        }
+    }
+
+    /// Reads a key that a lost peer has written here, so that the read repairs the other owners.
+    pub fn repair_orphan(&mut self, target: &Target, turn: &mut Turn) {
+        let (namespace, key, r) = (target.namespace, target.shared_key(), Some(Level::Quorum));
+        let request =
+            Request { namespace, key, action: Action::Peek, r, w: None, timeout_ms: None };
+        if turn.admission().is_ok()
+            && let Ok(mut admitted) = self.admit(&request, PAIR_BYTES_MAX, turn)
+            && admitted.has_fenced_steps()
+            && admitted
+                .sets
+                .voters()
+                .is_reached(Level::Quorum, &admitted.owners, |it| turn.can_ask(it))
+        {
+            (admitted.sloppy, admitted.counts_misses) = (false, false);
+            self.quorums.begin_read_at(
+                Job { origin: Origin::Nobody, admitted },
+                Some(turn.own()),
+                turn,
+            );
+        }
+    }
+}
+
+/// Whether a client's request needs a wide step, or names a hidden key.
+#[inline]
+fn needs_wide_step(request: &Request, turn: &Turn) -> bool {
+    let programs = request.action.programs();
+    if programs.is_empty() {
+        return is_hidden(&request.key);
+    }
+    programs.iter().any(Program::spans_slots)
+        && turn
+            .placement
+            .policy(request.namespace)
+            .is_some_and(moim_protocol::namespace::Namespace::has_wide_steps)
+}

@@ -1,0 +1,182 @@
+//! Takes a request to the place where it runs: a quorum read or write, a slot's queue on this node, another coordinator, or
+//! the leader of a group.
+//!
+//! [`Delivery`] owns the two parts that serve requests on this node, [`Quorums`] and [`Slots`]. They never call it. They
+//! return a request that needs another route as a [`Referral`](moim_replication::quorums::Referral).
+//!
+//! | file | contents |
+//! |---|---|
+//! | `entry` | admitting a request, and choosing its route |
+//! | `probes` | starting the puts, deletes and expiry checks that cause keyspace notifications |
+//! | `selection`, `forward` | choosing the node that serves a slot, and forwarding requests to it |
+//! | `handover` | returning slots to a node that has restarted |
+//! | `attempts` | taking a request to the leader that fences its step |
+//! | `submission` | taking a request in a consistent namespace to the leader of its group |
+//! | `operations` | the table of requests that wait for another node |
+
+mod attempts;
+mod entry;
+mod forward;
+mod handover;
+mod operations;
+mod probes;
+mod selection;
+mod submission;
+
+use moim_core::NodeId;
+use moim_core::clock::Hlc;
+use moim_protocol::api::{Failure, ReplicaError, Request};
+use moim_protocol::message::OpId;
+use moim_protocol::message::fence::Answer;
+use moim_replication::quorums::Quorums;
+use moim_state::admitted::AdmittedRequest;
+use moim_state::turn::{Timer, Turn};
+
+use self::forward::RecentForwards;
+use self::handover::Handover;
+use self::operations::{Operation, Operations};
+use crate::slot::Slots;
+
+/// The requests that are on their way to another node, and the parts that serve the others.
+#[derive(Debug)]
+pub struct Delivery {
+    quorums: Quorums,
+    slots: Slots,
+    operations: Operations,
+    handover: Handover,
+    forwarded: RecentForwards,
+    /// The number of the last request that went to a leader.
+    last_submission: u64,
+    /// The stamp of the token that came with the request that is being admitted.
+    fresh_after: Option<Hlc>,
+}
+
+impl Delivery {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self {
+            quorums: Quorums::new(seed),
+            slots: Slots::default(),
+            operations: Operations::new(seed),
+            handover: Handover::default(),
+            forwarded: RecentForwards::default(),
+            last_submission: 0,
+            fresh_after: None,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn quorums(&self) -> &Quorums {
+        &self.quorums
+    }
+
+    #[inline]
+    pub(crate) fn quorums_mut(&mut self) -> &mut Quorums {
+        &mut self.quorums
+    }
+
+    #[inline]
+    pub(crate) fn slots(&self) -> &Slots {
+        &self.slots
+    }
+
+    /// The slots, and the quorums that their steps use.
+    #[inline]
+    pub(crate) fn slots_mut(&mut self) -> (&mut Slots, &mut Quorums) {
+        (&mut self.slots, &mut self.quorums)
+    }
+
+    /// The number of requests that wait for replicas or for another node.
+    pub(crate) fn load(&self) -> usize {
+        self.quorums.load() + self.operations.len()
+    }
+
+    /// Admits a request, unless the node has too many.
+    #[inline]
+    pub(crate) fn admit(
+        &mut self,
+        request: &Request,
+        allowed_bytes: u64,
+        turn: &mut Turn,
+    ) -> Result<AdmittedRequest, Failure> {
+        self.quorums.admit(request, allowed_bytes, self.operations.len() + self.slots.len(), turn)
+    }
+
+    /// Gives the running requests their new owners after a ring change since record version `before`.
+    pub fn ring_changed(&mut self, before: u64, turn: &mut Turn) {
+        self.quorums.dissolve_read_batches(turn);
+        let place = |admitted: &mut AdmittedRequest| {
+            if !turn.placement.is_known_at(before, admitted.target.partition) {
+                Quorums::place_anew(admitted, turn);
+            }
+        };
+        self.slots.place_anew(place, &mut self.quorums);
+        self.quorums.ring_changed(before, turn);
+    }
+
+    /// Whether this request waits for another node.
+    pub(crate) fn has_operation(&self, id: OpId) -> bool {
+        self.operations.get(id).is_some()
+    }
+
+    /// Ends an operation whose deadline has passed. Returns whether it belongs to this part or to the quorums.
+    pub fn on_deadline(&mut self, id: OpId, turn: &mut Turn) -> bool {
+        match self.operations.remove(id) {
+            Some(Operation::Forward(op)) => self.forward_deadline(*op, turn),
+            Some(Operation::Submission(op)) => self.submission_deadline(*op, turn),
+            Some(Operation::Attempt(op)) => self.attempts_deadline(*op, turn),
+            None => return self.quorums.on_deadline(id, turn),
+        }
+        true
+    }
+
+    /// Records that `node` failed its part of an operation. Returns whether the operation belongs to this part or to the
+    /// quorums.
+    pub fn refused(&mut self, id: OpId, node: NodeId, why: ReplicaError, turn: &mut Turn) -> bool {
+        match self.operations.get(id) {
+            Some(Operation::Forward(_)) => self.forward_lost(id, turn),
+            Some(Operation::Submission(_)) => self.submission_lost(id, turn),
+            Some(Operation::Attempt(_)) => self.on_attempt_answer(id, Answer::Unknown, turn),
+            None => return self.quorums.refused(id, node, why, turn),
+        }
+        true
+    }
+
+    /// Stops all operations from waiting for `node`, which will send no more replies.
+    pub fn give_up_on(&mut self, node: NodeId, turn: &mut Turn) {
+        for id in self.all_operations(turn) {
+            let waits = match self.operations.get(id) {
+                Some(Operation::Forward(op)) => op.node == node,
+                Some(Operation::Submission(op)) => op.waits_for(node),
+                Some(Operation::Attempt(op)) => op.waits_for(node),
+                None => self.quorums.waits_for(id, node),
+            };
+            if waits {
+                self.refused(id, node, ReplicaError::Unreachable, turn);
+            }
+        }
+    }
+
+    /// Ends all operations as if their deadlines had passed.
+    pub(crate) fn end_all(&mut self, turn: &mut Turn) {
+        for id in self.all_operations(turn) {
+            self.on_deadline(id, turn);
+        }
+    }
+
+    /// Turns the batched reads into operations, and returns the ids of all operations, oldest first.
+    fn all_operations(&mut self, turn: &mut Turn) -> Vec<OpId> {
+        self.quorums.dissolve_read_batches(turn);
+        let mut ids = self.quorums.operation_ids();
+        ids.extend(self.operations.ids());
+        ids.sort_unstable();
+        ids
+    }
+
+    /// Registers an operation and sets the timer for its deadline.
+    fn register(&mut self, deadline_mono_ms: u64, operation: Operation, turn: &mut Turn) -> OpId {
+        let id = turn.next_op();
+        self.operations.insert(id, operation);
+        turn.timers.set(deadline_mono_ms, Timer::Deadline(id));
+        id
+    }
+}

@@ -1,0 +1,120 @@
+//! Starts the requests that cause keyspace notifications without being programs: puts, deletes, and the examination of keys
+//! whose deadline rows are due. `quorums/notifying` explains probes.
+
+use bytes::Bytes;
+use moim_commands::OwnedArguments;
+use moim_commands::events::{Class, Notifier};
+use moim_commands::program::Code;
+use moim_protocol::api::{Action, Request, RequestId};
+use moim_protocol::keyspace;
+use moim_protocol::mutations::Mutation;
+use moim_protocol::namespace::PAIR_BYTES_MAX;
+use moim_protocol::program::Program;
+use moim_protocol::pubsub::Publication;
+use moim_replication::quorums::{Job, Notifying, Origin, messages_of};
+use moim_state::admitted::AdmittedRequest;
+use moim_state::turn::Turn;
+
+use super::Delivery;
+use crate::slot::Task;
+
+/// The action that asks whether a key exists, in the queue of its slot.
+fn probe_of(key: &[u8]) -> Action {
+    Action::Run(Box::new(Program::of(Code::single(OwnedArguments::of(&[b"exists", key])), [])))
+}
+
+impl Delivery {
+    /// Coordinates a request of this node's client.
+    #[inline]
+    pub fn coordinate_for_client(&mut self, id: RequestId, request: Request, turn: &mut Turn) {
+        if matches!(request.action, Action::Put { .. } | Action::Delete { .. })
+            && let Some(notifier) = turn.notifier(request.namespace)
+        {
+            let is_delete = matches!(request.action, Action::Delete { .. });
+            if notifier.classes.need_reads() || (is_delete && notifier.classes.has(Class::Generic))
+            {
+                return self.probe(id, request, Some(notifier), turn);
+            }
+            let messages = messages_of(&request, Some((&notifier, true)), turn);
+            return self.write_and_announce(id, request, messages, turn);
+        }
+        self.coordinate(Origin::Client(id), request, 0, turn);
+    }
+
+    /// Coordinates a request that causes no events of its own. A value that it overwrites may still expire first.
+    pub fn on_silent_request(&mut self, id: RequestId, request: Request, turn: &mut Turn) {
+        let notifier = turn.notifier(request.namespace);
+        let announces_expiry = notifier.is_some_and(|it| it.classes.has(Class::Expired));
+        if announces_expiry && matches!(request.action, Action::Put { .. }) {
+            self.probe(id, request, None, turn);
+        } else {
+            self.write_and_announce(id, request, Vec::new(), turn);
+        }
+    }
+
+    fn probe(
+        &mut self,
+        id: RequestId,
+        write: Request,
+        notifier: Option<Notifier>,
+        turn: &mut Turn,
+    ) {
+        let probe = Request { key: write.key.clone(), action: probe_of(&write.key), ..write };
+        let origin = Origin::Notifying(Box::new(Notifying::Probe(id, write, notifier)));
+        self.coordinate(origin, probe, 0, turn);
+    }
+
+    /// Starts a write. Its messages are published when it is acknowledged.
+    pub(crate) fn write_and_announce(
+        &mut self,
+        id: RequestId,
+        write: Request,
+        messages: Vec<Publication>,
+        turn: &mut Turn,
+    ) {
+        let origin = Origin::Notifying(Box::new(Notifying::Reply(id, messages)));
+        self.coordinate(origin, write, 0, turn);
+    }
+
+    /// Starts to examine the keys whose deadline rows are due.
+    pub fn check_deadlines(&mut self, turn: &mut Turn) {
+        for row in turn.take_due_rows() {
+            self.check_deadline(row, turn);
+        }
+    }
+
+    fn check_deadline(&mut self, row: Bytes, turn: &mut Turn) {
+        let (deadline_ms, data_key) = keyspace::split_deadline_row(&row);
+        let is_first = |target: &_| {
+            let first = turn.placement.owners_of(target).into_iter().find(|&it| turn.can_ask(it));
+            first == Some(turn.own()) || turn.has_bug(Mutation::ExpiryByEveryOwner)
+        };
+        let Some(target) = turn.placement.target_of(&data_key).filter(is_first) else {
+            return turn.end_check(row, false);
+        };
+        if turn.has_bug(Mutation::ExpiryUnread) {
+            turn.announce_expiry(&target, deadline_ms);
+        }
+        let (namespace, key, action) =
+            (target.namespace, target.shared_key(), probe_of(target.key()));
+        let request = Request { namespace, key, action, r: None, w: None, timeout_ms: None };
+        // The key was accepted when it was written, whatever the size limit is now.
+        let Ok(admitted) = self.admit(&request, PAIR_BYTES_MAX, turn) else {
+            return turn.end_check(row, true);
+        };
+        let origin = Origin::Notifying(Box::new(Notifying::Deadline(row)));
+        let job = Job { origin, admitted: AdmittedRequest { is_use: false, ..admitted } };
+        if Self::needs_fence(&job, &request.action, turn) {
+            self.begin_attempts(job, request, turn);
+        } else {
+            self.examine_here(job, request.action, turn);
+        }
+    }
+
+    /// Examines a key whose deadline row is due in a merging step on this node.
+    pub(super) fn examine_here(&mut self, job: Job, probe: Action, turn: &mut Turn) {
+        if let Action::Run(program) = probe {
+            self.slots.queue_update(job, Task::Program(program), &mut self.quorums, turn);
+        }
+    }
+}

@@ -1,0 +1,413 @@
+//! Takes a request in a consistent namespace to the leader of its group.
+//!
+//! The request goes to the first reachable owner. If that owner refuses, disconnects or stays silent, the same request
+//! goes to the next one, until the deadline. The leader recognises a request that has already run. The client is told
+//! that a write was not done only if every attempt was refused.
+
+use std::sync::Arc;
+
+use moim_core::NodeId;
+use moim_core::clock::Hlc;
+use moim_core::object::{Collection, Context, Header};
+use moim_core::quorum::Level;
+use moim_protocol::api::{
+    Action, Effect, Failure, Found, Intent, NotReady, Outcome, ReplicaError, Request, RequestId,
+};
+use moim_protocol::consensus::{Answer, ConsensusMessage, Reply, RequestKey, Route, Submission};
+use moim_protocol::consistent::Token;
+use moim_protocol::message::{Message, OpId};
+use moim_protocol::objects::Objects;
+use moim_protocol::rule::Rule;
+use moim_protocol::stored::StoredObject;
+use moim_replication::quorums::{Job, Quorums};
+use moim_state::admitted::unavailable;
+use moim_state::owners::{OwnerSets, Owners, majority};
+use moim_state::turn::{Task, Timer, Turn};
+
+use super::{Delivery, Operation};
+
+/// How often a request checks that its owner is still reachable, in milliseconds.
+const CHECK_MS: u64 = 100;
+
+/// A request is sent again if it has no answer after this many milliseconds. The time doubles with each repetition.
+const RESEND_MS: u64 = 400;
+
+/// The pause after all owners have refused a request, in milliseconds.
+const PAUSE_MS: u64 = 25;
+
+/// How often a write that may have run gets another timeout to learn its outcome.
+const EXTENSIONS_MAX: u8 = 3;
+
+/// A request's stamp is this many milliseconds behind the clock, so that a leader with a slightly slower clock accepts it.
+const STAMP_LAG_MS: u64 = 250;
+
+/// A request on its way to a leader. Each attempt has its own operation id.
+#[derive(Debug)]
+pub(crate) struct SubmissionOp {
+    job: Job,
+    submission: Submission,
+    purpose: Purpose,
+    state: State,
+    /// The owners that have been asked since the last pause.
+    asked: Owners,
+    /// Whether an attempt may have been proposed.
+    is_in_doubt: bool,
+    /// Whether an owner has answered that its log does not reach the position of a watch.
+    has_gap: bool,
+    resends: u32,
+    restamps: u32,
+    /// How often the deadline has been extended.
+    extensions: u8,
+}
+
+/// The use that is made of the leader's reply.
+#[derive(Debug)]
+enum Purpose {
+    Reply,
+    /// A large collection must come with its elements.
+    Elements,
+    /// This listing is read from the leader's disk.
+    Listing(Action),
+}
+
+#[derive(Debug)]
+enum State {
+    /// The request waits for this owner, and is sent again at this time.
+    Sent(NodeId, u64),
+    Paused,
+    /// The read has ended at this time of the log and of the group's clock, and waits for elements.
+    Fetching(Hlc, u64),
+}
+
+impl SubmissionOp {
+    pub(super) fn waits_for(&self, node: NodeId) -> bool {
+        matches!(self.state, State::Sent(owner, _) if owner == node)
+    }
+
+    /// Records that the current attempt has ended without a refusal.
+    fn doubt(&mut self, turn: &Turn) {
+        let writes = self.submission.request.as_ref().is_some_and(|it| !it.action.is_read());
+        self.is_in_doubt |= writes && turn.keeps(Rule::Doubt);
+    }
+
+    /// Gives a write that may have run more time, if its group is only slow. A timeout would lose the job that a pop has
+    /// removed. A timeout that the client has set is exact. Returns whether the request goes on.
+    fn extend(&mut self, turn: &Turn) -> bool {
+        let (owners, reachable) = self.reach(turn);
+        let goes_on = self.is_in_doubt
+            && self.extensions < EXTENSIONS_MAX
+            && self.submission.request.as_ref().is_some_and(|it| it.timeout_ms.is_none())
+            && reachable >= majority(owners)
+            && turn.admission().is_ok();
+        if goes_on {
+            let deadline_ms = &mut self.job.admitted.deadline_mono_ms;
+            *deadline_ms =
+                (turn.now.mono_ms + u64::from(turn.options.request_timeout_ms)).max(*deadline_ms);
+            (self.extensions, self.asked) = (self.extensions + 1, Owners::new());
+        }
+        goes_on
+    }
+
+    /// The number of current owners, and of those that this node can reach.
+    fn reach(&self, turn: &Turn) -> (u8, u8) {
+        let admitted = &self.job.admitted;
+        let owners = admitted.owners.iter().take(usize::from(admitted.sets.in_force));
+        let reachable = owners.filter(|&&owner| turn.can_ask(owner)).count();
+        (admitted.sets.in_force, u8::try_from(reachable).unwrap_or(u8::MAX))
+    }
+
+    /// The next owner to ask. A read from any copy prefers this node, and then its data centre.
+    fn next_owner(&self, turn: &Turn) -> Option<NodeId> {
+        let owners = self.job.admitted.owners.iter().copied();
+        let mut owners = owners.filter(|it| turn.can_ask(*it) && !self.asked.contains(it));
+        if !matches!(self.submission.route, Route::Local(_)) {
+            return owners.next();
+        }
+        let centre = |node| Some(&turn.record()?.member(node)?.member.dc);
+        owners.min_by_key(|&it| (it != turn.own(), centre(it) != centre(turn.own())))
+    }
+}
+
+impl Delivery {
+    /// Handles a client's request that any owner may answer once it has reached `token`.
+    pub fn on_request_after(
+        &mut self,
+        id: RequestId,
+        request: Request,
+        token: Token,
+        turn: &mut Turn,
+    ) {
+        let partition = turn.placement.partition_of(request.namespace, &request.key);
+        let applies = token.namespace == request.namespace.0
+            && partition.is_some_and(|partition| partition.get() == token.partition);
+        self.fresh_after = applies.then_some(token.stamp);
+        self.on_request(id, request, turn);
+        self.fresh_after = None;
+    }
+
+    /// Starts a request in a consistent namespace.
+    pub(super) fn submit(&mut self, job: Job, request: Request, turn: &mut Turn) {
+        let is_read = request.action.is_read();
+        *(if is_read { &mut turn.stats.reads } else { &mut turn.stats.writes }) += 1;
+        let is_local = is_read && request.action.is_of_key() && request.action.watch().is_none();
+        let route = self.fresh_after.filter(|_| is_local).map_or(Route::Direct, Route::Local);
+        let (purpose, action) = match request.action {
+            Action::Peek => (Purpose::Reply, Some(Action::Get)),
+            Action::Fetch => (Purpose::Elements, Some(Action::Get)),
+            action if action.is_of_key() => (Purpose::Reply, Some(action)),
+            listing => (Purpose::Listing(listing), None),
+        };
+        self.last_submission += 1;
+        let submission = Submission {
+            place: job.admitted.target.place(),
+            id: RequestKey { origin: (turn.own(), turn.run), number: self.last_submission },
+            stamp: Hlc::from_millis(turn.now.wall_ms.saturating_sub(STAMP_LAG_MS)).next(),
+            request: action.map(|action| Arc::new(Request { action, ..request })),
+            pair_bytes_max: job.admitted.pair_bytes_max,
+            budget_ms: 0,
+            route,
+        };
+        let op = SubmissionOp {
+            job,
+            submission,
+            purpose,
+            state: State::Paused,
+            asked: Owners::new(),
+            is_in_doubt: false,
+            has_gap: false,
+            resends: 0,
+            restamps: 0,
+            extensions: 0,
+        };
+        self.attempt(Box::new(op), turn);
+    }
+
+    /// Sends the request to the next owner. If all have been asked, the request pauses or fails.
+    fn attempt(&mut self, mut op: Box<SubmissionOp>, turn: &mut Turn) {
+        if turn.placement.policy(op.submission.place.namespace).is_none() {
+            return self.fail(*op, Failure::NoSuchNamespace, turn);
+        }
+        Quorums::follow_ring(&mut op.job.admitted, turn);
+        let target = &op.job.admitted.target;
+        if op.submission.request.is_some()
+            && turn.placement.partition_of(target.namespace, target.key()) != Some(target.partition)
+        {
+            return self.fail(*op, Failure::NotReady(NotReady::Switching), turn);
+        }
+        let (now_ms, deadline_ms) = (turn.now.mono_ms, op.job.admitted.deadline_mono_ms);
+        let Some(owner) = op.next_owner(turn) else {
+            let (owners, reachable) = op.reach(turn);
+            if op.has_gap {
+                return self.fail(*op, Failure::HistoryGone, turn);
+            }
+            if reachable < majority(owners) && !op.is_in_doubt {
+                return self.fail(*op, Failure::NoQuorum { owners, reachable }, turn);
+            }
+            (op.state, op.asked, op.submission.route) =
+                (State::Paused, Owners::new(), Route::Direct);
+            let id = self.register(deadline_ms, Operation::Submission(op), turn);
+            return turn.timers.set(now_ms + PAUSE_MS, Timer::Submission(id));
+        };
+        op.asked.push(owner);
+        let watch = op.submission.request.as_ref().and_then(|request| request.action.watch());
+        let wait_ms = watch.map_or(0, |watch| u64::from(watch.bounded_wait_ms()));
+        op.state = State::Sent(owner, now_ms + wait_ms + (RESEND_MS << op.resends.min(8)));
+        let budget_ms = turn.budget_ms(deadline_ms);
+        let submission = Submission { budget_ms, ..op.submission.clone() };
+        let id = self.register(deadline_ms, Operation::Submission(op), turn);
+        turn.timers.set(now_ms + CHECK_MS, Timer::Submission(id));
+        let message = ConsensusMessage::Submit(id, submission);
+        turn.send_plain(owner, Message::Consensus(Box::new(message)));
+    }
+
+    fn take_submission(&mut self, id: OpId) -> Option<Box<SubmissionOp>> {
+        matches!(self.operations.get(id)?, Operation::Submission(_)).then_some(())?;
+        if let Operation::Submission(op) = self.operations.remove(id)? { Some(op) } else { None }
+    }
+
+    /// Ends a pause, or checks on an owner that has not answered.
+    pub fn on_submission_timer(&mut self, id: OpId, turn: &mut Turn) {
+        let Some(Operation::Submission(op)) = self.operations.get_mut(id) else { return };
+        let now_ms = turn.now.mono_ms;
+        match op.state {
+            _ if now_ms >= op.job.admitted.deadline_mono_ms => return,
+            State::Fetching(..) => return,
+            State::Paused => {}
+            State::Sent(owner, _) if !turn.can_ask(owner) => return self.submission_lost(id, turn),
+            State::Sent(_, resend_ms) if now_ms < resend_ms => {
+                return turn.timers.set(now_ms + CHECK_MS, Timer::Submission(id));
+            }
+            State::Sent(..) => {
+                op.doubt(turn);
+                // The owner is probably only busy, so it is asked once more before another takes over.
+                if op.resends % 2 == 0 {
+                    op.asked.pop();
+                }
+                op.resends += 1;
+            }
+        }
+        if let Some(op) = self.take_submission(id) {
+            self.attempt(op, turn);
+        }
+    }
+
+    /// Continues a request whose owner will not answer.
+    pub(super) fn submission_lost(&mut self, id: OpId, turn: &mut Turn) {
+        self.on_answer(id, Answer::Unknown, turn);
+    }
+
+    /// Handles an owner's answer to an attempt.
+    pub fn on_answer(&mut self, id: OpId, answer: Answer, turn: &mut Turn) {
+        let is_sent = |op: &Operation| matches!(op, Operation::Submission(op) if matches!(op.state, State::Sent(..)));
+        if !self.operations.get(id).is_some_and(is_sent) {
+            return;
+        }
+        let Some(mut op) = self.take_submission(id) else { return };
+        match answer {
+            Answer::Done(time, reply) => return self.conclude(op, time, reply, turn),
+            Answer::Rejected(_) if op.extend(turn) => {}
+            Answer::Rejected(failure) => return self.fail(*op, failure, turn),
+            Answer::Unknown => op.doubt(turn),
+            // An attempt that may have been proposed can only be found under its old stamp.
+            Answer::Restamp(stamp) if !op.is_in_doubt => {
+                op.submission.stamp = stamp;
+                op.restamps += 1;
+                if op.restamps % 4 != 0 {
+                    op.asked.pop();
+                }
+            }
+            Answer::Locked => {
+                if let Some(request) = &op.submission.request {
+                    op.job.admitted.wait_longer(request, turn);
+                }
+                op.asked.pop();
+            }
+            Answer::Gap => {
+                // Another owner may have a longer log.
+                (op.has_gap, op.submission.route) = (true, Route::Local(Hlc::ZERO));
+            }
+            Answer::Refused | Answer::Restamp(_) => {}
+        }
+        if matches!(op.submission.route, Route::Local(_)) && !op.has_gap {
+            (op.submission.route, op.asked) = (Route::Direct, Owners::new());
+        }
+        self.attempt(op, turn);
+    }
+
+    fn conclude(&mut self, mut op: Box<SubmissionOp>, time: Hlc, reply: Reply, turn: &mut Turn) {
+        let outcome = match (reply, std::mem::replace(&mut op.purpose, Purpose::Reply)) {
+            (Reply::Current(leader), Purpose::Listing(action)) => {
+                let admitted = &mut op.job.admitted;
+                (admitted.owners, admitted.sets) =
+                    (Owners::from_elem(leader, 1), OwnerSets::at_rest(1));
+                (admitted.r, admitted.w) = (Level::Count(1), Level::Count(1));
+                admitted.centres.clear();
+                return self.serve(op.job, action, turn);
+            }
+            (Reply::Current(_), _) | (_, Purpose::Listing(_)) => {
+                return self.reject_reply(op, turn);
+            }
+            (Reply::Outcome(outcome), _) => {
+                if let Outcome::Objects(objects) = &outcome
+                    && let Objects::Delta(delta) = &**objects
+                {
+                    turn.store.keep_snapshots(op.submission.place, delta, turn.now.mono_ms);
+                }
+                outcome
+            }
+            (Reply::Object(encoded, now_ms), purpose) => {
+                let Ok(stored) = encoded.map(StoredObject::decode).transpose() else {
+                    return self.reject_reply(op, turn);
+                };
+                let found = found(stored.as_ref(), time, now_ms, turn);
+                if let (Purpose::Elements, true) = (purpose, found.lacks_elements())
+                    && let Some(stub) = found.collection
+                {
+                    op.state = State::Fetching(time, now_ms);
+                    return self.fetch_elements(op, stub, turn);
+                }
+                Outcome::Found(found)
+            }
+        };
+        self.finish_at(*op, time, outcome, turn);
+    }
+
+    /// Fails a request whose reply does not fit it.
+    fn reject_reply(&mut self, mut op: Box<SubmissionOp>, turn: &mut Turn) {
+        op.doubt(turn);
+        let (owners, reachable) = op.reach(turn);
+        self.fail(*op, Failure::NoQuorum { owners, reachable }, turn);
+    }
+
+    fn fetch_elements(&mut self, op: Box<SubmissionOp>, stub: Collection, turn: &mut Turn) {
+        let (target, deadline_ms) =
+            (op.job.admitted.target.apart(), op.job.admitted.deadline_mono_ms);
+        let stub = turn.with_reachable_source(&target, stub, turn.last_op().0);
+        let holder = stub.location().map_or_else(|| turn.own(), |location| location.node);
+        let id = self.register(deadline_ms, Operation::Submission(op), turn);
+        turn.tasks.push_back(Task::Fetch(id, holder, Box::new((target, stub, deadline_ms))));
+    }
+
+    /// Ends a read with the elements of its collection, or repeats it if the collection has been replaced.
+    pub(crate) fn on_submission_fetched(
+        &mut self,
+        id: OpId,
+        whole: Result<Collection, ReplicaError>,
+        turn: &mut Turn,
+    ) {
+        let Some(mut op) = self.take_submission(id) else { return };
+        let whole =
+            whole.ok().and_then(|it| moim_core::object::paged::attempt(|| it.resident()).ok());
+        let (Some(whole), State::Fetching(time, now_ms)) = (whole, &op.state) else {
+            op.purpose = Purpose::Elements;
+            return self.attempt(op, turn);
+        };
+        // The holder may have supplied a later state.
+        let (time, now_ms) = (whole.written().max(*time), *now_ms);
+        let stored =
+            StoredObject { header: Header::Collection(whole), encoded: bytes::Bytes::new() };
+        let found = found(Some(&stored), time, now_ms, turn);
+        self.finish_at(*op, time, Outcome::Found(found), turn);
+    }
+
+    fn finish_at(&mut self, op: SubmissionOp, stamp: Hlc, outcome: Outcome, turn: &mut Turn) {
+        let place = op.submission.place;
+        if let Some(id) = op.job.origin.client() {
+            let token =
+                Token { namespace: place.namespace.0, partition: place.partition.get(), stamp };
+            turn.effects.push(Effect::Token(id, token));
+        }
+        self.quorums.finish(op.job.origin, outcome, turn);
+    }
+
+    /// Ends a request. `failure` says that it was not done, so it is replaced if an attempt is in doubt.
+    fn fail(&mut self, op: SubmissionOp, failure: Failure, turn: &mut Turn) {
+        let waited_ms = op.job.admitted.waited_ms(turn.now.mono_ms);
+        let failure = if op.is_in_doubt { Failure::Undecided { waited_ms } } else { failure };
+        self.quorums.finish(op.job.origin, Outcome::Failed(failure), turn);
+    }
+
+    pub(super) fn submission_deadline(&mut self, mut op: SubmissionOp, turn: &mut Turn) {
+        match op.state {
+            State::Sent(..) => op.doubt(turn),
+            State::Paused => {}
+            State::Fetching(..) => {
+                let missing = std::iter::once((turn.own(), ReplicaError::CatchUp));
+                let outcome = unavailable(Intent::Read, op.job.admitted.r, (1, 0), missing);
+                return self.quorums.finish(op.job.origin, outcome, turn);
+            }
+        }
+        if op.extend(turn) {
+            return self.attempt(Box::new(op), turn);
+        }
+        let (owners, reachable) = op.reach(turn);
+        self.fail(op, Failure::NoQuorum { owners, reachable }, turn);
+    }
+}
+
+/// The result of a read at this time of the log. Expiry is judged by the group's clock.
+fn found(stored: Option<&StoredObject>, time: Hlc, now_ms: u64, turn: &mut Turn) -> Found {
+    let seen =
+        if turn.keeps(Rule::WatchByLogTime) { time } else { Hlc::from_millis(turn.now.wall_ms) };
+    Found { context: Some(Context::Lww(seen)), ..turn.store.found(stored, now_ms) }
+}

@@ -1,0 +1,260 @@
+//! Handles the requests that coordinators submit to a leader. Each submission of a request is an *attempt*.
+//!
+//! A request must run at most once, although an attempt can arrive after a later one has run elsewhere. So a leader admits
+//! only attempts that were sent after its takeover, which they prove by quoting its clock. Any later attempt has then come
+//! to this leader too, or has ended its ballot. For earlier attempts the leader asks the owners (`recall`).
+
+use moim_core::NodeId;
+use moim_core::merkle::Place;
+use moim_protocol::api::{DiskRoom, Failure, Intent, NotReady, Outcome, Queue, ReplicaError};
+use moim_protocol::consensus::RequestKey;
+use moim_protocol::message::OpId;
+use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody, FenceMessage};
+use moim_protocol::rule::FenceRule;
+use moim_state::fence_tasks::{Admitted, FenceTask, Ticket};
+use moim_state::turn::Turn;
+
+use super::partition::FencedPartition;
+use super::{Context, Fence};
+
+/// The sender of an attempt.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller {
+    pub node: NodeId,
+    /// The node that has delivered the attempt, and that takes the answer back.
+    pub via: NodeId,
+    pub op: OpId,
+}
+
+impl Caller {
+    pub(super) fn answer(self, answer: Answer, turn: &mut Turn) {
+        let body = CallBody::Answer(turn.clock_reading(), answer);
+        let call = Call { from: turn.own(), to: self.node, op: self.op, body };
+        turn.send_fence(self.via, FenceMessage::Call(call));
+    }
+}
+
+/// A request that a leader has received and not answered.
+#[derive(Debug)]
+pub(super) struct Pending {
+    pub(super) caller: Caller,
+    /// Whether another attempt may be on its way to some owner.
+    is_retry: bool,
+    /// Whether the request's reply is in an entry.
+    pub(super) is_proposed: bool,
+}
+
+impl Fence {
+    /// Handles an attempt.
+    pub fn on_attempt(&mut self, caller: Caller, attempt: Box<Attempt>, turn: &mut Turn) {
+        if attempt.record > turn.placement.version() {
+            // This node cannot adopt the record before its disk has stored it.
+            return caller.answer(turn.disk_stall().map_or(Answer::Again, Answer::Declined), turn);
+        }
+        let namespace = attempt.request.namespace;
+        let is_outdated = attempt.record < turn.placement.version();
+        let taken =
+            turn.placement.partition_of(namespace, &attempt.request.key).and_then(|partition| {
+                let place = Place { partition, namespace };
+                self.with_partition(place, turn, |partition, cx| {
+                    partition.on_attempt(caller, attempt, cx);
+                })
+            });
+        if taken.is_none() {
+            let failure = Failure::NotReady(NotReady::Stopping);
+            let answer =
+                if is_outdated { Answer::Declined(failure) } else { Answer::NoMajority(failure) };
+            caller.answer(answer, turn);
+        }
+    }
+
+    /// Tells the sender of an attempt if the attempt or its answer was lost.
+    pub fn on_poll(&self, caller: Caller, place: Place, id: RequestKey, turn: &mut Turn) {
+        let pending = self.partitions.get(&place).and_then(|it| it.lead.as_ref()?.pending.get(&id));
+        if pending.is_none_or(|pending| pending.caller.op != caller.op) {
+            caller.answer(Answer::Unknown, turn);
+        }
+    }
+
+    /// Answers a request that has left its step.
+    pub fn on_ended(&mut self, ticket: Ticket, outcome: Outcome, turn: &mut Turn) {
+        let Some(partition) = self.partitions.get_mut(&ticket.place) else { return };
+        let lead = partition.lead.as_mut().filter(|lead| lead.ballot() == ticket.ballot);
+        let Some(pending) = lead.and_then(|lead| lead.pending.remove(&ticket.id)) else { return };
+        let answer = match outcome {
+            _ if ticket.needs_more_time => Answer::Locked,
+            Outcome::Failed(failure) if !ticket.has_run && pending.is_proposed => {
+                Answer::Failed(failure)
+            }
+            Outcome::Failed(failure @ Failure::Unavailable { intent: Intent::Read, .. })
+                if !ticket.has_run && ticket.may_pass_on && turn.has_slow_fetch(ticket.place) =>
+            {
+                Answer::Declined(failure)
+            }
+            Outcome::Failed(failure) if !ticket.has_run => rejection(partition, failure),
+            // A retry has joined the first attempt, whose reply no entry has. Another attempt could still run.
+            _ if pending.is_retry && !ticket.is_retry && !pending.is_proposed => Answer::Again,
+            outcome => Answer::Done(outcome),
+        };
+        pending.caller.answer(answer, turn);
+    }
+}
+
+/// The answer to a request that has failed without any effect.
+fn rejection(partition: &FencedPartition, failure: Failure) -> Answer {
+    let is_away = |(_, why): &(NodeId, ReplicaError)| {
+        use ReplicaError::{Disk, NoAnswer, NotReady, Unreachable};
+        matches!(why, Unreachable | NoAnswer(_) | NotReady | Disk)
+    };
+    match &failure {
+        Failure::NotReady(NotReady::Stopping) | Failure::DiskFull { .. } => {
+            partition.no_majority(failure)
+        }
+        Failure::Unavailable { intent: Intent::Read, missing, .. }
+            if missing.len() > 1 && missing.iter().all(is_away) =>
+        {
+            partition.no_majority(failure)
+        }
+        Failure::Overloaded { queue: Queue::SyncDelay, .. } => Answer::Declined(failure),
+        _ => Answer::Failed(failure),
+    }
+}
+
+impl FencedPartition {
+    /// The answer of an owner that cannot get the votes of a majority.
+    pub(super) fn no_majority(&self, failure: Failure) -> Answer {
+        if self.vote.is_some() { Answer::Unsettled(failure) } else { Answer::NoMajority(failure) }
+    }
+
+    /// The failure for a request, if this owner cannot lead.
+    pub(super) fn lack_of_majority(&self, cx: &mut Context<'_>) -> Option<Failure> {
+        if cx.turn.disk_room == DiskRoom::Exhausted {
+            return Some(cx.turn.disk_full());
+        }
+        let own = cx.turn.admission().err().map(|_| ReplicaError::NotReady);
+        let own = own.or_else(|| self.inability(cx));
+        let turn = &*cx.turn;
+        let why_not = |owner| match () {
+            () if owner == turn.own() => own.clone(),
+            () => (!turn.is_linked(owner)).then(|| turn.why_not(owner)),
+        };
+        (own.is_some() || !self.voters.is_majority_linked(turn))
+            .then(|| self.voters.failure(Intent::Read, why_not))
+    }
+
+    /// Whether the other owners could run an attempt without this one, and have not declined it yet.
+    fn may_pass_on(&self, attempt: &Attempt, turn: &Turn) -> bool {
+        !attempt.insists
+            && !attempt.checks_expiry
+            && self.voters.is_majority(|owner| owner != turn.own() && turn.is_linked(owner))
+    }
+
+    fn on_attempt(&mut self, caller: Caller, attempt: Box<Attempt>, cx: &mut Context<'_>) {
+        if let Some(pending) = self.lead.as_mut().and_then(|it| it.pending.get_mut(&attempt.id)) {
+            if caller.op.0.wrapping_sub(pending.caller.op.0) < u64::MAX / 2 {
+                pending.caller = caller;
+                pending.is_retry |= attempt.doubt.is_some();
+            }
+            return;
+        }
+        if let Some(failure) = self.lack_of_majority(cx) {
+            return caller.answer(self.no_majority(failure), cx.turn);
+        }
+        let is_bypassed =
+            cx.turn.is_bypassed_in(self.place.namespace, &self.voters.owners, cx.turn.own());
+        let yields = is_bypassed && self.may_pass_on(&attempt, cx.turn);
+        if is_bypassed && !yields {
+            cx.turn.remind_of_yield(caller.node);
+        }
+        // The owners would reject this node's timestamps, or it has stalled.
+        if (cx.turn.is_ahead() && !attempt.insists) || yields {
+            return caller.answer(Answer::Declined(Failure::NotReady(NotReady::Stopping)), cx.turn);
+        }
+        if let Some(failure) = cx.turn.disk_stall().filter(|_| !attempt.insists) {
+            return caller.answer(Answer::Declined(failure), cx.turn);
+        }
+        if cx.turn.has_slow_fetch(self.place) && self.may_pass_on(&attempt, cx.turn) {
+            let why_not = |owner| (owner == cx.turn.own()).then_some(ReplicaError::CatchUp);
+            let failure = self.voters.failure(Intent::Read, why_not);
+            return caller.answer(Answer::Declined(failure), cx.turn);
+        }
+        let lead = self.lead_or_take_over(cx);
+        let limit = cx.turn.options.operations_max;
+        if lead.pending.len() >= limit {
+            let failure = Failure::Overloaded { queue: Queue::Operations, limit: limit as u64 };
+            return caller.answer(Answer::Failed(failure), cx.turn);
+        }
+        let pending = Pending { caller, is_retry: attempt.doubt.is_some(), is_proposed: false };
+        lead.pending.insert(attempt.id, pending);
+        self.admit(*attempt, cx);
+    }
+
+    /// Continues with a pending request as soon as the takeover is complete.
+    pub(super) fn admit(&mut self, attempt: Attempt, cx: &mut Context<'_>) {
+        let Some(lead) = &mut self.lead else { return };
+        let Some(led_ms) = lead.since_mono_ms else { return lead.waiting.push(attempt) };
+        let writes = !attempt.request.action.is_read();
+        let is_fresh = attempt.heard.mono_ms >= led_ms.max(lead.retries.forgotten_mono_ms)
+            || !writes
+            || !cx.turn.keeps(FenceRule::FreshAttempts);
+        if !is_fresh || attempt.heard.run != cx.turn.run {
+            return self.answer(attempt.id, Answer::Again, cx.turn);
+        }
+        match attempt.doubt {
+            Some(doubt) if cx.turn.keeps(FenceRule::Recall) => {
+                self.recall(attempt, doubt, cx);
+            }
+            // A retry has overtaken this attempt.
+            None if lead.retries.has(attempt.id) => {
+                self.answer(attempt.id, Answer::Unknown, cx.turn);
+            }
+            _ => self.run(attempt, cx.turn),
+        }
+    }
+
+    /// Passes a request that has not run to the queue of its slot.
+    pub(super) fn run(&mut self, attempt: Attempt, turn: &mut Turn) {
+        let Some(lead) = &self.lead else { return };
+        assert!(lead.since_mono_ms.is_some(), "no request runs before the takeover is complete");
+        let may_pass_on = self.may_pass_on(&attempt, turn);
+        let Attempt { id, mut request, pair_bytes_max, checks_expiry, budget_ms, .. } = attempt;
+        let sent_mono_ms = if turn.keeps(FenceRule::Deadline) {
+            attempt.sent_mono_ms.min(turn.now.mono_ms)
+        } else {
+            turn.now.mono_ms
+        };
+        let left_ms = turn.budget_ms(sent_mono_ms + u64::from(budget_ms));
+        if left_ms == 0 {
+            turn.stats.expired += 1;
+            // The sender may have used an outdated reading of this node's clock. The answer corrects that.
+            let timeout = Failure::Timeout { node: turn.own(), waited_ms: budget_ms };
+            let answer = if budget_ms > 0 { Answer::Again } else { Answer::Failed(timeout) };
+            return self.answer(id, answer, turn);
+        }
+        // The rest of the grace is for storing the step and for the answer.
+        let overtime_ms =
+            if request.has_grace() { turn.options.request_timeout_ms / 4 * 3 } else { 0 };
+        let is_patient = request.is_patient(&turn.options) && !checks_expiry;
+        request.timeout_ms = Some(left_ms.saturating_add(turn.queued_ms));
+        let (place, ballot, is_retry) = (self.place, lead.ballot(), attempt.doubt.is_some());
+        let ticket = Ticket {
+            place,
+            ballot,
+            id,
+            is_retry,
+            checks_expiry,
+            may_pass_on,
+            overtime_ms,
+            has_run: false,
+            is_patient,
+            needs_more_time: false,
+        };
+        turn.queue_fence(FenceTask::Run(Admitted { ticket, request, pair_bytes_max }));
+    }
+
+    pub(super) fn answer(&mut self, id: RequestKey, answer: Answer, turn: &mut Turn) {
+        if let Some(pending) = self.lead.as_mut().and_then(|lead| lead.pending.remove(&id)) {
+            pending.caller.answer(answer, turn);
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Takes a partition over with a new ballot, and decides which entry the new leader must finish first.
+
+use std::sync::Arc;
+
+use moim_core::NodeId;
+use moim_protocol::consensus::Ballot;
+use moim_protocol::message::fence::{Entry, Promise, RoundId};
+use moim_protocol::rule::FenceRule;
+use moim_state::turn::Turn;
+
+use super::Context;
+use super::leader::{Lead, Phase};
+use super::partition::{FencedPartition, Voters};
+
+/// A leader waits this many milliseconds for the other promises before it finishes an entry that may not be chosen.
+const ALL_PROMISES_MS: u64 = 100;
+
+impl FencedPartition {
+    /// Returns this owner's lead, and starts a takeover if it has none.
+    pub(super) fn lead_or_take_over(&mut self, cx: &mut Context<'_>) -> &mut Lead {
+        if self.lead.is_none() {
+            self.highest_round = self.highest_round.max(self.promised.round) + 1;
+            let (record, node, run) = (cx.turn.placement.version(), cx.turn.own(), cx.turn.run);
+            self.lead = Some(Lead::new(Ballot { record, round: self.highest_round, node, run }));
+            self.enter(Phase::Preparing(Vec::new()), cx);
+        }
+        self.lead.as_mut().expect("a takeover does not end before its first answer")
+    }
+
+    pub(super) fn on_promise(
+        &mut self,
+        from: NodeId,
+        round: RoundId,
+        promise: Promise,
+        cx: &mut Context<'_>,
+    ) {
+        if let Some(lead) = &mut self.lead
+            && lead.round.id == round
+            && let Phase::Preparing(promises) = &mut lead.phase
+            && lead.round.agree(from)
+        {
+            promises.push((from, promise));
+            self.judge_round(cx);
+        }
+    }
+
+    /// Continues a takeover that has the promises of a majority.
+    pub(super) fn judge_promises(&mut self, cx: &mut Context<'_>) {
+        let Some(lead) = &self.lead else { return };
+        let Phase::Preparing(promises) = &lead.phase else { return };
+        debug_assert!(
+            self.voters.is_majority(|owner| promises.iter().any(|it| it.0 == owner)),
+            "a takeover needs the promises of a majority"
+        );
+        let turn = &mut *cx.turn;
+        let may_wait = turn.now.mono_ms < lead.round.since_mono_ms + ALL_PROMISES_MS
+            && self.voters.all().any(|it| lead.round.awaits(it, turn) && !turn.has_stalled(it));
+        let is_unused =
+            promises.iter().all(|(_, it)| it.voted == RoundId::default() && it.lost_before == 0);
+        let unfinished = match find_unfinished(promises, &self.voters, may_wait, turn) {
+            Found::TooFewPromises => return,
+            Found::Entry(entry) => Some(entry).filter(|_| turn.keeps(FenceRule::Recover)),
+            Found::Nothing => None,
+        };
+        turn.stats.fence_takeovers += 1;
+        match unfinished {
+            Some(entry) => self.propose_again(entry, cx),
+            // No request has run in this partition, so an attempt of any age is fresh.
+            None if is_unused => self.begin_to_serve(0, cx),
+            None => self.begin_to_serve(cx.turn.now.mono_ms, cx),
+        }
+    }
+
+    /// Completes the takeover, and admits the attempts that have waited for it.
+    pub(super) fn begin_to_serve(&mut self, since_mono_ms: u64, cx: &mut Context<'_>) {
+        let Some(lead) = &mut self.lead else { return };
+        assert!(lead.since_mono_ms.is_none(), "a ballot has only one takeover");
+        (lead.phase, lead.since_mono_ms) = (Phase::Idle, Some(since_mono_ms));
+        cx.shared.ready.push(self.place);
+        for attempt in std::mem::take(&mut lead.waiting) {
+            self.admit(attempt, cx);
+        }
+    }
+}
+
+enum Found {
+    TooFewPromises,
+    Nothing,
+    Entry(Arc<Entry>),
+}
+
+/// Finds the entry that may be chosen and unfinished. It is that of the latest vote in a majority of the promises. Any
+/// majority will do, so one without an open vote is preferred: the clients of that entry have probably been told of a failure.
+fn find_unfinished(
+    promises: &[(NodeId, Promise)],
+    voters: &Voters,
+    may_wait: bool,
+    turn: &Turn,
+) -> Found {
+    let mut left: Vec<&(NodeId, Promise)> = promises.iter().collect();
+    loop {
+        // An owner that knows a round to be finished has dropped its entry.
+        let latest = left.iter().map(|it| &it.1).max_by_key(|it| (it.voted, it.entry.is_none()));
+        let Some(Promise { voted, entry: Some(entry), .. }) = latest else { return Found::Nothing };
+        let is_majority = |counts: &dyn Fn(&Promise) -> bool| {
+            voters.is_majority(|owner| left.iter().any(|it| it.0 == owner && counts(&it.1)))
+        };
+        let remembers = |it: &Promise| it.lost_before <= voted.ballot.record || it.voted == *voted;
+        if turn.keeps(FenceRule::Unchosen) && is_majority(&|it| it.voted != *voted && remembers(it))
+        {
+            left.retain(|it| it.1.voted != *voted);
+            continue;
+        }
+        // An owner with a new disk may have forgotten the vote that replaced this one.
+        let has_promised = |owner| promises.iter().any(|it| it.0 == owner);
+        let is_latest = is_majority(&remembers)
+            || voters.all().all(|owner| has_promised(owner) || turn.placement.is_gone(owner));
+        let waits = !is_latest || (may_wait && !is_majority(&|it| it.voted == *voted));
+        return if waits { Found::TooFewPromises } else { Found::Entry(Arc::clone(entry)) };
+    }
+}

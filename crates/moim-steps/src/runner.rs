@@ -1,0 +1,182 @@
+//! Runs programs and updates, for the steps of available namespaces and the batches of consistent ones.
+//!
+//! The caller loads the keys, checks the watched keys, and commits the edits. The runner decides whether a run counts,
+//! must be repeated with more keys, or is rejected.
+
+use bytes::Bytes;
+use moim_commands::program::{ScriptEngine, StepLimit, Unfinished};
+use moim_commands::{Edit, Keys, NewValue, Refusal, Reply};
+use moim_core::NodeId;
+use moim_core::object::paged::{Allowance, Miss};
+use moim_protocol::api::{Intent, Outcome, ReplicaError};
+use moim_protocol::options::Options;
+use moim_protocol::outcome::outcome_of;
+use moim_protocol::program::Program;
+use moim_protocol::update::Update;
+use moim_state::wanted::Wanted;
+
+/// How often one program may run again because it used keys that it did not declare.
+pub(crate) const ROUNDS_MAX: u32 = 100;
+
+/// The commands of one run.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Work<'a> {
+    Program(&'a Program),
+    /// An update and its key.
+    Update(&'a Update, &'a [u8]),
+}
+
+/// How the caller stores the edits of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Edits {
+    /// Replicas join them with concurrent writes. A write of a watched key must then be a revision.
+    Joined,
+    /// They replace the stored objects, so the caller must also load the keys that a run only overwrites. After
+    /// [`Run::Load`] it must start with new [`Keys`].
+    Replacing,
+}
+
+/// How a run ended. Only `Done` leaves edits to commit.
+#[derive(Debug)]
+pub(crate) enum Run {
+    Done(Outcome),
+    Rejected(Outcome),
+    /// The caller must load these keys and run the work again.
+    Load(Vec<Bytes>),
+    /// The work needs values that were omitted to save memory. [`Keys::wanted`] names the large collections among them.
+    Omitted,
+    /// A page is not available yet. The caller must run the work again in a later turn.
+    Deferred,
+    /// A wide step has locked a key. The caller must run the work again when keys have been unlocked.
+    Locked,
+}
+
+/// The conditions of one run.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Runner {
+    /// The time that commands see, in Unix milliseconds.
+    pub(crate) now_ms: u64,
+    /// How often this work has already ended with [`Run::Load`].
+    pub(crate) rounds: u32,
+    pub(crate) edits: Edits,
+    pub(crate) pages: Allowance,
+}
+
+impl Runner {
+    /// The conditions for a lock request. It has no limits, because a committed step must get its writes stored.
+    pub(crate) fn for_locks(now_ms: u64, edits: Edits, may_defer: bool) -> Self {
+        let pages =
+            if may_defer { Allowance::deferring(u64::MAX) } else { Allowance::blocking(u64::MAX) };
+        Self { now_ms, rounds: 0, edits, pages }
+    }
+
+    pub(crate) fn run(
+        self,
+        work: Work<'_>,
+        keys: &mut Keys,
+        scripts: &mut dyn ScriptEngine,
+        context: (&mut Wanted, NodeId, &Options),
+    ) -> Run {
+        if matches!(work, Work::Program(it) if it.watched_keys().any(|key| keys.is_locked(key))) {
+            keys.begin(self.now_ms);
+            return Run::Locked;
+        }
+        let run = |keys: &mut Keys| match work {
+            Work::Update(update, key) => update.apply(keys, key),
+            Work::Program(program) => {
+                if self.edits == Edits::Joined {
+                    program.watched_keys().for_each(|key| keys.depend_on(key));
+                }
+                Outcome::Ran(program.code.run(keys, scripts))
+            }
+        };
+        self.run_with(run, keys, context)
+    }
+
+    pub(crate) fn run_with(
+        self,
+        run: impl FnOnce(&mut Keys) -> Outcome,
+        keys: &mut Keys,
+        (wanted, own, options): (&mut Wanted, NodeId, &Options),
+    ) -> Run {
+        keys.begin(self.now_ms);
+        let mut pages = self.pages;
+        let outcome = pages.attempt(|| keys.attempt(run).ok()).ok().flatten();
+        wanted.page_bytes = pages.loaded_bytes;
+        let unread = match keys.end() {
+            Err(_) if keys.has_met_lock() => return Run::Locked,
+            Ok(()) if self.edits == Edits::Replacing => keys.unloaded(),
+            Ok(()) => Vec::new(),
+            Err(Unfinished::Unread(unread)) => unread,
+            Err(Unfinished::Refused(Refusal::Omitted)) => {
+                wanted.deferrals += u32::from(keys.miss() == Some(Miss::Later));
+                return match keys.miss() {
+                    None => Run::Omitted,
+                    Some(Miss::Later) => Run::Deferred,
+                    Some(miss) => Run::Rejected(outcome_of_miss(miss, own, options)),
+                };
+            }
+            Err(Unfinished::Refused(refusal)) => return Run::Rejected(outcome_of(refusal)),
+        };
+        if let Some(outcome) = outcome.filter(|_| unread.is_empty()) {
+            Run::Done(outcome)
+        } else if self.rounds < ROUNDS_MAX {
+            Run::Load(unread)
+        } else {
+            Run::Rejected(too_many_rounds())
+        }
+    }
+}
+
+/// The outcome of a request that has changed nothing, because it could not get its pages.
+pub(crate) fn outcome_of_miss(miss: Miss, own: NodeId, options: &Options) -> Outcome {
+    if miss != Miss::TooLarge {
+        let missing = std::iter::once((own, ReplicaError::Disk));
+        return moim_state::admitted::unavailable(
+            Intent::Read,
+            moim_core::quorum::Level::Count(1),
+            (1, 0),
+            missing,
+        );
+    }
+    outcome_of(Refusal::Other(Reply::error(format!(
+        "{} that running commands, scripts and transactions visit may take {} bytes of memory \
+         together, and this one needs more; nothing was changed. Work on a smaller range, or raise node.memory_bytes on \
+         all servers",
+        StepLimit::Pages,
+        options.program_page_bytes()
+    ))))
+}
+
+fn too_many_rounds() -> Outcome {
+    outcome_of(Refusal::Other(Reply::error(format!(
+        "{} that it does not declare in more than {ROUNDS_MAX} rounds of reading; \
+         nothing was changed. Name them as KEYS",
+        StepLimit::Rounds
+    ))))
+}
+
+/// The next program of a pipeline whose first programs have these results.
+pub(crate) fn next_program<'a>(
+    programs: &'a [Program],
+    results: &[Outcome],
+) -> Option<&'a Program> {
+    // A program that returned a `Need` or exceeded its step is sent again, and later programs must not overtake it.
+    programs
+        .get(results.len())
+        .filter(|_| !results.last().is_some_and(|it| it.needs_more() || it.exceeds_step()))
+}
+
+/// The bytes that an outcome adds to the replies of a step or batch.
+pub(crate) fn reply_bytes(outcome: &Outcome) -> u64 {
+    if let Outcome::Ran(result) = outcome { result.weight() as u64 } else { 0 }
+}
+
+/// Whether an edit needs disk space, because it does more than delete a key or remove elements.
+pub(crate) fn adds_data(edit: &Edit) -> bool {
+    match &edit.value {
+        NewValue::Deleted => false,
+        NewValue::String(_) => true,
+        NewValue::Collection(contents) => contents.adds_elements(),
+    }
+}

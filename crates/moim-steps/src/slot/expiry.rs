@@ -1,0 +1,89 @@
+//! Announces expired keys, and removes the expired fields of hashes.
+//!
+//! Both happen in steps, before the requests run. A key that is overwritten right after its deadline is therefore still
+//! announced, and one that was refreshed in time never is. When a deadline row is due (see `turn/deadlines`), the first
+//! reachable owner queues a request that only reads the key. The other owners drop their rows.
+
+use std::collections::BTreeSet;
+
+use moim_core::object::Header;
+use moim_protocol::mutations::Mutation;
+use moim_protocol::pubsub::Publication;
+use moim_state::turn::{Task, Turn, field_deadline_ms, key_deadline_ms};
+
+use super::step::Step;
+
+/// The deadlines of the keys that a step has read.
+#[derive(Debug, Default)]
+pub(super) struct Expiries {
+    /// The time, and the position of the key among the step's reads.
+    of_keys: BTreeSet<(u64, usize)>,
+    of_fields: BTreeSet<(u64, usize)>,
+    /// Whether the step removes expired fields. One that only reads for clients does not, so that it needs no write.
+    pub(super) removes_fields: bool,
+    /// The events of those removals, which wait for the step's writes.
+    messages: Vec<Publication>,
+}
+
+impl Expiries {
+    pub(super) fn note(&mut self, at: usize, header: &Header, announces: bool) {
+        let key_ms = announces.then(|| key_deadline_ms(header)).flatten();
+        self.of_keys.extend(key_ms.map(|deadline_ms| (deadline_ms, at)));
+        self.of_fields.extend(field_deadline_ms(header).map(|deadline_ms| (deadline_ms, at)));
+    }
+
+    /// Drops the deadlines of a key that is read again.
+    pub(super) fn forget(&mut self, at: usize) {
+        self.of_keys.retain(|&(_, other)| other != at);
+        self.of_fields.retain(|&(_, other)| other != at);
+    }
+
+    /// Drops the events of the removals, which were rejected.
+    pub(super) fn discard_messages(&mut self) {
+        self.messages.clear();
+    }
+
+    /// Publishes the events of the removals, which have been acknowledged.
+    pub(super) fn publish(&mut self, turn: &mut Turn) {
+        turn.tasks.extend(self.messages.drain(..).map(Task::Publish));
+    }
+}
+
+fn pop_due(deadlines: &mut BTreeSet<(u64, usize)>, wall_ms: u64) -> Option<(u64, usize)> {
+    deadlines.first().filter(|(deadline_ms, _)| *deadline_ms <= wall_ms)?;
+    deadlines.pop_first()
+}
+
+impl Step {
+    /// Handles the deadlines that have passed, before requests run at this time.
+    pub(super) fn pass_deadlines(&mut self, turn: &mut Turn) {
+        let wall_ms = turn.now.wall_ms;
+        while let Some((deadline_ms, at)) = pop_due(&mut self.expiries.of_keys, wall_ms) {
+            let target = self.target_at(at);
+            let is_skipped = turn.has_bug(Mutation::OverwriteHidesExpiry) && self.serves_clients();
+            // A request of this step may have changed the key before its deadline.
+            if !self.keys.is_changed(target.key())
+                && !self.keys.is_locked(target.key())
+                && !is_skipped
+            {
+                turn.announce_expiry(&target, deadline_ms);
+            }
+        }
+        while self.expiries.removes_fields
+            && !turn.has_bug(Mutation::ExpiredFieldsKept)
+            && let Some((_, at)) = pop_due(&mut self.expiries.of_fields, wall_ms)
+        {
+            let target = self.target_at(at);
+            self.keys.begin(wall_ms);
+            let next_ms = self.keys.remove_expired_fields(target.key());
+            let messages = self.keys.take_publications();
+            if self.keys.end().is_ok() {
+                self.expiries.messages.extend(messages);
+                // The stored hash may not show this deadline, or still show the one that is being handled.
+                if let Some(next_ms) = next_ms {
+                    turn.add_deadline(&target, next_ms.max(wall_ms + 1));
+                }
+            }
+        }
+    }
+}

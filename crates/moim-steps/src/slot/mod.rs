@@ -1,0 +1,369 @@
+//! Serialises read-modify-write requests. Each hash slot has one queue, on its first reachable
+//! owner.
+//!
+//! The owner works through a queue in *steps*. A step takes the waiting requests, reads their keys
+//! once at R, runs the requests in order, and writes the changes at W. A replica stores all keys of
+//! a step in one batch, or none of them. A *fenced* step first gets the votes of a majority
+//! (`fence`). A *merging* step writes at once, and merges with the steps of other nodes.
+//!
+//! A write that depends on the value that was read is a *revision* of that value. Any later blind
+//! write supersedes a revision, so an acknowledged `SET` is never undone by a command that did not
+//! see it.
+//!
+//! A finished read or write only queues a [`StepEvent`]. [`Slots::advance_updates`] handles the
+//! events after the turn has processed all its inputs. One step therefore takes all requests of a
+//! turn, and no step starts inside another.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `moved` | passing on a step whose slot has moved to other nodes |
+//! | `waiter` | a request in a queue or a step |
+//! | `step` | reading the keys of one step and running its requests |
+//! | `memory` | loading the large collections that a step needs, within a limit for all steps |
+//! | `loading` | waiting for large collections, while the queue serves other keys |
+//! | `locks` | the requests of wide steps, and the requests that wait for their locks |
+//! | `leased` | reading under leases |
+//! | `watch` | checking whether a watched key has changed |
+//! | `expiry` | announcing expired keys, and removing the expired fields of hashes |
+//! | `commit` | writing the changes of a step |
+//! | `proposal` | proposing them to the slot's group instead, if the step is fenced |
+//! | `collection` | making the next state of a hash, set, sorted set or list |
+
+mod collection;
+mod commit;
+mod expiry;
+mod leased;
+mod loading;
+mod locks;
+mod memory;
+mod moved;
+mod proposal;
+mod step;
+mod waiter;
+mod watch;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use moim_commands::program::ScriptEngine;
+use moim_core::ring::Slot;
+use moim_core::{NamespaceId, NodeId};
+use moim_protocol::api::{Failure, NotReady, Outcome, Queue};
+use moim_protocol::message::OpId;
+use moim_protocol::target::Target;
+use moim_replication::quorums::{Job, Origin, QueueId, Quorums, StepEvent, StepPart};
+use moim_state::admitted::AdmittedRequest;
+use moim_state::turn::{Timer, Turn};
+
+use loading::Aside;
+pub(crate) use proposal::use_majority;
+use step::{Progress, Step};
+pub(crate) use waiter::Task;
+use waiter::Waiter;
+pub(crate) use watch::is_unchanged;
+
+/// The work that steps may do in one millisecond of the node's clock, in nanoseconds. Steps beyond it wait for the next
+/// turn, so that the node keeps answering its peers and other clients.
+const TURN_WORK_NS_MAX: u64 = 5_000_000;
+
+/// The event that lets a queue continue.
+fn wake(id: QueueId) -> (StepPart, StepEvent) {
+    (StepPart::new(id, 0, 0, false), StepEvent::Wake)
+}
+
+#[derive(Debug, Default)]
+struct SlotQueue {
+    waiting: VecDeque<Waiter>,
+    step: Option<Box<Step>>,
+    /// The steps that wait for large collections.
+    aside: Vec<Aside>,
+}
+
+impl SlotQueue {
+    /// The number of requests that wait for a step or for a large collection.
+    fn len(&self) -> usize {
+        self.waiting.len() + self.aside.iter().map(|it| it.step.pending.len()).sum::<usize>()
+    }
+}
+
+/// The work that steps have done in one millisecond. Scripts count separately, so that they cannot starve commands.
+#[derive(Debug, Default)]
+struct Budget {
+    mono_ms: u64,
+    command_ns: u64,
+    script_ns: u64,
+    /// Whether a step has found no memory for its collections. Paused steps run first, so later ones must not take any.
+    is_memory_awaited: bool,
+}
+
+impl Budget {
+    fn spent_ns(&mut self, is_script: bool) -> &mut u64 {
+        if is_script { &mut self.script_ns } else { &mut self.command_ns }
+    }
+
+    fn is_spent(&mut self, is_script: bool) -> bool {
+        *self.spent_ns(is_script) >= TURN_WORK_NS_MAX
+    }
+}
+
+/// The queues of all slots that have work.
+#[derive(Debug, Default)]
+pub struct Slots {
+    queues: BTreeMap<QueueId, SlotQueue>,
+    last_step: u32,
+    /// The requests that wait for the locks of wide steps.
+    parked: BTreeMap<QueueId, locks::Parked>,
+    /// The steps that wait for their groups.
+    proposed: BTreeMap<OpId, StepPart>,
+    /// Queues whose steps wait for a new budget.
+    paused: Vec<QueueId>,
+    /// The reads that the node may answer under leases.
+    leased_reads: Vec<Job>,
+    /// When a queue has a request that must stop waiting for a load.
+    aside_timers: BTreeSet<(u64, QueueId)>,
+    budget: Budget,
+    /// The memory of the large collections that steps hold. Each step has a share of it.
+    memory: memory::Share,
+    wake_ups: moim_state::turn::wake_ups::WakeUps,
+    /// Requests that are not answered yet, in all queues and steps.
+    requests: usize,
+    /// Whether steps of the slots that this node owns may start (see `handover`).
+    released: bool,
+}
+
+impl Slots {
+    /// The number of requests that are waiting or running.
+    pub(super) fn len(&self) -> usize {
+        self.requests
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.queues.is_empty() && self.parked.is_empty()
+    }
+
+    /// Whether any updates of one tree are queued or running.
+    pub fn has_any_in(&self, place: moim_core::merkle::Place, turn: &Turn) -> bool {
+        let partitions = turn.partitions_in_force();
+        let slots = partitions.partition(place.partition.get()).map(|at| partitions.slots(at));
+        slots.is_some_and(|(first, last)| self.has_any_between(place.namespace, first, last))
+    }
+
+    /// Whether a request of this namespace waits or runs.
+    pub fn has_any_of(&self, namespace: NamespaceId) -> bool {
+        self.queues.keys().any(|id| id.0 == namespace)
+    }
+
+    pub(super) fn has_any_between(&self, namespace: NamespaceId, first: Slot, last: Slot) -> bool {
+        self.queues.range(QueueId(namespace, first)..=QueueId(namespace, last)).next().is_some()
+    }
+
+    fn next_step_number(&mut self) -> u32 {
+        self.last_step = self.last_step.wrapping_add(1);
+        self.last_step
+    }
+
+    /// Lets `place` update the owners of every request and step.
+    pub(super) fn place_anew(
+        &mut self,
+        mut place: impl FnMut(&mut AdmittedRequest),
+        quorums: &mut Quorums,
+    ) {
+        for (&id, queue) in &mut self.queues {
+            queue.waiting.iter_mut().for_each(|waiter| place(&mut waiter.admitted));
+            let steps = queue.step.iter_mut().chain(queue.aside.iter_mut().map(|it| &mut it.step));
+            steps.flat_map(|step| step.places()).for_each(&mut place);
+            quorums.step_events().push_back(wake(id));
+        }
+    }
+
+    /// Whether a request for this key's slot waits or runs.
+    pub(crate) fn has(&self, target: &Target, turn: &Turn) -> bool {
+        self.queues.contains_key(&QueueId::of(target, turn))
+    }
+
+    /// Whether any slot whose owners match `is_such` has a waiting or running request.
+    pub(crate) fn has_any(&self, is_such: impl Fn(&[NodeId]) -> bool) -> bool {
+        self.parked
+            .values()
+            .flat_map(|it| &it.waiters)
+            .any(|waiter| is_such(&waiter.admitted.owners))
+            || self.queues.values().any(|queue| {
+                let step = queue.step.as_ref().or_else(|| Some(&queue.aside.first()?.step));
+                let running = step.map(|step| &step.admitted);
+                let first = running.or_else(|| Some(&queue.waiting.front()?.admitted));
+                first.is_some_and(|admitted| is_such(&admitted.owners))
+            })
+    }
+
+    /// Makes the clients that wait for keys on this node ask again.
+    pub(crate) fn wake_all(&mut self, turn: &mut Turn) {
+        self.wake_ups.wake_all(turn);
+    }
+
+    /// Steps of the slots that this node owns do not start until [`Self::release`].
+    pub(crate) fn hold(&mut self) {
+        self.released = false;
+    }
+
+    pub(crate) fn release(&mut self, quorums: &mut Quorums) {
+        self.released = true;
+        quorums.step_events().extend(self.queues.keys().map(|&id| wake(id)));
+    }
+
+    /// Whether every queue waits for something that will happen: a read, a load, a write, a new budget or the handover.
+    pub(crate) fn gets_on(&self) -> bool {
+        self.queues.iter().all(|(id, queue)| match &queue.step {
+            Some(step) => step.is_waiting() || self.paused.contains(id),
+            None => !self.released || !queue.aside.is_empty(),
+        })
+    }
+}
+
+impl Slots {
+    /// Appends a request to the queue of its slot.
+    pub(super) fn queue_update(
+        &mut self,
+        job: Job,
+        task: Task,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) {
+        let Job { origin, admitted } = job;
+        let id = QueueId::of(&admitted.target, turn);
+        let limit = turn.options.updates_per_slot_max;
+        if self.queues.get(&id).map_or(0, SlotQueue::len) >= limit {
+            let failure = Failure::Overloaded { queue: Queue::UpdatesPerSlot, limit: limit as u64 };
+            return quorums.finish(origin, Outcome::Failed(failure), turn);
+        }
+        let queue = self.queues.entry(id).or_default();
+        if queue.step.is_none() && queue.waiting.is_empty() {
+            quorums.step_events().push_back(wake(id));
+        }
+        queue.waiting.push_back(Waiter::new(origin, admitted, task, turn.is_stopping()));
+        self.requests += 1;
+    }
+
+    /// Starts, runs and ends steps as far as their events allow. Returns whether anything happened, in which case there
+    /// may be messages for this node's own replica.
+    pub(crate) fn advance_updates(
+        &mut self,
+        scripts: &mut dyn ScriptEngine,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) -> bool {
+        let Self { budget, paused, aside_timers, .. } = self;
+        let events = quorums.step_events();
+        if budget.mono_ms != turn.now.mono_ms {
+            *budget = Budget { mono_ms: turn.now.mono_ms, ..Budget::default() };
+            paused.drain(..).rev().for_each(|id| events.push_front(wake(id)));
+            while let Some(&(_, id)) = aside_timers.first().filter(|it| it.0 <= turn.now.mono_ms) {
+                aside_timers.pop_first();
+                events.push_back(wake(id));
+            }
+        }
+        let has_work = !quorums.step_events().is_empty() || quorums.has_unsent_writes();
+        while let Some((part, event)) = quorums.step_events().pop_front() {
+            let Some(queue) = self.queues.get_mut(&part.queue) else { continue };
+            let mut step = queue.step.take();
+            match (step.as_mut().filter(|step| step.number == part.step), event) {
+                (_, StepEvent::Wake) => {}
+                (Some(_), StepEvent::Slow) => {
+                    step = step.and_then(|it| self.set_aside(it, part.at));
+                }
+                (Some(step), event) => {
+                    if part.is_locked {
+                        step.want_locks();
+                    }
+                    step.take_event(part.at, event, &self.budget, turn);
+                }
+                (None, event) => self.take_aside_event(part, event, quorums, turn),
+            }
+            self.advance_queue(part.queue, step, scripts, quorums, turn);
+            self.watch_aside(part.queue, quorums, turn);
+        }
+        quorums.send_atomic_writes(turn);
+        has_work
+    }
+
+    /// Advances a queue until it has to wait.
+    fn advance_queue(
+        &mut self,
+        id: QueueId,
+        mut running: Option<Box<Step>>,
+        scripts: &mut dyn ScriptEngine,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) {
+        while let Some(mut step) = running.take().or_else(|| self.next_step(id, quorums, turn)) {
+            let progress = self.advance_step(&mut step, scripts, quorums, turn);
+            let queue = self.queues.get_mut(&id).expect("a step has a queue");
+            step.take_postponed().rev().for_each(|waiter| queue.waiting.push_front(waiter));
+            match progress {
+                Progress::Ended => {
+                    self.unpark_after(&step, turn);
+                    continue;
+                }
+                Progress::Waits => {}
+                Progress::Paused => {
+                    if self.paused.is_empty() {
+                        turn.timers.set(turn.now.mono_ms + 1, Timer::Updates);
+                    }
+                    self.paused.push(id);
+                }
+            }
+            queue.step = Some(step);
+            return;
+        }
+    }
+
+    /// Takes the requests of the next step from a queue. Removes the queue if it is empty.
+    fn next_step(
+        &mut self,
+        id: QueueId,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) -> Option<Box<Step>> {
+        let number = self.next_step_number();
+        loop {
+            let queue = self.queues.get_mut(&id)?;
+            let Some(first) = queue.waiting.front() else {
+                if queue.aside.is_empty() {
+                    self.queues.remove(&id);
+                }
+                return None;
+            };
+            let is_held = !self.released && first.admitted.owners.contains(&turn.own());
+            if is_held || (first.is_late && !queue.aside.is_empty()) {
+                return None;
+            }
+            // A stopping node rejects late requests only now, when the earlier ones are done.
+            // Otherwise the next owner would serve the slot while this node still does.
+            let refusal = match &turn.halted {
+                _ if first.is_late => Some(Failure::NotReady(NotReady::Stopping)),
+                Some(reason) => Some(Failure::Stopped(reason.clone())),
+                None => first.timeout(turn),
+            };
+            let Some(refusal) = refusal else {
+                let share = self.memory.another();
+                let step = Step::take(id, number, queue, share, turn);
+                if step.pending.is_empty() {
+                    continue;
+                }
+                return Some(Box::new(step));
+            };
+            let waiter = queue.waiting.pop_front()?;
+            self.answer_waiter(waiter, Outcome::Failed(refusal), quorums, turn);
+        }
+    }
+
+    fn answer_waiter(
+        &mut self,
+        waiter: Waiter,
+        outcome: Outcome,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) {
+        debug_assert!(!matches!(waiter.origin, Origin::Step(_)), "steps are not nested");
+        self.requests -= 1;
+        quorums.finish(waiter.origin, outcome, turn);
+    }
+}

@@ -1,0 +1,237 @@
+//! The coordinator's part in a fenced step. The step reads a majority and runs as usual, and then proposes its writes
+//! and replies to its fenced partition (`fence`) instead of sending them to the replicas.
+
+use bytes::Bytes;
+use moim_commands::Edit;
+use moim_core::quorum::Level;
+use moim_protocol::api::{Failure, NotReady, Outcome};
+use moim_protocol::consensus::{Ballot, RequestKey};
+use moim_protocol::message::OpId;
+use moim_protocol::message::fence::{FenceMessage, Replies, StepWrite};
+use moim_protocol::rule::FenceRule;
+use moim_protocol::wire::FRAME_BYTES_MAX;
+use moim_protocol::wire::submission::encode_outcome;
+use moim_replication::quorums::{Job, Origin, QueueId, Quorums, StepEvent};
+use moim_state::admitted::AdmittedRequest;
+use moim_state::fence_tasks::{FenceTask, Proposal};
+use moim_state::owners::{Owners, majority};
+use moim_state::turn::Turn;
+
+use super::step::Step;
+use super::waiter::Waiter;
+use super::{Slots, wake};
+
+/// An entry does not keep an outcome that would make it larger than this many bytes. A retry of that request gets a timeout.
+const ENTRY_BYTES_MAX: usize = FRAME_BYTES_MAX - (8 << 20);
+
+/// A step whose commands are estimated at this many nanoseconds is announced to the peers.
+const LONG_WORK_NS: u64 = 20_000_000;
+
+/// The peers allow such a step this many times its estimate.
+const BUSY_FACTOR: u64 = 10;
+
+/// The state of a step that is fenced.
+#[derive(Debug)]
+pub(super) struct Fencing {
+    pub(super) ballot: Ballot,
+    /// The number of requests that ran before the step's first edit.
+    pub(super) before_edits: usize,
+    /// The estimated processor time of the step's commands, in nanoseconds, until the peers have been told of it.
+    pub(super) work_ns: u64,
+    /// The step's writes, if its level may need more owners than a majority.
+    writes: Vec<StepWrite>,
+    /// The owners that had stored the writes when the entry was finished.
+    pub(super) holders: Owners,
+}
+
+impl Fencing {
+    pub(super) fn new(ballot: Ballot) -> Self {
+        Self { ballot, before_edits: 0, work_ns: 0, writes: Vec::new(), holders: Owners::new() }
+    }
+}
+
+impl Step {
+    /// Tells the peers if making and storing the step's objects will take long, so that they do not depose this node.
+    /// Returns whether the step must pause, because the message leaves only when the turn ends.
+    pub(super) fn announces_long_commit(&mut self, turn: &mut Turn) -> bool {
+        let work_ns = self.fencing.as_mut().map_or(0, |it| std::mem::take(&mut it.work_ns));
+        let is_long = work_ns >= LONG_WORK_NS && self.keys.has_edits();
+        if is_long {
+            let busy_ms = u32::try_from(work_ns / 1_000_000 * BUSY_FACTOR).unwrap_or(u32::MAX);
+            for peer in turn.peers.connected() {
+                turn.send_fence(peer, FenceMessage::Busy(busy_ms));
+            }
+        }
+        is_long
+    }
+}
+
+impl Waiter {
+    /// The ballot under which the request may run, if its step is fenced.
+    pub(super) fn ballot(&self) -> Option<Ballot> {
+        if let Origin::Fenced(ticket) = &self.origin { Some(ticket.ballot) } else { None }
+    }
+
+    /// How long after the deadline the owners may vote for the request's writes, if it can have any.
+    fn overtime_ms(&self) -> Option<u32> {
+        let Origin::Fenced(ticket) = &self.origin else { return None };
+        self.may_write().then_some(ticket.overtime_ms)
+    }
+
+    /// The reply for the entry. A request that has changed nothing needs one only if another attempt could still run it.
+    fn kept_reply(&self, has_edits: bool, turn: &Turn) -> Option<(RequestKey, Bytes)> {
+        let Origin::Fenced(ticket) = &self.origin else { return None };
+        let is_retry = ticket.is_retry && turn.keeps(FenceRule::KeepRetries);
+        (self.may_write() && (has_edits || is_retry))
+            .then(|| (ticket.id, encode_outcome(&self.outcome())))
+    }
+}
+
+/// Makes a request read and load at a majority of the owners, or more. Fallbacks do not know the finished entries.
+pub(crate) fn use_majority(admitted: &mut AdmittedRequest, turn: &Turn) {
+    let copies = admitted.sets.in_force;
+    let AdmittedRequest { owners, sets, centres, r, .. } = &*admitted;
+    let needs_fallbacks =
+        admitted.sloppy && !sets.is_reached(*r, centres, owners, |it| turn.can_ask(it));
+    if needs_fallbacks || r.is_local() || r.resolve(copies) < majority(copies) {
+        admitted.r = Level::Quorum;
+    }
+    if admitted.w.is_local() || admitted.w.resolve(copies) < majority(copies) {
+        admitted.w = Level::Quorum;
+    }
+    // The step builds on what it reads, so a majority must keep that, even if the namespace's reads are weak.
+    if !admitted.is_strong(copies) {
+        admitted.usual.0 = Level::Quorum;
+    }
+    admitted.is_fenced = true;
+}
+
+impl Slots {
+    /// Ends the waiting requests of earlier ballots, and their step if it is still reading. They can no longer take effect,
+    /// and an outage may have lost the step's messages. The requests of the new ballot must not wait for them.
+    pub(crate) fn drop_deposed_step(
+        &mut self,
+        id: QueueId,
+        ballot: Ballot,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) {
+        let is_deposed = |step: &mut Box<Step>| {
+            step.is_waiting()
+                && !step.is_writing
+                && step.fencing.as_ref().is_some_and(|it| it.ballot < ballot)
+        };
+        let Some(queue) = self.queues.get_mut(&id) else { return };
+        let mut deposed = Vec::new();
+        if let Some(mut step) = queue.step.take_if(is_deposed) {
+            deposed.extend(step.ran.drain(..).chain(step.pending.drain(..)));
+            quorums.step_events().push_back(wake(id));
+        }
+        let is_outdated = |waiter: &mut Waiter| waiter.ballot().is_some_and(|it| it < ballot);
+        deposed.extend(std::iter::from_fn(|| queue.waiting.pop_front_if(is_outdated)));
+        for waiter in deposed {
+            let failure = Failure::NotReady(NotReady::Stopping);
+            self.answer_waiter(waiter, Outcome::Failed(failure), quorums, turn);
+        }
+    }
+
+    /// Proposes a fenced step. If its edits were rejected, only the requests that ran before them go on.
+    pub(super) fn propose(
+        &mut self,
+        step: &mut Step,
+        mut edits: Vec<Edit>,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) {
+        let Some(mut fencing) = step.fencing.take() else { return };
+        debug_assert!(step.admitted.is_fenced, "a fenced step reads a majority");
+        debug_assert!(
+            step.ran.iter().all(|waiter| waiter.ballot() == Some(fencing.ballot)),
+            "the requests of a step were admitted under its ballot"
+        );
+        if let Some(failed) = step.failed.take_if(|_| fencing.before_edits > 0) {
+            for waiter in step.ran.split_off(fencing.before_edits) {
+                self.answer_waiter(waiter, failed.clone(), quorums, turn);
+            }
+            step.expiries.discard_messages();
+            edits.clear();
+        }
+        if step.failed.is_some() || (step.ran.is_empty() && edits.is_empty()) {
+            return;
+        }
+        let frees_room = step.frees_room(&edits, turn);
+        let write = |edit: Edit| {
+            let target = step.target_of(&edit.key);
+            let stored = Self::lww_object(step, &target, edit, quorums, turn);
+            StepWrite { target, stored, frees_room }
+        };
+        let writes: Vec<StepWrite> = edits.into_iter().map(write).collect();
+        let reply =
+            |(at, waiter): (usize, &Waiter)| waiter.kept_reply(at >= fencing.before_edits, turn);
+        let mut replies: Replies = step.ran.iter().enumerate().filter_map(reply).collect();
+        let mut bytes: usize =
+            writes.iter().map(|it| it.target.data_key.len() + it.stored.encoded.len()).sum();
+        for (_, outcome) in &mut replies {
+            if bytes + outcome.len() > ENTRY_BYTES_MAX {
+                outcome.clear();
+            }
+            bytes += outcome.len();
+        }
+        let admitted = &step.admitted;
+        if !admitted.sets.majority_reaches(admitted.w, &admitted.centres) {
+            fencing.writes.clone_from(&writes);
+        }
+        let overtime_ms = step.ran.iter().filter_map(Waiter::overtime_ms).min();
+        let op = turn.next_op();
+        self.proposed.insert(op, step.part_at(0, false));
+        turn.queue_fence(FenceTask::Propose(Proposal {
+            op,
+            place: admitted.target.place(),
+            ballot: fencing.ballot,
+            begun: admitted.begun,
+            deadline_mono_ms: admitted.deadline_mono_ms + u64::from(overtime_ms.unwrap_or(0)),
+            keys_read: step.parts.len(),
+            writes,
+            replies,
+        }));
+        (step.fencing, step.awaited) = (Some(fencing), 1);
+    }
+
+    /// Continues a step that the owners have stored or given up.
+    pub fn on_decided(&mut self, op: OpId, result: Result<Owners, Outcome>, quorums: &mut Quorums) {
+        if let Some(part) = self.proposed.remove(&op) {
+            quorums.note_step(part, result.map_or_else(StepEvent::Ended, StepEvent::Finished));
+        }
+    }
+
+    /// Writes the objects of a finished step again if its level needs more copies. Returns whether the step must wait.
+    pub(super) fn complete_level(step: &mut Step, quorums: &mut Quorums, turn: &mut Turn) -> bool {
+        let Some(fencing) = step.fencing.take() else { return false };
+        let AdmittedRequest { owners, sets, centres, w, .. } = &step.admitted;
+        if fencing.writes.is_empty()
+            || sets.is_reached(*w, centres, owners, |it| fencing.holders.contains(&it))
+        {
+            return false;
+        }
+        let atomic = (fencing.writes.len() > 1).then(|| quorums.next_atomic_write());
+        step.awaited = fencing.writes.len();
+        for (at, StepWrite { target, stored, frees_room }) in fencing.writes.into_iter().enumerate()
+        {
+            let counts_misses = at == 0;
+            let admitted = AdmittedRequest {
+                target,
+                atomic,
+                frees_room,
+                counts_misses,
+                ..step.admitted.clone()
+            };
+            quorums.begin_write(
+                Job { origin: Origin::Step(step.part_at(0, false)), admitted },
+                stored,
+                None,
+                turn,
+            );
+        }
+        true
+    }
+}

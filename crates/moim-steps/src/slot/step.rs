@@ -1,0 +1,638 @@
+//! One step: the requests that it took from a slot's queue, the keys that it reads, and running the requests on them.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use moim_commands::program::{Access, ProgramResult, ScriptEngine};
+use moim_commands::{Keys, Refusal, Rules};
+use moim_core::clock::Hlc;
+use moim_core::object::Header;
+use moim_core::object::stream::IdLane;
+use moim_protocol::api::Outcome;
+use moim_protocol::mutations::Mutation;
+use moim_protocol::namespace::Conflict;
+use moim_protocol::outcome::outcome_of;
+use moim_protocol::program::Program;
+use moim_protocol::stored::StoredObject;
+use moim_protocol::target::Target;
+use moim_replication::quorums::{Job, Origin, QueueId, Quorums, StepEvent, StepPart};
+use moim_state::admitted::AdmittedRequest;
+use moim_state::locks::LockRequest;
+use moim_state::turn::{Turn, field_deadline_ms};
+use moim_state::wanted::{self, Wanted};
+
+use super::commit::SingleWrite;
+use super::expiry::Expiries;
+use super::loading::{Aside, StepLoads};
+use super::locks::StepLocks;
+use super::memory::{Loading, Memory, Share};
+use super::proposal::Fencing;
+use super::waiter::{Task, Waiter};
+use super::{Budget, SlotQueue, Slots, watch};
+use crate::runner::{self, Edits, Run, Runner, Work};
+
+/// A step takes no further request once it has this many keys or requests. It also reads at most so many keys at once.
+const STEP_KEYS: usize = 1_024;
+
+/// A step runs no further program once its writes or its replies reach this many bytes.
+const STEP_BYTES: u64 = 4 << 20;
+
+/// A key that a step reads.
+#[derive(Debug)]
+pub(super) struct Part {
+    pub(super) target: Target,
+    pub(super) held: Option<Header>,
+    /// The time up to which `held` includes every write of the key.
+    pub(super) complete: Hlc,
+    /// Whether the step has reserved memory for the elements of the key's large collection.
+    pub(super) is_reserved: bool,
+    /// The next state of a paged collection. It is made before the step's first write, because that can fail.
+    pub(super) revised: Option<StoredObject>,
+}
+
+/// Why [`Slots::advance_step`] returned.
+pub(super) enum Progress {
+    /// The step waits for reads or writes.
+    Waits,
+    /// The step waits for the next turn's budget.
+    Paused,
+    /// All of its requests are answered or postponed.
+    Ended,
+}
+
+/// A batch of requests from one slot's queue, which share one round of reads and one round of
+/// writes.
+#[derive(Debug)]
+pub(super) struct Step {
+    pub(super) queue: QueueId,
+    /// Identifies the step in its events.
+    pub(super) number: u32,
+    /// The owners and levels of its requests, and the latest of their deadlines.
+    pub(super) admitted: AdmittedRequest,
+    /// Requests that have not run yet.
+    pub(super) pending: VecDeque<Waiter>,
+    /// Requests that have run and wait for the step's writes.
+    pub(super) ran: Vec<Waiter>,
+    /// Requests that go back to the front of the queue.
+    postponed: VecDeque<Waiter>,
+    pub(super) fencing: Option<Box<Fencing>>,
+    pub(super) keys: Keys,
+    pub(super) expiries: Expiries,
+    pub(super) loads: StepLoads,
+    pub(super) locks: StepLocks,
+    pub(super) parts: Vec<Part>,
+    pub(super) positions: BTreeMap<Bytes, usize>,
+    /// The number of parts whose reads have started.
+    asked: usize,
+    /// Reads or writes that have not ended.
+    pub(super) awaited: usize,
+    pub(super) memory: Memory,
+    reply_bytes: u64,
+    /// Whether any program has finished.
+    pub(super) has_results: bool,
+    /// How often the current program has been undone for unread keys.
+    pub(super) rounds: u32,
+    pub(super) is_writing: bool,
+    /// The write of the last attempt, if the step writes one key and runs again when that write is
+    /// superseded.
+    pub(super) written: Option<SingleWrite>,
+    pub(super) attempts: u32,
+    /// The outcome of the first read or write that failed.
+    pub(super) failed: Option<Outcome>,
+}
+
+impl Step {
+    /// Takes requests from the front of a queue, which must not be empty. Those that need a collection which is being
+    /// loaded join the step that waits for it.
+    pub(super) fn take(
+        id: QueueId,
+        number: u32,
+        queue: &mut SlotQueue,
+        share: Share,
+        turn: &Turn,
+    ) -> Self {
+        let SlotQueue { waiting, aside, .. } = queue;
+        let first = waiting.front().expect("a step starts with a request");
+        let mut step = Self::new(id, number, first.admitted.clone(), share, turn);
+        step.memory.is_exclusive = !first.wanted.is_empty();
+        let requests_max = if step.memory.is_exclusive { 1 } else { STEP_KEYS };
+        step.fencing = first.ballot().map(Fencing::new).map(Box::new);
+        // A command that is rejected for lack of room must not make a lock request fail.
+        let terms = |it: &Waiter| {
+            (it.admitted.r, it.admitted.w, it.ballot(), it.is_lock_request() && turn.is_any_full())
+        };
+        let first_terms = terms(first);
+        while step.pending.len() < requests_max
+            && step.parts.len() < STEP_KEYS
+            && let Some(waiter) = waiting.pop_front_if(|it| !it.is_late && terms(it) == first_terms)
+        {
+            let Some(waiter) = Aside::add(aside, waiter) else { continue };
+            let deadline = &mut step.admitted.deadline_mono_ms;
+            *deadline = waiter.admitted.deadline_mono_ms.max(*deadline);
+            step.add(waiter);
+        }
+        if turn.store.locks.has_locks(id.0, id.1) {
+            step.want_locks();
+        }
+        step
+    }
+
+    fn new(
+        queue: QueueId,
+        number: u32,
+        admitted: AdmittedRequest,
+        share: Share,
+        turn: &Turn,
+    ) -> Self {
+        let policy = turn.placement.policy(admitted.target.namespace);
+        let rules = policy.map_or_else(Rules::default, |policy| policy.rules(queue.1));
+        let rules = Rules {
+            collection_bytes_max: turn.options.collection_bytes_max,
+            renames_pages: true,
+            fullness: turn.fullness(queue.0),
+            ..rules
+        };
+        let id_lane = if turn.placement.is_first_of(admitted.target.partition)
+            || turn.has_bug(Mutation::IdsShareLane)
+        {
+            IdLane::FIRST_OWNER
+        } else {
+            IdLane::of_substitute(turn.own())
+        };
+        let mut keys = Keys::new(rules).with_id_lane(id_lane);
+        keys.set_notifier(turn.notifier(queue.0));
+        Self {
+            queue,
+            number,
+            admitted,
+            pending: VecDeque::new(),
+            ran: Vec::new(),
+            postponed: VecDeque::new(),
+            fencing: None,
+            keys,
+            expiries: Expiries::default(),
+            loads: StepLoads::default(),
+            locks: StepLocks::default(),
+            parts: Vec::new(),
+            positions: BTreeMap::new(),
+            asked: 0,
+            awaited: 0,
+            memory: Memory::new(share),
+            reply_bytes: 0,
+            has_results: false,
+            rounds: 0,
+            is_writing: false,
+            written: None,
+            attempts: 1,
+            failed: None,
+        }
+    }
+
+    /// Starts the step again with the same requests. They keep their results until they run again.
+    fn restart(&mut self, turn: &Turn) {
+        let fresh = Self::new(
+            self.queue,
+            self.number,
+            self.admitted.clone(),
+            self.memory.share.another(),
+            turn,
+        );
+        let old = std::mem::replace(self, fresh);
+        (self.written, self.attempts) = (old.written, old.attempts + 1);
+        old.ran.into_iter().for_each(|waiter| self.add(waiter));
+        if let Some(key) = self.written.as_ref().map(|written| written.key.clone()) {
+            self.want(&key);
+        }
+    }
+
+    fn add(&mut self, waiter: Waiter) {
+        if let Task::Update(_) = waiter.task {
+            self.want(&waiter.admitted.target.shared_key());
+        }
+        // A fenced write is never restamped, so it must see the version that it replaces.
+        let needs_reads = self.fencing.is_some()
+            || self.admitted.conflict != Conflict::Lww
+            || self.keys.events_need_reads();
+        self.expiries.removes_fields |= waiter.origin.is_deadline();
+        for program in waiter.task.programs() {
+            self.expiries.removes_fields |= program.access() != Access::Read;
+            if needs_reads || program.access() != Access::Overwrite {
+                for key in &program.keys {
+                    self.want(key);
+                }
+            }
+        }
+        waiter.wanted.keys().for_each(|key| self.want(key));
+        self.loads.may_write |= waiter.may_write();
+        if waiter.is_lock_request() {
+            self.want_locks();
+        } else {
+            self.locks.has_commands = true;
+        }
+        self.pending.push_back(waiter);
+    }
+
+    /// Identifies the read or write of the key at this position.
+    pub(super) fn part_at(&self, at: usize, runs_again: bool) -> StepPart {
+        StepPart::new(self.queue, self.number, at, runs_again)
+    }
+
+    /// Adds a key to the step's reads. A key of another slot is skipped, and the program that uses
+    /// it is rejected.
+    pub(super) fn want(&mut self, key: &Bytes) {
+        if !self.positions.contains_key(key) && self.keys.allows(key) {
+            self.positions.insert(key.clone(), self.parts.len());
+            self.parts.push(Part {
+                target: self.target_of(key),
+                held: None,
+                complete: Hlc::ZERO,
+                is_reserved: false,
+                revised: None,
+            });
+        }
+    }
+
+    pub(super) fn target_of(&self, key: &[u8]) -> Target {
+        let first = &self.admitted.target;
+        if first.key() == key {
+            first.clone()
+        } else {
+            Target::new(first.namespace, key, first.partition)
+        }
+    }
+
+    /// The key with this position among the step's reads.
+    pub(super) fn target_at(&self, at: usize) -> Target {
+        self.parts[at].target.clone()
+    }
+
+    pub(super) fn serves_clients(&self) -> bool {
+        self.pending.iter().any(|waiter| !waiter.origin.is_deadline())
+    }
+
+    /// The part of a key, if the step has read it.
+    pub(super) fn part(&self, key: &[u8]) -> Option<&Part> {
+        self.parts.get(*self.positions.get(key)?)
+    }
+
+    /// The step's own placement, and those of its requests.
+    pub(super) fn places(&mut self) -> impl Iterator<Item = &mut AdmittedRequest> {
+        let waiters = self.pending.iter_mut().chain(&mut self.ran);
+        waiters.map(|waiter| &mut waiter.admitted).chain([&mut self.admitted])
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        self.awaited > 0
+    }
+
+    pub(super) fn take_postponed(&mut self) -> impl DoubleEndedIterator<Item = Waiter> + use<> {
+        std::mem::take(&mut self.postponed).into_iter()
+    }
+
+    /// Records the end of one read or write.
+    pub(super) fn take_event(
+        &mut self,
+        at: usize,
+        event: StepEvent,
+        budget: &Budget,
+        turn: &mut Turn,
+    ) {
+        match event {
+            StepEvent::Wake | StepEvent::Slow => return,
+            StepEvent::Read(stored, complete) => {
+                self.parts[at].complete = complete;
+                self.load(at, stored, budget, turn);
+            }
+            StepEvent::Loaded | StepEvent::Ended(Outcome::Written { .. }) => {}
+            StepEvent::Finished(holders) => {
+                if let Some(fencing) = &mut self.fencing {
+                    fencing.holders = holders;
+                }
+            }
+            StepEvent::Ended(failed) => drop(self.failed.get_or_insert(failed)),
+            StepEvent::Outranked { may_be_read } => {
+                self.written.iter_mut().for_each(|written| written.may_be_read |= may_be_read);
+                return self.restart(turn);
+            }
+        }
+        self.awaited -= 1;
+    }
+
+    pub(super) fn load(
+        &mut self,
+        at: usize,
+        mut stored: Option<StoredObject>,
+        budget: &Budget,
+        turn: &mut Turn,
+    ) {
+        if self.parts[at].is_reserved {
+            self.expiries.forget(at);
+        }
+        if let Some(StoredObject { header: Header::Collection(it), .. }) = &mut stored {
+            let was_indexed = it.is_indexed();
+            self.keep_or_drop_elements(at, it, budget, turn);
+            self.note_large(at, it, was_indexed, turn);
+        }
+        let part = &mut self.parts[at];
+        let key = part.target.shared_key();
+        let kept_bytes_max = turn.options.kept_bytes_max_of(&key);
+        // A wide step may write a key that has expired since its programs ran.
+        let mut wall_ms = if self.locks.table.is_some() { 0 } else { turn.now.wall_ms };
+        if let Some(StoredObject { header, .. }) = &stored {
+            self.expiries.note(at, header, self.keys.events_need_reads());
+            // A hash whose fields have all expired is loaded too, so that they can be removed. Commands do not see it.
+            let has_room = self.memory.kept_bytes <= kept_bytes_max;
+            wall_ms = if has_room && field_deadline_ms(header).is_some() { 0 } else { wall_ms };
+        }
+        let held =
+            turn.store.held(stored.as_ref(), wall_ms, &mut self.memory.kept_bytes, kept_bytes_max);
+        if let Some(written) = self.written.as_mut().filter(|written| written.key == key) {
+            written.note_read(stored.as_ref());
+        }
+        part.held = stored.map(|stored| stored.header);
+        self.keys.load(key, held);
+    }
+
+    /// Runs the next program of a request, or its update.
+    fn run_one(
+        &mut self,
+        waiter: &mut Waiter,
+        scripts: &mut dyn ScriptEngine,
+        spent_ns: &mut u64,
+        turn: &Turn,
+    ) -> Run {
+        if let Some(request) = waiter.next_program().and_then(LockRequest::of) {
+            let run = self.run_lock_request(&request, waiter, turn);
+            return self.unless_too_large(run);
+        }
+        let work = match (&waiter.task, waiter.task.programs().get(waiter.results.len())) {
+            (Task::Update(update), _) => Work::Update(update, waiter.admitted.target.key()),
+            (_, Some(program)) if self.is_as_watched(program, turn) => Work::Program(program),
+            _ => return Run::Rejected(Outcome::Ran(ProgramResult::WatchedKeyChanged)),
+        };
+        let pager = &turn.store.pages.pager;
+        if !pager.has_computed(waiter.wanted.awaited_computations) {
+            return Run::Deferred;
+        }
+        let computations = pager.computations();
+        self.keys.limit_pairs(waiter.admitted.pair_bytes_max);
+        let pages = waiter.wanted.allowance(true, pager, &turn.options);
+        let runner = Runner {
+            now_ms: turn.now.wall_ms,
+            rounds: self.rounds,
+            edits: Edits::Joined,
+            pages: waiter.wanted.allow_background(pages),
+        };
+        let run = runner.run(
+            work,
+            &mut self.keys,
+            scripts,
+            (&mut waiter.wanted, turn.own(), &turn.options),
+        );
+        waiter.wanted.note_computations(computations, pager);
+        *spent_ns += self.keys.spent_ns();
+        // The server pings the peers while a script runs.
+        if let Some(fencing) = &mut self.fencing
+            && !waiter.next_program().is_some_and(Program::has_script)
+        {
+            fencing.work_ns += self.keys.spent_ns();
+        }
+        self.unless_too_large(run)
+    }
+
+    fn unless_too_large(&self, run: Run) -> Run {
+        match run {
+            // The program was first in its step, so the next step would not give it more memory.
+            Run::Omitted if !self.has_results && self.keys.wanted().is_empty() => {
+                Run::Rejected(outcome_of(Refusal::Omitted))
+            }
+            run => run,
+        }
+    }
+
+    fn is_as_watched(&self, program: &Program, turn: &Turn) -> bool {
+        turn.has_bug(Mutation::WatchedIgnored)
+            || program.watched.iter().zip(program.watched_keys()).all(|(watched, key)| {
+                let is_unchanged = |part: &Part| {
+                    watch::is_unchanged(
+                        watched,
+                        part.held.as_ref(),
+                        turn.copies.complete_until(part.target.partition),
+                        turn,
+                    )
+                };
+                !self.keys.is_changed(key) && self.part(key).is_some_and(is_unchanged)
+            })
+    }
+
+    fn is_full(&self) -> bool {
+        self.keys.written_bytes().max(self.reply_bytes) >= STEP_BYTES
+    }
+
+    /// Runs a request as far as the step allows. Returns why the step stops here, if it does.
+    fn run_waiter(
+        &mut self,
+        waiter: &mut Waiter,
+        scripts: &mut dyn ScriptEngine,
+        budget: &mut Budget,
+        turn: &mut Turn,
+    ) -> Option<Stop> {
+        while waiter.results.is_empty() || waiter.has_more() {
+            let is_script = waiter.next_program().is_some_and(Program::has_script);
+            if budget.is_spent(is_script) || self.is_full() {
+                return Some(if self.has_results { Stop::Full } else { Stop::Pause });
+            }
+            let ran = match self.load_wanted(waiter, budget, turn) {
+                Loading::Done => self.run_one(waiter, scripts, budget.spent_ns(is_script), turn),
+                Loading::Stopped(stop) => return Some(stop),
+                Loading::TooLarge => {
+                    Run::Rejected(outcome_of(wanted::too_large(turn.options.step_bytes_max)))
+                }
+            };
+            match ran {
+                Run::Done(outcome) | Run::Rejected(outcome) => {
+                    self.reply_bytes += runner::reply_bytes(&outcome);
+                    turn.store.observed.note_script_reads(&mut self.keys);
+                    if let Some(program) = waiter.next_program().filter(|_| waiter.admitted.is_use)
+                    {
+                        turn.limits.count_program(self.queue.0, program, &self.keys);
+                    }
+                    waiter.results.push(outcome);
+                    waiter.wanted = Wanted::default();
+                    (self.has_results, self.rounds) = (true, 0);
+                }
+                Run::Load(keys) => {
+                    for key in &keys {
+                        self.want(key);
+                    }
+                    self.rounds += 1;
+                    return Some(Stop::Read);
+                }
+                // A pipeline returns the results that it has, and any other request is parked.
+                Run::Locked => {
+                    self.rounds = 0;
+                    break;
+                }
+                Run::Omitted if waiter.wanted.add_run(&self.keys) => {}
+                Run::Deferred if !self.has_results => return Some(Stop::Pause),
+                Run::Omitted | Run::Deferred => return Some(Stop::Full),
+            }
+        }
+        None
+    }
+}
+
+/// Why a step stops running requests.
+pub(super) enum Stop {
+    /// It must read more keys first.
+    Read,
+    /// The turn's budget is spent, other steps hold the memory or a page is being read, and the step has run nothing yet.
+    Pause,
+    /// It writes what it has, and leaves the other requests to the next step.
+    Full,
+}
+
+impl Slots {
+    /// Reads, runs and writes until the step has to wait or has ended.
+    pub(super) fn advance_step(
+        &mut self,
+        step: &mut Step,
+        scripts: &mut dyn ScriptEngine,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) -> Progress {
+        loop {
+            if step.is_waiting() {
+                return Progress::Waits;
+            }
+            if let Some(failed) = step.failure(turn) {
+                let unanswered = step.ran.drain(..).chain(step.pending.drain(..));
+                unanswered
+                    .for_each(|waiter| self.answer_waiter(waiter, failed.clone(), quorums, turn));
+                return Progress::Ended;
+            }
+            if step.is_writing {
+                if Self::complete_level(step, quorums, turn) {
+                    continue;
+                }
+                step.expiries.publish(turn);
+                for mut waiter in step.ran.drain(..) {
+                    let outcome = waiter.take_outcome();
+                    self.answer_waiter(waiter, outcome, quorums, turn);
+                }
+                return Progress::Ended;
+            }
+            if step.loads.is_cut_short {
+                step.ran.extend(step.pending.pop_front_if(|waiter| !waiter.results.is_empty()));
+                step.postponed = std::mem::take(&mut step.pending);
+                if self.pass_on_edits(step, quorums, turn) {
+                    return Progress::Ended;
+                }
+                self.commit(step, quorums, turn);
+            } else if step.asked < step.parts.len() || !step.memory.rereads.is_empty() {
+                self.read_parts(step, quorums, turn);
+            } else if let Some(version) = step.written.as_mut().and_then(SingleWrite::take_own) {
+                step.ran.extend(step.pending.drain(..));
+                Self::write_again(step, version, quorums, turn);
+            } else if let Some(written) = step.written.take() {
+                step.pending.iter_mut().for_each(|waiter| waiter.results.clear());
+                step.failed = written.may_be_read.then(|| step.outranked(turn));
+            } else if Self::load_what_was_read(step, quorums, turn) {
+                return Progress::Waits;
+            } else if step.has_stale_clock(turn) {
+                return Progress::Paused;
+            } else {
+                match self.run_pending(step, scripts, quorums, turn) {
+                    Some(Stop::Read) => {}
+                    Some(Stop::Pause) => return Progress::Paused,
+                    Some(Stop::Full) | None if self.pass_on_edits(step, quorums, turn) => {
+                        return Progress::Ended;
+                    }
+                    Some(Stop::Full) | None if step.announces_long_commit(turn) => {
+                        return Progress::Paused;
+                    }
+                    Some(Stop::Full) | None => self.commit(step, quorums, turn),
+                }
+            }
+        }
+    }
+
+    fn read_parts(&mut self, step: &mut Step, quorums: &mut Quorums, turn: &mut Turn) {
+        let end = step.parts.len().min(step.asked + STEP_KEYS);
+        let unread = std::mem::replace(&mut step.asked, end)..end;
+        let rereads = step.memory.rereads.len().min(STEP_KEYS - unread.len());
+        let parts: Vec<usize> = unread.chain(step.memory.rereads.drain(..rereads)).collect();
+        for (earlier, at) in parts.into_iter().enumerate() {
+            let origin = Origin::Step(step.part_at(at, false));
+            step.awaited += 1;
+            let admitted = AdmittedRequest {
+                target: step.target_at(at),
+                counts_misses: earlier == 0,
+                wants_elements: step.parts[at].is_reserved,
+                ..step.admitted.clone()
+            };
+            self.begin_step_read(Job { origin, admitted }, quorums, turn);
+            Self::load_ahead(step, at, quorums, turn);
+        }
+    }
+
+    fn run_pending(
+        &mut self,
+        step: &mut Step,
+        scripts: &mut dyn ScriptEngine,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) -> Option<Stop> {
+        if let Some(parked) = self.parked.get(&step.queue) {
+            step.locks.note_parked(parked);
+        }
+        step.show_locks(turn);
+        step.pass_deadlines(turn);
+        while let Some(mut waiter) = step.pending.pop_front() {
+            if waiter.results.is_empty()
+                && let Some(timeout) = waiter.timeout(turn)
+            {
+                self.answer_waiter(waiter, Outcome::Failed(timeout), quorums, turn);
+                continue;
+            }
+            if waiter.results.is_empty()
+                && let Some(failed) = step.lack_of_time(&waiter, turn)
+            {
+                step.note_rejection();
+                self.answer_waiter(waiter, failed, quorums, turn);
+                continue;
+            }
+            let stop = step.run_waiter(&mut waiter, scripts, &mut self.budget, turn);
+            if let (Task::Program(program), [outcome]) = (&waiter.task, &waiter.results[..]) {
+                let node = match &waiter.origin {
+                    Origin::Forwarded(node, _) => *node,
+                    Origin::Fenced(ticket) => ticket.id.origin.0,
+                    _ => turn.own(),
+                };
+                self.wake_ups.note((node, step.queue.0), program, outcome, turn);
+            }
+            if waiter.results.is_empty() && stop.is_none() {
+                self.park(step, waiter, quorums, turn);
+            } else if waiter.results.is_empty() || matches!(stop, Some(Stop::Read)) {
+                step.pending.push_front(waiter);
+            } else if step.keys.has_edits() {
+                step.ran.push(waiter);
+            } else if let Some(fencing) = &mut step.fencing {
+                fencing.before_edits += 1;
+                step.ran.push(waiter);
+            } else {
+                // The request has seen only stored data, so it need not wait for the writes of
+                // later requests.
+                let outcome = waiter.take_outcome();
+                self.answer_waiter(waiter, outcome, quorums, turn);
+            }
+            if let Some(Stop::Full) = stop {
+                step.postponed = std::mem::take(&mut step.pending);
+            }
+            if stop.is_some() {
+                return stop;
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,129 @@
+//! A request in a slot's queue or step, with the results of its programs so far.
+
+use moim_commands::program::Access;
+use moim_protocol::api::{Action, Failure, Outcome, Request};
+use moim_protocol::program::Program;
+use moim_protocol::update::Update;
+use moim_replication::quorums::{Job, Origin};
+use moim_state::admitted::AdmittedRequest;
+use moim_state::turn::Turn;
+use moim_state::wanted::Wanted;
+
+use super::loading::WaiterLoads;
+use crate::runner;
+
+/// The work that a request asks the slot's owner to do.
+#[derive(Debug)]
+pub(crate) enum Task {
+    Update(Update),
+    Program(Box<Program>),
+    /// A step may run only a prefix of these. The client's node then sends the rest again.
+    Pipeline(Vec<Program>),
+}
+
+impl Task {
+    pub(super) fn programs(&self) -> &[Program] {
+        match self {
+            Self::Update(_) => &[],
+            Self::Program(program) => std::slice::from_ref(program),
+            Self::Pipeline(programs) => programs,
+        }
+    }
+}
+
+/// A request in a slot's queue or step.
+#[derive(Debug)]
+pub(super) struct Waiter {
+    pub(super) origin: Origin,
+    pub(super) admitted: AdmittedRequest,
+    /// Whether the request arrived when this node was already stopping.
+    pub(super) is_late: bool,
+    pub(super) task: Task,
+    /// The results of the request's programs that have run.
+    pub(super) results: Vec<Outcome>,
+    /// The large collections that the next program has asked for.
+    pub(super) wanted: Wanted,
+    pub(super) loads: WaiterLoads,
+}
+
+impl Waiter {
+    pub(super) fn new(
+        origin: Origin,
+        admitted: AdmittedRequest,
+        task: Task,
+        is_late: bool,
+    ) -> Self {
+        let (wanted, loads) = (Wanted::default(), WaiterLoads::default());
+        Self { origin, admitted, is_late, task, results: Vec::new(), wanted, loads }
+    }
+
+    pub(super) fn programs(&self) -> &[Program] {
+        self.task.programs()
+    }
+
+    pub(super) fn is_lock_request(&self) -> bool {
+        self.programs().first().is_some_and(Program::is_lock_request)
+    }
+
+    /// Whether the request declares this key.
+    pub(super) fn names(&self, key: &[u8]) -> bool {
+        let mut keys = self.task.programs().iter().flat_map(|program| &program.keys);
+        self.admitted.target.key() == key || keys.any(|named| named == key)
+    }
+
+    pub(super) fn may_write(&self) -> bool {
+        let writes = |program: &Program| program.access() != Access::Read;
+        matches!(self.task, Task::Update(_)) || self.task.programs().iter().any(writes)
+    }
+
+    /// The failure for a request whose time ran out while it waited.
+    pub(super) fn timeout(&self, turn: &mut Turn) -> Option<Failure> {
+        if self.admitted.deadline_mono_ms > turn.now.mono_ms {
+            return None;
+        }
+        turn.stats.expired += 1;
+        let waited_ms = self.admitted.waited_ms(turn.now.mono_ms);
+        Some(Failure::Timeout { node: turn.own(), waited_ms })
+    }
+
+    /// The request's outcome, once it has run.
+    pub(super) fn outcome(&self) -> Outcome {
+        match self.task {
+            Task::Pipeline(_) => Outcome::Pipeline(self.results.clone()),
+            _ => self.results.last().cloned().expect("a request that has run has a result"),
+        }
+    }
+
+    /// Takes the outcome for the request's origin.
+    pub(super) fn take_outcome(&mut self) -> Outcome {
+        if let Origin::Fenced(ticket) = &mut self.origin {
+            ticket.has_run = true;
+        }
+        match self.task {
+            Task::Pipeline(_) => Outcome::Pipeline(std::mem::take(&mut self.results)),
+            _ => self.results.pop().expect("a request that has run has a result"),
+        }
+    }
+
+    /// Turns the waiter back into a request that another node can run from the start.
+    pub(super) fn into_request(self) -> (Job, Request) {
+        let Self { origin, admitted, task, .. } = self;
+        let action = match task {
+            Task::Update(update) => Action::Update(update),
+            Task::Program(program) => Action::Run(program),
+            Task::Pipeline(programs) => Action::Pipeline(programs),
+        };
+        let (namespace, key) = (admitted.target.namespace, admitted.target.shared_key());
+        let (r, w) = (Some(admitted.r), Some(admitted.w));
+        (Job { origin, admitted }, Request { namespace, key, action, r, w, timeout_ms: None })
+    }
+
+    /// The program to run next; `None` for an update.
+    pub(super) fn next_program(&self) -> Option<&Program> {
+        self.task.programs().get(self.results.len())
+    }
+
+    pub(super) fn has_more(&self) -> bool {
+        runner::next_program(self.task.programs(), &self.results).is_some()
+    }
+}

@@ -1,0 +1,339 @@
+//! Finishes or cancels the wide steps of executors that are gone.
+//!
+//! Each owner watches the locks that its replica holds. If one gets old, the owner asks its executor about it. If the
+//! executor has ended the step or does not answer, the owner asks the step's home. It then delivers the record, or
+//! unlocks its keys. A lock never just expires.
+//!
+//! Sometimes the outcome cannot be learned for a long time. The lock is then *suspended*: other requests go on, and the
+//! step's writes merge with theirs later. That happens to a merging step, and to a fenced step of a sloppy namespace
+//! whose home is on the other side of a split.
+
+use std::collections::BTreeMap;
+
+use moim_core::NamespaceId;
+use moim_core::clock::Hlc;
+use moim_core::merkle::Place;
+use moim_core::quorum::Level;
+use moim_core::ring::Slot;
+use moim_protocol::api::Effect;
+use moim_protocol::consensus::RequestKey;
+use moim_protocol::membership::recoveries;
+use moim_protocol::message::wide::WideMessage;
+use moim_protocol::rule::WideRule;
+use moim_replication::quorums::{Origin, WideCall};
+use moim_state::locks::{CommitRecord, Lock, LockReply, LockRequest, State, Verb, table_key};
+use moim_state::owners::{Owners, majority};
+use moim_state::turn::Turn;
+
+use super::Wide;
+use super::calls::Terms;
+use super::step::{Phase, SlotLocks, Step};
+use crate::delivery::Delivery;
+
+/// An executor must lock its home within this many milliseconds. The home remembers a closed step for twice as long.
+pub(super) const HOME_MS_MAX: u64 = 60_000;
+
+/// The age at which a lock's executor is asked about it, and the first interval between recoveries, in milliseconds.
+const PROBE_MS: u64 = 100;
+
+/// An owner leaves a recovery to the first owner for this many milliseconds.
+const SECOND_MS: u64 = 300;
+
+/// The longest interval between two recoveries of a step that holds no keys, in milliseconds.
+const RETRY_MS_MAX: u64 = 5_000;
+
+/// The most lock tables that one recovery repairs.
+const REPAIRS_MAX: usize = 256;
+
+/// The steps of which this node's replica holds an entry.
+#[derive(Debug, Default)]
+pub(super) struct Recovery(BTreeMap<RequestKey, Watch>);
+
+#[derive(Debug, Default)]
+struct Watch {
+    since_mono_ms: u64,
+    /// The number of probes since the executor last reported that the step runs.
+    probes: u64,
+    /// When this node learned that the executor has ended the step.
+    ended: Option<Hlc>,
+    /// When the executor was first found to be gone.
+    abandoned_mono_ms: Option<u64>,
+    next_mono_ms: u64,
+    /// The number of the last recovery.
+    step: u64,
+}
+
+/// The entries of one step on this node.
+#[derive(Debug)]
+struct Entries {
+    namespace: NamespaceId,
+    lock: Lock,
+    /// The slots that this node owns.
+    owned: Vec<Slot>,
+    /// The slots in which other requests wait for the step.
+    blocking: Vec<Slot>,
+}
+
+impl Recovery {
+    pub(super) fn on_probed(&mut self, id: RequestKey, is_running: bool, turn: &Turn) {
+        let Some(watch) = self.0.get_mut(&id).filter(|it| it.ended.is_none()) else { return };
+        if is_running {
+            (watch.probes, watch.abandoned_mono_ms) = (0, None);
+        } else {
+            (watch.ended, watch.next_mono_ms) =
+                (Some(turn.clock.last().max(Hlc::from_millis(turn.now.wall_ms))), 0);
+        }
+    }
+}
+
+impl Watch {
+    /// Asks the executor about the step. Returns for how many milliseconds the step has been without one.
+    fn probe(&mut self, id: RequestKey, turn: &mut Turn) -> Option<u64> {
+        let (executor, now_ms) = (id.origin.0, turn.now.mono_ms);
+        let is_removed =
+            turn.record().is_some_and(|it| it.is_outsider(executor)) && !turn.can_ask(executor);
+        if is_removed {
+            self.ended.get_or_insert_with(|| turn.clock.last());
+        }
+        if self.ended.is_none() {
+            self.probes += 1;
+            turn.send_wide(
+                turn.next_hop(executor).unwrap_or(executor),
+                WideMessage::Probe(id, turn.own()),
+            );
+        }
+        let is_silent = self.probes * PROBE_MS > u64::from(turn.options.request_timeout_ms);
+        let is_lost = turn.is_lost_with_witness(executor) || turn.is_cut_off(executor);
+        let is_abandoned = self.ended.is_some() || is_silent || is_lost;
+        is_abandoned.then(|| now_ms - *self.abandoned_mono_ms.get_or_insert(now_ms))
+    }
+
+    /// Whether every write of a merging step has reached its owners, and all of them can be asked.
+    fn is_settled(&self, entries: &Entries, turn: &Turn) -> bool {
+        let margin_ms = u64::from(turn.options.request_timeout_ms) + turn.options.max_clock_skew_ms;
+        let is_complete = |ended: Hlc| {
+            let partitions = entries.owned.iter().map(|&slot| turn.partitions_in_force().of(slot));
+            { partitions }
+                .all(|it| turn.copies.complete_until(it).millis() > ended.millis() + margin_ms)
+        };
+        self.ended.is_some_and(is_complete)
+            && turn.placement.other_members().into_iter().all(|it| turn.is_linked(it))
+    }
+}
+
+fn owners_of(namespace: NamespaceId, slot: Slot, turn: &Turn) -> Owners {
+    let Some(policy) = turn.placement.policy(namespace) else { return Owners::new() };
+    let (mut owners, sets) = turn.placement.owners_for(turn.partitions_in_force().of(slot), policy);
+    owners.truncate(sets.in_force.into());
+    owners
+}
+
+/// Whether most owners of a slot are on this side of a split, or can be reached through a peer.
+fn has_majority(namespace: NamespaceId, slot: Slot, turn: &Turn) -> bool {
+    let owners = owners_of(namespace, slot, turn);
+    let reached = owners.iter().filter(|&&owner| !turn.is_cut_off(owner)).count();
+    reached >= majority(u8::try_from(owners.len()).unwrap_or(u8::MAX)).into()
+}
+
+fn entries_by_step(turn: &Turn) -> BTreeMap<RequestKey, Entries> {
+    let mut steps = BTreeMap::new();
+    for (place, slot, table) in turn.store.locks.tables() {
+        for lock in &table.0 {
+            let entries = steps.entry(lock.id).or_insert_with(|| Entries {
+                namespace: place.namespace,
+                lock: lock.in_state(State::Held),
+                owned: Vec::new(),
+                blocking: Vec::new(),
+            });
+            // A suspended lock has two entries in its table.
+            if turn.placement.owns_place(place) && entries.owned.last() != Some(&slot) {
+                entries.owned.push(slot);
+            }
+            entries.blocking.extend(table.blocking(false).any(|it| it == lock).then_some(slot));
+        }
+    }
+    steps
+}
+
+impl Wide {
+    /// For how long this node has held its oldest entry of a lock table, in milliseconds.
+    pub fn oldest_lock_ms(&self, turn: &Turn) -> u64 {
+        self.recovery.0.values().map(|it| turn.now.mono_ms - it.since_mono_ms).max().unwrap_or(0)
+    }
+
+    pub(super) fn watch_locks(&mut self, delivery: &mut Delivery, turn: &mut Turn) {
+        let (steps, now_ms) = (entries_by_step(turn), turn.now.mono_ms);
+        let mut known = std::mem::take(&mut self.recovery.0);
+        let may_recover = turn.admission().is_ok() && turn.keeps(WideRule::Resolve);
+        // Repairs must leave room for the requests of the recoveries, which would otherwise be rejected every time.
+        let mut repairs_left = turn.options.operations_max / 2;
+        turn.store.locks.stuck.clear();
+        for (id, entries) in steps {
+            let first = || Watch {
+                since_mono_ms: now_ms,
+                next_mono_ms: now_ms + PROBE_MS,
+                ..Watch::default()
+            };
+            let mut watch = known.remove(&id).unwrap_or_else(first);
+            if may_recover && watch.next_mono_ms <= now_ms {
+                watch.next_mono_ms = now_ms + PROBE_MS;
+                if let Some(abandoned_ms) = watch.probe(id, turn) {
+                    let longest_ms =
+                        if entries.blocking.is_empty() { RETRY_MS_MAX } else { SECOND_MS };
+                    watch.next_mono_ms += (abandoned_ms / 4).min(longest_ms);
+                    self.recover(
+                        &entries,
+                        &mut watch,
+                        abandoned_ms,
+                        &mut repairs_left,
+                        delivery,
+                        turn,
+                    );
+                }
+            }
+            let timeout_ms = u64::from(turn.options.request_timeout_ms);
+            let is_overdue = watch.abandoned_mono_ms.is_some_and(|it| it + timeout_ms <= now_ms);
+            let is_ending =
+                self.steps.get(&watch.step).is_some_and(|it| it.phase == Phase::Finishing);
+            if is_overdue && !is_ending {
+                turn.store
+                    .locks
+                    .stuck
+                    .extend(entries.blocking.iter().map(|&it| (entries.namespace, it)));
+            }
+            self.recovery.0.insert(id, watch);
+        }
+    }
+
+    /// Reads the tables that a recovery has not changed here. This owner may be cut off from their leaders.
+    fn repair_tables(
+        entries: &Entries,
+        repairs_left: &mut usize,
+        delivery: &mut Delivery,
+        turn: &mut Turn,
+    ) {
+        if turn.placement.is_consistent(entries.namespace) {
+            return;
+        }
+        for &slot in entries.owned.iter().take(REPAIRS_MAX.min(*repairs_left)) {
+            *repairs_left -= 1;
+            if let Some(target) = turn.placement.locate(entries.namespace, &table_key(slot)) {
+                delivery.repair_orphan(&target, turn);
+            }
+        }
+    }
+
+    fn recover(
+        &mut self,
+        entries: &Entries,
+        watch: &mut Watch,
+        abandoned_ms: u64,
+        repairs_left: &mut usize,
+        delivery: &mut Delivery,
+        turn: &mut Turn,
+    ) {
+        let Entries { namespace, ref lock, .. } = *entries;
+        let is_first = |&slot: &Slot| {
+            owners_of(namespace, slot, turn).into_iter().find(|&it| turn.is_linked(it))
+                == Some(turn.own())
+        };
+        if abandoned_ms < SECOND_MS && !entries.owned.iter().any(is_first) {
+            return;
+        }
+        let level = (!lock.is_merging).then_some(Level::Quorum);
+        let mut terms = Terms { namespace, r: level, w: level, timeout_ms: None };
+        let is_sloppy = turn.placement.policy(namespace).is_some_and(|it| it.sloppy);
+        let must_wait = if lock.is_merging {
+            !watch.is_settled(entries, turn) && turn.keeps(WideRule::Settle)
+        } else {
+            !has_majority(namespace, lock.home, turn)
+        };
+        if must_wait || entries.owned.is_empty() {
+            let is_split = must_wait
+                && is_sloppy
+                && abandoned_ms >= SECOND_MS
+                && turn.keeps(WideRule::Suspend);
+            for &slot in &entries.blocking {
+                if lock.is_merging || (is_split && has_majority(namespace, slot, turn)) {
+                    let request = LockRequest { lock: lock.clone(), verb: Verb::Suspend };
+                    Self::send_lock_request(
+                        terms,
+                        slot,
+                        &[],
+                        &request,
+                        Origin::Nobody,
+                        delivery,
+                        turn,
+                    );
+                }
+            }
+            return;
+        }
+        if self.steps.contains_key(&watch.step) {
+            return;
+        }
+        if watch.step > 0 {
+            Self::repair_tables(entries, repairs_left, delivery, turn);
+        }
+        if lock.is_merging && turn.keeps(WideRule::Settle) {
+            (terms.r, terms.w) = (Some(Level::All), Some(Level::All));
+        }
+        watch.step = self.next_id(turn).number;
+        let mut step = Step::new(watch.step, lock.clone(), terms, turn);
+        step.slots.extend(
+            entries
+                .owned
+                .iter()
+                .filter(|&&it| it != lock.home)
+                .map(|&it| (it, SlotLocks::default())),
+        );
+        if turn.keeps(WideRule::AskHome) || step.slots.is_empty() {
+            let has_ended =
+                watch.ended.is_some() || turn.now.mono_ms > watch.since_mono_ms + 2 * HOME_MS_MAX;
+            step.phase = Phase::Closing;
+            step.calls.push_back(WideCall::Home(Verb::Close { has_ended }));
+        } else {
+            step.begin_delivery();
+        }
+        self.add_step(step);
+    }
+}
+
+impl Step {
+    /// Lists the keys of a step that is cancelled although lost owners may have had its commit record.
+    fn warn_if_record_is_lost(&self, turn: &mut Turn) {
+        let namespace = self.terms.namespace;
+        let home = Place { partition: turn.partitions_in_force().of(self.lock.home), namespace };
+        let may_be_lost = turn
+            .record()
+            .is_some_and(|it| recoveries(it.version) > self.lock.recoveries || it.is_lost(home));
+        let Some(policy) = turn.placement.policy(namespace).filter(|_| may_be_lost) else { return };
+        let warnings = turn.store.locks.tables().filter_map(|(_, slot, table)| {
+            let lock = table.find(self.lock.id, State::Held).filter(|_| self.slots.contains_key(&slot))?;
+            Some(Effect::Warning(format!(
+                "the outcome of a command across slots was lost, so these keys may lack its writes; check them: \
+                 namespace {}, slot {}: {}",
+                policy.name, slot.get(), lock.names.escape_ascii()
+            )))
+        });
+        turn.effects.extend(warnings);
+    }
+
+    /// Continues a recovery with the answer of the home.
+    pub(super) fn end_closing(&mut self, turn: &mut Turn) {
+        assert!(!self.is_own(), "only a recovery closes a step");
+        match self.sent_writes.home_reply.take() {
+            Some(Ok(LockReply::Closed)) => self.warn_if_record_is_lost(turn),
+            Some(Ok(LockReply::Record(encoded)))
+                if let Ok(record) = CommitRecord::decode(encoded.clone()) =>
+            {
+                self.slots.extend(record.0.keys().map(|&slot| (slot, SlotLocks::default())));
+                (self.sent_writes.record, self.sent_writes.forget) =
+                    (record, Some(Verb::Forget { has_key: true }));
+            }
+            _ => self.slots.clear(),
+        }
+        turn.stats.wide_recoveries += u64::from(!self.slots.is_empty());
+        self.begin_delivery();
+    }
+}

@@ -1,0 +1,295 @@
+//! Runs the programs of a wide step on the keys that it has read.
+//!
+//! A program that meets an unread key sees it as missing, and its writes stay visible to the next programs. So fifty
+//! pops find fifty different jobs in one run. The step then locks all new keys, and runs all programs again. Only a run
+//! that has lacked nothing counts.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use moim_commands::program::{ProgramResult, ScriptEngine};
+use moim_commands::{Held, Keys, NewValue, Refusal, Rules, Value};
+use moim_core::NodeId;
+use moim_core::object::Context;
+use moim_core::object::stream::IdLane;
+use moim_protocol::api::Outcome;
+use moim_protocol::consistent::fencing_number;
+use moim_protocol::outcome::outcome_of;
+use moim_protocol::program::Program;
+use moim_protocol::rule::WideRule;
+use moim_protocol::wire::submission::{decode_outcome, encode_outcome};
+use moim_state::locks::hidden_edit;
+use moim_state::turn::wake_ups::has_elements;
+use moim_state::turn::{Timer, Turn};
+use moim_state::wanted::{self, Wanted};
+
+use super::Wide;
+use super::queue::{Mode, Work};
+use super::step::{Phase, STEP_BYTES, Step};
+use crate::delivery::Delivery;
+use crate::runner::{self, Edits, Run, Runner};
+use crate::slot::is_unchanged;
+
+/// After this many rounds of locks, a step commits its first programs if they lack nothing.
+const BATCH_ROUNDS_MAX: u32 = 6;
+
+/// A run starts no further program after this much work, in nanoseconds.
+const RUN_NS_MAX: u64 = 50_000_000;
+
+/// How long a receipt stays after the deadline of its request, in milliseconds.
+const RECEIPT_MS: u64 = 120_000;
+
+/// One run of a step's programs.
+#[derive(Debug, Default)]
+pub(super) struct Trial {
+    pub(super) keys: Keys,
+    now_ms: u64,
+    /// The most programs to run, the number that have run, and the number before the first one that has lacked anything.
+    limit: usize,
+    pub(super) programs: usize,
+    complete: Option<usize>,
+    spent_ns: u64,
+    reply_bytes: u64,
+    unread: BTreeSet<Bytes>,
+    stubs: BTreeSet<Bytes>,
+    /// A key that the current request needs, and that the step cannot get.
+    denied: Option<Bytes>,
+    /// The outcome of a program that has met a limit of the whole step.
+    rejection: Option<Outcome>,
+    pub(super) awaited: Vec<(Bytes, NodeId)>,
+}
+
+impl Trial {
+    fn is_full(&self) -> bool {
+        self.programs >= self.limit
+            || self.spent_ns >= RUN_NS_MAX
+            || self.keys.written_bytes().max(self.reply_bytes) >= STEP_BYTES as u64
+    }
+}
+
+impl Step {
+    fn new_trial(&mut self, limit: usize, turn: &Turn) -> Trial {
+        let namespace = self.terms.namespace;
+        let rules =
+            turn.placement.policy(namespace).map(|it| it.rules(self.lock.home)).unwrap_or_default();
+        let rules = Rules {
+            slot: None,
+            reads_before_writes: true,
+            collection_bytes_max: turn.options.collection_bytes_max,
+            fullness: turn.fullness(namespace),
+            whole_bitmap_bytes_max: if self.is_consistent {
+                Some(u64::MAX)
+            } else {
+                rules.whole_bitmap_bytes_max
+            },
+            ..rules
+        };
+        let lane = if self.has_first_owners {
+            IdLane::FIRST_OWNER
+        } else {
+            IdLane::of_substitute(turn.own())
+        };
+        let mut keys = Keys::new(rules).with_id_lane(lane);
+        // In the last round the runner rejects a program that meets unread keys, so its writes must be undone.
+        if self.rounds <= runner::ROUNDS_MAX {
+            keys = keys.for_trial();
+        }
+        keys.set_notifier(turn.notifier(namespace));
+        for (key, read) in &self.keys {
+            keys.load(key.clone(), read.held.clone());
+        }
+        self.runs += 1;
+        let now_ms = *self.now_ms.get_or_insert_with(|| {
+            if self.is_consistent { self.begun.millis() } else { turn.now.wall_ms }
+        });
+        Trial { keys, now_ms, limit, ..Trial::default() }
+    }
+
+    /// Runs the programs of a request. Returns `None` if the trial has no room for the first one.
+    fn run_work(
+        &self,
+        work: &Work,
+        trial: &mut Trial,
+        scripts: &mut dyn ScriptEngine,
+        turn: &mut Turn,
+    ) -> Option<Outcome> {
+        if let Some(Held::Value(receipt)) =
+            work.receipt.as_ref().and_then(|key| trial.keys.stored(key))
+        {
+            return Some(
+                decode_outcome(receipt.bytes.clone()).unwrap_or_else(|_| work.timeout(turn)),
+            );
+        }
+        trial.keys.limit_pairs(work.pair_bytes_max);
+        let mut results = Vec::new();
+        while let Some(program) =
+            runner::next_program(work.programs(), &results).filter(|_| !trial.is_full())
+        {
+            let outcome = self.run_program(program, trial, scripts, turn).unwrap_or_else(|| {
+                trial.complete.get_or_insert(trial.programs);
+                Outcome::Ran(ProgramResult::WatchedKeyChanged)
+            });
+            if program.code.wants_wake_up && !has_elements(&outcome) {
+                trial
+                    .awaited
+                    .extend(program.keys.iter().map(|key| (key.clone(), work.client_node(turn))));
+            }
+            trial.programs += 1;
+            trial.reply_bytes += runner::reply_bytes(&outcome);
+            results.push(outcome);
+        }
+        let outcome = work.outcome_of(results)?;
+        if let Some(key) =
+            work.receipt.clone().filter(|_| trial.complete.is_none() && turn.keeps(WideRule::Once))
+        {
+            let expires_ms = trial.now_ms
+                + work.deadline_mono_ms.saturating_sub(self.started_mono_ms)
+                + RECEIPT_MS;
+            trial.keys.begin(trial.now_ms);
+            trial.keys.apply(hidden_edit(
+                key,
+                NewValue::String(Value::new(encode_outcome(&outcome), expires_ms)),
+            ));
+            trial.keys.end().expect("an unchecked write cannot be refused");
+        }
+        Some(outcome)
+    }
+
+    /// Returns the outcome of a program, or notes in the trial what the program lacks.
+    fn run_program(
+        &self,
+        program: &Program,
+        trial: &mut Trial,
+        scripts: &mut dyn ScriptEngine,
+        turn: &mut Turn,
+    ) -> Option<Outcome> {
+        if !self.is_as_watched(program, &trial.keys, turn) {
+            return Some(Outcome::Ran(ProgramResult::WatchedKeyChanged));
+        }
+        if self.is_consistent {
+            trial.keys.set_fencing_number(fencing_number(self.begun) + trial.programs as u64);
+        }
+        let mut wanted = Wanted::default();
+        let pages = wanted.allowance(true, &turn.store.pages.pager, &turn.options);
+        let runner =
+            Runner { now_ms: trial.now_ms, rounds: self.rounds - 1, edits: Edits::Joined, pages };
+        let run = runner.run(
+            runner::Work::Program(program),
+            &mut trial.keys,
+            scripts,
+            (&mut wanted, turn.own(), &turn.options),
+        );
+        trial.spent_ns += trial.keys.spent_ns();
+        trial.stubs.extend(trial.keys.wanted().keys().cloned());
+        match run {
+            Run::Done(outcome) | Run::Rejected(outcome) => {
+                turn.store.observed.note_script_reads(&mut trial.keys);
+                return Some(outcome);
+            }
+            Run::Load(_) if self.rounds > 1 && !turn.keeps(WideRule::RunAgain) => {
+                return Some(Outcome::Ran(ProgramResult::of("$-1\r\n")));
+            }
+            Run::Load(unread) => {
+                trial.denied = trial
+                    .denied
+                    .take()
+                    .or_else(|| unread.iter().find(|it| self.denied.contains_key(*it)).cloned());
+                trial.unread.extend(unread);
+            }
+            Run::Omitted if trial.keys.wanted().is_empty() => {
+                trial.rejection = Some(outcome_of(Refusal::Omitted));
+            }
+            Run::Omitted | Run::Deferred | Run::Locked => {}
+        }
+        None
+    }
+
+    fn is_as_watched(&self, program: &Program, keys: &Keys, turn: &Turn) -> bool {
+        program.watched.iter().zip(program.watched_keys()).all(|(watched, key)| {
+            let Some(read) = self.keys.get(key).filter(|_| !keys.is_changed(key)) else {
+                return false;
+            };
+            if self.is_consistent {
+                matches!(watched.context, Some(Context::Lww(seen)) if read.last_change <= seen)
+            } else {
+                is_unchanged(watched, read.header.as_ref(), read.complete, turn)
+            }
+        })
+    }
+}
+
+impl Wide {
+    /// Runs a step's programs, and starts the phase that their results need.
+    pub(super) fn run_wide_step(
+        &mut self,
+        step: &mut Step,
+        scripts: &mut dyn ScriptEngine,
+        delivery: &mut Delivery,
+        turn: &mut Turn,
+    ) {
+        let Some(mut trial) = self.run_trial(step, usize::MAX, scripts, delivery, turn) else {
+            return;
+        };
+        if let Some(complete @ 1..) = trial.complete
+            && (step.rounds >= BATCH_ROUNDS_MAX || trial.rejection.is_some())
+        {
+            let Some(shorter) = self.run_trial(step, complete, scripts, delivery, turn) else {
+                return;
+            };
+            trial = shorter;
+        }
+        let limit_bytes = turn.options.step_bytes_max;
+        if !trial.stubs.is_empty() && step.large_bytes(&trial.stubs) > limit_bytes {
+            trial.rejection = Some(outcome_of(wanted::too_large(limit_bytes)));
+        }
+        if let Some(rejection) = trial.rejection {
+            return self.reject_step(step, rejection, delivery, turn);
+        }
+        if trial.complete.is_some() {
+            trial.stubs.iter().for_each(|key| step.want_elements(key, turn));
+            if !trial.unread.is_empty() {
+                (step.unlocked, step.phase) = (trial.unread, Phase::Starting);
+            }
+            return self.await_pages(step, turn);
+        }
+        for work in step.works.extract_if(.., |work| work.outcome.is_none()).collect::<Vec<_>>() {
+            self.queue_work(work, delivery, turn);
+        }
+        if step.mode != Mode::Optimistic {
+            return self.begin_commit(step, trial, delivery, turn);
+        }
+        step.begin_verification(turn);
+    }
+
+    /// Runs at most `limit` programs. Returns `None` if a request has had to leave the step.
+    fn run_trial(
+        &mut self,
+        step: &mut Step,
+        limit: usize,
+        scripts: &mut dyn ScriptEngine,
+        delivery: &mut Delivery,
+        turn: &mut Turn,
+    ) -> Option<Trial> {
+        let (mut trial, mut is_valid) = (step.new_trial(limit, turn), true);
+        for mut work in std::mem::take(&mut step.works) {
+            work.outcome = step.run_work(&work, &mut trial, scripts, turn);
+            if let Some(key) = trial.denied.take() {
+                is_valid = false;
+                self.on_denied(work, key.clone(), step.denied[&key].clone(), delivery, turn);
+            } else {
+                step.works.push(work);
+            }
+        }
+        is_valid.then_some(trial)
+    }
+
+    /// Asks for the pages that a run has missed. If they are on this node's disk, the step pauses.
+    pub(super) fn await_pages(&mut self, step: &mut Step, turn: &mut Turn) {
+        step.want_missed_pages();
+        if step.calls.is_empty() && step.phase == Phase::Reading {
+            self.paused.0.push(step.number);
+            self.paused.1 = turn.now.mono_ms;
+            turn.timers.set(turn.now.mono_ms + 1, Timer::Updates);
+        }
+    }
+}
