@@ -65,7 +65,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: autoscale
-          image: "moim:0.4.0"
+          image: "moim:0.5.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

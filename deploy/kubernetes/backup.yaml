@@ -37,7 +37,7 @@ spec:
           initContainers:
             - name: create
               command: ["moim","backup","create","--verify","--to","s3://YOUR_BUCKET/moim","--bytes-per-second=50MB"]
-              image: "moim:0.4.0"
+              image: "moim:0.5.0"
               imagePullPolicy: IfNotPresent
               securityContext:
                 allowPrivilegeEscalation: false
@@ -61,7 +61,7 @@ spec:
           containers:
             - name: prune
               command: ["moim","backup","prune","--from","s3://YOUR_BUCKET/moim","--yes","--keep-daily=7","--keep-last=3","--keep-weekly=4"]
-              image: "moim:0.4.0"
+              image: "moim:0.5.0"
               imagePullPolicy: IfNotPresent
               securityContext:
                 allowPrivilegeEscalation: false

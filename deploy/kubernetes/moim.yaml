@@ -128,7 +128,7 @@ spec:
                 matchLabels: {app: moim}
       containers:
         - name: moim
-          image: "moim:0.4.0"
+          image: "moim:0.5.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
