@@ -12,6 +12,7 @@
 //! | [`backup`] | the ranges that a backup may skip or reuse | – |
 //! | [`hidden`] | the keys in which nodes store locks and commit records | Percolator, 2010 |
 //! | [`codec`] | binary encoding of these types | – |
+//! | [`maps`] | ordered maps that compile to little code | – |
 //!
 //! Start reading at [`object::Object::join`]. The rest of the design exists so that this one function is enough to
 //! reconcile replicas.
@@ -21,6 +22,7 @@ pub mod clock;
 pub mod codec;
 pub mod hidden;
 mod id;
+pub mod maps;
 pub mod merkle;
 pub mod object;
 pub mod quorum;
