@@ -9,6 +9,7 @@ use std::fmt;
 
 use moim_commands::{Collections, Rules, TtlPolicy};
 use moim_core::NamespaceId;
+use moim_core::maps::VecMap;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, Slot};
 
@@ -404,7 +405,7 @@ pub struct Factors<'policy> {
 /// All namespaces of a cluster: `0` to `15` and the named ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Namespaces {
-    by_id: BTreeMap<NamespaceId, Namespace>,
+    by_id: VecMap<NamespaceId, Namespace>,
     by_name: BTreeMap<String, NamespaceId>,
     /// A copy of the numbered namespaces, indexed by number. Most requests use them, and each looks
     /// up its policy several times.
@@ -452,7 +453,7 @@ impl Namespaces {
         if named.len() > NAMESPACES_MAX {
             return Err(NamespacesError::TooMany(named.len()));
         }
-        let mut by_id = BTreeMap::<NamespaceId, Namespace>::new();
+        let mut by_id = VecMap::<NamespaceId, Namespace>::new();
         for namespace in named {
             let name = namespace.name.clone();
             if let Some(other) = by_id.insert(namespace.id(), namespace) {
@@ -607,7 +608,7 @@ impl Namespaces {
     }
 }
 
-fn by_number(by_id: &BTreeMap<NamespaceId, Namespace>) -> Vec<Namespace> {
+fn by_number(by_id: &VecMap<NamespaceId, Namespace>) -> Vec<Namespace> {
     (0..NamespaceId::NUMBERED)
         .map_while(|number| by_id.get(&NamespaceId(number)).cloned())
         .collect()

@@ -10,9 +10,8 @@
 //!
 //! The server decides how long to wait for a peer that does not acknowledge.
 
-use std::collections::BTreeSet;
-
 use moim_core::NodeId;
+use moim_core::maps::VecSet;
 
 /// The stage of a node's shutdown.
 #[derive(Debug, Default)]
@@ -25,7 +24,7 @@ pub enum Drain {
     /// The node is stopping, but still has updates to finish.
     Stopping,
     /// The node has announced that it is draining, and these peers have not acknowledged yet.
-    Awaits(BTreeSet<NodeId>),
+    Awaits(VecSet<NodeId>),
 }
 
 impl Drain {

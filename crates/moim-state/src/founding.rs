@@ -7,8 +7,9 @@
 //! different ring. A founder is forgotten only when another node listens at its address, which
 //! happens when a server restarts with an empty directory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use moim_core::maps::VecMap;
 use moim_core::ring::{PartitionCount, Ring, RingError};
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::membership::{
@@ -26,9 +27,9 @@ pub struct Founding {
     /// The number of replicas that the ring must spread over machines: the largest N of any
     /// namespace.
     copies: u8,
-    met: BTreeMap<NodeId, MemberInfo>,
-    terms: BTreeMap<NodeId, Terms>,
-    digests: BTreeMap<NodeId, u64>,
+    met: VecMap<NodeId, MemberInfo>,
+    terms: VecMap<NodeId, Terms>,
+    digests: VecMap<NodeId, u64>,
     /// The record computed from the founders met so far. It is cached because computing it takes
     /// milliseconds.
     record: Option<ClusterRecord>,
@@ -69,8 +70,8 @@ impl Founding {
     ) -> Self {
         assert!(expected > 0, "a cluster needs at least one founder");
         let id = own.member.node;
-        let met = BTreeMap::from([(id, own)]);
-        let (terms, digests) = (BTreeMap::new(), BTreeMap::new());
+        let met = VecMap::from([(id, own)]);
+        let (terms, digests) = (VecMap::new(), VecMap::new());
         let (told, reminders) = (BTreeSet::new(), Rotation::default());
         Self {
             own: id,

@@ -7,9 +7,8 @@
 //! are written under a new id, in many batches. The write then only has to name that id. A marker in the meta family
 //! lets the node delete staged rows after a crash.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use moim_core::maps::SlabMap;
 use moim_core::object::{Collection, Row};
 use moim_protocol::keyspace;
 use moim_protocol::mutations::{Bugs, Mutation};
@@ -29,7 +28,7 @@ const STAGED_MS: u64 = 30_000;
 pub struct Rows {
     /// The last id that was issued. Its upper half is the run of the node.
     last: u128,
-    staged: BTreeMap<Bytes, Staged>,
+    staged: SlabMap<Bytes, Staged>,
     bugs: Bugs,
 }
 
@@ -57,7 +56,7 @@ pub struct StoredRows {
 
 impl Rows {
     pub(crate) fn new(run: u64, bugs: Bugs) -> Self {
-        Self { last: u128::from(run) << u64::BITS, staged: BTreeMap::new(), bugs }
+        Self { last: u128::from(run) << u64::BITS, staged: SlabMap::new(), bugs }
     }
 
     /// Issues an id for a volume of pages.
@@ -163,8 +162,7 @@ impl Rows {
 
     /// Deletes the staged rows for which `is_useless` holds. It gets their key and the time until which they wait.
     pub fn discard(&mut self, is_useless: impl Fn(&Bytes, u64) -> bool, writes: &mut Vec<Write>) {
-        for (key, staged) in self.staged.extract_if(.., |key, it| is_useless(key, it.until_mono_ms))
-        {
+        for (key, staged) in self.staged.remove_if(|key, it| is_useless(key, it.until_mono_ms)) {
             writes.extend(unstage(&keyspace::rows_prefix(&key, staged.id)));
         }
     }

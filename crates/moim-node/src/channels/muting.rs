@@ -4,9 +4,8 @@
 //! all mutes and waits for the publishers to confirm that. If a publisher does not answer, the node waits until its mute has
 //! run out. So no message is ever withheld from a subscriber.
 
-use std::collections::BTreeMap;
-
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_protocol::api::RequestId;
 use moim_protocol::pubsub::{ChannelEvent, ChannelMessage, Subscriptions};
 use moim_state::turn::Turn;
@@ -26,7 +25,7 @@ const LINGER_MS: u64 = 10_000;
 #[derive(Debug, Default)]
 pub(super) struct Mutes {
     /// For each publisher, the serial of its last mute and the time by which that has certainly ended.
-    asked: BTreeMap<NodeId, (u64, u64)>,
+    asked: VecMap<NodeId, (u64, u64)>,
     /// Counts this node's requests, so that a publisher can ignore one that arrives out of order.
     serial: u64,
     listens_until_mono_ms: u64,

@@ -4,9 +4,10 @@
 //! therefore wait in a queue, and each turn works through only a part of it. Publishers wait for
 //! the counts, so a node that falls behind slows them down.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::pubsub::{
     ChannelEvent, ChannelMessage, Publication, SURVEY_ENTRY_BYTES, Selection, Subscriptions, Survey,
@@ -30,7 +31,7 @@ type Publisher = (NodeId, u64);
 #[derive(Debug, Default)]
 pub(super) struct Receiver {
     /// For each node, its run and the number of the message that must come next.
-    expected: BTreeMap<NodeId, (u64, u64)>,
+    expected: VecMap<NodeId, (u64, u64)>,
     /// Each item with its size in bytes.
     queue: VecDeque<(Work, usize)>,
     queued_bytes: usize,

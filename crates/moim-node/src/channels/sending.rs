@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_protocol::api::RequestId;
 use moim_protocol::pubsub::{ChannelEvent, ChannelMessage, Publication};
 use moim_state::turn::Turn;
@@ -24,8 +25,8 @@ pub(super) struct Sender {
     /// The publications whose clients wait, by number, with the deliveries counted so far.
     pending: BTreeMap<u64, (Awaited, u64)>,
     /// For each peer, the number of publications that it has received or knows to have missed.
-    confirmed: BTreeMap<NodeId, u64>,
-    mutes: BTreeMap<NodeId, Mute>,
+    confirmed: VecMap<NodeId, u64>,
+    mutes: VecMap<NodeId, Mute>,
 }
 
 impl Sender {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_core::maps::SlabMap;
 use moim_protocol::api::RequestId;
 use moim_protocol::pubsub::{
     ChannelEvent, ChannelMessage, SURVEY_BYTES_MAX, SURVEY_ENTRY_BYTES, Survey, SurveyResult,
@@ -16,7 +17,7 @@ use super::{Awaited, GivesUp, emit, send};
 /// The surveys in progress, by their ids.
 #[derive(Debug, Default)]
 pub(super) struct Surveys {
-    pending: BTreeMap<u64, Pending>,
+    pending: SlabMap<u64, Pending>,
 }
 
 #[derive(Debug)]
@@ -67,7 +68,7 @@ impl Surveys {
     }
 
     pub(super) fn stop_waiting(&mut self, gives_up: GivesUp<'_>, turn: &mut Turn) {
-        for (_, pending) in self.pending.extract_if(.., |_, it| it.awaited.give_up(gives_up)) {
+        for (_, pending) in self.pending.remove_if(|_, it| it.awaited.give_up(gives_up)) {
             pending.finish(turn);
         }
     }

@@ -1,9 +1,8 @@
 //! Sends the changes of this node's store to its subscribers, in one numbered stream for each.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_protocol::keyspace;
 use moim_protocol::tracking::{Notice, TrackingMessage, VersionHash};
 use moim_state::store::{Observation, Observed};
@@ -17,7 +16,7 @@ const MESSAGE_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Publisher {
-    streams: BTreeMap<NodeId, Stream>,
+    streams: VecMap<NodeId, Stream>,
     expiries: Expiries,
 }
 

@@ -1,8 +1,7 @@
 //! Keeps this node subscribed to all nodes, and reports when it may have missed a change.
 
-use std::collections::BTreeMap;
-
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_protocol::status::MemberState;
 use moim_protocol::tracking::{Notice, TrackingEvent, TrackingMessage};
 use moim_state::turn::Turn;
@@ -13,7 +12,7 @@ use super::{RENEWAL_MS, emit, is_linked, patience_ms, send};
 pub(super) struct Subscriber {
     /// If false, the subscription ends in place of its next renewal.
     pub(super) is_wanted: bool,
-    sources: BTreeMap<NodeId, Source>,
+    sources: VecMap<NodeId, Source>,
     /// The server's requests that wait for the first message of each stream.
     waiting: Vec<u64>,
     started_mono_ms: u64,
@@ -34,7 +33,7 @@ impl Subscriber {
         send_to(|_| true, &TrackingMessage::Subscribe, turn);
         Self {
             is_wanted: true,
-            sources: BTreeMap::new(),
+            sources: VecMap::new(),
             waiting: Vec::new(),
             started_mono_ms: turn.now.mono_ms,
             renewed_mono_ms: turn.now.mono_ms,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_protocol::recovery::{RawRead, RawRecords};
 
 /// The progress since this node last had nothing to mend.
@@ -14,7 +15,7 @@ pub(super) struct Progress {
     /// The most reads of chunks that a merge of each key has made.
     fetches: BTreeMap<Bytes, u64>,
     /// The number that each owner has last reported.
-    reported: BTreeMap<NodeId, u64>,
+    reported: VecMap<NodeId, u64>,
     pub(super) moved_mono_ms: u64,
 }
 

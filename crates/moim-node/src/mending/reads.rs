@@ -1,9 +1,8 @@
 //! Reads chunks of records from the disks of the owners, including this node's own.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_core::maps::SlabMap;
 use moim_core::merkle::Place;
 use moim_protocol::api::{Effect, ListedPage, ReadId};
 use moim_protocol::keyspace;
@@ -94,7 +93,7 @@ impl Round {
 /// Answers reads. It has at most one listing for each owner, because a job reads one chunk of an owner at a time.
 #[derive(Debug, Default)]
 pub(crate) struct Supplier {
-    listings: BTreeMap<ReadId, (NodeId, OpId, RawRecords)>,
+    listings: SlabMap<ReadId, (NodeId, OpId, RawRecords)>,
     /// The number of steps in which this node's jobs have done new work.
     pub(super) progress: u64,
 }

@@ -19,9 +19,8 @@
 //! rejects or outranks the writes of the other. Nothing in the node depends on this module:
 //! requests are always attempted.
 
-use std::collections::BTreeSet;
-
 use moim_core::NodeId;
+use moim_core::maps::VecSet;
 use moim_core::ring::Partition;
 use moim_protocol::api::Intent;
 use moim_protocol::membership::ClusterRecord;
@@ -46,7 +45,7 @@ pub(crate) fn outage(turn: &Turn) -> Option<Outage> {
 fn too_few_members(record: &ClusterRecord, turn: &Turn) -> Option<Outage> {
     let members = || record.members.iter();
     let is_up = |node: &NodeId| *node == turn.own() || turn.peers.is_up(*node);
-    let up: BTreeSet<_> = members().map(|info| info.member.node).filter(is_up).collect();
+    let up: VecSet<_> = members().map(|info| info.member.node).filter(is_up).collect();
     if up.len() == record.members.len() || (Reach { record, up: &up, turn }).can_serve() {
         return None;
     }
@@ -61,7 +60,7 @@ fn too_few_members(record: &ClusterRecord, turn: &Turn) -> Option<Outage> {
 /// The members that this node reaches.
 struct Reach<'a> {
     record: &'a ClusterRecord,
-    up: &'a BTreeSet<NodeId>,
+    up: &'a VecSet<NodeId>,
     turn: &'a Turn,
 }
 
@@ -106,7 +105,7 @@ impl Reach<'_> {
     fn is_cut_off(&self) -> bool {
         let members = self.record.ring.members().iter();
         let up = members.filter(|member| self.up.contains(&member.node));
-        let reached = up.map(|member| member.machine).collect::<BTreeSet<_>>().len();
+        let reached = up.map(|member| member.machine).collect::<VecSet<_>>().len();
         let machines = self.record.ring.machines();
         2 * reached < machines || (reached == 1 && machines > 1)
     }

@@ -1,10 +1,9 @@
 //! Connects `gossip` to the rest of the node. It sends heartbeats on a timer, persists the node's
 //! generation, and acts on incoming news such as a changed address or a duplicate node id.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_core::maps::VecSet;
 use moim_protocol::keyspace;
 use moim_protocol::membership::{Duplicate, MemberInfo};
 use moim_protocol::message::Message;
@@ -181,7 +180,7 @@ impl Node {
         let own = self.turn.own();
         let near = record.members.iter().map(|info| &info.member);
         let near = near.filter(|member| member.node == own || !self.is_away(member.node));
-        let machines: BTreeSet<_> = near.map(|member| member.machine).collect();
+        let machines: VecSet<_> = near.map(|member| member.machine).collect();
         machines.len() * 2 < record.ring.machines()
     }
 

@@ -3,9 +3,8 @@
 //! In a small cluster, every node sends its record to each peer that has an older one. In a large cluster a slow node would
 //! get hundreds of copies. There a node *fetches* the record from one peer, by repeating its own version to that peer.
 
-use std::collections::BTreeMap;
-
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_protocol::message::{MembershipMessage, Message};
 use moim_state::peers::Rotation;
 
@@ -23,7 +22,7 @@ pub(super) struct RecordFetch {
     asked: (u64, u64),
     sources: Rotation,
     /// For each reachable peer with an older record, when it gets this node's record unasked.
-    behind: BTreeMap<NodeId, u64>,
+    behind: VecMap<NodeId, u64>,
 }
 
 impl Node {

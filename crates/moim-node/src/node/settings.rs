@@ -10,10 +10,9 @@
 //!
 //! Invariant: a node accepts its first cluster record only from a peer with the same settings.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_core::maps::{VecMap, VecSet};
 use moim_protocol::api::Effect;
 use moim_protocol::keyspace;
 use moim_protocol::membership::{Difference, Hello, HelloRejection, Settings};
@@ -27,9 +26,9 @@ use super::Node;
 #[derive(Debug, Default)]
 pub(super) struct PeerSettings {
     /// Joiners that have not been sent a record yet, with the two settings hashes of their hellos.
-    joiners: BTreeMap<NodeId, (Option<u64>, u64)>,
+    joiners: VecMap<NodeId, (Option<u64>, u64)>,
     /// Peers whose settings may differ from this node's. Their records are ignored.
-    unverified: BTreeSet<NodeId>,
+    unverified: VecSet<NodeId>,
     /// Whether this node's settings are known to be those of the cluster that it joins.
     is_confirmed: bool,
 }

@@ -9,9 +9,8 @@
 //!
 //! [`STALLED_MS`]: moim_protocol::status::STALLED_MS
 
-use std::collections::BTreeMap;
-
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_protocol::status::{ComparisonView, ExchangeReason, TransferReason, TransferView};
 use moim_state::completeness::Refill;
 
@@ -23,7 +22,7 @@ const OVERDUE_INTERVALS: u64 = 6;
 /// The transfers in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
-    by_name: BTreeMap<(TransferReason, Option<NodeId>), TransferView>,
+    by_name: VecMap<(TransferReason, Option<NodeId>), TransferView>,
 }
 
 impl Node {

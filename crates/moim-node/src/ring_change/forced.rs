@@ -4,9 +4,10 @@
 //! The forced record is an ordinary removal of the lost members in a new lineage of versions. The
 //! ring in force stays, so the survivors copy partitions to each other as in any other ring change.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
 use moim_core::ring::{Member, Partition};
 use moim_protocol::membership::{ClusterRecord, Damage, FeatureLevel, MemberInfo};
@@ -21,7 +22,7 @@ use super::plan::{is_changing, layout_copies};
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     /// The members that have answered, including the node that asked.
-    pub(super) standings: BTreeMap<NodeId, Standing>,
+    pub(super) standings: VecMap<NodeId, Standing>,
     /// The connected members that have not answered yet.
     pub(super) awaited: BTreeSet<NodeId>,
 }

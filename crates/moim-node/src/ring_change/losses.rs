@@ -3,9 +3,10 @@
 //!
 //! [`moim_protocol::membership::Loss`] explains what a listed loss does.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use moim_core::NamespaceId;
+use moim_core::maps::VecMap;
 use moim_core::ring::Copies;
 use moim_protocol::membership::{ClusterRecord, LOSS_WAIT_MS, LOSSES_MAX, Loss};
 use moim_state::turn::Turn;
@@ -21,7 +22,7 @@ pub(super) fn listed(
         return ended;
     }
     let namespaces = turn.placement.namespaces();
-    let mut by_copies: BTreeMap<&Copies, BTreeSet<NamespaceId>> = BTreeMap::new();
+    let mut by_copies: VecMap<&Copies, BTreeSet<NamespaceId>> = VecMap::new();
     for id in namespaces.every() {
         // A cache does not take its old keys back, because they may have been invalidated.
         if let Some(policy) = namespaces.get(id).filter(|it| !it.is_consistent() && !it.evicts()) {

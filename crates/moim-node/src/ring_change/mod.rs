@@ -43,8 +43,7 @@ mod recovery;
 mod vote;
 mod waiting;
 
-use std::collections::BTreeMap;
-
+use moim_core::maps::VecMap;
 use moim_core::ring::Ring;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{DiskRoom, ListedPage, ReadId};
@@ -112,7 +111,7 @@ pub(crate) struct RingChange {
     /// When the last change that expires after [`POLICY_MS`] was queued.
     policy_mono_ms: u64,
     /// The progress that each member has reported.
-    progress: BTreeMap<NodeId, MoveProgress>,
+    progress: VecMap<NodeId, MoveProgress>,
     observers: Rotation,
     /// When it first became possible to propose the end of the current change.
     due_mono_ms: Option<u64>,
@@ -127,7 +126,7 @@ pub(crate) struct RingChange {
     is_urgent: bool,
     watch: Watch,
     /// The nodes that were joining recently, and when the record last named each as joining.
-    joiners: BTreeMap<NodeId, u64>,
+    joiners: VecMap<NodeId, u64>,
 }
 
 impl RingChange {
@@ -138,14 +137,14 @@ impl RingChange {
             switches: Switches::default(),
             is_urgent: false,
             watch: Watch::default(),
-            joiners: BTreeMap::new(),
+            joiners: VecMap::new(),
             votes,
             attempt: None,
             round: 0,
             asked: Vec::new(),
             asked_mono_ms: 0,
             policy_mono_ms: 0,
-            progress: BTreeMap::new(),
+            progress: VecMap::new(),
             observers: Rotation::default(),
             due_mono_ms: None,
             free_mono_ms: 0,

@@ -18,10 +18,11 @@
 //! node that returns with an old disk. Messages sent under an earlier record are not answered. The
 //! remaining partition keeps its owners, keys and tombstones.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use moim_core::clock::Hlc;
+use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
 use moim_core::object::Object;
 use moim_core::{NamespaceId, NodeId};
@@ -54,14 +55,14 @@ pub(crate) struct PendingWork {
 
 /// The switches of the adopted record. They start again with every later record.
 #[derive(Debug, Default)]
-pub(crate) struct Switches(BTreeMap<NamespaceId, Switch>);
+pub(crate) struct Switches(VecMap<NamespaceId, Switch>);
 
 #[derive(Debug)]
 struct Switch {
     cancel_mono_ms: u64,
     check: Check,
     /// Each member's report on whether the namespace is empty.
-    reports: BTreeMap<NodeId, bool>,
+    reports: VecMap<NodeId, bool>,
 }
 
 /// The progress of this node's own check.
@@ -110,7 +111,7 @@ impl Switches {
         self.0.entry(namespace).or_insert_with(|| Switch {
             cancel_mono_ms: turn.now.mono_ms + SWITCH_MS,
             check: Check::Draining(turn.stamp()),
-            reports: BTreeMap::new(),
+            reports: VecMap::new(),
         })
     }
 

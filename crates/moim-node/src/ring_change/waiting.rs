@@ -4,9 +4,10 @@
 //! Every node derives this from its own connections and from the progress that members report.
 //! Nothing here affects the change itself.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_protocol::membership::{Change, ClusterRecord, MemberInfo};
 use moim_protocol::status::changes::{Obstacle, Waiting};
 use moim_protocol::status::{MemberState, MoveProgress, PeerState, STALLED_MS};
@@ -69,9 +70,9 @@ pub(super) struct Watch {
     /// pending.
     progressed_mono_ms: Option<u64>,
     /// Each member's last report, and when its number of unfinished partitions last changed.
-    members: BTreeMap<NodeId, (MoveProgress, u64)>,
+    members: VecMap<NodeId, (MoveProgress, u64)>,
     /// When each member last reported a full disk. A disk at its limit has room again for moments.
-    full_mono_ms: BTreeMap<NodeId, u64>,
+    full_mono_ms: VecMap<NodeId, u64>,
     /// Since when there has been an obstacle that needs an operator.
     blocked_mono_ms: Option<u64>,
     /// The members that did not vote in this node's last attempt that timed out.

@@ -16,10 +16,11 @@
 //!
 //! The position of a transfer is in [`moim_state::completeness`], so a failed exchange loses at most one chunk.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_core::maps::SlabMap;
 use moim_core::merkle::Slice;
 use moim_core::object::Object;
 use moim_protocol::api::{ListedPage, ReplicaError};
@@ -49,7 +50,7 @@ pub(super) struct BulkAnswers {
     /// Bytes already sent that the rate limiter has not granted yet. An answer's size is known only after it has been
     /// read.
     unpaid_bytes: u64,
-    deferred: BTreeMap<u64, (Asker, Box<(Terms, BulkChunk)>)>,
+    deferred: SlabMap<u64, (Asker, Box<(Terms, BulkChunk)>)>,
     next: u64,
     /// The average size of the entries in the last chunk that was read, in bytes.
     entry_bytes: Option<usize>,

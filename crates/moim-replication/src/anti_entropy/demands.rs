@@ -1,8 +1,9 @@
 //! Repairs on demand. Each runs one exchange with every other owner, and retries those that fail.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use moim_core::NodeId;
+use moim_core::maps::VecSet;
 use moim_protocol::exchange::Repair;
 use moim_protocol::status::{ExchangeReason, ExchangeView, RepairView};
 use moim_state::turn::Turn;
@@ -16,7 +17,7 @@ const REPAIRS_KEPT_MAX: usize = 16;
 #[derive(Debug)]
 struct Demand {
     /// The peers that remain to be compared with.
-    waiting: BTreeSet<NodeId>,
+    waiting: VecSet<NodeId>,
     view: RepairView,
 }
 

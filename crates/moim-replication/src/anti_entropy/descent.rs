@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use moim_core::clock::Hlc;
+use moim_core::maps::VecMap;
 use moim_core::merkle::{GROUPS, Place, Slice};
 use moim_core::ring::Partition;
 use moim_core::{NamespaceId, NodeId};
@@ -63,7 +64,7 @@ pub(crate) struct Exchange {
 pub(super) struct PartitionWork {
     partition: Partition,
     /// For each namespace, the groups of non-expiring values that differ and whose leaves remain to be compared.
-    leaves: BTreeMap<NamespaceId, Vec<u8>>,
+    leaves: VecMap<NamespaceId, Vec<u8>>,
     pub(super) ranges: VecDeque<HashRange>,
     pub(super) chunk: Option<Chunk>,
     /// When reading began for the chunk that is being read or sent.
@@ -82,7 +83,7 @@ pub(super) struct PartitionWork {
 
 impl PartitionWork {
     fn new(partition: Partition) -> Self {
-        let (leaves, ranges) = (BTreeMap::new(), VecDeque::new());
+        let (leaves, ranges) = (VecMap::new(), VecDeque::new());
         Self {
             partition,
             leaves,
@@ -211,8 +212,8 @@ impl Exchange {
             return ExchangeStep::EvictionTimes;
         }
         match &mut self.work {
-            Some(work) => match work.leaves.keys().next() {
-                Some(&namespace) => ExchangeStep::Leaves(namespace),
+            Some(work) => match work.leaves.iter().next() {
+                Some((&namespace, _)) => ExchangeStep::Leaves(namespace),
                 None if !work.ranges.is_empty() => ExchangeStep::Range,
                 None if let Some(namespace) = work.apart.pop() => {
                     ExchangeStep::SlicesOf(work.partition, namespace)
@@ -465,7 +466,7 @@ impl AntiEntropy {
         };
         let partition = work.partition;
         let mut differing: BTreeMap<(NamespaceId, u8), Vec<Slice>> = BTreeMap::new();
-        let mut small: BTreeMap<NamespaceId, Vec<Slice>> = BTreeMap::new();
+        let mut small: VecMap<NamespaceId, Vec<Slice>> = VecMap::new();
         for SliceGroups { namespace, slice, groups } in theirs.iter().take(SLICES_MAX) {
             let place = Place { partition, namespace: *namespace };
             if turn.store.trees().root(place, 0).count <= SMALL_TREE_ENTRIES {

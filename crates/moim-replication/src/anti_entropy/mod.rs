@@ -53,10 +53,9 @@ mod retry;
 mod schedule;
 mod skipped;
 
-use std::collections::BTreeMap;
-
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::maps::SlabMap;
 
 pub use answer::{check_terms, tree_roots};
 
@@ -79,9 +78,9 @@ pub struct AntiEntropy {
     demands: Demands,
     reached: Reached,
     /// Questions that are waiting for an answer.
-    questions: BTreeMap<OpId, Question>,
+    questions: SlabMap<OpId, Question>,
     /// Outstanding disk reads, and the purpose of each.
-    chunks: BTreeMap<ReadId, ChunkRead>,
+    chunks: SlabMap<ReadId, ChunkRead>,
 }
 
 /// The purpose of reading a chunk of data.

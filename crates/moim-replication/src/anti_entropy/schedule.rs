@@ -6,9 +6,10 @@
 //! A node runs few exchanges at a time. The peer that has waited longest goes first, and the next exchange starts when
 //! one ends, so no peer is left out however many there are.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use moim_core::clock::Hlc;
+use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
 use moim_core::ring::Partition;
 use moim_core::{NamespaceId, NodeId};
@@ -52,10 +53,10 @@ struct Partner {
 /// The exchanges that this node has started, and the schedule that triggers them.
 #[derive(Debug, Default)]
 pub(crate) struct Exchanges {
-    running: BTreeMap<NodeId, Exchange>,
-    partners: BTreeMap<NodeId, Partner>,
+    running: VecMap<NodeId, Exchange>,
+    partners: VecMap<NodeId, Partner>,
     /// For each peer whose clock is ahead, the time up to which it has dropped slices, in Unix milliseconds.
-    passed_there_ms: BTreeMap<NodeId, u64>,
+    passed_there_ms: VecMap<NodeId, u64>,
     /// The state of this node's answers to refilling peers.
     pub(super) bulk_answers: BulkAnswers,
     drawn: u64,

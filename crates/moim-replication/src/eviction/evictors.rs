@@ -3,10 +3,9 @@
 //! A node is *behind* from its start, or from the end of its isolation, until it has compared its partitions with another
 //! owner. If it raised an eviction time before that, every older key that it has missed would count as evicted.
 
-use std::collections::BTreeMap;
-
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::maps::VecMap;
 use moim_core::ring::Partition;
 use moim_protocol::limits::LimitMessage;
 use moim_protocol::namespace::Namespace;
@@ -22,18 +21,14 @@ pub(super) struct Evictors {
     /// If this node is behind, the time after which a comparison must have begun to count.
     behind_since: Option<Hlc>,
     /// Whether each peer has reported that it is behind.
-    reported: BTreeMap<NodeId, bool>,
+    reported: VecMap<NodeId, bool>,
     /// The reachable owners at the last update, including this node, and whether each was behind.
-    candidates: BTreeMap<NodeId, bool>,
+    candidates: VecMap<NodeId, bool>,
 }
 
 impl Default for Evictors {
     fn default() -> Self {
-        Self {
-            behind_since: Some(Hlc::ZERO),
-            reported: BTreeMap::new(),
-            candidates: BTreeMap::new(),
-        }
+        Self { behind_since: Some(Hlc::ZERO), reported: VecMap::new(), candidates: VecMap::new() }
     }
 }
 
@@ -74,7 +69,7 @@ impl Evictors {
         let is_behind = (self.behind_since.is_some() || !turn.copies.has_all())
             && turn.keeps(EvictionRule::Behind);
         self.reported.retain(|&peer, _| turn.peers.is_up(peer));
-        let mut candidates: BTreeMap<_, _> =
+        let mut candidates: VecMap<_, _> =
             peers.iter().map(|it| (*it, self.reported.get(it) != Some(&false))).collect();
         // A node that has just started does not know yet which owners it reaches.
         if self.candidates.contains_key(&turn.own())

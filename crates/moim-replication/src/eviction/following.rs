@@ -4,9 +4,8 @@
 //! later eviction time would evict those keys everywhere. So it replaces the victims with tombstones, and adopts the time
 //! only after its next comparison with the evictor.
 
-use std::collections::BTreeMap;
-
 use moim_core::clock::Hlc;
+use moim_core::maps::SlabMap;
 use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::limits::{EvictedPage, EvictionTime, LimitMessage};
@@ -21,8 +20,8 @@ const WAITING_PAGES_MAX: usize = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Following {
-    waiting: BTreeMap<Place, Waiting>,
-    gaps: BTreeMap<Place, Gap>,
+    waiting: SlabMap<Place, Waiting>,
+    gaps: SlabMap<Place, Gap>,
     digests_mono_ms: u64,
 }
 
@@ -58,8 +57,7 @@ impl Following {
                 || it.until_mono_ms <= turn.now.mono_ms
                 || !steps.is_busy(place, turn)
         };
-        let due: Vec<_> =
-            self.waiting.extract_if(.., is_due).flat_map(|(_, it)| it.pages).collect();
+        let due: Vec<_> = self.waiting.remove_if(is_due).flat_map(|(_, it)| it.pages).collect();
         for (from, page) in due {
             let place = page.place;
             if !may_evict(place, turn) || !turn.is_plausible(page.until) {

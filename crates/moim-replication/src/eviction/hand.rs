@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use moim_core::NamespaceId;
+use moim_core::maps::SlabMap;
 use moim_core::merkle::Place;
 use moim_core::ring::Partition;
 use moim_protocol::api::{BatchId, Effect, ListedPage, ReadId};
@@ -91,7 +92,7 @@ impl Hand {
         &mut self,
         namespace: NamespaceId,
         excess: Excess,
-        pages: &mut BTreeMap<ReadId, Visit>,
+        pages: &mut SlabMap<ReadId, Visit>,
         turn: &mut Turn,
     ) {
         if self.reading > 0 || turn.limits.meter(namespace).removing > 0 {

@@ -21,9 +21,10 @@ mod hand;
 mod recency;
 mod share;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use moim_core::clock::Hlc;
+use moim_core::maps::{SlabMap, VecMap};
 use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{ListedPage, ReadId};
@@ -57,12 +58,12 @@ pub trait Steps {
 /// This node's state for all evicting namespaces.
 #[derive(Debug, Default)]
 pub struct Eviction {
-    caches: BTreeMap<NamespaceId, Cache>,
+    caches: VecMap<NamespaceId, Cache>,
     evictors: Evictors,
     following: Following,
     collector: Collector,
     /// The pages that the hands are reading.
-    pages: BTreeMap<ReadId, Visit>,
+    pages: SlabMap<ReadId, Visit>,
     upkeep_mono_ms: u64,
     /// The record version of the last round of `ending` whose comparisons this node has finished, and the time of that.
     round_compared: (u64, Hlc),
@@ -112,7 +113,7 @@ impl Eviction {
         ending::begin_round(turn);
         turn.limits.record_seen =
             (version, turn.clock.last().max(Hlc::from_millis(turn.now.wall_ms)));
-        let ended: Vec<_> = self.caches.extract_if(.., |&id, _| !turn.evicts(id)).collect();
+        let ended: Vec<_> = self.caches.remove_if(|&id, _| !turn.evicts(id)).collect();
         note_ended(ended.iter().map(|(id, _)| *id).collect(), turn);
         for (namespace, _) in ended {
             let meter = turn.limits.meter(namespace);

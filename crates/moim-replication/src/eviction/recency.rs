@@ -1,9 +1,10 @@
 //! Tracks which keys were used lately. Nothing here is stored, so a read causes no write.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use moim_core::clock::Hlc;
+use moim_core::maps::VecMap;
 use moim_core::ring::Partition;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::limits::LimitMessage;
@@ -65,8 +66,8 @@ fn by_owner(
     namespace: NamespaceId,
     hits: &[(Partition, u32)],
     placement: &Placement,
-) -> BTreeMap<NodeId, Vec<(Partition, u32)>> {
-    let mut reports = BTreeMap::<_, Vec<_>>::new();
+) -> VecMap<NodeId, Vec<(Partition, u32)>> {
+    let mut reports = VecMap::<_, Vec<_>>::new();
     let Some((policy, record)) = placement.policy(namespace).zip(placement.record()) else {
         return reports;
     };

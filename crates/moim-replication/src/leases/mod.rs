@@ -21,6 +21,7 @@ mod recalls;
 use std::collections::BTreeMap;
 
 use foldhash::fast::FixedState;
+use moim_core::maps::VecMap;
 use moim_core::object::Header;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::BatchId;
@@ -63,7 +64,7 @@ type ByKeyHash<T> = std::collections::HashMap<u64, T, FixedState>;
 #[derive(Debug, Default)]
 pub struct Leases {
     /// By grantor.
-    held: BTreeMap<NodeId, Lease>,
+    held: VecMap<NodeId, Lease>,
     /// By holder and id. A late message can start a second lease, which must not replace the first.
     granted: BTreeMap<(NodeId, u64), Granted>,
     recalls: Recalls,

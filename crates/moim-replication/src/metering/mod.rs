@@ -9,8 +9,7 @@
 
 mod recounts;
 
-use std::collections::BTreeMap;
-
+use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
 use moim_core::ring::{Copies, Partition};
 use moim_core::{NamespaceId, NodeId};
@@ -28,7 +27,7 @@ const NAMESPACES_PER_INTERVAL: usize = 128;
 /// A report that has not changed is repeated after this many intervals, because it may have been lost.
 const REPEAT_INTERVALS: u64 = 30;
 
-type Reports = BTreeMap<NamespaceId, UsageReport>;
+type Reports = VecMap<NamespaceId, UsageReport>;
 
 /// The number of keys in a consistent group, if this node has them.
 pub(crate) type GroupKeys<'a> = &'a dyn Fn(Place) -> Option<u64>;
@@ -37,13 +36,13 @@ pub(crate) type GroupKeys<'a> = &'a dyn Fn(Place) -> Option<u64>;
 #[derive(Debug, Default)]
 pub struct Metering {
     own: Reports,
-    peers: BTreeMap<NodeId, Reports>,
+    peers: VecMap<NodeId, Reports>,
     /// The version of the record, and whether this node had all its data, when `measured` and `owned` were computed.
     basis: (u64, bool),
     /// For each namespace, the number of changes that the last report includes.
-    measured: BTreeMap<NamespaceId, u64>,
+    measured: VecMap<NamespaceId, u64>,
     /// The number of partitions that this node owns, for each replication factor.
-    owned: BTreeMap<Copies, u64>,
+    owned: VecMap<Copies, u64>,
     /// The peers that have the current report.
     informed: Vec<NodeId>,
     due_mono_ms: u64,

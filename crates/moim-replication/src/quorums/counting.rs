@@ -6,8 +6,9 @@
 //! the owners that answered hold the same data, the count is exact. Otherwise it is the highest of
 //! their counts and is marked as approximate.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use moim_core::maps::{VecMap, VecSet};
 use moim_core::merkle::{Cell, Slice};
 use moim_core::ring::Partition;
 use moim_core::{MachineId, NodeId};
@@ -43,13 +44,13 @@ impl CountingOp {
         let open = self.answers.iter().filter(|(_, answer)| answer.is_none()).count();
         let members = self.answers.iter().zip(&self.machines);
         let silent = members.filter(|((_, answer), _)| !matches!(answer, Some(Ok(_))));
-        let silent = silent.map(|(_, machine)| machine).collect::<BTreeSet<_>>().len();
+        let silent = silent.map(|(_, machine)| machine).collect::<VecSet<_>>().len();
         let (copies, needed) = self.job.admitted.readers_in_force();
         let spare = copies.saturating_sub(needed);
         open == 0 || silent <= usize::from(spare)
     }
 
-    fn good(&self) -> BTreeMap<NodeId, &ValueSums> {
+    fn good(&self) -> VecMap<NodeId, &ValueSums> {
         let good = self.answers.iter().filter_map(|(member, answer)| match answer {
             Some(Ok(sums)) => Some((*member, sums)),
             _ => None,

@@ -15,9 +15,8 @@
 //! A replica whose p95 has reached `read_retry_ms` is asked last, until its measurements expire.
 //! One that takes three times as long as usual is asked last within its data centre.
 
-use std::collections::BTreeMap;
-
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_protocol::options::Options;
 use moim_state::latency::{FADE_AT, Latencies};
 
@@ -47,7 +46,7 @@ const SAVED_MAX: u32 = 10;
 /// The measured latencies of replicas, and the remaining credit for hedges and retries.
 #[derive(Debug)]
 pub(crate) struct Hedging {
-    by_node: BTreeMap<NodeId, ReplicaLatencies>,
+    by_node: VecMap<NodeId, ReplicaLatencies>,
     hedges: u32,
     retries: u32,
     /// The median p95 of the peers in this data centre. One slow peer cannot raise it.
@@ -76,7 +75,7 @@ impl Default for Hedging {
     fn default() -> Self {
         let saved = SAVED_MAX * WHOLE;
         Self {
-            by_node: BTreeMap::new(),
+            by_node: VecMap::new(),
             hedges: saved,
             retries: saved,
             usual_ms: None,

@@ -44,10 +44,9 @@ mod removal;
 mod sibling;
 mod work;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use moim_core::clock::Hlc;
+use moim_core::maps::SlabMap;
 use moim_core::object::Header;
 use moim_core::{NamespaceId, NodeId};
 
@@ -86,11 +85,11 @@ pub struct Replica {
     /// The hand-over, if this node was removed while it may have held the only copy of some data.
     removal: Option<Box<Removal>>,
     /// The hints and write retries that are in flight.
-    sent: BTreeMap<OpId, Delivery>,
+    sent: SlabMap<OpId, Delivery>,
     /// The key listings that are being read, each with its requester.
-    listings: BTreeMap<ReadId, Asker>,
+    listings: SlabMap<ReadId, Asker>,
     /// The listings for backups that are being read.
-    object_listings: BTreeMap<ReadId, ObjectListing>,
+    object_listings: SlabMap<ReadId, ObjectListing>,
 }
 
 impl Replica {
@@ -106,9 +105,9 @@ impl Replica {
             write_retries: WriteRetries::default(),
             leftovers: Leftovers::stored(none_left),
             removal: None,
-            sent: BTreeMap::new(),
-            listings: BTreeMap::new(),
-            object_listings: BTreeMap::new(),
+            sent: SlabMap::new(),
+            listings: SlabMap::new(),
+            object_listings: SlabMap::new(),
         }
     }
 

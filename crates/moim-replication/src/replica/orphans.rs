@@ -3,9 +3,10 @@
 //! A coordinator that fails may leave a write on one owner. Steps would not see it, and when anti-entropy brought it to the
 //! others, it would replace everything that they had built on the older value.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
 use moim_state::turn::Turn;
@@ -20,7 +21,7 @@ const KEY_BYTES_MAX: usize = 1 << 20;
 
 /// The last writes of each peer, with the times of their arrival, and the size of their keys.
 #[derive(Debug, Default)]
-pub(super) struct LastWrites(BTreeMap<NodeId, (VecDeque<(u64, Target)>, usize)>);
+pub(super) struct LastWrites(VecMap<NodeId, (VecDeque<(u64, Target)>, usize)>);
 
 impl LastWrites {
     pub(super) fn note(&mut self, from: NodeId, target: &Target, turn: &Turn) {
@@ -44,7 +45,7 @@ impl Replica {
         let is_orphan = |arrived_ms: u64| {
             turn.now.mono_ms <= arrived_ms + recent_ms && turn.keeps(FenceRule::Orphans)
         };
-        let lost = self.last_writes.0.extract_if(.., |&peer, _| !turn.can_ask(peer));
+        let lost = self.last_writes.0.remove_if(|&peer, _| !turn.can_ask(peer));
         let writes = lost.flat_map(|(_, (writes, _))| writes).filter(|it| is_orphan(it.0));
         let mut targets: Vec<Target> = writes.map(|(_, target)| target).collect();
         targets.sort_unstable_by(|one, other| one.data_key.cmp(&other.data_key));

@@ -59,11 +59,12 @@
 
 mod sweep;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::maps::VecMap;
 use moim_core::ring::Partition;
 use moim_protocol::api::BatchId;
 use moim_protocol::keyspace;
@@ -95,7 +96,7 @@ pub struct Stability {
     /// The history of the lowest low watermark of all members.
     low_watermarks: Track,
     /// The history of how far each co-owner has reported being complete, on its current connection.
-    complete: BTreeMap<NodeId, Track>,
+    complete: VecMap<NodeId, Track>,
     /// The next partition to process. `least` is the lowest completeness found so far in this pass.
     next: u16,
     least: Option<Hlc>,

@@ -19,6 +19,7 @@ use std::ops::{Bound, RangeInclusive};
 
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
 use moim_core::quorum::Level;
 use moim_core::ring::Partition;
@@ -35,14 +36,14 @@ use crate::placement::Placement;
 #[derive(Debug)]
 pub struct Refill {
     /// For each unfinished partition, the peers compared with so far, and whether each had all its data.
-    pending: BTreeMap<Partition, BTreeMap<NodeId, bool>>,
+    pending: BTreeMap<Partition, VecMap<NodeId, bool>>,
     partitions: u64,
     /// The approximate bytes of new work in finished exchanges.
     bytes: u64,
     changed: bool,
     /// Peers that could not supply a whole run. Each is skipped until the given monotonic time and then resumes after
     /// the given partition, so that an unavailable run does not hold up the others.
-    paused: BTreeMap<NodeId, (u64, Partition)>,
+    paused: VecMap<NodeId, (u64, Partition)>,
     /// Moving partitions that this node already owns, which need no bulk transfer. `None` for a refill after data loss.
     held: Option<BTreeSet<Partition>>,
     /// Whether the ring change takes more partitions away from this node than it brings.
@@ -58,8 +59,7 @@ pub struct Refill {
 
 impl Refill {
     pub(crate) fn new(pending: impl Iterator<Item = Partition>) -> Option<Self> {
-        let pending: BTreeMap<_, _> =
-            pending.map(|partition| (partition, BTreeMap::new())).collect();
+        let pending: BTreeMap<_, _> = pending.map(|partition| (partition, VecMap::new())).collect();
         let partitions = pending.len() as u64;
         let refill = Self {
             pending,
@@ -67,7 +67,7 @@ impl Refill {
 
             bytes: 0,
             changed: true,
-            paused: BTreeMap::new(),
+            paused: VecMap::new(),
             held: None,
             is_shedding: false,
             terms: RefillTerms::default(),
@@ -195,7 +195,7 @@ impl Refill {
         peer: NodeId,
         is_given: impl Fn(Partition) -> bool,
     ) -> Option<Partition> {
-        let lacks = |&(&partition, compared): &(&Partition, &BTreeMap<NodeId, bool>)| {
+        let lacks = |&(&partition, compared): &(&Partition, &VecMap<NodeId, bool>)| {
             compared.get(&peer) != Some(&true) && !self.is_held(partition) && is_given(partition)
         };
         let paused = self.paused.get(&peer);
@@ -222,7 +222,7 @@ impl Refill {
     ) {
         self.bytes += bytes;
         let last = *run.end();
-        let lacks = |compared: &BTreeMap<NodeId, bool>| compared.get(&peer) != Some(&true);
+        let lacks = |compared: &VecMap<NodeId, bool>| compared.get(&peer) != Some(&true);
         let mut left = self.pending.range(run).filter(|(_, compared)| lacks(compared));
         if left.any(|(&partition, _)| is_shared(partition)) {
             self.paused.insert(peer, (until_mono_ms, last));
@@ -239,7 +239,7 @@ impl Refill {
     /// Adds partitions that this node did not know to be its own when the refill began.
     pub fn add(&mut self, partitions: impl Iterator<Item = Partition>) {
         for partition in partitions {
-            self.partitions += u64::from(self.pending.insert(partition, BTreeMap::new()).is_none());
+            self.partitions += u64::from(self.pending.insert(partition, VecMap::new()).is_none());
             self.unmended.remove(&partition);
             self.changed = true;
         }
@@ -317,7 +317,7 @@ impl Refill {
 fn is_enough(
     placement: &Placement,
     partition: Partition,
-    compared: &BTreeMap<NodeId, bool>,
+    compared: &VecMap<NodeId, bool>,
     is_move: bool,
     accepts_loss: bool,
 ) -> bool {
@@ -347,7 +347,7 @@ fn has_all_writes(
     placement: &Placement,
     partition: Partition,
     policy: &Namespace,
-    compared: &BTreeMap<NodeId, bool>,
+    compared: &VecMap<NodeId, bool>,
     is_move: bool,
     is_exhausted: impl Fn(&[NodeId]) -> bool,
 ) -> bool {
@@ -369,7 +369,7 @@ fn has_all_writes(
 fn is_enough_of(
     policy: &Namespace,
     others: &[NodeId],
-    compared: &BTreeMap<NodeId, bool>,
+    compared: &VecMap<NodeId, bool>,
     is_here: bool,
     groups: usize,
     is_move: bool,

@@ -10,9 +10,8 @@
 //!
 //! The check does not detect a cluster in which every disk is old, since that is a deliberate restore.
 
-use std::collections::BTreeSet;
-
 use moim_core::NodeId;
+use moim_core::maps::VecSet;
 use moim_protocol::membership::ClusterRecord;
 
 /// How long to wait for members that do not report.
@@ -21,7 +20,7 @@ const REJOIN_CHECK_MS: u64 = 1_000;
 /// The members that have not yet reported what they remember about this node.
 #[derive(Debug)]
 pub struct RejoinCheck {
-    awaited: BTreeSet<NodeId>,
+    awaited: VecSet<NodeId>,
     until_mono_ms: u64,
 }
 
@@ -29,7 +28,7 @@ impl RejoinCheck {
     /// Starts the check. Returns `None` if the node has no peers.
     pub(crate) fn new(own: NodeId, record: Option<&ClusterRecord>, mono_ms: u64) -> Option<Self> {
         let members = record?.members.iter().map(|info| info.member.node);
-        let awaited: BTreeSet<_> = members.filter(|&node| node != own).collect();
+        let awaited: VecSet<_> = members.filter(|&node| node != own).collect();
         (!awaited.is_empty()).then_some(Self { awaited, until_mono_ms: mono_ms + REJOIN_CHECK_MS })
     }
 

@@ -43,10 +43,9 @@ mod verdict;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::maps::{VecMap, VecSet};
 use moim_protocol::api::BatchId;
 use moim_protocol::membership::{Duplicate, MemberInfo};
 use moim_protocol::message::gossip::{GossipEntry, Heartbeat, PublishedState};
@@ -118,10 +117,10 @@ pub struct Gossip {
     profile_news: u32,
     other_run: Option<OtherRun>,
     /// All other members.
-    members: BTreeMap<NodeId, Member>,
+    members: VecMap<NodeId, Member>,
     /// The members that this node suspects or that suspect another member. While this is empty, no member's state
     /// depends on reports from others, so counting reporters can be skipped.
-    doubts: BTreeSet<NodeId>,
+    doubts: VecSet<NodeId>,
     /// No connected, unsuspected member can become suspect before this time.
     quiet_until_mono_ms: u64,
     thresholds: Thresholds,
@@ -156,8 +155,8 @@ impl Gossip {
             heard_durable: None,
             profile_news: 0,
             other_run: None,
-            members: BTreeMap::new(),
-            doubts: BTreeSet::new(),
+            members: VecMap::new(),
+            doubts: VecSet::new(),
             quiet_until_mono_ms: 0,
             thresholds: Thresholds::new(
                 options.gossip_period_ms,

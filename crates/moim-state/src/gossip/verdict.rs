@@ -1,7 +1,6 @@
 //! Decides which members this node suspects, counts the reporters of each suspicion, and declares members down.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use moim_core::maps::{VecMap, VecSet};
 use moim_core::{MachineId, NodeId};
 use moim_protocol::membership::MemberInfo;
 use moim_protocol::message::gossip::Suspicion;
@@ -67,10 +66,10 @@ impl Gossip {
         );
         let reported = self.reported();
         // The live machines are needed only to count reporters, and usually there are none.
-        let alive = if reported.is_empty() { BTreeMap::new() } else { self.living_machines() };
+        let alive = if reported.is_empty() { VecMap::new() } else { self.living_machines() };
         let enough = if self.is_credulous { 1 } else { REPORTERS };
         for (node, member) in &mut self.members {
-            let reporters = reported.get(node).map_or(0, BTreeSet::len);
+            let reporters = reported.get(node).map_or(0, VecSet::len);
             if reporters > 0 && !self.is_frozen {
                 let only_itself =
                     member.is_witness() && alive.get(&member.info.member.machine) == Some(&1);
@@ -83,8 +82,8 @@ impl Gossip {
     }
 
     /// Returns the number of live witnesses on each machine, including this node.
-    fn living_machines(&self) -> BTreeMap<MachineId, usize> {
-        let mut living = BTreeMap::from([(self.info.member.machine, 1)]);
+    fn living_machines(&self) -> VecMap<MachineId, usize> {
+        let mut living = VecMap::from([(self.info.member.machine, 1)]);
         for member in self.members.values().filter(|member| member.is_witness()) {
             *living.entry(member.info.member.machine).or_default() += 1;
         }
@@ -92,8 +91,8 @@ impl Gossip {
     }
 
     /// Returns, for each member that is suspected at its current heartbeat, the machines that report it.
-    fn reported(&self) -> BTreeMap<NodeId, BTreeSet<MachineId>> {
-        let mut reported: BTreeMap<NodeId, BTreeSet<MachineId>> = BTreeMap::new();
+    fn reported(&self) -> VecMap<NodeId, VecSet<MachineId>> {
+        let mut reported: VecMap<NodeId, VecSet<MachineId>> = VecMap::new();
         for (suspicion, reporter) in self.reports() {
             let current = self.members.get(&suspicion.member);
             let is_current =

@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use moim_core::maps::SlabMap;
 use moim_core::object::Collection;
 use moim_core::object::paged::{
     Miss, PageSource, PageWrites, PagedDraft, PagedVersion, Pager, Position, Shape, Volume, attempt,
@@ -58,11 +59,11 @@ pub struct Pages {
     /// The volumes that may have garbage.
     untidy: BTreeSet<Bytes>,
     /// The last staged version of each key, with the time at which it is dropped.
-    staged: BTreeMap<Bytes, (PagedVersion, u64)>,
+    staged: SlabMap<Bytes, (PagedVersion, u64)>,
     /// The keys whose writes wait for a transfer, because they would undo its work.
     pub locked: BTreeSet<Bytes>,
     /// The volumes that pass to another key in the group of writes that is being stored, by prefix.
-    renames: BTreeMap<Bytes, Rename>,
+    renames: SlabMap<Bytes, Rename>,
     tidy_mono_ms: u64,
     bugs: Bugs,
 }
@@ -137,9 +138,9 @@ impl Pages {
             unsynced,
             volumes: BTreeMap::new(),
             untidy: BTreeSet::new(),
-            staged: BTreeMap::new(),
+            staged: SlabMap::new(),
             locked: BTreeSet::new(),
-            renames: BTreeMap::new(),
+            renames: SlabMap::new(),
             tidy_mono_ms: 0,
             bugs: options.bugs(),
         }

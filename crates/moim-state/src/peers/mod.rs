@@ -16,9 +16,8 @@ mod lateness;
 mod pings;
 mod rotation;
 
-use std::collections::BTreeMap;
-
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use smallvec::SmallVec;
 
 pub(crate) use self::lateness::{Lateness, LongestDelay, Probe, Witness};
@@ -94,7 +93,7 @@ impl Recipients {
 /// connected.
 #[derive(Debug, Default)]
 pub struct Peers {
-    by_id: BTreeMap<NodeId, Peer>,
+    by_id: VecMap<NodeId, Peer>,
     pings: Pings,
     is_majority_briefly_silent: bool,
 }
@@ -190,7 +189,7 @@ impl Peers {
     pub fn part_for_good(&mut self, mono_ms: u64, stays: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let is_over = |peer: &Peer| peer.left_mono_ms.is_some_and(|at| mono_ms >= at + PARTING_MS);
         self.by_id
-            .extract_if(.., |&node, peer| is_over(peer) && !stays(node))
+            .remove_if(|&node, peer| is_over(peer) && !stays(node))
             .map(|(node, _)| node)
             .collect()
     }

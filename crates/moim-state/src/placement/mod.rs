@@ -13,10 +13,11 @@ mod groups;
 mod moved;
 mod owner_table;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, Partition, Ring};
@@ -48,7 +49,7 @@ pub struct Placement {
     /// knows.
     since: Vec<u64>,
     /// The only partition of each namespace with one slot.
-    homes: BTreeMap<NamespaceId, Partition>,
+    homes: VecMap<NamespaceId, Partition>,
     /// The consistent namespaces, sorted.
     consistent: Vec<NamespaceId>,
     /// The other owners of this node's partitions, in both rings and all namespaces, sorted.
@@ -57,7 +58,7 @@ pub struct Placement {
 
 impl Placement {
     pub fn new(own: NodeId, record: Option<ClusterRecord>, namespaces: Namespaces) -> Self {
-        let (tables, since, homes) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let (tables, since, homes) = (Vec::new(), Vec::new(), VecMap::new());
         let configured = namespaces.clone();
         let mut placement = Self {
             own,

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use moim_core::maps::SlabMap;
 use moim_core::merkle::Place;
 use moim_core::object::Header;
 use moim_protocol::api::{BatchId, ListedPage};
@@ -22,7 +23,7 @@ pub(super) struct Recount {
     positions: Range<u64>,
     cursor: Bytes,
     /// The sizes of those trees up to the cursor.
-    sums: BTreeMap<Place, Footprint>,
+    sums: SlabMap<Place, Footprint>,
     /// The objects ahead of the cursor that the disk may not have yet.
     recent: BTreeMap<Bytes, (BatchId, Footprint)>,
     /// The batch that must be durable before the next page is read. If it is set, a page that arrives is outdated.
@@ -35,7 +36,7 @@ impl Recount {
         Self {
             positions,
             cursor,
-            sums: BTreeMap::new(),
+            sums: SlabMap::new(),
             recent: BTreeMap::new(),
             awaited: Some(batch),
         }
@@ -144,8 +145,7 @@ impl Store {
         for place in self.sizes.places_in(start..next) {
             recount.sums.entry(place).or_default();
         }
-        for (place, sum) in
-            recount.sums.extract_if(.., |&place, _| keyspace::position_of(place) < next)
+        for (place, sum) in recount.sums.remove_if(|&place, _| keyspace::position_of(place) < next)
         {
             self.sizes.set(place, sum.after(self.trees.passed_ms()));
         }

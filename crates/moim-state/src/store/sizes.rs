@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use moim_core::NamespaceId;
+use moim_core::maps::VecMap;
 use moim_core::merkle::{Place, Slice};
 use moim_core::ring::Partition;
 use moim_protocol::keyspace;
@@ -44,7 +45,7 @@ static EMPTY: NamespaceSizes = NamespaceSizes {
 /// The sizes of all trees on this node.
 #[derive(Debug, Default)]
 pub struct Sizes {
-    namespaces: BTreeMap<NamespaceId, NamespaceSizes>,
+    namespaces: VecMap<NamespaceId, NamespaceSizes>,
     /// The sizes that the current batch must store, in the order of their changes.
     changed: Vec<(Place, Option<Slice>, Size)>,
     /// No slice ends before this Unix millisecond.

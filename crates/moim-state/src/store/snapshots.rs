@@ -2,9 +2,8 @@
 //!
 //! The answer reaches an owner no later than the entry after it. So the owner either has such a version, or is about to apply it.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use moim_core::maps::SlabMap;
 use moim_core::merkle::Place;
 use moim_core::object::{Collection, Header, Object};
 use moim_protocol::consensus::Entry;
@@ -18,7 +17,7 @@ const KEPT_MS: u64 = 10_000;
 
 /// The versions by digest, each with the time at which it is released. `None` has not been applied yet.
 #[derive(Debug, Default)]
-pub(super) struct Snapshots(BTreeMap<u128, (Option<Collection>, u64)>);
+pub(super) struct Snapshots(SlabMap<u128, (Option<Collection>, u64)>);
 
 impl Store {
     /// Keeps the versions that a delta names. This node must own the group.

@@ -20,9 +20,8 @@
 //! - A replica rejects a write before it has applied any part of it, so the sender may try another node.
 //! - Writes accepted before the disk filled up are kept in order, and acknowledged once they are durable (INV-2).
 
-use std::collections::BTreeMap;
-
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_core::object::Header;
 use moim_protocol::api::{Action, DiskRoom, Failure, ReplicaError};
 use moim_protocol::message::Message;
@@ -61,7 +60,7 @@ pub enum Purpose {
 #[derive(Debug, Default)]
 pub(crate) struct FullDisks {
     /// The peers that are full, and the monotonic time at which each announcement expires.
-    peers: BTreeMap<NodeId, u64>,
+    peers: VecMap<NodeId, u64>,
     /// When this node repeats its own announcement.
     announce_mono_ms: u64,
     /// The bytes of the margin that were used since the free space was last measured.

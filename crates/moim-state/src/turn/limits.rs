@@ -1,13 +1,14 @@
 //! The state of size limits that several parts use: each namespace's counters, whether it is full, and the work that other
 //! parts leave for `eviction`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use moim_commands::Keys;
 use moim_commands::program::Access;
 use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
 use moim_core::hidden::is_hidden;
+use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
 use moim_core::object::Header;
 use moim_core::ring::{Partition, Slot};
@@ -39,7 +40,7 @@ pub struct Meter {
 /// See the module's documentation.
 #[derive(Debug, Default)]
 pub struct Limits {
-    pub meters: BTreeMap<NamespaceId, Meter>,
+    pub meters: VecMap<NamespaceId, Meter>,
     /// The trees with stable tombstones, which wait for a later eviction time.
     pub stable_garbage: BTreeSet<Place>,
     /// The trees that may store objects which their eviction time hides.
@@ -48,7 +49,7 @@ pub struct Limits {
     pub record_seen: (u64, Hlc),
     /// For each namespace that no longer evicts, a time at which this node knew that. Owners can be left with different
     /// eviction times, but all of those are earlier.
-    pub ended: BTreeMap<NamespaceId, Hlc>,
+    pub ended: VecMap<NamespaceId, Hlc>,
     pub ending: EndingProgress,
 }
 

@@ -7,16 +7,15 @@
 //! therefore uses the majority's time. After a start or a clock jump, it reclaims nothing until a
 //! peer has reported its time.
 
-use std::collections::BTreeMap;
-
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::maps::VecMap;
 use moim_protocol::api::Now;
 
 #[derive(Debug)]
 pub(super) struct PeerClocks {
     /// How many milliseconds each peer's clock is behind this node's. Negative if it is ahead.
-    behind_ms: BTreeMap<NodeId, i64>,
+    behind_ms: VecMap<NodeId, i64>,
     /// The time of the latest turn.
     last: Now,
     /// The largest tolerated difference between clocks.
@@ -25,7 +24,7 @@ pub(super) struct PeerClocks {
 
 impl PeerClocks {
     pub(super) fn new(now: Now, skew_ms: u64) -> Self {
-        Self { behind_ms: BTreeMap::new(), last: now, skew_ms }
+        Self { behind_ms: VecMap::new(), last: now, skew_ms }
     }
 
     /// Advances to the time of a new turn, and forgets the peers' times if the clock has jumped.

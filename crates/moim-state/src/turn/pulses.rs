@@ -3,9 +3,8 @@
 //! The time lets a sender state a deadline on the receiver's clock. A write that has waited in a socket or behind a cut
 //! link is then dropped instead of taking effect late. The lost members let a node find a way round a failed link.
 
-use std::collections::BTreeMap;
-
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_protocol::message::Message;
 use moim_protocol::message::fence::{ClockReading, FenceMessage};
 use moim_protocol::rule::{FenceRule, Safeguard};
@@ -42,7 +41,7 @@ const ABSOLUTE: u32 = 1 << 31;
 /// The pulses of the peers, and the last one that this node has sent.
 #[derive(Debug, Default)]
 pub(super) struct Pulses {
-    peers: BTreeMap<NodeId, PeerPulse>,
+    peers: VecMap<NodeId, PeerPulse>,
     told_lost: Vec<NodeId>,
     next_mono_ms: u64,
     rotation: Rotation,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use moim_core::NodeId;
+use moim_core::maps::SlabMap;
 use moim_core::merkle::Place;
 use moim_protocol::consensus::{Entry, GroupMessage};
 use moim_state::owners::Owners;
@@ -34,7 +35,7 @@ const UNHURRIED_ONE_IN: u64 = 4;
 pub(super) struct Slots {
     active: BTreeSet<Place>,
     /// The groups that wait, each with its key in `line`.
-    waiting: BTreeMap<Place, (bool, u64)>,
+    waiting: SlabMap<Place, (bool, u64)>,
     /// Whether a leader waits for the group, and the number of its request.
     line: BTreeMap<(bool, u64), Place>,
     requests: u64,

@@ -4,9 +4,8 @@
 //! ones would last an hour. Each vote therefore carries the voter's clock, and a leader that is far from the majority
 //! uses the majority's time.
 
-use std::collections::BTreeMap;
-
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_protocol::consensus::Round;
 use moim_state::turn::Turn;
 use smallvec::SmallVec;
@@ -15,7 +14,7 @@ use super::voters::Voters;
 
 /// For each peer, its wall clock and this node's monotonic clock at the same moment.
 #[derive(Debug, Default)]
-pub(super) struct Clocks(BTreeMap<NodeId, (u64, u64)>);
+pub(super) struct Clocks(VecMap<NodeId, (u64, u64)>);
 
 impl Clocks {
     /// Records the clock in a vote, unless the vote took so long that the reading says little.

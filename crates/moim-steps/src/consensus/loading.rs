@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use moim_core::maps::SlabMap;
 use moim_core::object::Collection;
 use moim_core::quorum::Level;
 use moim_protocol::api::{Failure, Intent, ReplicaError};
@@ -39,9 +40,9 @@ pub(super) type LoadedKeys = Arc<[Bytes]>;
 #[derive(Debug, Default)]
 pub(super) struct Lack {
     /// The stubs, by key.
-    pub(super) stubs: BTreeMap<Bytes, (Target, Collection)>,
+    pub(super) stubs: SlabMap<Bytes, (Target, Collection)>,
     /// The other large collections that the request uses. They must stay in memory meanwhile.
-    pub(super) kept: BTreeMap<Bytes, Collection>,
+    pub(super) kept: SlabMap<Bytes, Collection>,
     /// The request that has not run. There is none if a pipeline has ended early, or if a sweep has left the keys.
     pub(super) waiter: Option<Waiter>,
     pub(super) is_for_sweep: bool,
@@ -59,7 +60,7 @@ pub(super) struct Loads {
 struct Load {
     /// The operations that have not ended.
     awaited: BTreeSet<OpId>,
-    kept: BTreeMap<Bytes, Collection>,
+    kept: SlabMap<Bytes, Collection>,
     /// The attempts, each with the time at which it is refused.
     waiters: Vec<(u64, Waiter)>,
     began_mono_ms: u64,

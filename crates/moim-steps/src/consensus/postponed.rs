@@ -3,10 +3,11 @@
 //! The leader does not know the readers of the other owners. So each owner postpones such a deletion by itself, and stores a
 //! marker in its place. No reader survives a restart, so the next run deletes all marked rows. A copy of the group leaves them out.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use moim_core::maps::SlabMap;
 use moim_core::merkle::Place;
 use moim_core::object::paged::{NAME_BYTES, Name, Volume};
 use moim_protocol::consensus::RowWrite;
@@ -22,7 +23,7 @@ const RELEASED_PAGES_MAX: usize = 2_048;
 
 /// The postponed deletions of one group, by the id of their volume.
 #[derive(Debug, Default)]
-pub(super) struct Postponed(BTreeMap<u128, Deletions>);
+pub(super) struct Postponed(SlabMap<u128, Deletions>);
 
 #[derive(Debug)]
 struct Deletions {

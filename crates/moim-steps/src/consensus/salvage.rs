@@ -13,6 +13,7 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::codec::Reader;
+use moim_core::maps::SlabMap;
 use moim_core::merkle::Place;
 use moim_core::object::Header;
 use moim_core::ring::Partition;
@@ -60,7 +61,7 @@ pub fn time_of_keys(state: Bytes) -> Hlc {
 }
 
 /// Decodes the states among meta entries. An accepted entry that is missing counts as not accepted.
-fn states(meta: &BTreeMap<Bytes, Bytes>) -> BTreeMap<Place, HardState> {
+fn states(meta: &BTreeMap<Bytes, Bytes>) -> SlabMap<Place, HardState> {
     let (from, to) = keyspace::groups_range();
     let state = |(key, value): (&Bytes, &Bytes)| {
         let place = place_of_state(key)?;
@@ -106,11 +107,11 @@ fn writes_of(place: Place, entry: &Entry, own: NodeId) -> Batch {
 /// Also returns the marked groups, and whether each was damaged before.
 pub fn mark(
     stored: &BTreeMap<Bytes, Bytes>,
-    kept: &BTreeMap<Place, Census>,
+    kept: &SlabMap<Place, Census>,
     lacking: &BTreeSet<Partition>,
     record: u64,
-) -> (Batch, BTreeMap<Place, bool>) {
-    let mut marked = BTreeMap::new();
+) -> (Batch, SlabMap<Place, bool>) {
+    let mut marked = SlabMap::new();
     let mut states = states(stored);
     for &place in kept.keys() {
         states.entry(place).or_default();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_core::maps::SlabMap;
 use moim_core::merkle::Place;
 use moim_protocol::api::{BatchId, Effect, ReadId};
 use moim_protocol::consensus::{Answer, ConsensusMessage, GroupMessage};
@@ -44,11 +45,11 @@ pub(super) struct Shared {
     /// The groups that wait for the disk, each with the batch that was durable when it paused.
     pub(super) paused: BTreeMap<Place, BatchId>,
     pub(super) unannounced: BTreeSet<Place>,
-    pub(super) reads: BTreeMap<ReadId, Read>,
+    pub(super) reads: SlabMap<ReadId, Read>,
     /// The listings that start when this batch is durable.
     listings: VecDeque<(BatchId, Effect)>,
     /// The large collections that are being loaded, each with its group and the keys that are loaded with it.
-    pub(super) loads: BTreeMap<OpId, (Place, LoadedKeys, Target)>,
+    pub(super) loads: SlabMap<OpId, (Place, LoadedKeys, Target)>,
     pub(super) fetches: Slots,
     pub(super) copies: Slots,
     /// The entries in all logs, oldest first: when each was applied, its group and its index.

@@ -1,10 +1,10 @@
 //! The periodic work on all groups. Owners tell each other how far they are, which is all the anti-entropy that groups
 //! need. An owner that needs an entry, or sees that a key has expired, asks the leader for one.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use moim_core::NodeId;
+use moim_core::maps::{VecMap, VecSet};
 use moim_core::merkle::Place;
 use moim_protocol::consensus::{ConsensusMessage, GroupMessage};
 use moim_protocol::membership::recoveries;
@@ -49,7 +49,7 @@ pub(super) struct Upkeep {
     tidied: Option<Place>,
     next_report_mono_ms: u64,
     /// The peers that have reported their progress since this node started.
-    heard: BTreeSet<NodeId>,
+    heard: VecSet<NodeId>,
     /// Until this node has caught up after its start: the groups in which it cannot vote, and since when that is so.
     pub(super) starting: Option<(u32, u64)>,
 }
@@ -109,11 +109,13 @@ impl Consensus {
         if !self.ownership.is_loaded() || peers.is_empty() {
             return;
         }
-        let mut reports: BTreeMap<NodeId, Vec<_>> =
+        let mut reports: VecMap<NodeId, Vec<_>> =
             peers.iter().map(|&it| (it, Vec::new())).collect();
         for group in self.groups.values().filter(|group| group.applied() > 0 && group.has_keys()) {
             for owner in group.voters(turn).all() {
-                reports.entry(owner).and_modify(|it| it.push((group.place, group.applied())));
+                if let Some(report) = reports.get_mut(&owner) {
+                    report.push((group.place, group.applied()));
+                }
             }
         }
         for (peer, mut report) in reports {

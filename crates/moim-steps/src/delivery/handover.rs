@@ -11,9 +11,8 @@
 //! Slots on such peers may overlap with its own. Nodes that have not joined yet are not asked,
 //! because they have nothing to hand over.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use moim_core::NodeId;
+use moim_core::maps::{VecMap, VecSet};
 use moim_protocol::message::{Message, OpId};
 use moim_protocol::mutations::Mutation;
 use moim_state::turn::Turn;
@@ -26,9 +25,9 @@ pub(crate) struct Handover {
     stage: Stage,
     /// The peers that are waiting for this node to finish the updates of their keys, each with the
     /// id to reply with.
-    claims: BTreeMap<NodeId, OpId>,
+    claims: VecMap<NodeId, OpId>,
     /// The peers that rejected the last forwarded request and have not sent a handover since.
-    refusing: BTreeSet<NodeId>,
+    refusing: VecSet<NodeId>,
 }
 
 impl Handover {
@@ -54,7 +53,7 @@ enum Stage {
     #[default]
     Starting,
     /// These peers have not handed over yet.
-    Awaits { op: OpId, peers: BTreeSet<NodeId>, until_mono_ms: u64 },
+    Awaits { op: OpId, peers: VecSet<NodeId>, until_mono_ms: u64 },
     /// The node serialises updates.
     Done,
 }

@@ -38,10 +38,11 @@ mod stragglers;
 mod table;
 mod takeover;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
 
 pub use self::attempts::Caller;
@@ -78,7 +79,7 @@ struct Shared {
     remembered: VecDeque<(u64, Place)>,
     remembered_bytes: u64,
     /// The finished rounds that the owners hear of at the end of the tick.
-    notices: BTreeMap<NodeId, Vec<(Place, RoundId)>>,
+    notices: VecMap<NodeId, Vec<(Place, RoundId)>>,
 }
 
 /// Everything outside a partition that the partition works with.

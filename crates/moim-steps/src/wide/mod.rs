@@ -34,6 +34,7 @@ mod trial;
 use std::collections::{BTreeMap, BTreeSet};
 
 use moim_commands::program::ScriptEngine;
+use moim_core::maps::SlabMap;
 use moim_core::ring::Slot;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::consensus::RequestKey;
@@ -63,7 +64,7 @@ pub struct Wide {
     /// The steps that continue in a later millisecond than this one.
     paused: (Vec<u64>, u64),
     /// The calls that wait for elements or pages, each with its step and its deadline.
-    transfers: BTreeMap<OpId, (u64, WideCall, u64)>,
+    transfers: SlabMap<OpId, (u64, WideCall, u64)>,
     /// The steps that only have to remove their records, by home. That shares a step with the home's next lock, or a
     /// sync with the other removals of this tick.
     forgetting: BTreeMap<(NamespaceId, Slot), u64>,

@@ -8,10 +8,9 @@
 //! step's writes merge with theirs later. That happens to a merging step, and to a fenced step of a sloppy namespace
 //! whose home is on the other side of a split.
 
-use std::collections::BTreeMap;
-
 use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
+use moim_core::maps::SlabMap;
 use moim_core::merkle::Place;
 use moim_core::quorum::Level;
 use moim_core::ring::Slot;
@@ -47,7 +46,7 @@ const REPAIRS_MAX: usize = 256;
 
 /// The steps of which this node's replica holds an entry.
 #[derive(Debug, Default)]
-pub(super) struct Recovery(BTreeMap<RequestKey, Watch>);
+pub(super) struct Recovery(SlabMap<RequestKey, Watch>);
 
 #[derive(Debug, Default)]
 struct Watch {
@@ -135,8 +134,8 @@ fn has_majority(namespace: NamespaceId, slot: Slot, turn: &Turn) -> bool {
     reached >= majority(u8::try_from(owners.len()).unwrap_or(u8::MAX)).into()
 }
 
-fn entries_by_step(turn: &Turn) -> BTreeMap<RequestKey, Entries> {
-    let mut steps = BTreeMap::new();
+fn entries_by_step(turn: &Turn) -> SlabMap<RequestKey, Entries> {
+    let mut steps = SlabMap::new();
     for (place, slot, table) in turn.store.locks.tables() {
         for lock in &table.0 {
             let entries = steps.entry(lock.id).or_insert_with(|| Entries {

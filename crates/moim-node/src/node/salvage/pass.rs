@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use moim_core::maps::SlabMap;
 use moim_core::merkle::{Place, Trees};
 use moim_core::object::paged::{NAME_BYTES, Shape, is_intact};
 use moim_core::object::{Assembly, Collection, Header};
@@ -39,11 +40,11 @@ pub(super) struct Pass<'a> {
     trees: Trees,
     /// The prefixes of the rows that the kept stubs name.
     named_rows: BTreeSet<Bytes>,
-    groups: BTreeMap<Place, Census>,
+    groups: SlabMap<Place, Census>,
     /// The stubs in consistent groups, by their data keys.
-    logged_stubs: BTreeMap<Bytes, Collection>,
+    logged_stubs: SlabMap<Bytes, Collection>,
     /// The stubs that are set aside, and whether an earlier salvage has done that.
-    stubs_aside: BTreeMap<Bytes, (Collection, bool)>,
+    stubs_aside: SlabMap<Bytes, (Collection, bool)>,
     has_set_aside: bool,
     pub(super) objects: u64,
 }
@@ -65,7 +66,7 @@ impl<'a> Pass<'a> {
         let key = Bytes::from_static(keyspace::DEADLINES_INCOMPLETE);
         batch.push(Write::Put { family, key, value: Bytes::new() });
         engine.apply(&[batch], Durability::Written)?;
-        let (trees, named_rows, groups) = (Trees::new(passed_ms), BTreeSet::new(), BTreeMap::new());
+        let (trees, named_rows, groups) = (Trees::new(passed_ms), BTreeSet::new(), SlabMap::new());
         Ok(Self {
             engine,
             doubts,
@@ -73,8 +74,8 @@ impl<'a> Pass<'a> {
             trees,
             named_rows,
             groups,
-            logged_stubs: BTreeMap::new(),
-            stubs_aside: BTreeMap::new(),
+            logged_stubs: SlabMap::new(),
+            stubs_aside: SlabMap::new(),
             has_set_aside: false,
             objects: 0,
         })
@@ -258,7 +259,7 @@ impl<'a> Pass<'a> {
 
     fn record_losses(
         &self,
-        damaged: &BTreeMap<Place, bool>,
+        damaged: &SlabMap<Place, bool>,
         recorder: &Recorder<'_>,
     ) -> Result<(), StorageError> {
         for (&place, &was_damaged) in damaged {

@@ -11,6 +11,7 @@ use std::ops::{Bound, Range};
 
 use bytes::Bytes;
 use moim_core::clock::Hlc;
+use moim_core::maps::SlabMap;
 use moim_core::merkle::Place;
 use moim_core::object::Collection;
 use moim_protocol::keyspace;
@@ -29,7 +30,7 @@ pub(super) struct Replay {
     is_broken: bool,
     /// The number of lost or guessed parts.
     gaps: u64,
-    groups: BTreeMap<Place, GroupTimes>,
+    groups: SlabMap<Place, GroupTimes>,
     /// The large collections that the log has written, by the start of their rows.
     collections: BTreeMap<Bytes, Stubs>,
     deletions: BTreeMap<Bytes, LoggedDeletion>,

@@ -20,9 +20,10 @@ mod majorities;
 mod room;
 mod share;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_core::ring::{Partition, Ring};
 use moim_protocol::api::ReplicaError;
 use moim_protocol::membership::{Change, ClusterRecord};
@@ -49,7 +50,7 @@ struct Proposal<'a> {
     namespaces_after: Namespaces,
     survey: &'a Survey,
     /// The progress of the change that is already running.
-    progress: &'a BTreeMap<NodeId, MoveProgress>,
+    progress: &'a VecMap<NodeId, MoveProgress>,
 }
 
 /// Namespaces with the same mode, placement and levels, before and after the change. They are checked
@@ -91,7 +92,7 @@ fn assess(
     configured: &Namespaces,
     changes: &[Change],
     survey: &Survey,
-    progress: &BTreeMap<NodeId, MoveProgress>,
+    progress: &VecMap<NodeId, MoveProgress>,
 ) -> Assessment {
     let after = after.unwrap_or(before);
     let (namespaces_before, namespaces_after) =
@@ -117,7 +118,7 @@ pub(super) fn joiner_lacks_room(
     survey: &Survey,
 ) -> Option<String> {
     let after = plan::begun(record, configured, joins)?;
-    assess(record, Some(&after), configured, joins, survey, &BTreeMap::new()).joiner_lacks_room
+    assess(record, Some(&after), configured, joins, survey, &VecMap::new()).joiner_lacks_room
 }
 
 /// Returns the ring that a record leads to.
@@ -174,7 +175,7 @@ impl Proposal<'_> {
 
     fn groups(&self) -> Vec<Group<'_>> {
         let all_partitions = self.before.ring.partitions();
-        let mut groups = BTreeMap::new();
+        let mut groups = VecMap::new();
         for after in self.namespaces_after.all() {
             let before = self.namespaces_before.get(after.id());
             let home = after.only_slot().map(|slot| all_partitions.of(slot));

@@ -5,8 +5,7 @@
 //! that the change frees does not count, because members delete their old copies only after the
 //! change has ended.
 
-use std::collections::BTreeMap;
-
+use moim_core::maps::VecMap;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::limits::scaled;
 use moim_protocol::membership::{Change, MemberInfo};
@@ -33,7 +32,7 @@ pub(super) fn check(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut A
         return;
     }
     // The nodes of a server share its disk.
-    let mut servers = BTreeMap::<_, (&MemberInfo, u64)>::new();
+    let mut servers = VecMap::<_, (&MemberInfo, u64)>::new();
     for (info, bytes) in
         incoming.iter().filter_map(|(node, bytes)| Some((proposal.after.member(*node)?, bytes)))
     {
@@ -66,7 +65,7 @@ fn check_size_limits(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut 
     if !proposal.namespaces_after.all().any(|it| it.max_bytes > before(it.id())) {
         return;
     }
-    let mut servers = BTreeMap::<_, (&MemberInfo, u64)>::new();
+    let mut servers = VecMap::<_, (&MemberInfo, u64)>::new();
     for group in groups {
         let limits = group.all.iter().filter_map(|it| it.max_bytes).fold(0, u64::saturating_add);
         let (each, copies) =
@@ -141,20 +140,20 @@ impl Disk {
 }
 
 /// Returns the number of bytes that each member still has to receive if the change starts.
-fn incoming_bytes(proposal: &Proposal<'_>, groups: &[Group<'_>]) -> BTreeMap<NodeId, u64> {
+fn incoming_bytes(proposal: &Proposal<'_>, groups: &[Group<'_>]) -> VecMap<NodeId, u64> {
     let reports = proposal.survey.reports.iter();
-    let held: BTreeMap<_, _> = reports
+    let held: VecMap<_, _> = reports
         .filter_map(|(&node, report)| {
             Some((node, bytes_by_namespace(report.as_deref().ok()?, proposal)?))
         })
         .collect();
-    let mut incoming = BTreeMap::<NodeId, u64>::new();
+    let mut incoming = VecMap::<NodeId, u64>::new();
     for group in groups {
         let Some(before) = group.before else { continue };
         let (planned, wanted) = (before.wanted().n, group.after.wanted().n);
         // For each member: the copies that it has, those that it would get, and those that it is
         // getting already.
-        let mut counts = BTreeMap::<NodeId, [u64; 3]>::new();
+        let mut counts = VecMap::<NodeId, [u64; 3]>::new();
         for &partition in &group.partitions {
             let owners: Vec<_> = proposal.before.ring.holders_of(partition, &before.n).collect();
             for &owner in &owners {
@@ -192,7 +191,7 @@ fn incoming_bytes(proposal: &Proposal<'_>, groups: &[Group<'_>]) -> BTreeMap<Nod
 fn bytes_by_namespace(
     report: &HeatReport,
     proposal: &Proposal<'_>,
-) -> Option<BTreeMap<NamespaceId, u64>> {
+) -> Option<VecMap<NamespaceId, u64>> {
     let fitness = report.fitness.as_ref().filter(|fitness| fitness.is_filled)?;
     let total = |sizes: &mut dyn Iterator<Item = u64>| sizes.fold(0, u64::saturating_add);
     let keys = total(&mut fitness.keys.iter().map(|&(_, keys)| keys));

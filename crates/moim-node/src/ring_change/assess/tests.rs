@@ -89,7 +89,7 @@ impl Cluster {
             &self.configured,
             &changes,
             &self.survey,
-            &BTreeMap::new(),
+            &VecMap::new(),
         )
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::maps::VecMap;
 use moim_core::object::{Collection, JoinError, JoinResult, Object};
 use moim_protocol::api::{Found, Outcome, ReplicaError};
 use moim_protocol::keyspace;
@@ -214,8 +215,8 @@ impl ChunkRead {
     }
 
     /// Matches the digests with the copies. Returns, for each owner, the sorted hashes of the keys in which it differs.
-    fn differences(&mut self) -> BTreeMap<NodeId, Vec<u32>> {
-        let mut differences = BTreeMap::<NodeId, Vec<u32>>::new();
+    fn differences(&mut self) -> VecMap<NodeId, Vec<u32>> {
+        let mut differences = VecMap::<NodeId, Vec<u32>>::new();
         for (owner, key, digest) in std::mem::take(&mut self.digests) {
             let mut copies = self.copies.get_mut(&key).into_iter().flatten();
             if let Some(copy) = copies.find(|copy| copy.digest == digest) {

@@ -3,9 +3,8 @@
 //! The W nodes that acknowledge a write are on different machines, so the shards of one server count once. In a strict
 //! namespace only owners acknowledge writes. In a sloppy namespace any member may have done so.
 
-use std::collections::BTreeSet;
-
 use moim_core::NodeId;
+use moim_core::maps::VecSet;
 use moim_protocol::api::{Intent, Outcome, ReplicaError};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::objects::Coverage;
@@ -99,6 +98,6 @@ fn acknowledgements(admitted: &AdmittedRequest) -> u8 {
 /// The number of machines that these nodes run on.
 fn machines(nodes: impl Iterator<Item = NodeId>, turn: &Turn) -> u8 {
     let machine = |node| Some(turn.placement.record()?.member(node)?.member.machine);
-    let machines: BTreeSet<_> = nodes.map(machine).collect();
+    let machines: VecSet<_> = nodes.map(machine).collect();
     u8::try_from(machines.len()).unwrap_or(u8::MAX)
 }

@@ -1,9 +1,10 @@
 //! The rounds of a survey: first the partitions in which any member has hints, then the roots of the owners' trees.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_core::merkle::Cell;
 use moim_core::ring::Partition;
 use moim_protocol::api::{Failure, Outcome};
@@ -21,12 +22,12 @@ pub(super) struct SurveyRead {
     asked: Option<Part>,
     hinted: BTreeSet<Partition>,
     /// The roots of each member, in the order of their partitions.
-    roots: BTreeMap<NodeId, Vec<(Partition, Cell)>>,
+    roots: VecMap<NodeId, Vec<(Partition, Cell)>>,
 }
 
 impl SurveyRead {
     pub(super) fn new(partitions: RangeInclusive<Partition>) -> Self {
-        Self { partitions, asked: None, hinted: BTreeSet::new(), roots: BTreeMap::new() }
+        Self { partitions, asked: None, hinted: BTreeSet::new(), roots: VecMap::new() }
     }
 
     pub(super) fn add(&mut self, from: NodeId, partitions: Vec<(Partition, Cell)>) {

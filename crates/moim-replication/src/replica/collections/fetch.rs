@@ -4,10 +4,9 @@
 //! state, it continues at the next rank. Otherwise it starts at the first rank, and the source sends only the hashes of
 //! the elements that have arrived.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_core::maps::SlabMap;
 use moim_core::object::{Assembly, Collection, PageResult};
 use moim_protocol::api::ReplicaError;
 use moim_protocol::message::{CatchUpMessage, ChunkRequest, ElementChunk, Message, OpId};
@@ -80,7 +79,7 @@ impl Request {
 
 /// The fetches that have failed, each with the time at which it is dropped.
 #[derive(Debug, Default)]
-pub(super) struct Interrupted(BTreeMap<Bytes, (Box<Fetch>, u64)>);
+pub(super) struct Interrupted(SlabMap<Bytes, (Box<Fetch>, u64)>);
 
 impl Interrupted {
     pub(super) fn is_empty(&self) -> bool {
@@ -105,7 +104,7 @@ impl Interrupted {
 
     /// Returns whether any fetch was dropped.
     pub(super) fn drop_expired(&mut self, now_ms: u64) -> bool {
-        self.0.extract_if(.., |_, (_, until_ms)| *until_ms <= now_ms).count() > 0
+        self.0.remove_if(|_, (_, until_ms)| *until_ms <= now_ms).count() > 0
     }
 }
 

@@ -37,6 +37,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::maps::SlabMap;
 use moim_core::object::paged::Miss;
 use moim_core::object::{Collection, Header, Object};
 use moim_protocol::api::{ReadId, ReplicaError};
@@ -71,9 +72,9 @@ const COMPUTED_MS: u64 = 1_000;
 pub(super) struct CatchUps {
     keys: BTreeMap<Bytes, CatchUp>,
     /// The keys whose rows are being read.
-    reads: BTreeMap<ReadId, Bytes>,
+    reads: SlabMap<ReadId, Bytes>,
     /// The states that other nodes are fetching, each with the time until which it is kept for them.
-    lent: BTreeMap<u128, (Collection, u64)>,
+    lent: SlabMap<u128, (Collection, u64)>,
     /// The bytes of the messages that wait.
     waiting_bytes: u64,
     room: Room,

@@ -3,9 +3,8 @@
 //! Transfers start in the order in which their keys first asked. A key keeps its place for a while after its requests
 //! have expired, so a client that retries does not go to the back of the line.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use moim_core::maps::SlabMap;
 
 /// A key keeps its place for this many milliseconds after it last asked.
 const TICKET_MS: u64 = 5_000;
@@ -56,7 +55,7 @@ pub(super) struct Room {
     /// Whether a key waits for each pool, so that no later key may start.
     has_line: [bool; 3],
     /// The place of each key in its line, and the time until which it keeps that place.
-    tickets: BTreeMap<Bytes, (u64, u64)>,
+    tickets: SlabMap<Bytes, (u64, u64)>,
     last_ticket: u64,
 }
 

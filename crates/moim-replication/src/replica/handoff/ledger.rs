@@ -7,6 +7,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
 use moim_core::ring::Partition;
 use moim_protocol::api::ReadId;
@@ -88,7 +89,7 @@ enum ReadProgress {
 #[derive(Debug)]
 pub(crate) struct Ledger {
     by_key: BTreeMap<Bytes, Hint>,
-    queues: BTreeMap<NodeId, HintQueue>,
+    queues: VecMap<NodeId, HintQueue>,
     orders: BTreeSet<Order>,
     stamps: BTreeSet<(Hlc, u64)>,
     bytes: u64,
@@ -109,7 +110,7 @@ impl Ledger {
     pub(crate) fn new() -> Self {
         Self {
             by_key: BTreeMap::new(),
-            queues: BTreeMap::new(),
+            queues: VecMap::new(),
             orders: BTreeSet::new(),
             stamps: BTreeSet::new(),
             bytes: 0,

@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::maps::VecMap;
 use moim_core::merkle::Slice;
 use moim_core::object::{Header, JoinError, JoinResult, Object};
 use moim_protocol::api::ReplicaError;
@@ -105,7 +106,7 @@ impl InFlight {
 /// All write retries of this node.
 #[derive(Debug, Default)]
 pub(crate) struct WriteRetries {
-    queues: BTreeMap<NodeId, RetryQueue>,
+    queues: VecMap<NodeId, RetryQueue>,
     /// All retries, ordered by the start of their requests.
     by_begun: BTreeSet<(Hlc, NodeId, RetryId)>,
     bytes: u64,

@@ -7,10 +7,11 @@
 //! Wake-ups only save time. Notes are lost when they are old or the owner changes, so the waiting
 //! node also asks about each key once a second, which renews the note.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use moim_commands::EncodedReply;
+use moim_core::maps::VecMap;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::Outcome;
 use moim_protocol::message::Message;
@@ -82,7 +83,7 @@ impl WakeUps {
             return;
         }
         self.age(turn.now.mono_ms);
-        let mut by_node = BTreeMap::<NodeId, Vec<WaitedKeyHash>>::new();
+        let mut by_node = VecMap::<NodeId, Vec<WaitedKeyHash>>::new();
         for hash in keys.map(|key| WaitedKeyHash::of(namespace, key)) {
             for notes in [&mut self.current, &mut self.previous] {
                 let of_key = (hash, NodeId(0))..=(hash, NodeId(u64::MAX));
@@ -96,7 +97,7 @@ impl WakeUps {
 
     /// Wakes all waiting nodes, so that they renew their notes at the current leaders.
     pub fn wake_all(&mut self, turn: &mut Turn) {
-        let mut by_node = BTreeMap::<NodeId, Vec<WaitedKeyHash>>::new();
+        let mut by_node = VecMap::<NodeId, Vec<WaitedKeyHash>>::new();
         self.current.append(&mut self.previous);
         for (hash, node) in std::mem::take(&mut self.current) {
             by_node.entry(node).or_default().push(hash);
@@ -105,7 +106,7 @@ impl WakeUps {
     }
 }
 
-fn send(by_node: BTreeMap<NodeId, Vec<WaitedKeyHash>>, turn: &mut Turn) {
+fn send(by_node: VecMap<NodeId, Vec<WaitedKeyHash>>, turn: &mut Turn) {
     for (node, mut keys) in by_node {
         keys.dedup();
         turn.send_plain(node, Message::Channels(Box::new(ChannelMessage::WakeUp(keys))));
