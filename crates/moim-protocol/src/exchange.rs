@@ -197,18 +197,28 @@ const MESSAGE_BYTES: u64 = 56;
 /// The kind of a question, which its answer must match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QuestionKind {
+    /// The start of an exchange.
     Begin,
+    /// The sums of spans.
     Spans,
+    /// The sums of expiry slices.
     Slices,
+    /// The sums of leaves.
     Leaves,
+    /// The keys and digests of leaves.
     Entries,
+    /// One object.
     Object,
+    /// The end of an exchange.
     Done,
+    /// A chunk of a bulk transfer.
     Bulk,
+    /// The eviction times of trees.
     EvictionTimes,
 }
 
 impl ExchangeQuestion {
+    /// The kind of this question.
     pub fn step(&self) -> QuestionKind {
         match self {
             Self::Begin => QuestionKind::Begin,

@@ -9,10 +9,12 @@ use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::object::Stamp;
 
+/// Decodes a boolean.
 pub fn flag(reader: &mut Reader) -> Result<bool, DecodeError> {
     Ok(reader.count("flag", 1)? == 1)
 }
 
+/// Encodes a flag, and then the value if there is one.
 pub fn put_option<T>(out: &mut Vec<u8>, value: Option<T>, put: impl FnOnce(&mut Vec<u8>, T)) {
     out.put_u8(value.is_some().into());
     if let Some(value) = value {
@@ -20,6 +22,7 @@ pub fn put_option<T>(out: &mut Vec<u8>, value: Option<T>, put: impl FnOnce(&mut 
     }
 }
 
+/// Decodes the output of [`put_option`].
 pub fn option<T>(
     reader: &mut Reader,
     take: impl FnOnce(&mut Reader) -> Result<T, DecodeError>,
@@ -27,6 +30,7 @@ pub fn option<T>(
     flag(reader)?.then(|| take(reader)).transpose()
 }
 
+/// Decodes the output of [`put_list`].
 pub fn list<T>(
     reader: &mut Reader,
     take: impl Fn(&mut Reader) -> Result<T, DecodeError>,
@@ -35,6 +39,7 @@ pub fn list<T>(
     (0..count).map(|_| take(reader)).collect()
 }
 
+/// Encodes a count, and then the items.
 pub fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
     out.put_varint(items.len() as u64);
     for item in items {
@@ -42,11 +47,13 @@ pub fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T
     }
 }
 
+/// Encodes a time and a dot.
 pub fn put_stamp(out: &mut Vec<u8>, stamp: Stamp) {
     out.put_u64(stamp.written.as_u64());
     put_dot(out, stamp.dot);
 }
 
+/// Decodes the output of [`put_stamp`].
 pub fn stamp(reader: &mut Reader) -> Result<Stamp, DecodeError> {
     Ok(Stamp { written: time(reader)?, dot: dot(reader)? })
 }

@@ -30,6 +30,7 @@ pub struct Traffic {
 }
 
 impl Traffic {
+    /// Adds the counters.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {
@@ -85,10 +86,12 @@ pub struct EvictionTime {
 }
 
 impl EvictionTime {
+    /// The record of a tree that has evicted up to this time.
     pub fn at(until: Hlc) -> Self {
         Self { until, ..Self::default() }
     }
 
+    /// The later value of each field.
     #[must_use]
     pub fn join(self, other: Self) -> Self {
         Self {
@@ -177,13 +180,16 @@ pub fn scaled(value: u64, part: u64, whole: u64) -> u64 {
 /// A number of values and their bytes, or a difference of those.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
+    /// The number of values.
     pub keys: i64,
+    /// Their bytes.
     pub bytes: i64,
     /// The part of `bytes` that stays on disk after the values have expired.
     pub lasting_bytes: i64,
 }
 
 impl Size {
+    /// The sum of two sizes.
     #[inline]
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
@@ -194,6 +200,7 @@ impl Size {
         }
     }
 
+    /// The difference that removes this size.
     #[inline]
     #[must_use]
     pub fn negative(self) -> Self {
@@ -204,6 +211,7 @@ impl Size {
         }
     }
 
+    /// The size that remains after the values have expired.
     #[inline]
     #[must_use]
     pub fn expired(self) -> Self {

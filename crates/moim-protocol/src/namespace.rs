@@ -398,7 +398,9 @@ pub(crate) fn only_slot(id: NamespaceId) -> Slot {
 /// The current and the next replication factor N of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Factors<'policy> {
+    /// The factor of the current owners.
     pub in_force: &'policy Copies,
+    /// The factor of the next owners.
     pub next: &'policy Copies,
 }
 

@@ -344,6 +344,7 @@ impl Default for Options {
 }
 
 impl Options {
+    /// The switch for types that have no access to the options.
     #[inline]
     pub fn bugs(&self) -> Bugs {
         Bugs(self.mutation)

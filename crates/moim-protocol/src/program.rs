@@ -111,8 +111,9 @@ impl Watched {
     }
 }
 
-/// The names of the command that carries a request. No client can send them.
+/// The name of the command that carries a lock request that only reads. No client can send it.
 pub const LOCK_READS: &[u8] = b"\0read locks";
+/// Like [`LOCK_READS`], for a request that writes.
 pub const LOCK_WRITES: &[u8] = b"\0write locks";
 
 /// Returns how a program uses its keys, if it carries a lock request.

@@ -293,6 +293,7 @@ impl RawRecords {
         }
     }
 
+    /// The consistent group that these records belong to, if any.
     pub fn group(self) -> Option<Place> {
         match self {
             Self::Data | Self::SetAside => None,

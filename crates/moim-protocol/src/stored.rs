@@ -8,11 +8,14 @@ use moim_core::object::{Content, Header, OBJECT_BYTES_MAX, Object, Version};
 /// An object's encoded bytes and its decoded header. Any values in the header share the allocation of the bytes.
 #[derive(Clone, Debug)]
 pub struct StoredObject {
+    /// The decoded header.
     pub header: Header,
+    /// The bytes of the object.
     pub encoded: Bytes,
 }
 
 impl StoredObject {
+    /// Encodes an object.
     pub fn new(object: Object) -> Self {
         let encoded = object.encode();
         // Decode the object again, so that its values are slices of the encoded bytes and are
@@ -45,6 +48,7 @@ impl StoredObject {
         Self::decode(self.encoded.clone()).is_ok()
     }
 
+    /// Decodes the header of an encoded object.
     pub fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
         let header = match Header::of(&encoded).filter(|_| encoded.len() <= OBJECT_BYTES_MAX) {
             Some(header) => header,

@@ -15,13 +15,16 @@ const KEYS_BYTES: usize = 4 << 10;
 /// A key with its namespace and partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
+    /// The key's namespace.
     pub namespace: NamespaceId,
+    /// The key's partition.
     pub partition: Partition,
     /// The persisted key, which ends with the user's key.
     pub data_key: Bytes,
 }
 
 impl Target {
+    /// Builds the persisted key.
     pub fn new(namespace: NamespaceId, key: &[u8], partition: Partition) -> Self {
         Self { namespace, partition, data_key: keyspace::data_key(partition, namespace, key) }
     }
@@ -75,6 +78,7 @@ impl Target {
 /// A key that one of a turn's inputs will access.
 #[derive(Debug)]
 pub struct PrefetchedKey {
+    /// The key.
     pub target: Target,
     /// Whether the input will write the key.
     pub writes: bool,
@@ -83,7 +87,10 @@ pub struct PrefetchedKey {
 /// The node that sent a request, its operation id, and the time until which it waits for the reply.
 #[derive(Clone, Copy, Debug)]
 pub struct Asker {
+    /// The sender.
     pub node: NodeId,
+    /// The sender's id of the operation.
     pub op: OpId,
+    /// The deadline, on this node's monotonic clock.
     pub until_mono_ms: u64,
 }

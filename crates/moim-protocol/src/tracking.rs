@@ -13,6 +13,7 @@ impl VersionHash {
     /// Stands for a change that no client has made, such as an expiry.
     pub const NONE: Self = Self(0);
 
+    /// The hash of a persisted key and the digest of its object.
     pub fn of(data_key: &[u8], digest: u128) -> Self {
         Self(
             (moim_core::fingerprint(data_key) ^ moim_core::fingerprint(&digest.to_be_bytes()))

@@ -51,6 +51,7 @@ impl State {
         (recoveries(self.record), self.index)
     }
 
+    /// Encodes the state.
     pub fn put(&self, out: &mut Vec<u8>) {
         out.put_varint(self.index);
         out.put_u64(self.time.as_u64());
@@ -59,6 +60,7 @@ impl State {
         }
     }
 
+    /// Decodes a state.
     pub fn take(reader: &mut Reader) -> Result<Self, DecodeError> {
         let state = Self {
             index: reader.varint("index")?,
@@ -300,12 +302,14 @@ impl RowWrite {
 }
 
 impl RequestKey {
+    /// Encodes the id.
     pub fn put(&self, out: &mut Vec<u8>) {
         out.put_u64(self.origin.0.0);
         out.put_u64(self.origin.1);
         out.put_varint(self.number);
     }
 
+    /// Decodes an id.
     pub fn take(reader: &mut Reader) -> Result<Self, DecodeError> {
         let origin = (NodeId(reader.u64("node of a request")?), reader.u64("run")?);
         Ok(Self { origin, number: reader.varint("number of a request")? })

@@ -23,6 +23,7 @@ pub const META_FENCE_LOCKS: &[u8] = b"fence/w";
 /// The range of the meta keys of all promises and votes.
 pub const META_FENCES: Range<&[u8]> = b"fence/"..b"fence0";
 
+/// The meta key of one kind of record of a fenced partition.
 pub fn fence_key(kind: &[u8], place: Place) -> Bytes {
     [kind, &place_bytes(place)].concat().into()
 }

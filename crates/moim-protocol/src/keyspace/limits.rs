@@ -36,8 +36,11 @@ pub fn key_at(position: u64) -> Bytes {
 /// The rows that a node has read at its start.
 #[derive(Clone, Debug, Default)]
 pub struct StoredLimits {
+    /// The position up to which the node has counted its keys.
     pub counted: Option<u64>,
+    /// The size of each tree, by expiry slice.
     pub sizes: Vec<(Place, Option<Slice>, Size)>,
+    /// The eviction time of each tree that has one.
     pub times: Vec<(Place, EvictionTime)>,
 }
 
@@ -77,6 +80,7 @@ fn place(mut reader: Reader) -> Result<Place, DecodeError> {
     reader.finish().map(|()| Place { partition, namespace })
 }
 
+/// The write that stores the position up to which the node has counted its keys.
 pub fn counted_write(position: u64) -> Write {
     let value = Bytes::copy_from_slice(&position.to_be_bytes());
     Write::Put { family: Family::Trees, key: Bytes::from_static(COUNTED), value }

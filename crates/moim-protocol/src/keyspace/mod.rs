@@ -180,6 +180,7 @@ pub fn rows_prefix(data_key: &[u8], id: u128) -> Vec<u8> {
     [ROWS, &data_key[..PLACE_BYTES], &id.to_be_bytes()].concat()
 }
 
+/// The persisted key of a row of the collection with this prefix.
 pub fn row_key(prefix: &[u8], name: &[u8]) -> Bytes {
     [prefix, name].concat().into()
 }
@@ -447,7 +448,9 @@ pub fn decode_complete(bytes: &Bytes) -> Result<(u64, BTreeMap<Partition, Hlc>),
 pub struct StoredTrees {
     trees: Trees,
     has_deadlines: bool,
+    /// Whether the index of deadlines is marked as incomplete.
     pub lacks_deadlines: bool,
+    /// The sizes and eviction times of the trees.
     pub limits: StoredLimits,
 }
 
@@ -475,6 +478,7 @@ impl StoredTrees {
         self.has_deadlines
     }
 
+    /// The Merkle trees that have been read.
     pub fn into_trees(self) -> Trees {
         self.trees
     }

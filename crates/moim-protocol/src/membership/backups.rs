@@ -54,6 +54,7 @@ impl Backups {
         }
     }
 
+    /// Makes a change, unless it has been made or no longer applies.
     pub fn apply(&mut self, change: &BackupChange) {
         match change {
             _ if !self.awaits(change) => {}

@@ -34,6 +34,7 @@ pub struct Loss {
 }
 
 impl Loss {
+    /// Whether the loss concerns this tree.
     pub fn covers(&self, place: Place) -> bool {
         self.partitions.contains(&place.partition) && self.namespaces.contains(&place.namespace)
     }

@@ -8,6 +8,7 @@ use crate::rule::{EvictionRule, FenceRule, LeaseRule, Rule, Safeguard, WideRule}
 pub struct Bugs(pub(crate) Option<Mutation>);
 
 impl Bugs {
+    /// Whether this bug is enabled.
     #[inline]
     pub fn has(self, bug: Mutation) -> bool {
         self.enabled() == Some(bug)

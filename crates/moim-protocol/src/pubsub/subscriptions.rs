@@ -259,6 +259,7 @@ impl Subscriptions {
         self.is_muted
     }
 
+    /// Records whether this node has muted the publishers.
     pub fn set_muted(&mut self, is_muted: bool) {
         self.is_muted = is_muted;
     }

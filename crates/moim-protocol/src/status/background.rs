@@ -27,6 +27,7 @@ impl Reason {
         }
     }
 
+    /// The position of this reason in [`REASONS`].
     pub const fn at(self) -> usize {
         match self {
             Self::Hint => 0,

@@ -420,6 +420,7 @@ pub struct ComparisonView {
 }
 
 impl ExchangeView {
+    /// The view of an exchange that has just begun.
     pub fn new(reason: ExchangeReason, began_mono_ms: u64) -> Self {
         let (peer, partitions, partitions_done, keys) = (NodeId(0), 0, 0, 0);
         Self {

@@ -168,6 +168,7 @@ fn round(reader: &mut Reader) -> Result<(Round, u64), DecodeError> {
     Ok((Round { ballot, number, sent_mono_ms }, extra))
 }
 
+/// Encodes a ballot.
 pub fn put_ballot(out: &mut Vec<u8>, ballot: Ballot) {
     out.put_varint(ballot.record);
     out.put_varint(ballot.round);
@@ -175,6 +176,7 @@ pub fn put_ballot(out: &mut Vec<u8>, ballot: Ballot) {
     out.put_u64(ballot.run);
 }
 
+/// Decodes a ballot.
 pub fn ballot(reader: &mut Reader) -> Result<Ballot, DecodeError> {
     let (record, round) = (reader.varint("record version")?, index(reader)?);
     Ok(Ballot { record, round, node: NodeId(reader.u64("leader")?), run: reader.u64("run")? })
@@ -210,6 +212,7 @@ pub(super) fn put_place(out: &mut Vec<u8>, place: Place) {
     out.put_u32(place.namespace.0);
 }
 
+/// Decodes a partition and a namespace.
 pub fn place(reader: &mut Reader) -> Result<Place, DecodeError> {
     let partition = keyspace::partition(reader.u16("partition")?);
     let partition = partition.ok_or(DecodeError::Invalid("partition"))?;

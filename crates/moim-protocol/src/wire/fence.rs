@@ -283,19 +283,23 @@ fn group(reader: &mut Reader) -> Result<GroupMessage, DecodeError> {
     })
 }
 
+/// Encodes the id of a round.
 pub fn put_round(out: &mut Vec<u8>, round: RoundId) {
     put_ballot(out, round.ballot);
     out.put_varint(round.number);
 }
 
+/// Decodes the id of a round.
 pub fn round(reader: &mut Reader) -> Result<RoundId, DecodeError> {
     Ok(RoundId { ballot: ballot(reader)?, number: reader.varint("round")? })
 }
 
+/// Encodes an optional entry.
 pub fn put_entry(out: &mut Vec<u8>, entry: Option<&Entry>) {
     put_option(out, entry, |out, entry| entry.put(out));
 }
 
+/// Decodes an optional entry.
 pub fn entry(reader: &mut Reader) -> Result<Option<Arc<Entry>>, DecodeError> {
     option(reader, |it| Entry::take(it).map(Arc::new))
 }

@@ -15,10 +15,12 @@ pub struct StoredVotes {
     pub disk: u64,
     /// The record version of the latest vote.
     pub version: u64,
+    /// The promise and the accepted record.
     pub acceptor: Acceptor<Bytes>,
 }
 
 impl StoredVotes {
+    /// Encodes the votes for the disk.
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         out.put_u64(self.disk);

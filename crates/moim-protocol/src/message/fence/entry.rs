@@ -36,8 +36,11 @@ pub struct EntryWrite {
 /// An [`EntryWrite`] whose key is located and whose object is decoded.
 #[derive(Clone, Debug)]
 pub struct StepWrite {
+    /// The key.
     pub target: Target,
+    /// The new object.
     pub stored: StoredObject,
+    /// Whether the write frees disk space.
     pub frees_room: bool,
 }
 
@@ -45,6 +48,7 @@ pub struct StepWrite {
 pub type Replies = Vec<(RequestKey, Bytes)>;
 
 impl Entry {
+    /// The entry of a step with these writes and replies.
     pub fn new(begun: Hlc, writes: &[StepWrite], replies: &Replies) -> Self {
         let encode = |write: &StepWrite| EntryWrite {
             key: write.target.shared_key(),
@@ -69,6 +73,7 @@ impl Entry {
         })
     }
 
+    /// Whether the entry writes this key.
     pub fn writes_key(&self, key: &[u8]) -> bool {
         self.writes.binary_search_by(|write| write.key[..].cmp(key)).is_ok()
     }
