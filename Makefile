@@ -1,10 +1,11 @@
 # `make help` lists the targets. Variables:
 #
-#   ARGS="…"         extra arguments for dev, e2e, release-check, differential, bench and measure
+#   ARGS="…"         extra arguments for dev, e2e, release-check, differential, bench, budgets and measure
 #   CRATES="…"       the crates that `make check` tests; by default those that differ from the main branch
 #   JOBS=3           the number of scenarios that `make e2e` runs at once; by default 5
 #   ENGINE=memory    the same as ARGS="--engine memory": nodes keep no data when they stop
 #   MOIM=PATH        a `moim` binary for e2e, release-check, measure and dist to use instead of building one
+#   LOAD=incr        the loads that `make budgets` counts; by default all
 #   PROFILE=dist     the Cargo profile of bench, budgets and measure; by default tune, or dist with ARGS=--document
 #   CROSS=TARGET     a second target for `make dist`, such as aarch64-unknown-linux-musl
 #   SIMULATION="…"   a command to run instead of the simulator's sweep
@@ -48,7 +49,7 @@ help:
 	@echo 'make differential  compare replies with Redis and check linearizability; ARGS="--duration 1h"'
 	@echo 'make soak          property tests with a new seed and many cases; CASES=20000'
 	@echo 'make bench         compare CPU, latency, memory and disk use with other servers; ARGS="--full"'
-	@echo 'make budgets       count the instructions and allocations of each kind of request; needs valgrind'
+	@echo 'make budgets       count the messages, syncs and instructions of requests; LOAD=incr selects one; needs valgrind'
 	@echo 'make measure       measure Moim when idle, during faults and with much data; ARGS=--help lists the measurements'
 
 dev: bootstrap
@@ -159,7 +160,7 @@ bench: bootstrap
 # `-p moim` selects the server's features, so that `make bench` reuses the compiled crates. The server is not built.
 budgets: bootstrap
 	$(CARGO) build --profile $(PROFILE) -p moim -p moim-budgets --bin moim-budgets
-	@"$(BINARIES)/$(PROFILE)/moim-budgets"
+	@"$(BINARIES)/$(PROFILE)/moim-budgets" $(ARGS) $(LOAD)
 
 measure: bootstrap
 	$(if $(MOIM),,$(CARGO) build --profile $(PROFILE) -p moim)

@@ -1,44 +1,60 @@
-//! Three nodes in one thread. Peer messages are encoded and decoded as for a socket, and every batch is durable at once.
+//! A cluster in one thread.
+//!
+//! The nodes move in lockstep. Each runs until it waits for a peer, and then all messages travel one *hop*. A sync takes
+//! no time. The clock advances only between two rounds of requests, and while no node has work.
 
-use bytes::Bytes;
-use moim_commands::program::NoScripts;
+use std::rc::Rc;
+
+use moim_commands::OwnedArguments;
 use moim_core::ring::Member;
-use moim_core::{MachineId, NamespaceId, NodeId};
-use moim_node::Node;
-use moim_protocol::api::{Action, ListedPage};
+use moim_core::{MachineId, NodeId};
 use moim_protocol::membership::MemberInfo;
 use moim_protocol::namespace::{Namespace, Namespaces};
 use moim_protocol::options::Options;
-use moim_protocol::wire::{self, bundle};
-use moim_protocol::{Boot, Effect, Input, Now, Outcome, Request, RequestId};
+use moim_protocol::status::NodeStats;
+use moim_protocol::{Boot, Input};
+use moim_router::Host as _;
 
-const NODES: usize = 3;
+use crate::connection::Connection;
+use crate::counts::Totals;
+use crate::host::Clock;
+use crate::link::Link;
+use crate::machine::{Machine, position};
 
-struct Machine {
-    node: Node,
-    inputs: Vec<Input>,
-    /// The outgoing frames for each peer, indexed by its number minus one.
-    links: [(Vec<u8>, bundle::Bundling); NODES],
+/// The time in which the nodes finish the work that they defer, such as the end of a vote, in milliseconds.
+pub(crate) const SETTLE_MS: u64 = 300;
+
+/// A round of requests that takes longer is stuck, in milliseconds.
+const ROUND_MS_MAX: u64 = 60_000;
+
+const ZONES: u64 = 3;
+
+/// The size of a cluster.
+#[derive(Clone, Copy)]
+pub(crate) struct Layout {
+    pub(crate) servers: u64,
+    /// The nodes of each server.
+    pub(crate) shards: u64,
 }
 
 pub(crate) struct Cluster {
     machines: Vec<Machine>,
-    now: Now,
-    effects: Vec<Effect>,
-    replies: Vec<(RequestId, Outcome)>,
-    /// The machine that got the last request.
-    asked: usize,
+    clock: Rc<Clock>,
+    /// The hops since the current round of requests began.
+    hops: u64,
+    pub(crate) totals: Totals,
 }
 
-fn info(node: u64) -> MemberInfo {
+fn info(node: u64, layout: Layout) -> MemberInfo {
+    let server = (node - 1) / layout.shards + 1;
     let member = Member {
         node: NodeId(node),
-        machine: MachineId(node),
-        zone: "z".to_owned(),
+        machine: MachineId(server),
+        zone: format!("zone-{}", server % ZONES),
         dc: "dc".to_owned(),
         weight: 1,
     };
-    let address = |port: u64| format!("10.0.0.{node}:{port}");
+    let address = |port: u64| format!("10.0.0.{server}:{}", node * 10 + port);
     MemberInfo {
         member,
         peer_address: address(1),
@@ -48,132 +64,148 @@ fn info(node: u64) -> MemberInfo {
     }
 }
 
-fn machine(node: u64, now: Now, policy: &Namespace) -> Machine {
-    let boot = Boot {
-        run: node,
-        seed: node,
-        options: Options::default(),
-        founding_members: NODES,
-        namespaces: Namespaces::new(policy, Vec::new()).expect("the policy is valid"),
-        ..Boot::on_empty_disk(info(node))
-    };
-    let node = Node::new(now, boot).expect("a node starts on an empty disk");
-    let links = std::array::from_fn(|_| (Vec::new(), bundle::Bundling::default()));
-    Machine { node, inputs: Vec::new(), links }
-}
-
-/// Decodes the frames that a peer has sent.
-fn receive(from: NodeId, mut frames: &[u8], inputs: &mut Vec<Input>) {
-    let mut take = |body: &[u8]| {
-        let decode = || wire::decode_said(Bytes::copy_from_slice(body)).expect("a node encoded it");
-        inputs.push(Input::Peer(from, wire::plain_answer(body).unwrap_or_else(decode)));
-    };
-    while let Some((length, rest)) = frames.split_first_chunk() {
-        let (frame, rest) = rest.split_at(u32::from_be_bytes(*length) as usize);
-        let body = wire::checked(frame).expect("no byte has changed");
-        match bundle::messages(body) {
-            Some(bodies) => bodies.for_each(|body| take(body.expect("a node encoded it"))),
-            None => take(body),
-        }
-        frames = rest;
-    }
+/// The options that a server derives from its default settings. Its memory limits depend on the machine.
+fn options() -> Options {
+    let defaults = Options::default();
+    Options { log_bytes_max: Some(defaults.cache_bytes / 4), ..defaults }
 }
 
 impl Cluster {
     /// Founds a cluster whose numbered databases have this policy.
-    pub(crate) fn founded(policy: &Namespace) -> Self {
-        let now = Now { mono_ms: 1_000, wall_ms: 1_700_000_000_000 };
-        let mut machines: Vec<_> = (1..).take(NODES).map(|it| machine(it, now, policy)).collect();
-        let hellos: Vec<_> = machines.iter().map(|machine| machine.node.hello()).collect();
-        for (at, machine) in machines.iter_mut().enumerate() {
-            let others = hellos.iter().enumerate().filter(|(other, _)| *other != at);
-            machine.inputs.extend(others.map(|(_, hello)| Input::PeerUp(Box::new(hello.clone()))));
+    pub(crate) fn founded(layout: Layout, policy: &Namespace) -> Self {
+        let clock = Rc::new(Clock::default());
+        clock.advance_to(1_000);
+        let nodes = 1..=layout.servers * layout.shards;
+        let infos: Vec<_> = nodes.map(|node| info(node, layout)).collect();
+        let start = |own: &MemberInfo| {
+            let boot = Boot {
+                run: own.member.node.0,
+                seed: own.member.node.0,
+                options: options(),
+                founding_members: infos.len(),
+                namespaces: Namespaces::new(policy, Vec::new()).expect("the policy is valid"),
+                ..Boot::on_empty_disk(own.clone())
+            };
+            let link = |peer: &MemberInfo| Link::new(peer.member.machine == own.member.machine);
+            Machine::new(boot, infos.iter().map(link).collect(), &clock)
+        };
+        let machines: Vec<_> = infos.iter().map(start).collect();
+        for (at, machine) in machines.iter().enumerate() {
+            let hello = machine.host.node.borrow().hello();
+            for (_, peer) in machines.iter().enumerate().filter(|(other, _)| *other != at) {
+                peer.host.inputs.borrow_mut().push(Input::PeerUp(Box::new(hello.clone())));
+            }
         }
-        let mut cluster =
-            Self { machines, now, effects: Vec::new(), replies: Vec::new(), asked: 0 };
+        let mut cluster = Self { machines, clock, hops: 0, totals: Totals::default() };
+        let is_ready = |it: &Self| it.machines.iter().all(|it| it.host.readiness().is_ok());
+        cluster.run_until(ROUND_MS_MAX, is_ready);
         // The nodes exchange their clocks and hand over their slots after they have become ready.
-        let until_ms = now.mono_ms + 210;
-        while cluster.now.mono_ms < until_ms
-            || cluster.machines.iter().any(|machine| machine.node.readiness().is_err())
-        {
-            cluster.pass();
-        }
+        cluster.wait(SETTLE_MS);
         cluster
     }
 
-    /// Spreads requests over the nodes, and passes each outcome to `take` with the position of its request.
-    pub(crate) fn ask(
+    pub(crate) fn nodes(&self) -> usize {
+        self.machines.len()
+    }
+
+    /// The positions of a key's owners. The first one leads the key's slot.
+    pub(crate) fn owners(&self, key: &str) -> Vec<usize> {
+        let record = self.machines[0].host.borrow_record().expect("the cluster is founded");
+        let ring = &record.ring;
+        ring.owners_of(ring.partition_of(key.as_bytes()), 3).map(position).collect()
+    }
+
+    pub(crate) fn stats(&self) -> Vec<NodeStats> {
+        self.machines.iter().map(|machine| machine.host.node.borrow().stats()).collect()
+    }
+
+    /// Opens a connection that will send these commands to the node at this position.
+    pub(crate) fn connect(
         &mut self,
-        requests: impl ExactSizeIterator<Item = (Bytes, Action)>,
-        mut take: impl FnMut(usize, Outcome),
-    ) {
-        let (count, namespace) = (requests.len(), NamespaceId(0));
-        for (id, (key, action)) in (0..).zip(requests) {
-            let request = Request { namespace, key, action, r: None, w: None, timeout_ms: None };
-            self.asked = (self.asked + 1) % NODES;
-            self.machines[self.asked].inputs.push(Input::Request(RequestId(id), request));
-        }
-        while self.replies.len() < count {
-            self.pass();
-        }
-        for (RequestId(id), outcome) in self.replies.drain(..) {
-            take(usize::try_from(id).expect("an id is a position"), outcome);
-        }
+        node: usize,
+        commands: Vec<OwnedArguments>,
+        output_bytes: usize,
+    ) -> Rc<Connection> {
+        let machine = &mut self.machines[node];
+        let connection = Connection::new(&machine.router, commands, output_bytes);
+        machine.host.spawn(Box::pin(Rc::clone(&connection).serve()));
+        machine.host.poll_tasks();
+        connection
     }
 
-    /// Delivers the remaining messages.
-    pub(crate) fn settle(&mut self) {
-        while !self.is_idle() {
-            self.pass();
-        }
+    /// Lets a connection of the node at this position send its next commands in the coming round.
+    pub(crate) fn send(&mut self, node: usize, connection: &Rc<Connection>, commands: usize) {
+        connection.send(commands);
+        self.machines[node].waiting.push(Rc::clone(connection));
     }
 
-    fn is_idle(&self) -> bool {
-        self.machines.iter().all(|machine| machine.inputs.is_empty())
+    /// Runs until the clients have all their replies. A round begins a millisecond after the one before.
+    pub(crate) fn run_round(&mut self) {
+        self.clock.advance_to(self.clock.now().mono_ms + 1);
+        self.hops = 0;
+        for machine in &mut self.machines {
+            machine.chained_syncs = 0;
+            machine.links.iter_mut().for_each(Link::begin_round);
+        }
+        let before = self.totals.messages;
+        let mut arrived = before;
+        self.run_until(self.clock.now().mono_ms + ROUND_MS_MAX, |cluster| {
+            let is_done = cluster.machines.iter().all(|machine| machine.waiting.is_empty());
+            if !is_done {
+                arrived = cluster.totals.messages;
+            }
+            is_done
+        });
+        self.totals.messages_before_reply += arrived - before;
     }
 
-    /// Runs a turn on each node that has work. Time passes only if none has any, so periodic work is not measured.
-    fn pass(&mut self) {
-        if self.is_idle() {
-            self.now = Now { mono_ms: self.now.mono_ms + 1, wall_ms: self.now.wall_ms + 1 };
-        }
-        for at in 0..NODES {
-            let Machine { node, inputs, .. } = &self.machines[at];
-            if !inputs.is_empty() || node.wake_mono_ms() <= Some(self.now.mono_ms) {
-                self.turn(at);
+    /// Lets time pass, and delivers all messages.
+    pub(crate) fn wait(&mut self, duration_ms: u64) {
+        let until_ms = self.clock.now().mono_ms + duration_ms;
+        self.run_until(until_ms, |it| it.clock.now().mono_ms == until_ms && !it.has_messages());
+    }
+
+    fn has_messages(&self) -> bool {
+        self.machines.iter().flat_map(|machine| &machine.links).any(|link| !link.is_empty())
+    }
+
+    fn run_until(&mut self, deadline_ms: u64, mut is_done: impl FnMut(&Self) -> bool) {
+        loop {
+            for machine in &mut self.machines {
+                machine.run(self.hops, &mut self.totals);
+            }
+            if is_done(self) {
+                return;
+            }
+            if self.has_messages() {
+                self.hop();
+            } else {
+                assert!(self.clock.now().mono_ms < deadline_ms, "the cluster makes no progress");
+                self.skip_to_next_timer(deadline_ms);
             }
         }
     }
 
-    fn turn(&mut self, at: usize) {
-        let Machine { node, inputs, links } = &mut self.machines[at];
-        node.turn(self.now, inputs, &mut self.effects, &mut NoScripts);
-        for effect in self.effects.drain(..) {
-            match effect {
-                Effect::Commit(batch, _) => inputs.push(Input::Durable(batch)),
-                Effect::Load(id, ..) => inputs.push(Input::Loaded(id, Ok(None))),
-                Effect::List { id, .. } => {
-                    inputs.push(Input::Listed(id, Ok(ListedPage::default())));
+    fn skip_to_next_timer(&self, deadline_ms: u64) {
+        let of_nodes = self.machines.iter().filter_map(|it| it.host.node.borrow().wake_mono_ms());
+        let due_ms = of_nodes.chain(self.clock.wake_mono_ms()).fold(deadline_ms, u64::min);
+        self.clock.advance_to(due_ms.max(self.clock.now().mono_ms + 1));
+    }
+
+    /// Delivers the messages of all links.
+    fn hop(&mut self) {
+        let mut has_request_messages = false;
+        for to in 0..self.nodes() {
+            for from in 0..self.nodes() {
+                if let Ok([sender, receiver]) = self.machines.get_disjoint_mut([from, to])
+                    && !sender.links[to].is_empty()
+                {
+                    let link = &mut sender.links[to];
+                    has_request_messages |= std::mem::take(&mut link.has_request_messages);
+                    link.deliver(NodeId(from as u64 + 1), &mut receiver.arrivals);
                 }
-                Effect::Send(to, message) => {
-                    let (frames, bundling) =
-                        &mut links[usize::try_from(to.0 - 1).expect("there are three nodes")];
-                    if !bundling.push(&message, frames) {
-                        bundling.finish(frames);
-                        wire::encode(&message, frames);
-                    }
-                }
-                Effect::Reply(id, outcome) => self.replies.push((id, outcome)),
-                _ => {}
             }
         }
-        for to in 0..NODES {
-            if let Ok([sender, receiver]) = self.machines.get_disjoint_mut([at, to]) {
-                let (frames, bundling) = &mut sender.links[to];
-                bundling.finish(frames);
-                receive(NodeId(at as u64 + 1), frames, &mut receiver.inputs);
-                frames.clear();
-            }
-        }
+        self.hops += u64::from(has_request_messages);
     }
 }

@@ -1,142 +1,169 @@
-//! The loads and their budgets. A budget is about a tenth above the measured count. Allocations are counted in a
-//! debug build, whose assertions add a few. Lower a budget when a request becomes cheaper.
-//! If a change has to raise it, give the reason in the commit.
+//! The loads and their aims.
+//!
+//! An aim is what a request should cost by its design. Never raise an aim to meet a measurement. `guard` checks that the
+//! costs do not rise while an aim is still missed.
 
-use bytes::Bytes;
-use moim_alloc::Counting;
-use moim_commands::program::{Code, ProgramResult};
-use moim_commands::{Keys, OwnedArguments, Reply};
-use moim_core::object::Draft;
-use moim_protocol::Outcome;
-use moim_protocol::api::{Action, Expiry};
-use moim_protocol::namespace::Namespace;
-use moim_protocol::program::Program;
+#[allow(clippy::wildcard_imports, reason = "the table names every script")]
+use crate::commands::*;
+use crate::counts::Count::{
+    Allocations, CacheBytes, ChainedSyncs, Instructions, LoggedBytes, Messages,
+    MessagesBeforeReply, PageInstructions, PeerBytes, ReplicaRequests, RoundTrips, Syncs,
+    UnbatchedPercent,
+};
+use crate::load::{Entry, Load};
 
-use crate::cluster::Cluster;
+/// The instructions that a server spends outside the code that runs here: on the connection of a pipelined `GET`, and
+/// on the connection and the storage engines of a pipelined `SET`. The aims for whole servers are reduced by them.
+const GET_OUTSIDE: f64 = 3_600.0;
+const SET_OUTSIDE: f64 = 5_500.0 + 4_300.0;
 
-/// The number of requests that are measured.
-pub(crate) const REQUESTS: u64 = 480;
+const REPLICAS: f64 = 3.0;
 
-/// Requests of one kind, and the most that each may cost on all three nodes together.
-#[derive(Clone, Copy)]
-pub(crate) struct Load {
-    pub(crate) name: &'static str,
-    /// The command that creates a key, and the command that is measured. Each `#` stands for the number of the request.
-    commands: [&'static str; 2],
-    /// The number of requests that run at once.
-    clients: usize,
-    is_consistent: bool,
-    pub(crate) allocations_max: u64,
-    pub(crate) instructions_max: u64,
+/// The sets of owners that six nodes in three zones have.
+const OWNER_SETS: f64 = 6.0;
+
+const GET: Load = Load::new("get", get).after(fill_strings);
+const HGET: Load = Load::new("hget", hget).after(fill_hash);
+const MGET: Load = Load::new("mget", mget).after(fill_strings).keys(100).alone().requests(12);
+const SET: Load = Load::new("set", set).checked_by(get);
+const MSET: Load = Load::new("mset", mset).checked_by(mget).keys(1_000).idle().requests(1);
+const INCR: Load = Load::new("incr", incr);
+const MULTI: Load = Load::new("multi", multi).keys(2).idle();
+const BRPOP: Load = Load::new("brpop", brpop_once).keys(2).idle();
+
+const fn named(name: &'static str, load: Load) -> Load {
+    Load { name, ..load }
 }
 
-const SET: &str = "set key:# a-value-of-32-bytes-#";
-const INCR: &str = "incr key:#";
-const HSET: &str = "hset key:# f0 # f1 # f2 # f3 # f4 # f5 # f6 # f7 # f8 # f9 #";
-const ZADD: &str = "zadd key:# 0 m0 1 m1 2 m2 3 m3 4 m4 5 m5 6 m6 7 m7 8 m8 9 m9";
+const fn zadd(name: &'static str, members: u64) -> Load {
+    Load::new(name, zadd_large).collection(fill_large_set, members)
+}
 
 pub(crate) const LOADS: &[Load] = &[
-    Load::new("get", [SET, "get key:#"], 6, 8_000),
-    Load::new("get-alone", [SET, "get key:#"], 15, 18_000).alone(),
-    Load::new("get-counter", [INCR, "get key:#"], 10, 9_000),
-    Load::new("hget", [HSET, "hget key:# f5"], 15, 14_000),
-    Load::new("set", [SET, SET], 21, 37_000),
-    Load::new("set-alone", [SET, SET], 41, 53_000).alone(),
-    Load::new("incr", [INCR, INCR], 230, 135_500),
-    Load::new("incr-alone", [INCR, INCR], 255, 181_500).alone(),
-    Load::new("incr-one-key", ["incr key", "incr key"], 50, 31_500),
-    Load::new("hset", [HSET, "hset key:# f5 new-#"], 225, 152_500),
-    Load::new("zadd", [ZADD, "zadd key:# 1# m5"], 225, 149_000),
-    Load::new("consistent-get", [SET, "get key:#"], 56, 42_500).consistent(),
-    Load::new("consistent-set", [SET, SET], 109, 65_500).consistent(),
+    // Reads.
+    GET,
+    named("get-alone", GET.alone()),
+    named("get-pipelined", GET.pipelined()).aims(&[(Instructions, 9_000.0 - GET_OUTSIDE)]),
+    named("get-level-one", GET.pipelined().at_level_one())
+        .aims(&[(Instructions, 4_500.0 - GET_OUTSIDE)]),
+    named("get-leased", GET.pipelined().leased()),
+    // A read that misses its lease should cost no more than a read without leases.
+    Load::new("get-lease-missed", get_unread)
+        .after(fill_strings)
+        .keys(2)
+        .pipelined()
+        .leased()
+        .aims(&[(Instructions, 9_000.0 - GET_OUTSIDE)]),
+    named("get-shards", GET.pipelined().cluster(3, 4)).aims(&[(UnbatchedPercent, 5.0)]),
+    Load::new("get-counter", get_counters).after(fill_counter),
+    HGET,
+    named("hget-leased", HGET.pipelined().leased()),
+    MGET.aims(&[
+        (ReplicaRequests, 200.0),
+        (PeerBytes, 5_000.0),
+        (Allocations, 20.0),
+        (Instructions, 450_000.0),
+    ]),
+    named("mget-leased", MGET.leased()),
+    // Plain writes.
+    SET,
+    Load::new("set-new-key", set_new).keys(2).checked_by(get_unread).aims(&[(CacheBytes, 160.0)]),
+    named("set-alone", SET.alone()),
+    named("set-pipelined", SET.pipelined())
+        .aims(&[(LoggedBytes, 135.0 * REPLICAS), (Instructions, 36_000.0 - SET_OUTSIDE)]),
+    Load::new("set-idle", set_short).checked_by(get_short).idle().aims(&[
+        (RoundTrips, 1.0),
+        (Messages, 4.0),
+        (ChainedSyncs, 1.0),
+        (LoggedBytes, 507.0),
+    ]),
+    Load::new("set-get-leased", set_and_get).leased(),
+    // Steps in one slot.
+    INCR.aims(&[
+        (PeerBytes, 700.0),
+        (LoggedBytes, 1_400.0),
+        (Allocations, 45.0),
+        (Instructions, 55_000.0),
+    ]),
+    named("incr-alone", INCR.alone()).aims(&[(Syncs, 3.3), (Instructions, 80_000.0)]),
+    named("incr-idle", INCR.idle()).aims(&[
+        (RoundTrips, 2.0),
+        (Messages, 10.0),
+        (MessagesBeforeReply, 6.0),
+        (Syncs, 6.0),
+    ]),
+    named("incr-at-leader", INCR.idle_at(Entry::Leader)).aims(&[(RoundTrips, 1.0)]),
+    Load::new("incr-new-key", incr_new),
+    Load::new("incr-one-key", incr_shared).checked_by(get_shared),
+    // The cache keeps the latest 16,384 counters decoded, which takes more memory.
+    Load::new("incr-many-keys", incr_new)
+        .collection(fill_other_counters, 17_000)
+        .aims(&[(CacheBytes, 190.0)]),
+    Load::new("hset", hset).after(fill_hash).checked_by(hget),
+    Load::new("zadd", zadd_small).after(fill_small_set),
+    // Scripts share a step according to their real duration, so the counts of several clients would vary.
+    Load::new("script", script).alone(),
+    Load::new("multi-one-slot", multi_in_one_slot).idle(),
+    // Requests across slots. On three nodes, all slots have the same owners.
+    named("incr-16-slots", INCR.keys(16).idle()).aims(&[
+        (RoundTrips, 2.0),
+        (Messages, 10.0),
+        (ChainedSyncs, 1.0),
+        (LoggedBytes, 19_000.0),
+    ]),
+    MULTI.aims(&[(RoundTrips, 2.0), (Messages, 10.0), (ChainedSyncs, 1.0), (LoggedBytes, 2_800.0)]),
+    named("multi-six-nodes", MULTI.cluster(6, 1)).aims(&[
+        (RoundTrips, 2.0),
+        (Messages, 44.0),
+        (ChainedSyncs, 1.0),
+        (LoggedBytes, 7_500.0),
+    ]),
+    Load::new("script-six-nodes", script).keys(2).idle().cluster(6, 1).aims(&[
+        (RoundTrips, 3.0),
+        (Messages, 52.0),
+        (ChainedSyncs, 1.0),
+        (LoggedBytes, 7_500.0),
+    ]),
+    MSET.aims(&[
+        (RoundTrips, 2.0),
+        (Messages, 10.0),
+        (ChainedSyncs, 1.0),
+        (LoggedBytes, 900.0 * 1_000.0),
+    ]),
+    named("mset-six-nodes", MSET.cluster(6, 1)).aims(&[
+        (RoundTrips, 2.0),
+        (Messages, 22.0 * OWNER_SETS),
+        (ChainedSyncs, 1.0),
+        (LoggedBytes, 1_500.0 * 1_000.0),
+    ]),
+    BRPOP.aims(&[(RoundTrips, 2.0), (Messages, 6.0), (Syncs, 0.0), (LoggedBytes, 0.0)]),
+    named("brpop-six-nodes", BRPOP.cluster(6, 1)).aims(&[
+        (RoundTrips, 2.0),
+        (Messages, 8.0 * 2.0),
+        (Syncs, 0.0),
+        (LoggedBytes, 0.0),
+    ]),
+    Load::new("brpop-workers", brpop_waiting)
+        .keys(2)
+        .requests(48)
+        .aims(&[(Syncs, 0.0), (LoggedBytes, 0.0)]),
+    // Consistent namespaces.
+    named("consistent-get", GET.consistent()),
+    named("consistent-set", SET.consistent()),
+    // Paged collections.
+    zadd("zadd-2k", 2_000).requests(96),
+    zadd("zadd-100k", 100_000).aims(&[
+        (Allocations, 150.0),
+        // The lower aim needs pages that stay encoded in memory.
+        (Instructions, 500_000.0),
+        (Instructions, 220_000.0),
+        (PageInstructions, 10_000.0),
+    ]),
+    zadd("zadd-1m", 1_000_000).aims(&[(LoggedBytes, 1_400.0 * REPLICAS)]),
+    zadd("zadd-1m-alone", 1_000_000).alone().aims(&[(LoggedBytes, 1_400.0 * REPLICAS)]),
+    Load::new("zrange-100k", zrange)
+        .collection(fill_large_set, 100_000)
+        .aims(&[(Instructions, 35_000.0)]),
+    Load::new("lpush-rpop", lpush_and_rpop).collection(fill_list, 4_000).checked_by(oldest_in_list),
+    Load::new("xadd", xadd).requests(1_440).checked_by(xlen),
 ];
-
-impl Load {
-    const fn new(
-        name: &'static str,
-        commands: [&'static str; 2],
-        allocations_max: u64,
-        instructions_max: u64,
-    ) -> Self {
-        Self {
-            name,
-            commands,
-            clients: 48,
-            is_consistent: false,
-            allocations_max,
-            instructions_max,
-        }
-    }
-
-    const fn alone(self) -> Self {
-        Self { clients: 1, ..self }
-    }
-
-    const fn consistent(self) -> Self {
-        Self { is_consistent: true, ..self }
-    }
-
-    /// Runs the load on a new cluster, and returns the allocations of one request.
-    pub(crate) fn run(&self) -> u64 {
-        let policy = Namespace::new("0");
-        let mut cluster =
-            Cluster::founded(&if self.is_consistent { policy.consistent() } else { policy });
-        let [fill, commands] = self.commands.map(numbered);
-        send(&mut cluster, &fill, 48);
-        cluster.settle();
-        let before = Counting::allocations();
-        measured(&mut cluster, &commands, self.clients);
-        (Counting::allocations() - before).div_ceil(REQUESTS)
-    }
-}
-
-fn numbered(template: &str) -> Vec<OwnedArguments> {
-    let command = |number| {
-        let text = template.replace('#', &format!("{number:012}"));
-        OwnedArguments::of(&text.split(' ').collect::<Vec<_>>())
-    };
-    (0..REQUESTS).map(command).collect()
-}
-
-/// Callgrind counts the instructions of this function.
-#[inline(never)]
-fn measured(cluster: &mut Cluster, commands: &[OwnedArguments], clients: usize) {
-    send(cluster, commands, clients);
-    cluster.settle();
-}
-
-fn send(cluster: &mut Cluster, commands: &[OwnedArguments], clients: usize) {
-    for commands in commands.chunks(clients) {
-        cluster.ask(commands.iter().map(request), |at, outcome| conclude(&commands[at], outcome));
-    }
-}
-
-/// The key and the action that the router makes of a command.
-fn request(command: &OwnedArguments) -> (Bytes, Action) {
-    let words = command.borrow();
-    let action = match words.get(0) {
-        b"get" | b"hget" => Action::Get,
-        b"set" => {
-            Action::Put { value: Draft::new(words.get(2)), expiry: Expiry::Default, context: None }
-        }
-        _ => Action::Run(Box::new(Program::of(Code::single(command.clone()), []))),
-    };
-    (words.bytes(1), action)
-}
-
-/// Checks that a command has succeeded. A read of a collection still has to run on its outcome.
-fn conclude(command: &OwnedArguments, outcome: Outcome) {
-    match outcome {
-        Outcome::Found(found) if found.collection.is_some() => {
-            let (words, mut keys) = (command.borrow(), Keys::default());
-            let row = moim_commands::table::find(words).expect("the command exists");
-            keys.load(words.bytes(1), found.held_for(row.looked_up(words)));
-            keys.begin(0);
-            assert!(matches!(row.call(&mut keys, words), Reply::Bulk(_)), "the field is missing");
-        }
-        Outcome::Found(found) => assert_eq!(found.versions.len(), 1, "the key is missing"),
-        Outcome::Ran(ProgramResult::Done { reply, .. }) => assert_eq!(reply.error_text(), None),
-        Outcome::Written { .. } => {}
-        other => panic!("the request failed: {other:?}"),
-    }
-}

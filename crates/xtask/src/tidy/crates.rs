@@ -91,7 +91,19 @@ const EDGES: &[(&str, &[&str])] = &[
     // A black-box test: code shared with the server could hide a bug in both.
     ("moim-differential", &["moim-e2e"]),
     ("moim-e2e", &[]),
-    ("moim-budgets", &["moim-alloc", "moim-core", "moim-commands", "moim-node"]),
+    (
+        "moim-budgets",
+        &[
+            "moim-alloc",
+            "moim-core",
+            "moim-commands",
+            "moim-node",
+            "moim-protocol",
+            "moim-router",
+            "moim-script",
+            "moim-storage",
+        ],
+    ),
     ("moim-measure", &["moim-e2e"]),
     ("xtask", &[]),
 ];

@@ -1,0 +1,110 @@
+//! A node's disk: the memory engine, and counts of what the node writes to it.
+//!
+//! A server has another engine, so the allocations and instructions of this module are not counted.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use moim_alloc::Counting;
+use moim_core::object::paged::{Miss, PageSource};
+use moim_protocol::Input;
+use moim_protocol::api::{BatchId, ListedPage, ReadId};
+use moim_protocol::keyspace::{self, META_BATCH, META_CLOCK_BOUND, META_COMPLETE};
+use moim_storage::memory::MemoryEngine;
+use moim_storage::{Batch, Durability, Engine, Family, PageLimit, Write};
+
+use crate::counts::Totals;
+
+/// The log stores an operation, a family and two lengths before each key.
+const WRITE_HEAD_BYTES: usize = 10;
+
+/// The records that a node also writes without requests.
+const PERIODIC: [&[u8]; 3] = [META_BATCH, META_CLOCK_BOUND, META_COMPLETE];
+
+struct Pages(MemoryEngine);
+
+impl std::fmt::Debug for Pages {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Pages")
+    }
+}
+
+impl PageSource for Pages {
+    fn read(&self, key: &Bytes, _may_defer: bool) -> Result<Option<Bytes>, Miss> {
+        self.0.get(Family::Data, key).or(Err(Miss::Unreadable))
+    }
+}
+
+pub(crate) struct Disk {
+    pages: Arc<Pages>,
+    /// The last batch that is not synced yet.
+    unsynced: Option<BatchId>,
+    /// Whether requests have caused any of the unsynced batches.
+    has_request_writes: bool,
+}
+
+impl Disk {
+    pub(crate) fn new() -> Self {
+        let pages = Arc::new(Pages(MemoryEngine::new(None)));
+        Self { pages, unsynced: None, has_request_writes: false }
+    }
+
+    pub(crate) fn pages(&self) -> Arc<dyn PageSource> {
+        Arc::<Pages>::clone(&self.pages)
+    }
+
+    #[inline(never)]
+    pub(crate) fn commit(&mut self, id: BatchId, batch: &Batch, totals: &mut Totals) {
+        let apply = || self.pages.0.apply(std::slice::from_ref(batch), Durability::Written);
+        uncounted(totals, apply).expect("the memory engine does not fail");
+        self.unsynced = Some(id);
+        if batch.iter().all(is_periodic) {
+            return;
+        }
+        self.has_request_writes = true;
+        for write in batch {
+            totals.logged_bytes += (write.bytes() + write.count() * WRITE_HEAD_BYTES) as u64;
+            totals.pages += u64::from(is_page(write));
+        }
+    }
+
+    /// Syncs all committed batches as one group. Returns the last one, and whether the group has writes of requests.
+    pub(crate) fn sync(&mut self) -> Option<(BatchId, bool)> {
+        Some((self.unsynced.take()?, std::mem::take(&mut self.has_request_writes)))
+    }
+
+    #[inline(never)]
+    pub(crate) fn load(&self, id: ReadId, family: Family, key: &[u8]) -> Input {
+        Input::Loaded(id, self.pages.0.get(family, key).map_err(|error| error.to_string()))
+    }
+
+    #[inline(never)]
+    pub(crate) fn list(
+        &self,
+        id: ReadId,
+        family: Family,
+        keys: std::ops::Range<&[u8]>,
+        entries_max: usize,
+        totals: &mut Totals,
+    ) -> Input {
+        let limit = PageLimit { entries_max, bytes_max: usize::MAX };
+        let page = uncounted(totals, || self.pages.0.scan(family, keys, limit));
+        let page = page.map_err(|error| error.to_string());
+        Input::Listed(id, page.map(|page| ListedPage { entries: page.entries, more: page.more }))
+    }
+}
+
+fn uncounted<T>(totals: &mut Totals, work: impl FnOnce() -> T) -> T {
+    let before = Counting::allocations();
+    let result = work();
+    totals.engine_allocations += Counting::allocations() - before;
+    result
+}
+
+fn is_periodic(write: &Write) -> bool {
+    matches!(write, Write::Put { family: Family::Meta, key, .. } if PERIODIC.contains(&&key[..]))
+}
+
+fn is_page(write: &Write) -> bool {
+    matches!(write, Write::Put { family: Family::Data, key, .. } if keyspace::is_row_of_volume(key))
+}
