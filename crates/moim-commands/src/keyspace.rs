@@ -35,7 +35,7 @@ pub struct Listings {
     pub count: Option<u64>,
     /// Queries, each with the keys that match it.
     pub patterns: Vec<(KeyQuery, Arc<[Bytes]>)>,
-    /// The answers for scripts, or `None` if the cluster's feature level has none.
+    /// The answers for scripts, or `None` if the program has no script.
     pub answers: Option<Arc<Answers>>,
 }
 

@@ -133,7 +133,7 @@ fn running(node: &dyn NodeApi) -> Vec<String> {
 /// on all of them.
 fn queued(node: &dyn NodeApi, members: &Survey) -> Vec<String> {
     let count = |id| {
-        let fitness = members.reports.get(id).and_then(|it| it.as_ref().ok()?.fitness.as_ref());
+        let fitness = members.reports.get(id).and_then(|it| Some(&it.as_ref().ok()?.fitness));
         fitness.map_or(0, |fitness| fitness.queued_changes)
     };
     let mut queued = Vec::new();

@@ -277,16 +277,3 @@ pub enum UpdateError {
     #[error("increment would produce NaN or Infinity")]
     NotFinite,
 }
-
-impl UpdateError {
-    /// Maps the error of a command's function. Any other error means that the update was rejected,
-    /// and the rejection then replaces this outcome.
-    pub(crate) fn of(error: &moim_commands::Reply) -> Self {
-        let text = error.error_text().unwrap_or_default();
-        let is_it = |known: &Self| text.ends_with(known.to_string().as_bytes());
-        [Self::Overflow, Self::NotAFloat, Self::NotFinite]
-            .into_iter()
-            .find(is_it)
-            .unwrap_or(Self::NotAnInteger)
-    }
-}

@@ -1,20 +1,14 @@
-//! Read-modify-write operations on one key, expressed as enum variants rather than as Redis
-//! commands.
+//! The conditional write that version 0.4.0 sends for `MOVE` and `MSETNX`. This version sends programs instead.
 //!
-//! This version sends programs instead, but version 0.4.0 still sends updates. They call the same functions as the
-//! commands do. New commands get no variant here.
+//! The logs of consistent groups can hold the outcomes of earlier releases' updates, so all replies and errors stay readable.
 
 use bytes::Bytes;
-pub use moim_commands::expiry::ExpiryCondition;
 pub use moim_commands::strings::Condition;
-use moim_commands::{Held, KeyType, Keys, expiry, strings};
+use moim_commands::{Expiry, KeyType, Keys, strings};
 
 pub use crate::failure::UpdateError;
-pub use crate::outcome::Reply;
-use moim_commands::Expiry;
-
-use crate::failure::Failure;
 use crate::outcome::Outcome;
+pub use crate::outcome::Reply;
 
 /// A change that depends on the current value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,114 +22,29 @@ pub enum Update {
         /// The condition for setting the value.
         condition: Condition,
     },
-    /// Deletes the key even if no value was found, because the read may have missed one. Returns
-    /// [`Reply::Value`] with the previous value.
-    Delete,
-    /// Deletes the key if a value was found (`GETDEL`). Returns [`Reply::Value`] with that value.
-    Take,
-    /// Deletes the key if it has this value. Returns [`Reply::Integer`] 1 or 0.
-    DeleteIfEqual(Bytes),
-    /// Appends to the value. Returns the new length.
-    Append(Bytes),
-    /// Overwrites the value from an offset, padding with zeros. Returns the new length.
-    SetRange {
-        /// The offset, in bytes.
-        offset: u32,
-        /// The bytes to write. An empty patch leaves the key unchanged.
-        patch: Bytes,
-    },
-    /// Adds to a decimal integer. Returns the sum.
-    Add(i64),
-    /// Adds to a decimal number. Returns [`Reply::Value`] with the sum as text. The field holds the
-    /// bits of an `f64`, which stands for its shortest decimal text.
-    AddFloat(u64),
-    /// Changes the expiry if the condition holds. Returns [`Reply::Integer`] 1 or 0.
-    Expire {
-        /// The new expiry. [`Expiry::Never`] removes the expiry, and returns 0 if there was none.
-        expiry: Expiry,
-        /// The condition for changing the expiry.
-        condition: ExpiryCondition,
-    },
-    /// Like [`Self::Expire`], but returns [`Reply::Value`] with the value (`GETEX`).
-    GetAndExpire(Expiry),
-    /// Changes the expiry if the key has the expected value. Returns [`Reply::Integer`] 1 or 0.
-    ExpireIfEqual {
-        /// The value to compare with.
-        expected: Bytes,
-        /// The new expiry.
-        expiry: Expiry,
-    },
 }
 
 impl Update {
     /// Runs the update between [`Keys::begin`] and [`Keys::end`].
     pub fn apply(&self, keys: &mut Keys, key: &[u8]) -> Outcome {
-        self.run(keys, key).map_or_else(
-            |error| Outcome::Failed(Failure::Update(UpdateError::of(&error))),
-            Outcome::Updated,
+        // After an error, the rejection that `Keys::end` returns replaces this outcome.
+        Outcome::Updated(
+            self.run(keys, key).unwrap_or(Reply::Set { applied: false, previous: None }),
         )
     }
 
     fn run(&self, keys: &mut Keys, key: &[u8]) -> Result<Reply, moim_commands::Reply> {
-        let length = |length: usize| Reply::Integer(i64::try_from(length).unwrap_or(i64::MAX));
-        let truth = |truth: bool| Reply::Integer(truth.into());
-        Ok(match self {
-            Self::Set { value, expiry, condition } => {
-                let previous = string_unless_collection(keys, key)?;
-                let applied = strings::set_if(keys, (key, value.clone()), *expiry, *condition)?;
-                Reply::Set { applied, previous }
-            }
-            Self::Delete => Reply::Value(match keys.remove(key)? {
-                Held::Missing => None,
-                Held::Value(value) => Some(value.bytes),
-                Held::Omitted { .. }
-                | Held::Collection(_)
-                | Held::OmittedCollection { .. }
-                | Held::Stub { .. }
-                | Held::Siblings(_) => Some(Bytes::new()),
-            }),
-            Self::Take => Reply::Value(strings::take(keys, key)?),
-            Self::DeleteIfEqual(expected) => truth(
-                string_unless_collection(keys, key)?.as_ref() == Some(expected)
-                    && keys.delete(key)?,
-            ),
-            Self::Append(tail) => length(strings::append_to(keys, key, tail)?),
-            Self::SetRange { offset, patch } => {
-                length(strings::patch(keys, key, *offset as usize, patch)?)
-            }
-            Self::Add(amount) => Reply::Integer(strings::add(keys, key, *amount)?),
-            Self::AddFloat(bits) => {
-                let amount = f64::from_bits(*bits).to_string();
-                Reply::Value(Some(strings::add_float(keys, key, amount.as_bytes())?))
-            }
-            Self::Expire { expiry, condition } => {
-                truth(expiry::expire_if(keys, key, *expiry, &[*condition])?)
-            }
-            Self::GetAndExpire(expiry) => {
-                let value = keys.string(key)?;
-                expiry::expire_if(keys, key, *expiry, &[])?;
-                Reply::Value(value)
-            }
-            Self::ExpireIfEqual { expected, expiry } => {
-                let is_equal = keys.string(key)?.as_ref() == Some(expected);
-                if is_equal {
-                    keys.set(key, expected.clone(), *expiry)?;
-                }
-                truth(is_equal)
-            }
-        })
+        let Self::Set { value, expiry, condition } = self;
+        let previous = string_unless_collection(keys, key)?;
+        let applied = strings::set_if(keys, (key, value.clone()), *expiry, *condition)?;
+        Ok(Reply::Set { applied, previous })
     }
 
-    /// The minimum size of the value after the update. It lets an oversized update be rejected
+    /// The size of the value after the update. It lets an oversized update be rejected
     /// before the value is read.
     pub fn bytes_at_least(&self) -> u64 {
-        match self {
-            Self::Set { value, .. } => value.len() as u64,
-            Self::Append(tail) => tail.len() as u64,
-            Self::SetRange { patch, .. } if patch.is_empty() => 0,
-            Self::SetRange { offset, patch } => u64::from(*offset) + patch.len() as u64,
-            _ => 0,
-        }
+        let Self::Set { value, .. } = self;
+        value.len() as u64
     }
 }
 
@@ -153,7 +62,7 @@ fn string_unless_collection(
 
 #[cfg(test)]
 mod tests {
-    use moim_commands::{NewValue, Rules, Value};
+    use moim_commands::{Held, NewValue, Rules, Value};
 
     use super::*;
 
@@ -177,35 +86,16 @@ mod tests {
     }
 
     #[test]
-    fn delete_writes_a_tombstone_even_for_a_missing_key() {
-        assert_eq!(check(Some("v"), &Update::Delete), r#"deleted; Value(Some(b"v"))"#);
-        assert_eq!(check(None, &Update::Delete), "deleted; Value(None)");
-        assert_eq!(check(Some("v"), &Update::Take), r#"deleted; Value(Some(b"v"))"#);
-        assert_eq!(check(None, &Update::Take), "nothing; Value(None)");
-    }
-
-    #[test]
-    fn comparisons_act_only_on_the_expected_value() {
-        let delete = |expected: &'static str| Update::DeleteIfEqual(expected.into());
-        assert_eq!(check(Some("mine"), &delete("mine")), "deleted; Integer(1)");
-        assert_eq!(check(Some("mine"), &delete("yours")), "nothing; Integer(0)");
-        assert_eq!(check(None, &delete("mine")), "nothing; Integer(0)");
-        let extend = Update::ExpireIfEqual { expected: "mine".into(), expiry: Expiry::At(8_000) };
-        assert_eq!(check(Some("mine"), &extend), r#"b"mine" until 8000; Integer(1)"#);
-        assert_eq!(check(Some("yours"), &extend), "nothing; Integer(0)");
-    }
-
-    #[test]
-    fn errors_keep_the_codes_that_older_releases_know() {
-        for (held, update, error) in [
-            ("x", Update::Add(1), "NotAnInteger"),
-            ("9223372036854775807", Update::Add(1), "Overflow"),
-            ("x", Update::AddFloat(0), "NotAFloat"),
-            ("1", Update::AddFloat(f64::INFINITY.to_bits()), "NotFinite"),
-        ] {
-            assert_eq!(check(Some(held), &update), format!("nothing; Failed(Update({error}))"));
-        }
-        let tenth = Update::AddFloat(0.1_f64.to_bits());
-        assert_eq!(check(Some("10.5"), &tenth), r#"b"10.6" until 5000; Value(Some(b"10.6"))"#);
+    fn a_conditional_set_writes_only_a_missing_key() {
+        let (expiry, condition) = (Some(Expiry::At(8_000)), Condition::IfMissing);
+        let set = Update::Set { value: "new".into(), expiry, condition };
+        assert_eq!(
+            check(None, &set),
+            r#"b"new" until 8000; Set { applied: true, previous: None }"#
+        );
+        assert_eq!(
+            check(Some("old"), &set),
+            r#"nothing; Set { applied: false, previous: Some(b"old") }"#
+        );
     }
 }

@@ -108,7 +108,7 @@ impl AdmittedRequest {
         r.resolve(copies).saturating_add(w.resolve(copies)) > copies
     }
 
-    /// Whether a group decides the steps of this request's namespace, at a feature level that has such groups. A local level
+    /// Whether a group decides the steps of this request's namespace. A local level
     /// must not wait for other data centres, and a single owner has nobody to ask.
     pub fn has_fenced_steps(&self) -> bool {
         let (copies, usual_w) = (self.sets.in_force, self.usual.1);

@@ -480,7 +480,7 @@ fn warn_of_gaps(backup: &Summary) {
     for name in &backup.without_snapshot {
         print::note(&format!(
             "warning: the copy of the consistent namespace {} is not a snapshot, so it may have a part \
-             of a transaction; snapshots need feature level 3, and fail under very heavy writes",
+             of a transaction; snapshots fail under very heavy writes",
             print::visible(name.as_bytes())
         ));
     }

@@ -340,7 +340,7 @@ impl Keys {
         usize::try_from(self.run.written_bytes).unwrap_or(usize::MAX)
     }
 
-    /// Whether the client's node understands every [`Need`](crate::program::Need). A node of release 2 does not.
+    /// Whether the program runs for a client's node, which can supply every [`Need`](crate::program::Need).
     pub fn may_ask(&self) -> bool {
         self.run.listings.is_some()
     }

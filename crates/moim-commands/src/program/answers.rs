@@ -67,10 +67,7 @@ impl Keys {
     /// Returns the reply of a command that the client's node runs. Refuses the program if the reply is missing.
     pub fn ask_client_node(&mut self, arguments: Arguments<'_>) -> Reply {
         let Some(answers) = self.answers() else {
-            return self.refuse_with(
-                "ERR This Redis command is not allowed from script at this feature level; nothing was changed. Run \
-                 `moim upgrade finish` once every node runs this version",
-            );
+            return self.refuse_with("ERR This Redis command is not allowed from script");
         };
         let is_same = |command: &OwnedArguments| command.borrow().skip(0).eq(arguments.skip(0));
         match answers.replies.iter().find(|(command, _)| is_same(command)) {

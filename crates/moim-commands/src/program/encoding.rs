@@ -1,8 +1,4 @@
 //! The bytes of a program between nodes.
-//!
-//! Release 2 reads and writes the same layout. It ignores the mark for listings, and listings are only sent after a
-//! newer node has asked for them. Permissions are sent only at the feature level that has users. Answers and callers
-//! are sent only from level 3.
 
 use std::sync::Arc;
 

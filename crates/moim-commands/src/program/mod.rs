@@ -41,7 +41,7 @@ pub struct Code {
     pub protocol: Protocol,
     /// The most bytes of the reply.
     pub reply_bytes_max: usize,
-    /// The namespace's policy. Only nodes of release 2 read it from here.
+    /// The namespace's policy. It is only part of the encoding: an owner uses its own.
     pub ttl: TtlPolicy,
     /// Seeds the random numbers of scripts.
     pub seed: u64,

@@ -56,7 +56,7 @@ impl Channels {
         self.receiver.queued_bytes()
     }
 
-    /// Handles a request of the server, which has checked the feature level.
+    /// Handles a request of the server.
     pub(crate) fn on_request(&mut self, request: ChannelRequest, turn: &mut Turn) {
         match request {
             ChannelRequest::Publish { id, publication } => {

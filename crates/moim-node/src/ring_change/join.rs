@@ -88,7 +88,7 @@ impl RingChange {
         let server = siblings
             .filter(|info| info.member.machine == turn.info.member.machine)
             .chain([&turn.info]);
-        let own = HeatReport { usage, fitness: Some(fitness), ..HeatReport::default() };
+        let own = HeatReport { usage, fitness, ..HeatReport::default() };
         joining
             .survey
             .reports

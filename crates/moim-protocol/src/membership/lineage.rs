@@ -11,9 +11,7 @@
 //! └ the number of recoveries
 //! ```
 //!
-//! The ordinary rule that the higher version wins then excludes the lost members. No format changes, so a
-//! cluster can be recovered at every feature level, and a member that runs an older release is
-//! excluded too.
+//! The ordinary rule that the higher version wins then excludes the lost members.
 
 use moim_core::NodeId;
 

@@ -71,8 +71,8 @@ pub struct HeatReport {
     pub keys: Vec<HotKey>,
     /// The partitions that its clients request most, hottest first.
     pub partitions: Vec<(Partition, u64)>,
-    /// The node's fitness for a ring change. Release 2 does not report it.
-    pub fitness: Option<Fitness>,
+    /// The node's fitness for a ring change.
+    pub fitness: Fitness,
 }
 
 /// The facts about a member that are checked before a ring change.

@@ -57,10 +57,8 @@ pub(super) fn put(out: &mut Vec<u8>, report: &HeatReport) {
         out.put_u16(partition.get());
         out.put_varint(*rate);
     }
-    if let Some(fitness) = fitness {
-        out.put_varint(live_bytes);
-        put_fitness(out, fitness);
-    }
+    out.put_varint(live_bytes);
+    put_fitness(out, fitness);
 }
 
 fn put_fitness(out: &mut Vec<u8>, fitness: &Fitness) {
@@ -105,12 +103,8 @@ pub(super) fn take(reader: &mut Reader) -> Result<HeatReport, DecodeError> {
     let partition =
         |reader: &mut Reader| Ok((exchange::partition(reader)?, reader.varint("rate")?));
     let partitions = (0..count).map(|_| partition(reader)).collect::<Result<_, DecodeError>>()?;
-    let fitness = if reader.remaining() > 0 {
-        usage.live_bytes = reader.varint("live bytes")?;
-        Some(fitness(reader)?)
-    } else {
-        None
-    };
+    usage.live_bytes = reader.varint("live bytes")?;
+    let fitness = fitness(reader)?;
     Ok(HeatReport { rate, replica_rate, p99_ms, shed_per_mille, usage, keys, partitions, fitness })
 }
 

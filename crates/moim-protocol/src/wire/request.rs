@@ -12,7 +12,7 @@ use moim_core::quorum::{COPIES_MAX, Level};
 use crate::api::{Action, Expiry, Request};
 use crate::fields::{dot, put_dot};
 use crate::program::{Program, Watched};
-use crate::update::{Condition, ExpiryCondition, Update};
+use crate::update::{Condition, Update};
 
 /// A context sent between nodes is not bound to a key. That binding was checked when the client
 /// sent it.
@@ -206,57 +206,16 @@ pub(super) fn context(reader: &mut Reader) -> Result<Option<Context>, DecodeErro
     if bytes.is_empty() { Ok(None) } else { Context::decode(bytes, NO_KEY_TAG).map(Some) }
 }
 
-fn put_update(out: &mut Vec<u8>, update: &Update) {
-    match update {
-        Update::Set { value, expiry, condition } => {
-            out.put_u8(1);
-            out.put_u8(match condition {
-                Condition::Always => 0,
-                Condition::IfMissing => 1,
-                Condition::IfPresent => 2,
-            });
-            out.put_u8(u8::from(expiry.is_some()));
-            put_expiry(out, expiry.unwrap_or(Expiry::Never));
-            out.put_length_prefixed(value);
-        }
-        Update::Delete => out.put_u8(2),
-        Update::Take => out.put_u8(11),
-        Update::DeleteIfEqual(expected) => {
-            out.put_u8(3);
-            out.put_length_prefixed(expected);
-        }
-        Update::Append(tail) => {
-            out.put_u8(4);
-            out.put_length_prefixed(tail);
-        }
-        Update::SetRange { offset, patch } => {
-            out.put_u8(5);
-            out.put_u32(*offset);
-            out.put_length_prefixed(patch);
-        }
-        Update::Add(amount) => {
-            out.put_u8(6);
-            out.put_i64(*amount);
-        }
-        Update::AddFloat(bits) => {
-            out.put_u8(7);
-            out.put_u64(*bits);
-        }
-        Update::Expire { expiry, condition } => {
-            out.put_u8(8);
-            out.put_u8(expiry_condition_code(*condition));
-            put_expiry(out, *expiry);
-        }
-        Update::GetAndExpire(expiry) => {
-            out.put_u8(9);
-            put_expiry(out, *expiry);
-        }
-        Update::ExpireIfEqual { expected, expiry } => {
-            out.put_u8(10);
-            put_expiry(out, *expiry);
-            out.put_length_prefixed(expected);
-        }
-    }
+fn put_update(out: &mut Vec<u8>, Update::Set { value, expiry, condition }: &Update) {
+    out.put_u8(1);
+    out.put_u8(match condition {
+        Condition::Always => 0,
+        Condition::IfMissing => 1,
+        Condition::IfPresent => 2,
+    });
+    out.put_u8(u8::from(expiry.is_some()));
+    put_expiry(out, expiry.unwrap_or(Expiry::Never));
+    out.put_length_prefixed(value);
 }
 
 fn update(reader: &mut Reader) -> Result<Update, DecodeError> {
@@ -272,43 +231,6 @@ fn update(reader: &mut Reader) -> Result<Update, DecodeError> {
             let expiry = Some(expiry(reader)?).filter(|_| changes_expiry);
             Ok(Update::Set { value: reader.slice("value")?, expiry, condition })
         }
-        2 => Ok(Update::Delete),
-        3 => Ok(Update::DeleteIfEqual(reader.slice("expected value")?)),
-        4 => Ok(Update::Append(reader.slice("tail")?)),
-        5 => Ok(Update::SetRange { offset: reader.u32("offset")?, patch: reader.slice("patch")? }),
-        6 => Ok(Update::Add(i64::from_be_bytes(reader.u64("amount")?.to_be_bytes()))),
-        7 => Ok(Update::AddFloat(reader.u64("amount")?)),
-        8 => {
-            let condition = expiry_condition(reader.u8("condition")?)?;
-            Ok(Update::Expire { expiry: expiry(reader)?, condition })
-        }
-        9 => Ok(Update::GetAndExpire(expiry(reader)?)),
-        10 => {
-            let expiry = expiry(reader)?;
-            Ok(Update::ExpireIfEqual { expected: reader.slice("expected value")?, expiry })
-        }
-        11 => Ok(Update::Take),
         _ => Err(DecodeError::Invalid("update")),
-    }
-}
-
-fn expiry_condition_code(condition: ExpiryCondition) -> u8 {
-    match condition {
-        ExpiryCondition::Always => 0,
-        ExpiryCondition::IfNone => 1,
-        ExpiryCondition::IfSome => 2,
-        ExpiryCondition::IfLater => 3,
-        ExpiryCondition::IfEarlier => 4,
-    }
-}
-
-fn expiry_condition(code: u8) -> Result<ExpiryCondition, DecodeError> {
-    match code {
-        0 => Ok(ExpiryCondition::Always),
-        1 => Ok(ExpiryCondition::IfNone),
-        2 => Ok(ExpiryCondition::IfSome),
-        3 => Ok(ExpiryCondition::IfLater),
-        4 => Ok(ExpiryCondition::IfEarlier),
-        _ => Err(DecodeError::Invalid("condition")),
     }
 }

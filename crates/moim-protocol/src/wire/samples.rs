@@ -29,7 +29,7 @@ use crate::recovery::{
     BlockedRefill, GroupCopy, RawChunk, RawRead, RawRecords, RecoveryMessage, Standing,
 };
 use crate::status::heat::{HeatReport, HotKey, Usage};
-use crate::update::{Condition, ExpiryCondition, Reply, Update, UpdateError};
+use crate::update::{Condition, Reply, Update, UpdateError};
 
 pub(super) fn info(node: u64) -> MemberInfo {
     MemberInfo {
@@ -52,17 +52,7 @@ fn updates() -> Vec<Update> {
     let at = Expiry::At(77);
     vec![
         Update::Set { value: value.clone(), expiry: None, condition: Condition::IfMissing },
-        Update::Set { value: value.clone(), expiry: Some(at), condition: Condition::IfPresent },
-        Update::Delete,
-        Update::Take,
-        Update::DeleteIfEqual(value.clone()),
-        Update::Append(value.clone()),
-        Update::SetRange { offset: 7, patch: value.clone() },
-        Update::Add(-1),
-        Update::AddFloat(1.5_f64.to_bits()),
-        Update::Expire { expiry: Expiry::Never, condition: ExpiryCondition::IfLater },
-        Update::GetAndExpire(Expiry::Default),
-        Update::ExpireIfEqual { expected: value, expiry: at },
+        Update::Set { value, expiry: Some(at), condition: Condition::IfPresent },
     ]
 }
 
@@ -487,14 +477,14 @@ fn heat_report(partition: Partition) -> HeatReport {
         usage,
         keys: vec![key.clone(), key],
         partitions: vec![(partition, 300)],
-        fitness: Some(crate::status::heat::Fitness {
+        fitness: crate::status::heat::Fitness {
             lacks_group_votes: true,
             is_filled: false,
             has_vote: true,
             disk_limit_percent: 90,
             queued_changes: 2,
             keys: vec![(NamespaceId(7), 1 << 40)],
-        }),
+        },
     }
 }
 

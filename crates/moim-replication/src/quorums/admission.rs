@@ -11,7 +11,6 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::{Namespace, PAIR_BYTES_MAX};
 use moim_protocol::program::Program;
 use moim_protocol::target::Target;
-use moim_protocol::update::Update;
 use moim_state::admitted::AdmittedRequest;
 use moim_state::owners::{OwnerSets, Owners, Voters, majority};
 use moim_state::turn::Turn;
@@ -219,15 +218,7 @@ pub fn check_limit(request: &Request, turn: &mut Turn) -> Result<(), Failure> {
     turn.limits.meter(request.namespace).traffic.requests +=
         request.action.programs().len().max(1) as u64;
     let adds_data = match &request.action {
-        Action::Put { .. } => true,
-        Action::Update(update) => matches!(
-            update,
-            Update::Set { .. }
-                | Update::Append(_)
-                | Update::SetRange { .. }
-                | Update::Add(_)
-                | Update::AddFloat(_)
-        ),
+        Action::Put { .. } | Action::Update(_) => true,
         Action::Consistent(it) => {
             matches!(**it, ConsistentOperation::WriteIf { value: Some(_), .. })
         }

@@ -50,7 +50,7 @@ impl Quorums {
     /// Answers a member's request for this node's load report.
     pub fn on_heat(&mut self, from: NodeId, op: OpId, fitness: Fitness, turn: &mut Turn) {
         let report = HeatReport {
-            fitness: Some(fitness),
+            fitness,
             p99_ms: turn.rate_limiter.view().p99_ms,
             shed_per_mille: self.shed_per_mille(),
             ..turn.heat.report(turn.now.mono_ms)

@@ -46,7 +46,7 @@ impl Quorums {
         }
     }
 
-    /// Records an owner's reply or failure. Release 2 sends the object instead of a time.
+    /// Records an owner's reply or failure.
     pub(super) fn idle_reply(
         &mut self,
         from: NodeId,

@@ -131,7 +131,7 @@ pub(super) async fn define(server: &RedisServer, policy: Namespace) -> Result<()
 async fn check(server: &RedisServer, policy: &Namespace) -> Result<(), String> {
     let (id, name) = (policy.id(), &policy.name);
     let has_keys = |survey: Survey| {
-        let reports = survey.reports.into_values().filter_map(|it| it.ok()?.fitness);
+        let reports = survey.reports.into_values().filter_map(|it| Some(it.ok()?.fitness));
         reports.flat_map(|it| it.keys).any(|(namespace, keys)| namespace == id && keys > 0)
             || Bound::of(server, id).usage.keys > 0
     };

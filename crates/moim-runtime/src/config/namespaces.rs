@@ -141,12 +141,10 @@ impl NamespaceConfig {
             n: Some(policy.n.clone()),
             r: available.map(|policy| policy.r),
             w: available.map(|policy| policy.w),
-            // Release 3 must be able to read the stored settings.
             read_leases: policy.read_leases.then_some(true),
             ttl_ms: policy.ttl_ms.unwrap_or(0),
             max_ttl_ms: policy.max_ttl_ms.unwrap_or(0),
             max_pair_bytes: policy.max_pair_bytes,
-            // Earlier releases reject a stored configuration with these keys.
             max_bytes: policy.max_bytes.map(SizeLimit),
             when_full: policy.evicts().then_some(WhenFull::Evict),
             sloppy: available.map(|policy| policy.sloppy),

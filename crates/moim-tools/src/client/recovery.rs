@@ -130,19 +130,14 @@ fn await_data(node: &Node, recovery: &Recovery) -> Result<(), Trouble> {
     let (mut shown, mut last, mut moved_at) =
         (print::Progress::begin(), String::new(), Instant::now());
     loop {
-        let Overview { mut members, status, .. } = node.get("/v1/cluster")?;
+        let Overview { mut members, .. } = node.get("/v1/cluster")?;
         members.retain(|member| recovery.survivors.iter().any(|it| it.node == member.seen.node));
-        let mut parts: Vec<_> = members.iter().filter_map(unfinished_work).collect();
+        let parts: Vec<_> = members.iter().filter_map(unfinished_work).collect();
         if parts.is_empty() {
             return Ok(());
         }
-        let locals = || members.iter().filter_map(|it| it.report.as_ref()).map(|it| &it.local);
-        if status.upgrade.is_some_and(|it| it.level < it.latest_level)
-            && locals().any(|it| it.groups.copying > 0)
-        {
-            parts.push("groups without an intact copy wait for `moim upgrade finish`".to_owned());
-        }
-        let mut transfers = locals().flat_map(|local| &local.transfers);
+        let locals = members.iter().filter_map(|it| it.report.as_ref()).map(|it| &it.local);
+        let mut transfers = locals.flat_map(|local| &local.transfers);
         let text = parts.join("; ");
         if text != last
             || transfers.any(|it| matches!(&*it.reason, "refill" | "group") && !it.stalled)

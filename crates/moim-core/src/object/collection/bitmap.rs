@@ -1,4 +1,4 @@
-//! Large bitmaps: strings that are stored as a collection of *blocks*, from feature level 3 on.
+//! Large bitmaps: strings that are stored as a collection of *blocks*.
 //!
 //! The name of a block is its index. Missing blocks, and the missing end of a short block, are zeros. The string ends with
 //! its last block.

@@ -3,7 +3,7 @@
 //! A counter is a collection with a single element, which has a [`Sum`]. Readers see it as the version of a string. Any
 //! other write of the string replaces the collection with a version again.
 //!
-//! From feature level 3 on, a small bitmap or `HyperLogLog` is stored in the same way. Its [`Merge`] is a union instead of a sum.
+//! A small bitmap or `HyperLogLog` is stored in the same way. Its [`Merge`] is a union instead of a sum.
 //!
 //! Every write of a counter replaces its element, even one that only changes the deadline. The element also carries a
 //! copy of the deadline. So if a concurrent version outranks the earlier writes, the latest write is still a whole
@@ -82,7 +82,7 @@ impl Increments {
             .then_some(Self { merge: Some(merge), ..self })
     }
 
-    /// Whether a number was added. Below feature level 3, no other change turns a string into a counter.
+    /// Whether a number was added.
     pub fn is_sum(self) -> bool {
         self.merge == Some(Merge::Sum)
     }

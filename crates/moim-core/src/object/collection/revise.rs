@@ -54,7 +54,7 @@ impl Collection {
     }
 
     /// Like [`Self::revise`]. If `stable` is given, the write records removed increments and keeps expired elements, for a
-    /// merge with concurrent writes. It drops such records up to that time. Release 3 cannot read them.
+    /// merge with concurrent writes. It drops such records up to that time.
     pub fn revise_with_history<V>(
         held: Option<&Object<V>>,
         contents: &Contents,

@@ -27,17 +27,12 @@ fn check_removal(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut Asse
     if removed.is_empty() {
         return;
     }
-    // Release 2 does not report whether it is filled. Its copies count, but not as verified.
-    let is_filled =
-        |node| proposal.report(node).map(|it| it.fitness.as_ref().map(|it| it.is_filled));
-    let has_copy = |node: NodeId| {
-        !proposal.after.gone.contains(&node) && matches!(is_filled(node), Some(None | Some(true)))
-    };
-    let is_refilling = |node: &NodeId| {
-        !proposal.after.gone.contains(node) && is_filled(*node) == Some(Some(false))
-    };
-    let mut reports = proposal.survey.reports.values().flatten();
-    found.is_data_elsewhere = reports.all(|report| report.fitness.is_some());
+    let is_filled = |node| proposal.report(node).map(|it| it.fitness.is_filled);
+    let has_copy =
+        |node: NodeId| !proposal.after.gone.contains(&node) && is_filled(node) == Some(true);
+    let is_refilling =
+        |node: &NodeId| !proposal.after.gone.contains(node) && is_filled(*node) == Some(false);
+    found.is_data_elsewhere = true;
     let mut without_copy = BTreeSet::new();
     for group in groups {
         let Some(policy) = group.before else { continue };
@@ -101,7 +96,7 @@ fn check_removal(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut Asse
 fn check_deletion(proposal: &Proposal<'_>, found: &mut Assessment) {
     let [Change::Delete(id)] = proposal.changes else { return };
     let Some(policy) = proposal.namespaces_before.get(*id) else { return };
-    let reports = proposal.survey.reports.values().flatten().filter_map(|it| it.fitness.as_ref());
+    let reports = proposal.survey.reports.values().flatten().map(|it| &it.fitness);
     let held = reports.flat_map(|it| &it.keys).filter(|(namespace, _)| namespace == id);
     let copies = proposal.before.ring.copies(policy.n.total());
     let keys = held.fold(0, |sum: u64, &(_, keys)| sum.saturating_add(keys)) / u64::from(copies);

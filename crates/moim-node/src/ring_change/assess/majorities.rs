@@ -12,7 +12,7 @@ pub(super) fn check(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut A
     let removed = proposal.removed();
     let is_gone = |node: &NodeId| proposal.after.gone.contains(node);
     let can_vote = |node: &NodeId| {
-        let fitness = proposal.report(*node).and_then(|report| report.fitness.as_ref());
+        let fitness = proposal.report(*node).map(|report| &report.fitness);
         !is_gone(node) && fitness.is_some_and(|fitness| !fitness.lacks_group_votes)
     };
     for group in groups {

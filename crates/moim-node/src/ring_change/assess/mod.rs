@@ -143,7 +143,7 @@ impl Proposal<'_> {
     /// Checks that the change can be decided, and that the members that it waits for are up.
     fn check_members(&self, found: &mut Assessment) {
         let cannot_vote = |node| match self.survey.reports.get(&node) {
-            Some(Ok(report)) => report.fitness.as_ref().is_some_and(|it| !it.has_vote),
+            Some(Ok(report)) => !report.fitness.has_vote,
             answer => matches!(answer, Some(Err(ReplicaError::Unreachable))),
         };
         if let Some(obstacle) = waiting::no_majority(self.before, cannot_vote) {
@@ -164,7 +164,7 @@ impl Proposal<'_> {
                     "{} did not answer, so its disk was not checked, and the change will wait for it",
                     changes::name(info)
                 ),
-                Some(Ok(report)) if report.fitness.as_ref().is_some_and(|it| !it.is_filled) => {
+                Some(Ok(report)) if !report.fitness.is_filled => {
                     Obstacle::Refilling(info.clone()).to_string()
                 }
                 _ => continue,

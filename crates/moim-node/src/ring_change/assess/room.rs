@@ -9,7 +9,6 @@ use moim_core::maps::VecMap;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::limits::scaled;
 use moim_protocol::membership::{Change, MemberInfo};
-use moim_protocol::options::Options;
 use moim_protocol::status::changes;
 use moim_protocol::status::heat::HeatReport;
 
@@ -108,8 +107,7 @@ impl Disk {
     fn of(report: &HeatReport) -> Option<Self> {
         let size_bytes = Some(report.usage.disk_size_bytes).filter(|&bytes| bytes > 0)?;
         let used_bytes = size_bytes.saturating_sub(report.usage.disk_available_bytes);
-        let limit = report.fitness.as_ref().map(|fitness| fitness.disk_limit_percent);
-        let limit_percent = u64::from(limit.unwrap_or(Options::DEFAULT.disk_used_percent_max));
+        let limit_percent = u64::from(report.fitness.disk_limit_percent);
         Some(Self { size_bytes, used_bytes, limit_percent })
     }
 
@@ -192,7 +190,10 @@ fn bytes_by_namespace(
     report: &HeatReport,
     proposal: &Proposal<'_>,
 ) -> Option<VecMap<NamespaceId, u64>> {
-    let fitness = report.fitness.as_ref().filter(|fitness| fitness.is_filled)?;
+    let fitness = &report.fitness;
+    if !fitness.is_filled {
+        return None;
+    }
     let total = |sizes: &mut dyn Iterator<Item = u64>| sizes.fold(0, u64::saturating_add);
     let keys = total(&mut fitness.keys.iter().map(|&(_, keys)| keys));
     let mean_bytes = scaled(report.usage.live_bytes, 1, keys).max(1);

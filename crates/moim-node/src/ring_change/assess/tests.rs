@@ -45,14 +45,14 @@ impl Cluster {
                 disk_available_bytes: 100 * MIB,
                 ..Usage::default()
             },
-            fitness: Some(Fitness {
+            fitness: Fitness {
                 is_filled: true,
                 has_vote: true,
                 lacks_group_votes: false,
                 disk_limit_percent: 90,
                 queued_changes: 0,
                 keys: vec![(NamespaceId(0), 2_250)],
-            }),
+            },
             ..HeatReport::default()
         };
         let reports =
@@ -141,8 +141,7 @@ fn owners_that_are_down_or_refilling_do_not_allow_a_removal() {
     let seven = || Cluster::new("a a a a a a a", Vec::new());
     let found = seven().kill(&[1, 2, 3]).assess(remove(1));
     assert!(found.refusals[0].contains("host2, node 0000000000000003 at host3)"), "{found:#?}");
-    let refilling =
-        seven().kill(&[1, 2]).edit(|node, it| it.fitness.as_mut().unwrap().is_filled = node != 3);
+    let refilling = seven().kill(&[1, 2]).edit(|node, it| it.fitness.is_filled = node != 3);
     let partial = refilling.assess(remove(1));
     assert_eq!((partial.partitions_without_copy, partial.is_data_elsewhere), (0, false));
     let (refusal, count) = (&partial.refusals[0], found.partitions_without_copy);
@@ -161,8 +160,8 @@ fn a_change_without_a_majority_is_refused() {
         found.lacks_majority && found.refusals[0].contains("2 of 4 members can vote"),
         "{found:#?}"
     );
-    let new_disk = Cluster::new("a a a", Vec::new())
-        .edit(|node, it| it.fitness.as_mut().unwrap().has_vote = node != 2);
+    let new_disk =
+        Cluster::new("a a a", Vec::new()).edit(|node, it| it.fitness.has_vote = node != 2);
     assert!(new_disk.kill(&[3]).assess(remove(3)).lacks_majority);
 }
 
@@ -245,7 +244,7 @@ fn a_joiner_needs_room_for_its_share() {
 fn only_the_changed_namespace_needs_room() {
     let mut cluster = Cluster::new("a a a a", Vec::new()).edit(|_, report| {
         report.usage.disk_available_bytes = 22 * MIB;
-        report.fitness.as_mut().unwrap().keys.push((NamespaceId(7), 2_250));
+        report.fitness.keys.push((NamespaceId(7), 2_250));
     });
     cluster.survey.object_bytes = [(NamespaceId(0), 20_000), (NamespaceId(7), 100)].into();
     let found = cluster.assess(define(named("7", "4")));
@@ -273,7 +272,7 @@ fn a_removal_must_leave_every_consistent_group_a_majority() {
         _ => false,
     };
     let without_votes = |cluster: Cluster| {
-        cluster.edit(|node, report| report.fitness.as_mut().unwrap().lacks_group_votes = node == 4)
+        cluster.edit(|node, report| report.fitness.lacks_group_votes = node == 4)
     };
     assert_eq!(refusals(cluster("3")), [""; 0]);
     assert_eq!(refusals(cluster("5").kill(&[4])), [""; 0]);

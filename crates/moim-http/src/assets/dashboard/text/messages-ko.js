@@ -183,11 +183,7 @@ export const SENTENCES = {
   "A server answers at the address of node {}, but has no peer connection to this node.":
     "{0} 노드의 주소에서 서버가 응답하지만 이 노드와 피어 연결이 없습니다.",
   "It was not sent the password, so it was not checked.": "비밀번호를 보내지 않았으므로 그 서버는 진단하지 못했습니다.",
-  "Node {} runs an older version, which sends no reports to other servers.":
-    "{0} 노드는 다른 서버에 상태를 보고하지 않는 이전 버전입니다.",
   "It was not checked.": "이 노드는 진단하지 못했습니다.",
-  "Upgrade it.": "업그레이드하세요.",
-  "Until then, `moim doctor` can check it.": "그때까지는 `moim doctor`로 진단할 수 있습니다.",
   "Node {} is connected to its peers, but sent no report: {}.":
     "{0} 노드가 다른 노드와 연결되어 있지만 상태를 보고하지 않았습니다: {1}.",
   "If this lasts, run `moim doctor` and read that server's log.":
