@@ -132,7 +132,7 @@ sim: SUMS = $(BINARIES)/simulation-$(shell git rev-parse --short HEAD)
 sim: SIMULATOR = "$(BINARIES)/simulate/moim-sim"
 sim:
 	$(CARGO) test --profile simulate -p moim-sim -- --ignored
-	$(CARGO) run --profile simulate -p moim-node --features mutations --example ring_memory
+	$(CARGO) run --profile simulate -p moim-node --features moim-protocol/mutations --example ring_memory
 	$(CARGO) build --profile simulate -p moim-sim
 	$(SIMULATOR) mutations
 	$(SIMULATOR) twice --seed 7
@@ -148,7 +148,7 @@ differential: bootstrap
 
 # Each run draws a new seed. A failure prints the seed, and proptest saves the minimal case in `proptest-regressions`.
 soak:
-	PROPTEST_RNG_SEED=$$(od -An -N7 -tu8 /dev/urandom | tr -d ' ') PROPTEST_CASES=$(CASES) $(CARGO) test -p moim-core -p moim-node
+	PROPTEST_RNG_SEED=$$(od -An -N7 -tu8 /dev/urandom | tr -d ' ') PROPTEST_CASES=$(CASES) $(CARGO) test -p moim-core -p moim-protocol -p moim-state -p moim-replication -p moim-steps -p moim-node
 
 # Published figures describe the program that ships.
 bench budgets measure: PROFILE = $(if $(filter --document,$(ARGS)),dist,tune)

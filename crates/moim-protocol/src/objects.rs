@@ -1,5 +1,5 @@
 //! The types with which a backup reads a namespace: its queries, their results, and the questions that the coordinator
-//! asks other nodes. `coordinator/objects` explains the rules.
+//! asks other nodes. `quorums/objects` explains the rules.
 
 use bytes::Bytes;
 use moim_core::NamespaceId;

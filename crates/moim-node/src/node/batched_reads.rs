@@ -1,4 +1,4 @@
-//! The replicas' side of batched reads (`coordinator/batched_reads`). A batch gets only the copies that a replica would
+//! The replicas' side of batched reads (`quorums/batched_reads`). A batch gets only the copies that a replica would
 //! return at once and unmarked. Every other read goes to the replica on its own.
 
 use moim_core::NodeId;

@@ -1,5 +1,5 @@
 //! Stores the writes of one step in one batch, or rejects them all. A step is a batch of
-//! read-modify-write requests (see `coordinator/update`).
+//! read-modify-write requests (see `slot`).
 //!
 //! Joining a write needs the header of the replica's copy. An atomic write therefore waits until the
 //! headers of all its keys are in memory, and pins them there meanwhile. In a `siblings` namespace,

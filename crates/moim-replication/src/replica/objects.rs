@@ -1,4 +1,4 @@
-//! Answers the questions with which a coordinator reads a namespace for a backup (`coordinator/objects`).
+//! Answers the questions with which a coordinator reads a namespace for a backup (`quorums/objects`).
 //!
 //! Objects are listed from disk, so a backup does not displace the cache. A listing never ends between two keys with the
 //! same hash, because the next chunk starts at a hash.

@@ -1,4 +1,4 @@
-//! The part of a wide step that runs in a slot. `docs/internals/algorithms.md` explains wide steps, and `coordinator/wide` drives
+//! The part of a wide step that runs in a slot. `docs/internals/algorithms.md` explains wide steps, and `wide` drives
 //! them.
 //!
 //! Each slot has a lock table in a hidden key. Requests about it are programs with one special command. So they are

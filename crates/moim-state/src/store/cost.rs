@@ -1,5 +1,5 @@
 //! Measures the cost of the Merkle trees:
-//! `cargo test --release -p moim-node --lib cost -- --ignored --nocapture`.
+//! `cargo test --release -p moim-state --lib cost -- --ignored --nocapture`.
 
 use std::hint::black_box;
 

@@ -13,7 +13,7 @@
 //! The *margin* is the space above `disk_used_percent_max`. It is kept for the work that gets a cluster out of trouble.
 //!
 //! A node whose disk is low or exhausted is *full*. It tells its peers, so that they do not start writes that cannot
-//! reach their quorum (`coordinator/full_disks`) and so that a ring change does not wait for it (`copies/full_disks`).
+//! reach their quorum (`quorums/full_disks`) and so that a ring change does not wait for it (`completeness/full_disks`).
 //!
 //! Invariants:
 //!

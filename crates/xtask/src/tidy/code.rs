@@ -159,6 +159,11 @@ fn is_excepted(lines: &[&str]) -> bool {
         || lines.iter().any(|line| line.starts_with("#![") && exempts(line))
 }
 
+/// The identifier at the start of a text.
+pub(super) fn identifier(text: &str) -> &str {
+    text.split(|letter: char| !letter.is_alphanumeric() && letter != '_').next().unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

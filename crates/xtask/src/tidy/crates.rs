@@ -19,11 +19,49 @@ const EDGES: &[(&str, &[&str])] = &[
     ("moim-core", &[]),
     ("moim-storage", &[]),
     ("moim-commands", &["moim-core"]),
-    ("moim-node", &["moim-core", "moim-commands", "moim-storage"]),
-    ("moim-router", &["moim-core", "moim-commands", "moim-node"]),
+    // The layers of a node.
+    ("moim-protocol", &["moim-core", "moim-commands", "moim-storage"]),
+    ("moim-state", &["moim-core", "moim-commands", "moim-storage", "moim-protocol"]),
+    (
+        "moim-replication",
+        &["moim-core", "moim-commands", "moim-storage", "moim-protocol", "moim-state"],
+    ),
+    (
+        "moim-steps",
+        &[
+            "moim-core",
+            "moim-commands",
+            "moim-storage",
+            "moim-protocol",
+            "moim-state",
+            "moim-replication",
+        ],
+    ),
+    (
+        "moim-node",
+        &[
+            "moim-core",
+            "moim-commands",
+            "moim-storage",
+            "moim-protocol",
+            "moim-state",
+            "moim-replication",
+            "moim-steps",
+        ],
+    ),
+    ("moim-router", &["moim-core", "moim-commands", "moim-protocol"]),
     (
         "moim-sim",
-        &["moim-alloc", "moim-core", "moim-commands", "moim-storage", "moim-node", "moim-router"],
+        &[
+            "moim-alloc",
+            "moim-core",
+            "moim-commands",
+            "moim-storage",
+            "moim-node",
+            "moim-state",
+            "moim-protocol",
+            "moim-router",
+        ],
     ),
     ("moim-tls", &[]),
     ("moim-api", &["moim-core", "moim-tls"]),
@@ -34,7 +72,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "moim-api",
             "moim-commands",
             "moim-core",
-            "moim-node",
+            "moim-protocol",
             "moim-router",
             "moim-script",
             "moim-storage",
@@ -43,7 +81,14 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     (
         "moim-resp",
-        &["moim-commands", "moim-core", "moim-node", "moim-router", "moim-runtime", "moim-script"],
+        &[
+            "moim-commands",
+            "moim-core",
+            "moim-protocol",
+            "moim-router",
+            "moim-runtime",
+            "moim-script",
+        ],
     ),
     (
         "moim-http",
@@ -51,7 +96,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "moim-api",
             "moim-commands",
             "moim-core",
-            "moim-node",
+            "moim-protocol",
             "moim-resp",
             "moim-router",
             "moim-runtime",
@@ -66,6 +111,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "moim-core",
             "moim-http",
             "moim-node",
+            "moim-protocol",
             "moim-resp",
             "moim-runtime",
             "moim-script",
@@ -109,8 +155,22 @@ const EDGES: &[(&str, &[&str])] = &[
 ];
 
 /// Crates that run unchanged in the simulator, and the simulator.
-pub(super) const STRICT: [&str; 6] =
-    ["moim-core", "moim-commands", "moim-storage", "moim-node", "moim-router", "moim-sim"];
+pub(super) const STRICT: [&str; 10] = [
+    "moim-core",
+    "moim-commands",
+    "moim-storage",
+    "moim-protocol",
+    "moim-state",
+    "moim-replication",
+    "moim-steps",
+    "moim-node",
+    "moim-router",
+    "moim-sim",
+];
+
+/// The crates of a node.
+pub(super) const NODE_CRATES: [&str; 5] =
+    ["moim-protocol", "moim-state", "moim-replication", "moim-steps", "moim-node"];
 
 /// Other crates below the server. They build without an async runtime.
 const WITHOUT_RUNTIME: [&str; 3] = ["moim-api", "moim-script", "moim-tls"];

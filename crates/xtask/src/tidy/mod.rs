@@ -7,8 +7,8 @@
 mod code;
 mod crates;
 mod documents;
+mod layers;
 mod parts;
-mod runtime;
 mod tree;
 
 use std::path::Path;
@@ -35,7 +35,7 @@ pub(crate) fn run(checkout: &Path) -> Result<()> {
         code::the_simulators_switches_stay_there(&tree),
         parts::parts_of_a_node_stand_alone(&tree),
         parts::parts_keep_their_fields(&tree),
-        runtime::imports_run_one_way(&tree),
+        layers::imports_run_one_way(&tree),
         documents::translations_have_the_same_headings(&tree),
         documents::one_title_each(&tree),
     ]

@@ -1,66 +1,63 @@
 //! Checks that the parts of a node are independent.
 //!
 //! Each part owns its state and can be tested alone. Parts communicate only through the node or the
-//! shared turn, so a reader of one part need not know the others.
+//! shared turn, so a reader of one part need not know the others. The exception is the coordinator,
+//! which is a stack of parts.
 
 use super::Findings;
+use super::code::{identifier, without_comment};
 use super::tree::Tree;
 
-/// The source directory of `moim-node`.
-const NODE: &str = "crates/moim-node/src/";
-
-/// The parts of a node. Only the module `node` may import them.
-const PARTS: [&str; 13] = [
-    "anti_entropy",
-    "channels",
-    "consensus",
-    "coordinator",
-    "eviction",
-    "fence",
-    "invalidation",
-    "leases",
-    "mending",
-    "metering",
-    "replica",
-    "ring_change",
-    "stability",
+/// The parts of a node: the crate, the module, and the struct with its state.
+const PARTS: [(&str, &str, &str); 17] = [
+    ("replication", "anti_entropy", "AntiEntropy"),
+    ("replication", "eviction", "Eviction"),
+    ("replication", "leases", "Leases"),
+    ("replication", "metering", "Metering"),
+    ("replication", "quorums", "Quorums"),
+    ("replication", "replica", "Replica"),
+    ("replication", "stability", "Stability"),
+    ("steps", "consensus", "Consensus"),
+    ("steps", "coordinator", "Coordinator"),
+    ("steps", "delivery", "Delivery"),
+    ("steps", "fence", "Fence"),
+    ("steps", "slot", "Slots"),
+    ("steps", "wide", "Wide"),
+    ("node", "channels", "Channels"),
+    ("node", "invalidation", "Invalidation"),
+    ("node", "mending", "Mending"),
+    ("node", "ring_change", "RingChange"),
 ];
 
-/// Returns the top-level module that contains a file.
-fn module(path: &str) -> &str {
-    let path = path.strip_prefix(NODE).unwrap_or(path);
-    path.split(['/', '.']).next().unwrap_or(path)
-}
+/// The parts of the coordinator. Each may use those after it.
+const STACK: [&str; 5] = ["coordinator", "wide", "delivery", "slot", "quorums"];
 
-/// Whether code of `from` may name the module `to`.
+/// Whether code of the module `from` may name the module `to`.
 fn may_see(from: &str, to: &str) -> bool {
-    match to {
-        _ if from == to || from == "lib" || from == "node" => true,
-        "node" => false,
-        "turn" => PARTS.contains(&from),
-        _ => !PARTS.contains(&to),
-    }
+    let level = |part| STACK.iter().position(|it| *it == part);
+    let is_below = level(from).zip(level(to)).is_some_and(|(from, to)| from < to);
+    let is_shared = to != "node" && PARTS.iter().all(|part| part.1 != to);
+    from == to || from == "lib" || from == "node" || is_below || is_shared
 }
 
-/// Checks that no part or lower module imports another part, and that only the module `node` has `impl Node` blocks.
+/// Checks that no part imports another part, and that only the module `node` has `impl Node` blocks.
 pub(super) fn parts_of_a_node_stand_alone(tree: &Tree) -> Findings {
     let mut findings = Findings::new();
-    for (path, text) in tree.below(NODE, ".rs") {
-        let from = module(path);
-        for (index, line) in text.lines().enumerate() {
-            let code = line.split_once("//").map_or(line, |(code, _)| code);
-            let line = index + 1;
-            if code.starts_with("impl Node ") && from != "node" {
-                findings.push(format!(
-                    "{path}:{line}: extends `Node`: give the part that it is about a method, or write it in `node`"
-                ));
-            }
-            for (_, named) in code.match_indices("crate::").map(|(at, _)| code.split_at(at + 7)) {
-                let to = named.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
-                let to = to.into_iter().next().unwrap_or_default();
-                if !may_see(from, to) {
+    for name in ["replication", "steps", "node"] {
+        let source = format!("crates/moim-{name}/src/");
+        for (path, text) in tree.below(&source, ".rs") {
+            let from = identifier(&path[source.len()..]);
+            for (line, code) in (1..).zip(text.lines().map(without_comment)) {
+                if code.starts_with("impl Node ") && from != "node" {
                     findings.push(format!(
-                        "{path}:{line}: `{from}` names `{to}`: return what it is to do, or leave it as a task of the turn"
+                        "{path}:{line}: extends `Node`: give the part that it is about a method, or write it in `node`"
+                    ));
+                }
+                let roots = ["crate::", "moim_replication::", "moim_steps::"].into_iter();
+                let named = roots.flat_map(|root| code.split(root).skip(1)).map(identifier);
+                for to in named.filter(|to| to.is_empty() || !may_see(from, to)) {
+                    findings.push(format!(
+                        "{path}:{line}: `{from}` names `{to}` or a list of modules: return the work to the caller, or leave it as a task of the turn"
                     ));
                 }
             }
@@ -69,15 +66,15 @@ pub(super) fn parts_of_a_node_stand_alone(tree: &Tree) -> Findings {
     findings
 }
 
-/// Checks that each part keeps its state in a struct of the same name with private fields. The compiler then keeps
-/// other modules from changing that state.
+/// Checks that each part keeps its state in a struct with private fields. The compiler then keeps other modules from
+/// changing that state.
 pub(super) fn parts_keep_their_fields(tree: &Tree) -> Findings {
-    let exposes = |part: &str| {
-        let path = format!("{NODE}{part}/mod.rs");
-        let head = format!("pub(crate) struct {} {{", part.replace('_', ""));
+    let exposes = |(name, part, state): (&str, &str, &str)| {
+        let path = format!("crates/moim-{name}/src/{part}/mod.rs");
+        let head = format!(" struct {state} {{");
         let mut lines = tree.file(&path).unwrap_or_default().lines();
-        if !lines.any(|line| line.eq_ignore_ascii_case(&head)) {
-            return Some(format!("{path} has no struct of the part's name, which is its state"));
+        if !lines.any(|line| line.ends_with(&head)) {
+            return Some(format!("{path} has no struct `{state}`, which is the part's state"));
         }
         let mut fields = lines.take_while(|line| *line != "}").map(str::trim);
         let field = fields.find(|field| field.starts_with("pub ") || field.starts_with("pub("))?;
@@ -90,31 +87,41 @@ pub(super) fn parts_keep_their_fields(tree: &Tree) -> Findings {
 mod tests {
     use super::*;
 
-    fn found(path: &str, text: &str) -> usize {
-        parts_of_a_node_stand_alone(&Tree::of(&[(&format!("{NODE}{path}"), text)])).len()
+    fn found(name: &str, path: &str, text: &str) -> usize {
+        let path = format!("crates/moim-{name}/src/{path}");
+        parts_of_a_node_stand_alone(&Tree::of(&[(&path, text)])).len()
     }
 
     #[test]
     fn parts_see_the_turn_and_not_each_other() {
-        assert_eq!(found("replica/mod.rs", "use crate::turn::Turn;"), 0);
-        assert_eq!(found("replica/mod.rs", "use crate::coordinator::Coordinator;"), 1);
-        assert_eq!(found("replica/join.rs", "let a = crate::replica::b(crate::node::Node);"), 1);
-        assert_eq!(found("node/inputs.rs", "use crate::coordinator::Coordinator;"), 0);
-        assert_eq!(found("replica/mod.rs", "// as crate::coordinator does"), 0);
+        let of_replica = |text| found("replication", "replica/mod.rs", text);
+        assert_eq!(of_replica("use moim_state::turn::Turn;"), 0);
+        assert_eq!(of_replica("use crate::quorums::Quorums;"), 1);
+        assert_eq!(of_replica("use crate::{quorums, leases};"), 1);
+        assert_eq!(of_replica("// as crate::quorums does"), 0);
+        assert_eq!(found("steps", "fence/mod.rs", "use moim_replication::replica::Work;"), 1);
+        assert_eq!(found("node", "mending/mod.rs", "crate::mending::f(crate::node::Node);"), 1);
+        assert_eq!(found("node", "node/inputs.rs", "use moim_steps::fence::Fence;"), 0);
     }
 
     #[test]
-    fn what_they_work_with_knows_nothing_of_them() {
-        assert_eq!(found("turn/mod.rs", "use crate::replica::Work;"), 1);
-        assert_eq!(found("store.rs", "use crate::turn::Turn;"), 1);
-        assert_eq!(found("store.rs", "use crate::stored::Stored;"), 0);
+    fn a_part_of_the_coordinator_sees_only_the_parts_below_it() {
+        assert_eq!(found("steps", "slot/mod.rs", "use moim_replication::quorums::Job;"), 0);
+        assert_eq!(found("steps", "slot/mod.rs", "use crate::delivery::Delivery;"), 1);
+        assert_eq!(found("steps", "wide/mod.rs", "use crate::fence::Fence;"), 1);
+    }
+
+    #[test]
+    fn shared_modules_see_no_part() {
+        assert_eq!(found("steps", "runner.rs", "use crate::slot::Slots;"), 1);
+        assert_eq!(found("steps", "slot/step.rs", "use crate::runner::Runner;"), 0);
     }
 
     #[test]
     fn a_field_that_others_can_write_is_found() {
         let found = |field: &str| {
             let text = format!("pub(crate) struct RingChange {{\n    {field}: u8,\n}}\npub fn f()");
-            let tree = Tree::of(&[(&format!("{NODE}ring_change/mod.rs"), &text)]);
+            let tree = Tree::of(&[("crates/moim-node/src/ring_change/mod.rs", &text)]);
             parts_keep_their_fields(&tree).len()
         };
         assert_eq!(found("votes"), PARTS.len() - 1, "the other parts are missing");
@@ -123,7 +130,7 @@ mod tests {
 
     #[test]
     fn only_the_node_extends_itself() {
-        assert_eq!(found("stability/mod.rs", "impl Node {"), 1);
-        assert_eq!(found("node/status.rs", "impl Node {"), 0);
+        assert_eq!(found("node", "mending/mod.rs", "impl Node {"), 1);
+        assert_eq!(found("node", "node/status.rs", "impl Node {"), 0);
     }
 }

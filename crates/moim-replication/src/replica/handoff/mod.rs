@@ -15,7 +15,7 @@
 //!
 //! This module also holds the *write retries*, which resend a write to an owner that missed it.
 //! Unlike hints, they do not count towards a quorum, so they live only in memory and may be
-//! dropped. Fallbacks are chosen in `coordinator/fallback`.
+//! dropped. Fallbacks are chosen in `quorums/fallback`.
 //!
 //! | file | contents |
 //! |---|---|

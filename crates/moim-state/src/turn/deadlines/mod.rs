@@ -2,7 +2,7 @@
 //!
 //! Reads hide expired values, so expiry itself needs no index. Two things do need one: the event `expired`, and the
 //! removal of expired fields from a hash. For those, each owner stores a *row* of a deadline and a key in the same batch
-//! as the object. When a row is due, the first reachable owner examines the key (`coordinator/update/expiry`).
+//! as the object. When a row is due, the first reachable owner examines the key (`slot/expiry`).
 //!
 //! A row only says when to look. The quorum read decides whether anything has expired, so an outdated row is harmless.
 //! An owner removes a row when it announces the expiry, which makes it announce each expiry once.

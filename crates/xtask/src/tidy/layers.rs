@@ -1,33 +1,40 @@
-//! Checks that imports between the modules of `moim-runtime` run one way.
+//! Checks that imports between the modules of a crate run one way, so that they form no circle.
 //!
 //! The table in the crate's `lib.rs` lists the modules from top to bottom. A module may import only
 //! the modules below it. Tests may import any module.
 
 use super::Findings;
-use super::code::{before_tests, is_test, without_comment};
+use super::code::{before_tests, identifier, is_test, without_comment};
+use super::crates::NODE_CRATES;
 use super::tree::Tree;
 
-const RUNTIME: &str = "crates/moim-runtime/src/";
-
-/// No module of the runtime imports a module above it.
+/// No module of the node's crates or of the runtime imports a module above it.
 pub(super) fn imports_run_one_way(tree: &Tree) -> Findings {
-    let root = format!("{RUNTIME}lib.rs");
+    let crates = NODE_CRATES.into_iter().chain(["moim-runtime"]);
+    crates.flat_map(|name| check_crate(tree, &format!("crates/{name}/src/"))).collect()
+}
+
+fn check_crate(tree: &Tree, source: &str) -> Findings {
+    let root = format!("{source}lib.rs");
     let order = order(tree.file(&root).unwrap_or_default());
     let row = |module: &str| order.iter().position(|listed| *listed == module);
     let mut findings = Findings::new();
-    for (path, text) in tree.below(RUNTIME, ".rs") {
-        if path == root || is_test(path) {
+    for (path, text) in tree.below(source, ".rs") {
+        if path == root || is_test(path) || path.ends_with("/fixture.rs") {
             continue;
         }
-        let from = identifier(&path[RUNTIME.len()..]);
+        let from = identifier(&path[source.len()..]);
         let Some(from_row) = row(from) else {
             findings.push(format!(
                 "{path}: add `{from}` to the table in {root}, below the modules that import it"
             ));
             continue;
         };
+        // In a module's own file, `super` is the crate.
+        let is_top = [".rs", "/mod.rs"].iter().any(|end| path == format!("{source}{from}{end}"));
         for (line, code) in (1..).zip(before_tests(text).lines().map(without_comment)) {
-            for to in code.split("crate::").skip(1).map(identifier) {
+            let siblings = code.split("super::").skip(1).filter(|_| is_top);
+            for to in code.split("crate::").skip(1).chain(siblings).map(identifier) {
                 match row(to) {
                     Some(to_row) if to_row >= from_row => {}
                     Some(_) => findings.push(format!(
@@ -51,15 +58,11 @@ fn order(root: &str) -> Vec<&str> {
     cells.filter_map(|cell| cell.split('`').nth(1)).collect()
 }
 
-/// The identifier at the start of a text.
-fn identifier(text: &str) -> &str {
-    text.split(|letter: char| !letter.is_alphanumeric() && letter != '_').next().unwrap_or_default()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const RUNTIME: &str = "crates/moim-runtime/src/";
     const ROOT: &str = "//! | module | contents |\n//! |---|---|\n\
                         //! | [`turn`] | uses `disk` |\n//! | `disk` | the disk |\n";
 
@@ -79,6 +82,8 @@ mod tests {
         assert!(findings[0].contains("disk.rs:2: `disk` imports `turn`"), "{findings:?}");
         assert_eq!(check("disk.rs", "use crate::{disk, turn};").len(), 1);
         assert_eq!(check("disk.rs", "use crate::Reexported;").len(), 1);
+        assert_eq!(check("disk/mod.rs", "use super::turn::Turn;").len(), 1);
+        assert_eq!(check("disk/file.rs", "use super::Disk;").len(), 0);
     }
 
     #[test]
