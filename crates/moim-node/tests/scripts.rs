@@ -34,7 +34,7 @@ use moim_protocol::api::{BatchId, DiskRoom, Effect, Input, Outcome, ReadId};
 use moim_protocol::keyspace::{StoredTrees, TREES_END};
 use moim_protocol::membership::{Hello, MemberInfo};
 use moim_protocol::message::Message;
-use moim_protocol::mutations::{Mutation, PageMutation};
+use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::{Conflict, Namespace, Namespaces, PAIR_BYTES_MAX};
 use moim_protocol::options::Options;
 use moim_protocol::program::Watched;
@@ -626,22 +626,5 @@ fn scripts_catch_the_mutations_that_they_name() {
             let output = output_of(&script, Some(mutation(name.trim_end_matches('.'))));
             assert!(output != Ok(script.clone()), "{} does not catch {name}", path.display());
         }
-    }
-}
-
-#[test]
-fn scripts_notice_broken_rules_of_pages() {
-    for (mutation, script) in [
-        (
-            PageMutation::ConversionMissesWrites,
-            include_str!("scripts/173_long_builds_keep_a_key_available.txt"),
-        ),
-        (
-            PageMutation::HintsUnlimited,
-            include_str!("scripts/173_fallbacks_reject_huge_collections.txt"),
-        ),
-    ] {
-        let output = output_of(script, Some(Mutation::Pages(mutation)));
-        assert!(!output.is_ok_and(|it| it == script), "{mutation:?} is not noticed");
     }
 }

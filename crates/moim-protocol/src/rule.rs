@@ -23,6 +23,8 @@ macro_rules! rules {
     };
 }
 
+pub(crate) use rules;
+
 rules! {
     /// A rule of consistent groups. [`Mutation::Without`](crate::mutations::Mutation) switches it off.
     Rule:

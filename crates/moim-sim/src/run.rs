@@ -132,7 +132,7 @@ pub fn mutation_name(mutation: moim_protocol::mutations::Mutation) -> &'static s
         Mutation::StagedPagesKept => "staged-pages-kept",
         Mutation::StagedGarbageCollected => "staged-garbage-collected",
         Mutation::GarbageKept => "garbage-kept",
-        Mutation::Pages(_) => "pages",
+        Mutation::Pages(rule) => rule.name(),
         Mutation::ElementsRankedByTime => "elements-ranked-by-time",
         Mutation::CollectionsOutrank => "collections-outrank",
         Mutation::EmptiedIsDeleted => "emptied-is-deleted",

@@ -185,6 +185,7 @@ impl Mutation {
         MUTATIONS
             .into_iter()
             .chain(Rule::ALL.iter().copied().map(Self::Without))
+            .chain(PageMutation::ALL.iter().copied().map(Self::Pages))
             .chain(of_fences)
             .chain(LeaseRule::ALL.iter().copied().map(Self::Lease))
             .chain(EvictionRule::ALL.iter().copied().map(Self::Evicting))
