@@ -135,6 +135,7 @@ pub fn tombstone<V>(until: Hlc) -> Version<V> {
 }
 
 /// Whether an object is the tombstone of an eviction.
+#[inline]
 pub fn is_eviction(object: &Header) -> bool {
     matches!(object, Header::Lww(version) if version.is_eviction())
 }

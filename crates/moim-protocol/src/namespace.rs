@@ -344,6 +344,7 @@ impl Namespace {
     }
 
     /// The effective size limit for key and value together, in bytes.
+    #[inline]
     pub fn pair_bytes_max(&self) -> u64 {
         self.max_pair_bytes.unwrap_or(PAIR_BYTES_DEFAULT)
     }
@@ -568,6 +569,7 @@ impl Namespaces {
     }
 
     /// The policy of a namespace.
+    #[inline]
     pub fn get(&self, id: NamespaceId) -> Option<&Namespace> {
         let other = || if id == SCRIPTS { Some(&self.scripts) } else { self.by_id.get(&id) };
         let policy = self.by_number.get(id.0 as usize).or_else(other);

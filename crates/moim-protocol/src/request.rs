@@ -103,6 +103,7 @@ pub enum Action {
 impl Action {
     /// Whether the action is routed by the request's key. An action on several keys is routed by
     /// the first.
+    #[inline]
     pub fn is_of_key(&self) -> bool {
         !matches!(
             self,
@@ -115,6 +116,7 @@ impl Action {
     }
 
     /// Whether the action changes nothing.
+    #[inline]
     pub fn is_read(&self) -> bool {
         match self {
             Self::Put { .. } | Self::Delete { .. } | Self::Update(_) => false,
@@ -126,6 +128,7 @@ impl Action {
     }
 
     /// The watch, if the action is one.
+    #[inline]
     pub fn watch(&self) -> Option<Watch> {
         let Self::Consistent(operation) = self else { return None };
         if let Operation::Changes(watch) = **operation { Some(watch) } else { None }
@@ -141,11 +144,13 @@ impl Action {
     }
 
     /// Whether the action goes through the queue of its slot.
+    #[inline]
     pub fn is_serialised(&self) -> bool {
         matches!(self, Self::Update(_) | Self::Run(_) | Self::Pipeline(_))
     }
 
     /// The programs that the action runs.
+    #[inline]
     pub fn programs(&self) -> &[Program] {
         match self {
             Self::Run(program) => std::slice::from_ref(program),

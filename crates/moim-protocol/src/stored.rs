@@ -67,6 +67,7 @@ impl StoredObject {
     }
 
     /// Whether a reader finds a value at `wall_ms`. This decodes no element.
+    #[inline]
     pub fn is_live(&self, wall_ms: u64) -> bool {
         match &self.header {
             Header::Collection(collection) => collection.is_live(wall_ms),

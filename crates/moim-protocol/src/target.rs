@@ -25,6 +25,7 @@ pub struct Target {
 
 impl Target {
     /// Builds the persisted key.
+    #[inline]
     pub fn new(namespace: NamespaceId, key: &[u8], partition: Partition) -> Self {
         Self { namespace, partition, data_key: keyspace::data_key(partition, namespace, key) }
     }
@@ -55,16 +56,19 @@ impl Target {
     }
 
     /// Returns the Merkle tree that the key belongs to.
+    #[inline]
     pub fn place(&self) -> Place {
         Place { partition: self.partition, namespace: self.namespace }
     }
 
     /// Returns the user's key.
+    #[inline]
     pub fn key(&self) -> &[u8] {
         &self.data_key[keyspace::PREFIX_BYTES..]
     }
 
     /// Returns the hash of the user's key.
+    #[inline]
     pub fn hash(&self) -> u32 {
         keyspace::hash_of(&self.data_key)
     }

@@ -78,6 +78,7 @@ pub struct AtomicWriteId(pub NonZeroU64);
 
 impl AdmittedRequest {
     /// The number of owners that must answer a read.
+    #[inline]
     pub fn needs_r(&self) -> u8 {
         self.needs(self.r)
     }

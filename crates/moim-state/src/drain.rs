@@ -51,6 +51,7 @@ impl Drain {
     }
 
     /// Whether the node is stopping but has not told its peers yet.
+    #[inline]
     pub fn is_unsaid(&self) -> bool {
         matches!(self, Self::Stopping)
     }

@@ -60,6 +60,7 @@ impl Latencies {
     }
 
     /// Returns the number of observations, after decay.
+    #[inline]
     pub fn count(&self) -> u32 {
         self.count
     }

@@ -31,6 +31,7 @@ const STEP_MS: u64 = 20;
 
 /// Whether a request is exempt from shedding. Shedding protects the usual timeout, and this request's client has chosen to
 /// wait longer than that.
+#[inline]
 pub fn prefers_waiting(request: &Request, options: &Options) -> bool {
     request.timeout_ms.is_some_and(|timeout_ms| timeout_ms > options.request_timeout_ms)
         && request.action.is_of_key()
@@ -76,6 +77,7 @@ impl Shedding {
     }
 
     /// Whether to reject the current request.
+    #[inline]
     pub fn refuses(&mut self) -> bool {
         self.count += self.share;
         let refused = self.count >= WHOLE;

@@ -29,6 +29,7 @@ impl OwnerSets {
         Self { in_force: u8::try_from(owners).expect("owners are at most COPIES_MAX"), next: 0 }
     }
 
+    #[inline]
     pub fn is_moving(self) -> bool {
         self.next != 0
     }
@@ -110,6 +111,7 @@ pub struct Voters {
 
 impl Voters {
     /// Returns the number of current owners in the group.
+    #[inline]
     pub fn count(self) -> u8 {
         count(self.in_force)
     }
@@ -156,10 +158,12 @@ impl Voters {
 }
 
 /// Returns the smallest number that is more than half of `copies`.
+#[inline]
 pub fn majority(copies: u8) -> u8 {
     copies / 2 + 1
 }
 
+#[inline]
 fn count(owners: u32) -> u8 {
     // Usually the set is a prefix of the list. A prefix can be counted with one instruction,
     // whereas not every CPU has one for counting arbitrary bits.

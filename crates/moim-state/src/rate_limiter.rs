@@ -131,11 +131,13 @@ impl RateLimiter {
     }
 
     /// Advances time, even if there are no requests or grants.
+    #[inline]
     pub fn pass(&mut self, mono_ms: u64) {
         self.roll(mono_ms);
     }
 
     /// Records the latency of a client request.
+    #[inline]
     pub fn observe(&mut self, mono_ms: u64, latency_ms: u64) {
         self.roll(mono_ms);
         if self.free.take().is_some() {

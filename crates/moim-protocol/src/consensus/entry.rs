@@ -137,6 +137,7 @@ pub struct Entry {
 impl std::ops::Deref for Entry {
     type Target = Contents;
 
+    #[inline]
     fn deref(&self) -> &Contents {
         &self.contents
     }

@@ -30,6 +30,7 @@ pub fn fence_key(kind: &[u8], place: Place) -> Bytes {
 
 /// Whether a write of this meta key is synced whatever `node.durability` says. The batch number only says how much has
 /// survived, and a vote need not be more durable than the objects that it stands for.
+#[inline]
 pub fn is_always_synced(meta_key: &[u8]) -> bool {
     meta_key != META_BATCH
         && !meta_key.starts_with(META_FENCE_VOTE)

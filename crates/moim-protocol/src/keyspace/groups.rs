@@ -33,6 +33,7 @@ pub(super) fn place_bytes(place: Place) -> [u8; PLACE_BYTES] {
 }
 
 /// Returns the meta key of a group's state, or of its slot for entries with an even or an odd index.
+#[inline]
 pub fn group_key(place: Place, is_odd: Option<bool>) -> Bytes {
     [META_GROUPS, &place_bytes(place), is_odd.map(u8::from).as_slice()].concat().into()
 }

@@ -24,6 +24,7 @@ pub const DERIVED_END: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\0\0\0\0\0\
 pub const POSITIONS_END: u64 = 0xffff << 32;
 
 /// The position of a tree in the order of data keys.
+#[inline]
 pub fn position_of(place: Place) -> u64 {
     u64::from(place.partition.get()) << 32 | u64::from(place.namespace.0)
 }

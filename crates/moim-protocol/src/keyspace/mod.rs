@@ -291,6 +291,7 @@ pub fn hash_of(persisted: &[u8]) -> u32 {
 }
 
 /// Splits a data key into its tree, hash and user's key. Returns `None` if it is malformed.
+#[inline]
 pub fn place_of(persisted: &[u8]) -> Option<(Place, u32, &[u8])> {
     let number = persisted.get(..2)?.try_into().ok().map(u16::from_be_bytes)?;
     let (namespace, hash) = split_prefix(persisted)?;

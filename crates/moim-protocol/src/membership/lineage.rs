@@ -47,6 +47,7 @@ impl ClusterRecord {
 
     /// Whether a recovery has left out this member. The record lists it until its partitions have
     /// moved, but it must not serve.
+    #[inline]
     pub fn is_excluded(&self, node: NodeId) -> bool {
         self.gone.contains(&node) && self.has_unrecovered_ring()
     }

@@ -161,6 +161,7 @@ impl ClusterRecord {
 
     /// The entry of [`Self::events`] that applies to a namespace. The numbered namespaces share one, because Redis has
     /// one setting for all its databases.
+    #[inline]
     pub fn events_entry(namespace: NamespaceId) -> NamespaceId {
         if namespace.0 < NamespaceId::NUMBERED { NamespaceId(0) } else { namespace }
     }

@@ -272,6 +272,7 @@ pub enum Message {
 impl Message {
     /// The time left until the sender's deadline, in milliseconds, if this is a request that can
     /// expire.
+    #[inline]
     pub fn budget_ms_mut(&mut self) -> Option<&mut u32> {
         match self {
             Self::Write { budget_ms, .. }
@@ -292,6 +293,7 @@ impl Message {
 
     /// The same, if this is a request that must not take effect late. Between nodes it may hold a deadline instead (see
     /// `turn/pulses`).
+    #[inline]
     pub fn write_budget_ms_mut(&mut self) -> Option<&mut u32> {
         match self {
             Self::Write { budget_ms, .. }

@@ -193,6 +193,7 @@ impl Subscriptions {
     }
 
     /// The number of subscribers.
+    #[inline]
     pub fn subscribers(&self) -> usize {
         self.subscribers.len()
     }
@@ -260,11 +261,13 @@ impl Subscriptions {
     }
 
     /// Records whether this node has muted the publishers.
+    #[inline]
     pub fn set_muted(&mut self, is_muted: bool) {
         self.is_muted = is_muted;
     }
 
     /// Sets the time that later subscriptions are dated with.
+    #[inline]
     pub fn set_time(&mut self, mono_ms: u64) {
         self.now_mono_ms = mono_ms;
     }

@@ -114,6 +114,7 @@ impl Leases {
     }
 
     /// Whether this node could send its copy of a key to a quorum read at once. `batch` has written the copy.
+    #[inline]
     pub fn may_reveal(&mut self, target: &Target, batch: BatchId, turn: &mut Turn) -> bool {
         self.recall_changes(turn);
         self.recalls.may_reveal(target, batch, turn)

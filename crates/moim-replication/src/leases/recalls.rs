@@ -36,6 +36,7 @@ pub(super) struct Recalls {
 }
 
 impl Recalls {
+    #[inline]
     pub(super) fn is_idle(&self) -> bool {
         self.replies.is_empty()
     }

@@ -34,6 +34,7 @@ impl Outbox {
         )
     }
 
+    #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.messages.is_empty()
     }
@@ -84,6 +85,7 @@ impl Quorums {
     }
 
     /// Sends the atomic writes of this turn.
+    #[inline]
     pub fn send_atomic_writes(&mut self, turn: &mut Turn) {
         self.outbox.flush(turn);
     }

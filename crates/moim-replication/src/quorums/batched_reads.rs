@@ -99,6 +99,7 @@ impl Job {
             && !turn.has_leases(admitted.target.namespace)
     }
 
+    #[inline]
     fn may_share(&self) -> bool {
         self.origin.is_asked() && self.admitted.is_use && !self.admitted.wants_elements
     }
@@ -112,6 +113,7 @@ fn have_same_owners(one: &AdmittedRequest, other: &AdmittedRequest) -> bool {
 
 impl Quorums {
     /// Starts a read at the request's level, now or with the turn's batches.
+    #[inline]
     pub fn begin_read(&mut self, job: Job, turn: &mut Turn) {
         if self.batched.is_open && job.fits_batch(turn) {
             self.batched.queued.push(job);

@@ -86,6 +86,7 @@ impl Default for Hedging {
 
 impl Hedging {
     /// Adds the credit that one read earns.
+    #[inline]
     pub(crate) fn earn(&mut self) {
         let earn = |saved: &mut u32, share: u32| *saved = (*saved + share).min(SAVED_MAX * WHOLE);
         earn(&mut self.hedges, HEDGE_SHARE);

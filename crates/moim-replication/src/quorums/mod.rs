@@ -158,6 +158,7 @@ impl Quorums {
     }
 
     /// Loads an operation into the CPU cache before its reply is handled.
+    #[inline]
     pub fn prefetch(&self, id: OpId) -> usize {
         self.operations.prefetch(id)
     }

@@ -83,6 +83,7 @@ impl Sharing {
     }
 
     /// Records a new quorum read that later reads may wait for.
+    #[inline]
     pub(super) fn note(&mut self, target: &Target, op: OpId) {
         let hash = target.hash();
         let place = self.place(hash);

@@ -129,6 +129,7 @@ impl Replica {
 
 impl Replica {
     /// Handles a write from a coordinator.
+    #[inline]
     pub fn on_write(
         &mut self,
         asker: Asker,

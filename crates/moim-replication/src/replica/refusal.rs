@@ -103,6 +103,7 @@ impl Replica {
     /// The time up to which a copy includes every write of its key. A step that finds no live value
     /// must rank its write above all deletions that were forgotten, and learns their limit from
     /// this. The reply for a live string leaves it out, because the string's own rank suffices.
+    #[inline]
     pub fn seen_until(target: &Target, held: Option<&Header>, turn: &Turn) -> Hlc {
         let is_needed = match held {
             Some(Header::Lww(version)) => !version.is_live(turn.now.wall_ms),

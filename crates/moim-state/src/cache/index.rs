@@ -24,6 +24,7 @@ impl Index {
     }
 
     /// Prefetches the cell where a lookup of this tag starts.
+    #[inline]
     pub(super) fn prefetch(&self, tag: Tag) {
         self.0.prefetch(home(tag));
     }
@@ -45,15 +46,18 @@ fn cell(Tag(tag): Tag, place: u32) -> u64 {
     u64::from(tag) << u32::BITS | (u64::from(place) + 1)
 }
 
+#[inline]
 fn home(tag: Tag) -> usize {
     tag.0 as usize
 }
 
+#[inline]
 fn tag_of(cell: u64) -> Tag {
     Tag((cell >> u32::BITS) as u32)
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "the lower half")]
+#[inline]
 fn place_of(cell: u64) -> u32 {
     (cell as u32) - 1
 }

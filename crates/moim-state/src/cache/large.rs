@@ -153,6 +153,7 @@ impl LargeCollections {
     }
 
     /// Returns the header with its elements, if it is a stub and they are in memory.
+    #[inline]
     pub fn filled(&self, header: &Header) -> Option<Header> {
         self.find(header.stub()?.digest()).map(Header::Collection)
     }

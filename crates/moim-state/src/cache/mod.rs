@@ -66,6 +66,7 @@ impl Key {
         }
     }
 
+    #[inline]
     fn bytes(&self) -> &[u8] {
         match self {
             Self::Short(length, bytes) => &bytes[..usize::from(*length)],
@@ -169,6 +170,7 @@ impl Cache {
         Tag(u32::from_be_bytes([a, b, c, d]))
     }
 
+    #[inline]
     fn place(&self, at: u32) -> Option<&CacheEntry> {
         let (chunk, place) = (at as usize / CHUNK_ENTRIES, at as usize % CHUNK_ENTRIES);
         self.chunks.get(chunk)?.get(place)?.as_ref()

@@ -54,6 +54,7 @@ fn held_namespaces(placement: &Placement, at: Partition) -> impl Iterator<Item =
 
 impl Copies {
     /// Whether this node has the acknowledged writes of a namespace in a partition.
+    #[inline]
     pub fn serves(&self, partition: Partition, namespace: NamespaceId) -> bool {
         self.is_filled(partition) && !self.lost.contains(&Place { partition, namespace })
     }

@@ -296,6 +296,7 @@ impl Gossip {
     ///
     /// For this node itself, it returns a batch only if peers remember a higher one than this run had published at the
     /// time. Any result other than `None` then means that the disk has lost acknowledged batches.
+    #[inline]
     pub fn heard_durable(&self, node: NodeId) -> Option<BatchId> {
         if node == self.info.member.node {
             return self.heard_durable;

@@ -76,6 +76,7 @@ impl Heat {
     }
 
     /// Prefetches the counter of a key's partition.
+    #[inline]
     pub(crate) fn prefetch(&self, target: &Target) {
         std::hint::black_box(self.partitions.get(usize::from(target.partition.get())).copied());
     }

@@ -20,6 +20,7 @@ pub struct LongestDelay {
 }
 
 impl LongestDelay {
+    #[inline]
     pub fn record(&mut self, delay_ms: u64, mono_ms: u64) {
         let period = mono_ms / PERIOD_MS;
         if period != self.period {

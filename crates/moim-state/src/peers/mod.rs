@@ -84,6 +84,7 @@ impl Recipients {
         self.0.contains(&peer)
     }
 
+    #[inline]
     pub fn clear(&mut self) {
         self.0.clear();
     }

@@ -78,6 +78,7 @@ impl Placement {
     }
 
     /// The cluster record, which may not be durable yet.
+    #[inline]
     pub fn record(&self) -> Option<&ClusterRecord> {
         self.record.as_deref()
     }
@@ -88,6 +89,7 @@ impl Placement {
     }
 
     /// The version of the record; 0 if there is none.
+    #[inline]
     pub fn version(&self) -> u64 {
         self.record.as_ref().map_or(0, |record| record.version)
     }
@@ -167,10 +169,12 @@ impl Placement {
     }
 
     /// The current ring.
+    #[inline]
     pub fn ring(&self) -> Option<&Ring> {
         self.record.as_ref().map(|record| &record.ring)
     }
 
+    #[inline]
     pub fn namespaces(&self) -> &Namespaces {
         &self.namespaces
     }
@@ -181,6 +185,7 @@ impl Placement {
     }
 
     /// The policy of a namespace, if it is defined.
+    #[inline]
     pub fn policy(&self, namespace: NamespaceId) -> Option<&Namespace> {
         self.namespaces.get(namespace)
     }
@@ -417,6 +422,7 @@ impl Placement {
     }
 
     /// Whether this node is a current owner of a partition in a namespace.
+    #[inline]
     pub fn is_in_force(&self, partition: Partition, policy: &Namespace) -> bool {
         self.table(policy).is_some_and(|table| table.is_in_force(self.own, partition))
     }

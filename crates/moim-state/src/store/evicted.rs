@@ -22,6 +22,7 @@ pub struct EvictionTimes {
 }
 
 impl EvictionTimes {
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.by_place.is_empty()
     }

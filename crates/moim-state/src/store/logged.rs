@@ -165,6 +165,7 @@ impl Store {
     }
 
     /// Whether the current batch need not be committed yet.
+    #[inline]
     pub fn is_delayed(&self, mono_ms: u64) -> bool {
         let (count, until_ms) = self.logged.delayed;
         count > 0 && count == self.batch.len() && mono_ms < until_ms

@@ -328,6 +328,7 @@ impl Store {
     }
 
     /// Records that a client has read `key`, which was just looked up.
+    #[inline]
     pub fn note_read(&mut self, key: &Bytes, uptime_ms: u64) {
         if let Some(at) = self.find_again(key) {
             self.cache.get_mut(at).read_tick =

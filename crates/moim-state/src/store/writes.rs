@@ -239,6 +239,7 @@ impl Store {
     }
 
     /// The size of the writes that are waiting for a sync, in bytes.
+    #[inline]
     pub fn unsynced_bytes(&self) -> u64 {
         self.unsynced_bytes + self.batch_bytes
     }

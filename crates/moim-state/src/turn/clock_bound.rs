@@ -63,6 +63,7 @@ impl Turn {
 
     /// The batch that must be durable before a message with this timestamp is sent: the earliest
     /// whose bound is above it.
+    #[inline]
     pub fn clock_bound_batch(&self, stamp: Hlc) -> BatchId {
         let covering = self.clock_bounds.iter().find(|bound| stamp.millis() < bound.until_ms);
         covering.or_else(|| self.clock_bounds.last()).map_or(NOTHING, |bound| bound.batch)

@@ -124,6 +124,7 @@ impl Gate {
 
 impl Turn {
     /// Whether a message that reveals this batch has to wait.
+    #[inline]
     pub fn holds_back(&self, reveals: BatchId) -> bool {
         self.gate.holds(reveals)
     }

@@ -250,6 +250,7 @@ impl Turn {
     }
 
     /// Milliseconds since this node started.
+    #[inline]
     pub fn uptime_ms(&self) -> u64 {
         self.now.mono_ms - self.started_mono_ms
     }
@@ -271,11 +272,13 @@ impl Turn {
     }
 
     /// This node's id.
+    #[inline]
     pub fn own(&self) -> NodeId {
         self.info.member.node
     }
 
     /// The adopted cluster record.
+    #[inline]
     pub fn record(&self) -> Option<&ClusterRecord> {
         self.placement.record().filter(|_| self.adopted)
     }
@@ -377,18 +380,21 @@ impl Turn {
     }
 
     /// Issues an operation id.
+    #[inline]
     pub fn next_op(&mut self) -> OpId {
         self.last_op = OpId(self.last_op.0.wrapping_add(1));
         self.last_op
     }
 
     /// The last operation id that was issued.
+    #[inline]
     pub fn last_op(&self) -> OpId {
         self.last_op
     }
 
     /// Describes the sender of a request. Its deadline is the time in the message minus the time
     /// that the message was queued on this node.
+    #[inline]
     pub fn asker(&self, node: NodeId, op: OpId, budget_ms: u32) -> Asker {
         let queued_ms = if node == self.own() { 0 } else { self.queued_ms };
         let left_ms = budget_ms.saturating_sub(queued_ms);
@@ -396,11 +402,13 @@ impl Turn {
     }
 
     /// The milliseconds left until a deadline, to include in a request to a peer.
+    #[inline]
     pub fn budget_ms(&self, deadline_mono_ms: u64) -> u32 {
         u32::try_from(deadline_mono_ms.saturating_sub(self.now.mono_ms)).unwrap_or(u32::MAX)
     }
 
     /// Whether `node` is this node or a reachable peer.
+    #[inline]
     pub fn can_ask(&self, node: NodeId) -> bool {
         node == self.own() || self.peers.is_reachable(node)
     }
@@ -427,12 +435,14 @@ impl Turn {
 
     /// Whether this node can advance its clock to `time` without getting its own timestamps
     /// rejected.
+    #[inline]
     pub fn is_plausible(&self, time: Hlc) -> bool {
         self.ahead_ms(time) <= self.options.max_clock_skew_ms
     }
 
     /// How far `time` is ahead of the highest wall-clock time that this node has seen, from which
     /// its timestamps continue.
+    #[inline]
     pub fn ahead_ms(&self, time: Hlc) -> u64 {
         time.millis().saturating_sub(self.now.wall_ms.max(self.latest_wall_ms))
     }
@@ -462,6 +472,7 @@ impl Turn {
     }
 
     /// Sets the time of a new turn.
+    #[inline]
     pub fn begin_at(&mut self, now: Now) {
         self.now = now;
         self.latest_wall_ms = self.latest_wall_ms.max(now.wall_ms);
@@ -496,6 +507,7 @@ impl Turn {
     /// A write with a long timeout is also rejected if the disk is more than the default timeout
     /// behind and too many replies are waiting for it. Each of those replies keeps an operation
     /// open on its coordinator.
+    #[inline]
     pub fn sync_outlasts(&self, until_mono_ms: u64) -> bool {
         let behind_ms = self.store.sync_behind_ms(self.now.mono_ms);
         let is_crowded = behind_ms >= u64::from(self.options.request_timeout_ms)
@@ -610,6 +622,7 @@ impl Turn {
     }
 
     /// Commits the current batch, so that later writes go into a new one.
+    #[inline]
     pub fn end_batch(&mut self) {
         self.store.commit(self.now.mono_ms, &mut self.effects, &mut self.stats);
     }

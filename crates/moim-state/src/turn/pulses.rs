@@ -236,6 +236,7 @@ impl Turn {
     }
 
     /// Turns the deadline of an incoming write back into a budget, which counts from the arrival of the turn's inputs.
+    #[inline]
     pub fn restore_budget(&self, message: &mut Message) {
         if let Some(budget_ms) = message.write_budget_ms_mut() {
             let arrived_ms = self.now.mono_ms.saturating_sub(self.queued_ms.into());

@@ -113,6 +113,7 @@ impl TimerRun {
         is_next
     }
 
+    #[inline]
     fn timers(self) -> impl Iterator<Item = Timer> {
         let rest = (1..=self.more).filter_map(move |ahead| self.first.ahead(ahead));
         std::iter::once(self.first).chain(rest)
@@ -171,6 +172,7 @@ impl Timers {
         due.into_iter().flat_map(TimerRun::timers)
     }
 
+    #[inline]
     pub fn next_mono_ms(&self) -> Option<u64> {
         let first = self.by_mono_ms.first_key_value().map(|(&at, _)| at);
         first.into_iter().chain(self.at_hand.iter().map(|&(at, _)| at)).min()

@@ -47,6 +47,7 @@ pub enum Origin {
 
 impl Origin {
     /// Whether the request is the one that a client of this node has sent.
+    #[inline]
     pub fn is_of_client(&self) -> bool {
         matches!(self, Self::Client(_)) || matches!(self, Self::Notifying(it) if it.is_of_client())
     }

@@ -160,6 +160,7 @@ impl Quorums {
     }
 
     /// Returns the oldest event that [`Self::note_wide`] has queued.
+    #[inline]
     pub fn take_wide_event(&mut self) -> Option<(WideReceiver, WideEvent)> {
         self.wide_events.pop_front()
     }

@@ -124,6 +124,7 @@ pub fn key_deadline_ms(header: &Header) -> Option<u64> {
 }
 
 /// The time at which the first field of a hash expires, in Unix milliseconds.
+#[inline]
 pub fn field_deadline_ms(header: &Header) -> Option<u64> {
     match header {
         Header::Collection(collection) => collection.next_field_deadline_ms(),
@@ -131,6 +132,7 @@ pub fn field_deadline_ms(header: &Header) -> Option<u64> {
     }
 }
 
+#[inline]
 fn announces_expiry(classes: Classes) -> bool {
     classes.has(Class::Expired) && classes.is_active()
 }

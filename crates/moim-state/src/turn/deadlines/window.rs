@@ -39,6 +39,7 @@ impl Window {
     }
 
     /// Whether there is no row in memory or on disk.
+    #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.rows.is_empty() && self.end.is_none()
     }
