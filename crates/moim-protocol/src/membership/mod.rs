@@ -5,11 +5,11 @@
 //! |---|---|
 //! | `backups` | the last backup, and the restores in progress |
 //! | `duplicate` | the error for two processes with one node id |
-//! | `founding` | how the founders agree on the first record |
 //! | `level` | the feature level |
 //! | `lineage` | how a forced recovery shows in the record |
 //! | `loss` | partitions whose only copies are on removed nodes |
 //! | `settings` | the settings that all members must share |
+//! | `succession` | spreading the slots of a failed node over two successors |
 //! | `users` | the users that may log in |
 //! | `libraries` | the function libraries |
 //!

@@ -1,7 +1,7 @@
 //! Lets a read wait for the elements of large collections.
 //!
 //! Replicas answer with stubs. A read needs elements only if it must merge concurrent copies, or if a step
-//! or an [`Action::Fetch`](moim_protocol::api::Action::Fetch) asks for them. The replica's `catch_up` gets them.
+//! or an [`Action::Fetch`](moim_protocol::api::Action::Fetch) asks for them. `replica/collections` gets them.
 //!
 //! A write-back also sends only the stub. If a write replaces that state before the stale owners have fetched its
 //! elements, the read starts again.

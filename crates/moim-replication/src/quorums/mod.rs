@@ -196,7 +196,7 @@ impl Quorums {
         self.shedding.refuses()
     }
 
-    /// Ends an operation whose deadline has passed. Returns whether it belongs to the coordinator.
+    /// Ends an operation whose deadline has passed. Returns whether it is a quorum operation.
     pub fn on_deadline(&mut self, id: OpId, turn: &mut Turn) -> bool {
         match self.operations.remove(id) {
             Some(Operation::Write(write)) => self.write_deadline(write, turn),
@@ -242,7 +242,7 @@ impl Quorums {
     }
 
     /// Records that `node` failed its part of an operation. Returns whether the operation belongs
-    /// to the coordinator.
+    /// to this part.
     pub fn refused(&mut self, id: OpId, node: NodeId, why: ReplicaError, turn: &mut Turn) -> bool {
         match self.operations.get(id) {
             Some(Operation::Write(_)) => self.write_refused(id, node, why, turn),

@@ -15,7 +15,7 @@
 //! timestamp the value could appear twice. With its own timestamp it could lose to an earlier write.
 //!
 //! Two kinds of writes are not restamped. A revision, which depends on the value that was read, is
-//! decided again (`update`). A read whose write-back is superseded reads again.
+//! decided again (`slot`). A read whose write-back is superseded reads again.
 
 use moim_core::NodeId;
 use moim_core::clock::Hlc;

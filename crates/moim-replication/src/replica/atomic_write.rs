@@ -4,7 +4,7 @@
 //! Joining a write needs the header of the replica's copy. An atomic write therefore waits until the
 //! headers of all its keys are in memory, and pins them there meanwhile. In a `siblings` namespace,
 //! the coordinator's own replica first creates the new versions, and it waits for the headers in
-//! the same way. An atomic write also waits for the elements of large collections (`catch_up`).
+//! the same way. An atomic write also waits for the elements of large collections (`collections`).
 
 use std::collections::BTreeMap;
 

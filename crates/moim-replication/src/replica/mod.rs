@@ -18,7 +18,7 @@
 //! | `sibling` | creating a new version of a `siblings` object |
 //! | `recent` | recently accepted versions, and the ones that they replaced |
 //! | `loads` | work that is waiting for a disk read |
-//! | `catch_up` | work that is waiting for the elements of a large collection |
+//! | `collections` | work that is waiting for the elements of a large collection |
 //! | `listing` | listing keys and counting values |
 //! | `objects` | listing objects and hints for a backup |
 //! | `leftovers` | removing the data of partitions that have moved away |

@@ -16,6 +16,9 @@
 //! | `disk_room` | which requests are rejected while the disk is full |
 //! | `late` | finding stalled peers, and moving leaders away from them |
 //! | `limits` | the counters of each namespace, and whether it is full |
+//! | `locks` | the queries and messages of wide steps that several parts use |
+//! | `paging` | whether a collection is stored as rows or in pages |
+//! | `patience` | more time for requests that wait for a wide step |
 //! | `prefetch` | loading a turn's data into the CPU cache early |
 //! | `fetches` | the large collections that this node is fetching |
 //! | `pulses` | the peers' monotonic clocks, and the members that they cannot reach |

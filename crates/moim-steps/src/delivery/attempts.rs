@@ -1,4 +1,4 @@
-//! Takes a request to the leader of its fenced group, and retries it until it has an outcome.
+//! Takes a request to the leader of its fenced partition, and retries it until it has an outcome.
 //!
 //! The request goes to the first owner that this node reaches, directly or through one peer. All nodes therefore choose
 //! the same leader while one link is down. If no owner has a majority, the request may run in a *merging* step instead

@@ -94,7 +94,7 @@ impl Delivery {
         self.serve_or_forward(job, request, turn);
     }
 
-    /// Whether a request goes to the leader of a fenced group. A node forwards only those that it has found no leader for.
+    /// Whether a request goes to the leader of a fenced partition. A node forwards only those that it has found no leader for.
     pub(crate) fn needs_fence(job: &Job, action: &Action, turn: &Turn) -> bool {
         let admitted = &job.admitted;
         action.is_serialised()

@@ -232,7 +232,7 @@ impl Queue {
 }
 
 impl Wide {
-    /// Starts a request for which [`is_special`] holds.
+    /// Starts a request that needs a wide step. A request for a hidden key is rejected.
     pub(crate) fn begin_wide(
         &mut self,
         job: Job,
