@@ -132,8 +132,9 @@ fn is_document(path: &str) -> bool {
 /// may come before the code.
 pub(super) fn before_tests(text: &str) -> &str {
     let is_here = |at: &usize| text[*at..].lines().nth(1).is_some_and(|line| !line.ends_with(';'));
-    let mut modules = text.match_indices("#[cfg(test)]\nmod ").map(|(at, _)| at);
-    &text[..modules.find(is_here).unwrap_or(text.len())]
+    let heads = ["#[cfg(test)]\nmod ", "#[cfg(test)]\npub(crate) mod "].into_iter();
+    let modules = heads.flat_map(|head| text.match_indices(head)).map(|(at, _)| at);
+    &text[..modules.filter(is_here).min().unwrap_or(text.len())]
 }
 
 pub(super) fn without_comment(line: &str) -> &str {

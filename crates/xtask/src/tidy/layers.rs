@@ -34,7 +34,7 @@ fn check_crate(tree: &Tree, source: &str) -> Findings {
         let is_top = [".rs", "/mod.rs"].iter().any(|end| path == format!("{source}{from}{end}"));
         for (line, code) in (1..).zip(before_tests(text).lines().map(without_comment)) {
             let siblings = code.split("super::").skip(1).filter(|_| is_top);
-            for to in code.split("crate::").skip(1).chain(siblings).map(identifier) {
+            for to in code.split("crate::").skip(1).chain(siblings).flat_map(modules) {
                 match row(to) {
                     Some(to_row) if to_row >= from_row => {}
                     Some(_) => findings.push(format!(
@@ -43,13 +43,21 @@ fn check_crate(tree: &Tree, source: &str) -> Findings {
                     )),
                     None => findings.push(format!(
                         "{path}:{line}: `crate::` must be followed by a module from the table in \
-                         {root}, not by a list or a re-export"
+                         {root}, not by a long list or a re-export"
                     )),
                 }
             }
         }
     }
     findings
+}
+
+/// The modules that a path names. A list in braces names several.
+fn modules(path: &str) -> Vec<&str> {
+    match path.strip_prefix('{').and_then(|list| list.split_once('}')) {
+        Some((list, _)) => list.split(", ").map(identifier).collect(),
+        None => vec![identifier(path)],
+    }
 }
 
 /// The modules in the table of `lib.rs`, from top to bottom.
