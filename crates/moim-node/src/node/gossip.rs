@@ -43,6 +43,8 @@ impl Node {
         let begun = gossip.judge(now.mono_ms, lost.map(|(node, _)| node));
         if begun > 0 {
             self.turn.stats.suspicions += begun as u64;
+            // The same tick may have given up on a peer. The low watermark must see the write retries that follow.
+            self.run_tasks();
             let own = self.own_state();
             let Turn { gossip, peers, options, .. } = &mut self.turn;
             let messages = gossip.report(own, |node| reach(peers.state(node)), options);
