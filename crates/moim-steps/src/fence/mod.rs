@@ -100,7 +100,7 @@ impl Fence {
             _ if turn.halted.is_some() => return None,
             Some(partition) => partition,
             None if ownership::owns(place, turn) => {
-                self.partitions.insert(FencedPartition::new(place, turn))
+                self.partitions.insert(FencedPartition::new(place, &self.shared.ownership, turn))
             }
             None => return None,
         };

@@ -24,11 +24,21 @@ pub(super) struct Ownership {
     unnamed_mono_ms: Option<u64>,
     /// This node has lost the votes that it gave under earlier versions of the record than this.
     pub(super) lost_before: u64,
+    /// The highest round of the partitions that were dropped with those votes. This run must not use their ballots again.
+    pub(super) dropped_round: u64,
+    /// The replies that this node remembered until this time were dropped with those votes.
+    pub(super) dropped_mono_ms: u64,
 }
 
 impl Ownership {
     pub(super) fn may_vote(&self, turn: &Turn) -> bool {
         self.unnamed_mono_ms.is_none_or(|since_ms| turn.now.mono_ms >= since_ms + UNNAMED_MS_MAX)
+    }
+
+    /// The record may stay the same, so the partition's successor must not start as if nothing had happened.
+    fn note_dropped(&mut self, partition: &FencedPartition, turn: &Turn) {
+        self.dropped_round = self.dropped_round.max(partition.highest_round);
+        self.dropped_mono_ms = self.dropped_mono_ms.max(partition.memory.used_mono_ms(turn));
     }
 }
 
@@ -61,6 +71,9 @@ impl Fence {
             partition.follow_record(cx);
             // The votes on an old or damaged disk may have been replaced long ago.
             let stays = owns(place, cx.turn) && !has_lost_votes;
+            if has_lost_votes {
+                cx.shared.ownership.note_dropped(partition, cx.turn);
+            }
             if !stays {
                 partition.replace_vote(partition.voted, None, cx);
                 partition.delete_hard_state(cx.turn);
@@ -104,5 +117,54 @@ impl FencedPartition {
             self.replace_vote(self.voted, None, cx);
             self.store_vote(cx.turn);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_core::ring::{PartitionCount, Slot};
+    use moim_protocol::message::fence::Entry;
+
+    use super::*;
+
+    fn place() -> Place {
+        Place {
+            partition: PartitionCount::DEFAULT.of(Slot::of_key(b"k")),
+            namespace: NamespaceId(0),
+        }
+    }
+
+    /// Runs `work` on a partition before and after its node notices that the record does not name its disk.
+    fn around_loss<R>(work: impl Fn(&mut FencedPartition, &mut Context<'_>) -> R) -> [R; 2] {
+        let (mut fence, mut turn) = (Fence::default(), Turn::first_of_three());
+        [0, 1].map(|disk| {
+            turn.now.mono_ms += 10;
+            fence.follow(disk, &mut turn);
+            turn.now.mono_ms += UNNAMED_MS_MAX;
+            fence.with_partition(place(), &mut turn, &work).unwrap()
+        })
+    }
+
+    #[test]
+    fn a_leader_that_has_lost_its_votes_takes_a_higher_ballot() {
+        let [before, after] =
+            around_loss(|partition, cx| partition.lead_or_take_over(cx).round.id.ballot);
+        assert_eq!((before.record, before.run), (after.record, after.run));
+        assert!(before < after);
+    }
+
+    #[test]
+    fn the_memory_of_replies_does_not_reach_back_beyond_lost_votes() {
+        let [(_, stored_ms), (since_ms, _)] = around_loss(|partition, cx| {
+            let since_ms = partition.memory.used_mono_ms(cx.turn);
+            let entry = Entry {
+                begun: moim_core::clock::Hlc::ZERO,
+                writes: Vec::new(),
+                replies: "reply".into(),
+            };
+            partition.memory.remember(place(), &entry, cx);
+            (since_ms, cx.turn.now.mono_ms)
+        });
+        assert!(since_ms >= stored_ms);
     }
 }

@@ -15,6 +15,7 @@ use super::Shared;
 use super::acceptor::{Candidate, Vote};
 use super::held_reads::HeldRead;
 use super::leader::Lead;
+use super::ownership::Ownership;
 use super::recall::Memory;
 use super::stragglers::Stragglers;
 
@@ -46,7 +47,7 @@ pub(super) struct FencedPartition {
 }
 
 impl FencedPartition {
-    pub(super) fn new(place: Place, turn: &Turn) -> Self {
+    pub(super) fn new(place: Place, ownership: &Ownership, turn: &Turn) -> Self {
         Self {
             place,
             voters: Voters::of(place, turn),
@@ -56,8 +57,8 @@ impl FencedPartition {
             batch: NOTHING,
             candidate: None,
             held_reads: Vec::new(),
-            memory: Memory::new(turn),
-            highest_round: 0,
+            memory: Memory::new(ownership.dropped_mono_ms, turn),
+            highest_round: ownership.dropped_round,
             lead: None,
             finished: RoundId::default(),
             notice_mono_ms: None,

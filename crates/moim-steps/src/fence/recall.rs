@@ -52,8 +52,15 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    pub(super) fn new(turn: &Turn) -> Self {
-        Self { since_mono_ms: turn.now.mono_ms - turn.uptime_ms(), ..Self::default() }
+    /// An empty memory. It reaches back to the node's start, or to the time at which an earlier memory was dropped.
+    pub(super) fn new(dropped_mono_ms: u64, turn: &Turn) -> Self {
+        let since_mono_ms = dropped_mono_ms.max(turn.now.mono_ms - turn.uptime_ms());
+        Self { since_mono_ms, ..Self::default() }
+    }
+
+    /// The owner has stored no entry with replies after this time.
+    pub(super) fn used_mono_ms(&self, turn: &Turn) -> u64 {
+        if self.replies.is_empty() { self.since_mono_ms } else { turn.now.mono_ms }
     }
 
     pub(super) fn remember(&mut self, place: Place, entry: &Entry, cx: &mut Context<'_>) {
