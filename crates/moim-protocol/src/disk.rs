@@ -11,7 +11,7 @@ pub enum DiskRoom {
     #[default]
     Enough,
     /// The free space is below the reserve for compactions, so this replica rejects new values
-    /// ([`ReplicaError::DiskFull`]). The node still stores deletions and its own records, and still
+    /// (`ReplicaError::DiskFull`). The node still stores deletions and its own records, and still
     /// coordinates writes to other replicas.
     Low,
     /// A batch did not fit. It is kept and retried, and nothing is acknowledged meanwhile. The node

@@ -1,7 +1,7 @@
 //! The numbers that identify requests, operations, batches and disk reads.
 
 /// Identifies a client request. The server chooses the id, and the node returns it in
-/// [`Effect::Reply`].
+/// `Effect::Reply`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 

@@ -134,7 +134,7 @@ pub enum Reply {
     Integer(i64),
     /// A value, or none.
     Value(Option<Bytes>),
-    /// The result of an [`Update::Set`].
+    /// The result of an `Update::Set`.
     Set {
         /// Whether the condition held.
         applied: bool,

@@ -30,7 +30,7 @@ impl Target {
         Self { namespace, partition, data_key: keyspace::data_key(partition, namespace, key) }
     }
 
-    /// Builds a target in the shared buffer `room`; see [`keyspace::data_key_in`]. Use [`Self::apart`] to keep it
+    /// Builds a target in the shared buffer `room`; see `keyspace::data_key_in`. Use [`Self::apart`] to keep it
     /// beyond the request.
     pub fn new_in(
         room: &mut BytesMut,

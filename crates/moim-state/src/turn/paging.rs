@@ -44,7 +44,7 @@ impl Turn {
             && own.location().is_some_and(|it| !it.is_paged)
     }
 
-    /// See [`Store::join_paged`](crate::store::Store::join_paged). Reads that would wait long for the disk are deferred.
+    /// See `Store::join_paged`. Reads that would wait long for the disk are deferred.
     pub fn join_paged(
         &mut self,
         key: &Bytes,

@@ -4,10 +4,10 @@
 //!
 //! | part | task |
 //! |---|---|
-//! | [`Wide`] | runs programs across slots |
-//! | [`Delivery`] | takes a request to the node and the part that serve it |
-//! | [`Slots`] | runs the read-modify-write requests of each slot in steps |
-//! | [`Quorums`] | reads and writes one key at its replicas |
+//! | `Wide` | runs programs across slots |
+//! | `Delivery` | takes a request to the node and the part that serve it |
+//! | `Slots` | runs the read-modify-write requests of each slot in steps |
+//! | `Quorums` | reads and writes one key at its replicas |
 //!
 //! This module has the calls that concern several of them.
 

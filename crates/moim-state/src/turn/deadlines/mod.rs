@@ -312,7 +312,7 @@ impl Turn {
         self.effects.push(Effect::List { id, family: Family::Data, from, to, limit });
     }
 
-    /// Handles a page for which [`Deadlines::awaits_page`] holds.
+    /// Handles a page for which `Deadlines::awaits_page` holds.
     pub fn on_deadline_page(&mut self, id: ReadId, page: Option<&ListedPage>) {
         if page.is_none() {
             self.pause_deadlines();
