@@ -16,7 +16,7 @@
 //! | `pubsub` | channels and subscriptions |
 //! | `tracking` | changed keys, for client-side caching |
 //! | `request` | a client's request |
-//! | `update` | the conditional `SET` that version 0.4.0 forwards |
+//! | `update` | the conditional write of `MOVE` |
 //! | `outcome` | the result of a request |
 //! | `status` | snapshots of the node's state |
 //! | `program` | read-modify-write commands on one key or several |

@@ -1,4 +1,4 @@
-//! The conditional write that version 0.4.0 sends for `MOVE` and `MSETNX`. This version sends programs instead.
+//! The conditional write of `MOVE` and similar commands. Version 0.4.0 also sends it for `MSETNX`. All other updates are programs.
 //!
 //! The logs of consistent groups can hold the outcomes of earlier releases' updates, so all replies and errors stay readable.
 

@@ -11,6 +11,7 @@ use moim_core::NamespaceId;
 use moim_core::object::{Collection, Context, Draft, Version};
 use moim_protocol::api::{Action, Expiry};
 use moim_protocol::program::{Program, Watched};
+use moim_protocol::update::{self, Condition, Update};
 use moim_protocol::{Outcome, Request};
 
 use crate::answer::{mismatch, single};
@@ -258,10 +259,14 @@ impl Move {
             let restore = across::restore(&self.to.key, &collection.contents(), !self.if_missing);
             let code = code_of(connection, self.to.namespace, vec![restore], false);
             Action::Run(Box::new(Program::of(code, [])))
-        } else if self.if_missing {
+        } else if self.if_missing && item.flags() != 0 {
             let add = memcached::set_command(&self.to.key, &value, item, expiry, true);
             let code = code_of(connection, self.to.namespace, vec![add], false);
             Action::Run(Box::new(Program::of(code, [])))
+        } else if self.if_missing {
+            // Unlike Memcached's `add`, this update reports a target with siblings as a conflict.
+            let condition = Condition::IfMissing;
+            Action::Update(Update::Set { value, expiry: Some(expiry), condition })
         } else {
             Action::Put { value: Draft::with_item(&value, item), expiry, context: copied.take() }
         };
@@ -270,6 +275,7 @@ impl Move {
                 *copied = Some(context);
                 Ok(true)
             }
+            Outcome::Updated(update::Reply::Set { applied, .. }) => Ok(applied),
             Outcome::Ran(ProgramResult::Done { reply, .. }) if reply.status().is_some() => Ok(true),
             Outcome::Ran(ProgramResult::Done { reply, .. }) if reply.has_code("BUSYKEY") => {
                 Ok(false)
