@@ -157,7 +157,8 @@ pub enum ServerError {
     #[error(
         "this cluster is at feature level {level}, and the member at {address} runs an older version of Moim, so this \
          version cannot start beside it. Start this server with its previous version again, upgrade all servers to 0.4.0, \
-         run `moim upgrade finish`, and then upgrade to this version. Or stop all servers, and start them with this version"
+         run `moim upgrade finish`, and then upgrade to this version. Or stop all servers, and start them with this version. \
+         Version 0.1.0 needs that second way. A server that has just salvaged damaged files needs 0.4.0 for the first"
     )]
     UnfinishedUpgrade {
         /// The level in the stored cluster record.
