@@ -1,3 +1,5 @@
+use std::collections::BTreeSet;
+
 use moim_core::ring::Member as Placed;
 use moim_core::{MachineId, NodeId};
 use moim_protocol::message::gossip::{GossipEntry, Heartbeat, PublishedState, Suspicion};
