@@ -94,10 +94,16 @@ fn a_put_is_acknowledged_at_w_and_retried_for_the_missing_owner() {
     assert!(turn.local.is_empty() && turn.effects.is_empty());
     turn.end_batch();
     turn.on_durable(turn.store.last_batch());
-    let op = asked(&mut turn);
-    let sent = |effect: &Effect| matches!(effect, Effect::Send(_, Message::Write { .. }));
-    assert_eq!(turn.effects.drain(..).filter(sent).count(), 2);
-    for owner in [1, 2] {
+    let sent = turn.effects.drain(..).filter_map(|effect| match effect {
+        Effect::Send(_, Message::Write { op, .. }) => Some(op),
+        _ => None,
+    });
+    let [op, _] = sent.collect::<Vec<_>>()[..] else { panic!("both peers must get the write") };
+    assert!(turn.local.is_empty(), "this node stores the write only after a peer has");
+    for owner in [2, 1] {
+        if owner == 1 {
+            assert_eq!(asked(&mut turn), op);
+        }
         assert!(turn.effects.is_empty(), "only one replica has answered");
         let unknown = coordinator.quorums_mut().on_write_reply(
             NodeId(owner),
@@ -128,6 +134,12 @@ fn sent(turn: &mut Turn) -> String {
     turn.effects.drain(..).filter_map(letter).collect()
 }
 
+/// Begins a turn in which each read is an operation of its own, as it is after the turn's batches have left.
+fn begin_turn_without_batches(coordinator: &mut Coordinator, turn: &mut Turn) {
+    coordinator.begin_turn(turn);
+    assert!(!coordinator.quorums_mut().send_read_batches(|_, _| None, turn));
+}
+
 #[test]
 fn waiting_reads_are_sent_before_a_later_write() {
     let (mut coordinator, mut turn) = (Coordinator::new(1), turn());
@@ -136,7 +148,7 @@ fn waiting_reads_are_sent_before_a_later_write() {
     turn.on_durable(turn.store.last_batch());
     assert_eq!(sent(&mut turn), "ww");
     for (id, asked) in [(2, "r"), (3, ""), (4, "")] {
-        coordinator.begin_turn(&mut turn);
+        begin_turn_without_batches(&mut coordinator, &mut turn);
         coordinator.delivery_mut().on_request(RequestId(id), get("k"), &mut turn);
         assert_eq!(sent(&mut turn), asked, "read {id}");
     }
@@ -150,7 +162,7 @@ fn waiting_reads_are_sent_before_a_later_write() {
 #[test]
 fn the_number_of_reads_sharing_a_quorum_read_is_limited() {
     let (mut coordinator, mut turn) = (Coordinator::new(1), turn());
-    coordinator.begin_turn(&mut turn);
+    begin_turn_without_batches(&mut coordinator, &mut turn);
     for id in 0..=2 * READERS_MAX as u64 {
         coordinator.delivery_mut().on_request(RequestId(id), get("k"), &mut turn);
     }

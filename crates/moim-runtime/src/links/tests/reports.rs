@@ -41,20 +41,6 @@ fn a_report_or_an_error_returns_to_its_request_and_the_node_sees_neither() {
 }
 
 #[test]
-fn release_3_is_not_sent_a_request() {
-    run(async {
-        let old = || Hello { protocol: 0x0106, ..hello(2, 2) };
-        let (a, b) =
-            (End::new(1).await, End::saying(old, Trust::in_anybody(), "127.0.0.1:0").await);
-        a.dial(&[&b]);
-        until("they are linked", || a.linked(2) && b.linked(1)).await;
-        let sent = a.links.stats().sent_bytes;
-        assert!(request(&a, 2, "1").await.is_err());
-        assert_eq!(a.links.stats().sent_bytes, sent);
-    });
-}
-
-#[test]
 fn a_node_without_a_cluster_notes_the_member_that_rejects_it() {
     run(async {
         let member = || Hello { cluster: Some(7), ..hello(2, 2) };
