@@ -74,7 +74,7 @@ pub struct Options {
     /// A collection whose elements take more than this many bytes is *large*. It is stored as one
     /// row for each element, and its writes travel as deltas. Most collections have a lower limit (see `turn/paging`).
     pub large_collection_bytes: u64,
-    /// The sizes of pages, and of the collections that are stored in them .
+    /// The sizes of pages, and of the collections that are stored in them.
     pub pages: moim_core::object::paged::Shape,
     /// The most memory that the decoded elements of one collection may take unless it is paged, in bytes. Must not
     /// exceed [`Self::large_cache_bytes`].

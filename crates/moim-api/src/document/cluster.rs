@@ -241,7 +241,7 @@ pub struct Shard {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Local {
-    /// The keys that it stores. Each sibling counts as a key. It is null until the node has counted them .
+    /// The keys that it stores. Each sibling counts as a key. It is null until the node has counted them.
     pub keys: Option<u64>,
     /// Estimated keys on disk, including deleted ones that are not reclaimed yet, and the parts of large collections.
     pub keys_estimate: u64,

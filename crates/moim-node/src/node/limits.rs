@@ -47,7 +47,7 @@ impl Node {
         self.metering.usage(namespace, &self.turn)
     }
 
-    /// The number of keys that this node stores. It is unknown until the node has counted them .
+    /// The number of keys that this node stores. It is unknown until the node has counted them.
     pub fn stored_keys(&self) -> Option<u64> {
         self.turn.store.counted_keys()
     }

@@ -9,7 +9,7 @@ use super::Page;
 /// several values in the workspace, `{part:NAME}` chooses the files whose path contains `part`.
 #[rustfmt::skip]
 const LIMITS: &[(&str, &str)] = &[
-    ("A key with its value, or one element of a collection", "{api:PAIR_BYTES_DEFAULT} by default, and at most {node:PAIR_BYTES_MAX} (`max_pair_bytes`)"),
+    ("A key with its value, or one element of a collection", "{api:PAIR_BYTES_DEFAULT} by default, and at most {protocol:PAIR_BYTES_MAX} (`max_pair_bytes`)"),
     ("A Redis command", "1 MiB more than the largest `max_pair_bytes` for one argument, and {settings:query_bytes_max} in all; {settings:unfinished_timeout_ms} of silence in the middle of it"),
     ("A Memcached command", "{memcached:KEY_BYTES_MAX} for a key; {KEY_LIST_BYTES_MAX} for the line of `get` or `gat`, and {memcached:LINE_BYTES_MAX} for other lines; {settings:unfinished_timeout_ms} of silence in the middle of it"),
     ("A pipeline", "{settings:pipeline_max} commands in progress; the rest wait"),
@@ -29,7 +29,7 @@ const LIMITS: &[(&str, &str)] = &[
     ("An HTTP batch", "{http/src/batch:OPERATIONS_MAX} operations and {http/src/batch:BODY_BYTES_MAX}. It returns at most {http/src/batch:VALUES_BYTES_MAX} of values."),
     ("HTTP listings and batches", "{settings:gatherings_max} at once, and {http/src/keys:LIMIT_MAX} keys in a page"),
     ("An HTTP request's `timeout`", "{http:TIMEOUT_MS_MAX}"),
-    ("Namespaces", "{node:NAMESPACES_MAX}, with {namespaces:NAME_BYTES_MAX} for a name"),
+    ("Namespaces", "{protocol:NAMESPACES_MAX}, with {namespaces:NAME_BYTES_MAX} for a name"),
     ("Users", "{USERS_MAX}, with {identity:NAME_BYTES_MAX} for a name, {RULES_BYTES_MAX} for one user's rules and {USERS_BYTES_MAX} for all"),
     ("Shards of one server", "{config:SHARDS_MAX}"),
     ("A frame from a peer", "{wire:FRAME_BYTES_MAX}"),
