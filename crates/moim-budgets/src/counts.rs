@@ -33,15 +33,21 @@ pub(crate) enum Count {
     Pages,
     CacheBytes,
     Allocations,
+    /// Debug assertions allocate too, so a build that has them is compared with a record of its own.
+    DebugAllocations,
     Instructions,
     PageInstructions,
 }
+
+/// The count of allocations that this build makes.
+pub(crate) const ALLOCATIONS: Count =
+    if cfg!(debug_assertions) { Count::DebugAllocations } else { Count::Allocations };
 
 /// The counts of a load. A count that does not apply to the load is missing.
 pub(crate) type Counts = BTreeMap<Count, f64>;
 
 /// All counts with their names.
-pub(crate) const COUNTS: [(Count, &str); 14] = [
+pub(crate) const COUNTS: [(Count, &str); 15] = [
     (Count::RoundTrips, "round trips"),
     (Count::Messages, "peer messages"),
     (Count::MessagesBeforeReply, "messages before the reply"),
@@ -54,6 +60,7 @@ pub(crate) const COUNTS: [(Count, &str); 14] = [
     (Count::Pages, "pages"),
     (Count::CacheBytes, "cache bytes per new key"),
     (Count::Allocations, "allocations"),
+    (Count::DebugAllocations, "allocations in tests"),
     (Count::Instructions, "instructions"),
     (Count::PageInstructions, "instructions per page"),
 ];

@@ -1,6 +1,6 @@
 //! The guard against regressions: a load may not cost much more than its recorded counts.
 //!
-//! `recorded.csv` has those counts, from a build with the profile `tune`. It is independent of the aims.
+//! `recorded.csv` has those counts. It is independent of the aims.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +15,15 @@ const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/recorded.csv");
 const ROUNDING: f64 = 0.005;
 
 /// The recorded counts, by the name of their load.
-pub(crate) struct Recorded(pub(crate) BTreeMap<String, Counts>);
+pub(crate) struct Recorded(BTreeMap<String, Counts>);
 
 /// How far a count may exceed its record. Allocations and instructions also depend on the compiler and its settings.
 fn tolerance(count: Count) -> f64 {
     match count {
-        Count::Allocations | Count::Instructions | Count::PageInstructions => 0.1,
+        Count::Allocations
+        | Count::DebugAllocations
+        | Count::Instructions
+        | Count::PageInstructions => 0.1,
         _ => 0.03,
     }
 }
@@ -42,7 +45,7 @@ impl Recorded {
         Ok(Self(loads))
     }
 
-    pub(crate) fn write(&self) -> Result<()> {
+    fn write(&self) -> Result<()> {
         let mut lines = vec![format!("load,{}", COUNTS.map(|(_, name)| name).join(","))];
         for load in LOADS {
             let Some(counts) = self.0.get(load.name) else { continue };
@@ -51,6 +54,12 @@ impl Recorded {
         }
         std::fs::write(PATH, lines.join("\n") + "\n")
             .with_context(|| format!("cannot write {PATH}"))
+    }
+
+    /// Replaces the records of these counts, and keeps the load's other records.
+    pub(crate) fn update(&mut self, load: &str, counts: Counts) -> Result<()> {
+        self.0.entry(load.to_owned()).or_default().extend(counts);
+        self.write()
     }
 
     pub(crate) fn get(&self, load: &str, count: Count) -> Option<f64> {
@@ -77,17 +86,21 @@ impl Recorded {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::counts::ALLOCATIONS;
 
     /// A larger fill takes too long in a debug build.
     const ELEMENTS_MAX: u64 = 10_000;
 
     #[test]
     fn no_load_costs_more_than_its_record() {
-        let recorded = Recorded::read().unwrap();
+        let mut recorded = Recorded::read().unwrap();
         let mut regressions = Vec::new();
         for load in LOADS.iter().filter(|load| load.elements <= ELEMENTS_MAX) {
             let counts = crate::run::run(load, |_| Ok(())).context(load.name).unwrap();
-            assert!(counts[&Count::Allocations] > 0.0, "the allocator does not count");
+            assert!(counts[&ALLOCATIONS] > 0.0, "the allocator does not count");
+            if std::env::var_os("MOIM_RECORD").is_some() {
+                recorded.update(load.name, counts.clone()).unwrap();
+            }
             regressions.extend(recorded.regressions(load.name, &counts));
         }
         assert!(regressions.is_empty(), "see docs/internals/budgets.md: {regressions:#?}");

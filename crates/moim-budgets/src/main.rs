@@ -112,8 +112,7 @@ fn main() -> Result<()> {
         let (counts, stages) = measure(load)?;
         print(load, &counts, &stages, &recorded);
         if records {
-            recorded.0.insert(load.name.to_owned(), counts);
-            recorded.write()?;
+            recorded.update(load.name, counts)?;
         } else {
             regressions.extend(recorded.regressions(load.name, &counts));
         }

@@ -11,7 +11,7 @@ use moim_protocol::status::NodeStats;
 use crate::cluster::{Cluster, SETTLE_MS};
 use crate::commands::{Command, FILL_ELEMENTS, Inputs, Script};
 use crate::connection::Connection;
-use crate::counts::{Count, Counts, Totals, ratio};
+use crate::counts::{ALLOCATIONS, Count, Counts, Totals, ratio};
 use crate::load::{Entry, Load};
 
 /// Room for a reply beyond the length of its pattern, in bytes.
@@ -100,7 +100,7 @@ fn per_request(totals: Totals, allocations: u64, requests: u64) -> Counts {
         (Count::ChainedSyncs, ratio(totals.chained_syncs, totals.waits)),
         (Count::LoggedBytes, each(totals.logged_bytes)),
         (Count::Pages, each(totals.pages)),
-        (Count::Allocations, each(allocations)),
+        (ALLOCATIONS, each(allocations)),
     ])
 }
 

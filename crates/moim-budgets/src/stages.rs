@@ -8,7 +8,11 @@ use std::collections::BTreeMap;
 use crate::callgrind::Profile;
 
 /// The stage of the memory engine, which a server does not use.
-pub(crate) const UNCOUNTED: &str = "memory engine";
+pub(crate) const UNCOUNTED: &str = "uncounted";
+
+/// mimalloc's functions that get and release its pages. They are not counted either: depending on the layout of the heap,
+/// a request calls them never or every time.
+const ALLOCATOR_PAGES: [&str; 2] = ["mi_page_fresh_alloc", "_mi_page_free"];
 
 /// The stage that encodes the pages of collections.
 pub(crate) const PAGES: &str = "pages";
@@ -59,6 +63,9 @@ const STAGES: &[(&str, &[&str])] = &[
 const RESIDUE: f64 = 0.001;
 
 fn stage_of(function: &str) -> Option<&'static str> {
+    if ALLOCATOR_PAGES.contains(&function) {
+        return Some(UNCOUNTED);
+    }
     // The name of a trait's method has the form `<Type as Trait>::method`.
     let path = function.trim_start_matches(['<', '&']);
     let (of_crate, rest) = path.split_once("::")?;
