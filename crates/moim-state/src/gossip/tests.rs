@@ -349,7 +349,7 @@ proptest! {
             now_ms += after_ms;
             gossip.hear(&list, now_ms);
             let doubtful = gossip.members.iter().filter(|(_, member)| member.is_doubtful());
-            let doubtful: BTreeSet<_> = doubtful.map(|(&node, _)| node).collect();
+            let doubtful: VecSet<_> = doubtful.map(|(&node, _)| node).collect();
             prop_assert_eq!(&gossip.doubts, &doubtful);
             if doubtful.is_empty() {
                 let heard = states(&gossip, &[2, 3, 4, 5]);
