@@ -14,6 +14,7 @@ use crate::message::fence::{
     GroupMessage, LateMessage, Promise, Recollection, RoundId,
 };
 use crate::message::{Message, OpId};
+use crate::update::{Condition, Update};
 
 const CLOCK: ClockReading = ClockReading { run: 7, mono_ms: 90_000 };
 const ID: RequestKey = RequestKey { origin: (NodeId(1), 2), number: 300 };
@@ -40,8 +41,8 @@ pub(super) fn messages() -> Vec<Message> {
 }
 
 fn call_bodies(place: Place) -> impl Iterator<Item = CallBody> {
-    let (namespace, key, action) =
-        (place.namespace, "key".into(), Action::Delete { context: None });
+    let update = Update::Set { value: "v".into(), expiry: None, condition: Condition::IfMissing };
+    let (namespace, key, action) = (place.namespace, "key".into(), Action::Update(update));
     let attempt = Attempt {
         id: ID,
         request: Request { namespace, key, action, r: None, w: None, timeout_ms: None },

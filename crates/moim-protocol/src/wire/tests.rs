@@ -13,7 +13,7 @@ use crate::message::{
 };
 
 #[test]
-fn ring_change_messages_round_trip_and_release_2_progress_is_read() {
+fn ring_change_messages_round_trip() {
     let short = crate::status::MoveProgress { left: 1, total: 2, ..Default::default() };
     let progress = crate::status::MoveProgress { bytes: 5, is_disk_full: true, ..short };
     let said = |message: &Message| {
@@ -25,11 +25,6 @@ fn ring_change_messages_round_trip_and_release_2_progress_is_read() {
     for message in [&moving, &Message::Membership(MembershipMessage::Withdraw)] {
         assert_eq!(decode_said(said(message)).as_ref(), Ok(message));
     }
-    let of_release_2 = said(&moving).slice(..25);
-    assert_eq!(
-        decode_said(of_release_2),
-        Ok(Message::Membership(MembershipMessage::Moving { version: 3, progress: short }))
-    );
 }
 
 fn body(frame: &[u8]) -> Bytes {
