@@ -135,6 +135,12 @@ fn a_cluster_client_is_redirected_to_a_server_that_is_back() -> Result<()> {
     };
     ensure!(count_redirects()? == 0, "a new connection was redirected");
     cluster.kill(&[3])?;
+    // Server 1 updates its slot table periodically, so it could miss a quick restart.
+    let port = format!("(integer) {}", cluster.addresses(3).cluster.port());
+    wait_until("the slot table has lost a server", || {
+        let slots = cluster.call(1, &["CLUSTER", "SLOTS"])?.to_string();
+        Ok(!slots.contains(&port))
+    })?;
     cluster.restart(&[3])?;
     wait_until("the client is redirected", || Ok(count_redirects()? > 0))?;
     let count = count_redirects()?;
