@@ -175,7 +175,7 @@ fn table_bytes(cluster: &Cluster) -> Result<Vec<u64>> {
 }
 
 #[test]
-#[ignore = "long, timed"]
+#[ignore = "long, alone"]
 fn autoscale_adds_servers_under_load_and_removes_them_afterwards() -> Result<()> {
     let cluster = Cluster::new(3)?;
     cluster.configure_all(Server::long_timeouts);

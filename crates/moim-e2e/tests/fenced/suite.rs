@@ -72,7 +72,7 @@ fn three_nodes_survive_every_fault() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, timed"]
+#[ignore = "long, alone"]
 fn five_nodes_survive_every_fault() -> Result<()> {
     survives_every_fault(5)
 }
@@ -103,13 +103,13 @@ fn three_nodes_stay_atomic_across_slots_in_a_consistent_namespace() -> Result<()
 }
 
 #[test]
-#[ignore = "long, timed"]
+#[ignore = "long, alone"]
 fn five_nodes_stay_atomic_across_slots() -> Result<()> {
     survives_across_slots(5, "mode=available")
 }
 
 #[test]
-#[ignore = "long, timed"]
+#[ignore = "long, alone"]
 fn five_nodes_stay_atomic_across_slots_in_a_consistent_namespace() -> Result<()> {
     survives_across_slots(5, "mode=consistent")
 }
