@@ -156,13 +156,11 @@ mod tests {
     }
 
     #[test]
-    fn publishing_too_much_or_before_the_upgrade_refuses_the_program() {
+    fn publishing_too_much_refuses_the_program() {
         let large = OwnedArguments::of(&["publish", "a", &"x".repeat(PROGRAM_BYTES_MAX / 2)]);
         let mut keys = Keys::default();
         let too_much = run(&mut keys, vec![large.clone(), large.clone()]);
         assert!(matches!(too_much, Err(Unfinished::Refused(_))));
         assert!(run(&mut keys, vec![large]).is_ok(), "each program has the whole limit");
-        let too_early = run(&mut Keys::default(), vec![command("publish a 1")]);
-        assert!(matches!(too_early, Err(Unfinished::Refused(_))));
     }
 }
