@@ -39,8 +39,8 @@ pub const DISK_FORMAT: u32 = RAISED_DISK_FORMAT;
 /// The version of what a node writes at feature level 3.
 const BASE_DISK_FORMAT: u32 = 4;
 
-/// Format 4 in a directory that began to run at level 3 while its cluster record had a retired level. Version 0.4.0 would
-/// obey that record, so it must refuse the directory.
+/// The version of a directory that version 0.4.0 must refuse. Either it has data of feature level 4, or it began to run at
+/// level 3 while its cluster record had a retired level, which version 0.4.0 would obey.
 const RAISED_DISK_FORMAT: u32 = 5;
 
 /// The version of release 1's data after its conversion, until the node first runs.
@@ -48,7 +48,7 @@ pub(super) const CONVERTED_DISK_FORMAT: u32 = 2;
 
 /// The version of a directory whose node runs under a record of this level.
 fn disk_format_of(level: FeatureLevel) -> u32 {
-    if level.is_retired() { RAISED_DISK_FORMAT } else { BASE_DISK_FORMAT }
+    if level == FeatureLevel::BASE { BASE_DISK_FORMAT } else { RAISED_DISK_FORMAT }
 }
 
 /// Held while a format file is read and written again: the node's loop and its chores both do that.
@@ -84,7 +84,7 @@ impl Notes {
         Format::read(&self.0).is_ok_and(|format| format.is_some_and(|format| format.was_member))
     }
 
-    /// Whether the node has already run at level 3 under a record of a retired level.
+    /// Whether version 0.4.0 already refuses the directory.
     pub(super) fn is_raised(&self) -> Result<bool, ServerError> {
         Ok(Format::read(&self.0)?.is_some_and(|format| format.disk_format >= RAISED_DISK_FORMAT))
     }
@@ -519,19 +519,21 @@ mod tests {
 
     #[test]
     fn the_disk_format_follows_the_feature_level_and_never_goes_down() {
-        let parent = tempfile::tempdir().unwrap();
-        let directory = Directory::open(parent.path()).unwrap();
-        directory.notes().has_level(FeatureLevel::BASE).unwrap();
-        assert_eq!(directory.disk_format().unwrap(), 4);
-        assert!(!directory.notes().is_raised().unwrap());
-        directory.notes().has_level(FeatureLevel::new(2).unwrap()).unwrap();
-        directory.notes().has_level(FeatureLevel::BASE).unwrap();
-        directory.note_disk_format().unwrap();
-        directory.note(true).unwrap();
-        drop(directory);
-        let directory = Directory::open(parent.path()).unwrap();
-        assert_eq!(directory.disk_format().unwrap(), 5);
-        assert!(directory.notes().is_raised().unwrap());
+        for level in [FeatureLevel::new(2).unwrap(), FeatureLevel::OWNER_SETS] {
+            let parent = tempfile::tempdir().unwrap();
+            let directory = Directory::open(parent.path()).unwrap();
+            directory.notes().has_level(FeatureLevel::BASE).unwrap();
+            assert_eq!(directory.disk_format().unwrap(), 4);
+            assert!(!directory.notes().is_raised().unwrap());
+            directory.notes().has_level(level).unwrap();
+            directory.notes().has_level(FeatureLevel::BASE).unwrap();
+            directory.note_disk_format().unwrap();
+            directory.note(true).unwrap();
+            drop(directory);
+            let directory = Directory::open(parent.path()).unwrap();
+            assert_eq!(directory.disk_format().unwrap(), 5, "level {level}");
+            assert!(directory.notes().is_raised().unwrap());
+        }
     }
 
     #[test]

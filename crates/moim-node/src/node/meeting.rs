@@ -411,11 +411,10 @@ mod tests {
         node
     }
 
-    fn names_remedy(node: &Node) -> bool {
+    fn names_remedy(node: &Node, level: u8) -> bool {
+        let remedy = if level == 4 { "upgrade that node" } else { "`moim upgrade finish`" };
         let mut effects = node.turn.effects.iter();
-        effects.any(
-            |it| matches!(it, Effect::Disconnect(_, why) if why.contains("`moim upgrade finish`")),
-        )
+        effects.any(|it| matches!(it, Effect::Disconnect(_, why) if why.contains(remedy)))
     }
 
     #[test]
@@ -424,25 +423,27 @@ mod tests {
             (1, 0x0107, false),
             (2, 0x0107, false),
             (3, 0x0107, true),
+            (4, 0x0107, false),
             (3, 0x0106, false),
             (1, PROTOCOL, true),
             (2, PROTOCOL, true),
+            (4, PROTOCOL, true),
         ] {
             let record = record(level);
             let node = meet(Some(&record), protocol);
             assert_eq!(node.is_connected_to(NodeId(2)), is_admitted, "{level}, {protocol:#x}");
-            assert_eq!(names_remedy(&node), !is_admitted, "{level}, {protocol:#x}");
+            assert_eq!(names_remedy(&node, level), !is_admitted, "{level}, {protocol:#x}");
             assert_eq!(
                 (node.feature_level(), node.stored_level()),
-                (FeatureLevel::BASE, record.level)
+                (record.level.max(FeatureLevel::BASE), record.level)
             );
         }
     }
 
     #[test]
-    fn a_node_without_a_record_takes_no_retired_level_from_version_0_4() {
+    fn a_node_without_a_record_takes_only_level_3_from_version_0_4() {
         for (level, protocol, is_taken) in
-            [(2, 0x0107, false), (2, PROTOCOL, true), (3, 0x0107, true)]
+            [(2, 0x0107, false), (2, PROTOCOL, true), (3, 0x0107, true), (4, 0x0107, false)]
         {
             let mut node = meet(None, protocol);
             // The second record was already on its way when the link was closed.
@@ -450,7 +451,7 @@ mod tests {
                 node.on_record(NodeId(2), record(level));
             }
             assert_eq!(node.turn.placement.record().is_some(), is_taken, "{level}, {protocol:#x}");
-            assert_eq!(names_remedy(&node), !is_taken, "{level}, {protocol:#x}");
+            assert_eq!(names_remedy(&node, level), !is_taken, "{level}, {protocol:#x}");
         }
     }
 }

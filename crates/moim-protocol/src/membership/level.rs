@@ -16,7 +16,7 @@ pub struct FeatureLevel(u8);
 
 /// The oldest peer protocol that a member may speak under a record of each level, starting with level 1. Version 0.4.0 (0x0107)
 /// would obey a retired level, so it must not meet nodes that treat that level as 3.
-const PROTOCOLS: [u16; 3] = [0x0108, 0x0108, PROTOCOL_MIN];
+const PROTOCOLS: [u16; 4] = [0x0108, 0x0108, PROTOCOL_MIN, 0x0108];
 
 const _: () =
     assert!(FeatureLevel::LATEST.protocol() <= PROTOCOL, "the latest level needs a newer protocol");
@@ -25,11 +25,14 @@ impl FeatureLevel {
     /// The level of releases 1 and 2. Its records have formats of their own.
     pub(crate) const FIRST: Self = Self(1);
 
-    /// The lowest level at which this version runs.
+    /// The lowest level at which this version runs, and the highest level of version 0.4.0.
     pub const BASE: Self = Self(3);
 
+    /// The level from which the partitions that have the same owners share one fenced group, which makes steps cheaper.
+    pub const OWNER_SETS: Self = Self(4);
+
     /// The highest level that this version supports.
-    pub const LATEST: Self = Self(3);
+    pub const LATEST: Self = Self::OWNER_SETS;
 
     /// The level with this number, if this version can read a record that has it.
     pub fn new(number: u8) -> Option<Self> {

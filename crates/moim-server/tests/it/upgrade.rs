@@ -62,12 +62,13 @@ fn an_old_cluster_starts_at_level_3_and_marks_its_directory() {
     let at = running.addresses().http;
     until("it serves", || http::call(at, "GET", "/readyz", b"").unwrap().status == 200);
     assert!(fs::read_to_string(&format_file).unwrap().contains("disk_format = 5\n"));
-    let finished = http::call(at, "POST", "/v1/upgrade/finish", b"").unwrap();
-    assert!(finished.status == 200 && finished.text().contains(r#""level":3"#));
+    assert!(http::call(at, "GET", "/v1/upgrade", b"").unwrap().text().contains(r#""level":3"#));
     // Only a record of level 3 can hold this setting.
     until("namespace 7 has one slot", || {
         http::call(at, "GET", "/v1/namespaces/7", b"").unwrap().text().contains(r#""slots":"one""#)
     });
+    let finished = http::call(at, "POST", "/v1/upgrade/finish", b"").unwrap();
+    assert!(finished.status == 200 && finished.text().contains(r#""level":4"#));
     running.stop(Stop::Gently).unwrap();
 }
 
