@@ -142,6 +142,10 @@ fn of_owners(op: OpId) -> impl Iterator<Item = GroupMessage> {
         GroupMessage::Chunk(op, None),
         GroupMessage::Chunk(
             op,
+            Some(Chunk { rows: Vec::new(), next: None, before: state(), after: 10 }),
+        ),
+        GroupMessage::Chunk(
+            op,
             Some(Chunk { rows, next: Some("next".into()), before: state(), after: 10 }),
         ),
     ]

@@ -73,36 +73,3 @@ pub(super) fn take(reader: &mut Reader) -> Result<Message, DecodeError> {
 fn time(reader: &mut Reader) -> Result<Now, DecodeError> {
     Ok(Now { mono_ms: reader.u64("time")?, wall_ms: reader.u64("time")? })
 }
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-
-    use super::*;
-
-    #[test]
-    fn messages_round_trip_and_truncated_ones_are_rejected() {
-        let renewal = Some(Now { mono_ms: 1, wall_ms: 2 });
-        let ask = Ask { record: 3, applied: Some(4), renewal, keys: vec!["key".into()] };
-        let grant = Grant {
-            previous: Some(4),
-            number: 5,
-            renewal,
-            recalled: vec![6],
-            promised: vec![(7, 8)],
-        };
-        for message in [
-            LeaseMessage::Ask(ask),
-            LeaseMessage::Grant(grant),
-            LeaseMessage::Grant(Grant::default()),
-            LeaseMessage::Revoke,
-            LeaseMessage::Release,
-        ] {
-            let mut out = Vec::new();
-            put(&mut out, 9, &message);
-            let decode = |end| take(&mut Reader::new(Bytes::copy_from_slice(&out[1..end])));
-            assert_eq!(decode(out.len()), Ok(Message::Lease(9, Box::new(message))));
-            assert!((1..out.len()).all(|end| decode(end).is_err()));
-        }
-    }
-}

@@ -23,6 +23,8 @@ mod consensus_samples;
 mod count;
 mod digests;
 mod exchange;
+#[cfg(test)]
+mod feature_samples;
 pub mod fence;
 #[cfg(test)]
 mod fence_samples;

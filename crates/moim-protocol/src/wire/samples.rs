@@ -7,6 +7,7 @@ use moim_core::clock::{Actor, Dot, Epoch, VersionVector};
 use moim_core::merkle::{Cell, GROUPS, Place, Slice};
 use moim_core::object::Context;
 use moim_core::quorum::Level;
+use moim_core::register::{Acceptor, Ballot};
 use moim_core::ring::{Member, Partition, PartitionCount};
 use moim_core::{MachineId, NodeId};
 
@@ -17,17 +18,19 @@ use crate::api::{
 use crate::exchange::{
     Answer, BulkChunk, ChunkOfEntries, ExchangeQuestion, SliceGroups, SliceSum, Span, Terms,
 };
+use crate::limits::EvictionTime;
 use crate::membership::{ClusterRecord, FeatureLevel, Loss, MemberInfo};
 use crate::message::gossip::{GossipEntry, Heartbeat, PublishedState, Suspicion};
 use crate::message::{
     AtomicWrite, KeyEntries, KeyWrite, MembershipMessage, OverviewMessage, ReadPart, RelayedWrite,
-    ValueSums,
+    ValueSums, Vote,
 };
 use crate::namespace::{Conflict, Namespace, NamespaceEntry};
 use crate::program::{Program, Watched};
 use crate::recovery::{
     BlockedRefill, GroupCopy, RawChunk, RawRead, RawRecords, RecoveryMessage, Standing,
 };
+use crate::status::MoveProgress;
 use crate::status::heat::{HeatReport, HotKey, Usage};
 use crate::update::{Condition, Reply, Update, UpdateError};
 
@@ -35,7 +38,7 @@ pub(super) fn info(node: u64) -> MemberInfo {
     MemberInfo {
         member: Member {
             node: NodeId(node),
-            machine: MachineId(node),
+            machine: MachineId(node + 10),
             zone: "a".to_owned(),
             dc: "서울".to_owned(),
             weight: 1,
@@ -105,7 +108,7 @@ fn failures() -> Vec<Failure> {
     ]
 }
 
-fn program(key: &Bytes, context: Option<Context>) -> Program {
+pub(super) fn program(key: &Bytes, context: Option<Context>) -> Program {
     let actor = Actor { node: NodeId(1), epoch: Epoch { run: 2, serial: 3 } };
     let live = Some(Dot { actor, counter: 4 });
     let watched = vec![
@@ -234,14 +237,16 @@ fn changed(founded: &ClusterRecord) -> ClusterRecord {
     ];
     let next = Some(next);
     let (namespaces, level) = (namespaces.into(), FeatureLevel::FIRST);
-    ClusterRecord { version: 4, next, members, namespaces, level, ..founded.clone() }
+    let (disks, gone) = ([(NodeId(1), 5)].into(), [NodeId(6)].into());
+    ClusterRecord { version: 4, next, members, disks, gone, namespaces, level, ..founded.clone() }
 }
 
 /// A cluster's first record and a later one, in each format.
 pub(super) fn records() -> [Message; 4] {
-    let ring =
-        moim_core::ring::Ring::found(PartitionCount::DEFAULT, vec![info(1).member], 3).unwrap();
-    let record = Box::new(ClusterRecord::new(7, ring, vec![info(1)]));
+    let partitions = PartitionCount::new(256).unwrap();
+    let ring = moim_core::ring::Ring::found(partitions, vec![info(1).member], 3).unwrap();
+    let level = FeatureLevel::new(3).expect("level 3 can be read");
+    let record = Box::new(ClusterRecord { level, ..ClusterRecord::new(7, ring, vec![info(1)]) });
     let later = changed(&record);
     let events = [(NamespaceId(0), moim_commands::events::Classes::parse("Egx").unwrap())].into();
     let (one_slot, switching) = ([NamespaceId(1)].into(), [NamespaceId(2)].into());
@@ -249,7 +254,7 @@ pub(super) fn records() -> [Message; 4] {
         since_ms: 9,
         holders: [NodeId(7)].into(),
         namespaces: [NamespaceId(0)].into(),
-        partitions: PartitionCount::DEFAULT.all().step_by(1_000).collect(),
+        partitions: partitions.all().step_by(100).collect(),
     }];
     let user = crate::membership::UserEntry { created: 3, rules: "on nopass ~a:* +get".into() };
     let users = [("app".to_owned(), user)].into_iter().collect();
@@ -278,11 +283,11 @@ pub(super) fn records() -> [Message; 4] {
 
 fn of_backups(op: OpId, last: Partition) -> Vec<Message> {
     use crate::objects::{Answer, Listed, Listing, Part, Question, Span};
+    let first = crate::keyspace::partition(9).unwrap();
     let span = Span { from_hash: 3, limit: 9, only: vec![3, 8] };
     let listings = [Part::Hints, Part::Objects, Part::Digests].map(|part| part(span.clone()));
     let questions = listings.into_iter().chain([Part::HintedPartitions, Part::Roots]).map(|part| {
-        let question =
-            Question { namespace: NamespaceId(3), first: last, last, part, budget_ms: 7 };
+        let question = Question { namespace: NamespaceId(3), first, last, part, budget_ms: 7 };
         Message::Overview(OverviewMessage::Objects { op, question: Box::new(question) })
     });
     let listing = Listing {
@@ -291,14 +296,15 @@ fn of_backups(op: OpId, last: Partition) -> Vec<Message> {
         complete_until: Hlc::from_millis(5),
     };
     let roots = Answer::Partitions(vec![(last, Cell { sum: u64::MAX, count: 300 })]);
-    let results = [Ok(Answer::Listing(listing)), Ok(roots), Err(ReplicaError::NotReady)];
+    let whole = Answer::Listing(Listing { complete_below: None, ..listing.clone() });
+    let results = [Ok(Answer::Listing(listing)), Ok(whole), Ok(roots), Err(ReplicaError::NotReady)];
     let replies = results.map(|result| {
         Message::Overview(OverviewMessage::ObjectsReply { op, result: Box::new(result) })
     });
     questions.chain(replies).collect()
 }
 
-fn recovery(op: OpId) -> [Message; 10] {
+fn recovery(op: OpId) -> [Message; 13] {
     let place =
         Place { partition: crate::keyspace::partition(9).unwrap(), namespace: NamespaceId(8) };
     let (in_contact, without_vote) = ([NodeId(7)].into(), [place].into());
@@ -316,13 +322,18 @@ fn recovery(op: OpId) -> [Message; 10] {
     let read =
         |records| RecoveryMessage::Read(op, RawRead { records, from: "a".into(), to: "b".into() });
     let listed = crate::api::ListedPage { entries: vec![("a".into(), "value".into())], more: true };
-    let copy = Some(GroupCopy { damaged_until: Some(Hlc::from_millis(5)), ..GroupCopy::default() });
+    let chunk =
+        |copy| RecoveryMessage::Chunk(op, RawChunk { listed: listed.clone(), copy, progress: 7 });
+    let damaged_until = Some(Hlc::from_millis(5));
     [
         read(RawRecords::Data),
         read(RawRecords::SetAside),
         read(RawRecords::LostWrites(Some(place))),
+        read(RawRecords::LostWrites(None)),
         read(RawRecords::Group(place)),
-        RecoveryMessage::Chunk(op, RawChunk { listed, copy, progress: 7 }),
+        chunk(Some(GroupCopy { damaged_until, ..GroupCopy::default() })),
+        chunk(Some(GroupCopy { has_accepted: true, ..GroupCopy::default() })),
+        chunk(None),
         ask(false),
         ask(true),
         RecoveryMessage::Answer { op, standing: Standing { blocked_refill, ..standing.clone() } },
@@ -332,11 +343,75 @@ fn recovery(op: OpId) -> [Message; 10] {
     .map(|message| Message::Membership(MembershipMessage::Recovery(Box::new(message))))
 }
 
+const BALLOT: Ballot = Ballot { round: 4, node: NodeId(5), run: 6 };
+
+fn ring_changes() -> Vec<Message> {
+    let other = Ballot { round: 7, ..BALLOT };
+    let vote = |vote| MembershipMessage::Vote { version: 3, ballot: BALLOT, vote: Box::new(vote) };
+    let moving = |is_disk_full, is_refilling| MembershipMessage::Moving {
+        version: 3,
+        progress: MoveProgress { left: 1, total: 2, bytes: 5, is_disk_full, is_refilling },
+    };
+    let messages = [
+        vote(Vote::Prepare),
+        vote(Vote::Promise(None)),
+        vote(Vote::Promise(Some((other, "record".into())))),
+        vote(Vote::Accept("record".into())),
+        vote(Vote::Accepted),
+        vote(Vote::Refused(other)),
+        moving(true, false),
+        moving(false, true),
+        MembershipMessage::Adopted { version: 3 },
+        MembershipMessage::Withdraw,
+    ];
+    messages.map(Message::Membership).into()
+}
+
+pub(super) fn stored_votes() -> [StoredVotes; 2] {
+    [None, Some((Ballot { round: 3, ..BALLOT }, "record".into()))].map(|accepted| StoredVotes {
+        disk: 1,
+        version: 2,
+        acceptor: Acceptor { promised: BALLOT, accepted },
+    })
+}
+
+pub(super) fn hellos() -> [Hello; 4] {
+    // Release 1 does not send the `agreed` field.
+    [(None, None), (Some(5), None), (Some(5), Some(6)), (None, Some(7))].map(|(cluster, agreed)| {
+        let (record, joins) = match agreed {
+            None => (u64::from(cluster.is_some()), false),
+            Some(_) => (4, true),
+        };
+        Hello {
+            protocol: 0x0107,
+            cluster,
+            settings: 1,
+            agreed,
+            run: 2,
+            info: info(3),
+            record,
+            joins,
+            challenge: agreed.filter(|_| cluster.is_none()).map(|_| [9; 32]),
+            one_slot: agreed.map(|_| NamespaceId(7)).into_iter().collect(),
+        }
+    })
+}
+
+pub(super) fn proofs() -> [Proof; 4] {
+    let (shares, codes) = (Proof::Shares(vec![[1; 32], [2; 32]]), Proof::Codes(vec![[3; 32]]));
+    [Proof::NoSecret, Proof::OtherSecret, shares, codes]
+}
+
 fn superseded() -> WriteResult {
     WriteResult::Superseded { by: Hlc::from_millis(5), held_ms: 7 }
 }
 
 pub(super) fn messages() -> Vec<Message> {
+    [recorded_messages(), fence_samples::messages()].concat()
+}
+
+/// Returns the samples whose bytes are in `recorded.txt`.
+pub(super) fn recorded_messages() -> Vec<Message> {
     let op = OpId(42);
     let namespace = NamespaceId(3);
     let key = Bytes::from_static(b"key");
@@ -382,7 +457,8 @@ pub(super) fn messages() -> Vec<Message> {
     all.extend(of_connections());
     all.extend(of_backups(op, partition));
     all.extend(recovery(op));
-    all.extend(fence_samples::messages());
+    all.extend(ring_changes());
+    all.extend(feature_samples::messages());
     all.extend(consensus_samples::messages(op, outcomes(&key), &request(Action::Get)));
     all.extend(actions(&key).into_iter().map(|action| Message::Forward {
         op,
@@ -391,7 +467,7 @@ pub(super) fn messages() -> Vec<Message> {
         pair_bytes_max: 1 << 20,
     }));
     all.extend(reads(op, namespace, &key, object));
-    all.extend(records().into_iter().chain(exchanges()));
+    all.extend(records().into_iter().chain(exchanges()).chain(exchange_replies()));
     all.extend(outcomes(&key).into_iter().map(|outcome| Message::ForwardReply { op, outcome }));
     all
 }
@@ -401,16 +477,18 @@ fn overviews(
     namespace: NamespaceId,
     partition: Partition,
     key: &Bytes,
-) -> [OverviewMessage; 10] {
+) -> [OverviewMessage; 11] {
     let entries = KeyEntries {
         keys: vec![(key.clone(), Hlc::from_millis(1), true)],
         complete_below: Some(9),
     };
+    let last_entries = KeyEntries { complete_below: None, ..entries.clone() };
     let cell = Cell { sum: u64::MAX, count: 300 };
     let sums = vec![(partition, Slice::of_life(1, 90_000), cell), (partition, Slice::NEVER, cell)];
     [
         OverviewMessage::Keys { op, namespace, partition, from_hash: 1, limit: 10, budget_ms: 7 },
         OverviewMessage::KeysReply { op, result: Ok(entries) },
+        OverviewMessage::KeysReply { op, result: Ok(last_entries) },
         OverviewMessage::KeysReply { op, result: Err(ReplicaError::Namespace) },
         OverviewMessage::Count { op, namespace, from: partition, budget_ms: 7 },
         OverviewMessage::CountReply { op, result: Ok(ValueSums { sums, next: Some(partition) }) },
@@ -526,7 +604,7 @@ fn exchanges() -> Vec<Message> {
         no_room: true,
         inherits: true,
     };
-    let groups = [7; GROUPS];
+    let last = PartitionCount::DEFAULT.partition(10).expect("below 4096");
     let key = Bytes::from_static(b"key");
     let object = Bytes::from_static(b"object");
     let chunk = ChunkOfEntries {
@@ -537,30 +615,48 @@ fn exchanges() -> Vec<Message> {
         entries: vec![1, u64::MAX],
     };
     let asks = [
-        ExchangeQuestion::Spans(vec![Span { first: partition, last: partition, sum: 3 }]),
+        ExchangeQuestion::Spans(vec![Span { first: partition, last, sum: 3 }]),
         ExchangeQuestion::Slices(partition, vec![SliceSum { namespace, slice, sum: 9 }]),
-        ExchangeQuestion::Leaves(place, vec![(3, groups)]),
+        ExchangeQuestion::Leaves(place, vec![(3, [7; GROUPS])]),
         ExchangeQuestion::Entries(chunk.clone()),
         ExchangeQuestion::Entries(ChunkOfEntries { below: Some(8), ..chunk }),
-        ExchangeQuestion::Object { namespace, key: key.clone(), object: object.clone() },
+        ExchangeQuestion::Object { namespace, key, object },
         ExchangeQuestion::Done(partition),
         ExchangeQuestion::Bulk(BulkChunk {
             from: Bytes::from_static(b"from"),
             last: partition,
             empty: [5 << 60, 1, 0, 7],
         }),
-        ExchangeQuestion::Begin,
+        ExchangeQuestion::EvictionTimes(partition, last),
     ];
+    let begin = |terms| Message::Exchange { op, terms, ask: Box::new(ExchangeQuestion::Begin) };
+    let beginnings = [
+        begin(Terms { namespace: None, no_room: false, inherits: false, ..terms }),
+        begin(Terms { filled: false, inherits: false, ..terms }),
+    ];
+    let asks = asks.into_iter().map(|ask| Message::Exchange { op, terms, ask: Box::new(ask) });
+    asks.chain(beginnings).collect()
+}
+
+fn exchange_replies() -> Vec<Message> {
+    let namespace = NamespaceId(3);
+    let place = Place { partition: crate::keyspace::partition(9).unwrap(), namespace };
+    let slice = Slice::from_parts(1 << 20, 17).expect("a slice");
+    let (key, object) = (Bytes::from_static(b"key"), Bytes::from_static(b"object"));
+    let time =
+        EvictionTime { until: Hlc::from_millis(2), cleared: Hlc::from_millis(1), horizon_ms: 3 };
     let answers = [
         Ok(Answer::Spans(vec![0, 300], false, Vec::new())),
         Ok(Answer::Spans(vec![1], true, vec![Hlc::from_millis(9), Hlc::ZERO])),
-        Ok(Answer::Slices(vec![SliceGroups { namespace, slice, groups }])),
+        Ok(Answer::Slices(vec![SliceGroups { namespace, slice, groups: [7; GROUPS] }])),
         Ok(Answer::Leaves(vec![(3, 0x8001)])),
         Ok(Answer::Entries {
             present: vec![0xff, 1],
             objects: vec![(key, object.clone())],
             complete_below: Some(1),
         }),
+        Ok(Answer::Entries { present: Vec::new(), objects: Vec::new(), complete_below: None }),
+        Ok(Answer::EvictionTimes(vec![(place, time)])),
         Ok(Answer::Object(None)),
         Ok(Answer::Object(Some(object))),
         Ok(Answer::Done),
@@ -573,6 +669,5 @@ fn exchanges() -> Vec<Message> {
         Ok(Answer::Begun(Hlc::from_millis(7))),
         Err(ReplicaError::NotReady),
     ];
-    let asks = asks.into_iter().map(|ask| Message::Exchange { op, terms, ask: Box::new(ask) });
-    asks.chain(answers.into_iter().map(|result| Message::ExchangeReply { op, result })).collect()
+    answers.map(|result| Message::ExchangeReply { op: OpId(43), result }).into()
 }

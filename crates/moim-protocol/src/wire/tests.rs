@@ -1,3 +1,6 @@
+use std::collections::BTreeSet;
+use std::fmt::{Debug, Write as _};
+
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::quorum::Level;
@@ -5,27 +8,12 @@ use proptest::prelude::*;
 
 use super::*;
 
-use super::samples::{gossip_entries, info, messages, records};
-use crate::api::{Failure, Intent, Outcome, ReplicaError};
-use crate::membership::{ClusterRecord, PROTOCOL};
-use crate::message::{
-    CatchUpMessage, ChunkRequest, ElementChunk, LoadRequest, MembershipMessage, ReadPart,
+use super::samples::{
+    gossip_entries, hellos, messages, proofs, recorded_messages, records, stored_votes,
 };
-
-#[test]
-fn ring_change_messages_round_trip() {
-    let short = crate::status::MoveProgress { left: 1, total: 2, ..Default::default() };
-    let progress = crate::status::MoveProgress { bytes: 5, is_disk_full: true, ..short };
-    let said = |message: &Message| {
-        let mut out = Vec::new();
-        put_message(&mut out, message);
-        Bytes::from(out)
-    };
-    let moving = Message::Membership(MembershipMessage::Moving { version: 3, progress });
-    for message in [&moving, &Message::Membership(MembershipMessage::Withdraw)] {
-        assert_eq!(decode_said(said(message)).as_ref(), Ok(message));
-    }
-}
+use crate::api::{Failure, Intent, Outcome, ReplicaError};
+use crate::membership::ClusterRecord;
+use crate::message::{MembershipMessage, ReadPart};
 
 fn body(frame: &[u8]) -> Bytes {
     Bytes::copy_from_slice(&frame[LENGTH_BYTES..])
@@ -135,6 +123,66 @@ fn every_message_round_trips() {
     }
 }
 
+/// Returns the line of `recorded.txt` for an encoded sample.
+fn recorded_line(bytes: &[u8], sample: &dyn Debug) -> String {
+    let mut line = String::new();
+    if bytes.len() > 256 {
+        write!(line, "{}:{:016x}", bytes.len(), moim_core::fingerprint(bytes)).unwrap();
+    } else {
+        bytes.iter().for_each(|byte| write!(line, "{byte:02x}").unwrap());
+    }
+    let description: String = format!("{sample:?}").chars().take(60).collect();
+    format!("{line} {}", description.trim_end())
+}
+
+#[test]
+fn every_sample_has_its_recorded_bytes() {
+    fn without_description(line: &str) -> &str {
+        line.split_once(' ').map_or(line, |(bytes, _)| bytes)
+    }
+    let line_of_frame = |sample: &dyn Debug, encode: &dyn Fn(&mut Vec<u8>)| {
+        let mut frame = Vec::new();
+        encode(&mut frame);
+        recorded_line(&frame[FRAME_FRONT_BYTES..], sample)
+    };
+    let mut lines = Vec::new();
+    lines.extend(recorded_messages().iter().map(|it| line_of_frame(it, &|out| encode(it, out))));
+    lines.extend(hellos().iter().map(|it| line_of_frame(it, &|out| encode_hello(it, out))));
+    lines.extend(proofs().iter().map(|it| line_of_frame(it, &|out| encode_proof(it, out))));
+    lines.extend(stored_votes().iter().map(|it| recorded_line(&it.encode(), it)));
+
+    let actual: Vec<&str> = lines.iter().map(String::as_str).collect();
+    let recorded: Vec<&str> =
+        include_str!("recorded.txt").lines().filter(|line| !line.starts_with('#')).collect();
+    let difference = |lines: &[&str], others: &[&str]| {
+        let others: BTreeSet<&str> = others.iter().copied().map(without_description).collect();
+        let missing = lines.iter().filter(|line| !others.contains(without_description(line)));
+        missing.copied().collect::<Vec<_>>().join("\n")
+    };
+    let (lost, new) = (difference(&recorded, &actual), difference(&actual, &recorded));
+    assert!(lost.is_empty(), "no sample has these bytes any more:\n{lost}\nnew bytes:\n{new}");
+    assert!(new.is_empty(), "add these lines to wire/recorded.txt:\n{new}\n");
+}
+
+#[test]
+fn a_truncated_message_is_rejected() {
+    for message in feature_samples::messages() {
+        let mut frame = Vec::new();
+        encode(&message, &mut frame);
+        let body = Bytes::from(frame).slice(FRAME_FRONT_BYTES..);
+        for end in 0..body.len() {
+            assert!(decode_said(body.slice(..end)).is_err(), "{message:?} cut at {end}");
+        }
+    }
+}
+
+#[test]
+fn stored_votes_round_trip() {
+    for votes in stored_votes() {
+        assert_eq!(StoredVotes::decode(votes.encode()), Ok(votes));
+    }
+}
+
 #[test]
 fn an_inconsistent_record_is_rejected() {
     let [changed, ..] = records();
@@ -166,25 +214,7 @@ fn a_failure_lists_no_more_replicas_than_the_decoder_accepts() {
 
 #[test]
 fn a_hello_round_trips_and_differs_from_other_frames() {
-    // Release 1 does not send the `agreed` field.
-    for (cluster, agreed) in [(None, None), (Some(5), None), (Some(5), Some(6)), (None, Some(7))] {
-        let (record, joins) = match agreed {
-            None => (u64::from(cluster.is_some()), false),
-            Some(_) => (4, true),
-        };
-        let challenge = agreed.filter(|_| cluster.is_none()).map(|_| [9; 32]);
-        let hello = Hello {
-            protocol: PROTOCOL,
-            cluster,
-            settings: 1,
-            agreed,
-            run: 2,
-            info: info(3),
-            record,
-            joins,
-            challenge,
-            one_slot: agreed.map(|_| NamespaceId(7)).into_iter().collect(),
-        };
+    for hello in hellos() {
         let mut frame = Vec::new();
         encode_hello(&hello, &mut frame);
         assert_eq!(decode_hello(&body(&frame)), Ok(hello));
@@ -196,8 +226,7 @@ fn a_hello_round_trips_and_differs_from_other_frames() {
 
 #[test]
 fn proofs_round_trip_and_differ_from_other_frames() {
-    let (shares, codes) = (Proof::Shares(vec![[1; 32], [2; 32]]), Proof::Codes(vec![[3; 32]]));
-    for proof in [Proof::NoSecret, Proof::OtherSecret, shares, codes] {
+    for proof in proofs() {
         let mut frame = Vec::new();
         encode_proof(&proof, &mut frame);
         assert_eq!(decode_proof(&body(&frame)), Ok(proof));
@@ -280,41 +309,4 @@ fn a_peek_ends_in_a_byte_that_older_nodes_ignore() {
         frame.split_off(FRAME_FRONT_BYTES)
     });
     assert_eq!(frames[1], [&frames[0][..], &[1]].concat());
-}
-
-#[test]
-fn requests_and_chunks_of_a_catch_up_round_trip() {
-    let request = |known| ChunkRequest {
-        namespace: NamespaceId(3),
-        key: "k".into(),
-        wanted: "wanted".into(),
-        known,
-        from: 300,
-        spans: None,
-    };
-    let chunk = ElementChunk { stub: "stub".into(), elements: "elements".into() };
-    for step in [
-        CatchUpMessage::Request(OpId(1), request(None)),
-        CatchUpMessage::Request(OpId(2), request(Some("known".into()))),
-        CatchUpMessage::Request(
-            OpId(2),
-            ChunkRequest { spans: Some("spans".into()), ..request(None) },
-        ),
-        CatchUpMessage::Chunk(OpId(3), Some(chunk)),
-        CatchUpMessage::Chunk(OpId(4), None),
-        CatchUpMessage::Load(
-            OpId(5),
-            LoadRequest {
-                namespace: NamespaceId(3),
-                key: "key".into(),
-                wanted: "stub".into(),
-                budget_ms: 900,
-            },
-        ),
-        CatchUpMessage::Release(OpId(5), NamespaceId(3), "key".into()),
-    ] {
-        let (message, mut frame) = (Message::CatchUp(Box::new(step)), Vec::new());
-        encode(&message, &mut frame);
-        assert_eq!(decode(&Bytes::from(frame).slice(LENGTH_BYTES..)), Ok(message));
-    }
 }
