@@ -1,10 +1,10 @@
 //! Encodes and decodes the messages about the elements of large collections.
 
-use bytes::BufMut;
-use moim_core::NamespaceId;
 use moim_core::codec::{DecodeError, Put, Reader};
 
-use crate::message::{CatchUpMessage, ChunkRequest, ElementChunk, LoadRequest, OpId};
+use super::codec::Field;
+use super::layout::structs;
+use crate::message::{CatchUpMessage, ChunkRequest, ElementChunk, LoadRequest};
 
 const REQUEST: u8 = 0;
 const CHUNK: u8 = 1;
@@ -13,17 +13,22 @@ const LOAD: u8 = 3;
 const RELEASE: u8 = 4;
 const SPANS: u8 = 5;
 
+structs! {
+    ElementChunk { stub, elements };
+    LoadRequest { namespace, key, wanted, budget_ms };
+}
+
 pub(super) fn put(out: &mut Vec<u8>, message: &CatchUpMessage) {
-    out.put_u8(super::kind::CATCH_UP);
+    out.push(super::kind::CATCH_UP);
     let (CatchUpMessage::Request(op, _)
     | CatchUpMessage::Chunk(op, _)
     | CatchUpMessage::Load(op, _)
     | CatchUpMessage::Release(op, ..)) = message;
-    out.put_u64(op.0);
+    op.put(out);
     match message {
         CatchUpMessage::Request(_, request) => {
-            out.put_u8(if request.spans.is_some() { SPANS } else { REQUEST });
-            out.put_u32(request.namespace.0);
+            out.push(if request.spans.is_some() { SPANS } else { REQUEST });
+            request.namespace.put(out);
             out.put_length_prefixed(&request.key);
             out.put_length_prefixed(&request.wanted);
             out.put_length_prefixed(request.known.as_deref().unwrap_or_default());
@@ -33,32 +38,28 @@ pub(super) fn put(out: &mut Vec<u8>, message: &CatchUpMessage) {
             }
         }
         CatchUpMessage::Chunk(_, Some(chunk)) => {
-            out.put_u8(CHUNK);
-            out.put_length_prefixed(&chunk.stub);
-            out.put_length_prefixed(&chunk.elements);
+            out.push(CHUNK);
+            chunk.put(out);
         }
-        CatchUpMessage::Chunk(_, None) => out.put_u8(NO_CHUNK),
+        CatchUpMessage::Chunk(_, None) => out.push(NO_CHUNK),
         CatchUpMessage::Load(_, request) => {
-            out.put_u8(LOAD);
-            out.put_u32(request.namespace.0);
-            out.put_length_prefixed(&request.key);
-            out.put_length_prefixed(&request.wanted);
-            out.put_u32(request.budget_ms);
+            out.push(LOAD);
+            request.put(out);
         }
         CatchUpMessage::Release(_, namespace, key) => {
-            out.put_u8(RELEASE);
-            out.put_u32(namespace.0);
+            out.push(RELEASE);
+            namespace.put(out);
             out.put_length_prefixed(key);
         }
     }
 }
 
 pub(super) fn take(reader: &mut Reader) -> Result<CatchUpMessage, DecodeError> {
-    let op = OpId(reader.u64("operation")?);
+    let op = Field::take(reader, "operation")?;
     Ok(match reader.u8("step of a catch-up")? {
         step @ (REQUEST | SPANS) => {
             let request = ChunkRequest {
-                namespace: NamespaceId(reader.u32("namespace")?),
+                namespace: Field::take(reader, "namespace")?,
                 key: reader.slice("key")?,
                 wanted: reader.slice("wanted state")?,
                 known: Some(reader.slice("known state")?).filter(|known| !known.is_empty()),
@@ -67,21 +68,10 @@ pub(super) fn take(reader: &mut Reader) -> Result<CatchUpMessage, DecodeError> {
             };
             CatchUpMessage::Request(op, request)
         }
-        CHUNK => {
-            let (stub, elements) = (reader.slice("stub")?, reader.slice("elements")?);
-            CatchUpMessage::Chunk(op, Some(ElementChunk { stub, elements }))
-        }
-        LOAD => {
-            let request = LoadRequest {
-                namespace: NamespaceId(reader.u32("namespace")?),
-                key: reader.slice("key")?,
-                wanted: reader.slice("wanted state")?,
-                budget_ms: reader.u32("budget")?,
-            };
-            CatchUpMessage::Load(op, request)
-        }
+        CHUNK => CatchUpMessage::Chunk(op, Some(Field::take(reader, "chunk")?)),
+        LOAD => CatchUpMessage::Load(op, Field::take(reader, "request")?),
         RELEASE => {
-            CatchUpMessage::Release(op, NamespaceId(reader.u32("namespace")?), reader.slice("key")?)
+            CatchUpMessage::Release(op, Field::take(reader, "namespace")?, reader.slice("key")?)
         }
         _ => CatchUpMessage::Chunk(op, None),
     })

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use bytes::{BufMut, Bytes};
+use bytes::BufMut;
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::ring::{MEMBERS_MAX, Member, PartitionCount, Ring};
-use moim_core::{MachineId, NodeId};
 
-use super::{namespace, recovery};
+use super::codec::{AtMost, Codec, Copied, Field, Varint};
+use super::layout::{enums, structs};
+use super::namespace::{self, ByNamespace};
 use crate::membership::{
-    ClusterRecord, FeatureLevel, Hello, MemberInfo, Proof, SECRETS_MAX, USERS_MAX, UserEntry, Users,
+    ClusterRecord, FeatureLevel, Hello, LOSSES_MAX, Libraries, MemberInfo, Proof, SECRETS_MAX,
+    USERS_MAX, UserEntry, Users,
 };
 
 /// The format of a record that has never changed. Release 1 knows no other.
@@ -22,20 +24,42 @@ const RECORD_FORMAT_CHANGED: u8 = 2;
 /// Releases 1 and 2 cannot read this format.
 const RECORD_FORMAT_LEVELLED: u8 = 3;
 
+/// The record lists the members of two rings.
+type Members = AtMost<{ 2 * MEMBERS_MAX }>;
+type Disks = AtMost<{ 2 * MEMBERS_MAX }>;
+type Gone = AtMost<MEMBERS_MAX>;
+type Losses = AtMost<LOSSES_MAX>;
+
+structs! {
+    MemberInfo { member, peer_address, redis_address, cluster_address, http_address };
+    Member { node, machine, weight, zone, dc };
+    UserEntry { created: Varint, rules: Copied };
+    Libraries { revision: Varint, encoded };
+}
+
+enums! {
+    Proof {
+        1 => NoSecret,
+        2 => OtherSecret,
+        3 => Shares(shares: AtMost<SECRETS_MAX>),
+        4 => Codes(codes: AtMost<SECRETS_MAX>),
+    }
+}
+
 pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello) {
     out.put_u16(hello.protocol);
     out.put_u8(u8::from(hello.cluster.is_some()));
     out.put_u64(hello.cluster.unwrap_or(0));
     out.put_u64(hello.settings);
     out.put_u64(hello.run);
-    put_member(out, &hello.info);
+    hello.info.put(out);
     if let Some(agreed) = hello.agreed {
         out.put_u64(agreed);
         out.put_u64(hello.record);
         out.put_u8(u8::from(hello.joins));
         out.put_u8(u8::from(hello.challenge.is_some()));
         out.put_slice(hello.challenge.as_ref().map_or(&[], |challenge| &challenge[..]));
-        namespace::put_ids(out, &hello.one_slot);
+        ByNamespace::put(out, &hello.one_slot);
     }
 }
 
@@ -44,7 +68,7 @@ pub(super) fn hello(reader: &mut Reader) -> Result<Hello, DecodeError> {
     let has_cluster = reader.u8("cluster")? != 0;
     let cluster = reader.u64("cluster")?;
     let (settings, run) = (reader.u64("settings")?, reader.u64("run")?);
-    let info = member(reader)?;
+    let info = Field::take(reader, "member")?;
     // The hellos of old versions are decoded so that the rejection can name the remedy. That of release 1 ends here.
     let agreed = (reader.remaining() > 0).then(|| reader.u64("agreed settings")).transpose()?;
     let cluster = has_cluster.then_some(cluster);
@@ -54,42 +78,14 @@ pub(super) fn hello(reader: &mut Reader) -> Result<Hello, DecodeError> {
     let joins = says_more && reader.u8("joins")? != 0;
     // Versions up to 0x0104 end here.
     let asks = reader.remaining() > 0 && reader.u8("challenge")? != 0;
-    let challenge = asks.then(|| code(reader, "challenge")).transpose()?;
+    let challenge = asks.then(|| Field::take(reader, "challenge")).transpose()?;
     // Version 0x0105 ends here.
-    let one_slot = if reader.remaining() > 0 { namespace::ids(reader)? } else { BTreeSet::new() };
+    let one_slot = if reader.remaining() > 0 {
+        ByNamespace::take(reader, "namespaces")?
+    } else {
+        BTreeSet::new()
+    };
     Ok(Hello { protocol, cluster, settings, agreed, run, info, record, joins, challenge, one_slot })
-}
-
-pub(super) fn put_proof(out: &mut Vec<u8>, proof: &Proof) {
-    match proof {
-        Proof::NoSecret => out.put_u8(1),
-        Proof::OtherSecret => out.put_u8(2),
-        Proof::Shares(items) | Proof::Codes(items) => {
-            out.put_u8(if matches!(proof, Proof::Shares(_)) { 3 } else { 4 });
-            out.put_varint(items.len() as u64);
-            out.put_slice(items.as_flattened());
-        }
-    }
-}
-
-pub(super) fn proof(reader: &mut Reader) -> Result<Proof, DecodeError> {
-    match reader.u8("proof")? {
-        1 => Ok(Proof::NoSecret),
-        2 => Ok(Proof::OtherSecret),
-        3 => codes(reader, "shares").map(Proof::Shares),
-        4 => codes(reader, "codes").map(Proof::Codes),
-        _ => Err(DecodeError::Invalid("proof")),
-    }
-}
-
-fn codes(reader: &mut Reader, field: &'static str) -> Result<Vec<[u8; 32]>, DecodeError> {
-    let count = reader.count(field, SECRETS_MAX)?;
-    (0..count).map(|_| code(reader, field)).collect()
-}
-
-fn code(reader: &mut Reader, field: &'static str) -> Result<[u8; 32], DecodeError> {
-    let bytes = reader.take(field, 32)?;
-    bytes[..].try_into().or(Err(DecodeError::Invalid(field)))
 }
 
 pub(super) fn put_record(out: &mut Vec<u8>, record: &ClusterRecord) {
@@ -107,10 +103,7 @@ pub(super) fn put_record(out: &mut Vec<u8>, record: &ClusterRecord) {
     out.put_u64(record.cluster);
     out.put_u64(record.version);
     out.put_u16(record.ring.partitions().get());
-    out.put_varint(record.members.len() as u64);
-    for info in &record.members {
-        put_member(out, info);
-    }
+    Members::put(out, &record.members);
     if is_first {
         return put_owners(out, &record.ring);
     }
@@ -119,25 +112,17 @@ pub(super) fn put_record(out: &mut Vec<u8>, record: &ClusterRecord) {
     if let Some(next) = &record.next {
         put_ring(out, next, &record.members);
     }
-    out.put_varint(record.disks.len() as u64);
-    for (node, disk) in &record.disks {
-        out.put_u64(node.0);
-        out.put_u64(*disk);
-    }
-    out.put_varint(record.gone.len() as u64);
-    for node in &record.gone {
-        out.put_u64(node.0);
-    }
+    Disks::put(out, &record.disks);
+    Gone::put(out, &record.gone);
     namespace::put_agreed(out, &record.namespaces);
     if record.level > FeatureLevel::FIRST {
-        namespace::put_ids(out, &record.one_slot);
-        namespace::put_ids(out, &record.switching);
-        recovery::put_losses(out, &record.losses);
+        ByNamespace::put(out, &record.one_slot);
+        ByNamespace::put(out, &record.switching);
+        Losses::put(out, &record.losses);
         put_users(out, &record.users);
-        namespace::put_backups(out, &record.backups);
-        namespace::put_events(out, &record.events);
-        out.put_varint(record.libraries.revision);
-        out.put_length_prefixed(&record.libraries.encoded);
+        record.backups.put(out);
+        ByNamespace::put(out, &record.events);
+        record.libraries.put(out);
     }
 }
 
@@ -145,20 +130,13 @@ fn put_users(out: &mut Vec<u8>, users: &Users) {
     out.put_varint(users.all().len() as u64);
     for (name, entry) in users.all() {
         out.put_length_prefixed(name.as_bytes());
-        out.put_varint(entry.created);
-        out.put_length_prefixed(&entry.rules);
+        entry.put(out);
     }
 }
 
 fn users(reader: &mut Reader) -> Result<Users, DecodeError> {
-    let count = reader.count("users", USERS_MAX)?;
-    let user = |_| {
-        let (name, created) = (reader.text("user name")?, reader.varint("user's creation")?);
-        // A copy, because a slice would keep the whole frame in memory.
-        let rules = Bytes::copy_from_slice(&reader.slice("user's rules")?);
-        Ok((name, UserEntry { created, rules }))
-    };
-    (0..count).map(user).collect()
+    let users: Vec<(String, UserEntry)> = <AtMost<USERS_MAX>>::take(reader, "users")?;
+    Ok(users.into_iter().collect())
 }
 
 fn put_owners(out: &mut Vec<u8>, ring: &Ring) {
@@ -200,9 +178,7 @@ pub(super) fn record(reader: &mut Reader) -> Result<ClusterRecord, DecodeError> 
     }
     let partitions = PartitionCount::new(u64::from(reader.u16("partitions")?));
     let partitions = partitions.or(Err(DecodeError::Invalid("partitions")))?;
-    // The record lists the members of two rings.
-    let count = reader.count("members", 2 * MEMBERS_MAX)?;
-    let members = (0..count).map(|_| member(reader)).collect::<Result<Vec<_>, _>>()?;
+    let members: Vec<MemberInfo> = Members::take(reader, "members")?;
     if format == RECORD_FORMAT {
         let placed = members.iter().map(|info| info.member.clone()).collect();
         let ring = owners(reader, version, partitions, placed)?;
@@ -215,22 +191,19 @@ pub(super) fn record(reader: &mut Reader) -> Result<ClusterRecord, DecodeError> 
     if [Some(&current), next.as_ref()].into_iter().flatten().any(|ring| ring.version() > version) {
         return Err(DecodeError::Invalid("ring version"));
     }
-    let count = reader.count("disks", 2 * MEMBERS_MAX)?;
-    let disk = |_| Ok((NodeId(reader.u64("node id")?), reader.u64("disk")?));
-    let disks = (0..count).map(disk).collect::<Result<_, DecodeError>>()?;
-    let count = reader.count("members that are gone", MEMBERS_MAX)?;
-    let gone = (0..count).map(|_| reader.u64("node id").map(NodeId)).collect::<Result<_, _>>()?;
+    let disks = Disks::take(reader, "disks")?;
+    let gone = Gone::take(reader, "members that are gone")?;
     let namespaces = namespace::agreed(reader)?;
     let first = ClusterRecord::new(cluster, current, members);
     let mut record = ClusterRecord { version, next, disks, gone, namespaces, level, ..first };
     if level > FeatureLevel::FIRST {
-        (record.one_slot, record.switching) = (namespace::ids(reader)?, namespace::ids(reader)?);
-        record.losses = recovery::losses(reader)?;
+        record.one_slot = ByNamespace::take(reader, "namespaces with one slot")?;
+        record.switching = ByNamespace::take(reader, "switching namespaces")?;
+        record.losses = Losses::take(reader, "losses")?;
         record.users = users(reader)?;
-        record.backups = namespace::backups(reader)?;
-        record.events = namespace::events(reader)?;
-        record.libraries.revision = reader.varint("revision of the libraries")?;
-        record.libraries.encoded = reader.slice("libraries")?;
+        record.backups = Field::take(reader, "backups")?;
+        record.events = ByNamespace::take(reader, "event classes")?;
+        record.libraries = Field::take(reader, "libraries")?;
     }
     Ok(record)
 }
@@ -276,36 +249,4 @@ fn owners(
     let owners =
         (0..partitions.get()).map(|_| reader.u16("owner")).collect::<Result<Vec<_>, _>>()?;
     Ring::from_parts(version, partitions, members, owners).or(Err(DecodeError::Invalid("ring")))
-}
-
-pub(super) fn put_member(out: &mut Vec<u8>, info: &MemberInfo) {
-    let Member { node, machine, zone, dc, weight } = &info.member;
-    out.put_u64(node.0);
-    out.put_u64(machine.0);
-    out.put_u32(*weight);
-    let texts = [
-        zone,
-        dc,
-        &info.peer_address,
-        &info.redis_address,
-        &info.cluster_address,
-        &info.http_address,
-    ];
-    for text in texts {
-        out.put_length_prefixed(text.as_bytes());
-    }
-}
-
-pub(super) fn member(reader: &mut Reader) -> Result<MemberInfo, DecodeError> {
-    let node = NodeId(reader.u64("node id")?);
-    let machine = MachineId(reader.u64("machine id")?);
-    let weight = reader.u32("weight")?;
-    let (zone, dc) = (reader.text("zone")?, reader.text("dc")?);
-    Ok(MemberInfo {
-        member: Member { node, machine, zone, dc, weight },
-        peer_address: reader.text("peer address")?,
-        redis_address: reader.text("redis address")?,
-        cluster_address: reader.text("cluster address")?,
-        http_address: reader.text("http address")?,
-    })
 }

@@ -1,11 +1,9 @@
 //! Encodes and decodes gossip lists.
 
-use bytes::BufMut;
-use moim_core::NodeId;
-use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Put, Reader};
 
-use super::cluster;
+use super::codec::{AtMost, Codec, Field, Varint};
+use super::layout::{hand_written, structs};
 use crate::api::BatchId;
 use crate::membership::MemberInfo;
 use crate::message::gossip::{GossipEntry, Heartbeat, PublishedState, Suspicion};
@@ -29,94 +27,62 @@ const PROFILE: u8 = 2;
 /// Releases 1 and 2 ignore this flag.
 const REFILLING: u8 = 4;
 
-pub(super) fn put_entries(out: &mut Vec<u8>, entries: &[GossipEntry]) {
-    debug_assert!(entries.len() <= ENTRIES_MAX, "list exceeds the length that peers accept");
-    out.put_varint(entries.len() as u64);
-    for entry in entries {
-        put_entry(out, entry);
-    }
+pub(super) type Entries = AtMost<ENTRIES_MAX>;
+
+type Suspects = AtMost<SUSPECTS_MAX>;
+
+structs! {
+    Heartbeat { generation, counter: Varint };
+    Suspicion { member, heartbeat };
 }
 
-pub(super) fn entries(reader: &mut Reader) -> Result<Vec<GossipEntry>, DecodeError> {
-    let count = reader.count("gossip lines", ENTRIES_MAX)?;
-    (0..count).map(|_| entry(reader)).collect()
+hand_written! {
+    GossipEntry: put_entry, entry;
 }
 
 fn put_entry(out: &mut Vec<u8>, entry: &GossipEntry) {
-    let PublishedState {
-        heartbeat,
-        run,
-        raised,
-        stopping,
-        refilling,
-        load,
-        low_watermark,
-        suspects,
-    } = &entry.published;
+    let published = &entry.published;
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
-    out.put_u64(entry.member.0);
-    let state = flag(*stopping, STOPPING) | flag(*refilling, REFILLING);
-    out.put_u8(state | flag(entry.profile.is_some(), PROFILE));
-    put_heartbeat(out, *heartbeat);
-    out.put_u32(*run);
-    out.put_varint(*raised);
-    out.put_varint(u64::from(*load));
-    out.put_u64(low_watermark.as_u64());
+    entry.member.put(out);
+    let state = flag(published.stopping, STOPPING) | flag(published.refilling, REFILLING);
+    out.push(state | flag(entry.profile.is_some(), PROFILE));
+    published.heartbeat.put(out);
+    published.run.put(out);
+    out.put_varint(published.raised);
+    out.put_varint(u64::from(published.load));
+    published.low_watermark.put(out);
     out.put_varint(entry.durable.0);
-    out.put_varint(suspects.len() as u64);
-    for suspicion in suspects {
-        out.put_u64(suspicion.member.0);
-        put_heartbeat(out, suspicion.heartbeat);
-    }
+    Suspects::put(out, &published.suspects);
     if let Some(info) = &entry.profile {
-        cluster::put_member(out, info);
+        info.put(out);
     }
 }
 
 fn entry(reader: &mut Reader) -> Result<GossipEntry, DecodeError> {
-    let member = NodeId(reader.u64("member")?);
+    let member = Field::take(reader, "member")?;
     let flags = reader.u8("flags")?;
-    let (heartbeat, run) = (heartbeat(reader)?, reader.u32("run")?);
+    let (heartbeat, run) = (Field::take(reader, "heartbeat")?, reader.u32("run")?);
     let raised = reader.varint("raised generations")?;
     let load = u32::try_from(reader.varint("load")?).or(Err(DecodeError::Invalid("load")))?;
-    let low_watermark = Hlc::from_u64(reader.u64("floor")?);
+    let low_watermark = Field::take(reader, "floor")?;
     let durable = BatchId(reader.varint("durable batch")?);
-    let count = reader.count("suspicions", SUSPECTS_MAX)?;
-    let suspects = (0..count).map(|_| suspicion(reader)).collect::<Result<Vec<_>, _>>()?;
-    let profile = if flags & PROFILE == 0 { None } else { Some(Box::new(profile(reader)?)) };
-    let (stopping, refilling) = (flags & STOPPING != 0, flags & REFILLING != 0);
     let published = PublishedState {
         heartbeat,
         run,
         raised,
-        stopping,
-        refilling,
+        stopping: flags & STOPPING != 0,
+        refilling: flags & REFILLING != 0,
         load,
         low_watermark,
-        suspects,
+        suspects: Suspects::take(reader, "suspicions")?,
     };
+    let profile = if flags & PROFILE == 0 { None } else { Some(Box::new(profile(reader)?)) };
     Ok(GossipEntry { member, published, durable, profile })
-}
-
-fn put_heartbeat(out: &mut Vec<u8>, heartbeat: Heartbeat) {
-    out.put_u64(heartbeat.generation);
-    out.put_varint(heartbeat.counter);
-}
-
-fn heartbeat(reader: &mut Reader) -> Result<Heartbeat, DecodeError> {
-    Ok(Heartbeat {
-        generation: reader.u64("generation")?,
-        counter: reader.varint("heartbeat counter")?,
-    })
-}
-
-fn suspicion(reader: &mut Reader) -> Result<Suspicion, DecodeError> {
-    Ok(Suspicion { member: NodeId(reader.u64("suspect")?), heartbeat: heartbeat(reader)? })
 }
 
 fn profile(reader: &mut Reader) -> Result<MemberInfo, DecodeError> {
     let before = reader.remaining();
-    let info = cluster::member(reader)?;
+    let info = MemberInfo::take(reader, "profile")?;
     if before - reader.remaining() > PROFILE_BYTES_MAX {
         return Err(DecodeError::Invalid("profile (too long)"));
     }

@@ -1,87 +1,65 @@
-//! Encodes and decodes the messages about the cluster's members and its record.
+//! The encoding of the messages about the cluster's members and its record. Their tags are the kinds of their frames.
 
-use bytes::BufMut;
-use moim_core::NamespaceId;
-use moim_core::codec::{DecodeError, Put, Reader};
+use moim_core::codec::{DecodeError, Reader};
 
-use super::{cluster, kind, namespace, recovery, vote};
+use super::codec::{Codec, Field};
+use super::kind::{
+    ADOPTED, CHECKED, DRAIN_HEARD, DRAINING, DUPLICATE, FOUNDING, JOIN, MOVING, RECORD, RECOVERY,
+    SETTINGS, VOTE, WITHDRAW,
+};
+use super::layout::{enums, hand_written};
+use super::{cluster, namespace, recovery};
+use crate::membership::{ClusterRecord, Settings};
 use crate::message::MembershipMessage;
+use crate::recovery::RecoveryMessage;
+use crate::status::MoveProgress;
 
-pub(super) fn put(out: &mut Vec<u8>, message: &MembershipMessage) {
-    match message {
-        MembershipMessage::Draining => out.put_u8(kind::DRAINING),
-        MembershipMessage::DrainHeard => out.put_u8(kind::DRAIN_HEARD),
-        MembershipMessage::Join => out.put_u8(kind::JOIN),
-        MembershipMessage::Withdraw => out.put_u8(kind::WITHDRAW),
-        MembershipMessage::Founding { digest } => {
-            out.put_u8(kind::FOUNDING);
-            out.put_u64(*digest);
-        }
-        MembershipMessage::Record(record) => {
-            out.put_u8(kind::RECORD);
-            cluster::put_record(out, record);
-        }
-        MembershipMessage::Settings(settings) => {
-            out.put_u8(kind::SETTINGS);
-            namespace::put_settings(out, settings);
-        }
-        MembershipMessage::Duplicate { peer_address, known_ms } => {
-            out.put_u8(kind::DUPLICATE);
-            out.put_length_prefixed(peer_address.as_bytes());
-            out.put_u64(*known_ms);
-        }
-        MembershipMessage::Adopted { version } => {
-            out.put_u8(kind::ADOPTED);
-            out.put_u64(*version);
-        }
-        MembershipMessage::Moving { version, progress } => {
-            out.put_u8(kind::MOVING);
-            out.put_u64(*version);
-            vote::put_progress(out, *progress);
-        }
-        MembershipMessage::Checked { version, namespace, is_empty } => {
-            out.put_u8(kind::CHECKED);
-            out.put_u64(*version);
-            out.put_u32(namespace.0);
-            out.put_u8(u8::from(*is_empty));
-        }
-        MembershipMessage::Vote { version, ballot, vote } => {
-            out.put_u8(kind::VOTE);
-            vote::put(out, *version, *ballot, vote);
-        }
-        MembershipMessage::Recovery(message) => {
-            out.put_u8(kind::RECOVERY);
-            recovery::put(out, message);
-        }
+enums! {
+    MembershipMessage {
+        FOUNDING => Founding { digest },
+        RECORD => Record(record),
+        DRAINING => Draining,
+        DRAIN_HEARD => DrainHeard,
+        ADOPTED => Adopted { version },
+        MOVING => Moving { version, progress },
+        VOTE => Vote { version, ballot, vote },
+        JOIN => Join,
+        CHECKED => Checked { version, namespace, is_empty: ExactlyOne },
+        WITHDRAW => Withdraw,
+        SETTINGS => Settings(settings),
+        DUPLICATE => Duplicate { peer_address, known_ms },
+        RECOVERY => Recovery(message),
     }
 }
 
-/// Returns `None` if `kind` is not one of these messages.
-pub(super) fn take(kind: u8, mut reader: Reader) -> Result<Option<MembershipMessage>, DecodeError> {
-    Ok(Some(match kind {
-        kind::DRAINING => MembershipMessage::Draining,
-        kind::DRAIN_HEARD => MembershipMessage::DrainHeard,
-        kind::JOIN => MembershipMessage::Join,
-        kind::WITHDRAW => MembershipMessage::Withdraw,
-        kind::FOUNDING => MembershipMessage::Founding { digest: reader.u64("digest")? },
-        kind::RECORD => MembershipMessage::Record(Box::new(cluster::record(&mut reader)?)),
-        kind::SETTINGS => MembershipMessage::Settings(Box::new(namespace::settings(&mut reader)?)),
-        kind::DUPLICATE => MembershipMessage::Duplicate {
-            peer_address: reader.text("peer address")?,
-            known_ms: reader.u64("known since")?,
-        },
-        kind::ADOPTED => MembershipMessage::Adopted { version: reader.u64("version")? },
-        kind::MOVING => {
-            let version = reader.u64("version")?;
-            MembershipMessage::Moving { version, progress: vote::progress(&mut reader)? }
-        }
-        kind::CHECKED => MembershipMessage::Checked {
-            version: reader.u64("version")?,
-            namespace: NamespaceId(reader.u32("namespace")?),
-            is_empty: reader.u8("is empty")? == 1,
-        },
-        kind::VOTE => vote::take(reader)?,
-        kind::RECOVERY => MembershipMessage::Recovery(Box::new(recovery::take(&mut reader)?)),
-        _ => return Ok(None),
-    }))
+hand_written! {
+    ClusterRecord: cluster::put_record, cluster::record;
+    Settings: namespace::put_settings, namespace::settings;
+    RecoveryMessage: recovery::put, recovery::take;
+}
+
+impl Field for MoveProgress {
+    fn put(&self, out: &mut Vec<u8>) {
+        [self.left, self.total, self.bytes].put(out);
+        out.push(u8::from(self.is_disk_full) | u8::from(self.is_refilling) << 1);
+    }
+
+    fn take(reader: &mut Reader, name: &'static str) -> Result<Self, DecodeError> {
+        let [left, total, bytes] = Field::take(reader, name)?;
+        let flags = reader.u8("flags")?;
+        Ok(Self { left, total, bytes, is_disk_full: flags & 1 != 0, is_refilling: flags & 2 != 0 })
+    }
+}
+
+/// A boolean for which every byte except 1 means false.
+enum ExactlyOne {}
+
+impl Codec<bool> for ExactlyOne {
+    fn put(out: &mut Vec<u8>, value: &bool) {
+        value.put(out);
+    }
+
+    fn take(reader: &mut Reader, name: &'static str) -> Result<bool, DecodeError> {
+        Ok(reader.u8(name)? == 1)
+    }
 }

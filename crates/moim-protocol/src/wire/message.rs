@@ -6,12 +6,8 @@ use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::{NamespaceId, NodeId};
 
-use super::{
-    NO_OPERATION, atomic_write, exchange, gossip, kind, membership, outcome, overview, relay,
-    request,
-};
-use crate::api::ReplicaError;
-use crate::exchange::Answer;
+use super::codec::{Codec, Field};
+use super::{NO_OPERATION, atomic_write, gossip, kind, outcome, overview, relay, request};
 use crate::message::{Message, OpId, ReadPart, ReadResult, WriteBack, WriteResult};
 
 #[expect(clippy::too_many_lines, reason = "one arm for each kind of message")]
@@ -55,34 +51,34 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
         }
         Message::Overview(message) => overview::put(out, message),
         Message::Fence(message) => super::fence::put(out, message),
-        Message::Consensus(message) => super::consensus::put(out, message),
+        Message::Consensus(message) => put_with_kind(out, kind::CONSENSUS, message),
         Message::CatchUp(message) => super::catch_up::put(out, message),
-        Message::Limits(message) => super::limits::put(out, message),
-        Message::Tracking(message) => super::tracking::put(out, message),
+        Message::Limits(message) => put_with_kind(out, kind::LIMITS, message),
+        Message::Tracking(message) => put_with_kind(out, kind::TRACKING, message),
         Message::ReadDigests(id, reads) => super::digests::put_requests(out, *id, reads),
         Message::Digests(id, replies) => super::digests::put_replies(out, *id, replies),
-        Message::Lease(id, message) => super::lease::put(out, *id, message),
-        Message::Channels(message) => super::channels::put(out, message),
+        Message::Lease(id, message) => {
+            put_with_kind(out, kind::LEASE, id);
+            message.put(out);
+        }
+        Message::Channels(message) => put_with_kind(out, kind::CHANNELS, message),
         Message::Exchange { op, terms, ask } => {
             put_head(out, kind::EXCHANGE, *op);
-            exchange::put_terms(out, terms);
-            exchange::put_ask(out, ask);
+            terms.put(out);
+            ask.put(out);
         }
         Message::ExchangeReply { op, result } => {
             put_head(out, kind::EXCHANGE_REPLY, *op);
-            put_exchange_result(out, result);
+            result.put(out);
         }
-        Message::Membership(message) => membership::put(out, message),
+        Message::Membership(message) => message.put(out),
         Message::Ping => out.put_u8(kind::PING),
         Message::Pong => out.put_u8(kind::PONG),
         Message::DiskFull(is_full) => out.put_slice(&[kind::DISK_FULL, u8::from(*is_full)]),
-        Message::Complete { until } => {
-            out.put_u8(kind::COMPLETE);
-            out.put_u64(until.as_u64());
-        }
+        Message::Complete { until } => put_with_kind(out, kind::COMPLETE, until),
         Message::Gossip(entries) => {
             out.put_u8(kind::GOSSIP);
-            gossip::put_entries(out, entries);
+            gossip::Entries::put(out, entries);
         }
         Message::AtomicWrite(writes) => {
             out.put_u8(kind::ATOMIC_WRITE);
@@ -97,6 +93,11 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
         Message::Unsupported { op } => put_head(out, kind::UNSUPPORTED, *op),
         Message::Unknown { op } => put_head(out, kind::UNSUPPORTED, op.unwrap_or(OpId(0))),
     }
+}
+
+fn put_with_kind(out: &mut Vec<u8>, kind: u8, fields: &impl Field) {
+    out.put_u8(kind);
+    fields.put(out);
 }
 
 fn put_relay(out: &mut Vec<u8>, op: OpId, write: &crate::message::RelayedWrite) {
@@ -186,16 +187,16 @@ fn fields(kind: u8, op: OpId, mut reader: Reader) -> Result<Message, DecodeError
             Ok(Message::ForwardReply { op, outcome: outcome::take(&mut reader)? })
         }
         kind::EXCHANGE => {
-            let terms = exchange::terms(&mut reader)?;
-            Ok(Message::Exchange { op, terms, ask: Box::new(exchange::ask(reader)?) })
+            let terms = Field::take(&mut reader, "terms")?;
+            Ok(Message::Exchange { op, terms, ask: Field::take(&mut reader, "question")? })
         }
         kind::EXCHANGE_REPLY => {
-            Ok(Message::ExchangeReply { op, result: exchange_result(&mut reader)? })
+            Ok(Message::ExchangeReply { op, result: Field::take(&mut reader, "answer")? })
         }
         kind::HANDOVER => Ok(Message::Handover { op }),
         kind::HANDED_OVER => Ok(Message::HandedOver { op }),
         kind::UNSUPPORTED => Ok(Message::Unsupported { op }),
-        _ => Ok(overview::take(kind, op, reader)?
+        _ => Ok(overview::take(kind, op, &mut reader)?
             .map_or(Message::Unknown { op: Some(op) }, Message::Overview)),
     }
 }
@@ -298,24 +299,4 @@ fn read_reply(op: OpId, mut reader: Reader) -> Result<Message, DecodeError> {
     };
     let (from_disk, complete) = (first & FROM_DISK != 0, Hlc::from_u64(complete));
     Ok(Message::ReadReply { op, result, from_disk, complete })
-}
-
-fn put_exchange_result(out: &mut Vec<u8>, result: &Result<Answer, ReplicaError>) {
-    match result {
-        Err(why) => {
-            out.put_u8(0);
-            outcome::put_why(out, why);
-        }
-        Ok(answer) => {
-            out.put_u8(1);
-            exchange::put_answer(out, answer);
-        }
-    }
-}
-
-fn exchange_result(reader: &mut Reader) -> Result<Result<Answer, ReplicaError>, DecodeError> {
-    match reader.u8("exchange result")? {
-        0 => Ok(Err(outcome::why(reader)?)),
-        _ => Ok(Ok(exchange::answer(reader)?)),
-    }
 }

@@ -9,18 +9,24 @@
 //! kind can still reply that this operation is unsupported, instead of closing the connection. That
 //! lets mixed versions run side by side during an upgrade.
 //!
-//! The codec is written by hand for two reasons. Values are sliced out of the frame without
-//! copying, and new fields go at the end, where older nodes ignore them.
+//! Values are sliced out of the frame without copying. New fields go at the end, where older nodes
+//! ignore them.
+//!
+//! Most messages have one declaration, from which `layout` produces the encoder and the decoder.
+//! Reads, writes, requests and outcomes are written by hand because they are hot, and so are
+//! irregular parts such as flag bits. A test compares the samples with `recorded.txt`, so that no
+//! released byte changes.
 
 mod atomic_write;
 pub mod bundle;
 mod catch_up;
 mod channels;
 mod cluster;
+mod codec;
+mod common;
 pub mod consensus;
 #[cfg(test)]
 mod consensus_samples;
-mod count;
 mod digests;
 mod exchange;
 #[cfg(test)]
@@ -31,6 +37,7 @@ mod fence_samples;
 mod gossip;
 mod greeting;
 mod heat;
+mod layout;
 mod lease;
 mod limits;
 mod membership;
@@ -61,11 +68,13 @@ use moim_core::object::OBJECT_BYTES_MAX;
 
 pub use vote::StoredVotes;
 
+use codec::{Codec, Field, Variants};
 use message::{operation, put_head, put_message, put_target};
 
 pub use self::greeting::{Greeting, Throwaway, TlsOffer, decode_greeting, encode_greeting};
 use crate::membership::{Hello, Proof};
-use crate::message::{Message, OpId, ReadResult, WriteResult};
+use crate::message::{MembershipMessage, Message, OpId, ReadResult, WriteResult};
+use crate::pubsub::ChannelMessage;
 
 /// The maximum size of a frame, in bytes. It fits an object with many siblings. A frame that
 /// declares a larger size is rejected without being read.
@@ -288,23 +297,27 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
         kind::PING => Ok(Message::Ping),
         kind::PONG => Ok(Message::Pong),
         kind::DISK_FULL => Ok(Message::DiskFull(reader.u8("is full")? == 1)),
-        kind::GOSSIP => Ok(Message::Gossip(gossip::entries(&mut reader)?)),
+        kind::GOSSIP => Ok(Message::Gossip(gossip::Entries::take(&mut reader, "gossip")?)),
         kind::COMPLETE => Ok(Message::Complete { until: Hlc::from_u64(reader.u64("time")?) }),
         kind::ATOMIC_WRITE => Ok(Message::AtomicWrite(Box::new(atomic_write::take(&mut reader)?))),
         kind::ATOMIC_WRITE_REPLY => {
             Ok(Message::AtomicWriteReply(atomic_write::results(&mut reader)?))
         }
-        kind::CONSENSUS => Ok(Message::Consensus(Box::new(consensus::take(&mut reader)?))),
+        kind::CONSENSUS => Ok(Message::Consensus(Field::take(&mut reader, "consensus message")?)),
         kind::FENCE => Ok(Message::Fence(Box::new(fence::take(&mut reader)?))),
         kind::CATCH_UP => Ok(Message::CatchUp(Box::new(catch_up::take(&mut reader)?))),
-        kind::CHANNELS => Ok(channels::take(&mut reader)?
-            .map_or(Message::Unknown { op: None }, |it| Message::Channels(Box::new(it)))),
-        kind::TRACKING => Ok(Message::Tracking(Box::new(tracking::take(&mut reader)?))),
-        kind::LIMITS => Ok(Message::Limits(Box::new(limits::take(&mut reader)?))),
+        kind::CHANNELS => {
+            Ok(ChannelMessage::take_variant(reader.u8("pub/sub message")?, &mut reader)?
+                .map_or(Message::Unknown { op: None }, |it| Message::Channels(Box::new(it))))
+        }
+        kind::TRACKING => Ok(Message::Tracking(Field::take(&mut reader, "tracking message")?)),
+        kind::LIMITS => Ok(Message::Limits(Field::take(&mut reader, "limit message")?)),
         kind::READ_DIGESTS => digests::requests(&mut reader),
         kind::DIGESTS => digests::replies(&mut reader),
-        kind::LEASE => lease::take(&mut reader),
-        _ => Ok(membership::take(kind, reader)?
+        kind::LEASE => {
+            Ok(Message::Lease(reader.u64("lease")?, Field::take(&mut reader, "lease message")?))
+        }
+        _ => Ok(MembershipMessage::take_variant(kind, &mut reader)?
             .map_or(Message::Unknown { op: None }, Message::Membership)),
     }
 }
@@ -337,7 +350,7 @@ pub fn decode_hello(body: &Bytes) -> Result<Hello, DecodeError> {
 pub fn encode_proof(proof: &Proof, frame: &mut Vec<u8>) {
     framed(frame, checksum, |out| {
         out.put_u8(kind::PROOF);
-        cluster::put_proof(out, proof);
+        proof.put(out);
     });
 }
 
@@ -345,7 +358,7 @@ pub fn encode_proof(proof: &Proof, frame: &mut Vec<u8>) {
 pub fn decode_proof(body: &Bytes) -> Result<Proof, DecodeError> {
     let mut reader = Reader::new(Bytes::copy_from_slice(checked(body)?));
     match reader.u8("kind")? {
-        kind::PROOF => cluster::proof(&mut reader),
+        kind::PROOF => Proof::take(&mut reader, "proof"),
         _ => Err(DecodeError::Invalid("second frame (not a proof)")),
     }
 }

@@ -1,6 +1,6 @@
 //! Encodes and decodes the namespace changes in the cluster record.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::BufMut;
 use moim_commands::events::Classes;
@@ -9,6 +9,8 @@ use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::quorum::{COPIES_MAX, Level};
 use moim_core::ring::{Copies, PartitionCount};
 
+use super::codec::{AtMost, Varint};
+use super::layout::{hand_written, structs};
 use super::request::{level, level_code};
 use crate::membership::{Backups, RestoreMark, Settings};
 use crate::namespace::{
@@ -34,6 +36,22 @@ const BOUNDED: u8 = 0x80;
 const SLOPPY: u8 = 0x01;
 const READ_LEASES: u8 = 0x40;
 
+/// A set of namespaces, or a map with an entry for some of them.
+pub(super) type ByNamespace = AtMost<AGREED_MAX>;
+
+structs! {
+    Backups { last_ms, restores: ByNamespace };
+    RestoreMark { backup, position: Varint };
+}
+
+hand_written! {
+    Classes: |out, classes| out.put_u16(classes.bits()), classes;
+}
+
+fn classes(reader: &mut Reader) -> Result<Classes, DecodeError> {
+    Classes::from_bits(reader.u16("event classes")?).ok_or(DecodeError::Invalid("event classes"))
+}
+
 pub(super) fn put_agreed(out: &mut Vec<u8>, namespaces: &BTreeMap<NamespaceId, NamespaceEntry>) {
     out.put_varint(namespaces.len() as u64);
     for (id, agreed) in namespaces {
@@ -49,55 +67,6 @@ pub(super) fn put_agreed(out: &mut Vec<u8>, namespaces: &BTreeMap<NamespaceId, N
             }
         }
     }
-}
-
-pub(super) fn put_ids(out: &mut Vec<u8>, ids: &BTreeSet<NamespaceId>) {
-    out.put_varint(ids.len() as u64);
-    for id in ids {
-        out.put_u32(id.0);
-    }
-}
-
-pub(super) fn ids(reader: &mut Reader) -> Result<BTreeSet<NamespaceId>, DecodeError> {
-    let count = reader.count("namespaces", AGREED_MAX)?;
-    (0..count).map(|_| reader.u32("namespace id").map(NamespaceId)).collect()
-}
-
-pub(super) fn put_backups(out: &mut Vec<u8>, backups: &Backups) {
-    out.put_u64(backups.last_ms);
-    out.put_varint(backups.restores.len() as u64);
-    for (id, mark) in &backups.restores {
-        out.put_u32(id.0);
-        out.put_length_prefixed(mark.backup.as_bytes());
-        out.put_varint(mark.position);
-    }
-}
-
-pub(super) fn backups(reader: &mut Reader) -> Result<Backups, DecodeError> {
-    let last_ms = reader.u64("time of the last backup")?;
-    let count = reader.count("namespaces", AGREED_MAX)?;
-    let restore = |_| {
-        let (id, backup) = (NamespaceId(reader.u32("namespace id")?), reader.text("backup id")?);
-        Ok((id, RestoreMark { backup, position: reader.varint("position")? }))
-    };
-    Ok(Backups { last_ms, restores: (0..count).map(restore).collect::<Result<_, DecodeError>>()? })
-}
-
-pub(super) fn put_events(out: &mut Vec<u8>, events: &BTreeMap<NamespaceId, Classes>) {
-    out.put_varint(events.len() as u64);
-    for (id, classes) in events {
-        out.put_u32(id.0);
-        out.put_u16(classes.bits());
-    }
-}
-
-pub(super) fn events(reader: &mut Reader) -> Result<BTreeMap<NamespaceId, Classes>, DecodeError> {
-    let count = reader.count("namespaces", AGREED_MAX)?;
-    let entry = |_| {
-        let (id, bits) = (NamespaceId(reader.u32("namespace id")?), reader.u16("event classes")?);
-        Ok((id, Classes::from_bits(bits).ok_or(DecodeError::Invalid("event classes"))?))
-    };
-    (0..count).map(entry).collect()
 }
 
 pub(super) fn put_settings(out: &mut Vec<u8>, settings: &Settings) {

@@ -1,41 +1,60 @@
-//! Encodes and decodes the requests about many keys or about a node's load, and their replies.
+//! The encoding of the requests about many keys or about a node's load, and of their replies.
 
-use bytes::BufMut;
-use moim_core::NamespaceId;
-use moim_core::clock::Hlc;
-use moim_core::codec::{DecodeError, Put, Reader};
-use moim_core::ring::PartitionCount;
+use moim_core::codec::{DecodeError, Reader};
+use moim_core::ring::Partition;
 
+use super::codec::{AtMost, Codec, Field, Nonzero, Padded, Usual};
+use super::layout::structs;
 use super::message::put_head;
-use super::{PAGE_KEYS_MAX, count, heat, kind, objects, outcome};
-use crate::api::ReplicaError;
-use crate::message::{KeyEntries, OpId, OverviewMessage};
+use super::{PAGE_KEYS_MAX, kind, objects};
+use crate::message::{KeyEntries, OpId, OverviewMessage, ValueSums};
+
+/// The maximum number of sums in one reply. A page may exceed its nominal size by one partition.
+const SUMS_MAX: usize = 1 << 17;
+
+structs! {
+    KeyEntries { complete_below: Padded, keys: AtMost<PAGE_KEYS_MAX, (Usual, Usual, Nonzero)> };
+    ValueSums { next: Padded, sums: AtMost<SUMS_MAX, (Usual, Usual, Usual)> };
+}
+
+impl Codec<Option<Partition>> for Padded {
+    fn put(out: &mut Vec<u8>, value: &Option<Partition>) {
+        value.is_some().put(out);
+        value.map_or(0, Partition::get).put(out);
+    }
+
+    fn take(reader: &mut Reader, name: &'static str) -> Result<Option<Partition>, DecodeError> {
+        Ok(Nonzero::take(reader, name)?.then_some(Partition::take(reader, name)?))
+    }
+}
 
 pub(super) fn put(out: &mut Vec<u8>, message: &OverviewMessage) {
     match message {
         OverviewMessage::Keys { op, namespace, partition, from_hash, limit, budget_ms } => {
             put_head(out, kind::KEYS, *op);
-            out.put_u32(namespace.0);
-            out.put_u16(partition.get());
-            out.put_u32(*from_hash);
-            out.put_u16(*limit);
-            out.put_u32(*budget_ms);
+            namespace.put(out);
+            partition.put(out);
+            from_hash.put(out);
+            limit.put(out);
+            budget_ms.put(out);
         }
         OverviewMessage::KeysReply { op, result } => {
             put_head(out, kind::KEYS_REPLY, *op);
-            put_keys_result(out, result);
+            result.put(out);
         }
         OverviewMessage::Count { op, namespace, from, budget_ms } => {
             put_head(out, kind::COUNT, *op);
-            count::put_question(out, *namespace, *from, *budget_ms);
+            namespace.put(out);
+            from.put(out);
+            budget_ms.put(out);
         }
         OverviewMessage::CountReply { op, result } => {
             put_head(out, kind::COUNT_REPLY, *op);
-            count::put_result(out, result);
+            result.put(out);
         }
         OverviewMessage::Objects { op, question } => {
             put_head(out, kind::OBJECTS, *op);
-            objects::put_question(out, question);
+            question.put(out);
         }
         OverviewMessage::ObjectsReply { op, result } => {
             put_head(out, kind::OBJECTS_REPLY, *op);
@@ -44,7 +63,7 @@ pub(super) fn put(out: &mut Vec<u8>, message: &OverviewMessage) {
         OverviewMessage::Heat { op } => put_head(out, kind::HEAT, *op),
         OverviewMessage::HeatReply { op, report } => {
             put_head(out, kind::HEAT_REPLY, *op);
-            heat::put(out, report);
+            report.put(out);
         }
     }
 }
@@ -53,74 +72,37 @@ pub(super) fn put(out: &mut Vec<u8>, message: &OverviewMessage) {
 pub(super) fn take(
     kind: u8,
     op: OpId,
-    mut reader: Reader,
+    reader: &mut Reader,
 ) -> Result<Option<OverviewMessage>, DecodeError> {
     Ok(Some(match kind {
-        kind::KEYS => {
-            let namespace = NamespaceId(reader.u32("namespace")?);
-            // Every partition number of any cluster is below the largest count; the node checks it against its ring.
-            let widest = PartitionCount::new(u64::from(moim_core::ring::SLOTS));
-            let number = reader.u16("partition")?;
-            let partition = widest.ok().and_then(|count| count.partition(number));
-            let partition = partition.ok_or(DecodeError::Invalid("partition"))?;
-            let (from_hash, limit) = (reader.u32("hash")?, reader.u16("limit")?);
-            let budget_ms = reader.u32("budget")?;
-            OverviewMessage::Keys { op, namespace, partition, from_hash, limit, budget_ms }
-        }
-        kind::KEYS_REPLY => OverviewMessage::KeysReply { op, result: keys_result(&mut reader)? },
-        kind::COUNT => {
-            let (namespace, from, budget_ms) = count::question(&mut reader)?;
-            OverviewMessage::Count { op, namespace, from, budget_ms }
-        }
+        kind::KEYS => OverviewMessage::Keys {
+            op,
+            namespace: Field::take(reader, "namespace")?,
+            partition: Field::take(reader, "partition")?,
+            from_hash: Field::take(reader, "hash")?,
+            limit: Field::take(reader, "limit")?,
+            budget_ms: Field::take(reader, "budget")?,
+        },
+        kind::KEYS_REPLY => OverviewMessage::KeysReply { op, result: Field::take(reader, "keys")? },
+        kind::COUNT => OverviewMessage::Count {
+            op,
+            namespace: Field::take(reader, "namespace")?,
+            from: Field::take(reader, "partition")?,
+            budget_ms: Field::take(reader, "budget")?,
+        },
         kind::COUNT_REPLY => {
-            OverviewMessage::CountReply { op, result: count::result(&mut reader)? }
+            OverviewMessage::CountReply { op, result: Field::take(reader, "counts")? }
         }
         kind::OBJECTS => {
-            OverviewMessage::Objects { op, question: Box::new(objects::question(&mut reader)?) }
+            OverviewMessage::Objects { op, question: Field::take(reader, "question")? }
         }
         kind::OBJECTS_REPLY => {
-            OverviewMessage::ObjectsReply { op, result: Box::new(objects::result(&mut reader)?) }
+            OverviewMessage::ObjectsReply { op, result: Box::new(objects::result(reader)?) }
         }
         kind::HEAT => OverviewMessage::Heat { op },
         kind::HEAT_REPLY => {
-            OverviewMessage::HeatReply { op, report: Box::new(heat::take(&mut reader)?) }
+            OverviewMessage::HeatReply { op, report: Field::take(reader, "report")? }
         }
         _ => return Ok(None),
     }))
-}
-
-fn put_keys_result(out: &mut Vec<u8>, result: &Result<KeyEntries, ReplicaError>) {
-    match result {
-        Err(why) => {
-            out.put_u8(0);
-            outcome::put_why(out, why);
-        }
-        Ok(KeyEntries { keys, complete_below }) => {
-            out.put_u8(1);
-            out.put_u8(u8::from(complete_below.is_some()));
-            out.put_u32(complete_below.unwrap_or(0));
-            debug_assert!(keys.len() <= PAGE_KEYS_MAX, "list exceeds the length that peers accept");
-            out.put_varint(keys.len() as u64);
-            for (key, written, live) in keys {
-                out.put_length_prefixed(key);
-                out.put_u64(written.as_u64());
-                out.put_u8(u8::from(*live));
-            }
-        }
-    }
-}
-
-fn keys_result(reader: &mut Reader) -> Result<Result<KeyEntries, ReplicaError>, DecodeError> {
-    if reader.u8("keys result")? == 0 {
-        return Ok(Err(outcome::why(reader)?));
-    }
-    let bounded = reader.u8("end of keys")? != 0;
-    let below = reader.u32("end of keys")?;
-    let count = reader.count("number of keys", PAGE_KEYS_MAX)?;
-    let mut keys = Vec::with_capacity(count.min(1_024));
-    for _ in 0..count {
-        let key = reader.slice("key")?;
-        keys.push((key, Hlc::from_u64(reader.u64("time")?), reader.u8("live")? != 0));
-    }
-    Ok(Ok(KeyEntries { keys, complete_below: bounded.then_some(below) }))
 }

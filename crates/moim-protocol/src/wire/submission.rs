@@ -2,60 +2,116 @@
 
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use moim_core::NodeId;
+use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::merkle::Place;
 use moim_core::object::Draft;
 
-use super::consensus::stamp;
-use super::{outcome, request};
+use super::codec::Field;
+use super::layout::{enums, hand_written, structs};
+use super::outcome;
 use crate::api::{Action, Outcome, Request};
 use crate::consensus::{Answer, Reply, RequestKey, Route, Submission};
 use crate::consistent::{Change, ChangeKind, Changes, Operation, Precondition, Watch};
-use crate::fields::{flag, list, option, put_option};
 use crate::objects::{Delta, KeyState, Objects};
 
 /// The tag of the operation that asks for a delta, and of its reply.
 const DELTA: u8 = 8;
 
-pub(super) fn put(out: &mut Vec<u8>, submission: &Submission) {
+enums! {
+    Operation {
+        0 => WriteIf { value } as { value, condition: Precondition::Missing },
+        1 => WriteIf { value } as { value, condition: Precondition::Exists },
+        2 => WriteIf { versions, value } as { value, condition: Precondition::Version(versions) },
+        3 => Changes(watch),
+        DELTA => Delta(after),
+    }
+    Answer {
+        0 => Done(time, reply),
+        1 => Refused,
+        2 => Rejected(failure),
+        3 => Restamp(stamp),
+        4 => Unknown,
+        5 => Gap,
+        6 => Locked,
+    }
+    ChangeKind {
+        0 => Set(value),
+        1 => Collection,
+        2 => Deleted,
+        3 => Expired,
+    }
+    KeyState {
+        0 => Deleted,
+        1 => Object(object),
+        2 => Omitted,
+        3 => Paged(digest),
+    }
+}
+
+structs! {
+    Watch { after, is_prefix, wait_ms };
+    Changes { position, changes };
+    Change { stamp, key, kind };
+    Delta { position, has_more, keys };
+}
+
+hand_written! {
+    Submission: put_submission, submission;
+    Reply: put_reply, reply;
+}
+
+impl Field for Draft {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.put_length_prefixed(self.value());
+    }
+
+    fn take(reader: &mut Reader, name: &'static str) -> Result<Self, DecodeError> {
+        Ok(Self::new(&reader.slice(name)?))
+    }
+}
+
+fn put_submission(out: &mut Vec<u8>, submission: &Submission) {
+    submission.place.put(out);
     submission.id.put(out);
-    out.put_u64(submission.stamp.as_u64());
+    submission.stamp.put(out);
     out.put_varint(submission.pair_bytes_max);
-    out.put_u32(submission.budget_ms);
+    submission.budget_ms.put(out);
     let (route, number) = match submission.route {
         Route::Direct => (0, 0),
         Route::Relayed(node) => (1, node.0),
         Route::Local(stamp) => (2, stamp.as_u64()),
     };
-    out.put_u8(route);
+    out.push(route);
     out.put_varint(number);
-    let Some(request) = &submission.request else { return out.put_u8(0) };
+    let Some(request) = &submission.request else { return out.push(0) };
     match &request.action {
         Action::Get => {
-            out.put_u8(1);
+            out.push(1);
             out.put_length_prefixed(&request.key);
         }
         Action::Consistent(operation) => {
-            out.put_u8(2);
+            out.push(2);
             out.put_length_prefixed(&request.key);
-            put_operation(out, operation);
+            operation.put(out);
         }
         _ => {
-            out.put_u8(3);
-            request::put(out, request);
+            out.push(3);
+            request.put(out);
         }
     }
 }
 
-pub(super) fn take(reader: &mut Reader, place: Place) -> Result<Submission, DecodeError> {
-    let (id, stamp) = (RequestKey::take(reader)?, stamp(reader)?);
+fn submission(reader: &mut Reader) -> Result<Submission, DecodeError> {
+    let place = Place::take(reader, "place")?;
+    let (id, stamp) = (RequestKey::take(reader)?, Hlc::take(reader, "stamp")?);
     let (pair_bytes_max, budget_ms) = (reader.varint("size limit")?, reader.u32("budget")?);
     let route = match (reader.u8("route")?, reader.varint("route")?) {
         (0, _) => Route::Direct,
         (1, node) => Route::Relayed(NodeId(node)),
-        (2, stamp) => Route::Local(moim_core::clock::Hlc::from_u64(stamp)),
+        (2, stamp) => Route::Local(Hlc::from_u64(stamp)),
         _ => return Err(DecodeError::Invalid("route")),
     };
     let namespace = place.namespace;
@@ -63,203 +119,55 @@ pub(super) fn take(reader: &mut Reader, place: Place) -> Result<Submission, Deco
     let request = match reader.u8("request")? {
         0 => None,
         1 => Some(of(reader.slice("key")?, Action::Get)),
-        2 => Some(of(reader.slice("key")?, Action::Consistent(Box::new(operation(reader)?)))),
-        3 => Some(request::take(reader)?),
+        2 => Some(of(reader.slice("key")?, Action::Consistent(Field::take(reader, "operation")?))),
+        3 => Some(Field::take(reader, "request")?),
         _ => return Err(DecodeError::Invalid("request")),
     };
     let request = request.map(Arc::new);
     Ok(Submission { place, id, stamp, request, pair_bytes_max, budget_ms, route })
 }
 
-fn put_operation(out: &mut Vec<u8>, operation: &Operation) {
-    match operation {
-        Operation::WriteIf { value, condition } => {
-            match condition {
-                Precondition::Missing => out.put_u8(0),
-                Precondition::Exists => out.put_u8(1),
-                Precondition::Version(versions) => {
-                    out.put_u8(2);
-                    out.put_varint(versions.len() as u64);
-                    for version in versions {
-                        out.put_u64(version.as_u64());
-                    }
-                }
-            }
-            put_option(out, value.as_ref(), |out, (value, expiry)| {
-                out.put_length_prefixed(value.value());
-                request::put_expiry(out, *expiry);
-            });
-        }
-        Operation::Changes(watch) => {
-            out.put_u8(3);
-            put_option(out, watch.after, |out, after| out.put_u64(after.as_u64()));
-            out.put_u8(watch.is_prefix.into());
-            out.put_u32(watch.wait_ms);
-        }
-        Operation::Delta(after) => {
-            out.put_u8(DELTA);
-            put_option(out, *after, |out, after| out.put_u64(after.as_u64()));
-        }
-    }
-}
-
-fn operation(reader: &mut Reader) -> Result<Operation, DecodeError> {
-    let condition = match reader.u8("operation")? {
-        0 => Precondition::Missing,
-        1 => Precondition::Exists,
-        2 => Precondition::Version(list(reader, stamp)?),
-        3 => {
-            let (after, is_prefix) = (option(reader, stamp)?, flag(reader)?);
-            let wait_ms = reader.u32("time to wait")?;
-            return Ok(Operation::Changes(Watch { after, is_prefix, wait_ms }));
-        }
-        DELTA => return Ok(Operation::Delta(option(reader, stamp)?)),
-        _ => return Err(DecodeError::Invalid("operation")),
-    };
-    let value = option(reader, |it| Ok((Draft::new(&it.slice("value")?), request::expiry(it)?)))?;
-    Ok(Operation::WriteIf { value, condition })
-}
-
-pub(super) fn put_answer(out: &mut Vec<u8>, answer: &Answer) {
-    match answer {
-        Answer::Done(time, reply) => {
-            out.put_u8(0);
-            out.put_u64(time.as_u64());
-            put_reply(out, reply);
-        }
-        Answer::Refused => out.put_u8(1),
-        Answer::Rejected(failure) => {
-            out.put_u8(2);
-            outcome::put_failure(out, failure);
-        }
-        Answer::Restamp(stamp) => {
-            out.put_u8(3);
-            out.put_u64(stamp.as_u64());
-        }
-        Answer::Unknown => out.put_u8(4),
-        Answer::Gap => out.put_u8(5),
-        Answer::Locked => out.put_u8(6),
-    }
-}
-
-pub(super) fn answer(reader: &mut Reader) -> Result<Answer, DecodeError> {
-    Ok(match reader.u8("answer")? {
-        0 => Answer::Done(stamp(reader)?, reply(reader)?),
-        1 => Answer::Refused,
-        2 => Answer::Rejected(outcome::failure(reader)?),
-        3 => Answer::Restamp(stamp(reader)?),
-        4 => Answer::Unknown,
-        5 => Answer::Gap,
-        6 => Answer::Locked,
-        _ => return Err(DecodeError::Invalid("answer")),
-    })
-}
-
 fn put_reply(out: &mut Vec<u8>, reply: &Reply) {
     match reply {
         Reply::Outcome(Outcome::Changes(changes)) => {
-            out.put_u8(0);
-            out.put_u64(changes.position.as_u64());
-            out.put_varint(changes.changes.len() as u64);
-            changes.changes.iter().for_each(|change| put_change(out, change));
+            out.push(0);
+            changes.put(out);
         }
         Reply::Outcome(Outcome::Objects(objects)) => {
             let Objects::Delta(delta) = &**objects else {
                 unreachable!("a coordinator reads chunks and surveys itself")
             };
-            out.put_u8(DELTA);
-            put_delta(out, delta);
+            out.push(DELTA);
+            delta.put(out);
         }
         Reply::Outcome(other) => {
-            out.put_u8(1);
+            out.push(1);
             outcome::put(out, other);
         }
         Reply::Object(object, now_ms) => {
-            out.put_u8(2);
-            put_option(out, object.as_ref(), |out, object| out.put_length_prefixed(object));
+            out.push(2);
+            object.put(out);
             out.put_varint(*now_ms);
         }
         Reply::Current(node) => {
-            out.put_u8(3);
-            out.put_u64(node.0);
+            out.push(3);
+            node.put(out);
         }
     }
 }
 
 fn reply(reader: &mut Reader) -> Result<Reply, DecodeError> {
     Ok(match reader.u8("reply")? {
-        0 => {
-            let (position, changes) = (stamp(reader)?, list(reader, change)?);
-            Reply::Outcome(Outcome::Changes(Changes { changes, position }))
-        }
+        0 => Reply::Outcome(Outcome::Changes(Field::take(reader, "changes")?)),
         1 => Reply::Outcome(outcome::take(reader)?),
-        2 => Reply::Object(option(reader, |it| it.slice("object"))?, reader.varint("time")?),
-        3 => Reply::Current(NodeId(reader.u64("leader")?)),
-        DELTA => Reply::Outcome(Outcome::Objects(Box::new(Objects::Delta(delta(reader)?)))),
+        2 => Reply::Object(Field::take(reader, "object")?, reader.varint("time")?),
+        3 => Reply::Current(Field::take(reader, "leader")?),
+        DELTA => {
+            let delta = Field::take(reader, "delta")?;
+            Reply::Outcome(Outcome::Objects(Box::new(Objects::Delta(delta))))
+        }
         _ => return Err(DecodeError::Invalid("reply")),
     })
-}
-
-fn put_delta(out: &mut Vec<u8>, delta: &Delta) {
-    out.put_u64(delta.position.as_u64());
-    out.put_u8(delta.has_more.into());
-    out.put_varint(delta.keys.len() as u64);
-    for (key, state) in &delta.keys {
-        out.put_length_prefixed(key);
-        match state {
-            KeyState::Deleted => out.put_u8(0),
-            KeyState::Object(encoded) => {
-                out.put_u8(1);
-                out.put_length_prefixed(encoded);
-            }
-            KeyState::Omitted => out.put_u8(2),
-            KeyState::Paged(digest) => {
-                out.put_u8(3);
-                out.put_u128(*digest);
-            }
-        }
-    }
-}
-
-fn delta(reader: &mut Reader) -> Result<Delta, DecodeError> {
-    let (position, has_more) = (stamp(reader)?, flag(reader)?);
-    let keys = list(reader, |reader| {
-        let key = reader.slice("key")?;
-        match reader.u8("state of a key")? {
-            0 => Ok((key, KeyState::Deleted)),
-            1 => Ok((key, KeyState::Object(reader.slice("object")?))),
-            2 => Ok((key, KeyState::Omitted)),
-            3 => Ok((key, KeyState::Paged(reader.u128("digest")?))),
-            _ => Err(DecodeError::Invalid("state of a key")),
-        }
-    })?;
-    Ok(Delta { keys, position, has_more })
-}
-
-fn put_change(out: &mut Vec<u8>, change: &Change) {
-    out.put_u64(change.stamp.as_u64());
-    out.put_length_prefixed(&change.key);
-    match &change.kind {
-        ChangeKind::Set(value) => {
-            out.put_u8(0);
-            out.put_length_prefixed(value);
-        }
-        ChangeKind::Collection => out.put_u8(1),
-        ChangeKind::Deleted => out.put_u8(2),
-        ChangeKind::Expired => out.put_u8(3),
-    }
-}
-
-fn change(reader: &mut Reader) -> Result<Change, DecodeError> {
-    let (stamp, key) = (stamp(reader)?, reader.slice("key")?);
-    let kind = match reader.u8("kind of change")? {
-        0 => ChangeKind::Set(reader.slice("value")?),
-        1 => ChangeKind::Collection,
-        2 => ChangeKind::Deleted,
-        3 => ChangeKind::Expired,
-        _ => return Err(DecodeError::Invalid("kind of change")),
-    };
-    Ok(Change { stamp, key, kind })
 }
 
 /// Encodes the outcome of a write for the log.

@@ -129,7 +129,9 @@ fn recorded_line(bytes: &[u8], sample: &dyn Debug) -> String {
     if bytes.len() > 256 {
         write!(line, "{}:{:016x}", bytes.len(), moim_core::fingerprint(bytes)).unwrap();
     } else {
-        bytes.iter().for_each(|byte| write!(line, "{byte:02x}").unwrap());
+        for byte in bytes {
+            write!(line, "{byte:02x}").unwrap();
+        }
     }
     let description: String = format!("{sample:?}").chars().take(60).collect();
     format!("{line} {}", description.trim_end())
@@ -241,7 +243,7 @@ fn proofs_round_trip_and_differ_from_other_frames() {
 fn a_gossip_entry_fits_its_estimated_size() {
     for entry in gossip_entries() {
         let (bytes, mut frame) = (entry.bytes(), Vec::new());
-        gossip::put_entries(&mut frame, &[entry]);
+        gossip::Entries::put(&mut frame, &vec![entry]);
         assert!(frame.len() <= bytes + 1, "{} bytes instead of {bytes}", frame.len());
     }
 }
