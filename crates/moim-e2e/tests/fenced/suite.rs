@@ -7,6 +7,7 @@ use crate::fenced::faults::{Fault, LONG, SHORT};
 use crate::fenced::load::{self, Load};
 use crate::fenced::setup::{Setup, Testbed};
 use crate::fenced::workloads::kind;
+use crate::upgrades::{ensure_disk_format, ensure_refused, finish};
 
 /// The fault hits the first owner, then its successor, and then the first owner for longer.
 fn fail_owners(load: &Load<'_>, fault: fn(u16) -> Fault) -> Result<()> {
@@ -114,19 +115,39 @@ fn five_nodes_stay_atomic_across_slots_in_a_consistent_namespace() -> Result<()>
     survives_across_slots(5, "mode=consistent")
 }
 
-#[test]
-#[ignore = "long, timed"]
-fn steps_stay_fenced_during_an_upgrade_and_its_reversal() -> Result<()> {
+/// A cluster of the previous release is upgraded, goes back, and is upgraded again. It suffers faults before and after its
+/// level is raised. No client may get an error from the raise itself.
+fn survives_an_upgrade(spans_slots: bool) -> Result<()> {
     let (old, new) = (needs::previous_release()?, moim_binary()?);
-    let testbed = Setup::of(old.clone())?.start(3)?;
+    let testbed = Testbed { spans_slots, ..Setup::of(old.clone())?.start(3)? };
+    let cluster = &testbed.cluster;
     let report = load::run(&testbed, |load| {
         for (name, program) in [("upgrade", &new), ("downgrade", &old), ("upgrade", &new)] {
             load.restart_in_turn(name, |server| server.program.clone_from(program))?;
         }
         load.inject(Fault::CutLink(testbed.owners[0], testbed.owners[1]), LONG)?;
+        fail_first_owner(load)?;
+        ensure_disk_format(cluster, &testbed.owners, 4)?;
+        testbed.await_all_up()?;
+        load.during("the level is raised", None, || finish(cluster))?;
+        load.await_progress(None)?;
         fail_first_owner(load)
     })?;
-    report.ensure_clean()
+    report.ensure_clean()?;
+    cluster.stop(3)?;
+    ensure_refused(cluster, 3, &old)
+}
+
+#[test]
+#[ignore = "long, timed"]
+fn steps_stay_fenced_during_an_upgrade_and_its_reversal() -> Result<()> {
+    survives_an_upgrade(false)
+}
+
+#[test]
+#[ignore = "long, timed"]
+fn steps_stay_atomic_across_slots_during_an_upgrade_and_its_reversal() -> Result<()> {
+    survives_an_upgrade(true)
 }
 
 #[test]

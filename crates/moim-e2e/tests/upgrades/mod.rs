@@ -14,7 +14,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use moim_e2e::Cluster;
+use moim_e2e::{Cluster, eventually};
 
 const ALL: [u16; 3] = [1, 2, 3];
 
@@ -28,10 +28,35 @@ fn stop(cluster: &Cluster, servers: &[u16]) -> Result<()> {
     servers.iter().try_for_each(|&server| cluster.stop(server))
 }
 
-fn ensure_disk_format(cluster: &Cluster, servers: &[u16], format: u32) -> Result<()> {
+pub(crate) fn ensure_disk_format(cluster: &Cluster, servers: &[u16], format: u32) -> Result<()> {
     servers.iter().try_for_each(|&server| {
         let text = fs::read_to_string(cluster.directory(server).join("format.toml"))?;
         ensure!(text.contains(&format!("disk_format = {format}\n")), "server {server}: {text}");
         Ok(())
     })
+}
+
+fn ensure_level(cluster: &Cluster, level: u8) -> Result<()> {
+    let status = cluster.moim(&["upgrade", "status", "--json"])?.json()?;
+    ensure!(status["level"] == level, "{status}");
+    Ok(())
+}
+
+/// Raises a cluster of three servers from level 3 to 4, and waits until all of them have marked their directories.
+pub(crate) fn finish(cluster: &Cluster) -> Result<()> {
+    ensure_level(cluster, 3)?;
+    cluster.moim(&["upgrade", "finish"])?.successful()?;
+    ensure_level(cluster, 4)?;
+    eventually("all directories are marked", || ensure_disk_format(cluster, &ALL, 5))
+}
+
+/// Starts an older program on the directory of a stopped server. The program must exit and name the disk format.
+pub(crate) fn ensure_refused(cluster: &Cluster, server: u16, program: &Path) -> Result<()> {
+    let logged = cluster.log(server).len();
+    set_program(cluster, &[server], program);
+    cluster.launch(server)?;
+    ensure!(!cluster.await_exit(server)?.success(), "{} has started", program.display());
+    let log = cluster.log(server);
+    ensure!(log[logged..].contains("disk format 5"), "{}", &log[logged..]);
+    Ok(())
 }

@@ -7,7 +7,7 @@ use moim_e2e::libraries::restart_in_turn;
 use moim_e2e::{Cluster, Reply, eventually, moim_binary, needs, step, wait_until};
 
 use super::load::under_load;
-use super::{ALL, ensure_disk_format, set_program, stop};
+use super::{ALL, ensure_disk_format, ensure_level, finish, set_program, stop};
 
 const REMEDY: &str = "`moim upgrade finish`";
 
@@ -41,7 +41,7 @@ fn a_cluster_is_upgraded_under_load_goes_back_and_is_upgraded_again() -> Result<
             }
             ensure_disk_format(&cluster, &ALL, 4)?;
         }
-        cluster.moim(&["upgrade", "finish"])?.successful()?;
+        finish(&cluster)?;
         load.await_progress()
     })
 }
@@ -67,6 +67,7 @@ fn both_versions_found_a_cluster_join_it_and_move_keys() -> Result<()> {
         server.program.clone_from(if server.number % 2 == 0 { &old } else { &new });
     });
     cluster.start_founders()?;
+    ensure_level(&cluster, 3)?;
     // The versions send different requests for `MOVE`, and each must run those of the other.
     for (number, server) in [1, 2].into_iter().cycle().take(40).enumerate() {
         let key = format!("key-{number}");
@@ -74,6 +75,8 @@ fn both_versions_found_a_cluster_join_it_and_move_keys() -> Result<()> {
         ensure!(cluster.call(server, &["MOVE", &key, "1"])? == Reply::Integer(1));
     }
     cluster.join(&[4, 5])?;
+    let status = cluster.moim(&["upgrade", "status", "--json"])?.json()?;
+    ensure!(status["can_finish"] == false, "older servers do not block level 4: {status}");
     for server in [4, 5] {
         let mut connection = cluster.redis(server)?;
         connection.expect(&["SELECT", "1"])?;
@@ -82,6 +85,22 @@ fn both_versions_found_a_cluster_join_it_and_move_keys() -> Result<()> {
             ensure!(matches!(connection.call(&["TTL", &key])?, Reply::Integer(1..)));
         }
     }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_cluster_at_level_4_rejects_a_new_server_of_the_previous_release() -> Result<()> {
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+    })?;
+    ensure_level(&cluster, 4)?;
+    ensure_disk_format(&cluster, &ALL, 5)?;
+    set_program(&cluster, &[4], &needs::previous_release()?);
+    cluster.launch(4)?;
+    let names_remedy = |server| cluster.log(server).contains("upgrade that node");
+    wait_until("a member's log names the remedy", || Ok(ALL.into_iter().any(names_remedy)))?;
+    ensure!(cluster.members(1)?.len() == 3, "it has joined");
     Ok(())
 }
 

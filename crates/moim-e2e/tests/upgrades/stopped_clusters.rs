@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, Reply, eventually, moim_binary, needs, step};
 
-use super::{ALL, ensure_disk_format, set_program, stop};
+use super::{ALL, ensure_disk_format, ensure_level, ensure_refused, finish, set_program, stop};
 
 const KEYS: i64 = 50;
 
@@ -36,29 +36,27 @@ fn open_whole(release: u32) -> Result<()> {
     let cluster = stopped_cluster(release)?;
     cluster.start_founders()?;
     ALL.into_iter().try_for_each(|server| ensure_data(&cluster, server, release))?;
-    ensure_level_3(&cluster)?;
+    ensure_level(&cluster, 3)?;
     use_level_3(&cluster)?;
-    if release == 4 {
-        return ensure_disk_format(&cluster, &ALL, 4);
-    }
+    ensure_disk_format(&cluster, &ALL, if release == 4 { 4 } else { 5 })?;
+
+    step!("the data is still whole at level 4");
+    cluster.await_all_up(&ALL)?;
+    finish(&cluster)?;
+    ALL.into_iter().try_for_each(|server| ensure_data(&cluster, server, release))?;
+    ensure!(cluster.call(3, &["INCR", "counter"])? == Reply::Integer(KEYS + 1));
 
     step!("neither its own release nor the previous one opens a directory now");
     cluster.stop(3)?;
-    for program in [needs::release(release)?, needs::previous_release()?] {
-        let logged = cluster.log(3).len();
-        set_program(&cluster, &[3], &program);
-        cluster.launch(3)?;
-        ensure!(!cluster.await_exit(3)?.success());
-        ensure!(cluster.log(3)[logged..].contains("disk format 5"));
-    }
-    Ok(())
+    ensure_refused(&cluster, 3, &needs::release(release)?)?;
+    ensure_refused(&cluster, 3, &needs::previous_release()?)
 }
 
 fn open_one_by_one(release: u32) -> Result<()> {
     let cluster = stopped_cluster(release)?;
     step!("one member runs at level 3, although it has no majority");
     cluster.launch(1)?;
-    eventually("server 1 runs at level 3", || ensure_level_3(&cluster))?;
+    eventually("server 1 runs at level 3", || ensure_level(&cluster, 3))?;
 
     step!("two members serve all data, and change the cluster record");
     cluster.restart(&[2])?;
@@ -126,12 +124,6 @@ fn ensure_data(cluster: &Cluster, server: u16, release: u32) -> Result<()> {
     let cart = connection.call(&["MOIM.GET", "cart"])?.to_string();
     ensure!(cart.contains("milk") && cart.contains("eggs"), "a sibling is missing: {cart}");
     Ok(())
-}
-
-fn ensure_level_3(cluster: &Cluster) -> Result<()> {
-    let status = cluster.moim(&["upgrade", "status", "--json"])?.json()?;
-    ensure!(status["level"] == 3, "{status}");
-    cluster.moim(&["upgrade", "finish"])?.successful().map(drop)
 }
 
 /// Runs a wide step, and makes a change that a record of level 1 cannot hold.
