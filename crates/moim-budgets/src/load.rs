@@ -1,6 +1,7 @@
 //! The description of a load.
 
 use moim_core::quorum::Level;
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::namespace::Namespace;
 
 use crate::cluster::Layout;
@@ -26,6 +27,10 @@ pub(crate) enum Entry {
 pub(crate) struct Load {
     pub(crate) name: &'static str,
     pub(crate) layout: Layout,
+    /// The feature level at which the cluster is founded.
+    pub(crate) level: FeatureLevel,
+    /// Whether the cluster is raised to the latest level after the warm-up.
+    pub(crate) is_raised: bool,
     /// Changes the default policy of the namespace.
     pub(crate) policy: fn(Namespace) -> Namespace,
     /// Creates the data before the warm-up.
@@ -54,6 +59,8 @@ impl Load {
         Self {
             name,
             layout: Layout { servers: 3, shards: 1 },
+            level: FeatureLevel::LATEST,
+            is_raised: false,
             policy: |policy| policy,
             fill: None,
             request,
