@@ -18,6 +18,7 @@ mod programs;
 mod recovery;
 mod requests;
 mod trace;
+mod upgrades;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
@@ -120,6 +121,8 @@ struct World {
     /// Old copies of disks.
     backups: BTreeMap<u64, MemoryEngine>,
     options: Options,
+    /// The nodes that report the peer protocol of version 0.4.0.
+    old: BTreeSet<u64>,
     /// The number of founding nodes.
     founders: usize,
     /// The number of nodes on each machine.
@@ -164,10 +167,11 @@ fn namespaces() -> Namespaces {
 }
 
 impl World {
-    /// Creates a cluster of `machines` machines with `shards` nodes each. `how` is `apart` if no
-    /// nodes are connected yet.
-    fn new(machines: u64, shards: u64, how: &str, options: Options) -> Self {
-        let (count, apart) = (machines * shards, how == "apart");
+    /// Creates a cluster of `machines` machines with `shards` nodes each. `how` are the words
+    /// after the count. With `apart`, no nodes are connected yet. `upgrades` explains `old` and `level=3`.
+    fn new(machines: u64, shards: u64, how: &[&str], options: Options) -> Self {
+        let (count, apart) = (machines * shards, how.contains(&"apart"));
+        let is_old = how.contains(&"old") || how.contains(&"level=3");
         let mut world = Self {
             machines: BTreeMap::new(),
             time_ms: START_MS,
@@ -180,6 +184,7 @@ impl World {
             watched: BTreeMap::new(),
             backups: BTreeMap::new(),
             options,
+            old: (1..=count).filter(|_| is_old).collect(),
             founders: usize::try_from(count).expect("a few"),
             shards,
             trace: None,
@@ -197,6 +202,9 @@ impl World {
             world.start(id);
         }
         world.settle();
+        if how.contains(&"level=3") {
+            world.upgrade_founders();
+        }
         world
     }
 
@@ -255,8 +263,7 @@ impl World {
         if self.cut.contains(&(a, b)) || self.cut.contains(&(b, a)) {
             return;
         }
-        let hello = |id: u64| self.machines[&id].node.as_ref().map(Node::hello);
-        let (Some(hello_a), Some(hello_b)) = (hello(a), hello(b)) else { return };
+        let (Some(hello_a), Some(hello_b)) = (self.hello(a), self.hello(b)) else { return };
         self.input(b, Input::PeerUp(Box::new(hello_a)));
         self.input(a, Input::PeerUp(Box::new(hello_b)));
     }
@@ -457,6 +464,7 @@ impl World {
             "join" => self.add(node(1), 0, words.contains(&"unconfigured")),
             "found" => self.add(node(1), self.founders, words.contains(&"unconfigured")),
             "store-level" => self.store_level(node(1), words[2]),
+            "upgrade" | "roll-back" => self.replace_version(node(1), words[0] == "roll-back"),
             "paged-bytes" => self.options.pages.paged_bytes = node(1),
             "submit" => self.collects = false,
             "reads" => self.machines.get_mut(&node(1)).expect("known").steer_reads(words[2]),
@@ -526,36 +534,33 @@ fn run(script: &str, mutation: Option<Mutation>) -> String {
         };
         writeln!(out, "> {command}").unwrap();
         if let Some(count) = command.strip_prefix("nodes ") {
-            let (count, limit) = count.split_once(' ').unwrap_or((count, ""));
+            let words: Vec<&str> = count.split(' ').collect();
+            let (count, how) = (words[0], &words[1..]);
             let mut options = Options { mutation, ..Options::default() };
-            if limit.ends_with(" unpaged") {
-                options.pages.paged_bytes = 1 << 40;
-            }
-            match limit
-                .trim_end_matches(" unpaged")
-                .split_once('=')
-                .map(|(name, bytes)| (name, bytes.parse()))
-            {
-                Some(("hints_bytes_max", Ok(bytes))) => options.hints_bytes_max = bytes,
-                Some(("page_turn_bytes", Ok(turn_bytes))) => {
-                    options.pages = Shape { turn_bytes, ..Shape::TINY };
-                    options.large_collection_bytes = 20;
+            for &word in how {
+                match word.split_once('=').map(|(name, bytes)| (name, bytes.parse())) {
+                    Some(("hints_bytes_max", Ok(bytes))) => options.hints_bytes_max = bytes,
+                    Some(("page_turn_bytes", Ok(turn_bytes))) => {
+                        options.pages = Shape { turn_bytes, ..Shape::TINY };
+                        options.large_collection_bytes = 20;
+                    }
+                    Some(("cache_bytes", Ok(bytes))) => options.cache_bytes = bytes,
+                    Some(("step_bytes_max", Ok(bytes))) => {
+                        // As in a server, the cache holds half as much.
+                        (options.step_bytes_max, options.cache_bytes) = (bytes, bytes / 7 * 4);
+                    }
+                    Some(("unsynced_bytes_max", Ok(bytes))) => options.unsynced_bytes_max = bytes,
+                    Some(("sweep_page_keys", Ok(keys))) => {
+                        options.sweep_page_keys = keys.try_into().unwrap();
+                    }
+                    None if word == "unpaged" => options.pages.paged_bytes = 1 << 40,
+                    _ => assert!(["apart", "old", "level=3"].contains(&word), "no limit is {word}"),
                 }
-                Some(("cache_bytes", Ok(bytes))) => options.cache_bytes = bytes,
-                Some(("step_bytes_max", Ok(bytes))) => {
-                    // As in a server, the cache holds half as much.
-                    (options.step_bytes_max, options.cache_bytes) = (bytes, bytes / 7 * 4);
-                }
-                Some(("unsynced_bytes_max", Ok(bytes))) => options.unsynced_bytes_max = bytes,
-                Some(("sweep_page_keys", Ok(keys))) => {
-                    options.sweep_page_keys = keys.try_into().unwrap();
-                }
-                _ => assert!(["", "apart"].contains(&limit), "no limit is {limit}"),
             }
             // `3x2` means three machines with two nodes each.
             let (machines, shards) = count.split_once('x').unwrap_or((count, "1"));
             let number = |text: &str| text.parse().expect("a number");
-            world = Some(World::new(number(machines), number(shards), limit, options));
+            world = Some(World::new(number(machines), number(shards), how, options));
             continue;
         }
         let world = world.as_mut().expect("a script begins with 'nodes'");

@@ -1,4 +1,4 @@
-//! The script commands that change the cluster record: its ring and its namespaces.
+//! The script commands that change the cluster record: its ring, its namespaces and its feature level.
 
 use std::fmt::Write as _;
 
@@ -6,11 +6,8 @@ use moim_core::ring::{Member, Ring};
 use moim_core::{NamespaceId, NodeId};
 use moim_node::Node;
 use moim_protocol::api::Input;
-use moim_protocol::keyspace::META_RECORD;
 use moim_protocol::membership::{Change, FeatureLevel};
 use moim_protocol::namespace::{Namespace, Slots};
-use moim_protocol::wire;
-use moim_storage::{Durability, Engine, Family, Write};
 
 use crate::World;
 
@@ -25,6 +22,7 @@ impl World {
             "define" => self.definition(node(1), words[2], &words[3..]),
             "delete" => Change::Delete(self.namespace(node(1), words[2])),
             "one-slot" => Change::OneSlot(self.namespace(node(1), words[2])),
+            "raise" => Change::Raise(FeatureLevel::LATEST),
             "cancel" => Change::Cancel(self.node(node(1)).record().expect("in a cluster").version),
             _ => return false,
         };
@@ -32,7 +30,7 @@ impl World {
         true
     }
 
-    fn node(&self, node: u64) -> &Node {
+    pub(crate) fn node(&self, node: u64) -> &Node {
         self.machines[&node].node.as_ref().expect("up")
     }
 
@@ -79,24 +77,6 @@ impl World {
             Ok(()) => self.input(node, Input::ChangeRing(change)),
             Err(why) => writeln!(self.out, "refused: {why}").unwrap(),
         }
-    }
-
-    /// Rewrites the record on the disk of a stopped node, as if an earlier release had stored it at this feature level.
-    pub(crate) fn store_level(&self, node: u64, level: &str) {
-        let engine = self.machines[&node].disk.engine();
-        let stored = engine.get(Family::Meta, META_RECORD).unwrap().expect("a record");
-        let mut record = wire::decode_record(stored).unwrap();
-        record.level = FeatureLevel::new(level.parse().unwrap()).expect("a level");
-        let (key, value) = (META_RECORD.into(), wire::encode_record(&record));
-        let batch = vec![Write::Put { family: Family::Meta, key, value }];
-        engine.apply(&[batch], Durability::Synced).unwrap();
-    }
-
-    /// The feature level at which a node runs, and the level in its record.
-    pub(crate) fn level(&self, node: u64) -> String {
-        let node = self.node(node);
-        let recorded = node.record().expect("in a cluster").level;
-        format!("runs at level {}, the record says {recorded}", node.level_view().level)
     }
 
     /// How a node places the keys of a namespace.

@@ -22,6 +22,7 @@ impl World {
             "ring" => return self.ring(node),
             "waiting" => return self.waiting(node),
             "level" => return self.level(node),
+            "mark" => return self.mark(node),
             "slots" => return self.slots(node, words[2]),
             "hints" => return self.hints(node),
             "stored" => return self.stored(node, words[2]),
