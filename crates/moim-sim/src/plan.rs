@@ -67,6 +67,10 @@ const COPIES_CHANGE: u32 = 400;
 /// The runs per thousand that also remove dead nodes, among those with ring changes and lost disks.
 const REMOVALS: u32 = 500;
 
+/// The weights of the feature levels of runs.
+const LEVELS: [(u32, LevelPlan); 3] =
+    [(75, LevelPlan::Four), (20, LevelPlan::Upgrade), (5, LevelPlan::Three)];
+
 /// The names of the data centres. Nodes are assigned to them alternately.
 const CENTRE_NAMES: [&str; CENTRES] = ["dc0", "dc1"];
 
@@ -173,6 +177,37 @@ impl FromStr for Workload {
     }
 }
 
+/// The feature level of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LevelPlan {
+    /// The cluster stays at level 3, because its upgrade is not finished.
+    Three,
+    /// The cluster is founded at level 4.
+    Four,
+    /// The cluster is founded at level 3. It is raised to 4 during the faults, or when a fixed scenario asks for that.
+    Upgrade,
+}
+
+impl LevelPlan {
+    /// Its name on the command line.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Three => "3",
+            Self::Four => "4",
+            Self::Upgrade => "upgrade",
+        }
+    }
+}
+
+impl FromStr for LevelPlan {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Self, String> {
+        let found = LEVELS.into_iter().map(|(_, level)| level).find(|it| it.name() == name);
+        found.ok_or_else(|| format!("unknown level '{name}': use 3, 4 or upgrade"))
+    }
+}
+
 /// Which run to make. The same settings make the same run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -188,6 +223,8 @@ pub struct Settings {
     pub ring_changes: Option<bool>,
     /// Whether the run ends with a lost majority and a forced recovery; drawn from the seed if `None`.
     pub recovery: Option<bool>,
+    /// The feature level. If `None`, a random run draws it from the seed, and a fixed scenario has level 4.
+    pub level: Option<LevelPlan>,
     /// Whether collections of a few elements are stored in tiny pages.
     pub pages: bool,
     /// Whether the `lww` namespaces have read leases, whatever the workload.
@@ -207,6 +244,11 @@ impl Settings {
         self.recovery.unwrap_or(is_drawn).then_some(random)
     }
 
+    /// Returns the feature level of a random run.
+    pub(crate) fn draw_level(&self) -> LevelPlan {
+        self.level.unwrap_or_else(|| Random::new(self.seed).fork("feature level").weighted(&LEVELS))
+    }
+
     /// The options of `moim-sim` that make this run.
     pub fn options(&self) -> String {
         let ring = |changes| if changes { "--ring changes" } else { "--ring fixed" }.to_owned();
@@ -217,6 +259,7 @@ impl Settings {
             self.workload.map(|workload| format!("--workload {workload}")),
             self.ring_changes.map(ring),
             flag(self.recovery == Some(true), "--recovery"),
+            self.level.map(|level| format!("--level {}", level.name())),
             flag(self.pages, "--paged"),
             flag(self.leases, "--leases"),
             self.mutation.map(|mutation| format!("--mutation {}", mutation_name(mutation))),
@@ -233,6 +276,7 @@ impl Settings {
             workload: None,
             ring_changes: None,
             recovery: None,
+            level: None,
             pages: false,
             leases: false,
             mutation: None,
@@ -257,6 +301,8 @@ pub struct Plan {
     pub spares: usize,
     /// Whether the run ends with a lost majority and a forced recovery.
     pub ends_in_recovery: bool,
+    /// The feature level.
+    pub level: LevelPlan,
     /// Clients.
     pub clients: usize,
     /// Keys with one value.
@@ -548,6 +594,7 @@ impl Plan {
             nodes,
             spares,
             ends_in_recovery: settings.draw_recovery().is_some(),
+            level: settings.level.unwrap_or(LevelPlan::Four),
             clients: usize::from(*random.pick(&[6_u8, 7, 9])),
             registers: usize::from(*random.pick(&[3_u8, 5, 8])),
             carts: usize::from(*random.pick(&[2_u8, 3, 5])),

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use crate::check::{Conditions, Findings, Levels, Property, Violation, judge};
 use crate::history::Key;
 use crate::nemesis::Fault;
-use crate::plan::{Settings, Workload};
+use crate::plan::{LevelPlan, Settings, Workload};
 use crate::profile::Profile;
 use crate::random::Random;
 use crate::workload::Client;
@@ -163,25 +163,20 @@ pub fn mutation_name(mutation: moim_protocol::mutations::Mutation) -> &'static s
 
 /// Makes a run. A panic of the node's is a violation like any other.
 pub fn run(settings: Settings) -> Report {
-    let mut stage = Stage::new(&settings);
+    let mut stage = Stage::new(&Settings { level: Some(settings.draw_level()), ..settings });
     let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        if stage.world.plan.workload == Workload::Leases {
-            return stage.play_leases(&settings);
+        match stage.world.plan.workload {
+            Workload::Leases => stage.play_leases(&settings),
+            Workload::Consistent => stage.play_groups(&settings),
+            Workload::Across => stage.play_across(&settings),
+            Workload::Fenced => stage.play_fenced(&settings),
+            Workload::Cache => stage.play_cache(&settings),
+            Workload::Usual | Workload::Rivals | Workload::Steps | Workload::Collections => {
+                stage.play();
+                stage.play_last_act(&settings);
+            }
         }
-        if stage.world.plan.workload == Workload::Consistent {
-            return stage.play_groups(&settings);
-        }
-        if stage.world.plan.workload == Workload::Across {
-            return stage.play_across(&settings);
-        }
-        if stage.world.plan.workload == Workload::Fenced {
-            return stage.play_fenced(&settings);
-        }
-        if stage.world.plan.workload == Workload::Cache {
-            return stage.play_cache(&settings);
-        }
-        stage.play();
-        stage.play_last_act(&settings);
+        stage.check_upgrade();
     }));
     if let Err(panic) = ran {
         let text = panic.downcast_ref::<String>().cloned();
@@ -317,6 +312,16 @@ impl Stage {
             let played = act.play();
             self.requests_in_groups = act.requests();
             self.note_end(played);
+        }
+    }
+
+    /// Checks that a planned upgrade has ended, unless the run has lost a majority since.
+    fn check_upgrade(&mut self) {
+        let plan = &self.world.plan;
+        let is_due = plan.level == LevelPlan::Upgrade && !plan.ends_in_recovery;
+        if is_due && self.findings.violations.is_empty() && !self.world.raise_level() {
+            let what = format!("the feature level was not raised: {}", self.world.unready());
+            self.note_end(Err((Property::NodesRun, what)));
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use moim_sim::check::Property;
-use moim_sim::plan::{Settings, Workload};
+use moim_sim::plan::{LevelPlan, Settings, Workload};
 use moim_sim::profile::{PROFILES, Profile};
 use moim_sim::run::{Report, run};
 
@@ -146,6 +146,19 @@ fn cancelled_changes_keep_every_promise() {
         unseen.is_empty()
     });
     assert!(saw_all, "never saw {unseen:?}");
+}
+
+#[test]
+fn the_feature_level_is_raised_during_the_faults() {
+    for workload in [Workload::Steps, Workload::Fenced, Workload::Across] {
+        let (workload, level) = (Some(workload), Some(LevelPlan::Upgrade));
+        let is_raised = (1..=20).any(|seed| {
+            let report = run(Settings { workload, level, ..short(seed, Profile::Mixed) });
+            assert_eq!(report.violations, [], "{}", report.reproduce());
+            report.faults.contains_key("levels raised")
+        });
+        assert!(is_raised, "no run of {workload:?} raised the level before its faults ended");
+    }
 }
 
 #[test]

@@ -169,6 +169,7 @@ impl World {
                 if record.member(self.servers[node].id()).is_none() {
                     self.leaves(node);
                 }
+                self.upgrade_founders();
             }
             Effect::Warning(text) => self.warnings.push(text),
             Effect::Halted(_) => {
@@ -329,8 +330,7 @@ impl World {
         }
         let Some((connection, learns_us)) = self.network.connect(self.now_us, link) else { return };
         // Build the hellos only now. They are expensive, and most pairs are already connected.
-        let hello = |node: usize| self.servers[node].node.as_ref().map(Node::hello);
-        let (Some(of_a), Some(of_b)) = (hello(a), hello(b)) else { return };
+        let (Some(of_a), Some(of_b)) = (self.hello_of(a), self.hello_of(b)) else { return };
         self.count("connections");
         let up = |node, peer, hello| Event::Up { node, peer, connection, hello: Box::new(hello) };
         self.queue.plan(learns_us[0], up(a, b, of_b));

@@ -17,6 +17,7 @@
 //! | `commands` | translating requests into programs of Redis commands |
 //! | `routers` | connections that take Redis commands and return Redis replies |
 //! | `faults` | injecting and healing faults |
+//! | `upgrade` | founding a cluster at feature level 3, and raising the level |
 //! | `disaster` | losing a majority and forcing a recovery |
 //! | `pubsub` | subscribing and publishing during faults |
 //! | `pipelines` | checking the order of one connection's commands during faults |
@@ -72,6 +73,7 @@ mod rows;
 mod scenarios;
 mod server;
 mod trees;
+mod upgrade;
 mod watch;
 
 use bytes::Bytes;
@@ -99,6 +101,7 @@ use network::{Connection, Link, Manners, Network};
 use old_disks::OldDisks;
 use queue::Queue;
 use server::{Common, Part, Server};
+use upgrade::Upgrade;
 use watch::Watch;
 
 /// The name of the namespace that keeps siblings.
@@ -156,6 +159,8 @@ enum Event {
     Fault,
     /// A fault enters its next phase or heals.
     Sequel(Sequel),
+    /// The operator tries to raise the feature level.
+    Upgrade,
     /// Disks compact.
     Compact,
 }
@@ -188,6 +193,7 @@ pub(crate) struct World {
     /// Values written so far: the next one is new.
     values: u64,
     faults_on: bool,
+    upgrade: Upgrade,
     /// The power fails with the next acknowledgement that a client hears.
     power_cut_armed: bool,
     /// The nodes whose disks were lost or replaced, and that may not be refilled yet.
@@ -237,6 +243,7 @@ struct Chance {
     faults: Random,
     clients: Random,
     rooms: Random,
+    upgrade: Random,
 }
 
 impl Chance {
@@ -248,6 +255,7 @@ impl Chance {
             faults: random.fork("faults"),
             clients: random.fork("clients"),
             rooms: random.fork("rooms"),
+            upgrade: random.fork("upgrade"),
         }
     }
 }
@@ -300,6 +308,7 @@ impl World {
             lull_until_us: 0,
             values: 0,
             faults_on: false,
+            upgrade: Upgrade::of(plan.level),
             power_cut_armed: false,
             failed_copies: std::collections::BTreeSet::new(),
             old_disks: OldDisks::default(),
@@ -438,6 +447,7 @@ impl World {
                 self.stirred_us = self.now_us;
                 self.sequel(sequel);
             }
+            Event::Upgrade => self.try_upgrade(),
             Event::Compact => self.compact(),
         }
     }

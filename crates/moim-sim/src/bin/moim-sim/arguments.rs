@@ -3,7 +3,7 @@
 
 use moim_core::ring::MEMBERS_MAX;
 use moim_protocol::mutations::Mutation;
-use moim_sim::plan::{Settings, Workload};
+use moim_sim::plan::{LevelPlan, Settings, Workload};
 use moim_sim::profile::Profile;
 use moim_sim::run::mutation_name;
 
@@ -42,6 +42,8 @@ Options:
                     the others for every eighth or sixteenth seed].
   --ring KIND       Whether nodes join and leave: changes or fixed [default: chosen by the seed].
   --recovery        End every run with a lost majority and a forced recovery [default: one in eight].
+  --level LEVEL     The feature level: 3, 4, or upgrade (raised from 3 to 4 during the faults)
+                    [default: chosen by the seed; 4 in three runs of four, upgrade in one of five].
   --paged           Store collections of a few elements in tiny pages [default: in a sweep, every third seed of
                     the workloads that have collections].
   --leases          Turn read leases on [default: in a sweep, every seventh seed].
@@ -91,6 +93,7 @@ pub(crate) struct Arguments {
     pub(crate) workload: Option<Workload>,
     pub(crate) ring_changes: Option<bool>,
     pub(crate) recovery: Option<bool>,
+    pub(crate) level: Option<LevelPlan>,
     pub(crate) pages: bool,
     pub(crate) leases: bool,
     pub(crate) mutation: Option<Mutation>,
@@ -115,6 +118,7 @@ impl Arguments {
             workload: None,
             ring_changes: None,
             recovery: None,
+            level: None,
             pages: false,
             leases: false,
             mutation: None,
@@ -157,6 +161,7 @@ impl Arguments {
             "--profile" => self.profile = Some(value()?.parse()?),
             "--workload" => self.workload = Some(value()?.parse()?),
             "--recovery" => self.recovery = Some(true),
+            "--level" => self.level = Some(value()?.parse()?),
             "--paged" => self.pages = true,
             "--leases" => self.leases = true,
             "--ring" => self.ring_changes = Some(ring(&value()?)?),
@@ -182,6 +187,7 @@ impl Arguments {
             workload,
             ring_changes,
             recovery,
+            level: self.level,
             pages: self.pages,
             leases: self.leases,
             mutation,
@@ -260,6 +266,9 @@ mod tests {
         assert_eq!(one.mutation, Some(Mutation::ReuseEpoch));
         let sweep = parse("sweep --from 7 --seeds 9").unwrap();
         assert_eq!((sweep.command, sweep.from, sweep.seeds), (Command::Sweep, 7, Some(9)));
+        let upgrade = parse("--seed 1 --level upgrade").unwrap().settings(1);
+        assert_eq!(upgrade.level, Some(LevelPlan::Upgrade));
+        assert_eq!(parse(&upgrade.options()).unwrap().settings(1), upgrade);
         assert_eq!(parse("--help").unwrap().command, Command::Help);
     }
 
@@ -271,6 +280,7 @@ mod tests {
             ("--seed x", "takes a number"),
             ("--seed 1 --profile wet", "unknown profile"),
             ("sweep --mutation none", "unknown mutation"),
+            ("sweep --level 2", "unknown level"),
             ("sweep --fast", "unknown command or option"),
             ("gossip --nodes 3,x", "takes a number"),
             ("gossip --nodes 3,1", "takes sizes"),

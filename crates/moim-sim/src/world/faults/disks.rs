@@ -6,6 +6,7 @@ use moim_node::Node;
 use moim_protocol::Input;
 
 use super::Sequel;
+use crate::plan::LevelPlan;
 use crate::world::World;
 use crate::world::disk::Disk;
 use crate::world::server::{Doom, Server};
@@ -208,13 +209,15 @@ impl World {
         is_borne
     }
 
-    /// A majority of the members must keep its votes if the ring changes. The same holds before the final disaster,
+    /// A majority of the members must keep its votes if the ring or the level changes. The same holds before the final disaster,
     /// which starts from a cluster that can still decide.
     fn disks_lost_max(&self) -> usize {
         let tolerated = usize::from(self.plan.disks_lost_max());
         // A group must keep a majority of its votes, even if it has only three owners.
         let tolerated = if self.plan.groups.is_some() { tolerated.min(1) } else { tolerated };
-        let needs_votes = self.plan.spares > 0 || self.plan.ends_in_recovery;
+        let needs_votes = self.plan.spares > 0
+            || self.plan.ends_in_recovery
+            || self.plan.level == LevelPlan::Upgrade;
         if needs_votes { tolerated.min((self.plan.nodes - 1) / 2) } else { tolerated }
     }
 

@@ -76,6 +76,7 @@ impl World {
     pub(crate) fn begin_faults(&mut self) {
         self.faults_on = true;
         self.plan_fault();
+        self.plan_upgrade();
     }
 
     /// Lets a node or one of its links fail. Returns whether it is the node.

@@ -14,7 +14,7 @@ use moim_protocol::rule::{FenceRule, Safeguard};
 use super::{Act, MS, PATIENCE_US, replies};
 use crate::check::Property;
 use crate::check::serial::Call;
-use crate::plan::{Plan, Settings, Workload};
+use crate::plan::{LevelPlan, Plan, Settings, Workload};
 use crate::profile::Profile;
 use crate::random::Random;
 use crate::step::text_of;
@@ -31,11 +31,17 @@ const MOMENT_US: u64 = 30 * MS;
 /// Returns whether the replies that the scenario judges itself are right.
 type Scenario = fn(&mut Act<'_>, [usize; 5]) -> bool;
 
-fn play(scenario: Scenario, seed: u64, mutation: Option<Mutation>) -> Result<(), String> {
+fn play(
+    scenario: Scenario,
+    level: LevelPlan,
+    seed: u64,
+    mutation: Option<Mutation>,
+) -> Result<(), String> {
     let settings = Settings {
         profile: Some(Profile::Calm),
         workload: Some(Workload::Fenced),
         ring_changes: Some(false),
+        level: Some(level),
         mutation,
         ..Settings::of_seed(seed)
     };
@@ -81,11 +87,16 @@ fn check_safeguard(scenario: Scenario, safeguard: Safeguard) {
 
 #[track_caller]
 fn check_mutations(scenario: Scenario, mutations: &[Mutation]) {
+    check_at(LevelPlan::Four, scenario, mutations);
+}
+
+#[track_caller]
+fn check_at(level: LevelPlan, scenario: Scenario, mutations: &[Mutation]) {
     for seed in 1..=2 {
-        assert_eq!(play(scenario, seed, None), Ok(()), "seed {seed}");
+        assert_eq!(play(scenario, level, seed, None), Ok(()), "seed {seed}");
         for &mutation in mutations {
             assert!(
-                play(scenario, seed, Some(mutation)).is_err(),
+                play(scenario, level, seed, Some(mutation)).is_err(),
                 "{mutation:?} went unnoticed with seed {seed}"
             );
         }
@@ -187,6 +198,22 @@ fn a_step_that_only_its_leader_has_stored_is_finished_by_the_next() {
         act.needless_error.is_none()
     };
     check(scenario, &[FenceRule::Recover, FenceRule::Recall]);
+}
+
+#[test]
+fn a_step_of_level_3_that_only_its_leader_has_stored_is_finished_at_level_4() {
+    let scenario: Scenario = |act, [a, b, c, d, _]| {
+        let filter = act.lose(Kind::Chosen, between(&[a], &[b, c]));
+        let look = act.begin(d, Call::Write);
+        act.wait(MOMENT_US);
+        assert!(act.world.raise_level());
+        act.world.crash_now(a, true);
+        act.world.network.unfilter(filter);
+        act.await_end(look);
+        act.ask(b, Call::Write);
+        act.command(c, "get counter").is_some_and(|it| it == "3")
+    };
+    check_at(LevelPlan::Upgrade, scenario, &[]);
 }
 
 /// Leaves a vote on A alone. Its client gets a timeout, and another client then sees that the step has not run.
