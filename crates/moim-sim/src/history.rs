@@ -232,8 +232,10 @@ pub enum Answer {
     },
     /// The result of a [`Call::Delete`] that also reads. A blind one gets [`Self::Written`].
     Deleted {
-        /// The previous value.
+        /// The previous value, if the request has asked for it.
         previous: Option<Value>,
+        /// Otherwise the count that `DEL` has returned.
+        count: Option<i64>,
     },
     /// The result of [`Call::Add`].
     Sum(i64),
@@ -331,6 +333,8 @@ pub struct Operation {
     pub by_fallbacks: bool,
     /// Whether the key's namespace had one slot when the request ended.
     pub has_one_slot: bool,
+    /// Whether steps were fenced, and ordered with plain writes, when the request began.
+    pub orders_plain_writes: bool,
 }
 
 impl Operation {
@@ -498,8 +502,9 @@ impl fmt::Display for Answer {
                 Some(value) => write!(f, "not applied, saw {value}"),
                 None => f.write_str("not applied"),
             },
-            Self::Deleted { previous: Some(value) } => write!(f, "deleted {value}"),
-            Self::Deleted { previous: None } => f.write_str("deleted, saw nothing"),
+            Self::Deleted { count: Some(count), .. } => write!(f, "deleted, counted {count}"),
+            Self::Deleted { previous: Some(value), .. } => write!(f, "deleted {value}"),
+            Self::Deleted { previous: None, .. } => f.write_str("deleted, saw nothing"),
             Self::Sum(sum) => write!(f, "came to {sum}"),
             Self::Edited(Ok(reply)) => write!(f, "{reply:?}"),
             Self::Edited(Err(error)) => write!(f, "does not fit: {error:?}"),

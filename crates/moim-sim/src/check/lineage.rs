@@ -269,7 +269,7 @@ mod tests {
                 story.tell(
                     times,
                     Call::Delete { covers: None },
-                    Answer::Deleted { previous: None },
+                    Answer::Deleted { previous: None, count: None },
                 );
                 story.tell((8, 9), Call::Edit(Edit::Add(7)), Answer::Edited(Ok(Reply::Integer(7))));
             })

@@ -14,6 +14,7 @@
 //! | [`bundle`] | keys that one program wrote: after healing, all exist or none |
 //! | [`bank`] | programs on several keys: isolation, and the order of a pipeline |
 //! | [`appends`] | programs across slots: each is whole, and all are strictly serializable |
+//! | [`races`] | plain reads, plain writes, steps and expiry on several keys: all have one order |
 //! | [`elements`] | collections: added elements stay, removed ones stay away, and increments add up |
 //! | [`queues`] | streams, blocking pops and a counter: nothing acknowledged is lost, and ids are unique |
 //! | [`consistent`] | consistent namespaces: requests on several keys are linearizable, and watchers miss nothing |
@@ -38,6 +39,7 @@ mod levels;
 pub mod lineage;
 mod order;
 pub mod queues;
+pub mod races;
 pub mod register;
 pub mod serial;
 pub mod text;
@@ -405,6 +407,7 @@ pub(crate) mod tests {
                 old_copies: 0,
                 by_fallbacks: false,
                 has_one_slot: false,
+                orders_plain_writes: true,
             });
             self.operations.last_mut().unwrap()
         }

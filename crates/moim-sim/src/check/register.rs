@@ -111,7 +111,7 @@ impl Observed {
             Answer::Read { seen, .. } => seen[0].value.map_or(Self::Unsaid, Self::Value),
             Answer::Set { applied: true, .. } => Self::Nothing,
             Answer::Set { applied: false, previous } => previous.map_or(Self::Unsaid, Self::Value),
-            Answer::Deleted { previous } => previous.map_or(Self::Nothing, Self::Value),
+            Answer::Deleted { previous, .. } => previous.map_or(Self::Nothing, Self::Value),
             _ => Self::Unsaid,
         }
     }

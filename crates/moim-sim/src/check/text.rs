@@ -3,7 +3,7 @@
 //!
 //! While all nodes agree on which node serialises the key, the replies must be linearizable
 //! (`order`). That means they match those of a single copy that runs the requests in some order
-//! that agrees with real time. The only exception is the count that `DEL` returns.
+//! that agrees with real time. Below feature level 4, the count that `DEL` returns is an exception.
 //!
 //! The behaviour of the single copy is implemented here again, independently of the node.
 
@@ -68,8 +68,12 @@ fn take_place(held: &Held, of: &Operation) -> Option<Held> {
         Call::Put { value, expires_ms, .. } => {
             return Some(Held { value: Some(value.digits()), expires_ms: *expires_ms });
         }
-        // The count in a deletion's reply is not guaranteed.
-        Call::Delete { .. } => return Some(Held::default()),
+        Call::Delete { .. } => {
+            let is_wrong = |count| count != i64::from(held.value.is_some());
+            let is_miscounted =
+                matches!(of.answer, Answer::Deleted { count: Some(count), .. } if is_wrong(count));
+            return (!is_miscounted || !of.orders_plain_writes).then(Held::default);
+        }
         Call::Edit(update) => edit(held, update),
         // A transaction with `WATCH` may always abort.
         Call::Exec { .. } if of.is_void() => return Some(held.clone()),
@@ -246,8 +250,19 @@ mod tests {
         assert_eq!((after(unknown(), 0), after(unknown(), 1)), (0, 0));
         let refused = || Answer::Refused("overloaded".to_owned());
         assert_eq!((after(refused(), 0), after(refused(), 1)), (1, 0));
-        let miscounted = Answer::Deleted { previous: None };
-        assert_eq!(after(miscounted, 0), 0, "its count is not promised");
+    }
+
+    #[test]
+    fn a_deletion_must_count_its_value_once_steps_are_ordered_with_plain_writes() {
+        let counts = |count: i64, orders_plain_writes: bool| {
+            judge(|story| {
+                story.put((0, 1), 1, 10);
+                let answer = Answer::Deleted { previous: None, count: Some(count) };
+                let deletion = story.tell((2, 3), Call::Delete { covers: None }, answer);
+                deletion.orders_plain_writes = orders_plain_writes;
+            })
+        };
+        assert_eq!((counts(1, true), counts(0, true), counts(0, false)), (0, 1, 0));
     }
 
     #[test]

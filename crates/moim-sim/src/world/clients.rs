@@ -123,6 +123,7 @@ impl World {
         };
         let request = Request { namespace: namespace(&key), key: first, action, r, w, timeout_ms };
         let levels = self.plan.levels();
+        let orders_plain_writes = self.orders_plain_writes() && self.plan.is_fenced_throughout();
         self.history.push(Operation {
             id,
             client,
@@ -141,6 +142,7 @@ impl World {
             old_copies: 0,
             by_fallbacks: false,
             has_one_slot: false,
+            orders_plain_writes,
         });
         let at_us = self.now_us + self.chance.clients.delay(100, 2_000);
         self.queue.plan(at_us, Event::Ask { operation: id, request: Box::new(request) });
@@ -495,7 +497,8 @@ fn answer_to_get_and_delete(get: &Outcome, delete: &Outcome) -> Answer {
     match (commands::reply_of(&Edit::Take, get), delete) {
         (_, Outcome::Failed(_)) => answer_of(delete.clone()),
         (Some(Ok(Reply::Value(previous))), _) => {
-            Answer::Deleted { previous: previous.and_then(|bytes| Value::of_bytes(&bytes)) }
+            let previous = previous.and_then(|bytes| Value::of_bytes(&bytes));
+            Answer::Deleted { previous, count: None }
         }
         _ => Answer::Unknown(format!("the read before the deletion has failed: {get:?}")),
     }
@@ -505,8 +508,11 @@ fn answer_to_edit(call: &Call, reply: Result<Reply, EditError>) -> Answer {
     let value = |bytes: Option<Bytes>| Value::of_bytes(&bytes?);
     match reply {
         _ if matches!(call, Call::Edit(_)) => Answer::Edited(reply),
+        Ok(Reply::Integer(count)) if matches!(call, Call::Delete { .. }) => {
+            Answer::Deleted { previous: None, count: Some(count) }
+        }
         Ok(Reply::Integer(sum)) => Answer::Sum(sum),
-        Ok(Reply::Value(previous)) => Answer::Deleted { previous: value(previous) },
+        Ok(Reply::Value(previous)) => Answer::Deleted { previous: value(previous), count: None },
         Ok(Reply::Set { applied, previous }) => Answer::Set { applied, previous: value(previous) },
         Err(error) => Answer::Refused(format!("{error:?}")),
     }

@@ -74,8 +74,6 @@ pub(super) fn reply_of(edit: &Edit, outcome: &Outcome) -> Option<Result<Reply, E
     let text = text_of(reply);
     Some(Ok(match (edit, reply[0]) {
         (_, b'-') => return Some(Err(error_of(reply))),
-        // `DEL` does not return the value.
-        (Edit::Delete, _) => Reply::Value(None),
         (_, b':') => {
             let number = text.and_then(|text| moim_commands::number::integer(&text));
             Reply::Integer(number.expect("an integer reply has a number"))

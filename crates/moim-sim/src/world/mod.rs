@@ -26,6 +26,7 @@
 //! | `fenced` | using one slot of an available namespace as if it were one Redis |
 //! | `cache` | using an evicting namespace during faults |
 //! | `across` | running programs across slots during faults |
+//! | `races` | racing plain requests, expiry and listings against the steps of `fenced` and `across` |
 //! | `expiry` | letting keys and fields expire while keyspace notifications are on |
 //! | `leases` | reading under read leases |
 //! | `backup` | reading backups during faults |
@@ -67,6 +68,7 @@ mod pipelines;
 mod pubsub;
 mod queue;
 mod queues;
+mod races;
 mod routers;
 mod rows;
 #[cfg(test)]
@@ -194,6 +196,8 @@ pub(crate) struct World {
     values: u64,
     faults_on: bool,
     upgrade: Upgrade,
+    /// Whether every node has reached feature level 4.
+    has_owner_sets: bool,
     /// The power fails with the next acknowledgement that a client hears.
     power_cut_armed: bool,
     /// The nodes whose disks were lost or replaced, and that may not be refilled yet.
@@ -309,6 +313,7 @@ impl World {
             values: 0,
             faults_on: false,
             upgrade: Upgrade::of(plan.level),
+            has_owner_sets: false,
             power_cut_armed: false,
             failed_copies: std::collections::BTreeSet::new(),
             old_disks: OldDisks::default(),

@@ -76,6 +76,7 @@ impl Act<'_> {
             self.audit_round(round)
                 .map_err(|(property, what)| (property, format!("round {round}: {what}")))?;
         }
+        self.races.audit(self.world)?;
         let stats: Vec<_> = self.world.nodes().map(moim_node::Node::stats).collect();
         for it in &stats {
             let names = ["wide steps", "wide conflicts", "wide delegations", "wide recoveries"];

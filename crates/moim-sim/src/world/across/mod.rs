@@ -7,6 +7,8 @@
 //! | any faults | strict | all programs that write are in one order |
 //! | any faults | sloppy | each program takes effect once and as a whole, or not at all |
 //!
+//! Other clients run `races` on keys of one slot and of several, except where steps may merge.
+//!
 //! | file | contents |
 //! |---|---|
 //! | `requests` | drawing requests, and recording their replies |
@@ -30,9 +32,11 @@ use moim_protocol::program::{Program, Watched};
 use moim_protocol::{Outcome, Request};
 
 use self::requests::{Round, Sent};
+use super::races::{Failed, Races, Slots};
 use super::{SLOPPY, World};
 use crate::check::Property;
 use crate::check::appends::End;
+use crate::check::races::Faults;
 use crate::profile::Profile;
 use crate::random::Random;
 
@@ -43,6 +47,9 @@ const OPERATIONS_PER_REQUEST: usize = 8;
 
 /// The clients move on to other keys after this many requests.
 const ROUND_REQUESTS: usize = 90;
+
+/// A race begins after this many other requests.
+const REQUESTS_PER_RACE: usize = 24;
 
 /// Every node that runs has answered a request after this many microseconds.
 const PATIENCE_US: u64 = 20_000 * MS;
@@ -70,6 +77,7 @@ pub(crate) struct Act<'world> {
     timeout_ms: Option<u32>,
     rounds: Vec<Round>,
     open: BTreeMap<u64, Sent>,
+    races: Races,
     /// When each node was last faulty, or will be well again.
     faulty_until_us: BTreeMap<usize, u64>,
     next_fault_us: u64,
@@ -86,6 +94,8 @@ impl<'world> Act<'world> {
             true => (sloppy, Ordered::None),
             false => (NamespaceId(0), Ordered::Writes),
         };
+        let faults = if ordered == Ordered::All { Faults::Tolerated } else { Faults::Overlapping };
+        let races = Races::new(&random, namespace, faults);
         let (rounds, open, faulty_until_us) = Default::default();
         let next_fault_us = world.now_us + CALM_US;
         Self {
@@ -96,6 +106,7 @@ impl<'world> Act<'world> {
             timeout_ms: None,
             rounds,
             open,
+            races,
             faulty_until_us,
             next_fault_us,
             violation: None,
@@ -105,7 +116,8 @@ impl<'world> Act<'world> {
     /// The number of requests, and of those that got a reply.
     pub(crate) fn requests(&self) -> (usize, usize) {
         let all = self.rounds.iter().flat_map(|round| &round.history);
-        (all.clone().count(), all.filter(|it| it.end == End::Done).count())
+        let (sent, answered) = self.races.requests();
+        (sent + all.clone().count(), answered + all.filter(|it| it.end == End::Done).count())
     }
 
     /// Whether at most one node or link fails at a time, so that the other nodes must serve.
@@ -127,6 +139,9 @@ impl<'world> Act<'world> {
             if !founders.is_empty() {
                 let node = *self.random.pick(&founders);
                 self.begin_any(node);
+            }
+            if (made + 1) % REQUESTS_PER_RACE == 0 && self.ordered != Ordered::None {
+                self.races.begin(self.world, Slots::Any);
             }
             // Requests come in bursts, and a fault begins while some of them are under way.
             let longest_us = *self.random.pick(&[
@@ -180,14 +195,25 @@ impl<'world> Act<'world> {
     fn wait(&mut self, us: u64) {
         let end_us = self.world.now_us + us;
         loop {
-            let ended =
-                |world: &World| world.looked.keys().copied().find(|it| self.open.contains_key(it));
+            let is_open = |look: &u64| self.open.contains_key(look) || self.races.awaits(*look);
+            let ended = |world: &World| world.looked.keys().copied().find(is_open);
             self.world.run_until(end_us - self.world.now_us, |world| ended(world).is_some());
-            let ended = ended(self.world)
-                .and_then(|it| self.open.remove(&it).zip(self.world.looked.remove(&it)));
-            let Some((sent, outcome)) = ended else { return };
-            self.record(&sent, &outcome);
+            let Some(look) = ended(self.world) else { return };
+            if let Some(sent) = self.open.remove(&look) {
+                let outcome = self.world.looked.remove(&look).expect("the request has ended");
+                self.record(&sent, &outcome);
+            } else if let Some(Failed { node, start_us, what }) =
+                self.races.record(self.world, look)
+                && self.must_serve(node, start_us)
+            {
+                self.violation.get_or_insert((Property::RequestsSucceed, what));
+            }
         }
+    }
+
+    /// Whether a request that began at this node and time must succeed.
+    fn must_serve(&self, node: usize, start_us: u64) -> bool {
+        self.is_one_fault() && self.faulty_until_us.get(&node).is_none_or(|&it| it < start_us)
     }
 
     /// Waits for the outcome of a request that is not recorded.

@@ -182,18 +182,18 @@ impl Act<'_> {
     }
 
     pub(super) fn record(&mut self, sent: &Sent, outcome: &Outcome) {
-        let (must_serve, round) = (self.is_one_fault(), &mut self.rounds[sent.round]);
+        let must_serve =
+            self.must_serve(sent.node, self.rounds[sent.round].history[sent.id].start_us);
+        let round = &mut self.rounds[sent.round];
         let transaction = &mut round.history[sent.id];
         transaction.end_us = Some(self.world.now_us);
         let Some(replies) = texts(outcome) else {
             let is_unknown = matches!(outcome, Outcome::Failed(failure) if !is_definite(failure));
             transaction.end = if is_unknown { End::Unknown } else { End::Refused };
             transaction.end_us.take_if(|_| !sent.is_wide);
-            let is_well =
-                self.faulty_until_us.get(&sent.node).is_none_or(|&it| it < transaction.start_us);
             let is_expected = matches!(outcome, Outcome::Ran(ProgramResult::WatchedKeyChanged))
                 && sent.watched.is_some();
-            if !is_expected && ((must_serve && is_well) || !matches!(outcome, Outcome::Failed(_))) {
+            if !is_expected && (must_serve || !matches!(outcome, Outcome::Failed(_))) {
                 let what = format!("{sent:?} at {} us: {outcome:?}", transaction.start_us);
                 self.violation.get_or_insert((Property::RequestsSucceed, what));
             }

@@ -1,4 +1,5 @@
-//! Clients that use fenced steps during faults. `check/serial` judges their replies.
+//! Clients that use fenced steps during faults. `check/serial` judges their replies. Other clients run
+//! `races` in the same slot.
 //!
 //! A run with the profile `calm` has one faulty node or link at a time, in a sloppy namespace. No step may merge there,
 //! and the clients of the other nodes may get no error. All other runs have the faults of their profile, in a strict one.
@@ -18,8 +19,10 @@ use moim_protocol::namespace::Namespace;
 use moim_protocol::program::Program;
 
 use super::clients::is_definite;
+use super::races::{Failed, Races, Slots};
 use super::{SLOPPY, World};
 use crate::check::Property;
+use crate::check::races::Faults;
 use crate::check::serial::{self, Call, End, Request};
 use crate::profile::Profile;
 use crate::random::Random;
@@ -30,6 +33,9 @@ const MS: u64 = 1_000;
 
 /// The clients move on to another slot after this many requests.
 const REQUESTS_PER_SLOT: usize = 150;
+
+/// A race begins after this many other requests.
+const REQUESTS_PER_RACE: usize = 50;
 
 /// A client gives up a node that has not answered after this many microseconds.
 const PATIENCE_US: u64 = 4_000 * MS;
@@ -52,6 +58,7 @@ pub(crate) struct Act<'world> {
     slots: Vec<Vec<Request>>,
     /// The slot and position of each request that has not ended.
     open: BTreeMap<u64, (usize, usize)>,
+    races: Races,
     /// When each node was last faulty, or will be well again.
     faulty_until_us: BTreeMap<usize, u64>,
     next_fault_us: u64,
@@ -63,6 +70,8 @@ impl<'world> Act<'world> {
     pub(crate) fn new(world: &'world mut World, random: Random) -> Self {
         let is_one_fault = world.plan.profile == Profile::Calm;
         let namespace = if is_one_fault { Namespace::new(SLOPPY).id() } else { NamespaceId(0) };
+        let faults = if is_one_fault { Faults::Tolerated } else { Faults::Overlapping };
+        let races = Races::new(&random, namespace, faults);
         let (slots, open, faulty_until_us) = Default::default();
         let next_fault_us = world.now_us + CALM_US;
         Self {
@@ -72,6 +81,7 @@ impl<'world> Act<'world> {
             namespace,
             slots,
             open,
+            races,
             faulty_until_us,
             next_fault_us,
             needless_error: None,
@@ -81,7 +91,9 @@ impl<'world> Act<'world> {
     /// The number of requests, and of those that got a reply.
     pub(crate) fn requests(&self) -> (usize, usize) {
         let all = self.slots.iter().flatten();
-        (all.clone().count(), all.filter(|it| matches!(it.end, End::Saw(_))).count())
+        let (sent, answered) = self.races.requests();
+        let replied = all.clone().filter(|it| matches!(it.end, End::Saw(_)));
+        (sent + all.count(), answered + replied.count())
     }
 
     pub(crate) fn play(&mut self) -> Verdict {
@@ -96,6 +108,9 @@ impl<'world> Act<'world> {
             if !founders.is_empty() {
                 let (node, call) = (*self.random.pick(&founders), self.random.weighted(&CALLS));
                 self.begin(node, call);
+            }
+            if made % REQUESTS_PER_RACE == 0 {
+                self.races.begin(self.world, Slots::One(&Self::key(self.slots.len() - 1, "")));
             }
             // Requests come in bursts, and a fault begins while some of them are under way.
             let longest_us = *self.random.pick(&[2 * MS, 2 * MS, 8 * MS, 200 * MS]);
@@ -209,11 +224,22 @@ impl<'world> Act<'world> {
     fn wait(&mut self, us: u64) {
         let end_us = self.world.now_us + us;
         loop {
-            let ended =
-                |world: &World| world.looked.keys().copied().find(|it| self.open.contains_key(it));
+            let is_open = |look: &u64| self.open.contains_key(look) || self.races.awaits(*look);
+            let ended = |world: &World| world.looked.keys().copied().find(is_open);
             self.world.run_until(end_us - self.world.now_us, |world| ended(world).is_some());
             let Some(look) = ended(self.world) else { return };
-            self.record(look);
+            if self.open.contains_key(&look) {
+                self.record(look);
+            } else if let Some(failed) = self.races.record(self.world, look) {
+                self.judge_error(failed);
+            }
+        }
+    }
+
+    /// With one fault at a time, only the clients of the faulty node may get an error.
+    fn judge_error(&mut self, Failed { node, start_us, what }: Failed) {
+        if self.is_one_fault && self.faulty_until_us.get(&node).is_none_or(|&it| it < start_us) {
+            self.needless_error.get_or_insert(what);
         }
     }
 
@@ -245,10 +271,10 @@ impl<'world> Act<'world> {
                     .collect(),
             ),
         };
-        let is_well =
-            self.faulty_until_us.get(&request.node).is_none_or(|&it| it < request.start_us);
-        if self.is_one_fault && is_well && !matches!(request.end, End::Saw(_)) {
-            self.needless_error.get_or_insert_with(|| format!("{request:?}: {outcome:?}"));
+        if !matches!(request.end, End::Saw(_)) {
+            let Request { node, start_us, .. } = *request;
+            let what = format!("{request:?}: {outcome:?}");
+            self.judge_error(Failed { node, start_us, what });
         }
     }
 
@@ -293,6 +319,7 @@ impl<'world> Act<'world> {
             serial::check(&self.slots[slot], &order, self.is_one_fault)
                 .map_err(|what| (Property::AnswersHaveAnOrder, format!("slot {slot}: {what}")))?;
         }
+        self.races.audit(self.world)?;
         if self.is_one_fault && self.world.nodes().any(|node| node.stats().unfenced_requests > 0) {
             return Err((
                 Property::ProgramsAreIsolated,

@@ -1,0 +1,322 @@
+//! Checks a *race*: a few concurrent requests on three new string keys. Plain reads, plain writes, steps and the expiry of
+//! a key must have one order that agrees with real time and with every reply (`order`).
+//!
+//! The behaviour of the commands is implemented here again, independently of the node.
+
+use std::fmt::Write as _;
+
+use super::order::{Span, Verdict, explain};
+use crate::history::Moment;
+
+/// The number of keys in a race.
+pub const KEYS: usize = 3;
+
+/// The text that stands for a null in a reply.
+pub const NIL: &str = "nil";
+
+/// Nodes count whole milliseconds, so a key may outlive its deadline by this many microseconds.
+const ROUNDING_US: u64 = 1_000;
+
+/// A command, with the numbers of its keys. It writes the [`value`] of its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Command {
+    /// `GET`.
+    Get(usize),
+    /// `MGET` of all keys.
+    GetAll,
+    /// `SET`.
+    Set(usize),
+    /// `SET` with the race's deadline.
+    SetExpiring(usize),
+    /// `SETNX`.
+    SetIfMissing(usize),
+    /// `MSET`.
+    SetBoth(usize, usize),
+    /// `APPEND`.
+    Append(usize),
+    /// `DEL` of one key.
+    Delete(usize),
+    /// `DEL` of two keys.
+    DeleteBoth(usize, usize),
+    /// `PEXPIRE` beyond the end of the run.
+    Extend(usize),
+}
+
+impl Command {
+    /// The keys that the command names.
+    pub fn keys(self) -> Vec<usize> {
+        match self {
+            Self::GetAll => (0..KEYS).collect(),
+            Self::SetBoth(one, other) | Self::DeleteBoth(one, other) => vec![one, other],
+            Self::Get(key)
+            | Self::Set(key)
+            | Self::SetExpiring(key)
+            | Self::SetIfMissing(key)
+            | Self::Append(key)
+            | Self::Delete(key)
+            | Self::Extend(key) => vec![key],
+        }
+    }
+}
+
+/// How the commands of a request are sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    /// One `GET` or `SET` goes straight to the replicas.
+    Plain,
+    /// One command, or a transaction of several, runs in a step.
+    Program,
+    /// A script runs in a step.
+    Script,
+}
+
+/// How a request has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum End {
+    /// The request may take effect at any later time, or never.
+    Unknown,
+    /// The request has failed without effect.
+    Refused,
+    /// The reply arrived at this moment. Its arrays are flattened.
+    Replied(Moment, Vec<String>),
+}
+
+/// A request. Its id is its position in the race.
+#[derive(Clone, Debug)]
+pub struct Request {
+    /// The node that the client has asked.
+    pub node: usize,
+    /// How the commands were sent.
+    pub form: Form,
+    /// The commands.
+    pub commands: Vec<Command>,
+    /// When the request began.
+    pub start: Moment,
+    /// How it ended.
+    pub end: End,
+}
+
+impl Request {
+    fn is_read(&self) -> bool {
+        self.commands.iter().all(|it| matches!(it, Command::Get(_) | Command::GetAll))
+    }
+
+    fn span(&self) -> Span {
+        let end = if let End::Replied(end, _) = self.end { Some(end) } else { None };
+        Span { start: self.start, end, is_read: self.is_read() }
+    }
+}
+
+/// The value that the request with this id writes.
+pub fn value(id: usize) -> String {
+    format!("v{id}")
+}
+
+/// The faults during a race.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Faults {
+    /// At most one node or link fails at a time, or the namespace is consistent.
+    Tolerated,
+    /// Faults overlap in a strict namespace. A read can then see a failed step late or in part, until all faults have healed.
+    Overlapping,
+}
+
+/// Judges a race. Its last request has read all keys after healing. `deadline_us` is the true time of its deadline.
+pub fn check(requests: &[Request], deadline_us: Option<u64>, faults: Faults) -> Result<(), String> {
+    let is_failed_step =
+        |it: &Request| it.form != Form::Plain && !it.is_read() && it.end == End::Unknown;
+    let excuses_reads = faults == Faults::Overlapping && requests.iter().any(is_failed_step);
+    let is_judged = |&id: &usize| match requests[id].end {
+        End::Refused => false,
+        _ if !requests[id].is_read() => true,
+        End::Unknown => false,
+        End::Replied(..) => !excuses_reads || id + 1 == requests.len(),
+    };
+    let ids: Vec<usize> = (0..requests.len()).filter(is_judged).collect();
+    // The expiry is one more event, after the requests. It takes effect at some time after the deadline.
+    let expiry = |at_us| Span { start: Moment { at_us, step: 0 }, end: None, is_read: false };
+    let spans: Vec<Span> =
+        ids.iter().map(|&id| requests[id].span()).chain(deadline_us.map(expiry)).collect();
+    let step = |keys: &Keys, at: usize| match ids.get(at) {
+        Some(&id) => keys.after(id, &requests[id], deadline_us),
+        None => Some(keys.after_expiry()),
+    };
+    let mut what = match explain(&spans, Keys::default(), &step) {
+        Verdict::Explained => return Ok(()),
+        Verdict::TooMany => "there are too many orders to search".to_owned(),
+        Verdict::Unexplained(at) => format!("no order explains the reply to #{}", ids[at]),
+    };
+    if let Some(deadline_us) = deadline_us {
+        write!(what, "; the deadline is at {deadline_us} us").expect("a string takes any text");
+    }
+    for (id, Request { node, form, commands, start, end }) in requests.iter().enumerate() {
+        let end = match end {
+            End::Replied(end, reply) => format!("{reply:?} at {} us", end.at_us),
+            failure => format!("{failure:?}"),
+        };
+        write!(what, "\n    #{id} at {} us, n{node}: {form:?} {commands:?} -> {end}", start.at_us)
+            .expect("a string takes any text");
+    }
+    Err(what)
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Held {
+    text: String,
+    has_deadline: bool,
+}
+
+/// A single copy of the keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Keys {
+    values: [Option<Held>; KEYS],
+    is_past_deadline: bool,
+}
+
+impl Keys {
+    /// The keys after a request, or `None` if the request would have had another reply.
+    fn after(&self, id: usize, request: &Request, deadline_us: Option<u64>) -> Option<Self> {
+        let is_late = deadline_us.is_some_and(|it| request.start.at_us >= it + ROUNDING_US);
+        let has_deadline = |key: usize| self.values[key].as_ref().is_some_and(|it| it.has_deadline);
+        if is_late && request.commands.iter().flat_map(|it| it.keys()).any(has_deadline) {
+            return None;
+        }
+        let (mut next, value) = (self.clone(), value(id));
+        let expected: Vec<String> =
+            request.commands.iter().flat_map(|&it| next.run(it, &value)).collect();
+        match &request.end {
+            End::Replied(_, reply) if *reply != expected => None,
+            _ => Some(next),
+        }
+    }
+
+    fn after_expiry(&self) -> Self {
+        let values = self.values.clone().map(|held| held.filter(|it| !it.has_deadline));
+        Self { values, is_past_deadline: true }
+    }
+
+    /// Runs a command, and returns its reply.
+    fn run(&mut self, command: Command, value: &str) -> Vec<String> {
+        let held = |has_deadline| Held { text: value.to_owned(), has_deadline };
+        let keys = command.keys().into_iter();
+        let number = match command {
+            Command::Get(_) | Command::GetAll => {
+                let text = |key: usize| self.values[key].as_ref().map_or(NIL, |it| &it.text);
+                return keys.map(text).map(str::to_owned).collect();
+            }
+            Command::Set(_) | Command::SetBoth(..) => {
+                keys.for_each(|key| self.values[key] = Some(held(false)));
+                return vec!["OK".to_owned()];
+            }
+            Command::SetExpiring(key) => {
+                self.values[key] = (!self.is_past_deadline).then(|| held(true));
+                return vec!["OK".to_owned()];
+            }
+            Command::SetIfMissing(key) => {
+                let was_missing = self.values[key].is_none();
+                self.values[key].get_or_insert_with(|| held(false));
+                usize::from(was_missing)
+            }
+            Command::Append(key) => {
+                let text = &mut self.values[key].get_or_insert_default().text;
+                text.push_str(value);
+                text.len()
+            }
+            Command::Delete(_) | Command::DeleteBoth(..) => {
+                keys.filter_map(|key| self.values[key].take()).count()
+            }
+            Command::Extend(key) => {
+                self.values[key].iter_mut().for_each(|it| it.has_deadline = false);
+                usize::from(self.values[key].is_some())
+            }
+        };
+        vec![number.to_string()]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Command::{Delete, Extend, Get, GetAll, Set, SetBoth, SetExpiring, SetIfMissing};
+    use super::*;
+
+    const DEADLINE_MS: u64 = 10;
+
+    /// A request with its start and end in milliseconds. Spaces separate the parts of its reply.
+    fn at((start_ms, end_ms): (u64, u64), commands: &[Command], reply: &str) -> Request {
+        let moment = |ms| Moment { at_us: 1_000 * ms, step: 1 };
+        let end = End::Replied(moment(end_ms), reply.split(' ').map(str::to_owned).collect());
+        let (form, commands) = (Form::Program, commands.to_vec());
+        Request { node: 0, form, commands, start: moment(start_ms), end }
+    }
+
+    fn passes(requests: &[Request]) -> bool {
+        check(requests, Some(1_000 * DEADLINE_MS), Faults::Tolerated).is_ok()
+    }
+
+    #[test]
+    fn a_step_does_not_replace_a_write_that_followed_a_write_which_it_has_missed() {
+        let ends_with = |values| {
+            passes(&[
+                at((0, 9), &[Get(0), Set(1)], "nil OK"),
+                at((1, 2), &[Set(0)], "OK"),
+                at((3, 4), &[Set(1)], "OK"),
+                at((20, 21), &[GetAll], values),
+            ])
+        };
+        assert!(ends_with("v1 v2 nil"));
+        assert!(!ends_with("v1 v0 nil"));
+    }
+
+    #[test]
+    fn a_step_and_a_client_do_not_miss_each_other() {
+        let sees = |value| {
+            passes(&[
+                at((0, 9), &[Get(0), SetIfMissing(1)], "nil 1"),
+                at((1, 2), &[Set(0)], "OK"),
+                at((3, 4), &[Get(1)], value),
+            ])
+        };
+        assert!(sees("v0"));
+        assert!(!sees("nil"));
+    }
+
+    #[test]
+    fn a_deletion_counts_the_value_that_it_removes() {
+        let history = |count, value| {
+            let (deletion, write) = (at((0, 9), &[Delete(0)], count), at((1, 2), &[Set(0)], "OK"));
+            passes(&[deletion, write, at((20, 21), &[Get(0)], value)])
+        };
+        assert!(history("1", "nil") && history("0", "v1"));
+        assert!(!history("0", "nil") && !history("1", "v1"));
+    }
+
+    #[test]
+    fn a_key_expires_at_its_deadline_and_does_not_come_back() {
+        let write = at((0, 1), &[SetExpiring(0)], "OK");
+        let sees = |ms, value| passes(&[write.clone(), at((ms, ms + 1), &[Get(0)], value)]);
+        assert!(sees(5, "v0") && sees(12, "nil"));
+        assert!(!sees(5, "nil") && !sees(12, "v0"));
+        let history = |count, value| {
+            passes(&[
+                write.clone(),
+                at((9, 15), &[Extend(0)], count),
+                at((12, 13), &[Get(0)], value),
+            ])
+        };
+        assert!(history("1", "v0") && history("0", "nil"));
+        assert!(!history("1", "nil"));
+    }
+
+    #[test]
+    fn only_overlapping_faults_excuse_a_read_of_a_part_of_a_failed_step() {
+        let failed = Request { end: End::Unknown, ..at((0, 1), &[SetBoth(0, 1)], "") };
+        let history = |step: &Request, values, faults| {
+            let part = at((2, 3), &[GetAll], "v0 nil nil");
+            check(&[step.clone(), part, at((20, 21), &[GetAll], values)], None, faults).is_ok()
+        };
+        assert!(history(&failed, "v0 v0 nil", Faults::Overlapping));
+        assert!(!history(&failed, "v0 nil nil", Faults::Overlapping));
+        assert!(!history(&failed, "v0 v0 nil", Faults::Tolerated));
+        assert!(!history(&at((0, 9), &[SetBoth(0, 1)], "OK"), "v0 v0 nil", Faults::Overlapping));
+    }
+}
