@@ -153,3 +153,62 @@ fn mset_is_atomic_on_the_cluster_port_of_a_consistent_namespace() -> Result<()> 
         Ok(cluster.metric(1, "moim_wide_steps_total")? >= 5.0)
     })
 }
+
+/// Sends a transaction, and returns the replies of its commands.
+fn transact(client: &mut Connection, commands: &[Vec<&str>]) -> Result<Vec<Reply>> {
+    client.expect(&["MULTI"])?;
+    for batch in commands.chunks(500) {
+        client.send(&batch.iter().flat_map(|words| command(words)).collect::<Vec<_>>())?;
+        batch.iter().try_for_each(|_| client.receive().map(drop))?;
+    }
+    match client.call(&["EXEC"])? {
+        Reply::Array(replies) => Ok(replies),
+        other => bail!("EXEC returned {other}"),
+    }
+}
+
+/// Fails if a transaction sees different counts in these hashes, or if a plain read sees a lower count than the one before.
+fn ensure_counts_move_together(client: &mut Connection, hashes: &[&str]) -> Result<()> {
+    let reads: Vec<_> = hashes.iter().map(|&hash| vec!["HGET", hash, "spam"]).collect();
+    let mut counts = Vec::new();
+    for read in reads.iter().chain(reads.iter().rev()) {
+        counts.push(client.expect(read)?.text().map_or(Ok(0), |it| it.parse::<i64>())?);
+    }
+    ensure!(counts.is_sorted(), "reads of {hashes:?} and back saw the counts {counts:?}");
+    let together = transact(client, &reads)?;
+    let are_equal = together.iter().all(|it| it.error().is_none() && *it == together[0]);
+    ensure!(are_equal, "a transaction on {hashes:?} saw {}", Reply::Array(together));
+    Ok(())
+}
+
+/// A spam filter learns a mail with one transaction, which increments a hash for each token.
+#[test]
+#[ignore = "long"]
+fn a_transaction_on_thousands_of_hashes_is_atomic() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let (mut learner, mut reader) = (cluster.redis(1)?, cluster.redis(2)?);
+    for tokens in [1_180, 3_980] {
+        step!("a mail has {tokens} tokens");
+        let hashes: Vec<String> = (0..tokens).map(|it| format!("mail{tokens}:token{it}")).collect();
+        let increments: Vec<_> = hashes.iter().map(|it| vec!["HINCRBY", it, "spam", "1"]).collect();
+        let sample = [0, tokens / 2, tokens - 1].map(|at| &*hashes[at]);
+        thread::scope(|scope| {
+            let learning = scope.spawn(|| {
+                (1..=3).try_for_each(|count| {
+                    let replies = transact(&mut learner, &increments)?;
+                    let wrong = replies.iter().find(|it| **it != Reply::Integer(count));
+                    ensure!(replies.len() == tokens && wrong.is_none(), "EXEC returned {wrong:?}");
+                    Ok(())
+                })
+            });
+            while !learning.is_finished() {
+                ensure_counts_move_together(&mut reader, &sample)?;
+            }
+            learning.join().expect("the learner returns its errors")
+        })?;
+        let reads: Vec<_> = hashes.iter().map(|it| vec!["HGET", it, "spam"]).collect();
+        let counts = transact(&mut reader, &reads)?;
+        ensure!(counts == vec![Reply::from("3"); tokens], "some hashes lack an increment");
+    }
+    Ok(())
+}

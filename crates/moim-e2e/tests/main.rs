@@ -47,6 +47,7 @@ mod one_server;
 mod oversized;
 mod paused_server;
 mod placement;
+mod plain_writes;
 mod pubsub;
 mod read_leases;
 mod recovery;

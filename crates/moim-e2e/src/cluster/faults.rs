@@ -28,8 +28,12 @@ impl Cluster {
 
     /// Delays the disks of all running servers, as in `read=20ms&commit=20ms`. `""` ends the delay.
     pub fn slow_disks(&self, delays: &str) -> Result<()> {
-        let path = format!("/v1/dev/slow-disk?{delays}");
-        self.running().into_iter().try_for_each(|server| self.inject(server, &path))
+        self.running().into_iter().try_for_each(|server| self.slow_disk(server, delays))
+    }
+
+    /// Like [`Self::slow_disks`], for one server.
+    pub fn slow_disk(&self, server: u16, delays: &str) -> Result<()> {
+        self.inject(server, &format!("/v1/dev/slow-disk?{delays}"))
     }
 
     fn inject(&self, server: u16, path: &str) -> Result<()> {

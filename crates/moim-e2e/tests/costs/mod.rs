@@ -1,7 +1,8 @@
-//! Runs the same jobs at two sizes. The scenarios check results and logged bytes. They only print processor times, which
-//! `--nocapture` shows.
+//! The cost of jobs, most of them at two sizes. The scenarios check results and logged bytes. They only print processor
+//! times, which `--nocapture` shows.
 
 mod large_collections;
+mod logged_bytes;
 mod many_keys;
 mod meter;
 

@@ -22,13 +22,19 @@ pub(crate) enum Fault {
     CutLink(u16, u16),
     /// The server is killed, and returns with nothing but its identity.
     LoseDisk(u16),
+    /// Each commit takes three tenths of the request timeout. The server keeps answering, but a step needs several commits.
+    SlowDisk(u16),
 }
 
 impl Fault {
     /// The server whose clients may get errors. Both ends of a cut link still reach a majority, so they must serve.
     fn faulty(self) -> Option<u16> {
         match self {
-            Self::Kill(it) | Self::Pause(it) | Self::CutNode(it) | Self::LoseDisk(it) => Some(it),
+            Self::Kill(it)
+            | Self::Pause(it)
+            | Self::CutNode(it)
+            | Self::LoseDisk(it)
+            | Self::SlowDisk(it) => Some(it),
             Self::CutLink(..) => None,
         }
     }
@@ -56,6 +62,10 @@ impl Load<'_> {
         match fault {
             Fault::Kill(server) | Fault::LoseDisk(server) => cluster.kill(&[server]),
             Fault::Pause(server) => cluster.pause(server),
+            Fault::SlowDisk(server) => {
+                let delay = self.testbed.timeout * 3 / 10;
+                cluster.slow_disk(server, &format!("commit={}ms", delay.as_millis()))
+            }
             Fault::CutNode(server) => self.testbed.isolate(server),
             Fault::CutLink(one, other) => cluster.network().cut(&[one], &[other]),
         }
@@ -66,6 +76,7 @@ impl Load<'_> {
         match fault {
             Fault::Kill(server) => cluster.restart(&[server]),
             Fault::Pause(server) => cluster.resume(server),
+            Fault::SlowDisk(server) => cluster.slow_disk(server, ""),
             Fault::CutNode(_) | Fault::CutLink(..) => cluster.network().heal(),
             Fault::LoseDisk(server) => {
                 let directory = cluster.directory(server);

@@ -1,6 +1,7 @@
 //! The record of one operation, and the Redis client that makes such records.
 
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
@@ -90,6 +91,8 @@ pub(crate) struct Client<'a> {
     pub(crate) key: String,
     /// Whether further keys lack the braces of its hash tag.
     pub(crate) spans_slots: bool,
+    /// Whether the cluster orders plain writes and expiry with steps.
+    pub(crate) orders_plain_writes: &'a AtomicBool,
     /// The number of ids that the client has made.
     pub(crate) ids: u32,
     pub(crate) epoch: Instant,

@@ -14,7 +14,7 @@ use crate::fenced::setup::Testbed;
 use crate::fenced::workloads::WORKLOADS;
 
 /// The clients of a workload start their rounds at the same ticks, so that a low rate still makes them race.
-const TICK_MS: u64 = 200;
+pub(crate) const TICK_MS: u64 = 200;
 
 /// The successes that each client needs in each phase. A cluster that stops serving cannot pass.
 const SUCCESSES_PER_PHASE: usize = 5;
@@ -82,6 +82,7 @@ impl Load<'_> {
             connection: None,
             key: format!("{}{}", tags[workload % tags.len()], WORKLOADS[workload].name),
             spans_slots: self.testbed.spans_slots,
+            orders_plain_writes: &self.testbed.orders_plain_writes,
             ids: 0,
             epoch: self.epoch,
             timeout: *timeout,

@@ -2,6 +2,7 @@
 
 use std::env;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -19,12 +20,13 @@ pub(crate) struct Setup {
     program: PathBuf,
     /// The policy of namespace 0, unless it has the default.
     policy: Option<String>,
+    orders_plain_writes: bool,
     pub(crate) timeout: Duration,
 }
 
 impl Setup {
     pub(crate) fn this_build() -> Result<Self> {
-        Self::of(moim_binary()?)
+        Ok(Self { orders_plain_writes: true, ..Self::of(moim_binary()?)? })
     }
 
     /// Release 3 does not fence its steps.
@@ -37,7 +39,7 @@ impl Setup {
             env::var("FENCED_TIMEOUT_MS").map_or(Ok(REQUEST_TIMEOUT_MS), |it| it.parse());
         let timeout =
             Duration::from_millis(timeout_ms.context("FENCED_TIMEOUT_MS must be a number")?);
-        Ok(Self { program, policy: None, timeout })
+        Ok(Self { program, policy: None, orders_plain_writes: false, timeout })
     }
 
     pub(crate) fn with_policy(&self, policy: &str) -> Self {
@@ -64,7 +66,14 @@ impl Setup {
         cluster.start_founders()?;
         let (owners, tags) = find_slots(&cluster)?;
         step!("the slots {tags:?} have the owners {owners:?}");
-        Ok(Testbed { cluster, owners, tags, spans_slots: false, timeout: self.timeout })
+        Ok(Testbed {
+            cluster,
+            owners,
+            tags,
+            spans_slots: false,
+            orders_plain_writes: self.orders_plain_writes.into(),
+            timeout: self.timeout,
+        })
     }
 }
 
@@ -77,6 +86,8 @@ pub(crate) struct Testbed {
     pub(crate) tags: Vec<String>,
     /// Whether only the first key of each workload has its hash tag.
     pub(crate) spans_slots: bool,
+    /// Whether the cluster orders plain writes and expiry with steps. That needs feature level 4.
+    pub(crate) orders_plain_writes: AtomicBool,
     /// The servers' request timeout.
     pub(crate) timeout: Duration,
 }

@@ -1,5 +1,7 @@
 //! All workloads run together, with one fault at a time. The last scenarios test the checkers themselves.
 
+use std::sync::atomic::Ordering::SeqCst;
+
 use anyhow::Result;
 use moim_e2e::{moim_binary, needs};
 
@@ -32,6 +34,12 @@ fn lose_disks(load: &Load<'_>) -> Result<()> {
     load.testbed.owners.into_iter().try_for_each(|it| load.inject(Fault::LoseDisk(it), SHORT))
 }
 
+/// Slows the disk of the first owner, and then that of the second.
+fn slow_disks(load: &Load<'_>) -> Result<()> {
+    load.inject(Fault::SlowDisk(load.testbed.owners[0]), LONG)?;
+    load.inject(Fault::SlowDisk(load.testbed.owners[1]), SHORT)
+}
+
 /// Pauses, cuts off and kills the first owner.
 fn fail_first_owner(load: &Load<'_>) -> Result<()> {
     let first = load.testbed.owners[0];
@@ -60,6 +68,7 @@ fn survives_every_fault(servers: u16) -> Result<()> {
         fail_owners(load, Fault::Pause)?;
         fail_owners(load, Fault::CutNode)?;
         cut_links(load)?;
+        slow_disks(load)?;
         lose_disks(load)?;
         change_ring(load)
     })?;
@@ -73,9 +82,30 @@ fn three_nodes_survive_every_fault() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, alone"]
+#[ignore = "release, alone"]
 fn five_nodes_survive_every_fault() -> Result<()> {
     survives_every_fault(5)
+}
+
+#[test]
+#[ignore = "release, alone"]
+fn six_nodes_survive_every_fault() -> Result<()> {
+    survives_every_fault(6)
+}
+
+#[test]
+#[ignore = "long, alone"]
+fn five_nodes_survive_one_fault_of_each_kind() -> Result<()> {
+    let testbed = Setup::this_build()?.start(5)?;
+    let [first, second, _] = testbed.owners;
+    let report = load::run(&testbed, |load| {
+        fail_first_owner(load)?;
+        [Fault::CutLink(first, second), Fault::SlowDisk(first), Fault::LoseDisk(first)]
+            .into_iter()
+            .try_for_each(|fault| load.inject(fault, SHORT))?;
+        change_ring(load)
+    })?;
+    report.ensure_clean()
 }
 
 fn survives_across_slots(servers: u16, policy: &str) -> Result<()> {
@@ -86,6 +116,7 @@ fn survives_across_slots(servers: u16, policy: &str) -> Result<()> {
         // Any owner may be the executor that the others delegate to.
         testbed.owners[1..].iter().try_for_each(|&it| load.inject(Fault::Kill(it), SHORT))?;
         load.inject(Fault::CutLink(testbed.owners[0], testbed.owners[1]), SHORT)?;
+        load.inject(Fault::SlowDisk(testbed.owners[0]), SHORT)?;
         change_ring(load)
     })?;
     report.ensure_clean()
@@ -111,6 +142,12 @@ fn five_nodes_stay_atomic_across_slots() -> Result<()> {
 
 #[test]
 #[ignore = "long, alone"]
+fn six_nodes_stay_atomic_across_slots() -> Result<()> {
+    survives_across_slots(6, "mode=available")
+}
+
+#[test]
+#[ignore = "long, alone"]
 fn five_nodes_stay_atomic_across_slots_in_a_consistent_namespace() -> Result<()> {
     survives_across_slots(5, "mode=consistent")
 }
@@ -130,6 +167,7 @@ fn survives_an_upgrade(spans_slots: bool) -> Result<()> {
         ensure_disk_format(cluster, &testbed.owners, 4)?;
         testbed.await_all_up()?;
         load.during("the level is raised", None, || finish(cluster))?;
+        testbed.orders_plain_writes.store(true, SeqCst);
         load.await_progress(None)?;
         fail_first_owner(load)
     })?;
@@ -170,6 +208,7 @@ fn the_checkers_reject_a_namespace_without_quorums() -> Result<()> {
             ("lock", kind::TWO_HOLDERS),
             ("counter", kind::DUPLICATE),
             ("set", kind::LOST),
+            ("race", kind::NO_ORDER),
         ],
     )
 }

@@ -1,13 +1,15 @@
 //! The workloads, and the checks that they share.
 //!
 //! Every write has a unique id or a unique result, so a checker can derive the order of the operations without a search.
-//! An operation with an unknown outcome may take effect once, until its deadline. It never ends the checking.
+//! Only `race` searches. An operation with an unknown outcome may take effect once, until its deadline. It never ends
+//! the checking.
 
 mod bank;
 mod counter;
 mod jobs;
 mod lock;
 mod queue;
+mod race;
 mod set;
 mod stream;
 
@@ -16,13 +18,14 @@ use std::fmt::Display;
 
 use crate::fenced::history::{Client, Operation};
 
-pub(crate) const WORKLOADS: [Workload; 6] = [
+pub(crate) const WORKLOADS: [Workload; 7] = [
     bank::WORKLOAD,
     queue::WORKLOAD,
     stream::WORKLOAD,
     lock::WORKLOAD,
     counter::WORKLOAD,
     set::WORKLOAD,
+    race::WORKLOAD,
 ];
 
 pub(crate) struct Workload {
@@ -47,6 +50,7 @@ pub(crate) mod kind {
     pub(crate) const WRONG_READ: &str = "a read matches no current state";
     pub(crate) const WRONG_REPLY: &str = "a write has the wrong reply";
     pub(crate) const WRONG_TOTAL: &str = "the accounts have the wrong total";
+    pub(crate) const NO_ORDER: &str = "no order of the operations explains their replies";
     pub(crate) const TWO_HOLDERS: &str = "the lock changes hands without a release";
 }
 

@@ -1,0 +1,80 @@
+//! The bytes that commands across slots add to the commit logs of three servers.
+
+use anyhow::{Result, ensure};
+use moim_e2e::redis::command;
+use moim_e2e::{Cluster, Connection, Reply, Server, step};
+
+use crate::costs::ALL;
+
+/// Runs a job, and returns the bytes that all servers have logged meanwhile.
+fn logged_by(cluster: &Cluster, job: impl FnOnce() -> Result<()>) -> Result<f64> {
+    let logged = || -> Result<f64> {
+        ALL.into_iter().map(|it| cluster.metric(it, "moim_storage_log_bytes_total")).sum()
+    };
+    let before = logged()?;
+    job()?;
+    Ok(logged()? - before)
+}
+
+/// Lets every worker wait on ten empty queues in ten slots, until its timeout.
+fn wait_in_vain(workers: &mut [Connection], timeout_s: &str) -> Result<()> {
+    let queues = (0..10).map(|it| format!("queue:{it}"));
+    let words: Vec<String> =
+        ["BRPOP".to_owned()].into_iter().chain(queues).chain([timeout_s.to_owned()]).collect();
+    workers.iter_mut().try_for_each(|worker| worker.send(&command(&words)))?;
+    workers.iter_mut().try_for_each(|worker| {
+        let reply = worker.receive()?;
+        ensure!(reply == Reply::Nil, "BRPOP returned {reply}");
+        Ok(())
+    })
+}
+
+/// A new leader and the servers' background work log a little too. So the scenario repeats the wait, and looks for one
+/// that logs nothing.
+#[test]
+#[ignore = "long"]
+fn idle_workers_on_ten_slots_log_nothing() -> Result<()> {
+    const WAITS_MAX: usize = 10;
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let servers = ALL.into_iter().cycle().take(100);
+    let mut workers = servers.map(|it| cluster.redis(it)).collect::<Result<Vec<_>>>()?;
+    let mut logged = Vec::new();
+    while logged.last().is_none_or(|&bytes| bytes > 0.0) {
+        ensure!(logged.len() < WAITS_MAX, "every wait has logged bytes: {logged:?}");
+        logged.push(logged_by(&cluster, || wait_in_vain(&mut workers, "1"))?);
+    }
+    step!("the waits have logged {logged:?} bytes");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn mset_and_del_of_a_thousand_keys_log_little_for_each() -> Result<()> {
+    const KEYS: u16 = 1_000;
+    const BATCHES: u16 = 5;
+    const BYTES_PER_KEY_MAX: f64 = 900.0;
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let (mut client, mut costs) = (cluster.redis(1)?, Vec::new());
+    for (name, value, expected) in [
+        ("MSET", Some("0123456789abcdef"), Reply::Status("OK".to_owned())),
+        ("DEL", None, Reply::Integer(KEYS.into())),
+    ] {
+        let mut send = |batch: u16| {
+            let keys: Vec<String> = (0..KEYS).map(|it| format!("key:{batch}:{it}")).collect();
+            let arguments = keys.iter().flat_map(|key| [&**key].into_iter().chain(value));
+            let reply = client.expect(&[name].into_iter().chain(arguments).collect::<Vec<_>>())?;
+            ensure!(reply == expected, "{name} returned {reply}");
+            Ok(())
+        };
+        // The first batch chooses the leaders. Its late writes are counted instead of those of the last batch.
+        send(0)?;
+        let bytes = logged_by(&cluster, || (1..=BATCHES).try_for_each(send))?;
+        costs.push((name, (bytes / f64::from(KEYS * BATCHES)).round()));
+    }
+    step!("bytes logged for each key: {costs:?}");
+    ensure!(
+        costs.iter().all(|it| it.1 <= BYTES_PER_KEY_MAX),
+        "bytes logged for each key: {costs:?}"
+    );
+    Ok(())
+}
