@@ -2,10 +2,10 @@
 //! wrote exist, or none does. Each program writes its own *bundle* of keys ([`crate::step`]).
 //!
 //! An acknowledged program must have written all its keys, and a rejected program none. A missing
-//! write is allowed in one case: the only copy of that key was on a disk that was lost or rolled
-//! back, or on an owner that gave up the partition in a ring change. For an acknowledged program,
-//! this applies only if the program asked for no more copies than the number of disks that may be
-//! lost at once.
+//! write is allowed in one case: the only copy of that key is gone. Its disk was lost or rolled
+//! back, its record was damaged, or its owner gave up the partition in a ring change. For an
+//! acknowledged program, this applies only if the program asked for no more copies than the number
+//! of disks that may be lost at once.
 
 use super::{Findings, Levels, Property};
 use crate::history::{Answer, Operation};

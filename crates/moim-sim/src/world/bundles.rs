@@ -16,13 +16,28 @@ use crate::history::Key;
 use crate::plan::Workload;
 use crate::step::key_of;
 
-/// Keys whose latest write was on one disk only when that disk was lost or rolled back.
+/// Keys whose latest write was on one disk only when that disk was lost, rolled back or damaged at that key.
 pub(super) type LostKeys = BTreeSet<(NamespaceId, Bytes)>;
 
 impl World {
     /// Records the keys that are lost with a node's disk. Call it before the disk is replaced.
     pub(super) fn note_lost_keys(&mut self, node: usize) {
         self.note_only_copies(node, |_| true);
+    }
+
+    /// Records the keys whose only copy is destroyed by damage. Call it before the losses are applied.
+    /// A readable key that the salvage drops does not count as lost.
+    pub(super) fn note_damaged_keys(&mut self, node: usize, losses: &[Write]) {
+        let disk = &self.servers[node].disk;
+        let destroyed = losses.iter().filter_map(|loss| match loss {
+            Write::Delete { family: Family::Data, key } => Some(key),
+            Write::Put { family: Family::Data, key, value } => {
+                (disk.get(Family::Data, key).as_ref() != Some(value)).then_some(key)
+            }
+            _ => None,
+        });
+        let destroyed: BTreeSet<&Bytes> = destroyed.collect();
+        self.note_only_copies(node, |key| destroyed.contains(key));
     }
 
     /// Records the keys whose only copy a node removes with this batch, because it no longer owns them.

@@ -73,6 +73,7 @@ impl World {
 
     /// Applies `losses` to the disk of a node that is down, and salvages it.
     pub(in crate::world) fn salvage_disk(&mut self, node: usize, losses: Batch, report: &Report) {
+        self.note_damaged_keys(node, &losses);
         let name = self.chance.faults.bits();
         let salvaged = salvage(&self.servers[node], &self.common.namespaces, losses, report, name);
         self.servers[node].disk.replace(salvaged);
