@@ -107,6 +107,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "moim-server",
         &[
+            "moim-alloc",
             "moim-api",
             "moim-core",
             "moim-http",
