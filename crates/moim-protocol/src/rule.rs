@@ -313,6 +313,16 @@ rules! {
     RemindOfYield "guard-remind-of-yield",
     /// A node that relays a request to a leader reports that the leader yields.
     RelayYield "guard-relay-yield",
+    /// A node yields while its disk is slow.
+    SlowDiskYields "guard-slow-disk-yields",
+    /// A disk counts as slow only if the disks of most co-owners are much faster.
+    CompareDisks "guard-compare-disks",
+    /// A node yields for longer if its disk becomes slow again soon after it has recovered.
+    LongerRecovery "guard-longer-recovery",
+    /// A request that has failed without effect because of its leader's disk gets time for the next owner.
+    NextOwner "guard-next-owner",
+    /// A request in a consistent namespace goes round a leader that has stalled or yields.
+    BypassInGroups "guard-bypass-in-groups",
     /// A node distrusts the pulses that waited while it was paused.
     CrediblePulses "guard-credible-pulses",
     /// A write that a read may have returned is not restamped after an eviction.

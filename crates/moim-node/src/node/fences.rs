@@ -104,6 +104,7 @@ impl Node {
     fn follow_links(&mut self) {
         self.fence.watch_partitions(&mut self.turn);
         self.coordinator.delivery_mut().reroute_attempts(&mut self.turn);
+        self.coordinator.delivery_mut().reroute_submissions(&mut self.turn);
     }
 
     pub(super) fn on_fence_task(&mut self, task: FenceTask) {

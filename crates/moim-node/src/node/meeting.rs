@@ -146,6 +146,7 @@ impl Node {
         }
         if self.turn.review_delays() {
             self.coordinator.delivery_mut().renew_wake_ups(&mut self.turn);
+            self.consensus.renew_wake_ups(&mut self.turn);
         }
         for node in self.turn.peers.take_overdue(self.turn.now.mono_ms, &self.turn.options) {
             self.coordinator.delivery_mut().give_up_on(node, &mut self.turn);

@@ -256,7 +256,6 @@ impl Node {
         debug_assert!(now.mono_ms >= self.turn.now.mono_ms, "the monotonic clock went backwards");
         self.turn.begin_at(now);
         let late_ms = self.wake_mono_ms().map_or(0, |due| now.mono_ms.saturating_sub(due));
-        self.turn.late.own_delay.record(late_ms, now.mono_ms);
         if late_ms > u64::from(self.turn.options.pause_ms) {
             self.paused(late_ms);
             self.eviction.note_pause(late_ms, &self.turn);
@@ -265,6 +264,7 @@ impl Node {
             Some(Input::Queued(oldest_ms)) => *oldest_ms,
             _ => 0,
         };
+        self.turn.note_turn_delay(late_ms);
         self.turn.addressed.clear();
         self.turn.rate_limiter.pass(now.mono_ms);
         self.notice_lost_batches();

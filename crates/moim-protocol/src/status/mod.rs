@@ -340,7 +340,7 @@ pub struct NodeStats {
     pub fence_takeovers: u64,
     /// Requests that went on without a leader, because no owner had a majority.
     pub unfenced_requests: u64,
-    /// Times that this node and a witness found a leader stalled, and moved on to the next owner.
+    /// Times that this node moved on to the next owners, because a peer had stalled or had a slow disk.
     pub leaders_bypassed: u64,
     /// Steps that this node has voted for and not stored yet.
     pub open_votes: u64,

@@ -12,7 +12,7 @@ use crate::consensus::RequestKey;
 use crate::fields::{flag, list, option, put_option};
 use crate::message::OpId;
 use crate::message::fence::{
-    Accept, Answer, Attempt, Call, CallBody, ClockReading, Doubt, Entry, FenceMessage,
+    Accept, Answer, Attempt, Call, CallBody, ClockReading, DiskReport, Doubt, Entry, FenceMessage,
     GroupMessage, LateMessage, Promise, Recollection, RoundId,
 };
 
@@ -77,6 +77,10 @@ pub(super) fn take(reader: &mut Reader) -> Result<FenceMessage, DecodeError> {
         18 => FenceMessage::Late(LateMessage::Bypassed),
         19 => FenceMessage::Late(LateMessage::Yields(reader.u32("duration")?)),
         20 => FenceMessage::Late(LateMessage::OtherYields(node(reader)?, reader.u32("duration")?)),
+        21 => FenceMessage::Late(LateMessage::Disk(DiskReport {
+            commit_ms: reader.u32("duration")?,
+            yields: flag(reader)?,
+        })),
         48 => FenceMessage::Wide(super::wide::take(reader)?),
         _ => return Err(DecodeError::Invalid("fence message")),
     })
@@ -101,6 +105,11 @@ fn put_late(out: &mut Vec<u8>, message: LateMessage) {
             out.put_u8(20);
             out.put_u64(node.0);
             out.put_u32(ms);
+        }
+        LateMessage::Disk(report) => {
+            out.put_u8(21);
+            out.put_u32(report.commit_ms);
+            out.put_u8(report.yields.into());
         }
     }
 }

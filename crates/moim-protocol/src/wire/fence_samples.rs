@@ -10,8 +10,8 @@ use crate::api::{Action, Failure, Outcome, ReplicaError, Request};
 use crate::consensus::{Ballot, RequestKey};
 use crate::keyspace;
 use crate::message::fence::{
-    Accept, Answer, Attempt, Call, CallBody, ClockReading, Doubt, Entry, EntryWrite, FenceMessage,
-    GroupMessage, LateMessage, Promise, Recollection, RoundId,
+    Accept, Answer, Attempt, Call, CallBody, ClockReading, DiskReport, Doubt, Entry, EntryWrite,
+    FenceMessage, GroupMessage, LateMessage, Promise, Recollection, RoundId,
 };
 use crate::message::{Message, OpId};
 use crate::update::{Condition, Update};
@@ -33,6 +33,7 @@ pub(super) fn messages() -> Vec<Message> {
         FenceMessage::Late(LateMessage::Bypassed),
         FenceMessage::Late(LateMessage::Yields(5_000)),
         FenceMessage::Late(LateMessage::OtherYields(NodeId(2), 5_000)),
+        FenceMessage::Late(LateMessage::Disk(DiskReport { commit_ms: 300, yields: true })),
         FenceMessage::Finished(vec![(place, ROUND)]),
     ];
     let groups = group_messages().into_iter().map(|it| FenceMessage::Group(place, ROUND, it));

@@ -129,7 +129,8 @@ impl Quorums {
     ///    this saves a separate send, which is the main cost of a small message.
     /// 4. Other peers in this data centre, then those of them that lag, then peers in other data centres.
     /// 5. Nodes that were slow recently, then those that are silent or do not hear this node.
-    ///    Unreachable nodes come last and are never asked.
+    ///    Unreachable nodes come last and are never asked. A peer with a slow disk counts as slow if it is far away, or if a
+    ///    step reads, because the last step's write is probably not durable there.
     pub(super) fn read_order(
         &self,
         owners: impl Iterator<Item = NodeId>,
@@ -145,6 +146,12 @@ impl Quorums {
                     && turn.keeps(Safeguard::DeafOwnersLast) =>
             {
                 7
+            }
+            PeerState::Up
+                if (own_first || peer.info.member.dc != here.dc)
+                    && turn.yields_for_disk(peer.info.member.node) =>
+            {
+                6
             }
             PeerState::Up if peer.info.member.machine == here.machine && !lags(peer, pace) => 1,
             PeerState::Up if peer.info.member.dc != here.dc => 5,

@@ -146,15 +146,20 @@ fn unavailable(
     missing: &[(NodeId, ReplicaError)],
     context: Context<'_>,
 ) -> String {
-    // A level can be missed although enough replicas answered.
+    const ALSO_NEEDED: &str = ", but it also depends on a replica that is missing";
+    // Enough replicas may not suffice. A step's read needs its leader's own copy, and a moving key needs its next owners.
+    let is_late = |(_, why): &(NodeId, ReplicaError)| matches!(why, ReplicaError::NoAnswer(_));
     let place = match level {
         _ if got < needed => "",
+        Level::LocalOne | Level::LocalQuorum
+            if intent == Intent::Read && missing.iter().any(is_late) =>
+        {
+            ALSO_NEEDED
+        }
         Level::LocalOne | Level::LocalQuorum | Level::EachQuorum => {
             ", but not in the data centres that the level requires"
         }
-        Level::Count(_) | Level::Quorum | Level::All => {
-            ", but not enough of both the old and the new owners during a ring change"
-        }
+        Level::Count(_) | Level::Quorum | Level::All => ALSO_NEEDED,
     };
     let remedy = if got == 0 && matches!(missing, [(_, ReplicaError::NotReady)]) {
         ". If that node has lost the only copy, `moim cluster recover` accepts the loss"
@@ -244,4 +249,27 @@ fn disk_full(node: &str, limit_percent: u8) -> String {
         "more than {limit_percent} % of the disk of {node} is in use; nothing was written. Free or \
          add space there, or raise node.disk_used_percent_max; deletes still work"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_that_lacks_its_leaders_copy_blames_that_replica() {
+        let context = Context { protocol: Protocol::Redis, namespace: None, address: &|_| None };
+        for level in [Level::Quorum, Level::LocalQuorum] {
+            let (intent, missing) = (Intent::Read, vec![(NodeId(1), ReplicaError::NoAnswer(900))]);
+            assert_eq!(
+                describe(
+                    &Failure::Unavailable { intent, level, needed: 2, got: 2, missing },
+                    context
+                ),
+                format!(
+                    "read at {level} needs 2 replicas, got 2, but it also depends on a replica that is \
+                     missing: 0000000000000001 no answer in 900 ms; nothing was changed"
+                )
+            );
+        }
+    }
 }

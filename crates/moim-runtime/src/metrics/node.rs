@@ -108,7 +108,7 @@ node_metrics! {
 
     // Fenced steps.
     fence_takeovers => counter("moim_fence_takeovers_total", "Times that this node became the leader of a partition in an available namespace.");
-    leaders_bypassed => counter("moim_leaders_bypassed_total", "Times that this node sent its commands to the next owners, because a peer had stalled.");
+    leaders_bypassed => counter("moim_leaders_bypassed_total", "Times that this node sent its commands to the next owners, because a peer had stalled or had a slow disk.");
     unfenced_requests => counter("moim_unfenced_requests_total", "Commands that went on without a leader, because no owner had a majority. Their writes merge with those of other nodes.");
     open_votes => gauge("moim_open_votes", "Partitions in which this node has voted for writes that it has not stored yet.");
     wide_steps => counter("moim_wide_steps_total", "Wide steps that this node has committed. Each runs one or more commands across slots.");

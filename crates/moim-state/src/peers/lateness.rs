@@ -1,6 +1,7 @@
 //! The state from which a node decides that one peer is *late*. `turn/late` has the rules.
 
 use moim_core::NodeId;
+use moim_protocol::message::fence::DiskReport;
 
 /// Reads ask a peer last for this many milliseconds after it was late.
 const LAGGING_MS: u64 = 1_000;
@@ -13,7 +14,7 @@ const PERIOD_MS: u64 = 2_500;
 
 /// The longest of some recent delays.
 #[derive(Debug, Default)]
-pub struct LongestDelay {
+pub(crate) struct LongestDelay {
     period: u64,
     current_ms: u64,
     previous_ms: u64,
@@ -21,7 +22,7 @@ pub struct LongestDelay {
 
 impl LongestDelay {
     #[inline]
-    pub fn record(&mut self, delay_ms: u64, mono_ms: u64) {
+    pub(crate) fn record(&mut self, delay_ms: u64, mono_ms: u64) {
         let period = mono_ms / PERIOD_MS;
         if period != self.period {
             *self = Self { period, current_ms: 0, previous_ms: self.ms(mono_ms) };
@@ -71,6 +72,8 @@ pub struct Lateness {
     pub(crate) bypassed_until_mono_ms: u64,
     pub(crate) yields_until_mono_ms: u64,
     lagging_until_mono_ms: u64,
+    /// The last report on the peer's disk, and the time until which it is valid.
+    pub(crate) disk: (DiskReport, u64),
 }
 
 impl Lateness {
@@ -89,7 +92,7 @@ impl Lateness {
         }
     }
 
-    fn is_late(&self) -> bool {
+    pub(crate) fn is_late(&self) -> bool {
         self.probe.as_ref().is_some_and(|probe| probe.is_late)
     }
 
@@ -98,9 +101,16 @@ impl Lateness {
         mono_ms < self.bypassed_until_mono_ms.max(self.yields_until_mono_ms)
     }
 
+    /// The valid report on the peer's disk. Without one, the disk counts as fast.
+    pub(crate) fn disk_report(&self, mono_ms: u64) -> DiskReport {
+        if mono_ms < self.disk.1 { self.disk.0 } else { DiskReport::default() }
+    }
+
     /// Whether reads should prefer other replicas.
     pub fn is_lagging(&self, mono_ms: u64) -> bool {
-        self.is_late() || mono_ms < self.lagging_until_mono_ms.max(self.yields_until_mono_ms)
+        self.is_late()
+            || mono_ms < self.lagging_until_mono_ms.max(self.yields_until_mono_ms)
+            || self.disk_report(mono_ms).yields
     }
 }
 

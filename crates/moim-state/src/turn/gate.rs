@@ -212,6 +212,7 @@ impl Turn {
         if self.halted.is_some() {
             return;
         }
+        self.note_commit();
         self.store.durable_up_to(batch);
         self.gate.advance(batch);
         while let Some(mut list) = self.gate.due() {

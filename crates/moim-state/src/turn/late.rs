@@ -6,7 +6,7 @@
 //! 3. A late leader is *bypassed* only if a *witness*, which is another owner, finds it late too. So a slow link or a stall
 //!    of this node moves no leader.
 //! 4. The bypassed node is told so. When it runs again, it *yields* for a few seconds and tells all peers. All nodes then
-//!    choose the same leader, even if the node goes on stalling.
+//!    choose the same leader, even if the node goes on stalling. A node with a slow disk yields too (`slow_disk`).
 //!
 //! Lateness changes only the order in which owners are asked. A late peer still counts towards every majority, so it never
 //! makes a step merge or a request use a fallback. Peers in other data centres are never late.
@@ -25,7 +25,10 @@ use crate::peers::{LongestDelay, Probe, Witness};
 const DELAY_FACTOR: u64 = 3;
 
 /// How long a node yields, in milliseconds.
-const YIELD_MS: u32 = 5_000;
+pub(super) const YIELD_MS: u32 = 5_000;
+
+/// A relay reports a yield for a slow disk as one of this many milliseconds, because it does not report the end.
+const RELAYED_YIELD_MS: u32 = 1_000;
 
 /// A bypass ends after this many times `silence_ms`. By then all nodes know whether they reach the peer.
 const BYPASS_SILENCES: u64 = 3;
@@ -34,7 +37,7 @@ const BYPASS_SILENCES: u64 = 3;
 #[derive(Debug, Default)]
 pub struct LatePeers {
     /// How late this node's own turns have begun.
-    pub own_delay: LongestDelay,
+    pub(super) own_delay: LongestDelay,
     /// The median of the co-owners' longest delays, in milliseconds.
     usual_delay_ms: u64,
     yields_until_mono_ms: u64,
@@ -42,10 +45,16 @@ pub struct LatePeers {
     bypasses_until_mono_ms: u64,
     /// How many of this node and its co-owners were bypassed at the last tick.
     bypassed: usize,
-    /// Whether a peer has ended its yield since the last tick. This node may have missed the beginning.
-    has_yield_ended: bool,
+    /// Whether leaders have changed since the last tick in a way that `bypassed` may not show.
+    has_other_leaders: bool,
     /// Whether this turn has had news after which waiting requests may take another route.
     pub is_changed: bool,
+}
+
+impl LatePeers {
+    pub(super) fn note_other_leaders(&mut self) {
+        (self.has_other_leaders, self.is_changed) = (true, true);
+    }
 }
 
 impl Turn {
@@ -64,7 +73,12 @@ impl Turn {
         self.peers.info_of(peer).is_some_and(|info| info.member.dc == self.info.member.dc)
     }
 
-    /// Whether a peer is late, or has just been late.
+    /// Whether a peer has left a probe unanswered for too long.
+    pub fn is_late(&self, node: NodeId) -> bool {
+        self.peers.get(node).is_some_and(|peer| peer.lateness.is_late())
+    }
+
+    /// Whether a peer is late, has just been late, or yields.
     pub fn has_stalled(&self, node: NodeId) -> bool {
         self.peers.get(node).is_some_and(|peer| peer.lateness.is_lagging(self.now.mono_ms))
     }
@@ -72,7 +86,8 @@ impl Turn {
     /// Whether the other owners should lead a group instead of this node or peer.
     #[inline]
     pub fn is_bypassed_in(&self, namespace: NamespaceId, owners: &[NodeId], node: NodeId) -> bool {
-        self.is_bypassed(node) && self.may_bypass_in(namespace, owners)
+        (self.is_bypassed(node) && self.may_bypass_in(namespace, owners))
+            || (self.yields_for_disk(node) && self.may_leave_slow_disks(namespace, owners))
     }
 
     /// A change of the leader could lose or repeat an `expired` event, and a short stall must not cause that. Across data
@@ -108,8 +123,10 @@ impl Turn {
             && self.peers.get(node).is_some_and(|peer| peer.lateness.is_bypassed(now_ms))
     }
 
-    /// Updates the usual delay. Returns whether a bypass has begun or ended in this node's groups since the last call.
+    /// Updates the usual delay, and judges the disk. Returns whether a bypass has begun or ended in this node's groups since
+    /// the last call.
     pub fn review_delays(&mut self) -> bool {
+        self.review_disk();
         // A peer that got the first announcement late would go on choosing another leader.
         if (1..=self.now.mono_ms).contains(&self.late.yields_until_mono_ms) {
             self.late.yields_until_mono_ms = 0;
@@ -126,8 +143,8 @@ impl Turn {
         let bypassed = co_owners.chain([self.own()]).filter(|&it| self.is_bypassed(it)).count();
         self.late.usual_delay_ms =
             delays.get(delays.len().saturating_sub(1) / 2).copied().unwrap_or(0);
-        let has_yield_ended = std::mem::take(&mut self.late.has_yield_ended);
-        std::mem::replace(&mut self.late.bypassed, bypassed) != bypassed || has_yield_ended
+        let has_other_leaders = std::mem::take(&mut self.late.has_other_leaders);
+        std::mem::replace(&mut self.late.bypassed, bypassed) != bypassed || has_other_leaders
     }
 
     /// Probes a peer, unless a probe is under way. With a `witness`, the peer is bypassed if both nodes find it late.
@@ -220,12 +237,14 @@ impl Turn {
             LateMessage::Bypassed => self.begin_to_yield(),
             LateMessage::Yields(ms) => self.note_yield(from, ms),
             LateMessage::OtherYields(node, ms) => self.note_yield(node, ms),
+            LateMessage::Disk(report) => self.on_disk_report(from, report),
         }
     }
 
     fn note_yield(&mut self, node: NodeId, ms: u32) {
         let until_ms = self.now.mono_ms + u64::from(ms.min(YIELD_MS));
-        self.late.has_yield_ended |= ms == 0;
+        // This node may have missed the beginning of a yield that ends.
+        self.late.has_other_leaders |= ms == 0;
         if let Some(peer) = self.peers.get_mut(node) {
             peer.lateness.yields_until_mono_ms = until_ms;
             self.note_bypass(until_ms);
@@ -236,7 +255,8 @@ impl Turn {
     /// owner that all other nodes have chosen.
     pub fn relay_yield(&mut self, leader: NodeId, peer: NodeId) {
         let until_ms = self.peers.get(leader).map_or(0, |it| it.lateness.yields_until_mono_ms);
-        let left_ms = self.budget_ms(until_ms);
+        let least_ms = if self.yields_for_disk(leader) { RELAYED_YIELD_MS } else { 0 };
+        let left_ms = self.budget_ms(until_ms).max(least_ms);
         if left_ms > 0 && self.keeps(Safeguard::RelayYield) {
             self.send_fence(peer, FenceMessage::Late(LateMessage::OtherYields(leader, left_ms)));
         }
@@ -254,10 +274,19 @@ impl Turn {
 
     /// Tells a peer again that this node yields. The first announcement is lost if the link closes.
     pub fn remind_of_yield(&mut self, peer: NodeId) {
-        let left_ms = self.budget_ms(self.late.yields_until_mono_ms);
-        if peer != self.own() && self.can_ask(peer) && self.keeps(Safeguard::RemindOfYield) {
-            self.send_fence(peer, FenceMessage::Late(LateMessage::Yields(left_ms)));
+        if peer == self.own() || !self.can_ask(peer) || !self.keeps(Safeguard::RemindOfYield) {
+            return;
         }
+        if self.yields_for_disk(self.own()) {
+            self.send_disk_report(peer);
+        } else {
+            self.send_fence(peer, FenceMessage::Late(LateMessage::Yields(self.yield_left_ms())));
+        }
+    }
+
+    /// How long this node still yields after a stall, in milliseconds.
+    pub(super) fn yield_left_ms(&self) -> u32 {
+        self.budget_ms(self.late.yields_until_mono_ms)
     }
 
     fn announce_yield(&mut self, ms: u32) {

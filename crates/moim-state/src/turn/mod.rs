@@ -15,6 +15,7 @@
 //! | `deadlines` | the index of keys by the time at which they or their fields expire |
 //! | `disk_room` | which requests are rejected while the disk is full |
 //! | `late` | finding stalled peers, and moving leaders away from them |
+//! | `slow_disk` | timing the disk, and moving leaders away from a slow one |
 //! | `limits` | the counters of each namespace, and whether it is full |
 //! | `locks` | the queries and messages of wide steps that several parts use |
 //! | `paging` | whether a collection is stored as rows or in pages |
@@ -43,6 +44,7 @@ pub mod patience;
 mod peer_clocks;
 mod prefetch;
 mod pulses;
+mod slow_disk;
 mod task;
 mod timer;
 pub mod wake_ups;
@@ -120,6 +122,7 @@ pub struct Turn {
     pub peers: Peers,
     pulses: Pulses,
     pub late: late::LatePeers,
+    slow_disk: slow_disk::SlowDisk,
     pub gossip: Gossip,
     /// The batch that persists the generation.
     pub generation_batch: BatchId,
@@ -229,6 +232,7 @@ impl Turn {
             pulses: Pulses::default(),
             fetches: fetches::Fetches::default(),
             late: late::LatePeers::default(),
+            slow_disk: slow_disk::SlowDisk::default(),
             drain: Drain::default(),
             generation_batch: BatchId::default(),
             disk_room: DiskRoom::Enough,

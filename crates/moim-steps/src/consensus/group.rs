@@ -7,6 +7,8 @@ use moim_core::NodeId;
 use moim_core::merkle::Place;
 use moim_protocol::api::{BatchId, DiskRoom};
 use moim_protocol::consensus::{Entry, Round};
+use moim_protocol::rule::Safeguard;
+use moim_state::owners::Owners;
 use moim_state::turn::Turn;
 
 use super::archive::Archive;
@@ -143,14 +145,37 @@ impl Group {
         }
     }
 
-    /// The leader that this owner has just served, if it is preferred to `rival` and still reachable. Without this
+    /// The owners that this node can reach, in the order in which they should lead.
+    pub(super) fn reachable_leaders(&self, turn: &Turn) -> Owners {
+        let mut owners = self.voters(turn).leaders(self.place.namespace, turn);
+        owners.retain(|owner| turn.can_ask(*owner));
+        owners
+    }
+
+    /// The leader that this owner has just served, if it is preferred to `rival` and still answers. Without this
     /// preference, two owners that are cut apart would depose each other with every request.
     pub(super) fn leader_before(&self, rival: NodeId, turn: &Turn) -> Option<NodeId> {
         let (leader, served_ms) = self.served.filter(|(leader, _)| *leader != rival)?;
         let is_recent = turn.now.mono_ms < served_ms + u64::from(turn.options.silence_ms);
         let is_active =
             is_recent && turn.can_ask(leader) && (leader != turn.own() || self.lead.is_some());
-        (is_active && self.voters(turn).precedes(leader, rival)).then_some(leader)
+        let precedes = || {
+            let leaders = self.voters(turn).leaders(self.place.namespace, turn);
+            leaders.into_iter().find(|&it| it == leader || it == rival) == Some(leader)
+        };
+        (is_active && !Self::seems_stalled(leader, rival, turn) && precedes()).then_some(leader)
+    }
+
+    /// Whether `rival` may replace a leader that has gone quiet. Only two nodes probe a leader before it is bypassed, so the
+    /// other owners trust a rival that has a link to it.
+    fn seems_stalled(leader: NodeId, rival: NodeId, turn: &Turn) -> bool {
+        let quiet_since_ms = turn.now.mono_ms.saturating_sub(turn.probe_after_ms());
+        let is_stalled = if rival == turn.own() {
+            turn.is_late(leader)
+        } else {
+            turn.peers.is_silent_since(leader, quiet_since_ms) && turn.are_linked(rival, leader)
+        };
+        is_stalled && turn.keeps(Safeguard::BypassInGroups)
     }
 
     /// The batch with this number, if it still exists. The group continues at the end of the turn.

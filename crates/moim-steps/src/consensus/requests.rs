@@ -122,6 +122,11 @@ impl Consensus {
         None
     }
 
+    /// Makes the clients that wait for keys on this node ask again, because some groups have another leader.
+    pub fn renew_wake_ups(&mut self, turn: &mut Turn) {
+        self.shared.wake_ups.wake_all(turn);
+    }
+
     /// Ends the relayed attempts whose leader has just been lost.
     pub fn give_up_relays(&mut self, turn: &mut Turn) {
         self.relays.end_lost(turn);

@@ -9,7 +9,6 @@ use moim_core::merkle::Place;
 use moim_protocol::consensus::{ConsensusMessage, GroupMessage};
 use moim_protocol::membership::recoveries;
 use moim_protocol::message::Message;
-use moim_state::owners::Owners;
 use moim_state::turn::{Timer, Turn};
 
 use super::Consensus;
@@ -222,7 +221,7 @@ impl Group {
         if !cx.shared.reads.values().any(is_chunk) {
             self.postponed.release(self.place, cx.turn);
         }
-        let is_first = self.voters(cx.turn).all().find(|&it| cx.turn.can_ask(it)) == Some(own);
+        let is_first = self.reachable_leaders(cx.turn).first() == Some(&own);
         let wants_entry = self.has_background_work(cx.turn.now.mono_ms)
             && (self.lead.is_some() || (is_first && self.lag.is_none()))
             && self.can_lead(cx.turn);
@@ -235,7 +234,7 @@ impl Group {
     fn need(&self, turn: &Turn) -> Option<Need> {
         let (now_ms, deadline_ms) = (turn.now.mono_ms, self.hard.applied.next_deadline_ms);
         let is_expired = (1..=turn.now.wall_ms).contains(&deadline_ms);
-        let is_first = || self.voters(turn).all().find(|&it| turn.can_ask(it)) == Some(turn.own());
+        let is_first = || self.reachable_leaders(turn).first() == Some(&turn.own());
         let may_ask = self.asked.1 == 0 || now_ms >= self.asked.0 + ASK_AGAIN_MS;
         let is_quiet = || self.served.is_none_or(|(_, served_ms)| served_ms + OVERDUE_MS <= now_ms);
         let is_large = || self.log.lone_entry_bytes().is_some_and(|it| it > LAST_ENTRY_BYTES_MAX);
@@ -258,7 +257,7 @@ impl Group {
     fn ask_for_entry(&mut self, cx: &mut Context<'_>) {
         let Some(need) = self.need(cx.turn) else { return };
         let voters = self.voters(cx.turn);
-        let mut owners: Owners = voters.all().filter(|&owner| cx.turn.can_ask(owner)).collect();
+        let mut owners = self.reachable_leaders(cx.turn);
         let message = match need {
             Need::Entry => GroupMessage::WantEntry(self.applied()),
             Need::Sweep => GroupMessage::WantSweep(self.applied()),

@@ -4,9 +4,9 @@
 //! that was removed still counts in the size of a majority, because it may have voted. Only a forced recovery takes
 //! members out of the count. The module `learners` describes the entries that need only the current owners.
 
-use moim_core::NodeId;
 use moim_core::merkle::Place;
-use moim_protocol::rule::Rule;
+use moim_core::{NamespaceId, NodeId};
+use moim_protocol::rule::{Rule, Safeguard};
 use moim_state::owners::{OwnerSets, Owners};
 use moim_state::turn::Turn;
 
@@ -70,9 +70,13 @@ impl Voters {
         (count(self.current), count(self.current & mask(&self.owners, |it| turn.can_ask(it))))
     }
 
-    /// Whether `one` is preferred to `other` as the leader.
-    pub(super) fn precedes(&self, one: NodeId, other: NodeId) -> bool {
-        one != other && self.all().find(|&node| node == one || node == other) == Some(one)
+    /// The owners in the order in which they should lead. Those that have stalled or yield come last.
+    pub(super) fn leaders(&self, namespace: NamespaceId, turn: &Turn) -> Owners {
+        let mut owners: Owners = self.all().collect();
+        if turn.keeps(Safeguard::BypassInGroups) {
+            owners.sort_by_key(|&it| turn.is_bypassed_in(namespace, &self.owners, it));
+        }
+        owners
     }
 }
 

@@ -31,7 +31,7 @@ const QUICK_RETRIES: u32 = 4;
 const GRACE_TIMEOUTS_MAX: u64 = 3;
 
 /// A request is not sent again for a stalled leader if its commands have more bytes than this. It may be the cause.
-const SMALL_BYTES: usize = 64 << 10;
+pub(super) const SMALL_BYTES: usize = 64 << 10;
 
 /// The number of peers that are considered as relays to an owner.
 const RELAYS_MAX: usize = 3;
@@ -197,6 +197,23 @@ impl AttemptOp {
             && policy.is_some_and(moim_protocol::namespace::Namespace::has_wide_steps)
     }
 
+    /// Whether this node's check of a deadline would go on at another leader, which has dropped its row.
+    fn would_lose_expiry(&self, turn: &Turn) -> bool {
+        self.job.origin.is_deadline()
+            && turn.notifier(self.request.namespace).is_some()
+            && self.sent.is_some_and(|it| it.owner == turn.own())
+            && self.next_route(turn).is_some_and(|it| it.owner != turn.own())
+    }
+
+    /// Moves the deadline of a write once, if the first owner that declines it has used up its time.
+    fn leave_time_for_next_owner(&mut self, turn: &Turn) {
+        if self.has_able_owner && self.failure.is_none() && self.request.has_grace() {
+            let least_ms = turn.now.mono_ms + u64::from(turn.options.request_timeout_ms / 2);
+            let deadline_ms = &mut self.job.admitted.deadline_mono_ms;
+            *deadline_ms = least_ms.max(*deadline_ms);
+        }
+    }
+
     /// The outcome of a request that no owner has accepted.
     fn lack_of_leader(&mut self, turn: &Turn) -> Outcome {
         if let Some(mut failure) = self.failure.take() {
@@ -352,9 +369,13 @@ impl Delivery {
             {
                 return self.examine_here(op.job, op.request.action, turn);
             }
+            Answer::Again | Answer::Unknown if op.would_lose_expiry(turn) => {
+                return self.examine_here(op.job, op.request.action, turn);
+            }
             Answer::Declined(failure)
             | Answer::NoMajority(failure)
             | Answer::Unsettled(failure) => {
+                op.leave_time_for_next_owner(turn);
                 op.declined.extend(op.sent.take().map(|sent| sent.owner));
                 if op.failure.is_none() || !matches!(failure, Failure::NotReady(_)) {
                     op.failure = Some(failure);

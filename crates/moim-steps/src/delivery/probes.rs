@@ -86,7 +86,7 @@ impl Delivery {
     fn check_deadline(&mut self, row: Bytes, turn: &mut Turn) {
         let (deadline_ms, data_key) = keyspace::split_deadline_row(&row);
         let is_first = |target: &_| {
-            let first = turn.placement.owners_of(target).into_iter().find(|&it| turn.can_ask(it));
+            let first = turn.deadline_examiner(&turn.placement.owners_of(target));
             first == Some(turn.own()) || turn.has_bug(Mutation::ExpiryByEveryOwner)
         };
         let Some(target) = turn.placement.target_of(&data_key).filter(is_first) else {

@@ -3,6 +3,8 @@
 //! The request goes to the first reachable owner. If that owner refuses, disconnects or stays silent, the same request
 //! goes to the next one, until the deadline. The leader recognises a request that has already run. The client is told
 //! that a write was not done only if every attempt was refused.
+//!
+//! An owner that has stalled or yields is asked last (`turn/late`).
 
 use std::sync::Arc;
 
@@ -17,13 +19,14 @@ use moim_protocol::consensus::{Answer, ConsensusMessage, Reply, RequestKey, Rout
 use moim_protocol::consistent::Token;
 use moim_protocol::message::{Message, OpId};
 use moim_protocol::objects::Objects;
-use moim_protocol::rule::Rule;
+use moim_protocol::rule::{Rule, Safeguard};
 use moim_protocol::stored::StoredObject;
 use moim_replication::quorums::{Job, Quorums};
 use moim_state::admitted::unavailable;
 use moim_state::owners::{OwnerSets, Owners, majority};
 use moim_state::turn::{Task, Timer, Turn};
 
+use super::attempts::SMALL_BYTES;
 use super::{Delivery, Operation};
 
 /// How often a request checks that its owner is still reachable, in milliseconds.
@@ -48,6 +51,8 @@ pub(crate) struct SubmissionOp {
     submission: Submission,
     purpose: Purpose,
     state: State,
+    /// When the current attempt was sent.
+    sent_mono_ms: u64,
     /// The owners that have been asked since the last pause.
     asked: Owners,
     /// Whether an attempt may have been proposed.
@@ -119,12 +124,61 @@ impl SubmissionOp {
     /// The next owner to ask. A read from any copy prefers this node, and then its data centre.
     fn next_owner(&self, turn: &Turn) -> Option<NodeId> {
         let owners = self.job.admitted.owners.iter().copied();
-        let mut owners = owners.filter(|it| turn.can_ask(*it) && !self.asked.contains(it));
+        let owners = owners.filter(|it| turn.can_ask(*it) && !self.asked.contains(it));
         if !matches!(self.submission.route, Route::Local(_)) {
-            return owners.next();
+            return owners.min_by_key(|&it| self.is_bypassed(it, turn));
         }
         let centre = |node| Some(&turn.record()?.member(node)?.member.dc);
         owners.min_by_key(|&it| (it != turn.own(), centre(it) != centre(turn.own())))
+    }
+
+    fn is_bypassed(&self, owner: NodeId, turn: &Turn) -> bool {
+        turn.is_bypassed_in(self.submission.place.namespace, &self.job.admitted.owners, owner)
+            && turn.keeps(Safeguard::BypassInGroups)
+    }
+
+    /// The peer that has the current attempt, if the request may leave it when it stalls. A large request may be the cause
+    /// of the stall, and a watch is expected to wait.
+    fn replaceable_leader(&self, turn: &Turn) -> Option<NodeId> {
+        let State::Sent(owner, _) = self.state else { return None };
+        let is_brief = |action: &Action| {
+            let bytes = match action {
+                Action::Put { value, .. } => value.value().len(),
+                _ => action.programs().iter().map(|it| it.code.weight()).sum(),
+            };
+            bytes <= SMALL_BYTES && action.watch().is_none()
+        };
+        let may_leave = owner != turn.own()
+            && self.submission.route == Route::Direct
+            && self.submission.request.as_ref().is_none_or(|it| is_brief(&it.action));
+        may_leave.then_some(owner)
+    }
+
+    /// Whether the current attempt should be given up, because its leader is bypassed and the next owner is not.
+    fn needs_other_leader(&self, turn: &Turn) -> bool {
+        self.replaceable_leader(turn).is_some_and(|it| self.is_bypassed(it, turn))
+            && self.next_owner(turn).is_some_and(|it| !self.is_bypassed(it, turn))
+            && turn.now.mono_ms < self.job.admitted.deadline_mono_ms
+    }
+
+    /// Probes the leader if it has gone quiet.
+    fn probe_leader(&self, turn: &mut Turn) {
+        let (admitted, namespace) = (&self.job.admitted, self.submission.place.namespace);
+        let quiet_since_ms = turn.now.mono_ms.saturating_sub(turn.probe_after_ms() / 2);
+        if let Some(leader) = self.replaceable_leader(turn)
+            && turn.peers.is_silent_since(leader, quiet_since_ms)
+            && let Some(witness) =
+                turn.witness_against(leader, namespace, &admitted.owners, admitted.sets)
+        {
+            turn.probe(leader, Some(witness));
+        }
+    }
+
+    /// When the request next checks on its owner. The first checks come early, so that they find a stalled leader.
+    fn check_mono_ms(&self, turn: &Turn) -> u64 {
+        let now_ms = turn.now.mono_ms;
+        let early_ms = |_| turn.probe_after_ms().max((now_ms - self.sent_mono_ms) / 2);
+        now_ms + self.replaceable_leader(turn).map_or(CHECK_MS, early_ms).min(CHECK_MS)
     }
 }
 
@@ -172,6 +226,7 @@ impl Delivery {
             submission,
             purpose,
             state: State::Paused,
+            sent_mono_ms: 0,
             asked: Owners::new(),
             is_in_doubt: false,
             has_gap: false,
@@ -212,10 +267,11 @@ impl Delivery {
         let watch = op.submission.request.as_ref().and_then(|request| request.action.watch());
         let wait_ms = watch.map_or(0, |watch| u64::from(watch.bounded_wait_ms()));
         op.state = State::Sent(owner, now_ms + wait_ms + (RESEND_MS << op.resends.min(8)));
-        let budget_ms = turn.budget_ms(deadline_ms);
+        op.sent_mono_ms = now_ms;
+        let (budget_ms, check_ms) = (turn.budget_ms(deadline_ms), op.check_mono_ms(turn));
         let submission = Submission { budget_ms, ..op.submission.clone() };
         let id = self.register(deadline_ms, Operation::Submission(op), turn);
-        turn.timers.set(now_ms + CHECK_MS, Timer::Submission(id));
+        turn.timers.set(check_ms, Timer::Submission(id));
         let message = ConsensusMessage::Submit(id, submission);
         turn.send_plain(owner, Message::Consensus(Box::new(message)));
     }
@@ -235,7 +291,9 @@ impl Delivery {
             State::Paused => {}
             State::Sent(owner, _) if !turn.can_ask(owner) => return self.submission_lost(id, turn),
             State::Sent(_, resend_ms) if now_ms < resend_ms => {
-                return turn.timers.set(now_ms + CHECK_MS, Timer::Submission(id));
+                op.probe_leader(turn);
+                let check_ms = op.check_mono_ms(turn).min(resend_ms);
+                return turn.timers.set(check_ms, Timer::Submission(id));
             }
             State::Sent(..) => {
                 op.doubt(turn);
@@ -248,6 +306,15 @@ impl Delivery {
         }
         if let Some(op) = self.take_submission(id) {
             self.attempt(op, turn);
+        }
+    }
+
+    /// Sends the requests whose leader is bypassed to the next owner.
+    pub fn reroute_submissions(&mut self, turn: &mut Turn) {
+        let is_held_up =
+            |op: &Operation| matches!(op, Operation::Submission(op) if op.needs_other_leader(turn));
+        for id in self.operations.ids_where(is_held_up) {
+            self.submission_lost(id, turn);
         }
     }
 

@@ -10,7 +10,7 @@ use moim_protocol::api::{DiskRoom, Failure, Intent, NotReady, Outcome, Queue, Re
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody, FenceMessage};
-use moim_protocol::rule::FenceRule;
+use moim_protocol::rule::{FenceRule, Safeguard};
 use moim_state::fence_tasks::{Admitted, FenceTask, Ticket};
 use moim_state::turn::Turn;
 
@@ -91,7 +91,12 @@ impl Fence {
             {
                 Answer::Declined(failure)
             }
-            Outcome::Failed(failure) if !ticket.has_run => rejection(partition, failure),
+            Outcome::Failed(failure) if !ticket.has_run => match rejection(partition, failure) {
+                Answer::Failed(failure) if ticket.may_pass_on && is_own_fault(&failure, turn) => {
+                    Answer::Declined(failure)
+                }
+                answer => answer,
+            },
             // A retry has joined the first attempt, whose reply no entry has. Another attempt could still run.
             _ if pending.is_retry && !ticket.is_retry && !pending.is_proposed => Answer::Again,
             outcome => Answer::Done(outcome),
@@ -118,6 +123,19 @@ fn rejection(partition: &FencedPartition, failure: Failure) -> Answer {
         Failure::Overloaded { queue: Queue::SyncDelay, .. } => Answer::Declined(failure),
         _ => Answer::Failed(failure),
     }
+}
+
+/// Whether this node's disk has caused a failure, so that the next owner may succeed. A full queue or a slow load would
+/// hinder that owner too, and a takeover would add to the work.
+fn is_own_fault(failure: &Failure, turn: &Turn) -> bool {
+    let is_own = match failure {
+        Failure::Unavailable { intent: Intent::Read, missing, .. } => {
+            missing.iter().any(|(node, why)| *node == turn.own() && *why != ReplicaError::CatchUp)
+        }
+        Failure::Timeout { .. } | Failure::Overloaded { .. } => turn.has_slow_disk(),
+        _ => false,
+    };
+    is_own && turn.keeps(Safeguard::NextOwner)
 }
 
 impl FencedPartition {

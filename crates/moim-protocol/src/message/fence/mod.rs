@@ -56,6 +56,17 @@ pub enum LateMessage {
     Yields(u32),
     /// This node yields for this many milliseconds. The sender relays the receiver's requests to it.
     OtherYields(NodeId, u32),
+    /// The speed of the sender's disk. Needs protocol 0x0108.
+    Disk(DiskReport),
+}
+
+/// The speed of a node's disk. `turn/slow_disk` has the protocol.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskReport {
+    /// How long its commits take, in milliseconds. Zero if they are fast.
+    pub commit_ms: u32,
+    /// Whether the other owners should lead the node's groups.
+    pub yields: bool,
 }
 
 /// A time on the monotonic clock of one run of a node.

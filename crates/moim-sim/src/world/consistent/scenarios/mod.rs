@@ -3,6 +3,7 @@
 //!
 //! A, B and C are the owners of the group, in order of preference. A leads it when a scenario begins.
 
+mod stalls;
 mod transfers;
 
 use moim_core::ring::Copies;
@@ -39,13 +40,16 @@ struct Stage<'world> {
 }
 
 /// Plays a scenario on three clusters. Returns the property that each of them violates.
-fn play(scenario: fn(&mut Stage<'_>), without: Option<Rule>) -> Vec<Option<(Property, String)>> {
+fn play(
+    scenario: fn(&mut Stage<'_>),
+    mutation: Option<Mutation>,
+) -> Vec<Option<(Property, String)>> {
     let worlds = (1..).map(|seed| {
         World::new(&Settings {
             profile: Some(Profile::StandIns),
             workload: Some(Workload::Consistent),
             ring_changes: Some(false),
-            mutation: without.map(Mutation::Without),
+            mutation,
             ..Settings::of_seed(seed)
         })
     });
@@ -82,7 +86,7 @@ fn play(scenario: fn(&mut Stage<'_>), without: Option<Rule>) -> Vec<Option<(Prop
 fn check(scenario: fn(&mut Stage<'_>), rules: &[Rule]) {
     assert_eq!(play(scenario, None), [None, None, None]);
     for &rule in rules {
-        for violation in play(scenario, Some(rule)) {
+        for violation in play(scenario, Some(Mutation::Without(rule))) {
             let property = violation.as_ref().map(|(property, _)| *property);
             assert_eq!(property, Some(Property::AnswersHaveAnOrder), "{rule:?}: {violation:?}");
         }

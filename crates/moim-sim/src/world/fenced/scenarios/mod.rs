@@ -4,6 +4,7 @@
 //! A, B and C own the slot, in this order. D and E do not. A leads the slot's group when a scenario begins.
 
 mod plain_writes;
+mod slow_disks;
 
 use moim_core::object::Draft;
 use moim_protocol::Outcome;
@@ -37,6 +38,17 @@ fn play(
     seed: u64,
     mutation: Option<Mutation>,
 ) -> Result<(), String> {
+    play_on(|_| {}, scenario, level, seed, mutation)
+}
+
+/// Plays a scenario on a cluster that `prepare` has changed before its founding.
+fn play_on(
+    prepare: fn(&mut World),
+    scenario: Scenario,
+    level: LevelPlan,
+    seed: u64,
+    mutation: Option<Mutation>,
+) -> Result<(), String> {
     let settings = Settings {
         profile: Some(Profile::Calm),
         workload: Some(Workload::Fenced),
@@ -56,6 +68,7 @@ fn play(
         ..Plan::draw(&settings, &mut Random::new(seed))
     };
     let mut world = World::with_plan(&settings, plan);
+    prepare(&mut world);
     assert!(world.run_until(20_000 * MS, World::is_ready));
     let mut act = Act::new(&mut world, Random::new(seed));
     act.slots.push(Vec::new());
