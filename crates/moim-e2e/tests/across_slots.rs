@@ -154,14 +154,19 @@ fn mset_is_atomic_on_the_cluster_port_of_a_consistent_namespace() -> Result<()> 
     })
 }
 
-/// Sends a transaction, and returns the replies of its commands.
+/// Sends a transaction, and returns the replies of its commands. It is sent again if a busy server has rejected it.
 fn transact(client: &mut Connection, commands: &[Vec<&str>]) -> Result<Vec<Reply>> {
-    client.expect(&["MULTI"])?;
-    for batch in commands.chunks(500) {
-        client.send(&batch.iter().flat_map(|words| command(words)).collect::<Vec<_>>())?;
-        batch.iter().try_for_each(|_| client.receive().map(drop))?;
-    }
-    match client.call(&["EXEC"])? {
+    let mut reply = Reply::Nil;
+    wait_until("the server accepts the transaction", || {
+        client.expect(&["MULTI"])?;
+        for batch in commands.chunks(500) {
+            client.send(&batch.iter().flat_map(|words| command(words)).collect::<Vec<_>>())?;
+            batch.iter().try_for_each(|_| client.receive().map(drop))?;
+        }
+        reply = client.call(&["EXEC"])?;
+        Ok(!reply.error().is_some_and(|it| it.contains("OVERLOADED")))
+    })?;
+    match reply {
         Reply::Array(replies) => Ok(replies),
         other => bail!("EXEC returned {other}"),
     }

@@ -57,10 +57,11 @@ fn sleep_up_to(longest: Duration) {
     thread::sleep(longest.mul_f64(fastrand::f64()));
 }
 
-/// Reads the reply to a command that returns 0 or 1.
-fn receive_flag(client: &mut Connection) -> Result<bool> {
+/// Reads the reply to a command that returns 0 or 1. Returns `None` if a busy server has rejected the command.
+fn receive_flag(client: &mut Connection) -> Result<Option<bool>> {
     match client.receive()? {
-        Reply::Integer(flag @ 0..=1) => Ok(flag == 1),
+        Reply::Integer(flag @ 0..=1) => Ok(Some(flag == 1)),
+        reply if reply.error_code() == Some("OVERLOADED") => Ok(None),
         other => bail!("expected 0 or 1, got {other}"),
     }
 }
@@ -114,7 +115,7 @@ fn a_slow_script_does_not_replace_a_newer_value() -> Result<()> {
         sleep_up_to(duration / 2);
         editor.expect(&["SET", &version, "2"])?;
         editor.expect(&["SET", &page, "new"])?;
-        if receive_flag(renderer)? {
+        if receive_flag(renderer)? == Some(true) {
             (duration, rendered) = (began.elapsed(), rendered + 1);
         }
         let value = editor.expect(&["GET", &page])?;
@@ -136,7 +137,7 @@ fn a_script_and_a_client_that_cancels_it_do_not_both_win() -> Result<()> {
             sleep_up_to(Duration::from_millis(1));
             canceller.expect(&["SET", &cancelled, "1"])?;
             let is_cancelled = canceller.expect(&["GET", &started])? == Reply::Nil;
-            let has_started = receive_flag(starter)?;
+            let has_started = receive_flag(starter)? == Some(true);
             Ok((is_cancelled && has_started)
                 .then(|| format!("{started} was set after the cancellation")))
         })
@@ -151,7 +152,7 @@ fn del_counts_the_value_that_it_removes() -> Result<()> {
         deleter.send(&command(&["DEL", &key]))?;
         sleep_up_to(Duration::from_millis(1));
         writer.expect(&["SET", &key, "1"])?;
-        let has_counted = receive_flag(deleter)?;
+        let has_counted = receive_flag(deleter)? == Some(true);
         let value = writer.expect(&["GET", &key])?;
         let is_wrong = has_counted != (value == Reply::Nil);
         Ok(is_wrong
@@ -180,7 +181,7 @@ fn a_key_that_was_read_as_expired_does_not_come_back() -> Result<()> {
             })?;
             sleep_until(deadline + Duration::from_millis(1));
             let during = reader.expect(&["GET", &key])?;
-            let is_extended = receive_flag(extender)?;
+            let Some(is_extended) = receive_flag(extender)? else { return Ok(None) };
             let after = reader.expect(&["GET", &key])?;
             extended += u32::from(is_extended);
             let is_wrong = if is_extended {

@@ -24,7 +24,8 @@ fn wait_in_vain(workers: &mut [Connection], timeout_s: &str) -> Result<()> {
     workers.iter_mut().try_for_each(|worker| worker.send(&command(&words)))?;
     workers.iter_mut().try_for_each(|worker| {
         let reply = worker.receive()?;
-        ensure!(reply == Reply::Nil, "BRPOP returned {reply}");
+        let is_shed = reply.error_code() == Some("OVERLOADED");
+        ensure!(reply == Reply::Nil || is_shed, "BRPOP returned {reply}");
         Ok(())
     })
 }
