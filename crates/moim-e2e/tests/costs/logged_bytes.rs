@@ -30,18 +30,19 @@ fn wait_in_vain(workers: &mut [Connection], timeout_s: &str) -> Result<()> {
     })
 }
 
-/// A new leader and the servers' background work log a little too. So the scenario repeats the wait, and looks for one
-/// that logs nothing.
+/// A new leader logs a little too, so the scenario repeats the wait until the leaders have settled.
 #[test]
 #[ignore = "long"]
 fn idle_workers_on_ten_slots_log_nothing() -> Result<()> {
     const WAITS_MAX: usize = 10;
+    /// Three servers log about 300 bytes a second even if all queues are in one slot. One vote on each would exceed this.
+    const BACKGROUND_BYTES_MAX: f64 = 600.0;
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     let servers = ALL.into_iter().cycle().take(100);
     let mut workers = servers.map(|it| cluster.redis(it)).collect::<Result<Vec<_>>>()?;
     let mut logged = Vec::new();
-    while logged.last().is_none_or(|&bytes| bytes > 0.0) {
-        ensure!(logged.len() < WAITS_MAX, "every wait has logged bytes: {logged:?}");
+    while logged.last().is_none_or(|&bytes| bytes > BACKGROUND_BYTES_MAX) {
+        ensure!(logged.len() < WAITS_MAX, "every wait has logged too many bytes: {logged:?}");
         logged.push(logged_by(&cluster, || wait_in_vain(&mut workers, "1"))?);
     }
     step!("the waits have logged {logged:?} bytes");

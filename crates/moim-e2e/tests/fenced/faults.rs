@@ -22,7 +22,7 @@ pub(crate) enum Fault {
     CutLink(u16, u16),
     /// The server is killed, and returns with nothing but its identity.
     LoseDisk(u16),
-    /// Each commit takes three tenths of the request timeout. The server keeps answering, but a step needs several commits.
+    /// Each commit takes two fifths of the request timeout. The server keeps answering, but a step needs several commits.
     SlowDisk(u16),
 }
 
@@ -63,7 +63,7 @@ impl Load<'_> {
             Fault::Kill(server) | Fault::LoseDisk(server) => cluster.kill(&[server]),
             Fault::Pause(server) => cluster.pause(server),
             Fault::SlowDisk(server) => {
-                let delay = self.testbed.timeout * 3 / 10;
+                let delay = self.testbed.timeout * 2 / 5;
                 cluster.slow_disk(server, &format!("commit={}ms", delay.as_millis()))
             }
             Fault::CutNode(server) => self.testbed.isolate(server),

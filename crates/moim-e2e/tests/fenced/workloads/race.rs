@@ -17,13 +17,13 @@ use crate::fenced::load::TICK_MS;
 pub(super) const WORKLOAD: Workload =
     Workload { name: "race", prepare: &["DEL", "@"], round, finish, check };
 
-/// The loops take a few milliseconds, so that plain requests arrive between a step's read and its write.
+/// The loops take about 10 ms, so that plain requests arrive between a step's read and its write.
 const COPY: &str = "local other = redis.call('get', KEYS[2])
-    for _ = 1, 300000 do end
+    for _ = 1, 1500000 do end
     redis.call('set', KEYS[1], ARGV[1])
     return other";
 const EXTEND: &str = "local found = redis.call('pexpire', KEYS[1], 3600000)
-    for _ = 1, 300000 do end
+    for _ = 1, 1500000 do end
     redis.call('set', KEYS[2], ARGV[1])
     return found";
 const SET_IN_STEP: &str = "return redis.call('set', KEYS[1], ARGV[1])";
@@ -43,18 +43,19 @@ fn round(client: &mut Client<'_>) {
             send(client, race, "extend", 0);
         }
         (true, false) => (0..3).for_each(|_| {
-            thread::sleep(Duration::from_micros(fastrand::u64(..3_000)));
+            thread::sleep(Duration::from_micros(fastrand::u64(..8_000)));
             send(client, race, "get", 0);
         }),
-        (false, true) => (0..2).for_each(|_| {
+        (false, true) => (0..2).for_each(|key| {
             let kind =
                 any(&["copy", "copy", "copy", "delete", "delete both", "set both", "get both"]);
-            send(client, race, kind, fastrand::usize(..2));
+            send(client, race, kind, key);
         }),
         (false, false) => {
-            let key = fastrand::usize(..2);
-            send(client, race, "set", key);
-            send(client, race, any(&["get", "set"]), 1 - key);
+            // The first copy reads the key 1, and writes the key 0.
+            thread::sleep(Duration::from_micros(fastrand::u64(..6_000)));
+            send(client, race, "set", 1);
+            send(client, race, any(&["get", "set"]), 0);
         }
     }
 }
@@ -69,7 +70,7 @@ fn send(client: &mut Client<'_>, race: u64, kind: &'static str, key: usize) {
         if race.is_multiple_of(2) { format!("@{{{race}}}{key}") } else { format!("@{race}:{key}") }
     };
     let (first, second, value) = (name(key), name(1 - key), client.new_id());
-    let lifetime_ms = fastrand::u8(2..8).to_string();
+    let lifetime_ms = fastrand::u8(5..15).to_string();
     let words: &[&str] = match kind {
         "get" => &["GET", &first],
         "get both" => &["MGET", &first, &second],
