@@ -18,8 +18,9 @@ use super::shared::{Context, Read};
 /// The interval of the upkeep, in milliseconds.
 const TICK_MS: u64 = 200;
 
-/// The most groups for which one tick asks for an entry.
-const ASKED_PER_TICK: usize = 512;
+/// The most groups that wait for an entry that this owner has asked for. A ring change needs thousands of entries.
+/// On slow nodes their rounds would pile up ahead of the clients' requests, and the retries would depose the leaders.
+const ASKED_MAX: usize = 256;
 
 /// The most groups in which one tick deletes or converts rows.
 const TIDIED_PER_TICK: usize = 4;
@@ -154,11 +155,13 @@ impl Consensus {
     }
 
     fn ask_for_entries(&mut self, turn: &mut Turn) {
+        let waiting = self.groups.values().filter(|group| group.awaits_entry(turn.now.mono_ms));
+        let room = ASKED_MAX.saturating_sub(waiting.count());
         let after = self.upkeep.cursor.map_or(Bound::Unbounded, Bound::Excluded);
         let later = self.groups.range((after, Bound::Unbounded));
         let all = later.chain(&self.groups).take(self.groups.len());
         let needy = all.filter(|(_, group)| group.need(turn).is_some()).map(|(&place, _)| place);
-        for place in needy.take(ASKED_PER_TICK).collect::<Vec<_>>() {
+        for place in needy.take(room).collect::<Vec<_>>() {
             self.upkeep.cursor = Some(place);
             self.with_group(place, turn, Group::ask_for_entry);
         }
@@ -231,11 +234,16 @@ impl Group {
         wants_entry || cx.turn.store.batch_len() > writes
     }
 
+    /// Whether this owner has asked for an entry that is not overdue yet.
+    fn awaits_entry(&self, now_ms: u64) -> bool {
+        self.asked.1 > 0 && now_ms < self.asked.0 + ASK_AGAIN_MS
+    }
+
     fn need(&self, turn: &Turn) -> Option<Need> {
         let (now_ms, deadline_ms) = (turn.now.mono_ms, self.hard.applied.next_deadline_ms);
         let is_expired = (1..=turn.now.wall_ms).contains(&deadline_ms);
         let is_first = || self.reachable_leaders(turn).first() == Some(&turn.own());
-        let may_ask = self.asked.1 == 0 || now_ms >= self.asked.0 + ASK_AGAIN_MS;
+        let may_ask = !self.awaits_entry(now_ms);
         let is_quiet = || self.served.is_none_or(|(_, served_ms)| served_ms + OVERDUE_MS <= now_ms);
         let is_large = || self.log.lone_entry_bytes().is_some_and(|it| it > LAST_ENTRY_BYTES_MAX);
         let need = match () {
