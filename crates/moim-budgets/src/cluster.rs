@@ -131,9 +131,11 @@ impl Cluster {
 
     /// The positions of a key's owners. The first one leads the key's slot.
     pub(crate) fn owners(&self, key: &str) -> Vec<usize> {
-        let record = self.machines[0].host.borrow_record().expect("the cluster is founded");
-        let ring = &record.ring;
-        ring.owners_of(ring.partition_of(key.as_bytes()), 3).map(position).collect()
+        let node = self.machines[0].host.node.borrow();
+        node.leaders_of(moim_core::NamespaceId(0), key.as_bytes())
+            .into_iter()
+            .map(position)
+            .collect()
     }
 
     pub(crate) fn stats(&self) -> Vec<NodeStats> {

@@ -111,8 +111,8 @@ struct World {
     time_ms: u64,
     cut: BTreeSet<(u64, u64)>,
     network: VecDeque<(u64, u64, Message)>,
-    /// The messages that a script is delaying, by sender and receiver.
-    delayed: BTreeMap<(u64, u64), Vec<Message>>,
+    /// The messages that a script is delaying, by sender and receiver. `delay 1 2 Accept` delays only the named kinds.
+    delayed: BTreeMap<(u64, u64), (Vec<String>, Vec<Message>)>,
     next_request: u64,
     answers: BTreeMap<RequestId, Outcome>,
     contexts: BTreeMap<String, Context>,
@@ -337,7 +337,9 @@ impl World {
                 if self.cut.contains(&(from, to)) || !self.machines.contains_key(&to) {
                     continue;
                 }
-                if let Some(delayed) = self.delayed.get_mut(&(from, to)) {
+                if let Some((kinds, delayed)) = self.delayed.get_mut(&(from, to))
+                    && (kinds.is_empty() || kinds.iter().any(|it| trace::is_kind(&message, it)))
+                {
                     delayed.push(message);
                     continue;
                 }
@@ -494,9 +496,12 @@ impl World {
                     words[2].parse().expect("ms");
             }
             "hang" => self.hang(node(1), node(2)),
-            "delay" => drop(self.delayed.insert((node(1), node(2)), Vec::new())),
+            "delay" => {
+                let kinds = words[3..].iter().map(ToString::to_string).collect();
+                self.delayed.insert((node(1), node(2)), (kinds, Vec::new()));
+            }
             "deliver" => {
-                let delayed = self.delayed.remove(&(node(1), node(2))).unwrap_or_default();
+                let (_, delayed) = self.delayed.remove(&(node(1), node(2))).unwrap_or_default();
                 let arriving = delayed.into_iter().map(|message| (node(1), node(2), message));
                 self.network.extend(arriving);
             }

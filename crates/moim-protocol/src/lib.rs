@@ -30,6 +30,7 @@
 //! | `options` | the node's limits and timeouts |
 //! | `mutations` | deliberate bugs that test the simulator |
 //! | `rule` | the rules of the protocols, which mutations switch off |
+//! | `scope` | the partitions and the id of a fenced group |
 //! | `target` | a key with its namespace and partition |
 //! | `stored` | an object with its encoding |
 //! | `keyspace` | the layout of all persisted keys |
@@ -65,6 +66,7 @@ pub mod pubsub;
 pub mod recovery;
 mod request;
 pub mod rule;
+pub mod scope;
 pub mod status;
 pub mod stored;
 pub mod target;

@@ -131,12 +131,52 @@ rules! {
     OwnersFirst "fence-owners-first",
     /// A node sends its requests through a peer if only its own link to the first owner is down.
     Relay "fence-relay",
-    /// An owner leaves a partition to the next one while its fetch of a large collection is slow.
+    /// An owner leaves a group to the next one while its fetch of a large collection is slow.
     SlowFetch "fence-slow-fetch",
     /// The coordinator of a plain write stores its own copy only after another node has answered.
     OwnLast "fence-own-last",
     /// An owner repairs the keys that a peer wrote just before it was lost.
     Orphans "fence-orphans",
+    /// A step reads a key that a script overwrites without declaring it.
+    Undeclared "fence-undeclared",
+    /// A plain write that a step has missed gets a later timestamp than the step's own write of that key.
+    Missed "fence-missed",
+    /// A takeover waits for the other owners if a lost disk may have had a later vote.
+    Forgetful "fence-forgetful",
+    /// An owner gives no promise in a group while it has a vote in a former group with one of its partitions.
+    FormerVotes "fence-former-votes",
+    /// A promise or a vote in one group counts in every group that overlaps it.
+    Overlaps "fence-overlaps",
+    /// An owner confirms a step only if it has the copies that the step has read.
+    Compare "fence-compare",
+    /// It does not vote if one of those keys has expired since the step ran.
+    Expired "fence-expired",
+    /// The leader votes for a checked step only after another owner has.
+    LeaderLast "fence-leader-last",
+    /// A round leaves the leader only when the copies that it has read are durable there.
+    Durable "fence-durable",
+    /// An owner votes only if it has stored the unfinished entry before.
+    Previous "fence-previous",
+    /// A step that an owner has refused runs again only after an empty round has replaced its entry.
+    Replace "fence-replace",
+    /// The leader marks the keys that a step reads from its own copy.
+    LeaderMarks "fence-leader-marks",
+    /// An owner marks the keys of a step when it checks them.
+    VoterMarks "fence-voter-marks",
+    /// An owner marks a key when it answers a step's quorum read.
+    ReadMarks "fence-read-marks",
+    /// Such a read does not join a batch of plain reads.
+    BatchMarks "fence-batch-marks",
+    /// A read of a marked key waits if the key has expired.
+    ExpiredWaits "fence-expired-waits",
+    /// An owner that has restarted holds its keys until a later step has run.
+    Restart "fence-restart",
+    /// A reply about a key with an unsettled step does not count towards a majority.
+    HoldOn "fence-hold-on",
+    /// An owner that drops a vote without storing its entry first repairs the entry's keys.
+    RepairFirst "fence-repair-first",
+    /// A listing, a count, a backup or a refill waits for the votes that were open when it arrived.
+    Barrier "fence-barrier",
 }
 
 rules! {

@@ -97,4 +97,17 @@ pub struct Asker {
     pub op: OpId,
     /// The deadline, on this node's monotonic clock.
     pub until_mono_ms: u64,
+    /// The holds that the request may pass.
+    pub passage: Passage,
+}
+
+/// The holds that a read or a write may pass on a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Passage {
+    /// None.
+    Plain,
+    /// Those of dropped votes, which the request repairs.
+    Repair,
+    /// All, because the request belongs to a step.
+    Step,
 }

@@ -112,8 +112,14 @@ pub(crate) fn read(
     let arguments = command.borrow();
     let Some(row) = moim_commands::table::find(arguments) else { return Some(Ok(mismatch())) };
     let (mut keys, name) = (Keys::default(), row.looked_up(arguments));
-    row.key_places(arguments).for_each(|at| keys.load(arguments.bytes(at), found.held_for(name)));
-    keys.begin(router.node.now().wall_ms);
+    let mut wall_ms = router.node.now().wall_ms;
+    for at in row.key_places(arguments) {
+        let held = found.held_for(name);
+        // The key was live when the read began, and a step may have extended it since.
+        wall_ms = wall_ms.min(held.expires_ms().wrapping_sub(1));
+        keys.load(arguments.bytes(at), held);
+    }
+    keys.begin(wall_ms);
     keys.seed(router.draw());
     let bytes_max = router.settings.output_bytes_max;
     let reply =

@@ -2,6 +2,7 @@
 //! version that it writes. The coordinator and the replica share these types.
 
 use std::num::NonZeroU64;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_core::NodeId;
@@ -9,6 +10,8 @@ use moim_core::clock::Hlc;
 use moim_core::object::{Content, ItemMeta, Stamp};
 use moim_core::quorum::Level;
 use moim_protocol::api::{Failure, Intent, Outcome, ReplicaError};
+use moim_protocol::message::Message;
+use moim_protocol::message::fence::{FenceMessage, Pass};
 use moim_protocol::namespace::Conflict;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
@@ -40,6 +43,8 @@ pub struct AdmittedRequest {
     pub pair_bytes_max: u64,
     pub deadline_mono_ms: u64,
     pub started_mono_ms: u64,
+    /// When the request was admitted, in Unix milliseconds. A read sees the keys that have not expired by then.
+    pub admitted_wall_ms: u64,
     /// When the request began, in hybrid time. Every object that it sends was stamped or read later
     /// (see `stability`).
     pub begun: Hlc,
@@ -60,6 +65,8 @@ pub struct AdmittedRequest {
     /// How often the read has started again because its result was replaced during the write-back.
     pub rereads: u8,
     pub lock: LockState,
+    /// Set for the reads of a step that marks its keys, and for the reads that repair a dropped vote.
+    pub pass: Option<Arc<Pass>>,
 }
 
 /// Whether a read or a plain write has met the lock of a wide step.
@@ -112,12 +119,16 @@ impl AdmittedRequest {
     /// Whether a group decides the steps of this request's namespace. A local level
     /// must not wait for other data centres, and a single owner has nobody to ask.
     pub fn has_fenced_steps(&self) -> bool {
+        self.usually_has_fenced_steps() && (self.centres.is_empty() || !self.w.is_local())
+    }
+
+    /// The same for a request with the namespace's default levels.
+    pub fn usually_has_fenced_steps(&self) -> bool {
         let (copies, usual_w) = (self.sets.in_force, self.usual.1);
-        let is_local = !self.centres.is_empty() && (usual_w.is_local() || self.w.is_local());
         self.conflict == Conflict::Lww
             && copies > 1
             && usual_w.resolve(copies) >= majority(copies)
-            && !is_local
+            && (self.centres.is_empty() || !usual_w.is_local())
     }
 
     /// Whether the namespace counts data centres and has owners in this one. Without local owners,
@@ -156,6 +167,15 @@ impl AdmittedRequest {
     pub fn waited_ms(&self, mono_ms: u64) -> u32 {
         let waited_ms = mono_ms.saturating_sub(self.started_mono_ms);
         u32::try_from(waited_ms).unwrap_or(u32::MAX)
+    }
+}
+
+/// Adds a pass to a read or a write-back, if its request has one.
+#[inline]
+pub fn passing(pass: Option<&Pass>, message: Message) -> Message {
+    match pass {
+        None => message,
+        Some(&pass) => Message::Fence(Box::new(FenceMessage::Passing(pass, Box::new(message)))),
     }
 }
 

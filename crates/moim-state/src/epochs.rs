@@ -114,6 +114,13 @@ impl Epochs {
         self.unconfirmed.extend(hash_of(key).map(|hash| (hash, write)));
     }
 
+    /// Records that no node will ever store this node's last write to a key, so that its epoch can continue.
+    pub fn discard_write(&mut self, key: &Bytes) {
+        if let Some(hash) = hash_of(key) {
+            self.unconfirmed.remove(&hash);
+        }
+    }
+
     /// Records that this node's own copy of a key is now `collection`.
     pub fn confirm(&mut self, key: &Bytes, node: NodeId, collection: &Collection) {
         if let Some(hash) = hash_of(key)

@@ -1,14 +1,18 @@
 //! The work that `fence`, the coordinator and the replica give each other.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use moim_core::clock::Hlc;
 use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{BatchId, Outcome, ReplicaError, Request};
 use moim_protocol::consensus::{Ballot, RequestKey};
-use moim_protocol::message::fence::{Replies, RoundId, StepWrite};
-use moim_protocol::message::{OpId, ReadPart};
-use moim_protocol::target::Asker;
+use moim_protocol::message::fence::{Check, Replies, RoundId, StepId, StepWrite};
+use moim_protocol::message::{Message, OpId, ReadPart};
+use moim_protocol::scope::GroupId;
+use moim_protocol::stored::StoredObject;
+use moim_protocol::target::{Asker, Target};
 
 use crate::owners::Owners;
 
@@ -17,29 +21,51 @@ use crate::owners::Owners;
 pub enum FenceTask {
     /// Asks the coordinator to run a request in a step.
     Run(Admitted),
+    /// Asks the replica to read its copy of a key from disk, for a step.
+    Load(OpId, Target),
+    /// Answers [`Self::Load`] with the copy, unless the read has failed.
+    Loaded(OpId, Option<OwnCopy>),
     /// Asks the leader to have a step decided.
     Propose(Proposal),
-    /// Asks the replica whether it could store an entry.
-    Check(ReplicaJob),
+    /// Tells the leader that a step has ended without a proposal.
+    Abandoned(GroupId, StepId),
+    /// Asks the replica whether it could store an entry, and whether it has the copies that the step has read.
+    Check(ReplicaJob, Option<Marking>),
     /// Answers [`Self::Check`]. The large collections in the result have their elements.
     Checked(VoteRef, Result<Vec<StepWrite>, ReplicaError>),
+    /// Answers [`Self::Check`] for a round without an entry, with the last batch that has written the confirmed copies.
+    Confirmed(VoteRef, BatchId),
+    /// Answers [`Self::Check`] with the positions of the reads that the replica cannot confirm.
+    Differs(VoteRef, Vec<u32>),
     /// Asks the replica to store a chosen entry.
-    Store(ReplicaJob),
+    Store(ReplicaJob, Storing),
     /// Answers [`Self::Store`] with the batch that has the objects.
     Stored(VoteRef, Result<BatchId, ReplicaError>),
-    /// Answers [`Self::Propose`] with the owners that have stored the step, or with its failure.
-    Decided(OpId, Result<Owners, Outcome>),
+    /// Answers [`Self::Propose`].
+    Decided(OpId, Decision),
     /// Answers [`Self::Run`].
     Ended(Ticket, Outcome),
     /// Asks the replica to answer a read that has waited for a vote. The flag says whether it is a use of the key.
     Read(Asker, NamespaceId, Bytes, (ReadPart, bool)),
+    /// Asks the replica to continue the requests that wait for marks.
+    Unmarked,
+    /// Asks the node to handle a peer's question about many keys, which has waited for votes.
+    Bulk(NodeId, Message),
+    /// Asks the coordinator to read these keys from a majority, so that this owner gets their writes.
+    Repair(RecoveryRef, Vec<Target>),
+    /// Asks the coordinator to run an empty step in the group of this partition.
+    Probe(RecoveryRef, Place),
+    /// Answers [`Self::Probe`], or one key of [`Self::Repair`], with whether it has succeeded.
+    Recovered(RecoveryRef, bool),
 }
 
 /// Identifies a request that a leader has admitted.
 #[derive(Clone, Copy, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub struct Ticket {
-    pub place: Place,
+    pub group: GroupId,
+    /// Whether the request joins the queue of its whole group, whose steps mark their keys.
+    pub has_marks: bool,
     pub ballot: Ballot,
     pub id: RequestKey,
     /// Whether an earlier attempt may still be on its way.
@@ -68,7 +94,7 @@ pub struct Admitted {
 #[derive(Debug)]
 pub struct Proposal {
     pub op: OpId,
-    pub place: Place,
+    pub group: GroupId,
     /// The ballot under which the step has read its keys.
     pub ballot: Ballot,
     pub begun: Hlc,
@@ -76,12 +102,28 @@ pub struct Proposal {
     pub keys_read: usize,
     pub writes: Vec<StepWrite>,
     pub replies: Replies,
+    /// The reads that the owners must confirm, if the step marks its keys.
+    pub check: Option<Check>,
+    /// The last batch that has written one of those keys on this node.
+    pub reveals: BatchId,
+    /// Whether other owners have marked keys for the step already.
+    pub has_remote_marks: bool,
+}
+
+/// The fate of a proposal.
+#[derive(Clone, Debug)]
+pub enum Decision {
+    /// The step has taken effect. These owners are known to have its writes.
+    Done(Owners),
+    /// The step will never take effect, because the owners have other copies of these keys. It may run again.
+    Differs(Vec<Bytes>),
+    Failed(Outcome),
 }
 
 /// Identifies a vote of this node.
 #[derive(Clone, Copy, Debug)]
 pub struct VoteRef {
-    pub place: Place,
+    pub group: GroupId,
     pub round: RoundId,
 }
 
@@ -94,4 +136,36 @@ pub struct ReplicaJob {
     pub source: NodeId,
     /// The entry's deadline. An entry that may be chosen already has none.
     pub deadline_mono_ms: Option<u64>,
+}
+
+/// The marks and the comparison that go with the check of an entry.
+#[derive(Debug)]
+pub struct Marking {
+    /// The step for which the replica marks the keys, unless the round has no entry.
+    pub step: Option<StepId>,
+    pub check: Option<Arc<Check>>,
+}
+
+/// How the replica stores a chosen entry.
+#[derive(Clone, Copy, Debug)]
+pub struct Storing {
+    /// Whether the replica has never checked the entry.
+    pub is_unchecked: bool,
+    /// Whether no client waits for the batch, so that it may wait for other writes.
+    pub may_wait: bool,
+}
+
+/// Identifies the work that ends an owner's marks after a restart or a dropped vote.
+#[derive(Clone, Copy, Debug)]
+pub struct RecoveryRef {
+    pub group: GroupId,
+    pub serial: u64,
+}
+
+/// This node's copy of a key, as a step reads it.
+#[derive(Debug)]
+pub struct OwnCopy {
+    pub stored: Option<StoredObject>,
+    /// The batch that has written the copy.
+    pub batch: BatchId,
 }

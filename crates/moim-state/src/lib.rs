@@ -14,6 +14,7 @@
 //! | `locks` | the lock tables and commit records of wide steps |
 //! | `completeness` | whether this node's partitions are filled, compared, complete and stable |
 //! | `epochs` | the epochs under which this node writes siblings and collections |
+//! | `marks` | the keys that running steps have read |
 //! | `placement` | which nodes own which partitions |
 //! | `founding` | agreeing on the first cluster record |
 //! | `gossip` | which members are alive |
@@ -41,6 +42,7 @@ mod heat;
 pub mod latency;
 pub mod locks;
 pub mod lost_writes;
+pub mod marks;
 pub mod overload;
 pub mod owners;
 pub mod pages;

@@ -34,6 +34,12 @@ impl OwnerSets {
         self.next != 0
     }
 
+    /// Whether the key is not moving, and any two of its owners are a majority.
+    #[inline]
+    pub fn are_few(self) -> bool {
+        !self.is_moving() && majority(self.in_force) == 2
+    }
+
     /// Whether the owner at this index is a current owner.
     pub(crate) fn has_in_force(self, at: usize) -> bool {
         at < usize::from(self.in_force)

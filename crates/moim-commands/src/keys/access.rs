@@ -43,7 +43,8 @@ impl Keys {
             Some(entry) => (true, std::mem::replace(&mut entry.used_in, number) != number),
             None => (false, !self.run.unread.contains_key(key)),
         };
-        if !is_known && !self.allows(key) {
+        // In a group, the programs of other slots have loaded keys too.
+        if (!is_known || (self.group.is_some() && !self.run.may_span)) && !self.allows(key) {
             return Err(self.refuse_other_slot(key));
         }
         if !is_known {

@@ -107,6 +107,7 @@ impl Keys {
     /// Gives the value of `source` to another key. That key takes over the pages of a paged collection.
     pub(crate) fn rename(&mut self, source: &[u8], target: &[u8]) -> Result<(), Reply> {
         if self.rules.renames_pages
+            && self.share_pages(source, target)
             && let Held::Collection(contents) = self.look(source)?
             && let Some(mut renamed) = contents.renamed()
         {

@@ -9,6 +9,7 @@ use bytes::{BufMut, Bytes};
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::fingerprint;
 use moim_core::hidden::is_hidden;
+use moim_core::ring::Slot;
 
 use super::{Edit, Held, Keys, NewValue, Refusal, Want};
 use crate::Reply;
@@ -96,7 +97,7 @@ impl Keys {
     /// Whether programs must wait for this key.
     #[inline]
     pub fn is_locked(&self, key: &[u8]) -> bool {
-        self.locked.contains(key)
+        self.locked.contains(key) || self.group.as_ref().is_some_and(|it| it.is_locked(key))
     }
 
     /// Refuses the run, because it must wait for a lock.
@@ -108,6 +109,11 @@ impl Keys {
     /// The keys that the last run had used when it met a lock, including the locked one.
     pub fn needed_keys(&self) -> &KeySet {
         &self.run.needed
+    }
+
+    /// The slot of the locked key that a command of the last run has met.
+    pub fn locked_slot(&self) -> Option<Slot> {
+        self.run.locked_slot
     }
 
     /// Whether the last run was refused because it must wait for a lock.
@@ -122,10 +128,17 @@ impl Keys {
                 "ERR the name of this key is reserved; nothing was changed. Use another name",
             ));
         }
-        if !self.locked.is_empty() && self.run.needed.hashes.len() <= LISTED_KEYS_MAX {
+        if self.locked.is_empty() && !self.group.as_ref().is_some_and(|it| it.has_locks()) {
+            return Ok(());
+        }
+        if self.run.needed.hashes.len() <= LISTED_KEYS_MAX {
             self.run.needed.hashes.insert(fingerprint(key));
         }
-        if self.is_locked(key) { Err(self.wait_for_lock()) } else { Ok(()) }
+        if !self.is_locked(key) {
+            return Ok(());
+        }
+        self.run.locked_slot.get_or_insert_with(|| Slot::of_key(key));
+        Err(self.wait_for_lock())
     }
 
     pub(crate) fn may_span(&self) -> bool {

@@ -61,6 +61,7 @@ impl Keys {
         }
         let mut copy = Self {
             locked: self.locked.clone(),
+            group: self.group.clone(),
             fencing_number: self.fencing_number,
             ..Self::new(self.rules)
         };

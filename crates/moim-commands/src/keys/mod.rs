@@ -16,6 +16,7 @@
 //! | `unfinished` | collections that an import has written only in part |
 //! | `full` | rejecting new data in a full namespace |
 //! | `locked` | keys that a wide step has locked, and the writes that it delivers |
+//! | `group` | steps whose programs may use the slots of a whole group |
 //! | `look_ahead` | finding further keys of a script that fails on an unread key |
 //! | `counters` | recording the increments of a string |
 //! | `hash`, `set`, `sorted_set`, `list`, `stream` | the view of each type of collection |
@@ -26,6 +27,7 @@ mod collections;
 mod counters;
 mod full;
 mod generic;
+mod group;
 mod hash;
 mod list;
 mod locked;
@@ -102,6 +104,7 @@ pub struct Keys {
     id_lane: IdLane,
     fencing_number: Option<u64>,
     locked: KeySet,
+    group: Option<Box<group::Group>>,
     /// Whether a run that has met unread keys keeps its writes.
     is_trial: bool,
     run: Run,
@@ -151,6 +154,8 @@ struct Run {
     allows_oom: bool,
     may_span: bool,
     has_met_lock: bool,
+    /// The slot of the locked key that the run has met.
+    locked_slot: Option<Slot>,
     /// The keys that the run has used while its slot had locks.
     needed: KeySet,
 }
@@ -204,9 +209,17 @@ impl Keys {
         overwritten.map(|(key, _)| key.clone()).collect()
     }
 
+    /// Makes programs read each key that they overwrite.
+    pub fn read_before_writes(&mut self) {
+        self.rules.reads_before_writes = true;
+    }
+
     /// Whether programs may use this key.
     pub fn allows(&self, key: &[u8]) -> bool {
-        self.rules.slot.is_none_or(|slot| slot == Slot::of_key(key))
+        self.rules.slot.is_none_or(|own| {
+            let slot = Slot::of_key(key);
+            slot == own || (self.run.may_span && self.group.as_ref().is_some_and(|it| it.has(slot)))
+        })
     }
 
     /// Whether a finished run has written any key.

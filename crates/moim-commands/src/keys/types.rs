@@ -81,7 +81,7 @@ pub enum Held {
 
 impl Held {
     /// The deadline in Unix milliseconds; 0 if there is none.
-    pub(super) fn expires_ms(&self) -> u64 {
+    pub fn expires_ms(&self) -> u64 {
         match self {
             Self::Value(Value { expires_ms, .. })
             | Self::Omitted { expires_ms }

@@ -8,10 +8,10 @@ use moim_protocol::api::BatchId;
 use moim_protocol::digests::{DigestReply, DigestRequest};
 use moim_protocol::keyspace;
 use moim_protocol::message::{Message, OpId, ReadPart};
-use moim_protocol::target::Target;
+use moim_protocol::target::{Passage, Target};
 use moim_replication::quorums::CachedCopy;
-use moim_replication::replica::Replica;
 use moim_state::admitted::AdmittedRequest;
+use moim_state::marks::Hold;
 use moim_state::turn::Turn;
 use moim_steps::fence::Fence;
 
@@ -84,6 +84,7 @@ fn serve(
     if !is_served
         || may_wait
         || turn.is_locked(target)
+        || turn.read_hold(target, copy, Passage::Plain) != Hold::None
         || turn.implied(&target.data_key, copy).is_some()
     {
         return None;
@@ -94,5 +95,5 @@ fn serve(
     if is_use {
         turn.store.note_read(&target.data_key, turn.uptime_ms());
     }
-    Some(Replica::seen_until(target, copy, turn))
+    Some(turn.seen_until(target, copy))
 }

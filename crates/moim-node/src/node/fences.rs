@@ -1,9 +1,15 @@
 //! Connects fenced steps to the rest of the node: their messages, and the tasks between the parts.
 
 use moim_core::NodeId;
-use moim_protocol::message::fence::{Answer, Call, CallBody, FenceMessage};
+use moim_protocol::api::ReplicaError;
+use moim_protocol::message::fence::{Answer, Call, CallBody, FenceMessage, Pass};
+use moim_protocol::message::wide::WideMessage;
+use moim_protocol::message::{Message, OpId};
+use moim_protocol::target::{Asker, Passage};
+use moim_replication::replica::Work;
+use moim_state::admitted::passing;
 use moim_state::fence_tasks::FenceTask;
-use moim_steps::fence::Caller;
+use moim_steps::fence::{Caller, MarkingRead};
 
 use super::Node;
 
@@ -23,15 +29,64 @@ impl Node {
             FenceMessage::Late(message) => turn.on_late_message(from, message),
             FenceMessage::Call(call) if call.to == turn.own() => self.on_call(from, call),
             FenceMessage::Call(call) => self.pass_call_on(from, call),
-            FenceMessage::Group(place, round, message) => {
-                self.fence.on_message(from, place, round, message, turn);
+            FenceMessage::Group(group, round, message) => {
+                self.fence.on_message(from, group, round, message, turn);
             }
-            FenceMessage::Wide(moim_protocol::message::wide::WideMessage::Locked(reply)) => {
+            FenceMessage::Passing(pass, request) => self.on_passing(from, pass, *request),
+            FenceMessage::Unsettled(reply) => self.on_unsettled(from, *reply),
+            FenceMessage::Wide(WideMessage::Locked(reply)) => {
                 self.coordinator.quorums_mut().note_locked(&reply);
                 self.on_message(from, *reply);
             }
             FenceMessage::Wide(message) => self.coordinator.on_wide_message(from, message, turn),
             FenceMessage::Finished(rounds) => self.fence.on_finished(rounds, turn),
+        }
+    }
+
+    /// Handles a read or a write-back that need not wait for marks.
+    fn on_passing(&mut self, from: NodeId, pass: Pass, request: Message) {
+        let turn = &mut self.turn;
+        // A read that has waited for the disk comes from this node itself.
+        let (from, passage) = match pass {
+            Pass::Step(_, step) => (step.ballot.node, Passage::Step),
+            Pass::Repair => (from, Passage::Repair),
+        };
+        let asker = |op, budget_ms| Asker { passage, ..turn.asker(from, op, budget_ms) };
+        match request {
+            Message::Write { op, namespace, key, object, budget_ms } => {
+                let asker = asker(op, budget_ms);
+                turn.stats.replica_requests += 1;
+                self.on_write(asker, (namespace, &key), object);
+            }
+            Message::WriteBack { op, write } => {
+                self.replica.on_write_back(asker(op, write.budget_ms), *write, turn);
+            }
+            Message::Read { op, namespace, ref key, want, is_use, budget_ms } => {
+                let asker = asker(op, budget_ms);
+                let marking = match (pass, turn.placement.locate(namespace, key)) {
+                    (Pass::Step(group, step), Some(target)) => {
+                        self.fence.mark_read(asker, (group, step), &target, turn)
+                    }
+                    _ => MarkingRead::Marked,
+                };
+                match marking {
+                    MarkingRead::Marked => self.on_read(asker, (namespace, key), (want, is_use)),
+                    MarkingRead::After(batch) => {
+                        turn.send(turn.own(), batch, passing(Some(&pass), request));
+                    }
+                    MarkingRead::Refused => {}
+                }
+            }
+            _ => unreachable!("the codec admits no other message with a pass"),
+        }
+    }
+
+    /// Handles a replica's reply about a key whose step is not settled.
+    fn on_unsettled(&mut self, from: NodeId, reply: Message) {
+        let (quorums, turn) = (self.coordinator.quorums_mut(), &mut self.turn);
+        match answered_op(&reply).filter(|&op| quorums.needs_settled_replies(op, turn)) {
+            Some(op) => drop(quorums.refused(op, from, ReplicaError::NotReady, turn)),
+            None => self.on_message(from, reply),
         }
     }
 
@@ -102,7 +157,7 @@ impl Node {
     }
 
     fn follow_links(&mut self) {
-        self.fence.watch_partitions(&mut self.turn);
+        self.fence.watch_groups(&mut self.turn);
         self.coordinator.delivery_mut().reroute_attempts(&mut self.turn);
         self.coordinator.delivery_mut().reroute_submissions(&mut self.turn);
     }
@@ -111,19 +166,58 @@ impl Node {
         let turn = &mut self.turn;
         match task {
             FenceTask::Run(admitted) => self.coordinator.delivery_mut().run_fenced(admitted, turn),
-            FenceTask::Propose(proposal) => self.fence.on_proposal(proposal, turn),
-            FenceTask::Check(job) => self.replica.check_entry(job, turn),
-            FenceTask::Checked(vote, result) => self.fence.on_checked(vote, result, turn),
-            FenceTask::Store(job) => self.replica.store_entry(job, turn),
-            FenceTask::Stored(vote, result) => self.fence.on_stored(vote, result, turn),
-            FenceTask::Decided(op, result) => {
+            FenceTask::Load(op, target) => self.replica.work(Work::Load { op, target }, turn),
+            FenceTask::Loaded(op, copy) => {
                 let (slots, quorums) = self.coordinator.slots_mut();
-                slots.on_decided(op, result, quorums);
+                slots.on_loaded(op, copy, quorums);
+            }
+            FenceTask::Propose(proposal) => self.fence.on_proposal(proposal, turn),
+            FenceTask::Abandoned(group, step) => self.fence.on_abandoned(group, step, turn),
+            FenceTask::Check(job, marking) => self.replica.check_entry(job, marking, turn),
+            FenceTask::Checked(vote, result) => self.fence.on_checked(vote, result, turn),
+            FenceTask::Confirmed(vote, batch) => self.fence.on_confirmed(vote, batch, turn),
+            FenceTask::Differs(vote, positions) => self.fence.on_different(vote, positions, turn),
+            FenceTask::Store(job, storing) => self.replica.store_entry(job, storing, turn),
+            FenceTask::Stored(vote, result) => self.fence.on_stored(vote, result, turn),
+            FenceTask::Decided(op, decision) => {
+                let (slots, quorums) = self.coordinator.slots_mut();
+                slots.on_decided(op, decision, quorums);
             }
             FenceTask::Ended(ticket, outcome) => self.fence.on_ended(ticket, outcome, turn),
             FenceTask::Read(asker, namespace, key, want) => {
                 self.replica.on_read(asker, (namespace, &key), want, turn);
             }
+            FenceTask::Unmarked => self.replica.on_unmarked(turn),
+            FenceTask::Bulk(from, question) => self.resume_question(from, question),
+            FenceTask::Repair(it, keys) => {
+                self.coordinator.delivery_mut().repair_keys(it, keys, turn);
+            }
+            FenceTask::Probe(it, place) => {
+                self.coordinator.delivery_mut().probe_group(it, place, turn);
+            }
+            FenceTask::Recovered(it, is_done) => self.fence.on_recovered(it, is_done, turn),
         }
+    }
+
+    /// Answers a question about many keys that has waited for votes. The ring may have changed meanwhile.
+    fn resume_question(&mut self, from: NodeId, question: Message) {
+        let is_current =
+            from == self.turn.own() || self.turn.peers.record_of(from) == self.own_record();
+        if let Some(question) =
+            if is_current { Some(question) } else { self.screen(from, question) }
+        {
+            self.on_question(from, question);
+        }
+    }
+}
+
+/// The operation that a replica's reply belongs to.
+fn answered_op(reply: &Message) -> Option<OpId> {
+    match reply {
+        Message::ReadReply { op, .. } | Message::WriteReply { op, .. } => Some(*op),
+        Message::Fence(it) if let FenceMessage::Wide(WideMessage::Locked(reply)) = &**it => {
+            answered_op(reply)
+        }
+        _ => None,
     }
 }

@@ -199,7 +199,9 @@ impl Node {
                 let asker = turn.asker(from, op, budget_ms);
                 self.on_write(asker, (namespace, &key), object);
             }
-            Message::WriteBack { op, write } => self.replica.on_write_back(from, op, *write, turn),
+            Message::WriteBack { op, write } => {
+                self.replica.on_write_back(turn.asker(from, op, write.budget_ms), *write, turn);
+            }
             Message::DiskFull(is_full) => turn.on_disk_full(from, is_full),
             Message::Relay { op, write } => self.on_relay(op, *write),
             Message::Hint { op, namespace, key, owner, object, budget_ms } => {
@@ -226,20 +228,14 @@ impl Node {
                 self.coordinator.quorums_mut().on_digests(from, id, replies, turn);
             }
             Message::Forward { op, request, budget_ms, pair_bytes_max } => {
-                self.coordinator.delivery_mut().on_forward(
-                    from,
-                    op,
-                    *request,
-                    budget_ms,
-                    pair_bytes_max,
-                    turn,
-                );
+                let delivery = self.coordinator.delivery_mut();
+                delivery.on_forward(from, op, *request, budget_ms, pair_bytes_max, turn);
             }
             Message::ForwardReply { op, outcome } => self.on_forward_reply(from, op, outcome),
-            Message::Overview(message) => self.on_overview(from, message),
-            Message::Exchange { op, terms, ask } => {
-                let asker = turn.asker(from, op, turn.options.exchange_answer_ms);
-                self.on_exchange(asker, &terms, *ask);
+            Message::Overview(_) | Message::Exchange { .. } => {
+                if let Some(message) = self.fence.pass_barrier(from, message, turn) {
+                    self.on_question(from, message);
+                }
             }
             Message::ExchangeReply { op, result } => {
                 self.mending.on_joined(op, result.is_ok());
@@ -259,6 +255,18 @@ impl Node {
             Message::Unknown { op: Some(op) } => turn.send_plain(from, Message::Unsupported { op }),
             Message::Complete { until } => self.stability.on_complete(from, until, turn),
             Message::Pong | Message::Unknown { op: None } => {}
+        }
+    }
+
+    /// Handles a message about many keys.
+    pub(super) fn on_question(&mut self, from: NodeId, message: Message) {
+        match message {
+            Message::Overview(message) => self.on_overview(from, message),
+            Message::Exchange { op, terms, ask } => {
+                let asker = self.turn.asker(from, op, self.turn.options.exchange_answer_ms);
+                self.on_exchange(asker, &terms, *ask);
+            }
+            other => unreachable!("the message is about one key: {other:?}"),
         }
     }
 
@@ -342,7 +350,7 @@ impl Node {
         }
     }
 
-    fn on_write(&mut self, asker: Asker, at: (NamespaceId, &[u8]), object: Bytes) {
+    pub(super) fn on_write(&mut self, asker: Asker, at: (NamespaceId, &[u8]), object: Bytes) {
         let (is_own, turn) = (asker.node == self.turn.own(), &mut self.turn);
         match is_own.then(|| self.coordinator.quorums().written(asker.op, &object)).flatten() {
             Some(own) => {
@@ -368,7 +376,12 @@ impl Node {
     }
 
     /// `want` also says whether the read is a use of the key.
-    fn on_read(&mut self, asker: Asker, at: (NamespaceId, &[u8]), want: (ReadPart, bool)) {
+    pub(super) fn on_read(
+        &mut self,
+        asker: Asker,
+        at: (NamespaceId, &[u8]),
+        want: (ReadPart, bool),
+    ) {
         self.turn.stats.replica_requests += 1;
         if self.fence.holds_read(asker, at, want, &mut self.turn) {
             return;

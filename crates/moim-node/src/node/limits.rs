@@ -28,7 +28,7 @@ struct RunningSteps<'a> {
 
 impl Steps for RunningSteps<'_> {
     fn is_busy(&self, place: Place, turn: &Turn) -> bool {
-        (self.fence.has_open_vote(place)
+        (self.fence.has_open_step(place, turn)
             || self.coordinator.slots().has_any_in(place, turn)
             || turn.store.locks.tables().any(|(locked, ..)| locked == place))
             && turn.keeps(EvictionRule::Steps)

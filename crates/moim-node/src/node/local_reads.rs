@@ -11,8 +11,8 @@ use moim_protocol::rule::LeaseRule;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_replication::quorums::Origin;
-use moim_replication::replica::Replica;
 use moim_state::owners::{Owners, majority};
+use moim_state::turn::key_deadline_ms;
 
 use super::Node;
 
@@ -95,9 +95,9 @@ impl Node {
                 self.turn.limits.note_use(target, true, 0);
             }
             let stored = copy.stored.as_ref();
-            let complete = Replica::seen_until(target, stored.map(|it| &it.header), &self.turn);
+            let complete = self.turn.seen_until(target, stored.map(|it| &it.header));
             self.coordinator.quorums_mut().finish_read(
-                Origin::Step(part.with_complete(complete)),
+                (Origin::Step(part.with_complete(complete)), self.turn.now.wall_ms),
                 stored,
                 false,
                 &mut self.turn,
@@ -171,6 +171,12 @@ impl Node {
         // An evicted key reads as a tombstone whose time rises without a recall.
         let is_evicted = self.turn.implied(&target.data_key, header).is_some();
         if is_evicted || header.is_some_and(|header| header.large().is_some()) {
+            return None;
+        }
+        // A step on other owners may be about to extend the key's life.
+        let has_expired =
+            header.and_then(key_deadline_ms).is_some_and(|at_ms| at_ms <= now.wall_ms);
+        if needed > 0 && has_expired && self.turn.has_owner_sets() {
             return None;
         }
         if needed > 0 && !self.leases.confirms(target, header, &owners, needed, now, &self.turn) {

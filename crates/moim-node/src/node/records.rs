@@ -10,7 +10,7 @@ use moim_core::ring::Ring;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{Effect, ReplicaError};
 use moim_protocol::membership::{Change, ClusterRecord};
-use moim_protocol::message::fence::FenceMessage;
+use moim_protocol::message::fence::{FenceMessage, Pass};
 use moim_protocol::message::{Message, OverviewMessage, Vote};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::{keyspace, wire};
@@ -173,18 +173,7 @@ impl Node {
         self.compare_records(from);
         // The coordinator restarts reads and writes under the later record.
         let Message::Overview(message) = message else { return None };
-        let refusal = match message {
-            OverviewMessage::Keys { op, .. } => {
-                OverviewMessage::KeysReply { op, result: Err(ReplicaError::NotReady) }
-            }
-            OverviewMessage::Count { op, .. } => {
-                OverviewMessage::CountReply { op, result: Err(ReplicaError::NotReady) }
-            }
-            OverviewMessage::Objects { op, .. } => {
-                OverviewMessage::ObjectsReply { op, result: Box::new(Err(ReplicaError::NotReady)) }
-            }
-            _ => return None,
-        };
+        let refusal = message.refusal(ReplicaError::NotReady)?;
         self.turn.send_plain(from, Message::Overview(refusal));
         None
     }
@@ -203,6 +192,9 @@ impl Node {
             | Message::Hint { namespace, key, .. } => is_key_right(*namespace, key),
             Message::WriteBack { write, .. } => is_key_right(write.namespace, &write.key),
             Message::Relay { write, .. } => is_key_right(write.namespace, &write.key),
+            Message::Fence(it) if let FenceMessage::Passing(Pass::Repair, request) = &**it => {
+                self.is_asked_rightly(request, version)
+            }
             Message::AtomicWrite(atomic) => {
                 atomic.writes.first().is_none_or(|write| is_key_right(atomic.namespace, &write.key))
             }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use moim_core::NodeId;
 use moim_core::merkle::Place;
+use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::DiskRoom;
 use moim_protocol::membership::Change;
 use moim_protocol::namespace::Namespaces;
@@ -21,6 +21,14 @@ use super::{Node, availability, redundancy};
 use crate::ring_change::level_view;
 
 impl Node {
+    /// The owners of a key, in the order in which they lead its steps.
+    pub fn leaders_of(&self, namespace: NamespaceId, key: &[u8]) -> Vec<NodeId> {
+        let placement = &self.turn.placement;
+        placement
+            .locate(namespace, key)
+            .map_or_else(Vec::new, |it| placement.step_owners(&it).to_vec())
+    }
+
     /// How much room the disk has, as last reported by the server.
     pub fn disk_room(&self) -> DiskRoom {
         self.turn.disk_room

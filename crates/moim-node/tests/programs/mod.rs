@@ -10,11 +10,15 @@ use moim_protocol::api::Action;
 use moim_protocol::program::{Program, Watched};
 
 /// Runs scripts whose text is a number: the script increments its key and claims to have taken that many milliseconds.
+/// Any other text is a key that the script sets without declaring it.
 pub(crate) struct SlowScripts;
 
 impl ScriptEngine for SlowScripts {
     fn run(&mut self, call: &ScriptCall<'_>, keys: &mut Keys, _seed: u64) -> Reply {
-        let took_ms = number::integer(call.script).expect("a number of milliseconds");
+        let Some(took_ms) = number::integer(call.script) else {
+            let set = OwnedArguments::gather([&b"set"[..], call.script, b"script"].into_iter());
+            return moim_commands::table::find(set.borrow()).unwrap().call(keys, set.borrow());
+        };
         keys.note_script_time(took_ms.unsigned_abs() * 1_000_000);
         let key = call.keys().next().expect("a key");
         strings::add(keys, key, 1).map_or_else(|error| error, Reply::Integer)

@@ -31,12 +31,18 @@ impl Trace {
     }
 }
 
+pub(crate) fn is_kind(message: &Message, kind: &str) -> bool {
+    !matches!(message, Message::Membership(_)) && name(message).split(' ').next() == Some(kind)
+}
+
 fn name(message: &Message) -> String {
     let text = match message {
         Message::Membership(message) => format!("{message:?}"),
         Message::Fence(message) => match &**message {
             FenceMessage::Call(call) => format!("{:?}", call.body),
             FenceMessage::Group(_, _, message) => format!("{message:?}"),
+            FenceMessage::Passing(_, request) => return format!("Passing {}", name(request)),
+            FenceMessage::Unsettled(reply) => return format!("Unsettled {}", name(reply)),
             other => format!("{other:?}"),
         },
         Message::Overview(message) => format!("{message:?}"),

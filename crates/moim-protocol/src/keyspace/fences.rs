@@ -1,4 +1,5 @@
-//! The persisted keys of fenced steps. They are in the meta family, under `fence/ | kind | partition | namespace`.
+//! The persisted keys of fenced steps. They are in the meta family, under `fence/ | kind | partition | namespace`. The key of a
+//! group with several partitions names the first, and ends with the hash of its scope.
 
 use std::ops::Range;
 
@@ -23,9 +24,10 @@ pub const META_FENCE_LOCKS: &[u8] = b"fence/w";
 /// The range of the meta keys of all promises and votes.
 pub const META_FENCES: Range<&[u8]> = b"fence/"..b"fence0";
 
-/// The meta key of one kind of record of a fenced partition.
-pub fn fence_key(kind: &[u8], place: Place) -> Bytes {
-    [kind, &place_bytes(place)].concat().into()
+/// The meta key of one kind of record of a fenced group.
+pub fn fence_key(kind: &[u8], (first, scope): (Place, u64)) -> Bytes {
+    let hash = scope.to_be_bytes();
+    [kind, &place_bytes(first), if scope == 0 { &[] } else { &hash }].concat().into()
 }
 
 /// Whether a write of this meta key is synced whatever `node.durability` says. The batch number only says how much has

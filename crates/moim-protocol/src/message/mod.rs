@@ -304,6 +304,7 @@ impl Message {
             Self::Relay { write, .. } => Some(&mut write.budget_ms),
             Self::Fence(message) => match &mut **message {
                 FenceMessage::Group(_, _, GroupMessage::Accept(it)) => it.budget_ms.as_mut(),
+                FenceMessage::Passing(_, request) => request.write_budget_ms_mut(),
                 _ => None,
             },
             _ => None,

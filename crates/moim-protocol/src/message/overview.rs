@@ -123,3 +123,15 @@ pub enum OverviewMessage {
         report: Box<HeatReport>,
     },
 }
+
+impl OverviewMessage {
+    /// The reply that rejects this message, if it is a question about keys.
+    pub fn refusal(&self, why: ReplicaError) -> Option<Self> {
+        match *self {
+            Self::Keys { op, .. } => Some(Self::KeysReply { op, result: Err(why) }),
+            Self::Count { op, .. } => Some(Self::CountReply { op, result: Err(why) }),
+            Self::Objects { op, .. } => Some(Self::ObjectsReply { op, result: Box::new(Err(why)) }),
+            _ => None,
+        }
+    }
+}

@@ -338,6 +338,12 @@ pub struct NodeStats {
     pub rival_words: u64,
     /// Times that this node became the leader of a partition in an available namespace.
     pub fence_takeovers: u64,
+    /// Steps that this node has led, and whose reads the owners confirmed with their votes.
+    pub checked_steps: u64,
+    /// Steps that ran again, because the owners had other copies than this node.
+    pub steps_repeated: u64,
+    /// Reads and writes that waited in this replica, because a step had marked their keys.
+    pub requests_held: u64,
     /// Requests that went on without a leader, because no owner had a majority.
     pub unfenced_requests: u64,
     /// Times that this node moved on to the next owners, because a peer had stalled or had a slow disk.

@@ -75,7 +75,7 @@ fn is_short(message: &Message) -> bool {
         Message::WriteReply { .. } => true,
         Message::Read { key, .. } => key.len() <= KEY_BYTES_MAX,
         Message::ReadReply { result, .. } => matches!(result, ReadResult::Digest(_)),
-        Message::Fence(message) => is_short_in_fenced_partition(message),
+        Message::Fence(message) => is_short_in_fenced_group(message),
         Message::Consensus(message) => {
             use consensus::GroupMessage::{Accept, Accepted, Chosen};
             matches!(
@@ -87,13 +87,23 @@ fn is_short(message: &Message) -> bool {
     }
 }
 
-fn is_short_in_fenced_partition(message: &FenceMessage) -> bool {
-    use fence::GroupMessage::{Accept, Accepted, Commit, Confirm, Prepare, Stored};
+fn is_short_in_fenced_group(message: &FenceMessage) -> bool {
+    use fence::GroupMessage::{
+        Accept, Accepted, Chosen, Commit, Compare, Confirm, Prepare, Release, Stored,
+    };
     match message {
-        FenceMessage::Group(.., Prepare | Confirm | Accepted | Commit | Stored) => true,
+        FenceMessage::Group(group, ..) if group.scope.is_some() => false,
+        FenceMessage::Group(
+            ..,
+            Prepare | Confirm | Accepted | Commit | Stored | Chosen(None) | Release,
+        ) => true,
         FenceMessage::Group(.., Accept(accept)) => {
-            accept.entry.as_ref().is_none_or(|entry| entry.bytes_at_most() <= KEY_BYTES_MAX)
+            let entry_bytes = accept.entry.as_deref().map_or(0, fence::Entry::bytes_at_most);
+            entry_bytes + accept.check.as_deref().map_or(0, fence::Check::bytes_at_most)
+                <= KEY_BYTES_MAX
         }
+        FenceMessage::Group(.., Compare(_, check)) => check.bytes_at_most() <= KEY_BYTES_MAX,
+        FenceMessage::Passing(_, request) => is_short(request),
         _ => false,
     }
 }

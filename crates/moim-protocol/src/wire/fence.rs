@@ -3,21 +3,23 @@
 use std::sync::Arc;
 
 use bytes::BufMut;
-use moim_core::NodeId;
 use moim_core::codec::{DecodeError, Put, Reader};
+use moim_core::{NamespaceId, NodeId};
 
 use super::consensus::{ballot, index, place, put_ballot, put_place};
-use super::{outcome, request};
+use super::{kind, outcome, request};
 use crate::consensus::RequestKey;
-use crate::fields::{flag, list, option, put_option};
-use crate::message::OpId;
+use crate::fields::{flag, list, option, put_list, put_option, time};
 use crate::message::fence::{
-    Accept, Answer, Attempt, Call, CallBody, ClockReading, DiskReport, Doubt, Entry, FenceMessage,
-    GroupMessage, LateMessage, Promise, Recollection, RoundId,
+    Accept, Answer, Attempt, Call, CallBody, Check, CheckedRead, ClockReading, DiskReport, Doubt,
+    Entry, FenceMessage, GroupMessage, GroupRef, LateMessage, Pass, Previous, Promise,
+    Recollection, RoundId,
 };
+use crate::message::{Message, OpId};
+use crate::scope::{GroupId, Scope};
 
 pub(super) fn put(out: &mut Vec<u8>, message: &FenceMessage) {
-    out.put_u8(super::kind::FENCE);
+    out.put_u8(kind::FENCE);
     match message {
         FenceMessage::Pulse(clock, lost) => {
             out.put_u8(0);
@@ -34,11 +36,24 @@ pub(super) fn put(out: &mut Vec<u8>, message: &FenceMessage) {
             }
             put_body(out, &call.body);
         }
-        FenceMessage::Group(place, round, message) => {
-            out.put_u8(2);
-            put_place(out, *place);
+        FenceMessage::Group(group, round, message) => {
+            put_group_ref(out, group);
             put_round(out, *round);
             put_group(out, message);
+        }
+        FenceMessage::Passing(pass, request) => {
+            if let Pass::Step(group, step) = pass {
+                out.put_u8(8);
+                put_group_id(out, *group);
+                put_round(out, *step);
+            } else {
+                out.put_u8(9);
+            }
+            super::message::put_message(out, request);
+        }
+        FenceMessage::Unsettled(reply) => {
+            out.put_u8(10);
+            super::message::put_message(out, reply);
         }
         FenceMessage::Wide(message) => {
             out.put_u8(48);
@@ -50,17 +65,68 @@ pub(super) fn put(out: &mut Vec<u8>, message: &FenceMessage) {
         }
         FenceMessage::Late(message) => put_late(out, *message),
         FenceMessage::Finished(rounds) => {
-            out.put_u8(3);
-            out.put_varint(rounds.len() as u64);
-            for (place, round) in rounds {
-                put_place(out, *place);
+            let are_single = rounds.iter().all(|(group, _)| group.is_single());
+            out.put_u8(if are_single { 3 } else { 7 });
+            put_list(out, rounds, |out, (group, round)| {
+                if are_single {
+                    put_place(out, group.place());
+                } else {
+                    put_group_id(out, *group);
+                }
                 put_round(out, *round);
-            }
+            });
         }
     }
 }
 
+/// Encodes the kind of a group's message, and the group. A group of one partition has the encoding of feature level 3.
+fn put_group_ref(out: &mut Vec<u8>, group: &GroupRef) {
+    if group.id.is_single() {
+        out.put_u8(2);
+        put_place(out, group.id.place());
+    } else if let Some(scope) = &group.scope {
+        out.put_u8(6);
+        out.put_u32(group.id.namespace.0);
+        scope.put(out);
+    } else {
+        out.put_u8(5);
+        put_group_id(out, group.id);
+    }
+}
+
+fn put_group_id(out: &mut Vec<u8>, group: GroupId) {
+    put_place(out, group.place());
+    out.put_u64(group.scope);
+}
+
+fn group_id(reader: &mut Reader) -> Result<GroupId, DecodeError> {
+    let first = GroupId::of_one(place(reader)?);
+    Ok(GroupId { scope: reader.u64("scope")?, ..first })
+}
+
+fn former_group(reader: &mut Reader) -> Result<GroupRef, DecodeError> {
+    let namespace = NamespaceId(reader.u32("namespace")?);
+    let scope = Scope::take(reader)?;
+    let id = scope.id(namespace);
+    Ok(GroupRef { id, scope: (!id.is_single()).then_some(scope) })
+}
+
+/// Decodes the message in the rest of the input, which must be one of these kinds.
+fn enclosed(reader: &mut Reader, kinds: &[u8]) -> Result<Box<Message>, DecodeError> {
+    let said = reader.take("enclosed message", reader.remaining())?;
+    // A reply may also be marked as locked. That wrapper encloses only replies, so the nesting ends there.
+    let is_locked = kinds.contains(&kind::READ_REPLY) && said.starts_with(&[kind::FENCE, 48, 0]);
+    if !is_locked && !said.first().is_some_and(|first| kinds.contains(first)) {
+        return Err(DecodeError::Invalid("enclosed message"));
+    }
+    super::decode_said(said).map(Box::new)
+}
+
+/// The kinds of the messages that can have a [`Pass`].
+const PASSING_KINDS: [u8; 3] = [kind::READ, kind::WRITE, kind::WRITE_BACK];
+
 pub(super) fn take(reader: &mut Reader) -> Result<FenceMessage, DecodeError> {
+    let single = |reader: &mut Reader| place(reader).map(GroupId::of_one);
     Ok(match reader.u8("fence message")? {
         0 => FenceMessage::Pulse(clock(reader)?, list(reader, node)?),
         1 => FenceMessage::Call(Call {
@@ -69,9 +135,18 @@ pub(super) fn take(reader: &mut Reader) -> Result<FenceMessage, DecodeError> {
             op: OpId(reader.u64("operation")?),
             body: body(reader)?,
         }),
-        2 => FenceMessage::Group(place(reader)?, round(reader)?, group(reader)?),
-        3 => FenceMessage::Finished(list(reader, |it| Ok((place(it)?, round(it)?)))?),
+        2 => FenceMessage::Group(single(reader)?.into(), round(reader)?, group(reader)?),
+        3 => FenceMessage::Finished(list(reader, |it| Ok((single(it)?, round(it)?)))?),
         4 => FenceMessage::Busy(reader.u32("duration")?),
+        5 => FenceMessage::Group(group_id(reader)?.into(), round(reader)?, group(reader)?),
+        6 => FenceMessage::Group(former_group(reader)?, round(reader)?, group(reader)?),
+        7 => FenceMessage::Finished(list(reader, |it| Ok((group_id(it)?, round(it)?)))?),
+        8 => {
+            let pass = Pass::Step(group_id(reader)?, round(reader)?);
+            FenceMessage::Passing(pass, enclosed(reader, &PASSING_KINDS)?)
+        }
+        9 => FenceMessage::Passing(Pass::Repair, enclosed(reader, &PASSING_KINDS)?),
+        10 => FenceMessage::Unsettled(enclosed(reader, &[kind::READ_REPLY, kind::WRITE_REPLY])?),
         16 => FenceMessage::Late(LateMessage::Suspect(node(reader)?)),
         17 => FenceMessage::Late(LateMessage::Confirm(node(reader)?)),
         18 => FenceMessage::Late(LateMessage::Bypassed),
@@ -193,6 +268,7 @@ fn put_answer(out: &mut Vec<u8>, answer: &Answer) {
         Answer::NoMajority(failure) => (5, failure),
         Answer::Unsettled(failure) => (6, failure),
         Answer::Locked => return out.put_u8(7),
+        Answer::SpansGroups => return out.put_u8(8),
     };
     out.put_u8(tag);
     outcome::put_failure(out, failure);
@@ -208,6 +284,7 @@ fn answer(reader: &mut Reader) -> Result<Answer, DecodeError> {
         5 => Answer::NoMajority(outcome::failure(reader)?),
         6 => Answer::Unsettled(outcome::failure(reader)?),
         7 => Answer::Locked,
+        8 => Answer::SpansGroups,
         _ => return Err(DecodeError::Invalid("answer")),
     })
 }
@@ -222,12 +299,7 @@ fn put_group(out: &mut Vec<u8>, message: &GroupMessage) {
             out.put_varint(promise.lost_before);
         }
         GroupMessage::Confirm => out.put_u8(2),
-        GroupMessage::Accept(accept) => {
-            out.put_u8(3);
-            put_entry(out, accept.entry.as_deref());
-            put_option(out, accept.source, |out, source| out.put_u64(source.0));
-            put_option(out, accept.budget_ms, BufMut::put_u32);
-        }
+        GroupMessage::Accept(accept) => put_accept(out, accept),
         GroupMessage::Accepted => out.put_u8(4),
         GroupMessage::Commit => out.put_u8(5),
         GroupMessage::Stored => out.put_u8(6),
@@ -241,10 +313,32 @@ fn put_group(out: &mut Vec<u8>, message: &GroupMessage) {
         }
         GroupMessage::Settle => out.put_u8(9),
         GroupMessage::CannotSettle => out.put_u8(10),
-        GroupMessage::Recall(id) => {
+        GroupMessage::Recall(id, None) => {
             out.put_u8(11);
             id.put(out);
         }
+        GroupMessage::Recall(id, Some(age_ms)) => {
+            out.put_u8(15);
+            id.put(out);
+            out.put_varint(*age_ms);
+        }
+        GroupMessage::Compare(previous, check) => {
+            out.put_u8(16);
+            put_previous(out, *previous);
+            put_check(out, check);
+        }
+        GroupMessage::Differs(positions) => {
+            out.put_u8(17);
+            put_list(out, positions, |out, at| out.put_u32(*at));
+        }
+        GroupMessage::LacksPrevious => out.put_u8(18),
+        GroupMessage::Chosen(entry) => {
+            out.put_u8(19);
+            put_entry(out, entry.as_deref());
+        }
+        GroupMessage::Awaited => out.put_u8(20),
+        GroupMessage::Release => out.put_u8(21),
+        GroupMessage::Unmark => out.put_u8(22),
         GroupMessage::Recalled(id, Recollection::Ran(outcome)) => {
             out.put_u8(12);
             id.put(out);
@@ -267,11 +361,7 @@ fn group(reader: &mut Reader) -> Result<GroupMessage, DecodeError> {
             lost_before: reader.varint("record version")?,
         }),
         2 => GroupMessage::Confirm,
-        3 => GroupMessage::Accept(Accept {
-            entry: entry(reader)?,
-            source: option(reader, node)?,
-            budget_ms: option(reader, |it| it.u32("budget"))?,
-        }),
+        3 => GroupMessage::Accept(accept(reader)?),
         4 => GroupMessage::Accepted,
         5 => GroupMessage::Commit,
         6 => GroupMessage::Stored,
@@ -279,7 +369,7 @@ fn group(reader: &mut Reader) -> Result<GroupMessage, DecodeError> {
         8 => GroupMessage::Outranked(ballot(reader)?),
         9 => GroupMessage::Settle,
         10 => GroupMessage::CannotSettle,
-        11 => GroupMessage::Recall(RequestKey::take(reader)?),
+        11 => GroupMessage::Recall(RequestKey::take(reader)?, None),
         12 => {
             let id = RequestKey::take(reader)?;
             GroupMessage::Recalled(id, Recollection::Ran(reader.slice("outcome")?))
@@ -288,8 +378,85 @@ fn group(reader: &mut Reader) -> Result<GroupMessage, DecodeError> {
             let id = RequestKey::take(reader)?;
             GroupMessage::Recalled(id, Recollection::NotWithin(index(reader)?))
         }
+        14 => {
+            let (previous, check) = (previous(reader)?, option(reader, check)?);
+            GroupMessage::Accept(Accept { previous, check, ..accept(reader)? })
+        }
+        15 => GroupMessage::Recall(RequestKey::take(reader)?, Some(index(reader)?)),
+        16 => GroupMessage::Compare(previous(reader)?, check(reader)?),
+        17 => GroupMessage::Differs(list(reader, |it| it.u32("position of a read"))?),
+        18 => GroupMessage::LacksPrevious,
+        19 => GroupMessage::Chosen(entry(reader)?),
+        20 => GroupMessage::Awaited,
+        21 => GroupMessage::Release,
+        22 => GroupMessage::Unmark,
         _ => return Err(DecodeError::Invalid("group message")),
     })
+}
+
+fn put_accept(out: &mut Vec<u8>, accept: &Accept) {
+    if accept.previous == Previous::default() && accept.check.is_none() {
+        out.put_u8(3);
+    } else {
+        out.put_u8(14);
+        put_previous(out, accept.previous);
+        put_option(out, accept.check.as_deref(), put_check);
+    }
+    put_entry(out, accept.entry.as_deref());
+    put_option(out, accept.source, |out, source| out.put_u64(source.0));
+    put_option(out, accept.budget_ms, BufMut::put_u32);
+}
+
+/// Decodes the fields that feature level 3 has.
+fn accept(reader: &mut Reader) -> Result<Accept, DecodeError> {
+    Ok(Accept {
+        entry: entry(reader)?,
+        source: option(reader, node)?,
+        budget_ms: option(reader, |it| it.u32("budget"))?,
+        previous: Previous::default(),
+        check: None,
+    })
+}
+
+fn put_previous(out: &mut Vec<u8>, previous: Previous) {
+    out.put_varint(previous.chosen);
+    out.put_u8(previous.is_unfinished.into());
+    put_option(out, previous.released, Put::put_varint);
+}
+
+fn previous(reader: &mut Reader) -> Result<Previous, DecodeError> {
+    Ok(Previous {
+        chosen: reader.varint("round")?,
+        is_unfinished: flag(reader)?,
+        released: option(reader, |it| it.varint("step"))?,
+    })
+}
+
+fn put_check(out: &mut Vec<u8>, check: &Check) {
+    out.put_varint(check.step);
+    out.put_varint(check.ran_wall_ms);
+    out.put_u8(check.replies_early.into());
+    put_list(out, &check.reads, |out, read| {
+        out.put_length_prefixed(&read.key);
+        put_option(out, read.digest, BufMut::put_u128);
+        put_option(out, read.complete, |out, complete| out.put_u64(complete.as_u64()));
+    });
+}
+
+fn check(reader: &mut Reader) -> Result<Arc<Check>, DecodeError> {
+    let read = |reader: &mut Reader| {
+        Ok(CheckedRead {
+            key: reader.slice("key")?,
+            digest: option(reader, |it| it.u128("digest"))?,
+            complete: option(reader, time)?,
+        })
+    };
+    Ok(Arc::new(Check {
+        step: reader.varint("step")?,
+        ran_wall_ms: reader.varint("time of a step")?,
+        replies_early: flag(reader)?,
+        reads: list(reader, read)?,
+    }))
 }
 
 /// Encodes the id of a round.

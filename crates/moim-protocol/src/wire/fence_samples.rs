@@ -10,19 +10,30 @@ use crate::api::{Action, Failure, Outcome, ReplicaError, Request};
 use crate::consensus::{Ballot, RequestKey};
 use crate::keyspace;
 use crate::message::fence::{
-    Accept, Answer, Attempt, Call, CallBody, ClockReading, DiskReport, Doubt, Entry, EntryWrite,
-    FenceMessage, GroupMessage, LateMessage, Promise, Recollection, RoundId,
+    Accept, Answer, Attempt, Call, CallBody, Check, CheckedRead, ClockReading, DiskReport, Doubt,
+    Entry, EntryWrite, FenceMessage, GroupMessage, GroupRef, LateMessage, Pass, Previous, Promise,
+    Recollection, RoundId,
 };
-use crate::message::{Message, OpId};
+use crate::message::wide::marked;
+use crate::message::{Message, OpId, ReadPart, WriteResult};
+use crate::scope::{GroupId, Scope};
 use crate::update::{Condition, Update};
 
 const CLOCK: ClockReading = ClockReading { run: 7, mono_ms: 90_000 };
 const ID: RequestKey = RequestKey { origin: (NodeId(1), 2), number: 300 };
 const ROUND: RoundId =
     RoundId { ballot: Ballot { record: 3, round: 4, node: NodeId(5), run: 6 }, number: u64::MAX };
+const SEAL: Accept = Accept {
+    entry: None,
+    source: None,
+    budget_ms: None,
+    previous: Previous { chosen: 0, is_unfinished: false, released: None },
+    check: None,
+};
 
 pub(super) fn messages() -> Vec<Message> {
     let place = Place { partition: keyspace::partition(9).unwrap(), namespace: NamespaceId(3) };
+    let single = GroupId::of_one(place);
     let call =
         |body| FenceMessage::Call(Call { from: NodeId(1), to: NodeId(2), op: OpId(3), body });
     let others = [
@@ -34,10 +45,13 @@ pub(super) fn messages() -> Vec<Message> {
         FenceMessage::Late(LateMessage::Yields(5_000)),
         FenceMessage::Late(LateMessage::OtherYields(NodeId(2), 5_000)),
         FenceMessage::Late(LateMessage::Disk(DiskReport { commit_ms: 300, yields: true })),
-        FenceMessage::Finished(vec![(place, ROUND)]),
+        FenceMessage::Finished(vec![(single, ROUND)]),
     ];
-    let groups = group_messages().into_iter().map(|it| FenceMessage::Group(place, ROUND, it));
+    let groups =
+        group_messages().into_iter().map(|it| FenceMessage::Group(single.into(), ROUND, it));
     let all = call_bodies(place).map(call).chain(groups).chain(others);
+    let all =
+        all.chain([call(CallBody::Answer(CLOCK, Answer::SpansGroups))]).chain(of_level_4(single));
     all.map(|message| Message::Fence(Box::new(message))).collect()
 }
 
@@ -77,6 +91,7 @@ fn group_messages() -> Vec<GroupMessage> {
         key: key.into(),
         object: "object".into(),
         frees_room: true,
+        read: (key == "b").then_some((Hlc::from_millis(4), NodeId(2))),
     };
     let (begun, writes) = (Hlc::from_millis(5), vec![write("a"), write("b")]);
     let entry = Some(Arc::new(Entry { begun, writes, replies: "replies".into() }));
@@ -84,8 +99,13 @@ fn group_messages() -> Vec<GroupMessage> {
         GroupMessage::Prepare,
         GroupMessage::Promise(Promise { voted: ROUND, entry: entry.clone(), lost_before: 2 }),
         GroupMessage::Confirm,
-        GroupMessage::Accept(Accept { entry, source: Some(NodeId(5)), budget_ms: Some(u32::MAX) }),
-        GroupMessage::Accept(Accept { entry: None, source: None, budget_ms: None }),
+        GroupMessage::Accept(Accept {
+            entry,
+            source: Some(NodeId(5)),
+            budget_ms: Some(u32::MAX),
+            ..SEAL
+        }),
+        GroupMessage::Accept(SEAL),
         GroupMessage::Accepted,
         GroupMessage::Commit,
         GroupMessage::Stored,
@@ -94,8 +114,48 @@ fn group_messages() -> Vec<GroupMessage> {
         GroupMessage::Outranked(ROUND.ballot),
         GroupMessage::Settle,
         GroupMessage::CannotSettle,
-        GroupMessage::Recall(ID),
+        GroupMessage::Recall(ID, None),
         GroupMessage::Recalled(ID, Recollection::Ran("outcome".into())),
         GroupMessage::Recalled(ID, Recollection::NotWithin(4_000)),
     ]
+}
+
+fn of_level_4(single: GroupId) -> impl Iterator<Item = FenceMessage> {
+    let (namespace, op) = (single.namespace, OpId(4));
+    let scope = Scope::new(&[0, 1, 2, 9, 16_383].map(|it| keyspace::partition(it).unwrap()));
+    let id = scope.id(namespace);
+    let previous = Previous { chosen: 7, is_unfinished: true, released: Some(300) };
+    let reads = vec![
+        CheckedRead { key: "a".into(), digest: Some(u128::MAX), complete: None },
+        CheckedRead { key: "b".into(), digest: None, complete: Some(Hlc::from_millis(4)) },
+    ];
+    let check = Arc::new(Check { step: 301, ran_wall_ms: 5, reads, replies_early: true });
+    let entry = Entry { begun: Hlc::ZERO, writes: Vec::new(), replies: "replies".into() };
+    let of_groups = [
+        GroupMessage::Accept(Accept { previous, check: Some(Arc::clone(&check)), ..SEAL }),
+        GroupMessage::Accept(Accept { previous, ..SEAL }),
+        GroupMessage::Recall(ID, Some(900)),
+        GroupMessage::Compare(previous, check),
+        GroupMessage::Differs(vec![0, 70_000]),
+        GroupMessage::LacksPrevious,
+        GroupMessage::Chosen(None),
+        GroupMessage::Chosen(Some(Arc::new(entry))),
+        GroupMessage::Awaited,
+        GroupMessage::Release,
+        GroupMessage::Unmark,
+    ];
+    let (key, want) = ("key".into(), ReadPart::Digest);
+    let read = Message::Read { op, namespace, key, want, is_use: true, budget_ms: 9 };
+    let write =
+        Message::Write { op, namespace, key: "key".into(), object: "v".into(), budget_ms: 9 };
+    let reply = Message::WriteReply { op, result: WriteResult::Stored };
+    let others = [
+        FenceMessage::Group(GroupRef { id, scope: Some(scope) }, ROUND, GroupMessage::Prepare),
+        FenceMessage::Finished(vec![(single, ROUND), (id, ROUND)]),
+        FenceMessage::Passing(Pass::Step(id, ROUND), Box::new(read)),
+        FenceMessage::Passing(Pass::Repair, Box::new(write)),
+        FenceMessage::Unsettled(Box::new(reply.clone())),
+        FenceMessage::Unsettled(Box::new(marked(reply, true))),
+    ];
+    of_groups.into_iter().map(move |it| FenceMessage::Group(id.into(), ROUND, it)).chain(others)
 }

@@ -6,7 +6,8 @@ use moim_core::merkle::Place;
 use moim_protocol::api::BatchId;
 use moim_protocol::message::Message;
 use moim_protocol::rule::LeaseRule;
-use moim_protocol::target::Target;
+use moim_protocol::target::{Passage, Target};
+use moim_state::marks::Hold;
 use moim_state::turn::{QuorumReply, Turn};
 
 use super::{ALL_KEYS, has_just_started, key_hash};
@@ -69,6 +70,7 @@ impl Recalls {
         let must_wait = (turn.holds_back(batch) && turn.keeps(LeaseRule::Durable))
             || (is_recalled && turn.keeps(LeaseRule::PromisesWait))
             || (turn.is_locked(target) && turn.keeps(LeaseRule::Locks))
+            || turn.read_hold(target, None, Passage::Plain) != Hold::None
             || (has_just_started(turn) && turn.has_leases(target.namespace));
         !must_wait
     }
@@ -85,7 +87,7 @@ impl Recalls {
             _ => LeaseRule::ReadsWait,
         };
         self.needs_check |= has_just_started(turn);
-        let must_wait = has_just_started(turn) || has_any(&self.by_place, reply.place, u64::MAX);
+        let must_wait = has_just_started(turn) || has_any(&self.by_place, &reply, u64::MAX);
         if !must_wait || !turn.keeps(rule) {
             turn.send(reply.to, reply.reveals, reply.message);
         } else if self.replies.len() < turn.options.held_max {
@@ -101,13 +103,17 @@ impl Recalls {
         if has_just_started(turn) || !std::mem::take(&mut self.needs_check) {
             return;
         }
-        let is_due = |it: &mut (u64, QuorumReply)| !has_any(&self.by_place, it.1.place, it.0);
+        let is_due = |it: &mut (u64, QuorumReply)| !has_any(&self.by_place, &it.1, it.0);
         for (_, reply) in self.replies.extract_if(.., is_due) {
             turn.send(reply.to, reply.reveals, reply.message);
         }
     }
 }
 
-fn has_any(open: &BTreeSet<(Place, u64)>, place: Place, last_serial: u64) -> bool {
+fn has_any(open: &BTreeSet<(Place, u64)>, reply: &QuorumReply, last_serial: u64) -> bool {
+    let place = reply.place;
+    if reply.is_of_group {
+        return open.iter().any(|it| it.0.namespace == place.namespace && it.1 <= last_serial);
+    }
     open.range((place, 0)..=(place, last_serial)).next().is_some()
 }

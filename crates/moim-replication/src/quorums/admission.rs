@@ -84,6 +84,7 @@ impl Quorums {
             w,
             deadline_mono_ms,
             started_mono_ms,
+            admitted_wall_ms: turn.now.wall_ms,
             begun: turn.clock.last(),
             is_use: !matches!(request.action, Action::Peek),
             wants_elements: matches!(request.action, Action::Fetch),
@@ -93,6 +94,7 @@ impl Quorums {
             is_fenced: false,
             rereads: 0,
             lock: moim_state::admitted::LockState::Unseen,
+            pass: None,
         })
     }
 

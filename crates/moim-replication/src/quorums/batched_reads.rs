@@ -11,6 +11,7 @@ use moim_core::clock::Hlc;
 use moim_core::quorum::Level;
 use moim_protocol::digests::{DigestReply, DigestRequest, READS_MAX};
 use moim_protocol::message::{Message, OpId, ReadPart, ReadResult};
+use moim_protocol::rule::FenceRule;
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::{AdmittedRequest, LockState};
 use moim_state::turn::{Timer, Turn};
@@ -91,6 +92,8 @@ impl Job {
             && admitted.r != Level::EachQuorum
             && !admitted.sets.is_moving()
             && admitted.lock == LockState::Unseen
+            // A batch would mark no key.
+            && (admitted.pass.is_none() || !turn.keeps(FenceRule::BatchMarks))
             && admitted.target.data_key.len() <= KEY_BYTES_MAX
             && admitted.deadline_mono_ms > turn.now.mono_ms + u64::from(turn.options.read_retry_ms)
             && admitted.owners.contains(&turn.own())
@@ -271,7 +274,12 @@ impl Quorums {
         job.note_read(plausible(own.complete, turn).max(plausible(complete, turn)));
         Self::observe_latency(&job.origin, job.admitted.started_mono_ms, turn);
         self.note_use(&job, own.stored.as_ref(), turn);
-        self.finish_read(job.origin, own.stored.as_ref(), false, turn);
+        self.finish_read(
+            (job.origin, job.admitted.admitted_wall_ms),
+            own.stored.as_ref(),
+            false,
+            turn,
+        );
     }
 
     /// Lets the reads of a batch ask other replicas, if its peer has not answered yet.

@@ -35,6 +35,11 @@ impl Quorums {
         Some(outcome)
     }
 
+    /// Whether a write with these owners and this level would be rejected for lack of room.
+    pub fn lacks_room(admitted: &AdmittedRequest, turn: &Turn) -> bool {
+        turn.is_any_full() && Self::too_few_have_room(admitted, turn).is_some()
+    }
+
     fn too_few_have_room(admitted: &AdmittedRequest, turn: &Turn) -> Option<Outcome> {
         let has_fallback = Self::next_fallback(admitted, |node| turn.is_full(node), turn).is_some();
         let groups = admitted.sets.voters_for(admitted.w, &admitted.centres).into_iter();

@@ -3,6 +3,7 @@
 //! the steps.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_core::clock::Hlc;
@@ -10,6 +11,7 @@ use moim_core::object::JoinResult;
 use moim_core::quorum::Level;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::ReplicaError;
+use moim_protocol::message::fence::Pass;
 use moim_protocol::message::{ReadPart, ReadResult};
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::AdmittedRequest;
@@ -131,6 +133,7 @@ pub(super) struct ReadQuestion {
     pub(super) want: ReadPart,
     pub(super) is_use: bool,
     pub(super) deadline_mono_ms: u64,
+    pub(super) pass: Option<Arc<Pass>>,
 }
 
 /// The number of holders in each state.
@@ -285,6 +288,7 @@ impl ReadOp {
         let AdmittedRequest { target, deadline_mono_ms, .. } = self.admitted();
         ReadQuestion {
             is_use: self.job.admitted.is_use,
+            pass: self.job.admitted.pass.clone(),
             namespace: target.namespace,
             key: target.shared_key(),
             want,

@@ -20,6 +20,7 @@
 //! | `votes` | counting the votes on a write |
 //! | `fallback` | asking fallbacks in place of unreachable owners |
 //! | `owners_first` | keeping a write away from fallbacks while most owners may be healthy |
+//! | `unsettled` | replies about keys whose steps cannot be settled |
 //! | `full_disks` | keeping keys readable while owners have full disks |
 //! | `relay` | sending a write to another data centre only once |
 //! | `read` | quorum reads, write-back and read repair |
@@ -64,6 +65,7 @@ mod restamp;
 mod sharing;
 mod sibling_write;
 mod staleness;
+mod unsettled;
 mod votes;
 mod write;
 
@@ -71,8 +73,8 @@ pub use admission::check_limit;
 pub use batched_reads::CachedCopy;
 pub use notifying::{Notifying, messages_of};
 pub use origin::{
-    Job, KeyRead, LockedWrite, Origin, QueueId, Referral, StepEvent, StepPart, WideCall, WideEvent,
-    WideReceiver,
+    Job, KeyRead, Lane, LockedWrite, Origin, QueueId, Referral, StepEvent, StepPart, WideCall,
+    WideEvent, WideReceiver,
 };
 pub use owner_loads::SLOW_MS;
 pub use owners_first::is_witness;

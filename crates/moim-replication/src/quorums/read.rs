@@ -18,7 +18,7 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::rule::{EvictionRule, Safeguard};
 use moim_protocol::status::PeerState;
 use moim_protocol::stored::StoredObject;
-use moim_state::admitted::{LockState, unavailable};
+use moim_state::admitted::{LockState, passing, unavailable};
 use moim_state::owners::{Owners, Voters};
 use moim_state::peers::Peer;
 use moim_state::turn::{Timer, Turn};
@@ -38,6 +38,9 @@ use crate::quorums::Referral;
 /// A fenced step repeats an unanswered read or write-back after this many milliseconds. The time grows as it waits.
 const REPEAT_MS: u64 = 200;
 
+/// The place of a slow replica in [`Quorums::read_order`].
+const SLOW: u8 = 6;
+
 /// When a step next repeats a message that it first sent at `first_mono_ms`.
 pub(super) fn repeat_mono_ms(first_mono_ms: u64, turn: &Turn) -> u64 {
     turn.now.mono_ms + REPEAT_MS + turn.now.mono_ms.saturating_sub(first_mono_ms) / 4
@@ -49,10 +52,19 @@ impl Quorums {
         Self::follow_ring(&mut job.admitted, turn);
         // A wide step must not miss the last write of the node that has locked the key.
         let grantor = job.origin.grantor();
-        let (own, preferred) = (Self::own_copy_of(&job, turn).or(grantor), preferred.or(grantor));
+        // A slow disk would hold up the whole group of a step.
+        let avoids_own = job.admitted.pass.is_some()
+            && matches!(job.origin, Origin::Step(_))
+            && turn.has_slow_commit();
+        let own = Self::own_copy_of(&job, turn).filter(|_| !avoids_own).or(grantor);
+        let preferred = preferred.or(grantor);
         let mut owners = self.read_order(job.admitted.read_owners(), own.is_some(), turn);
         if preferred.is_some() {
             owners.sort_by_key(|&(_, owner)| (Some(owner) != own, Some(owner) != preferred));
+        } else if avoids_own {
+            owners.sort_by_key(
+                |&(distance, owner)| if owner == turn.own() { SLOW } else { distance },
+            );
         }
         let watched = Self::may_seek_fallbacks(&job.admitted, turn);
         let namespace = job.admitted.target.namespace;
@@ -85,8 +97,8 @@ impl Quorums {
     /// builds on its own last write, and must not miss that write just because its disk is slow.
     fn own_copy_of(job: &Job, turn: &Turn) -> Option<NodeId> {
         let own = turn.own();
-        let serialises =
-            matches!(job.origin, Origin::Step(_)) && !turn.has_bug(Mutation::OwnCopySkipped);
+        let serialises = matches!(job.origin, Origin::Step(_) | Origin::Recovery(_))
+            && !turn.has_bug(Mutation::OwnCopySkipped);
         (serialises && job.admitted.owners.contains(&own)).then_some(own)
     }
 
@@ -164,7 +176,7 @@ impl Quorums {
         };
         let distance = |node: NodeId| match self.hedging.pace(node, now_ms, &turn.options) {
             _ if node == own && own_first => 0,
-            Pace::Slow => 6,
+            Pace::Slow => SLOW,
             _ if node == own => 0,
             pace => turn.peers.get(node).map_or(9, |peer| distance_of(peer, pace)),
         };
@@ -396,9 +408,10 @@ impl Quorums {
     }
 
     fn send_question(op: OpId, node: NodeId, question: ReadQuestion, turn: &mut Turn) {
-        let ReadQuestion { namespace, key, want, is_use, deadline_mono_ms } = question;
+        let ReadQuestion { namespace, key, want, is_use, deadline_mono_ms, pass } = question;
         let budget_ms = turn.budget_ms(deadline_mono_ms);
-        turn.send_plain(node, Message::Read { op, namespace, key, want, is_use, budget_ms });
+        let read = Message::Read { op, namespace, key, want, is_use, budget_ms };
+        turn.send_plain(node, passing(pass.as_deref(), read));
     }
 
     fn fetch(&mut self, id: OpId, nodes: &[NodeId], turn: &mut Turn) {
@@ -439,6 +452,7 @@ impl Quorums {
 
     fn answer_read(&mut self, read: Box<ReadOp>, turn: &mut Turn) {
         debug_assert!(read.answered() >= read.admitted().needs_r(), "fewer than R have answered");
+        let wall_ms = read.job.admitted.admitted_wall_ms;
         Self::observe_latency(&read.job.origin, read.job.admitted.started_mono_ms, turn);
         turn.stats.read_hedges_won += u64::from(read.hedge_won());
         let asked_again = turn.stats.read_retries;
@@ -475,19 +489,15 @@ impl Quorums {
         let Some(DigestedObject { stored, .. }) =
             joined.filter(|_| !read.holders.iter().all(agrees))
         else {
-            return self.finish_read(
-                read.job.origin,
-                agreed_object(&read.holders),
-                from_disk,
-                turn,
-            );
+            let reader = (read.job.origin, wall_ms);
+            return self.finish_read(reader, agreed_object(&read.holders), from_disk, turn);
         };
         let stored = stored.clone();
         if !stored.is_readable() {
             // The siblings together are too large for any replica to store. Return all of them
             // anyway, because a client can resolve only siblings that it has read. Until it does,
             // later reads may see fewer.
-            return self.finish_read(read.job.origin, Some(&stored), from_disk, turn);
+            return self.finish_read((read.job.origin, wall_ms), Some(&stored), from_disk, turn);
         }
         // Fallbacks need no repair, because they hand off their copies themselves.
         let owners = read.holders.iter().filter(|holder| !holder.is_fallback);
@@ -502,7 +512,7 @@ impl Quorums {
             return self.begin_write_back(read.job, stored, stale, votes, turn);
         }
         let repair = Job { origin: Origin::Nobody, admitted: read.job.admitted.clone() };
-        self.finish_read(read.job.origin, Some(&stored), from_disk, turn);
+        self.finish_read((read.job.origin, wall_ms), Some(&stored), from_disk, turn);
         let votes = Votes::new(&stale, 1, 1);
         self.begin_write_back(repair, stored, stale, votes, turn);
     }

@@ -37,6 +37,7 @@ const PLACES: usize = 512;
 pub struct Reader {
     pub(super) origin: Origin,
     pub(super) started_mono_ms: u64,
+    pub(super) admitted_wall_ms: u64,
 }
 
 /// The latest quorum read of a key.
@@ -123,8 +124,11 @@ impl Sharing {
     /// Adds a read to the quorum read of `shared`.
     fn add(&mut self, shared: &mut Job, job: Job, turn: &mut Turn) {
         debug_assert!(!shared.is_full(), "too many reads share one quorum read");
-        let reader =
-            |job: Job| Reader { origin: job.origin, started_mono_ms: job.admitted.started_mono_ms };
+        let reader = |job: Job| Reader {
+            origin: job.origin,
+            started_mono_ms: job.admitted.started_mono_ms,
+            admitted_wall_ms: job.admitted.admitted_wall_ms,
+        };
         self.readers += 1;
         turn.stats.reads_shared += 1;
         let deadline_mono_ms = &mut shared.admitted.deadline_mono_ms;
@@ -133,7 +137,9 @@ impl Sharing {
             return readers.push(reader(job));
         }
         let origin = std::mem::replace(&mut shared.origin, Origin::Nobody);
-        let first = Reader { origin, started_mono_ms: shared.admitted.started_mono_ms };
+        let (started_mono_ms, admitted_wall_ms) =
+            (shared.admitted.started_mono_ms, shared.admitted.admitted_wall_ms);
+        let first = Reader { origin, started_mono_ms, admitted_wall_ms };
         shared.origin = Origin::Readers(vec![first, reader(job)]);
     }
 }

@@ -19,7 +19,7 @@ use moim_protocol::namespace::{Conflict, Namespace};
 use moim_protocol::rule::Safeguard;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_state::admitted::{AdmittedRequest, NewVersion, unavailable};
+use moim_state::admitted::{AdmittedRequest, NewVersion, passing, unavailable};
 use moim_state::owners::{Centres, Owners, Voters};
 use moim_state::turn::{NOTHING, Task, Timer, Turn};
 use smallvec::SmallVec;
@@ -63,6 +63,7 @@ struct ClientAnswer {
     origin: Origin,
     outcome: Outcome,
     started_mono_ms: u64,
+    admitted_wall_ms: u64,
     /// For a write-back, the object that the read returns.
     read: Option<StoredObject>,
 }
@@ -124,7 +125,7 @@ impl WriteOp {
         let (namespace, budget_ms) = (target.namespace, turn.budget_ms(*deadline_mono_ms));
         let (key, object) = (target.shared_key(), self.stored.encoded.clone());
         let message = Message::Write { op, namespace, key, object, budget_ms };
-        turn.send(owner, self.reveals(turn), message);
+        turn.send(owner, self.reveals(turn), passing(self.admitted.pass.as_deref(), message));
     }
 
     /// Whether the write has not been answered yet.
@@ -139,7 +140,13 @@ impl WriteOp {
         let origin = self.after_lock(origin, &outcome);
         let read = self.intent == Intent::Read && matches!(outcome, Outcome::Written { .. });
         let read = read.then(|| self.stored.clone());
-        Some(ClientAnswer { origin, outcome, started_mono_ms: self.admitted.started_mono_ms, read })
+        Some(ClientAnswer {
+            origin,
+            outcome,
+            started_mono_ms: self.admitted.started_mono_ms,
+            admitted_wall_ms: self.admitted.admitted_wall_ms,
+            read,
+        })
     }
 
     fn outcome(&self) -> Outcome {
@@ -365,6 +372,7 @@ impl Quorums {
         let budget_ms = turn.budget_ms(op.admitted.deadline_mono_ms);
         let relays = Self::relays(&op.admitted, turn);
         let (atomic, uses_margin) = (op.admitted.atomic, op.uses_margin);
+        let pass = op.admitted.pass.clone();
         // Such a write fails without waiting for any vote.
         let asks_too_much = op.votes.ask_too_much();
         let id = self.register_round(op, turn);
@@ -398,7 +406,7 @@ impl Quorums {
                     if is_own_last && owner == own {
                         self.hold_own_copy(id, message);
                     } else {
-                        turn.send(owner, reveals, message);
+                        turn.send(owner, reveals, passing(pass.as_deref(), message));
                     }
                 }
                 _ => self.write_skipped(id, owner, turn),
@@ -469,7 +477,7 @@ impl Quorums {
             && op.intent == Intent::Read
             && let Some(origin) = op.origin.take()
         {
-            self.finish_read(origin, None, false, turn);
+            self.finish_read((origin, turn.now.wall_ms), None, false, turn);
         }
         self.write_vote(id, node, Vote::Failed(why), turn);
     }
@@ -537,10 +545,12 @@ impl Quorums {
     }
 
     fn give_answer(&mut self, answer: ClientAnswer, turn: &mut Turn) {
-        let ClientAnswer { origin, outcome, started_mono_ms, read } = answer;
+        let ClientAnswer { origin, outcome, started_mono_ms, admitted_wall_ms, read } = answer;
         Self::observe_latency(&origin, started_mono_ms, turn);
         match read {
-            Some(object) => self.finish_read(origin, Some(&object), false, turn),
+            Some(object) => {
+                self.finish_read((origin, admitted_wall_ms), Some(&object), false, turn)
+            }
             None => self.finish(origin, outcome, turn),
         }
     }

@@ -22,6 +22,7 @@ use moim_state::fence_tasks::{FenceTask, VoteRef};
 use moim_state::turn::{NOTHING, NewSibling, Purpose, Turn};
 
 use super::collections::{Need, Waiter};
+use super::entries::entry_refusal;
 use super::{HintRequest, Replica, Work};
 
 /// Atomic writes that wait for keys to be read from disk, by number.
@@ -188,8 +189,8 @@ impl Replica {
             }
             return;
         }
-        if let Writes::Sent { sender: Sender::Fence { vote, .. }, .. } = atomic.writes
-            && !turn.placement.owns_place(vote.place)
+        if let Writes::Sent { sender: Sender::Fence { .. }, .. } = atomic.writes
+            && !atomic.writes.targets().all(|target| turn.placement.owns(target))
         {
             return self.refuse_atomic(number, &ReplicaError::NotReady, turn);
         }
@@ -279,7 +280,7 @@ impl Replica {
             Writes::Sent { sender: Sender::Fence { vote, is_chosen: false, .. }, objects } => {
                 let checked = objects.into_iter().map(|(_, target, stored)| {
                     turn.store.unpin(&target.data_key);
-                    StepWrite { target, stored, frees_room: false }
+                    StepWrite { target, stored, frees_room: false, read: None }
                 });
                 let checked = FenceTask::Checked(vote, Ok(checked.collect()));
                 return turn.queue_fence(checked);
@@ -317,11 +318,7 @@ impl Replica {
                 }
             }
             Sender::Fence { vote, .. } => {
-                // An object that was superseded or forgotten has had its place in the order of the key's writes.
-                let refusal = results.into_iter().find_map(|(_, result)| match result {
-                    WriteResult::Refused(why) if why != ReplicaError::Forgotten => Some(why),
-                    _ => None,
-                });
+                let refusal = results.into_iter().find_map(|(_, result)| entry_refusal(result));
                 turn.queue_fence(FenceTask::Stored(vote, refusal.map_or(Ok(reveals), Err)));
             }
         }
@@ -334,12 +331,20 @@ impl Replica {
         key: &Bytes,
         turn: &mut Turn,
     ) -> (Option<Header>, BatchId) {
-        let (held, batch) =
-            turn.store.header(key, &mut turn.stats).expect("the key is pinned in memory");
-        match turn.implied(key, held.as_ref()) {
+        self.header_for_join(key, turn).expect("the key is pinned in memory")
+    }
+
+    /// The same for a key that may not be in memory.
+    pub(super) fn header_for_join(
+        &mut self,
+        key: &Bytes,
+        turn: &mut Turn,
+    ) -> Option<(Option<Header>, BatchId)> {
+        let (held, batch) = turn.store.header(key, &mut turn.stats)?;
+        Some(match turn.implied(key, held.as_ref()) {
             Some((until, raised)) => (Some(Header::Lww(tombstone(until))), batch.max(raised)),
             None => (self.unless_left_over(held, key, turn), batch),
-        }
+        })
     }
 
     /// Rejects an atomic write because one of its keys could not be read.

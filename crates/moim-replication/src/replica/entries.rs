@@ -3,39 +3,115 @@
 use moim_protocol::api::ReplicaError;
 use moim_protocol::message::fence::StepWrite;
 use moim_protocol::message::{OpId, WriteResult};
-use moim_state::fence_tasks::{FenceTask, ReplicaJob};
-use moim_state::turn::{Purpose, Turn};
+use moim_protocol::rule::FenceRule;
+use moim_protocol::target::Target;
+use moim_state::fence_tasks::{FenceTask, Marking, ReplicaJob, Storing};
+use moim_state::marks::Reason;
+use moim_state::turn::{NOTHING, Purpose, Turn};
 
 use super::Replica;
 use super::atomic_write::{Sender, Writes};
+use super::comparisons::Comparison;
+
+/// The reason why a write of an entry was not stored. An object that was superseded or forgotten has had its place in the
+/// order of the key's writes.
+pub(super) fn entry_refusal(result: WriteResult) -> Option<ReplicaError> {
+    match result {
+        WriteResult::Refused(why) if why != ReplicaError::Forgotten => Some(why),
+        _ => None,
+    }
+}
 
 impl Replica {
-    /// Finds out whether this replica could store an entry, and gets the elements for that into memory.
-    pub fn check_entry(&mut self, job: ReplicaJob, turn: &mut Turn) {
+    /// Finds out whether this replica confirms a step's reads and could store its entry, and marks the keys.
+    pub fn check_entry(&mut self, job: ReplicaJob, marking: Option<Marking>, turn: &mut Turn) {
         turn.stats.replica_requests += job.writes.len() as u64;
-        let admitted = Self::admit_entry(&job, turn);
-        if admitted.is_err() || job.writes.iter().all(|write| write.stored.header.large().is_none())
-        {
-            return turn.queue_fence(FenceTask::Checked(job.vote, admitted.map(|()| job.writes)));
+        if let Err(why) = Self::admit_entry(&job, turn) {
+            return turn.queue_fence(FenceTask::Checked(job.vote, Err(why)));
         }
-        self.begin_entry(job, false, turn);
+        let Some(Marking { step, check }) = marking else { return self.check_elements(job, turn) };
+        let (group, reads) = (job.vote.group, check.as_ref().map_or(&[][..], |it| &it.reads));
+        let locate = |key: &[u8]| match job.writes.binary_search_by(|it| it.target.key().cmp(key)) {
+            Ok(at) => Some(job.writes[at].target.clone()),
+            Err(_) => {
+                turn.placement.locate(group.namespace, key).filter(|it| turn.placement.owns(it))
+            }
+        };
+        let Some(targets) = reads.iter().map(|it| locate(&it.key)).collect::<Option<Vec<Target>>>()
+        else {
+            return turn.queue_fence(FenceTask::Checked(job.vote, Err(ReplicaError::NotReady)));
+        };
+        turn.stats.replica_requests += targets.len() as u64;
+        if let Some(step) = step.filter(|_| turn.keeps(FenceRule::VoterMarks)) {
+            let keys = job.writes.iter().map(|write| &write.target).chain(&targets);
+            turn.marks.add((group, Reason::Step(step)), keys, turn.now.mono_ms);
+        }
+        match check {
+            Some(check) => {
+                let comparison = Comparison { job, check, targets, has_entry: step.is_some() };
+                self.begin_comparison(comparison, turn);
+            }
+            None => self.check_elements(job, turn),
+        }
+    }
+
+    /// Ends the check of an entry, after the elements of its large collections are in memory.
+    pub(super) fn check_elements(&mut self, job: ReplicaJob, turn: &mut Turn) {
+        let is_served =
+            |it: &StepWrite| turn.copies.serves(it.target.partition, it.target.namespace);
+        if !job.writes.iter().all(is_served) {
+            turn.queue_fence(FenceTask::Checked(job.vote, Err(ReplicaError::NotReady)));
+        } else if job.writes.iter().all(|write| write.stored.header.large().is_none()) {
+            turn.queue_fence(FenceTask::Checked(job.vote, Ok(job.writes)));
+        } else {
+            // The checked writes return without their reads.
+            self.note_reads(&job.writes, turn);
+            self.begin_entry(job, false, turn);
+        }
     }
 
     /// Joins the objects of a chosen entry, in one batch.
-    pub fn store_entry(&mut self, mut job: ReplicaJob, turn: &mut Turn) {
-        let is_alone = job.writes.len() == 1;
-        let Some(write) = job.writes.pop_if(|write| is_alone && self.is_ready_for(write, turn))
-        else {
-            return self.begin_entry(job, true, turn);
-        };
-        // A single key needs no pin, because no other write can evict it before the join.
-        let (held, batch) = self.pinned_header(&write.target.data_key, turn);
-        let result =
-            match self.join_write(write.target, None, (held.as_ref(), batch), write.stored, turn) {
-                (WriteResult::Refused(why), _) if why != ReplicaError::Forgotten => Err(why),
-                (_, batch) => Ok(batch),
-            };
-        turn.queue_fence(FenceTask::Stored(job.vote, result));
+    pub fn store_entry(&mut self, job: ReplicaJob, storing: Storing, turn: &mut Turn) {
+        if storing.is_unchecked
+            && let Err(why) = Self::admit_entry(&job, turn)
+        {
+            return turn.queue_fence(FenceTask::Stored(job.vote, Err(why)));
+        }
+        let start = turn.store.batch_len();
+        self.note_reads(&job.writes, turn);
+        if job.writes.iter().all(|write| self.is_ready_for(write, turn)) {
+            self.store_at_once(job, turn);
+        } else {
+            self.begin_entry(job, true, turn);
+        }
+        if storing.may_wait {
+            turn.delay_writes_from(start);
+        }
+    }
+
+    /// Remembers which version each overwrite has replaced. A plain write that the step has missed must not rank before it.
+    fn note_reads(&mut self, writes: &[StepWrite], turn: &Turn) {
+        for write in writes.iter().filter(|_| turn.keeps(FenceRule::Missed)) {
+            if let Some((read, base)) =
+                write.read.and_then(|it| Some((it, write.stored.header.base()?)))
+            {
+                self.recent.note_step(base, read);
+            }
+        }
+    }
+
+    fn store_at_once(&mut self, job: ReplicaJob, turn: &mut Turn) {
+        let (mut refusal, mut reveals) = (None, NOTHING);
+        turn.store.pause_eviction(true);
+        for StepWrite { target, stored, .. } in job.writes {
+            let (held, batch) = self.pinned_header(&target.data_key, turn);
+            let (result, batch) =
+                self.join_write(target, None, (held.as_ref(), batch), stored, turn);
+            refusal = refusal.or_else(|| entry_refusal(result));
+            reveals = reveals.max(batch);
+        }
+        turn.store.pause_eviction(false);
+        turn.queue_fence(FenceTask::Stored(job.vote, refusal.map_or(Ok(reveals), Err)));
     }
 
     /// Whether this owner can join a write without waiting for its key or for elements.
@@ -44,11 +120,14 @@ impl Replica {
         write.stored.header.large().is_none()
             && turn.placement.owns_place(write.target.place())
             && !self.loads.has(key)
-            && turn.store.peek_header(key).is_some_and(|held| held.large().is_none())
+            && turn
+                .store
+                .cached_header(key)
+                .is_some_and(|(held, _)| held.is_none_or(|it| it.large().is_none()))
     }
 
     fn admit_entry(job: &ReplicaJob, turn: &mut Turn) -> Result<(), ReplicaError> {
-        let namespace = job.vote.place.namespace;
+        let namespace = job.vote.group.namespace;
         if let Some(deadline_mono_ms) = job.deadline_mono_ms {
             // The leader admitted its steps while its disk kept up.
             if job.vote.round.ballot.node != turn.own() {

@@ -11,6 +11,8 @@
 //! | `join` | joining an incoming object into the local copy |
 //! | `atomic_write` | storing the writes of one step together |
 //! | `entries` | checking and storing the entries of fenced steps |
+//! | `comparisons` | comparing a step's reads with the local copies |
+//! | `marked` | work that is waiting for a step's marks to end |
 //! | `orphans` | the last keys that each peer has written |
 //! | `refusal` | rejecting versions that were deleted and forgotten |
 //! | `forget` | removing tombstones and pruning vector clocks |
@@ -28,6 +30,7 @@
 mod atomic_write;
 mod checks;
 mod collections;
+mod comparisons;
 mod entries;
 mod evicted;
 mod forget;
@@ -36,6 +39,7 @@ mod join;
 mod leftovers;
 mod listing;
 mod loads;
+mod marked;
 mod objects;
 mod orphans;
 mod recent;
@@ -45,10 +49,10 @@ mod sibling;
 mod work;
 
 use bytes::Bytes;
+use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
 use moim_core::maps::SlabMap;
 use moim_core::object::Header;
-use moim_core::{NamespaceId, NodeId};
 
 pub use handoff::HintRequest;
 pub use work::{LoadResult, Work};
@@ -63,9 +67,11 @@ use moim_state::turn::{NOTHING, Purpose, Turn};
 
 use atomic_write::AtomicWrites;
 use collections::CatchUps;
+use comparisons::Comparisons;
 use handoff::{Delivery, Ledger, WriteRetries};
 use leftovers::Leftovers;
 use loads::Loads;
+use marked::Marked;
 use objects::ObjectListing;
 use orphans::LastWrites;
 use recent::RecentVersions;
@@ -76,6 +82,8 @@ use removal::Removal;
 pub struct Replica {
     loads: Loads,
     atomic_writes: AtomicWrites,
+    comparisons: Comparisons,
+    marked: Marked,
     catch_ups: CatchUps,
     recent: RecentVersions,
     last_writes: LastWrites,
@@ -98,6 +106,8 @@ impl Replica {
         Self {
             loads: Loads::new(seed),
             atomic_writes: AtomicWrites::default(),
+            comparisons: Comparisons::default(),
+            marked: Marked::default(),
             catch_ups: CatchUps::default(),
             recent: RecentVersions::default(),
             last_writes: LastWrites::default(),
@@ -118,12 +128,17 @@ impl Replica {
         sources.into_iter().flatten().min()
     }
 
-    /// The start time of the oldest disk read or transfer that work is waiting for.
+    /// The start time of the oldest disk read, transfer or mark that work is waiting for.
     pub fn oldest_load(&self) -> Option<Hlc> {
-        [self.loads.oldest(), self.atomic_writes.oldest(), self.catch_ups.oldest()]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.loads.oldest(),
+            self.atomic_writes.oldest(),
+            self.catch_ups.oldest(),
+            self.marked.oldest(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 }
 
@@ -141,9 +156,8 @@ impl Replica {
     }
 
     /// Handles a write that a read waits for.
-    pub fn on_write_back(&mut self, from: NodeId, op: OpId, write: WriteBack, turn: &mut Turn) {
+    pub fn on_write_back(&mut self, asker: Asker, write: WriteBack, turn: &mut Turn) {
         turn.stats.replica_requests += 1;
-        let asker = turn.asker(from, op, write.budget_ms);
         self.write(asker, (write.namespace, &write.key), write.object, Purpose::WriteBack, turn);
     }
 

@@ -17,6 +17,7 @@ use moim_core::NodeId;
 use moim_core::clock::Dot;
 use moim_core::object::{Stamp, Version};
 use moim_protocol::message::HELD_SINCE_EVICTION;
+use moim_protocol::message::fence::ReadRank;
 
 /// The maximum number of remembered versions. They take about 4 MB and cover about a second of
 /// writes on a busy node. A version evicted early is reported as superseded by a long-held version,
@@ -80,6 +81,11 @@ impl ShortStamp {
         Self { written: written.as_u64(), node: dot.actor.node.0, rest }
     }
 
+    /// The stamp under which the read of this version's step is recorded.
+    fn of_step(self) -> Self {
+        Self { rest: !self.rest, ..self }
+    }
+
     /// Compares two stamps. Returns `None` if only their hashes differ.
     fn is_later_than(self, other: Self) -> Option<bool> {
         let order = (self.written, self.node).cmp(&(other.written, other.node));
@@ -102,6 +108,18 @@ impl RecentVersions {
             self.push(ShortStamp::of(base), replaced, now_mono_ms);
         }
         self.push(ShortStamp::of(stamp), replaced, now_mono_ms);
+    }
+
+    /// Records that a step has written the version `stamp`, after it has read the version `read`.
+    pub(crate) fn note_step(&mut self, stamp: Stamp, (written, node): ReadRank) {
+        let read = ShortStamp { written: written.as_u64(), node: node.0, rest: 0 };
+        self.push(ShortStamp::of(stamp).of_step(), read, 0);
+    }
+
+    /// Whether a step has written `later`, and has read neither `version` nor a later one.
+    fn has_missed(&self, later: ShortStamp, version: ShortStamp) -> bool {
+        let step = self.find(later.of_step(), u64::MAX);
+        step.is_some_and(|(_, it)| version.is_later_than(it.replaced) == Some(true))
     }
 
     fn push(&mut self, stamp: ShortStamp, replaced: ShortStamp, taken_mono_ms: u64) {
@@ -129,7 +147,7 @@ impl RecentVersions {
     }
 
     /// An upper bound on how long this replica has held a version later than `version`, given that
-    /// it now holds `held`. Returns `None` if that is unknown, and [`HELD_SINCE_EVICTION`] if one
+    /// it now holds `held`. Returns `None` if that is unknown or a step has missed `version`, and [`HELD_SINCE_EVICTION`] if one
     /// of the later versions is an eviction.
     pub(crate) fn outranked_ms(
         &self,
@@ -142,7 +160,8 @@ impl RecentVersions {
             if NodeId(later.node) == Dot::LAST.actor.node {
                 return Some(HELD_SINCE_EVICTION);
             }
-            let (found, entry) = self.find(later, number)?;
+            let (found, entry) =
+                self.find(later, number).filter(|_| !self.has_missed(later, version))?;
             if !entry.replaced.is_later_than(version)? {
                 return u32::try_from(now_mono_ms - entry.taken_mono_ms).ok();
             }
@@ -227,6 +246,15 @@ mod tests {
         let mut old = RecentVersions::default();
         old.note(&version(9), Some(stamp(5)), 30);
         assert_eq!((since(&old, 7, 9), since(&old, 3, 9)), (Some(30), None));
+    }
+
+    #[test]
+    fn a_write_cannot_come_before_a_step_that_has_missed_it() {
+        let mut recent = RecentVersions::default();
+        recent.note_step(stamp(9), (Hlc::from_millis(5), NodeId(1)));
+        recent.note(&version(9), Some(stamp(1)), 30);
+        let held_ms = [3, 5, 7].map(|it| recent.outranked_ms((stamp(it), stamp(9)), 100));
+        assert_eq!(held_ms, [Some(70), Some(70), None]);
     }
 
     #[test]

@@ -100,23 +100,6 @@ impl Replica {
         }
     }
 
-    /// The time up to which a copy includes every write of its key. A step that finds no live value
-    /// must rank its write above all deletions that were forgotten, and learns their limit from
-    /// this. The reply for a live string leaves it out, because the string's own rank suffices.
-    #[inline]
-    pub fn seen_until(target: &Target, held: Option<&Header>, turn: &Turn) -> Hlc {
-        let is_needed = match held {
-            Some(Header::Lww(version)) => !version.is_live(turn.now.wall_ms),
-            Some(Header::Siblings(_)) => false,
-            Some(Header::Collection(_)) | None => true,
-        };
-        if is_needed && turn.placement.owns(target) {
-            turn.copies.seen_until(target.partition)
-        } else {
-            Hlc::ZERO
-        }
-    }
-
     fn refuse_forgotten(turn: &mut Turn) -> Admission {
         turn.stats.forgotten_refused += 1;
         Admission::Refuse(ReplicaError::Forgotten)

@@ -8,15 +8,17 @@ use moim_protocol::exchange::Answer;
 use moim_protocol::keyspace;
 use moim_protocol::limits::tombstone;
 use moim_protocol::message::wide::marked;
-use moim_protocol::message::{ChunkRequest, Message, ReadPart, ReadResult, WriteResult};
+use moim_protocol::message::{ChunkRequest, Message, OpId, ReadPart, ReadResult, WriteResult};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::{Asker, Target};
+use moim_state::fence_tasks::{FenceTask, OwnCopy};
 use moim_state::store::CacheLookup;
 use moim_state::turn::{NOTHING, NewSibling, Turn, Victim};
 use moim_storage::Family;
 
 use super::handoff::HintTransfer;
 use super::loads::WaitingWork;
+use super::marked::unsettled;
 use super::{Replica, evicted};
 
 /// The result of a disk read.
@@ -39,6 +41,10 @@ pub enum Work {
     Merge { asker: Asker, target: Target, incoming: StoredObject },
     /// Tell an atomic write that this key's header is in memory.
     AtomicKey { number: u64, target: Target },
+    /// Tell a comparison that this key's header is in memory.
+    ComparedKey { number: u64, target: Target },
+    /// Give the copy to a step of this node.
+    Load { op: OpId, target: Target },
     /// Send the copy, or its digest, to `asker`.
     Read { asker: Asker, target: Target, want: ReadPart, is_use: bool, from_disk: bool },
     /// Run the work that waits for the elements of a large collection.
@@ -65,6 +71,8 @@ impl Work {
             | Self::Merge { target, .. }
             | Self::Read { target, .. }
             | Self::AtomicKey { target, .. }
+            | Self::ComparedKey { target, .. }
+            | Self::Load { target, .. }
             | Self::Supply { target, .. }
             | Self::CatchUp { target }
             | Self::Release { target }
@@ -89,6 +97,7 @@ impl Work {
             Self::Join { .. }
                 | Self::Confirm { .. }
                 | Self::AtomicKey { .. }
+                | Self::ComparedKey { .. }
                 | Self::CatchUp { .. }
                 | Self::Supply { .. }
                 | Self::Evict(_)
@@ -111,6 +120,8 @@ impl Work {
             | Self::Forget { .. }
             | Self::Evict(_)
             | Self::CatchUp { .. }
+            | Self::ComparedKey { .. }
+            | Self::Load { .. }
             | Self::AtomicKey { .. } => u64::MAX,
         }
     }
@@ -210,6 +221,8 @@ impl Replica {
             Work::Merge { asker, .. } => Self::answer_exchange(asker, Err(why), NOTHING, turn),
             Work::Read { asker, .. } => Self::refuse_read(asker, why, turn),
             Work::AtomicKey { number, .. } => self.refuse_atomic(number, &why, turn),
+            Work::ComparedKey { number, .. } => self.refuse_comparison(number, why, turn),
+            Work::Load { op, .. } => turn.queue_fence(FenceTask::Loaded(op, None)),
             Work::CatchUp { target } => self.refuse_catch_up(&target.data_key, &why, turn),
             Work::Supply { asker, .. } => Self::send_chunk(asker, None, NOTHING, turn),
             Work::MakeSibling(write) => Self::not_made(&write, why, turn),
@@ -234,6 +247,7 @@ impl Replica {
             work.implied(held, turn).map(|(until, raised)| (Header::Lww(tombstone(until)), raised));
         let (held, batch) =
             implied.as_ref().map_or((held, batch), |(it, raised)| (Some(it), batch.max(*raised)));
+        let Some((work, is_unsettled)) = self.unless_marked(work, held, turn) else { return };
         let Some(work) = self.unless_lacking(work, held, turn) else { return };
         match work {
             Work::Join { asker, target, incoming, fallback_for } => {
@@ -241,30 +255,18 @@ impl Replica {
                 let place = target.place();
                 let (result, reveals) =
                     self.join_write(target, fallback_for, (held, batch), incoming, turn);
-                turn.send_about(
-                    place,
-                    asker.node,
-                    reveals,
-                    marked(Message::WriteReply { op: asker.op, result }, is_locked),
-                );
+                let reply = marked(Message::WriteReply { op: asker.op, result }, is_locked);
+                turn.send_about(place, asker.node, reveals, unsettled(reply, is_unsettled));
             }
             Work::Read { asker, target, is_use, from_disk, .. } => {
                 if is_use {
                     turn.store.note_read(&target.data_key, turn.uptime_ms());
                 }
-                let (result, complete) = (
-                    ReadResult::Digest(held.map(Header::digest)),
-                    Self::seen_until(&target, held, turn),
-                );
-                turn.send_about(
-                    target.place(),
-                    asker.node,
-                    batch,
-                    marked(
-                        Message::ReadReply { op: asker.op, result, from_disk, complete },
-                        turn.is_locked(&target),
-                    ),
-                );
+                let (result, complete) =
+                    (ReadResult::Digest(held.map(Header::digest)), turn.seen_until(&target, held));
+                let reply = Message::ReadReply { op: asker.op, result, from_disk, complete };
+                let reply = unsettled(marked(reply, turn.is_locked(&target)), is_unsettled);
+                turn.send_about(target.place(), asker.node, batch, reply);
             }
             Work::Confirm { asker, target, digest } if held.map(Header::digest) == Some(digest) => {
                 let result = WriteResult::Stored;
@@ -277,6 +279,7 @@ impl Replica {
             }
             Work::Confirm { asker, .. } => Self::refuse_write(asker, ReplicaError::DiskFull, turn),
             Work::AtomicKey { number, .. } => self.on_atomic_key(number, turn),
+            Work::ComparedKey { number, .. } => self.on_compared_key(number, turn),
             Work::CatchUp { target } => self.advance_catch_up(&target.data_key, turn),
             Work::Supply { asker, target, request } => {
                 self.supply_own((asker, target, request), (held, batch), turn);
@@ -318,11 +321,13 @@ impl Replica {
             None => (stored, batch),
         };
         let held = stored.as_ref().map(|stored| &stored.header);
+        let Some((work, is_unsettled)) = self.unless_marked(work, held, turn) else { return };
         let Some(work) = self.unless_lacking(work, held, turn) else { return };
         match work {
             Work::Join { .. }
             | Work::Confirm { .. }
             | Work::AtomicKey { .. }
+            | Work::ComparedKey { .. }
             | Work::CatchUp { .. }
             | Work::Supply { .. }
             | Work::Evict(_)
@@ -354,17 +359,14 @@ impl Replica {
                 if is_use {
                     turn.store.note_read(&target.data_key, turn.uptime_ms());
                 }
-                let complete = Self::seen_until(&target, held, turn);
+                let complete = turn.seen_until(&target, held);
                 let result = ReadResult::Object(stored.map(|stored| stored.encoded));
-                turn.send_about(
-                    target.place(),
-                    asker.node,
-                    batch,
-                    marked(
-                        Message::ReadReply { op: asker.op, result, from_disk, complete },
-                        turn.is_locked(&target),
-                    ),
-                );
+                let reply = Message::ReadReply { op: asker.op, result, from_disk, complete };
+                let reply = unsettled(marked(reply, turn.is_locked(&target)), is_unsettled);
+                turn.send_about(target.place(), asker.node, batch, reply);
+            }
+            Work::Load { op, .. } => {
+                turn.queue_fence(FenceTask::Loaded(op, Some(OwnCopy { stored, batch })));
             }
             Work::MakeSibling(write) => self.make_sibling(*write, stored, turn),
             Work::HandOff(handoff) => self.send_hint(handoff, stored, batch, turn),

@@ -92,7 +92,12 @@ fn bytes(message: &Message) -> usize {
         }
         Message::Fence(message) if let FenceMessage::Group(_, _, message) = &**message => {
             match message {
-                GroupMessage::Accept(Accept { entry: Some(entry), .. })
+                GroupMessage::Accept(Accept { entry, check, .. }) => {
+                    entry.as_ref().map_or(0, |it| it.bytes_at_most())
+                        + check.as_ref().map_or(0, |it| it.bytes_at_most())
+                }
+                GroupMessage::Compare(_, check) => check.bytes_at_most(),
+                GroupMessage::Chosen(Some(entry))
                 | GroupMessage::Promise(Promise { entry: Some(entry), .. }) => {
                     entry.bytes_at_most()
                 }

@@ -107,10 +107,13 @@ node_metrics! {
     clocks_above_max => counter("moim_clocks_above_max_total", "Times that a vector clock stayed above its size limit because its oldest pairs were not stable yet.");
 
     // Fenced steps.
-    fence_takeovers => counter("moim_fence_takeovers_total", "Times that this node became the leader of a partition in an available namespace.");
+    fence_takeovers => counter("moim_fence_takeovers_total", "Times that this node became the leader of a group of partitions in an available namespace.");
+    checked_steps => counter("moim_checked_steps_total", "Steps that this node has run on its own copies, and that the other owners have confirmed.");
+    steps_repeated => counter("moim_steps_repeated_total", "Steps that this node has run again, because the other owners had other copies of a key.");
+    requests_held => counter("moim_requests_held_total", "Plain reads and writes that waited on this node for a step that had read their key.");
     leaders_bypassed => counter("moim_leaders_bypassed_total", "Times that this node sent its commands to the next owners, because a peer had stalled or had a slow disk.");
     unfenced_requests => counter("moim_unfenced_requests_total", "Commands that went on without a leader, because no owner had a majority. Their writes merge with those of other nodes.");
-    open_votes => gauge("moim_open_votes", "Partitions in which this node has voted for writes that it has not stored yet.");
+    open_votes => gauge("moim_open_votes", "Groups in which this node has voted for writes that it has not stored yet.");
     wide_steps => counter("moim_wide_steps_total", "Wide steps that this node has committed. Each runs one or more commands across slots.");
     wide_requests => counter("moim_wide_requests_total", "Requests that have run in the wide steps of this node.");
     wide_keys => counter("moim_wide_keys_total", "Keys that the wide steps of this node have locked.");

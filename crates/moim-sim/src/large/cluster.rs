@@ -72,12 +72,13 @@ impl Layout {
     }
 }
 
+/// The first node is the one that fails. It gets the third id, with which it leads the only group of three nodes.
 pub(super) fn id_of(index: usize) -> NodeId {
-    NodeId(index as u64 + 1)
+    NodeId(if index < 3 { 3 - index } else { index + 1 } as u64)
 }
 
 pub(super) fn index_of(node: NodeId) -> usize {
-    usize::try_from(node.0 - 1).expect("an id is a position in a list")
+    usize::try_from(if node.0 <= 3 { 3 - node.0 } else { node.0 - 1 }).expect("an id is small")
 }
 
 /// A node with its disk and its waiting inputs.

@@ -293,12 +293,12 @@ impl Act<'_> {
         Ok(())
     }
 
-    /// Sets a key at the moment when it expires on its first owner's clock.
+    /// Sets a key at the moment when it expires on its leader's clock.
     fn overwrite_at_deadline(&mut self) -> Result<(), String> {
         self.write_string(LEAD_MS)?;
         let Some(story) = self.stories.last() else { return Ok(()) };
         let (key, deadline_ms) = (self.world.key_now(&story.key), story.deadlines_ms[0]);
-        let (first, _) = self.world.copies_of(&key, &key.name).remove(0);
+        let first = self.world.leaders_of(namespace(&key), key.name.as_bytes())[0];
         self.wait_until(|world| world.wall_ms(first) >= deadline_ms);
         let put =
             Action::Put { value: Bytes::from("w").into(), expiry: Expiry::Default, context: None };

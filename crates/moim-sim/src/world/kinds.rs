@@ -98,6 +98,8 @@ impl Kind {
                 FenceMessage::Pulse(..) | FenceMessage::Busy(_) | FenceMessage::Late(_) => {
                     return false;
                 }
+                FenceMessage::Passing(..) => Self::Plain,
+                FenceMessage::Unsettled(_) => return false,
                 _ if self == Self::Consensus => return true,
                 FenceMessage::Call(call) => match call.body {
                     CallBody::Attempt(_) | CallBody::Poll(..) => Self::Submit,
@@ -112,9 +114,9 @@ impl Kind {
                     Fenced::Promise(_) => Self::Promise,
                     Fenced::Accept(_) => Self::Accept,
                     Fenced::Accepted => Self::Accepted,
-                    Fenced::Commit => Self::Chosen,
+                    Fenced::Commit | Fenced::Chosen(_) => Self::Chosen,
                     Fenced::Stored => Self::Page,
-                    Fenced::Settle => Self::Entries,
+                    Fenced::Settle | Fenced::Unmark => Self::Entries,
                     _ => return false,
                 },
             },

@@ -513,6 +513,13 @@ impl World {
         self.nodes().filter_map(moim_node::Node::record).max_by_key(|record| record.version)
     }
 
+    /// The machines that own a key, in the order in which they lead its steps.
+    fn leaders_of(&self, namespace: moim_core::NamespaceId, key: &[u8]) -> Vec<usize> {
+        let latest = self.nodes().max_by_key(|node| node.record().map(|record| record.version));
+        let leaders = latest.into_iter().flat_map(|node| node.leaders_of(namespace, key));
+        leaders.filter_map(|leader| self.index_of(leader)).collect()
+    }
+
     /// Machines whose nodes are members.
     pub(crate) fn members(&self) -> Vec<usize> {
         let is_member = |node: &usize| self.servers[*node].is_member();

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use moim_core::NodeId;
 use moim_core::ring::{Copies, Partition};
-use moim_protocol::membership::ClusterRecord;
+use moim_protocol::membership::{ClusterRecord, FeatureLevel};
 use moim_protocol::namespace::Factors;
 
+use super::fenced::FencedGroups;
 use crate::owners::{OwnerSets, Owners};
 
 const WORD_BITS: usize = u64::BITS as usize;
@@ -23,6 +24,8 @@ pub(super) struct OwnerTable {
     lists: Vec<(Owners, OwnerSets)>,
     /// One bit per partition, set if this node is an owner. A replica needs nothing more.
     own: Vec<u64>,
+    /// The fenced groups, from feature level 4.
+    pub(super) fenced: Option<FencedGroups>,
 }
 
 impl OwnerTable {
@@ -41,7 +44,9 @@ impl OwnerTable {
         let word = |some: &[u16]| some.iter().rfold(0, |word, list| word << 1 | bit(list));
         let own = by_partition.chunks(WORD_BITS).map(word).collect();
         let (in_force, next) = (factors.in_force.clone(), factors.next.clone());
-        Self { in_force, next, by_partition, lists, own }
+        let fenced = (record.level >= FeatureLevel::OWNER_SETS)
+            .then(|| FencedGroups::new(record.ring.partitions(), &by_partition, &lists));
+        Self { in_force, next, by_partition, lists, own, fenced }
     }
 
     pub(super) fn factors(&self) -> Factors<'_> {

@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use moim_core::object::RowName;
+use moim_protocol::api::BatchId;
 use moim_protocol::stored::StoredObject;
 use moim_storage::{Family, Write};
 
@@ -162,6 +163,13 @@ impl Store {
             *until_ms = until_mono_ms;
         }
         start == 0
+    }
+
+    /// Has a batch committed at the end of this turn, because a request waits for it.
+    pub fn hurry(&mut self, batch: BatchId) {
+        if batch == self.next_batch {
+            self.logged.delayed.1 = 0;
+        }
     }
 
     /// Whether the current batch need not be committed yet.

@@ -122,6 +122,9 @@ pub struct Store {
     dropped: Option<DroppedTrees>,
     /// Keys whose headers must stay in memory, and how many groups of writes wait for each.
     pinned: BTreeMap<Bytes, u32>,
+    /// Whether all keys must stay in memory, because an entry is being stored.
+    is_eviction_paused: bool,
+    postponed_evictions: usize,
     /// The memory that the logs of consistent groups take. It counts towards `bytes_max`.
     pub log_bytes: u64,
     logged: logged::Logged,
@@ -169,6 +172,8 @@ impl Store {
             evicted: evicted::EvictionTimes::default(),
             dropped: None,
             pinned: BTreeMap::new(),
+            is_eviction_paused: false,
+            postponed_evictions: 0,
             log_bytes: 0,
             logged: logged::Logged::default(),
             snapshots: snapshots::Snapshots::default(),
@@ -362,6 +367,16 @@ impl Store {
         }
     }
 
+    /// Keeps all keys in memory until it is called again. That is cheaper than a pin for each key of a short job.
+    pub fn pause_eviction(&mut self, is_paused: bool) {
+        self.is_eviction_paused = is_paused;
+        while self.postponed_evictions > 0 && self.bytes() > self.bytes_max && !is_paused {
+            self.postponed_evictions -= 1;
+            self.evict();
+        }
+        self.postponed_evictions = 0;
+    }
+
     /// Issues a read id.
     pub fn next_read(&mut self) -> ReadId {
         let id = ReadId(self.next_read);
@@ -463,6 +478,10 @@ impl Store {
     }
 
     fn evict(&mut self) {
+        if self.is_eviction_paused {
+            self.postponed_evictions += 1;
+            return;
+        }
         let durable = self.oldest_unsynced();
         for _ in 0..EVICTION_STEPS_MAX {
             let is_pinned = |key: &[u8]| self.pinned.contains_key(key);

@@ -125,6 +125,12 @@ impl Turn {
         self.disk_room != DiskRoom::Enough || !self.full_disks.peers.is_empty()
     }
 
+    /// Whether one of these nodes is known to reject new values.
+    #[inline]
+    pub fn has_full_disk(&self, mut nodes: impl Iterator<Item = NodeId>) -> bool {
+        self.is_any_full() && nodes.any(|node| self.is_full(node))
+    }
+
     /// Returns the peers that are known to reject new values.
     pub fn full_peers(&self) -> impl Iterator<Item = NodeId> {
         self.full_disks.peers.keys().copied()

@@ -1,6 +1,6 @@
 //! The large collections that this node is fetching from other owners.
 //!
-//! A leader cannot run a step on such a collection. While a fetch is slow, this node therefore leaves the partition's group
+//! A leader cannot run a step on such a collection. While a fetch is slow, this node therefore leaves the collection's group
 //! to the next owner, which usually has the collection.
 
 use std::collections::BTreeMap;
@@ -35,11 +35,12 @@ impl Fetches {
 }
 
 impl Turn {
-    /// Whether the fetch of a collection of this partition is slow.
+    /// Whether the fetch of a collection is slow in the group of this partition.
     pub fn has_slow_fetch(&self, place: Place) -> bool {
         let slow_ms = u64::from(self.options.request_timeout_ms / SLOW_PART);
         let is_slow = |&since_ms: &u64| since_ms + slow_ms <= self.now.mono_ms;
-        self.fetches.0.get(&place).is_some_and(|keys| keys.values().any(is_slow))
+        let is_in_group = |other| self.placement.group_of(other) == self.placement.group_of(place);
+        self.fetches.0.iter().any(|(&at, keys)| is_in_group(at) && keys.values().any(is_slow))
             && self.keeps(FenceRule::SlowFetch)
     }
 }

@@ -14,7 +14,7 @@ use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_protocol::api::{BatchId, Effect, ReplicaError};
 use moim_protocol::membership::ClusterRecord;
-use moim_protocol::message::fence::FenceMessage;
+use moim_protocol::message::fence::{FenceMessage, GroupMessage};
 use moim_protocol::message::{MembershipMessage, Message, ReadResult, WriteResult};
 
 use super::{Task, Turn};
@@ -134,6 +134,9 @@ impl Turn {
         if !self.gate.holds(reveals) {
             return self.send_plain(to, message);
         }
+        if self.store.is_delayed(self.now.mono_ms) && !may_wait(&message) {
+            self.store.hurry(reveals);
+        }
         let is_written = reveals <= self.store.last_batch();
         debug_assert!(is_written, "a message waits for a batch that does not exist");
         if self.gate.len() >= self.options.held_max
@@ -241,6 +244,14 @@ impl HeldMessage {
         let waited_ms = u32::try_from(waited_ms).unwrap_or(u32::MAX);
         *budget_ms = budget_ms.saturating_sub(waited_ms);
         *budget_ms > 0
+    }
+}
+
+/// Whether no client waits for a message, so that the batch which it reveals may wait for other writes.
+fn may_wait(message: &Message) -> bool {
+    match message {
+        Message::Fence(it) => matches!(**it, FenceMessage::Group(.., GroupMessage::Stored)),
+        _ => matches!(message, Message::Consensus(_)),
     }
 }
 

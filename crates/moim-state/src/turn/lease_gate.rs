@@ -5,6 +5,7 @@ use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::BatchId;
 use moim_protocol::message::Message;
 use moim_protocol::rule::LeaseRule;
+use moim_protocol::scope::GroupId;
 
 use super::{Task, Turn};
 
@@ -12,6 +13,8 @@ use super::{Task, Turn};
 #[derive(Debug)]
 pub struct QuorumReply {
     pub place: Place,
+    /// Whether the reply concerns several partitions, so that it waits for the recalls of the whole namespace.
+    pub is_of_group: bool,
     pub to: NodeId,
     pub reveals: BatchId,
     pub message: Message,
@@ -27,13 +30,22 @@ impl Turn {
     /// Like [`Self::send`], for a vote or the reply to a read. The message also waits for the recalls in its partition.
     #[inline]
     pub fn send_about(&mut self, place: Place, to: NodeId, reveals: BatchId, message: Message) {
-        if self.has_leases(place.namespace) {
-            self.tasks.push_back(Task::QuorumReply(Box::new(QuorumReply {
-                place,
-                to,
-                reveals,
-                message,
-            })));
+        self.send_about_group(GroupId::of_one(place), to, reveals, message);
+    }
+
+    /// The same for a reply that concerns all partitions of a group.
+    #[inline]
+    pub fn send_about_group(
+        &mut self,
+        id: GroupId,
+        to: NodeId,
+        reveals: BatchId,
+        message: Message,
+    ) {
+        if self.has_leases(id.namespace) {
+            let (place, is_of_group) = (id.place(), !id.is_single());
+            let reply = QuorumReply { place, is_of_group, to, reveals, message };
+            self.tasks.push_back(Task::QuorumReply(Box::new(reply)));
         } else {
             self.send(to, reveals, message);
         }
@@ -41,12 +53,14 @@ impl Turn {
 
     /// Recalls the promises for keys whose reads must now wait, although their copies have not changed.
     #[inline]
-    pub fn recall<'key>(&mut self, place: Place, keys: impl Iterator<Item = &'key [u8]>) {
-        if self.store.leased.is_on
-            && self.has_leases(place.namespace)
-            && self.keeps(LeaseRule::Votes)
-        {
-            keys.for_each(|key| self.store.leased.note(place, Some(moim_core::fingerprint(key))));
+    pub fn recall<'key>(&mut self, namespace: NamespaceId, keys: impl Iterator<Item = &'key [u8]>) {
+        if self.store.leased.is_on && self.has_leases(namespace) && self.keeps(LeaseRule::Votes) {
+            for key in keys {
+                if let Some(partition) = self.placement.partition_of(namespace, key) {
+                    let place = Place { partition, namespace };
+                    self.store.leased.note(place, Some(moim_core::fingerprint(key)));
+                }
+            }
         }
     }
 }

@@ -18,6 +18,7 @@
 //! | `slow_disk` | timing the disk, and moving leaders away from a slow one |
 //! | `limits` | the counters of each namespace, and whether it is full |
 //! | `locks` | the queries and messages of wide steps that several parts use |
+//! | `marks` | whether a request must wait for a step, and the copies that steps compare |
 //! | `paging` | whether a collection is stored as rows or in pages |
 //! | `patience` | more time for requests that wait for a wide step |
 //! | `prefetch` | loading a turn's data into the CPU cache early |
@@ -39,6 +40,7 @@ mod late;
 mod lease_gate;
 mod limits;
 mod locks;
+mod marks;
 mod paging;
 pub mod patience;
 mod peer_clocks;
@@ -79,7 +81,7 @@ use moim_protocol::message::{Message, OpId};
 use moim_protocol::mutations::{Mutation, ProtocolRule};
 use moim_protocol::options::Options;
 use moim_protocol::status::{NodeStats, PeerState};
-use moim_protocol::target::{Asker, Target};
+use moim_protocol::target::{Asker, Passage, Target};
 
 use crate::completeness::{Copies, Refill, RejoinCheck};
 use crate::drain::Drain;
@@ -88,6 +90,7 @@ use crate::fence_tasks::FenceTask;
 use crate::founding::Founding;
 use crate::gossip::{Gossip, first_generation};
 use crate::heat::Heat;
+use crate::marks::Marks;
 use crate::overload::held_while_stalled_max;
 use crate::peers::{Peers, Recipients};
 use crate::placement::Placement;
@@ -137,6 +140,7 @@ pub struct Turn {
     pub groups_moving: u64,
     /// The number of votes on fenced steps that must be settled before the ring change ends.
     pub votes_moving: u64,
+    pub marks: Marks,
     pub epochs: Epochs,
     pub disk_room: DiskRoom,
     full_disks: FullDisks,
@@ -186,11 +190,10 @@ impl Turn {
     pub fn new(now: Now, boot: Boot) -> Result<Self, BootError> {
         let (own, record) = (boot.info.member.node, record_with_own_addresses(&boot)?);
         let (bound_ms, stored_batch) = (boot.clock_bound_ms()?, boot.batch()?);
-        let last_generation = boot.generation()?;
+        let (last_generation, adopted) = (boot.generation()?, record.is_some());
         let generation = first_generation(last_generation, now.wall_ms);
         let gossip = Gossip::new(boot.info.clone(), generation, boot.run, boot.seed, &boot.options)
             .with_durable(stored_batch);
-        let adopted = record.is_some();
         let rejoin_check = RejoinCheck::new(own, record.as_ref(), now.mono_ms);
         let placement = Placement::new(own, record, boot.namespaces);
         let founding = (!adopted && boot.founding_members > 0).then(|| {
@@ -227,6 +230,7 @@ impl Turn {
             queued_ms: 0,
             groups_moving: 0,
             votes_moving: 0,
+            marks: Marks::default(),
             stats: NodeStats::default(),
             peers: Peers::default(),
             pulses: Pulses::default(),
@@ -405,7 +409,8 @@ impl Turn {
     pub fn asker(&self, node: NodeId, op: OpId, budget_ms: u32) -> Asker {
         let queued_ms = if node == self.own() { 0 } else { self.queued_ms };
         let left_ms = budget_ms.saturating_sub(queued_ms);
-        Asker { node, op, until_mono_ms: self.now.mono_ms + u64::from(left_ms) }
+        let until_mono_ms = self.now.mono_ms + u64::from(left_ms);
+        Asker { node, op, until_mono_ms, passage: Passage::Plain }
     }
 
     /// The milliseconds left until a deadline, to include in a request to a peer.

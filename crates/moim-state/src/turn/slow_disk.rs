@@ -125,6 +125,12 @@ impl Turn {
         self.slow_disk.slow_ms + if self.is_slow(commit_ms) { commit_ms } else { 0 }
     }
 
+    /// Whether the current or the last commit is much slower than those of the co-owners.
+    #[inline]
+    pub fn has_slow_commit(&self) -> bool {
+        self.slow_disk_ms() > 0
+    }
+
     /// Whether the latest commits have been much slower than those of the co-owners.
     pub fn has_slow_disk(&self) -> bool {
         self.slow_disk_ms() >= SLOW_MS / 2

@@ -36,7 +36,7 @@ pub enum Timer {
     SlowAttempt(OpId),
     /// A probed peer may be late.
     Probe(NodeId),
-    /// Look at the fenced partitions that wait for something.
+    /// Look at the fenced groups that wait for something.
     Fence,
     /// Look at the wide steps, and at the locks that this node holds.
     Wide,

@@ -1,4 +1,4 @@
-//! Takes a request to the leader of its fenced partition, and retries it until it has an outcome.
+//! Takes a request to the leader of its fenced group, and retries it until it has an outcome.
 //!
 //! The request goes to the first owner that this node reaches, directly or through one peer. All nodes therefore choose
 //! the same leader while one link is down. If no owner has a majority, the request may run in a *merging* step instead
@@ -6,6 +6,7 @@
 //!
 //! An owner that has stalled is asked last (`turn/late`).
 
+use moim_commands::program::{Need, ProgramResult};
 use moim_core::NodeId;
 use moim_core::quorum::Level;
 use moim_protocol::api::{Failure, Intent, Outcome, ReplicaError, Request};
@@ -103,7 +104,8 @@ impl AttemptOp {
     }
 
     fn next_route(&self, turn: &Turn) -> Option<Sent> {
-        let owners = &self.job.admitted.owners;
+        let leaders = turn.placement.leaders_of(self.job.admitted.target.place());
+        let owners = leaders.as_ref().unwrap_or(&self.job.admitted.owners);
         let is_candidate =
             |it: &NodeId| !self.declined.contains(it) && !turn.placement.is_gone(*it);
         let is_bypassed = |it: &&NodeId| turn.is_bypassed_in(self.request.namespace, owners, **it);
@@ -163,6 +165,9 @@ impl AttemptOp {
 
     /// Whether the request may run without a leader.
     fn may_merge(&self, turn: &Turn) -> bool {
+        if let Origin::Recovery(_) = self.job.origin {
+            return false;
+        }
         let (admitted, is_read) = (&self.job.admitted, self.request.action.is_read());
         let copies = admitted.sets.in_force;
         let level = if is_read { admitted.r } else { admitted.w };
@@ -171,6 +176,12 @@ impl AttemptOp {
         level.resolve(copies) < majority(copies)
             || (is_read && turn.is_any_full() && self.may_read_without_vote())
             || (has_fallback() && has_company())
+    }
+
+    /// Whether a request on several slots can run in a wide step, although its group has no leader.
+    fn may_go_wide(&self, turn: &Turn) -> bool {
+        turn.placement.spans_slots(&self.request)
+            && (self.request.action.is_read() || (!self.has_able_owner && self.may_merge(turn)))
     }
 
     /// A takeover needs disk space, and reads must go on without any. In a strict namespace, a read of several keys must
@@ -330,6 +341,8 @@ impl Delivery {
         if is_in_doubt || (has_time && (may_return || (op.has_able_owner && !op.insists))) {
             (op.declined, op.has_able_owner, op.insists) = (Owners::new(), false, true);
             self.wait_for_attempt(op, PAUSE_MS, turn);
+        } else if has_time && op.may_go_wide(turn) {
+            self.quorums.refer(Referral::Wide(op.job, op.request), turn);
         } else if has_time && !op.has_able_owner && op.may_merge(turn) {
             turn.stats.unfenced_requests += 1;
             if op.must_read_twice(turn) {
@@ -358,6 +371,12 @@ impl Delivery {
             op.settled.extend(owner);
         }
         match answer {
+            // A script has used a key of another group.
+            Answer::Done(Outcome::Ran(ProgramResult::Needs(Need::Key(_))))
+                if turn.placement.spans_slots(&op.request) =>
+            {
+                return self.quorums.refer(Referral::Wide(op.job, op.request), turn);
+            }
             Answer::Done(outcome) => return self.quorums.finish(op.job.origin, outcome, turn),
             Answer::Failed(failure) => {
                 return self.fail_attempts(*op, Outcome::Failed(failure), turn);
@@ -381,6 +400,14 @@ impl Delivery {
                     op.failure = Some(failure);
                 }
                 return self.send_attempt(op, turn);
+            }
+            Answer::SpansGroups => {
+                return self.quorums.refer(Referral::Wide(op.job, op.request), turn);
+            }
+            // Only a wide step gets several slots in turn. A step could wait for ever until all are free at once.
+            Answer::Locked if op.doubted.is_none() && turn.placement.spans_slots(&op.request) => {
+                op.job.admitted.wait_longer(&op.request, turn);
+                return self.quorums.refer(Referral::Wide(op.job, op.request), turn);
             }
             Answer::Locked => {
                 let waited_ms = op.job.admitted.waited_ms(turn.now.mono_ms);

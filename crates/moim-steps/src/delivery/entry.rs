@@ -1,22 +1,28 @@
 //! Admits a request, and chooses its route.
 
+use moim_commands::transfer::copy::StagedCopy;
 use moim_core::hidden::is_hidden;
 use moim_core::quorum::Level;
 use moim_protocol::api::{
     Action, Failure, Intent, NotReady, Outcome, Queue, ReplicaError, Request, RequestId,
 };
 use moim_protocol::namespace::PAIR_BYTES_MAX;
-use moim_protocol::program::Program;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{Job, Origin, QueueId, Referral, check_limit};
-use moim_state::admitted::unavailable;
+use moim_state::admitted::{AdmittedRequest, unavailable};
 use moim_state::fence_tasks::Admitted;
+use moim_state::owners::majority;
 use moim_state::turn::Turn;
 
 use super::Delivery;
 use super::forward::ForwardOp;
 use crate::slot::{Task, use_majority};
+
+/// A program on several slots takes a wide step if it has more keys or bytes than this. One step would hold up its whole
+/// group for too long, while a wide step locks only the program's own keys.
+const GROUP_KEYS_MAX: usize = 8_192;
+const GROUP_BYTES_MAX: usize = 8 << 20;
 
 impl Delivery {
     /// Handles a client's request.
@@ -60,7 +66,7 @@ impl Delivery {
             if let Err(failure) = check_limit(&request, turn) {
                 return self.quorums.finish(origin, Outcome::Failed(failure), turn);
             }
-            if needs_wide_step(&request, turn) {
+            if needs_wide_step(&request, &admitted, turn) {
                 return self.quorums.refer(Referral::Wide(Job { origin, admitted }, request), turn);
             }
         }
@@ -94,7 +100,7 @@ impl Delivery {
         self.serve_or_forward(job, request, turn);
     }
 
-    /// Whether a request goes to the leader of a fenced partition. A node forwards only those that it has found no leader for.
+    /// Whether a request goes to the leader of a fenced group. A node forwards only those that it has found no leader for.
     pub(crate) fn needs_fence(job: &Job, action: &Action, turn: &Turn) -> bool {
         let admitted = &job.admitted;
         action.is_serialised()
@@ -176,7 +182,7 @@ impl Delivery {
                 use_majority(&mut admitted, turn);
                 admitted.is_use = !ticket.checks_expiry;
                 self.slots.drop_deposed_step(
-                    QueueId::of(&admitted.target, turn),
+                    QueueId::of(&origin, &admitted.target, turn),
                     ticket.ballot,
                     &mut self.quorums,
                     turn,
@@ -212,14 +218,25 @@ impl Delivery {
 
 /// Whether a client's request needs a wide step, or names a hidden key.
 #[inline]
-fn needs_wide_step(request: &Request, turn: &Turn) -> bool {
-    let programs = request.action.programs();
-    if programs.is_empty() {
+fn needs_wide_step(request: &Request, admitted: &AdmittedRequest, turn: &Turn) -> bool {
+    if request.action.programs().is_empty() {
         return is_hidden(&request.key);
     }
-    programs.iter().any(Program::spans_slots)
-        && turn
-            .placement
-            .policy(request.namespace)
-            .is_some_and(moim_protocol::namespace::Namespace::has_wide_steps)
+    turn.placement.spans_slots(request) && !fits_one_group(request, admitted, turn)
+}
+
+/// Whether one fenced step can run a request whose keys are in several slots. A read at a weak level needs no leader.
+fn fits_one_group(request: &Request, admitted: &AdmittedRequest, turn: &Turn) -> bool {
+    let (r, copies) = (admitted.r, admitted.sets.in_force);
+    let is_weak_read =
+        request.action.is_read() && (r.is_local() || r.resolve(copies) < majority(copies));
+    let programs = request.action.programs();
+    admitted.has_fenced_steps()
+        && !is_weak_read
+        && programs.iter().map(|it| it.keys.len()).max() <= Some(GROUP_KEYS_MAX)
+        && programs.iter().map(|it| it.code.weight()).max() <= Some(GROUP_BYTES_MAX)
+        && !turn.placement.is_consistent(request.namespace)
+        && turn.keeps(FenceRule::Fence)
+        && !programs.iter().any(|it| StagedCopy::of_code(&it.code).is_some())
+        && turn.placement.is_within_group(request, admitted.target.place())
 }

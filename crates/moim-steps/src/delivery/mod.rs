@@ -12,6 +12,7 @@
 //! | `handover` | returning slots to a node that has restarted |
 //! | `attempts` | taking a request to the leader that fences its step |
 //! | `submission` | taking a request in a consistent namespace to the leader of its group |
+//! | `recovery` | the requests with which an owner recovers from a restart or a dropped vote |
 //! | `operations` | the table of requests that wait for another node |
 
 mod attempts;
@@ -20,6 +21,7 @@ mod forward;
 mod handover;
 mod operations;
 mod probes;
+mod recovery;
 mod selection;
 mod submission;
 

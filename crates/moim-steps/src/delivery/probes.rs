@@ -11,6 +11,7 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_protocol::program::Program;
 use moim_protocol::pubsub::Publication;
+use moim_protocol::target::Target;
 use moim_replication::quorums::{Job, Notifying, Origin, messages_of};
 use moim_state::admitted::AdmittedRequest;
 use moim_state::turn::Turn;
@@ -85,8 +86,8 @@ impl Delivery {
 
     fn check_deadline(&mut self, row: Bytes, turn: &mut Turn) {
         let (deadline_ms, data_key) = keyspace::split_deadline_row(&row);
-        let is_first = |target: &_| {
-            let first = turn.deadline_examiner(&turn.placement.owners_of(target));
+        let is_first = |target: &Target| {
+            let first = turn.deadline_examiner(&turn.placement.step_owners(target));
             first == Some(turn.own()) || turn.has_bug(Mutation::ExpiryByEveryOwner)
         };
         let Some(target) = turn.placement.target_of(&data_key).filter(is_first) else {

@@ -1,37 +1,41 @@
-//! An owner's promises and votes, and how it stores the entries that were chosen.
-//!
-//! Storing a chosen entry must not fail. So the replica checks an entry before the owner votes for it, and gets the elements
-//! of its large collections into memory.
+//! An owner's promises and votes.
 
 use std::sync::Arc;
 
 use moim_core::NodeId;
 use moim_core::merkle::Place;
 use moim_protocol::api::{BatchId, DiskRoom, ReplicaError};
-use moim_protocol::message::fence::{Accept, Entry, GroupMessage, Promise, RoundId, StepWrite};
+use moim_protocol::consensus::Ballot;
+use moim_protocol::message::fence::{Entry, GroupMessage, Promise, RoundId, StepId, StepWrite};
 use moim_protocol::rule::FenceRule;
-use moim_state::fence_tasks::{FenceTask, ReplicaJob, VoteRef};
 use moim_state::turn::{NOTHING, Turn};
 
-use super::partition::FencedPartition;
+use super::Context;
+use super::group::FencedGroup;
 use super::settling::Settling;
-use super::{Context, Fence};
 
 /// A vote for an entry that is not known to be finished.
 #[derive(Debug)]
 pub(super) struct Vote {
     pub(super) entry: Arc<Entry>,
-    source: NodeId,
-    stage: Stage,
+    pub(super) source: NodeId,
+    /// The step under whose id this owner has marked the entry's keys.
+    pub(super) step: StepId,
+    /// Identifies the vote on this node. A vote for the same entry in a later round keeps it.
+    pub(super) serial: u64,
+    pub(super) stage: Stage,
+    /// Whether clients may have had their replies because of this vote.
+    pub(super) may_be_acknowledged: bool,
     pub(super) since_mono_ms: u64,
     pub(super) settling: Settling,
 }
 
 #[derive(Debug)]
-enum Stage {
+pub(super) enum Stage {
     /// The entry is not known to be chosen. The checked objects are missing after a restart.
     Open(Option<Vec<StepWrite>>),
-    Storing,
+    /// The replica is storing the entry. The flag says whether the vote ends afterwards.
+    Storing(bool),
     Stored(BatchId),
 }
 
@@ -39,141 +43,122 @@ impl Vote {
     pub(super) fn new(
         entry: Arc<Entry>,
         source: NodeId,
-        checked: Option<Vec<StepWrite>>,
-        turn: &Turn,
+        step: StepId,
+        cx: &mut Context<'_>,
     ) -> Self {
-        let (stage, settling) = (Stage::Open(checked), Settling::default());
-        Self { entry, source, stage, since_mono_ms: turn.now.mono_ms, settling }
+        cx.shared.last_serial += 1;
+        Self {
+            entry,
+            source,
+            step,
+            serial: cx.shared.last_serial,
+            stage: Stage::Open(None),
+            may_be_acknowledged: false,
+            since_mono_ms: cx.turn.now.mono_ms,
+            settling: Settling::default(),
+        }
     }
 
+    #[inline]
     pub(super) fn is_stored(&self) -> bool {
         matches!(self.stage, Stage::Stored(_))
     }
 }
 
-/// An entry that the replica is checking.
-#[derive(Debug)]
-pub(super) struct Candidate {
-    round: RoundId,
-    entry: Arc<Entry>,
-    source: NodeId,
-}
-
-impl Fence {
-    /// Votes for an entry that the replica has checked.
-    pub fn on_checked(
-        &mut self,
-        VoteRef { place, round }: VoteRef,
-        result: Result<Vec<StepWrite>, ReplicaError>,
-        turn: &mut Turn,
-    ) {
-        self.with_partition(place, turn, |partition, cx| {
-            let Some(candidate) = partition.candidate.take_if(|it| it.round == round) else {
-                return;
-            };
-            match result {
-                Ok(writes) if round > partition.voted && partition.admits(round, cx) => {
-                    let vote = Vote::new(candidate.entry, candidate.source, Some(writes), cx.turn);
-                    partition.cast_vote(round, Some(vote), cx);
-                }
-                Ok(_) => {}
-                Err(why) => partition.refuse(round, why, cx.turn),
-            }
-        });
-    }
-
-    /// Tells the leader that the replica has stored an entry.
-    pub fn on_stored(
-        &mut self,
-        VoteRef { place, round }: VoteRef,
-        result: Result<BatchId, ReplicaError>,
-        turn: &mut Turn,
-    ) {
-        self.with_partition(place, turn, |partition, cx| {
-            if let Some(vote) = partition.vote.as_mut().filter(|_| partition.voted == round) {
-                vote.stage = result.clone().map_or(Stage::Open(None), Stage::Stored);
-                if vote.is_stored() {
-                    partition.memory.remember(place, &vote.entry, cx);
-                    cx.shared.open.remove(&place);
-                    partition.answer_reads(cx);
-                }
-            }
-            match result {
-                // A later leader has replaced the vote, so this owner does not remember the entry's replies.
-                Ok(_) if partition.voted.ballot != round.ballot => {
-                    partition.refuse(round, ReplicaError::NotReady, cx.turn);
-                }
-                Ok(batch) => partition.reply(round, batch, GroupMessage::Stored, cx.turn),
-                Err(why) => partition.refuse(round, why, cx.turn),
-            }
-        });
-    }
-
-    /// Drops the entries that a majority has stored or replaced.
-    pub fn on_finished(&mut self, rounds: Vec<(Place, RoundId)>, turn: &mut Turn) {
-        for (place, round) in rounds {
-            self.with_partition(place, turn, |partition, cx| {
-                if round >= partition.voted && partition.vote.is_some() {
-                    partition.replace_vote(round, None, cx);
-                    partition.store_vote(cx.turn);
-                }
-            });
-        }
-    }
-}
-
-impl FencedPartition {
+impl FencedGroup {
     /// The reason why this owner cannot vote now. It is also a reason not to lead.
+    ///
+    /// An owner that has lost its disk votes again when it has its first partition back. Its sources have then settled the
+    /// entries that it may have voted for (`barrier`). The replica refuses the entries with keys that it still lacks.
     pub(super) fn inability(&self, cx: &Context<'_>) -> Option<ReplicaError> {
-        if cx.turn.disk_room == DiskRoom::Exhausted {
+        let turn = &*cx.turn;
+        if turn.disk_room == DiskRoom::Exhausted {
             return Some(ReplicaError::DiskFull);
         }
-        let is_ready = cx.turn.copies.serves(self.place.partition, self.place.namespace)
-            && cx.shared.ownership.may_vote(cx.turn);
+        let is_served = |place: Place| {
+            turn.copies.serves(place.partition, place.namespace)
+                && (self.is_current || turn.placement.owns_place(place))
+        };
+        let is_ready = !turn.copies.is_rejoining()
+            && self.scope.places(self.id.namespace).any(is_served)
+            && cx.shared.ownership.may_vote(turn);
         (!is_ready).then_some(ReplicaError::NotReady)
     }
 
+    /// The highest promise for any of the group's partitions.
+    pub(super) fn highest_promise(&self, cx: &Context<'_>) -> Ballot {
+        self.promised.max(cx.neighbours.promised)
+    }
+
+    /// Whether a ballot is too low for this owner. If so, the owner tells the leader.
+    pub(super) fn rejects_ballot(&mut self, round: RoundId, cx: &mut Context<'_>) -> bool {
+        let (ballot, promised) = (round.ballot, self.highest_promise(cx));
+        cx.shared.highest_round = cx.shared.highest_round.max(ballot.round);
+        let is_outranked = (ballot < promised && cx.turn.keeps(FenceRule::Promise))
+            || ballot.record < cx.turn.placement.version();
+        if is_outranked {
+            self.reply(round, NOTHING, GroupMessage::Outranked(promised), cx.turn);
+        }
+        is_outranked
+    }
+
     /// Whether this owner takes part in a round. If not, it tells the leader why.
-    fn admits(&mut self, round: RoundId, cx: &mut Context<'_>) -> bool {
-        let (ballot, version) = (round.ballot, cx.turn.placement.version());
-        self.highest_round = self.highest_round.max(ballot.round);
-        let is_outranked = ballot < self.promised && cx.turn.keeps(FenceRule::Promise);
-        if is_outranked || ballot.record < version {
-            self.reply(round, NOTHING, GroupMessage::Outranked(self.promised), cx.turn);
+    pub(super) fn admits(&mut self, round: RoundId, cx: &mut Context<'_>) -> bool {
+        if self.rejects_ballot(round, cx) {
             return false;
         }
         if let Some(why) = self.inability(cx) {
             self.refuse(round, why, cx.turn);
             return false;
         }
-        if self.lead.as_ref().is_some_and(|lead| lead.ballot() < ballot) {
+        if self.lead.as_ref().is_some_and(|lead| lead.ballot() < round.ballot) {
             self.resign(None, cx);
         }
-        ballot.record == version
+        round.ballot.record == cx.turn.placement.version()
     }
 
-    fn refuse(&self, round: RoundId, why: ReplicaError, turn: &mut Turn) {
+    pub(super) fn refuse(&self, round: RoundId, why: ReplicaError, turn: &mut Turn) {
         self.reply(round, NOTHING, GroupMessage::Refused(why), turn);
     }
 
+    /// Promises to reject lower ballots, unless this owner has done so.
+    pub(super) fn promise(&mut self, ballot: Ballot, turn: &mut Turn) {
+        if ballot > self.promised || (self.scope_batch.is_none() && turn.has_owner_sets()) {
+            self.promised = self.promised.max(ballot);
+            self.store_promise(turn);
+        }
+    }
+
     pub(super) fn on_prepare(&mut self, round: RoundId, cx: &mut Context<'_>) {
+        // The leader gets no answer meanwhile, so it takes no higher ballot that would interrupt the settling.
+        if self.is_current
+            && cx.neighbours.is_unsettled
+            && round.ballot.record == cx.turn.placement.version()
+        {
+            self.waiting_prepare = self.waiting_prepare.max(Some(round));
+            return;
+        }
         if !self.admits(round, cx) {
             return;
         }
-        if round.ballot > self.promised {
-            self.promised = round.ballot;
-            self.store_promise(cx.turn);
+        self.promise(round.ballot, cx.turn);
+        if !self.is_current {
+            let timeout_ms = u64::from(cx.turn.options.request_timeout_ms);
+            self.settled_by_mono_ms = Some(cx.turn.now.mono_ms + timeout_ms);
         }
         assert!(
             self.promised == round.ballot || !cx.turn.keeps(FenceRule::Promise),
             "an owner promises only the highest ballot that it has admitted"
         );
-        let promise = Promise {
-            voted: self.voted,
-            entry: self.vote.as_ref().map(|vote| Arc::clone(&vote.entry)),
-            lost_before: cx.shared.ownership.lost_before,
+        let (voted, entry) = if cx.neighbours.served > self.voted.ballot {
+            (RoundId { ballot: cx.neighbours.served, number: 0 }, None)
+        } else {
+            (self.voted, self.vote.as_ref().map(|vote| Arc::clone(&vote.entry)))
         };
-        self.reply(round, self.batch, GroupMessage::Promise(promise), cx.turn);
+        let promise = Promise { voted, entry, lost_before: cx.shared.ownership.lost_before };
+        // The promise also reveals the end of the former groups' votes.
+        let after = if self.is_alone() { self.batch } else { cx.turn.store.last_batch() };
+        self.reply(round, after, GroupMessage::Promise(promise), cx.turn);
     }
 
     pub(super) fn on_confirm(&mut self, round: RoundId, cx: &mut Context<'_>) {
@@ -182,46 +167,7 @@ impl FencedPartition {
         }
     }
 
-    pub(super) fn on_accept(&mut self, round: RoundId, accept: Accept, cx: &mut Context<'_>) {
-        let is_old = round < self.voted && round.ballot == self.voted.ballot;
-        if is_old || !self.admits(round, cx) {
-            return;
-        }
-        let source = accept.source.unwrap_or_else(|| cx.turn.own());
-        if round == self.voted {
-            debug_assert!(
-                self.vote.as_ref().is_none_or(|vote| accept.entry.as_ref() == Some(&vote.entry)),
-                "the entry of a round never changes"
-            );
-            self.vote.iter_mut().for_each(|vote| vote.source = source);
-            return self.reply(round, self.batch, GroupMessage::Accepted, cx.turn);
-        }
-        if !cx.turn.keeps(FenceRule::Promise) {
-            self.voted = RoundId::default();
-        }
-        let Some(entry) = accept.entry else { return self.cast_vote(round, None, cx) };
-        let until = |it| cx.turn.asker(round.ballot.node, cx.turn.last_op(), it).until_mono_ms;
-        let deadline_mono_ms = accept.budget_ms.map(until);
-        if deadline_mono_ms.is_some_and(|deadline_ms| deadline_ms <= cx.turn.now.mono_ms) {
-            cx.turn.stats.expired += 1;
-            return;
-        }
-        if self.candidate.as_ref().is_some_and(|it| it.round >= round) {
-            return;
-        }
-        let own = self.lead.as_ref().and_then(|lead| lead.writes_of(round));
-        match own.map_or_else(|| entry.decode_writes(self.place), |it| Ok(it.to_vec())) {
-            Ok(writes) => {
-                self.candidate = Some(Candidate { round, entry, source });
-                let vote = VoteRef { place: self.place, round };
-                let job = ReplicaJob { vote, writes, source, deadline_mono_ms };
-                cx.turn.queue_fence(FenceTask::Check(job));
-            }
-            Err(why) => self.refuse(round, why, cx.turn),
-        }
-    }
-
-    fn cast_vote(&mut self, round: RoundId, vote: Option<Vote>, cx: &mut Context<'_>) {
+    pub(super) fn cast_vote(&mut self, round: RoundId, vote: Option<Vote>, cx: &mut Context<'_>) {
         if cx.turn.keeps(FenceRule::Promise) {
             assert!(round.ballot >= self.promised, "an owner never votes below its promise");
             assert!(
@@ -234,7 +180,12 @@ impl FencedPartition {
             cx.turn.placement.version(),
             "an owner votes only under the record that it has adopted"
         );
+        // The seal of a former group says nothing about the entries of its successors.
+        let serves = round.ballot > self.served && (self.is_current || vote.is_some());
         self.replace_vote(round, vote, cx);
+        if serves {
+            (self.served, self.scope_batch) = (round.ballot, None);
+        }
         self.store_vote(cx.turn);
         self.reply(round, self.batch, GroupMessage::Accepted, cx.turn);
     }
@@ -243,42 +194,26 @@ impl FencedPartition {
     pub(super) fn replace_vote(
         &mut self,
         round: RoundId,
-        vote: Option<Vote>,
+        mut vote: Option<Vote>,
         cx: &mut Context<'_>,
     ) {
         self.restart_reads(cx);
+        if let Some(old) =
+            self.vote.take().filter(|old| old.may_be_acknowledged && !old.is_stored())
+        {
+            match vote.as_mut().filter(|new| new.entry == old.entry) {
+                Some(new) => (new.may_be_acknowledged, new.serial) = (true, old.serial),
+                None => self.repair_dropped(&old, cx),
+            }
+        }
         if let Some(vote) = &vote {
-            cx.turn.recall(self.place, vote.entry.writes.iter().map(|write| &write.key[..]));
-            cx.shared.open.insert(self.place);
+            cx.turn.recall(self.id.namespace, vote.entry.writes.iter().map(|write| &write.key[..]));
+            cx.shared.open.insert(self.id);
         } else {
-            cx.shared.open.remove(&self.place);
+            cx.shared.open.remove(&self.id);
         }
         (self.promised, self.voted, self.vote) =
             (self.promised.max(round.ballot), round, vote.map(Box::new));
-    }
-
-    pub(super) fn on_commit(&mut self, round: RoundId, cx: &mut Context<'_>) {
-        // The other owners have chosen the entry while this one was waiting for elements.
-        if let Some(it) = self.candidate.take_if(|it| it.round == round && round > self.voted) {
-            self.replace_vote(round, Some(Vote::new(it.entry, it.source, None, cx.turn)), cx);
-            self.store_vote(cx.turn);
-        }
-        let Some(vote) = self.vote.as_mut().filter(|_| self.voted == round) else {
-            return self.refuse(round, ReplicaError::NotReady, cx.turn);
-        };
-        let writes = match &mut vote.stage {
-            Stage::Open(it) => it.take().map_or_else(|| vote.entry.decode_writes(self.place), Ok),
-            Stage::Storing => return,
-            &mut Stage::Stored(it) => return self.reply(round, it, GroupMessage::Stored, cx.turn),
-        };
-        match writes {
-            Ok(writes) => {
-                vote.stage = Stage::Storing;
-                let (vote, source) = (VoteRef { place: self.place, round }, vote.source);
-                let job = ReplicaJob { vote, writes, source, deadline_mono_ms: None };
-                cx.turn.queue_fence(FenceTask::Store(job));
-            }
-            Err(why) => self.refuse(round, why, cx.turn),
-        }
+        self.end_released_marks(cx.turn);
     }
 }

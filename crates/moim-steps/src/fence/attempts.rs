@@ -14,7 +14,7 @@ use moim_protocol::rule::{FenceRule, Safeguard};
 use moim_state::fence_tasks::{Admitted, FenceTask, Ticket};
 use moim_state::turn::Turn;
 
-use super::partition::FencedPartition;
+use super::group::FencedGroup;
 use super::{Context, Fence};
 
 /// The sender of an attempt.
@@ -55,10 +55,9 @@ impl Fence {
         let is_outdated = attempt.record < turn.placement.version();
         let taken =
             turn.placement.partition_of(namespace, &attempt.request.key).and_then(|partition| {
-                let place = Place { partition, namespace };
-                self.with_partition(place, turn, |partition, cx| {
-                    partition.on_attempt(caller, attempt, cx);
-                })
+                let id = turn.placement.group_of(Place { partition, namespace });
+                self.open_group(id.into(), turn);
+                self.with_group(id, turn, |group, cx| group.on_attempt(caller, attempt, cx))
             });
         if taken.is_none() {
             let failure = Failure::NotReady(NotReady::Stopping);
@@ -70,7 +69,8 @@ impl Fence {
 
     /// Tells the sender of an attempt if the attempt or its answer was lost.
     pub fn on_poll(&self, caller: Caller, place: Place, id: RequestKey, turn: &mut Turn) {
-        let pending = self.partitions.get(&place).and_then(|it| it.lead.as_ref()?.pending.get(&id));
+        let group = self.groups.get(turn.placement.group_of(place));
+        let pending = group.and_then(|it| it.lead.as_ref()?.pending.get(&id));
         if pending.is_none_or(|pending| pending.caller.op != caller.op) {
             caller.answer(Answer::Unknown, turn);
         }
@@ -78,8 +78,8 @@ impl Fence {
 
     /// Answers a request that has left its step.
     pub fn on_ended(&mut self, ticket: Ticket, outcome: Outcome, turn: &mut Turn) {
-        let Some(partition) = self.partitions.get_mut(&ticket.place) else { return };
-        let lead = partition.lead.as_mut().filter(|lead| lead.ballot() == ticket.ballot);
+        let Some(group) = self.groups.get_mut(ticket.group) else { return };
+        let lead = group.lead.as_mut().filter(|lead| lead.ballot() == ticket.ballot);
         let Some(pending) = lead.and_then(|lead| lead.pending.remove(&ticket.id)) else { return };
         let answer = match outcome {
             _ if ticket.needs_more_time => Answer::Locked,
@@ -87,11 +87,13 @@ impl Fence {
                 Answer::Failed(failure)
             }
             Outcome::Failed(failure @ Failure::Unavailable { intent: Intent::Read, .. })
-                if !ticket.has_run && ticket.may_pass_on && turn.has_slow_fetch(ticket.place) =>
+                if !ticket.has_run
+                    && ticket.may_pass_on
+                    && turn.has_slow_fetch(ticket.group.place()) =>
             {
                 Answer::Declined(failure)
             }
-            Outcome::Failed(failure) if !ticket.has_run => match rejection(partition, failure) {
+            Outcome::Failed(failure) if !ticket.has_run => match rejection(group, failure) {
                 Answer::Failed(failure) if ticket.may_pass_on && is_own_fault(&failure, turn) => {
                     Answer::Declined(failure)
                 }
@@ -106,19 +108,19 @@ impl Fence {
 }
 
 /// The answer to a request that has failed without any effect.
-fn rejection(partition: &FencedPartition, failure: Failure) -> Answer {
+fn rejection(group: &FencedGroup, failure: Failure) -> Answer {
     let is_away = |(_, why): &(NodeId, ReplicaError)| {
         use ReplicaError::{Disk, NoAnswer, NotReady, Unreachable};
         matches!(why, Unreachable | NoAnswer(_) | NotReady | Disk)
     };
     match &failure {
         Failure::NotReady(NotReady::Stopping) | Failure::DiskFull { .. } => {
-            partition.no_majority(failure)
+            group.no_majority(failure)
         }
         Failure::Unavailable { intent: Intent::Read, missing, .. }
             if missing.len() > 1 && missing.iter().all(is_away) =>
         {
-            partition.no_majority(failure)
+            group.no_majority(failure)
         }
         Failure::Overloaded { queue: Queue::SyncDelay, .. } => Answer::Declined(failure),
         _ => Answer::Failed(failure),
@@ -138,7 +140,7 @@ fn is_own_fault(failure: &Failure, turn: &Turn) -> bool {
     is_own && turn.keeps(Safeguard::NextOwner)
 }
 
-impl FencedPartition {
+impl FencedGroup {
     /// The answer of an owner that cannot get the votes of a majority.
     pub(super) fn no_majority(&self, failure: Failure) -> Answer {
         if self.vote.is_some() { Answer::Unsettled(failure) } else { Answer::NoMajority(failure) }
@@ -167,6 +169,15 @@ impl FencedPartition {
             && self.voters.is_majority(|owner| owner != turn.own() && turn.is_linked(owner))
     }
 
+    /// The reason why an owner that has all keys of the group is a better leader.
+    fn lack_of_keys(&self, attempt: &Attempt, turn: &Turn) -> Option<ReplicaError> {
+        if turn.copies.refill.is_some() && !self.id.is_single() && !attempt.insists {
+            return Some(ReplicaError::NotReady);
+        }
+        (turn.has_slow_fetch(self.id.place()) && self.may_pass_on(attempt, turn))
+            .then_some(ReplicaError::CatchUp)
+    }
+
     fn on_attempt(&mut self, caller: Caller, attempt: Box<Attempt>, cx: &mut Context<'_>) {
         if let Some(pending) = self.lead.as_mut().and_then(|it| it.pending.get_mut(&attempt.id)) {
             if caller.op.0.wrapping_sub(pending.caller.op.0) < u64::MAX / 2 {
@@ -179,7 +190,7 @@ impl FencedPartition {
             return caller.answer(self.no_majority(failure), cx.turn);
         }
         let is_bypassed =
-            cx.turn.is_bypassed_in(self.place.namespace, &self.voters.owners, cx.turn.own());
+            cx.turn.is_bypassed_in(self.id.namespace, &self.voters.owners, cx.turn.own());
         let yields = is_bypassed && self.may_pass_on(&attempt, cx.turn);
         if is_bypassed && !yields {
             cx.turn.remind_of_yield(caller.node);
@@ -191,8 +202,8 @@ impl FencedPartition {
         if let Some(failure) = cx.turn.disk_stall().filter(|_| !attempt.insists) {
             return caller.answer(Answer::Declined(failure), cx.turn);
         }
-        if cx.turn.has_slow_fetch(self.place) && self.may_pass_on(&attempt, cx.turn) {
-            let why_not = |owner| (owner == cx.turn.own()).then_some(ReplicaError::CatchUp);
+        if let Some(why) = self.lack_of_keys(&attempt, cx.turn) {
+            let why_not = |owner| (owner == cx.turn.own()).then(|| why.clone());
             let failure = self.voters.failure(Intent::Read, why_not);
             return caller.answer(Answer::Declined(failure), cx.turn);
         }
@@ -230,10 +241,16 @@ impl FencedPartition {
         }
     }
 
-    /// Passes a request that has not run to the queue of its slot.
+    /// Passes a request that has not run to its queue.
     pub(super) fn run(&mut self, attempt: Attempt, turn: &mut Turn) {
         let Some(lead) = &self.lead else { return };
         assert!(lead.since_mono_ms.is_some(), "no request runs before the takeover is complete");
+        // A ring change has come between an earlier attempt and this one.
+        if turn.placement.spans_slots(&attempt.request)
+            && !turn.placement.is_within_group(&attempt.request, self.id.place())
+        {
+            return self.answer(attempt.id, Answer::SpansGroups, turn);
+        }
         let may_pass_on = self.may_pass_on(&attempt, turn);
         let Attempt { id, mut request, pair_bytes_max, checks_expiry, budget_ms, .. } = attempt;
         let sent_mono_ms = if turn.keeps(FenceRule::Deadline) {
@@ -254,9 +271,10 @@ impl FencedPartition {
             if request.has_grace() { turn.options.request_timeout_ms / 4 * 3 } else { 0 };
         let is_patient = request.is_patient(&turn.options) && !checks_expiry;
         request.timeout_ms = Some(left_ms.saturating_add(turn.queued_ms));
-        let (place, ballot, is_retry) = (self.place, lead.ballot(), attempt.doubt.is_some());
+        let (ballot, is_retry) = (lead.ballot(), attempt.doubt.is_some());
         let ticket = Ticket {
-            place,
+            group: self.id,
+            has_marks: turn.has_owner_sets(),
             ballot,
             id,
             is_retry,

@@ -1,32 +1,34 @@
-//! The part of a partition's state that an owner keeps on disk: its promise, and its last vote.
+//! The part of a group's state that an owner keeps on disk: its promise, and its last vote.
+//!
+//! From feature level 4, the promise is followed by the ballot that the group has last served under, and by its scope.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_core::codec::{DecodeError, Reader};
-use moim_core::merkle::Place;
 use moim_protocol::consensus::Ballot;
 use moim_protocol::keyspace::{self, META_FENCE_LOST, META_FENCE_PROMISE, META_FENCE_VOTE};
-use moim_protocol::message::fence::{Entry, RoundId};
+use moim_protocol::message::fence::{Entry, GroupRef, RoundId};
+use moim_protocol::scope::{GroupId, Scope};
 use moim_protocol::wire::{consensus, fence};
-use moim_state::turn::Turn;
+use moim_state::turn::{NOTHING, Turn};
 use moim_storage::{Family, Write};
 
-use super::Fence;
 use super::acceptor::Vote;
+use super::group::FencedGroup;
 use super::ownership::Ownership;
-use super::partition::FencedPartition;
+use super::{Context, Fence};
 
 /// An upper bound of the encoded size of a round.
 const ROUND_BYTES: usize = 48;
 
 enum Stored {
-    Promise(Ballot),
+    Promise(Ballot, Option<Ballot>),
     Vote(RoundId, Option<Arc<Entry>>),
 }
 
 impl Fence {
-    /// Restores the partitions from the meta keys in [`keyspace::META_FENCES`].
+    /// Restores the groups from the meta keys in [`keyspace::META_FENCES`], which must be in order.
     pub fn restore(&mut self, stored: Vec<(Bytes, Bytes)>, turn: &mut Turn) {
         for (key, value) in stored {
             if let (META_FENCE_LOST, Ok(version)) = (&key[..], value[..].try_into()) {
@@ -36,16 +38,12 @@ impl Fence {
             }
             let decoded = decode(&key, Bytes::copy_from_slice(&value));
             turn.stats.undecodable += u64::from(decoded.is_err());
-            let restored = decoded.ok().and_then(|(place, stored)| {
-                self.with_partition(place, turn, |partition, cx| match stored {
-                    Stored::Promise(ballot) => partition.promised = partition.promised.max(ballot),
-                    Stored::Vote(round, entry) => {
-                        let vote = entry.map(|it| Vote::new(it, cx.turn.own(), None, cx.turn));
-                        partition.replace_vote(round, vote, cx);
-                    }
-                })
+            let restored = decoded.ok().and_then(|(group, stored)| {
+                let id = group.id;
+                self.open_group(group, turn);
+                self.with_group(id, turn, |group, cx| group.restore(stored, cx))
             });
-            // A crash can come between a record and the removal of the partitions that it takes away.
+            // A crash can come between a record and the removal of the groups that it takes away.
             if restored.is_none() {
                 turn.store.write(Write::Delete { family: Family::Meta, key });
             }
@@ -63,27 +61,70 @@ impl Ownership {
     }
 }
 
-fn decode(key: &Bytes, value: Bytes) -> Result<(Place, Stored), DecodeError> {
-    let name = key.slice(META_FENCE_VOTE.len().min(key.len())..);
-    let (place, mut reader) = (consensus::place(&mut Reader::new(name))?, Reader::new(value));
+fn decode(key: &Bytes, value: Bytes) -> Result<(GroupRef, Stored), DecodeError> {
+    let mut name = Reader::new(key.slice(META_FENCE_VOTE.len().min(key.len())..));
+    let mut group = GroupRef::from(GroupId::of_one(consensus::place(&mut name)?));
+    if name.remaining() > 0 {
+        group.id.scope = name.u64("scope")?;
+    }
+    let mut reader = Reader::new(value);
     let stored = if key.starts_with(META_FENCE_VOTE) {
         Stored::Vote(fence::round(&mut reader)?, fence::entry(&mut reader)?)
     } else {
-        Stored::Promise(consensus::ballot(&mut reader)?)
+        let (promised, mut served) = (consensus::ballot(&mut reader)?, None);
+        if reader.remaining() > 0 {
+            served = Some(consensus::ballot(&mut reader)?);
+            group.scope = Some(Scope::take(&mut reader)?);
+        }
+        Stored::Promise(promised, served)
     };
     reader.finish()?;
-    Ok((place, stored))
+    Ok((group, stored))
 }
 
-impl FencedPartition {
+impl FencedGroup {
+    fn restore(&mut self, stored: Stored, cx: &mut Context<'_>) {
+        match stored {
+            Stored::Promise(promised, served) => {
+                self.promised = self.promised.max(promised);
+                if let Some(served) = served {
+                    (self.served, self.scope_batch) = (served, Some(NOTHING));
+                    self.promised = self.promised.max(served);
+                    self.hold_after_restart(cx);
+                }
+            }
+            Stored::Vote(round, entry) => {
+                let has_marks = self.scope_batch.is_some();
+                let vote = entry.map(|entry| Vote {
+                    may_be_acknowledged: has_marks,
+                    ..Vote::new(entry, cx.turn.own(), RoundId { number: 0, ..round }, cx)
+                });
+                self.replace_vote(round, vote, cx);
+                if has_marks {
+                    self.mark_vote(cx.turn);
+                } else {
+                    self.served = round.ballot;
+                }
+            }
+        }
+    }
+
     pub(super) fn store_promise(&mut self, turn: &mut Turn) {
-        let mut value = Vec::with_capacity(ROUND_BYTES);
+        let mut value = Vec::with_capacity(2 * ROUND_BYTES);
         consensus::put_ballot(&mut value, self.promised);
+        if turn.has_owner_sets() {
+            consensus::put_ballot(&mut value, self.served);
+            self.scope.put(&mut value);
+        }
         self.store(META_FENCE_PROMISE, value, turn);
+        self.scope_batch = turn.has_owner_sets().then_some(self.batch);
     }
 
     /// Stores the last vote, which is also a promise for its ballot.
     pub(super) fn store_vote(&mut self, turn: &mut Turn) {
+        if self.scope_batch.is_none() && turn.has_owner_sets() {
+            self.store_promise(turn);
+        }
         let entry = self.vote.as_ref().map(|vote| &*vote.entry);
         let mut value = Vec::with_capacity(ROUND_BYTES + entry.map_or(0, Entry::bytes_at_most));
         fence::put_round(&mut value, self.voted);
@@ -92,15 +133,17 @@ impl FencedPartition {
     }
 
     fn store(&mut self, kind: &[u8], value: Vec<u8>, turn: &mut Turn) {
-        let key = keyspace::fence_key(kind, self.place);
-        self.batch =
-            turn.store.write(Write::Put { family: Family::Meta, key, value: value.into() });
+        let (key, value) = (self.key(kind), value.into());
+        self.batch = turn.store.write(Write::Put { family: Family::Meta, key, value });
+    }
+
+    fn key(&self, kind: &[u8]) -> Bytes {
+        keyspace::fence_key(kind, (self.id.place(), self.id.scope))
     }
 
     pub(super) fn delete_hard_state(&self, turn: &mut Turn) {
         for kind in [META_FENCE_PROMISE, META_FENCE_VOTE] {
-            let key = keyspace::fence_key(kind, self.place);
-            turn.store.write(Write::Delete { family: Family::Meta, key });
+            turn.store.write(Write::Delete { family: Family::Meta, key: self.key(kind) });
         }
     }
 }

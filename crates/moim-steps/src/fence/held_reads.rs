@@ -1,24 +1,26 @@
 //! Lets a read wait while this owner has voted for a write of its key, and has not stored it.
 //!
-//! Another owner may have stored the entry already. Without the wait, a client could read one key of a step there, and
-//! then miss the step's other key here. An acknowledged write never depends on the wait. So a read is answered at once if
-//! the vote cannot be settled, as on the smaller side of a split.
+//! The write may be acknowledged, or another owner may have stored it already. Without the wait, a client could miss it here.
+//! If the vote cannot be settled, as on the smaller side of a split, the replica answers at once. It then marks its reply as
+//! unsettled (`quorums/unsettled`).
 
 use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
 use moim_core::merkle::Place;
 use moim_protocol::api::ReplicaError;
+use moim_protocol::message::fence::GroupMessage;
 use moim_protocol::message::{Message, ReadPart, ReadResult};
 use moim_protocol::rule::FenceRule;
+use moim_protocol::scope::GroupId;
 use moim_protocol::target::{Asker, Target};
 use moim_state::fence_tasks::FenceTask;
-use moim_state::turn::Turn;
+use moim_state::turn::{NOTHING, Turn};
 
-use super::partition::FencedPartition;
+use super::group::FencedGroup;
 use super::{Context, Fence};
 
-/// Reads no longer wait for a vote that is this many request timeouts old.
+/// Requests no longer wait for a vote or a mark that is this many request timeouts old.
 const TIMEOUTS_MAX: u64 = 2;
 
 /// A read that waits for a vote.
@@ -30,18 +32,33 @@ pub(super) struct HeldRead {
 }
 
 impl Fence {
-    /// Whether this owner has voted for an entry of a partition and has not stored it.
-    pub fn has_open_vote(&self, place: Place) -> bool {
-        self.shared.open.contains(&place)
+    /// Whether a step that this owner has not stored may write a partition.
+    pub fn has_open_step(&self, place: Place, turn: &Turn) -> bool {
+        self.shared.open.contains(&GroupId::of_one(place)) || turn.marks.has_any_in(place)
     }
 
-    /// Whether such an entry writes this key.
-    pub fn has_open_vote_on(&self, place: Place, key: &[u8]) -> bool {
-        let vote = || self.partitions.get(&place)?.vote.as_ref();
-        self.has_open_vote(place) && vote().is_some_and(|vote| vote.entry.writes_key(key))
+    /// The group in which this owner has voted for a write of a key, and has not stored it.
+    fn open_vote_on(&self, place: Place, key: &[u8]) -> Option<GroupId> {
+        let open = &self.shared.open;
+        let single = open.get(&GroupId::of_one(place));
+        let writes_key = |&id: &GroupId| {
+            let group = self.groups.get(id).filter(|it| it.scope.contains(place.partition));
+            group.and_then(|it| it.vote.as_ref()).is_some_and(|vote| vote.entry.writes_key(key))
+        };
+        single
+            .into_iter()
+            .chain(open.range(GroupId::range(place.namespace, 1)))
+            .copied()
+            .find(writes_key)
     }
 
     /// Whether this owner has voted for a write of a key, and has not stored it.
+    #[inline]
+    pub fn has_open_vote_on(&self, place: Place, key: &[u8]) -> bool {
+        !self.shared.open.is_empty() && self.open_vote_on(place, key).is_some()
+    }
+
+    /// The same for a located key.
     #[inline]
     pub fn reserves(&self, target: &Target) -> bool {
         self.has_open_vote_on(target.place(), target.key())
@@ -59,62 +76,57 @@ impl Fence {
         if self.shared.open.is_empty() || !matches!(want.0, ReadPart::Object | ReadPart::Digest) {
             return false;
         }
-        let partition = turn.placement.partition_of(namespace, key);
-        let place = partition.map(|partition| Place { partition, namespace });
-        let Some(place) = place.filter(|it| self.shared.open.contains(it)) else { return false };
-        let held = self.with_partition(place, turn, |partition, cx| {
-            let is_written = partition.vote.as_ref().is_some_and(|vote| vote.entry.writes_key(key));
-            if !is_written || !partition.will_settle(cx) {
-                return false;
-            }
-            if cx.shared.held_reads < cx.turn.options.reads_waiting_max {
-                cx.shared.held_reads += 1;
-                partition.held_reads.push(HeldRead {
-                    asker,
-                    key: Bytes::copy_from_slice(key),
-                    want,
-                });
-            } else {
-                refuse(asker, ReplicaError::Overloaded, cx.turn);
-            }
-            true
-        });
-        held.unwrap_or(false)
+        let Some(partition) = turn.placement.partition_of(namespace, key) else { return false };
+        let Some(id) = self.open_vote_on(Place { partition, namespace }, key) else { return false };
+        let read = HeldRead { asker, key: Bytes::copy_from_slice(key), want };
+        self.with_group(id, turn, |group, cx| group.holds(read, cx)).unwrap_or(false)
     }
 }
 
-impl FencedPartition {
-    /// Whether the vote will probably be settled soon.
-    fn will_settle(&self, cx: &Context<'_>) -> bool {
+impl FencedGroup {
+    fn holds(&mut self, read: HeldRead, cx: &mut Context<'_>) -> bool {
+        if !self.will_settle_vote(cx) {
+            cx.turn.set_marks_overdue(self.id, true);
+            return false;
+        }
+        if cx.shared.held_reads >= cx.turn.options.reads_waiting_max {
+            refuse(read.asker, ReplicaError::Overloaded, cx.turn);
+            return true;
+        }
+        let is_early = self.vote.as_ref().is_some_and(|vote| vote.may_be_acknowledged);
+        let leader = self.voted.ballot.node;
+        if self.held_reads.is_empty()
+            && is_early
+            && leader != cx.turn.own()
+            && cx.turn.can_ask(leader)
+        {
+            self.send((leader, NOTHING), self.voted, GroupMessage::Awaited, cx.turn);
+        }
+        cx.shared.held_reads += 1;
+        self.held_reads.push(read);
+        true
+    }
+
+    fn will_settle_vote(&self, cx: &Context<'_>) -> bool {
+        self.vote.as_ref().is_some_and(|vote| self.will_settle(vote.since_mono_ms, cx))
+            && cx.turn.keeps(FenceRule::Hold)
+    }
+
+    /// Whether a vote or a mark of this age will probably be settled soon.
+    pub(super) fn will_settle(&self, since_mono_ms: u64, cx: &Context<'_>) -> bool {
         let turn = &*cx.turn;
-        let Some(vote) = &self.vote else { return false };
         let timeout_ms = u64::from(turn.options.request_timeout_ms);
         // Reads must go on while disks are too full for votes.
         let has_room = self.voters.is_majority(|it| turn.can_ask(it) && !turn.is_full(it));
         let wait_ms = if has_room { TIMEOUTS_MAX * timeout_ms } else { timeout_ms / 4 };
-        turn.now.mono_ms < vote.since_mono_ms + wait_ms
+        turn.now.mono_ms < since_mono_ms + wait_ms
             && self.voters.is_majority(|owner| turn.can_ask(owner))
             && self.inability(cx).is_none()
-            && turn.keeps(FenceRule::Hold)
-    }
-
-    /// Probes the leader if reads wait for its entry and it has gone quiet. Returns whether it is bypassed, so that another
-    /// owner should settle the vote.
-    pub(super) fn probe_leader_for_reads(&self, turn: &mut Turn) -> bool {
-        let (leader, namespace, owners) =
-            (self.promised.node, self.place.namespace, &self.voters.owners);
-        let quiet_since_ms = turn.now.mono_ms.saturating_sub(turn.probe_after_ms());
-        if self.held_reads.is_empty() || !turn.peers.is_silent_since(leader, quiet_since_ms) {
-            return false;
-        }
-        if let Some(witness) = turn.witness_against(leader, namespace, owners, self.voters.sets) {
-            turn.probe(leader, Some(witness));
-        }
-        turn.is_bypassed_in(namespace, owners, leader)
     }
 
     pub(super) fn watch_reads(&mut self, cx: &mut Context<'_>) {
-        if !self.held_reads.is_empty() && !self.will_settle(cx) {
+        if !self.held_reads.is_empty() && !self.will_settle_vote(cx) {
+            cx.turn.set_marks_overdue(self.id, true);
             self.answer_reads(cx);
         }
     }
@@ -123,7 +135,7 @@ impl FencedPartition {
     pub(super) fn answer_reads(&mut self, cx: &mut Context<'_>) {
         cx.shared.held_reads -= self.held_reads.len();
         for HeldRead { asker, key, want } in std::mem::take(&mut self.held_reads) {
-            cx.turn.queue_fence(FenceTask::Read(asker, self.place.namespace, key, want));
+            cx.turn.queue_fence(FenceTask::Read(asker, self.id.namespace, key, want));
         }
     }
 
@@ -137,7 +149,8 @@ impl FencedPartition {
     }
 }
 
-fn refuse(asker: Asker, why: ReplicaError, turn: &mut Turn) {
+/// Rejects a read.
+pub(super) fn refuse(asker: Asker, why: ReplicaError, turn: &mut Turn) {
     let (op, result) = (asker.op, ReadResult::Refused(why));
     let reply = Message::ReadReply { op, result, from_disk: false, complete: Hlc::ZERO };
     turn.send_plain(asker.node, reply);

@@ -1,27 +1,30 @@
-//! The rounds of a leader. It has one at a time: a takeover, a confirmation of its ballot, or an entry.
+//! The rounds of a leader. It has one at a time: a takeover, a confirmation of its ballot and reads, or an entry.
 //!
-//! Only the leader declares its entry chosen. Until then it may give the entry up, and replace it in its next round.
+//! Only the leader declares its entry chosen. Until it has stored the entry, it may give it up, and replace it in its next round.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
-use moim_protocol::api::{BatchId, Failure, Intent, NotReady, Outcome, ReplicaError};
+use moim_protocol::api::BatchId;
 use moim_protocol::consensus::{Ballot, RequestKey};
-use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{
-    Accept, Answer, Attempt, Entry, GroupMessage, Promise, RoundId, StepWrite,
+    Accept, Attempt, Entry, GroupMessage, Previous, RoundId, StepWrite,
 };
 use moim_protocol::rule::FenceRule;
-use moim_state::fence_tasks::{FenceTask, Proposal};
+use moim_state::fence_tasks::{Decision, Proposal};
 use moim_state::owners::Owners;
 use moim_state::turn::{NOTHING, Turn};
 
 use super::attempts::Pending;
-use super::partition::{FencedPartition, envelope};
+use super::failed_rounds::deposed;
+use super::group::FencedGroup;
+use super::marks::Releases;
 use super::recall::Retries;
+use super::round::{Batch, Phase, Round, decide};
 use super::settling::NOTICE_MS;
+use super::unfinished::Unfinished;
 use super::{Context, Fence};
 
 /// A question that has no answer after this many milliseconds is repeated. The time grows slowly, because
@@ -30,9 +33,6 @@ pub(super) const RESEND_MS: u64 = 100;
 
 /// A large entry is repeated one millisecond later for each this many bytes.
 const RESEND_BYTES_PER_MS: usize = 10_000;
-
-/// A leader resigns if a round outlasts its steps by this many request timeouts.
-const ROUND_TIMEOUTS_MAX: u64 = 2;
 
 /// An entry takes no further step that would make it larger than this many bytes.
 const ENTRY_BYTES: usize = 4 << 20;
@@ -45,87 +45,26 @@ pub(super) struct Lead {
     /// When the takeover was complete.
     pub(super) since_mono_ms: Option<u64>,
     /// Whether a majority has voted in this leader's last entry, so that no earlier vote can be chosen any more.
-    is_sealed: bool,
-    /// Whether the leader must seal the partition even without a step.
+    pub(super) is_sealed: bool,
+    /// Whether the leader must seal the group even without a step.
     pub(super) wants_seal: bool,
+    /// The number of the last round whose entry was chosen, or 0.
+    pub(super) last_chosen: u64,
+    /// That entry, until a majority has stored it.
+    pub(super) unfinished: Option<Unfinished>,
+    pub(super) releases: Releases,
     pub(super) pending: BTreeMap<RequestKey, Pending>,
     /// The attempts that wait for the takeover.
     pub(super) waiting: Vec<Attempt>,
     pub(super) retries: Retries,
     /// The steps that wait for the next round.
-    proposals: VecDeque<Proposal>,
+    pub(super) proposals: VecDeque<Proposal>,
 }
 
-/// The answers in the current round.
-#[derive(Debug, Default)]
-pub(super) struct Round {
-    pub(super) id: RoundId,
-    pub(super) since_mono_ms: u64,
-    resend_mono_ms: u64,
-    /// The batch that must be durable before the question leaves this node.
-    reveals: BatchId,
-    agreed: Owners,
-    refused: Vec<(NodeId, ReplicaError)>,
-}
-
-#[derive(Debug, Default)]
-pub(super) enum Phase {
-    #[default]
-    Idle,
-    Preparing(Vec<(NodeId, Promise)>),
-    Confirming(Batch),
-    Voting(Batch),
-    Storing(Batch),
-}
-
-/// The steps of one round.
-#[derive(Debug, Default)]
-pub(super) struct Batch {
-    steps: Vec<OpId>,
-    entry: Option<Arc<Entry>>,
-    writes: Vec<StepWrite>,
-    /// The latest deadline of the steps. The entry of an earlier leader has none, because it may be chosen.
-    deadline_mono_ms: Option<u64>,
-    /// A node that has the elements of the entry's large collections.
-    source: Option<NodeId>,
-}
-
-impl Round {
-    /// Counts an owner's consent. Returns whether it is new.
-    pub(super) fn agree(&mut self, owner: NodeId) -> bool {
-        let is_new = !self.agreed.contains(&owner);
-        self.agreed.extend(is_new.then_some(owner));
-        is_new
-    }
-
-    /// Whether an owner may still answer.
-    pub(super) fn awaits(&self, owner: NodeId, turn: &Turn) -> bool {
-        !self.agreed.contains(&owner) && self.refusal_of(owner).is_none() && turn.is_linked(owner)
-    }
-
-    fn refusal_of(&self, owner: NodeId) -> Option<&ReplicaError> {
-        self.refused.iter().find(|(from, _)| *from == owner).map(|(_, why)| why)
-    }
-
-    /// The reason why an owner has not agreed, if it has not.
-    fn why_not(&self, owner: NodeId, turn: &Turn) -> Option<ReplicaError> {
-        let waited_ms = u32::try_from(turn.now.mono_ms - self.since_mono_ms).unwrap_or(u32::MAX);
-        match self.refusal_of(owner) {
-            _ if self.agreed.contains(&owner) => None,
-            Some(why) => Some(why.clone()),
-            None if turn.is_linked(owner) => Some(ReplicaError::NoAnswer(waited_ms)),
-            None => Some(turn.why_not(owner)),
-        }
-    }
-}
-
-impl Phase {
-    fn batch(&self) -> Option<&Batch> {
-        match self {
-            Self::Confirming(batch) | Self::Voting(batch) | Self::Storing(batch) => Some(batch),
-            Self::Idle | Self::Preparing(_) => None,
-        }
-    }
+/// When to repeat a question of this size that was first sent at `since_mono_ms`.
+pub(super) fn resend_mono_ms(since_mono_ms: u64, bytes: usize, turn: &Turn) -> u64 {
+    let now_ms = turn.now.mono_ms;
+    now_ms + RESEND_MS + (now_ms - since_mono_ms) / 8 + (bytes / RESEND_BYTES_PER_MS) as u64
 }
 
 impl Lead {
@@ -139,12 +78,16 @@ impl Lead {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        matches!(self.phase, Phase::Idle) && self.pending.is_empty() && self.proposals.is_empty()
+        matches!(self.phase, Phase::Idle)
+            && self.pending.is_empty()
+            && self.proposals.is_empty()
+            && self.unfinished.is_none()
     }
 
     pub(super) fn oldest(&self) -> Option<Hlc> {
         let current = self.phase.batch().and_then(|batch| Some(batch.entry.as_ref()?.begun));
-        self.proposals.iter().map(|proposal| proposal.begun).chain(current).min()
+        let unfinished = self.unfinished.as_ref().map(|it| it.entry.begun);
+        self.proposals.iter().map(|proposal| proposal.begun).chain(current).chain(unfinished).min()
     }
 
     /// The decoded objects of the entry in this round.
@@ -160,10 +103,13 @@ impl Lead {
             let writes =
                 step.writes.iter().map(|it| it.target.data_key.len() + it.stored.encoded.len());
             bytes += writes.chain(step.replies.iter().map(|it| it.1.len())).sum::<usize>();
-            batch.steps.is_empty() || bytes <= ENTRY_BYTES
+            batch.steps.is_empty() || (bytes <= ENTRY_BYTES && step.check.is_none())
         }) {
             batch.steps.push(step.op);
             batch.deadline_mono_ms = batch.deadline_mono_ms.max(Some(step.deadline_mono_ms));
+            batch.replies_early = step.check.as_ref().is_some_and(|check| check.replies_early);
+            (batch.reveals, batch.has_remote_marks) = (step.reveals, step.has_remote_marks);
+            batch.check = step.check.map(Arc::new);
             begun = begun.min(step.begun);
             batch.writes.append(&mut step.writes);
             replies.append(&mut step.replies);
@@ -175,33 +121,87 @@ impl Lead {
         batch.entry = has_entry.then(|| Arc::new(Entry::new(begun, &batch.writes, &replies)));
         batch
     }
+
+    /// The news about earlier rounds.
+    fn previous(&self, turn: &Turn) -> Previous {
+        if !turn.has_owner_sets() {
+            return Previous::default();
+        }
+        let (chosen, released) = (self.last_chosen, self.releases.released);
+        Previous { chosen, is_unfinished: self.unfinished.is_some(), released }
+    }
+
+    fn accept(&self, batch: &Batch, budget_ms: Option<u32>, turn: &Turn) -> GroupMessage {
+        let (entry, source, check) = (batch.entry.clone(), batch.source, batch.check.clone());
+        GroupMessage::Accept(Accept {
+            entry,
+            source,
+            budget_ms,
+            previous: self.previous(turn),
+            check,
+        })
+    }
+
+    /// The messages that ask the question of this phase.
+    fn question(&self, is_repeated: bool, turn: &Turn) -> [Option<GroupMessage>; 2] {
+        match &self.phase {
+            Phase::Idle => [None, None],
+            Phase::Preparing(_) => [Some(GroupMessage::Prepare), None],
+            Phase::Confirming(Batch { check: Some(check), .. }) => {
+                [Some(GroupMessage::Compare(self.previous(turn), Arc::clone(check))), None]
+            }
+            Phase::Confirming(_) => [Some(GroupMessage::Confirm), None],
+            Phase::Voting(batch) => {
+                let budget_ms = batch.deadline_mono_ms.map(|it| turn.budget_ms(it));
+                [Some(self.accept(batch, budget_ms, turn)), None]
+            }
+            Phase::Storing(batch) => {
+                [is_repeated.then(|| self.accept(batch, None, turn)), Some(GroupMessage::Commit)]
+            }
+        }
+    }
 }
 
 impl Fence {
     /// Queues a step that has run for the next round.
     pub fn on_proposal(&mut self, step: Proposal, turn: &mut Turn) {
-        let lead =
-            self.partitions.get_mut(&step.place).and_then(|partition| partition.lead.as_mut());
-        let Some(lead) = lead.filter(|lead| lead.ballot() == step.ballot) else {
-            return decide(&[step.op], &Err(deposed()), turn);
-        };
-        // The quorum read of a single key is atomic by itself.
-        let needs_confirmation = step.keys_read > 1 && turn.keeps(FenceRule::Confirm);
-        if lead.is_sealed
-            && step.writes.is_empty()
-            && step.replies.is_empty()
-            && !needs_confirmation
-        {
-            return decide(&[step.op], &Ok(Owners::new()), turn);
+        let (op, ballot) = (step.op, step.ballot);
+        let is_taken = self.with_group(step.group, turn, |group, cx| {
+            let Some(lead) = group.lead.as_mut().filter(|lead| lead.ballot() == ballot) else {
+                return false;
+            };
+            // The quorum read of a single key is atomic by itself.
+            let needs_confirmation = (step.keys_read > 1 && cx.turn.keeps(FenceRule::Confirm))
+                || step.check.as_ref().is_some_and(|check| !check.reads.is_empty());
+            if lead.is_sealed
+                && step.writes.is_empty()
+                && step.replies.is_empty()
+                && !needs_confirmation
+            {
+                group.end_step(step.check.map(|check| check.step), step.has_remote_marks, cx);
+                decide(&[op], &Decision::Done(Owners::new()), cx.turn);
+            } else {
+                cx.shared.ready.push(group.id);
+                lead.proposals.push_back(step);
+            }
+            true
+        });
+        if is_taken != Some(true) {
+            decide(&[op], &deposed(), turn);
         }
-        self.shared.ready.push(step.place);
-        lead.proposals.push_back(step);
     }
 }
 
-impl FencedPartition {
+impl FencedGroup {
+    /// Starts the next round. If that does not carry the leader's news, they travel alone.
+    pub(super) fn advance_lead(&mut self, cx: &mut Context<'_>) {
+        self.start_round(cx);
+        self.announce_chosen(cx.turn);
+        self.announce_release(cx.turn);
+    }
+
     /// Starts the next round, if the leader has work and no round.
-    pub(super) fn start_round(&mut self, cx: &mut Context<'_>) {
+    fn start_round(&mut self, cx: &mut Context<'_>) {
         let Some(lead) = self.lead.as_mut().filter(|it| matches!(it.phase, Phase::Idle)) else {
             return;
         };
@@ -218,7 +218,7 @@ impl FencedPartition {
 
     /// Proposes the entry that an earlier leader has left.
     pub(super) fn propose_again(&mut self, entry: Arc<Entry>, cx: &mut Context<'_>) {
-        let Ok(writes) = entry.decode_writes(self.place) else {
+        let Ok(writes) = entry.decode_writes(|key| self.locate(key, cx.turn)) else {
             cx.turn.stats.undecodable += 1;
             return self.enter(Phase::Voting(Batch::default()), cx);
         };
@@ -227,7 +227,7 @@ impl FencedPartition {
 
     /// Begins a phase, and sends its question.
     pub(super) fn enter(&mut self, phase: Phase, cx: &mut Context<'_>) {
-        let Some(lead) = &mut self.lead else { return };
+        let (Some(lead), turn) = (&mut self.lead, &mut *cx.turn) else { return };
         assert!(
             lead.phase.batch().is_none_or(|batch| batch.steps.is_empty()),
             "a leader has one entry in flight, and decides its steps before the next round"
@@ -237,51 +237,67 @@ impl FencedPartition {
                 || self.voters.is_majority(|owner| lead.round.agreed.contains(&owner)),
             "an entry is stored only after a majority has voted for it"
         );
+        debug_assert!(
+            self.voters.are_few()
+                || phase
+                    .batch()
+                    .and_then(|it| it.check.as_ref())
+                    .is_none_or(|it| it.reads.is_empty()),
+            "one other owner confirms a read only if it makes a majority with the leader"
+        );
         lead.round.id.number += u64::from(!matches!(phase, Phase::Storing(_)));
-        lead.round.since_mono_ms = cx.turn.now.mono_ms;
-        lead.round.agreed.clear();
+        lead.round.begin_phase(turn);
+        // The leader's own vote proves neither the step's reads, nor that the previous entry is finished.
+        if let Phase::Voting(batch) = &phase {
+            let is_checked =
+                batch.entry.is_some() && batch.check.is_some() && self.voters.are_few();
+            let votes_last =
+                (is_checked && turn.keeps(FenceRule::LeaderLast)) || lead.unfinished.is_some();
+            lead.round.unasked = votes_last.then(|| turn.own());
+        }
+        if !matches!(phase, Phase::Confirming(Batch { check: None, .. })) {
+            lead.releases.is_due = false;
+            lead.unfinished.iter_mut().for_each(|it| it.note_announced(turn));
+        }
         lead.phase = phase;
-        self.ask(false, cx.turn);
+        self.ask(false, turn);
     }
 
     /// Sends the question of this phase to the owners that have not agreed.
-    fn ask(&mut self, is_repeated: bool, turn: &mut Turn) {
+    pub(super) fn ask(&mut self, is_repeated: bool, turn: &mut Turn) {
         let Some(lead) = &mut self.lead else { return };
-        let accept = |batch: &Batch, budget_ms| {
-            GroupMessage::Accept(Accept {
-                entry: batch.entry.clone(),
-                source: batch.source,
-                budget_ms,
-            })
-        };
-        let mut reveals = NOTHING;
-        let messages = match &lead.phase {
-            Phase::Idle => return,
-            Phase::Preparing(_) => [Some(GroupMessage::Prepare), None],
-            Phase::Confirming(_) => [Some(GroupMessage::Confirm), None],
-            Phase::Voting(batch) => {
-                let stamps = batch.writes.iter().map(|write| write.stored.header.written());
-                if let Some(latest) = stamps.max().filter(|_| !batch.steps.is_empty()) {
-                    reveals = turn.clock_bound_batch(latest);
-                }
-                [Some(accept(batch, batch.deadline_mono_ms.map(|it| turn.budget_ms(it)))), None]
+        let mut reveals = lead.unfinished.as_ref().map_or(NOTHING, |it| it.own_batch);
+        if let Phase::Confirming(batch) | Phase::Voting(batch) = &lead.phase {
+            reveals = reveals.max(batch.reveals);
+            if !turn.keeps(FenceRule::Durable) {
+                reveals = NOTHING;
             }
-            Phase::Storing(batch) => {
-                [is_repeated.then(|| accept(batch, None)), Some(GroupMessage::Commit)]
+            let stamps = batch.writes.iter().map(|write| write.stored.header.written());
+            if let Some(latest) = stamps.max().filter(|_| !batch.steps.is_empty()) {
+                reveals = reveals.max(turn.clock_bound_batch(latest));
             }
-        };
-        let bytes =
-            lead.phase.batch().and_then(|it| it.entry.as_deref()).map_or(0, Entry::bytes_at_most);
-        let round = &mut lead.round;
-        let waited_ms = turn.now.mono_ms - round.since_mono_ms;
-        round.resend_mono_ms =
-            turn.now.mono_ms + RESEND_MS + waited_ms / 8 + (bytes / RESEND_BYTES_PER_MS) as u64;
+            // After a restart, the leader learns from its promise that it has lost marks.
+            reveals =
+                reveals.max(self.scope_batch.filter(|_| batch.check.is_some()).unwrap_or(NOTHING));
+        }
+        let (round, bytes) = (&mut lead.round, lead.phase.batch().map_or(0, Batch::bytes_at_most));
+        round.resend_mono_ms = resend_mono_ms(round.since_mono_ms, bytes, turn);
         round.refused.clear();
+        round.reminded.clear();
         round.reveals = reveals;
-        for owner in self.voters.all().filter(|owner| !round.agreed.contains(owner)) {
+        let is_asked =
+            |owner: &NodeId| round.agreed.contains(owner) || round.unasked == Some(*owner);
+        let owners: Owners = self.voters.all().filter(|owner| !is_asked(owner)).collect();
+        self.ask_owners(&owners, is_repeated, turn);
+    }
+
+    pub(super) fn ask_owners(&self, owners: &[NodeId], is_repeated: bool, turn: &mut Turn) {
+        let Some(lead) = &self.lead else { return };
+        let messages = lead.question(is_repeated, turn);
+        for &owner in owners {
             if turn.can_ask(owner) {
                 for message in messages.iter().flatten() {
-                    turn.send(owner, reveals, envelope(self.place, round.id, message.clone()));
+                    self.send((owner, lead.round.reveals), lead.round.id, message.clone(), turn);
                 }
             }
         }
@@ -289,9 +305,44 @@ impl FencedPartition {
 
     pub(super) fn on_accepted(&mut self, from: NodeId, round: RoundId, cx: &mut Context<'_>) {
         let Some(lead) = self.lead.as_mut().filter(|it| it.round.id == round) else { return };
-        if let Phase::Confirming(batch) | Phase::Voting(batch) = &mut lead.phase {
+        let (Phase::Confirming(batch) | Phase::Voting(batch)) = &mut lead.phase else { return };
+        if self.voters.has_everything(from) {
             batch.source.get_or_insert(from);
-            lead.round.agree(from);
+        }
+        let own = cx.turn.own();
+        let is_first = from != own && lead.round.agreed.iter().all(|&owner| owner == own);
+        lead.round.agree(from);
+        let replies_early = batch.replies_early;
+        if lead.round.unasked.take().is_some() || (is_first && replies_early) {
+            self.vote_last(replies_early, cx.turn);
+        }
+        self.judge_round(cx);
+    }
+
+    /// Casts the leader's own vote. With the other owner's vote it is a majority, so the leader can store the entry in the
+    /// same batch.
+    fn vote_last(&self, stores: bool, turn: &mut Turn) {
+        let Some(lead) = &self.lead else { return };
+        let (Phase::Voting(batch), own) = (&lead.phase, (turn.own(), NOTHING)) else { return };
+        // The other owner has voted in time.
+        let budget_ms = batch.deadline_mono_ms.map(|_| turn.options.request_timeout_ms);
+        self.send(own, lead.round.id, lead.accept(batch, budget_ms, turn), turn);
+        if stores {
+            self.send(own, lead.round.id, GroupMessage::Commit, turn);
+        }
+    }
+
+    /// Records that this node's replica has stored the entry of a round in this batch.
+    pub(super) fn note_own_store(
+        &mut self,
+        round: RoundId,
+        own_batch: BatchId,
+        cx: &mut Context<'_>,
+    ) {
+        if let Some(lead) = self.lead.as_mut().filter(|it| it.round.id == round)
+            && let Phase::Voting(batch) = &mut lead.phase
+        {
+            batch.stored_in = Some(own_batch);
             self.judge_round(cx);
         }
     }
@@ -302,59 +353,55 @@ impl FencedPartition {
                 lead.round.agree(from);
                 self.judge_round(cx);
             }
-            _ => self.note_straggler(from, round, true, cx.turn),
+            _ => self.note_earlier_answer(from, round, true, cx),
         }
     }
 
-    pub(super) fn on_refused(
-        &mut self,
-        from: NodeId,
-        round: RoundId,
-        why: ReplicaError,
-        cx: &mut Context<'_>,
-    ) {
-        match &mut self.lead {
-            Some(lead) if lead.round.id == round && !matches!(lead.phase, Phase::Idle) => {
-                lead.round.refused.push((from, why));
-                self.judge_round(cx);
-            }
-            _ => self.note_straggler(from, round, false, cx.turn),
-        }
-    }
-
-    pub(super) fn on_outranked(&mut self, ballot: Ballot, promised: Ballot, cx: &mut Context<'_>) {
-        self.highest_round = self.highest_round.max(promised.round);
-        if self.lead.as_ref().is_some_and(|lead| lead.ballot() == ballot) {
-            self.resign(None, cx);
-        }
-    }
-
-    /// Ends the current phase if a majority has agreed, or if all answers are in.
+    /// Ends the current phase if a majority has agreed, or if it cannot succeed.
     pub(super) fn judge_round(&mut self, cx: &mut Context<'_>) {
         let Some(lead) = self.lead.as_mut().filter(|it| !matches!(it.phase, Phase::Idle)) else {
             return;
         };
         if !self.voters.is_majority(|owner| lead.round.agreed.contains(&owner)) {
-            if !self.voters.all().any(|owner| lead.round.awaits(owner, cx.turn)) {
-                self.fail_round(cx);
-            }
-            return;
+            return self.judge_refusals(cx);
         }
         match std::mem::take(&mut lead.phase) {
             phase @ (Phase::Idle | Phase::Preparing(_)) => {
                 lead.phase = phase;
                 self.judge_promises(cx);
             }
-            Phase::Confirming(batch) => {
-                decide(&batch.steps, &Ok(Owners::new()), cx.turn);
-                cx.shared.ready.push(self.place);
+            Phase::Confirming(batch) => self.end_round(&batch, Owners::new(), cx),
+            Phase::Voting(batch) if batch.entry.is_none() => self.finish_entry(batch, cx),
+            Phase::Voting(batch) if !batch.replies_early => {
+                self.finish_unfinished(cx);
+                self.enter(Phase::Storing(batch), cx);
             }
-            Phase::Voting(batch) if batch.entry.is_some() => self.enter(Phase::Storing(batch), cx),
-            Phase::Voting(batch) | Phase::Storing(batch) => self.finish_entry(batch, cx),
+            Phase::Voting(batch) if batch.stored_in.is_some() => self.reply_early(batch, cx),
+            // The next step builds on the leader's copies.
+            phase @ Phase::Voting(_) => lead.phase = phase,
+            Phase::Storing(batch) => self.finish_entry(batch, cx),
         }
     }
 
+    /// Ends the marks and the steps of a round that has succeeded.
+    pub(super) fn end_round(&mut self, batch: &Batch, holders: Owners, cx: &mut Context<'_>) {
+        cx.shared.ready.push(self.id);
+        if let Some(refusal) = &batch.refusal {
+            self.end_step(None, true, cx);
+            self.note_replaced(&refusal.batch, cx.turn);
+            return decide(&batch.steps, &Decision::Differs(refusal.keys.clone()), cx.turn);
+        }
+        let is_checked = batch.check.as_ref().is_some_and(|check| !check.reads.is_empty());
+        cx.turn.stats.checked_steps += u64::from(is_checked);
+        // The owners end the marks of an entry when they store it.
+        let needs_message =
+            batch.entry.is_none() && (batch.has_remote_marks || batch.check.is_none());
+        self.end_step(batch.serial(), needs_message, cx);
+        decide(&batch.steps, &Decision::Done(holders), cx.turn);
+    }
+
     fn finish_entry(&mut self, mut batch: Batch, cx: &mut Context<'_>) {
+        self.finish_unfinished(cx);
         let Some(lead) = &mut self.lead else { return };
         let (now_ms, round) = (cx.turn.now.mono_ms, &lead.round);
         debug_assert!(
@@ -364,127 +411,24 @@ impl FencedPartition {
         debug_assert!(round.id > self.finished, "a leader finishes its rounds in order");
         lead.is_sealed = true;
         (self.finished, self.notice_mono_ms) = (round.id, Some(now_ms + NOTICE_MS));
-        decide(&batch.steps, &Ok(round.agreed.clone()), cx.turn);
         let lacking = self.voters.all().filter(|owner| !round.agreed.contains(owner));
         let (awaited, failed) = lacking.partition(|&owner| round.awaits(owner, cx.turn));
-        let is_takeover = lead.since_mono_ms.is_none();
+        let (holders, is_takeover) = (round.agreed.clone(), lead.since_mono_ms.is_none());
+        if batch.entry.is_some() {
+            lead.last_chosen = round.id.number;
+        }
+        self.end_round(&batch, holders, cx);
         if let Some(entry) = &batch.entry {
             // These stubs name the earlier leader as their source, so anti-entropy must deliver them.
             batch.writes.retain(|write| !is_takeover || write.stored.header.large().is_none());
             self.add_stragglers(entry.begun, batch.writes, awaited, &failed, cx.turn);
         }
+        if !self.is_current {
+            self.announce_finished(cx);
+            cx.shared.send_notices(cx.turn);
+        }
         if is_takeover {
             self.begin_to_serve(now_ms, cx);
-        } else {
-            cx.shared.ready.push(self.place);
         }
     }
-
-    /// Handles a phase that has no majority, although all owners have answered or its steps have timed out.
-    fn fail_round(&mut self, cx: &mut Context<'_>) {
-        let Some(lead) = &mut self.lead else { return };
-        let (round, turn) = (&lead.round, &*cx.turn);
-        let [unwritten, unread] = [Intent::Write, Intent::Read]
-            .map(|intent| self.voters.failure(intent, |owner| round.why_not(owner, turn)));
-        let is_able = |owner| {
-            turn.is_linked(owner) && round.refusal_of(owner) != Some(&ReplicaError::NotReady)
-        };
-        let lacks_elements = |owner| round.refusal_of(owner) == Some(&ReplicaError::CatchUp);
-        match &lead.phase {
-            // The entry is chosen, so the question is repeated.
-            Phase::Idle | Phase::Storing(_) => {}
-            Phase::Voting(batch) if !batch.steps.is_empty() && self.voters.is_majority(is_able) => {
-                decide(&batch.steps, &Err(Outcome::Failed(unwritten)), cx.turn);
-                (lead.phase, lead.is_sealed, lead.wants_seal) = (Phase::Idle, false, true);
-                cx.shared.ready.push(self.place);
-            }
-            Phase::Voting(batch)
-                if batch.steps.is_empty() && self.voters.all().any(lacks_elements) =>
-            {
-                // The elements may have been only in memory. If all owners lack them, none has stored the entry.
-                let is_out = |owner| lacks_elements(owner) || turn.placement.is_gone(owner);
-                if self.voters.all().all(is_out) {
-                    self.enter(Phase::Voting(Batch::default()), cx);
-                } else if batch.source.is_none() {
-                    self.resign(Some(&unread), cx);
-                }
-            }
-            Phase::Preparing(_) | Phase::Confirming(_) | Phase::Voting(_) => {
-                self.withdraw_entry(cx);
-                self.resign(Some(&unread), cx);
-            }
-        }
-    }
-
-    /// Repeats questions that have no answer, and gives up what takes too long.
-    pub(super) fn watch_lead(&mut self, cx: &mut Context<'_>) {
-        if self.lead.as_ref().is_none_or(|lead| lead.is_idle()) {
-            return;
-        }
-        let is_held = self.lead.as_ref().is_some_and(|lead| cx.turn.holds_back(lead.round.reveals));
-        if !self.voters.is_majority_linked(cx.turn) || (is_held && cx.turn.disk_stall().is_some()) {
-            self.withdraw_entry(cx);
-            return self.resign(None, cx);
-        }
-        self.watch_recalls(cx.turn);
-        self.judge_round(cx);
-        let Some(lead) = self.lead.as_ref().filter(|it| !matches!(it.phase, Phase::Idle)) else {
-            return;
-        };
-        let (now_ms, round) = (cx.turn.now.mono_ms, &lead.round);
-        let deadline_ms = lead.phase.batch().and_then(|batch| batch.deadline_mono_ms);
-        let patience_ms = ROUND_TIMEOUTS_MAX * u64::from(cx.turn.options.request_timeout_ms);
-        let waiting = lead.waiting.iter().map(|it| it.sent_mono_ms + u64::from(it.budget_ms));
-        let needed_ms = waiting.take(1).chain(deadline_ms).fold(round.since_mono_ms, u64::max);
-        if now_ms >= needed_ms + patience_ms {
-            self.resign(None, cx);
-        } else if matches!(lead.phase, Phase::Voting(_))
-            && deadline_ms.is_some_and(|it| it <= now_ms)
-        {
-            self.fail_round(cx);
-        } else if now_ms >= round.resend_mono_ms {
-            self.ask(true, cx.turn);
-        }
-    }
-
-    /// Replaces this leader's vote for steps that have no majority by an empty one. This node may now serve merging steps,
-    /// and a takeover after the outage must not put the old steps on top of them.
-    fn withdraw_entry(&mut self, cx: &mut Context<'_>) {
-        if let Some(lead) = &self.lead
-            && matches!(&lead.phase, Phase::Voting(batch) if !batch.steps.is_empty())
-            && self.promised == lead.ballot()
-            && cx.turn.keeps(FenceRule::Withdraw)
-        {
-            let next = RoundId { number: lead.round.id.number + 1, ..lead.round.id };
-            self.replace_vote(next, None, cx);
-            self.store_vote(cx.turn);
-        }
-    }
-
-    /// Gives up the ballot. The clients' nodes retry, at another owner if there is a `failure`.
-    pub(super) fn resign(&mut self, failure: Option<&Failure>, cx: &mut Context<'_>) {
-        let Some(lead) = self.lead.take() else { return };
-        for pending in lead.pending.values() {
-            let answer = match failure {
-                _ if pending.is_proposed => Answer::Unknown,
-                Some(failure) => self.no_majority(failure.clone()),
-                None => Answer::Again,
-            };
-            pending.caller.answer(answer, cx.turn);
-        }
-        let current = lead.phase.batch().into_iter().flat_map(|batch| batch.steps.iter().copied());
-        let steps: Vec<OpId> = current.chain(lead.proposals.iter().map(|step| step.op)).collect();
-        decide(&steps, &Err(deposed()), cx.turn);
-    }
-}
-
-fn decide(steps: &[OpId], result: &Result<Owners, Outcome>, turn: &mut Turn) {
-    for &step in steps {
-        turn.queue_fence(FenceTask::Decided(step, result.clone()));
-    }
-}
-
-/// The outcome of a step whose ballot has ended. No client sees it, because the leader has answered them all.
-fn deposed() -> Outcome {
-    Outcome::Failed(Failure::NotReady(NotReady::Stopping))
 }

@@ -1,146 +1,208 @@
 //! Fenced steps. The writes of a step enter the keys only after a majority of their owners has voted for them.
 //!
-//! A *fenced partition* is one partition of an available namespace. Any owner that gets a request takes the partition over
-//! with a Paxos ballot, and then has one *entry* in flight. An entry has the writes and replies of some steps:
+//! A *group* is all partitions of an available namespace that have the same owners ([`moim_protocol::scope`]). Any owner
+//! that gets a request takes the group over with a Paxos ballot, and then has one *entry* in flight. An entry has the writes
+//! and replies of a step:
 //!
 //! 1. The owners *vote* for it. A vote is durable, but no read or repair can see its objects.
 //! 2. Once a majority has voted, the entry is *chosen*. The owners join its objects into their keys, in one batch.
-//! 3. Once a majority has stored them, the entry is *finished*. The clients get their replies, and the next entry begins.
+//! 3. Once a majority has stored them, the entry is *finished*.
 //!
-//! Every entry but the last is therefore in the keys of a majority, where a quorum read finds it. A partition needs no log, and
-//! a new leader only has to finish the last entry. An acknowledged write is an ordinary object on W owners (INV-5), so
-//! repair, refills, listings and backups need not know about votes. [`moim_protocol::rule::FenceRule`] lists the rules.
+//! An owner's vote proves that the entry before is finished. So a group needs no log, and a new leader only has to finish the
+//! last entry.
+//!
+//! With up to three owners, a step is *checked*. It runs on the leader's copies, and the other owners compare them with their
+//! own when they vote. The leader votes last, so every vote rests on the copies of a majority. The clients get their replies
+//! as soon as the entry is chosen. Until an owner has stored that entry, it holds back every request that could miss it.
+//! Other steps read a majority first, and reply when their entry is finished. [`moim_protocol::rule::FenceRule`] lists the rules.
 //!
 //! | file | contents |
 //! |---|---|
-//! | `partition`, `hard_state` | an owner's state for one partition, and its durable part |
-//! | `table` | finding a partition by its place |
-//! | `acceptor` | promising, voting, and storing chosen entries |
+//! | `group`, `hard_state` | an owner's state for one group, and its durable part |
+//! | `table`, `voters` | finding a group by its id, and the group's majorities |
+//! | `acceptor` | promising and voting |
+//! | `candidate` | checking a round before the owner agrees to it |
+//! | `storing` | storing chosen entries, and ending votes |
 //! | `held_reads` | reads that wait for a vote on their key |
+//! | `barrier` | listings and refills that wait for votes |
+//! | `marks` | ending the marks of steps |
+//! | `recovery` | holding keys after a restart or a dropped vote |
 //! | `settling` | having a vote finished whose leader is gone |
 //! | `attempts` | admitting requests at the leader, and answering them |
 //! | `takeover` | becoming the leader, and choosing the entry to finish |
-//! | `leader` | the rounds of a leader |
+//! | `leader`, `round` | the rounds of a leader, and the state of one round |
+//! | `failed_rounds` | rounds that get no majority |
+//! | `unfinished` | finishing an entry whose clients have their replies |
 //! | `stragglers` | owners that have not stored a finished entry |
-//! | `recall` | finding out whether an earlier attempt of a request has run |
+//! | `recall`, `memory` | finding out whether an earlier attempt of a request has run |
 //! | `ownership` | following the cluster record and this node's disk |
+//! | `overlaps` | groups that a ring change has divided or merged |
 
 mod acceptor;
 mod attempts;
+mod barrier;
+mod candidate;
+mod failed_rounds;
+mod group;
 mod hard_state;
 mod held_reads;
 mod leader;
+mod marks;
+mod memory;
+mod overlaps;
 mod ownership;
-mod partition;
 mod recall;
+mod recovery;
+mod round;
 mod settling;
+mod storing;
 mod stragglers;
 mod table;
 mod takeover;
+mod unfinished;
+mod voters;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::maps::VecMap;
-use moim_core::merkle::Place;
-
-pub use self::attempts::Caller;
-use moim_protocol::message::fence::{GroupMessage, RoundId};
+use moim_protocol::message::fence::{GroupMessage, GroupRef, RoundId};
+use moim_protocol::scope::{GroupId, Scope};
 use moim_state::turn::{Timer, Turn};
 
+pub use self::attempts::Caller;
+use self::barrier::Barrier;
+use self::group::FencedGroup;
+pub use self::marks::MarkingRead;
+use self::memory::Memory;
+use self::overlaps::Neighbours;
 use self::ownership::Ownership;
-use self::partition::FencedPartition;
 
-/// The interval at which partitions that wait for something are looked at, in milliseconds.
+/// The interval at which groups that wait for something are looked at, in milliseconds.
 const TICK_MS: u64 = 50;
 
-/// This node's part in the partitions of all available namespaces.
+/// This node's part in the groups of all available namespaces.
 #[derive(Debug, Default)]
 pub struct Fence {
-    /// The partitions that this node owns and that have been used.
-    partitions: table::Partitions,
+    /// The groups in which this node owns a partition, and that have been used.
+    groups: table::Groups,
     shared: Shared,
-    /// The partitions that wait for something. An idle partition is never looked at.
-    watched: Vec<Place>,
-    is_tick_set: bool,
+    /// The groups that wait for something. An idle group is never looked at.
+    watched: Vec<GroupId>,
+    tick_mono_ms: Option<u64>,
 }
 
-/// The state that all partitions share.
+/// The state that all groups share.
 #[derive(Debug, Default)]
 struct Shared {
     ownership: Ownership,
-    /// The partitions whose leaders may start a round at the end of the turn.
-    ready: Vec<Place>,
-    /// The partitions with a vote that reads must wait for.
-    open: BTreeSet<Place>,
+    /// The highest round of a ballot that this node has seen. Its own ballots differ even between groups.
+    highest_round: u64,
+    /// The serial number of the last vote or recovery.
+    last_serial: u64,
+    /// The groups whose leaders may start a round at the end of the turn.
+    ready: Vec<GroupId>,
+    /// The groups with a vote that reads must wait for.
+    open: BTreeSet<GroupId>,
     held_reads: usize,
-    /// When each remembered entry was stored, and its partition, oldest first.
-    remembered: VecDeque<(u64, Place)>,
-    remembered_bytes: u64,
+    barrier: Barrier,
+    memory: Memory,
     /// The finished rounds that the owners hear of at the end of the tick.
-    notices: VecMap<NodeId, Vec<(Place, RoundId)>>,
+    notices: VecMap<NodeId, Vec<(GroupId, RoundId)>>,
 }
 
-/// Everything outside a partition that the partition works with.
+/// Everything outside a group that the group works with.
 struct Context<'a> {
     shared: &'a mut Shared,
     turn: &'a mut Turn,
+    neighbours: Neighbours,
 }
 
 impl Fence {
-    /// Runs `work` on a partition, unless this node does not own it.
-    fn with_partition<R>(
-        &mut self,
-        place: Place,
-        turn: &mut Turn,
-        work: impl FnOnce(&mut FencedPartition, &mut Context<'_>) -> R,
-    ) -> Option<R> {
-        let partition = match self.partitions.get_mut(&place) {
-            _ if turn.halted.is_some() => return None,
-            Some(partition) => partition,
-            None if ownership::owns(place, turn) => {
-                self.partitions.insert(FencedPartition::new(place, &self.shared.ownership, turn))
-            }
-            None => return None,
+    /// Creates the state of a group, unless it exists or this node owns none of its partitions.
+    fn open_group(&mut self, GroupRef { id, scope }: GroupRef, turn: &Turn) {
+        if self.groups.get(id).is_some() {
+            return;
+        }
+        let scope = match scope {
+            Some(scope) => scope,
+            None if id.is_single() => Scope::new(&[id.first]),
+            None => turn.placement.scope_of(id.place()),
         };
-        let promised = partition.promised;
-        let result = work(partition, &mut Context { shared: &mut self.shared, turn });
-        debug_assert!(partition.promised >= promised, "a promise never falls");
-        partition.check_invariants(&self.shared);
-        if !partition.is_watched && !partition.is_idle() {
-            partition.is_watched = true;
-            self.watched.push(place);
-            if !std::mem::replace(&mut self.is_tick_set, true) {
-                turn.timers.set(turn.now.mono_ms + TICK_MS, Timer::Fence);
-            }
+        if scope.id(id.namespace) == id && ownership::owns_any(id, &scope, turn) {
+            self.groups.insert(FencedGroup::new(id, scope, turn));
+        }
+    }
+
+    /// Runs `work` on a group, if this node has its state.
+    fn with_group<R>(
+        &mut self,
+        id: GroupId,
+        turn: &mut Turn,
+        work: impl FnOnce(&mut FencedGroup, &mut Context<'_>) -> R,
+    ) -> Option<R> {
+        let mut group = self.groups.get_mut(id).filter(|_| turn.halted.is_none())?;
+        let (mut neighbours, is_alone) = (Neighbours::default(), group.is_alone());
+        if !is_alone {
+            neighbours = self.groups.neighbours_of(id, turn);
+            group = self.groups.get_mut(id)?;
+        }
+        let (promised, served, was_unsettled) =
+            (group.promised, group.served, group.is_unsettled());
+        let result = work(group, &mut Context { shared: &mut self.shared, turn, neighbours });
+        debug_assert!(group.promised >= promised, "a promise never falls");
+        group.check_invariants(&self.shared);
+        if !group.is_watched && !group.is_idle(turn) {
+            group.is_watched = true;
+            self.watch(id, turn);
+        }
+        if !is_alone {
+            self.follow_overlaps(id, served, was_unsettled, turn);
         }
         Some(result)
     }
 
-    /// Handles a message from an owner of a partition.
+    fn watch(&mut self, id: GroupId, turn: &mut Turn) {
+        self.watched.push(id);
+        if self.tick_mono_ms.is_none() {
+            let at_ms = *self.tick_mono_ms.insert(turn.now.mono_ms + TICK_MS);
+            turn.timers.set(at_ms, Timer::Fence);
+        }
+    }
+
+    /// Handles a message from an owner of a group.
     pub fn on_message(
         &mut self,
         from: NodeId,
-        place: Place,
+        group: GroupRef,
         round: RoundId,
         message: GroupMessage,
         turn: &mut Turn,
     ) {
-        self.with_partition(place, turn, |partition, cx| match message {
-            GroupMessage::Prepare => partition.on_prepare(round, cx),
-            GroupMessage::Promise(promise) => partition.on_promise(from, round, promise, cx),
-            GroupMessage::Confirm => partition.on_confirm(round, cx),
-            GroupMessage::Accept(accept) => partition.on_accept(round, accept, cx),
-            GroupMessage::Accepted => partition.on_accepted(from, round, cx),
-            GroupMessage::Commit => partition.on_commit(round, cx),
-            GroupMessage::Stored => partition.on_stored_by(from, round, cx),
-            GroupMessage::Refused(why) => partition.on_refused(from, round, why, cx),
-            GroupMessage::Outranked(promised) => partition.on_outranked(round.ballot, promised, cx),
-            GroupMessage::Settle => partition.on_settle(from, round, cx),
-            GroupMessage::CannotSettle => partition.on_cannot_settle(round),
-            GroupMessage::Recall(id) => partition.on_recall(round, id, cx.turn),
-            GroupMessage::Recalled(id, known) => partition.on_recalled(from, round, id, known, cx),
+        let id = group.id;
+        self.open_group(group, turn);
+        self.with_group(id, turn, |group, cx| match message {
+            GroupMessage::Prepare => group.on_prepare(round, cx),
+            GroupMessage::Promise(promise) => group.on_promise(from, round, promise, cx),
+            GroupMessage::Confirm => group.on_confirm(round, cx),
+            GroupMessage::Compare(previous, check) => group.on_compare(round, previous, check, cx),
+            GroupMessage::Accept(accept) => group.on_accept(round, accept, cx),
+            GroupMessage::Accepted => group.on_accepted(from, round, cx),
+            GroupMessage::Differs(positions) => group.on_differs(from, round, &positions, cx),
+            GroupMessage::LacksPrevious => group.on_lacks_previous(from, round, cx),
+            GroupMessage::Commit => group.on_commit(round, cx),
+            GroupMessage::Chosen(entry) => group.on_chosen(round, entry, cx),
+            GroupMessage::Awaited => group.on_awaited(from, round, cx.turn),
+            GroupMessage::Stored => group.on_stored_by(from, round, cx),
+            GroupMessage::Refused(why) => group.on_refused(from, round, why, cx),
+            GroupMessage::Outranked(promised) => group.on_outranked(round.ballot, promised, cx),
+            GroupMessage::Settle => group.on_settle(from, round, cx),
+            GroupMessage::CannotSettle => group.on_cannot_settle(round),
+            GroupMessage::Release => group.release(round, cx.turn),
+            GroupMessage::Unmark => group.on_unmark(from, round, cx),
+            GroupMessage::Recall(id, age_ms) => group.on_recall(round, id, age_ms, cx),
+            GroupMessage::Recalled(id, known) => group.on_recalled(from, round, id, known, cx),
         });
     }
 
@@ -148,40 +210,43 @@ impl Fence {
     /// whether it has done anything.
     pub fn advance(&mut self, turn: &mut Turn) -> bool {
         let has_work = !self.shared.ready.is_empty();
-        while let Some(place) = self.shared.ready.pop() {
-            self.with_partition(place, turn, FencedPartition::start_round);
+        while let Some(id) = self.shared.ready.pop() {
+            self.with_group(id, turn, FencedGroup::advance_lead);
         }
-        self.forget_old_replies(turn);
-        has_work
+        self.shared.memory.forget_old_replies(turn);
+        self.advance_barrier(turn) || has_work
     }
 
+    /// Handles the periodic timer, or the timer of a round that an owner has refused.
     pub fn on_tick(&mut self, turn: &mut Turn) {
-        self.is_tick_set = false;
-        self.watch_partitions(turn);
+        self.tick_mono_ms.take_if(|at_ms| *at_ms <= turn.now.mono_ms);
+        self.watch_groups(turn);
     }
 
-    /// Continues the partitions that wait for an answer or for a time. Also called when a peer is lost.
-    pub fn watch_partitions(&mut self, turn: &mut Turn) {
-        for place in std::mem::take(&mut self.watched) {
-            self.with_partition(place, turn, |partition, cx| {
-                partition.is_watched = false;
-                partition.watch_lead(cx);
-                partition.watch_stragglers(cx.turn);
-                partition.announce_finished(cx);
-                partition.watch_vote(cx);
-                partition.watch_reads(cx);
+    /// Continues the groups that wait for an answer or for a time. Also called when a peer is lost.
+    pub fn watch_groups(&mut self, turn: &mut Turn) {
+        for id in std::mem::take(&mut self.watched) {
+            self.with_group(id, turn, |group, cx| {
+                group.is_watched = false;
+                group.watch_lead(cx);
+                group.watch_stragglers(cx.turn);
+                group.announce_finished(cx);
+                group.watch_vote(cx);
+                group.watch_recoveries(cx);
+                group.watch_marks(cx);
+                group.watch_reads(cx);
             });
         }
         self.shared.send_notices(turn);
     }
 
-    fn busy_partitions(&self) -> impl Iterator<Item = &FencedPartition> {
-        self.watched.iter().filter_map(|place| self.partitions.get(place))
+    fn busy_groups(&self) -> impl Iterator<Item = &FencedGroup> {
+        self.watched.iter().filter_map(|&id| self.groups.get(id))
     }
 
     /// When the oldest step began whose objects this node may still send or store.
     pub fn oldest(&self) -> Option<Hlc> {
-        self.busy_partitions().filter_map(FencedPartition::oldest).min()
+        self.busy_groups().filter_map(FencedGroup::oldest).min()
     }
 
     /// The number of votes whose entries this node has not stored.

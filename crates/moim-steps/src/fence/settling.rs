@@ -1,15 +1,16 @@
 //! Ends the votes that no later entry replaces.
 //!
-//! A leader whose partition has become idle tells the owners that the last entry is finished. An owner that hears nothing asks
-//! the leader. If the leader is gone, it asks another owner to take the partition over, which finishes or replaces the entry.
+//! A leader whose group has become idle tells the owners that the last entry is finished. An owner that hears nothing asks
+//! the leader. If the leader is gone, it asks another owner to take the group over, which finishes or replaces the entry.
 
 use moim_core::NodeId;
+use moim_protocol::message::Message;
 use moim_protocol::message::fence::{FenceMessage, GroupMessage, RoundId};
 use moim_protocol::rule::{FenceRule, Safeguard};
 use moim_state::owners::Owners;
-use moim_state::turn::Turn;
+use moim_state::turn::{NOTHING, Turn};
 
-use super::partition::{FencedPartition, envelope};
+use super::group::FencedGroup;
 use super::{Context, Shared};
 
 /// A leader waits this many milliseconds for a later entry before it announces that one is finished.
@@ -22,10 +23,10 @@ const OPEN_MS: u64 = 100;
 const STORED_MS: u64 = 1_000;
 
 /// The rounds of a takeover: one for the promises, and one for the entry of the earlier leader.
-const TAKEOVER_ROUNDS: u64 = 2;
+pub(super) const TAKEOVER_ROUNDS: u64 = 2;
 
-/// The questions that an owner has asked about its vote.
-#[derive(Debug, Default)]
+/// The questions that an owner has asked about its vote or its marks.
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Settling {
     /// The owner that was asked last, and the time of the next question to it.
     asked: Option<(NodeId, u64)>,
@@ -33,72 +34,127 @@ pub(super) struct Settling {
     refusals: usize,
 }
 
-impl FencedPartition {
+impl FencedGroup {
     pub(super) fn announce_finished(&mut self, cx: &mut Context<'_>) {
-        let is_due = |at_ms: &mut u64| *at_ms <= cx.turn.now.mono_ms || cx.turn.is_stopping();
+        let is_due = |at_ms: &mut u64| {
+            *at_ms <= cx.turn.now.mono_ms || cx.turn.is_stopping() || !self.is_current
+        };
         if self.notice_mono_ms.take_if(is_due).is_some() {
             for owner in self.voters.all().filter(|&owner| cx.turn.can_ask(owner)) {
-                cx.shared.notices.entry(owner).or_default().push((self.place, self.finished));
+                cx.shared.notices.entry(owner).or_default().push((self.id, self.finished));
             }
         }
     }
 
     /// Asks an owner to settle this owner's vote, if the vote is overdue.
     pub(super) fn watch_vote(&mut self, cx: &mut Context<'_>) {
-        let turn = &mut *cx.turn;
-        let is_bypassed = self.probe_leader_for_reads(turn);
-        let Some(vote) = &mut self.vote else { return };
+        let (now_ms, has_leader) = (cx.turn.now.mono_ms, cx.turn.is_linked(self.promised.node));
+        self.settled_by_mono_ms.take_if(|until_ms| *until_ms <= now_ms || !has_leader);
+        let Some(vote) = &self.vote else { return };
+        let mut settling = vote.settling;
+        if let Some(owner) =
+            self.next_to_ask(&mut settling, vote.since_mono_ms, !vote.is_stored(), cx.turn)
+        {
+            self.send((owner, NOTHING), self.voted, GroupMessage::Settle, cx.turn);
+        }
+        self.vote.iter_mut().for_each(|vote| vote.settling = settling);
+    }
+
+    /// The owner to ask now about a vote or marks of this age. The question is urgent if requests may wait for them.
+    pub(super) fn next_to_ask(
+        &self,
+        settling: &mut Settling,
+        since_mono_ms: u64,
+        is_urgent: bool,
+        turn: &mut Turn,
+    ) -> Option<NodeId> {
+        let is_bypassed = self.probe_leader(turn);
         let (now_ms, leader) = (turn.now.mono_ms, self.promised.node);
-        let age_ms = now_ms - vote.since_mono_ms;
-        // The partition may go on without this owner. A takeover by this owner would then only compete with the leader.
+        let age_ms = now_ms - since_mono_ms;
+        // The group may go on without this owner. A takeover by this owner would then only compete with the leader.
         let is_cut_off = || self.voters.is_partly_cut_off(turn);
+        // The successors of a former group wait for its votes.
         let is_overdue = age_ms >= STORED_MS
-            || (!vote.is_stored()
+            || (!self.is_current && self.vote.is_some())
+            || (is_urgent
                 && (age_ms >= OPEN_MS || is_bypassed || !(turn.can_ask(leader) || is_cut_off())));
         let is_awaited = |(asked, next_ms)| now_ms < next_ms && turn.is_linked(asked);
         if !is_overdue
-            || vote.settling.asked.is_some_and(is_awaited)
+            || settling.asked.is_some_and(is_awaited)
             || turn.copies.is_rejoining()
             || !turn.keeps(FenceRule::Settle)
         {
-            return;
+            return None;
         }
         let mut owners: Owners = self.voters.all().filter(|&it| turn.is_linked(it)).collect();
         // A leader whose round is only slow must not ask another owner to depose it.
         let is_last = |owner| owner == turn.own() && self.lead.is_none() && is_cut_off();
-        owners.sort_by_key(|&owner| (is_last(owner), (owner == leader) == is_bypassed));
-        let Some(&owner) = owners.get(vote.settling.refusals % owners.len().max(1)) else { return };
-        vote.settling.asked = Some((owner, now_ms + (age_ms / 4).clamp(OPEN_MS, STORED_MS)));
-        turn.send_plain(owner, envelope(self.place, self.voted, GroupMessage::Settle));
+        let leaders = turn.placement.leaders_of(self.id.place()).unwrap_or_default();
+        let rank = |owner| leaders.iter().position(|&it| it == owner).unwrap_or(leaders.len());
+        owners
+            .sort_by_key(|&owner| (is_last(owner), (owner == leader) == is_bypassed, rank(owner)));
+        let owner = *owners.get(settling.refusals % owners.len().max(1))?;
+        settling.asked = Some((owner, now_ms + (age_ms / 4).clamp(OPEN_MS, STORED_MS)));
+        Some(owner)
+    }
+
+    /// Probes the leader if requests wait for its step and it has gone quiet. Returns whether it is bypassed, so that
+    /// another owner should settle the step.
+    fn probe_leader(&self, turn: &mut Turn) -> bool {
+        let (leader, namespace, owners) =
+            (self.promised.node, self.id.namespace, &self.voters.owners);
+        let quiet_since_ms = turn.now.mono_ms.saturating_sub(turn.probe_after_ms());
+        let is_awaited = !self.held_reads.is_empty() || turn.marks.waiting > 0;
+        if !is_awaited || !turn.peers.is_silent_since(leader, quiet_since_ms) {
+            return false;
+        }
+        if let Some(witness) = turn.witness_against(leader, namespace, owners, self.voters.sets) {
+            turn.probe(leader, Some(witness));
+        }
+        turn.is_bypassed_in(namespace, owners, leader)
     }
 
     /// Handles an owner's request to finish or replace the entry of a round.
     pub(super) fn on_settle(&mut self, from: NodeId, round: RoundId, cx: &mut Context<'_>) {
+        if self.repeat_chosen(from, round, cx.turn) {
+            return;
+        }
         // A leader starts a round only when it has finished or given up the last one. A takeover would only compete with
         // that leader, if just the link between the leader and the asking owner is down.
         let is_replaced = self.voted > round
             && (self.voted.ballot == round.ballot || self.voted.number > TAKEOVER_ROUNDS);
-        if self.finished >= round || (is_replaced && cx.turn.keeps(Safeguard::QuietSettling)) {
-            let finished = vec![(self.place, self.finished.max(round))];
-            return cx.turn.send_fence(from, FenceMessage::Finished(finished));
+        // A closer would compete with the leader of a successor in the same way.
+        let is_succeeded = cx.neighbours.served > round.ballot;
+        if self.finished >= round
+            || is_succeeded
+            || (is_replaced && cx.turn.keeps(Safeguard::QuietSettling))
+        {
+            let finished = FenceMessage::Finished(vec![(self.id, self.finished.max(round))]);
+            // This owner's later vote proves the entry finished only once that vote is durable.
+            let after = if cx.turn.has_owner_sets() { cx.turn.store.last_batch() } else { NOTHING };
+            return cx.turn.send(from, after, Message::Fence(Box::new(finished)));
         }
-        self.highest_round = self.highest_round.max(round.ballot.round);
+        self.seal_for(from, round, cx);
+    }
+
+    /// Has a round chosen that is later than this one, or tells the asking owner that this one cannot lead.
+    pub(super) fn seal_for(&mut self, from: NodeId, round: RoundId, cx: &mut Context<'_>) {
+        cx.shared.highest_round = cx.shared.highest_round.max(round.ballot.round);
         if self.lead.as_ref().is_some_and(|lead| lead.ballot() < round.ballot) {
             self.resign(None, cx);
         }
         let is_stalled = self.lead.is_none() && cx.turn.disk_stall().is_some();
         if is_stalled || self.lack_of_majority(cx).is_some() {
-            return cx
-                .turn
-                .send_plain(from, envelope(self.place, round, GroupMessage::CannotSettle));
+            return self.send((from, NOTHING), round, GroupMessage::CannotSettle, cx.turn);
         }
         self.lead_or_take_over(cx).wants_seal = true;
-        cx.shared.ready.push(self.place);
+        cx.shared.ready.push(self.id);
     }
 
     pub(super) fn on_cannot_settle(&mut self, round: RoundId) {
-        if let Some(vote) = self.vote.as_mut().filter(|_| self.voted == round) {
-            vote.settling.refusals += 1;
+        match self.vote.as_mut().filter(|_| self.voted == round) {
+            Some(vote) => vote.settling.refusals += 1,
+            None => self.unmarking.refusals += 1,
         }
     }
 }

@@ -6,7 +6,7 @@ use moim_protocol::message::fence::{RoundId, StepWrite};
 use moim_state::owners::Owners;
 use moim_state::turn::{Task, Turn};
 
-use super::partition::FencedPartition;
+use super::group::FencedGroup;
 
 /// The owners that may still store a finished entry.
 #[derive(Debug)]
@@ -20,17 +20,16 @@ pub(super) struct Stragglers {
 
 impl Stragglers {
     fn retry(&self, owner: NodeId, turn: &mut Turn) {
-        let is_owner = |it: &StepWrite| turn.placement.owners_to_have(&it.target).contains(&owner);
-        if self.writes.first().is_some_and(is_owner) {
-            for StepWrite { target, stored, .. } in self.writes.iter().cloned() {
-                turn.tasks
-                    .push_back(Task::RetryWrite(owner, Box::new((target, stored, self.begun))));
+        for StepWrite { target, stored, .. } in &self.writes {
+            if turn.placement.owners_to_have(target).contains(&owner) {
+                let write = (target.clone(), stored.clone(), self.begun);
+                turn.tasks.push_back(Task::RetryWrite(owner, Box::new(write)));
             }
         }
     }
 }
 
-impl FencedPartition {
+impl FencedGroup {
     /// Records the owners that lack the entry which has just been finished.
     pub(super) fn add_stragglers(
         &mut self,

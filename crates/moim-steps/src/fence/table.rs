@@ -1,56 +1,66 @@
-//! The table of an owner's fenced partitions. A step looks up its partition about twenty times, so the table is a vector.
+//! The table of an owner's fenced groups. A step looks up its group about twenty times, so the table is a vector.
 
-use moim_core::NamespaceId;
-use moim_core::merkle::Place;
+use std::collections::BTreeSet;
+
+use moim_protocol::scope::GroupId;
 use smallvec::SmallVec;
 
-use super::partition::FencedPartition;
+use super::group::FencedGroup;
 
-/// The states of one partition, sorted by namespace.
-type Row = SmallVec<[(NamespaceId, Box<FencedPartition>); 1]>;
+/// The groups that begin with one partition, in the order of their ids.
+type Row = SmallVec<[(GroupId, Box<FencedGroup>); 1]>;
 
-/// The partitions, in the order of their places.
+/// The groups, by their first partition.
 #[derive(Debug, Default)]
-pub(super) struct Partitions(Vec<Row>);
+pub(super) struct Groups {
+    rows: Vec<Row>,
+    /// The groups with several partitions. The others cannot overlap each other.
+    wide: BTreeSet<GroupId>,
+}
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "the interface of a map")]
-impl Partitions {
-    pub(super) fn get(&self, place: &Place) -> Option<&FencedPartition> {
-        let row = self.0.get(usize::from(place.partition.get()))?;
-        row.iter().find(|it| it.0 == place.namespace).map(|it| &*it.1)
+impl Groups {
+    #[inline]
+    pub(super) fn get(&self, id: GroupId) -> Option<&FencedGroup> {
+        let row = self.rows.get(usize::from(id.first.get()))?;
+        row.iter().find(|it| it.0 == id).map(|it| &*it.1)
     }
 
-    pub(super) fn get_mut(&mut self, place: &Place) -> Option<&mut FencedPartition> {
-        let row = self.0.get_mut(usize::from(place.partition.get()))?;
-        row.iter_mut().find(|it| it.0 == place.namespace).map(|it| &mut *it.1)
+    #[inline]
+    pub(super) fn get_mut(&mut self, id: GroupId) -> Option<&mut FencedGroup> {
+        let row = self.rows.get_mut(usize::from(id.first.get()))?;
+        row.iter_mut().find(|it| it.0 == id).map(|it| &mut *it.1)
     }
 
-    pub(super) fn contains_key(&self, place: &Place) -> bool {
-        self.get(place).is_some()
-    }
-
-    /// Adds a partition whose place has none.
-    pub(super) fn insert(&mut self, partition: FencedPartition) -> &mut FencedPartition {
-        debug_assert!(
-            !self.contains_key(&partition.place),
-            "a place has only one promise and one vote"
-        );
-        let index = usize::from(partition.place.partition.get());
-        let namespace = partition.place.namespace;
-        self.0.resize_with(self.0.len().max(index + 1), Row::new);
-        let row = &mut self.0[index];
-        let at = row.partition_point(|it| it.0 < namespace);
-        row.insert(at, (namespace, Box::new(partition)));
-        &mut row[at].1
-    }
-
-    pub(super) fn retain(&mut self, mut stays: impl FnMut(Place, &mut FencedPartition) -> bool) {
-        for row in &mut self.0 {
-            row.retain(|(_, partition)| stays(partition.place, partition));
+    /// Adds a new group, and links it with the groups that overlap it.
+    pub(super) fn insert(&mut self, mut group: FencedGroup) {
+        let id = group.id;
+        debug_assert!(self.get(id).is_none(), "a group has only one promise and one vote");
+        let wide = self.wide.range(GroupId::range(id.namespace, 1)).copied();
+        let others = wide.chain(group.scope.places(id.namespace).map(GroupId::of_one));
+        let overlaps =
+            |&other: &GroupId| self.get(other).is_some_and(|it| it.scope.overlaps(&group.scope));
+        group.overlaps = others.filter(overlaps).collect();
+        for &other in &group.overlaps {
+            self.get_mut(other).expect("the group was just found").overlaps.insert(id);
         }
+        self.wide.extend((!id.is_single()).then_some(id));
+        let index = usize::from(id.first.get());
+        self.rows.resize_with(self.rows.len().max(index + 1), Row::new);
+        let row = &mut self.rows[index];
+        row.insert(row.partition_point(|it| it.0 < id), (id, Box::new(group)));
     }
 
-    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut FencedPartition> {
-        self.0.iter_mut().flatten().map(|it| &mut *it.1)
+    pub(super) fn remove(&mut self, id: GroupId) -> Option<Box<FencedGroup>> {
+        let row = self.rows.get_mut(usize::from(id.first.get()))?;
+        let (_, group) = row.remove(row.iter().position(|it| it.0 == id)?);
+        self.wide.remove(&id);
+        for &other in &group.overlaps {
+            self.get_mut(other).expect("overlaps are mutual").overlaps.remove(&id);
+        }
+        Some(group)
+    }
+
+    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut FencedGroup> {
+        self.rows.iter_mut().flatten().map(|it| &mut *it.1)
     }
 }

@@ -1,27 +1,31 @@
-//! Takes a partition over with a new ballot, and decides which entry the new leader must finish first.
+//! Takes a group over with a new ballot, and decides which entry the new leader must finish first.
 
 use std::sync::Arc;
 
 use moim_core::NodeId;
+use moim_protocol::api::ReplicaError;
 use moim_protocol::consensus::Ballot;
 use moim_protocol::message::fence::{Entry, Promise, RoundId};
 use moim_protocol::rule::FenceRule;
 use moim_state::turn::Turn;
 
 use super::Context;
-use super::leader::{Lead, Phase};
-use super::partition::{FencedPartition, Voters};
+use super::group::FencedGroup;
+use super::leader::Lead;
+use super::round::Phase;
+use super::voters::Voters;
 
 /// A leader waits this many milliseconds for the other promises before it finishes an entry that may not be chosen.
 const ALL_PROMISES_MS: u64 = 100;
 
-impl FencedPartition {
+impl FencedGroup {
     /// Returns this owner's lead, and starts a takeover if it has none.
     pub(super) fn lead_or_take_over(&mut self, cx: &mut Context<'_>) -> &mut Lead {
         if self.lead.is_none() {
-            self.highest_round = self.highest_round.max(self.promised.round) + 1;
+            let round = cx.shared.highest_round.max(self.highest_promise(cx).round) + 1;
+            cx.shared.highest_round = round;
             let (record, node, run) = (cx.turn.placement.version(), cx.turn.own(), cx.turn.run);
-            self.lead = Some(Lead::new(Ballot { record, round: self.highest_round, node, run }));
+            self.lead = Some(Lead::new(Ballot { record, round, node, run }));
             self.enter(Phase::Preparing(Vec::new()), cx);
         }
         self.lead.as_mut().expect("a takeover does not end before its first answer")
@@ -60,12 +64,13 @@ impl FencedPartition {
         let unfinished = match find_unfinished(promises, &self.voters, may_wait, turn) {
             Found::TooFewPromises => return,
             Found::Entry(entry) => Some(entry).filter(|_| turn.keeps(FenceRule::Recover)),
+            Found::Nothing if may_be_forgotten(lead, promises, &self.voters, turn) => return,
             Found::Nothing => None,
         };
         turn.stats.fence_takeovers += 1;
         match unfinished {
             Some(entry) => self.propose_again(entry, cx),
-            // No request has run in this partition, so an attempt of any age is fresh.
+            // No request has run in this group, so an attempt of any age is fresh.
             None if is_unused => self.begin_to_serve(0, cx),
             None => self.begin_to_serve(cx.turn.now.mono_ms, cx),
         }
@@ -76,11 +81,37 @@ impl FencedPartition {
         let Some(lead) = &mut self.lead else { return };
         assert!(lead.since_mono_ms.is_none(), "a ballot has only one takeover");
         (lead.phase, lead.since_mono_ms) = (Phase::Idle, Some(since_mono_ms));
-        cx.shared.ready.push(self.place);
-        for attempt in std::mem::take(&mut lead.waiting) {
+        cx.shared.ready.push(self.id);
+        let (ballot, waiting) = (lead.ballot(), std::mem::take(&mut lead.waiting));
+        // A majority may have promised without this owner. Its restart must still know that it has lost marks.
+        if cx.turn.has_owner_sets() {
+            self.promise(ballot, cx.turn);
+        }
+        for attempt in waiting {
             self.admit(attempt, cx);
         }
     }
+}
+
+/// Whether an owner that is still to answer may have the only vote for an acknowledged entry, because the other voter has
+/// lost its disk since.
+fn may_be_forgotten(
+    lead: &Lead,
+    promises: &[(NodeId, Promise)],
+    voters: &Voters,
+    turn: &Turn,
+) -> bool {
+    let record = promises.iter().map(|it| it.1.voted.ballot.record).max().unwrap_or(0);
+    let remembers = |owner| promises.iter().any(|it| it.0 == owner && it.1.lost_before <= record);
+    let may_answer = |owner| {
+        turn.is_linked(owner)
+            && !lead.round.agreed.contains(&owner)
+            && lead.round.refusal_of(owner) != Some(&ReplicaError::DiskFull)
+    };
+    turn.has_owner_sets()
+        && turn.keeps(FenceRule::Forgetful)
+        && !voters.is_majority(remembers)
+        && voters.all().any(may_answer)
 }
 
 enum Found {

@@ -131,7 +131,10 @@ impl Step {
             {
                 match attempt(|| collection::revised(part, contents, edit.independent, turn)) {
                     Ok(revised) => part.revised = Some(revised),
-                    Err(miss) => return Some(outcome_of_miss(miss, turn.own(), &turn.options)),
+                    Err(miss) => {
+                        self.culprits.push(self.positions[&edit.key]);
+                        return Some(outcome_of_miss(miss, turn.own(), &turn.options));
+                    }
                 }
             }
         }
@@ -145,14 +148,16 @@ impl Step {
 
     /// The failure for a revision of a version that is stamped too far ahead. The revision would
     /// need a later stamp, and this node's clock must not follow that far.
-    fn ahead_of_clock(&self, edits: &[Edit], turn: &Turn) -> Option<Outcome> {
+    fn ahead_of_clock(&mut self, edits: &[Edit], turn: &Turn) -> Option<Outcome> {
         let admitted = &self.admitted;
         let revised = edits.iter().filter(|edit| {
             admitted.conflict == Conflict::Lww
                 && (admitted.is_fenced || !edit.independent || is_collection(edit))
         });
-        let mut stamps = revised.filter_map(|edit| Some(self.held(&edit.key)?.written()));
-        let ahead = stamps.find(|&written| !turn.is_plausible(written))?;
+        let mut stamps =
+            revised.filter_map(|edit| Some((&edit.key, self.held(&edit.key)?.written())));
+        let (key, ahead) = stamps.find(|&(_, written)| !turn.is_plausible(written))?;
+        self.culprits.push(self.positions[key]);
         let why = ReplicaError::ClockSkew(ahead.millis().saturating_sub(turn.now.wall_ms));
         let needed = admitted.w.resolve(admitted.sets.in_force);
         Some(unavailable(
@@ -163,11 +168,14 @@ impl Step {
         ))
     }
 
-    fn job(&self, key: &[u8], runs_again: bool) -> Job {
+    fn job(&self, key: &[u8], runs_again: bool, turn: &Turn) -> Job {
         let origin = Origin::Step(self.part_at(0, runs_again));
         Job {
             origin,
-            admitted: AdmittedRequest { target: self.target_of(key), ..self.admitted.clone() },
+            admitted: AdmittedRequest {
+                target: self.target_of(key, turn),
+                ..self.admitted.clone()
+            },
         }
     }
 }
@@ -210,7 +218,7 @@ impl Slots {
         let (is_alone, mut siblings) = (edits.len() == 1, Vec::new());
         for (at, edit) in edits.into_iter().enumerate() {
             let runs_again = is_alone && !edit.independent && !is_collection(&edit);
-            let mut job = step.job(&edit.key, runs_again);
+            let mut job = step.job(&edit.key, runs_again, turn);
             (job.admitted.atomic, job.admitted.counts_misses) = (atomic, at == 0);
             job.admitted.frees_room = frees_room;
             if step.admitted.conflict == Conflict::Lww {
@@ -309,7 +317,7 @@ impl Slots {
     }
 
     /// The failure for edits that cannot be written now.
-    fn rejection(step: &Step, edits: &[Edit], turn: &mut Turn) -> Option<Outcome> {
+    fn rejection(step: &mut Step, edits: &[Edit], turn: &mut Turn) -> Option<Outcome> {
         let adds = step.needs_room(edits);
         step.ahead_of_clock(edits, turn)
             .or_else(|| adds.then(|| Quorums::lack_of_room(&step.admitted, turn)).flatten())
@@ -332,7 +340,7 @@ impl Slots {
         }
         new.base = own.base.map(|base| *base);
         (step.is_writing, step.awaited) = (true, 1);
-        quorums.begin_lww(step.job(&key, true), new, turn);
+        quorums.begin_lww(step.job(&key, true, turn), new, turn);
     }
 }
 

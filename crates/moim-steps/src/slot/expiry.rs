@@ -74,6 +74,7 @@ impl Step {
             && let Some((_, at)) = pop_due(&mut self.expiries.of_fields, wall_ms)
         {
             let target = self.target_at(at);
+            self.keys.run_in(target.key());
             self.keys.begin(wall_ms);
             let next_ms = self.keys.remove_expired_fields(target.key());
             let messages = self.keys.take_publications();

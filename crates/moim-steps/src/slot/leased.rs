@@ -11,7 +11,8 @@ use super::step::{Part, Step};
 impl Slots {
     /// Starts the read of one key of a step. With leases, the node first tries its own copy.
     pub(super) fn begin_step_read(&mut self, job: Job, quorums: &mut Quorums, turn: &mut Turn) {
-        if !turn.has_leases(job.admitted.target.namespace) {
+        // A lease marks no key.
+        if !turn.has_leases(job.admitted.target.namespace) || job.admitted.pass.is_some() {
             return quorums.begin_read(job, turn);
         }
         if self.leased_reads.is_empty() {
@@ -29,7 +30,7 @@ impl Slots {
 impl Step {
     /// Asks for promises for the values that the step has only read.
     pub(super) fn ask_for_promises(&self, turn: &mut Turn) {
-        if !turn.has_leases(self.admitted.target.namespace) {
+        if !turn.has_leases(self.admitted.target.namespace) || self.checking.is_some() {
             return;
         }
         let is_only_read = |part: &&Part| {

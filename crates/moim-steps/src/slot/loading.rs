@@ -3,10 +3,10 @@
 //! A step that may change a large collection runs only when W owners have it in memory (`quorums/owner_loads`). A
 //! request runs only if enough of its time is left for the write. So a slow load fails a request without any effect.
 //!
-//! A load must not hold up the other keys of its slot. A step that waits long for one is *set aside* with the requests that
+//! A load must not hold up the other keys of its queue. A step that waits long for one is *set aside* with the requests that
 //! name its key, and the queue goes on with the others. Later requests for the key join that step. Each request is rejected
 //! when its own time becomes too short. When the load has ended, the others return to the front of the queue, and a new
-//! step reads their keys again.
+//! step reads their keys again. A step of a group is also set aside if it waits long for pages.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -33,6 +33,9 @@ const WRITE_MS_MAX: u64 = 2_000;
 /// Loading and indexing a collection of this many elements may have made the turn's clock stale.
 const SLOW_ELEMENTS: u64 = 10_000;
 
+/// A step of a group may wait for pages for this many milliseconds while other requests wait for it.
+const DEFERRED_MS: u64 = 5;
+
 /// A request that has been set aside this often stays in its step.
 const SET_ASIDE_MAX: u8 = 4;
 
@@ -51,6 +54,8 @@ pub(super) struct StepLoads {
     has_rejected: bool,
     /// Whether the step has stopped waiting for a load, and only writes what it has run.
     pub(super) is_cut_short: bool,
+    /// Since when the step's first request has waited for pages.
+    pub(super) deferred_mono_ms: Option<u64>,
 }
 
 /// A request's state concerning large collections.
@@ -61,10 +66,10 @@ pub(super) struct WaiterLoads {
     kept: Option<Arc<[Collection]>>,
 }
 
-/// A step that was set aside, with the key of the collection that it waits for.
+/// A step that was set aside, with the key of the collection that it waits for. Without a key, it waits for copies.
 #[derive(Debug)]
 pub(super) struct Aside {
-    key: Bytes,
+    key: Option<Bytes>,
     pub(super) step: Box<Step>,
     /// The earliest time at which one of the step's requests stops waiting.
     until_mono_ms: u64,
@@ -92,9 +97,16 @@ impl Waiter {
 }
 
 impl Aside {
+    pub(super) fn completing(mut step: Box<Step>) -> Self {
+        step.loads.deferred_mono_ms = None;
+        Self { key: None, step, until_mono_ms: u64::MAX }
+    }
+
     /// Adds a request to the step that waits for one of its keys. Returns the request if there is no such step.
     pub(super) fn add(all: &mut [Self], waiter: Waiter) -> Option<Waiter> {
-        let Some(aside) = all.iter_mut().find(|aside| waiter.names(&aside.key)) else {
+        let Some(aside) =
+            all.iter_mut().find(|aside| aside.key.as_ref().is_some_and(|key| waiter.names(key)))
+        else {
             return Some(waiter);
         };
         aside.until_mono_ms = aside.until_mono_ms.min(waiter.latest_start_mono_ms());
@@ -221,8 +233,12 @@ impl Slots {
     }
 
     /// Handles a slow load of the key at position `at`. Returns the step unless it was set aside.
-    pub(super) fn set_aside(&mut self, mut step: Box<Step>, at: usize) -> Option<Box<Step>> {
-        let (id, key) = (step.queue, step.target_at(at).shared_key());
+    pub(super) fn set_aside(
+        &mut self,
+        mut step: Box<Step>,
+        at: usize,
+        turn: &mut Turn,
+    ) -> Option<Box<Step>> {
         let is_worn = |waiter: &Waiter| waiter.loads.times_set_aside >= SET_ASIDE_MAX;
         if step.attempts > 1 || (!step.has_results && step.pending.front().is_none_or(is_worn)) {
             return Some(step);
@@ -233,8 +249,41 @@ impl Slots {
             step.loads.is_cut_short = true;
             return Some(step);
         }
-        let queue = self.queues.get_mut(&id).expect("a step has a queue");
-        let finder = step.pending.pop_front_if(|it| step.rounds > 0 || !it.wanted.is_empty());
+        step.loads.deferred_mono_ms = None;
+        self.put_aside(step, at, turn);
+        None
+    }
+
+    /// Handles a step that has paused. Returns the step unless it was set aside, because it waits for pages and other
+    /// requests of its group wait for it.
+    pub(super) fn set_deferred_aside(
+        &mut self,
+        step: Box<Step>,
+        turn: &mut Turn,
+    ) -> Option<Box<Step>> {
+        let is_slow = |since_ms| since_ms + DEFERRED_MS <= turn.now.mono_ms;
+        let has_others = || step.pending.len() > 1 || !self.queues[&step.queue].waiting.is_empty();
+        if step.checking.is_none()
+            || step.has_results
+            || !step.loads.deferred_mono_ms.is_some_and(is_slow)
+            || !has_others()
+        {
+            return Some(step);
+        }
+        let is_needed = |&&at: &&usize| {
+            step.pending.front().is_some_and(|it| it.names(step.parts[at].target.key()))
+        };
+        let large = &step.loads.large;
+        let at = large.iter().find(is_needed).or_else(|| large.last()).copied().unwrap_or(0);
+        self.put_aside(step, at, turn);
+        None
+    }
+
+    fn put_aside(&mut self, mut step: Box<Step>, at: usize, turn: &mut Turn) {
+        let key = step.target_at(at).shared_key();
+        let queue = self.queues.get_mut(&step.queue).expect("a step has a queue");
+        let has_begun = step.rounds > 0 || step.loads.deferred_mono_ms.is_some();
+        let finder = step.pending.pop_front_if(|it| has_begun || !it.wanted.is_empty());
         let (mut staying, others): (VecDeque<_>, VecDeque<_>) =
             step.pending.drain(..).partition(|waiter| waiter.names(&key));
         if let Some(finder) = finder {
@@ -242,8 +291,28 @@ impl Slots {
         }
         others.into_iter().rev().for_each(|waiter| queue.waiting.push_front(waiter));
         step.pending = staying;
-        queue.aside.push(Aside { key, step, until_mono_ms: 0 });
-        None
+        step.abandon(turn);
+        queue.aside.push(Aside { key: Some(key), step, until_mono_ms: 0 });
+    }
+
+    /// Returns the requests that were set aside for pages to their queue, unless the pages are still being computed.
+    /// They run after the step that has started meanwhile.
+    pub(super) fn resume_deferred(&mut self, id: QueueId, quorums: &mut Quorums, turn: &mut Turn) {
+        let Some(queue) = self.queues.get_mut(&id) else { return };
+        let pager = &turn.store.pages.pager;
+        let is_deferred = |aside: &Aside| aside.step.loads.deferred_mono_ms.is_some();
+        let is_ready = |aside: &mut Aside| {
+            let awaited = aside.step.pending.front().map(|it| it.wanted.awaited_computations);
+            is_deferred(aside) && awaited.is_none_or(|it| pager.has_computed(it))
+        };
+        let ready: Vec<Aside> = queue.aside.extract_if(.., is_ready).collect();
+        if queue.aside.iter().any(is_deferred) && !self.paused.contains(&id) {
+            self.pause(id, turn);
+        }
+        for aside in ready {
+            self.end_aside(id, *aside.step, quorums, turn);
+            quorums.step_events().push_back(super::wake(id));
+        }
     }
 
     /// Rejects the requests of a queue that cannot wait any longer for their loads, and sets the timer for the next one.
@@ -297,6 +366,9 @@ impl Slots {
 
     /// Returns the requests of a step to its queue. If the step has failed, so do those that it began with.
     fn end_aside(&mut self, id: QueueId, mut step: Step, quorums: &mut Quorums, turn: &mut Turn) {
+        if step.is_writing {
+            return self.answer_written(&mut step, quorums, turn);
+        }
         let large = step.loads.large.iter().filter_map(|&at| step.large_at(at));
         let kept: Arc<[Collection]> = large.cloned().collect();
         while let Some(mut waiter) = step.pending.pop_back() {

@@ -1,7 +1,7 @@
-//! The locks of wide steps, as the steps of one slot see them.
+//! The locks of wide steps, as the steps of a queue see them.
 //!
-//! A step reads the slot's lock table only if this node or a replica's reply knows of a lock. A request that meets a
-//! lock is *parked* outside the queue, so that the slot goes on serving its other keys.
+//! A step reads a slot's lock table only if this node or a replica's reply knows of a lock. A request that meets a
+//! lock is *parked* outside the queue, so that the queue goes on serving its other keys.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,11 @@ use bytes::Bytes;
 use moim_commands::{KeySet, Keys};
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::maps::VecMap;
+use moim_core::ring::Slot;
 use moim_protocol::api::{Failure, Outcome};
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::{Origin, QueueId, Quorums};
-use moim_state::admitted::AdmittedRequest;
 use moim_state::locks::{self, Host, LockRequest, Table};
 use moim_state::turn::Turn;
 
@@ -24,22 +25,28 @@ use crate::runner::{Edits, Run, Runner};
 /// A step's state concerning locks.
 #[derive(Debug, Default)]
 pub(super) struct StepLocks {
-    /// The key of the lock table, if the step reads it.
-    pub(super) table: Option<Bytes>,
+    slots: VecMap<Slot, SlotLocks>,
     /// Whether the step has a request that is not a lock request.
     pub(super) has_commands: bool,
-    /// Whether a request of the slot is parked.
-    has_parked: bool,
-    /// The keys that the parked requests need.
-    claimed: KeySet,
-    has_released: bool,
     /// The keys that wide steps have overwritten, each with the time at which that write ranks.
     pub(super) overwritten: BTreeMap<Bytes, Hlc>,
     /// The keys for which wide steps have asked for wake-ups.
     pub(super) awaited: Vec<(Bytes, NodeId)>,
 }
 
-/// The requests of one slot that wait for locks, and the keys that they need.
+/// The part of that state that concerns one slot.
+#[derive(Debug, Default)]
+struct SlotLocks {
+    /// The key of the lock table, if the step reads it.
+    table: Option<Bytes>,
+    /// Whether a request waits for a lock of the slot.
+    has_parked: bool,
+    /// The keys that the parked requests need.
+    claimed: KeySet,
+    has_released: bool,
+}
+
+/// The requests that wait for the locks of one slot, and the keys that they need.
 #[derive(Debug, Default)]
 pub(super) struct Parked {
     pub(super) waiters: Vec<Waiter>,
@@ -49,33 +56,71 @@ pub(super) struct Parked {
 }
 
 impl StepLocks {
-    pub(super) fn note_parked(&mut self, parked: &Parked) {
-        self.has_parked = true;
-        self.claimed.add(&parked.claimed);
+    fn note_parked(&mut self, slot: Slot, claimed: &KeySet) {
+        let locks = self.slots.entry(slot).or_default();
+        locks.has_parked = true;
+        locks.claimed.add(claimed);
     }
 }
 
 impl Step {
-    /// Adds the lock table to the step's reads.
-    pub(super) fn want_locks(&mut self) {
-        if self.locks.table.is_none() {
-            let key = locks::table_key(self.queue.1);
-            self.want(&key);
-            self.locks.table = Some(key);
+    /// Adds a slot's lock table to the step's reads.
+    pub(super) fn want_locks(&mut self, slot: Slot, turn: &Turn) {
+        let table = &mut self.locks.slots.entry(slot).or_default().table;
+        if table.is_none() {
+            let key = table.insert(locks::table_key(slot)).clone();
+            self.want(&key, turn);
         }
+    }
+
+    /// Adds the tables in which this node knows a lock, for the slots of the keys from position `first`.
+    pub(super) fn want_known_locks(&mut self, first: usize, turn: &Turn) {
+        if self.checking.is_none() || turn.store.locks.is_empty() {
+            return;
+        }
+        for at in first..self.parts.len() {
+            let slot = Slot::of_key(self.parts[at].target.key());
+            if turn.store.locks.has_locks(self.queue.0, slot) {
+                self.want_locks(slot, turn);
+            }
+        }
+    }
+
+    /// Whether the step reads the lock table of a key's slot.
+    pub(super) fn reads_locks_of(&self, key: &[u8]) -> bool {
+        let slots = &self.locks.slots;
+        !slots.is_empty() && slots.get(&self.slot_of(key)).is_some_and(|it| it.table.is_some())
     }
 
     /// Whether this is a merging step of a namespace whose steps are usually fenced.
     fn lacks_majority(&self) -> bool {
-        let usual = || AdmittedRequest { w: self.admitted.usual.1, ..self.admitted.clone() };
-        self.fencing.is_none() && usual().has_fenced_steps()
+        self.fencing.is_none() && self.admitted.usually_has_fenced_steps()
     }
 
     /// Tells the commands which keys are locked.
     pub(super) fn show_locks(&mut self, turn: &Turn) {
-        if let Some(key) = self.locks.table.as_ref().filter(|_| turn.keeps(WideRule::StepsWait)) {
-            self.keys.set_locked(Table::read(&self.keys, key).locked(self.lacks_majority()));
+        let slots: Vec<Slot> = self.locks.slots.keys().copied().collect();
+        for slot in slots {
+            self.show_locks_in(slot, turn);
         }
+    }
+
+    fn show_locks_in(&mut self, slot: Slot, turn: &Turn) {
+        let table = self.locks.slots.get(&slot).and_then(|it| it.table.as_ref());
+        if let Some(key) = table.filter(|_| turn.keeps(WideRule::StepsWait)) {
+            self.keys
+                .set_locked_in(slot, Table::read(&self.keys, key).locked(self.lacks_majority()));
+        }
+    }
+
+    /// The slot whose lock a request's last run has met.
+    fn locked_slot(&self, waiter: &Waiter) -> Slot {
+        let named = waiter
+            .named_keys()
+            .find(|key| self.keys.is_locked(key))
+            .filter(|_| !waiter.is_lock_request());
+        let found = self.keys.locked_slot().filter(|_| self.checking.is_some());
+        found.unwrap_or_else(|| self.slot_of(named.unwrap_or_else(|| waiter.admitted.target.key())))
     }
 
     pub(super) fn run_lock_request(
@@ -84,12 +129,14 @@ impl Step {
         waiter: &mut Waiter,
         turn: &Turn,
     ) -> Run {
+        let slot = self.slot_of(waiter.admitted.target.key());
+        let locks = &self.locks.slots[&slot];
         let host = Host {
             table: &waiter.admitted.target.shared_key(),
             lacks_majority: self.lacks_majority(),
-            has_earlier_waiters: self.locks.has_released && self.locks.has_parked,
-            claimed: &self.locks.claimed,
-            is_first_owner: turn.placement.is_first_of(self.admitted.target.partition),
+            has_earlier_waiters: locks.has_released && locks.has_parked,
+            claimed: &locks.claimed,
+            is_first_owner: turn.placement.is_first_leader(waiter.admitted.target.place()),
             headers: Some(&|key| self.parts[*self.positions.get(key)?].held.as_ref()),
             eviction_end: turn.limits.ended.get(&self.queue.0).copied(),
             own: turn.own(),
@@ -100,8 +147,8 @@ impl Step {
         let run =
             runner.run_with(work, &mut self.keys, (&mut waiter.wanted, turn.own(), &turn.options));
         if let Run::Done(_) = run {
-            self.locks.has_released |= request.releases();
-            self.show_locks(turn);
+            self.locks.slots.entry(slot).or_default().has_released |= request.releases();
+            self.show_locks_in(slot, turn);
             self.fencing.iter_mut().for_each(|it| it.work_ns += self.keys.spent_ns());
             if let Some(slot) = request.writes() {
                 // A command of this step may overwrite the key again, and must then rank at the present.
@@ -129,31 +176,39 @@ impl Slots {
     ) {
         let claim =
             waiter.programs().first().map(|it| locks::claim_of(it, &step.keys)).unwrap_or_default();
-        step.locks.has_parked = true;
-        step.locks.claimed.add(&claim);
+        let slot = step.locked_slot(&waiter);
+        step.locks.note_parked(slot, &claim);
         let waited_ms = waiter.admitted.waited_ms(turn.now.mono_ms);
         if let Origin::Fenced(ticket) = &mut waiter.origin
             && ticket.is_patient
-            && turn.needs_more_time(step.queue.0, step.queue.1, waited_ms)
+            && turn.needs_more_time(step.queue.0, slot, waited_ms)
         {
             ticket.needs_more_time = true;
             let timeout = Failure::Timeout { node: turn.own(), waited_ms };
             return self.answer_waiter(waiter, Outcome::Failed(timeout), quorums, turn);
         }
-        let parked = self.parked.entry(step.queue).or_default();
+        let parked = self.parked.entry((step.queue, slot)).or_default();
         parked.claimed.add(&claim);
         let due_ms =
             waiter.admitted.deadline_mono_ms.min(turn.now.mono_ms + u64::from(turn.parked_ms()));
         parked.due_mono_ms = Some(parked.due_mono_ms.map_or(due_ms, |it| it.min(due_ms)));
         parked.waiters.push(waiter);
     }
-}
 
-impl Slots {
-    /// Lets the parked requests of a slot run again if a step that has ended may have unlocked their keys.
+    /// Tells a step which keys the parked requests of its queue need.
+    pub(super) fn show_parked(&self, step: &mut Step) {
+        let first = (step.queue, Slot::new(0).expect("there is a slot"));
+        for (&(_, slot), parked) in
+            self.parked.range(first..).take_while(|((id, _), _)| *id == step.queue)
+        {
+            step.locks.note_parked(slot, &parked.claimed);
+        }
+    }
+
+    /// Lets parked requests run again if a step that has ended may have unlocked their keys.
     pub(super) fn unpark_after(&mut self, step: &Step, turn: &Turn) {
-        if step.locks.has_released {
-            self.unpark(step.queue, turn);
+        for (&slot, _) in step.locks.slots.iter().filter(|(_, it)| it.has_released) {
+            self.unpark(step.queue, slot, turn);
         }
     }
 
@@ -163,20 +218,20 @@ impl Slots {
 
     /// Lets parked requests run again if they are due, or if another node has unlocked their slot.
     pub(crate) fn unpark_due(&mut self, quorums: &mut Quorums, turn: &Turn) {
-        let due = self.parked.iter().filter(|(id, it)| {
-            it.due_mono_ms <= Some(turn.now.mono_ms) || !turn.store.locks.has_locks(id.0, id.1)
+        let due = self.parked.iter().filter(|((id, slot), it)| {
+            it.due_mono_ms <= Some(turn.now.mono_ms) || !turn.store.locks.has_locks(id.0, *slot)
         });
-        for id in due.map(|(&id, _)| id).collect::<Vec<_>>() {
-            self.unpark(id, turn);
+        for (id, slot) in due.map(|(&key, _)| key).collect::<Vec<_>>() {
+            self.unpark(id, slot, turn);
             quorums.step_events().push_back(wake(id));
         }
     }
 
-    fn unpark(&mut self, id: QueueId, turn: &Turn) {
-        let Some(mut parked) = self.parked.remove(&id) else { return };
+    fn unpark(&mut self, id: QueueId, slot: Slot, turn: &Turn) {
+        let Some(mut parked) = self.parked.remove(&(id, slot)) else { return };
         parked.waiters.sort_by_cached_key(|waiter| locks::turn_of(waiter.programs()));
         let queue = self.queues.entry(id).or_default();
-        queue.step.iter_mut().for_each(|step| step.locks.note_parked(&parked));
+        queue.step.iter_mut().for_each(|step| step.locks.note_parked(slot, &parked.claimed));
         for mut waiter in parked.waiters.into_iter().rev() {
             Quorums::follow_ring(&mut waiter.admitted, turn);
             queue.waiting.push_front(waiter);

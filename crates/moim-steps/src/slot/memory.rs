@@ -50,13 +50,15 @@ pub(super) struct Memory {
     pub(super) kept_bytes: u64,
     /// Whether it runs a single request, and keeps only the collections that this request has asked for.
     pub(super) is_exclusive: bool,
+    /// Whether it has taken several requests.
+    pub(super) has_several: bool,
     /// The parts that it must read again with their elements.
     pub(super) rereads: Vec<usize>,
 }
 
 impl Memory {
     pub(super) fn new(share: Share) -> Self {
-        Self { share, kept_bytes: 0, is_exclusive: false, rereads: Vec::new() }
+        Self { share, kept_bytes: 0, is_exclusive: false, has_several: false, rereads: Vec::new() }
     }
 
     /// Reserves memory if it fits. The first reservation of the node always does.
@@ -111,6 +113,7 @@ impl Step {
         let indexed =
             part.is_reserved.then(|| turn.store.large.indexed(&part.target.data_key, collection));
         if let Some(Err(miss)) = indexed {
+            self.culprits.push(at);
             self.failed.get_or_insert_with(|| outcome_of_miss(miss, turn.own(), &turn.options));
         }
         *collection = indexed.and_then(Result::ok).unwrap_or_else(|| collection.to_stub(location));

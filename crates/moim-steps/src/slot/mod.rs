@@ -1,5 +1,5 @@
-//! Serialises read-modify-write requests. Each hash slot has one queue, on its first reachable
-//! owner.
+//! Serialises read-modify-write requests. Each fenced group has one queue on its leader. Merging steps have one queue for
+//! each hash slot, on its first reachable owner.
 //!
 //! The owner works through a queue in *steps*. A step takes the waiting requests, reads their keys
 //! once at R, runs the requests in order, and writes the changes at W. A replica stores all keys of
@@ -19,6 +19,8 @@
 //! | `moved` | passing on a step whose slot has moved to other nodes |
 //! | `waiter` | a request in a queue or a step |
 //! | `step` | reading the keys of one step and running its requests |
+//! | `checking` | reading this node's copies, which the other owners confirm |
+//! | `culprits` | failing only the requests that a bad key concerns |
 //! | `memory` | loading the large collections that a step needs, within a limit for all steps |
 //! | `loading` | waiting for large collections, while the queue serves other keys |
 //! | `locks` | the requests of wide steps, and the requests that wait for their locks |
@@ -26,11 +28,13 @@
 //! | `watch` | checking whether a watched key has changed |
 //! | `expiry` | announcing expired keys, and removing the expired fields of hashes |
 //! | `commit` | writing the changes of a step |
-//! | `proposal` | proposing them to the slot's group instead, if the step is fenced |
+//! | `proposal` | proposing them to the group instead, if the step is fenced |
 //! | `collection` | making the next state of a hash, set, sorted set or list |
 
+mod checking;
 mod collection;
 mod commit;
+mod culprits;
 mod expiry;
 mod leased;
 mod loading;
@@ -50,7 +54,7 @@ use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{Failure, NotReady, Outcome, Queue};
 use moim_protocol::message::OpId;
 use moim_protocol::target::Target;
-use moim_replication::quorums::{Job, Origin, QueueId, Quorums, StepEvent, StepPart};
+use moim_replication::quorums::{Job, Lane, Origin, QueueId, Quorums, StepEvent, StepPart};
 use moim_state::admitted::AdmittedRequest;
 use moim_state::turn::{Timer, Turn};
 
@@ -65,6 +69,9 @@ pub(crate) use watch::is_unchanged;
 /// turn, so that the node keeps answering its peers and other clients.
 const TURN_WORK_NS_MAX: u64 = 5_000_000;
 
+/// A longer round than this many milliseconds does not make a group's steps grow any further.
+const ROUND_MS_MAX: u64 = 60;
+
 /// The event that lets a queue continue.
 fn wake(id: QueueId) -> (StepPart, StepEvent) {
     (StepPart::new(id, 0, 0, false), StepEvent::Wake)
@@ -76,6 +83,8 @@ struct SlotQueue {
     step: Option<Box<Step>>,
     /// The steps that wait for large collections.
     aside: Vec<Aside>,
+    /// The time that the group's last round has taken, up to [`ROUND_MS_MAX`].
+    round_ms: u64,
 }
 
 impl SlotQueue {
@@ -105,15 +114,18 @@ impl Budget {
     }
 }
 
-/// The queues of all slots that have work.
+/// The queues that have work.
 #[derive(Debug, Default)]
 pub struct Slots {
     queues: BTreeMap<QueueId, SlotQueue>,
     last_step: u32,
+    /// The serial number of the last step that has marked its keys.
+    last_serial: u64,
+    contested: checking::Contested,
     /// The requests that wait for the locks of wide steps.
-    parked: BTreeMap<QueueId, locks::Parked>,
-    /// The steps that wait for their groups.
-    proposed: BTreeMap<OpId, StepPart>,
+    parked: BTreeMap<(QueueId, Slot), locks::Parked>,
+    /// The steps that wait for their groups, or for a key on this node's disk.
+    awaited: BTreeMap<OpId, StepPart>,
     /// Queues whose steps wait for a new budget.
     paused: Vec<QueueId>,
     /// The reads that the node may answer under leases.
@@ -140,7 +152,7 @@ impl Slots {
         self.queues.is_empty() && self.parked.is_empty()
     }
 
-    /// Whether any updates of one tree are queued or running.
+    /// Whether the queue of any slot of a tree has work.
     pub fn has_any_in(&self, place: moim_core::merkle::Place, turn: &Turn) -> bool {
         let partitions = turn.partitions_in_force();
         let slots = partitions.partition(place.partition.get()).map(|at| partitions.slots(at));
@@ -153,7 +165,8 @@ impl Slots {
     }
 
     pub(super) fn has_any_between(&self, namespace: NamespaceId, first: Slot, last: Slot) -> bool {
-        self.queues.range(QueueId(namespace, first)..=QueueId(namespace, last)).next().is_some()
+        let [first, last] = [first, last].map(|slot| QueueId(namespace, Lane::Slot(slot)));
+        self.queues.range(first..=last).next().is_some()
     }
 
     fn next_step_number(&mut self) -> u32 {
@@ -177,16 +190,15 @@ impl Slots {
 
     /// Whether a request for this key's slot waits or runs.
     pub(crate) fn has(&self, target: &Target, turn: &Turn) -> bool {
-        self.queues.contains_key(&QueueId::of(target, turn))
+        self.queues.contains_key(&QueueId::of_slot(target, turn))
     }
 
     /// Whether any slot whose owners match `is_such` has a waiting or running request.
     pub(crate) fn has_any(&self, is_such: impl Fn(&[NodeId]) -> bool) -> bool {
-        self.parked
-            .values()
-            .flat_map(|it| &it.waiters)
-            .any(|waiter| is_such(&waiter.admitted.owners))
-            || self.queues.values().any(|queue| {
+        let is_of_slot = |id: &QueueId| matches!(id.1, Lane::Slot(_));
+        let parked = self.parked.iter().filter(|((id, _), _)| is_of_slot(id));
+        parked.flat_map(|(_, it)| &it.waiters).any(|waiter| is_such(&waiter.admitted.owners))
+            || self.queues.iter().filter(|(id, _)| is_of_slot(id)).any(|(_, queue)| {
                 let step = queue.step.as_ref().or_else(|| Some(&queue.aside.first()?.step));
                 let running = step.map(|step| &step.admitted);
                 let first = running.or_else(|| Some(&queue.waiting.front()?.admitted));
@@ -219,7 +231,7 @@ impl Slots {
 }
 
 impl Slots {
-    /// Appends a request to the queue of its slot.
+    /// Appends a request to its queue.
     pub(super) fn queue_update(
         &mut self,
         job: Job,
@@ -228,9 +240,11 @@ impl Slots {
         turn: &mut Turn,
     ) {
         let Job { origin, admitted } = job;
-        let id = QueueId::of(&admitted.target, turn);
+        let id = QueueId::of(&origin, &admitted.target, turn);
         let limit = turn.options.updates_per_slot_max;
-        if self.queues.get(&id).map_or(0, SlotQueue::len) >= limit {
+        // The leader limits the requests of a group.
+        if matches!(id.1, Lane::Slot(_)) && self.queues.get(&id).map_or(0, SlotQueue::len) >= limit
+        {
             let failure = Failure::Overloaded { queue: Queue::UpdatesPerSlot, limit: limit as u64 };
             return quorums.finish(origin, Outcome::Failed(failure), turn);
         }
@@ -264,14 +278,24 @@ impl Slots {
         while let Some((part, event)) = quorums.step_events().pop_front() {
             let Some(queue) = self.queues.get_mut(&part.queue) else { continue };
             let mut step = queue.step.take();
+            if let (Some(step), StepEvent::Finished(_)) = (&step, &event)
+                && let Some(checking) = &step.checking
+            {
+                queue.round_ms = ROUND_MS_MAX.min(turn.now.mono_ms - checking.proposed_mono_ms);
+            }
             match (step.as_mut().filter(|step| step.number == part.step), event) {
-                (_, StepEvent::Wake) => {}
-                (Some(_), StepEvent::Slow) => {
-                    step = step.and_then(|it| self.set_aside(it, part.at));
+                (_, StepEvent::Wake) => {
+                    if let Some(step) = &mut step {
+                        self.watch_own_loads(step, quorums, turn);
+                    }
                 }
+                (Some(_), StepEvent::Slow) => {
+                    step = step.and_then(|it| self.set_aside(it, part.at, turn));
+                }
+                (Some(step), StepEvent::Differs(keys)) => self.run_again(step, &keys, turn),
                 (Some(step), event) => {
                     if part.is_locked {
-                        step.want_locks();
+                        step.want_locks(step.slot_of(step.parts[part.at].target.key()), turn);
                     }
                     step.take_event(part.at, event, &self.budget, turn);
                 }
@@ -279,6 +303,7 @@ impl Slots {
             }
             self.advance_queue(part.queue, step, scripts, quorums, turn);
             self.watch_aside(part.queue, quorums, turn);
+            self.resume_deferred(part.queue, quorums, turn);
         }
         quorums.send_atomic_writes(turn);
         has_work
@@ -299,20 +324,32 @@ impl Slots {
             step.take_postponed().rev().for_each(|waiter| queue.waiting.push_front(waiter));
             match progress {
                 Progress::Ended => {
+                    step.abandon(turn);
                     self.unpark_after(&step, turn);
-                    continue;
                 }
-                Progress::Waits => {}
+                Progress::Completes => {
+                    self.unpark_after(&step, turn);
+                    let queue = self.queues.get_mut(&id).expect("a step has a queue");
+                    queue.aside.push(Aside::completing(step));
+                }
+                Progress::Waits => return queue.step = Some(step),
                 Progress::Paused => {
-                    if self.paused.is_empty() {
-                        turn.timers.set(turn.now.mono_ms + 1, Timer::Updates);
+                    self.pause(id, turn);
+                    if let Some(step) = self.set_deferred_aside(step, turn) {
+                        self.queues.get_mut(&id).expect("a step has a queue").step = Some(step);
+                        return;
                     }
-                    self.paused.push(id);
                 }
             }
-            queue.step = Some(step);
-            return;
         }
+    }
+
+    /// Wakes a queue in the next millisecond.
+    fn pause(&mut self, id: QueueId, turn: &mut Turn) {
+        if self.paused.is_empty() {
+            turn.timers.set(turn.now.mono_ms + 1, Timer::Updates);
+        }
+        self.paused.push(id);
     }
 
     /// Takes the requests of the next step from a queue. Removes the queue if it is empty.
@@ -331,7 +368,10 @@ impl Slots {
                 }
                 return None;
             };
-            let is_held = !self.released && first.admitted.owners.contains(&turn.own());
+            // A group's ballot keeps two leaders apart, so it needs no handover.
+            let is_held = !self.released
+                && matches!(id.1, Lane::Slot(_))
+                && first.admitted.owners.contains(&turn.own());
             if is_held || (first.is_late && !queue.aside.is_empty()) {
                 return None;
             }
@@ -344,7 +384,8 @@ impl Slots {
             };
             let Some(refusal) = refusal else {
                 let share = self.memory.another();
-                let step = Step::take(id, number, queue, share, turn);
+                self.last_serial += 1;
+                let step = Step::take(id, (number, self.last_serial), queue, share, turn);
                 if step.pending.is_empty() {
                     continue;
                 }

@@ -1,21 +1,24 @@
-//! The coordinator's part in a fenced step. The step reads a majority and runs as usual, and then proposes its writes
-//! and replies to its fenced partition (`fence`) instead of sending them to the replicas.
+//! The coordinator's part in a fenced step. The step reads and runs as usual, and then proposes its writes
+//! and replies to its group (`fence`) instead of sending them to the replicas.
 
 use bytes::Bytes;
 use moim_commands::Edit;
+use moim_core::NodeId;
+use moim_core::clock::Hlc;
 use moim_core::quorum::Level;
 use moim_protocol::api::{Failure, NotReady, Outcome};
 use moim_protocol::consensus::{Ballot, RequestKey};
 use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{FenceMessage, Replies, StepWrite};
 use moim_protocol::rule::FenceRule;
+use moim_protocol::scope::GroupId;
 use moim_protocol::wire::FRAME_BYTES_MAX;
 use moim_protocol::wire::submission::encode_outcome;
 use moim_replication::quorums::{Job, Origin, QueueId, Quorums, StepEvent};
 use moim_state::admitted::AdmittedRequest;
-use moim_state::fence_tasks::{FenceTask, Proposal};
+use moim_state::fence_tasks::{Decision, FenceTask, Proposal};
 use moim_state::owners::{Owners, majority};
-use moim_state::turn::Turn;
+use moim_state::turn::{NOTHING, Turn};
 
 use super::step::Step;
 use super::waiter::Waiter;
@@ -33,6 +36,7 @@ const BUSY_FACTOR: u64 = 10;
 /// The state of a step that is fenced.
 #[derive(Debug)]
 pub(super) struct Fencing {
+    pub(super) group: GroupId,
     pub(super) ballot: Ballot,
     /// The number of requests that ran before the step's first edit.
     pub(super) before_edits: usize,
@@ -45,12 +49,26 @@ pub(super) struct Fencing {
 }
 
 impl Fencing {
-    pub(super) fn new(ballot: Ballot) -> Self {
-        Self { ballot, before_edits: 0, work_ns: 0, writes: Vec::new(), holders: Owners::new() }
+    pub(super) fn new(group: GroupId, ballot: Ballot) -> Self {
+        Self {
+            group,
+            ballot,
+            before_edits: 0,
+            work_ns: 0,
+            writes: Vec::new(),
+            holders: Owners::new(),
+        }
     }
 }
 
 impl Step {
+    /// Whether the next step of the group may begin while this one waits for further copies. It could replace the state
+    /// of a large collection that an owner still has to fetch.
+    pub(super) fn may_leave_queue(&self) -> bool {
+        let mut writes = self.fencing.iter().flat_map(|it| &it.writes);
+        self.checking.is_some() && writes.all(|it| it.stored.header.large().is_none())
+    }
+
     /// Tells the peers if making and storing the step's objects will take long, so that they do not depose this node.
     /// Returns whether the step must pause, because the message leaves only when the turn ends.
     pub(super) fn announces_long_commit(&mut self, turn: &mut Turn) -> bool {
@@ -125,6 +143,7 @@ impl Slots {
         let mut deposed = Vec::new();
         if let Some(mut step) = queue.step.take_if(is_deposed) {
             deposed.extend(step.ran.drain(..).chain(step.pending.drain(..)));
+            step.abandon(turn);
             quorums.step_events().push_back(wake(id));
         }
         let is_outdated = |waiter: &mut Waiter| waiter.ballot().is_some_and(|it| it < ballot);
@@ -149,7 +168,8 @@ impl Slots {
             step.ran.iter().all(|waiter| waiter.ballot() == Some(fencing.ballot)),
             "the requests of a step were admitted under its ballot"
         );
-        if let Some(failed) = step.failed.take_if(|_| fencing.before_edits > 0) {
+        let spares_others = step.checking.is_some() && !step.culprits.is_empty();
+        if let Some(failed) = step.failed.take_if(|_| fencing.before_edits > 0 && !spares_others) {
             for waiter in step.ran.split_off(fencing.before_edits) {
                 self.answer_waiter(waiter, failed.clone(), quorums, turn);
             }
@@ -161,9 +181,13 @@ impl Slots {
         }
         let frees_room = step.frees_room(&edits, turn);
         let write = |edit: Edit| {
-            let target = step.target_of(&edit.key);
+            let target = step.target_of(&edit.key, turn);
+            let read = (edit.independent && step.checking.is_some()).then(|| {
+                let base = step.part(&edit.key).and_then(|part| part.held.as_ref()?.base());
+                base.map_or((Hlc::ZERO, NodeId(0)), |it| (it.written, it.dot.actor.node))
+            });
             let stored = Self::lww_object(step, &target, edit, quorums, turn);
-            StepWrite { target, stored, frees_room }
+            StepWrite { target, stored, frees_room, read }
         };
         let writes: Vec<StepWrite> = edits.into_iter().map(write).collect();
         let reply =
@@ -182,15 +206,22 @@ impl Slots {
             fencing.writes.clone_from(&writes);
         }
         let overtime_ms = step.ran.iter().filter_map(Waiter::overtime_ms).min();
+        let mut check = step.checking.as_mut().map(|it| it.propose(&writes, admitted, turn));
+        if let Some(check) = &mut check {
+            check.replies_early &= !writes.is_empty() || !replies.is_empty();
+        }
         let op = turn.next_op();
-        self.proposed.insert(op, step.part_at(0, false));
+        self.awaited.insert(op, step.part_at(0, false));
         turn.queue_fence(FenceTask::Propose(Proposal {
             op,
-            place: admitted.target.place(),
+            group: fencing.group,
             ballot: fencing.ballot,
             begun: admitted.begun,
             deadline_mono_ms: admitted.deadline_mono_ms + u64::from(overtime_ms.unwrap_or(0)),
             keys_read: step.parts.len(),
+            reveals: step.checking.as_ref().map_or(NOTHING, |it| it.reveals),
+            has_remote_marks: step.checking.as_ref().is_some_and(|it| it.has_remote_marks()),
+            check,
             writes,
             replies,
         }));
@@ -198,9 +229,14 @@ impl Slots {
     }
 
     /// Continues a step that the owners have stored or given up.
-    pub fn on_decided(&mut self, op: OpId, result: Result<Owners, Outcome>, quorums: &mut Quorums) {
-        if let Some(part) = self.proposed.remove(&op) {
-            quorums.note_step(part, result.map_or_else(StepEvent::Ended, StepEvent::Finished));
+    pub fn on_decided(&mut self, op: OpId, decision: Decision, quorums: &mut Quorums) {
+        if let Some(part) = self.awaited.remove(&op) {
+            let event = match decision {
+                Decision::Done(holders) => StepEvent::Finished(holders),
+                Decision::Differs(keys) => StepEvent::Differs(keys),
+                Decision::Failed(failed) => StepEvent::Ended(failed),
+            };
+            quorums.note_step(part, event);
         }
     }
 
@@ -215,7 +251,8 @@ impl Slots {
         }
         let atomic = (fencing.writes.len() > 1).then(|| quorums.next_atomic_write());
         step.awaited = fencing.writes.len();
-        for (at, StepWrite { target, stored, frees_room }) in fencing.writes.into_iter().enumerate()
+        for (at, StepWrite { target, stored, frees_room, .. }) in
+            fencing.writes.into_iter().enumerate()
         {
             let counts_misses = at == 0;
             let admitted = AdmittedRequest {

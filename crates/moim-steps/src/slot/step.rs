@@ -1,6 +1,7 @@
-//! One step: the requests that it took from a slot's queue, the keys that it reads, and running the requests on them.
+//! One step: the requests that it took from a queue, the keys that it reads, and running the requests on them.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_commands::program::{Access, ProgramResult, ScriptEngine};
@@ -8,19 +9,23 @@ use moim_commands::{Keys, Refusal, Rules};
 use moim_core::clock::Hlc;
 use moim_core::object::Header;
 use moim_core::object::stream::IdLane;
+use moim_core::ring::Slot;
 use moim_protocol::api::Outcome;
+use moim_protocol::message::fence::StepId;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::Conflict;
 use moim_protocol::outcome::outcome_of;
 use moim_protocol::program::Program;
+use moim_protocol::rule::FenceRule;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_replication::quorums::{Job, Origin, QueueId, Quorums, StepEvent, StepPart};
+use moim_replication::quorums::{Job, Lane, Origin, QueueId, Quorums, StepEvent, StepPart};
 use moim_state::admitted::AdmittedRequest;
 use moim_state::locks::LockRequest;
 use moim_state::turn::{Turn, field_deadline_ms};
 use moim_state::wanted::{self, Wanted};
 
+use super::checking::Checking;
 use super::commit::SingleWrite;
 use super::expiry::Expiries;
 use super::loading::{Aside, StepLoads};
@@ -34,6 +39,9 @@ use crate::runner::{self, Edits, Run, Runner, Work};
 /// A step takes no further request once it has this many keys or requests. It also reads at most so many keys at once.
 const STEP_KEYS: usize = 1_024;
 
+/// A step of a group may take that many again for each this many milliseconds that the last round has taken.
+const KEYS_MS: u64 = 4;
+
 /// A step runs no further program once its writes or its replies reach this many bytes.
 const STEP_BYTES: u64 = 4 << 20;
 
@@ -46,6 +54,8 @@ pub(super) struct Part {
     pub(super) complete: Hlc,
     /// Whether the step has reserved memory for the elements of the key's large collection.
     pub(super) is_reserved: bool,
+    /// Whether the step must read the key from a majority, even if it reads other keys from this node.
+    pub(super) needs_quorum: bool,
     /// The next state of a paged collection. It is made before the step's first write, because that can fail.
     pub(super) revised: Option<StoredObject>,
 }
@@ -56,11 +66,13 @@ pub(super) enum Progress {
     Waits,
     /// The step waits for the next turn's budget.
     Paused,
+    /// The step has taken effect, and only waits for the further copies that its level needs.
+    Completes,
     /// All of its requests are answered or postponed.
     Ended,
 }
 
-/// A batch of requests from one slot's queue, which share one round of reads and one round of
+/// A batch of requests from one queue, which share one round of reads and one round of
 /// writes.
 #[derive(Debug)]
 pub(super) struct Step {
@@ -74,8 +86,9 @@ pub(super) struct Step {
     /// Requests that have run and wait for the step's writes.
     pub(super) ran: Vec<Waiter>,
     /// Requests that go back to the front of the queue.
-    postponed: VecDeque<Waiter>,
+    pub(super) postponed: VecDeque<Waiter>,
     pub(super) fencing: Option<Box<Fencing>>,
+    pub(super) checking: Option<Box<Checking>>,
     pub(super) keys: Keys,
     pub(super) expiries: Expiries,
     pub(super) loads: StepLoads,
@@ -92,6 +105,8 @@ pub(super) struct Step {
     pub(super) has_results: bool,
     /// How often the current program has been undone for unread keys.
     pub(super) rounds: u32,
+    /// Until this time, the step waits for a new budget instead of postponing its requests.
+    until_mono_ms: u64,
     pub(super) is_writing: bool,
     /// The write of the last attempt, if the step writes one key and runs again when that write is
     /// superseded.
@@ -99,6 +114,8 @@ pub(super) struct Step {
     pub(super) attempts: u32,
     /// The outcome of the first read or write that failed.
     pub(super) failed: Option<Outcome>,
+    /// The positions of the keys that have made the step fail before it could have any effect.
+    pub(super) culprits: Vec<usize>,
 }
 
 impl Step {
@@ -106,35 +123,73 @@ impl Step {
     /// loaded join the step that waits for it.
     pub(super) fn take(
         id: QueueId,
-        number: u32,
+        (number, serial): (u32, u64),
         queue: &mut SlotQueue,
         share: Share,
         turn: &Turn,
     ) -> Self {
-        let SlotQueue { waiting, aside, .. } = queue;
+        let SlotQueue { waiting, aside, round_ms, .. } = queue;
         let first = waiting.front().expect("a step starts with a request");
         let mut step = Self::new(id, number, first.admitted.clone(), share, turn);
-        step.memory.is_exclusive = !first.wanted.is_empty();
-        let requests_max = if step.memory.is_exclusive { 1 } else { STEP_KEYS };
-        step.fencing = first.ballot().map(Fencing::new).map(Box::new);
+        step.memory.is_exclusive = !first.wanted.is_empty() || first.needs_all_memory;
+        if let Origin::Fenced(ticket) = &first.origin {
+            let id = StepId { ballot: ticket.ballot, number: serial };
+            let checking =
+                ticket.has_marks.then(|| Checking::new(ticket.group, id, &first.admitted, turn));
+            step.fence(Fencing::new(ticket.group, ticket.ballot), checking, turn);
+        }
+        // A full disk rejects a whole step that adds data. The other requests of a group must still be able to free space.
+        let is_of_group = step.checking.is_some();
+        let is_alone =
+            step.memory.is_exclusive || (is_of_group && Quorums::lacks_room(&step.admitted, turn));
+        // A group has one step for each round, so its steps grow with the time that a round takes.
+        let keys_max = STEP_KEYS * usize::try_from(*round_ms / KEYS_MS + 1).unwrap_or(1);
+        step.until_mono_ms = turn.now.mono_ms + *round_ms / 2;
+        let requests_max = if is_alone { 1 } else { keys_max };
         // A command that is rejected for lack of room must not make a lock request fail.
         let terms = |it: &Waiter| {
             (it.admitted.r, it.admitted.w, it.ballot(), it.is_lock_request() && turn.is_any_full())
         };
         let first_terms = terms(first);
+        let mut skipped = Vec::new();
         while step.pending.len() < requests_max
-            && step.parts.len() < STEP_KEYS
-            && let Some(waiter) = waiting.pop_front_if(|it| !it.is_late && terms(it) == first_terms)
+            && step.parts.len() < keys_max
+            && skipped.len() < if is_of_group { STEP_KEYS } else { 1 }
+            && let Some(waiter) = waiting.pop_front_if(|it| !it.is_late)
         {
+            if terms(&waiter) != first_terms {
+                skipped.push(waiter);
+                continue;
+            }
             let Some(waiter) = Aside::add(aside, waiter) else { continue };
             let deadline = &mut step.admitted.deadline_mono_ms;
             *deadline = waiter.admitted.deadline_mono_ms.max(*deadline);
-            step.add(waiter);
+            step.add(waiter, turn);
         }
-        if turn.store.locks.has_locks(id.0, id.1) {
-            step.want_locks();
+        skipped.into_iter().rev().for_each(|waiter| waiting.push_front(waiter));
+        step.memory.has_several = step.pending.len() > 1;
+        if let Lane::Slot(slot) = id.1
+            && turn.store.locks.has_locks(id.0, slot)
+        {
+            step.want_locks(slot, turn);
         }
         step
+    }
+
+    /// Makes this a fenced step of a request's group.
+    fn fence(&mut self, fencing: Fencing, checking: Option<Box<Checking>>, turn: &Turn) {
+        self.fencing = Some(Box::new(fencing));
+        // A fenced write is never restamped, so it must see the version that it replaces.
+        if turn.keeps(FenceRule::Undeclared) {
+            self.keys.read_before_writes();
+        }
+        let has_slots =
+            turn.placement.policy(self.queue.0).is_some_and(|it| it.only_slot().is_none());
+        if let Some(checking) = checking.as_ref().filter(|_| has_slots) {
+            self.keys
+                .serve_group(turn.partitions_in_force(), Arc::clone(checking.scope.partitions()));
+        }
+        self.checking = checking;
     }
 
     fn new(
@@ -145,14 +200,15 @@ impl Step {
         turn: &Turn,
     ) -> Self {
         let policy = turn.placement.policy(admitted.target.namespace);
-        let rules = policy.map_or_else(Rules::default, |policy| policy.rules(queue.1));
+        let rules =
+            policy.map_or_else(Rules::default, |it| it.rules(it.slot_of(admitted.target.key())));
         let rules = Rules {
             collection_bytes_max: turn.options.collection_bytes_max,
             renames_pages: true,
             fullness: turn.fullness(queue.0),
             ..rules
         };
-        let id_lane = if turn.placement.is_first_of(admitted.target.partition)
+        let id_lane = if turn.placement.is_first_leader(admitted.target.place())
             || turn.has_bug(Mutation::IdsShareLane)
         {
             IdLane::FIRST_OWNER
@@ -169,6 +225,7 @@ impl Step {
             ran: Vec::new(),
             postponed: VecDeque::new(),
             fencing: None,
+            checking: None,
             keys,
             expiries: Expiries::default(),
             loads: StepLoads::default(),
@@ -181,15 +238,17 @@ impl Step {
             reply_bytes: 0,
             has_results: false,
             rounds: 0,
+            until_mono_ms: 0,
             is_writing: false,
             written: None,
             attempts: 1,
             failed: None,
+            culprits: Vec::new(),
         }
     }
 
     /// Starts the step again with the same requests. They keep their results until they run again.
-    fn restart(&mut self, turn: &Turn) {
+    pub(super) fn restart(&mut self, turn: &Turn) {
         let fresh = Self::new(
             self.queue,
             self.number,
@@ -198,18 +257,21 @@ impl Step {
             turn,
         );
         let old = std::mem::replace(self, fresh);
-        (self.written, self.attempts) = (old.written, old.attempts + 1);
-        old.ran.into_iter().for_each(|waiter| self.add(waiter));
+        (self.written, self.attempts) = (old.written, old.attempts);
+        self.memory.has_several = old.memory.has_several;
+        if let Some(fencing) = old.fencing {
+            self.fence(Fencing::new(fencing.group, fencing.ballot), old.checking, turn);
+        }
+        old.ran.into_iter().for_each(|waiter| self.add(waiter, turn));
         if let Some(key) = self.written.as_ref().map(|written| written.key.clone()) {
-            self.want(&key);
+            self.want(&key, turn);
         }
     }
 
-    fn add(&mut self, waiter: Waiter) {
+    fn add(&mut self, waiter: Waiter, turn: &Turn) {
         if let Task::Update(_) = waiter.task {
-            self.want(&waiter.admitted.target.shared_key());
+            self.want(&waiter.admitted.target.shared_key(), turn);
         }
-        // A fenced write is never restamped, so it must see the version that it replaces.
         let needs_reads = self.fencing.is_some()
             || self.admitted.conflict != Conflict::Lww
             || self.keys.events_need_reads();
@@ -218,14 +280,14 @@ impl Step {
             self.expiries.removes_fields |= program.access() != Access::Read;
             if needs_reads || program.access() != Access::Overwrite {
                 for key in &program.keys {
-                    self.want(key);
+                    self.want(key, turn);
                 }
             }
         }
-        waiter.wanted.keys().for_each(|key| self.want(key));
+        waiter.wanted.keys().for_each(|key| self.want(key, turn));
         self.loads.may_write |= waiter.may_write();
         if waiter.is_lock_request() {
-            self.want_locks();
+            self.want_locks(self.slot_of(waiter.admitted.target.key()), turn);
         } else {
             self.locks.has_commands = true;
         }
@@ -237,28 +299,46 @@ impl Step {
         StepPart::new(self.queue, self.number, at, runs_again)
     }
 
-    /// Adds a key to the step's reads. A key of another slot is skipped, and the program that uses
-    /// it is rejected.
-    pub(super) fn want(&mut self, key: &Bytes) {
-        if !self.positions.contains_key(key) && self.keys.allows(key) {
-            self.positions.insert(key.clone(), self.parts.len());
-            self.parts.push(Part {
-                target: self.target_of(key),
-                held: None,
-                complete: Hlc::ZERO,
-                is_reserved: false,
-                revised: None,
-            });
+    /// Adds a key to the step's reads. A key outside the step's slot or group is skipped, and the program that uses it is
+    /// rejected.
+    pub(super) fn want(&mut self, key: &Bytes, turn: &Turn) {
+        if self.positions.contains_key(key) || (self.checking.is_none() && !self.keys.allows(key)) {
+            return;
         }
+        let first = &self.admitted.target;
+        let target = match &self.checking {
+            _ if first.key() == key => first.clone(),
+            None => Target::new(first.namespace, key, first.partition),
+            Some(checking) => match turn.placement.locate(first.namespace, key) {
+                Some(target) if checking.scope.contains(target.partition) => target,
+                _ => return,
+            },
+        };
+        self.positions.insert(key.clone(), self.parts.len());
+        self.parts.push(Part {
+            target,
+            held: None,
+            complete: Hlc::ZERO,
+            is_reserved: false,
+            needs_quorum: false,
+            revised: None,
+        });
     }
 
-    pub(super) fn target_of(&self, key: &[u8]) -> Target {
-        let first = &self.admitted.target;
-        if first.key() == key {
-            first.clone()
-        } else {
-            Target::new(first.namespace, key, first.partition)
+    /// Locates a key that the step writes.
+    pub(super) fn target_of(&self, key: &[u8], turn: &Turn) -> Target {
+        if let Some(part) = self.part(key) {
+            return part.target.clone();
         }
+        let first = &self.admitted.target;
+        let partition =
+            turn.placement.partition_of(first.namespace, key).filter(|_| self.checking.is_some());
+        Target::new(first.namespace, key, partition.unwrap_or(first.partition))
+    }
+
+    /// The slot of a key of this step.
+    pub(super) fn slot_of(&self, key: &[u8]) -> Slot {
+        if let Lane::Slot(slot) = self.queue.1 { slot } else { Slot::of_key(key) }
     }
 
     /// The key with this position among the step's reads.
@@ -298,7 +378,8 @@ impl Step {
         turn: &mut Turn,
     ) {
         match event {
-            StepEvent::Wake | StepEvent::Slow => return,
+            StepEvent::Wake | StepEvent::Slow | StepEvent::Differs(_) => return,
+            StepEvent::Own(copy) => self.take_own_copy(at, copy, budget, turn),
             StepEvent::Read(stored, complete) => {
                 self.parts[at].complete = complete;
                 self.load(at, stored, budget, turn);
@@ -309,9 +390,13 @@ impl Step {
                     fencing.holders = holders;
                 }
             }
-            StepEvent::Ended(failed) => drop(self.failed.get_or_insert(failed)),
+            StepEvent::Ended(failed) => {
+                self.failed.get_or_insert(failed);
+                self.culprits.extend((!self.is_writing).then_some(at));
+            }
             StepEvent::Outranked { may_be_read } => {
                 self.written.iter_mut().for_each(|written| written.may_be_read |= may_be_read);
+                self.attempts += 1;
                 return self.restart(turn);
             }
         }
@@ -333,11 +418,10 @@ impl Step {
             self.keep_or_drop_elements(at, it, budget, turn);
             self.note_large(at, it, was_indexed, turn);
         }
-        let part = &mut self.parts[at];
-        let key = part.target.shared_key();
+        let key = self.parts[at].target.shared_key();
         let kept_bytes_max = turn.options.kept_bytes_max_of(&key);
         // A wide step may write a key that has expired since its programs ran.
-        let mut wall_ms = if self.locks.table.is_some() { 0 } else { turn.now.wall_ms };
+        let mut wall_ms = if self.reads_locks_of(&key) { 0 } else { turn.now.wall_ms };
         if let Some(StoredObject { header, .. }) = &stored {
             self.expiries.note(at, header, self.keys.events_need_reads());
             // A hash whose fields have all expired is loaded too, so that they can be removed. Commands do not see it.
@@ -349,7 +433,7 @@ impl Step {
         if let Some(written) = self.written.as_mut().filter(|written| written.key == key) {
             written.note_read(stored.as_ref());
         }
-        part.held = stored.map(|stored| stored.header);
+        self.parts[at].held = stored.map(|stored| stored.header);
         self.keys.load(key, held);
     }
 
@@ -361,9 +445,11 @@ impl Step {
         spent_ns: &mut u64,
         turn: &Turn,
     ) -> Run {
+        let first_key = waiter.next_program().and_then(|program| program.keys.first());
+        self.keys.run_in(first_key.map_or_else(|| waiter.admitted.target.key(), Bytes::as_ref));
         if let Some(request) = waiter.next_program().and_then(LockRequest::of) {
             let run = self.run_lock_request(&request, waiter, turn);
-            return self.unless_too_large(run);
+            return self.unless_too_large(run, waiter);
         }
         let work = match (&waiter.task, waiter.task.programs().get(waiter.results.len())) {
             (Task::Update(update), _) => Work::Update(update, waiter.admitted.target.key()),
@@ -397,17 +483,16 @@ impl Step {
         {
             fencing.work_ns += self.keys.spent_ns();
         }
-        self.unless_too_large(run)
+        self.unless_too_large(run, waiter)
     }
 
-    fn unless_too_large(&self, run: Run) -> Run {
-        match run {
-            // The program was first in its step, so the next step would not give it more memory.
-            Run::Omitted if !self.has_results && self.keys.wanted().is_empty() => {
-                Run::Rejected(outcome_of(Refusal::Omitted))
-            }
-            run => run,
+    fn unless_too_large(&self, run: Run, waiter: &mut Waiter) -> Run {
+        if !matches!(run, Run::Omitted) || self.has_results || !self.keys.wanted().is_empty() {
+            return run;
         }
+        // The values of other requests may have taken the memory. Otherwise the next step would not have more.
+        waiter.needs_all_memory = self.memory.has_several;
+        if waiter.needs_all_memory { run } else { Run::Rejected(outcome_of(Refusal::Omitted)) }
     }
 
     fn is_as_watched(&self, program: &Program, turn: &Turn) -> bool {
@@ -425,6 +510,15 @@ impl Step {
             })
     }
 
+    /// Whether the next requests may run while this one waits for a quorum read of its undeclared keys.
+    fn may_yield(&self, waiter: &Waiter) -> bool {
+        self.checking.as_ref().is_some_and(|it| !it.uses_own_copies)
+            && self.rounds == 1
+            && !waiter.has_yielded
+            && waiter.results.is_empty()
+            && waiter.wanted.is_empty()
+    }
+
     fn is_full(&self) -> bool {
         self.keys.written_bytes().max(self.reply_bytes) >= STEP_BYTES
     }
@@ -440,7 +534,8 @@ impl Step {
         while waiter.results.is_empty() || waiter.has_more() {
             let is_script = waiter.next_program().is_some_and(Program::has_script);
             if budget.is_spent(is_script) || self.is_full() {
-                return Some(if self.has_results { Stop::Full } else { Stop::Pause });
+                let has_time = turn.now.mono_ms < self.until_mono_ms && !self.is_full();
+                return Some(if self.has_results && !has_time { Stop::Full } else { Stop::Pause });
             }
             let ran = match self.load_wanted(waiter, budget, turn) {
                 Loading::Done => self.run_one(waiter, scripts, budget.spent_ns(is_script), turn),
@@ -463,7 +558,7 @@ impl Step {
                 }
                 Run::Load(keys) => {
                     for key in &keys {
-                        self.want(key);
+                        self.want(key, turn);
                     }
                     self.rounds += 1;
                     return Some(Stop::Read);
@@ -474,7 +569,10 @@ impl Step {
                     break;
                 }
                 Run::Omitted if waiter.wanted.add_run(&self.keys) => {}
-                Run::Deferred if !self.has_results => return Some(Stop::Pause),
+                Run::Deferred if !self.has_results => {
+                    self.loads.deferred_mono_ms.get_or_insert(turn.now.mono_ms);
+                    return Some(Stop::Pause);
+                }
                 Run::Omitted | Run::Deferred => return Some(Stop::Full),
             }
         }
@@ -486,7 +584,7 @@ impl Step {
 pub(super) enum Stop {
     /// It must read more keys first.
     Read,
-    /// The turn's budget is spent, other steps hold the memory or a page is being read, and the step has run nothing yet.
+    /// The turn's budget is spent, other steps hold the memory or a page is being read, and the step goes on later.
     Pause,
     /// It writes what it has, and leaves the other requests to the next step.
     Full,
@@ -506,21 +604,23 @@ impl Slots {
                 return Progress::Waits;
             }
             if let Some(failed) = step.failure(turn) {
+                step.spare_others();
                 let unanswered = step.ran.drain(..).chain(step.pending.drain(..));
                 unanswered
                     .for_each(|waiter| self.answer_waiter(waiter, failed.clone(), quorums, turn));
                 return Progress::Ended;
             }
             if step.is_writing {
-                if Self::complete_level(step, quorums, turn) {
-                    continue;
+                let leaves_queue = step.may_leave_queue();
+                if !Self::complete_level(step, quorums, turn) {
+                    self.answer_written(step, quorums, turn);
+                    return Progress::Ended;
                 }
-                step.expiries.publish(turn);
-                for mut waiter in step.ran.drain(..) {
-                    let outcome = waiter.take_outcome();
-                    self.answer_waiter(waiter, outcome, quorums, turn);
+                if leaves_queue {
+                    step.expiries.publish(turn);
+                    return Progress::Completes;
                 }
-                return Progress::Ended;
+                continue;
             }
             if step.loads.is_cut_short {
                 step.ran.extend(step.pending.pop_front_if(|waiter| !waiter.results.is_empty()));
@@ -557,18 +657,40 @@ impl Slots {
         }
     }
 
+    /// Answers the requests of a step whose writes have ended.
+    pub(super) fn answer_written(
+        &mut self,
+        step: &mut Step,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) {
+        let failed = step.failure(turn);
+        step.expiries.publish(turn);
+        for mut waiter in step.ran.drain(..) {
+            let outcome = failed.clone().unwrap_or_else(|| waiter.take_outcome());
+            self.answer_waiter(waiter, outcome, quorums, turn);
+        }
+    }
+
     fn read_parts(&mut self, step: &mut Step, quorums: &mut Quorums, turn: &mut Turn) {
+        step.want_known_locks(step.asked, turn);
         let end = step.parts.len().min(step.asked + STEP_KEYS);
         let unread = std::mem::replace(&mut step.asked, end)..end;
         let rereads = step.memory.rereads.len().min(STEP_KEYS - unread.len());
-        let parts: Vec<usize> = unread.chain(step.memory.rereads.drain(..rereads)).collect();
-        for (earlier, at) in parts.into_iter().enumerate() {
+        let rereads: Vec<usize> = step.memory.rereads.drain(..rereads).collect();
+        let mut is_first = true;
+        for at in unread.chain(rereads) {
+            if self.read_own_copy(step, at, turn) {
+                continue;
+            }
             let origin = Origin::Step(step.part_at(at, false));
             step.awaited += 1;
+            step.parts[at].needs_quorum = true;
             let admitted = AdmittedRequest {
                 target: step.target_at(at),
-                counts_misses: earlier == 0,
+                counts_misses: std::mem::take(&mut is_first),
                 wants_elements: step.parts[at].is_reserved,
+                pass: step.checking.as_mut().map(|checking| checking.pass()),
                 ..step.admitted.clone()
             };
             self.begin_step_read(Job { origin, admitted }, quorums, turn);
@@ -583,12 +705,13 @@ impl Slots {
         quorums: &mut Quorums,
         turn: &mut Turn,
     ) -> Option<Stop> {
-        if let Some(parked) = self.parked.get(&step.queue) {
-            step.locks.note_parked(parked);
-        }
+        self.show_parked(step);
+        step.checking.iter_mut().for_each(|checking| checking.note_run(turn));
         step.show_locks(turn);
         step.pass_deadlines(turn);
-        while let Some(mut waiter) = step.pending.pop_front() {
+        // The first requests have found undeclared keys, which one read can fetch together.
+        let mut yielded = 0;
+        while let Some(mut waiter) = step.pending.remove(yielded) {
             if waiter.results.is_empty()
                 && let Some(timeout) = waiter.timeout(turn)
             {
@@ -613,6 +736,11 @@ impl Slots {
             }
             if waiter.results.is_empty() && stop.is_none() {
                 self.park(step, waiter, quorums, turn);
+            } else if matches!(stop, Some(Stop::Read)) && step.may_yield(&waiter) {
+                (waiter.has_yielded, step.rounds) = (true, 0);
+                step.pending.insert(yielded, waiter);
+                yielded += 1;
+                continue;
             } else if waiter.results.is_empty() || matches!(stop, Some(Stop::Read)) {
                 step.pending.push_front(waiter);
             } else if step.keys.has_edits() {
@@ -633,6 +761,6 @@ impl Slots {
                 return stop;
             }
         }
-        None
+        (yielded > 0).then_some(Stop::Read)
     }
 }

@@ -44,6 +44,10 @@ pub(super) struct Waiter {
     /// The large collections that the next program has asked for.
     pub(super) wanted: Wanted,
     pub(super) loads: WaiterLoads,
+    /// Whether the request needs a step of its own, because the values of other requests have left it no room.
+    pub(super) needs_all_memory: bool,
+    /// Whether the request has let others run while it waited for keys that it had not declared.
+    pub(super) has_yielded: bool,
 }
 
 impl Waiter {
@@ -54,7 +58,17 @@ impl Waiter {
         is_late: bool,
     ) -> Self {
         let (wanted, loads) = (Wanted::default(), WaiterLoads::default());
-        Self { origin, admitted, is_late, task, results: Vec::new(), wanted, loads }
+        Self {
+            origin,
+            admitted,
+            is_late,
+            task,
+            results: Vec::new(),
+            wanted,
+            loads,
+            needs_all_memory: false,
+            has_yielded: false,
+        }
     }
 
     pub(super) fn programs(&self) -> &[Program] {
@@ -67,8 +81,12 @@ impl Waiter {
 
     /// Whether the request declares this key.
     pub(super) fn names(&self, key: &[u8]) -> bool {
-        let mut keys = self.task.programs().iter().flat_map(|program| &program.keys);
-        self.admitted.target.key() == key || keys.any(|named| named == key)
+        self.named_keys().any(|named| named == key)
+    }
+
+    pub(super) fn named_keys(&self) -> impl Iterator<Item = &[u8]> {
+        let keys = self.task.programs().iter().flat_map(|program| &program.keys);
+        std::iter::once(self.admitted.target.key()).chain(keys.map(|key| &key[..]))
     }
 
     pub(super) fn may_write(&self) -> bool {

@@ -17,7 +17,7 @@ const LIMITS: &[(&str, &str)] = &[
     ("The buffers of all clients", "a share of `node.memory_bytes`"),
     ("A transaction", "{settings:transaction_bytes_max} of queued commands, and {WATCHED_MAX} watched keys"),
     ("One command, script or transaction", "{commands/src/keys:KEYS_MAX} keys, {commands:WRITTEN_BYTES_MAX} of writes, and about {commands:WORK_NS_MAX} of work apart from removing elements"),
-    ("Commands that wait for one slot", "{options:updates_per_slot_max}"),
+    ("Commands that wait for one slot", "{options:updates_per_slot_max}, or `node.operations_max` for a group of fenced steps"),
     ("A script", "{script:TEXT_BYTES_MAX} of text, {STEPS_DEFAULT} steps (`node.script_steps_max`) with {NANOSECONDS_PER_STEP} ns for each, {limits:memory_bytes_max} of memory, {limits:reply_bytes_max} of reply, and {publish:PROGRAM_BYTES_MAX} of published messages"),
     ("Cached scripts", "{TEXTS_MAX} texts and {TEXTS_BYTES_MAX} for each node"),
     ("Function libraries", "{LIBRARIES_MAX}, with {LIBRARIES_BYTES_MAX} for all"),

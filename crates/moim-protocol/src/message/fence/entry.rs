@@ -1,13 +1,13 @@
-//! The writes and replies of the steps that a partition decides together, and their encoding on disk and on the wire.
+//! The writes and replies of the steps that a group decides together, and their encoding on disk and on the wire.
 
 use bytes::{BufMut, Bytes};
+use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Put, Reader};
-use moim_core::merkle::Place;
 
 use crate::consensus::RequestKey;
 use crate::failure::ReplicaError;
-use crate::fields::{flag, list};
+use crate::fields::list;
 use crate::stored::StoredObject;
 use crate::target::Target;
 
@@ -31,7 +31,12 @@ pub struct EntryWrite {
     pub object: Bytes,
     /// Whether the write only removes data, so that it may use the margin of a full disk.
     pub frees_room: bool,
+    /// The version that the step has read, if the write ranks at its own time. Only from feature level 4.
+    pub read: Option<ReadRank>,
 }
+
+/// The time and the node by which a version ranks. Both are zero for a missing key.
+pub type ReadRank = (Hlc, NodeId);
 
 /// An [`EntryWrite`] whose key is located and whose object is decoded.
 #[derive(Clone, Debug)]
@@ -42,6 +47,8 @@ pub struct StepWrite {
     pub stored: StoredObject,
     /// Whether the write frees disk space.
     pub frees_room: bool,
+    /// The version that the step has read, if the write ranks at its own time.
+    pub read: Option<ReadRank>,
 }
 
 /// Requests with their encoded outcomes.
@@ -54,6 +61,7 @@ impl Entry {
             key: write.target.shared_key(),
             object: write.stored.encoded.clone(),
             frees_room: write.frees_room,
+            read: write.read,
         };
         let mut writes: Vec<_> = writes.iter().map(encode).collect();
         writes.sort_unstable_by(|one, other| one.key.cmp(&other.key));
@@ -79,13 +87,17 @@ impl Entry {
     }
 
     /// Decodes the objects. Each gets its own allocation, so that the cache does not keep the whole entry in memory.
-    pub fn decode_writes(&self, place: Place) -> Result<Vec<StepWrite>, ReplicaError> {
+    pub fn decode_writes(
+        &self,
+        locate: impl Fn(&[u8]) -> Target,
+    ) -> Result<Vec<StepWrite>, ReplicaError> {
         let decode = |write: &EntryWrite| {
             let stored = StoredObject::decode(Bytes::copy_from_slice(&write.object));
             Ok(StepWrite {
-                target: Target::new(place.namespace, &write.key, place.partition),
+                target: locate(&write.key),
                 stored: stored.map_err(|_damaged| ReplicaError::Unsupported)?,
                 frees_room: write.frees_room,
+                read: write.read,
             })
         };
         self.writes.iter().map(decode).collect()
@@ -94,7 +106,7 @@ impl Entry {
     /// An upper bound of the encoded size.
     #[must_use]
     pub fn bytes_at_most(&self) -> usize {
-        let writes = self.writes.iter().map(|write| write.key.len() + write.object.len() + 10);
+        let writes = self.writes.iter().map(|write| write.key.len() + write.object.len() + 28);
         writes.sum::<usize>() + self.replies.len() + 20
     }
 
@@ -104,7 +116,11 @@ impl Entry {
         for write in &self.writes {
             out.put_length_prefixed(&write.key);
             out.put_length_prefixed(&write.object);
-            out.put_u8(write.frees_room.into());
+            out.put_u8(u8::from(write.frees_room) | u8::from(write.read.is_some()) << 1);
+            if let Some((written, node)) = write.read {
+                out.put_u64(written.as_u64());
+                out.put_u64(node.0);
+            }
         }
         out.put_length_prefixed(&self.replies);
     }
@@ -113,7 +129,13 @@ impl Entry {
         let begun = Hlc::from_u64(reader.u64("start of an entry")?);
         let writes = list(reader, |reader| {
             let (key, object) = (reader.slice("key")?, reader.slice("object")?);
-            Ok(EntryWrite { key, object, frees_room: flag(reader)? })
+            let flags = reader.u8("flags of a write")?;
+            let read = match flags >> 1 {
+                0 => None,
+                1 => Some((Hlc::from_u64(reader.u64("time")?), NodeId(reader.u64("node")?))),
+                _ => return Err(DecodeError::Invalid("flags of a write")),
+            };
+            Ok(EntryWrite { key, object, frees_room: flags & 1 == 1, read })
         })?;
         if !writes.is_sorted_by(|one, other| one.key < other.key) {
             return Err(DecodeError::Invalid("order of the keys of an entry"));

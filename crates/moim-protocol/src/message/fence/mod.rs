@@ -1,5 +1,6 @@
 //! The messages of fenced steps, and the types that the node's parts exchange about them. `fence` has the protocol.
 
+mod check;
 mod entry;
 
 use std::sync::Arc;
@@ -8,14 +9,15 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::merkle::Place;
 
-pub use entry::{Entry, EntryWrite};
-pub use entry::{Replies, StepWrite};
+pub use check::{Check, CheckedRead, Pass, Previous, StepId};
+pub use entry::{Entry, EntryWrite, ReadRank, Replies, StepWrite};
 
 use crate::consensus::{Ballot, RequestKey};
 use crate::failure::{Failure, ReplicaError};
-use crate::message::OpId;
+use crate::message::{Message, OpId};
 use crate::outcome::Outcome;
 use crate::request::Request;
+use crate::scope::{GroupId, Scope};
 
 /// A message about fenced steps.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,18 +30,37 @@ pub enum FenceMessage {
     Late(LateMessage),
     /// A message between a client's node and a leader. Any other receiver passes it on.
     Call(Call),
-    /// A message between the owners of a partition, about one round.
-    Group(Place, RoundId, GroupMessage),
+    /// A message between the owners of a group, about one round.
+    Group(GroupRef, RoundId, GroupMessage),
     /// These rounds are finished, so their entries and all earlier ones can be dropped.
-    Finished(Vec<(Place, RoundId)>),
+    Finished(Vec<(GroupId, RoundId)>),
+    /// A read or a write-back that need not wait for marks.
+    Passing(Pass, Box<Message>),
+    /// A replica's reply about a key whose step it cannot get settled. It counts only where steps merge.
+    Unsettled(Box<Message>),
     /// A message about wide steps.
     Wide(crate::message::wide::WideMessage),
 }
 
 impl FenceMessage {
-    /// Whether the message describes the sender's state or links, and so belongs to no partition.
+    /// Whether the message describes the sender's state or links, and so belongs to no group.
     pub fn is_about_sender(&self) -> bool {
         matches!(self, Self::Pulse(..) | Self::Busy(_) | Self::Late(_))
+    }
+}
+
+/// Names the group of a message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupRef {
+    /// The group.
+    pub id: GroupId,
+    /// Its partitions, if the cluster record no longer has the group. The receiver could not look them up.
+    pub scope: Option<Scope>,
+}
+
+impl From<GroupId> for GroupRef {
+    fn from(id: GroupId) -> Self {
+        Self { id, scope: None }
     }
 }
 
@@ -52,7 +73,7 @@ pub enum LateMessage {
     Confirm(NodeId),
     /// The sender takes its requests to other owners than the receiver.
     Bypassed,
-    /// The other owners should lead the sender's partitions for this many milliseconds.
+    /// The other owners should lead the sender's groups for this many milliseconds.
     Yields(u32),
     /// This node yields for this many milliseconds. The sender relays the receiver's requests to it.
     OtherYields(NodeId, u32),
@@ -94,7 +115,7 @@ pub struct Call {
 /// The content of a [`Call`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallBody {
-    /// Asks the receiver to lead the partition and to run a request.
+    /// Asks the receiver to lead the request's group and to run a request.
     Attempt(Box<Attempt>),
     /// Asks for [`Answer::Unknown`] if the receiver is not working on this request.
     Poll(Place, RequestKey),
@@ -157,6 +178,8 @@ pub enum Answer {
     Unsettled(Failure),
     /// Like [`Self::Again`]. The request needs more time, because a wide step has locked one of its keys.
     Locked,
+    /// The request has not run, and its keys are no longer in one group.
+    SpansGroups,
 }
 
 /// Identifies a round of a leader. Later rounds compare as greater.
@@ -168,7 +191,7 @@ pub struct RoundId {
     pub number: u64,
 }
 
-/// A message between the owners of a partition.
+/// A message between the owners of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupMessage {
     /// Asks for a promise to reject lower ballots.
@@ -193,10 +216,24 @@ pub enum GroupMessage {
     Settle,
     /// Answers [`Self::Settle`] if the sender cannot lead.
     CannotSettle,
-    /// Asks whether the owner has stored an entry with this request.
-    Recall(RequestKey),
+    /// Asks whether the owner has stored an entry with this request. It need not search beyond so many milliseconds.
+    Recall(RequestKey, Option<u64>),
     /// Answers [`Self::Recall`].
     Recalled(RequestKey, Recollection),
+    /// Like [`Self::Confirm`], and also asks whether the owner has the copies that a step has read.
+    Compare(Previous, Arc<Check>),
+    /// Answers [`Self::Compare`] or [`Self::Accept`] with the positions of the reads that the owner cannot confirm.
+    Differs(Vec<u32>),
+    /// Answers [`Self::Accept`] if the owner lacks the unfinished entry of an earlier round.
+    LacksPrevious,
+    /// Like [`Self::Commit`], but the leader's copy is durable, so the owner can end its vote. A repeat has the entry.
+    Chosen(Option<Arc<Entry>>),
+    /// A read waits for the entry of this round. Asks for [`Self::Commit`] as soon as the entry is chosen.
+    Awaited,
+    /// The marks of the step with this id have ended, and so have all earlier ones.
+    Release,
+    /// Asks for [`Self::Release`] of the step with this id.
+    Unmark,
 }
 
 /// The state that an owner reports to a new leader.
@@ -219,6 +256,10 @@ pub struct Accept {
     pub source: Option<NodeId>,
     /// The time left until the deadline, in milliseconds. An entry that may be chosen already has none.
     pub budget_ms: Option<u32>,
+    /// The news about earlier rounds. It is empty below feature level 4.
+    pub previous: Previous,
+    /// The step that has made the entry. It is missing below feature level 4, and in the rounds of a takeover.
+    pub check: Option<Arc<Check>>,
 }
 
 /// An owner's knowledge of a request.

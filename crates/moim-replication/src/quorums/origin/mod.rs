@@ -8,14 +8,14 @@ mod wide;
 
 use moim_core::NodeId;
 
-pub use self::step::{QueueId, StepEvent, StepPart};
+pub use self::step::{Lane, QueueId, StepEvent, StepPart};
 pub use self::wide::{KeyRead, LockedWrite, WideCall, WideEvent, WideReceiver};
 use moim_protocol::api::{Effect, Failure, Found, Outcome, Request, RequestId};
 use moim_protocol::message::{Message, OpId};
 use moim_protocol::rule::WideRule;
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::fence_tasks::{FenceTask, Ticket};
+use moim_state::fence_tasks::{FenceTask, RecoveryRef, Ticket};
 use moim_state::turn::{Task, Turn};
 
 use super::Quorums;
@@ -31,7 +31,9 @@ pub enum Origin {
     Forwarded(NodeId, OpId),
     /// This node's `fence`, which leads the request's group.
     Fenced(Box<Ticket>),
-    /// A step of a slot's queue.
+    /// This node's `fence`, which recovers from a restart or a dropped vote.
+    Recovery(RecoveryRef),
+    /// A step of a queue.
     Step(StepPart),
     /// A deletion that first has to read the versions that it deletes.
     DeleteOfRead(Box<Job>),
@@ -110,7 +112,7 @@ impl Quorums {
         }
         match &outcome {
             // The client's node counts the failure.
-            _ if matches!(origin, Origin::Fenced(_) | Origin::Wide(_)) => {}
+            _ if matches!(origin, Origin::Fenced(_) | Origin::Recovery(_) | Origin::Wide(_)) => {}
             Outcome::Failed(Failure::Unavailable { .. }) => turn.stats.unavailable += 1,
             Outcome::Failed(
                 Failure::Timeout { .. } | Failure::Outranked { .. } | Failure::Undecided { .. },
@@ -136,6 +138,10 @@ impl Quorums {
                 turn.send_plain(node, Message::ForwardReply { op, outcome });
             }
             Origin::Fenced(ticket) => turn.queue_fence(FenceTask::Ended(*ticket, outcome)),
+            Origin::Recovery(recovery) => {
+                let is_done = !matches!(outcome, Outcome::Failed(_));
+                turn.queue_fence(FenceTask::Recovered(recovery, is_done));
+            }
             Origin::Step(part) => self.note_step(part, StepEvent::Ended(outcome)),
             Origin::DeleteOfRead(job) => self.finish(job.origin, outcome, turn),
             Origin::Notifying(notifying) => self.finish_notifying(*notifying, outcome, turn),
@@ -145,9 +151,11 @@ impl Quorums {
     }
 
     /// Delivers the result of a read. Origins that continue with a write get the whole object.
+    ///
+    /// A client sees the key as it was at `wall_ms`, when its request began. A step may have extended a deadline that has passed since.
     pub fn finish_read(
         &mut self,
-        origin: Origin,
+        (origin, wall_ms): (Origin, u64),
         object: Option<&StoredObject>,
         from_disk: bool,
         turn: &mut Turn,
@@ -161,11 +169,16 @@ impl Quorums {
             Origin::Readers(readers) => {
                 self.sharing.answered(readers.len());
                 for reader in readers {
-                    self.finish_read(reader.origin, object, from_disk, turn);
+                    self.finish_read(
+                        (reader.origin, reader.admitted_wall_ms),
+                        object,
+                        from_disk,
+                        turn,
+                    );
                 }
             }
             origin => {
-                let found = Found { from_disk, ..turn.store.found(object, turn.now.wall_ms) };
+                let found = Found { from_disk, ..turn.store.found(object, wall_ms) };
                 self.finish(origin, Outcome::Found(found), turn);
             }
         }
@@ -179,7 +192,7 @@ impl Quorums {
             turn.rate_limiter.observe(turn.now.mono_ms, latency_ms);
         };
         match origin {
-            Origin::Nobody => {}
+            Origin::Nobody | Origin::Recovery(_) => {}
             Origin::Readers(readers) => {
                 for reader in readers {
                     observe(reader.started_mono_ms);

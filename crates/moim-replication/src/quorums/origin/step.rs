@@ -2,26 +2,50 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
-use moim_core::ring::Slot;
+use moim_core::ring::{Partition, Slot};
 use moim_protocol::api::Outcome;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
+use moim_state::fence_tasks::OwnCopy;
 use moim_state::owners::Owners;
 use moim_state::turn::Turn;
 
+use super::Origin;
 use crate::quorums::Quorums;
 
-/// Identifies the queue of a slot.
+/// Identifies a queue of steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct QueueId(pub NamespaceId, pub Slot);
+pub struct QueueId(pub NamespaceId, pub Lane);
+
+/// The keys that a queue serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lane {
+    /// One slot. Merging steps have such queues, and so do fenced steps below feature level 4.
+    Slot(Slot),
+    /// The fenced group that begins with this partition.
+    Group(Partition),
+}
 
 impl QueueId {
-    pub fn of(target: &Target, turn: &Turn) -> Self {
+    /// The queue of a key's slot.
+    pub fn of_slot(target: &Target, turn: &Turn) -> Self {
         let policy = turn.placement.policy(target.namespace);
         let slot = policy.map_or_else(|| Slot::of_key(target.key()), |it| it.slot_of(target.key()));
-        Self(target.namespace, slot)
+        Self(target.namespace, Lane::Slot(slot))
+    }
+
+    /// The queue in which a request runs.
+    #[inline]
+    pub fn of(origin: &Origin, target: &Target, turn: &Turn) -> Self {
+        match origin {
+            Origin::Fenced(ticket) if ticket.has_marks => {
+                Self(target.namespace, Lane::Group(ticket.group.first))
+            }
+            _ => Self::of_slot(target, turn),
+        }
     }
 }
 
@@ -53,13 +77,17 @@ impl StepPart {
     }
 }
 
-/// An event that concerns a slot's queue or its current step.
+/// An event that concerns a queue or its current step.
 #[derive(Debug)]
 pub enum StepEvent {
     /// The queue may be able to continue.
     Wake,
     /// A key has been read. The object includes every write of the key up to the given time.
     Read(Option<StoredObject>, Hlc),
+    /// This node's copy of a key has been read from disk, unless that has failed.
+    Own(Option<OwnCopy>),
+    /// The step has had no effect, because the owners have other copies of these keys.
+    Differs(Vec<Bytes>),
     /// Enough owners have loaded a large collection.
     Loaded,
     /// A large collection takes long to load.

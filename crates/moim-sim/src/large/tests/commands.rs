@@ -38,8 +38,8 @@ fn call_ms(cluster: &mut Cluster, node: usize, words: &[&str]) -> u64 {
 }
 
 fn owners_of(cluster: &Cluster, key: &str) -> Vec<usize> {
-    let ring = &cluster.shards[0].node.record().unwrap().ring;
-    ring.owners_of(ring.partition_of(key.as_bytes()), 3).map(index_of).collect()
+    let leaders = cluster.shards[0].node.leaders_of(NamespaceId(0), key.as_bytes());
+    leaders.into_iter().map(index_of).collect()
 }
 
 /// A key whose list of owners meets a condition.
@@ -55,7 +55,7 @@ fn a_read_of_a_key_that_a_stalled_leader_was_writing_does_not_wait_for_its_silen
     let mut cluster = founded(3, 1);
     let key = key_with(&cluster, "k", |owners| owners[0] == 0);
     send(&mut cluster, 0, &["incr", &key]);
-    while cluster.total(|stats| stats.open_votes) < 3 {
+    while cluster.total(|stats| stats.open_votes) < 2 {
         assert!(cluster.replies.is_empty(), "the command has ended");
         cluster.run_for(20);
     }
@@ -66,21 +66,24 @@ fn a_read_of_a_key_that_a_stalled_leader_was_writing_does_not_wait_for_its_silen
 
 #[test]
 fn a_short_stall_moves_no_leader_to_another_data_centre() {
-    for far in [1, 2] {
+    let mut has_far_successor = false;
+    for far in 0..4 {
         let mut cluster = Cluster::found_with(layout(4, 1), costs(), 1, |boot| {
             if index_of(boot.info.member.node) == far {
                 "far".clone_into(&mut boot.info.member.dc);
             }
         });
         cluster.far_us = 75 * MS;
-        let key = key_with(&cluster, "k", |owners| owners[1] == far);
+        let key = key_with(&cluster, "k", |owners| owners[0] != far && owners.contains(&far));
         let owners = owners_of(&cluster, &key);
+        has_far_successor |= owners[1] == far;
         let client = (0..4).find(|node| !owners.contains(node)).unwrap();
         call_ms(&mut cluster, client, &["incr", &key]);
         cluster.shards[owners[0]].busy_until_us = cluster.now_us + 40 * MS;
         let took_ms = call_ms(&mut cluster, client, &["incr", &key]);
         assert!(took_ms < 60, "{took_ms} ms");
     }
+    assert!(has_far_successor);
 }
 
 #[test]

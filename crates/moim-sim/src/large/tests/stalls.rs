@@ -24,10 +24,16 @@ fn the_clients_of_other_servers_hardly_notice_a_failure() {
                 run.during(command, false).ms(per_mille).unwrap() <= limit_ms
             };
             // A slow server answers between its stalls, so it may be bypassed only in the second one.
-            let refresh_ms = if failure == Failure::Slow { 50.0 } else { 30.0 };
+            // The steps that a leader has begun when its disk becomes slow wait for up to four of its commits.
+            let refresh_ms = match failure {
+                Failure::Slow => 50.0,
+                Failure::SlowDisk => 125.0,
+                Failure::Kill | Failure::Pause => 30.0,
+            };
             let is_fast = is_within(Command::Get, 995, 5.0)
                 && is_within(Command::Set, 995, 5.0)
-                && is_within(Command::Refresh, 995, refresh_ms);
+                && is_within(Command::Refresh, 995, refresh_ms)
+                && (failure != Failure::SlowDisk || is_within(Command::Refresh, 750, 5.0));
             let retries_failed = run.during(Command::Refresh, true).failed;
             let is_correct = (run.errors(), run.unfenced, retries_failed) == (0, 0, 0);
             assert!(is_fast && is_correct, "{servers} servers:\n{}", table(&[run]));
@@ -102,7 +108,7 @@ fn an_isolated_server_of_a_large_cluster_merges_no_step() {
     let mut clients = Clients::fill(&mut cluster, Load { is_plain: false, ..LOAD }, 1);
     cluster.filter = Some(Box::new(|from, to, _| (from < 2) == (to < 2)));
     clients.run_for(&mut cluster, 1_500 * MS);
-    assert!(!cluster.shards[0].node.peers().iter().skip(1).any(is_up));
+    assert_eq!(cluster.shards[0].node.peers().iter().filter(|it| is_up(it)).count(), 1);
     cluster.filter = None;
     clients.run_for(&mut cluster, 500 * MS);
     clients.finish(&mut cluster);

@@ -151,12 +151,7 @@ impl<'world> Act<'world> {
 
     /// The owners of the current slot, in order of preference.
     fn owners(&self) -> Vec<usize> {
-        let record = self.world.latest_record().expect("the cluster is founded");
-        let key = Self::key(self.slots.len() - 1, "");
-        let copies = self.world.plan.copies();
-        let owners =
-            record.ring.holders_of(record.partition_of(self.namespace, key.as_bytes()), &copies);
-        owners.filter_map(|owner| self.world.index_of(owner)).collect()
+        self.world.leaders_of(self.namespace, Self::key(self.slots.len() - 1, "").as_bytes())
     }
 
     fn request(&self, key: Bytes, action: Action) -> moim_protocol::Request {

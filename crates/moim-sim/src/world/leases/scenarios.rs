@@ -17,7 +17,7 @@ use moim_protocol::rule::LeaseRule;
 use moim_protocol::status::NodeStats;
 
 use super::{Act, Call, MS, Open};
-use crate::plan::{Plan, Settings, Workload};
+use crate::plan::{LevelPlan, Plan, Settings, Workload};
 use crate::profile::Profile;
 use crate::random::Random;
 use crate::run::{LEASED_READS, run};
@@ -34,12 +34,13 @@ type Scenario<const N: usize> = fn(&mut Act<'_>, [usize; N]);
 pub(super) fn founded<const N: usize>(
     seed: u64,
     without: Option<LeaseRule>,
-    leases: bool,
+    (level, leases): (LevelPlan, bool),
 ) -> (World, [usize; N]) {
     let settings = Settings {
         profile: Some(if N == 5 { Profile::N5W3R3 } else { Profile::Calm }),
         workload: Some(Workload::Leases),
         ring_changes: Some(false),
+        level: Some(level),
         mutation: without.map(Mutation::Lease),
         ..Settings::of_seed(seed)
     };
@@ -64,10 +65,10 @@ pub(super) fn founded<const N: usize>(
 /// Returns the first wrong read.
 fn play<const N: usize>(
     scenario: Scenario<N>,
-    seed: u64,
+    (level, seed): (LevelPlan, u64),
     without: Option<LeaseRule>,
 ) -> Option<String> {
-    let (mut world, mut nodes) = founded(seed, without, true);
+    let (mut world, mut nodes) = founded(seed, without, (level, true));
     let mut act = Act::new(&mut world);
     act.wait(1_500 * MS);
     act.ask(nodes[0], Call::SetInStep);
@@ -83,12 +84,17 @@ fn play<const N: usize>(
 
 #[track_caller]
 fn check<const N: usize>(rules: &[LeaseRule], scenario: Scenario<N>) {
+    check_at(LevelPlan::Four, rules, scenario);
+}
+
+#[track_caller]
+fn check_at<const N: usize>(level: LevelPlan, rules: &[LeaseRule], scenario: Scenario<N>) {
     for seed in 1..=3 {
-        assert_eq!(play(scenario, seed, None), None, "seed {seed}");
+        assert_eq!(play(scenario, (level, seed), None), None, "seed {seed}");
     }
     for &rule in rules {
         assert!(
-            (1..=3).any(|seed| play(scenario, seed, Some(rule)).is_some()),
+            (1..=3).any(|seed| play(scenario, (level, seed), Some(rule)).is_some()),
             "{rule:?} went unnoticed"
         );
     }
@@ -278,7 +284,8 @@ fn delay_of_entry_us(message: &Message) -> u64 {
 
 #[test]
 fn a_holder_does_not_see_a_part_of_a_step_across_slots() {
-    check(&[LeaseRule::Locks], |act, [holder, _, other]| {
+    // At level 4, three nodes take no locks.
+    check_at(LevelPlan::Three, &[LeaseRule::Locks], |act, [holder, _, other]| {
         act.world.network.delay_by(delay_of_entry_us);
         // The keys decide which slot is written first.
         for (value, key) in (2..).zip(["a", "b", "c", "d"]) {
@@ -411,7 +418,7 @@ fn a_holder_with_an_old_record_gets_no_lease() {
 #[test]
 fn a_fallback_does_not_replace_a_grantor_that_waits_for_its_holder() {
     let first_wrong = |writer, levels, without| {
-        let (mut world, mut nodes) = founded::<4>(1, without, true);
+        let (mut world, mut nodes) = founded::<4>(1, without, (LevelPlan::Four, true));
         nodes.rotate_left(writer);
         world.common.options.stand_in_after_ms = 20;
         let mut act = Act::new(&mut world);
@@ -456,7 +463,7 @@ fn a_holder_that_hears_no_recall_loses_its_lease() {
 
 #[test]
 fn the_first_request_for_a_lease_needs_the_current_time() {
-    let (world, [grantor, holder, _]) = founded(1, None, true);
+    let (world, [grantor, holder, _]) = founded(1, None, (LevelPlan::Four, true));
     let ask = Ask { record: 1, applied: None, renewal: None, keys: Vec::new() };
     let needs_time = |message| {
         let inputs = [Input::Peer(world.servers[holder].id(), message)];
@@ -509,8 +516,8 @@ fn without_leases_a_failed_owner_delays_no_write() {
 }
 
 #[test]
-fn a_step_reads_an_unchanged_key_under_a_lease() {
-    check(&[], |act, [other, _, leader]| {
+fn a_step_of_level_3_reads_an_unchanged_key_under_a_lease() {
+    check_at(LevelPlan::Three, &[], |act, [other, _, leader]| {
         for call in [Call::GetInStep, Call::GetInStep, Call::Set, Call::GetInStep] {
             act.start(other, call);
         }

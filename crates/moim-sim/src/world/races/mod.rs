@@ -33,9 +33,6 @@ use crate::history::Moment;
 use crate::nemesis::Fault;
 use crate::random::Random;
 
-/// Whether the nodes order plain writes and expiry with steps at feature level 4. While this is false, no check demands it.
-const STEPS_MARK_THEIR_KEYS: bool = false;
-
 const MS: u64 = 1_000;
 
 /// The races in a thousand that have a deadline, in the runs that allow one.
@@ -71,7 +68,7 @@ impl World {
         };
         let mut used = self.servers.iter().filter(|it| it.is_used());
         self.has_owner_sets = self.has_owner_sets || used.all(|it| has_level(it.node.as_ref()));
-        STEPS_MARK_THEIR_KEYS && self.has_owner_sets
+        self.has_owner_sets
     }
 
     /// Whether all nodes see a key expire at the same moment. Each compares the deadline with its own clock, and a ring

@@ -237,7 +237,7 @@ fn backups_during_random_faults_are_complete() {
         assert_eq!(play(seed, None), Ok(()), "seed {seed}");
     }
     for mutation in [Mutation::BackupTrustsOneOwner, Mutation::BackupIgnoresDeletions] {
-        let caught = (1..=60).any(|seed| play(seed, Some(mutation)).is_err());
+        let caught = (1..=200).any(|seed| play(seed, Some(mutation)).is_err());
         assert!(caught, "{mutation:?} went unnoticed");
     }
 }

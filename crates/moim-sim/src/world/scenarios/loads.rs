@@ -83,9 +83,7 @@ impl Stage {
         configure(options);
         assert!(world.run_until(20 * SECOND_US, World::is_ready));
         wait(&mut world, 2 * SECOND_US);
-        let record = world.latest_record().unwrap();
-        let owners = record.ring.owners_of(record.partition_of(namespace, b"{t}"), 3);
-        let nodes: Vec<_> = owners.map(|owner| world.index_of(owner).unwrap()).collect();
+        let nodes = world.leaders_of(namespace, b"{t}");
         Self { world, namespace, timeout_ms: None, level: None, nodes: nodes.try_into().unwrap() }
     }
 

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use moim_commands::EncodedReply;
+use moim_commands::program::keys_of;
 use moim_core::maps::VecMap;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::Outcome;
@@ -49,7 +50,10 @@ impl WakeUps {
         if !program.code.wants_wake_up || has_elements(outcome) || is_dropped {
             return;
         }
-        for key in &program.keys {
+        // A pop of several slots names only its first key until it meets another group.
+        let commands = program.code.commands.iter().filter(|_| program.code.may_span);
+        let named = program.keys.iter().map(|key| &key[..]);
+        for key in named.chain(commands.flat_map(|command| keys_of(command.borrow()))) {
             self.age(turn.now.mono_ms);
             self.current.insert((WaitedKeyHash::of(namespace, key), node));
         }

@@ -87,9 +87,9 @@ fn no_request_times_out_behind_a_long_step() {
         it.wait(2_200 * MS);
         ensure(it.act.world.looked.is_empty())?;
         it.ends_well(step)?;
+        ensure(it.total(|it| it.wide_recoveries) == 0)?;
         reads.into_iter().try_for_each(|look| it.ends_as(look, "1"))?;
         writes.into_iter().try_for_each(|look| it.ends_well(look))?;
-        ensure(it.total(|it| it.wide_recoveries) == 0)?;
         it.expect(a, "get HOMEn", "5")
     };
     check(scenario, &[WideRule::Patience]);

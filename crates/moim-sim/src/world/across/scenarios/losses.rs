@@ -131,10 +131,13 @@ fn set_during_delivery(it: &mut Scene<'_>, commands: &str) -> Verdict {
 
 #[test]
 fn a_plain_write_from_a_slow_clock_replaces_a_committed_write() {
-    check_available(|it, _| set_during_delivery(it, "mset HOME 1 SECOND 1"), &[WideRule::SetAgain]);
-    check_available(
+    super::check_both_levels(
+        |it, _| set_during_delivery(it, "mset HOME 1 SECOND 1"),
+        WideRule::SetAgain,
+    );
+    super::check_both_levels(
         |it, _| set_during_delivery(it, "incr HOME;del SECOND;sadd SECOND x"),
-        &[WideRule::SetAgain],
+        WideRule::SetAgain,
     );
 }
 
@@ -156,7 +159,7 @@ fn a_merging_step_arrives_whole_although_its_executor_and_a_lock_are_lost() {
         it.act.world.servers[d].disk.replace(crate::world::disk::Disk::default());
         it.ends_with("6;6")
     };
-    check_available(scenario, &[WideRule::Redeliver]);
+    super::check_both_levels(scenario, WideRule::Redeliver);
 }
 
 #[test]

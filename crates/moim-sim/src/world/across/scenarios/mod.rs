@@ -21,7 +21,7 @@ use moim_protocol::{Input, Outcome, keyspace};
 
 use super::{Act, MS, script, texts, transaction};
 use crate::groups::Groups;
-use crate::plan::{Plan, Settings, Workload};
+use crate::plan::{LevelPlan, Plan, Settings, Workload};
 use crate::profile::Profile;
 use crate::random::Random;
 use crate::world::World;
@@ -47,7 +47,17 @@ type Verdict = Result<(), String>;
 type Scenario = fn(&mut Scene<'_>, [usize; 5]) -> Verdict;
 
 fn play(scenario: Scenario, is_consistent: bool, without: Option<WideRule>) -> Verdict {
+    play_at(LevelPlan::Four, scenario, is_consistent, without)
+}
+
+fn play_at(
+    level: LevelPlan,
+    scenario: Scenario,
+    is_consistent: bool,
+    without: Option<WideRule>,
+) -> Verdict {
     let settings = Settings {
+        level: Some(level),
         profile: Some(Profile::Calm),
         workload: Some(Workload::Across),
         ring_changes: Some(false),
@@ -76,9 +86,12 @@ fn play(scenario: Scenario, is_consistent: bool, without: Option<WideRule>) -> V
     let mut scene =
         Scene { act: Act::new(&mut world, Random::new(1)), nodes: [0; 5], second: String::new() };
     let mut nodes = scene.owners("h");
-    let is_apart = |key: &String| scene.owners(key)[..2].iter().all(|it| !nodes.contains(it));
+    let apart = |key: &String| -> Vec<usize> {
+        scene.owners(key).into_iter().filter(|it| !nodes.contains(it)).collect()
+    };
+    let is_apart = |key: &String| apart(key).len() == 2 && apart(key)[0] == scene.owners(key)[0];
     let second = (0..999).map(|it| format!("s{it}")).find(is_apart).unwrap();
-    nodes.extend(&scene.owners(&second)[..2]);
+    nodes.extend(apart(&second));
     let nodes: [usize; 5] = nodes.try_into().unwrap();
     (scene.nodes, scene.second) = (nodes, second);
     scene.wait(NOTICE_US);
@@ -95,6 +108,17 @@ fn check_available(scenario: Scenario, rules: &[WideRule]) {
     }
 }
 
+/// For a scenario that shows the missing rule only at level 3. It must pass at level 4 too.
+#[track_caller]
+fn check_both_levels(scenario: Scenario, rule: WideRule) {
+    check_available(scenario, &[]);
+    assert_eq!(play_at(LevelPlan::Three, scenario, false, None), Ok(()));
+    assert!(
+        play_at(LevelPlan::Three, scenario, false, Some(rule)).is_err(),
+        "{rule:?} went unnoticed"
+    );
+}
+
 #[track_caller]
 fn check(scenario: Scenario, rules: &[WideRule]) {
     check_available(scenario, rules);
@@ -108,11 +132,7 @@ fn ensure(holds: bool) -> Verdict {
 
 impl Scene<'_> {
     fn owners(&self, key: &str) -> Vec<usize> {
-        let (world, copies) = (&self.act.world, self.act.world.plan.copies());
-        let ring = &world.latest_record().unwrap().ring;
-        ring.holders_of(ring.partition_of(key.as_bytes()), &copies)
-            .filter_map(|it| world.index_of(it))
-            .collect()
+        self.act.world.leaders_of(self.act.namespace, key.as_bytes())
     }
 
     fn named(&self, text: &str) -> String {
@@ -637,7 +657,7 @@ fn an_owner_that_lacks_a_lock_does_not_evict_it() {
         it.act.world.hand(e, Input::Evict(it.act.namespace, other, 0));
         it.act.world.heal_all();
         // The leader now has to read the owner without the lock.
-        let third = it.owners(&it.second)[2];
+        let third = it.owners(&it.second).into_iter().find(|&it| it != d && it != e).unwrap();
         it.act.world.crash_now(third, true);
         it.wait(NOTICE_US);
         it.ends_with("6;6")

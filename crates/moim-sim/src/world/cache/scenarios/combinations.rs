@@ -106,7 +106,7 @@ fn a_returning_owner_evicts_no_key_that_was_created_after_a_switch_to_reject() {
 
 #[test]
 fn a_wide_step_releases_a_key_that_keeps_the_cache_above_its_ceiling() {
-    check(&[], |act, [a, b, _]| {
+    let scenario: super::Scenario = |act, [a, b, _]| {
         act.create(Namespace { slots: Slots::ByKey, ..act.policy.clone() })?;
         act.wait(1_000 * MS);
         let [locked, other] = [Type::WideCounter, Type::Plain].map(|kind| act.new_key(kind));
@@ -128,5 +128,7 @@ fn a_wide_step_releases_a_key_that_keeps_the_cache_above_its_ceiling() {
         act.wait(3_000 * MS);
         act.ask(b, other, Set)?;
         act.ask(b, locked, Read).map(drop)
-    });
+    };
+    // At level 4, three nodes take no wide steps.
+    assert_eq!(super::play_at(crate::plan::LevelPlan::Three, scenario, None), Ok(()));
 }

@@ -10,7 +10,7 @@ use moim_protocol::rule::{EvictionRule, Safeguard};
 
 use super::clients::Flood;
 use super::{Act, MS, Variant, Verdict};
-use crate::plan::{Plan, Settings, Workload};
+use crate::plan::{LevelPlan, Plan, Settings, Workload};
 use crate::profile::Profile;
 use crate::random::Random;
 use crate::world::World;
@@ -22,9 +22,19 @@ const LIMIT: u64 = 14_000;
 type Scenario = fn(&mut Act<'_>, [usize; 3]) -> Verdict;
 
 fn play(scenario: Scenario, mutation: Option<Mutation>) -> Verdict {
+    play_at(LevelPlan::Four, scenario, mutation)
+}
+
+fn play_at(level: LevelPlan, scenario: Scenario, mutation: Option<Mutation>) -> Verdict {
     let (profile, workload) = (Some(Profile::Calm), Some(Workload::Cache));
-    let settings =
-        Settings { profile, workload, ring_changes: Some(false), mutation, ..Settings::of_seed(1) };
+    let settings = Settings {
+        profile,
+        workload,
+        ring_changes: Some(false),
+        level: Some(level),
+        mutation,
+        ..Settings::of_seed(1)
+    };
     let plan = Plan {
         nodes: 3,
         clocks: vec![(0, 0); 3],
@@ -61,6 +71,17 @@ fn check(rules: &[EvictionRule], scenario: Scenario) {
         let mutation = Mutation::Evicting(rule);
         assert!(play(scenario, Some(mutation)).is_err(), "the scenario passes without {rule:?}");
     }
+}
+
+/// The same, for a scenario in which the marks of level 4 also prevent the fault.
+#[track_caller]
+fn check_without_marks(rule: EvictionRule, scenario: Scenario) {
+    check(&[], scenario);
+    assert_eq!(play_at(LevelPlan::Three, scenario, None), Ok(()));
+    assert!(
+        play_at(LevelPlan::Three, scenario, Some(Mutation::Evicting(rule))).is_err(),
+        "{rule:?}"
+    );
 }
 
 #[track_caller]

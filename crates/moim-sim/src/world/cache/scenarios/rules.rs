@@ -89,7 +89,7 @@ fn a_value_that_is_newer_than_the_eviction_time_stays() {
 
 #[test]
 fn a_late_revision_does_not_bring_back_its_replaced_base() {
-    check(&[Rule::ByBase], |act, [a, b, c]| {
+    super::check_without_marks(Rule::ByBase, |act, [a, b, c]| {
         let key = act.write_and_freeze(a, Type::Text)?;
         act.ask(a, key, Revise)?;
         act.world.network.delay_by(slow_votes);
@@ -177,7 +177,7 @@ fn a_key_stays_absent_after_a_miss() {
 
 #[test]
 fn a_new_hash_does_not_merge_with_the_evicted_one() {
-    check(&[Rule::Mark], |act, [a, b, c]| {
+    super::check_without_marks(Rule::Mark, |act, [a, b, c]| {
         let key = act.write_and_freeze(a, Type::Hash)?;
         act.stop(c);
         act.evict_at(&[a, b], key, 0);
@@ -295,7 +295,7 @@ fn keys_that_are_read_survive_the_return_of_an_owner() {
 
 #[test]
 fn the_hand_waits_for_a_step_that_creates_a_key() {
-    check(&[Rule::Steps], |act, [a, ..]| {
+    super::check_without_marks(Rule::Steps, |act, [a, ..]| {
         let [first, second] = [(); 2].map(|()| act.new_key(Type::Counter));
         act.ask(a, first, Revise)?;
         while act.usage(a).stored_bytes + 300 < super::LIMIT {

@@ -93,6 +93,14 @@ fn check(scenario: Scenario, rules: &[FenceRule]) {
     check_mutations(scenario, &rules.iter().copied().map(Mutation::Unfenced).collect::<Vec<_>>());
 }
 
+/// For a scenario that needs the separate rounds of level 3 to show a missing rule. It must pass at level 4 too.
+#[track_caller]
+fn check_with_rounds(scenario: Scenario, rules: &[FenceRule]) {
+    let mutations: Vec<_> = rules.iter().copied().map(Mutation::Unfenced).collect();
+    check_at(LevelPlan::Three, scenario, &mutations);
+    check(scenario, &[]);
+}
+
 #[track_caller]
 fn check_safeguard(scenario: Scenario, safeguard: Safeguard) {
     check_mutations(scenario, &[Mutation::Unguarded(safeguard)]);
@@ -197,7 +205,7 @@ fn a_read_does_not_see_a_part_of_a_step() {
         act.world.network.unfilter(filter);
         true
     };
-    check(scenario, &[FenceRule::Hold]);
+    check_with_rounds(scenario, &[FenceRule::Hold]);
 }
 
 #[test]
@@ -210,7 +218,7 @@ fn a_step_that_only_its_leader_has_stored_is_finished_by_the_next() {
         act.await_end(look);
         act.needless_error.is_none()
     };
-    check(scenario, &[FenceRule::Recover, FenceRule::Recall]);
+    check_with_rounds(scenario, &[FenceRule::Recover, FenceRule::Recall]);
 }
 
 #[test]
@@ -243,7 +251,7 @@ fn leave_vote_on_leader(act: &mut Act<'_>, [a, b, c, d, other]: [usize; 5]) -> b
 
 #[test]
 fn the_vote_of_a_restarted_leader_is_settled_without_a_request() {
-    check(leave_vote_on_leader, &[FenceRule::Settle]);
+    check_with_rounds(leave_vote_on_leader, &[FenceRule::Settle]);
 }
 
 #[test]
@@ -257,7 +265,7 @@ fn a_step_that_failed_on_an_isolated_leader_never_takes_effect() {
         act.ask(a, Call::Audit);
         true
     };
-    check(scenario, &[FenceRule::Unchosen]);
+    check_with_rounds(scenario, &[FenceRule::Unchosen]);
 }
 
 #[test]
@@ -277,7 +285,7 @@ fn a_failed_step_does_not_take_effect_after_a_step_that_only_read() {
         act.wait(PATIENCE_US);
         true
     };
-    check(scenario, &[FenceRule::Seal]);
+    check_with_rounds(scenario, &[FenceRule::Seal]);
 }
 
 #[test]
@@ -299,7 +307,7 @@ fn a_deposed_leader_does_not_read_a_part_of_a_step() {
         act.ask(a, Call::Audit);
         true
     };
-    check(scenario, &[FenceRule::Confirm, FenceRule::Promise]);
+    check_with_rounds(scenario, &[FenceRule::Confirm, FenceRule::Promise]);
 }
 
 #[test]
@@ -558,7 +566,7 @@ fn a_step_that_failed_before_an_outage_erases_no_merged_increments() {
         act.wait(PATIENCE_US);
         act.ends_with("20")
     };
-    check(scenario, &[FenceRule::Withdraw]);
+    check_with_rounds(scenario, &[FenceRule::Withdraw]);
 }
 
 #[test]

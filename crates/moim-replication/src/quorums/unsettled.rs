@@ -1,0 +1,36 @@
+//! Judges the reply of a replica that cannot get a step settled.
+//!
+//! Such a replica may lack an acknowledged write, or may have stored a write that the step has missed. So its reply must not
+//! help a request to a majority. In a split, steps merge and promise no order, and the reply counts like any other.
+
+use moim_core::quorum::Level;
+use moim_protocol::api::Intent;
+use moim_protocol::message::OpId;
+use moim_protocol::rule::FenceRule;
+use moim_state::owners::majority;
+use moim_state::turn::Turn;
+
+use super::{Operation, Quorums};
+
+impl Quorums {
+    /// Whether an operation must treat an unsettled reply as a refusal.
+    pub fn needs_settled_replies(&self, id: OpId, turn: &Turn) -> bool {
+        let (admitted, level) = match self.operations.get(id) {
+            Some(Operation::Read(read)) => (read.admitted(), read.admitted().r),
+            Some(Operation::Write(write)) if write.intent == Intent::Read => {
+                (&write.admitted, write.admitted.r)
+            }
+            Some(Operation::Write(write)) => (&write.admitted, write.admitted.w),
+            _ => return false,
+        };
+        // A write-back lists only the stale owners.
+        let Some(policy) = turn.placement.policy(admitted.target.namespace) else { return false };
+        let (owners, sets) = turn.placement.owners_for(admitted.target.partition, policy);
+        !level.is_local()
+            && level.resolve(sets.in_force) >= majority(sets.in_force)
+            && sets.voters().is_reached(Level::Quorum, &owners, |owner| turn.can_ask(owner))
+            // A takeover needs disk space, and reads must go on without any.
+            && !turn.has_full_disk(owners.iter().copied())
+            && turn.keeps(FenceRule::HoldOn)
+    }
+}

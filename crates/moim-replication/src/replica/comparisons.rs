@@ -1,0 +1,113 @@
+//! Compares the copies that a leader has read with this replica's.
+//!
+//! All keys are compared at one moment. If some must be read from disk first, the others stay pinned in memory.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use moim_core::ring::Slot;
+use moim_protocol::api::ReplicaError;
+use moim_protocol::message::fence::Check;
+use moim_protocol::rule::FenceRule;
+use moim_protocol::target::Target;
+use moim_state::fence_tasks::{FenceTask, ReplicaJob};
+use moim_state::locks::table_key;
+use moim_state::turn::{NOTHING, Turn};
+
+use super::{Replica, Work};
+
+/// The comparisons that wait for the disk, by number. Each has the number of keys that are being read.
+#[derive(Debug, Default)]
+pub(super) struct Comparisons {
+    waiting: BTreeMap<u64, (usize, Comparison)>,
+    last: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Comparison {
+    pub(super) job: ReplicaJob,
+    pub(super) check: Arc<Check>,
+    /// The key of each read.
+    pub(super) targets: Vec<Target>,
+    /// Whether the round has an entry, whose check continues afterwards.
+    pub(super) has_entry: bool,
+}
+
+impl Comparison {
+    /// Whether this replica knows a lock on a key, and the step has not read the lock's table.
+    fn misses_lock(&self, target: &Target, turn: &Turn) -> bool {
+        turn.is_locked(target) && {
+            let table = table_key(Slot::of_key(target.key()));
+            !self.check.reads.iter().any(|read| read.key == table)
+        }
+    }
+
+    fn unpin(&self, turn: &mut Turn) {
+        self.targets.iter().for_each(|target| turn.store.unpin(&target.data_key));
+    }
+}
+
+impl Replica {
+    pub(super) fn begin_comparison(&mut self, it: Comparison, turn: &mut Turn) {
+        let is_absent = |target: &&Target| {
+            !turn.store.knows(&target.data_key) || self.loads.has(&target.data_key)
+        };
+        let absent: Vec<Target> = it.targets.iter().filter(is_absent).cloned().collect();
+        if absent.is_empty() {
+            return self.compare(it, turn);
+        }
+        it.targets.iter().for_each(|target| turn.store.pin(&target.data_key));
+        self.comparisons.last += 1;
+        let number = self.comparisons.last;
+        self.comparisons.waiting.insert(number, (absent.len(), it));
+        for target in absent {
+            if self.comparisons.waiting.contains_key(&number) {
+                self.work(Work::ComparedKey { number, target }, turn);
+            }
+        }
+    }
+
+    /// One key of a comparison has been read from disk.
+    pub(super) fn on_compared_key(&mut self, number: u64, turn: &mut Turn) {
+        let Some((awaited, _)) = self.comparisons.waiting.get_mut(&number) else { return };
+        *awaited -= 1;
+        if *awaited == 0
+            && let Some((_, it)) = self.comparisons.waiting.remove(&number)
+        {
+            it.unpin(turn);
+            self.compare(it, turn);
+        }
+    }
+
+    pub(super) fn refuse_comparison(&mut self, number: u64, why: ReplicaError, turn: &mut Turn) {
+        if let Some((_, it)) = self.comparisons.waiting.remove(&number) {
+            it.unpin(turn);
+            turn.queue_fence(FenceTask::Checked(it.job.vote, Err(why)));
+        }
+    }
+
+    fn compare(&mut self, it: Comparison, turn: &mut Turn) {
+        let ran_wall_ms = it.has_entry.then_some(it.check.ran_wall_ms);
+        let (mut differing, mut reveals) = (Vec::new(), NOTHING);
+        for ((read, target), at) in it.check.reads.iter().zip(&it.targets).zip(0..) {
+            // A ring change can have dropped a pinned key.
+            let Some((held, batch)) = self.header_for_join(&target.data_key, turn) else {
+                differing.push(at);
+                continue;
+            };
+            reveals = reveals.max(batch);
+            if !turn.confirms((target, held.as_ref()), read, ran_wall_ms)
+                || it.misses_lock(target, turn)
+            {
+                differing.push(at);
+            }
+        }
+        if !differing.is_empty() && turn.keeps(FenceRule::Compare) {
+            turn.queue_fence(FenceTask::Differs(it.job.vote, differing));
+        } else if it.has_entry {
+            self.check_elements(it.job, turn);
+        } else {
+            turn.queue_fence(FenceTask::Confirmed(it.job.vote, reveals));
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Delays the work on a key while a step has marked it ([`moim_state::marks`]).
+//!
+//! A write waits before it is joined. It therefore meets the step's own write of that key, and its coordinator restamps it if
+//! it ranks lower. So the write is ordered after the step, and the step's write keeps the rank that a split needs.
+
+use moim_core::clock::Hlc;
+use moim_core::object::Header;
+use moim_protocol::api::ReplicaError;
+use moim_protocol::message::Message;
+use moim_protocol::message::fence::FenceMessage;
+use moim_state::marks::Hold;
+use moim_state::turn::Turn;
+
+use super::{Replica, Work};
+
+/// The work that waits for marks, in order of arrival. Each has the time of its arrival.
+#[derive(Debug, Default)]
+pub(super) struct Marked(Vec<(Hlc, Work)>);
+
+impl Marked {
+    pub(super) fn oldest(&self) -> Option<Hlc> {
+        self.0.iter().map(|(arrived, _)| *arrived).min()
+    }
+}
+
+/// Tells the coordinator that a reply concerns a key whose marks are overdue, if it does.
+#[inline]
+pub(super) fn unsettled(reply: Message, is_unsettled: bool) -> Message {
+    if is_unsettled {
+        Message::Fence(Box::new(FenceMessage::Unsettled(Box::new(reply))))
+    } else {
+        reply
+    }
+}
+
+impl Replica {
+    /// Returns the work unless it must wait, and whether its key has overdue marks.
+    #[inline]
+    pub(super) fn unless_marked(
+        &mut self,
+        work: Work,
+        held: Option<&Header>,
+        turn: &mut Turn,
+    ) -> Option<(Work, bool)> {
+        let hold = match &work {
+            _ if turn.marks.is_empty() => Hold::None,
+            Work::Join { asker, target, .. } | Work::Merge { asker, target, .. } => {
+                turn.write_hold(target, asker.passage)
+            }
+            Work::Read { asker, target, .. } => turn.read_hold(target, held, asker.passage),
+            _ => Hold::None,
+        };
+        if hold != Hold::Waits {
+            return Some((work, hold == Hold::Overdue));
+        }
+        self.wait_for_marks(work, turn);
+        None
+    }
+
+    fn wait_for_marks(&mut self, work: Work, turn: &mut Turn) {
+        if self.marked.0.len() >= turn.options.reads_waiting_max {
+            return self.refuse(work, ReplicaError::Overloaded, turn);
+        }
+        turn.stats.requests_held += 1;
+        self.marked.0.push((turn.clock.last(), work));
+        turn.marks.waiting = self.marked.0.len();
+    }
+
+    /// Runs the waiting work again, because some marks have ended.
+    pub fn on_unmarked(&mut self, turn: &mut Turn) {
+        let (waiting, held) = (std::mem::take(&mut self.marked.0), turn.stats.requests_held);
+        for (arrived, work) in waiting {
+            let before = self.marked.0.len();
+            self.work(work, turn);
+            self.marked.0[before..].iter_mut().for_each(|again| again.0 = arrived);
+        }
+        (turn.marks.waiting, turn.stats.requests_held) = (self.marked.0.len(), held);
+    }
+}

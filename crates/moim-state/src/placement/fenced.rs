@@ -1,0 +1,191 @@
+//! Divides the partitions into fenced groups, and chooses each group's leader.
+//!
+//! From feature level 4, the partitions with the same current and next owners form one group. All nodes calculate the same
+//! groups and the same order of leaders from the cluster record.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use moim_core::NodeId;
+use moim_core::maps::VecMap;
+use moim_core::merkle::Place;
+use moim_core::ring::{Partition, PartitionCount};
+use moim_protocol::api::Request;
+use moim_protocol::namespace::{Conflict, Namespace};
+use moim_protocol::program::Program;
+use moim_protocol::scope::{GroupId, Scope};
+use moim_protocol::target::Target;
+
+use super::{Placement, is_by_centre};
+use crate::owners::{OwnerSets, Owners, majority};
+
+/// The groups of all namespaces with the same replication factors.
+#[derive(Clone, Debug)]
+pub(super) struct FencedGroups {
+    /// Each partition's index into `groups`.
+    by_partition: Vec<u16>,
+    groups: Vec<Group>,
+}
+
+#[derive(Clone, Debug)]
+struct Group {
+    scope: Scope,
+    /// The owners in the order in which they lead. The current owners come first.
+    leaders: Owners,
+    in_force: u8,
+}
+
+impl FencedGroups {
+    /// `lists` has the distinct lists of owners, and `list_of` has each partition's index into it.
+    pub(super) fn new(
+        count: PartitionCount,
+        list_of: &[u16],
+        lists: &[(Owners, OwnerSets)],
+    ) -> Self {
+        let mut known = BTreeMap::new();
+        let mut index_of = |(owners, sets): &(Owners, OwnerSets)| {
+            let sorted = |has: fn(OwnerSets, usize) -> bool| {
+                let members = owners.iter().enumerate().filter(|&(at, _)| has(*sets, at));
+                let mut members: Owners = members.map(|(_, &owner)| owner).collect();
+                members.sort_unstable();
+                members
+            };
+            let next =
+                u16::try_from(known.len()).expect("there are no more groups than partitions");
+            *known
+                .entry((sorted(OwnerSets::has_in_force), sorted(OwnerSets::has_next)))
+                .or_insert(next)
+        };
+        let group_of_list: Vec<u16> = lists.iter().map(&mut index_of).collect();
+        let by_partition: Vec<u16> =
+            list_of.iter().map(|&it| group_of_list[usize::from(it)]).collect();
+        let mut members = vec![Vec::<Partition>::new(); known.len()];
+        for (partition, &group) in count.all().zip(&by_partition) {
+            members[usize::from(group)].push(partition);
+        }
+        let group = |partitions: &Vec<Partition>| {
+            let middle = partitions[partitions.len() / 2];
+            let (owners, sets) = &lists[usize::from(list_of[usize::from(middle.get())])];
+            let (scope, in_force) = (Scope::new(partitions), sets.in_force);
+            Group { scope, leaders: owners.clone(), in_force }
+        };
+        let mut groups: Vec<Group> = members.iter().map(group).collect();
+        balance(&mut groups);
+        Self { by_partition, groups }
+    }
+
+    #[inline]
+    fn of(&self, partition: Partition) -> Option<&Group> {
+        self.groups.get(usize::from(*self.by_partition.get(usize::from(partition.get()))?))
+    }
+}
+
+/// Orders the current owners of each group, so that all nodes have about the same number of partitions in each position.
+fn balance(groups: &mut [Group]) {
+    let mut largest_first: Vec<&mut Group> = groups.iter_mut().collect();
+    largest_first.sort_by_key(|group| Reverse(group.scope.partitions().len()));
+    for position in 0..largest_first.iter().map(|group| group.in_force.into()).max().unwrap_or(0) {
+        let mut loads = VecMap::<NodeId, usize>::new();
+        for Group { scope, leaders, in_force } in largest_first.iter_mut().map(|it| &mut **it) {
+            let load_of = |&at: &usize| loads.get(&leaders[at]).copied().unwrap_or(0);
+            if let Some(least_loaded) = (position..usize::from(*in_force)).min_by_key(load_of) {
+                leaders[position..=least_loaded].rotate_right(1);
+                *loads.entry(leaders[position]).or_default() += scope.partitions().len();
+            }
+        }
+    }
+}
+
+impl Placement {
+    /// The group of a partition, unless each partition of the namespace is a group by itself.
+    #[inline]
+    fn owner_set(&self, place: Place) -> Option<&Group> {
+        let policy = self.policy(place.namespace).filter(|it| it.only_slot().is_none())?;
+        self.table(policy)?.fenced.as_ref()?.of(place.partition)
+    }
+
+    /// The fenced group of a partition.
+    #[inline]
+    pub fn group_of(&self, place: Place) -> GroupId {
+        self.owner_set(place)
+            .map_or_else(|| GroupId::of_one(place), |it| it.scope.id(place.namespace))
+    }
+
+    /// The partitions of that group.
+    pub fn scope_of(&self, place: Place) -> Scope {
+        self.owner_set(place).map_or_else(|| Scope::new(&[place.partition]), |it| it.scope.clone())
+    }
+
+    /// The owners of a partition in the order in which they lead its group, if that differs from the ring's order. The
+    /// namespaces take turns, so that the databases of three nodes have different leaders.
+    #[inline]
+    pub fn leaders_of(&self, place: Place) -> Option<Owners> {
+        let (group, policy) = (self.owner_set(place)?, self.policy(place.namespace)?);
+        let has_fenced_steps = policy.conflict == Conflict::Lww
+            && !policy.is_consistent()
+            && group.in_force > 1
+            && policy.w.resolve(group.in_force) >= majority(group.in_force)
+            && !(policy.w.is_local() && is_by_centre(policy));
+        if !has_fenced_steps {
+            return None;
+        }
+        let in_force = usize::from(group.in_force);
+        let mut leaders = group.leaders.clone();
+        leaders[..in_force].rotate_left(place.namespace.0 as usize % in_force);
+        Some(leaders)
+    }
+
+    /// The owners of a key, in the order in which they run its steps.
+    pub fn step_owners(&self, target: &Target) -> Owners {
+        self.leaders_of(target.place()).unwrap_or_else(|| self.owners_of(target))
+    }
+
+    /// Whether this node runs a partition's steps while all owners are reachable.
+    pub fn is_first_leader(&self, place: Place) -> bool {
+        self.leaders_of(place)
+            .map_or_else(|| self.is_first_of(place.partition), |it| it[0] == self.own)
+    }
+
+    /// Whether a request has a program whose keys are in several slots of its namespace.
+    #[inline]
+    pub fn spans_slots(&self, request: &Request) -> bool {
+        request.action.programs().iter().any(Program::spans_slots)
+            && self.policy(request.namespace).is_some_and(Namespace::has_wide_steps)
+    }
+
+    /// Whether all keys that a request names are in the same group as `place`.
+    pub fn is_within_group(&self, request: &Request, place: Place) -> bool {
+        let (Some(group), Some(ring)) = (self.owner_set(place), self.ring()) else { return false };
+        let mut keys = request.action.programs().iter().flat_map(|program| &program.keys);
+        group.scope.partitions().len() == usize::from(ring.partitions().get())
+            || keys.all(|key| group.scope.contains(ring.partition_of(key)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn groups(lists: &[&[u64]]) -> FencedGroups {
+        let count = PartitionCount::new(256).unwrap();
+        let list =
+            |it: &&[u64]| (it.iter().copied().map(NodeId).collect(), OwnerSets::at_rest(it.len()));
+        let list_of: Vec<u16> =
+            (0..u16::try_from(lists.len()).unwrap()).cycle().take(256).collect();
+        FencedGroups::new(count, &list_of, &lists.iter().map(list).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn the_order_of_the_owners_does_not_divide_a_group() {
+        let all = groups(&[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]]).groups;
+        assert_eq!(all.iter().map(|it| it.scope.partitions().len()).collect::<Vec<_>>(), [256]);
+    }
+
+    #[test]
+    fn each_node_leads_an_equal_share() {
+        let all = groups(&[&[1, 2, 3], &[1, 2, 4], &[1, 3, 4], &[4, 3, 2]]).groups;
+        let mut leaders: Vec<u64> = all.iter().map(|it| it.leaders[0].0).collect();
+        leaders.sort_unstable();
+        assert_eq!(leaders, [1, 2, 3, 4]);
+    }
+}

@@ -1,0 +1,183 @@
+//! Lets a question about many keys wait for the votes that were open when it arrived.
+//!
+//! An acknowledged write may be only a vote on this owner. A listing, a count, a backup or a refill must not miss it. Those
+//! read the disk, so they also wait until the stored entry is durable. Later votes do not delay them.
+
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use moim_core::ring::Partition;
+use moim_core::{NamespaceId, NodeId};
+use moim_protocol::api::{BatchId, ReplicaError};
+use moim_protocol::exchange::ExchangeQuestion;
+use moim_protocol::message::fence::Entry;
+use moim_protocol::message::{Message, OverviewMessage};
+use moim_protocol::rule::FenceRule;
+use moim_protocol::scope::GroupId;
+use moim_state::fence_tasks::FenceTask;
+use moim_state::turn::{NOTHING, Turn};
+
+use super::Fence;
+use super::group::FencedGroup;
+
+/// The most questions that wait. Further ones are dropped, like lost messages.
+const QUESTIONS_MAX: usize = 4_096;
+
+/// The questions that wait, and the entries that later ones must wait for.
+#[derive(Debug, Default)]
+pub(super) struct Barrier {
+    questions: Vec<Question>,
+    /// The entries that may be acknowledged, and whose batches are not durable yet.
+    unsynced: VecDeque<(BatchId, GroupId, Arc<Entry>)>,
+}
+
+#[derive(Debug)]
+struct Question {
+    from: NodeId,
+    message: Message,
+    /// The votes that it waits for, each with its serial number.
+    votes: Vec<(GroupId, u64)>,
+    /// The batch that it waits for afterwards.
+    batch: BatchId,
+}
+
+/// The keys that a question is about. A missing part stands for all.
+struct Extent(Option<NamespaceId>, Option<RangeInclusive<Partition>>);
+
+impl Extent {
+    fn of(message: &Message) -> Option<Self> {
+        Some(match message {
+            &Message::Overview(OverviewMessage::Keys { namespace, partition, .. }) => {
+                Self(Some(namespace), Some(partition..=partition))
+            }
+            Message::Overview(OverviewMessage::Objects { question, .. }) => {
+                Self(Some(question.namespace), Some(question.first..=question.last))
+            }
+            &Message::Overview(OverviewMessage::Count { namespace, .. }) => {
+                Self(Some(namespace), None)
+            }
+            Message::Exchange { ask, .. } if matches!(**ask, ExchangeQuestion::Begin) => {
+                Self(None, None)
+            }
+            _ => return None,
+        })
+    }
+
+    fn has_namespace(&self, id: GroupId) -> bool {
+        self.0.is_none_or(|namespace| namespace == id.namespace)
+    }
+
+    fn meets(&self, id: GroupId, entry: &Entry, turn: &Turn) -> bool {
+        let mut partitions =
+            entry.writes.iter().filter_map(|it| turn.placement.partition_of(id.namespace, &it.key));
+        self.has_namespace(id)
+            && self.1.as_ref().is_none_or(|range| partitions.any(|it| range.contains(&it)))
+    }
+}
+
+impl Barrier {
+    pub(super) fn note_stored(
+        &mut self,
+        id: GroupId,
+        entry: &Arc<Entry>,
+        batch: BatchId,
+        turn: &Turn,
+    ) {
+        if turn.holds_back(batch) {
+            self.unsynced.push_back((batch, id, Arc::clone(entry)));
+        }
+    }
+}
+
+impl Fence {
+    /// Returns a peer's message unless it is a question that must wait.
+    pub fn pass_barrier(
+        &mut self,
+        from: NodeId,
+        message: Message,
+        turn: &mut Turn,
+    ) -> Option<Message> {
+        let Some(extent) = Extent::of(&message)
+            .filter(|_| turn.has_owner_sets() && turn.keeps(FenceRule::Barrier))
+        else {
+            return Some(message);
+        };
+        let mut votes = Vec::new();
+        for group in self.busy_groups().filter(|group| extent.has_namespace(group.id)) {
+            let vote = group
+                .open_vote()
+                .filter(|it| it.may_be_acknowledged && extent.meets(group.id, &it.entry, turn));
+            votes.extend(
+                vote.map(|it| it.serial)
+                    .into_iter()
+                    .chain(group.repairs())
+                    .map(|it| (group.id, it)),
+            );
+        }
+        let barrier = &mut self.shared.barrier;
+        let unsynced =
+            barrier.unsynced.iter().filter(|(_, id, entry)| extent.meets(*id, entry, turn));
+        let batch = unsynced.map(|it| it.0).max().unwrap_or(NOTHING);
+        if votes.is_empty() && !turn.holds_back(batch) {
+            return Some(message);
+        }
+        if barrier.questions.len() < QUESTIONS_MAX {
+            barrier.questions.push(Question { from, message, votes, batch });
+        }
+        None
+    }
+
+    /// Continues the questions that need not wait any longer. Returns whether there were any.
+    pub(super) fn advance_barrier(&mut self, turn: &mut Turn) -> bool {
+        let barrier = &mut self.shared.barrier;
+        while barrier.unsynced.pop_front_if(|it| !turn.holds_back(it.0)).is_some() {}
+        let mut has_ended = false;
+        for mut question in std::mem::take(&mut barrier.questions) {
+            let is_refused = self.review_votes(&mut question, turn);
+            if let Message::Overview(asked) = &question.message
+                && let Some(refusal) = asked.refusal(ReplicaError::NotReady).filter(|_| is_refused)
+            {
+                turn.send_plain(question.from, Message::Overview(refusal));
+            } else if question.votes.is_empty() && !turn.holds_back(question.batch) {
+                turn.queue_fence(FenceTask::Bulk(question.from, question.message));
+            } else {
+                turn.store.hurry(question.batch);
+                self.shared.barrier.questions.push(question);
+                continue;
+            }
+            has_ended = true;
+        }
+        has_ended
+    }
+
+    /// Stops a question from waiting for the votes that have ended or are overdue. Returns whether its answer would be
+    /// incomplete, although a majority is reachable.
+    ///
+    /// A refill goes on even then. It may be the only way to get a majority that can settle the vote.
+    fn review_votes(&self, question: &mut Question, turn: &Turn) -> bool {
+        let (before, mut is_incomplete) = (question.votes.len(), false);
+        question.votes.retain(|&(id, serial)| {
+            let Some(group) = self.groups.get(id).filter(|it| it.may_lack(serial)) else {
+                return false;
+            };
+            let is_overdue = turn.marks.is_overdue(id);
+            is_incomplete |= is_overdue
+                && !turn.has_full_disk(group.voters.all())
+                && group.voters.is_majority(|it| turn.can_ask(it));
+            !is_overdue
+        });
+        if question.votes.len() < before {
+            question.batch = turn.store.last_batch();
+        }
+        is_incomplete
+    }
+}
+
+impl FencedGroup {
+    /// Whether this owner may lack the writes of the vote with this serial number.
+    fn may_lack(&self, serial: u64) -> bool {
+        self.open_vote().is_some_and(|vote| vote.serial == serial)
+            || self.repairs().any(|it| it == serial)
+    }
+}

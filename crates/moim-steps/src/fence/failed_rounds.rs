@@ -1,0 +1,256 @@
+//! Handles the rounds that get no majority: the leader repeats the question, runs the step again, gives it up, or resigns.
+
+use bytes::Bytes;
+use moim_core::NodeId;
+use moim_core::object::Header;
+use moim_protocol::api::{Failure, Intent, NotReady, Outcome, ReplicaError};
+use moim_protocol::consensus::Ballot;
+use moim_protocol::message::OpId;
+use moim_protocol::message::fence::{Answer, Entry, RoundId};
+use moim_protocol::rule::FenceRule;
+use moim_state::fence_tasks::Decision;
+use moim_state::turn::{Timer, Turn};
+
+use super::Context;
+use super::group::FencedGroup;
+use super::round::{Batch, Phase, Refusal, decide};
+
+/// A leader resigns if a round outlasts its steps by this many request timeouts.
+pub(super) const ROUND_TIMEOUTS_MAX: u64 = 2;
+
+/// If one owner cannot confirm a step's reads, the leader waits this many milliseconds for the other.
+const DIFFERS_MS: u64 = 25;
+
+impl FencedGroup {
+    pub(super) fn on_refused(
+        &mut self,
+        from: NodeId,
+        round: RoundId,
+        why: ReplicaError,
+        cx: &mut Context<'_>,
+    ) {
+        match &mut self.lead {
+            Some(lead) if lead.round.id == round && !matches!(lead.phase, Phase::Idle) => {
+                if let Phase::Voting(batch) = &mut lead.phase {
+                    batch.replies_early &= from != cx.turn.own();
+                }
+                lead.round.refused.push((from, why));
+                self.judge_round(cx);
+            }
+            _ => self.note_earlier_answer(from, round, false, cx),
+        }
+    }
+
+    pub(super) fn on_differs(
+        &mut self,
+        from: NodeId,
+        round: RoundId,
+        at: &[u32],
+        cx: &mut Context<'_>,
+    ) {
+        let Some(lead) = self.lead.as_mut().filter(|it| it.round.id == round) else { return };
+        if let Phase::Confirming(_) | Phase::Voting(_) = lead.phase {
+            let (positions, _) = lead.round.differing.get_or_insert_with(|| {
+                let until_ms = cx.turn.now.mono_ms + DIFFERS_MS;
+                cx.turn.timers.set(until_ms, Timer::Fence);
+                (Vec::new(), until_ms)
+            });
+            positions.extend(at);
+            lead.round.refused.push((from, ReplicaError::ReadAgain));
+            self.judge_round(cx);
+        }
+    }
+
+    pub(super) fn on_outranked(&mut self, ballot: Ballot, promised: Ballot, cx: &mut Context<'_>) {
+        cx.shared.highest_round = cx.shared.highest_round.max(promised.round);
+        if self.lead.as_ref().is_some_and(|lead| lead.ballot() == ballot) {
+            self.resign(None, cx);
+        }
+    }
+
+    /// Ends a phase without a majority, unless an owner may still agree.
+    pub(super) fn judge_refusals(&mut self, cx: &mut Context<'_>) {
+        let Some(lead) = &self.lead else { return };
+        let (round, turn) = (&lead.round, &*cx.turn);
+        let awaited = || self.voters.all().filter(|&owner| round.awaits(owner, turn));
+        let is_unconfirmed = round.agreed.iter().all(|&owner| owner == turn.own());
+        match &round.differing {
+            Some((_, until_ms)) if is_unconfirmed => {
+                let is_out = |owner| owner == turn.own() || turn.has_stalled(owner);
+                if *until_ms <= turn.now.mono_ms || awaited().all(is_out) {
+                    self.run_again(cx);
+                }
+            }
+            _ if awaited().next().is_none() => self.fail_round(cx),
+            _ => {}
+        }
+    }
+
+    /// Lets a step run again whose reads no other owner has confirmed.
+    ///
+    /// An owner may still vote for the entry, and a takeover could adopt that vote. So an empty round replaces it first.
+    fn run_again(&mut self, cx: &mut Context<'_>) {
+        let Some(lead) = &mut self.lead else { return };
+        let (Phase::Confirming(batch) | Phase::Voting(batch)) = std::mem::take(&mut lead.phase)
+        else {
+            unreachable!("only a comparison or a vote is refused");
+        };
+        let reads = batch.check.as_ref().map_or(&[][..], |check| &check.reads);
+        let positions =
+            lead.round.differing.take().into_iter().flat_map(|(positions, _)| positions);
+        let keys: Vec<Bytes> =
+            positions.filter_map(|at| Some(reads.get(at as usize)?.key.clone())).collect();
+        cx.turn.stats.steps_repeated += 1;
+        if batch.entry.is_none() || !cx.turn.keeps(FenceRule::Replace) {
+            cx.shared.ready.push(self.id);
+            return decide(&batch.steps, &Decision::Differs(keys), cx.turn);
+        }
+        lead.is_sealed = false;
+        let (steps, deadline_mono_ms) = (batch.steps.clone(), batch.deadline_mono_ms);
+        let refusal = Some(Box::new(Refusal { batch, keys }));
+        self.enter(
+            Phase::Voting(Batch { steps, deadline_mono_ms, refusal, ..Batch::default() }),
+            cx,
+        );
+    }
+
+    /// Records that the requests and the writes of a replaced entry have had no effect.
+    pub(super) fn note_replaced(&mut self, batch: &Batch, turn: &mut Turn) {
+        let (Some(lead), Some(entry)) = (&mut self.lead, &batch.entry) else { return };
+        for (id, _) in Entry::decode_replies(entry.replies.clone()) {
+            lead.pending.entry(id).and_modify(|pending| pending.is_proposed = false);
+        }
+        // A collection would otherwise gain a writer with each refusal.
+        for write in
+            batch.writes.iter().filter(|it| matches!(it.stored.header, Header::Collection(_)))
+        {
+            turn.epochs.discard_write(&write.target.data_key);
+        }
+    }
+
+    /// Whether the leader has stored the entry of its round with its vote, so that it cannot give the entry up.
+    fn is_past_recall(&self) -> bool {
+        self.lead.as_ref().is_some_and(|lead| {
+            let check = lead.phase.batch().and_then(|batch| batch.check.as_ref());
+            self.voted == lead.round.id && check.is_some_and(|check| check.replies_early)
+        })
+    }
+
+    /// Handles a phase that has no majority, although all owners have answered or its steps have timed out.
+    fn fail_round(&mut self, cx: &mut Context<'_>) {
+        let is_chosen = self.is_past_recall();
+        let Some(lead) = &mut self.lead else { return };
+        let (round, turn) = (&lead.round, &*cx.turn);
+        let [unwritten, unread] = [Intent::Write, Intent::Read]
+            .map(|intent| self.voters.failure(intent, |owner| round.why_not(owner, turn)));
+        let is_able = |owner| {
+            turn.is_linked(owner) && round.refusal_of(owner) != Some(&ReplicaError::NotReady)
+        };
+        let lacks_elements = |owner| round.refusal_of(owner) == Some(&ReplicaError::CatchUp);
+        match &lead.phase {
+            // The entry is chosen, so the question is repeated.
+            Phase::Idle | Phase::Storing(_) => {}
+            Phase::Voting(_) if is_chosen => {}
+            Phase::Voting(batch) if !batch.steps.is_empty() && self.voters.is_majority(is_able) => {
+                let serial = batch.serial();
+                decide(&batch.steps, &Decision::Failed(Outcome::Failed(unwritten)), cx.turn);
+                (lead.phase, lead.is_sealed, lead.wants_seal) = (Phase::Idle, false, true);
+                self.end_step(serial, true, cx);
+                cx.shared.ready.push(self.id);
+            }
+            Phase::Voting(batch)
+                if batch.steps.is_empty() && self.voters.all().any(lacks_elements) =>
+            {
+                // The elements may have been only in memory. If all owners lack them, none has stored the entry.
+                let is_out = |owner| {
+                    lacks_elements(owner)
+                        || turn.placement.is_gone(owner)
+                        || !self.voters.has_everything(owner)
+                };
+                if self.voters.all().all(is_out) {
+                    self.enter(Phase::Voting(Batch::default()), cx);
+                } else if batch.source.is_none() {
+                    self.resign(Some(&unread), cx);
+                }
+            }
+            Phase::Preparing(_) | Phase::Confirming(_) | Phase::Voting(_) => {
+                self.withdraw_entry(cx);
+                self.resign(Some(&unread), cx);
+            }
+        }
+    }
+
+    /// Repeats questions that have no answer, and gives up what takes too long.
+    pub(super) fn watch_lead(&mut self, cx: &mut Context<'_>) {
+        if self.lead.as_ref().is_none_or(|lead| lead.is_idle()) {
+            return;
+        }
+        let is_held = self.lead.as_ref().is_some_and(|lead| cx.turn.holds_back(lead.round.reveals));
+        if !self.voters.is_majority_linked(cx.turn) || (is_held && cx.turn.disk_stall().is_some()) {
+            self.withdraw_entry(cx);
+            return self.resign(None, cx);
+        }
+        self.watch_recalls(cx.turn);
+        self.watch_unfinished(cx);
+        self.judge_round(cx);
+        let is_chosen = self.is_past_recall();
+        let Some(lead) = self.lead.as_ref().filter(|it| !matches!(it.phase, Phase::Idle)) else {
+            return;
+        };
+        let (now_ms, round) = (cx.turn.now.mono_ms, &lead.round);
+        let deadline_ms = lead.phase.batch().and_then(|batch| batch.deadline_mono_ms);
+        let patience_ms = ROUND_TIMEOUTS_MAX * u64::from(cx.turn.options.request_timeout_ms);
+        let waiting = lead.waiting.iter().map(|it| it.sent_mono_ms + u64::from(it.budget_ms));
+        let needed_ms = waiting.take(1).chain(deadline_ms).fold(round.since_mono_ms, u64::max);
+        if now_ms >= needed_ms + patience_ms {
+            self.resign(None, cx);
+        } else if matches!(lead.phase, Phase::Voting(_))
+            && !is_chosen
+            && deadline_ms.is_some_and(|it| it <= now_ms)
+        {
+            self.fail_round(cx);
+        } else if now_ms >= round.resend_mono_ms {
+            self.ask(true, cx.turn);
+        }
+    }
+
+    /// Replaces this leader's vote for steps that have no majority by an empty one. This node may now serve merging steps,
+    /// and a takeover after the outage must not put the old steps on top of them.
+    ///
+    /// That vote would also claim that the previous entry is finished.
+    fn withdraw_entry(&mut self, cx: &mut Context<'_>) {
+        if let Some(lead) = &self.lead
+            && matches!(&lead.phase, Phase::Voting(batch) if !batch.steps.is_empty())
+            && self.promised == lead.ballot()
+            && lead.unfinished.is_none()
+            && !self.is_past_recall()
+            && cx.turn.keeps(FenceRule::Withdraw)
+        {
+            let next = RoundId { number: lead.round.id.number + 1, ..lead.round.id };
+            self.replace_vote(next, None, cx);
+            self.store_vote(cx.turn);
+        }
+    }
+
+    /// Gives up the ballot. The clients' nodes retry, at another owner if there is a `failure`.
+    pub(super) fn resign(&mut self, failure: Option<&Failure>, cx: &mut Context<'_>) {
+        self.announce_chosen_anyway(cx.turn);
+        let Some(lead) = self.lead.take() else { return };
+        for pending in lead.pending.values() {
+            let answer = match failure {
+                _ if pending.is_proposed => Answer::Unknown,
+                Some(failure) => self.no_majority(failure.clone()),
+                None => Answer::Again,
+            };
+            pending.caller.answer(answer, cx.turn);
+        }
+        let current = lead.phase.batch().into_iter().flat_map(|batch| batch.steps.iter().copied());
+        let steps: Vec<OpId> = current.chain(lead.proposals.iter().map(|step| step.op)).collect();
+        decide(&steps, &deposed(), cx.turn);
+    }
+}
+
+/// The fate of a step whose ballot has ended. No client sees it, because the leader has answered them all.
+pub(super) fn deposed() -> Decision {
+    Decision::Failed(Outcome::Failed(Failure::NotReady(NotReady::Stopping)))
+}

@@ -1,0 +1,189 @@
+//! An owner's state for one group.
+
+use std::collections::BTreeSet;
+
+use moim_core::NodeId;
+use moim_core::clock::Hlc;
+use moim_protocol::api::{BatchId, ReplicaError};
+use moim_protocol::consensus::Ballot;
+use moim_protocol::message::Message;
+use moim_protocol::message::fence::{
+    Entry, FenceMessage, GroupMessage, GroupRef, RoundId, StepId, StepWrite,
+};
+use moim_protocol::scope::{GroupId, Scope};
+use moim_protocol::target::Target;
+use moim_state::turn::{NOTHING, Turn};
+
+use super::Shared;
+use super::acceptor::Vote;
+use super::candidate::Candidate;
+use super::held_reads::HeldRead;
+use super::leader::Lead;
+use super::recovery::Recovery;
+use super::settling::Settling;
+use super::stragglers::Stragglers;
+use super::voters::Voters;
+
+/// An owner's state for one group.
+#[derive(Debug)]
+pub(super) struct FencedGroup {
+    pub(super) id: GroupId,
+    pub(super) scope: Scope,
+    /// Whether the adopted record has this group. A *former* group runs no steps, and only has its last vote settled.
+    pub(super) is_current: bool,
+    /// The other groups on this node that have one of its partitions.
+    pub(super) overlaps: BTreeSet<GroupId>,
+    pub(super) voters: Voters,
+    pub(super) promised: Ballot,
+    /// The last ballot under which this owner has voted for an entry, or for anything while the group was current.
+    pub(super) served: Ballot,
+    /// The last round in which this owner has voted, or which it knows to be finished.
+    pub(super) voted: RoundId,
+    /// The vote in that round, unless its entry was empty or is finished.
+    pub(super) vote: Option<Box<Vote>>,
+    /// The batch with the latest promise or vote.
+    pub(super) batch: BatchId,
+    /// The batch with the latest promise, if that was stored with the group's scope.
+    pub(super) scope_batch: Option<BatchId>,
+    /// A request for a promise that waits for the votes of former groups.
+    pub(super) waiting_prepare: Option<RoundId>,
+    /// Until when this owner expects the leader that it has promised to settle this former group.
+    pub(super) settled_by_mono_ms: Option<u64>,
+    /// The round that this owner has been asked about last, until it agrees.
+    pub(super) candidate: Option<Box<Candidate>>,
+    pub(super) held_reads: Vec<HeldRead>,
+    /// The latest step whose marks are known to have ended.
+    pub(super) released: StepId,
+    /// The questions that this owner has asked about its marks.
+    pub(super) unmarking: Settling,
+    pub(super) recoveries: Vec<Recovery>,
+    pub(super) lead: Option<Box<Lead>>,
+    /// The last round that this node has finished as the leader.
+    pub(super) finished: RoundId,
+    /// When the other owners must be told of that round.
+    pub(super) notice_mono_ms: Option<u64>,
+    pub(super) stragglers: Vec<Stragglers>,
+    pub(super) is_watched: bool,
+}
+
+impl FencedGroup {
+    pub(super) fn new(id: GroupId, scope: Scope, turn: &Turn) -> Self {
+        Self {
+            id,
+            is_current: turn.placement.group_of(id.place()) == id,
+            overlaps: BTreeSet::new(),
+            voters: Voters::of(id, &scope, turn),
+            scope,
+            promised: Ballot::default(),
+            served: Ballot::default(),
+            voted: RoundId::default(),
+            vote: None,
+            batch: NOTHING,
+            scope_batch: None,
+            waiting_prepare: None,
+            settled_by_mono_ms: None,
+            candidate: None,
+            held_reads: Vec::new(),
+            released: StepId::default(),
+            unmarking: Settling::default(),
+            recoveries: Vec::new(),
+            lead: None,
+            finished: RoundId::default(),
+            notice_mono_ms: None,
+            stragglers: Vec::new(),
+            is_watched: false,
+        }
+    }
+
+    /// Checks the state between two events. Only debug builds do so, because a step has about twenty events.
+    pub(super) fn check_invariants(&self, shared: &Shared) {
+        let is_open = || shared.open.contains(&self.id);
+        debug_assert!(
+            self.voted.ballot.max(self.served) <= self.promised,
+            "a vote is also a promise for its ballot"
+        );
+        debug_assert_eq!(
+            is_open(),
+            self.open_vote().is_some(),
+            "a vote is open until its entry is stored or replaced"
+        );
+        debug_assert!(self.held_reads.is_empty() || is_open(), "reads wait only for an open vote");
+    }
+
+    /// Whether the group is current, and no former group overlaps it.
+    #[inline]
+    pub(super) fn is_alone(&self) -> bool {
+        self.is_current && self.overlaps.is_empty()
+    }
+
+    pub(super) fn is_idle(&self, turn: &Turn) -> bool {
+        !self.is_unsettled()
+            && self.notice_mono_ms.is_none()
+            && self.stragglers.is_empty()
+            && self.lead.as_ref().is_none_or(|lead| lead.is_idle())
+            && !turn.marks.has(self.id)
+    }
+
+    /// Whether this owner has a vote, or takes part in settling the votes of others.
+    #[inline]
+    pub(super) fn is_unsettled(&self) -> bool {
+        self.vote.is_some() || self.settled_by_mono_ms.is_some()
+    }
+
+    /// The vote whose entry this owner has not stored.
+    #[inline]
+    pub(super) fn open_vote(&self) -> Option<&Vote> {
+        self.vote.as_deref().filter(|vote| !vote.is_stored())
+    }
+
+    /// When the oldest step began whose objects this owner may still send or store.
+    pub(super) fn oldest(&self) -> Option<Hlc> {
+        let voted = self.vote.iter().map(|vote| vote.entry.begun);
+        let led = self.lead.as_ref().and_then(|lead| lead.oldest());
+        voted.chain(led).chain(self.stragglers.iter().map(|it| it.begun)).min()
+    }
+
+    /// Locates a key of this group.
+    pub(super) fn locate(&self, key: &[u8], turn: &Turn) -> Target {
+        let ring = turn.placement.ring().filter(|_| !self.id.is_single());
+        Target::new(self.id.namespace, key, ring.map_or(self.id.first, |it| it.partition_of(key)))
+    }
+
+    /// Decodes the writes of an entry that this node owns. In a former group, those may be only some of them.
+    pub(super) fn own_writes(
+        &self,
+        entry: &Entry,
+        turn: &Turn,
+    ) -> Result<Vec<StepWrite>, ReplicaError> {
+        let mut writes = entry.decode_writes(|key| self.locate(key, turn))?;
+        if !self.is_current {
+            writes.retain(|write| turn.placement.owns(&write.target));
+        }
+        Ok(writes)
+    }
+
+    /// Answers the leader of a round once a batch is durable.
+    pub(super) fn reply(&self, round: RoundId, after: BatchId, it: GroupMessage, turn: &mut Turn) {
+        turn.send_about_group(self.id, round.ballot.node, after, self.envelope(round, it));
+    }
+
+    /// Sends a message to an owner once a batch is durable.
+    pub(super) fn send(
+        &self,
+        (to, after): (NodeId, BatchId),
+        round: RoundId,
+        message: GroupMessage,
+        turn: &mut Turn,
+    ) {
+        turn.send(to, after, self.envelope(round, message));
+    }
+
+    fn envelope(&self, round: RoundId, message: GroupMessage) -> Message {
+        let scope = (!self.is_current && !self.id.is_single()).then(|| self.scope.clone());
+        Message::Fence(Box::new(FenceMessage::Group(
+            GroupRef { id: self.id, scope },
+            round,
+            message,
+        )))
+    }
+}

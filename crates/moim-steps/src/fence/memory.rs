@@ -1,0 +1,146 @@
+//! The replies of the entries that this node has stored in the last few seconds. A leader asks for them when a request is
+//! retried (`recall`). They belong to no group, so they survive a regrouping.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+
+use bytes::Bytes;
+use moim_protocol::consensus::RequestKey;
+use moim_protocol::message::fence::{Entry, Recollection};
+use moim_protocol::wire::FRAME_BYTES_MAX;
+use moim_state::turn::Turn;
+
+/// Replies are remembered for this many request timeouts.
+const MEMORY_TIMEOUTS: u64 = 4;
+
+/// The replies may take this part of the cache's size, but at least [`MEMORY_BYTES_MIN`].
+const MEMORY_PART: u64 = 16;
+const MEMORY_BYTES_MIN: u64 = 4 << 20;
+
+/// The memory that a remembered entry takes besides its replies.
+const ENTRY_BYTES: u64 = 96;
+
+/// The remembered replies.
+#[derive(Debug, Default)]
+pub(super) struct Memory {
+    /// When each entry was stored, and its replies, oldest first.
+    entries: VecDeque<(u64, Bytes)>,
+    bytes: u64,
+    /// The outcomes in the entries at the positions `indexed`. The index grows only when a leader asks.
+    index: BTreeMap<RequestKey, Bytes>,
+    indexed: Range<usize>,
+    /// The node has forgotten no entry that it stored after this time.
+    forgotten_mono_ms: u64,
+}
+
+impl Memory {
+    pub(super) fn remember(&mut self, entry: &Entry, turn: &Turn) {
+        if !entry.replies.is_empty() {
+            self.bytes += entry.replies.len() as u64 + ENTRY_BYTES;
+            self.entries.push_back((turn.now.mono_ms, entry.replies.clone()));
+        }
+    }
+
+    /// Looks for a request in the entries of the last `age_ms`, or in all.
+    pub(super) fn recall(
+        &mut self,
+        id: RequestKey,
+        age_ms: Option<u64>,
+        turn: &Turn,
+    ) -> Recollection {
+        let now_ms = turn.now.mono_ms;
+        let span_ms =
+            turn.uptime_ms().min(now_ms - self.forgotten_mono_ms).min(age_ms.unwrap_or(u64::MAX));
+        let first = self.entries.partition_point(|(stored_ms, _)| stored_ms + span_ms < now_ms);
+        if self.indexed.is_empty() {
+            self.indexed = first..first;
+        }
+        let (start, end) = (first.min(self.indexed.start), self.entries.len());
+        let new = self
+            .entries
+            .range(start..self.indexed.start)
+            .chain(self.entries.range(self.indexed.end..));
+        self.index.extend(new.flat_map(|(_, replies)| Entry::decode_replies(replies.clone())));
+        self.indexed = start..end;
+        self.index.get(&id).cloned().map_or(Recollection::NotWithin(span_ms), Recollection::Ran)
+    }
+
+    /// Drops the oldest replies while they are too old or take too much memory.
+    pub(super) fn forget_old_replies(&mut self, turn: &Turn) {
+        let timeout_ms = u64::from(turn.options.request_timeout_ms);
+        let bytes_max = MEMORY_BYTES_MIN.max(turn.options.cache_bytes / MEMORY_PART);
+        let keep_ms = |bytes: u64| match bytes.saturating_sub(bytes_max) {
+            0 => MEMORY_TIMEOUTS * timeout_ms,
+            // One large reply must not push out those of the requests that are still under way.
+            excess if excess <= FRAME_BYTES_MAX as u64 => timeout_ms,
+            _ => 0,
+        };
+        while self.entries.front().is_some_and(|it| it.0 + keep_ms(self.bytes) <= turn.now.mono_ms)
+        {
+            self.forget_oldest();
+        }
+    }
+
+    /// Drops all replies, because the node has lost the votes that they belong to.
+    pub(super) fn forget_all(&mut self) {
+        while !self.entries.is_empty() {
+            self.forget_oldest();
+        }
+    }
+
+    fn forget_oldest(&mut self) {
+        let Some((stored_mono_ms, replies)) = self.entries.pop_front() else { return };
+        self.forgotten_mono_ms = stored_mono_ms;
+        self.bytes -= replies.len() as u64 + ENTRY_BYTES;
+        if self.indexed.contains(&0) {
+            for (id, _) in Entry::decode_replies(replies) {
+                self.index.remove(&id);
+            }
+        }
+        self.indexed = self.indexed.start.saturating_sub(1)..self.indexed.end.saturating_sub(1);
+        if self.entries.is_empty() {
+            self.entries.shrink_to_fit();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_core::NodeId;
+    use moim_core::clock::Hlc;
+
+    use super::*;
+
+    fn id(number: u64) -> RequestKey {
+        RequestKey { origin: (NodeId(1), 1), number }
+    }
+
+    /// Stores the reply of one request every second, and returns the time of the last.
+    fn three_entries() -> (Memory, Turn) {
+        let (mut memory, mut turn) = (Memory::default(), Turn::first_of_three());
+        for number in 0..3 {
+            turn.now.mono_ms += 1_000;
+            memory
+                .remember(&Entry::new(Hlc::ZERO, &[], &vec![(id(number), "reply".into())]), &turn);
+        }
+        (memory, turn)
+    }
+
+    #[test]
+    fn a_recall_finds_every_reply_within_the_span_that_it_reports() {
+        let (mut memory, turn) = three_entries();
+        assert_eq!(memory.recall(id(0), Some(1_500), &turn), Recollection::NotWithin(1_500));
+        assert_eq!(memory.recall(id(1), Some(1_500), &turn), Recollection::Ran("reply".into()));
+        assert_eq!(memory.recall(id(0), None, &turn), Recollection::Ran("reply".into()));
+        assert_eq!(memory.recall(id(3), None, &turn), Recollection::NotWithin(3_000));
+    }
+
+    #[test]
+    fn the_memory_does_not_reach_back_beyond_a_forgotten_reply() {
+        let (mut memory, mut turn) = three_entries();
+        memory.recall(id(2), Some(0), &turn);
+        turn.now.mono_ms += 10;
+        memory.forget_all();
+        assert_eq!(memory.recall(id(2), None, &turn), Recollection::NotWithin(10));
+    }
+}

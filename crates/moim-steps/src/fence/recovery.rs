@@ -1,0 +1,148 @@
+//! Holds an owner's keys while it may lack something that other owners rely on.
+//!
+//! - After a restart, the owner has lost its marks. It holds all keys of a group until a step has run that began later.
+//! - An owner that drops a vote without storing its entry may lack an acknowledged write. A read can have got the old value
+//!   from another owner before that one stored the entry. So this owner holds the entry's keys until it has read them again.
+
+use moim_protocol::rule::FenceRule;
+use moim_protocol::target::Target;
+use moim_state::fence_tasks::{FenceTask, RecoveryRef};
+use moim_state::marks::Reason;
+use moim_state::turn::Turn;
+
+use super::acceptor::Vote;
+use super::group::FencedGroup;
+use super::leader::RESEND_MS;
+use super::{Context, Fence, ownership};
+
+/// The most keys that a repair reads at once.
+const REPAIRED_MAX: usize = 1_024;
+
+/// The work that ends one set of marks.
+#[derive(Debug)]
+pub(super) struct Recovery {
+    serial: u64,
+    /// The keys to repair, or `None` after a restart.
+    keys: Option<Vec<Target>>,
+    /// Since when it has been possible.
+    since_mono_ms: u64,
+    /// The number of requests that have not ended, and whether one has failed.
+    awaited: usize,
+    has_failed: bool,
+    retry_mono_ms: u64,
+}
+
+impl Recovery {
+    fn new(serial: u64, keys: Option<Vec<Target>>, turn: &Turn) -> Self {
+        let now_ms = turn.now.mono_ms;
+        Self {
+            serial,
+            keys,
+            since_mono_ms: now_ms,
+            awaited: 0,
+            has_failed: false,
+            retry_mono_ms: now_ms,
+        }
+    }
+
+    fn reason(&self) -> Reason {
+        if self.keys.is_some() { Reason::Repair(self.serial) } else { Reason::Restart }
+    }
+}
+
+impl Fence {
+    /// Handles the end of one request of a recovery.
+    pub fn on_recovered(
+        &mut self,
+        RecoveryRef { group, serial }: RecoveryRef,
+        is_done: bool,
+        turn: &mut Turn,
+    ) {
+        self.with_group(group, turn, |group, cx| {
+            let Some(at) = group.recoveries.iter().position(|it| it.serial == serial) else {
+                return;
+            };
+            let recovery = &mut group.recoveries[at];
+            recovery.awaited -= 1;
+            recovery.has_failed |= !is_done;
+            recovery.retry_mono_ms = cx.turn.now.mono_ms + RESEND_MS;
+            if recovery.awaited > 0 || recovery.has_failed {
+                return;
+            }
+            if let Some(keys) = recovery.keys.as_mut().filter(|it| it.len() > REPAIRED_MAX) {
+                keys.truncate(keys.len() - REPAIRED_MAX);
+                recovery.retry_mono_ms = 0;
+                return group.watch_recoveries(cx);
+            }
+            let reason = group.recoveries.remove(at).reason();
+            cx.turn.end_marks(group.id, |it| it == reason);
+        });
+    }
+}
+
+impl FencedGroup {
+    pub(super) fn hold_after_restart(&mut self, cx: &mut Context<'_>) {
+        if cx.turn.keeps(FenceRule::Restart) {
+            cx.shared.last_serial += 1;
+            self.recoveries.push(Recovery::new(cx.shared.last_serial, None, cx.turn));
+            cx.turn.marks.add_all(self.id, self.scope.clone());
+        }
+    }
+
+    /// Holds and repairs the keys of a vote that this owner is dropping.
+    pub(super) fn repair_dropped(&mut self, vote: &Vote, cx: &mut Context<'_>) {
+        let turn = &mut *cx.turn;
+        let keys = vote.entry.writes.iter().map(|write| self.locate(&write.key, turn));
+        let keys: Vec<Target> = keys.filter(|target| turn.placement.owns(target)).collect();
+        if !keys.is_empty() && turn.keeps(FenceRule::RepairFirst) {
+            turn.marks.add((self.id, Reason::Repair(vote.serial)), keys.iter(), turn.now.mono_ms);
+            self.recoveries.push(Recovery::new(vote.serial, Some(keys), turn));
+            self.watch_recoveries(cx);
+        }
+    }
+
+    /// The serial numbers of the dropped votes whose keys are not repaired yet.
+    pub(super) fn repairs(&self) -> impl Iterator<Item = u64> {
+        self.recoveries.iter().filter(|it| it.keys.is_some()).map(|it| it.serial)
+    }
+
+    /// Since when this owner has been able to recover from its restart, if it has not done so.
+    pub(super) fn restarted_mono_ms(&self) -> Option<u64> {
+        self.recoveries.iter().find(|it| it.keys.is_none()).map(|it| it.since_mono_ms)
+    }
+
+    /// Starts the recoveries that are due.
+    pub(super) fn watch_recoveries(&mut self, cx: &mut Context<'_>) {
+        if self.recoveries.is_empty() {
+            return;
+        }
+        let is_possible =
+            self.inability(cx).is_none() && self.voters.is_majority(|it| cx.turn.can_ask(it));
+        let turn = &mut *cx.turn;
+        let place =
+            self.scope.places(self.id.namespace).find(|&place| ownership::owns(place, turn));
+        for recovery in &mut self.recoveries {
+            if !is_possible {
+                recovery.since_mono_ms = turn.now.mono_ms;
+            } else if recovery.awaited == 0 && recovery.retry_mono_ms <= turn.now.mono_ms {
+                let it = RecoveryRef { group: self.id, serial: recovery.serial };
+                let (task, requests) = match (&recovery.keys, place) {
+                    (Some(keys), _) => {
+                        let last = &keys[keys.len().saturating_sub(REPAIRED_MAX)..];
+                        (FenceTask::Repair(it, last.to_vec()), last.len())
+                    }
+                    (None, Some(place)) => (FenceTask::Probe(it, place), 1),
+                    (None, None) => continue,
+                };
+                (recovery.awaited, recovery.has_failed) = (requests, false);
+                turn.queue_fence(task);
+            }
+        }
+    }
+
+    /// Ends all marks of the group, because no step of it can be settled here any more.
+    pub(super) fn drop_marks(&mut self, turn: &mut Turn) {
+        self.recoveries.clear();
+        turn.end_marks(self.id, |_| true);
+    }
+}
