@@ -53,7 +53,7 @@ impl Candidate {
     }
 
     /// Lets a chosen entry wait for its check, if that is under way. Returns whether it does. The check prepares the
-    /// large collections, and a second preparation would copy the renamed ones.
+    /// large collections, which would otherwise be prepared twice.
     pub(super) fn delays_commit(&mut self) -> bool {
         let is_checking = matches!(self.state, State::Checking | State::Chosen);
         if is_checking {
