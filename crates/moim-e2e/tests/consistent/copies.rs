@@ -152,7 +152,8 @@ fn different_histories_raise_an_alarm_and_the_discarded_writes_are_saved() -> Re
     let mut copy = cluster.command("cp");
     ensure!(copy.arg("-a").arg(&directory).arg(&snapshot).status()?.success());
     cluster.launch(1)?;
-    for key in 0..20 {
+    // Server 2 may have only voted for the last write, and one vote does not bind the others.
+    for key in 0..=20 {
         await_reply(&cluster, 2, &format!("SET before{key} 1"), "OK")?;
     }
     // Servers 1 and 3 are a majority, and neither has those writes.
