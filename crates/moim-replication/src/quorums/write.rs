@@ -549,7 +549,7 @@ impl Quorums {
         Self::observe_latency(&origin, started_mono_ms, turn);
         match read {
             Some(object) => {
-                self.finish_read((origin, admitted_wall_ms), Some(&object), false, turn)
+                self.finish_read((origin, admitted_wall_ms), Some(&object), false, turn);
             }
             None => self.finish(origin, outcome, turn),
         }
