@@ -85,6 +85,7 @@ impl Runner {
             Work::Update(update, key) => update.apply(keys, key),
             Work::Program(program) => {
                 if self.edits == Edits::Joined {
+                    keys.set_may_span(program.code.may_span);
                     program.watched_keys().for_each(|key| keys.depend_on(key));
                 }
                 Outcome::Ran(program.code.run(keys, scripts))

@@ -145,7 +145,8 @@ impl Keys {
         self.run.may_span
     }
 
-    pub(crate) fn set_may_span(&mut self, may_span: bool) {
+    /// Lets the run use the keys of other slots.
+    pub fn set_may_span(&mut self, may_span: bool) {
         self.run.may_span = may_span;
     }
 
