@@ -1,12 +1,12 @@
-//! What the clients of the other servers see while the disk of a key's first owner is slow.
+//! What the clients of the other servers see while the disk of a key's leader is slow.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use moim_e2e::{Cluster, Reply, step, wait_until};
+use moim_e2e::{Cluster, Reply, eventually, step, wait_until};
 
-/// The first owner has handed the key over after this time.
+/// The leader has handed the key over after this time.
 const HAND_OVER: Duration = Duration::from_millis(1_500);
 
 /// The clients run this long, which is longer than a stalled node yields.
@@ -25,17 +25,19 @@ fn increment(cluster: &Cluster, server: u16) -> Result<(u64, Vec<Duration>)> {
     Ok((count, waits))
 }
 
-fn first_owner(cluster: &Cluster) -> Result<u16> {
-    let replicas = cluster.replicas(1, "n")?;
-    let first = replicas.first().context("the key has no owner")?;
-    let is_first = |&server: &u16| cluster.node_id(server).is_ok_and(|id| first["node"] == id);
-    cluster.running().into_iter().find(is_first).context("the first owner is not running")
+/// The server that runs the next increment.
+fn leader(cluster: &Cluster) -> Result<u16> {
+    let steps = |server| cluster.metric(server, "moim_checked_steps_total");
+    let before = [steps(1)?, steps(2)?, steps(3)?];
+    cluster.redis(1)?.expect(&["INCR", "n"])?;
+    let has_run = |&(server, before): &(u16, f64)| steps(server).is_ok_and(|it| it > before);
+    Ok((1..=3).zip(before).find(has_run).context("no server has run a checked step")?.0)
 }
 
 fn hand_over(extra_ms: u64) -> Result<()> {
     let cluster = &Cluster::start(3)?;
-    cluster.redis(1)?.expect(&["INCR", "n"])?;
-    let slow = first_owner(cluster)?;
+    let slow = eventually("a server leads", || leader(cluster))?;
+    cluster.redis(1)?.expect(&["SET", "n", "1"])?;
     cluster.slow_disk(slow, &format!("commit={extra_ms}ms"))?;
 
     let healthy: Vec<u16> = (1..=3).filter(|&it| it != slow).collect();
@@ -59,7 +61,7 @@ fn hand_over(extra_ms: u64) -> Result<()> {
 
     let takeovers = cluster.metric(slow, "moim_fence_takeovers_total")?;
     cluster.slow_disks("")?;
-    wait_until("the first owner leads again", || {
+    wait_until("the server leads again", || {
         cluster.redis(healthy[0])?.expect(&["INCR", "n"])?;
         Ok(cluster.metric(slow, "moim_fence_takeovers_total")? > takeovers)
     })
