@@ -1,4 +1,4 @@
-//! What the clients of the other servers see while the disk of a key's leader is slow.
+//! Checks that the clients of healthy servers stay fast while the leader's disk is slow.
 
 use std::thread;
 use std::time::{Duration, Instant};

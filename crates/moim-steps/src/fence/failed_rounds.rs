@@ -180,7 +180,7 @@ impl FencedGroup {
         }
     }
 
-    /// Repeats questions that have no answer, and gives up what takes too long.
+    /// Repeats unanswered questions, and ends a round that takes too long.
     pub(super) fn watch_lead(&mut self, cx: &mut Context<'_>) {
         if self.lead.as_ref().is_none_or(|lead| lead.is_idle()) {
             return;

@@ -40,7 +40,7 @@ impl Check {
     }
 }
 
-/// What a leader knows about the earlier rounds of its ballot. It travels with the next round.
+/// The results of a leader's earlier rounds. The leader sends them with its next round.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Previous {
     /// The number of the last round whose entry was chosen, or 0. The leader has given up the entries of later rounds.
