@@ -165,8 +165,9 @@ impl Lead {
 impl Fence {
     /// Queues a step that has run for the next round.
     pub fn on_proposal(&mut self, step: Proposal, turn: &mut Turn) {
-        let (op, ballot) = (step.op, step.ballot);
-        let is_taken = self.with_group(step.group, turn, |group, cx| {
+        let (op, id, ballot) = (step.op, step.group, step.ballot);
+        let serial = step.check.as_ref().map(|check| check.step);
+        let is_taken = self.with_group(id, turn, |group, cx| {
             let Some(lead) = group.lead.as_mut().filter(|lead| lead.ballot() == ballot) else {
                 return false;
             };
@@ -178,7 +179,7 @@ impl Fence {
                 && step.replies.is_empty()
                 && !needs_confirmation
             {
-                group.end_step(step.check.map(|check| check.step), step.has_remote_marks, cx);
+                group.end_step(serial, step.has_remote_marks, cx);
                 decide(&[op], &Decision::Done(Owners::new()), cx.turn);
             } else {
                 cx.shared.ready.push(group.id);
@@ -187,6 +188,10 @@ impl Fence {
             true
         });
         if is_taken != Some(true) {
+            // A ring change may have removed the group, and nothing else would then end the step's marks.
+            if let Some(number) = serial {
+                self.on_abandoned(id, RoundId { ballot, number }, turn);
+            }
             decide(&[op], &deposed(), turn);
         }
     }

@@ -196,3 +196,38 @@ impl FencedGroup {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use moim_core::NamespaceId;
+    use moim_core::clock::Hlc;
+    use moim_protocol::message::OpId;
+    use moim_protocol::message::fence::Check;
+    use moim_state::fence_tasks::Proposal;
+
+    use super::*;
+
+    #[test]
+    fn a_step_of_a_removed_group_leaves_no_marks() {
+        let (mut fence, mut turn) = (Fence::default(), Turn::first_of_three());
+        let key = turn.placement.locate(NamespaceId(0), b"k").unwrap();
+        let (group, step) =
+            (GroupId::of_one(key.place()), StepId { number: 7, ..StepId::default() });
+        turn.marks.add((group, Reason::Step(step)), std::iter::once(&key), 0);
+        let proposal = Proposal {
+            op: OpId(1),
+            group,
+            ballot: step.ballot,
+            begun: Hlc::ZERO,
+            deadline_mono_ms: 0,
+            keys_read: 1,
+            writes: Vec::new(),
+            replies: Vec::new(),
+            check: Some(Check { step: step.number, ..Check::default() }),
+            reveals: NOTHING,
+            has_remote_marks: false,
+        };
+        fence.on_proposal(proposal, &mut turn);
+        assert!(turn.marks.is_empty());
+    }
+}
