@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use moim_core::ring::{Member, PartitionCount, Ring};
+use moim_core::ring::{Layout, Member, PartitionCount, Ring};
 use moim_core::{MachineId, NodeId, fingerprint};
 
 const COPIES: u8 = 3;
@@ -52,8 +52,9 @@ fn member(node: u64, zone: &str, unequal: bool) -> Member {
 /// Returns the figures for one row of the table, in which the last member of `all` joins a ring of the others.
 fn row(all: &[Member]) -> [String; 3] {
     let before = &all[..all.len() - 1];
-    let ring = Ring::found(PartitionCount::DEFAULT, before.to_vec(), COPIES).expect("a ring");
-    let next = ring.with_members(2, all.to_vec(), COPIES).expect("a ring");
+    let ring = Ring::found_in(Layout::Teams, PartitionCount::DEFAULT, before.to_vec(), COPIES)
+        .expect("a ring");
+    let next = ring.with_members_in(Layout::Teams, 2, all.to_vec(), COPIES).expect("a ring");
     let owned = |ring: &Ring| {
         let partitions = ring.partitions().all();
         let copies =

@@ -193,9 +193,9 @@ impl Founding {
     fn compute_record(&self) -> Result<ClusterRecord, RingError> {
         let members: Vec<_> = self.met.values().cloned().collect();
         let placed = members.iter().map(|info| info.member.clone()).collect();
-        let ring = Ring::found(self.partitions, placed, self.copies)?;
         let levels = self.terms.values().map(|terms| terms.level);
         let level = levels.min().unwrap_or(FeatureLevel::LATEST);
+        let ring = Ring::found_in(level.layout(), self.partitions, placed, self.copies)?;
         let one_slot: BTreeSet<NamespaceId> =
             self.terms.values().flat_map(|terms| &terms.one_slot).copied().collect();
         let ids: Vec<u32> = one_slot.iter().map(|id| id.0).collect();
@@ -266,6 +266,18 @@ mod tests {
         );
         assert_eq!(founding.announced(NodeId(2), old.cluster), FoundingStep::Wait);
         assert!(matches!(founding.announced(NodeId(2), new.cluster), FoundingStep::Adopt(_)));
+    }
+
+    /// The digest does not cover the ring, so founders with different rings would not notice.
+    #[test]
+    fn founders_form_no_teams_beside_version_0_4() {
+        let mut founding = Founding::new(info(1, "1"), 6, PartitionCount::DEFAULT, 3);
+        for node in 2..=6 {
+            founding.meet(&hello(node, &node.to_string()));
+        }
+        assert_eq!(founding.compute_record().unwrap().ring.owners()[..6], [0, 2, 4, 0, 2, 4]);
+        founding.meet(&Hello { protocol: 0x0107, ..hello(2, "2") });
+        assert_eq!(founding.compute_record().unwrap().ring.owners()[..6], [0, 1, 2, 3, 4, 5]);
     }
 
     #[test]

@@ -24,6 +24,7 @@ mod copies;
 mod rebalance;
 mod redeal;
 mod slot;
+mod teams;
 
 pub use claim::claim;
 pub use copies::{Copies, CopiesError};
@@ -55,6 +56,16 @@ pub const MEMBERS_MAX: usize = 1_000;
 /// The number of copies for which a data centre's own ring is laid out.
 const COPIES_WITHIN: u8 = 3;
 
+/// How a new ring arranges its members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Layout {
+    /// Each member's partitions are spread around the ring. Founders of version 0.4.0 calculate this ring for themselves, so
+    /// it must not change.
+    Spread,
+    /// The members form teams with few owner sets, unless that would cost balance or move more data.
+    Teams,
+}
+
 /// One version of the assignment of partitions to members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ring {
@@ -85,9 +96,19 @@ pub enum RingError {
 }
 
 impl Ring {
+    /// Like [`Self::found_in`], with [`Layout::Spread`].
+    pub fn found(
+        partitions: PartitionCount,
+        members: Vec<Member>,
+        copies: u8,
+    ) -> Result<Self, RingError> {
+        Self::found_in(Layout::Spread, partitions, members, copies)
+    }
+
     /// Creates a cluster's first ring. Members are sorted by id and get partitions by weight, so
     /// every node computes the same ring from the same members.
-    pub fn found(
+    pub fn found_in(
+        layout: Layout,
         partitions: PartitionCount,
         mut members: Vec<Member>,
         copies: u8,
@@ -95,13 +116,29 @@ impl Ring {
         members.sort_by_key(|member| member.node);
         check_members(&members)?;
         let owners = claim(partitions, &members, copies);
-        Self::from_parts(1, partitions, members, owners)?.divided(None)
+        let mut ring = Self::from_parts(1, partitions, members, owners)?;
+        if layout == Layout::Teams && teams::are_possible(&ring.members, copies) {
+            let owners = teams::claim(ring.owners.len(), &ring.members);
+            ring = ring.or_teams(owners, None)?;
+        }
+        ring.divided(layout, None)
+    }
+
+    /// Like [`Self::with_members_in`], with [`Layout::Spread`].
+    pub fn with_members(
+        &self,
+        version: u64,
+        members: Vec<Member>,
+        copies: u8,
+    ) -> Result<Self, RingError> {
+        self.with_members_in(Layout::Spread, version, members, copies)
     }
 
     /// Returns a later version of this ring with different members. It moves as few copies as
     /// balance allows.
-    pub fn with_members(
+    pub fn with_members_in(
         &self,
+        layout: Layout,
         version: u64,
         mut members: Vec<Member>,
         copies: u8,
@@ -109,31 +146,46 @@ impl Ring {
         assert!(version > self.version, "versions grow");
         members.sort_by_key(|member| member.node);
         check_members(&members)?;
+        let owners = self.next_owners(Layout::Spread, &members, copies);
+        let mut ring = Self::from_parts(version, self.partitions, members, owners)?;
+        if layout == Layout::Teams && teams::are_possible(&ring.members, copies) {
+            let owners = self.next_owners(layout, &ring.members, copies);
+            ring = ring.or_teams(owners, Some(self))?;
+        }
+        let ring = ring.divided(layout, Some(self))?;
+        let versions = ring.within.iter().map(Self::version);
+        debug_assert!({ versions }.all(|of_centre| of_centre == version), "one version for all");
+        Ok(ring)
+    }
+
+    /// Returns the ring with this owner table of teams if it is preferred, and otherwise this ring.
+    fn or_teams(self, owners: Vec<u16>, before: Option<&Self>) -> Result<Self, RingError> {
+        let teams = Self::from_parts(self.version, self.partitions, self.members.clone(), owners)?;
+        Ok(if teams::is_preferred(&teams, &self, before) { teams } else { self })
+    }
+
+    /// Returns the owner table that follows this ring's, for these sorted members.
+    fn next_owners(&self, layout: Layout, members: &[Member], copies: u8) -> Vec<u16> {
         let stays = |owner: &u16| {
             let node = self.members[usize::from(*owner)].node;
             let at = members.iter().position(|member| member.node == node)?;
             Some(u16::try_from(at).expect("a ring holds at most MEMBERS_MAX members"))
         };
         let before: Vec<_> = self.owners.iter().map(stays).collect();
-        let mut owners = rebalance::rebalance(self.partitions, &members, &before, copies);
+        let mut owners = rebalance::rebalance(layout, self.partitions, members, &before, copies);
         // Only a new weight justifies the extra moves. A join must not fill the old members' disks.
         let is_reweighted =
             |new: &Member| self.member(new.node).is_some_and(|it| it.weight != new.weight);
-        if members.iter().any(is_reweighted) && rebalance::machines(&members) > usize::from(copies)
-        {
-            let shares = rebalance::shares(&members, owners.len(), copies);
-            owners = redeal::redeal(&members, owners, &shares, copies);
+        if members.iter().any(is_reweighted) && rebalance::machines(members) > usize::from(copies) {
+            let shares = rebalance::shares(members, owners.len(), copies);
+            owners = redeal::redeal(members, owners, &shares, copies);
         }
-        let ring = Self::from_parts(version, self.partitions, members, owners)?;
-        let ring = ring.divided(Some(self))?;
-        let versions = ring.within.iter().map(Self::version);
-        debug_assert!({ versions }.all(|of_centre| of_centre == version), "one version for all");
-        Ok(ring)
+        owners
     }
 
     /// Adds a ring for each data centre if there are several, starting from the corresponding rings
     /// in `before`.
-    fn divided(mut self, before: Option<&Self>) -> Result<Self, RingError> {
+    fn divided(mut self, layout: Layout, before: Option<&Self>) -> Result<Self, RingError> {
         let mut centres: Vec<_> = self.members.iter().map(|member| &member.dc).collect();
         centres.sort_unstable();
         centres.dedup();
@@ -144,9 +196,15 @@ impl Ring {
             let members = self.members.iter().filter(|member| member.dc == *centre).cloned();
             let before = before.and_then(|before| before.within(centre));
             if let Some(before) = before {
-                return before.with_members(self.version, members.collect(), COPIES_WITHIN);
+                return before.with_members_in(
+                    layout,
+                    self.version,
+                    members.collect(),
+                    COPIES_WITHIN,
+                );
             }
-            let founded = Self::found(self.partitions, members.collect(), COPIES_WITHIN)?;
+            let founded =
+                Self::found_in(layout, self.partitions, members.collect(), COPIES_WITHIN)?;
             Ok(Self { version: self.version, ..founded })
         };
         self.within = centres.into_iter().map(ring).collect::<Result<_, _>>()?;
@@ -156,7 +214,7 @@ impl Ring {
     /// Completes a ring that was stored or sent without its data centres' rings, by computing them
     /// as at founding.
     pub fn as_founded(self) -> Result<Self, RingError> {
-        self.divided(None)
+        self.divided(Layout::Spread, None)
     }
 
     /// Returns this ring with the given rings for its data centres, which must be sorted by name.

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Member, PartitionCount, claim};
+use super::{Layout, Member, PartitionCount, claim, teams};
 
 /// The stride with which positions are visited, in thousandths of the ring. The golden ratio leaves
 /// no large gaps, so the partitions that a member takes are spread around the ring.
@@ -22,6 +22,7 @@ const ROUNDS: usize = 16;
 /// Returns the owner of each partition in a ring of `members`. `before` holds each partition's
 /// current owner as an index into `members`, or `None` if that owner is leaving.
 pub(super) fn rebalance(
+    layout: Layout,
     partitions: PartitionCount,
     members: &[Member],
     before: &[Option<u16>],
@@ -38,9 +39,18 @@ pub(super) fn rebalance(
     let is_kept_apart =
         self::machines(&kept) >= usize::from(copies) && kept_nodes > usize::from(copies);
     if machines <= usize::from(copies) || !is_kept_apart {
-        return claim(partitions, members, copies);
+        return match layout {
+            Layout::Spread => claim(partitions, members, copies),
+            Layout::Teams => teams::claim(before.len(), members),
+        };
     }
     let mut table = Table::new(members, before, copies);
+    if layout == Layout::Teams {
+        let positions = teams::positions(before);
+        for rule in [Table::is_apart_by_zone, Table::is_apart_by_machine] {
+            table.take_arcs(&positions, rule);
+        }
+    }
     let anywhere: Rule<'_> = |_, _, _| true;
     for rule in [Table::is_apart_by_zone, Table::is_apart_by_machine, anywhere] {
         table.fill_vacant(rule);
@@ -121,6 +131,20 @@ impl<'ring> Table<'ring> {
         let mut all: Vec<_> = (0_u16..).take(self.members.len()).collect();
         all.sort_by_key(|&member| std::cmp::Reverse(self.short[usize::from(member)]));
         all
+    }
+
+    /// Gives the vacant and surplus partitions away in this order, each to the first member that needs and may own it.
+    /// A member thus takes whole arcs, and members that join together take the same arcs.
+    fn take_arcs(&mut self, positions: &[usize], rule: Rule<'ring>) {
+        let mut takers = self.by_need();
+        for &at in positions {
+            takers.retain(|&member| self.short[usize::from(member)] > 0);
+            if self.owners[at].is_none_or(|owner| self.short[usize::from(owner)] < 0)
+                && let Some(&taker) = takers.iter().find(|&&taker| rule(self, taker, at))
+            {
+                self.own(at, taker);
+            }
+        }
     }
 
     /// Assigns the partitions that have no owner.

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn members(count: u64, zones: u64, weight: impl Fn(u64) -> u32) -> Vec<Member> {
+pub(super) fn members(count: u64, zones: u64, weight: impl Fn(u64) -> u32) -> Vec<Member> {
     (0..count)
         .map(|index| Member {
             node: NodeId(index + 1),
@@ -17,7 +17,7 @@ fn members(count: u64, zones: u64, weight: impl Fn(u64) -> u32) -> Vec<Member> {
 }
 
 /// Returns the copies per node, and the number of partitions that have two copies in one zone.
-fn load(ring: &Ring, n: u8) -> (BTreeMap<NodeId, u32>, usize) {
+pub(super) fn load(ring: &Ring, n: u8) -> (BTreeMap<NodeId, u32>, usize) {
     let mut copies = BTreeMap::new();
     let mut shared_zones = 0;
     for partition in ring.partitions().all() {
@@ -34,7 +34,7 @@ fn load(ring: &Ring, n: u8) -> (BTreeMap<NodeId, u32>, usize) {
     (copies, shared_zones)
 }
 
-fn hottest_over_mean(ring: &Ring, n: u8) -> f64 {
+pub(super) fn hottest_over_mean(ring: &Ring, n: u8) -> f64 {
     let (copies, _) = load(ring, n);
     let weight_total: u32 = ring.members().iter().map(|member| member.weight).sum();
     let copies_total: u32 = copies.values().sum();
@@ -48,6 +48,11 @@ fn hottest_over_mean(ring: &Ring, n: u8) -> f64 {
 /// New servers are the remedy for full disks, so a join must fit into the margin of the old ones.
 #[test]
 fn a_join_moves_almost_nothing_to_the_old_nodes() {
+    check_joins(Layout::Spread);
+    check_joins(Layout::Teams);
+}
+
+fn check_joins(layout: Layout) {
     let servers = |count: u64, shards: u64| {
         let mut nodes = members(count * shards, 1, |_| 100);
         for (index, node) in (0..).zip(&mut nodes) {
@@ -57,10 +62,11 @@ fn a_join_moves_almost_nothing_to_the_old_nodes() {
     };
     let mut failures = Vec::new();
     for (old, shards) in [3, 4, 5, 6].into_iter().flat_map(|old| [1, 2, 4].map(|it| (old, it))) {
-        let before = Ring::found(PartitionCount::DEFAULT, servers(old, shards), 3).unwrap();
+        let before =
+            Ring::found_in(layout, PartitionCount::DEFAULT, servers(old, shards), 3).unwrap();
         let (held, _) = load(&before, 3);
         for new in 1..=3 {
-            let after = before.with_members(2, servers(old + new, shards), 3).unwrap();
+            let after = before.with_members_in(layout, 2, servers(old + new, shards), 3).unwrap();
             let mut gained = BTreeMap::<NodeId, u32>::new();
             for at in after.partitions().all() {
                 for node in after.owners_of(at, 3).filter(|&node| !before.owns(node, at, 3)) {
@@ -76,7 +82,7 @@ fn a_join_moves_almost_nothing_to_the_old_nodes() {
             }
         }
     }
-    assert!(failures.is_empty(), "{failures:#?}");
+    assert!(failures.is_empty(), "{layout:?}: {failures:#?}");
 }
 
 #[test]
@@ -197,7 +203,7 @@ proptest! {
 }
 
 /// Returns the number of copies that a change moves, and the minimum for any ring with the same copies per node.
-fn moved(before: &Ring, after: &Ring, n: u8) -> (u32, u32) {
+pub(super) fn moved(before: &Ring, after: &Ring, n: u8) -> (u32, u32) {
     let (old, new) = (load(before, n).0, load(after, n).0);
     let gained = |(node, &copies): (&NodeId, &u32)| {
         copies.saturating_sub(old.get(node).copied().unwrap_or(0))

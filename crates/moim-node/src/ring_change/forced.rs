@@ -124,7 +124,7 @@ impl Survey {
             record.namespaces.values().any(is_changing).then(|| record.ring.clone())
         } else {
             let copies = layout_copies(namespaces, &members);
-            let ring = record.ring.with_members(version, members, copies);
+            let ring = record.ring.with_members_in(record.level.layout(), version, members, copies);
             // Only more than MEMBERS_MAX survivors make no ring. Then the running change goes on as
             // it was.
             ring.ok().or_else(|| record.next.clone())

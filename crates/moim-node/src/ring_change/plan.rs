@@ -297,7 +297,10 @@ fn next_ring(
     // The new ring derives from the current one, so data that has already moved stays wherever the
     // two plans agree.
     let copies = layout_copies(&configured.with(&next.namespaces), &members);
-    record.ring.with_members(record.version + 1, members, copies).map(Some)
+    record
+        .ring
+        .with_members_in(record.level.layout(), record.version + 1, members, copies)
+        .map(Some)
 }
 
 /// Returns the replication factor for which the ring is laid out, which is normally the largest.

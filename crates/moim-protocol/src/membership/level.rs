@@ -8,6 +8,8 @@
 
 use std::fmt;
 
+use moim_core::ring::Layout;
+
 use super::{PROTOCOL, PROTOCOL_MIN};
 
 /// A feature level, which determines the formats and messages that a cluster's members may use.
@@ -33,6 +35,11 @@ impl FeatureLevel {
 
     /// The highest level that this version supports.
     pub const LATEST: Self = Self::OWNER_SETS;
+
+    /// The layout of the rings that a cluster makes at this level.
+    pub fn layout(self) -> Layout {
+        if self >= Self::OWNER_SETS { Layout::Teams } else { Layout::Spread }
+    }
 
     /// The level with this number, if this version can read a record that has it.
     pub fn new(number: u8) -> Option<Self> {
