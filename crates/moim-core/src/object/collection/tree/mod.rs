@@ -319,6 +319,10 @@ fn pack<P>(
     let mut left: u64 = parts.iter().map(&weight).sum();
     let mut parts = parts.into_iter();
     std::iter::from_fn(move || {
+        if (1..=capacity).contains(&left) {
+            left = 0;
+            return Some(parts.by_ref().collect());
+        }
         let (rest, mut count) = (parts.as_slice(), 0);
         let left_after = left - left.checked_div(left.div_ceil(capacity))?;
         while count < rest.len()

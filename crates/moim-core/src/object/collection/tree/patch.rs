@@ -103,6 +103,10 @@ fn items(page: &[u8]) -> impl Iterator<Item = Range<usize>> {
     let mut end = PAGE_HEADER_BYTES;
     std::iter::from_fn(move || {
         let start = end;
+        if let length @ ..0x80 = *page.get(start)? {
+            end += 1 + usize::from(length);
+            return (end <= page.len()).then_some(start..end);
+        }
         let prefix_bytes = page.get(start..)?.iter().take(4).position(|byte| *byte < 0x80)? + 1;
         let prefix = page[start..][..prefix_bytes].iter().rev();
         end += prefix_bytes + prefix.fold(0, |high, byte| high << 7 | usize::from(byte & 0x7f));
@@ -110,11 +114,58 @@ fn items(page: &[u8]) -> impl Iterator<Item = Range<usize>> {
     })
 }
 
+/// The items of a base.
+struct Items<'a> {
+    page: &'a [u8],
+    places: Vec<Range<usize>>,
+    last_words: Vec<u64>,
+}
+
+fn last_word(item: &[u8]) -> u64 {
+    item.last_chunk().map_or(0, |word| u64::from_le_bytes(*word))
+}
+
+impl<'a> Items<'a> {
+    fn of(page: &'a [u8]) -> Self {
+        let mut places = Vec::with_capacity(2 * super::WIDTH_MAX);
+        places.extend(items(page));
+        let last_words = places.iter().map(|place| last_word(&page[place.clone()])).collect();
+        Self { page, places, last_words }
+    }
+
+    fn bytes(&self, at: usize) -> &[u8] {
+        &self.page[self.places[at].clone()]
+    }
+
+    /// Returns the position of an equal item, or else of the one with the longest equal end. The search starts at `next`,
+    /// and compares only the items with the same last word.
+    fn closest(&self, item: &[u8], next: usize) -> Option<usize> {
+        let word = last_word(item);
+        let (mut best, mut best_words) = (next.checked_rem(self.places.len())?, 0);
+        for mut range in [next..self.places.len(), 0..next] {
+            while let Some(offset) =
+                self.last_words[range.clone()].iter().position(|&it| it == word)
+            {
+                let at = range.start + offset;
+                let words = equal_words(self.bytes(at), item).take_while(|it| *it).count();
+                if words == item.len() / WORD_BYTES && self.bytes(at) == item {
+                    return Some(at);
+                }
+                if words > best_words {
+                    (best, best_words) = (at, words);
+                }
+                range.start = at + 1;
+            }
+        }
+        Some(best)
+    }
+}
+
 /// Compares each item of a page with the item of the base that has the longest equal end. The end of an entry is its
 /// separator, which rarely changes.
 fn find_copies(base: &[u8], page: &[u8]) -> Vec<Copied> {
-    let old: Vec<_> = items(base).collect();
-    let (mut copies, mut next) = (Vec::<Copied>::new(), 0);
+    let old = Items::of(base);
+    let (mut copies, mut next) = (Vec::<Copied>::with_capacity(old.places.len()), 0);
     let mut add = |source: usize, target: Range<usize>| match copies.last_mut() {
         Some(last)
             if (last.source + last.target.len(), last.target.end) == (source, target.start) =>
@@ -124,19 +175,18 @@ fn find_copies(base: &[u8], page: &[u8]) -> Vec<Copied> {
         _ => copies.push(Copied { source, target }),
     };
     for item in items(page) {
-        let (bytes, old_bytes) = (&page[item.clone()], |at: usize| &base[old[at].clone()]);
-        let candidates = (next..old.len()).chain(0..next);
-        if let Some(at) = candidates.clone().find(|&at| old_bytes(at) == bytes) {
-            add(old[at].start, item);
+        let bytes = &page[item.clone()];
+        let is_next = next < old.places.len() && old.bytes(next) == bytes;
+        let Some(at) = is_next.then_some(next).or_else(|| old.closest(bytes, next)) else { break };
+        let source = &old.places[at];
+        if is_next || old.bytes(at) == bytes {
+            add(source.start, item);
             next = at + 1;
             continue;
         }
-        let equal_end =
-            |&at: &usize| equal_words(old_bytes(at), bytes).take_while(|it| *it).count();
-        let Some(at) = candidates.rev().max_by_key(equal_end) else { break };
-        for (word, _) in equal_words(old_bytes(at), bytes).enumerate().rev().filter(|it| it.1) {
+        for (word, _) in equal_words(old.bytes(at), bytes).enumerate().rev().filter(|it| it.1) {
             let distance = (word + 1) * WORD_BYTES;
-            add(old[at].end - distance, item.end - distance..item.end - distance + WORD_BYTES);
+            add(source.end - distance, item.end - distance..item.end - distance + WORD_BYTES);
             next = at + 1;
         }
     }

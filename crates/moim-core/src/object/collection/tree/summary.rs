@@ -50,26 +50,28 @@ fn write_hash(writer: u64, time: Hlc) -> u64 {
     hash_words([writer, time.as_u64(), 0]) | 1
 }
 
-fn key_hash(element: &Element) -> u64 {
-    let tag = match element.key() {
+fn key_tag(element: &Element) -> u64 {
+    match element.key() {
         Key::Receipt(kind, _) => 16 + kind as u64,
         Key::Restart => 14,
         _ => element.kind().map_or(15, |kind| kind as u64),
-    };
-    let seed = hash_words([tag, 0, 0]);
+    }
+}
+
+/// `seed` is the hash of the element's [`key_tag`].
+fn key_hash(element: &Element, seed: u64) -> u64 {
     let Some(place) = element.place() else { return xxh3_64_with_seed(element.name(), seed) };
     let levels = std::iter::once(&place.first).chain(&place.rest);
     levels.fold(seed, |hash, it| hash_words([hash, it.number.cast_unsigned(), it.tiebreak]))
 }
 
 impl Summary {
-    fn of(element: &Element) -> Self {
-        let (writer, key_sum) = (writer_hash(element.id.actor), key_hash(element));
+    fn of(element: &Element, key_sum: u64, writer: u64, write: u64) -> Self {
         let indexed = if element.is_indexed() || element.is_scanned() { INDEXED } else { 0 };
         Self {
             keys: 1,
             bytes: element.bytes(),
-            sum: key_sum.wrapping_mul(write_hash(writer, element.id.time)),
+            sum: key_sum.wrapping_mul(write),
             key_sum,
             ones: element.ones()
                 + u64::from(element.kind() == Some(Kind::SortedSet) && element.is_incremented()),
@@ -82,7 +84,18 @@ impl Summary {
     }
 
     fn of_items(items: &[Arc<Element>]) -> Self {
-        let all = items.iter().map(|it| Self::of(it)).fold(Self::default(), Self::and);
+        let mut all = Self::default();
+        // Neighbours usually share their type and writer, and often their write.
+        for run in items.chunk_by(|a, b| a.id.actor == b.id.actor && key_tag(a) == key_tag(b)) {
+            let seed = hash_words([key_tag(&run[0]), 0, 0]);
+            let writer = writer_hash(run[0].id.actor);
+            for of_write in run.chunk_by(|a, b| a.id.time == b.id.time) {
+                let write = write_hash(writer, of_write[0].id.time);
+                let summaries =
+                    of_write.iter().map(|it| Self::of(it, key_hash(it, seed), writer, write));
+                all = summaries.fold(all, Self::and);
+            }
+        }
         Self { keys: items.chunk_by(is_same_key).count(), ..all }
     }
 

@@ -160,9 +160,10 @@ fn weight(element: &Element, shape: Shape) -> u64 {
 }
 
 fn is_sparse(tree: &Tree, shape: Shape) -> bool {
-    let bytes = match tree.node() {
-        Node::Leaf(items) => items.iter().map(|it| weight(it, shape)).sum(),
-        Node::Branch(children) => children.len() as u64 * shape.slot_bytes(),
-    };
-    bytes <= shape.page_bytes / SPARSE_PART
+    let bytes_max = shape.page_bytes / SPARSE_PART;
+    match tree.node() {
+        node if node.width() as u64 * shape.slot_bytes() > bytes_max => false,
+        Node::Leaf(items) => items.iter().map(|it| weight(it, shape)).sum::<u64>() <= bytes_max,
+        Node::Branch(_) => true,
+    }
 }
