@@ -40,21 +40,25 @@ impl Reader {
     }
 
     /// Reads one byte.
+    #[inline]
     pub fn u8(&mut self, field: &'static str) -> Result<u8, DecodeError> {
         self.bytes.try_get_u8().or(Err(DecodeError::Truncated(field)))
     }
 
     /// Reads a big-endian `u16`.
+    #[inline]
     pub fn u16(&mut self, field: &'static str) -> Result<u16, DecodeError> {
         self.bytes.try_get_u16().or(Err(DecodeError::Truncated(field)))
     }
 
     /// Reads a big-endian `u32`.
+    #[inline]
     pub fn u32(&mut self, field: &'static str) -> Result<u32, DecodeError> {
         self.bytes.try_get_u32().or(Err(DecodeError::Truncated(field)))
     }
 
     /// Reads a big-endian `u64`.
+    #[inline]
     pub fn u64(&mut self, field: &'static str) -> Result<u64, DecodeError> {
         self.bytes.try_get_u64().or(Err(DecodeError::Truncated(field)))
     }
@@ -73,12 +77,14 @@ impl Reader {
     }
 
     /// Reads a LEB128 count and rejects it if it exceeds `max`, so that untrusted input cannot cause a huge allocation.
+    #[inline]
     pub fn count(&mut self, field: &'static str, max: usize) -> Result<usize, DecodeError> {
         let count = usize::try_from(self.varint(field)?).or(Err(DecodeError::Invalid(field)))?;
         if count > max { Err(DecodeError::Invalid(field)) } else { Ok(count) }
     }
 
     /// Reads exactly `length` bytes without copying them.
+    #[inline]
     pub fn take(&mut self, field: &'static str, length: usize) -> Result<Bytes, DecodeError> {
         if length > self.bytes.len() {
             return Err(DecodeError::Truncated(field));
@@ -104,6 +110,7 @@ impl Reader {
     }
 
     /// Returns an error if any bytes are still unread.
+    #[inline]
     pub fn finish(self) -> Result<(), DecodeError> {
         if self.bytes.is_empty() { Ok(()) } else { Err(DecodeError::Trailing(self.bytes.len())) }
     }

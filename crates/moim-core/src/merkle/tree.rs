@@ -252,6 +252,11 @@ impl Trees {
         changes
     }
 
+    /// Whether [`Self::take_changes`] would return any cell.
+    pub fn has_changes(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
     /// Returns a cell, which is empty if it has no entries.
     pub fn cell(&self, id: CellId) -> Cell {
         let leaves = self.leaves.get(&(id.place, id.slice));
@@ -419,7 +424,7 @@ fn counted<V>(version: &Version<V>) -> Option<CountedVersion> {
 fn sole_counted<V>(object: &Object<V>) -> Option<CountedVersion> {
     match object {
         Object::Lww(version) => counted(version),
-        Object::Collection(collection) => counted(&collection.summary()),
+        Object::Collection(collection) => counted(&collection.summary_without_base()),
         Object::Siblings(_) => None,
     }
 }

@@ -40,8 +40,8 @@ pub use collection::{
     RowName, Size, WeakCollection,
 };
 pub use collection::{
-    Amount, Author, Bitmap, BlockWrite, Collection, Contents, Element, Increments, Kind, Merge,
-    count_ones, stream,
+    Amount, Author, Bitmap, BlockWrite, Collection, Contents, Element, Increment, Increments, Kind,
+    Merge, count_ones, stream,
 };
 pub use context::Context;
 pub use draft::Draft;
@@ -174,9 +174,7 @@ impl<V> Object<V> {
     pub fn created_ms(&self, wall_ms: u64) -> Option<u64> {
         match self {
             Self::Lww(version) => version.is_live(wall_ms).then_some(version.created_ms),
-            Self::Collection(_) => self.collection(wall_ms).map(|live| {
-                live.as_string().map_or_else(|| live.summary().created_ms, |it| it.created_ms)
-            }),
+            Self::Collection(_) => self.collection(wall_ms).map(Collection::created_ms),
             Self::Siblings(siblings) => {
                 let mut versions = siblings.versions().iter();
                 versions.find(|version| version.is_live(wall_ms)).map(|version| version.created_ms)
@@ -185,11 +183,11 @@ impl<V> Object<V> {
     }
 
     /// Returns the headers of all versions, including deleted and expired ones. A collection yields its
-    /// [summary](Collection::summary).
+    /// [summary](Collection::summary_without_base).
     pub fn version_headers(&self) -> impl Iterator<Item = Version<()>> {
         let (one, several) = match self {
             Self::Lww(version) => (Some(version.header()), &[][..]),
-            Self::Collection(collection) => (Some(collection.summary()), &[][..]),
+            Self::Collection(collection) => (Some(collection.summary_without_base()), &[][..]),
             Self::Siblings(siblings) => (None, siblings.versions()),
         };
         one.into_iter().chain(several.iter().map(Version::header))

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use moim_core::NodeId;
-use moim_core::object::{Header, JoinError, JoinResult, Object, Version};
+use moim_core::object::{Header, JoinError, JoinResult, Object, Stamp, Version};
 use moim_protocol::api::{BatchId, ReplicaError};
 use moim_protocol::limits::tombstone;
 use moim_protocol::message::{LONG_HELD, WriteResult};
@@ -165,17 +165,26 @@ impl Replica {
     /// Remembers an accepted version, because its coordinator may still be counting votes after it
     /// has been replaced.
     fn remember(&mut self, target: &Target, incoming: &Header, held: Option<&Header>, turn: &Turn) {
-        let Some(version) = ranked(incoming) else { return };
+        let Some((stamp, base)) = stamps(incoming) else { return };
         let (patience_ms, now) = (u64::from(turn.options.request_timeout_ms), turn.now);
-        let age_ms = now.wall_ms.saturating_sub(version.written.millis());
+        let age_ms = now.wall_ms.saturating_sub(stamp.written.millis());
         if age_ms > patience_ms + turn.options.max_clock_skew_ms {
             return;
         }
-        let replaced = held.and_then(ranked).map(|held| held.stamp());
+        let replaced = held.and_then(stamps).map(|(stamp, _)| stamp);
         // During a refill the replica cannot know how long it has had a version, since it may have
         // had it before.
         let is_filled = turn.copies.serves(target.partition, target.namespace);
-        self.recent.note(&version, replaced, if is_filled { now.mono_ms } else { 0 });
+        self.recent.note((stamp, base), replaced, if is_filled { now.mono_ms } else { 0 });
+    }
+}
+
+/// The stamp and the base of the version that [`ranked`] returns.
+fn stamps(object: &Header) -> Option<(Stamp, Stamp)> {
+    match object {
+        Header::Lww(version) => Some((version.stamp(), version.base())),
+        Header::Collection(it) => Some((it.summary_without_base().stamp(), it.base())),
+        Header::Siblings(_) => None,
     }
 }
 

@@ -94,14 +94,13 @@ impl ShortStamp {
 }
 
 impl RecentVersions {
-    /// Records that `version` was accepted now, replacing another version if there was one.
-    pub(crate) fn note<V>(
+    /// Records that a version was accepted now, replacing another version if there was one.
+    pub(crate) fn note(
         &mut self,
-        version: &Version<V>,
+        (stamp, base): (Stamp, Stamp),
         replaced: Option<Stamp>,
         now_mono_ms: u64,
     ) {
-        let (stamp, base) = (version.stamp(), version.base());
         let replaced = replaced.map(ShortStamp::of).unwrap_or_default();
         // The base of a revision counts as having been here too.
         if base != stamp {
@@ -218,19 +217,23 @@ mod tests {
         Version { base: Some(Box::new(stamp(base))), ..version(counter) }
     }
 
+    fn stamps<V>(version: &Version<V>) -> (Stamp, Stamp) {
+        (version.stamp(), version.base())
+    }
+
     #[test]
     fn accepted_versions_are_remembered() {
         let mut recent = RecentVersions::default();
-        recent.note(&revision(1, 2), None, 20);
+        recent.note(stamps(&revision(1, 2)), None, 20);
         assert_eq!([1, 2, 3].map(|counter| recent.has(&version(counter))), [true, true, false]);
     }
 
     #[test]
     fn the_held_time_starts_at_the_first_later_version() {
         let mut recent = RecentVersions::default();
-        recent.note(&version(1), None, 10);
-        recent.note(&version(5), Some(stamp(1)), 20);
-        recent.note(&version(9), Some(stamp(5)), 30);
+        recent.note(stamps(&version(1)), None, 10);
+        recent.note(stamps(&version(5)), Some(stamp(1)), 20);
+        recent.note(stamps(&version(9)), Some(stamp(5)), 30);
         let since = |recent: &RecentVersions, version: u64, held: u64| {
             recent.outranked_ms((stamp(version), stamp(held)), 100).map(|ms| 100 - ms)
         };
@@ -239,12 +242,12 @@ mod tests {
         assert_eq!(since(&recent, 0, 9), Some(10), "there was nothing before");
         assert_eq!(since(&recent, 3, 8), None, "the held version was not recorded");
         // A version that is revised repeatedly may have been here all along.
-        recent.note(&revision(9, 11), Some(stamp(9)), 40);
-        recent.note(&revision(9, 12), Some(stamp(11)), 50);
+        recent.note(stamps(&revision(9, 11)), Some(stamp(9)), 40);
+        recent.note(stamps(&revision(9, 12)), Some(stamp(11)), 50);
         assert_eq!(since(&recent, 10, 12), Some(40));
         assert_eq!(since(&recent, 7, 12), Some(30));
         let mut old = RecentVersions::default();
-        old.note(&version(9), Some(stamp(5)), 30);
+        old.note(stamps(&version(9)), Some(stamp(5)), 30);
         assert_eq!((since(&old, 7, 9), since(&old, 3, 9)), (Some(30), None));
     }
 
@@ -252,7 +255,7 @@ mod tests {
     fn a_write_cannot_come_before_a_step_that_has_missed_it() {
         let mut recent = RecentVersions::default();
         recent.note_step(stamp(9), (Hlc::from_millis(5), NodeId(1)));
-        recent.note(&version(9), Some(stamp(1)), 30);
+        recent.note(stamps(&version(9)), Some(stamp(1)), 30);
         let held_ms = [3, 5, 7].map(|it| recent.outranked_ms((stamp(it), stamp(9)), 100));
         assert_eq!(held_ms, [Some(70), Some(70), None]);
     }
@@ -265,8 +268,8 @@ mod tests {
             version
         };
         let mut recent = RecentVersions::default();
-        recent.note(&by(2, 1), None, 10);
-        recent.note(&version(9), Some(by(2, 1).stamp()), 30);
+        recent.note(stamps(&by(2, 1)), None, 10);
+        recent.note(stamps(&version(9)), Some(by(2, 1).stamp()), 30);
         assert_eq!(
             [by(2, 1), by(2, 2), by(3, 1)].map(|one| recent.has(&one)),
             [true, false, false]
@@ -280,7 +283,7 @@ mod tests {
     fn the_number_of_remembered_versions_is_bounded() {
         let mut recent = RecentVersions::default();
         let count = VERSIONS_MAX as u64 + 9;
-        (1..=count).for_each(|counter| recent.note(&version(counter), None, 2));
+        (1..=count).for_each(|counter| recent.note(stamps(&version(counter)), None, 2));
         assert_eq!(recent.entries.len(), VERSIONS_MAX);
         for counter in 1..=count {
             assert_eq!(recent.has(&version(counter)), counter > 9, "{counter}");

@@ -190,7 +190,7 @@ impl Step {
             return self.memory.rereads.push(at);
         };
         let (target, header) = (&part.target, stored.as_ref().map(|it| &it.header));
-        let is_live = header.is_some_and(|it| it.created_ms(turn.now.wall_ms).is_some());
+        let is_live = stored.as_ref().is_some_and(|it| it.is_live(turn.now.wall_ms));
         part.complete = turn.seen_until(target, header);
         checking.reveals = checking.reveals.max(batch);
         checking.reads.push(CheckedRead {

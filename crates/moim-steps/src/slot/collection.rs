@@ -6,7 +6,8 @@
 use moim_commands::{Edit, NewValue};
 use moim_core::clock::{Actor, Dot, Hlc};
 use moim_core::object::{
-    Amount, Author, Collection, Contents, Header, Increments, ItemMeta, Kind, Object, Stamp,
+    Amount, Author, Collection, Contents, Header, Increment, Increments, ItemMeta, Kind, Object,
+    Stamp,
 };
 use moim_protocol::mutations::Mutation;
 use moim_protocol::mutations::collections::revised_wrongly;
@@ -37,6 +38,47 @@ pub(super) fn counter(held: Option<&Header>, edit: &Edit, turn: &Turn) -> Option
     Contents::counter(held, increments, (value.bytes.clone(), value.expires_ms), wall_ms)
 }
 
+/// Returns the increment of an ordinary counter that the edit makes, which needs no [`counter`].
+pub(super) fn increment<'a>(
+    held: Option<&'a Header>,
+    edit: &Edit,
+    turn: &Turn,
+) -> Option<Increment<'a>> {
+    // Deliberate bugs are only in the general path. An independent edit may have to rank at the time of a wide step.
+    if edit.independent || turn.options.bugs().enabled().is_some() {
+        return None;
+    }
+    Increment::of(held, edit.increments?)
+}
+
+/// Returns the next state of the counter that `part` has read, if the edit is an [`increment`].
+pub(super) fn incremented(part: &Part, edit: &Edit, turn: &mut Turn) -> Option<StoredObject> {
+    let NewValue::String(value) = &edit.value else { return None };
+    let increment = increment(part.held.as_ref(), edit, turn)?;
+    let (counter, encoded) =
+        increment.write(value.bytes.clone(), value.expires_ms, &author(part, false, turn));
+    turn.epochs.note_write((&part.target.data_key, turn.own()), &counter);
+    Some(StoredObject { header: Header::Collection(counter), encoded })
+}
+
+/// Stamps the write of the key that `part` has read, and chooses its epoch.
+fn author(part: &Part, independent: bool, turn: &mut Turn) -> Author {
+    let (key, held, node) = (&part.target.data_key, part.held.as_ref(), turn.own());
+    turn.clock.observe(held.map_or(Hlc::ZERO, Header::written).max(part.complete));
+    let floor = floor_of(part.target.place(), part.target.key(), part.complete, turn);
+    let own_copy = turn.store.peek_header(key).filter(|_| turn.placement.owns(&part.target));
+    let kept = turn.epochs.continued(key, node, held, own_copy.as_ref());
+    Author {
+        time: turn.stamp(),
+        wall_ms: turn.now.wall_ms,
+        complete: part.complete,
+        floor: floor.unwrap_or(Stamp { written: Hlc::ZERO, dot: Dot::LAST }),
+        independent: independent || (held.is_none() && floor.is_none()),
+        kept: kept.map(|epoch| Actor { node, epoch }),
+        fresh: Actor { node, epoch: turn.epochs.unused() },
+    }
+}
+
 /// Returns the next state of the key that `part` has read. An `independent` write replaces the key as `DEL` would.
 pub(super) fn revised(
     part: &Part,
@@ -45,19 +87,7 @@ pub(super) fn revised(
     turn: &mut Turn,
 ) -> StoredObject {
     let (key, held, node) = (&part.target.data_key, part.held.as_ref(), turn.own());
-    turn.clock.observe(held.map_or(Hlc::ZERO, Header::written).max(part.complete));
-    let floor = floor_of(part.target.place(), part.target.key(), part.complete, turn);
-    let own_copy = turn.store.peek_header(key).filter(|_| turn.placement.owns(&part.target));
-    let kept = turn.epochs.continued(key, node, held, own_copy.as_ref());
-    let author = Author {
-        time: turn.stamp(),
-        wall_ms: turn.now.wall_ms,
-        complete: part.complete,
-        floor: floor.unwrap_or(Stamp { written: Hlc::ZERO, dot: Dot::LAST }),
-        independent: independent || (held.is_none() && floor.is_none()),
-        kept: kept.map(|epoch| Actor { node, epoch }),
-        fresh: Actor { node, epoch: turn.epochs.unused() },
-    };
+    let author = author(part, independent, turn);
     let stable = Some(turn.stable_until(part.target.place()));
     let collection = match turn.options.bugs().enabled() {
         None => Collection::revise_with_history(held, contents, &author, stable),

@@ -100,7 +100,15 @@ impl Step {
 
     /// Turns the edit of a string that was only incremented into the edit of a counter, which is a collection.
     fn as_counter(&self, mut edit: Edit, turn: &Turn) -> Edit {
-        if let Some(counter) = collection::counter(self.held(&edit.key), &edit, turn) {
+        let held = self.held(&edit.key);
+        // A fenced step writes an ordinary counter directly. Full disks need to know that it is a collection.
+        if self.fencing.is_some()
+            && !turn.is_any_full()
+            && collection::increment(held, &edit, turn).is_some()
+        {
+            return edit;
+        }
+        if let Some(counter) = collection::counter(held, &edit, turn) {
             edit.value = NewValue::Collection(counter);
         }
         edit
@@ -154,6 +162,11 @@ impl Step {
             admitted.conflict == Conflict::Lww
                 && (admitted.is_fenced || !edit.independent || is_collection(edit))
         });
+        let is_ahead =
+            |part: &Part| part.held.as_ref().is_some_and(|it| !turn.is_plausible(it.written()));
+        if !self.parts.iter().any(is_ahead) {
+            return None;
+        }
         let mut stamps =
             revised.filter_map(|edit| Some((&edit.key, self.held(&edit.key)?.written())));
         let (key, ahead) = stamps.find(|&(_, written)| !turn.is_plausible(written))?;
@@ -264,12 +277,16 @@ impl Slots {
         quorums: &mut Quorums,
         turn: &mut Turn,
     ) -> StoredObject {
-        let held = step.held(&edit.key);
+        let part = step.part(&edit.key);
+        let held = part.and_then(|part| part.held.as_ref());
         observe(held, turn);
+        if let Some(counter) = part.and_then(|part| collection::incremented(part, &edit, turn)) {
+            return counter;
+        }
         if let NewValue::Collection(contents) = &edit.value
             && !(contents.is_empty() && turn.has_bug(Mutation::EmptiedIsDeleted))
         {
-            let part = step.part(&edit.key).expect("a collection is read before it is written");
+            let part = part.expect("a collection is read before it is written");
             if step.is_replaced_by_wide_step(&edit, contents)
                 && let Some(base) =
                     Self::wide_base(step, &edit, held.and_then(Header::base), quorums, turn)

@@ -132,6 +132,11 @@ impl Increments {
             .ok_or(DecodeError::Invalid("increments"))
     }
 
+    /// Returns the total, if only integers were added.
+    pub(super) fn integer_only(self) -> Option<i64> {
+        (self.is_sum() && self.float_bits == 0).then_some(self.integer)
+    }
+
     fn float(self) -> f64 {
         f64::from_bits(self.float_bits)
     }
@@ -164,7 +169,15 @@ impl Collection {
                 Body::Counter { value, created_ms, .. } => Some((value.clone(), *created_ms)),
                 _ => None,
             })?;
-        Some(Version { created_ms, ..self.summary().with_value(|| value) })
+        let base = Some(Box::new(self.base()));
+        Some(Version { created_ms, base, ..self.summary_without_base().with_value(|| value) })
+    }
+
+    /// Returns the creation time that clients see, in Unix milliseconds.
+    pub(in crate::object) fn created_ms(&self) -> u64 {
+        let of_counter = self.sole_counter().map(|(_, created_ms)| created_ms);
+        let of_counter = of_counter.or_else(|| Some(self.as_string()?.created_ms));
+        of_counter.unwrap_or_else(|| self.summary_without_base().created_ms)
     }
 }
 

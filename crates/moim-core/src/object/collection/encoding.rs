@@ -30,16 +30,16 @@ pub(super) const TAG_FIELD: u8 = 1;
 pub(super) const TAG_MEMBER: u8 = 2;
 pub(super) const TAG_SCORED: u8 = 3;
 const TAG_ITEM: u8 = 4;
-const TAG_DEADLINE: u8 = 5;
+pub(super) const TAG_DEADLINE: u8 = 5;
 const TAG_RECORD: u8 = 6;
-const TAG_COUNTER: u8 = 7;
+pub(super) const TAG_COUNTER: u8 = 7;
 /// These five types exist from feature level 3 on.
-const TAG_BITMAP: u8 = 8;
-const TAG_SKETCH: u8 = 9;
+pub(super) const TAG_BITMAP: u8 = 8;
+pub(super) const TAG_SKETCH: u8 = 9;
 const TAG_RECEIPT: u8 = 10;
 const TAG_RESTART: u8 = 11;
 const TAG_BLOCK: u8 = 12;
-const TAG_HAS_SUM: u8 = 1 << 5;
+pub(super) const TAG_HAS_SUM: u8 = 1 << 5;
 /// A field with a deadline of its own.
 const TAG_EXPIRING_FIELD: u8 = TAG_FIELD | 1 << 6;
 
@@ -50,6 +50,15 @@ pub(super) fn digest(head: &Head) -> u128 {
     let mut bytes = Vec::with_capacity(80 + 80 * head.writers.len());
     put_head(&mut bytes, head);
     xxhash_rust::xxh3::xxh3_128(&bytes)
+}
+
+/// Starts an encoding with the fields that all objects have.
+fn front(kind: u8, expires_ms: u64, written: Hlc) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(256);
+    bytes.put_slice(&[FORMAT, kind]);
+    bytes.put_u64(expires_ms);
+    bytes.put_u64(written.as_u64());
+    bytes
 }
 
 impl Collection {
@@ -64,10 +73,7 @@ impl Collection {
 
     pub(in crate::object) fn encode(&self) -> Bytes {
         let head = &self.0.head;
-        let mut bytes = Vec::with_capacity(256);
-        bytes.put_slice(&[FORMAT, self.object_kind()]);
-        bytes.put_u64(self.expires_ms());
-        bytes.put_u64(self.written().as_u64());
+        let mut bytes = front(self.object_kind(), self.expires_ms(), self.written());
         match &self.0.storage {
             Storage::Decoded(_) | Storage::Indexed(_) | Storage::Paged(_) => {
                 put_head(&mut bytes, head);
@@ -91,6 +97,34 @@ impl Collection {
         bytes.into_boxed_slice().into()
     }
 
+    /// Encodes elements in storage order, and returns the collection that decoding would give. There must be a visible
+    /// element, and no restart.
+    pub(super) fn encode_new<'a>(
+        mut head: Head,
+        elements: impl Iterator<Item = &'a Element> + Clone,
+    ) -> (Self, Bytes) {
+        let mut outline = Outline::default();
+        head.clear_counts();
+        for element in elements.clone() {
+            let at =
+                head.position(element.id.actor).expect("the head lists the writer of each element");
+            head.writers[at].elements += 1;
+            outline.note(element);
+        }
+        head.prune();
+        // Caches keep the head.
+        head.writers.shrink_to_fit();
+        let mut bytes = front(KIND_COLLECTION, outline.expires_ms, head.rank().own.written);
+        let head_start = bytes.len();
+        put_head(&mut bytes, &head);
+        let head_end = bytes.len();
+        elements.for_each(|element| put_element(&mut bytes, &head, element));
+        let encoded = Bytes::copy_from_slice(&bytes);
+        let digest = xxhash_rust::xxh3::xxh3_128(&bytes[head_start..head_end]);
+        let storage = Storage::Encoded(encoded.slice(head_end..));
+        (Self::with_digest(digest, head, outline, storage), encoded)
+    }
+
     /// Decodes the bytes after the fields that all objects start with.
     pub(in crate::object) fn decode(
         mut reader: Reader,
@@ -110,10 +144,12 @@ impl Collection {
             let head = head(&mut reader)?;
             Self::decode_stub(reader, head, expires_ms)?
         } else {
+            let all = reader.clone().rest();
             let mut head = head(&mut reader)?;
             let elements = reader.rest();
             let outline = validate(&mut head, &elements)?;
-            Self::new(head, outline, Storage::Encoded(elements))
+            let digest = xxhash_rust::xxh3::xxh3_128(&all[..all.len() - elements.len()]);
+            Self::with_digest(digest, head, outline, Storage::Encoded(elements))
         };
         let front = (collection.object_kind(), collection.expires_ms(), collection.written());
         check(
@@ -132,6 +168,9 @@ fn check(holds: bool, field: &'static str) -> Result<(), DecodeError> {
 fn validate(head: &mut Head, encoded: &Bytes) -> Result<Outline, DecodeError> {
     let mut outline = Outline::default();
     let offset = super::scan::validate_simple(head, encoded, &mut outline);
+    if offset == encoded.len() {
+        return Ok(outline);
+    }
     validate_from(head, encoded, offset, outline)
 }
 
@@ -181,6 +220,7 @@ fn rank(reader: &mut Reader) -> Result<Option<Rank>, DecodeError> {
     }
     let base = read_stamp(reader)?;
     let own = if stamps == 2 { read_stamp(reader)? } else { base };
+    check(stamps == 1 || own != base, "stamps of a rank")?;
     Ok(Some(Rank { base, own }))
 }
 
@@ -211,6 +251,7 @@ fn put_head(bytes: &mut Vec<u8>, head: &Head) {
     }
 }
 
+/// Accepts only the bytes that [`put_head`] writes, so their hash is the digest.
 fn head(reader: &mut Reader) -> Result<Head, DecodeError> {
     // Most collections have one writer, and caches keep the head.
     let mut head = Head { mark: rank(reader)?, writers: Vec::with_capacity(1) };
@@ -218,7 +259,8 @@ fn head(reader: &mut Reader) -> Result<Head, DecodeError> {
     for _ in 0..reader.varint("writer count")? {
         let actor = actor(reader)?;
         if reader.count("writer flag", 1)? == 1 {
-            base = Some(read_stamp(reader)?);
+            let own = read_stamp(reader)?;
+            check(base.replace(own) != Some(own), "writer base")?;
         }
         let base = base.ok_or(DecodeError::Invalid("writer base"))?;
         let newest = Hlc::from_u64(reader.u64("writer time")?);

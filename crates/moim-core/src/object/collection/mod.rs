@@ -21,6 +21,7 @@
 //! | `join` | merging with another collection or a version |
 //! | `contents`, `tree` | the indexed form that commands read and change |
 //! | `counter`, `union` | strings that merge: numbers, bitmaps and sketches |
+//! | `increment` | writing an ordinary counter from its encoded form |
 //! | `bitmap` | large bitmaps, which are stored in blocks |
 //! | `overwrite` | merging concurrent blocks |
 //! | `receipt` | the increments that a removal has taken |
@@ -42,6 +43,7 @@ mod element;
 mod encoding;
 mod field_expiry;
 mod head;
+mod increment;
 mod indexed;
 mod join;
 mod large;
@@ -72,6 +74,7 @@ pub use contents::{Contents, Diverged};
 pub use counter::{Increments, Merge};
 pub use element::{Element, Kind};
 pub(super) use encoding::{KIND_COLLECTION, KIND_LARGE};
+pub use increment::Increment;
 pub use large::{
     AddedRow, Assembly, DamagedCopies, Location, MergeProgress, PageResult, Row, RowChanges,
     RowName, Size, WeakCollection,
@@ -165,7 +168,11 @@ impl Outline {
 
 impl Collection {
     fn new(head: Head, outline: Outline, storage: Storage) -> Self {
-        let (rank, digest) = (head.rank(), encoding::digest(&head));
+        Self::with_digest(encoding::digest(&head), head, outline, storage)
+    }
+
+    fn with_digest(digest: u128, head: Head, outline: Outline, storage: Storage) -> Self {
+        let rank = head.rank();
         Self(Arc::new(State { head, rank, digest, outline, storage }))
     }
 
@@ -216,6 +223,12 @@ impl Collection {
     /// Describes the collection as one version, for code that only counts or compares objects. The dot is derived from
     /// the digest, so the stamp changes whenever the collection does. An empty collection appears as a tombstone.
     pub fn summary(&self) -> Version<()> {
+        Version { base: Some(Box::new(self.base())), ..self.summary_without_base() }
+    }
+
+    /// Like [`Self::summary`], but allocates nothing. The result must not be ranked against other versions.
+    #[inline]
+    pub fn summary_without_base(&self) -> Version<()> {
         #[expect(clippy::cast_possible_truncation, reason = "the digest is split into its halves")]
         let (high, low) = ((self.digest() >> 64) as u64, self.digest() as u64);
         let actor = Actor { node: NodeId(high), epoch: Epoch { run: low, serial: 0 } };
@@ -230,7 +243,7 @@ impl Collection {
                 None if self.is_remnant() => Content::Dropped,
                 None => Content::Deleted,
             },
-            base: Some(Box::new(self.base())),
+            base: None,
             item: super::ItemMeta::NONE,
         }
     }

@@ -46,6 +46,37 @@ pub struct Author {
     pub fresh: Actor,
 }
 
+impl Author {
+    /// Returns the author with a time that is later than the object which it has read.
+    pub(super) fn after(&self, written: Hlc) -> Self {
+        Self { time: self.time.max(written.max(self.complete).next()), ..*self }
+    }
+
+    /// Records the write in a head. Returns the position of its writer, and its id.
+    pub(super) fn begin_write(&self, head: &mut Head, base: Stamp) -> (usize, WriteId) {
+        let Self { time, complete, .. } = *self;
+        let kept = self.kept.and_then(|actor| head.writer(actor)).filter(|kept| kept.base == base);
+        let writer = match kept {
+            Some(kept) => Writer { newest: time, complete: complete.max(kept.complete), ..*kept },
+            None => {
+                Writer { actor: self.fresh, base, first: time, newest: time, complete, elements: 0 }
+            }
+        };
+        let id = WriteId { time, actor: writer.actor };
+        let writer = match head.position(id.actor) {
+            Ok(at) => {
+                head.writers[at] = Writer { elements: head.writers[at].elements, ..writer };
+                at
+            }
+            Err(at) => {
+                head.writers.insert(at, writer);
+                at
+            }
+        };
+        (writer, id)
+    }
+}
+
 impl Collection {
     /// Returns the collection that results from writing `contents`, which were read from `held` or started empty. This
     /// takes O(log n) for each changed element.
@@ -61,8 +92,7 @@ impl Collection {
         author: &Author,
         stable: Option<Hlc>,
     ) -> Self {
-        let newest = held.map_or(Hlc::ZERO, Object::written).max(author.complete);
-        let author = Author { time: author.time.max(newest.next()), ..*author };
+        let author = author.after(held.map_or(Hlc::ZERO, Object::written));
         if let Some(origin) = contents.origin.as_ref().filter(|_| contents.is_renamed) {
             let time = author.time.max(contents.stored().summary().newest.next());
             let Revision { head, id, .. } =
@@ -118,7 +148,7 @@ impl Collection {
 }
 
 /// Returns the head and the base for contents that replace everything in `held`.
-fn restart<V>(held: Option<&Object<V>>, kind: Kind, author: &Author) -> (Head, Stamp) {
+pub(super) fn restart<V>(held: Option<&Object<V>>, kind: Kind, author: &Author) -> (Head, Stamp) {
     let marked = |mark| Head { mark, writers: Vec::new() };
     let held_base = held.and_then(Object::base);
     if author.independent {
@@ -175,31 +205,7 @@ impl Revision {
         author: &Author,
         stable: Option<Hlc>,
     ) -> Self {
-        let Author { time, complete, .. } = *author;
-        let kept =
-            author.kept.and_then(|actor| head.writer(actor)).filter(|kept| kept.base == base);
-        let writer = match kept {
-            Some(kept) => Writer { newest: time, complete: complete.max(kept.complete), ..*kept },
-            None => Writer {
-                actor: author.fresh,
-                base,
-                first: time,
-                newest: time,
-                complete,
-                elements: 0,
-            },
-        };
-        let id = WriteId { time, actor: writer.actor };
-        let writer = match head.position(id.actor) {
-            Ok(at) => {
-                head.writers[at] = Writer { elements: head.writers[at].elements, ..writer };
-                at
-            }
-            Err(at) => {
-                head.writers.insert(at, writer);
-                at
-            }
-        };
+        let (writer, id) = author.begin_write(&mut head, base);
         let restarts = Restarts::default();
         let mut revision =
             Self { head, elements, id, writer, restarts, wall_ms: author.wall_ms, stable };

@@ -1,14 +1,17 @@
 //! Reads the encoded elements of a small collection without building them.
 //!
 //! Most hashes, sets and sorted sets consist of *simple* elements, which have no sum and no deadline of their own. The
-//! functions here handle only such common cases, and leave all others to `encoding`.
+//! functions here handle only those and ordinary counters, and leave all others to `encoding`.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::element::{Body, WriteId};
-use super::encoding::{self, TAG_FIELD, TAG_MEMBER, TAG_SCORED};
+use super::encoding::{
+    self, TAG_BITMAP, TAG_COUNTER, TAG_DEADLINE, TAG_FIELD, TAG_HAS_SUM, TAG_MEMBER, TAG_SCORED,
+    TAG_SKETCH,
+};
 use super::head::Head;
 use super::{Collection, Contents, Element, Kind, Outline, Storage};
 use crate::clock::Hlc;
@@ -58,20 +61,73 @@ impl<'a> Simple<'a> {
         }
         Some(Self { kind, write, name, rest })
     }
+}
 
-    /// Returns the position of the element's writer and the id of its write, if the head allows that write.
-    fn write_in(&self, head: &Head) -> Option<(usize, WriteId)> {
-        let at = usize::try_from(self.write.0).ok()?;
-        let writer = head.writers.get(at)?;
-        let time = Hlc::from_u64(writer.newest.as_u64().checked_sub(self.write.1)?);
-        writer.could_add(time, head.mark).then_some((at, WriteId { time, actor: writer.actor }))
+/// Returns the position of an element's writer and the id of its write, if the head allows that write.
+fn write_in(head: &Head, (position, distance): (u64, u64)) -> Option<(usize, WriteId)> {
+    let at = usize::try_from(position).ok()?;
+    let writer = head.writers.get(at)?;
+    let time = Hlc::from_u64(writer.newest.as_u64().checked_sub(distance)?);
+    writer.could_add(time, head.mark).then_some((at, WriteId { time, actor: writer.actor }))
+}
+
+/// The element of a counter within encoded bytes.
+struct Counter<'a> {
+    is_number: bool,
+    write: (u64, u64),
+    value: &'a [u8],
+    created_ms: u64,
+    expires_ms: u64,
+    /// Its sum, and the bytes after the element.
+    rest: &'a [u8],
+}
+
+impl<'a> Counter<'a> {
+    fn first_of(bytes: &'a [u8]) -> Option<Self> {
+        let (&tag, mut rest) = bytes.split_first()?;
+        matches!(tag ^ TAG_HAS_SUM, TAG_COUNTER | TAG_BITMAP | TAG_SKETCH).then_some(())?;
+        Some(Self {
+            is_number: tag == TAG_COUNTER | TAG_HAS_SUM,
+            write: (varint(&mut rest)?, varint(&mut rest)?),
+            value: slice(&mut rest)?,
+            created_ms: varint(&mut rest)?,
+            expires_ms: varint(&mut rest)?,
+            rest,
+        })
     }
+
+    /// Returns the bytes after the element, if its sum is valid for a write at this time and only deadlines follow.
+    fn deadlines(&self, written: u64) -> Option<&'a [u8]> {
+        let mut rest = self.rest;
+        let mut next = || varint(&mut rest);
+        let (_origin, _node, _folded) = (written.checked_sub(next()?)?, next()?, next()?);
+        let mut previous = None;
+        for _ in 0..next()? {
+            let first = (written.checked_sub(next()?)?.checked_sub(next()?)?, next()?);
+            let (_integer, float) = (next()?, f64::from_bits(next()?.swap_bytes()));
+            (float.is_finite() && previous.replace(first) < Some(first)).then_some(())?;
+        }
+        rest.first().is_none_or(|&tag| tag == TAG_DEADLINE).then_some(rest)
+    }
+}
+
+/// Like [`validate_simple`], for a counter that only deadlines follow.
+fn validate_counter(head: &mut Head, encoded: &[u8], outline: &mut Outline) -> Option<usize> {
+    let counter = Counter::first_of(encoded)?;
+    let (at, id) = write_in(head, counter.write)?;
+    let deadlines = counter.deadlines(id.time.as_u64())?;
+    head.writers[at].elements += 1;
+    outline.kind = Some((id, Kind::Counter));
+    outline.expires_ms = counter.expires_ms;
+    Some(encoded.len() - deadlines.len())
 }
 
 /// Validates and counts the leading simple elements, and returns the offset at which the caller must continue. The last
 /// simple element is left to the caller, which compares it with the next one and completes the outline from it.
 pub(super) fn validate_simple(head: &mut Head, encoded: &[u8], outline: &mut Outline) -> usize {
-    let Some(mut element) = Simple::first_of(encoded) else { return 0 };
+    let Some(mut element) = Simple::first_of(encoded) else {
+        return validate_counter(head, encoded, outline).unwrap_or(0);
+    };
     let (mut offset, mut checked, mut writer) = (0, None, 0);
     while let Some(next) = Simple::first_of(element.rest)
         && next.kind == element.kind
@@ -79,7 +135,7 @@ pub(super) fn validate_simple(head: &mut Head, encoded: &[u8], outline: &mut Out
     {
         // Neighbours often come from the same write.
         if checked.replace(element.write) != Some(element.write) {
-            let Some((at, id)) = element.write_in(head) else { break };
+            let Some((at, id)) = write_in(head, element.write) else { break };
             (writer, outline.kind) = (at, outline.kind.max(Some((id, element.kind))));
         }
         head.writers[writer].elements += 1;
@@ -109,12 +165,22 @@ impl Collection {
 
     /// Returns the value and the creation time of an encoded counter that has no concurrent or removed writes.
     pub(super) fn sole_counter(&self) -> Option<(Bytes, u64)> {
+        let (encoded, counter) = self.encoded_counter()?;
+        Some((encoded.slice_ref(counter.value), counter.created_ms))
+    }
+
+    /// Whether this is such a counter, and its value is a number.
+    pub(super) fn has_one_number(&self) -> bool {
+        self.encoded_counter().is_some_and(|(_, counter)| counter.is_number)
+    }
+
+    /// Returns the encoded elements and the first of them, if they are one counter and at most one deadline.
+    fn encoded_counter(&self) -> Option<(&Bytes, Counter<'_>)> {
         let Storage::Encoded(encoded) = &self.0.storage else { return None };
-        let mut reader = Reader::new(encoded.clone());
-        let Body::Counter { value, created_ms, .. } = self.next_element(&mut reader)?.body else {
-            return None;
-        };
-        self.has_only_deadlines(reader).then_some((value, created_ms))
+        let counter = Counter::first_of(encoded)?;
+        let elements: usize = self.0.head.writers.iter().map(|writer| writer.elements).sum();
+        let is_sole = elements == 1 || (elements == 2 && counter.deadlines(u64::MAX).is_some());
+        is_sole.then_some((encoded, counter))
     }
 
     fn next_element(&self, reader: &mut Reader) -> Option<Element> {
@@ -181,7 +247,7 @@ mod tests {
 
         #[test]
         fn validation_agrees_with_the_decoder(
-            events in history(mostly_simple()),
+            events in prop_oneof![history(mostly_simple()), history((-9_i64..9).prop_map(Write::Incr))],
             at: prop::sample::Index,
             flip in prop_oneof![0_u8..4, any::<u8>()],
         ) {

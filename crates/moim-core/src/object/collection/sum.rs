@@ -96,11 +96,16 @@ impl Sum {
             let origin = old.map_or(MISSING, origin_of);
             Box::new(Self::new(origin))
         });
-        let pending = moment(WriteId::pending());
-        let mut share = sum.take_pending().unwrap_or_else(|| Share::new(pending));
-        share.add(integer, float);
-        sum.shares.push(share);
+        sum.add_pending(integer, float);
         Some(sum)
+    }
+
+    /// Adds an increment that is not written yet.
+    pub(super) fn add_pending(&mut self, integer: i64, float: f64) {
+        let pending = moment(WriteId::pending());
+        let mut share = self.take_pending().unwrap_or_else(|| Share::new(pending));
+        share.add(integer, float);
+        self.shares.push(share);
     }
 
     /// Returns the sum of an element that replaces `old` and keeps its value. It keeps the origin, so that a concurrent
@@ -141,6 +146,9 @@ impl Sum {
     /// Drops the shares that can no longer change: their node has started a later share, and this write has seen
     /// everything up to that start.
     fn fold(&mut self, complete: Hlc) {
+        if self.shares.len() < 2 {
+            return;
+        }
         let starts =
             self.shares.iter().map(|share| share.first).filter(|&(time, _)| time <= complete);
         let latest_start: BTreeMap<NodeId, Hlc> = starts.map(|(time, node)| (node, time)).collect();

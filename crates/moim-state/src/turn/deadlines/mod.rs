@@ -116,6 +116,9 @@ impl Deadlines {
 
 /// The time at which the last value of a key expires, in Unix milliseconds.
 pub fn key_deadline_ms(header: &Header) -> Option<u64> {
+    if let Header::Collection(collection) = header {
+        return Some(collection.expires_ms()).filter(|&it| it != 0 && it != u64::MAX);
+    }
     let values = header.version_headers().filter(|version| version.content != Content::Deleted);
     let latest = values
         .map(|version| if version.expires_ms == 0 { u64::MAX } else { version.expires_ms })
