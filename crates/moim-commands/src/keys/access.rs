@@ -116,12 +116,7 @@ impl Keys {
             if let Some(Entry { held: Held::Collection(_), edited: true, .. }) = before {
                 self.run.rewritten_bytes += key.len() as u64 + held_length;
             }
-            let key = match self.entries.get_key_value(key) {
-                Some((key, _)) => key.clone(),
-                None => Bytes::copy_from_slice(key),
-            };
-            self.entries.entry(key.clone()).or_default();
-            self.run.undo.push((key, before));
+            self.run.undo.push((self.entries.shared_key(key), before));
         }
         self.check_written_bytes(self.run.written_bytes)?;
         let entry = self.entries.get_mut(key).expect("the entry exists or was just made");

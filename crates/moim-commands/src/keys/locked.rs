@@ -179,7 +179,7 @@ impl Keys {
     /// Writes a loaded key without any check. The edit is for a hidden key, or has been checked by a wide step.
     pub fn apply(&mut self, edit: Edit) {
         let Edit { author, key, value, independent, changed, increments } = edit;
-        let entry = self.entries.entry(key.clone()).or_default();
+        let (entry, _) = self.entries.entry(key.clone());
         if std::mem::replace(&mut entry.written_in, self.run.number) != self.run.number {
             self.run.undo.push((key.clone(), Some(entry.clone())));
         }

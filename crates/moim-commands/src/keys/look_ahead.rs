@@ -68,7 +68,7 @@ impl Keys {
         let written: BTreeMap<_, _> =
             self.run.undo.iter().map(|(key, old)| (key, old.as_ref())).collect();
         let mut models = BTreeMap::new();
-        for (key, entry) in &self.entries {
+        for (key, entry) in self.entries.iter() {
             let Some(Entry { held, .. }) = written.get(key).copied().unwrap_or(Some(entry)) else {
                 continue;
             };

@@ -9,6 +9,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `types` | stored states, rules, edits and refusals |
+//! | `entries` | finding the entry of a key |
 //! | `access` | limits, unread keys and the undo log |
 //! | `generic`, `strings`, `collections` | reading and writing values of any type, strings, and collections |
 //! | `bitmaps` | parts of a string, and large bitmaps in blocks |
@@ -25,6 +26,7 @@ mod access;
 mod bitmaps;
 mod collections;
 mod counters;
+mod entries;
 mod full;
 mod generic;
 mod group;
@@ -54,7 +56,7 @@ pub use stubs::Want;
 pub use types::{Collections, Edit, Held, KeyType, NewValue, Refusal, Rules, Value};
 pub use unfinished::Unfinished;
 
-use std::collections::{BTreeMap, btree_map};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use moim_core::object::stream::IdLane;
@@ -97,7 +99,7 @@ struct Entry {
 #[derive(Debug, Default)]
 pub struct Keys {
     rules: Rules,
-    entries: BTreeMap<Bytes, Entry>,
+    entries: entries::Entries,
     /// Bytes of the keys and values that finished runs have written.
     written_bytes: u64,
     has_edits: bool,
@@ -184,17 +186,10 @@ impl Keys {
 
     /// Supplies what a key holds. A key that is loaded or written already keeps its value, unless that is a stub.
     pub fn load(&mut self, key: Bytes, held: Held) {
-        match self.entries.entry(key) {
-            btree_map::Entry::Vacant(vacant) => {
-                vacant.insert(Entry { held, loaded: true, ..Entry::default() });
-            }
-            btree_map::Entry::Occupied(known) => {
-                let entry = known.into_mut();
-                entry.loaded = true;
-                if matches!(entry.held, Held::Stub { .. }) {
-                    entry.held = held;
-                }
-            }
+        let (entry, is_new) = self.entries.entry(key);
+        entry.loaded = true;
+        if is_new || matches!(entry.held, Held::Stub { .. }) {
+            entry.held = held;
         }
     }
 
