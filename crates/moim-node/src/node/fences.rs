@@ -29,6 +29,12 @@ impl Node {
             FenceMessage::Late(message) => turn.on_late_message(from, message),
             FenceMessage::Call(call) if call.to == turn.own() => self.on_call(from, call),
             FenceMessage::Call(call) => self.pass_call_on(from, call),
+            FenceMessage::Calls(calls) => {
+                for call in calls {
+                    self.on_fence(from, FenceMessage::Call(call));
+                    self.run_tasks();
+                }
+            }
             FenceMessage::Group(group, round, message) => {
                 self.fence.on_message(from, group, round, message, turn);
             }

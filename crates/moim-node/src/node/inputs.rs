@@ -162,7 +162,7 @@ impl Node {
             }
             Task::Referral => drop(self.coordinator.continue_referral(turn)),
             Task::Evict(victims) => self.replica.evict_all(victims, turn),
-            Task::Fence(task) => self.on_fence_task(*task),
+            Task::Fence(task) => self.on_fence_task(task),
             Task::QuorumReply(reply) => self.leases.send_reply(*reply, turn),
             Task::ReadForSteps => self.read_for_steps(),
             Task::AskForPromises(targets, r) => self.ask_for_promises(&targets, r),

@@ -156,8 +156,7 @@ impl Node {
         if theirs > own {
             // This node will receive the peer's record soon.
             // If its disk is stalled, it declines attempts instead, so that they move on to another owner.
-            let is_call =
-                matches!(&message, Message::Fence(it) if matches!(**it, FenceMessage::Call(_)));
+            let is_call = matches!(&message, Message::Fence(it) if matches!(**it, FenceMessage::Call(_) | FenceMessage::Calls(_)));
             if !depends_on_owners(&message) || (is_call && self.turn.disk_stall().is_some()) {
                 return Some(message);
             }

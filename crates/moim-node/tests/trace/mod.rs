@@ -40,6 +40,7 @@ fn name(message: &Message) -> String {
         Message::Membership(message) => format!("{message:?}"),
         Message::Fence(message) => match &**message {
             FenceMessage::Call(call) => format!("{:?}", call.body),
+            FenceMessage::Calls(calls) => format!("{:?}", calls[0].body),
             FenceMessage::Group(_, _, message) => format!("{message:?}"),
             FenceMessage::Passing(_, request) => return format!("Passing {}", name(request)),
             FenceMessage::Unsettled(reply) => return format!("Unsettled {}", name(reply)),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bytes::BufMut;
+use bytes::{BufMut, Bytes};
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::{NamespaceId, NodeId};
 
@@ -11,9 +11,9 @@ use super::{kind, outcome, request};
 use crate::consensus::RequestKey;
 use crate::fields::{flag, list, option, put_list, put_option, time};
 use crate::message::fence::{
-    Accept, Answer, Attempt, Call, CallBody, Check, CheckedRead, ClockReading, DiskReport, Doubt,
-    Entry, FenceMessage, GroupMessage, GroupRef, LateMessage, Pass, Previous, Promise,
-    Recollection, RoundId,
+    Accept, Answer, Attempt, CALLS_MAX, Call, CallBody, Check, CheckedRead, ClockReading,
+    DiskReport, Doubt, Entry, FenceMessage, GroupMessage, GroupRef, LateMessage, Pass, Previous,
+    Promise, Recollection, RoundId,
 };
 use crate::message::{Message, OpId};
 use crate::scope::{GroupId, Scope};
@@ -31,10 +31,11 @@ pub(super) fn put(out: &mut Vec<u8>, message: &FenceMessage) {
         }
         FenceMessage::Call(call) => {
             out.put_u8(1);
-            for number in [call.from.0, call.to.0, call.op.0] {
-                out.put_u64(number);
-            }
-            put_body(out, &call.body);
+            put_call(out, call);
+        }
+        FenceMessage::Calls(calls) => {
+            out.put_u8(32);
+            put_calls(out, calls);
         }
         FenceMessage::Group(group, round, message) => {
             put_group_ref(out, group);
@@ -129,12 +130,7 @@ pub(super) fn take(reader: &mut Reader) -> Result<FenceMessage, DecodeError> {
     let single = |reader: &mut Reader| place(reader).map(GroupId::of_one);
     Ok(match reader.u8("fence message")? {
         0 => FenceMessage::Pulse(clock(reader)?, list(reader, node)?),
-        1 => FenceMessage::Call(Call {
-            from: node(reader)?,
-            to: node(reader)?,
-            op: OpId(reader.u64("operation")?),
-            body: body(reader)?,
-        }),
+        1 => FenceMessage::Call(call(reader)?),
         2 => FenceMessage::Group(single(reader)?.into(), round(reader)?, group(reader)?),
         3 => FenceMessage::Finished(list(reader, |it| Ok((single(it)?, round(it)?)))?),
         4 => FenceMessage::Busy(reader.u32("duration")?),
@@ -156,6 +152,7 @@ pub(super) fn take(reader: &mut Reader) -> Result<FenceMessage, DecodeError> {
             commit_ms: reader.u32("duration")?,
             yields: flag(reader)?,
         })),
+        32 => FenceMessage::Calls(calls(reader)?),
         48 => FenceMessage::Wide(super::wide::take(reader)?),
         _ => return Err(DecodeError::Invalid("fence message")),
     })
@@ -187,6 +184,44 @@ fn put_late(out: &mut Vec<u8>, message: LateMessage) {
             out.put_u8(report.yields.into());
         }
     }
+}
+
+fn put_call(out: &mut Vec<u8>, call: &Call) {
+    for number in [call.from.0, call.to.0, call.op.0] {
+        out.put_u64(number);
+    }
+    put_body(out, &call.body);
+}
+
+fn call(reader: &mut Reader) -> Result<Call, DecodeError> {
+    Ok(Call {
+        from: node(reader)?,
+        to: node(reader)?,
+        op: OpId(reader.u64("operation")?),
+        body: body(reader)?,
+    })
+}
+
+fn put_calls(out: &mut Vec<u8>, calls: &[Call]) {
+    out.put_varint(calls.len() as u64);
+    let mut encoded = Vec::with_capacity(256);
+    for call in calls {
+        encoded.clear();
+        put_call(&mut encoded, call);
+        out.put_length_prefixed(&encoded);
+    }
+}
+
+/// Each call gets its own allocation, so that a cached argument does not keep the whole list in memory.
+fn calls(reader: &mut Reader) -> Result<Vec<Call>, DecodeError> {
+    let count = reader.count("number of calls", CALLS_MAX)?;
+    let mut calls = Vec::with_capacity(count);
+    for _ in 0..count {
+        let mut own = Reader::new(Bytes::copy_from_slice(&reader.slice("call")?));
+        calls.push(call(&mut own)?);
+        own.finish()?;
+    }
+    Ok(calls)
 }
 
 fn put_body(out: &mut Vec<u8>, body: &CallBody) {

@@ -34,11 +34,12 @@ const SEAL: Accept = Accept {
 pub(super) fn messages() -> Vec<Message> {
     let place = Place { partition: keyspace::partition(9).unwrap(), namespace: NamespaceId(3) };
     let single = GroupId::of_one(place);
-    let call =
-        |body| FenceMessage::Call(Call { from: NodeId(1), to: NodeId(2), op: OpId(3), body });
+    let with_body = |body| Call { from: NodeId(1), to: NodeId(2), op: OpId(3), body };
+    let call = |body| FenceMessage::Call(with_body(body));
     let others = [
         FenceMessage::Pulse(CLOCK, vec![NodeId(1), NodeId(8)]),
         FenceMessage::Busy(700),
+        FenceMessage::Calls(vec![with_body(CallBody::Undeliverable); 2]),
         FenceMessage::Late(LateMessage::Suspect(NodeId(2))),
         FenceMessage::Late(LateMessage::Confirm(NodeId(2))),
         FenceMessage::Late(LateMessage::Bypassed),

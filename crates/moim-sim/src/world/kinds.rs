@@ -56,6 +56,13 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
+    fn of_call(body: &CallBody) -> Self {
+        match body {
+            CallBody::Attempt(_) | CallBody::Poll(..) => Self::Submit,
+            CallBody::Answer(..) | CallBody::Undeliverable => Self::Answer,
+        }
+    }
+
     pub(crate) const ALL: [Self; 13] = [
         Self::Submit,
         Self::Answer,
@@ -101,10 +108,10 @@ impl Kind {
                 FenceMessage::Passing(..) => Self::Plain,
                 FenceMessage::Unsettled(_) => return false,
                 _ if self == Self::Consensus => return true,
-                FenceMessage::Call(call) => match call.body {
-                    CallBody::Attempt(_) | CallBody::Poll(..) => Self::Submit,
-                    CallBody::Answer(..) | CallBody::Undeliverable => Self::Answer,
-                },
+                FenceMessage::Call(call) => Self::of_call(&call.body),
+                FenceMessage::Calls(calls) => {
+                    return calls.iter().any(|call| Self::of_call(&call.body) == self);
+                }
                 FenceMessage::Wide(WideMessage::Delegate(..)) => Self::Submit,
                 FenceMessage::Wide(WideMessage::Done(..)) => Self::Answer,
                 FenceMessage::Wide(_) => return false,

@@ -8,6 +8,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `gate` | holding messages until their data is durable |
+//! | `calls` | sending attempts and answers in lists |
 //! | `lease_gate` | passing replies and votes to the read leases |
 //! | `bookmarks` | the persisted positions of long jobs |
 //! | `clock_bound` | the persisted upper bound of the clock |
@@ -29,6 +30,7 @@
 //! | `wake_ups` | telling nodes that a key has received an element for their blocked clients |
 
 mod bookmarks;
+mod calls;
 mod clock_bound;
 mod deadlines;
 mod disk_room;
@@ -279,7 +281,7 @@ impl Turn {
     }
 
     pub fn queue_fence(&mut self, task: FenceTask) {
-        self.tasks.push_back(Task::Fence(Box::new(task)));
+        self.tasks.push_back(Task::Fence(task));
     }
 
     /// This node's id.

@@ -34,7 +34,7 @@ pub enum Task {
     /// Asks the replica to evict keys.
     Evict(Vec<super::Victim>),
     /// Continues a fenced step.
-    Fence(Box<crate::fence_tasks::FenceTask>),
+    Fence(crate::fence_tasks::FenceTask),
     /// Asks for a message to be published. It comes from a script or is a keyspace notification.
     Publish(moim_protocol::pubsub::Publication),
     /// Asks `leases` to send a reply when no recall stands in its way.

@@ -12,7 +12,7 @@ use moim_core::quorum::Level;
 use moim_protocol::api::{Failure, Intent, Outcome, ReplicaError, Request};
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::message::OpId;
-use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody, Doubt, FenceMessage};
+use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody, Doubt};
 use moim_protocol::rule::FenceRule;
 use moim_replication::quorums::{Job, Origin, Quorums, Referral, is_witness};
 use moim_state::admitted::{AdmittedRequest, unavailable};
@@ -77,7 +77,7 @@ impl Sent {
 
     fn call(&self, op: OpId, body: CallBody, turn: &mut Turn) {
         let call = Call { from: turn.own(), to: self.owner, op, body };
-        turn.send_fence(self.via, FenceMessage::Call(call));
+        turn.send_call(self.via, call);
     }
 }
 

@@ -9,7 +9,7 @@ use moim_core::merkle::Place;
 use moim_protocol::api::{DiskRoom, Failure, Intent, NotReady, Outcome, Queue, ReplicaError};
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::message::OpId;
-use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody, FenceMessage};
+use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody};
 use moim_protocol::rule::{FenceRule, Safeguard};
 use moim_state::fence_tasks::{Admitted, FenceTask, Ticket};
 use moim_state::turn::Turn;
@@ -30,7 +30,7 @@ impl Caller {
     pub(super) fn answer(self, answer: Answer, turn: &mut Turn) {
         let body = CallBody::Answer(turn.clock_reading(), answer);
         let call = Call { from: turn.own(), to: self.node, op: self.op, body };
-        turn.send_fence(self.via, FenceMessage::Call(call));
+        turn.send_call(self.via, call);
     }
 }
 

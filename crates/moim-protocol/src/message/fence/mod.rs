@@ -6,6 +6,7 @@ mod entry;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use moim_commands::program::ProgramResult;
 use moim_core::NodeId;
 use moim_core::merkle::Place;
 
@@ -16,8 +17,14 @@ use crate::consensus::{Ballot, RequestKey};
 use crate::failure::{Failure, ReplicaError};
 use crate::message::{Message, OpId};
 use crate::outcome::Outcome;
-use crate::request::Request;
+use crate::request::{Action, Request};
 use crate::scope::{GroupId, Scope};
+
+/// The most calls in one message.
+pub const CALLS_MAX: usize = 64;
+
+/// A short call has at most this many bytes of commands and keys, or of replies.
+const SHORT_CALL_BYTES: usize = 4 << 10;
 
 /// A message about fenced steps.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +37,8 @@ pub enum FenceMessage {
     Late(LateMessage),
     /// A message between a client's node and a leader. Any other receiver passes it on.
     Call(Call),
+    /// Several short calls, in order. Only from feature level 4.
+    Calls(Vec<Call>),
     /// A message between the owners of a group, about one round.
     Group(GroupRef, RoundId, GroupMessage),
     /// These rounds are finished, so their entries and all earlier ones can be dropped.
@@ -110,6 +119,26 @@ pub struct Call {
     pub op: OpId,
     /// The content.
     pub body: CallBody,
+}
+
+impl Call {
+    /// Whether the call is known to be short enough for [`FenceMessage::Calls`].
+    pub fn is_short(&self) -> bool {
+        match &self.body {
+            CallBody::Attempt(attempt) => {
+                let Action::Run(program) = &attempt.request.action else { return false };
+                let has_no_listings = program.code.listings.as_ref().is_none_or(|it| {
+                    it.is_empty() && it.answers.as_ref().is_none_or(|it| it.replies.is_empty())
+                });
+                let key_bytes: usize = program.keys.iter().map(Bytes::len).sum();
+                has_no_listings && program.code.weight() + key_bytes <= SHORT_CALL_BYTES
+            }
+            CallBody::Answer(_, Answer::Done(outcome)) => {
+                matches!(outcome, Outcome::Ran(it @ ProgramResult::Done { .. }) if it.weight() <= SHORT_CALL_BYTES)
+            }
+            CallBody::Answer(..) | CallBody::Poll(..) | CallBody::Undeliverable => true,
+        }
+    }
 }
 
 /// The content of a [`Call`].
