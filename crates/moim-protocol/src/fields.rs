@@ -30,13 +30,20 @@ pub fn option<T>(
     flag(reader)?.then(|| take(reader)).transpose()
 }
 
+/// A list reserves room for at most this many items before they have been decoded.
+const RESERVED_ITEMS_MAX: usize = 64;
+
 /// Decodes the output of [`put_list`].
 pub fn list<T>(
     reader: &mut Reader,
     take: impl Fn(&mut Reader) -> Result<T, DecodeError>,
 ) -> Result<Vec<T>, DecodeError> {
     let count = reader.count("length of a list", reader.remaining())?;
-    (0..count).map(|_| take(reader)).collect()
+    let mut items = Vec::with_capacity(count.min(RESERVED_ITEMS_MAX));
+    for _ in 0..count {
+        items.push(take(reader)?);
+    }
+    Ok(items)
 }
 
 /// Encodes a count, and then the items.

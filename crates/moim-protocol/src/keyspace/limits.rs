@@ -1,6 +1,6 @@
 //! The rows of the trees family that hold the sizes and the eviction times of the trees.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Reader};
@@ -98,7 +98,7 @@ pub fn eviction_time_write(place: Place, time: Option<EvictionTime>) -> Write {
 /// Returns the writes that update these sizes on disk.
 pub fn size_writes(sizes: Vec<(Place, Option<Slice>, Size)>) -> Vec<Write> {
     let (family, mut writes) = (Family::Trees, Vec::new());
-    let mut puts = BytesMut::with_capacity(sizes.len() * (SIZE_KEY_BYTES + SIZE_VALUE_BYTES));
+    let mut puts = Vec::with_capacity(sizes.len() * (SIZE_KEY_BYTES + SIZE_VALUE_BYTES));
     for (place, slice, size) in sizes {
         let start = puts.len();
         puts.put_u64(slice.map_or(u64::MAX, Slice::end_ms));
@@ -118,7 +118,7 @@ pub fn size_writes(sizes: Vec<(Place, Option<Slice>, Size)>) -> Vec<Write> {
         writes.push(Write::PutMany(PutMany::new(
             family,
             (SIZE_KEY_BYTES, SIZE_VALUE_BYTES),
-            puts.freeze(),
+            puts.into(),
         )));
     }
     writes

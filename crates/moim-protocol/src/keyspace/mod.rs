@@ -490,7 +490,7 @@ pub fn cell_writes(cells: Vec<(CellId, Cell)>) -> Vec<Write> {
     const KEY_BYTES: usize = 8 + 1 + 2 + 4 + 1;
     const VALUE_BYTES: usize = 8 + 8;
     const _: () = assert!(KEY_BYTES < TREES_END.len(), "`TREES_END` must sort after every cell");
-    let put_key = |bytes: &mut BytesMut, id: CellId| {
+    let put_key = |bytes: &mut Vec<u8>, id: CellId| {
         bytes.put_u64(id.slice.end_ms());
         bytes.put_u8(id.slice.class());
         bytes.put_u16(id.place.partition.get());
@@ -498,12 +498,12 @@ pub fn cell_writes(cells: Vec<(CellId, Cell)>) -> Vec<Write> {
         bytes.put_u8(id.leaf);
     };
     let (family, mut writes) = (Family::Trees, Vec::new());
-    let mut puts = BytesMut::with_capacity(cells.len() * (KEY_BYTES + VALUE_BYTES));
+    let mut puts = Vec::with_capacity(cells.len() * (KEY_BYTES + VALUE_BYTES));
     for (id, cell) in cells {
         if cell.is_empty() {
-            let mut key = BytesMut::with_capacity(KEY_BYTES);
+            let mut key = Vec::with_capacity(KEY_BYTES);
             put_key(&mut key, id);
-            writes.push(Write::Delete { family, key: key.freeze() });
+            writes.push(Write::Delete { family, key: key.into() });
         } else {
             put_key(&mut puts, id);
             puts.put_u64(cell.sum);
@@ -512,7 +512,7 @@ pub fn cell_writes(cells: Vec<(CellId, Cell)>) -> Vec<Write> {
     }
     if !puts.is_empty() {
         let sizes = (KEY_BYTES, VALUE_BYTES);
-        writes.push(Write::PutMany(PutMany::new(family, sizes, puts.freeze())));
+        writes.push(Write::PutMany(PutMany::new(family, sizes, puts.into())));
     }
     writes
 }

@@ -77,11 +77,13 @@ impl Footprint {
 
     /// Adds to one slice, and returns its new size.
     pub(super) fn add(&mut self, slice: Option<Slice>, size: Size) -> Size {
-        let held =
-            self.0.iter().position(|(other, _)| *other == slice).map(|at| self.0.swap_remove(at).1);
-        let sum = held.unwrap_or_default().plus(size);
-        if sum != Size::default() {
-            self.0.push((slice, sum));
+        let at = self.0.iter().position(|(other, _)| *other == slice);
+        let sum = at.map_or(size, |at| self.0[at].1.plus(size));
+        match (at, sum == Size::default()) {
+            (Some(at), false) => self.0[at].1 = sum,
+            (Some(at), true) => _ = self.0.swap_remove(at),
+            (None, false) => self.0.push((slice, sum)),
+            (None, true) => {}
         }
         sum
     }

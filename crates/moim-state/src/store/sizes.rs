@@ -152,6 +152,10 @@ impl Sizes {
         self.next_end_ms = next_end_ms;
     }
 
+    pub(super) fn has_changes(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
     /// Returns the latest value of each size that has changed since the last call.
     pub(super) fn take_changes(&mut self) -> Vec<(Place, Option<Slice>, Size)> {
         let mut changed = std::mem::take(&mut self.changed);

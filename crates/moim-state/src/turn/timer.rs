@@ -151,14 +151,19 @@ impl Timers {
 
     fn put_away(&mut self) {
         for (at, mut list) in self.at_hand.drain(..) {
-            self.by_mono_ms.entry(at).or_default().append(&mut list);
+            self.by_mono_ms
+                .entry(at)
+                .and_modify(|earlier| earlier.append(&mut list))
+                .or_insert(list);
         }
     }
 
     /// Removes and returns the timers that are due, earliest first. Timers for the same millisecond
     /// keep the order in which they were set.
     pub fn due(&mut self, mono_ms: u64) -> impl Iterator<Item = Timer> + use<> {
-        self.put_away();
+        if self.at_hand.iter().any(|&(at, _)| at <= mono_ms) {
+            self.put_away();
+        }
         let mut due = Vec::new();
         while let Some(entry) =
             self.by_mono_ms.first_entry().filter(|entry| *entry.key() <= mono_ms)

@@ -152,6 +152,9 @@ impl Step {
         };
         let first_terms = terms(first);
         let mut skipped = Vec::new();
+        let expected = waiting.len().min(requests_max);
+        step.pending.reserve_exact(expected);
+        step.ran.reserve_exact(expected);
         while step.pending.len() < requests_max
             && step.parts.len() < keys_max
             && skipped.len() < if is_of_group { STEP_KEYS } else { 1 }

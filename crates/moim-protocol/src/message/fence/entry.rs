@@ -100,7 +100,11 @@ impl Entry {
                 read: write.read,
             })
         };
-        self.writes.iter().map(decode).collect()
+        let mut writes = Vec::with_capacity(self.writes.len());
+        for write in &self.writes {
+            writes.push(decode(write)?);
+        }
+        Ok(writes)
     }
 
     /// An upper bound of the encoded size.
