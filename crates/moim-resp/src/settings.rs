@@ -1,7 +1,7 @@
 //! The settings of the Redis ports.
 
 use moim_protocol::namespace::PAIR_BYTES_MAX;
-use moim_runtime::config::{Config, DurabilityKind, Memory, PipelineOrder};
+use moim_runtime::config::{Config, DurabilityKind, Memory, PipelineOrder, PlainPortMode};
 use moim_runtime::identity::PasswordDigest;
 
 /// The long timeout is this many times `node.request_timeout_ms`.
@@ -85,11 +85,23 @@ pub struct RespSettings {
     pub memcached_namespace: String,
     /// The user that Memcached clients count as without logging in. Default: none, which is the empty name.
     pub memcached_user: String,
+    /// How the plain port presents itself. Default: hybrid.
+    pub plain_port_mode: PlainPortMode,
     /// The names that `SENTINEL MASTERS` lists. Default `mymaster`.
     pub sentinel_names: Vec<String>,
 }
 
 impl RespSettings {
+    /// Whether commands about clients, logs and settings cover all nodes on this port.
+    pub(super) fn covers_all_nodes(&self, port: Port) -> bool {
+        port == Port::Plain && self.plain_port_mode != PlainPortMode::Node
+    }
+
+    /// Whether this port rejects the commands of Redis Cluster.
+    pub(super) fn hides_cluster(&self, port: Port) -> bool {
+        self.plain_port_mode == PlainPortMode::Standalone && port == Port::Plain
+    }
+
     pub(super) fn for_router(&self) -> moim_router::Settings {
         moim_router::Settings {
             pipeline_order: self.pipeline_order,
@@ -131,6 +143,7 @@ impl Default for RespSettings {
             login_delay_ms: 100,
             memcached_namespace: "0".to_owned(),
             memcached_user: String::new(),
+            plain_port_mode: PlainPortMode::Hybrid,
             sentinel_names: vec!["mymaster".to_owned()],
             appendfsync: "always",
         }
@@ -150,6 +163,7 @@ impl From<&Config> for RespSettings {
             pipeline_order: node.pipeline_order,
             memcached_namespace: node.memcached_namespace.clone(),
             memcached_user: node.memcached_user.clone(),
+            plain_port_mode: node.plain_port_mode,
             sentinel_names: node.sentinel_names.clone(),
             protected: !node.allow_insecure,
             clients_max: node.redis_connections_max as usize,

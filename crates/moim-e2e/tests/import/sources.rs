@@ -143,6 +143,7 @@ fn writes_to_the_source_fail_a_cut_over_and_give_a_plain_copy_a_warning() -> Res
     while_repeating(&source, "INCR counter", || {
         // The limit makes each pass last longer than the pause between two writes.
         let copied = import(&cluster, &source.url(), "--bytes-per-second 50")?.successful()?;
+        ensure!(copied.stderr.contains("node.plain_port_mode"), "{}", copied.stderr);
         ensure!(copied.stderr.contains("changed during the import"), "{}", copied.stderr);
         let mut accepting = start_import(&cluster, &source.url(), "--follow --allow-stale")?;
         await_following(&mut accepting)?;

@@ -27,6 +27,36 @@ fn commands_about_clients_cover_all_shards_of_a_server() -> Result<()> {
     clients(&cluster, 1)
 }
 
+#[test]
+#[ignore = "long"]
+fn a_setting_chooses_how_the_plain_port_presents_itself() -> Result<()> {
+    const DISABLED: &str = "ERR This instance has cluster support disabled";
+    let cluster = Cluster::new(3)?;
+    cluster.configure_all(Server::long_timeouts);
+    cluster.configure(2, |server| server.set("node.plain_port_mode", "standalone"));
+    cluster.configure(3, |server| server.set("node.plain_port_mode", "node"));
+    cluster.start_founders()?;
+    cluster.await_all_up(&[1, 2, 3])?;
+    let hybrid = &mut probe(&cluster, 1)?.0;
+    let standalone = &mut probe(&cluster, 2)?.0;
+    let node = &mut probe(&cluster, 3)?.0;
+
+    let cluster_port = &mut Connection::open(cluster.addresses(2).cluster)?;
+    for line in ["CLUSTER INFO", "CLUSTER SLOTS", "CLUSTER KEYSLOT a", "READONLY", "ASKING"] {
+        ensure!(run(standalone, line)?.error() == Some(DISABLED), "{line}");
+        for client in [&mut *hybrid, &mut *node, &mut *cluster_port] {
+            ensure!(run(client, line)?.error().is_none(), "{line}");
+        }
+    }
+    check(standalone, "EVAL return(redis.call('cluster','info')) 0", DISABLED)?;
+
+    ensure!([count_probes(hybrid)?, count_probes(standalone)?, count_probes(node)?] == [3, 3, 1]);
+    eventually("one client is left", || check(node, "INFO clients", "connected_clients:1\\r"))?;
+    check(node, "CONFIG SET timeout 777", "OK")?;
+    ensure!(!run(hybrid, "CONFIG GET timeout")?.to_string().contains("777"));
+    check(node, "CLIENT KILL TYPE normal", "(integer) 0")
+}
+
 fn clients(cluster: &Cluster, other: u16) -> Result<()> {
     let ((mut near, near_id), (mut far, far_id)) = (probe(cluster, 1)?, probe(cluster, other)?);
     ensure!(near_id != far_id && count_probes(&mut near)? == 2);

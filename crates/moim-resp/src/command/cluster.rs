@@ -22,6 +22,18 @@ use super::{Call, Decided, Route};
 /// and may depend on being cluster clients: with several addresses, they cannot connect otherwise.
 const PROBING_LIBRARIES: [&str; 2] = ["rueidis", "valkey"];
 
+/// Rejects a command of Redis Cluster on a port that presents itself as a standalone Redis.
+pub(super) fn check_enabled(call: &Call<'_>) -> Result<(), Reply> {
+    if call.server().settings.hides_cluster(call.connection.port)
+        && (call.command.parent() == Some("cluster")
+            || matches!(call.command.name, "readonly" | "readwrite" | "asking"))
+    {
+        // Clients compare this text, so it cannot name the setting.
+        return Err(Reply::error("ERR This instance has cluster support disabled"));
+    }
+    Ok(())
+}
+
 /// A run of slots that one node leads.
 struct Lead {
     first: u16,

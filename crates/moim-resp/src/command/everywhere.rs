@@ -1,7 +1,8 @@
 //! Runs a command about connections, logs or settings on all nodes, so that the plain port acts as one server.
 //!
-//! On the cluster port such a command covers one node, because cluster clients send it to each node themselves. The
-//! client's node checks the arguments and the user's rights. Nodes that are not connected are left out.
+//! On the cluster port such a command covers one node, because cluster clients send it to each node themselves.
+//! `node.plain_port_mode` can choose that for the plain port too. The client's node checks the arguments and the user's
+//! rights. Nodes that are not connected are left out.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -12,7 +13,6 @@ use super::super::arguments::{Arguments, OwnedArguments};
 use super::super::encode::Reply;
 use super::super::peer_calls::PeerReplies;
 use super::super::redis_server::RedisServer;
-use super::super::settings::Port;
 use super::{Call, Route, client, command_log, config, info, scripting, table};
 
 /// Runs this node's part of a command that a client has sent to a peer.
@@ -47,10 +47,10 @@ pub(super) struct Broadcast {
 impl Broadcast {
     pub(super) fn of(call: &Call<'_>) -> Self {
         let server = Rc::clone(call.server());
-        let is_plain = call.connection.port == Port::Plain;
+        let covers_all = server.settings.covers_all_nodes(call.connection.port);
         Self {
             command: OwnedArguments::copy(call.arguments),
-            peers: if is_plain { server.node.callable_peers() } else { Vec::new() },
+            peers: if covers_all { server.node.callable_peers() } else { Vec::new() },
             timeout: Duration::from_millis(server.settings.long_timeout_ms.into()),
             server,
         }

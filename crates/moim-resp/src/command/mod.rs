@@ -214,7 +214,7 @@ impl<'a> Call<'a> {
             return moim_router::Call { command, arguments, connection: &connection.routed() }
                 .run();
         };
-        let decided = table::handler(number)(self);
+        let decided = cluster::check_enabled(self).and_then(|()| table::handler(number)(self));
         // Commands with keys are not administrative, and must not pay for the lookup.
         if self.command.keys.0 == 0 && decided.is_ok() {
             access::note_action(self);

@@ -16,7 +16,6 @@ use moim_core::NodeId;
 use super::super::arguments::{Arguments, OwnedArguments};
 use super::super::connection::{Closing, Connection};
 use super::super::encode::{Protocol, Reply};
-use super::super::settings::Port;
 use super::{Call, Command, Decided, Flag, Route, access, client};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -146,7 +145,9 @@ impl Monitor {
         let request =
             |node| OwnedArguments::of(&["monitor", &position(node).unwrap_or(-1).to_string()]);
         let mut peers = server.node.callable_peers();
-        peers.retain(|peer| connection.port == Port::Plain && server.node.is_up(*peer));
+        peers.retain(|peer| {
+            server.settings.covers_all_nodes(connection.port) && server.node.is_up(*peer)
+        });
         let mut pages = server.call_peers(peers, request, POLL_TIMEOUT).await.replies;
         let own = server.node.own().member.node;
         pages.insert(own, server.command_feed.read(position(own)));

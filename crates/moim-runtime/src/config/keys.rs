@@ -313,6 +313,10 @@ pub(super) const KEYS: &[Key<Config>] = &[
         "The limit on HTTP connections. Further connections receive status 503. It is lowered if the limit on open files (ulimit -n) is too small."
     ),
     key!(
+        node.plain_port_mode,
+        "How the plain Redis port presents itself. 'hybrid': all nodes act as one server, which also answers CLUSTER commands. 'standalone': that server rejects them, as a Redis without cluster support does. 'node': like 'hybrid', but INFO, CLIENT, CONFIG and similar commands cover only this node. Use the same value on all servers."
+    ),
+    key!(
         node.sentinel_names,
         "The service names that SENTINEL MASTERS lists. Some Sentinel clients, such as redis-py, look for their name in that list. The other SENTINEL commands accept any name."
     ),

@@ -46,7 +46,7 @@ pub use self::memory::Memory;
 pub use self::namespaces::{Mode, NamespaceConfig};
 pub use self::namespaces::{check_name, with_settings};
 pub use self::reference::SettingReference;
-pub use self::setting::{DurabilityKind, EngineKind, OptionalAddress};
+pub use self::setting::{DurabilityKind, EngineKind, OptionalAddress, PlainPortMode};
 pub use self::size_limit::SizeLimit;
 pub use self::size_limit::parse_size;
 pub use self::text_file::{hidden_characters, read_password, read_text};
@@ -153,6 +153,7 @@ pub struct NodeConfig {
     pub redis_connections_max: u32,
     pub http_connections_max: u32,
     pub pipeline_order: PipelineOrder,
+    pub plain_port_mode: PlainPortMode,
     pub sentinel_names: Vec<String>,
     pub script_steps_max: u32,
     pub stop_linger_ms: u32,
@@ -234,6 +235,7 @@ impl Default for NodeConfig {
             redis_connections_max: 10_000,
             http_connections_max: 1_000,
             pipeline_order: PipelineOrder::Transaction,
+            plain_port_mode: PlainPortMode::Hybrid,
             sentinel_names: vec!["mymaster".to_owned()],
             script_steps_max: moim_script::Limits::STEPS_DEFAULT,
             stop_linger_ms: 1_000,

@@ -12,6 +12,17 @@ use toml::Value;
 
 use super::TlsSetting;
 
+/// How the plain Redis port presents itself to clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PlainPortMode {
+    /// All nodes act as one server, which also answers the commands of Redis Cluster.
+    Hybrid,
+    /// All nodes act as one server without cluster support.
+    Standalone,
+    /// Like `Hybrid`, but commands about clients, logs and settings cover only this node.
+    Node,
+}
+
 /// Which storage engine keeps the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EngineKind {
@@ -202,6 +213,7 @@ macro_rules! words {
 
 words!(EngineKind { "lsm" | "auto" | "rocksdb" => Lsm, "memory" => Memory });
 words!(PipelineOrder { "slot" => Slot, "transaction" => Transaction, "full" => Full });
+words!(PlainPortMode { "hybrid" => Hybrid, "standalone" => Standalone, "node" => Node });
 words!(TlsSetting { "auto" => Auto, "off" => Off, "optional" => Optional, "required" => Required });
 words!(Mode { "off" => Off, "optional" => Optional, "required" => Required });
 words!(Conflict { "lww" => Lww, "siblings" => Siblings });

@@ -79,6 +79,12 @@ pub fn import(
     let mut source = connect(import, access, consent)?;
     let databases = Databases::choose(import, &mut source)?;
     let state = State::open(import, &format!("{:?}", (&access.url.address, access.url.database)))?;
+    if !source.is_cluster() {
+        import.job.progress.note(
+            "the source is a standalone Redis, so set node.plain_port_mode = \"standalone\" on Moim's servers. Otherwise \
+             clients that detect a cluster, such as JuiceFS, may not find the imported keys",
+        );
+    }
     let mut writer = Writer::new(import);
     writer.ledger = Some(Ledger::open(state.directory())?);
     let history = state.read(HISTORY)?.map(|saved| serde_json::from_slice(&saved)).transpose();

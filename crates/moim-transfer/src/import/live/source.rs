@@ -86,7 +86,7 @@ impl Source {
     /// Asks a cluster for its masters again. Returns whether they have changed.
     pub(super) fn refresh(&mut self) -> Result<bool> {
         let before = self.masters();
-        if !self.slots.is_empty() {
+        if self.is_cluster() {
             self.read_slots(&before[0])?;
         }
         Ok(self.masters() != before)
@@ -112,6 +112,10 @@ impl Source {
         }
         self.slots = slots;
         Ok(())
+    }
+
+    pub(super) fn is_cluster(&self) -> bool {
+        !self.slots.is_empty()
     }
 
     pub(super) fn masters(&self) -> Vec<String> {
