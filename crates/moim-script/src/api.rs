@@ -7,13 +7,10 @@ use moim_commands::{OwnedArguments, Protocol, before_nul};
 
 use super::compiler::{Chunk, Compiler};
 use super::errors::{self, Raised};
-use super::given::number_text;
+use super::given::argument_text;
 use super::host::Host;
 use super::limits::Limit;
 use super::{replies, sha1_hex};
-
-/// The significant digits with which Redis passes a script's numbers to commands.
-const DIGITS: usize = 17;
 
 /// The steps that a command costs, in addition to its bytes.
 const STEPS_PER_COMMAND: u64 = 50;
@@ -130,7 +127,7 @@ fn arguments(host: &Host, lua: &Lua, values: &MultiValue) -> mlua::Result<Option
     for value in values {
         arguments.push(match value {
             Value::String(text) => Argument::Text(text.as_bytes()),
-            Value::Integer(_) | Value::Number(_) => Argument::Number(number_text(value, DIGITS)),
+            Value::Integer(_) | Value::Number(_) => Argument::Number(argument_text(value)),
             _ => return Ok(None),
         });
     }

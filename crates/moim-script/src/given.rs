@@ -186,6 +186,12 @@ pub(super) fn number_text(number: &Value, digits: usize) -> String {
     }
 }
 
+/// Formats a number for a command. The text is that of a score, so a script finds a member that is named after its score.
+pub(super) fn argument_text(number: &Value) -> String {
+    // Adding zero turns -0 into 0, which commands accept as an integer.
+    decimal::shortest(float(number).unwrap_or(f64::NAN) + 0.0)
+}
+
 /// The type of a value as Lua names it.
 pub(super) fn type_name(value: &Value) -> &'static str {
     match value {

@@ -142,8 +142,8 @@ const CHANGES: &[Change] = &[
         applies: has_odd_cursor,
     },
     Change {
-        name: "a script passes numbers to commands with 17 digits, as in Redis 7.0",
-        reference: Redis8,
+        name: "Redis 7.0 passes the numbers of a script to commands with 17 digits",
+        reference: Redis7,
         changes_data: true,
         applies: |command, reference, subject| {
             (is_script_with(command, "'set', KEYS[1], tonumber(")

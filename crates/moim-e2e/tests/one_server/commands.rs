@@ -165,8 +165,8 @@ fn copies_and_backups(cluster: &Cluster) -> Result<()> {
     check(&mut client, "LASTSAVE", "(integer) 0")?;
     cluster.moim(&["backup", "create", "--to", "backups"])?.successful()?;
     eventually("the backup is recorded", || {
-        check(&mut client, "INFO persistence", "bgsave_status:ok")
+        ensure!(matches!(run(&mut client, "LASTSAVE")?, Reply::Integer(1..)));
+        Ok(())
     })?;
-    ensure!(matches!(run(&mut client, "LASTSAVE")?, Reply::Integer(1..)));
-    Ok(())
+    check(&mut client, "INFO persistence", "bgsave_status:ok")
 }

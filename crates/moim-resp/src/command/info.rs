@@ -255,9 +255,9 @@ fn persistence(server: &RedisServer, _asker: Asker, lines: &mut Lines) {
     lines.put("async_loading", 0);
     lines.put("rdb_changes_since_last_save", 0);
     lines.put("rdb_bgsave_in_progress", 0);
-    let last_backup_s = server.node.last_backup_s();
-    lines.put("rdb_last_save_time", last_backup_s);
-    lines.put("rdb_last_bgsave_status", if last_backup_s == 0 { "err" } else { "ok" });
+    lines.put("rdb_last_save_time", server.node.last_backup_s());
+    // A server runs no background save, so none can fail. `moim backup` reports its own failures.
+    lines.put("rdb_last_bgsave_status", "ok");
     lines.put("aof_enabled", 1);
     lines.put("aof_rewrite_in_progress", 0);
     let room = server.node.disk_room();

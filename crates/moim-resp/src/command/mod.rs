@@ -85,6 +85,8 @@ enum Verdict {
     Run,
     Queue,
     Refuse(Reply),
+    /// `EXEC` has arguments, so its transaction is discarded.
+    Abort,
     /// The user's rules forbid it.
     Deny(Denial),
 }
@@ -113,6 +115,9 @@ pub(crate) fn find(connection: &Connection, arguments: Arguments<'_>) -> Found {
         Err(reply) => return refuse(UNKNOWN, reply),
     };
     if !command.takes(arguments.len()) {
+        if command.name == "exec" {
+            return Found { command, index, verdict: Verdict::Abort };
+        }
         return refuse(index, wrong_arity(command.name));
     }
     let session = connection.session.borrow();
@@ -151,7 +156,7 @@ pub(crate) fn execute(
     connection.session.borrow_mut().begin_command();
     connection.begin_tracked_command(found.command);
     let verdict = match found.verdict {
-        refused @ (Verdict::Refuse(_) | Verdict::Deny(_)) => refused,
+        refused @ (Verdict::Refuse(_) | Verdict::Abort | Verdict::Deny(_)) => refused,
         allowed => {
             redirect::check(connection, found.command, arguments).map_or(allowed, Verdict::Refuse)
         }
@@ -166,6 +171,12 @@ pub(crate) fn execute(
         Verdict::Run => Call { command: found.command, arguments, connection }.run(),
         Verdict::Deny(denial) => Route::Done(access::deny(connection, found.command, &denial)),
         Verdict::Queue => Route::Done(transaction::queue(&connection.routing, arguments)),
+        Verdict::Abort => {
+            connection.routing.forget_kept();
+            Route::Done(Reply::error(
+                "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
+            ))
+        }
         Verdict::Refuse(reply) => {
             connection.routing.session.borrow_mut().break_transaction();
             Route::Done(reply)
