@@ -15,6 +15,7 @@
 //! | `limits`, `meter` | the limits, and their enforcement |
 //! | `prelude.lua`, `api` | the globals of scripts, and the Rust functions behind them |
 //! | `environment` | the commands and the clock, which the server provides |
+//! | `clock` | the time of each script |
 //! | `host` | the state of the running script outside Lua |
 //! | `library.lua`, `library` | the libraries of `FUNCTION LOAD` |
 //! | `shebang` | the first line of a script |
@@ -26,6 +27,7 @@
 
 mod api;
 mod bits;
+mod clock;
 mod compiler;
 mod environment;
 mod errors;
@@ -56,6 +58,7 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use mlua::{Function, Lua, LuaOptions, RegistryKey, StdLib, Table, Value};
 
+use clock::ScriptClock;
 use compiler::{Chunk, Compiler};
 pub use environment::Environment;
 use host::Host;
@@ -83,6 +86,7 @@ pub struct ScriptRunner {
     environment: Environment,
     limits: Limits,
     progress: Progress,
+    clock: RefCell<ScriptClock>,
     /// Created for the first script, and again after an unexpected error of Lua.
     engine: RefCell<Option<Engine>>,
     /// The steps that the last script spent. A script whose steps were slow is counted by its duration instead.
@@ -97,7 +101,8 @@ impl std::fmt::Debug for ScriptRunner {
 
 impl ScriptEngine for &ScriptRunner {
     fn run(&mut self, call: &ScriptCall<'_>, keys: &mut Keys, seed: u64) -> Reply {
-        keys.set_micros((self.environment.wall_micros)().saturating_sub(keys.now_ms() * 1_000));
+        let wall_us = (self.environment.wall_micros)();
+        keys.set_now_us(self.clock.borrow_mut().time_us(keys, seed, wall_us));
         self.steps_spent.set(0);
         let result = self.metered(|engine| match engine.find(call)? {
             Some(Ok(script)) if call.read_only && script.writes == Writes::Declared => {
@@ -128,6 +133,7 @@ impl ScriptRunner {
             environment,
             limits,
             progress: Progress::default(),
+            clock: RefCell::default(),
             engine: RefCell::default(),
             steps_spent: Cell::default(),
         }

@@ -123,6 +123,8 @@ pub struct Keys {
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 struct Run {
     number: u32,
+    now_ms: u64,
+    /// The reply to `TIME`.
     now_us: u64,
     /// The entries that the run has written, as they were before; `None` if there was no entry.
     undo: Vec<(Bytes, Option<Entry>)>,
@@ -261,7 +263,8 @@ impl Keys {
         undo.clear();
         self.trace.begin(None);
         self.journal = crate::events::Journal::default();
-        self.run = Run { number, now_us: now_ms.saturating_mul(1_000), undo, ..Run::default() };
+        self.run =
+            Run { number, now_ms, now_us: now_ms.saturating_mul(1_000), undo, ..Run::default() };
     }
 
     /// Ends a run. It is undone if it met unread keys or was refused.
@@ -314,17 +317,22 @@ impl Keys {
 impl Keys {
     /// The time of the run, in Unix milliseconds. It stands still while the run lasts.
     pub fn now_ms(&self) -> u64 {
-        self.run.now_us / 1_000
+        self.run.now_ms
     }
 
-    /// The time of the run, in Unix microseconds.
+    /// The time that `TIME` returns, in Unix microseconds.
     pub fn now_us(&self) -> u64 {
         self.run.now_us
     }
 
-    /// Sets the microseconds within the run's millisecond, for `TIME`.
-    pub fn set_micros(&mut self, micros: u64) {
-        self.run.now_us = self.now_ms() * 1_000 + micros.min(999);
+    /// Sets the time that `TIME` returns. Deadlines still count from [`Self::now_ms`].
+    pub fn set_now_us(&mut self, now_us: u64) {
+        self.run.now_us = now_us;
+    }
+
+    /// Whether the run belongs to a wide step, whose time can be older than its locks.
+    pub fn is_trial(&self) -> bool {
+        self.is_trial
     }
 
     /// The deadline that the namespace gives to a value with this expiry; 0 for never.

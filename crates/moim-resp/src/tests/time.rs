@@ -25,3 +25,14 @@ fn time_and_info_have_microseconds() {
         }
     });
 }
+
+#[test]
+fn each_script_of_a_pipeline_sees_a_later_time() {
+    on_loop(async {
+        let ports = Ports::of_node(RespSettings::default()).await;
+        let call = r#"EVAL "local t = redis.call('time') return t[1] * 1e6 + t[2]" 1 k"#;
+        let replies = Client::connect(ports.plain).await.ask(&[call; 400]).await;
+        let times: Vec<u64> = replies.iter().map(|reply| reply[1..].parse().unwrap()).collect();
+        assert!(times.is_sorted_by(|earlier, later| earlier < later), "{times:?}");
+    });
+}
