@@ -129,3 +129,19 @@ fn above_the_limit_a_client_may_pop_but_not_wait() {
         Conversation::begin(&ports).await.run(&lines).await;
     });
 }
+
+#[test]
+fn a_woken_client_prefers_an_earlier_key_that_has_not_woken_it() {
+    check(&[
+        // The older client gets the only turn for `urgent`.
+        "0: BLPOP urgent 0 → <blocked>",
+        "1: BLPOP urgent normal 0 → <blocked>",
+        "2: MULTI ;; RPUSH urgent u u ;; RPUSH normal n ;; EXEC → +OK ;; +QUEUED ;; +QUEUED ;; [:2 :1]",
+        r#"0: → ["urgent" "u"]"#,
+        r#"1: → ["urgent" "u"]"#,
+        "1: BLPOP urgent other 0 → <blocked>",
+        "2: SET urgent text → +OK",
+        "2: RPUSH other o → :1",
+        r#"1: → ["other" "o"]"#,
+    ]);
+}

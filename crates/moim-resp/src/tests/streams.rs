@@ -94,3 +94,15 @@ fn a_waiting_consumer_claims_an_entry_although_others_wait_before_it() {
         "0: → -NOGROUP…",
     ]);
 }
+
+#[test]
+fn a_woken_reader_sees_a_transaction_in_all_its_streams() {
+    check(&[
+        "3: XGROUP CREATE a g $ MKSTREAM ;; XGROUP CREATE b g $ MKSTREAM → +OK ;; +OK",
+        "0: XREAD BLOCK 0 STREAMS b a $ $ → <blocked>",
+        "1: XREADGROUP GROUP g c BLOCK 0 STREAMS b a > > → <blocked>",
+        r#"3: MULTI ;; XADD a 1 f 1 ;; XADD b 2 f 2 ;; EXEC → +OK ;; +QUEUED ;; +QUEUED ;; ["1-0" "2-0"]"#,
+        r#"0: → [["b" [["2-0" ["f" "2"]]]] ["a" [["1-0" ["f" "1"]]]]]"#,
+        r#"1: → [["b" [["2-0" ["f" "2"]]]] ["a" [["1-0" ["f" "1"]]]]]"#,
+    ]);
+}

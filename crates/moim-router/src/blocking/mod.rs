@@ -185,15 +185,17 @@ impl<'a> Wait<'a> {
         Ok(Self { connection, id, keys, bytes, deadline })
     }
 
-    /// Blocks until it is this client's turn, and returns the first of its keys for which it is. Call [`Self::end_turn`]
-    /// before waiting again. The error is the reply if the wait ends otherwise, for example because new rules
+    /// Blocks until it is this client's turn, and returns the keys for which it is, in order. A turn lasts until
+    /// [`Self::end_turn`]. The error is the reply if the wait ends otherwise, for example because new rules
     /// forbid the client's `command`.
-    pub(crate) async fn next_turn(&self, command: Arguments<'_>) -> Result<&'a WaitedKey, Reply> {
+    pub(crate) async fn next_turns(
+        &self,
+        command: Arguments<'_>,
+    ) -> Result<Vec<&'a WaitedKey>, Reply> {
         let turn = poll_fn(|_| {
             let queues = self.connection.router.waits.queues.borrow();
-            let turns = queues.turns_of(self.id);
-            let first = turns.and_then(|turns| self.keys.iter().find(|key| turns.contains(key)));
-            first.map_or(Poll::Pending, Poll::Ready)
+            let Some(turns) = queues.turns_of(self.id) else { return Poll::Pending };
+            Poll::Ready(self.keys.iter().filter(|key| turns.contains(key)).collect())
         });
         self.until(command, turn).await
     }

@@ -1,9 +1,8 @@
 //! `BLPOP` and the other blocking pops. Their functions in [`moim_commands`] never wait, so this module calls them until
 //! one returns something.
 //!
-//! The first attempt tries all keys in order: in one step if they share a scope, and otherwise one after the other. Later
-//! attempts try only a key that has received something. No attempt starts once the client has gone or its time is up, and
-//! the result of an attempt that has started is always returned.
+//! Every attempt tries all keys in order: in one step if they share a scope, and otherwise one after the other. No attempt
+//! starts once the client has gone or its time is up, and the result of an attempt that has started is always returned.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -83,12 +82,26 @@ impl Pop {
     async fn run(&self, deadline: Option<Duration>) -> Result<Reply, Reply> {
         // The wake-up can arrive before the reply to the attempt that asked for it.
         let wait = Wait::new(&self.connection, &self.sources, self.command.weight(), deadline);
-        if let Some(reply) = self.first_attempt().await {
+        if let Some(reply) = self.attempt_on_all().await {
             return Ok(reply);
         }
         let wait = wait?;
         loop {
-            let source = wait.next_turn(self.command.borrow()).await?;
+            let woken = wait.next_turns(self.command.borrow()).await?;
+            if self.sources.len() > 1 {
+                match self.attempt_on_all().await {
+                    // One key that has another type or is unavailable must not block the others.
+                    Some(reply) if self.is_about_one_key(&reply) => {}
+                    Some(reply) if !is_transient(&reply) => return Ok(reply),
+                    _ => {
+                        for source in woken {
+                            wait.end_turn(source, Finding::Empty);
+                        }
+                        continue;
+                    }
+                }
+            }
+            let source = woken[0];
             let finding = match self.attempt_on(source).await {
                 None => Finding::Empty,
                 // Nothing was popped, and the next probe brings another turn.
@@ -103,7 +116,13 @@ impl Pop {
         }
     }
 
-    async fn first_attempt(&self) -> Option<Reply> {
+    /// Whether a pop of a single key may follow this error. A consistent namespace never skips an unavailable key.
+    fn is_about_one_key(&self, reply: &Reply) -> bool {
+        let is_consistent = self.connection.router.node.is_consistent(self.template.namespace);
+        reply.has_code(&["WRONGTYPE"]) || (is_transient(reply) && !is_consistent)
+    }
+
+    async fn attempt_on_all(&self) -> Option<Reply> {
         if self.is_one_program {
             let plan = Plan::command(&self.connection, &self.template, self.command.clone());
             return found(
@@ -129,15 +148,6 @@ impl Pop {
     async fn attempt_on(&self, source: &WaitedKey) -> Option<Reply> {
         let arguments = self.command.borrow();
         if !is_move(self.row) {
-            // An earlier key may have received something too. A linearizable pop must prefer it.
-            if self.sources.len() > 1
-                && self.connection.router.node.is_consistent(self.template.namespace)
-            {
-                let reply = self.attempt(self.command.clone()).await?;
-                if !reply.has_code(&["WRONGTYPE"]) {
-                    return Some(reply);
-                }
-            }
             return self.attempt(with_one_key(self.row, arguments, &source.key)).await;
         }
         if self.is_one_program {

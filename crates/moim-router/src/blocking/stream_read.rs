@@ -2,7 +2,7 @@
 //!
 //! Their function in [`moim_commands`] never waits, so this module calls it until it returns entries. The first attempt
 //! reads all keys: in one step if they share a scope, and otherwise one after the other. It also replaces each `$` by an
-//! id. Later attempts read only a key that may have changed.
+//! id. Later attempts read all keys if they share a scope, and otherwise only a key that may have changed.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -69,7 +69,7 @@ pub(crate) fn read(call: &Call<'_>) -> Decided {
 impl Reading {
     async fn run(&mut self, deadline: Option<Duration>) -> Result<Reply, Reply> {
         if !self.may_wait {
-            return Ok(self.first_attempt().await.unwrap_or(Reply::NullArray));
+            return Ok(self.attempt_on_all().await.unwrap_or(Reply::NullArray));
         }
         // A key may be named twice, with different ids.
         let mut indexes = BTreeMap::<WaitedKey, Vec<usize>>::new();
@@ -83,18 +83,31 @@ impl Reading {
             (self.connection.clone(), indexes.keys().cloned().collect::<Vec<_>>());
         // The wake-up can arrive before the reply to the attempt that asked for it.
         let wait = Wait::new(&connection, &keys, 2 * self.command.weight(), deadline);
-        if let Some(reply) = self.first_attempt().await {
+        if let Some(reply) = self.attempt_on_all().await {
             return Ok(reply);
         }
         let wait = wait?;
+        // A group has no entry for its other consumers either. The other readers of a key may have other ids.
+        let finding = if self.group.is_some() { Finding::Empty } else { Finding::MaybeMore };
         loop {
-            let key = wait.next_turn(self.command.borrow()).await?;
-            match self.attempt(&indexes[key]).await {
+            let woken = wait.next_turns(self.command.borrow()).await?;
+            if self.is_one_program && keys.len() > 1 {
+                match self.attempt_on_all().await {
+                    Some(reply) if self.ends_wait(&reply) => return Ok(reply),
+                    // One key that has another type or is unavailable must not block the others.
+                    Some(_) => {}
+                    None => {
+                        for key in woken {
+                            wait.end_turn(key, finding);
+                        }
+                        continue;
+                    }
+                }
+            }
+            match self.attempt(&indexes[woken[0]]).await {
                 Some(reply) if self.ends_wait(&reply) => return Ok(reply),
-                // The group has no entry for its other consumers either. After a failure, the next probe brings a turn.
-                _ if self.group.is_some() => wait.end_turn(key, Finding::Empty),
-                // The key's other readers may have other ids.
-                _ => wait.end_turn(key, Finding::MaybeMore),
+                // After a failure, the next probe brings a turn.
+                _ => wait.end_turn(woken[0], finding),
             }
         }
     }
@@ -109,7 +122,7 @@ impl Reading {
         !is_transient(reply) && !reply.has_code(&["WRONGTYPE", "TIMEOUT", "UNAVAILABLE"])
     }
 
-    async fn first_attempt(&mut self) -> Option<Reply> {
+    async fn attempt_on_all(&mut self) -> Option<Reply> {
         let all: Vec<_> = (0..self.ids.len()).collect();
         if self.is_one_program {
             return self.attempt(&all).await;
