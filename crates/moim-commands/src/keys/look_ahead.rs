@@ -1,6 +1,6 @@
-//! Finds further keys of a script that has failed because an unread key looked empty.
+//! Finds further keys of a script that has stopped because an unread key looked empty.
 //!
-//! A loop that adds up the values of many keys fails at its first unread key, so each run would find only one key. Such a
+//! A loop over the values of many keys fails or ends at its first unread key, so each run would find only one key. Such a
 //! script runs once more on a copy of the keys. There an unread key gets the value of a key with a similar name. Only the
 //! names of the unread keys are kept from that run, so a wrong guess costs reads and never changes a result.
 
@@ -14,6 +14,9 @@ use crate::Reply;
 
 /// A script that has used fewer loaded keys probably has no long loop, and gets no second run.
 const KNOWN_KEYS_MIN: usize = 24;
+
+/// A script that ends without an error after more unread keys than this has probably not stopped at them.
+const FEW_UNREAD_MAX: usize = 8;
 
 /// The most guessed keys for each loaded key that the script has used.
 const GUESSES_PER_KEY: usize = 8;
@@ -49,7 +52,12 @@ impl Guesses {
 }
 
 impl Keys {
-    /// Adds to the unread keys of a run whose script has failed. `run` must run the same program again.
+    /// Whether the run has met about as many unread keys as one pass of a loop uses.
+    pub(crate) fn has_few_unread(&self) -> bool {
+        (1..=FEW_UNREAD_MAX).contains(&self.run.unread.len())
+    }
+
+    /// Adds to the unread keys of a run whose script may have stopped early. `run` must run the same program again.
     pub(crate) fn look_ahead(&mut self, run: impl FnOnce(&mut Self)) {
         let known = self.run.keys.saturating_sub(self.run.unread.len());
         if known < KNOWN_KEYS_MIN

@@ -18,7 +18,7 @@
 //! | `full` | rejecting new data in a full namespace |
 //! | `locked` | keys that a wide step has locked, and the writes that it delivers |
 //! | `group` | steps whose programs may use the slots of a whole group |
-//! | `look_ahead` | finding further keys of a script that fails on an unread key |
+//! | `look_ahead` | finding further keys of a script that stops at an unread key |
 //! | `counters` | recording the increments of a string |
 //! | `hash`, `set`, `sorted_set`, `list`, `stream` | the view of each type of collection |
 

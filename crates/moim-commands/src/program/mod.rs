@@ -179,7 +179,10 @@ impl Code {
             }
             reply.encode(self.protocol, &mut out);
         }
-        if has_failed_script {
+        if has_failed_script
+            || (keys.has_few_unread()
+                && self.commands.iter().any(|it| ScriptCall::is_script(it.borrow())))
+        {
             keys.look_ahead(|copy| drop(self.run(copy, scripts)));
         }
         keys.trace.omit_declared(&self.commands);
