@@ -63,6 +63,25 @@ fn only_subscribers_that_have_missed_a_message_are_disconnected() -> Result<()> 
 
 #[test]
 #[ignore = "long"]
+fn messages_pass_round_a_failed_link() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    cluster.await_all_up(&[1, 2, 3])?;
+    let mut subscriber = subscribe(&cluster, 2)?;
+    ensure!(cluster.post(1, &format!("/v1/dev/cut?peer={}", cluster.node_id(2)?))?.status == 204);
+    for payload in ["first", "second"] {
+        publish(&cluster, 1, payload, 1)?;
+        expect(&mut subscriber, payload)?;
+    }
+    let channels = cluster.call(1, &["PUBSUB", "CHANNELS"])?;
+    ensure!(channels == Reply::Array(vec![Reply::from("news")]), "{channels}");
+    cluster.heal()?;
+    cluster.await_all_up(&[1, 2, 3])?;
+    publish(&cluster, 1, "healed", 1)?;
+    expect(&mut subscriber, "healed")
+}
+
+#[test]
+#[ignore = "long"]
 fn a_message_reaches_the_subscribers_of_every_shard() -> Result<()> {
     let cluster = Cluster::start_with(1, |server| {
         server.long_timeouts();

@@ -1,6 +1,6 @@
 //! Pub/sub. Subscriptions stay on the subscriber's node. The publisher's node sends each message to
-//! all connected nodes, including itself, and adds up their counts of deliveries. Nothing is stored
-//! or sent twice.
+//! all connected nodes, including itself, and adds up their counts of deliveries. If a link fails,
+//! the unconfirmed and all later messages also go through a relay. The receiver drops duplicates.
 //!
 //! Invariant: a subscriber gets the messages that a node publishes after the subscription once each,
 //! in order and without a gap. Publishers number their messages. A node that finds a number missing
@@ -11,11 +11,14 @@
 //! |---|---|
 //! | `sending` | numbering and sending messages, and collecting their counts |
 //! | `receiving` | finding gaps, and delivering messages within a budget for each turn |
+//! | `routes`, `backlog` | going round a failed link, and the messages that may have to be repeated |
 //! | `muting` | leaving out the nodes of a large cluster that have no subscribers |
 //! | `surveys` | asking all nodes about their subscriptions |
 
+mod backlog;
 mod muting;
 mod receiving;
+mod routes;
 mod sending;
 mod surveys;
 #[cfg(test)]
@@ -29,6 +32,7 @@ use moim_state::turn::Turn;
 
 use muting::Mutes;
 use receiving::Receiver;
+use routes::Route;
 use sending::Sender;
 use surveys::Surveys;
 
@@ -116,8 +120,32 @@ impl Channels {
             }
             ChannelMessage::Relayed(bytes) => emit(ChannelEvent::Relayed(from, bytes), turn),
             ChannelMessage::WakeUp(keys) => emit(ChannelEvent::WakeUp(keys), turn),
-            ChannelMessage::Survey { id, survey } => receiver.on_survey(from, id, survey, turn),
+            ChannelMessage::Survey { id, survey } => {
+                receiver.on_survey(Route::direct(from), id, survey, turn);
+            }
             ChannelMessage::Surveyed { id, result } => surveys.on_result(from, id, result, turn),
+            ChannelMessage::Detour { from: origin, to, message } if to == turn.own() => {
+                self.on_detour(Route { to: origin, relay: Some(from) }, *message, turn);
+            }
+            ChannelMessage::Detour { from: origin, to, .. } => {
+                if origin == from && turn.peers.is_connected(to) {
+                    send(to, message, turn);
+                }
+            }
+        }
+    }
+
+    /// Handles a message that a relay has passed on. `back` leads to its origin.
+    fn on_detour(&mut self, back: Route, message: ChannelMessage, turn: &mut Turn) {
+        match message {
+            _ if turn.peers.get(back.to).is_none() => {}
+            ChannelMessage::Survey { id, survey } => {
+                self.receiver.on_survey(back, id, survey, turn);
+            }
+            ChannelMessage::Delivered { .. } | ChannelMessage::Surveyed { .. } => {
+                self.on_message(back.to, message, turn);
+            }
+            _ => self.receiver.on_detour(back, message, &mut self.subscriptions, turn),
         }
     }
 
@@ -136,15 +164,27 @@ impl Channels {
         self.sender.greet(peer, turn);
     }
 
-    /// Stops waiting for a peer that will send no more replies.
+    /// Handles a peer that will send no more replies on its own link.
     pub(crate) fn give_up_on(&mut self, peer: NodeId, turn: &mut Turn) {
-        self.stop_waiting(&|node, _| node == peer, turn);
+        self.surveys.stop_waiting(&|node, _| node == peer, turn);
+        self.reroute(turn);
+    }
+
+    /// Follows the links that have failed or recovered, and stops waiting for the peers without a route.
+    pub(crate) fn reroute(&mut self, turn: &mut Turn) {
+        self.sender.reroute(turn);
+        if self.surveys.len() > 0 {
+            let peers = turn.peers.iter().map(|(peer, _)| peer);
+            let lost: Vec<_> = peers.filter(|&peer| Route::find(peer, turn).is_none()).collect();
+            self.surveys.stop_waiting(&|node, _| lost.contains(&node), turn);
+        }
     }
 
     /// Ends the requests whose time is up, and repeats the position to peers that may lack it.
     pub(crate) fn on_tick(&mut self, turn: &mut Turn) {
         let now_mono_ms = turn.now.mono_ms;
         self.stop_waiting(&|_, deadline_mono_ms| deadline_mono_ms <= now_mono_ms, turn);
+        self.reroute(turn);
         self.sender.remind(turn);
         self.mutes.forget_ended(turn);
         self.receiver.forget_former_members(turn);
@@ -175,10 +215,10 @@ struct Awaited {
 }
 
 impl Awaited {
-    /// Waits for this node, and for the peers that are up and are asked.
+    /// Waits for this node, and for the peers that are asked and have a route.
     fn new(request: RequestId, is_asked: impl Fn(NodeId) -> bool, turn: &Turn) -> Self {
         let peers = turn.peers.iter().map(|(peer, _)| peer);
-        let peers = peers.filter(|&peer| is_asked(peer) && turn.peers.is_up(peer));
+        let peers = peers.filter(|&peer| is_asked(peer) && Route::find(peer, turn).is_some());
         // The node gives up on a silent peer sooner. This limit is for a peer that is only busy.
         let timeout_ms = 2 * u64::from(turn.options.request_timeout_ms);
         let nodes = peers.chain([turn.own()]).collect();

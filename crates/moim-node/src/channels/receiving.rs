@@ -5,6 +5,7 @@
 //! the counts, so a node that falls behind slows them down.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use moim_core::NodeId;
 use moim_core::maps::VecMap;
@@ -14,6 +15,7 @@ use moim_protocol::pubsub::{
 };
 use moim_state::turn::{Timer, Turn};
 
+use super::routes::{Route, is_heard};
 use super::{emit, send};
 
 /// The work in one millisecond of the node's clock, in nanoseconds. The rest waits for a later turn.
@@ -25,13 +27,21 @@ pub(super) const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// Two machines' monotonic clocks drift apart by less than one part in this many.
 const DRIFT_DIVISOR: u64 = 100;
 
+/// The number of counts that are kept for publishers whose link has failed.
+const COUNTS_MAX: usize = 4_096;
+
+/// The latest counts above zero, each with its publisher and the number of its message.
+type Counts = VecDeque<(Publisher, u64, u64)>;
+
 /// A node, and the run in which it has numbered its messages.
 type Publisher = (NodeId, u64);
 
 #[derive(Debug, Default)]
 pub(super) struct Receiver {
-    /// For each node, its run and the number of the message that must come next.
-    expected: VecMap<NodeId, (u64, u64)>,
+    /// For each node, two runs and the number of the message that must come next in each. A relay can still deliver
+    /// messages of a run after the next run has begun.
+    expected: VecMap<NodeId, [(u64, u64); 2]>,
+    counts: Counts,
     /// Each item with its size in bytes.
     queue: VecDeque<(Work, usize)>,
     queued_bytes: usize,
@@ -49,8 +59,14 @@ enum Work {
         publications: Vec<Publication>,
         counts: Vec<u64>,
     },
+    /// Reports the counts of these messages through a relay, once they are delivered.
+    Confirmation {
+        route: Route,
+        run: u64,
+        numbers: Range<u64>,
+    },
     Survey {
-        from: NodeId,
+        from: Route,
         id: u64,
         survey: Survey,
     },
@@ -63,27 +79,30 @@ impl Receiver {
 
     /// The number of a publisher's next message. A new run begins at 0.
     fn expected_of(&mut self, (node, run): Publisher) -> &mut u64 {
-        let expected = self.expected.entry(node).or_insert((run, 0));
-        if expected.0 != run {
-            *expected = (run, 0);
+        let runs = self.expected.entry(node).or_insert([(run, 0); 2]);
+        if runs.iter().all(|&(known, _)| known != run) {
+            *runs = [(run, 0), runs[0]];
         }
-        &mut expected.1
+        &mut runs[usize::from(runs[0].0 != run)].1
     }
 
     pub(super) fn on_published(
         &mut self,
         from: Publisher,
         first: u64,
-        publications: Vec<Publication>,
+        mut publications: Vec<Publication>,
         subscriptions: &mut Subscriptions,
         turn: &mut Turn,
     ) {
         let is_full = self.queued_bytes > QUEUE_BYTES_MAX;
         let expected = self.expected_of(from);
-        if first < *expected {
-            // A duplicate, or a message that came so late that its gap was reported already.
+        // Duplicates are dropped, and so are messages that came so late that their gap was reported already.
+        let known = usize::try_from(expected.saturating_sub(first)).unwrap_or(usize::MAX);
+        if known >= publications.len() {
             return;
         }
+        publications.drain(..known);
+        let first = first.max(*expected);
         if first > *expected || is_full {
             report_gap(turn.now.mono_ms, subscriptions, turn);
         }
@@ -94,6 +113,36 @@ impl Receiver {
         }
         let bytes = publications.iter().map(Publication::weight).sum();
         self.push(Work::Batch { from, first, publications, counts: Vec::new() }, bytes);
+    }
+
+    /// Handles publications or a position that a relay has passed on, and answers through that relay.
+    pub(super) fn on_detour(
+        &mut self,
+        route: Route,
+        message: ChannelMessage,
+        subscriptions: &mut Subscriptions,
+        turn: &mut Turn,
+    ) {
+        let (ChannelMessage::Published { run, first, .. }
+        | ChannelMessage::Position { run, next: first, .. }) = message
+        else {
+            return;
+        };
+        let from = (route.to, run);
+        // The missing messages may still arrive on the publisher's own link, as they do after a pause.
+        if first > *self.expected_of(from) && is_heard(route.to, turn) {
+            return;
+        }
+        let count = message.publications().map_or(0, <[_]>::len);
+        if let ChannelMessage::Published { publications, .. } = message {
+            self.on_published(from, first, publications, subscriptions, turn);
+        } else if let ChannelMessage::Position { quiet_ms, .. } = message {
+            self.on_position(from, first, quiet_ms, subscriptions, turn);
+        }
+        if self.queued_bytes <= QUEUE_BYTES_MAX {
+            let numbers = first..first.saturating_add(count as u64);
+            self.push(Work::Confirmation { route, run, numbers }, 0);
+        }
     }
 
     /// Skips the messages that a publisher has withheld. They are older than every subscription, so they are no gap.
@@ -123,10 +172,10 @@ impl Receiver {
         send(from.0, ChannelMessage::Delivered { run: from.1, first: next, counts: vec![] }, turn);
     }
 
-    pub(super) fn on_survey(&mut self, from: NodeId, id: u64, survey: Survey, turn: &mut Turn) {
+    pub(super) fn on_survey(&mut self, from: Route, id: u64, survey: Survey, turn: &mut Turn) {
         // Surveys leave half of the queue to messages, whose loss would disconnect subscribers.
         if self.queued_bytes > QUEUE_BYTES_MAX / 2 {
-            return send(from, ChannelMessage::Surveyed { id, result: None }, turn);
+            return from.send(ChannelMessage::Surveyed { id, result: None }, turn);
         }
         let bytes = match &survey.selection {
             Selection::All => 0,
@@ -154,10 +203,12 @@ impl Receiver {
                 }
                 return;
             }
-            if let Some((to, reply)) = work.advance(subscriptions, &mut self.spent_ns, turn) {
+            if let Some((route, reply)) =
+                work.advance(subscriptions, &mut self.counts, &mut self.spent_ns, turn)
+            {
                 self.queued_bytes -= *bytes;
                 self.queue.pop_front();
-                send(to, reply, turn);
+                route.send(reply, turn);
             }
         }
     }
@@ -172,22 +223,46 @@ impl Work {
     fn advance(
         &mut self,
         subscriptions: &mut Subscriptions,
+        recent: &mut Counts,
         spent_ns: &mut u64,
         turn: &mut Turn,
-    ) -> Option<(NodeId, ChannelMessage)> {
+    ) -> Option<(Route, ChannelMessage)> {
         match self {
             Self::Survey { from, id, survey } => {
                 let result = subscriptions.survey(survey, spent_ns);
                 Some((*from, ChannelMessage::Surveyed { id: *id, result }))
             }
+            Self::Confirmation { route, run, numbers } => {
+                let mut counts: Vec<u64> = numbers.clone().map(|_| 0).collect();
+                let of_publisher = recent.iter().rev().filter(|it| it.0 == (route.to, *run));
+                for &(_, number, count) in of_publisher.take_while(|it| it.1 >= numbers.start) {
+                    let at = usize::try_from(number - numbers.start).unwrap_or(usize::MAX);
+                    if let Some(place) = counts.get_mut(at) {
+                        *place = count;
+                    }
+                }
+                Some((
+                    *route,
+                    ChannelMessage::Delivered { run: *run, first: numbers.start, counts },
+                ))
+            }
             Self::Batch { from: (node, run), first, publications, counts } => {
                 let Some(publication) = publications.get(counts.len()) else {
                     let (run, first, counts) = (*run, *first, std::mem::take(counts));
-                    return Some((*node, ChannelMessage::Delivered { run, first, counts }));
+                    return Some((
+                        Route::direct(*node),
+                        ChannelMessage::Delivered { run, first, counts },
+                    ));
                 };
                 let audiences = subscriptions.audiences(publication, spent_ns);
-                counts.push(audiences.iter().map(|it| it.subscribers.len() as u64).sum());
+                let number = first.saturating_add(counts.len() as u64);
+                let count = audiences.iter().map(|it| it.subscribers.len() as u64).sum();
+                counts.push(count);
                 if !audiences.is_empty() {
+                    if recent.len() == COUNTS_MAX {
+                        recent.pop_front();
+                    }
+                    recent.push_back(((*node, *run), number, count));
                     emit(ChannelEvent::Deliver(publication.clone(), audiences), turn);
                 }
                 None

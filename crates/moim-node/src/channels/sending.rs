@@ -8,7 +8,9 @@ use moim_protocol::api::RequestId;
 use moim_protocol::pubsub::{ChannelEvent, ChannelMessage, Publication};
 use moim_state::turn::Turn;
 
+use super::backlog::Backlog;
 use super::muting::{MUTE_MS, Mute};
+use super::routes::Route;
 use super::{Awaited, GivesUp, emit, send};
 
 /// The publications of one turn travel together until they take this many bytes.
@@ -27,6 +29,9 @@ pub(super) struct Sender {
     /// For each peer, the number of publications that it has received or knows to have missed.
     confirmed: VecMap<NodeId, u64>,
     mutes: VecMap<NodeId, Mute>,
+    /// For each peer that has a route, that route and the first publication that a new route must repeat.
+    routes: VecMap<NodeId, (Route, u64)>,
+    backlog: Backlog,
 }
 
 impl Sender {
@@ -53,11 +58,16 @@ impl Sender {
         }
     }
 
-    /// Sends the batch. Peers that are silent get it too, because their connection may recover.
+    /// Sends the batch. Peers that are silent get it too, because their connection may recover. A relay
+    /// only adds a second copy, so the messages of a connection never have a gap.
     pub(super) fn flush(&mut self, turn: &mut Turn) {
         if self.batch.is_empty() {
             return;
         }
+        if self.sent == 0 {
+            self.find_routes(turn);
+        }
+        self.backlog.extend(&self.batch);
         let (run, first, publications) = (turn.run, self.sent, std::mem::take(&mut self.batch));
         self.sent += publications.len() as u64;
         (self.sent_mono_ms, self.batch_bytes) = (turn.now.mono_ms, 0);
@@ -73,7 +83,52 @@ impl Sender {
             }
             send(peer, message.clone(), turn);
         }
+        for (peer, (route, unconfirmed)) in &mut self.routes {
+            if self.mutes.get(peer).is_some_and(|mute| mute.holds(turn)) {
+                *unconfirmed = self.sent;
+            } else if route.relay.is_some() {
+                route.send(message.clone(), turn);
+            }
+        }
         send(turn.own(), message, turn);
+    }
+
+    /// Follows the links that have failed or recovered, and stops waiting for the peers without a route.
+    pub(super) fn reroute(&mut self, turn: &mut Turn) {
+        if self.sent == 0 && self.batch.is_empty() {
+            return;
+        }
+        self.find_routes(turn);
+        let (own, routes) = (turn.own(), std::mem::take(&mut self.routes));
+        self.stop_waiting(&|node, _| node != own && !routes.contains_key(&node), turn);
+        self.backlog.trim(routes.values().map(|&(_, first)| first).min().unwrap_or(self.sent));
+        self.routes = routes;
+    }
+
+    fn find_routes(&mut self, turn: &mut Turn) {
+        let former = std::mem::take(&mut self.routes);
+        let routes: Vec<_> =
+            turn.peers.iter().filter_map(|(to, _)| Route::find(to, turn)).collect();
+        for route in routes {
+            let known = former.get(&route.to);
+            self.routes.insert(route.to, (route, known.map_or(self.sent, |&(_, first)| first)));
+            if route.relay.is_some() && known.is_none_or(|&(old, _)| old != route) {
+                self.resend(route, turn);
+            }
+        }
+    }
+
+    /// Begins a new route with the publications that its peer has not confirmed, and the position.
+    fn resend(&self, route: Route, turn: &mut Turn) {
+        if turn.has_owner_sets()
+            && let Some(&(_, first)) = self.routes.get(&route.to)
+            && let Some(message) = self.backlog.since(first, turn.run)
+        {
+            route.send(message, turn);
+        }
+        if self.sent > 0 {
+            self.send_position(route, turn);
+        }
     }
 
     /// Withholds messages from a peer until this time. Returns whether the request is the peer's latest.
@@ -127,6 +182,9 @@ impl Sender {
         let end = first.saturating_add(counts.len() as u64);
         let confirmed = self.confirmed.entry(from).or_default();
         *confirmed = end.max(*confirmed);
+        if let Some((_, unconfirmed)) = self.routes.get_mut(&from) {
+            *unconfirmed = end.max(*unconfirmed);
+        }
         for (number, count) in (first..end).zip(counts) {
             let Some((awaited, sum)) = self.pending.get_mut(&number) else { continue };
             if awaited.hear(from) {
@@ -146,35 +204,33 @@ impl Sender {
         }
     }
 
-    /// Sends the position to a peer that has connected. It may have restarted or missed messages.
+    /// Updates a peer that has connected. It may have restarted or missed messages.
     pub(super) fn greet(&mut self, peer: NodeId, turn: &mut Turn) {
         self.confirmed.remove(&peer);
         self.mutes.remove(&peer);
-        if self.sent > 0 {
-            self.send_position(peer, turn);
-        }
+        self.resend(Route::direct(peer), turn);
     }
 
     /// Once publishing has paused, sends the position to the peers that have not confirmed it.
     /// While publishing goes on, the next message shows them a gap.
     pub(super) fn remind(&mut self, turn: &mut Turn) {
-        self.confirmed.retain(|&peer, _| turn.peers.is_connected(peer));
+        self.confirmed.retain(|peer, _| self.routes.contains_key(peer));
         self.mutes.retain(|&peer, _| turn.peers.is_connected(peer));
         let quiet_ms = turn.now.mono_ms.saturating_sub(self.sent_mono_ms);
         if self.sent == 0 || quiet_ms < u64::from(turn.options.ping_interval_ms) {
             return;
         }
-        for peer in turn.peers.connected() {
+        for (&peer, &(route, _)) in &self.routes {
             let is_behind = self.confirmed.get(&peer).is_none_or(|&number| number < self.sent);
             let was_muted = self.mutes.get(&peer).is_some_and(|mute| mute.has_withheld);
-            if is_behind && !was_muted && turn.peers.is_up(peer) {
-                self.send_position(peer, turn);
+            if is_behind && !was_muted {
+                self.send_position(route, turn);
             }
         }
     }
 
-    fn send_position(&self, peer: NodeId, turn: &mut Turn) {
+    fn send_position(&self, route: Route, turn: &mut Turn) {
         let quiet_ms = turn.now.mono_ms.saturating_sub(self.sent_mono_ms);
-        send(peer, ChannelMessage::Position { run: turn.run, next: self.sent, quiet_ms }, turn);
+        route.send(ChannelMessage::Position { run: turn.run, next: self.sent, quiet_ms }, turn);
     }
 }

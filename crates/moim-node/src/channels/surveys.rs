@@ -12,7 +12,8 @@ use moim_protocol::pubsub::{
 };
 use moim_state::turn::Turn;
 
-use super::{Awaited, GivesUp, emit, send};
+use super::routes::Route;
+use super::{Awaited, GivesUp, emit};
 
 /// The surveys in progress, by their ids.
 #[derive(Debug, Default)]
@@ -41,7 +42,8 @@ impl Surveys {
     ) {
         let (id, awaited) = (turn.next_op().0, Awaited::new(request, |_| !is_local, turn));
         for &node in &awaited.nodes {
-            send(node, ChannelMessage::Survey { id, survey: survey.clone() }, turn);
+            let route = Route::find(node, turn).unwrap_or_else(|| Route::direct(node));
+            route.send(ChannelMessage::Survey { id, survey: survey.clone() }, turn);
         }
         self.pending.insert(id, Pending { awaited, sums: BTreeMap::new(), bytes: 0 });
     }

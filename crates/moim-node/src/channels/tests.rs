@@ -128,3 +128,23 @@ fn expensive_messages_are_spread_over_turns_and_a_full_queue_is_a_gap() {
     node.channels.on_message(PEER, large, &mut node.turn);
     assert_eq!(node.receive(published(2, 64, "b")), ["lost [1, 2]"]);
 }
+
+fn through_relay(node: &mut Fixture, message: ChannelMessage) -> Vec<String> {
+    let detour = ChannelMessage::Detour { from: PEER, to: NodeId(1), message: Box::new(message) };
+    node.channels.on_message(NodeId(3), detour, &mut node.turn);
+    node.events()
+}
+
+#[test]
+fn a_relay_repeats_no_message_and_shows_a_gap_only_if_the_link_is_down() {
+    let mut node = Fixture::new();
+    assert_eq!(node.receive(published(1, 0, "a")), ["deliver a"]);
+    let publications = vec![publication("a"), publication("b")];
+    let both = ChannelMessage::Published { run: 1, first: 0, publications };
+    assert_eq!(through_relay(&mut node, both.clone()), ["deliver b"]);
+    assert_eq!(node.receive(published(2, 0, "c")), ["deliver c"]);
+    assert!(through_relay(&mut node, both).is_empty(), "the earlier run is remembered");
+    assert!(through_relay(&mut node, published(2, 2, "e")).is_empty());
+    node.turn.peers.down(PEER, node.turn.now.mono_ms, &node.turn.options);
+    assert_eq!(through_relay(&mut node, published(2, 2, "e")), ["lost [1]"]);
+}

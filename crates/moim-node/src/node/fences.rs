@@ -163,6 +163,7 @@ impl Node {
     }
 
     fn follow_links(&mut self) {
+        self.channels.reroute(&mut self.turn);
         self.fence.watch_groups(&mut self.turn);
         self.coordinator.delivery_mut().reroute_attempts(&mut self.turn);
         self.coordinator.delivery_mut().reroute_submissions(&mut self.turn);

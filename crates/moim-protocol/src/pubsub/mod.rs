@@ -204,8 +204,28 @@ pub enum ChannelMessage {
         /// The receiver's subscriptions.
         result: SurveyResult,
     },
+    /// Carries a message round a failed link, first to a relay and then from it. It needs feature level 4.
+    Detour {
+        /// The node that has made the message.
+        from: NodeId,
+        /// The node that handles it.
+        to: NodeId,
+        /// The message, which is no detour itself.
+        message: Box<Self>,
+    },
     /// Bytes for the receiver's server.
     Relayed(Bytes),
     /// Answers earlier programs that wanted a wake-up: these keys have received something.
     WakeUp(Vec<WaitedKeyHash>),
+}
+
+impl ChannelMessage {
+    /// The publications that the message carries.
+    pub fn publications(&self) -> Option<&[Publication]> {
+        match self {
+            Self::Published { publications, .. } => Some(publications),
+            Self::Detour { message, .. } => message.publications(),
+            _ => None,
+        }
+    }
 }

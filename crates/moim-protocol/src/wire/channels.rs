@@ -4,9 +4,11 @@ use bytes::Bytes;
 use moim_commands::glob::PATTERN_BYTES_MAX;
 use moim_core::codec::{DecodeError, Reader};
 
-use super::codec::{Codec, Field, List, Usual, Varint};
+use super::codec::{Codec, Field, List, Usual, Variants as _, Varint};
 use super::layout::{enums, hand_written, structs};
 use crate::pubsub::{ChannelMessage, Kind, Publication, Selection, Survey};
+
+const DETOUR: u8 = 10;
 
 enums! {
     ChannelMessage {
@@ -20,6 +22,7 @@ enums! {
         7 => Mute { serial, run, until_mono_ms },
         8 => Unmute { serial },
         9 => Resumed { serial, run, withheld_before },
+        DETOUR => Detour { from, to, message: Carried },
         16 => Relayed(bytes),
     }
     Kind {
@@ -53,5 +56,22 @@ impl Codec<Bytes> for Pattern {
     fn take(reader: &mut Reader, name: &'static str) -> Result<Bytes, DecodeError> {
         let length = reader.count(name, PATTERN_BYTES_MAX)?;
         reader.take(name, length)
+    }
+}
+
+/// Any message but a detour, so that a peer cannot nest messages without a limit.
+enum Carried {}
+
+impl Codec<Box<ChannelMessage>> for Carried {
+    fn put(out: &mut Vec<u8>, message: &Box<ChannelMessage>) {
+        message.put(out);
+    }
+
+    fn take(reader: &mut Reader, name: &'static str) -> Result<Box<ChannelMessage>, DecodeError> {
+        let message = match reader.u8(name)? {
+            DETOUR => None,
+            tag => ChannelMessage::take_variant(tag, reader)?,
+        };
+        message.map(Box::new).ok_or(DecodeError::Invalid(name))
     }
 }

@@ -46,6 +46,11 @@ fn channels() -> Vec<ChannelMessage> {
         ChannelMessage::Mute { serial: 1, run: 2, until_mono_ms: 3 },
         ChannelMessage::Unmute { serial: 1 },
         ChannelMessage::Resumed { serial: 1, run: 2, withheld_before: 3 },
+        ChannelMessage::Detour {
+            from: NodeId(1),
+            to: NodeId(2),
+            message: Box::new(ChannelMessage::Surveyed { id: 9, result: None }),
+        },
         ChannelMessage::Relayed("call".into()),
         ChannelMessage::WakeUp(vec![WaitedKeyHash(7)]),
         ChannelMessage::Surveyed { id: 9, result: None },

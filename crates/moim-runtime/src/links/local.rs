@@ -7,7 +7,7 @@ use std::time::Duration;
 use moim_core::NodeId;
 use moim_protocol::message::fence::{Accept, FenceMessage, GroupMessage, Promise, Recollection};
 use moim_protocol::message::{Message, ReadResult};
-use moim_protocol::pubsub::{ChannelMessage, Publication};
+use moim_protocol::pubsub::Publication;
 use moim_protocol::{Input, wire};
 
 use crate::shards::Shard;
@@ -85,9 +85,7 @@ fn bytes(message: &Message) -> usize {
         Message::Digests(_, replies) => size_of_val(&replies[..]),
         Message::ReadReply { result: ReadResult::Object(Some(object)), .. } => object.len(),
         Message::Ping | Message::Pong | Message::WriteReply { .. } | Message::ReadReply { .. } => 0,
-        Message::Channels(message)
-            if let ChannelMessage::Published { publications, .. } = &**message =>
-        {
+        Message::Channels(message) if let Some(publications) = message.publications() => {
             publications.iter().map(Publication::weight).sum()
         }
         Message::Fence(message) if let FenceMessage::Group(_, _, message) = &**message => {

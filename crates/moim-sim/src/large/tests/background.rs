@@ -170,3 +170,50 @@ fn a_new_subscriber_misses_nothing_even_if_a_publisher_is_paused() {
         assert_eq!(due, BTreeSet::new(), "seed {seed}");
     }
 }
+
+/// Checks that one subscriber has received this many messages in order, and was never disconnected.
+fn assert_delivered(cluster: &Cluster, messages: u64) {
+    let payloads = cluster.channel_events.iter().filter_map(|event| match event {
+        ChannelEvent::Deliver(publication, _) => Some(publication.payload.clone()),
+        ChannelEvent::Lost(_) => panic!("the subscriber was disconnected"),
+        _ => None,
+    });
+    let expected: Vec<_> = (0..messages).map(|number| number.to_string()).collect();
+    assert_eq!(payloads.collect::<Vec<_>>(), expected);
+}
+
+#[test]
+fn messages_and_their_counts_pass_round_a_failed_link() {
+    for servers in [3, 10] {
+        for cut in [[(0, 1), (1, 0)], [(0, 1); 2], [(1, 0); 2]] {
+            let mut cluster = founded(servers, 1);
+            subscribe(&mut cluster, 1);
+            for number in 0..60 {
+                if number == 5 {
+                    cluster.filter = Some(Box::new(move |from, to, _| !cut.contains(&(from, to))));
+                }
+                publish(&mut cluster, 0, number);
+                cluster.run_for(50 * MS);
+            }
+            assert_delivered(&cluster, 60);
+            for number in 0..60 {
+                let counted = ChannelEvent::Published(RequestId(number), 1);
+                assert!(cluster.channel_events.contains(&counted), "{servers} {cut:?} {number}");
+            }
+        }
+    }
+}
+
+#[test]
+fn publishers_skip_a_silent_node_and_its_subscriber_misses_nothing() {
+    let mut cluster = founded(3, 1);
+    subscribe(&mut cluster, 1);
+    cluster.shards[1].busy_until_us = cluster.now_us + 900 * MS;
+    for number in 0..100 {
+        publish(&mut cluster, 0, number);
+        cluster.run_for(if number == 0 { 600 * MS } else { 10 * MS });
+        let is_reply = |it: &_| matches!(it, ChannelEvent::Published(id, _) if id.0 == number);
+        assert!(cluster.channel_events.iter().any(is_reply), "{number}");
+    }
+    assert_delivered(&cluster, 100);
+}
