@@ -12,7 +12,7 @@ use moim_e2e::{Cluster, Reply, Server, TIMEOUT, eventually, wait_until};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The default limit for a key and its value together.
-const PAIR_BYTES_MAX: usize = 1 << 20;
+const PAIR_BYTES_MAX: usize = 16 << 20;
 const GROWTH_BYTES_MAX: u64 = 64 << 20;
 const PROTOCOL_ERROR: &str = "-ERR Protocol error";
 
@@ -43,7 +43,7 @@ fn oversized_and_malformed_requests_get_an_error() -> Result<()> {
     let set = |bytes| command(&[&b"SET"[..], b"large", &vec![b'x'; bytes]]);
     for port in [at.redis, at.cluster] {
         ensure_reply(port, &set(PAIR_BYTES_MAX), "-TOOLARGE ")?;
-        ensure_reply(port, &set(2 << 20), "-TOOLARGE ")?;
+        ensure_reply(port, &set(18 << 20), "-TOOLARGE ")?;
         // The start of a TLS handshake.
         ensure_reply(port, b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n", "-ERR ")?;
         for request in ["*x\r\n", "*1\r\n$-5\r\n", "*2\r\n+GET\r\n+k\r\n", "*2147483648\r\n"] {

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use moim_e2e::{Cluster, Reply, Server, eventually, needs, redis};
 
 /// The default limit for a key and its value together.
-const PAIR_BYTES_MAX: usize = 1 << 20;
+const PAIR_BYTES_MAX: usize = 16 << 20;
 
 #[test]
 #[ignore = "long"]
@@ -109,7 +109,7 @@ fn load_balancers_scrapers_and_shells_get_what_they_expect() -> Result<()> {
         );
     }
     let head = "PUT /v1/kv/0/k HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\n";
-    let response = exchange(&format!("{head}Content-Length: 2000000\r\n\r\n"))?;
+    let response = exchange(&format!("{head}Content-Length: 20000000\r\n\r\n"))?;
     ensure!(response.starts_with("http/1.1 413"), "{response}");
 
     // Metrics in base units are exported together with their names from release 1.
@@ -133,7 +133,8 @@ fn the_error_for_a_large_value_names_a_remedy_that_works() -> Result<()> {
         cluster.call(1, &["SET", "page", &value])?;
         ensure!(cluster.call(2, &["GET", "page"])? == Reply::from(value.as_str()));
     }
-    let value = "x".repeat(PAIR_BYTES_MAX + 1);
+    cluster.moim(&["namespace", "set", "0", "max_pair_bytes=1MiB"])?.successful()?;
+    let value = "x".repeat(1 << 20);
     let reply = cluster.redis(1)?.call(&["SET", "page", &value])?;
     let remedy = reply.error().and_then(|it| it.split('`').find(|it| it.starts_with("moim ")));
     cluster.shell(1, remedy.with_context(|| format!("no remedy in {reply}"))?)?.successful()?;

@@ -170,7 +170,7 @@ pub fn forget_deleted(agreed: &mut BTreeMap<NamespaceId, NamespaceEntry>, config
 }
 
 /// The default size limit for key and value together, in bytes.
-pub const PAIR_BYTES_DEFAULT: u64 = 1 << 20;
+pub const PAIR_BYTES_DEFAULT: u64 = PAIR_BYTES_MAX;
 
 /// The size limit that the fingerprint uses if none is set. It must be the same in all releases.
 const PAIR_BYTES_DEFAULT_BEFORE: u64 = 10_240;
@@ -178,7 +178,8 @@ const PAIR_BYTES_DEFAULT_BEFORE: u64 = 10_240;
 /// The largest limit that can be set: 16 MiB, so that a few siblings of that size still fit into one frame.
 pub const PAIR_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-const _: () = assert!(PAIR_BYTES_DEFAULT <= PAIR_BYTES_MAX, "the default exceeds the maximum");
+/// See [`Namespace::usual_value_bytes_max`].
+const USUAL_VALUE_BYTES_DEFAULT: u64 = 1 << 20;
 
 /// The internal namespace for the scripts that clients have loaded, keyed by SHA-1, so that every
 /// node can find them. Users cannot name it, and it is never listed.
@@ -303,8 +304,13 @@ impl Namespace {
                 Conflict::Siblings => Collections::Siblings,
                 Conflict::Lww => Collections::Allowed,
             },
-            whole_bitmap_bytes_max: (self.conflict == Conflict::Lww)
-                .then_some(WHOLE_BITMAP_BYTES_MAX),
+            whole_bitmap_bytes_max: (self.conflict == Conflict::Lww).then(|| {
+                if self.is_consistent() {
+                    self.usual_value_bytes_max()
+                } else {
+                    WHOLE_BITMAP_BYTES_MAX
+                }
+            }),
             ..Rules::default()
         }
     }
@@ -347,6 +353,12 @@ impl Namespace {
     #[inline]
     pub fn pair_bytes_max(&self) -> u64 {
         self.max_pair_bytes.unwrap_or(PAIR_BYTES_DEFAULT)
+    }
+
+    /// The largest value to plan for, which is the pair limit only if the operator has set one. Connections expect replies
+    /// of this size. Watches, backups and exports show a bitmap of up to this size as one value.
+    pub fn usual_value_bytes_max(&self) -> u64 {
+        self.max_pair_bytes.unwrap_or(USUAL_VALUE_BYTES_DEFAULT)
     }
 
     /// The canonical text of the policy, whose hash nodes compare when they connect. Every release

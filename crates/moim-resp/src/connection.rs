@@ -143,11 +143,11 @@ impl Connection {
         self.routing.session.borrow().protocol
     }
 
-    /// Replies may be as large as pairs of the session's namespace.
+    /// Replies may be as large as the usual values of the session's namespace.
     pub(crate) fn expect_replies(&self) {
         let namespace = self.namespace();
         let limit = |namespaces: &Namespaces| {
-            namespaces.get(namespace).map_or(0, Namespace::pair_bytes_max)
+            namespaces.get(namespace).map_or(0, Namespace::usual_value_bytes_max)
         };
         let bytes = self.server.node.namespaces(limit);
         self.flow.borrow_mut().expect(usize::try_from(bytes).unwrap_or(usize::MAX));

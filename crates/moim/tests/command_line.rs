@@ -232,6 +232,7 @@ fn siblings_and_troubles_have_exit_codes() {
 fn a_pair_over_the_limit_gets_a_remedy() {
     let server = serve();
     let at = ["--addr", server.address.as_str()];
+    done(&["namespace", "set", "0", "max_pair_bytes=1048576", at[0], at[1]]);
     done(&["put", "page", &"x".repeat(100_000), at[0], at[1]]);
     let file = tempfile::NamedTempFile::new().unwrap();
     file.as_file().set_len(1 << 20).unwrap();
@@ -247,7 +248,7 @@ fn a_pair_over_the_limit_gets_a_remedy() {
     assert_eq!(code(&put.stdin(file.reopen().unwrap()).output().unwrap()), 0);
     let listed = done(&["namespace", "list", at[0], at[1]]);
     let carts = listed.lines().find(|line| line.starts_with("carts ")).unwrap();
-    assert!(carts.contains("siblings") && carts.ends_with(" 1048576"), "{listed}");
+    assert!(carts.contains("siblings") && carts.ends_with(" 16777216"), "{listed}");
 }
 
 #[test]

@@ -57,7 +57,7 @@ pub use self::value::{
 pub const SCHEMAS: &str = include_str!("schemas.json");
 
 /// The limit on a key and its value together, in bytes, in a namespace that sets none.
-pub const PAIR_BYTES_DEFAULT: u64 = 1 << 20;
+pub const PAIR_BYTES_DEFAULT: u64 = 16 << 20;
 
 /// A password or a secret with fewer bytes gets a warning.
 pub const SECRET_BYTES_MIN: usize = 16;

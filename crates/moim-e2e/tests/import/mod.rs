@@ -131,7 +131,10 @@ fn a_hundred_thousand_keys_move_from_a_busy_redis_and_back() -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn a_snapshot_is_checked_first_and_its_import_resumes() -> Result<()> {
-    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.set("cluster.max_pair_bytes", 1 << 20);
+    })?;
     let source = Redis::start(&cluster, 10, "")?;
     fill(&[&source], 500)?;
     for command in ["MOVE hash:1 3", "SETRANGE large 2000000 x", "SAVE", "DEL large"] {

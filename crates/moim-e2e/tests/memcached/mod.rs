@@ -28,6 +28,8 @@ fn start(founders: u16, configure: impl Fn(&mut Server)) -> Result<Cluster> {
     Cluster::start_with(founders, |server| {
         server.long_timeouts();
         server.serve_memcached();
+        // This is the default limit of memcached.
+        server.set("cluster.max_pair_bytes", 1 << 20);
         configure(server);
     })
 }

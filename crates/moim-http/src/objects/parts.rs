@@ -67,12 +67,15 @@ struct State {
 }
 
 /// Whether a page should have only the first part of this collection.
-/// A bitmap above the pair limit has parts too, because the namespace would reject it as one string.
+/// A long bitmap has parts too, because a namespace may reject it as one string.
 pub(super) fn is_divided(site: &Site, scope: &Scope, key: &[u8], collection: &Collection) -> bool {
-    let pair_bytes_max =
-        || site.context.handle.view(|node| Some(node.namespaces().get(scope.id)?.pair_bytes_max()));
+    let bytes_max = || {
+        site.context
+            .handle
+            .view(|node| Some(node.namespaces().get(scope.id)?.usual_value_bytes_max()))
+    };
     if collection.is_bitmap() {
-        Some(whole_bytes(collection).saturating_add(key.len() as u64)) > pair_bytes_max()
+        Some(whole_bytes(collection).saturating_add(key.len() as u64)) > bytes_max()
     } else {
         collection.is_paged() && whole_bytes(collection) > WHOLE_BYTES_MAX
     }

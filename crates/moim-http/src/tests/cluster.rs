@@ -116,7 +116,7 @@ fn namespaces_are_shown() {
             (carts.conflict.as_str(), carts.mode.as_str(), carts.sloppy),
             ("siblings", "available", false)
         );
-        let expected = (document::Copies::Anywhere(3), 1 << 20, None);
+        let expected = (document::Copies::Anywhere(3), 16 << 20, None);
         assert_eq!((carts.n, carts.max_pair_bytes, carts.ttl_ms), expected);
         server.get("/v1/namespaces/nowhere").await.problem(404, "no-such-namespace");
     });

@@ -123,7 +123,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         cluster.max_pair_bytes,
-        "The size limit for a key and its value together, unless a namespace sets its own. At most 16777216; 0 means 1048576. This setting may differ between nodes, so it can be changed by restarting one node at a time."
+        "The size limit for a key and its value together, unless a namespace sets its own. 0 means the maximum, which is 16777216. This setting may differ between nodes, so it can be changed by restarting one node at a time."
     ),
     key!(
         node.data_dir,

@@ -9,7 +9,7 @@ use super::Page;
 /// several values in the workspace, `{part:NAME}` chooses the files whose path contains `part`.
 #[rustfmt::skip]
 const LIMITS: &[(&str, &str)] = &[
-    ("A key with its value, or one element of a collection", "{api:PAIR_BYTES_DEFAULT} by default, and at most {protocol:PAIR_BYTES_MAX} (`max_pair_bytes`)"),
+    ("A key with its value, or one element of a collection", "{protocol:PAIR_BYTES_MAX}, unless `max_pair_bytes` is lower"),
     ("A Redis command", "1 MiB more than the largest `max_pair_bytes` for one argument, and {settings:query_bytes_max} in all; {settings:unfinished_timeout_ms} of silence in the middle of it"),
     ("A Memcached command", "{memcached:KEY_BYTES_MAX} for a key; {KEY_LIST_BYTES_MAX} for the line of `get` or `gat`, and {memcached:LINE_BYTES_MAX} for other lines; {settings:unfinished_timeout_ms} of silence in the middle of it"),
     ("A pipeline", "{settings:pipeline_max} commands in progress; the rest wait"),

@@ -400,8 +400,6 @@ impl Batch {
         let rules = Rules {
             collection_bytes_max,
             renames_pages: true,
-            // A watch reports the value of a whole string, so blocks begin only at the pair limit.
-            whole_bitmap_bytes_max: rules.whole_bitmap_bytes_max.map(|_| u64::MAX),
             fullness: turn.fullness(self.place.namespace),
             pair_bytes_max: pair_bytes_max.min(PAIR_BYTES_MAX),
             ..rules
